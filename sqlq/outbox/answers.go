@@ -68,7 +68,7 @@ func answerOf(err error) answer {
 	return notNow
 }
 
-// setUp reports whether a publisher's error is one of its settings or rights, and not of a message.
+// setUp reports whether an error of the publisher or the database is one of its settings or rights, and not of a message.
 func setUp(err error) bool {
 	var config *settle.ConfigError
 	return errors.As(err, &config)

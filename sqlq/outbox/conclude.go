@@ -179,7 +179,7 @@ func (s *sending) markBeside(ctx context.Context, records []*record) (left []*re
 	var never []*record
 	if s.Done == OnConfirm && !s.t.aside {
 		for _, r := range records {
-			if s.Box.db.Refuses(r.refusal) {
+			if s.Box.lasts(r.refusal) {
 				never = append(never, r)
 			}
 		}
@@ -204,6 +204,12 @@ func (s *sending) markBeside(ctx context.Context, records []*record) (left []*re
 		s.Box.voice.tell(slog.LevelError, what, 1, r.text, s.Box.refusal(r.refusal))
 	}
 	return left
+}
+
+// lasts reports whether an answer of the database stays the same until somebody changes the record, the table or a right.
+func (b *Box) lasts(err error) bool {
+	a, _ := b.db.Dialect.Answer(err)
+	return a == engine.SetUp || b.db.Refuses(err)
 }
 
 // refusal is an answer of the database about one record, with what refused it by name.

@@ -155,12 +155,70 @@ func TestAStartDisturbsNobody(t *testing.T) {
 	theirs := db.as(t, s, "SELECT, INSERT, UPDATE, DELETE").open(t)
 	open, err := db.begin(t.Context())
 	require.NoError(t, err)
+	defer func() { _ = open.rollback() }()
 	require.NoError(t, box.Record(t.Context(), open, text("m")))
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 	defer cancel()
 	require.NoError(t, outbox.New(theirs, outbox.Standard("outbox"), new(events).options()).CreateTable(ctx))
 	require.NoError(t, box.CreateTable(ctx))
 	require.NoError(t, open.commit())
+}
+
+// A relay that lacks a right on the table of records is refused, and sends nothing.
+func TestARelayThatLacksARightIsRefused(t *testing.T) {
+	for right, r := range map[string]outbox.Relay{"SELECT": {}, "UPDATE": {Done: outbox.OnConfirm}, "DELETE": {Keep: time.Hour}} {
+		t.Run(right, func(t *testing.T) {
+			s := newStore(t, inPostgres)
+			db, box, _ := standard(t, s)
+			theirs := db.as(t, s, "SELECT, UPDATE, DELETE").open(t)
+			db.exec(t, "REVOKE "+right+" ON outbox FROM "+sqltest.One[string](t, db.Database(), "SELECT current_schema()::text"))
+			db.record(t, box, text("m"))
+			p := &script{}
+			r.Box, r.Publisher = outbox.New(theirs, outbox.Standard("outbox"), new(events).options()), p
+			ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+			defer cancel()
+			var config *settle.ConfigError
+			require.ErrorAs(t, r.Run(ctx), &config)
+			assert.ErrorContains(t, config, right)
+			assert.ErrorContains(t, config, "permission denied for table outbox")
+			assert.Empty(t, p.copies())
+		})
+	}
+}
+
+// A mark that the table of records takes from nobody is kept in the side table, as that of a single record is.
+func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
+	for name, c := range map[string]struct{ refuse, allow string }{
+		"a right":            {"REVOKE UPDATE ON outbox FROM %s", "SELECT '%s'"},
+		"a replica identity": {"ALTER TABLE outbox REPLICA IDENTITY NOTHING; CREATE PUBLICATION %s FOR TABLE outbox", "DROP PUBLICATION %s"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newStore(t, inPostgres)
+			db, box, _ := standard(t, s)
+			theirs, log := db.as(t, s, "ALL").open(t), new(events)
+			consumer := outbox.New(theirs, outbox.Standard("outbox"), log.options())
+			d := sentOne(t, db, box)
+			p := &script{}
+			start(t, &outbox.Relay{Box: consumer, Publisher: p, Done: outbox.OnConfirm})
+			db.record(t, box, text("before"))
+			p.await(t, 1)
+			awaitCounts(t, box, outbox.Counts{Waiting: 1})
+			role := sqltest.One[string](t, db.Database(), "SELECT current_schema()::text")
+			db.exec(t, fmt.Sprintf(c.refuse, role))
+			defer db.exec(t, fmt.Sprintf(c.allow, role))
+
+			calls := 0
+			handler := consumer.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { calls++; return settle.Ack() })
+			handler(t.Context(), d)
+			handler(t.Context(), d)
+			assert.Equal(t, 1, calls)
+			assert.Contains(t, log.log(), "level=ERROR")
+			db.record(t, box, texts(3, "m")...)
+			p.await(t, 4)
+			awaitCounts(t, box, outbox.Counts{})
+			assert.Equal(t, 4, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox_relay WHERE state = 'done'"))
+		})
+	}
 }
 
 // A record that row level security hides from the relay's user looks as if it was deleted: it is set aside, and sent once the user sees it.

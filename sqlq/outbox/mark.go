@@ -131,7 +131,7 @@ func (b *Box) markAfter(ctx context.Context, id string, end ending, cause error)
 	beside, err := b.markNow(ctx, id, end, cause)
 	switch {
 	case err != nil:
-		b.voice.tell(slog.LevelWarn, "records that were processed cannot be marked, so they are sent once more later", 1, id, err)
+		b.voice.tell(levelOf(err), "records that were processed cannot be marked, so they are sent once more later", 1, id, err)
 		b.tell(Event{Kind: EventMarkFailed, Record: id, Err: err})
 		return
 	case beside != nil:
@@ -162,7 +162,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		}
 		beside = errSwallowed
 	} else if err != nil && b.db.Answered(err) {
-		if _, all := b.end(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); all == nil { // it is said of this record, not of the table
+		if _, all := b.end(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); all == nil || b.lasts(err) { // else it is said of all records, and passes
 			beside = b.refusal(err)
 		}
 	}

@@ -243,14 +243,16 @@ func TestForeignDeliveriesAreHandled(t *testing.T) {
 func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
-		table, column := nameOf(box), "processed_at"
-		if table == "bare" {
-			table, column = "bare_relay", "state"
+		columns := map[string]string{nameOf(box) + "_relay": "state"}
+		if nameOf(box) != "bare" {
+			columns[nameOf(box)] = "processed_at"
 		}
 		handled := false
 		o := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome {
 			handled = true
-			db.exec(t, "ALTER TABLE "+table+" RENAME COLUMN "+column+" TO elsewhere")
+			for table, column := range columns {
+				db.exec(t, "ALTER TABLE "+table+" RENAME COLUMN "+column+" TO elsewhere")
+			}
 			return settle.Ack()
 		})(context.Background(), d)
 		assert.Equal(t, settle.Ack(), o)
@@ -263,7 +265,9 @@ func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
 		handled = false // and if the mark cannot be read the handler is called
 		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { handled = true; return settle.Retry(nil) })(context.Background(), d)
 		assert.True(t, handled)
-		db.exec(t, "ALTER TABLE "+table+" RENAME COLUMN elsewhere TO "+column)
+		for table, column := range columns {
+			db.exec(t, "ALTER TABLE "+table+" RENAME COLUMN elsewhere TO "+column)
+		}
 	})
 }
 

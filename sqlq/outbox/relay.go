@@ -76,6 +76,7 @@ const (
 	minWait    = 50 * time.Millisecond
 	stopGrace  = 5 * time.Second // what is under way when Run ends may take so long
 	maxPurging = time.Minute     // between two looks for records to purge
+	tryTimeout = 2 * time.Second // bounds what is tried before the first record is sent
 )
 
 // settings returns the relay with its defaults filled in, or what is refused.
@@ -221,6 +222,9 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 		b.voice.tell(slog.LevelWarn, "a table keeps less than it should", 1, "", why)
 	}
 	s := &sending{Relay: *r, t: t, lost: make(chan struct{}), shelf: shelf{more: make(chan struct{}, 1)}}
+	if err := s.able(ctx); err != nil {
+		return nil, err
+	}
 	table := b.sideTable("", r.Lease)
 	table.Statements.Retry = []string{parking(t.side, b.db.Dialect, true)}
 	table.Statements.Drop = []string{parking(t.side, b.db.Dialect, false)}
@@ -229,6 +233,34 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 		Logger: b.o.Logger, Notify: s.notify,
 	})
 	return s, err
+}
+
+// able tries on no record what is done to all of them, so that a right that is missing is told before anything is sent. Any other answer, and a table that
+// somebody has locked, is met again by the records.
+func (s *sending) able(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	defer cancel()
+	none, b, t := []*record{{}}, s.Box, s.t // its id is NULL
+	if err := s.read(ctx, none, nil); setUp(err) {
+		return err
+	}
+	try := func(text func(which string) string) error {
+		args := engine.Args{}
+		_, err := b.exec(ctx, text(among(t.records, "", idsOf(none), args)), args)
+		if err = b.explain("trying what the relay does to the records", err); setUp(err) {
+			return err
+		}
+		return nil
+	}
+	if s.Done == OnConfirm && !t.aside {
+		if err := try(func(which string) string { return t.markRecords(b.db.Dialect, which) }); err != nil {
+			return err
+		}
+	}
+	if s.Keep > 0 {
+		return try(func(which string) string { return fmt.Sprintf("DELETE FROM %s WHERE %s", t.records.Ref(), which) })
+	}
+	return nil
 }
 
 // parking keeps a record that was not taken where it is, and its key with it, so that nothing of the key overtakes it. One that is

@@ -54,7 +54,7 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 		byID[records[i].text] = records[i]
 	}
 	if err := s.readAll(ctx, records, byID); err != nil {
-		s.Box.voice.tell(slog.LevelWarn, "records cannot be read; trying again", len(records), records[0].text, err)
+		s.Box.voice.tell(levelOf(err), "records cannot be read; trying again", len(records), records[0].text, err)
 		s.conclude(ctx, records)
 		return false, err
 	}

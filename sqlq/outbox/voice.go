@@ -70,6 +70,14 @@ func (v *voice) tell(level slog.Level, what string, n int, one string, err error
 	v.log.LogAttrs(context.Background(), level, "outbox: "+what, attrs...)
 }
 
+// levelOf is how loud an error is told after which the same is tried again: somebody has to do something about a setting or a right.
+func levelOf(err error) slog.Level {
+	if setUp(err) {
+		return slog.LevelError
+	}
+	return slog.LevelWarn
+}
+
 // particular finds what an error's text may have of one message: names and numbers.
 var particular = regexp.MustCompile(`"[^"]*"|'[^']*'|[0-9a-f]{16,}|\d+`)
 
