@@ -43,8 +43,8 @@ type Relay struct {
 	// pause is over is set aside. Default 30: with the default pauses, after a day.
 	MaxSends int
 
-	// Batch is how many records are claimed, and sent, at a time. They are in memory, two batches at once. Default
-	// 256, at most 512.
+	// Batch is how many records are claimed at a time, two batches at once. Default 256, at most 512. Of each up to 32 MB of bodies are in
+	// memory, or up to four that are larger.
 	Batch int
 	// Lease is how long records stay with a relay that has died. Default 30 s; at least 100 ms.
 	Lease time.Duration

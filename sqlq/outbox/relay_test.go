@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -439,4 +441,48 @@ func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
 		assert.GreaterOrEqual(t, pause, lease)
 		assert.Less(t, pause, sends/2*lease)
 	})
+}
+
+// heavy is a script that knows how many bytes it got at most in one call.
+type heavy struct {
+	script
+	most atomic.Int64
+}
+
+func (h *heavy) Publish(ctx context.Context, msgs ...settle.Message) error {
+	sum := 0
+	for _, m := range msgs {
+		sum += len(m.Body)
+	}
+	h.most.Store(max(h.most.Load(), int64(sum)))
+	return h.script.Publish(ctx, msgs...)
+}
+
+// A backlog of large records is read in parts that have room in memory.
+func TestLargeRecordsAreReadInParts(t *testing.T) {
+	eachStore(t, func(t *testing.T, s store) {
+		db, box, _ := standard(t, s)
+		db.record(t, box, texts(5, "m")...)
+		large := map[string]string{inSQLite: "hex(zeroblob(5500000))", inPostgres: "convert_to(repeat('x', 11000000), 'UTF8')"}[s.kind]
+		if large == "" {
+			large = "REPEAT('x', 11000000)"
+		}
+		db.exec(t, "UPDATE outbox SET payload = "+large)
+		p := &heavy{}
+		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
+		awaitCounts(t, box, outbox.Counts{})
+		assert.Len(t, p.copies(), 5)
+		assert.LessOrEqual(t, p.most.Load(), int64(32<<20))
+	})
+}
+
+// Who never marks what it gets is told so before it has got it thirty times.
+func TestAConsumerThatNeverMarksIsTold(t *testing.T) {
+	_, box, log := standard(t, newStore(t, inSQLite))
+	require.NoError(t, box.Publisher().Publish(t.Context(), text("m")))
+	p := &script{}
+	start(t, &outbox.Relay{Box: box, Publisher: p, Pause: time.Millisecond})
+	p.await(t, 2)
+	require.Eventually(t, func() bool { return strings.Contains(log.log(), "no consumer has marked them") }, sqltest.Deadline, time.Millisecond)
+	assert.Contains(t, log.log(), "OnConfirm")
 }

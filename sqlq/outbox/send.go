@@ -46,14 +46,47 @@ func (r *record) expired() bool { return !r.d.Expires.IsZero() && !time.Now().Be
 // broker is away, or the records could not be read. They are given back then, as if they had not been claimed.
 func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, held error) {
 	records := make([]*record, len(ds))
-	byID := make(map[string]*record, len(ds))
 	for i, d := range ds {
 		var row sqlq.Row
 		d.As(&row)
 		records[i] = &record{d: d, id: row.ID, text: engine.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
-		byID[records[i].text] = records[i]
 	}
-	if err := s.readAll(ctx, records, byID); err != nil {
+	for len(records) > 0 && held == nil && ctx.Err() == nil {
+		n, some := s.room(ctx, records), false
+		some, held = s.sendSome(ctx, records[:n])
+		moved = moved || some
+		clear(records[:n]) // and with them their bodies
+		records = records[n:]
+	}
+	s.conclude(ctx, records)
+	return moved, held
+}
+
+const (
+	// maxBodies is how many bytes of bodies a lane has in memory, unless one message alone has more.
+	maxBodies = 32 << 20
+	// fewRecords are read together whatever is in them.
+	fewRecords = 4
+)
+
+// room returns how many of some records have room in memory together.
+func (s *sending) room(ctx context.Context, records []*record) int {
+	if len(records) <= fewRecords {
+		return len(records)
+	}
+	t, args, largest := s.t.records, engine.Args{}, int64(0)
+	text := fmt.Sprintf("SELECT coalesce(max(octet_length(%s)), 0) FROM %s AS t WHERE %s", t.Out(engine.RolePayload, "t"), t.Ref(), among(t, "t", idsOf(records), args))
+	call, done := detached(ctx, defaultTimeout)
+	defer done()
+	if err := s.Box.query(call, s.Box.db.DB, text, args, func(rows engine.Rows) error { return rows.Scan(&largest) }); err != nil {
+		return fewRecords // reading them tells why
+	}
+	return min(len(records), int(max(1, maxBodies/max(1, largest))))
+}
+
+// sendSome sends records that have room in memory together.
+func (s *sending) sendSome(ctx context.Context, records []*record) (moved bool, held error) {
+	if err := s.readAll(ctx, records); err != nil {
 		s.Box.voice.tell(levelOf(err), "records cannot be read; trying again", len(records), records[0].text, err)
 		s.conclude(ctx, records)
 		return false, err
@@ -64,6 +97,7 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 			outgoing = append(outgoing, r)
 		}
 	}
+	s.remind(ctx, outgoing)
 	if held = s.publish(ctx, outgoing); held != nil {
 		s.complain(held)
 	}
@@ -76,7 +110,11 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 }
 
 // readAll reads the records of a batch. One that the database does not give is broken; an error says that it gives none.
-func (s *sending) readAll(ctx context.Context, records []*record, byID map[string]*record) error {
+func (s *sending) readAll(ctx context.Context, records []*record) error {
+	byID := make(map[string]*record, len(records))
+	for _, r := range records {
+		byID[r.text] = r
+	}
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
 	db := s.Box.db
@@ -230,17 +268,38 @@ func (s *sending) decide(ctx context.Context, r *record) bool {
 	return false
 }
 
+// remind tells of records that were sent twice and go out again because nobody marks them: a consumer that does not gets each up to MaxSends times.
+func (s *sending) remind(ctx context.Context, records []*record) {
+	if s.Done != OnMark {
+		return
+	}
+	var again []*record
+	for _, r := range records {
+		if r.d.Attempt > 2 {
+			again = append(again, r)
+		}
+	}
+	if len(again) > 0 && s.refusalOf(ctx, again[0]) == "" {
+		s.Box.voice.tell(slog.LevelWarn, "records are sent again, as no consumer has marked them", len(again), again[0].text,
+			fmt.Errorf("if their consumer is not down it needs Middleware or MarkIn of this outbox, or the relay Done: OnConfirm; else each arrives up to %d times", s.MaxSends))
+	}
+}
+
 // tooMany is the reason of a record that has been tried often enough: with its last refusal, if
 // there was one.
 func (s *sending) tooMany(ctx context.Context, r *record, sends int) error {
-	side, args := s.t.side, engine.Args{}
-	refusal := ""
-	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(engine.RoleCause, "t"), side.Ref(), among(side, "t", []any{r.id}, args))
-	call, done := detached(ctx, defaultTimeout)
-	defer done()
-	err := s.Box.query(call, s.Box.db.DB, text, args, func(rows engine.Rows) error { return rows.Scan(&refusal) })
-	if err == nil && refusal != "" {
+	if refusal := s.refusalOf(ctx, r); refusal != "" {
 		return fmt.Errorf("it was tried %d times; the last time: %s", sends, refusal)
 	}
 	return fmt.Errorf("a relay had it %d times to send, and nobody marked it", sends)
+}
+
+// refusalOf returns why a record was not taken the last time; empty if it was, or if that cannot be read.
+func (s *sending) refusalOf(ctx context.Context, r *record) (refusal string) {
+	side, args := s.t.side, engine.Args{}
+	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(engine.RoleCause, "t"), side.Ref(), among(side, "t", []any{r.id}, args))
+	call, done := detached(ctx, defaultTimeout)
+	defer done()
+	_ = s.Box.query(call, s.Box.db.DB, text, args, func(rows engine.Rows) error { return rows.Scan(&refusal) })
+	return refusal
 }

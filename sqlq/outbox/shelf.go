@@ -41,7 +41,7 @@ func (h *shelf) put(records []*record) (over []*record) {
 		if len(h.all) >= maxShelved {
 			return records[i:]
 		}
-		r.shelved = true
+		r.shelved, r.message = true, settle.Message{} // it was sent, and may be large
 		h.all = append(h.all, &shelved{r, now, now.Add(2 * minWait)})
 	}
 	select {
