@@ -44,7 +44,7 @@ type Relay struct {
 	MaxSends int
 
 	// Batch is how many records are claimed at a time, two batches at once. Default 256, at most 512. Of each up to 32 MB of bodies are in
-	// memory, or up to four that are larger.
+	// memory, or one that is larger.
 	Batch int
 	// Lease is how long records stay with a relay that has died. Default 30 s; at least 100 ms.
 	Lease time.Duration
@@ -241,7 +241,7 @@ func (s *sending) able(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	none, b, t := []*record{{}}, s.Box, s.t // its id is NULL
-	if err := s.read(ctx, none, nil); setUp(err) {
+	if err := s.read(ctx, none, true, nil); setUp(err) {
 		return err
 	}
 	try := func(text func(which string) string) error {

@@ -27,6 +27,7 @@ type record struct {
 	found   bool   // in the table of records
 	deleted bool   // from there, and its row in the side table as well
 	marked  bool
+	size    int64 // of its body, in bytes
 	message settle.Message
 	broken  error // why it cannot be read
 
@@ -51,8 +52,12 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 		d.As(&row)
 		records[i] = &record{d: d, id: row.ID, text: engine.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
+	if held = s.readAll(ctx, records, false); held != nil {
+		s.unreadable(ctx, records, held)
+		return false, held
+	}
 	for len(records) > 0 && held == nil && ctx.Err() == nil {
-		n, some := s.room(ctx, records), false
+		n, some := together(records), false
 		some, held = s.sendSome(ctx, records[:n])
 		moved = moved || some
 		clear(records[:n]) // and with them their bodies
@@ -65,31 +70,41 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 const (
 	// maxBodies is how many bytes of bodies a lane has in memory, unless one message alone has more.
 	maxBodies = 32 << 20
-	// fewRecords are read together whatever is in them.
-	fewRecords = 4
+	// smallBody is how large a body may be that is read with its batch. The others are read when their turn comes.
+	smallBody = maxBodies / maxBatch
 )
 
-// room returns how many of some records have room in memory together.
-func (s *sending) room(ctx context.Context, records []*record) int {
-	if len(records) <= fewRecords {
-		return len(records)
+// together returns how many of some records are sent together, by the size of their bodies.
+func together(records []*record) int {
+	n, size := 1, records[0].size
+	for ; n < len(records); n++ {
+		if size += records[n].size; size > maxBodies {
+			break
+		}
 	}
-	t, args, largest := s.t.records, engine.Args{}, int64(0)
-	text := fmt.Sprintf("SELECT coalesce(max(octet_length(%s)), 0) FROM %s AS t WHERE %s", t.Out(engine.RolePayload, "t"), t.Ref(), among(t, "t", idsOf(records), args))
-	call, done := detached(ctx, defaultTimeout)
-	defer done()
-	if err := s.Box.query(call, s.Box.db.DB, text, args, func(rows engine.Rows) error { return rows.Scan(&largest) }); err != nil {
-		return fewRecords // reading them tells why
-	}
-	return min(len(records), int(max(1, maxBodies/max(1, largest))))
+	return n
 }
 
-// sendSome sends records that have room in memory together.
+// unreadable gives records back that cannot be read now.
+func (s *sending) unreadable(ctx context.Context, records []*record, err error) {
+	s.Box.voice.tell(levelOf(err), "records cannot be read; trying again", len(records), records[0].text, err)
+	s.conclude(ctx, records)
+}
+
+// sendSome sends records whose bodies have room in memory together.
 func (s *sending) sendSome(ctx context.Context, records []*record) (moved bool, held error) {
-	if err := s.readAll(ctx, records); err != nil {
-		s.Box.voice.tell(levelOf(err), "records cannot be read; trying again", len(records), records[0].text, err)
-		s.conclude(ctx, records)
-		return false, err
+	var large []*record
+	for _, r := range records {
+		if r.size > smallBody {
+			r.found = false // it may be gone by now
+			large = append(large, r)
+		}
+	}
+	if len(large) > 0 {
+		if err := s.readAll(ctx, large, true); err != nil {
+			s.unreadable(ctx, records, err)
+			return false, err
+		}
 	}
 	var outgoing []*record
 	for _, r := range records {
@@ -109,8 +124,8 @@ func (s *sending) sendSome(ctx context.Context, records []*record) (moved bool, 
 	return moved, held
 }
 
-// readAll reads the records of a batch. One that the database does not give is broken; an error says that it gives none.
-func (s *sending) readAll(ctx context.Context, records []*record) error {
+// readAll reads records, without large bodies unless whole is true. One that the database does not give is broken; an error says that it gives none.
+func (s *sending) readAll(ctx context.Context, records []*record, whole bool) error {
 	byID := make(map[string]*record, len(records))
 	for _, r := range records {
 		byID[r.text] = r
@@ -118,7 +133,7 @@ func (s *sending) readAll(ctx context.Context, records []*record) error {
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
 	db := s.Box.db
-	errs := db.Apart(len(records), func(from, to int) error { return s.read(call, records[from:to], byID) })
+	errs := db.Apart(len(records), func(from, to int) error { return s.read(call, records[from:to], whole, byID) })
 	beside := slices.Contains(errs, nil)
 	for i, err := range errs {
 		switch {
@@ -182,16 +197,22 @@ func (s *sending) dropOrphans(ctx context.Context, missing []*record) error {
 }
 
 // read reads some records of a batch.
-func (s *sending) read(ctx context.Context, records []*record, byID map[string]*record) error {
+func (s *sending) read(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
 	b, t := s.Box, s.t.records
-	columns := []string{t.Out(engine.RoleID, "t"), t.Out(engine.RoleCause, "t"), t.Out(engine.RolePayload, "t")}
+	payload := t.Out(engine.RolePayload, "t")
+	size := fmt.Sprintf("coalesce(octet_length(%s), 0)", payload)
+	if !whole {
+		payload = fmt.Sprintf("CASE WHEN %s <= %d THEN %s END", size, smallBody, payload)
+	}
+	columns := []string{t.Out(engine.RoleID, "t"), t.Out(engine.RoleCause, "t"), payload, size}
 	var (
 		id            any
 		to            sql.NullString
 		body, headers []byte
+		length        int64
 		marked        int
 	)
-	dest := []any{&id, &to, &body}
+	dest := []any{&id, &to, &body, &length}
 	if t.Has(engine.RoleHeaders) {
 		columns, dest = append(columns, t.Out(engine.RoleHeaders, "t")), append(dest, &headers)
 	}
@@ -209,7 +230,7 @@ func (s *sending) read(ctx context.Context, records []*record, byID map[string]*
 		if r == nil {
 			return fmt.Errorf("the row %s was not asked for", engine.IDText(id))
 		}
-		r.found, r.marked = true, marked > 0
+		r.found, r.marked, r.size = true, marked > 0, length
 		r.message = settle.Message{
 			To: to.String, Key: r.d.Key, Body: body, Headers: r.d.Headers, CorrelationID: r.d.CorrelationID, Type: r.d.Type, ContentType: r.d.ContentType,
 		}
