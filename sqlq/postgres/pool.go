@@ -223,9 +223,10 @@ func tidy(c *pgx.Conn, why error) error {
 
 // tx implements engine.Tx.
 type tx struct {
-	c      *conn
-	native pgx.Tx
-	shared bool // with a handler
+	c       *conn
+	native  pgx.Tx
+	shared  bool // with a handler
+	handled bool // nothing of ours was sent since
 }
 
 // errTxEnded says that a handler has ended its transaction in a way of its own.
@@ -243,18 +244,29 @@ func (t *tx) open() error {
 	return nil
 }
 
-func (t *tx) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
+func (t *tx) Exec(ctx context.Context, sql string, args ...any) (n int64, err error) {
+	if t.handled {
+		err = t.Batch(ctx, []engine.Step{{SQL: sql, Args: args, Touched: func(touched int64) { n = touched }}})
+		return n, err
+	}
 	if err := t.open(); err != nil {
 		return 0, err
 	}
 	return t.c.Exec(ctx, sql, args...)
 }
 
-func (t *tx) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (t *tx) Query(ctx context.Context, sql string, args ...any) (found engine.Rows, err error) {
 	if err := t.open(); err != nil {
 		return nil, err
 	}
-	return t.c.Query(ctx, sql, args...)
+	if !t.handled {
+		return t.c.Query(ctx, sql, args...)
+	}
+	err = t.asOurselves(ctx, sql, func(head []engine.Step) error {
+		found, err = queryBehind(ctx, t.c.native, head, sql, args)
+		return err
+	})
+	return found, err
 }
 
 func (t *tx) Batch(ctx context.Context, steps []engine.Step) error {
@@ -267,9 +279,12 @@ func (t *tx) Batch(ctx context.Context, steps []engine.Step) error {
 		if err := together(ctx, t.c.native, steps[:1]); err != nil {
 			return err
 		}
-		steps = steps[1:]
+		steps, t.handled = steps[1:], false
 	}
-	return together(ctx, t.c.native, steps)
+	if len(steps) == 0 {
+		return nil
+	}
+	return t.asOurselves(ctx, steps[0].SQL, func(head []engine.Step) error { return together(ctx, t.c.native, steps, head...) })
 }
 
 func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
@@ -322,7 +337,7 @@ func (t *tx) Rollback(ctx context.Context) error {
 }
 
 func (t *tx) Native() any {
-	t.shared = true
+	t.shared, t.handled = true, true
 	delete(t.c.native.PgConn().CustomData(), fixedKey) // a handler may SET what outlives its transaction
 	if t.c.lent != nil {
 		return t.c.lend()
@@ -353,15 +368,19 @@ func (t userTx) Batch(ctx context.Context, steps []engine.Step) error {
 	return together(ctx, t.q, steps)
 }
 
-// together sends steps at once and reads what comes back.
-func together(ctx context.Context, q querier, steps []engine.Step) error {
+// together sends steps at once, behind those of head, and reads what comes back.
+func together(ctx context.Context, q querier, steps []engine.Step, head ...engine.Step) error {
 	if len(steps) == 0 {
 		return nil
 	}
 	var b pgx.Batch
+	queue(&b, head)
 	queue(&b, steps)
 	results := q.SendBatch(ctx, &b)
-	err := read(results, steps, 0)
+	err := read(results, head, -len(head))
+	if err == nil {
+		err = read(results, steps, 0)
+	}
 	if closed := results.Close(); err == nil {
 		err = closed
 	}

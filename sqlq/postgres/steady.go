@@ -66,7 +66,9 @@ func steadied(c *pgx.Conn, steps []engine.Step) []engine.Step {
 }
 
 // HandlerSettings implements engine.Dialect.
-func (dialect) HandlerSettings() []engine.Step { return []engine.Step{{SQL: unsteady}} }
+func (dialect) HandlerSettings() []engine.Step {
+	return []engine.Step{{SQL: unsteady + ", " + noteRole}}
+}
 
 // plainStrings has a backslash in a text be one, which a role may have switched off and the driver relies on.
 func plainStrings(ctx context.Context, c *pgx.Conn) error {

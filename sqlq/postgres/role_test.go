@@ -1,0 +1,85 @@
+package postgres
+
+import (
+	"context"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// roleless makes a role that may do nothing, and returns its name.
+func roleless(t testing.TB, db *DB) string {
+	t.Helper()
+	name := sqltest.One[string](t, &db.db, "SELECT current_schema()") + "_tenant"
+	sqltest.Exec(t, &db.db, "CREATE ROLE "+name)
+	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP ROLE "+name) })
+	return name
+}
+
+// A handler may go on as a role that has no business with the queue: what it did counts, and the next claim is the session's own again.
+func TestAHandlerThatTakesAnotherRole(t *testing.T) {
+	events := func(table *sqlq.Table) {
+		table.Events = map[string][]string{"gone": {"DELETE FROM jobs WHERE id = :id"}}
+	}
+	eachTx(t, events, func(t *testing.T, db *DB, q *Queue, handle register) {
+		withLedger(t, db)
+		tenant := roleless(t, db)
+		sqltest.Publish(t, q, "SET LOCAL ROLE "+tenant, "SET LOCAL ROLE "+tenant, "SET ROLE "+tenant, "SET ROLE "+tenant)
+		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+			if _, err := tx.Exec(ctx, "INSERT INTO ledger VALUES ('"+d.ID+"'); "+string(d.Body)); err != nil {
+				return settle.DeadLetter(err)
+			}
+			if d.ID == "1" || d.ID == "3" {
+				return settle.Event("gone", nil)
+			}
+			return settle.Ack()
+		}, settle.Options{MaxAttempts: 1, DeadLetter: "main.dead"})
+		sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs")
+		require.NoError(t, stop())
+		assert.Equal(t, 4, sqltest.One[int](t, &db.db, "SELECT count(*) FROM ledger"))
+	})
+}
+
+// The role that a session has by a hook of the caller's pool it has after a handler as well.
+func TestARoleOfTheCallersPoolStays(t *testing.T) {
+	h := newHome(t, services.Postgres)
+	db := h.open(t, Options{})
+	newQueue(t, db, sqlq.Standard("jobs", "main"))
+	h.role(t, db, "")
+	tenant := roleless(t, db)
+	config, err := pgxpool.ParseConfig(h.url)
+	require.NoError(t, err)
+	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
+		_, err := c.Exec(ctx, "SET ROLE "+h.schema)
+		return err
+	}
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer pool.Close()
+	wrapped, err := Wrap(pool, Options{})
+	require.NoError(t, err)
+	defer wrapped.Close()
+	q := wrapped.Queue(sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))
+	sqltest.Publish(t, q, "a", "b")
+	roles := make(chan string, 1000)
+	stop := handleTx(t, q, func(ctx context.Context, tx pgx.Tx, _ *settle.Delivery) settle.Outcome {
+		var role string
+		err := tx.QueryRow(ctx, "SELECT current_user").Scan(&role)
+		roles <- role
+		if err == nil {
+			_, err = tx.Exec(ctx, "SET ROLE "+tenant)
+		}
+		return settle.Backoff{}.Outcome(1, err)
+	}, settle.Options{})
+	sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
+	require.NoError(t, stop())
+	assert.Equal(t, []string{h.schema, h.schema}, []string{<-roles, <-roles})
+}
