@@ -68,6 +68,14 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	defer c.Release()
 	native := c.Conn()
 	defer engine.Connected(ctx, func(ctx context.Context) { stop(ctx, native) })()
+	delete(native.PgConn().CustomData(), aloneKey)
+	if err := p.batch(ctx, native, steps); err != nil || !p.durable {
+		return err
+	}
+	return standsAlone(native)
+}
+
+func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
 	if durable, fixed := native.PgConn().CustomData()[fixedKey].(bool); fixed && (durable || !p.durable) {
 		if err := together(ctx, native, steps); err != nil {
 			return errors.Join(commitError(err), tidy(native, err))

@@ -119,6 +119,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	config.ConnConfig.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: cancelPatience}
 	}
+	config.ConnConfig.OnNotice = noteAlone
 	config.AfterConnect = plainStrings
 	users, err := pgxpool.NewWithConfig(context.Background(), config.Copy())
 	if err != nil {
