@@ -218,6 +218,9 @@ func (f *pinnedSet) ended(ctx context.Context, mark sql.NullString) (known *int,
 	vs := s.values()
 	vs.transaction = mark.String
 	_, err = queryOne(ctx, s.queue.db.DB, s.texts.committed.sql, s.texts.committed.args(&vs), &known)
+	if s.queue.db.Refuses(err) { // it was a standby then, and has never heard of the transaction
+		return new(over), nil
+	}
 	return known, err
 }
 

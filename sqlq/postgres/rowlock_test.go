@@ -3,7 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
-	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func rowLock(t *testing.T, o Options) (*DB, *Queue) {
@@ -207,16 +208,30 @@ func TestARefusedSettlement(t *testing.T) {
 	})
 }
 
-// TestACommitThatIsNotAnswered: what the server says of the transaction is what counts.
+// standby asks of a transaction as if it had been another server's, which has had more of them.
+type standby struct{ engine.DB }
+
+func (s standby) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+	if strings.Contains(sql, "pg_xact_status") {
+		args = []any{"1000000000000000000"}
+	}
+	return s.DB.Query(ctx, sql, args...)
+}
+
+// TestACommitThatIsNotAnswered: what the server says of the transaction is what counts. One that was a standby then may never have had it.
 func TestACommitThatIsNotAnswered(t *testing.T) {
-	for _, arrives := range []bool{true, false} {
-		t.Run(fmt.Sprint("arrives ", arrives), func(t *testing.T) {
+	for name, fails := range map[string]struct{ arrives, over bool }{"arrives": {arrives: true}, "is lost": {}, "is lost in a failover": {over: true}} {
+		t.Run(name, func(t *testing.T) {
 			h := newHome(t, "postgres")
 			direct := h.open(t, Options{})
 			table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{})
 			sqltest.Publish(t, newQueue(t, direct, table), "a")
 			line := faults.Proxy(t, h.url)
-			c := sqltest.Open(t, openURL(t, line.URL(), Options{}).Queue(table), settle.Registration{})
+			theirs := openURL(t, line.URL(), Options{})
+			if fails.over {
+				theirs.db.DB = standby{theirs.db.DB}
+			}
+			c := sqltest.Open(t, theirs.Queue(table), settle.Registration{})
 			d := sqltest.Receive(t, c, 1)[0]
 
 			line.Blackhole() // what is sent now is kept, and goes on its way later
@@ -226,7 +241,7 @@ func TestACommitThatIsNotAnswered(t *testing.T) {
 			c.Settle(ctx, batch)
 			require.Error(t, batch[0].Err)
 			require.NotErrorIs(t, batch[0].Err, settle.ErrLeaseLost, "nobody knows yet")
-			if !arrives {
+			if !fails.arrives {
 				line.Sever()
 			}
 			line.Restore()
