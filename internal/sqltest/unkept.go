@@ -1,9 +1,11 @@
 package sqltest
 
 import (
+	"context"
 	"encoding/json"
 	"math"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -53,4 +55,14 @@ func Unkept(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string
 		assert.True(t, settle.IsPermanent(p.Failed[0].Err), "%s: %v", name, err)
 	}
 	return good
+}
+
+// Grows checks that who has refused a message takes it once there is room for it.
+func Grows(t *testing.T, publish func(context.Context, ...settle.Message) error, m settle.Message, grow func()) {
+	t.Helper()
+	err := publish(t.Context(), m)
+	require.Error(t, err)
+	assert.True(t, settle.IsPermanent(settle.PublishErrors(err, 1)[0]), "%v", err)
+	grow()
+	require.Eventually(t, func() bool { return publish(t.Context(), m) == nil }, Deadline, 10*time.Millisecond, "it is refused as before: %v", err)
 }

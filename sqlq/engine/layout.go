@@ -94,7 +94,14 @@ type Layout struct {
 	dead   *deadTable // nil: no dead table
 	leased string     // the LockedUntil column, if the form is another than Lease; empty: there is none
 	among  string     // a condition on the rows t that claims look at, beside all others; empty: none
+	read   time.Time
 }
+
+// readAgain is how long it may take until a publisher sees that a column has more room than it had.
+const readAgain = time.Second
+
+// Old reports whether the table may have changed since it was read. Who refuses a message by the layout reads it again before, if it is.
+func (l *Layout) Old() bool { return time.Since(l.read) >= readAgain }
 
 // Column returns the column of the role; its Name is empty if there is none.
 func (l *Layout) Column(r Role) Column {
@@ -288,7 +295,7 @@ func load(ctx context.Context, db Execer, d Dialect, t Table, source string) (*L
 	if len(columns) == 0 {
 		return nil, refuse(source, "Name", "there is no such table", "make it with CreateTable or with the SQL of Schema, or correct the name")
 	}
-	l := &Layout{Table: t, d: d, found: make(map[string]Column, len(columns))}
+	l := &Layout{Table: t, d: d, read: time.Now(), found: make(map[string]Column, len(columns))}
 	for _, c := range columns {
 		l.found[c.Name] = c
 	}

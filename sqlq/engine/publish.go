@@ -133,26 +133,17 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, se
 	if len(msgs) == 0 {
 		return nil
 	}
-	in, err := q.prepare(ctx, db)
-	if err == nil && !in.layout.Has(RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
-		q.forget() // the column may be there by now
-		in, err = q.prepare(ctx, db)
-	}
-	if err == nil {
-		in, err = q.learnKeys(ctx, db, in, msgs)
-	}
+	in, err := q.prepareFor(ctx, db, msgs)
 	if err != nil {
 		return err
 	}
-	errs := make([]error, len(msgs))
-	rows := make([]outgoing, 0, len(msgs))
-	for i := range msgs {
-		v, err := in.row(q, &msgs[i])
-		if err != nil {
-			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
-			continue
+	rows, errs := in.rows(q, msgs)
+	if len(rows) < len(msgs) && in.layout.Old() {
+		q.forget() // a column may have more room by now
+		if in, err = q.prepareFor(ctx, db, msgs); err != nil {
+			return err
 		}
-		rows = append(rows, outgoing{values: v, err: &errs[i], named: v.id != nil && msgs[i].ID != "", tell: v.unique != nil && msgs[i].Unique.Tell})
+		rows, errs = in.rows(q, msgs)
 	}
 	if len(rows) > 0 {
 		if err := send(ctx, in, rows); err != nil {
@@ -171,6 +162,19 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, se
 		return nil
 	}
 	return all
+}
+
+// prepareFor is prepare for messages that may need what only some do.
+func (q *Queue) prepareFor(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
+	in, err := q.prepare(ctx, db)
+	if err == nil && !in.layout.Has(RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
+		q.forget() // the column may be there by now
+		in, err = q.prepare(ctx, db)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return q.learnKeys(ctx, db, in, msgs)
 }
 
 // prepare reads the table's columns and builds the statements, once. It reads on db, because
@@ -252,6 +256,20 @@ func (l *Layout) dated(row *Insertion) {
 	if c := l.Column(RoleCreatedAt); l.Has(RoleCreatedAt) && !c.Default && !c.ReadOnly {
 		row.Add(l.Q(RoleCreatedAt), l.d.Now(c))
 	}
+}
+
+// rows makes rows of messages. Those that the table cannot carry have an error each instead.
+func (in *inserts) rows(q *Queue, msgs []settle.Message) (rows []outgoing, errs []error) {
+	rows, errs = make([]outgoing, 0, len(msgs)), make([]error, len(msgs))
+	for i := range msgs {
+		v, err := in.row(q, &msgs[i])
+		if err != nil {
+			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
+			continue
+		}
+		rows = append(rows, outgoing{values: v, err: &errs[i], named: v.id != nil && msgs[i].ID != "", tell: v.unique != nil && msgs[i].Unique.Tell})
+	}
+	return rows, errs
 }
 
 // row makes of a message what its row takes.

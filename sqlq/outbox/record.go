@@ -122,6 +122,17 @@ func (b *Box) insertions(ctx context.Context, ex engine.Execer, msgs []settle.Me
 	if err != nil {
 		return nil, nil, nil, err
 	}
+	if steps, of, all, err = b.insertionsInto(t, msgs); !settle.IsPermanent(err) || !t.records.Old() {
+		return steps, of, all, err
+	}
+	b.forget() // a column may have more room by now
+	if t, err = b.open(ctx, ex); err != nil {
+		return nil, nil, nil, err
+	}
+	return b.insertionsInto(t, msgs)
+}
+
+func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (steps []engine.Step, of []int, all []*asked, err error) {
 	for i := range msgs {
 		m := &msgs[i]
 		args, err := b.args(t, m)

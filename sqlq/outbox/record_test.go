@@ -55,6 +55,18 @@ func TestATransactionOutlivesWhatCannotBeRecorded(t *testing.T) {
 	})
 }
 
+// A column that gets more room has it for those who record already.
+func TestAColumnThatGrows(t *testing.T) {
+	onStores(t, []string{inPostgres, inMySQL}, func(t *testing.T, s store) {
+		db, _, log := standard(t, s)
+		db.exec(t, "CREATE TABLE narrow (id varchar(32) PRIMARY KEY, name varchar(10), payload varchar(10))")
+		box := newBox(t, db, outbox.Table{Name: "narrow", ID: "id", To: "name", Payload: "payload"}, log)
+		sqltest.Grows(t, box.Publisher().Publish, settle.Message{To: "more than ten", Body: []byte("1")}, func() {
+			db.exec(t, map[string]string{inPostgres: "ALTER TABLE narrow ALTER name TYPE varchar(50)", inMySQL: "ALTER TABLE narrow MODIFY name varchar(50)"}[s.kind])
+		})
+	})
+}
+
 // What is recorded passes the database's middleware, and is sent as that made it.
 func TestPublishMiddleware(t *testing.T) {
 	eachStore(t, func(t *testing.T, s store) {

@@ -198,6 +198,16 @@ func TestPublishKeepsWhatTheTableCanHold(t *testing.T) {
 	assert.JSONEq(t, `{"a":1}`, string(sqltest.Receive(t, c, 1)[0].Body))
 }
 
+// A column that gets more room has it for publishers that run already.
+func TestColumnsThatGrow(t *testing.T) {
+	t.Parallel()
+	db := fresh(t, Options{})
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	sqltest.Exec(t, &db.db, "CREATE TYPE queues AS ENUM ('main'); ALTER TABLE jobs ALTER queue TYPE queues USING queue::queues, ALTER msg_key TYPE varchar(5)")
+	sqltest.Grows(t, q.Publish, settle.Message{Key: "more than five"}, func() { sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER msg_key TYPE varchar(50)") })
+	sqltest.Grows(t, q.Publish, settle.Message{To: "refunds"}, func() { sqltest.Exec(t, &db.db, "ALTER TYPE queues ADD VALUE 'refunds'") })
+}
+
 // Names are quoted, and groups are data, however long.
 func TestNamesAndGroupsOfAnyKind(t *testing.T) {
 	for _, group := range []string{strings.Repeat("g", 10_000), `'; DROP TABLE jobs; --`, `$1 :group ?`, `\`} {
