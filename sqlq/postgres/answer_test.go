@@ -5,7 +5,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -56,4 +58,16 @@ func TestAnswersThatEndAConnection(t *testing.T) {
 	}
 	answer, _ := dialect{}.Answer(&pgconn.PgError{Code: "55000", Severity: "ERROR"})
 	assert.Equal(t, engine.Refused, answer, "of a statement")
+}
+
+// Behind a pooler that does not follow prepared statements no message is at fault, and the error says what to set.
+func TestAPoolerWithoutPreparedStatements(t *testing.T) {
+	for _, code := range []string{"42P05", "26000"} {
+		err := &pgconn.PgError{Code: code, Severity: "ERROR"}
+		var config *settle.ConfigError
+		require.ErrorAs(t, dialect{}.Explain("postgres", err), &config, code)
+		assert.Contains(t, config.Fix, "max_prepared_statements")
+		answer, _ := dialect{}.Answer(err)
+		assert.NotEqual(t, engine.Refused, answer, code)
+	}
 }

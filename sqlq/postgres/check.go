@@ -49,6 +49,11 @@ func (dialect) Explain(source string, err error) error {
 		return refusal("database", "there is no such database", "correct the name")
 	case strings.HasPrefix(c, "28"):
 		return refusal("database", "the server does not let the user in", "correct user and password, or pg_hba.conf")
+	case c == alreadyPrepared, c == neverPrepared:
+		return &settle.ConfigError{
+			Source: source, Setting: "dsn", Reason: "a pooler hands connections of the server from one client to another, and their prepared statements with them", Err: err, MayPass: true,
+			Fix: "set max_prepared_statements in pgbouncer.ini, for which PgBouncer has to be 1.21 or newer, or add default_query_exec_mode=exec to the DSN",
+		}
 	case c == tooMany:
 		return &settle.ConfigError{
 			Source: source, Setting: "database", Reason: "a limit of connections is reached: the server's, the database's or the user's", Err: err, MayPass: true,

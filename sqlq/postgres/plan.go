@@ -138,14 +138,14 @@ func explain(ctx context.Context, c *pgx.Conn, text string, args int) (*plan, er
 		return nil, err
 	}
 	defer func() {
-		// A prepared statement outlives the transaction. If there is none this is an error, of no matter.
+		// A prepared statement outlives the transaction, and behind a pooler the connection is another's then. If there is none this is an error, of no matter.
+		_, _ = tx.Exec(context.WithoutCancel(ctx), "ROLLBACK TO SAVEPOINT settle_explain; DEALLOCATE settle_explain")
 		_ = tx.Rollback(context.WithoutCancel(ctx))
-		_, _ = c.Exec(context.WithoutCancel(ctx), "DEALLOCATE settle_explain")
 	}()
 	params := strings.Repeat(", NULL", args)
 	for _, s := range []string{
 		"SET LOCAL enable_seqscan = off", "SET LOCAL enable_sort = off", "SET LOCAL enable_incremental_sort = off", "SET LOCAL enable_bitmapscan = off",
-		"SET LOCAL plan_cache_mode = force_generic_plan", "PREPARE settle_explain AS " + text,
+		"SET LOCAL plan_cache_mode = force_generic_plan", "PREPARE settle_explain AS " + text, "SAVEPOINT settle_explain",
 	} {
 		if _, err := tx.Exec(ctx, s); err != nil {
 			return nil, err

@@ -300,3 +300,18 @@ func TestRequestsToCancelAreFoundByAnIndex(t *testing.T) {
 		require.NoError(t, sqltest.Settle(c, d, ack))
 	})
 }
+
+// A plan leaves nothing prepared on its connection, which may be another's next.
+func TestAPlanLeavesNothingBehind(t *testing.T) {
+	db := fresh(t, Options{})
+	c, err := db.pool.Acquire(t.Context())
+	require.NoError(t, err)
+	defer c.Release()
+	_, err = explain(t.Context(), c.Conn(), "SELECT 1 + $1::int", 1)
+	require.NoError(t, err)
+	_, err = explain(t.Context(), c.Conn(), "SELECT 1 + $1::int", 2)
+	require.Error(t, err)
+	var left int
+	require.NoError(t, c.QueryRow(t.Context(), "SELECT count(*) FROM pg_prepared_statements WHERE name = 'settle_explain'").Scan(&left))
+	assert.Zero(t, left)
+}
