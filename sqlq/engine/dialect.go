@@ -71,6 +71,8 @@ type Dialect interface {
 	Once(l *Layout, row, hold *Insertion) []string
 	// KeepsApart reports whether a unique index over the key columns, in any order, keeps all rows apart that have a key.
 	KeepsApart(ctx context.Context, db Execer, l *Layout) (bool, error)
+	// Keyless says why the database takes no message with a key, though the index is there; empty: it does.
+	Keyless(ctx context.Context, db Execer, l *Layout) (reason string, err error)
 	// Expire deletes up to :limit rows of :hold_group whose RetryAfter has come.
 	Expire(l *Layout) string
 	// Purge deletes up to :limit rows processed more than :before microseconds ago.

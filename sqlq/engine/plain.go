@@ -83,6 +83,9 @@ func (Plain) HeldLocks() string { return "" }
 // ReusesNames implements [Server].
 func (Plain) ReusesNames() bool { return false }
 
+// Keyless implements [Dialect].
+func (Plain) Keyless(context.Context, Execer, *Layout) (reason string, err error) { return "", nil }
+
 // Savepoint implements [Dialect].
 func (Plain) Savepoint(name string) (set, back, let string) {
 	return "SAVEPOINT " + name, "ROLLBACK TO SAVEPOINT " + name, "RELEASE SAVEPOINT " + name

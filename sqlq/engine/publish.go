@@ -50,6 +50,9 @@ func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 				todo = again
 				continue
 			case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit is refused
+				if answer, reason := q.db.answer(err); answer == SetUp && reason != "" {
+					q.forget() // the table may be another than it was
+				}
 				for i := range todo { // not those that an earlier turn has committed
 					todo[i].fail(err)
 				}

@@ -197,6 +197,12 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 			with.keyless = fmt.Errorf("no unique index is over %s alone: run what Diff returns", strings.Join(l.KeyColumns(), " and "))
 			return &with, nil
 		}
+		if reason, err := l.d.Keyless(ctx, db, l); err != nil {
+			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("looking for what refuses unique keys: %w", err))
+		} else if reason != "" {
+			with.keyless = errors.New(reason)
+			return &with, nil
+		}
 		if with.once, err = l.once(); err != nil {
 			return nil, err
 		}

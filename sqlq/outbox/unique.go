@@ -36,6 +36,14 @@ func (t *tables) keys(ctx context.Context, ex engine.Execer, d engine.Dialect, r
 		t.keyless = fmt.Errorf("table %q has no unique index over %s and %s: make it", t.side.Name, t.side.Group, uniqueColumn)
 		return nil
 	}
+	reason, err := d.Keyless(ctx, ex, t.side)
+	if err != nil {
+		return err
+	}
+	if reason != "" {
+		t.keyless = errors.New(reason)
+		return nil
+	}
 	t.keyed = &keyed{
 		waiting: t.side.Once(side, false), timed: t.side.Once(side, true),
 		record: record.Select(fmt.Sprintf("FROM %s AS t WHERE t.%s = %s", t.side.Ref(), t.side.Q(engine.RoleID), t.side.In(engine.RoleID, ":id"))),

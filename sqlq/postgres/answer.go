@@ -115,6 +115,9 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 		reason = fmt.Sprintf("a missing right (%s, %s)", e.Message, reason)
 	}
 	a, named := answerOf(e.Code)
+	if e.Code == unsupported && e.Routine != "RevalidateCachedQuery" {
+		a = engine.SetUp // of a table of another kind, or with a rule
+	}
 	if !named {
 		reason = ""
 	}
@@ -131,9 +134,10 @@ func over(e *pgconn.PgError) bool {
 }
 
 const (
-	noRight = "42501"
-	tooMany = "53300" // connections, of the server, the database or the user
-	closed  = "55000" // where a connection is refused: the database takes none
+	noRight     = "42501"
+	tooMany     = "53300" // connections, of the server, the database or the user
+	unsupported = "0A000" // also a plan that is out of date
+	closed      = "55000" // where a connection is refused: the database takes none
 	// Prepared statements that another client of a pooler has made, or that were made on another connection of the server.
 	alreadyPrepared, neverPrepared = "42P05", "26000"
 )
@@ -141,8 +145,8 @@ const (
 // answerOf is what a code alone tells, and whether it can be about a row.
 func answerOf(code string) (a engine.Answer, ofRow bool) {
 	switch code {
-	case "0A000", "55006", "55P03", readOnly, "25P02", "25P03", "25P04", neverPrepared:
-		return engine.Away, true // 0A000 and the last: a plan that is out of date is made anew
+	case unsupported, "55006", "55P03", readOnly, "25P02", "25P03", "25P04", neverPrepared:
+		return engine.Away, true // the first, mostly, and the last: a plan that is out of date is made anew
 	case noRight, "42P01", "42703", "42883", "42704", "42P02", "42601":
 		return engine.SetUp, true
 	case tooMany, alreadyPrepared:

@@ -71,3 +71,11 @@ func TestAPoolerWithoutPreparedStatements(t *testing.T) {
 		assert.NotEqual(t, engine.Refused, answer, code)
 	}
 }
+
+// What the server does not support it never will for this table, but for a plan that is out of date, which is made anew.
+func TestWhatTheServerDoesNotSupport(t *testing.T) {
+	for routine, want := range map[string]engine.Answer{"RevalidateCachedQuery": engine.Away, "RewriteQuery": engine.SetUp, "CheckSelectLocking": engine.SetUp} {
+		answer, _ := dialect{}.Answer(&pgconn.PgError{Code: "0A000", Severity: "ERROR", Routine: routine})
+		assert.Equal(t, want, answer, routine)
+	}
+}

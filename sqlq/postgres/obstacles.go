@@ -136,14 +136,18 @@ func (k *look) rules(ctx context.Context) error {
 	found, err := all(ctx, k.c, pgx.RowToStructByPos[rule], `SELECT r.rulename::text, c.oid::regclass::text, CASE r.ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END, r.is_instead,
 			r.ev_type = '3' AND c.oid = to_regclass($1::text)
 		FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class
-		WHERE r.ev_enabled IN ('O', 'A') AND (c.oid = to_regclass($1::text) AND (r.ev_type = '2' OR r.ev_type = '4' AND $3 OR r.ev_type = '3' AND r.is_instead AND `+childless("$1::text")+`)
+		WHERE r.ev_enabled IN ('O', 'A') AND (c.oid = to_regclass($1::text) AND (r.ev_type = '2' OR r.ev_type = '4' AND $3 OR r.ev_type = '3' AND (r.is_instead AND `+childless("$1::text")+` OR NOT r.is_instead AND $4))
 			OR c.oid = to_regclass($2::text) AND r.ev_type = '3')`,
-		k.l.Ref(), k.dead(), k.l.Deletes())
+		k.l.Ref(), k.dead(), k.l.Deletes(), k.l.Has(engine.RoleUnique))
 	if err != nil {
 		return err
 	}
 	for _, r := range found {
 		what := fmt.Sprintf("rule %q ON %s of table %s", r.Name, r.Event, r.Table)
+		if r.Publishes && !r.Instead {
+			k.note("%s does something as well, and PostgreSQL takes no message with a unique key in such a table; use a trigger instead", what)
+			continue
+		}
 		if r.Publishes {
 			k.weak = append(k.weak, k.l.Swallows(k.source, what+" does something else instead"))
 			continue

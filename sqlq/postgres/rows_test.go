@@ -208,6 +208,29 @@ func TestColumnsThatGrow(t *testing.T) {
 	sqltest.Grows(t, q.Publish, settle.Message{To: "refunds"}, func() { sqltest.Exec(t, &db.db, "ALTER TYPE queues ADD VALUE 'refunds'") })
 }
 
+// A table with a rule takes no message with a unique key. That one is refused by the rule's name, also by who publishes since before, and the others go.
+func TestARuleThatRefusesUniqueKeys(t *testing.T) {
+	t.Parallel()
+	db := fresh(t, Options{})
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	publish := func(key string) error {
+		return q.Publish(t.Context(), settle.Message{}, settle.Message{Unique: settle.Unique{Key: key}}, settle.Message{})
+	}
+	require.NoError(t, publish("a"))
+	sqltest.Exec(t, &db.db, "CREATE TABLE log (id bigint); CREATE RULE log AS ON INSERT TO jobs DO ALSO INSERT INTO log VALUES (1)")
+	require.Error(t, publish("b"), "which has the table read again")
+	for _, key := range []string{"b", "c"} {
+		var refused *settle.PublishError
+		require.ErrorAs(t, publish(key), &refused)
+		require.Len(t, refused.Failed, 1)
+		assert.Equal(t, 1, refused.Failed[0].Index)
+		assert.True(t, settle.IsPermanent(refused.Failed[0].Err))
+		assert.ErrorContains(t, refused.Failed[0].Err, `a rule such as "log" ON INSERT`)
+	}
+	assert.Equal(t, 3+4, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), ""), `rule "log" ON INSERT of table jobs`)
+}
+
 // Names are quoted, and groups are data, however long.
 func TestNamesAndGroupsOfAnyKind(t *testing.T) {
 	for _, group := range []string{strings.Repeat("g", 10_000), `'; DROP TABLE jobs; --`, `$1 :group ?`, `\`} {

@@ -59,6 +59,21 @@ func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layou
 	return kept, errors.Join(err, rows.Err(), rows.Close())
 }
 
+// Keyless implements engine.Dialect. The server takes no ON CONFLICT for a table with a rule of these kinds, and of those ON UPDATE not even if they are off.
+func (dialect) Keyless(ctx context.Context, db engine.Execer, l *engine.Layout) (reason string, err error) {
+	rows, err := db.Query(ctx, `SELECT rulename::text, CASE ev_type WHEN '2' THEN 'UPDATE' ELSE 'INSERT' END FROM pg_rewrite
+		WHERE ev_class = to_regclass($1::text) AND (ev_type = '2' OR ev_type = '3' AND ev_enabled IN ('O', 'A')) ORDER BY 1 LIMIT 1`, l.Ref())
+	if err != nil {
+		return "", err
+	}
+	if rows.Next() {
+		var rule, event string
+		err = rows.Scan(&rule, &event)
+		reason = fmt.Sprintf("PostgreSQL takes none in a table with a rule such as %q ON %s: use a trigger instead", rule, event)
+	}
+	return reason, errors.Join(err, rows.Err(), rows.Close())
+}
+
 // Expire implements engine.Dialect.
 func (dialect) Expire(l *engine.Layout) string {
 	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(SELECT t.%s FROM %s AS t WHERE t.%s = %s AND t.%s IS NOT NULL AND t.%s <= %s LIMIT %s%s))",
