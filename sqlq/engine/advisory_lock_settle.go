@@ -57,6 +57,7 @@ func (f *advisoryLock) settleOn(ctx context.Context, pin *pinned, todo []*job) {
 		case err == nil, isGone(err):
 		case s.queue.db.Answered(err):
 			f.putOff(ctx, pin, j, err)
+		case ctx.Err() != nil && !unknown(err) && f.lives(ctx, pin): // there was no time left for it, and it is asked for again
 		default:
 			lost = append(lost, j)
 			pin.unsure = pin.unsure || unknown(err)
@@ -97,12 +98,36 @@ func (f *advisoryLock) unlocked(pin *pinned, all bool, err error) {
 	f.lose(pin, err)
 }
 
-// putOff puts a row off and then gives its lock back, so that nobody has it before.
+// lives reports whether a connection still has its locks.
+func (f *advisoryLock) lives(ctx context.Context, pin *pinned) bool {
+	f.ping(ctx, pin)
+	return pin.dead == nil
+}
+
+// putOff puts a row off and then gives its lock back, so that nobody has it before. If the server takes that from nobody now, such as while somebody has the
+// table locked, the row keeps its lock, and the runtime asks again.
 func (f *advisoryLock) putOff(ctx context.Context, pin *pinned, j *job, why error) {
-	j.s.Err = f.s.putOff(ctx, j.row, why)
-	if given := errors.Is(why, errSwallowed) && !(f.s.transactional && f.s.event(j) == eventAck); given || pin.dead != nil {
+	s, r := f.s, j.row
+	undone := s.transactional && s.event(j) == eventAck // what its handler wrote
+	var told error
+	failed := s.patiently(ctx, func(ctx context.Context) (err error) {
+		told, err = s.tryPutOff(ctx, s.run.run, r, why)
+		return err
+	})
+	r.owed, j.s.Err = nil, told
+	if given := errors.Is(why, errSwallowed) && !undone; given || pin.dead != nil {
 		return // it went with the commit that changed nothing
 	}
+	if failed != nil && s.away(failed) {
+		if undone {
+			r.owed = why
+		}
+		s.quarantine.forget(r.id)
+		s.fail([]*job{j}, failed)
+		return
+	}
+	ctx, cancel := afterwards(ctx)
+	defer cancel()
 	unlocked := 0
 	err := pin.conn.Batch(ctx, f.unlocks(f.locksOf(j), &unlocked))
 	f.unlocked(pin, unlocked == 1, err)
@@ -111,6 +136,10 @@ func (f *advisoryLock) putOff(ctx context.Context, pin *pinned, j *job, why erro
 // settleAck makes an ack true in its handler's transaction. If that is refused, what the handler wrote is undone, and the message comes
 // again later, at no cost in attempts.
 func (f *advisoryLock) settleAck(ctx context.Context, pin *pinned, j *job) {
+	if why := j.row.owed; why != nil {
+		f.putOff(ctx, pin, j, why)
+		return
+	}
 	s, one, tx, unlocked := f.s, []*job{j}, pin.tx, 0
 	pin.tx = nil
 	open, refused, err := s.ackTx(ctx, tx, j, false, f.unlocks(f.locksOf(j), &unlocked)...)

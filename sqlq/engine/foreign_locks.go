@@ -51,6 +51,11 @@ func (s *settler) patiently(ctx context.Context, do func(context.Context) error)
 	return s.briefly(ctx, time.Until(end)/3, do)
 }
 
+// afterwards returns a context for what has to be done whether or not there was time for a settlement: taking back what it did, and giving back a lock.
+func afterwards(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), pingTimeout)
+}
+
 // waited reports whether a statement ended with err because of a lock of somebody else's.
 func (s *core) waited(err error) bool {
 	d, ok := s.queue.db.Dialect.(Server)

@@ -27,6 +27,7 @@ func (rowLockForm) build(b *builder) {
 		b.countHeld = b.make("", l.update(l.next()))
 	}
 	b.savepoint, b.rollbackTo, _ = b.server.Savepoint("settle_handler")
+	b.attempt, b.undoAttempt, _ = b.server.Savepoint("settle_attempt")
 }
 
 func (rowLockForm) rules(_ *Table, r settle.Registration) rules {

@@ -81,6 +81,7 @@ type texts struct {
 	heldLocks                   *statement // of the advisory form; nil: none
 	committed                   *statement
 	savepoint, rollbackTo       string // behind the claim of a row lock, and back to there
+	attempt, undoAttempt        string // the same for what is tried in its transaction
 
 	putOff     []*statement // the first that the database takes puts a row off, see putoff.go
 	peek, hold []*statement // the ids of rows that a claim would look at, see scope.go
