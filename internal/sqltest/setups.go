@@ -104,7 +104,7 @@ func TakesNoAcks(t *testing.T, db *engine.Database, q settle.Publisher, theirs *
 	take()
 	Publish(t, q, make([]string, all)...)
 	require.Eventually(t, func() bool { return told.Load() > 3 }, Deadline, time.Millisecond, "it is tried on")
-	assert.Less(t, begun.Load(), int64(all/2), "only what was claimed before it was known")
+	assert.Less(t, begun.Load(), int64(all*2/3), "only what was claimed before it was known")
 	now := rt.Status()[0]
 	assert.Equal(t, settle.StateRefused, now.State)
 	var config *settle.ConfigError

@@ -39,9 +39,13 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if err := s.waitForAcks(ctx); err != nil {
 			return 0, err
 		}
+		most, err := s.trial(ctx, len(buf))
+		if err != nil {
+			return 0, err
+		}
 		s.expire(ctx)
 		s.idleWait.unlessLooking(s.sleeper.clear) // who looks may not have seen yet what it is told of
-		rows, err := s.claims.claim(ctx, len(buf))
+		rows, err := s.claims.claim(ctx, most)
 		if seen == untold && len(rows) > 0 {
 			s.queue.db.found(s.shared)
 		}

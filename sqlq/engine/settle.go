@@ -17,6 +17,7 @@ type settler struct {
 	passed  atomic.Int64 // settlements and renewals that the database took
 	careful atomic.Bool  // a settlement was refused: row locks have a savepoint from then on
 	ackless atomic.Bool  // the database takes no acknowledgement, whatever the row
+	unacked unacked      // the same, as far as shows
 }
 
 // settleTogether settles rows in one transaction. A row that the database does not take does not keep the

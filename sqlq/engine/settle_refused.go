@@ -77,6 +77,9 @@ func (t *texts) tells(e event) bool {
 func (s *settler) refused(j *job, err error) {
 	r, passed := j.row, s.passed.Load()+1
 	answer, reason := s.queue.db.answer(err)
+	if a := j.s.Verdict.Action; (a == settle.ActionAck || a == settle.ActionDrop) && s.ofSetUp(err) {
+		s.unacked.add(r.id, err) // soon, as claims go on meanwhile
+	}
 	switch {
 	case settle.IsRefused(err):
 		j.s.Err = err

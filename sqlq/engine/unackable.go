@@ -2,13 +2,18 @@ package engine
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
 )
 
-// This file is about a database that lets rows be claimed, and none be acknowledged: a right that only that needs is gone, or a table that a trigger writes to. Handlers would go on with
-// work whose end cannot be written, so nothing is claimed until it is back.
+// This file is about a database that lets rows be claimed, and none be acknowledged: a right that only that needs is gone, or a table that a trigger names. Handlers would go on with
+// work whose end cannot be written, so nothing is claimed until it is back. What only a trigger needs for each row shows by the acknowledgements alone:
+// none goes any more. Then one row is claimed at a time, with growing pauses, until one goes.
 
 const (
 	firstAckPause   = 100 * time.Millisecond // between two looks whether acknowledgements are taken again
@@ -55,22 +60,33 @@ func (s *settler) tryAcks(ctx context.Context) error {
 
 // blameNoRow has deliveries kept, as those are that the database refuses, if it takes no acknowledgement at all.
 func (s *consumer) blameNoRow(ctx context.Context, jobs []job) {
-	asked := false
+	asked, all := false, false
 	for i := range jobs {
 		j := &jobs[i]
-		if a := j.s.Verdict.Action; a != settle.ActionAck && a != settle.ActionDrop || j.s.Err == nil || !s.ofSetUp(j.s.Err) {
+		if a := j.s.Verdict.Action; a != settle.ActionAck && a != settle.ActionDrop {
 			continue
 		}
-		if !asked && !s.takesNoAck(ctx, j.s.Err) {
-			return
+		if j.s.Err == nil {
+			s.unacked.clear()
 		}
-		asked = true
+		if j.s.Err == nil || !s.ofSetUp(j.s.Err) {
+			continue
+		}
+		if !asked {
+			asked, all = true, s.takesNoAck(ctx, j.s.Err)
+		}
+		if !all {
+			if !isGone(j.s.Err) {
+				s.unacked.add(j.row.id, j.s.Err)
+			}
+			continue
+		}
 		if !settle.IsRefused(j.s.Err) && !isGone(j.s.Err) && !settle.IsPermanent(j.s.Err) {
 			_, reason := s.queue.db.answer(j.s.Err)
 			j.s.Err = &settle.RefusedError{Reason: reason, Err: j.s.Err}
 		}
 	}
-	if asked {
+	if all {
 		s.sleeper.look() // who waits for rows tells of it
 	}
 }
@@ -83,6 +99,7 @@ func (s *consumer) waitForAcks(ctx context.Context) error {
 		cancel()
 		if err == nil {
 			s.ackless.Store(false)
+			s.unacked.clear()
 			break
 		}
 		if none := s.claims.probe(ctx); s.queue.db.Answered(none) { // nor is any claimed
@@ -99,4 +116,97 @@ func (s *consumer) waitForAcks(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// unacked are rows whose acknowledgements the database has refused as it may refuse every row's, since it took one last.
+type unacked struct {
+	some atomic.Bool // there are rows: who has none pays no more than a look at this
+
+	mu    sync.Mutex // guards what follows
+	ids   map[any]struct{}
+	why   error // the last was refused
+	next  time.Time
+	pause time.Duration // from one claim that tries to the next; 0: none has
+}
+
+func (u *unacked) add(id any, why error) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.why = why
+	if len(u.ids) == maxAlike {
+		return
+	}
+	if u.ids == nil {
+		u.ids = make(map[any]struct{})
+	}
+	u.ids[mapKey(id)] = struct{}{}
+	u.some.Store(true)
+}
+
+func (u *unacked) clear() {
+	if !u.some.Load() {
+		return
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	clear(u.ids)
+	u.pause = 0
+	u.some.Store(false)
+}
+
+// turn returns why no acknowledgement goes, nil if that is not so, and how long it is until one more row is tried: 0 for who is to do it.
+func (u *unacked) turn() (why error, wait time.Duration) {
+	if !u.some.Load() {
+		return nil, 0
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if len(u.ids) < maxAlike {
+		return nil, 0
+	}
+	if u.pause == 0 {
+		u.pause = firstAckPause
+		u.next = time.Now().Add(u.pause)
+	}
+	if wait = time.Until(u.next); wait <= 0 {
+		u.pause = min(2*u.pause, longestAckPause)
+		u.next = time.Now().Add(u.pause)
+	}
+	return u.why, max(wait, 0)
+}
+
+// trial returns how many rows a claim takes, of most that it may. While no acknowledgement goes that is one, after a wait in which it is told why.
+func (s *consumer) trial(ctx context.Context, most int) (int, error) {
+	for {
+		why, wait := s.unacked.turn()
+		if why == nil {
+			return most, nil
+		}
+		if wait == 0 {
+			return 1, nil
+		}
+		_, reason := s.queue.db.answer(why)
+		config := refuse(s.source, "database", fmt.Sprintf("%d messages, one after the other, could not be acknowledged because of %s, so that handlers get one at a time", maxAlike, reason),
+			"mend that, or give it the right that it lacks")
+		config.Err = innermost(why)
+		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: config})
+		select {
+		case <-s.stopped:
+			return 0, errStopped
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		case <-time.After(min(wait, time.Second)):
+		}
+	}
+}
+
+// innermost is what the database said, without the row that it was said of.
+func innermost(err error) error {
+	for {
+		inner := errors.Unwrap(err)
+		if inner == nil {
+			return err
+		}
+		err = inner
+	}
 }

@@ -144,6 +144,22 @@ func TestARoleThatMayClaimAndNotAcknowledge(t *testing.T) {
 	}
 }
 
+// An archive that is gone, and that a trigger writes to, stops the consumer like a right that it lacks, though an acknowledgement of no row goes.
+func TestATriggerThatRefusesEveryAck(t *testing.T) {
+	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // under a lease no handler runs again for that
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := fresh(t, Options{})
+			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), form))
+			sqltest.Exec(t, &db.db, "CREATE TABLE archive (LIKE jobs)")
+			sqltest.Exec(t, &db.db, "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO archive SELECT OLD.*; RETURN NULL; END $$")
+			sqltest.Exec(t, &db.db, "CREATE TRIGGER keep AFTER DELETE ON jobs FOR EACH ROW EXECUTE FUNCTION keep()")
+			sqltest.TakesNoAcks(t, &db.db, q, q.Queue,
+				func() { sqltest.Exec(t, &db.db, "ALTER TABLE archive RENAME TO elsewhere") }, func() { sqltest.Exec(t, &db.db, "ALTER TABLE elsewhere RENAME TO archive") })
+		})
+	}
+}
+
 // A table whose ids get another type refuses the acknowledgements of those that had it before, and all claims: it is read anew.
 func TestATableWhoseIDsChangeTheirType(t *testing.T) {
 	t.Parallel()
