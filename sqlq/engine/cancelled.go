@@ -126,5 +126,8 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row) {
 			gone = append(gone, r)
 		}
 	}
+	if len(gone) > 0 && s.unseen(ctx) != nil {
+		return nil
+	}
 	return gone
 }

@@ -19,6 +19,7 @@ type consumer struct {
 	round    *round // looks at the table while there is nothing to do; nil: the consumer does so itself
 	idleWait idleWait
 	settled  chan struct{} // a token once a row is no longer in work
+	sawAt    time.Time     // when it last made sure that it sees the rows; of who idles
 	stopOnce sync.Once
 }
 
@@ -50,7 +51,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			s.queue.db.found(s.shared)
 		}
 		if err == nil && len(rows) == 0 && seen != nothing {
-			rows, err = s.claims.claimSuspects(ctx, len(buf))
+			rows, err = s.claims.claimSuspects(ctx, most)
 		}
 		if err == nil && s.txs != nil && len(rows) > 0 {
 			err = s.txs.beginTx(ctx, rows[0])
@@ -139,6 +140,9 @@ func (s *consumer) idle(ctx context.Context, tried bool) (sight, error) {
 	}
 	for slept := false; ; slept = true {
 		s.expire(ctx)
+		if s.looksAgain() {
+			endUnseen([]*consumer{s})
+		}
 		next, later, err := s.due(ctx, slept)
 		if err != nil {
 			return nothing, s.broken(ctx, "looking for the next row", err)

@@ -19,6 +19,7 @@ type core struct {
 	texts         *texts
 	fixed         values   // what every statement of the session may name, but for the time
 	transactional bool     // handlers have transactions
+	filtered      bool     // the database may hide rows from it, which was told
 	rules         rules    // of the form
 	grave         queueKey // where dead letters lie; zero: there are none
 	holder        holder

@@ -116,8 +116,12 @@ func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (
 			return nil, err
 		}
 	}
+	hidden, _, err := q.hides(ctx)
+	if err != nil {
+		return nil, q.db.Dialect.Explain(q.name, err)
+	}
 	c := &core{
-		queue: q, source: q.name, reg: r, layout: l, texts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.db.DB,
+		queue: q, source: q.name, reg: r, layout: l, texts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.db.DB, filtered: hidden != "",
 		fixed:      values{group: q.table.GroupValue, lease: micros(l.lease()), dead: deadName(r.DeadLetter)},
 		quarantine: shared.quarantines.queue(q.key), epoch: time.Now(), stopped: make(chan struct{}),
 		movement: movement{turn: make(chan struct{}, 1), last: time.Now()},

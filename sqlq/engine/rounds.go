@@ -107,6 +107,7 @@ func (r *round) run(ctx context.Context) {
 		if time.Since(tidied) >= expireAfter*r.db.Poll { // before it looks, a consumer deletes what held its keys
 			tidied = time.Now()
 			stirring = append(stirring, r.stirring(idle, 0, HoldGroup)...)
+			endUnseen(idle)
 		}
 		for _, c := range stirring {
 			c.sleeper.look()

@@ -171,6 +171,11 @@ func (f *rowLock) committedNow(ctx context.Context, pin *pinned, todo []*job) {
 	f.s.conclude(ctx, todo)
 	f.s.putOffRefused(ctx, todo)
 	f.forgetUncounted(todo)
+	for _, j := range todo {
+		if j.s.Err != nil { // should it be asked for again, nothing holds the row any more
+			f.markDead(pin, j.s.Err)
+		}
+	}
 	f.release(pin)
 }
 

@@ -184,6 +184,9 @@ func (s *core) vanished(ctx context.Context, r *row) (bool, error) {
 	vs := s.valuesOf(r)
 	var n int
 	_, err := queryOne(s.bound(ctx), s.queue.db.DB, s.texts.present.sql, s.texts.present.args(&vs), &n)
+	if err == nil && n == 0 {
+		err = s.unseen(ctx)
+	}
 	return err == nil && n == 0, err
 }
 

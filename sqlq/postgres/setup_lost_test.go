@@ -144,6 +144,65 @@ func TestARoleThatMayClaimAndNotAcknowledge(t *testing.T) {
 	}
 }
 
+// Row level security that is switched on under a consumer hides its rows in silence. That is told, and work goes on once they are seen again.
+func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
+	const on, off = "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY", "ALTER TABLE jobs DISABLE ROW LEVEL SECURITY"
+	open := func(t *testing.T, change func(*sqlq.Table)) (db *DB, q, theirs *Queue) {
+		t.Parallel()
+		h := newHome(t, services.Postgres)
+		db = h.open(t, Options{})
+		table := sqlq.Standard("jobs", "main")
+		change(&table)
+		q = newQueue(t, db, table)
+		return db, q, openURL(t, h.role(t, db, ""), Options{Poll: 10 * time.Millisecond}).Queue(table)
+	}
+	t.Run("while there is nothing to do", func(t *testing.T) {
+		db, q, theirs := open(t, func(*sqlq.Table) {})
+		sqltest.Regains(t, &db.db, q, theirs, func() { sqltest.Exec(t, &db.db, on) }, func() { sqltest.Exec(t, &db.db, off) })
+	})
+	t.Run("in a table of one queue", func(t *testing.T) {
+		db, _, theirs := open(t, func(t *sqlq.Table) { t.Group, t.GroupValue = "", "" })
+		lost := make(chan error, 10)
+		c := sqltest.Open(t, theirs, settle.Registration{Notify: func(n settle.Notice) {
+			if n.Kind == settle.NoticeLost {
+				lost <- n.Err
+			}
+		}})
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			_, _ = c.Receive(t.Context(), make([]*settle.Delivery, 1))
+		}()
+		sqltest.Exec(t, &db.db, on)
+		select {
+		case err := <-lost:
+			require.ErrorContains(t, err, "row level security")
+		case <-time.After(deadline):
+			require.Fail(t, "it is not told")
+		}
+		require.NoError(t, c.Stop(t.Context()))
+		<-ended
+	})
+	for _, form := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{}} { // nobody can switch it on while rows are locked
+		t.Run(fmt.Sprintf("while there is work, %T", form), func(t *testing.T) {
+			db, q, theirs := open(t, func(t *sqlq.Table) { *t = sqltest.In(*t, form) })
+			sqltest.Publish(t, q, "a")
+			c := sqltest.Open(t, theirs, settle.Registration{})
+			d := sqltest.Receive(t, c, 1)[0]
+			sqltest.Exec(t, &db.db, on)
+			err := sqltest.Settle(c, d, ack)
+			require.Error(t, err)
+			require.NotErrorIs(t, err, settle.ErrCancelled, "the message is there")
+			sqltest.Exec(t, &db.db, off)
+			if !sqltest.Leased(q.Table()) { // its lock went with the settlement
+				d = sqltest.Receive(t, c, 1)[0]
+			}
+			require.NoError(t, sqltest.Settle(c, d, ack))
+			require.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+		})
+	}
+}
+
 // An archive that is gone, and that a trigger writes to, stops the consumer like a right that it lacks, though an acknowledgement of no row goes.
 func TestATriggerThatRefusesEveryAck(t *testing.T) {
 	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // under a lease no handler runs again for that
