@@ -231,7 +231,7 @@ func (q *Queue) forget() {
 func (l *Layout) insertion(withID, expires bool) *Insertion {
 	row := &Insertion{Into: l.Ref()}
 	add := func(r Role, expr string) {
-		if l.Has(r) {
+		if l.Has(r) && !l.Column(r).ReadOnly {
 			row.Add(l.Q(r), expr)
 		}
 	}
@@ -307,6 +307,9 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 		if !l.Has(RoleKey) {
 			return v, errors.New("it has a Key, and the table has no Key column")
 		}
+		if l.Column(RoleKey).ReadOnly {
+			return v, errors.New("it has a Key, and the table computes that by itself")
+		}
 		v.key = m.Key
 	} else {
 		v.key = l.Column(RoleKey).none()
@@ -315,7 +318,7 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 		return v, err
 	}
 	kept := *m // what of it goes among the headers
-	if column := l.Column(RoleID); l.d.TakesID(column) {
+	if column := l.Column(RoleID); l.d.TakesID(column) && !column.ReadOnly {
 		kept.ID = ""
 		if m.ID != "" {
 			v.id = m.ID
@@ -334,6 +337,9 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 		return v, errors.New("it has Headers, an ID, a CorrelationID or a Type, and the table has no Headers column")
 	case v.headers == nil && l.Column(RoleHeaders).NotNull:
 		v.headers = "{}"
+	}
+	if len(m.Body) > 0 && l.Column(RolePayload).ReadOnly {
+		return v, errors.New("it has a Body, and the table computes that by itself")
 	}
 	v.payload = l.d.Body(l.Column(RolePayload), m.Body)
 	for _, part := range [...]struct {

@@ -109,7 +109,7 @@ func (l *Layout) hold() *Insertion {
 	}
 	row.Add(l.Q(RoleGroup), l.In(RoleGroup, ":hold_group"))
 	row.Add(l.Q(RoleRetryAfter), l.d.Later(l.Column(RoleRetryAfter), ":hold_for"))
-	if l.Has(RolePayload) {
+	if l.Has(RolePayload) && !l.Column(RolePayload).ReadOnly {
 		row.Add(l.Q(RolePayload), l.In(RolePayload, l.d.Literal("null"))) // which is JSON, too
 	}
 	row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
