@@ -93,7 +93,8 @@ type Dialect interface {
 	// AddColumn returns the statements that add the column of a role to a table that is in use. They keep nobody waiting for longer
 	// than a moment, whatever the table has.
 	AddColumn(t *Table, r Role) []string
-	// AddIndex returns the statement that gives a table that is in use an index, and whether that cannot be in a transaction.
+	// AddIndex returns the statement that gives a table that is in use an index, and whether that cannot be in a transaction. Empty: the
+	// table cannot have it.
 	AddIndex(l *Layout, i *Index) (text string, alone bool)
 	// DropIndex returns the statement that takes the index away again.
 	DropIndex(t *Table, i *Index) string

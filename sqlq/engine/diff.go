@@ -110,8 +110,9 @@ func (db *Database) unindexed(ctx context.Context, t *Table, l *Layout, source s
 		case taken: // by one of other columns, or one that was never finished
 			all = append(all, d.DropIndex(t, &i))
 		}
-		add, _ := d.AddIndex(whole, &i)
-		all = append(all, add)
+		if add, _ := d.AddIndex(whole, &i); add != "" {
+			all = append(all, add)
+		}
 	}
 	return all, nil
 }

@@ -40,6 +40,8 @@ type Column struct {
 	AsText bool // bytes that are an ID come and go as text: \x and their hexadecimal digits
 
 	Labels []string // all values that a column of an enumerated type takes
+
+	Parted bool // its table lies in partitions
 }
 
 // Kind is how the values of a column are handled.

@@ -104,8 +104,13 @@ func (q *Queue) outdated(ctx context.Context, l *Layout) (weak []error, err erro
 			if err != nil {
 				return nil, d.Explain(q.name, fmt.Errorf("looking for the index of unique keys: %w", err))
 			}
-			if !kept {
-				add, _ := d.AddIndex(l, l.KeyIndex())
+			add, _ := d.AddIndex(l, l.KeyIndex())
+			switch {
+			case kept:
+			case add == "":
+				weak = append(weak, fmt.Errorf("%s: no unique index is over %s alone, so that %s: a table in partitions cannot have one; leave Table.Unique out",
+					q.name, strings.Join(l.KeyColumns(), " and "), came.without))
+			default:
 				weak = append(weak, fmt.Errorf("%s: no unique index is over %s alone, so that %s: migration %d makes it; run: %s",
 					q.name, strings.Join(l.KeyColumns(), " and "), came.without, came.version+1, add))
 			}

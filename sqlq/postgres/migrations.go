@@ -21,8 +21,14 @@ func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 	return []string{fmt.Sprintf("%s, ALTER COLUMN %s SET DEFAULT %s", t.AddColumnSQL(d, r, kind), quote(t.Columns()[r]), filled)}
 }
 
-// AddIndex implements engine.Dialect.
+// AddIndex implements engine.Dialect. The server makes none beside the work for a table in partitions, and a unique one only over the column that these go by.
 func (dialect) AddIndex(l *engine.Layout, i *engine.Index) (text string, alone bool) {
+	if l.Column(engine.RoleID).Parted {
+		if i.Unique {
+			return "", false
+		}
+		return createIndex(&l.Table, i, nulls(l)), false
+	}
 	return strings.Replace(createIndex(&l.Table, i, nulls(l)), " IF NOT EXISTS", " CONCURRENTLY", 1), true
 }
 

@@ -169,7 +169,7 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 		if c.Charset == asIs { // a character is a byte to it
 			c.Bytes = c.Length
 		}
-		c.Kind = kindOf(c)
+		c.Kind, c.Parted = kindOf(c), relation == "p"
 		switch c.Type {
 		case "smallint":
 			c.Min, c.Max = math.MinInt16, math.MaxInt16
