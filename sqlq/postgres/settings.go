@@ -135,7 +135,7 @@ func (k *look) zone(ctx context.Context) error {
 			return err
 		}
 		if seconds != 0 {
-			k.note("column %q is a timestamp without time zone, which this package reads and writes as UTC, and sessions have the TimeZone %s, up to %v off in the course of a year: now() written there by others is wrong by that; use timestamptz",
+			k.note("column %q is a timestamp without time zone, which this package reads and writes as UTC, and sessions have the TimeZone %s, up to %v off in the course of a year: now() written there by others is wrong by that; use timestamptz, and restart behind that change all that works with the table",
 				k.l.Columns()[r], name, time.Duration(seconds)*time.Second)
 		}
 		return nil
