@@ -74,6 +74,63 @@ func Regains(t *testing.T, db *engine.Database, q settle.Publisher, theirs settl
 	require.NoError(t, stop())
 }
 
+// KeepsWork checks that handlers of theirs lose nothing of what they have in hand while the database refuses its claims from take to give: each message
+// of table jobs is handled once, though its first attempt is the last. Without give claims go on by themselves. db and q are another's.
+func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, theirs *engine.Queue, take, give func()) {
+	t.Helper()
+	begun, ends := make(chan string, 10), make(map[string]context.Context)
+	end := make(map[string]context.CancelFunc)
+	for _, body := range []string{"a", "b", "c"} {
+		ends[body], end[body] = context.WithCancel(t.Context())
+	}
+	var cut atomic.Bool
+	var sub *settle.Subscription
+	stop := Serve(t, func(rt *settle.Runtime) {
+		sub = rt.Handle(theirs, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+			begun <- string(d.Body)
+			select {
+			case <-ends[string(d.Body)].Done():
+			case <-ctx.Done():
+				cut.Store(true)
+			}
+			return settle.Ack()
+		}, settle.Options{Workers: 3, MaxAttempts: 1, DeadLetter: "main.dead"})
+	})
+	begins := func(want ...string) {
+		t.Helper()
+		got := make([]string, len(want))
+		for i := range got {
+			select {
+			case got[i] = <-begun:
+			case <-time.After(Deadline):
+				require.Fail(t, "no handler begins", "%v", sub.Status().Err)
+			}
+		}
+		require.ElementsMatch(t, want, got)
+	}
+	Publish(t, q, "a", "b")
+	begins("a", "b")
+	take()
+	if give != nil {
+		is := func(state settle.State) func() bool { return func() bool { return sub.Status().State == state } }
+		require.Eventually(t, is(settle.StateRefused), Deadline, time.Millisecond)
+		if Leased(theirs.Table()) { // else what cannot be settled is put off
+			end["a"]()
+		}
+		give()
+		require.Eventually(t, is(settle.StateOpen), Deadline, time.Millisecond)
+	}
+	end["a"]()
+	Publish(t, q, "c")
+	begins("c")
+	end["b"]()
+	end["c"]()
+	Eventually(t, db, 0, "SELECT count(*) FROM jobs")
+	require.NoError(t, stop())
+	assert.False(t, cut.Load(), "the context of a handler ended")
+	assert.Empty(t, begun, "a message came again")
+}
+
 // Notices is an observer of notices alone.
 type Notices func(settle.Notice)
 

@@ -20,6 +20,7 @@ type consumer struct {
 	idleWait idleWait
 	settled  chan struct{} // a token once a row is no longer in work
 	sawAt    time.Time     // when it last made sure that it sees the rows; of who idles
+	enduring chan struct{} // has a token while a receiver is in endures
 	stopOnce sync.Once
 }
 
@@ -39,6 +40,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		}
 		if err := s.waitForAcks(ctx); err != nil {
 			return 0, err
+		}
+		if s.ackless.Load() { // it waited for something else that is needed before
+			continue
 		}
 		most, err := s.trial(ctx, len(buf))
 		if err != nil {
@@ -81,15 +85,16 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 	}
 }
 
-// broken is the error of a call by which Receive looks for rows; nil if it is to look again. A session whose
-// table has changed is over: the next one reads it anew. So is one that the database refuses as it is set
-// up, whatever the row: opening the next says what to do.
+// broken is the error of a call by which Receive looks for rows; nil if it is to look again. A session that the database refuses as it is set
+// up, whatever the row, is over once it has nothing in work: opening the next says what to do. So is one whose table has changed: the next
+// one reads it anew.
 func (s *consumer) broken(ctx context.Context, doing string, err error) error {
 	limit := s.queue.db.mayPass(s.source, err)
 	if limit != nil && s.worksOn(ctx) {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: limit})
 		return nil
 	}
+	cause := err
 	err = fmt.Errorf("%s: %s: %w", s.source, doing, err)
 	answer, _ := s.queue.db.Dialect.Answer(err)
 	switch {
@@ -97,6 +102,8 @@ func (s *consumer) broken(ctx context.Context, doing string, err error) error {
 		return err
 	case limit != nil && !s.work.empty(): // with the session it would lose what is done
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})
+		return nil
+	case s.endures(ctx, cause):
 		return nil
 	}
 	return errors.Join(settle.ErrSessionLost, err)

@@ -16,16 +16,17 @@ import (
 // are put off, and claimed by themselves when their pause is over.
 type claims struct {
 	*core
-	around, only func() (*texts, error) // statements of claims without the rows of a list, and of those rows alone
-	current      func() scope           // the scope now, see [scope.now]
-	txs          *handlerTxs            // of a lease, on a database with one writer; nil: none
-	lastCheck    atomic.Int64           // when it last looked for rows that are kept from it, in nanoseconds since the session began
-	slow         atomic.Int32           // how many claims took long since the last that did not, though no row was found that is at fault
+	ways      atomic.Pointer[ways]
+	current   func() scope // the scope now, see [scope.now]
+	txs       *handlerTxs  // of a lease, on a database with one writer; nil: none
+	lastCheck atomic.Int64 // when it last looked for rows that are kept from it, in nanoseconds since the session began
+	slow      atomic.Int32 // how many claims took long since the last that did not, though no row was found that is at fault
 }
 
 func newClaims(c *core) *claims {
 	s := &claims{core: c}
-	s.around, s.only, s.current = s.narrowed(false), s.narrowed(true), s.scope
+	s.current = s.scope
+	s.goBy(c.layout, c.texts)
 	return s
 }
 
@@ -260,11 +261,14 @@ func (v *isolation) end(ctx context.Context, cause error) ([]*row, error) {
 }
 
 // probe writes to no row as a claim would. An error says that the server, and no row, is at fault.
-func (s *claims) probe(ctx context.Context) error {
+func (s *claims) probe(ctx context.Context) error { return s.probeBy(ctx, s.ways.Load().usual) }
+
+// probeBy is probe for claims by the statements of t, and runs more of them.
+func (s *claims) probeBy(ctx context.Context, t *texts, more ...*statement) error {
 	call, cancel := s.patient(ctx)
 	defer cancel()
 	return s.run.run(call, func(ex Execer) error {
-		for _, st := range []*statement{s.texts.claim, s.texts.claimWrite, s.texts.claimMany, s.texts.claimOne, s.texts.setAside} {
+		for _, st := range append(more, t.claim, t.claimWrite, t.claimMany, t.claimOne, t.setAside) {
 			if st == nil {
 				continue
 			}

@@ -150,7 +150,7 @@ func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (
 	for _, w := range weak {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}
-	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1)}
+	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), enduring: make(chan struct{}, 1)}
 	out.sleeper.of, out.sleeper.looks = c, q.db.Poll
 	if shared.Bell != nil {
 		out.sleeper.looks = max(q.db.Poll, seldom)

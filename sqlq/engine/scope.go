@@ -33,10 +33,21 @@ func (in *scope) look(f *floor, st *statement) look {
 	return f.look(st)
 }
 
+// ways are the statements by which claims find rows. They may name an index, which can become another.
+type ways struct {
+	usual        *texts
+	around, only func() (*texts, error) // those without the rows of a list, and of those rows alone
+}
+
+// goBy has claims find rows by the statements t of a layout.
+func (s *claims) goBy(l *Layout, t *texts) {
+	s.ways.Store(&ways{usual: t, around: s.narrowed(l, false), only: s.narrowed(l, true)})
+}
+
 // narrowed makes the statements of claims that look at the rows of the list :among alone, or at all others. It is called once for each.
-func (s *claims) narrowed(only bool) func() (*texts, error) {
+func (s *claims) narrowed(of *Layout, only bool) func() (*texts, error) {
 	return sync.OnceValues(func() (*texts, error) {
-		l := *s.layout
+		l := *of
 		l.among = l.d.Among(&l)
 		if only {
 			l.Index = l.Column(RoleID).Index // a few ids are found sooner by that
@@ -54,17 +65,18 @@ func (s *claims) scope() scope {
 	if span := s.layout.lease(); span > 0 {
 		aside = append(aside, s.work.stale(time.Since(s.epoch)-span*3/4)...) // a claim may take a while to get there
 	}
+	by := s.ways.Load()
 	if len(aside) > 0 {
-		if t, err := s.around(); err == nil {
+		if t, err := by.around(); err == nil {
 			return scope{texts: t, ids: s.queue.db.Dialect.List(aside), anew: s.current}
 		}
 	}
-	return scope{texts: s.texts, anew: s.current}
+	return scope{texts: by.usual, anew: s.current}
 }
 
 // these is a scope of a few rows.
 func (s *claims) these(ids []any) (scope, error) {
-	t, err := s.only()
+	t, err := s.ways.Load().only()
 	in := scope{texts: t, ids: s.queue.db.Dialect.List(ids), alone: true}
 	in.first = slices.Clip(s.queue.db.Dialect.HandlerSettings()) // a connection that is set for claims would walk over all rows for these
 	return in, err

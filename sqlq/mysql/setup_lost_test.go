@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,6 +44,33 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 					}
 				}
 				sqltest.Regains(t, &db.db, q, theirs, change(c.take), change(c.give))
+			})
+		})
+	}
+}
+
+// Handlers lose nothing of what they have in hand while claims are refused, or go by another index.
+func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+	for name, c := range map[string]struct{ take, give string }{
+		"rights":          {"REVOKE ALL ON %s.jobs FROM %s", "GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s"},
+		"the table":       {"RENAME TABLE jobs TO jobs_old", "RENAME TABLE jobs_old TO jobs"},
+		"the index":       {"ALTER TABLE jobs RENAME INDEX jobs_claim TO claims", ""},
+		"an index at all": {"ALTER TABLE jobs DROP INDEX jobs_claim", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachServer(t, func(t *testing.T, s services.Service) {
+				h := newHome(t, s)
+				db := h.open(t, Options{})
+				q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+				dsn := h.user(t, db, "")
+				change := func(text string) func() {
+					if text == "" {
+						return nil
+					}
+					return func() { sqltest.Exec(t, &db.db, strings.ReplaceAll(text, "%s", h.name)) }
+				}
+				change("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s")()
+				sqltest.KeepsWork(t, &db.db, q, openDSN(t, dsn, Options{}).Queue(q.Table()).Queue, change(c.take), change(c.give))
 			})
 		})
 	}

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -44,6 +45,32 @@ func TestARoleThatLosesWhatItNeeds(t *testing.T) {
 				}
 			}
 			sqltest.Regains(t, &db.db, q, theirs, change(c.take), change(c.give))
+		})
+	}
+}
+
+// Handlers lose nothing of what they have in hand while claims are refused.
+func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+	rights := [2]string{"REVOKE ALL ON jobs FROM %s", "GRANT ALL ON jobs TO %s"}
+	for name, c := range map[string]struct {
+		form       sqlq.Form
+		take, give string
+	}{
+		"rights, lease":         {sqlq.Lease{}, rights[0], rights[1]},
+		"rights, row lock":      {sqlq.RowLock{}, rights[0], rights[1]},
+		"rights, advisory lock": {sqlq.AdvisoryLock{Key: "outlives-{id}"}, rights[0], rights[1]},
+		"the table":             {sqlq.Lease{}, "ALTER TABLE jobs RENAME TO jobs_old", "ALTER TABLE jobs_old RENAME TO jobs"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			h := newHome(t, services.Postgres)
+			db := h.open(t, Options{})
+			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+			theirs := openURL(t, h.role(t, db, ""), Options{}).Queue(sqltest.In(q.Table(), c.form))
+			change := func(text string) func() {
+				return func() { sqltest.Exec(t, &db.db, strings.ReplaceAll(text, "%s", h.schema)) }
+			}
+			sqltest.KeepsWork(t, &db.db, q, theirs.Queue, change(c.take), change(c.give))
 		})
 	}
 }

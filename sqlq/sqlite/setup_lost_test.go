@@ -1,0 +1,68 @@
+package sqlite
+
+import (
+	"context"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// Handlers lose nothing of what they have in hand while claims are refused.
+func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "q.db")
+	db := openPath(t, path, Options{})
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	change := func(text string) func() { return func() { sqltest.Exec(t, &db.db, text) } }
+	sqltest.KeepsWork(t, &db.db, q, openPath(t, path, Options{}).Queue(q.Table()).Queue,
+		change("ALTER TABLE jobs RENAME TO jobs_old"), change("ALTER TABLE jobs_old RENAME TO jobs"))
+}
+
+// A session that gets no more rows is over once it has settled those that it has, and not before; and it can be ended at any time.
+func TestASessionWhoseClaimsAreRefused(t *testing.T) {
+	for name, stops := range map[string]bool{"works on": false, "is ended": true} {
+		t.Run(name, func(t *testing.T) {
+			db := openFile(t, Options{Poll: 10 * time.Millisecond})
+			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+			sqltest.Publish(t, q, "a")
+			refused := make(chan error, 100)
+			c := sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) {
+				if n.Kind == settle.NoticeFailed {
+					refused <- n.Err
+				}
+			}})
+			d := sqltest.Receive(t, c, 1)[0]
+			sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
+			sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP COLUMN retry_after") // acknowledgements do without it
+			received := make(chan error, 1)
+			ctx, cancel := context.WithTimeout(t.Context(), deadline)
+			defer cancel()
+			go func() {
+				_, err := c.Receive(ctx, make([]*settle.Delivery, 1))
+				received <- err
+			}()
+			var config *settle.ConfigError
+			select {
+			case err := <-refused:
+				require.ErrorAs(t, err, &config, "it says what to do")
+			case err := <-received:
+				require.Fail(t, "it ends", "%v", err)
+			}
+			if stops {
+				require.NoError(t, c.Stop(t.Context()))
+				require.NotErrorIs(t, <-received, settle.ErrSessionLost)
+			}
+			require.NoError(t, sqltest.Settle(c, d, ack))
+			if !stops {
+				require.ErrorIs(t, <-received, settle.ErrSessionLost)
+			}
+			assert.Zero(t, sqltest.One[int](t, &db.db, sqltest.Queued))
+		})
+	}
+}
