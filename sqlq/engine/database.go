@@ -24,6 +24,9 @@ type Database struct {
 	Room *Room
 	// Lent says that DB is the user's own pool, whose connections handlers may use up.
 	Lent bool
+	// Home is the schema of tables that name none, if that is known whatever connection a statement comes by: a handler may leave
+	// one with another. Empty: the connection says.
+	Home string
 	// Poll is how long a session waits before it looks again at a table that
 	// had nothing for it.
 	Poll time.Duration

@@ -27,7 +27,7 @@ func (q *Queue) Diff(ctx context.Context) (string, error) {
 
 // Lacks returns the statements that [Queue.Diff] is about, for any table. source is for errors.
 func (db *Database) Lacks(ctx context.Context, table sqlq.Table, source string) ([]string, error) {
-	d, t := db.Dialect, &Table{table}
+	d, t := db.Dialect, &Table{Table: table}
 	columns, err := d.Found(ctx, db.DB, t.Schema, t.Name)
 	if err != nil {
 		return nil, err

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -91,7 +90,6 @@ type Layout struct {
 	Index  string // what an [Indexer] found
 	Use    Use
 	d      Dialect
-	home   string // the schema, if the table names none and statements have to
 	found  map[string]Column
 	dead   *deadTable // nil: no dead table
 	leased string     // the LockedUntil column, if the form is another than Lease; empty: there is none
@@ -120,11 +118,11 @@ func (l *Layout) Has(r Role) bool { return l.Columns()[r] != "" }
 func (l *Layout) Q(r Role) string { return l.d.Quote(l.Columns()[r]) }
 
 // Ref returns the quoted name of the table.
-func (l *Layout) Ref() string { return QuotedName(l.d, cmp.Or(l.Schema, l.home), l.Name) }
+func (l *Layout) Ref() string { return QuotedName(l.d, l.Place(), l.Name) }
 
 // locate has statements name the schema that the table is in, so that they reach it whatever search path a handler leaves them.
 func (l *Layout) locate(ctx context.Context, db Execer) (err error) {
-	if l.Schema != "" {
+	if l.Place() != "" {
 		return nil
 	}
 	if l.home, err = l.d.Home(ctx, db, l.Name); err != nil || l.home == "" || l.dead == nil {
@@ -290,7 +288,7 @@ func load(ctx context.Context, db Execer, d Dialect, t Table, source string) (*L
 	if reason, fix := d.Refuses(t.Form); reason != "" {
 		return nil, refuse(source, "Form", reason, fix)
 	}
-	columns, err := d.Found(ctx, db, t.Schema, t.Name)
+	columns, err := d.Found(ctx, db, t.Place(), t.Name)
 	if err != nil {
 		return nil, d.Explain(source, fmt.Errorf("reading the table's columns: %w", err))
 	}
@@ -369,14 +367,14 @@ func (l *Layout) unusable(r Role, c Column) (reason, fix string) {
 
 // withDead returns the layout with a dead table, whose columns it checks.
 func (l *Layout) withDead(ctx context.Context, db Execer, name, source string) (*Layout, error) {
-	columns, err := l.d.Found(ctx, db, l.Schema, name)
+	columns, err := l.d.Found(ctx, db, l.Place(), name)
 	if err != nil {
 		return nil, l.d.Explain(source, fmt.Errorf("reading the columns of table %q: %w", name, err))
 	}
 	if len(columns) == 0 {
 		return nil, refuse(source, "DeadLetter", fmt.Sprintf("there is no table %q", name), "make it with the same columns, or correct the name")
 	}
-	dead := &deadTable{name: name, ref: QuotedName(l.d, l.Schema, name)}
+	dead := &deadTable{name: name, ref: QuotedName(l.d, l.Place(), name)}
 	for _, c := range columns {
 		if _, ok := l.found[c.Name]; ok && !c.ReadOnly && !l.leaves(c.Name) {
 			dead.columns = append(dead.columns, c)

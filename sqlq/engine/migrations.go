@@ -86,7 +86,7 @@ func (t *Table) allIndexes() []Index {
 
 // assumed is the layout of a table that is as recommended, as far as an index depends on it.
 func (t *Table) assumed(d Dialect) *Layout {
-	return &Layout{Table: *t, d: d, found: map[string]Column{t.RetryAfter: {Name: t.RetryAfter, NotNull: true}}}
+	return &Layout{Table: Table{Table: t.Table}, d: d, found: map[string]Column{t.RetryAfter: {Name: t.RetryAfter, NotNull: true}}}
 }
 
 // outdated is what is told at the start of a table that is older than this release: what that costs, and how to follow.

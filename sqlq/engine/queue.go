@@ -32,7 +32,7 @@ var _ sqlq.Queue = (*Queue)(nil)
 // NewQueue returns the queue of a table. It does no I/O: what is wrong with the
 // table is the error of the first call that needs it.
 func NewQueue(db *Database, table sqlq.Table) *Queue {
-	t := Table{table}
+	t := Table{Table: table, home: db.Home}
 	if t.Form == nil {
 		t.Form = sqlq.Lease{}
 	}
@@ -108,10 +108,11 @@ func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (
 	if err != nil {
 		return nil, err
 	}
+	home := l.home
 	if err = l.locate(ctx, q.db.DB); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, err)
 	}
-	if l.home != "" {
+	if l.home != home {
 		if texts, err = build(l, f, r.Batch, q.name); err != nil {
 			return nil, err
 		}

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -9,7 +10,13 @@ import (
 )
 
 // Table is the user's table with what follows from it.
-type Table struct{ sqlq.Table }
+type Table struct {
+	sqlq.Table
+	home string // the schema that it is in, if it names none and that is known
+}
+
+// Place is the schema that the table is in; empty: where its name leads.
+func (t *Table) Place() string { return cmp.Or(t.Schema, t.home) }
 
 // nameOf is a form's name as a program writes it.
 func nameOf(f sqlq.Form) string { return strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq.") }

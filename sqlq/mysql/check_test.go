@@ -127,8 +127,8 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 		grant("SELECT", "own")
 		grant("SELECT", "dead")
 		e = sqltest.Refusal(t, q, r)
-		for _, says := range []string{"UPDATE on `own`", "DELETE on `own`", "INSERT on `dead`"} {
-			assert.ErrorContains(t, e, says)
+		for _, says := range []string{"UPDATE on `%s`.`own`", "DELETE on `%s`.`own`", "INSERT on `%s`.`dead`"} {
+			assert.ErrorContains(t, e, fmt.Sprintf(says, h.name))
 		}
 		grant("SELECT, UPDATE, DELETE", "own")
 		grant("INSERT", "dead")

@@ -250,8 +250,13 @@ func lockOf(l *engine.Layout, name string) string { return lockName(l, "key", na
 
 func lockName(l *engine.Layout, what, name string) string {
 	database := "DATABASE()"
-	if l.Schema != "" {
-		database = literal(l.Schema)
+	switch home := literal(l.Place()); {
+	case l.Schema != "":
+		database = home
+	case l.Place() != strings.ToLower(l.Place()): // as DATABASE() has it, which is what other versions go by
+		database = fmt.Sprintf("IF(@@lower_case_table_names = 0, %s, LOWER(%[1]s))", home)
+	case l.Place() != "":
+		database = home
 	}
 	return fmt.Sprintf("CONCAT('settle:', SHA2(CONCAT(CAST(%s AS BINARY), '/%s/', %s), 224))", database, what, name)
 }

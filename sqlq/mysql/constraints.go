@@ -34,7 +34,7 @@ func (k *look) constraints(ctx context.Context) error {
 		if table == "" {
 			continue
 		}
-		text, err := declaration(ctx, k.c, k.l.Schema, table)
+		text, err := declaration(ctx, k.c, k.l.Place(), table)
 		if err != nil {
 			if denied(err) {
 				continue

@@ -39,7 +39,7 @@ func TestAMissingIndexIsNamed(t *testing.T) {
 		require.Len(t, said, 1)
 		_, fix, ok := strings.Cut(said[0], "run: ")
 		require.True(t, ok, said[0])
-		assert.Equal(t, "CREATE INDEX `jobs_claim` ON `jobs` (`queue`, `retry_after`, `id`) ALGORITHM=INPLACE LOCK=NONE", fix)
+		assert.Equal(t, fmt.Sprintf("CREATE INDEX `jobs_claim` ON `%s`.`jobs` (`queue`, `retry_after`, `id`) ALGORITHM=INPLACE LOCK=NONE", db.db.Home), fix)
 		c := sqltest.Open(t, q, settle.Registration{})
 		assert.Equal(t, []string{"a", "b"}, sqltest.Drain(t, c, 2))
 		sqltest.Exec(t, &db.db, fix)

@@ -43,7 +43,7 @@ func (d dialect) DropIndex(t *engine.Table, i *engine.Index) string {
 
 // Indexed implements engine.Dialect.
 func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *engine.Index) (there, taken bool, err error) {
-	all, err := indexesOf(ctx, db, l.Schema, l.Name)
+	all, err := indexesOf(ctx, db, l.Place(), l.Name)
 	want := columnsOf(&l.Table, i)
 	for _, x := range all {
 		there = there || len(x.columns) >= len(want) && slices.Equal(x.columns[:len(want)], want) && (!i.Unique || x.unique && len(x.columns) == len(want))

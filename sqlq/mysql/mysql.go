@@ -191,6 +191,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	lent := &pool{db: d.pool, shared: true, killer: &d.killer}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
 		at.Dialect, at.DB, at.Durable, at.Poll, at.Middleware = dialect{database: database}, p, p, o.Poll, o.Middleware
+		at.Home = database
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
 		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }
 	}

@@ -40,10 +40,10 @@ func (k *look) each(ctx context.Context, into []any, row func(), query string, a
 
 // schema is the database of the table as a parameter; nil: the session's.
 func (k *look) schema() any {
-	if k.l.Schema == "" {
+	if k.l.Place() == "" {
 		return nil
 	}
-	return k.l.Schema
+	return k.l.Place()
 }
 
 var raises = regexp.MustCompile(`(?i)\b(re)?signal\b`)
@@ -136,7 +136,7 @@ func (k *look) uniques(ctx context.Context) error {
 		if table == "" {
 			continue
 		}
-		found, err := indexesOf(ctx, k.c, k.l.Schema, table)
+		found, err := indexesOf(ctx, k.c, k.l.Place(), table)
 		if err != nil {
 			if denied(err) {
 				continue

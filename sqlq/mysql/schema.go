@@ -315,7 +315,7 @@ const primary = "PRIMARY"
 
 // Index implements engine.Dialect.
 func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (string, error) {
-	all, err := indexesOf(ctx, db, l.Schema, l.Name)
+	all, err := indexesOf(ctx, db, l.Place(), l.Name)
 	if err != nil {
 		return "", err
 	}

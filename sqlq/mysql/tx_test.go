@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -325,5 +326,72 @@ func TestSavepointsOutliveTheHandler(t *testing.T) {
 		_, err = tx.Exec(t.Context(), "ROLLBACK TO SAVEPOINT settle_handler")
 		assert.NoError(t, err)
 		require.NoError(t, tx.Rollback(t.Context()))
+	})
+}
+
+// Whatever database a handler leaves its connection with, its own message is acknowledged, and no row of another table of that name is taken. What is
+// published in a transaction of another pool is the queue's.
+func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
+	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+		other := home{dsn: strings.Replace(h.dsn, h.name, h.name+"_other", 1), name: h.name + "_other"}
+		sqltest.Exec(t, &db.db, "CREATE DATABASE "+other.name)
+		t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP DATABASE "+other.name) })
+		theirs := other.open(t, Options{})
+		sqltest.Publish(t, newQueue(t, theirs, q.Table()), "theirs")
+		tx, err := theirs.SQL().BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("a")}, settle.Message{Body: []byte("b")}))
+		require.NoError(t, tx.Commit())
+		sqltest.Publish(t, q, "c")
+		var handled atomic.Int64
+		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
+			HandleTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+				handled.Add(1)
+				assert.NotEqual(t, "theirs", string(d.Body))
+				if _, err := tx.ExecContext(ctx, "USE "+other.name); err != nil {
+					return settle.Retry(err)
+				}
+				return settle.Ack()
+			}, settle.Options{Workers: 1})
+		})
+		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
+		require.NoError(t, stop())
+		assert.EqualValues(t, 3, handled.Load())
+		assert.Equal(t, 1, sqltest.One[int](t, &theirs.db, sqltest.Queued))
+	})
+}
+
+// Names of locks are those that older versions give them, which may run beside this one.
+func TestNamesOfLocksStay(t *testing.T) {
+	eachServer(t, func(t *testing.T, s services.Service) {
+		h := newHome(t, s)
+		large := home{dsn: strings.Replace(h.dsn, h.name, h.name+"_Other", 1), name: h.name + "_Other"}
+		sqltest.Exec(t, &h.open(t, Options{}).db, "CREATE DATABASE "+large.name)
+		t.Cleanup(func() { sqltest.Exec(t, &h.open(t, Options{}).db, "DROP DATABASE "+large.name) })
+		for _, h := range []home{h, large} {
+			db := h.open(t, Options{})
+			advisory, fifo := sqlq.Standard("jobs", "main"), sqlq.Standard("jobs", "main")
+			advisory.Form = sqlq.AdvisoryLock{Key: "jobs-{queue}"}
+			fifo.FIFO, fifo.Priority = true, ""
+			for name, table := range map[string]sqlq.Table{
+				"key/jobs-main":  advisory,
+				"fifo/jobs/main": fifo,
+			} {
+				q := newQueue(t, db, table)
+				sqltest.Publish(t, q, "a")
+				holder, err := db.SQL().Conn(t.Context())
+				require.NoError(t, err)
+				lock := func(do string) {
+					_, err := holder.ExecContext(t.Context(), "DO "+do, "/"+name)
+					require.NoError(t, err)
+				}
+				lock("GET_LOCK(CONCAT('settle:', SHA2(CONCAT(DATABASE(), ?), 224)), 0)")
+				c := sqltest.Open(t, q, settle.Registration{})
+				sqltest.Nothing(t, c, h.name+" "+name)
+				lock("RELEASE_LOCK(CONCAT('settle:', SHA2(CONCAT(DATABASE(), ?), 224)))")
+				require.NoError(t, holder.Close())
+				require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
+			}
+		}
 	})
 }

@@ -47,7 +47,7 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 
 // KeepsApart implements engine.Dialect.
 func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
-	found, err := indexesOf(ctx, db, l.Schema, l.Name)
+	found, err := indexesOf(ctx, db, l.Place(), l.Name)
 	for _, x := range found {
 		var names []string
 		for _, c := range x.columns {
