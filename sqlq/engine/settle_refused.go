@@ -203,13 +203,18 @@ func (s *settler) ackTx(ctx context.Context, tx Tx, j *job, deferred bool, after
 	}
 	if deferred {
 		if err := s.lookNow(ctx, tx); err != nil {
-			return true, s.ofRow(ctx, err), err
+			return true, s.ofRow(ctx, err) || s.conflicts(err), err
 		}
 	}
 	if err := tx.Commit(ctx, nil, after); err != nil {
-		return false, s.ofRow(ctx, err), err
+		return false, s.ofRow(ctx, err) || s.conflicts(err), err
 	}
 	return false, false, nil
+}
+
+// conflicts reports whether a commit was refused for what others did at the same time, which is nobody's failure.
+func (s *core) conflicts(err error) bool {
+	return s.queue.db.Answered(err) && s.queue.db.Dialect.Again(err)
 }
 
 // lookNow has the database look at what it would look at when the transaction commits.

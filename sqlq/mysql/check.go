@@ -17,7 +17,7 @@ func (dialect) Stale(err error) bool { return number(err) == erNoIndex }
 // Again implements engine.Dialect.
 func (dialect) Again(err error) bool {
 	switch number(err) {
-	case erDeadlock, erTooManyConns, erUserConnections, erUserLimit:
+	case erDeadlock, erCommitUndone, erTooManyConns, erUserConnections, erUserLimit:
 		return true
 	}
 	return false
@@ -129,7 +129,7 @@ func (d dialect) check(ctx context.Context, c engine.Conn, l *engine.Layout, sou
 		return nil, err
 	}
 	for _, step := range []func(context.Context) error{
-		k.settings, k.timeouts, k.zone, k.writable, k.counts, k.triggers, k.references, k.uniques, k.groups, k.constraints, k.index,
+		k.settings, k.timeouts, k.zone, k.writable, k.counts, k.triggers, k.references, k.uniques, k.groups, k.constraints, k.index, k.locks,
 	} {
 		if err := step(ctx); err != nil {
 			return nil, err

@@ -1,0 +1,117 @@
+package mysql
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	mysqldriver "github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// lockless is a connection to a server that has no GET_LOCK.
+type lockless struct{ engine.Conn }
+
+func (lockless) Exec(context.Context, string, ...any) (int64, error) {
+	return 0, &mysqldriver.MySQLError{Number: 1105, Message: "Percona-XtraDB-Cluster prohibits use of GET_LOCK with pxc_strict_mode = ENFORCING"}
+}
+
+// A cluster that takes writes on several nodes is told of where the locks of one node matter, and refused where it has none.
+func TestAClusterOfSeveralWriters(t *testing.T) {
+	eachServer(t, func(t *testing.T, s services.Service) {
+		db := fresh(t, s, Options{})
+		fifo := sqlq.Standard("jobs", "main")
+		fifo.FIFO = true
+		newQueue(t, db, fifo)
+		c, err := db.db.DB.Conn(t.Context())
+		require.NoError(t, err)
+		defer c.Close()
+		for name, of := range map[string]struct {
+			table       sqlq.Table
+			told, needs bool
+		}{
+			"lease":         {sqlq.Standard("jobs", "main"), false, false},
+			"row lock":      {sqltest.In(fifo, sqlq.RowLock{}), true, false},
+			"advisory lock": {sqltest.In(fifo, sqlq.AdvisoryLock{}), true, true},
+			"FIFO":          {fifo, true, true},
+		} {
+			l, err := db.db.Layout(t.Context(), db.db.DB, of.table, "source")
+			require.NoError(t, err)
+			for _, on := range []server{{"wsrep_on": "ON"}, {"group_replication_single_primary_mode": "OFF"}, {"wsrep_on": "OFF", "group_replication_single_primary_mode": "ON"}} {
+				k := &look{c: c, l: l, server: on}
+				require.NoError(t, k.locks(t.Context()))
+				assert.Equal(t, of.told && on.severalWriters(), len(k.weak) > 0, name)
+			}
+			refused := (&look{c: lockless{c}, l: l}).locks(t.Context())
+			assert.Equal(t, of.needs, errors.As(refused, new(*settle.ConfigError)), name)
+		}
+	})
+}
+
+// colliding is a pool whose next transaction fails at its commit, once it is armed.
+type colliding struct {
+	engine.DB
+	armed *atomic.Bool
+}
+
+type collidingConn struct {
+	engine.Conn
+	armed *atomic.Bool
+}
+
+type collidingTx struct {
+	engine.Tx
+	armed *atomic.Bool
+}
+
+func (d colliding) Conn(ctx context.Context) (engine.Conn, error) {
+	c, err := d.DB.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return collidingConn{c, d.armed}, nil
+}
+
+func (c collidingConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+	tx, err := c.Conn.Begin(ctx, first...)
+	if err != nil {
+		return nil, err
+	}
+	return collidingTx{tx, c.armed}, nil
+}
+
+func (tx collidingTx) Commit(ctx context.Context, steps, after []engine.Step) error {
+	if tx.armed.CompareAndSwap(true, false) {
+		if err := tx.Rollback(ctx); err != nil {
+			return err
+		}
+		return &mysqldriver.MySQLError{Number: erCommitUndone, SQLState: [5]byte([]byte("40000")), Message: "Plugin instructed the server to rollback the current transaction."}
+	}
+	return tx.Tx.Commit(ctx, steps, after)
+}
+
+// A handler's transaction that the nodes of a cluster do not agree on costs no attempt.
+func TestAConflictAtTheCommit(t *testing.T) {
+	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+		var armed atomic.Bool
+		db.tx.DB = colliding{db.tx.DB, &armed}
+		sqltest.Publish(t, q, "a")
+		var calls atomic.Int64
+		stop := handleTx(t, q, func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome {
+			armed.Store(calls.Add(1) == 1)
+			return settle.Ack()
+		}, settle.Options{Workers: 1, MaxAttempts: 1, DeadLetter: "main.dead"})
+		sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs")
+		require.NoError(t, stop())
+		assert.EqualValues(t, 2, calls.Load())
+	})
+}
