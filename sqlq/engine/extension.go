@@ -18,7 +18,7 @@ import (
 // Layout reads the columns of a table, on ex, and checks that they can have their roles. The
 // table's Form and what belongs to the claims of a queue may be empty. source is for errors.
 func (db *Database) Layout(ctx context.Context, ex Execer, t sqlq.Table, source string) (*Layout, error) {
-	return load(ctx, ex, db.Dialect, Table{Table: t}, source)
+	return load(ctx, ex, db.Dialect, Table{Table: t, home: db.Home}, source)
 }
 
 // Locate has the statements that a layout is for name the schema of its table, so that they reach that whatever search path a handler leaves a connection.

@@ -1,6 +1,7 @@
 package inbox_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -306,7 +307,7 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 		b := db.make(t, billing())
 		home, err := db.Dialect.Home(t.Context(), db.DB, "inbox")
 		require.NoError(t, err)
-		if home == "" {
+		if home = cmp.Or(home, db.Home); home == "" {
 			t.Skip("it finds a table by its name alone")
 		}
 		other, set := home+"_other", "USE "
