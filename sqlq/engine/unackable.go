@@ -155,14 +155,14 @@ func (u *unacked) clear() {
 }
 
 // turn returns why no acknowledgement goes, nil if that is not so, and how long it is until one more row is tried: 0 for who is to do it.
-func (u *unacked) turn() (why error, wait time.Duration) {
+func (u *unacked) turn() (wait time.Duration, why error) {
 	if !u.some.Load() {
-		return nil, 0
+		return 0, nil
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if len(u.ids) < maxAlike {
-		return nil, 0
+		return 0, nil
 	}
 	if u.pause == 0 {
 		u.pause = firstAckPause
@@ -172,13 +172,13 @@ func (u *unacked) turn() (why error, wait time.Duration) {
 		u.pause = min(2*u.pause, longestAckPause)
 		u.next = time.Now().Add(u.pause)
 	}
-	return u.why, max(wait, 0)
+	return max(wait, 0), u.why
 }
 
 // trial returns how many rows a claim takes, of most that it may. While no acknowledgement goes that is one, after a wait in which it is told why.
 func (s *consumer) trial(ctx context.Context, most int) (int, error) {
 	for {
-		why, wait := s.unacked.turn()
+		wait, why := s.unacked.turn()
 		if why == nil {
 			return most, nil
 		}

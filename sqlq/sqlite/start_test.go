@@ -36,11 +36,15 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 	}{
 		{"nothing", [3]string{}, "", nil, "table:dead", "", ""},
 		{
-			"a trigger on deletions whose table is gone", [3]string{}, "CREATE TABLE audit (id); CREATE TRIGGER log AFTER DELETE ON own BEGIN INSERT INTO audit VALUES (OLD.id); END; DROP TABLE audit",
+			"a trigger on deletions whose table is gone",
+			[3]string{},
+			"CREATE TABLE audit (id); CREATE TRIGGER log AFTER DELETE ON own BEGIN INSERT INTO audit VALUES (OLD.id); END; DROP TABLE audit",
 			nil, "", "audit", "database",
 		},
 		{
-			"a trigger on attempts whose table is gone", [3]string{}, "CREATE TABLE audit (id); CREATE TRIGGER log AFTER UPDATE OF try ON own BEGIN INSERT INTO audit VALUES (OLD.id); END; DROP TABLE audit",
+			"a trigger on attempts whose table is gone",
+			[3]string{},
+			"CREATE TABLE audit (id); CREATE TRIGGER log AFTER UPDATE OF try ON own BEGIN INSERT INTO audit VALUES (OLD.id); END; DROP TABLE audit",
 			nil, "", "audit", "database",
 		},
 		{"a trigger with a function of another program", [3]string{}, "CREATE TRIGGER log AFTER UPDATE ON own BEGIN SELECT theirs(OLD.id); END", nil, "", "theirs", "database"},
