@@ -38,7 +38,7 @@ type skip struct {
 	reason string
 }
 
-// read takes every event and prints, package by package, its own lines and the output of failed tests. Only top-level
+// read takes every event and prints the output of a test when it has failed, and a package's own lines when it ends. Only top-level
 // tests are counted; every skip is listed.
 func (r *report) read(events io.Reader) error {
 	r.printed = make(map[test]*strings.Builder)
@@ -85,10 +85,12 @@ func (r *report) line(line string) {
 		}
 		delete(r.printed, t)
 	case "fail":
-		if top {
-			r.failed++
-		}
 		r.flush(t)
+		if top { // at once: its package may go on for an hour
+			r.failed++
+			fmt.Fprintf(r.out, "failed: %s %s\n", t.pkg, t.name)
+			r.print(t.pkg)
+		}
 	case "skip":
 		if top {
 			r.skipped++
@@ -121,6 +123,11 @@ func (r *report) endPackage(pkg string) {
 			r.flush(t)
 		}
 	}
+	r.print(pkg)
+}
+
+// print prints what has been kept of a package.
+func (r *report) print(pkg string) {
 	if b := r.packages[pkg]; b != nil {
 		fmt.Fprint(r.out, b.String())
 		delete(r.packages, pkg)
