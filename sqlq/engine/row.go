@@ -122,7 +122,7 @@ type scanner struct {
 }
 
 func newScanner(l *Layout) *scanner {
-	s := &scanner{}
+	s := &scanner{dest: make([]any, 0, len(claimed)+1), roles: make([]Role, 0, len(claimed))}
 	into := [len(claimed)]any{&s.id, &s.payload, &s.attempt, &s.token, &s.due, &s.priority, &s.headers, &s.key, &s.created, &s.expires}
 	for i, r := range claimed {
 		if l.Has(r) {

@@ -14,23 +14,27 @@ func (f *rowLock) overtake(rows []*row) {
 	if f.s.texts.count == nil {
 		return
 	}
-	var others []*row
+	claimed := make(map[any]*row, len(rows))
+	for _, r := range rows {
+		claimed[mapKey(r.id)] = r
+	}
+	var others []*row // mostly none
 	f.mu.Lock()
 	for pin := range f.open {
-		others = append(others, pin.rows...)
+		for _, other := range pin.rows {
+			if claimed[mapKey(other.id)] != nil {
+				others = append(others, other)
+			}
+		}
 	}
 	f.mu.Unlock()
 	if len(others) == 0 {
 		return
 	}
-	claimed := make(map[attemptKey]bool, len(rows))
-	for _, r := range rows {
-		claimed[attemptKeyOf(r)] = true
-	}
 	f.s.work.mu.Lock()
 	defer f.s.work.mu.Unlock()
 	for _, other := range others {
-		if other.state == rowIdle && !other.uncounted && claimed[attemptKeyOf(other)] {
+		if other.state == rowIdle && !other.uncounted && claimed[mapKey(other.id)].attempt == other.attempt {
 			other.uncounted = true
 			f.s.shared.uncounted.add(other)
 		}

@@ -232,6 +232,17 @@ type entries struct {
 	causes                  []any
 }
 
+// newEntries has room for the settlements of n rows, in one piece.
+func newEntries(n int) *entries {
+	e := &entries{jobs: make([]*job, 0, n)}
+	lists := [...]*[]any{&e.ids, &e.tokens, &e.attempts, &e.delays, &e.causes}
+	room := make([]any, n*len(lists))
+	for i, list := range lists {
+		*list = room[i*n : i*n : (i+1)*n]
+	}
+	return e
+}
+
 func (e *entries) add(j *job, r *row, token any) {
 	e.jobs = append(e.jobs, j)
 	e.ids = append(e.ids, r.id)
@@ -321,7 +332,7 @@ func (s *settler) steps(todo []*job) []Step {
 		}
 		in := byEvent[e]
 		if in == nil {
-			in = &entries{}
+			in = newEntries(len(todo))
 			byEvent[e] = in
 		}
 		in.addRow(j, j.row)
