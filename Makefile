@@ -28,7 +28,12 @@ STATICCHECK = honnef.co/go/tools/cmd/staticcheck@v0.8.2
 # Every module of the tree, by its folder.
 MODULES = $(sort $(patsubst %/go.mod,%,$(shell find . -name go.mod)))
 
-TESTLIST = go run ./internal/cmd/testlist -count=1 -race
+# The race detector watches all but SQLite itself. That is C, translated: its memory is not Go's, so that the detector sees nothing of it,
+# and makes it some 30 times slower.
+UNWATCHED = modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory
+RACE = -race $(foreach p,$(UNWATCHED),'-gcflags=$(p)=-race=false')
+
+TESTLIST = go run ./internal/cmd/testlist -count=1 $(RACE)
 
 .DEFAULT_GOAL := help
 .PHONY: help test test-all services stop clean lint format fuzz bench bench-compare screenshots
@@ -42,7 +47,7 @@ test: ## The gate: start the servers that tests need (installed at the first run
 
 test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. About an hour.
 	@SETTLE_TEST_ALL=1 SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES) $(REST_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) $(REST_SERVICES) -- \
-		$(TESTLIST) -p 4 -timeout 90m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
+		$(TESTLIST) -p 6 -timeout 90m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
 
 services: ## Start servers, leave them running and print the variables to set: eval "$(make services)". SERVICES="rabbit mysql" names others.
 	@bash scripts/services.sh keep $(SERVICES)

@@ -29,7 +29,7 @@ every() { for file in "$scripts"/services/*.sh; do basename "$file" .sh; done; }
 # load SERVICE reads its file; run it in a subshell.
 load() {
   name=$1 home=$cache/services/$1
-  unset -v variable suite port members cluster mapper peers token axe # a member is loaded inside its cluster
+  unset -v variable suite port members cluster mapper peers token measured axe # a member is loaded inside its cluster
   [[ -f $scripts/services/$1.sh ]] || die "there is no service \"$1\"; there are: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090
   source "$scripts/services/$1.sh"

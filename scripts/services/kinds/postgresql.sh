@@ -23,11 +23,14 @@ as_postgres() {
     PATH="/usr/lib/postgresql/$newest/bin:/usr/bin:/bin" PGUSER=settle PGPASSWORD=settle)
 }
 
-# make_database makes the files of a new server; one that was left half made is thrown away.
+# make_database makes the files of a new server; one that was left half made is thrown away. Tests log in many thousand
+# times, each of which hashes the password 4,096 times unless the server asks for less, as it can from version 16 on.
 make_database() {
+  local cheap=(-c scram_iterations=1)
+  [[ $suite != bookworm ]] || cheap=()
   rm -rf "$home/database" && echo settle >"$home/password" &&
     enter "$suite" install -d -o postgres -g postgres -m 700 /srv/database &&
-    enter "$suite" "${as_postgres[@]}" initdb -D /srv/database -U settle -A scram-sha-256 --pwfile=/srv/password -E UTF8 --locale=C.UTF-8
+    enter "$suite" "${as_postgres[@]}" initdb -D /srv/database -U settle -A scram-sha-256 --pwfile=/srv/password -E UTF8 --locale=C.UTF-8 "${cheap[@]}"
 }
 
 answers_sql() { enter "$suite" "${as_postgres[@]}" psql -h 127.0.0.1 -p "$port" -d "$1" -Atc 'SELECT 1' >/dev/null 2>&1; }

@@ -1,6 +1,6 @@
 # A Pulsar standalone broker from Maven Central, run by the machine's Java. The service's file sets: version, port (it
-# uses port+1 for HTTP, and tells clients of the listener "proxied" to take port+9, where a test puts a proxy), and
-# token=yes for one that asks for tokens.
+# uses port+1 for HTTP, and tells clients of the listener "proxied" to take port+9, where a test puts a proxy),
+# token=yes for one that asks for tokens, and measured=yes for the one of the benchmarks.
 
 # Services of one version share its files.
 service_install() {
@@ -49,8 +49,11 @@ service_start() {
   in_place install -d -o nobody -g nogroup -m 755 /srv/data
   [[ -z ${token:-} || -e $home/token ]] || make_tokens || die "$name: the tokens could not be made; see $home/tokens.log"
   write_configuration
+  # Java's optimizing compiler takes more of the machine than it gives back to tests, and again after each restart.
+  local frugal=(-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=128m -XX:+UseSerialGC)
+  [[ -z ${measured:-} ]] || frugal=()
   # The memory is bounded: under 192 MB of heap the broker dies or hangs (measured on 4.0.7).
-  spawn broker "${place[@]}" "${as_nobody[@]}" java -Xms256m -Xmx512m -XX:MaxDirectMemorySize=256m "${opens[@]}" -cp '/srv/lib/*' \
+  spawn broker "${place[@]}" "${as_nobody[@]}" java -Xms256m -Xmx512m -XX:MaxDirectMemorySize=256m "${frugal[@]}" "${opens[@]}" -cp '/srv/lib/*' \
     -Dio.netty.tryReflectionSetAccessible=true \
     -Dbookkeeper.metadata.bookie.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataBookieDriver \
     -Dbookkeeper.metadata.client.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataClientDriver \

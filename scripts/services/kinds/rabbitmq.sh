@@ -28,17 +28,18 @@ start_mapper() {
 }
 
 # as_rabbit puts into the array of that name what every program of the node runs with: its user, folder, names and
-# ports, and loopback only. The Erlang schedulers do not spin while idle: the machine's cores belong to the tests.
+# ports, and loopback only. The Erlang schedulers do not spin while idle: the machine's cores belong to the tests. On a busy
+# machine a rabbitmqctl that spins takes a minute.
 as_rabbit() {
-  local loopback='-kernel inet_dist_use_interface {127,0,0,1}'
+  local loopback='-kernel inet_dist_use_interface {127,0,0,1}' still='+sbwt none +sbwtdcpu none +sbwtdio none'
   as_rabbit=(setpriv --reuid=rabbitmq --regid=rabbitmq --init-groups env -i
     PATH=/usr/lib/rabbitmq/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8 HOME=/srv/node/home
     RABBITMQ_NODENAME="$node" RABBITMQ_DIST_PORT="$((port + 1))" ERL_EPMD_PORT="$mapper" ERL_EPMD_ADDRESS=127.0.0.1
     RABBITMQ_CONFIG_FILE=/srv/node/rabbitmq RABBITMQ_ENABLED_PLUGINS_FILE=/srv/node/enabled_plugins
     RABBITMQ_CONF_ENV_FILE=/srv/node/none.conf RABBITMQ_MNESIA_BASE=/srv/node/data RABBITMQ_LOG_BASE=/srv/node/log
     RABBITMQ_LOGS=- RABBITMQ_PID_FILE=/srv/node/pid RUNNING_UNDER_SYSTEMD=true # the server takes the place of its script
-    RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="$loopback +sbwt none +sbwtdcpu none +sbwtdio none"
-    RABBITMQ_CTL_ERL_ARGS="$loopback")
+    RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="$loopback $still"
+    RABBITMQ_CTL_ERL_ARGS="$loopback $still +S 1")
 }
 
 write_configuration() {
