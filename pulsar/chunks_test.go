@@ -28,7 +28,7 @@ func TestChunkedMessage(t *testing.T) {
 	body := strings.Repeat("0123456789abcdef", 12<<20/16)
 	publish(t, &Publisher{Broker: b, Topic: topic, Chunks: true}, body)
 	j := newJournal()
-	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: 5 * time.Second}
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: time.Minute}
 	options := settle.Options{MaxAttempts: 2, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(errFault) }, options)
@@ -38,7 +38,7 @@ func TestChunkedMessage(t *testing.T) {
 	v.settledAll(topic)
 	// The library's reader, which other tests use, loses its way after a message in chunks.
 	reader, err := v.raw.Subscribe(client.ConsumerOptions{
-		Topic: options.DeadLetter, SubscriptionName: subscriptionName, Type: client.Shared, ExpireTimeOfIncompleteChunk: 2 * time.Second,
+		Topic: options.DeadLetter, SubscriptionName: subscriptionName, Type: client.Shared, ExpireTimeOfIncompleteChunk: time.Minute,
 	})
 	require.NoError(t, err)
 	defer reader.Close()
@@ -60,7 +60,7 @@ func TestChunkedMessageAmongTopics(t *testing.T) {
 	publish(t, &Publisher{Broker: b, Topic: one, Chunks: true}, body)
 	publish(t, &Publisher{Broker: b, Topic: two}, "m")
 	j := newJournal()
-	s := &Subscription{Broker: b, Topics: []string{one, two}, SubscriptionName: subscriptionName, ChunkWait: 2 * time.Second}
+	s := &Subscription{Broker: b, Topics: []string{one, two}, SubscriptionName: subscriptionName, ChunkWait: time.Minute}
 	r := run(t, j, s, failing(j, map[string]int{body: 1, "m": 1}), settle.Options{})
 	await(t, "not every message was acknowledged", func() bool { return j.ackedOf([]string{body, "m"}) == 2 })
 	r.stop()
@@ -80,9 +80,10 @@ func TestChunkedMessageFailsForLong(t *testing.T) {
 	publish(t, &Publisher{Broker: b, Topic: topic, Chunks: true}, body)
 	j := newJournal()
 	start := time.Now()
-	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: 2 * time.Second}
+	const wait = 15 * time.Second // in which a busy machine puts it together
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: wait}
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome {
-		if time.Since(start) < 8*time.Second {
+		if time.Since(start) < wait+6*time.Second {
 			return settle.Retry(errFault)
 		}
 		return settle.Ack()

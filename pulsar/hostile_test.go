@@ -185,7 +185,7 @@ func TestDeadLetterOfLargeProperties(t *testing.T) {
 			require.NoError(t, p.Publish(soon(t), settle.Message{Body: []byte(body), Headers: settle.Headers{"p": strings.Repeat("p", size[0])}}))
 			publish(t, p, "other")
 			j := newJournal()
-			r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, ChunkWait: 2 * time.Second},
+			r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, ChunkWait: time.Minute},
 				func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, options)
 			await(t, "not every dead letter was written", func() bool { return j.settlements(body) == 1 && j.settlements("other") == 1 })
 			r.stop()

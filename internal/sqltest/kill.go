@@ -187,8 +187,10 @@ func SharedTable(t *testing.T, db *engine.Database, q *engine.Queue, spawn func(
 	}
 	rows := 0
 	require.Eventually(t, func() bool {
-		Publish(t, q, strings.Split(strings.Repeat("x", 50), "")...)
-		rows += 50
+		if One[int](t, db, Queued) < 200 { // no heap grows while the processes start
+			Publish(t, q, strings.Split(strings.Repeat("x", 50), "")...)
+			rows += 50
+		}
 		return handled[0].Load() > 0 && handled[1].Load() > 0
 	}, Deadline, 10*time.Millisecond)
 	Eventually(t, db, 0, Queued)
