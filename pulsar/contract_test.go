@@ -229,16 +229,26 @@ func TestContractKeyShared(t *testing.T) {
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
 	servers := []services.Service{services.Pulsar, services.Pulsar30}
+	profiles := make(map[services.Service][]profile)
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
 		for batches := range 2 {
 			for partitioned := range 2 {
 				s := servers[(batches+partitioned+int(kind))%2]
 				copies := (partitioned+int(kind)/2)%2 == 1
-				p := profile{kind: kind, batch: 100 * batches, partitions: 4 * partitioned, copies: copies, watched: kind == Shared && !copies}
-				t.Run(fmt.Sprintf("%s, %v, batch %d, partitions %d, copies %v", s, kind, p.batch, p.partitions, copies), func(t *testing.T) {
-					settletest.Run(t, p.fixture(t, s))
-				})
+				profiles[s] = append(profiles[s], profile{kind: kind, batch: 100 * batches, partitions: 4 * partitioned, copies: copies, watched: kind == Shared && !copies})
 			}
 		}
+	}
+	for _, s := range servers {
+		t.Run(string(s), func(t *testing.T) {
+			t.Parallel() // the profiles of one server share the place of its proxy
+			for _, p := range profiles[s] {
+				t.Run(fmt.Sprintf("%v, batch %d, partitions %d, copies %v", p.kind, p.batch, p.partitions, p.copies), func(t *testing.T) {
+					f := p.fixture(t, s)
+					f.Parallel = true
+					settletest.Run(t, f)
+				})
+			}
+		})
 	}
 }

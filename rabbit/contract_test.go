@@ -280,7 +280,10 @@ func TestContractAll(t *testing.T) {
 		"quorum, delayed retry":         {quorum: true, pace: DelayedRetry{Min: 5 * time.Millisecond, Max: 20 * time.Millisecond}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			settletest.Run(t, p.fixture(services.URL(t, services.Rabbit), p.gaps))
+			t.Parallel()
+			f := p.fixture(services.URL(t, services.Rabbit), p.gaps)
+			f.Parallel = true
+			settletest.Run(t, f)
 		})
 	}
 }
@@ -296,7 +299,9 @@ func TestContractAll310(t *testing.T) {
 		"quorum, wait queue":  {quorum: true, delay: WaitQueue{PerDelay: true}, gaps: counts},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			f := p.fixture(services.URL(t, services.Rabbit310), p.gaps)
+			f.Parallel = true
 			f.Deadline = 5 * time.Minute // what waits on this server, and finds the queue busy when its time is over, is tried again after three
 			settletest.Run(t, f)
 		})

@@ -43,6 +43,12 @@ type Fixture struct {
 	// Delay is what the cases ask of RetryAfter. It should be well above the
 	// precision of the broker's clock. Default 250 ms.
 	Delay time.Duration
+
+	// Parallel says that other tests run beside the suite, such as the suite of
+	// another fixture. Then only those goroutines count as left behind that the case
+	// has started, or one of its goroutines. One that [time.AfterFunc] starts is not seen:
+	// run one fixture without Parallel.
+	Parallel bool
 }
 
 // Spec is what one case needs of its queue.

@@ -1,8 +1,14 @@
 package settletest
 
 import (
+	"context"
+	"fmt"
 	"runtime"
+	"runtime/pprof"
+	"slices"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -27,18 +33,38 @@ func goroutines() map[string]string {
 	return all
 }
 
-// leftBehind waits until no goroutine runs that was not there before, and
-// returns the stacks of those that still run at the deadline.
-func leftBehind(before map[string]string, deadline time.Duration) string {
-	end := time.Now().Add(deadline)
-	for pause := time.Millisecond; ; pause = min(2*pause, 50*time.Millisecond) {
-		var left []string
+// newGoroutines returns what lists the stacks of all goroutines that begin from now on and still run.
+func newGoroutines() func() []string {
+	before := goroutines()
+	return func() (left []string) {
 		for name, stack := range goroutines() {
 			if _, ok := before[name]; !ok && !isOfTests(stack) {
 				left = append(left, stack)
 			}
 		}
-		if len(left) == 0 || time.Now().After(end) {
+		return left
+	}
+}
+
+var labels atomic.Int64
+
+// ownGoroutines is newGoroutines for those that come from the caller: a goroutine inherits the profiler's labels of the one that starts it.
+func ownGoroutines() func() []string {
+	label := fmt.Sprint("settletest-", labels.Add(1))
+	pprof.SetGoroutineLabels(pprof.WithLabels(context.Background(), pprof.Labels("case", label)))
+	return func() []string {
+		pprof.SetGoroutineLabels(context.Background()) // who asks is none of them
+		var profile strings.Builder
+		_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // to memory
+		return slices.DeleteFunc(strings.Split(profile.String(), "\n\n"), func(stack string) bool { return !strings.Contains(stack, strconv.Quote(label)) })
+	}
+}
+
+// leftBehind waits until none of some goroutines runs, and returns the stacks of those that still do at the deadline.
+func leftBehind(running func() []string, deadline time.Duration) string {
+	end := time.Now().Add(deadline)
+	for pause := time.Millisecond; ; pause = min(2*pause, 50*time.Millisecond) {
+		if left := running(); len(left) == 0 || time.Now().After(end) {
 			return strings.Join(left, "\n\n")
 		}
 		time.Sleep(pause)

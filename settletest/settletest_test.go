@@ -3,7 +3,6 @@ package settletest
 import (
 	"context"
 	"fmt"
-	"maps"
 	"strings"
 	"sync"
 	"testing"
@@ -21,18 +20,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // sideBySide is how many recorded runs go on at once: they mostly wait.
 const sideBySide = 12
 
-// record runs rules of several fixtures side by side. None can look for
-// goroutines, because those of the others are there.
+// record runs rules of several fixtures side by side.
 func record(t *testing.T, fixtures []Fixture, only func(i int) []Rule) []map[Rule]*recorder {
 	results := make([]map[Rule]*recorder, len(fixtures))
 	var all sync.WaitGroup
 	room := make(chan struct{}, sideBySide)
 	for i, f := range fixtures {
-		f.Gaps = maps.Clone(f.Gaps)
-		if f.Gaps == nil {
-			f.Gaps = make(map[Rule]string)
-		}
-		f.Gaps[RuleGoroutines] = "others run beside it"
+		f.Parallel = true
 		all.Go(func() {
 			room <- struct{}{}
 			results[i] = recordRun(t, f, only(i)...)
@@ -61,7 +55,8 @@ func TestABrokenSourceBreaksTheRule(t *testing.T) {
 		t.Run(string(m.rule)+"/"+m.wrong, func(t *testing.T) {
 			rule := fmt.Sprintf("broken rule %q: %s", m.rule, m.rule.Sentence())
 			failures := results[i][m.rule].failures()
-			if m.rule == RuleGoroutines { // which was a gap there
+			if m.rule == RuleGoroutines { // which are found in another way if nothing runs beside
+				assert.Contains(t, failures, m.seen)
 				failures = recordRun(t, m.mutant.fixture(t, quick), m.rule)[m.rule].failures()
 			}
 			if !strings.Contains(failures, rule) || !strings.Contains(failures, m.seen) {

@@ -14,7 +14,7 @@ const (
 
 // Run holds the fixture's source to every rule, each in a subtest with the
 // rule's name. It looks for goroutines that stay behind, so nothing else of
-// the test binary may run beside it: no t.Parallel around it.
+// the test binary may run beside it, unless [Fixture.Parallel] says so.
 func Run(t *testing.T, f Fixture) {
 	t.Helper()
 	run(t, f, func(name string, fn func(testing.TB)) {

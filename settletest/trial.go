@@ -36,13 +36,17 @@ type trial struct {
 // try runs one case, and afterwards looks for goroutines that it left behind.
 func try(t testing.TB, f Fixture, r Rule, run func(*trial)) {
 	c := &trial{TB: t, fixture: f, rule: r, over: make(chan struct{})}
-	before := goroutines()
+	watch := newGoroutines
+	if f.Parallel {
+		watch = ownGoroutines
+	}
+	running := watch()
 	// Cleanups run last in, first out: after those of the case and its queue.
 	t.Cleanup(func() {
 		if f.gap(RuleGoroutines) || c.Failed() {
 			return // a case that failed may have left its handlers waiting
 		}
-		if left := leftBehind(before, f.Deadline); left != "" {
+		if left := leftBehind(running, f.Deadline); left != "" {
 			c.broken(RuleGoroutines, "after the case %q these are still there:\n%s", r, left)
 		}
 	})

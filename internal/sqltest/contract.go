@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -144,29 +146,48 @@ func FIFO() Shape {
 	return Shape{Name: "lease, FIFO", Table: table, Dead: "main.dead", Rare: true}
 }
 
-// Contract runs the suite on each shape. Leases are short, since some rules wait until a lost one is noticed, and no shorter
-// than a slow machine needs.
+// Contract runs the suite on each shape. The rare ones are many, and most of a case is waiting: their forms run side by side. Those of one form do not,
+// as the names of advisory locks are the server's.
 func (b *Broker) Contract(t *testing.T, shapes []Shape) {
+	rare := make(map[reflect.Type][]Shape)
 	for _, s := range shapes {
-		if Leased(s.Table) {
+		if Leased(s.Table) { // short, since some rules wait until a lost one is noticed, and no shorter than a slow machine needs
 			s.Table.Form = sqlq.Lease{For: 4 * time.Second}
 		}
-		t.Run(s.Name, func(t *testing.T) {
-			if s.Rare {
-				services.TestAll(t)
+		if form := reflect.TypeOf(s.Table.Form); s.Rare {
+			rare[form] = append(rare[form], s)
+		} else {
+			b.contract(t, s)
+		}
+	}
+	var forms sync.WaitGroup
+	for _, shapes := range rare {
+		forms.Go(func() {
+			for _, s := range shapes {
+				b.contract(t, s)
 			}
-			gaps := s.gaps()
-			if b.Sever == nil && !Leased(s.Table) {
-				maps.Copy(gaps, severed)
-			}
-			settletest.Run(t, settletest.Fixture{
-				New:     func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, &s, spec) },
-				Refused: func(t testing.TB) (settle.Source, settle.Options) { return b.refusedCap(t, &s) },
-				Gaps:    gaps,
-				Delay:   200 * time.Millisecond,
-			})
 		})
 	}
+	forms.Wait()
+}
+
+func (b *Broker) contract(t *testing.T, s Shape) {
+	t.Run(s.Name, func(t *testing.T) {
+		if s.Rare {
+			services.TestAll(t)
+		}
+		gaps := s.gaps()
+		if b.Sever == nil && !Leased(s.Table) {
+			maps.Copy(gaps, severed)
+		}
+		settletest.Run(t, settletest.Fixture{
+			New:      func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, &s, spec) },
+			Refused:  func(t testing.TB) (settle.Source, settle.Options) { return b.refusedCap(t, &s) },
+			Gaps:     gaps,
+			Delay:    200 * time.Millisecond,
+			Parallel: s.Rare,
+		})
+	})
 }
 
 // refusedCap is a table without an attempt column, which cannot keep a cap.
