@@ -33,7 +33,9 @@ MODULES = $(sort $(patsubst %/go.mod,%,$(shell find . -name go.mod)))
 UNWATCHED = modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory
 RACE = -race $(foreach p,$(UNWATCHED),'-gcflags=$(p)=-race=false')
 
-TESTLIST = go run ./internal/cmd/testlist -count=1 $(RACE)
+APART = $(if $(wildcard /proc/self/autogroup),-exec "bash '$(CURDIR)/scripts/apart.sh'")
+
+TESTLIST = go run ./internal/cmd/testlist -count=1 $(RACE) $(APART)
 
 .DEFAULT_GOAL := help
 .PHONY: help test test-all services stop clean lint format fuzz bench bench-compare screenshots
