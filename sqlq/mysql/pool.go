@@ -217,10 +217,30 @@ func (c *conn) Batch(ctx context.Context, steps []engine.Step) error { return c.
 func (c *conn) send(ctx context.Context, head []string, steps []engine.Step) error {
 	return c.call(ctx, func() error {
 		if c.multi {
-			return c.together(ctx, head, steps)
+			return c.until(ctx, func(ctx context.Context) error { return c.together(ctx, head, steps) })
 		}
 		return sequence(ctx, c.sender(), head, steps)
 	})
+}
+
+// until closes the connection if ctx ends before do has. The driver would do the same; but it and database/sql wake a goroutine each, before and
+// after every statement whose context can end.
+func (c *conn) until(ctx context.Context, do func(context.Context) error) error {
+	if c.link == nil || c.link.wire == nil || c.of.shared || ctx.Err() != nil {
+		return do(ctx)
+	}
+	wire := c.link.wire
+	stop := context.AfterFunc(ctx, func() { _ = wire.Close() })
+	err := do(context.WithoutCancel(ctx))
+	if stop() {
+		return err
+	}
+	c.bad.Store(true)
+	var at *engine.StepError
+	if errors.As(err, &at) && number(err) == 0 { // the driver knows only that the connection broke
+		at.Err = ctx.Err()
+	}
+	return err
 }
 
 // begin are the statements that begin a transaction.
