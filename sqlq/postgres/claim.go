@@ -57,7 +57,7 @@ func picked(l *engine.Layout, also string) query {
 // pick selects expressions over those rows. What one walk over an index cannot
 // bring in the order of claims is asked for in parts, one after the other.
 func pick(l *engine.Layout, limit, also, locking string, exprs ...string) query {
-	limit = cast(limit, "bigint")
+	limit = limitOf(limit)
 	if l.Has(engine.RolePriority) {
 		return pickLevels(l, limit, also, locking, exprs)
 	}
@@ -75,6 +75,15 @@ func pick(l *engine.Layout, limit, also, locking string, exprs ...string) query 
 		return query{text: part(due, limit)}
 	}
 	return parts(part(at+" IS NULL", limit), part(due, rest(limit)))
+}
+
+// limitOf is a number or a parameter as a LIMIT has it. The planner is kept from seeing the value of a parameter: a plan for a few rows looks so much
+// cheaper than one for any number that it would plan each claim anew, which takes longer than the claim (200 µs to 130; PostgreSQL 18).
+func limitOf(limit string) string {
+	if strings.HasPrefix(limit, ":") {
+		return "(SELECT " + cast(limit, "bigint") + ")"
+	}
+	return cast(limit, "bigint")
 }
 
 // parts is two picks as one, of which the second takes what the first leaves.
@@ -240,9 +249,10 @@ func guard(l *engine.Layout) string {
 	return "SELECT pg_advisory_xact_lock(hashtextextended(" + name + ", 0))"
 }
 
-// held is the condition that a row of the same line is in work.
+// held is the condition that a row of the same line is in work. The OFFSET keeps the server from making a join of it: if it believes
+// that few rows have a key, it would read all that have one, for each line.
 func held(l *engine.Layout, sameLine string) string {
-	return fmt.Sprintf("EXISTS (SELECT 1 FROM %s AS o WHERE %s)", l.Ref(),
+	return fmt.Sprintf("EXISTS (SELECT 1 FROM %s AS o WHERE %s OFFSET 0)", l.Ref(),
 		where(l.Mine("o"), sameLine, fmt.Sprintf("o.%s > %s", l.Q(engine.RoleLockedUntil), nowIn(l.Column(engine.RoleLockedUntil)))))
 }
 

@@ -170,6 +170,49 @@ func TestASettlementLooksForItsRowsByTheirIDs(t *testing.T) {
 	}
 }
 
+// Whether a key has a row in work is looked up by the key, also if no row had one when the server learnt what is in the table.
+func TestAClaimLooksAtItsOwnKeys(t *testing.T) {
+	t.Parallel()
+	table := sqlq.Standard("jobs", "main")
+	table.FIFO, table.Runs, table.Form = true, true, sqlq.Lease{For: time.Minute}
+	db := fresh(t, Options{})
+	newQueue(t, db, table)
+	sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = off); INSERT INTO jobs (queue, payload) SELECT 'main', 'x' FROM generate_series(1, 10000)")
+	sqltest.Exec(t, &db.db, "VACUUM ANALYZE jobs")
+	theirs, pages := metered(t, db.Pool().Config().ConnString())
+	c := sqltest.Open(t, theirs.Queue(table), settle.Registration{Workers: 1, Batch: 256})
+	for range 12 { // the server keeps a plan after some
+		sqltest.SettleAll(c, ack, sqltest.Receive(t, c, 256)...)
+	}
+	sqltest.Exec(t, &db.db, "DELETE FROM jobs")
+	const keyed = "INSERT INTO jobs (queue, payload, msg_key) SELECT 'main', 'x', gen_random_uuid() FROM generate_series(1, %d)"
+	sqltest.Exec(t, &db.db, fmt.Sprintf(keyed, 500))
+	before := cost(t, c, pages)
+	sqltest.Exec(t, &db.db, fmt.Sprintf(keyed, 3000))
+	atMost(t, cost(t, c, pages), before, "3,000 keys more")
+}
+
+// The server plans the first claims, and keeps a plan for the others.
+func TestClaimsAreNotPlannedEachTime(t *testing.T) {
+	t.Parallel()
+	db := fresh(t, Options{})
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	fill(t, db, q.Table(), 5_000)
+	sqltest.Exec(t, &db.db, "ANALYZE jobs")
+	c := sqltest.Open(t, q, settle.Registration{})
+	for range 100 {
+		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
+	}
+	kept := 0
+	for _, conn := range db.db.DB.(*pool).p.AcquireAllIdle(t.Context()) {
+		var n int
+		assert.NoError(t, conn.QueryRow(t.Context(), "SELECT coalesce(sum(generic_plans), 0) FROM pg_prepared_statements WHERE statement LIKE 'UPDATE % SKIP LOCKED%'").Scan(&n))
+		conn.Release()
+		kept += n
+	}
+	assert.Greater(t, kept, 50, "claims by a plan that was kept")
+}
+
 // Rows that are gone, and that an old snapshot keeps in the table, are not walked over; and
 // a row that comes in below those that were claimed is not left behind.
 func TestClaimsReadNoMoreWhereAnOldSnapshotPinsRows(t *testing.T) {
