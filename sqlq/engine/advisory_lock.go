@@ -3,6 +3,8 @@ package engine
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,7 +23,12 @@ func (f advisoryLockForm) check(_ *Table, source string) error { return checkLoc
 
 func (f advisoryLockForm) build(b *builder) {
 	b.notLeased()
-	b.tryLocks, b.claimMany, b.unlock = b.make("", b.server.TryLocks(b.l, b.l.lock(f.Key))), b.make("", b.server.ClaimMany(b.l)), b.make("", b.server.Unlock())
+	b.tryLocks, b.claimMany = b.make("", b.server.TryLocks(b.l, b.l.lock(f.Key))), b.make("", b.server.ClaimMany(b.l))
+	var all []string
+	for n := range maxUnlocks {
+		all = append(all, b.server.Unlock(b.l.d.Placeholder(n+1)))
+		b.unlocks = append(b.unlocks, "SELECT "+strings.Join(all, ", "))
+	}
 	b.heldLocks = b.make("", b.server.HeldLocks())
 }
 
@@ -201,20 +208,25 @@ func (f *advisoryLock) unlockOthers(ctx context.Context, pin *pinned, rows []*ro
 // errNotLocked says that the connection did not have a lock that it took.
 var errNotLocked = errors.New("an advisory lock was not there any more: something between this process and the server hands one connection to several, or somebody else gave the lock back")
 
+// maxUnlocks is how many locks one statement gives back.
+const maxUnlocks = 8
+
 // unlocks gives locks back and counts in unlocked those that were there.
-func (f *advisoryLock) unlocks(locks []any, unlocked *int) []Step {
-	text := f.s.texts.unlock
-	steps := make([]Step, len(locks))
-	for i, lock := range locks {
-		vs := values{lock: lock}
-		steps[i] = Step{SQL: text.sql, Args: text.args(&vs), Rows: func(rows Rows) error {
-			var held *bool
-			err := scanOne(rows, &held)
-			if held != nil && *held {
-				*unlocked++
+func (f *advisoryLock) unlocks(locks []any, unlocked *int) (steps []Step) {
+	for some := range slices.Chunk(locks, maxUnlocks) {
+		steps = append(steps, Step{SQL: f.s.texts.unlocks[len(some)-1], Args: some, Rows: func(rows Rows) error {
+			held, dest := make([]*bool, len(some)), make([]any, len(some))
+			for i := range dest {
+				dest[i] = &held[i]
+			}
+			err := scanOne(rows, dest...)
+			for _, h := range held {
+				if h != nil && *h {
+					*unlocked++
+				}
 			}
 			return err
-		}}
+		}})
 	}
 	return steps
 }

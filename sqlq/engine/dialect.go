@@ -197,6 +197,8 @@ type Claim struct {
 	Guard string
 	// Rows takes rows and returns their [Layout.Fields] as they are then.
 	Rows string
+	// Single is Rows for a :limit of 1, if the database has a cheaper way for that. Empty: it has none.
+	Single string
 	// Second is Rows once more, for a FIFO table in which Rows took nothing. Empty:
 	// there is no need.
 	Second string
@@ -250,9 +252,9 @@ type Server interface {
 	ClaimMany(l *Layout) string
 	// HeldLocks returns the advisory locks that anybody has, as TryLocks returns them. Empty: there is no telling.
 	HeldLocks() string
-	// Unlock gives back the advisory lock :lock of this connection and returns
-	// whether that held it: true or 1.
-	Unlock() string
+	// Unlock is an expression that gives back an advisory lock of this connection, which a parameter has. Its value is
+	// whether the connection held it: true or 1.
+	Unlock(param string) string
 
 	// Many makes a change to many rows in one statement, or in several that its Execer takes
 	// for one, and returns the numbers, from 0, of those that were still the delivery's.

@@ -243,9 +243,9 @@ func (g *Gate) unlock() {
 }
 
 // scanOne reads one value; nil if there is no row.
-func scanOne(rows Rows, into any) error {
+func scanOne(rows Rows, into ...any) error {
 	if !rows.Next() {
 		return nil
 	}
-	return rows.Scan(into)
+	return rows.Scan(into...)
 }

@@ -35,7 +35,7 @@ func (leaseForm) build(b *builder) {
 		c = Claim{Rows: own.Claim}
 	}
 	b.guard, b.claim, b.second, b.claimWrite = b.make("", c.Guard), b.make("Statements.Claim", c.Rows), b.make("", c.Second), b.make("", c.Write)
-	b.unguard = b.make("", c.Unguard)
+	b.single, b.unguard = b.make("", c.Single), b.make("", c.Unguard)
 	b.renew = b.make("Statements.Renew", firstOf(own.Renew, l.update(l.renewal(one))))
 	if b.server != nil {
 		if own.Renew == "" {
@@ -147,8 +147,11 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 		began = time.Since(s.epoch)
 		in := in.now() // it may have waited for its turn
 		st := in.claim
-		if second {
+		switch {
+		case second:
 			st = in.second
+		case n == 1 && in.single != nil:
+			st = in.single
 		}
 		vs := s.values()
 		vs.limit, vs.scan, vs.among = int64(n), int64(64+4*n), in.ids

@@ -34,7 +34,6 @@ const (
 	paramFloor
 	paramFloorID
 	paramFloors
-	paramLock
 	paramTransaction
 	paramIDs
 	paramAttempts
@@ -55,7 +54,7 @@ const (
 var paramNames = [paramCount]string{
 	"id", "attempt", "token", "next_token", "now", "delay", "lease", "limit", "scan", "group", "dead", "cause", "held",
 	"payload", "priority", "headers", "key", "before", "expires",
-	"floor", "floor_id", "floors", "lock", "transaction",
+	"floor", "floor_id", "floors", "transaction",
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups",
 	"unique", "hold_for", "hold_group", "hold_id",
 }
@@ -79,7 +78,7 @@ type values struct {
 	held, payload            any
 	expires                  any // how long until then; nil: never
 	floor, floorID, floors   any // see floor.go
-	lock, transaction        any
+	transaction              any
 	among                    any     // the list of ids that a claim looks at, or leaves out
 	groups                   string  // a JSON list of those that a round asks for
 	lists                    *lists  // nil: none
@@ -143,8 +142,6 @@ func (v *values) of(p param) any {
 		return v.floorID
 	case paramFloors:
 		return v.floors
-	case paramLock:
-		return v.lock
 	case paramTransaction:
 		return v.transaction
 	case paramAmong:

@@ -57,6 +57,7 @@ func eventOf(v settle.Verdict, deadLetter bool) event {
 // texts are all statements of one session.
 type texts struct {
 	guard, claim, second, claimWrite *statement // of the lease form, and claim of the row lock; nil: none
+	single                           *statement // claim of one row; nil: claim serves
 	unguard                          *statement // after the commit of a claim; nil: the commit does it
 	due                              *statement
 	stirring                         *statement // of many queues; nil: each looks by itself
@@ -71,17 +72,18 @@ type texts struct {
 	remains                          [eventCount]bool // nothing in the row changes by it but the cause
 
 	// What follows is of a Server.
-	many                        [eventCount]*statement // in the place of events; nil: none
-	there                       *statement             // the ids of the list :among whose rows are in the queue
-	renewMany                   *statement
-	lockFree, lockFreeToRenew   *statement // before a settlement, and before a renewal; nil: locks are waited for
-	relock, count, countHeld    *statement // of the row lock
-	claimFull                   *statement // claim with the most rows it takes written out: the database can tell its cost, and keep its plan
-	tryLocks, claimMany, unlock *statement // of the advisory form
-	heldLocks                   *statement // of the advisory form; nil: none
-	committed                   *statement
-	savepoint, rollbackTo       string // behind the claim of a row lock, and back to there
-	attempt, undoAttempt        string // the same for what is tried in its transaction
+	many                      [eventCount]*statement // in the place of events; nil: none
+	there                     *statement             // the ids of the list :among whose rows are in the queue
+	renewMany                 *statement
+	lockFree, lockFreeToRenew *statement // before a settlement, and before a renewal; nil: locks are waited for
+	relock, count, countHeld  *statement // of the row lock
+	claimFull                 *statement // claim with the most rows it takes written out: the database can tell its cost, and keep its plan
+	tryLocks, claimMany       *statement // of the advisory form
+	unlocks                   []string   // give back one lock, two, and so on
+	heldLocks                 *statement // of the advisory form; nil: none
+	committed                 *statement
+	savepoint, rollbackTo     string // behind the claim of a row lock, and back to there
+	attempt, undoAttempt      string // the same for what is tried in its transaction
 
 	putOff     []*statement // the first that the database takes puts a row off, see putoff.go
 	peek, hold []*statement // the ids of rows that a claim would look at, see scope.go

@@ -76,13 +76,16 @@ func (l *listing) addAll(t *texts, deadLetters bool) {
 	l.add("guard", t.guard)
 	l.add("claim", t.claim)
 	l.add("claim of a full batch", t.claimFull)
+	l.add("claim of one", t.single)
 	l.add("claim again", t.second)
 	l.add("mark", t.claimWrite)
 	l.add("unguard", t.unguard)
 	l.add("candidates", t.candidates, t.tryLocks)
 	l.add("locks", t.heldLocks)
 	l.add("take", t.claimOne, t.claimMany)
-	l.add("unlock", t.unlock)
+	if len(t.unlocks) > 0 {
+		fmt.Fprintf(l, "-- unlock :lock\n%s;\n\n", t.unlocks[0])
+	}
 	l.add("lock again", t.relock)
 	l.add("count", t.count)
 	l.add("renew", t.renew)

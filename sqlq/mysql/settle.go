@@ -124,7 +124,7 @@ func (dialect) Count(l *engine.Layout) string {
 }
 
 // Unlock implements engine.Server.
-func (dialect) Unlock() string { return "SELECT RELEASE_LOCK(:lock)" }
+func (dialect) Unlock(param string) string { return "RELEASE_LOCK(" + param + ")" }
 
 // Committed implements engine.Server: a transaction is over when the thread of its connection is gone.
 // The list has the threads of the same user for everybody to see.

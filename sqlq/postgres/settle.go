@@ -176,7 +176,9 @@ func (dialect) Count(l *engine.Layout) string {
 }
 
 // Unlock implements engine.Server.
-func (dialect) Unlock() string { return "SELECT pg_advisory_unlock(" + cast(":lock", "bigint") + ")" }
+func (dialect) Unlock(param string) string {
+	return "pg_advisory_unlock(" + cast(param, "bigint") + ")"
+}
 
 // Committed implements engine.Server.
 func (dialect) Committed() string {

@@ -17,7 +17,9 @@ import (
 func (dialect) Claim(l *engine.Layout) engine.Claim {
 	switch {
 	case !l.FIFO:
-		return engine.Claim{Rows: claim(l, pick(l, free(l, "t")))}
+		ids := pick(l, free(l, "t"))
+		// For IN it makes a table of the ids, and another of the rows to update; for = neither.
+		return engine.Claim{Rows: claim(l, ids), Single: update(l, "= ("+ids+")")}
 	case !l.Has(engine.RoleKey):
 		return engine.Claim{Rows: claim(l, pickLine(l))}
 	default:
@@ -25,12 +27,15 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 	}
 }
 
-func claim(l *engine.Layout, ids string) string {
+func claim(l *engine.Layout, ids string) string { return update(l, "IN ("+ids+")") }
+
+// update claims the rows of whose id a condition holds.
+func update(l *engine.Layout, condition string) string {
 	set := fmt.Sprintf("%s = :now + :lease", l.Q(engine.RoleLockedUntil))
 	if l.Has(engine.RoleAttempt) {
 		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), dialect{}.NextAttempt(l.Column(engine.RoleAttempt), l.Q(engine.RoleAttempt)), set)
 	}
-	return fmt.Sprintf("UPDATE %s SET %s WHERE %s IN (%s) RETURNING %s", l.Ref(), set, l.Q(engine.RoleID), ids, l.Fields(""))
+	return fmt.Sprintf("UPDATE %s SET %s WHERE %s %s RETURNING %s", l.Ref(), set, l.Q(engine.RoleID), condition, l.Fields(""))
 }
 
 // free is the condition that nobody holds a row.

@@ -16,6 +16,9 @@ SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELEC
 -- claim :now :lease :limit
 UPDATE "jobs" SET "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE 1 = 1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."id" LIMIT ?3) RETURNING "id", "payload", "locked_until";
 
+-- claim of one :now :lease :limit
+UPDATE "jobs" SET "locked_until" = ?1 + ?2 WHERE "id" = (SELECT t."id" AS a FROM "jobs" AS t WHERE 1 = 1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."id" LIMIT ?3) RETURNING "id", "payload", "locked_until";
+
 -- renew :next_token :id :token
 UPDATE "jobs" SET "locked_until" = ?1 WHERE "id" = ?2 AND ("locked_until" = ?3) IS TRUE;
 

@@ -10,6 +10,9 @@ SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELEC
 -- claim :now :lease :limit
 UPDATE "own jobs" SET "try" = min(max(CAST(coalesce("try", 1) AS INTEGER), 1), 2147483646) + 1, "lock" = ?1 + ?2 WHERE "uuid" IN (SELECT a FROM (SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" IS NULL AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) UNION ALL SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" <= ?1 AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) LIMIT ?3)) RETURNING "uuid", "body", "try", "lock", coalesce("due", -9223372036854775808);
 
+-- claim of one :now :lease :limit
+UPDATE "own jobs" SET "try" = min(max(CAST(coalesce("try", 1) AS INTEGER), 1), 2147483646) + 1, "lock" = ?1 + ?2 WHERE "uuid" = (SELECT a FROM (SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" IS NULL AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) UNION ALL SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" <= ?1 AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) LIMIT ?3)) RETURNING "uuid", "body", "try", "lock", coalesce("due", -9223372036854775808);
+
 -- renew :next_token :id :attempt :token
 UPDATE "own jobs" SET "lock" = ?1 WHERE "uuid" = ?2 AND ("try" = ?3 AND "lock" = ?4) IS TRUE;
 

@@ -53,6 +53,9 @@ SELECT s.key FROM json_each(?1) AS s WHERE EXISTS (SELECT 1 FROM "jobs" AS t WHE
 -- claim :now :lease :group :limit
 UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT ?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808);
 
+-- claim of one :now :lease :group :limit
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" = (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT ?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808);
+
 -- renew :next_token :id :attempt :token
 UPDATE "jobs" SET "locked_until" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;
 
