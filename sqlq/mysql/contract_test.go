@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -20,9 +21,16 @@ func forms() map[string]sqlq.Form {
 	}
 }
 
-// TestContract runs the suite on each form and server: on the recommended table every day, in
-// make test-all on others too, of which some are the user's own.
-func TestContract(t *testing.T) {
+// TestContract runs the suite on the recommended table, in each form and on each server.
+func TestContract(t *testing.T) { contract(t, false) }
+
+// TestContractAll runs it on other tables, of which some are the user's own.
+func TestContractAll(t *testing.T) {
+	services.TestAll(t)
+	contract(t, true)
+}
+
+func contract(t *testing.T, rare bool) {
 	own := sqlq.Table{
 		Name: "my `jobs`; --", ID: "uuid", Payload: "Body", Attempt: "try", RetryAfter: "run at", LockedUntil: "lock'd", Headers: "meta", Cause: "why",
 	}
@@ -31,7 +39,7 @@ func TestContract(t *testing.T) {
 	json.Headers = ""
 	const jsonColumns = "(id varchar(40) CHARACTER SET latin1 PRIMARY KEY, queue varchar(10) NOT NULL, payload json NOT NULL, attempt bigint, retry_after timestamp(6) NULL, locked_until timestamp NULL, msg_key int, cause text, KEY (queue, retry_after))"
 
-	for _, s := range both { // one after the other: the suite looks for goroutines that are left behind
+	for _, s := range both {
 		id := []any{"binary(16)", "(UUID_TO_BIN(UUID(), 1))"}
 		if s == services.MariaDB {
 			id = []any{"uuid", "(UUID())"}
@@ -51,7 +59,12 @@ func TestContract(t *testing.T) {
 			},
 			Sever: sever,
 		}
-		t.Run(string(s), func(t *testing.T) { broker.Contract(t, shapes) })
+		t.Run(string(s), func(t *testing.T) {
+			if rare { // else the suite counts every goroutine of the process that is left behind
+				t.Parallel()
+			}
+			broker.Contract(t, slices.DeleteFunc(shapes, func(s sqltest.Shape) bool { return s.Rare != rare }))
+		})
 	}
 }
 
