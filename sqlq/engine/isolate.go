@@ -95,12 +95,13 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 	if !in.alone {
 		most = min(claimTime<<min(s.slow.Load(), 8), callTimeout) // all may be slow, so that no row is at fault
 	}
+	began := time.Now()
 	rows, err := s.holder.claim(timed(ctx, most), n, in)
 	var u *unsureError
 	for errors.As(err, &u) {
 		err = u.error
 	}
-	if err != nil && ctx.Err() == nil && s.waited(err) && !s.queue.db.Answered(err) {
+	if err != nil && ctx.Err() == nil && s.waited(err) && (!s.queue.db.Answered(err) || time.Since(began) >= most) { // sooner, a trigger may have said the same
 		err = fmt.Errorf("%w: %w", errWaited, err)
 	}
 	return rows, err

@@ -141,7 +141,7 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 		return a, ""
 	}
 	switch e.Number {
-	case erInactive, erGlobalMemory, erQueryInterrupted: // nor here: the connection is over, or somebody has ended the statement
+	case erInactive, erGlobalMemory: // nor here: the connection is over
 		return a, ""
 	}
 	reason := fmt.Sprintf("error %d", e.Number)
