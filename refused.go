@@ -14,7 +14,7 @@ import (
 const (
 	maxParkPause  = 5 * time.Minute // between two tries of a settlement that stays refused
 	tellingPause  = time.Minute     // between two lines about one reason
-	maxReasons    = 100             // that are told apart; more than these are told as one
+	maxReasons    = 300             // that are told apart, as many as PostgreSQL has codes; more than these are told as one
 	unknownReason = "one of many reasons"
 )
 
