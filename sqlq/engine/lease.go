@@ -92,7 +92,6 @@ func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	if err != nil {
 		return nil, err
 	}
-	rows = s.claims.marked(rows, func(r *row) bool { return r.token == nil })
 	s.work.add(rows, began)
 	l.keep()
 	return rows, nil
@@ -135,6 +134,7 @@ func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, be
 	if err == nil {
 		sortRows(rows)
 		look.found(rows)
+		rows = l.s.claims.marked(rows, func(r *row) bool { return r.token == nil })
 	}
 	return rows, began, err
 }

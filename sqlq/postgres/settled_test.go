@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
@@ -60,5 +61,23 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 			}
 			sqltest.AroundReferred(t, &db.db, q.Queue, register, settle.Options{Workers: 8}, true)
 		})
+	})
+}
+
+// A row that a trigger leaves as it was is not claimed, so that no handler with a transaction has it either.
+func TestARowThatStaysAsItWasGetsNoTransaction(t *testing.T) {
+	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
+		sqltest.Publish(t, q.Queue, make([]string, sqltest.Every)...)
+		sqltest.Refuse(t, &db.db, sqltest.OnClaim, sqltest.Raise{Name: "OLD", Do: "RETURN OLD"})
+		var books sqltest.Books
+		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
+			HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome {
+				books.Handle(d)
+				return settle.Ack()
+			}, settle.Options{})
+		})
+		sqltest.Eventually(t, &db.db, 1, sqltest.Queued)
+		require.NoError(t, stop())
+		require.Len(t, books.Handled(), sqltest.Every-1)
 	})
 }
