@@ -42,7 +42,7 @@ func warehouses() []warehouse {
 }
 
 func largeBodies(ctx context.Context, w io.Writer, scale int) error {
-	fmt.Fprintf(w, "Take bodies, do nothing with them, acknowledge them: %d workers, and as many unsettled at once; %d MiB a run, %d rounds, raw and settle alternating, medians. "+
+	fmt.Fprintf(w, "Take bodies, do nothing with them, acknowledge them: %d workers, and as many unsettled at once; %d MiB a run, %d rounds, raw and settle alternating, medians (lowest to highest). "+
 		"The bar for memory is %d times what the workers have in hand.\n\n", bodyWorkers, bodyBytes>>20, bodyRounds, bodyBar)
 	rows := [][]string{{"place", "body", "", "MiB/s", "to raw", "peak heap", "over workers × body", ""}}
 	for _, h := range warehouses() {
@@ -74,20 +74,18 @@ func (h warehouse) compare(ctx context.Context, size, n int) (rows [][]string, e
 			samples[i] = append(samples[i], s)
 		}
 	}
+	mib := float64(size) / (1 << 20)
 	base, _, _ := of(samples[0], func(s sample) float64 { return s.perSecond })
 	for i, name := range []string{"raw", "settle"} {
-		speed, _, _ := of(samples[i], func(s sample) float64 { return s.perSecond })
+		speed, low, high := of(samples[i], func(s sample) float64 { return s.perSecond })
 		peak, _, _ := of(samples[i], func(s sample) float64 { return float64(s.peak) })
-		over, verdict := peak/float64(bodyWorkers*size), ""
+		over, bar := peak/float64(bodyWorkers*size), ""
 		if name == "settle" {
-			verdict = "held"
-			if over > bodyBar {
-				verdict = "MISSED"
-			}
+			bar = verdict(over <= bodyBar)
 		}
 		rows = append(rows, []string{
-			h.name, fmt.Sprintf("%d KiB", size>>10), name, fmt.Sprintf("%.0f", speed*float64(size)/(1<<20)), fmt.Sprintf("%.2f", speed/base),
-			fmt.Sprintf("%.0f MiB", peak/(1<<20)), fmt.Sprintf("%.1f", over), verdict,
+			h.name, fmt.Sprintf("%d KiB", size>>10), name, fmt.Sprintf("%.0f (%.0f–%.0f)", speed*mib, low*mib, high*mib), fmt.Sprintf("%.2f", speed/base),
+			fmt.Sprintf("%.0f MiB", peak/(1<<20)), fmt.Sprintf("%.1f", over), bar,
 		})
 	}
 	return rows, nil

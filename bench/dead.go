@@ -191,17 +191,13 @@ func (g graveyard) measure(ctx context.Context, n int) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	verdict := "held"
-	if first.median > quickPage {
-		verdict = "MISSED"
-	}
 	start := time.Now()
 	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{}, deadletter.Options{To: home})
 	took := time.Since(start)
 	if err == nil && result.Done != n {
 		err = fmt.Errorf("%d of %d letters were sent back, and %d refused", result.Done, n, result.Refused)
 	}
-	return []string{first.String(), verdict, next.String(), newest.String(), took.Round(100 * time.Millisecond).String(), fmt.Sprintf("%.0f", float64(n)/took.Seconds())}, err
+	return []string{first.String(), verdict(first.median <= quickPage), next.String(), newest.String(), took.Round(100 * time.Millisecond).String(), fmt.Sprintf("%.0f", float64(n)/took.Seconds())}, err
 }
 
 // reading is how long a page took, several times over.

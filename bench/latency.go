@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -73,11 +74,7 @@ func rabbitPost(kind string) func(context.Context) (post, error) {
 				if err != nil {
 					return err
 				}
-				var source settle.Source = &rabbit.ClassicQueue{Broker: b, Queue: queue}
-				if kind == "quorum" {
-					source = &rabbit.QuorumQueue{Broker: b, Queue: queue}
-				}
-				return errors.Join(hear(ctx, source, got), b.Close(context.WithoutCancel(ctx)))
+				return errors.Join(hear(ctx, rabbitSource(b, kind, queue), got), b.Close(context.WithoutCancel(ctx)))
 			},
 			end: end,
 		}, err
@@ -146,9 +143,9 @@ func hear(ctx context.Context, source settle.Source, got func([]byte)) error {
 }
 
 func latencies(ctx context.Context, w io.Writer, scale int) error {
-	fmt.Fprintf(w, "The time from a publish on the raw client to the handler, in one process: %v each, %d rounds, raw and settle alternating, medians of the rounds. "+
-		"High load is %.0f %% of what the raw loop takes while the publisher sends as fast as it can. The bar is %.1f times raw.\n\n", latencyRun, latencyRounds, 100*highLoad, latencyBar)
-	rows := [][]string{{"place", "messages/s", "", "p50", "p99", "p99.9", "p50 to raw", ""}}
+	fmt.Fprintf(w, "The time from a publish on the raw client to the handler, in one process: %v each, %d rounds, raw and settle alternating, medians of the rounds in ms (lowest to highest). "+
+		"High load is %.0f %% of what the raw loop takes while the publisher sends as fast as it can. The bar is %.1f times raw, for all three.\n\n", latencyRun, latencyRounds, 100*highLoad, latencyBar)
+	rows := [][]string{{"place", "messages/s", "", "p50", "p99", "p99.9", "to raw", ""}}
 	posts := []struct {
 		name string
 		open func(context.Context) (post, error)
@@ -197,33 +194,28 @@ func (p post) compare(ctx context.Context, name string, scale int) (rows [][]str
 				*one.into = append(*one.into, took)
 			}
 		}
-		verdict, base := "", quantile(raw, 0)
-		for _, one := range []struct {
-			name string
-			all  [][3]time.Duration
-		}{{"raw", raw}, {"settle", our}} {
-			ratio := ""
-			if one.name == "settle" {
-				r := float64(quantile(our, 0)) / float64(base)
-				ratio, verdict = fmt.Sprintf("%.2f", r), "held"
-				if r > latencyBar {
-					verdict = "MISSED"
-				}
-			}
-			round := func(i int) string { return quantile(one.all, i).Round(time.Microsecond).String() }
-			rows = append(rows, []string{name, fmt.Sprintf("%.0f", rate), one.name, round(0), round(1), round(2), ratio, verdict})
+		theirs, ours := []string{name, fmt.Sprintf("%.0f", rate), "raw"}, []string{name, fmt.Sprintf("%.0f", rate), "settle"}
+		var ratios []string
+		held := true
+		for i := range 3 {
+			base, baseText := quantile(raw, i)
+			took, text := quantile(our, i)
+			ratio := float64(took) / float64(base)
+			theirs, ours, ratios, held = append(theirs, baseText), append(ours, text), append(ratios, fmt.Sprintf("%.2f", ratio)), held && ratio <= latencyBar
 		}
+		rows = append(rows, append(theirs, "", ""), append(ours, strings.Join(ratios, ", "), verdict(held)))
 	}
 	return rows, nil
 }
 
-// quantile is the median over the rounds of p50, p99 or p99.9.
-func quantile(all [][3]time.Duration, which int) time.Duration {
+// quantile is the median over the rounds of p50, p99 or p99.9, and the same in milliseconds with its spread.
+func quantile(all [][3]time.Duration, which int) (time.Duration, string) {
 	var one []time.Duration
 	for _, q := range all {
 		one = append(one, q[which])
 	}
-	return medianOf(one)
+	median := medianOf(one)
+	return median, fmt.Sprintf("%.2f (%.2f–%.2f)", 1e3*median.Seconds(), 1e3*slices.Min(one).Seconds(), 1e3*slices.Max(one).Seconds())
 }
 
 // highest is the rate at which the raw loop gets messages that are sent as fast as that goes.

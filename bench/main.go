@@ -32,6 +32,8 @@ func (e noServiceError) Error() string { return e.what }
 // part is a set of comparisons and other measurements that share a service.
 type part struct {
 	name string
+	// byName says that it takes hours, and runs only if -only names it.
+	byName bool
 	// about says which server it is measured on, and how that is set up; nil: there is none. A
 	// noServiceError of it or of comparisons leaves the part out.
 	about func(ctx context.Context) (string, error)
@@ -48,11 +50,11 @@ type extra struct {
 
 func main() {
 	log.SetFlags(0)
-	only := flag.String("only", "", "the parts to run, with commas; empty: all")
+	only := flag.String("only", "", "the parts to run, with commas; empty: all but long")
 	match := flag.String("match", "", "run only what has this text in its name")
 	alone := flag.String("alone", "", "run only this contestant, for a profile")
 	rounds := flag.Int("rounds", 5, "rounds that count; one more warms up")
-	scale := flag.Int("scale", 1, "divide the number of messages by this, for a quick look")
+	scale := flag.Int("scale", 1, "divide the number of messages, and the time of a long run, by this, for a quick look")
 	profile := flag.String("cpuprofile", "", "write a CPU profile of everything that ran to this file")
 	out := flag.String("out", "", "write the report of each part that ran to this file, in the place of the part's last one")
 	values := flag.String("json", "", "write what each round of each part measured to this file, in the place of the part's last one")
@@ -89,7 +91,7 @@ func bench(ctx context.Context, only, match, alone string, rounds, scale int, ou
 		}
 	}
 	for _, p := range parts {
-		if len(wanted) > 0 && !slices.Contains(wanted, p.name) {
+		if (len(wanted) > 0 || p.byName) && !slices.Contains(wanted, p.name) {
 			continue
 		}
 		var report bytes.Buffer

@@ -47,8 +47,28 @@ var crews = []struct {
 type crew struct {
 	name string
 	fill func(ctx context.Context, pool *pgxpool.Pool, n int) error
-	busy string                                                                  // whether there is something left
-	work func(ctx context.Context, dsn string, got func()) (func() error, error) // readies a consumer, and returns what runs it until ctx ends
+	busy string                                                                     // whether there is something left
+	work func(ctx context.Context, dsn string, count *childCounts) (func() error, error) // readies a consumer, and returns what runs it until ctx ends
+}
+
+// childCounts are those of one process.
+type childCounts struct{ handled, empty atomic.Int64 }
+
+// watchedSource counts the claims that find nothing: a queue table tells the runtime of each.
+type watchedSource struct {
+	settle.Source
+	count *childCounts
+}
+
+func (s watchedSource) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	notify := r.Notify
+	r.Notify = func(n settle.Notice) {
+		if n.Kind == settle.NoticeReceiving {
+			s.count.empty.Add(1)
+		}
+		notify(n)
+	}
+	return s.Source.Open(ctx, r)
 }
 
 var processCrews = []crew{
@@ -69,14 +89,14 @@ var processCrews = []crew{
 			return insertRows(ctx, pool, n)
 		},
 		busy: "SELECT EXISTS (SELECT 1 FROM bench_jobs)",
-		work: func(ctx context.Context, dsn string, got func()) (func() error, error) {
+		work: func(ctx context.Context, dsn string, count *childCounts) (func() error, error) {
 			db, err := postgres.Open(dsn, postgres.Options{MaxConns: processConns})
 			if err != nil {
 				return nil, err
 			}
 			rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-			rt.Handle(db.Queue(sqlq.Standard("bench_jobs", "bench")), func(context.Context, *settle.Delivery) settle.Outcome {
-				got()
+			rt.Handle(watchedSource{db.Queue(sqlq.Standard("bench_jobs", "bench")), count}, func(context.Context, *settle.Delivery) settle.Outcome {
+				count.handled.Add(1)
 				return settle.Ack()
 			}, settle.Options{Workers: processWorkers})
 			return func() error { return errors.Join(rt.Run(ctx), db.Close()) }, db.Pool().Ping(ctx)
@@ -102,7 +122,7 @@ var processCrews = []crew{
 			return insertJobs(ctx, client, n)
 		},
 		busy: "SELECT EXISTS (SELECT 1 FROM river_job WHERE state IN ('available', 'running'))",
-		work: func(ctx context.Context, dsn string, got func()) (func() error, error) {
+		work: func(ctx context.Context, dsn string, count *childCounts) (func() error, error) {
 			config, err := pgxpool.ParseConfig(dsn)
 			if err != nil {
 				return nil, err
@@ -114,7 +134,7 @@ var processCrews = []crew{
 			}
 			registry := river.NewWorkers()
 			river.AddWorker(registry, river.WorkFunc(func(context.Context, *river.Job[riverArgs]) error {
-				got()
+				count.handled.Add(1)
 				return nil
 			}))
 			client, err := river.NewClient(riverpgxv5.New(pool), &river.Config{
@@ -140,12 +160,12 @@ func manyProcesses(ctx context.Context, w io.Writer, scale int) error {
 	n := processRows / scale
 	fmt.Fprintf(w, "%d rows of 200 bytes, taken by so many processes with %d workers and a pool of %d connections each; %d rounds, settle and river alternating, medians (lowest to highest). "+
 		"Both poll. The bar: at least %.1f of the best.\n\n", n, processWorkers, processConns, processRounds, processesBar)
-	rows := [][]string{{"processes", "through", "library", "rows/s", "of its best", "", "transactions a row", "handled twice"}}
+	rows := [][]string{{"processes", "through", "library", "rows/s", "of its best", "", "transactions a row", "claims that found nothing", "handled twice"}}
 	best := make(map[string]float64)
 	for _, c := range crews {
 		dsn := os.Getenv(c.variable)
 		if dsn == "" {
-			rows = append(rows, []string{fmt.Sprint(c.n), c.through, noServiceError{c.variable + " names no server"}.what, "", "", "", "", ""})
+			rows = append(rows, []string{fmt.Sprint(c.n), c.through, noServiceError{c.variable + " names no server"}.what, "", "", "", "", "", ""})
 			continue
 		}
 		measured := make(map[string][]teamRun)
@@ -168,16 +188,13 @@ func manyProcesses(ctx context.Context, w io.Writer, scale int) error {
 			median := medianOf(took) // sorts them
 			rate := func(d time.Duration) float64 { return float64(n) / d.Seconds() }
 			best[library.name] = max(best[library.name], rate(median))
-			share, verdict := rate(median)/best[library.name], ""
+			share, bar, empty := rate(median)/best[library.name], "", "not known"
 			if library.name == "settle" {
-				verdict = "held"
-				if share < processesBar {
-					verdict = "MISSED"
-				}
+				bar, empty = verdict(share >= processesBar), fmt.Sprint(all[len(all)/2].empty)
 			}
 			rows = append(rows, []string{
 				fmt.Sprint(c.n), c.through, library.name, fmt.Sprintf("%.0f (%.0f–%.0f)", rate(median), rate(took[len(took)-1]), rate(took[0])),
-				fmt.Sprintf("%.2f", share), verdict, fmt.Sprintf("%.2f", all[len(all)/2].transactions), fmt.Sprint(twice),
+				fmt.Sprintf("%.2f", share), bar, fmt.Sprintf("%.2f", all[len(all)/2].transactions), empty, fmt.Sprint(twice),
 			})
 		}
 	}
@@ -189,6 +206,7 @@ func manyProcesses(ctx context.Context, w io.Writer, scale int) error {
 type teamRun struct {
 	took         time.Duration
 	transactions float64 // a row
+	empty        int     // claims that found nothing
 	twice        int     // rows handled more than once
 }
 
@@ -226,7 +244,7 @@ func (c crew) measure(ctx context.Context, dsn string, processes, n int) (r team
 	}
 	looks := 0
 	for busy := true; busy; looks++ {
-		pause(ctx, 5*time.Millisecond)
+		pause(ctx, 25*time.Millisecond)
 		if err := pool.QueryRow(ctx, c.busy).Scan(&busy); err != nil {
 			return r, err
 		}
@@ -234,11 +252,12 @@ func (c crew) measure(ctx context.Context, dsn string, processes, n int) (r team
 	r.took = time.Since(began)
 	handled := 0
 	for _, one := range team {
-		count, err := one.finish()
+		count, empty, err := one.finish()
 		if err != nil {
 			return r, err
 		}
 		handled += count
+		r.empty += empty
 	}
 	after, err := commits(ctx, pool)
 	r.transactions, r.twice = float64(after-before-int64(looks))/float64(n), handled-n
@@ -284,11 +303,11 @@ func (c *child) hears(word string) error {
 	return err
 }
 
-// finish ends the process, and returns how many rows it handled.
-func (c *child) finish() (n int, err error) {
+// finish ends the process, and returns how many rows it handled, and how many of its claims found none.
+func (c *child) finish() (n, empty int, err error) {
 	c.in.Close()
-	_, err = fmt.Fscanln(c.out, &n)
-	return n, errors.Join(err, c.cmd.Wait())
+	_, err = fmt.Fscanln(c.out, &n, &empty)
+	return n, empty, errors.Join(err, c.cmd.Wait())
 }
 
 // beChild is what such a process does: it works from the word until its standard input ends.
@@ -299,8 +318,8 @@ func beChild(ctx context.Context, library string) error {
 		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		var handled atomic.Int64
-		run, err := c.work(ctx, os.Getenv(childDSN), func() { handled.Add(1) })
+		var count childCounts
+		run, err := c.work(ctx, os.Getenv(childDSN), &count)
 		if err != nil {
 			return err
 		}
@@ -314,7 +333,7 @@ func beChild(ctx context.Context, library string) error {
 			cancel()
 		}()
 		err = run()
-		fmt.Println(handled.Load())
+		fmt.Println(count.handled.Load(), count.empty.Load())
 		return err
 	}
 	return fmt.Errorf("there is no library %q", library)

@@ -56,28 +56,35 @@ func pulsarComparisons(context.Context) ([]comparison, error) {
 // aboutPulsar asks the server's administration for its version.
 func aboutPulsar(ctx context.Context) (string, error) {
 	s, err := findPulsar()
-	admin := os.Getenv("SETTLE_PULSAR_ADMIN_URL")
-	if err != nil || admin == "" {
+	if err != nil || s.admin == "" {
 		return "", err
 	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, admin+"/admin/v2/brokers/version", nil)
+	text, err := s.ask(ctx, "brokers/version")
+	return "Pulsar " + strings.TrimSpace(string(text)) + ", standalone, journalSyncData false", err
+}
+
+type pulsarServer struct{ url, token, admin string }
+
+// ask asks the server's administration.
+func (s pulsarServer) ask(ctx context.Context, path string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.admin+"/admin/v2/"+path, nil)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	request.Header.Set("Authorization", "Bearer "+s.token)
 	answer, err := http.DefaultClient.Do(request)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
-	return "Pulsar " + strings.TrimSpace(string(text)) + ", standalone, journalSyncData false", err
+	if answer.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s: %s", path, answer.Status)
+	}
+	return io.ReadAll(answer.Body)
 }
 
-type pulsarServer struct{ url, token string }
-
 func findPulsar() (pulsarServer, error) {
-	s := pulsarServer{url: os.Getenv("SETTLE_PULSAR_URL"), token: os.Getenv("SETTLE_PULSAR_TOKEN")}
+	s := pulsarServer{url: os.Getenv("SETTLE_PULSAR_URL"), token: os.Getenv("SETTLE_PULSAR_TOKEN"), admin: os.Getenv("SETTLE_PULSAR_ADMIN_URL")}
 	if s.url == "" {
 		return s, noServiceError{"SETTLE_PULSAR_URL names no server"}
 	}

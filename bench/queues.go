@@ -238,21 +238,18 @@ func (c crowd) measure(ctx context.Context, n int) (cells []string, err error) {
 	}
 	pause(ctx, idleFor)
 	cpu := cpuTime() - used
-	sent, verdict := "", ""
+	sent, bar := "", ""
 	if h.statements != nil {
 		after, err := h.statements(ctx)
 		if err != nil {
 			return nil, err
 		}
 		rate := float64(after-before) / idleFor.Seconds()
-		sent, verdict = fmt.Sprintf("%.1f", rate), "held"
-		if rate > c.most*1.05 { // a look may fall on the edge
-			verdict = "MISSED"
-		}
+		sent, bar = fmt.Sprintf("%.1f", rate), verdict(rate <= c.most*1.05) // a look may fall on the edge
 	}
 	return []string{
 		took.Round(10 * time.Millisecond).String(), fmt.Sprintf("%.1f", float64(runtime.NumGoroutine()-goroutines)/float64(n)),
-		fmt.Sprintf("%.1f kB", float64(inUse()-heap)/float64(n)/1000), fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/idleFor.Seconds()), sent, verdict,
+		fmt.Sprintf("%.1f kB", float64(inUse()-heap)/float64(n)/1000), fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/idleFor.Seconds()), sent, bar,
 	}, nil
 }
 

@@ -129,6 +129,14 @@ func (s rabbitServer) declare(kind string) (queue string, ch *amqp.Channel, end 
 	}, nil
 }
 
+// rabbitSource is the source of a queue that declare has made.
+func rabbitSource(b *rabbit.Broker, kind, queue string) settle.Source {
+	if kind == "quorum" {
+		return &rabbit.QuorumQueue{Broker: b, Queue: queue}
+	}
+	return &rabbit.ClassicQueue{Broker: b, Queue: queue}
+}
+
 // consume prepares a full queue for a contestant that empties it.
 func (s rabbitServer) consume(kind string, contestant func(queue string, n int) run) func(context.Context, int) (run, error) {
 	return func(ctx context.Context, n int) (run, error) {

@@ -54,11 +54,8 @@ func (c *comparison) report(w io.Writer, samples map[string][]sample, rounds, sc
 		if b.aim {
 			word = "aim"
 		}
-		verdict := "held"
-		if ratio < b.ratio {
-			verdict, missed = "MISSED", true
-		}
-		fmt.Fprintf(w, "- %s over %s: %.2f (%s %.2f): %s\n", b.contestant, b.against, ratio, word, b.ratio, verdict)
+		missed = missed || ratio < b.ratio
+		fmt.Fprintf(w, "- %s over %s: %.2f (%s %.2f): %s\n", b.contestant, b.against, ratio, word, b.ratio, verdict(ratio >= b.ratio))
 	}
 	if missed && c.missed != "" {
 		fmt.Fprintf(w, "\nWhat a profile says of that: %s\n", c.missed)
@@ -180,4 +177,12 @@ func cpuName() string {
 		}
 	}
 	return "unknown"
+}
+
+// verdict is what the report says of a bar.
+func verdict(held bool) string {
+	if held {
+		return "held"
+	}
+	return "MISSED"
 }

@@ -111,7 +111,7 @@ func settleSQLite(ctx context.Context, n, workers int) (run, error) {
 
 // fill publishes n messages.
 func fill(ctx context.Context, to settle.Publisher, n int) error {
-	batch := make([]settle.Message, 0, 1000)
+	batch := make([]settle.Message, 0, min(n, 1000))
 	for n > 0 {
 		batch = batch[:0]
 		for range min(n, cap(batch)) {

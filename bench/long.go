@@ -1,0 +1,138 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+// This file keeps a source at work for an hour, and looks for what grows or slows down. long_places.go has the sources.
+
+var longPart = part{name: "long", byName: true, extras: longRuns()}
+
+const (
+	longRun        = time.Hour
+	longWindows    = 6
+	longBar        = 0.98 // the last window over the first
+	longWorkers    = 8
+	longPublishers = 4
+	longBatch      = 50   // messages in one Publish
+	longAhead      = 2000 // messages that may wait while the highest rate is looked for
+	longTrial      = 30 * time.Second
+)
+
+func longRuns() (all []extra) {
+	for _, p := range longPlaces {
+		all = append(all, extra{p.name, func(ctx context.Context, w io.Writer, scale int) error {
+			q, err := p.open(ctx)
+			if q.end != nil {
+				defer q.end()
+			}
+			var none noServiceError
+			if errors.As(err, &none) {
+				fmt.Fprintf(w, "Left out: %v.\n\n", none)
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			return (&load{longQueue: q}).run(ctx, w, longRun/longWindows/time.Duration(scale))
+		}})
+	}
+	return all
+}
+
+// load is a queue with its publishers and its consumer.
+type load struct {
+	longQueue
+	published, handled atomic.Int64
+}
+
+func (l *load) waiting() int64 { return max(0, l.published.Load()-l.handled.Load()) }
+
+func (l *load) run(ctx context.Context, w io.Writer, window time.Duration) (err error) {
+	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt.Handle(l.source, func(context.Context, *settle.Delivery) settle.Outcome {
+		l.handled.Add(1)
+		return settle.Ack()
+	}, settle.Options{Workers: longWorkers})
+	ctx, stop := context.WithCancel(ctx)
+	ended := make(chan error, 1)
+	go func() { ended <- rt.Run(ctx); stop() }()
+	defer func() {
+		stop()
+		err = errors.Join(<-ended, err)
+	}()
+	var highest float64
+	for range 2 { // the first warms up
+		if highest, err = l.offer(ctx, min(longTrial, window), func(time.Duration, int64) bool { return l.waiting() < longAhead }); err != nil {
+			return err
+		}
+	}
+	rate := highLoad * highest
+	due := func(after time.Duration, sent int64) bool { return float64(sent) < rate*after.Seconds() }
+	if _, err := l.offer(ctx, window/2, due); err != nil {
+		return err
+	}
+	fmt.Fprintf(w, "Publish and take 200 bytes for %v, after %v that warm up; %d workers. %.0f messages a second are offered: %.0f %% of the %.0f that go in and out at most. "+
+		"CPU and heap are those of this process, publishers included; the heap after a collection.\n\n", window*longWindows, window/2, longWorkers, rate, 100*highLoad, highest)
+	return l.watch(ctx, w, window, due)
+}
+
+// watch offers messages window after window, and reports each.
+func (l *load) watch(ctx context.Context, w io.Writer, window time.Duration, due func(time.Duration, int64) bool) error {
+	rows := [][]string{{"after", "messages/s", "CPU/message", "waiting", "heap", "server"}}
+	note := func(after time.Duration, rate, cpu string) error {
+		waiting := l.waiting()
+		size, err := l.size(ctx)
+		rows = append(rows, []string{after.String(), rate, cpu, fmt.Sprint(waiting), megabytes(inUse()), size})
+		return err
+	}
+	if err := note(0, "", ""); err != nil {
+		return err
+	}
+	var rates [longWindows]float64
+	for i := range rates {
+		used := cpuTime()
+		rate, err := l.offer(ctx, window, due)
+		if err == nil {
+			each := float64((cpuTime() - used).Microseconds()) / (rate * window.Seconds())
+			err = note(time.Duration(i+1)*window, fmt.Sprintf("%.0f", rate), fmt.Sprintf("%.1fµs", each))
+		}
+		if err != nil {
+			return err
+		}
+		rates[i] = rate
+	}
+	table(w, rows)
+	ratio := rates[longWindows-1] / rates[0]
+	fmt.Fprintf(w, "- the last %v over the first: %.2f (must be %.2f over %v)", window, ratio, longBar, longRun)
+	if window*longWindows == longRun { // a shorter run holds nothing
+		fmt.Fprint(w, ": ", verdict(ratio >= longBar))
+	}
+	fmt.Fprint(w, "\n\n")
+	return nil
+}
+
+// offer publishes for a while whenever more is due, and returns how many messages a second were handled meanwhile.
+func (l *load) offer(ctx context.Context, length time.Duration, due func(after time.Duration, sent int64) bool) (float64, error) {
+	began, published, handled := time.Now(), l.published.Load(), l.handled.Load()
+	err := loop(longPublishers, func() (bool, error) {
+		after := time.Since(began)
+		if !due(after, l.published.Load()-published) {
+			pause(ctx, 2*time.Millisecond)
+			return after < length, ctx.Err()
+		}
+		l.published.Add(longBatch)
+		return after < length, fill(ctx, l.publisher, longBatch)
+	})
+	return float64(l.handled.Load()-handled) / time.Since(began).Seconds(), err
+}
+
+func megabytes(n int64) string { return fmt.Sprintf("%.1f MB", float64(n)/1e6) }
