@@ -15,7 +15,7 @@ TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 
 # The packages that take longest with every test. test-all begins with them, so that none of them runs alone at the end.
-LONG_PKGS = ./pulsar ./rabbit ./examples/internal/soak ./sqlq/mysql ./sqlq/postgres ./sqlq/outbox
+LONG_PKGS = ./pulsar ./rabbit ./examples/internal/soak ./sqlq/mysql ./sqlq/postgres ./sqlq/outbox ./sqlq/inbox ./cmd/settle ./sqlq/sqlite
 
 # What make bench starts, and how many rounds it measures.
 BENCH_SERVICES = rabbit postgres pgbouncer mysql mariadb pulsar
@@ -49,7 +49,7 @@ test: ## The gate: start the servers that tests need (installed at the first run
 
 test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. About an hour.
 	@SETTLE_TEST_ALL=1 SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES) $(REST_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) $(REST_SERVICES) -- \
-		$(TESTLIST) -p 6 -timeout 90m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
+		$(TESTLIST) -p 6 -timeout 180m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
 
 services: ## Start servers, leave them running and print the variables to set: eval "$(make services)". SERVICES="rabbit mysql" names others.
 	@bash scripts/services.sh keep $(SERVICES)

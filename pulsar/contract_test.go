@@ -45,7 +45,8 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 			v := serverOf(t, s)
 			return p.source(v.broker(), newName()), settle.Options{MaxAttempts: 3}
 		},
-		Gaps: p.gaps(),
+		Gaps:     p.gaps(),
+		Deadline: services.Patience(15 * time.Second),
 	}
 }
 

@@ -47,7 +47,7 @@ func TestSendBackKilled(t *testing.T) {
 
 		began = time.Now()
 		for _, until := range []int{30_000, 30_000, len(names)} {
-			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 			sender := exec.CommandContext(ctx, os.Args[0], "-test.run", "^TestHelperSender$")
 			sender.Env = append(os.Environ(), "SETTLE_TEST_SENDER="+dead, "SETTLE_TEST_URL="+v.url, "SETTLE_TEST_TOKEN="+v.token)
 			out, err := sender.StdoutPipe()

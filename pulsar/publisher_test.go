@@ -22,7 +22,7 @@ import (
 
 // soon is a context for what must not take long.
 func soon(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(time.Minute))
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -201,7 +201,7 @@ func (v *server) unload(name string) {
 // await waits until a condition holds.
 func await(t testing.TB, what string, cond func() bool) {
 	t.Helper()
-	awaitFor(t, time.Minute, what, cond)
+	awaitFor(t, services.Patience(time.Minute), what, cond)
 }
 
 func awaitFor(t testing.TB, most time.Duration, what string, cond func() bool) {

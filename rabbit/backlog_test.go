@@ -59,7 +59,7 @@ func TestABacklogStaysOnTheServer(t *testing.T) {
 		require.Eventually(t, func() bool {
 			look()
 			return handled.Load() >= total
-		}, 10*time.Minute, 20*time.Millisecond)
+		}, 10*time.Minute, 200*time.Millisecond) // each look stops the world
 		cancel()
 		require.NoError(t, <-done)
 		t.Logf("quorum %v: peak memory in use %.1f MiB, %.1f MiB before", quorum, float64(peak)/(1<<20), float64(before)/(1<<20))

@@ -86,7 +86,8 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			}
 			return p.source(b, name), settle.Options{MaxAttempts: 3, DeadLetter: name}
 		},
-		Gaps: withAnswers(gaps),
+		Gaps:     withAnswers(gaps),
+		Deadline: services.Patience(15 * time.Second),
 	}
 }
 

@@ -241,7 +241,8 @@ func TestDeletedTargetComesBack(t *testing.T) {
 					}
 				}
 				s.stop()
-				require.NotZero(t, s.noticed(settle.NoticeRefused))
+				// 4.3 ends the connection of who looks at a wait queue just as that is deleted. The next session declares all anew.
+				require.NotZero(t, s.noticed(settle.NoticeRefused)+s.noticed(settle.NoticeLost))
 			})
 		}
 	})

@@ -214,7 +214,7 @@ func TestSendingBackIsKilled(t *testing.T) {
 				child.Env = append(os.Environ(), killedQueue+"="+dead, killedURL+"="+url)
 				child.Stderr = os.Stderr
 				require.NoError(t, child.Start())
-				require.Eventually(t, func() bool { return ready(t, ch, source) > before+n/5 }, 2*time.Minute, 10*time.Millisecond, "the process sends back")
+				require.Eventually(t, func() bool { return ready(t, ch, source) > before+n/5 }, 6*patience, 10*time.Millisecond, "the process sends back")
 				require.NoError(t, child.Process.Kill())
 				_ = child.Wait()
 			}
@@ -227,8 +227,16 @@ func TestSendingBackIsKilled(t *testing.T) {
 			assert.Positive(t, r.Done)
 			assert.Zero(t, ready(t, ch, dead))
 			seen := make(map[string]int)
-			for _, d := range drain(t, ch, source, ready(t, ch, source)) {
-				seen[d.MessageId]++
+			arrived := ready(t, ch, source)
+			all, err := ch.Consume(source, "", true, false, false, false, nil) // drain has a round trip for each
+			require.NoError(t, err)
+			for range arrived {
+				select {
+				case d := <-all:
+					seen[d.MessageId]++
+				case <-time.After(patience):
+					require.FailNow(t, "messages are missing", "%d of %d came", len(seen), n)
+				}
 			}
 			assert.Len(t, seen, n)
 			twice := 0

@@ -21,7 +21,7 @@ import (
 // This file leads the tests of this package to the real servers.
 
 // patience is how long a test waits for what has to happen before it fails.
-const patience = 20 * time.Second
+var patience = services.Patience(20 * time.Second)
 
 // eachServer runs a test against every server version that is supported.
 func eachServer(t *testing.T, test func(t *testing.T, url string)) {

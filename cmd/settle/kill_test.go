@@ -52,7 +52,7 @@ func TestSendingBackIsKilled(t *testing.T) {
 			child.Env = append(os.Environ(), asProgram+"=yes")
 			child.Stderr = os.Stderr
 			require.NoError(t, child.Start())
-			assert.Eventually(t, func() bool { return *depth().Ready > before+n/10 }, deadline, time.Millisecond, "the process sends back")
+			assert.Eventually(t, func() bool { return *depth().Ready > before+n/10 }, deadline, time.Duration(n)*2*time.Microsecond, "the process sends back")
 			require.NoError(t, child.Process.Kill())
 			_ = child.Wait()
 			assert.Less(t, *depth().Ready, n, "it was killed in the middle")

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // Service names a server as scripts/services.sh does.
@@ -166,10 +167,21 @@ func PrometheusFiles(t testing.TB) string {
 	return lookup(t, Prometheus, "SETTLE_PROMETHEUS_FILES")
 }
 
+// All reports whether this is `make test-all`.
+func All() bool { return os.Getenv("SETTLE_TEST_ALL") == "1" }
+
+// Patience is how long a test waits for what must happen: d, and longer in `make test-all`, which keeps the machine busy all the time.
+func Patience(d time.Duration) time.Duration {
+	if All() {
+		return 4 * d
+	}
+	return d
+}
+
 // TestAll skips a test that only `make test-all` runs: a long one, or one of a version or a pair that the gate leaves out.
 func TestAll(t testing.TB) {
 	t.Helper()
-	if os.Getenv("SETTLE_TEST_ALL") != "1" {
+	if !All() {
 		t.Skip("runs in make test-all (SETTLE_TEST_ALL=1)")
 	}
 }

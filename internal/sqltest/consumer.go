@@ -16,10 +16,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // Deadline bounds what must happen; no test that passes waits for it.
-const Deadline = 30 * time.Second
+var Deadline = services.Patience(30 * time.Second)
 
 // Quiet logs nothing.
 var Quiet = slog.New(slog.DiscardHandler)

@@ -186,6 +186,7 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 			Gaps:     gaps,
 			Delay:    200 * time.Millisecond,
 			Parallel: s.Rare,
+			Deadline: services.Patience(15 * time.Second),
 		})
 	})
 }

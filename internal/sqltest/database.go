@@ -34,9 +34,22 @@ func One[T any](t testing.TB, db *engine.Database, sql string, args ...any) T {
 func Eventually[T comparable](t testing.TB, db *engine.Database, want T, sql string, args ...any) {
 	t.Helper()
 	var got *T // NULL is no value that is waited for
-	require.Eventually(t, func() bool {
+	require.Eventually(t, Sparing(func() bool {
 		return scan(db, &got, sql, args) == nil && got != nil && *got == want
-	}, Deadline, 5*time.Millisecond, "%s: want %v", sql, want)
+	}), Deadline, 5*time.Millisecond, "%s: want %v", sql, want)
+}
+
+// Sparing is a condition that is asked again and again, and rests in between by how long it took: a count of a large table would take
+// the machine from what it waits for.
+func Sparing(holds func() bool) func() bool {
+	return func() bool {
+		began := time.Now()
+		if holds() {
+			return true
+		}
+		time.Sleep(min(4*time.Since(began), time.Second))
+		return false
+	}
 }
 
 var errNoRow = errors.New("there is no row")

@@ -266,7 +266,7 @@ func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause er
 // wait waits until a query counts so many rows. It gives up when that has not changed for as long as Deadline.
 func (b *Books) wait(t *testing.T, db *engine.Database, want int, query string) {
 	t.Helper()
-	for last, since := -1, time.Now(); ; time.Sleep(10 * time.Millisecond) {
+	for last, since := -1, time.Now(); ; time.Sleep(Recount(last - want)) {
 		n := One[int](t, db, query)
 		if n == want {
 			return

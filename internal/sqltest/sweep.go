@@ -60,6 +60,11 @@ func Settled(t *testing.T, db *engine.Database, w *Watch, left int) {
 			last, since = n, time.Now()
 		}
 		require.Less(t, time.Since(since), Deadline, "%d rows are left, and %d should be; %d are named", n, left, len(w.Named()))
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(Recount(n - left))
 	}
+}
+
+// Recount is the pause between two counts of a table in which so many rows are still to be handled.
+func Recount(rows int) time.Duration {
+	return 10*time.Millisecond + time.Duration(max(rows, 0))*100*time.Microsecond
 }

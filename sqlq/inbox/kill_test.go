@@ -183,7 +183,7 @@ func (l *line) finish(t *testing.T, n int) {
 			}
 			return *depth.Ready
 		}
-		for now := -1; now != 0 || sub.Status().InWork > 0; time.Sleep(20 * time.Millisecond) {
+		for now := -1; now != 0 || sub.Status().InWork > 0; time.Sleep(sqltest.Recount(now)) {
 			if now = left(); now != before {
 				since, before = time.Now(), now
 			}
@@ -230,7 +230,7 @@ func TestProcessesAreKilledAllTheTime(t *testing.T) {
 			one, two := l.spawn(t, "consumer", nowhere, "0"), l.spawn(t, "consumer", nowhere, "0")
 			was := db.count(t, "effects")
 			for since := time.Now(); db.count(t, "effects") < min(was+n/kills/3, n) && time.Since(since) < 5*time.Second; {
-				time.Sleep(time.Duration(i%7) * time.Millisecond)
+				time.Sleep(sqltest.Recount(n/kills) + time.Duration(i%7)*time.Millisecond)
 			}
 			one.Kill()
 			two.Kill()

@@ -131,7 +131,7 @@ func (l *line) allMarked(t *testing.T, n int) {
 	t.Helper()
 	count := func(sql string) int { return sqltest.One[int](t, l.db.Database(), sql) }
 	marked := 0
-	for since := time.Now(); marked < n; time.Sleep(20 * time.Millisecond) {
+	for since := time.Now(); marked < n; time.Sleep(sqltest.Recount(n - marked)) {
 		if now := count("SELECT count(*) FROM outbox WHERE processed_at IS NOT NULL"); now > marked {
 			marked, since = now, time.Now()
 		}

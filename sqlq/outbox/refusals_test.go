@@ -150,6 +150,9 @@ func oneRefusedRecordIsSetAsideAlone(t *testing.T, v *vhost) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, s store) {
+				if name == "too large" && s.kind == inMariaDB {
+					t.Skip("MariaDB takes 16 MiB, as RabbitMQ does: Record refuses such a message before a relay has it")
+				}
 				q := v.inbox(t)
 				db, box, log := standard(t, s)
 				defer start(t, &outbox.Relay{Box: box, Publisher: c.publisher})()

@@ -116,7 +116,7 @@ func TestTheRelayIsWokenByWhatIsRecordedHere(t *testing.T) {
 	sqltest.Serve(t, func(rt *settle.Runtime) {
 		sqlite.HandleTx(rt, jobs, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 			return settle.Backoff{}.Outcome(d.Attempt, box.Record(ctx, sqlite.Tx(tx), text("m")))
-		}, settle.Options{Timeout: sqltest.Deadline / 10})
+		}, settle.Options{Timeout: 3 * time.Second})
 	})
 	began := time.Now()
 	for n := range 3 {

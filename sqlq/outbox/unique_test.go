@@ -59,7 +59,11 @@ func TestUniqueKeys(t *testing.T) {
 func TestUniqueKeysInAnOldOutbox(t *testing.T) {
 	eachStore(t, func(t *testing.T, s store) {
 		db, _, _ := standard(t, s)
-		db.exec(t, "DROP INDEX outbox_relay_unique")
+		drop := "DROP INDEX outbox_relay_unique"
+		if s.kind == inMySQL || s.kind == inMariaDB {
+			drop += " ON outbox_relay"
+		}
+		db.exec(t, drop)
 		db.exec(t, "ALTER TABLE outbox_relay DROP COLUMN unique_key")
 		box := newBox(t, db, outbox.Standard("outbox"), new(events))
 		db.record(t, box, text("plain"))

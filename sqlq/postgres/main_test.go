@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	sqltest.Main(m, roles)
 }
 
-const deadline = sqltest.Deadline
+var deadline = sqltest.Deadline
 
 var ack, drop, retry, release, toDead = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
 

@@ -19,7 +19,7 @@ func TestMain(m *testing.M) {
 	sqltest.Main(m, roles)
 }
 
-const deadline = sqltest.Deadline
+var deadline = sqltest.Deadline
 
 var ack, drop, retry, release, bury = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
 
