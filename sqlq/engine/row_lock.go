@@ -111,7 +111,7 @@ func (f *rowLock) lock(ctx context.Context, pin *pinned, n int, in scope) (rows 
 	if err == nil {
 		look.found(rows)
 		pin.txID = scan.txID
-		f.overtake(rows)
+		f.overtake(ctx, rows)
 		for _, r := range rows {
 			r.Attempt += s.shared.uncounted.count(r)
 		}

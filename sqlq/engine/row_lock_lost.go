@@ -4,41 +4,46 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 // This file is about rows whose lock was lost with its connection: what became of their transaction, and who counts the attempt.
 
-// overtake is for rows that were claimed while handlers of this session still have them: the server has ended their transactions, and nobody has
-// looked at those connections since. Their attempts are owed from now on, so that no handler has a row more often than its cap says.
-func (f *rowLock) overtake(rows []*row) {
-	if f.s.texts.count == nil {
+// overtake is for rows that were claimed while deliveries of this session still have them: the server has ended their transactions.
+// Their attempts are owed from now on, so that no handler has a row more often than its cap says.
+func (f *rowLock) overtake(ctx context.Context, rows []*row) {
+	if f.s.texts.count == nil || len(rows) == 0 {
 		return
 	}
 	claimed := make(map[any]*row, len(rows))
 	for _, r := range rows {
 		claimed[mapKey(r.id)] = r
 	}
-	var others []*row // mostly none
-	f.mu.Lock()
-	for pin := range f.open {
-		for _, other := range pin.rows {
-			if claimed[mapKey(other.id)] != nil {
-				others = append(others, other)
-			}
-		}
+	// Whether one that is in settlement has spent an attempt only that finds out. It does not need the row for that.
+	for began := time.Now(); f.owe(claimed) && ctx.Err() == nil && time.Since(began) < overtakeTime; {
+		time.Sleep(time.Millisecond)
 	}
-	f.mu.Unlock()
-	if len(others) == 0 {
-		return
-	}
-	f.s.work.mu.Lock()
-	defer f.s.work.mu.Unlock()
-	for _, other := range others {
-		if other.state == rowIdle && !other.uncounted && claimed[mapKey(other.id)].attempt == other.attempt {
+}
+
+// overtakeTime is how long a claim waits at most for such a settlement.
+const overtakeTime = time.Second
+
+// owe notes the attempts of deliveries whose rows are among those claimed, by id. It reports whether one of them is in settlement.
+func (f *rowLock) owe(claimed map[any]*row) (settling bool) {
+	w := &f.s.work
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for other := w.head; other != nil; other = other.next {
+		switch r := claimed[mapKey(other.id)]; {
+		case r == nil, other.uncounted:
+		case other.state == rowSettling:
+			settling = true
+		case other.attempt == r.attempt:
 			other.uncounted = true
 			f.s.shared.uncounted.add(other)
 		}
 	}
+	return settling
 }
 
 // fallen ends a connection whose rows are not held any more. Their attempts are counted before it
@@ -125,18 +130,18 @@ func (f *rowLock) counted(ctx context.Context, j *job, why error) error {
 // count counts the attempt of a row that nobody has, and what is owed for it. It reports
 // false if somebody has the row, or had it.
 func (f *rowLock) count(ctx context.Context, r *row) (done bool, err error) {
-	s, of := f.s, attemptKeyOf(r)
+	s := f.s
 	for range s.shared.uncounted.count(r) + 1 {
 		vs := s.valuesOf(r)
 		n, err := s.texts.count.exec(ctx, s.queue.db.DB, &vs)
 		if err != nil || n == 0 {
 			return false, err
 		}
+		s.shared.uncounted.pay(attemptKeyOf(r))
 		s.work.mu.Lock() // a claim of the row may look at it, see overtake
 		r.attempt++
 		s.work.mu.Unlock()
 	}
-	s.shared.uncounted.forget(of)
 	return true, nil
 }
 

@@ -52,6 +52,17 @@ func (d *uncounted) count(r *row) int {
 	return d.byKey[attemptKeyOf(r)]
 }
 
+// pay notes that the column has counted one attempt. The rest is owed for the row as it is now: somebody may lock it before that is counted.
+func (d *uncounted) pay(of attemptKey) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	rest := d.byKey[of] - 1
+	delete(d.byKey, of)
+	if of.attempt++; rest > 0 {
+		d.byKey[of] += rest
+	}
+}
+
 // forget forgets a row that is counted, or gone.
 func (d *uncounted) forget(of attemptKey) {
 	d.mu.Lock()

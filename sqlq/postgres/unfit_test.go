@@ -156,6 +156,28 @@ func TestARefusedGivingBack(t *testing.T) {
 	})
 }
 
+// A row whose lock is known to be lost has its next attempt, also while the handler of the one before goes on.
+func TestALostLockCountsBeforeItsHandlerEnds(t *testing.T) {
+	t.Parallel()
+	inForm(t, sqlq.RowLock{}, nil, func(t *testing.T, db *DB, q *Queue) {
+		sqltest.Publish(t, q, "a")
+		var lost atomic.Bool
+		c := sqltest.Open(t, q, settle.Registration{Workers: 2, Notify: func(n settle.Notice) {
+			if n.Kind == settle.NoticeLeaseLost {
+				lost.Store(true)
+			}
+		}})
+		first := sqltest.Receive(t, c, 1)[0]
+		require.NoError(t, sever(t.Context(), &db.db, "jobs"))
+		require.Eventually(t, lost.Load, deadline, time.Millisecond)
+		second := sqltest.Receive(t, c, 1)[0]
+		assert.Equal(t, 2, second.Attempt)
+		require.ErrorIs(t, sqltest.Settle(c, first, ack), settle.ErrLeaseLost)
+		require.NoError(t, sqltest.Settle(c, second, retry))
+		assert.Equal(t, 3, sqltest.Receive(t, c, 1)[0].Attempt, "each has counted once")
+	})
+}
+
 // A handler whose transaction the server ends is called as often as its cap says, and the dead letter has the reason.
 func TestATransactionThatTheServerEndsCounts(t *testing.T) {
 	ends := func(t *testing.T, f sqlq.Form, setting, reason string, register func(*settle.Runtime, *Queue, settle.Handler, settle.Options)) {
