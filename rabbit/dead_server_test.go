@@ -251,6 +251,17 @@ func TestSendingBackIsKilled(t *testing.T) {
 	}
 }
 
+// A quorum queue that is too busy to count says that it has nothing. Its letters are sent back all the same.
+func TestABusyQueueIsNotTakenForEmpty(t *testing.T) {
+	url := services.URL(t, services.Rabbit)
+	b, _, dead := deadQueue(t, url, Quorum, 3)
+	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)), {Name, _} = amqqueue:get_pid(Q),
+		sys:suspend(Name), timer:apply_after(2000, sys, resume, [Name]).`)
+	r, err := deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+	require.NoError(t, err)
+	assert.Equal(t, 3, r.Done)
+}
+
 // What tells the test binary that it is the process to be killed.
 const (
 	killedQueue = "SETTLE_TEST_SEND_BACK"

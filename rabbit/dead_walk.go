@@ -27,6 +27,7 @@ const (
 	letterIdle  = 200 * time.Millisecond // without a letter before the server is asked whether there is one
 	letterBack  = 100 * time.Microsecond // that the server may take for each letter that is given back
 	maxIdle     = 5 * time.Second        // how long the server may have letters and hand us none
+	countTime   = 250 * time.Millisecond // that the server gives a quorum queue to count its messages
 	maxBehind   = 40 * time.Second       // how long an answer may take behind windowBytes, on a slow line
 	copyTries   = 4                      // of a copy that nobody refuses, and that does not arrive
 	copyPause   = 250 * time.Millisecond // before the second; each further one is that much longer
@@ -116,8 +117,20 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	return nil
 }
 
-// ready asks how many letters are there, beside those that others have in work.
-func (w *walk) ready(ctx context.Context) (int, error) { return countReady(ctx, w.do, w.queue) }
+// ready asks how many letters are there, beside those that others have in work. Of a quorum queue that does not answer it in time the server says that it
+// has none (measured on 4.3). So a none that took as long is asked for again; not for ever, as it may be the line that is slow.
+func (w *walk) ready(ctx context.Context) (int, error) {
+	for began := time.Now(); ; {
+		asked := time.Now()
+		n, err := countReady(ctx, w.do, w.queue)
+		if n > 0 || err != nil || time.Since(asked) < countTime || time.Since(began) > maxIdle {
+			return n, err
+		}
+		if ctx.Err() != nil {
+			return 0, context.Cause(ctx)
+		}
+	}
+}
 
 // unhurried returns a context for requests whose answers come behind all letters that the server has handed out. It outlives ctx by maxBehind.
 func (w *walk) unhurried(ctx context.Context) (context.Context, context.CancelFunc) {
