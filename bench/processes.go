@@ -47,7 +47,7 @@ var crews = []struct {
 type crew struct {
 	name string
 	fill func(ctx context.Context, pool *pgxpool.Pool, n int) error
-	busy string                                                                     // whether there is something left
+	busy string                                                                          // whether there is something left
 	work func(ctx context.Context, dsn string, count *childCounts) (func() error, error) // readies a consumer, and returns what runs it until ctx ends
 }
 

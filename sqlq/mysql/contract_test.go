@@ -37,7 +37,7 @@ func contract(t *testing.T, rare bool) {
 	const ownColumns = "(uuid %s PRIMARY KEY DEFAULT %s, Body longtext NOT NULL, try smallint, `run at` datetime(3), `lock'd` datetime(1), meta json, why varchar(100), extra int DEFAULT 7, KEY (`run at`))"
 	json := sqlq.Standard("jobs", "main")
 	json.Headers = ""
-	const jsonColumns = "(id varchar(40) CHARACTER SET latin1 PRIMARY KEY, queue varchar(10) NOT NULL, payload json NOT NULL, attempt bigint, retry_after timestamp(6) NULL, locked_until timestamp NULL, msg_key int, cause text, KEY (queue, retry_after))"
+	const jsonColumns = "(id varchar(40) CHARACTER SET latin1 PRIMARY KEY, queue varchar(10) NOT NULL, payload json NOT NULL, attempt bigint, retry_after timestamp(6) NULL, locked_until timestamp NULL, msg_key int, cause text, expires_at timestamp(6) NULL, KEY (queue, retry_after))"
 
 	for _, s := range both {
 		id := []any{"binary(16)", "(UUID_TO_BIN(UUID(), 1))"}

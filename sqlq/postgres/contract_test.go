@@ -17,10 +17,12 @@ func TestContract(t *testing.T) {
 	own := sqlq.Table{
 		Name: `my "jobs"; --`, ID: "uuid", Payload: "Body", Attempt: "try", RetryAfter: "run at", LockedUntil: "lock'd", Headers: "meta", Cause: "why",
 	}
-	const ownColumns = `(uuid uuid PRIMARY KEY DEFAULT gen_random_uuid(), "Body" text NOT NULL, try smallint, "run at" timestamp(3), "lock'd" timestamptz(0), meta json, why varchar(2000), extra int DEFAULT 7)`
+	// Ids that ascend: where RetryAfter may be NULL they are the order of dead letters.
+	const uuid = `CAST(lpad(to_hex(CAST(extract(epoch FROM clock_timestamp()) * 1e6 AS bigint)), 16, '0') || left(md5(random()::text), 16) AS uuid)`
+	const ownColumns = `(uuid uuid PRIMARY KEY DEFAULT ` + uuid + `, "Body" text NOT NULL, try smallint, "run at" timestamp(3), "lock'd" timestamptz(0), meta json, why varchar(2000), extra int DEFAULT 7)`
 	structured := sqlq.Standard("jobs", "main")
 	structured.Headers = ""
-	const jsonColumns = `(id text PRIMARY KEY, queue varchar(10) NOT NULL, payload jsonb NOT NULL, attempt bigint, retry_after timestamptz, locked_until timestamp, msg_key int, cause text)`
+	const jsonColumns = `(id text PRIMARY KEY, queue varchar(10) NOT NULL, payload jsonb NOT NULL, attempt bigint, retry_after timestamptz, locked_until timestamp, msg_key int, cause text, expires_at timestamptz)`
 
 	shapes := []sqltest.Shape{sqltest.FIFO()}
 	for name, f := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} {

@@ -15,10 +15,12 @@ CREATE USER IF NOT EXISTS 'settle'@'%' IDENTIFIED BY 'settle';
 GRANT ALL PRIVILEGES ON *.* TO 'settle'@'%' WITH GRANT OPTION;
 CREATE DATABASE IF NOT EXISTS settle;
 SQL
+  # A server that starts deletes the temporary tables that it finds, also those of another.
+  enter "$suite" install -d -o mysql -g mysql -m 700 /srv/tmp
   inside "$suite"
   spawn server "${inside[@]}" "$server" --no-defaults --user=mysql --datadir=/srv/database --init-file=/srv/accounts.sql \
     --bind-address=127.0.0.1 --port="$port" --socket=/srv/database/socket --pid-file=/srv/database/pid \
-    --character-set-server=utf8mb4 --max-connections=300 $options
+    --character-set-server=utf8mb4 --max-connections=300 --tmpdir=/srv/tmp $options
   wait_for 60 server answers_sql
 }
 
