@@ -47,7 +47,7 @@ test: ## The gate: start the servers that tests need (installed at the first run
 	@SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) -- \
 		$(TESTLIST) -p 3 -timeout $(TIMEOUT) $(PKGS)
 
-test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. About an hour.
+test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. Two hours or so on two cores.
 	@SETTLE_TEST_ALL=1 SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES) $(REST_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) $(REST_SERVICES) -- \
 		$(TESTLIST) -p 6 -timeout 180m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
 

@@ -160,7 +160,7 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 	if query.IDs != nil {
 		var wanted []any
 		for _, text := range query.IDs {
-			if id, err := l.Column(RoleID).ParseID(text); err == nil { // another names no row
+			if id, err := l.parseID(text); err == nil { // another names no row
 				wanted = append(wanted, id)
 			}
 		}
@@ -184,7 +184,7 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 			return nil, err
 		}
 		where += " AND " + after
-		vs.id, _ = l.Column(RoleID).ParseID(query.After)
+		vs.id, _ = l.parseID(query.After)
 	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s%s", l.Out(RoleID, "t"), l.Ref(), where, strings.Join(at.order, way+", t."), way)
 	switch {
@@ -217,7 +217,7 @@ func (at *graveyard) behind(ctx context.Context, query deadletter.Query, page []
 // after is the condition that a row t comes behind the letter of the id :id. The order of that one is read by the database.
 func (at *graveyard) after(ctx context.Context, id, than string) (string, error) {
 	l := at.l
-	key, err := l.Column(RoleID).ParseID(id)
+	key, err := l.parseID(id)
 	found := 0
 	if err == nil {
 		err = at.run(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s AS t WHERE %s AND t.%s = %s", l.Ref(), l.Mine("t"), l.Q(RoleID), l.In(RoleID, ":id")), &values{id: key}, func(rows Rows) error { return rows.Scan(&found) })

@@ -43,6 +43,15 @@ func idText(id any) string {
 	}
 }
 
+// parseID reads an id that somebody names. An error says that no row can have it: the database may refuse to look for such a one.
+func (l *Layout) parseID(text string) (any, error) {
+	id, err := l.Column(RoleID).ParseID(text)
+	if err != nil {
+		return nil, err
+	}
+	return id, l.Misfit(RoleID, id)
+}
+
 func compareIDs(a, b any) int {
 	switch x := a.(type) {
 	case int64:

@@ -198,8 +198,8 @@ func (l *Layout) state() string {
 
 // key reads an id as its column has it. One that the column cannot hold is no message's.
 func (m *messages) key(id string) (any, error) {
-	key, err := m.l.Column(RoleID).ParseID(id)
-	if err != nil || id == "" || m.l.Misfit(RoleID, key) != nil {
+	key, err := m.l.parseID(id)
+	if err != nil || id == "" {
 		return nil, sqlq.ErrNotFound
 	}
 	return key, nil
