@@ -75,10 +75,8 @@ func TestTheClientsOwnRecoverySettlesAnother(t *testing.T) {
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("1")}, amqp.Publishing{Body: []byte("2")})
 	one, two := <-deliveries, <-deliveries
 	require.NoError(t, one.Ack(false))
-	eventually(t, func() bool {
-		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-		return err == nil && q.Consumers == 1
-	}, "consumed")
+	_, err = consuming.QueueDeclarePassive(queue, true, false, false, false, nil) // behind the ack, so that the server has that
+	require.NoError(t, err)
 	line.Sever()
 	require.Equal(t, "2", string((<-deliveries).Body)) // its tag is 1 now
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("3")})
