@@ -22,6 +22,7 @@ unix_socket_dir =
 auth_type = scram-sha-256
 auth_file = /srv/users
 pool_mode = transaction
+max_client_conn = 600
 max_prepared_statements = 200
 ignore_startup_parameters = extra_float_digits
 EOT
