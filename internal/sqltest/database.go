@@ -34,14 +34,14 @@ func One[T any](t testing.TB, db *engine.Database, sql string, args ...any) T {
 func Eventually[T comparable](t testing.TB, db *engine.Database, want T, sql string, args ...any) {
 	t.Helper()
 	var got *T // NULL is no value that is waited for
-	require.Eventually(t, Sparing(func() bool {
+	require.Eventually(t, sparing(func() bool {
 		return scan(db, &got, sql, args) == nil && got != nil && *got == want
 	}), Deadline, 5*time.Millisecond, "%s: want %v", sql, want)
 }
 
-// Sparing is a condition that is asked again and again, and rests in between by how long it took: a count of a large table would take
+// sparing is a condition that is asked again and again, and rests in between by how long it took: a count of a large table would take
 // the machine from what it waits for.
-func Sparing(holds func() bool) func() bool {
+func sparing(holds func() bool) func() bool {
 	return func() bool {
 		began := time.Now()
 		if holds() {

@@ -242,7 +242,7 @@ func (g *Gate) unlock() {
 	}
 }
 
-// scanOne reads one value; nil if there is no row.
+// scanOne reads one row; nil if there is none.
 func scanOne(rows Rows, into ...any) error {
 	if !rows.Next() {
 		return nil
