@@ -272,9 +272,12 @@ func TestNoDeadLettersToLookAt(t *testing.T) {
 	_, err := g.stats(missing, 0)
 	require.Error(t, err, "the topic was made")
 	require.ErrorContains(t, list(g.dead, "nobody"), "there is no such subscription")
-	s, err := g.stats(g.dead, 0)
-	require.NoError(t, err)
-	require.NotContains(t, s.Subscriptions, "nobody")
+	await(t, "no subscription is left", func() bool { // the broker forgets the one that asked a moment after it has answered
+		s, err := g.stats(g.dead, 0)
+		require.NoError(t, err)
+		_, left := s.Subscriptions["nobody"]
+		return !left
+	})
 
 	other, err := g.raw.Subscribe(client.ConsumerOptions{Topic: g.dead, SubscriptionName: subscriptionName, Type: client.Exclusive})
 	require.NoError(t, err)
