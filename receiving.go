@@ -29,12 +29,11 @@ func (s *session) receive() {
 		spared = n == 0 // the one that was allowed may still come
 		s.accept(buf[:n], room)
 		clear(buf[:n])
-		var config *ConfigError
 		switch {
 		case err == nil && n > 0:
 			failures = 0
 			s.receivesWell(s.starving.Ends())
-		case errors.Is(err, ErrSessionLost), !s.closedIntake.Load() && errors.As(err, &config):
+		case errors.Is(err, ErrSessionLost), !s.closedIntake.Load() && errors.As(err, new(*ConfigError)):
 			s.lose(err)
 			return
 		case s.closedIntake.Load():

@@ -101,14 +101,14 @@ func (s *session) finish(batch []Settlement) {
 	for i := range batch {
 		d, err := batch[i].Delivery, batch[i].Err
 		last := d.work.next == nil
-		if errors.Is(err, ErrCancelled) { // it has ended, if not as its handler said
+		if err != nil && errors.Is(err, ErrCancelled) { // it has ended, if not as its handler said
 			d.work.verdict = Verdict{Action: ActionDrop, Cause: err}
 			batch[i].Verdict, batch[i].Err, err = d.work.verdict, nil, nil
 		}
 		if err != nil && batch[i].Verdict.Action != ActionRelease && IsRefused(err) {
 			s.sub.refused(Notice{Delivery: d, Err: err})
 		}
-		again := !ended(err)
+		again := err != nil && !ended(err)
 		if again && s.over.Load() {
 			again, err = false, errors.Join(s.gone(), err)
 		}
@@ -145,9 +145,9 @@ func (s *session) finish(batch []Settlement) {
 				}
 			} else {
 				counts[0]++
-			}
-			if errors.Is(err, ErrSessionLost) {
-				s.lose(err) // no Receive may be under way to tell
+				if errors.Is(err, ErrSessionLost) {
+					s.lose(err) // no Receive may be under way to tell
+				}
 			}
 		}
 		if !last || group == nil {

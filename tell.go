@@ -235,6 +235,9 @@ func (sub *Subscription) first(key string) bool {
 // observeSettled tells the observer and the log how a delivery ended. The log gets the context that the observer made, in which a handler
 // of slog finds the trace.
 func (sub *Subscription) observeSettled(d *Delivery, err error) {
+	if err == nil && d.work.verdict.Action == ActionAck && sub.observer == nil { // nobody is told
+		return
+	}
 	v := d.work.verdict
 	ctx := d.work.ctx // which nobody changes any more
 	if ctx == nil {

@@ -93,10 +93,7 @@ func (w *worker) take() bool {
 	}
 	w.grip.Store(gripWorker)
 	clear(w.into)
-	w.handled, w.results = 0, w.results[:0]
-	for range w.hand {
-		w.results = append(w.results, result{})
-	}
+	w.handled, w.results = 0, slices.Grow(w.results[:0], len(w.hand))[:len(w.hand)] // handOver has cleared them
 	return true
 }
 
@@ -244,6 +241,10 @@ func (w *worker) conclude(d *Delivery, r *result, o Outcome, start time.Time) {
 		r.took = time.Since(start)
 	}
 	d.work.lazy.end(nil)
+	if o.kind == outcomeAck && w.sub.breaker.After == 0 { // nearly all: there is nothing to decide
+		r.verdict.Action = ActionAck
+		return
+	}
 	r.decision = w.decide(d, o)
 }
 
@@ -298,6 +299,7 @@ func (w *worker) handOver() {
 	if taken {
 		w.sub.logger.Warn("a handler ended after its delivery was given back", "deliveries", len(hand))
 		clear(hand)
+		clear(w.results)
 		return
 	}
 	var pause time.Duration // of a whole group: the longest of its holds

@@ -238,11 +238,12 @@ func (c *consumer) refused(d *settle.Delivery, err error) error {
 // if there is one. The caller holds the queue's lock.
 func (c *consumer) settle(d *delivery, v settle.Verdict) *message {
 	q := c.queue
-	d.message.refusals = 0
 	switch v.Action {
 	case settle.ActionRetry:
+		d.message.refusals = 0
 		q.put(d.message, v.Delay)
 	case settle.ActionRelease:
+		d.message.refusals = 0
 		d.message.attempts--
 		q.putBack(d.message)
 	case settle.ActionDeadLetter:

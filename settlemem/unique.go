@@ -38,7 +38,7 @@ func (q *Queue) claim(m *message) bool {
 
 // letGo frees the key of a message that is done. The caller holds mu.
 func (q *Queue) letGo(m *message) {
-	if q.keys.waiting[m.Unique.Key] == m {
+	if len(q.keys.waiting) > 0 && q.keys.waiting[m.Unique.Key] == m {
 		delete(q.keys.waiting, m.Unique.Key)
 	}
 }
