@@ -198,6 +198,7 @@ func (c *consumer) options(topic string) client.ConsumerOptions {
 		NackRedeliveryDelay:            s.retryDelay(),
 		NackPrecisionBit:               &exact, // else a retry comes too early
 		AckWithResponse:                true,
+		AckGroupingOptions:             &client.AckGroupingOptions{}, // none: it groups no ack that has a response, and would look for some ten times a second
 		EnableBatchIndexAcknowledgment: true,
 		ExpireTimeOfIncompleteChunk:    cmp.Or(s.ChunkWait, defaultChunkWait),
 		MaxPendingChunkedMessage:       -1, // no bound: beyond one the library drops the oldest in silence
