@@ -131,7 +131,7 @@ func (r *round) stirring(idle []*consumer, rest time.Duration, of func(group str
 	ctx, cancel := context.WithTimeout(context.Background(), pingTimeout)
 	defer cancel()
 	vs := values{now: time.Now().UnixMicro(), delay: micros(rest + min(rest, time.Second)), groups: string(groups)}
-	found, err := r.ask.column(ctx, r.db.DB, &vs)
+	found, err := r.look(ctx, &vs)
 	switch {
 	case err != nil && ctx.Err() == nil && !r.db.Answered(err):
 		return idle[:1]
@@ -147,3 +147,19 @@ func (r *round) stirring(idle []*consumer, rest time.Duration, of func(group str
 	}
 	return all
 }
+
+// look asks the table. While others tell of their rows looks are so far apart that a pool would ping before each: the look itself is the ping.
+func (r *round) look(ctx context.Context, vs *values) ([]any, error) {
+	if r.shared.hears() {
+		found, err := r.ask.column(context.WithValue(ctx, repeatedKey{}, true), r.db.DB, vs)
+		if err == nil || ctx.Err() != nil {
+			return found, err
+		}
+	}
+	return r.ask.column(ctx, r.db.DB, vs)
+}
+
+type repeatedKey struct{}
+
+// Repeated reports whether a call under ctx is made again if it fails. A [DB] need not try its connection first.
+func Repeated(ctx context.Context) bool { return ctx.Value(repeatedKey{}) != nil }

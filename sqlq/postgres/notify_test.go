@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -258,4 +259,44 @@ func TestATransactionIsToldOfThoughTheOneBeforeItIsRolledBack(t *testing.T) {
 	require.NoError(t, second.Commit(t.Context()))
 	require.NoError(t, first.Rollback(t.Context()))
 	hears(t, got, "b")
+}
+
+// Who listens looks so seldom that the pool would ping before each look, and so double what an idle table costs.
+func TestALookIsNotPingedFor(t *testing.T) {
+	t.Parallel()
+	db := fresh(t, Options{})
+	table := newQueue(t, db, sqlq.Standard("jobs", "main")).Table()
+	config := db.pool.Config()
+	should := config.ShouldPing
+	var spared atomic.Int64
+	config.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
+		pings := should(ctx, p)
+		if !pings && p.IdleDuration > time.Second {
+			spared.Add(1)
+			_ = p.Conn.PgConn().Conn().Close() // as if it had broken meanwhile
+		}
+		return pings
+	}
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	listener, err := Wrap(pool, Options{Notify: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = listener.Close() })
+	const queues = 20
+	var handled atomic.Int64
+	named := func(i int) sqlq.Table { return sqlq.Standard(table.Name, strconv.Itoa(i)) }
+	sqltest.Serve(t, func(rt *settle.Runtime) {
+		for i := range queues {
+			rt.Handle(listener.Queue(named(i)), func(context.Context, *settle.Delivery) settle.Outcome {
+				handled.Add(1)
+				return settle.Ack()
+			}, settle.Options{})
+		}
+	})
+	require.Eventually(t, func() bool { return spared.Load() > 0 }, deadline, 10*time.Millisecond)
+	for i := range queues {
+		sqltest.Publish(t, db.Queue(named(i)), "of which nobody tells")
+	}
+	require.Eventually(t, func() bool { return handled.Load() == queues }, deadline, 10*time.Millisecond, "a look over a broken connection is made again")
 }

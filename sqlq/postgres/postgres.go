@@ -128,6 +128,9 @@ func Open(dsn string, o Options) (*DB, error) {
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
 		return errors.Join(plainStrings(ctx, c), setSteady(ctx, c))
 	}
+	config.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
+		return p.IdleDuration > time.Second && !engine.Repeated(ctx) // the time is the driver's own
+	}
 	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	if err != nil {
 		users.Close()
