@@ -164,7 +164,7 @@ func (c *consumer) ack(ctx context.Context, all acks) ackErrors {
 	}
 }
 
-// ackAside acknowledges what nobody waits for: other subscriptions' copies. One
+// ackAside acknowledges what nobody waits for: other subscriptions' copies, and echoes. One
 // that fails comes again.
 func (c *consumer) ackAside(all acks) {
 	c.mu.Lock()
@@ -174,7 +174,7 @@ func (c *consumer) ackAside(all acks) {
 	}
 	c.acking.Go(func() {
 		if err := all.send(); err != nil {
-			c.logger.Debug("pulsar: another subscription's copy was not acknowledged and comes again", "error", err)
+			c.logger.Debug("pulsar: a message that is for no handler was not acknowledged and comes again", "error", err)
 		}
 	})
 }

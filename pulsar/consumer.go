@@ -68,6 +68,7 @@ func newConsumer(set *settings, at *link, name string) *consumer {
 		lost:     make(chan struct{}), stopping: make(chan struct{}), gone: make(chan struct{}),
 	}
 	c.work = newWork(set.AckTimeout, c.expired)
+	c.work.shared = set.Type.counts()
 	if set.AckTimeout > 0 {
 		c.traits.Held = func(d *settle.Delivery) { c.work.held(d.Native.(*delivery)) }
 	}
@@ -212,7 +213,10 @@ func (c *consumer) hand(buf []*settle.Delivery) int {
 	if len(c.arrived) == 0 {
 		return 0
 	}
-	in, taken := c.work.admit(c.arrived)
+	in, taken, done := c.work.admit(c.arrived)
+	for _, d := range done { // the broker may take them for unacknowledged again
+		c.ackAside(acks{{id: d.native.ID(), from: d.from.native}})
+	}
 	for i, d := range in {
 		buf[i] = &d.Delivery
 	}

@@ -166,7 +166,7 @@ func (r *redelivery) end() {
 // failure counts as an attempt.
 func (c *consumer) giveBack(all []*delivery, failed bool) {
 	for _, d := range all {
-		if id := d.native.ID(); c.set.Type.counts() && id.BatchSize() <= 1 && !inChunks(id) {
+		if id := d.native.ID(); c.set.Type.counts() && alone(id) {
 			c.nacks.add(id)
 			d.from.native.NackID(id)
 			continue
@@ -180,3 +180,6 @@ func (c *consumer) giveBack(all []*delivery, failed bool) {
 		c.redelivery.add(next)
 	}
 }
+
+// alone reports whether a message is one entry, and all of it.
+func alone(id client.MessageID) bool { return id.BatchSize() <= 1 && !inChunks(id) }

@@ -40,7 +40,7 @@ func shut(t testing.TB, c *consumer) {
 // take receives n deliveries.
 func take(t testing.TB, c *consumer, n int) (all []*settle.Delivery) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(20*time.Second))
 	defer cancel()
 	buf := make([]*settle.Delivery, n)
 	for len(all) < n {
@@ -417,4 +417,31 @@ func stopInMidAck(t *testing.T, rounds int) {
 			require.Equal(t, Failover, s.Type, "every settlement was confirmed")
 		}
 	}
+}
+
+// A message that the broker sends twice reaches one handler, whether the first is in work or acknowledged by then. No broker can be made to do that: the
+// test puts the message where the library would.
+func TestAnEchoReachesNoHandler(t *testing.T) {
+	v := serverOf(t, services.Pulsar)
+	topic := v.topic(0, subscriptionName)
+	b, j := v.broker(), newJournal()
+	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, j)
+	p := &Publisher{Broker: b, Topic: topic}
+	echo := func(of *settle.Delivery) {
+		d := of.Native.(*delivery)
+		c.messages <- client.ConsumerMessage{Consumer: d.from.native, Message: d.native}
+		publish(t, p, "next")
+		next := take(t, c, 1)[0]
+		require.Equal(t, "next", string(next.Body))
+		require.NoError(t, settleAs(c, next, settle.ActionAck))
+	}
+	publish(t, p, "m")
+	first := take(t, c, 1)[0]
+	echo(first)
+	require.NoError(t, settleAs(c, first, settle.ActionRetry))
+	second := take(t, c, 1)[0]
+	assert.Equal(t, 2, second.Attempt, "what is retried is no echo")
+	require.NoError(t, settleAs(c, second, settle.ActionAck))
+	echo(second)
+	assert.Zero(t, j.noticed(settle.NoticeLeaseLost))
 }

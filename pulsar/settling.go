@@ -127,7 +127,7 @@ func (c *consumer) acknowledge(ctx context.Context, s *settling) {
 		err := errs.of(s.acks[j].id)
 		s.batch[i].Err = err
 		if d := s.delivery(i); err == nil {
-			c.work.leave(d)
+			c.work.acknowledged(d)
 		} else {
 			c.work.putBack(d)
 		}

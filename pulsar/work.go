@@ -16,13 +16,15 @@ import (
 type work struct {
 	timeout time.Duration // AckTimeout; 0: none
 	epoch   time.Time
+	shared  bool // the subscription is Shared or KeyShared
 	// expired is told, outside the lock, which deliveries were taken away
 	// because their time was over.
 	expired func([]*delivery)
 
 	mu     sync.Mutex // guards what follows and the lower part of each delivery
 	owners owners
-	ended  bool // the session is over
+	acked  echoes // nil: nothing yet
+	ended  bool   // the session is over
 	// theirs are the topics of a Failover subscription that are another
 	// consumer's now.
 	theirs map[string]struct{}
@@ -40,16 +42,23 @@ func newWork(timeout time.Duration, expired func([]*delivery)) *work {
 }
 
 // admit takes in what has arrived and returns it, without what is of a topic
-// that is another's now. If the same message is in work already,
+// that is another's now, and without echoes: done are those of what is acknowledged. If any other message is in work already,
 // the newer delivery is its owner and the older loses its token: the broker has
 // given the message out again, whatever the reason. Those that lost it are returned too.
-func (w *work) admit(arrived []*delivery) (in, taken []*delivery) {
+func (w *work) admit(arrived []*delivery) (in, taken, done []*delivery) {
 	now := int64(time.Since(w.epoch))
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	in = arrived[:0]
 	for _, d := range arrived {
 		if _, lost := w.theirs[d.from.topic]; lost || d.turn != w.turns[d.from.topic] {
+			continue
+		}
+		switch inWork, acked := w.echo(d); {
+		case inWork:
+			continue
+		case acked:
+			done = append(done, d)
 			continue
 		}
 		in = append(in, d)
@@ -59,7 +68,7 @@ func (w *work) admit(arrived []*delivery) (in, taken []*delivery) {
 		}
 		w.watch(d, now)
 	}
-	return in, taken
+	return in, taken, done
 }
 
 // claim takes a delivery in hand for a Settle call. It fails when the token is

@@ -35,7 +35,7 @@ func (w *work) tryLeave(d *delivery) {
 
 // taken admits deliveries and returns those that lost theirs by that.
 func (w *work) taken(arrived ...*delivery) []*delivery {
-	_, taken := w.admit(arrived)
+	_, taken, _ := w.admit(arrived)
 	return taken
 }
 
@@ -85,14 +85,14 @@ func TestForfeitTakesOneTopicAway(t *testing.T) {
 	assert.ErrorIs(t, w.tryClaim(gone[0]), settle.ErrLeaseLost)
 	assert.NoError(t, w.tryClaim(kept[0]))
 
-	in, _ := w.admit(of("t", 3))
+	in, _, _ := w.admit(of("t", 3))
 	assert.Empty(t, in, "what had arrived and was not handed out yet is the other's too")
 	w.regain("t")
-	in, _ = w.admit(of("t", 3))
+	in, _, _ = w.admit(of("t", 3))
 	assert.Empty(t, in, "also when the topic has come back")
 	again := of("t", 3)
 	again[0].turn = w.turn("t")
-	in, _ = w.admit(again)
+	in, _, _ = w.admit(again)
 	assert.Len(t, in, 1, "what comes then is ours")
 	w.end()
 }
