@@ -52,7 +52,18 @@ type crew struct {
 }
 
 // childCounts are those of one process.
-type childCounts struct{ handled, empty atomic.Int64 }
+type childCounts struct {
+	handled, empty atomic.Int64
+	begin          chan struct{} // closed by the word
+}
+
+// handle is what a handler does. The first says that its process has started, and all wait until the others have.
+func (c *childCounts) handle() {
+	if c.handled.Add(1) == 1 {
+		fmt.Println("ready")
+	}
+	<-c.begin
+}
 
 // watchedSource counts the claims that find nothing: a queue table tells the runtime of each.
 type watchedSource struct {
@@ -96,7 +107,7 @@ var processCrews = []crew{
 			}
 			rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 			rt.Handle(watchedSource{db.Queue(sqlq.Standard("bench_jobs", "bench")), count}, func(context.Context, *settle.Delivery) settle.Outcome {
-				count.handled.Add(1)
+				count.handle()
 				return settle.Ack()
 			}, settle.Options{Workers: processWorkers})
 			return func() error { return errors.Join(rt.Run(ctx), db.Close()) }, db.Pool().Ping(ctx)
@@ -134,7 +145,7 @@ var processCrews = []crew{
 			}
 			registry := river.NewWorkers()
 			river.AddWorker(registry, river.WorkFunc(func(context.Context, *river.Job[riverArgs]) error {
-				count.handled.Add(1)
+				count.handle()
 				return nil
 			}))
 			client, err := river.NewClient(riverpgxv5.New(pool), &river.Config{
@@ -157,9 +168,9 @@ var processCrews = []crew{
 }
 
 func manyProcesses(ctx context.Context, w io.Writer, scale int) error {
-	n := processRows / scale
+	n := max(processRows/scale, 2*processWorkers*crews[len(crews)-1].n) // each process gets some
 	fmt.Fprintf(w, "%d rows of 200 bytes, taken by so many processes with %d workers and a pool of %d connections each; %d rounds, settle and river alternating, medians (lowest to highest). "+
-		"Both poll. The bar: at least %.1f of the best.\n\n", n, processWorkers, processConns, processRounds, processesBar)
+		"Both poll. The time runs from when every process has its first row. The bar: at least %.1f of the best of fewer processes.\n\n", n, processWorkers, processConns, processRounds, processesBar)
 	rows := [][]string{{"processes", "through", "library", "rows/s", "of its best", "", "transactions a row", "claims that found nothing", "handled twice"}}
 	best := make(map[string]float64)
 	for _, c := range crews {
@@ -318,17 +329,15 @@ func beChild(ctx context.Context, library string) error {
 		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		var count childCounts
+		count := childCounts{begin: make(chan struct{})}
 		run, err := c.work(ctx, os.Getenv(childDSN), &count)
 		if err != nil {
 			return err
 		}
-		fmt.Println("ready")
-		in := bufio.NewReader(os.Stdin)
-		if _, err := in.ReadString('\n'); err != nil {
-			return err
-		}
 		go func() {
+			in := bufio.NewReader(os.Stdin)
+			_, _ = in.ReadString('\n')
+			close(count.begin)
 			_, _ = io.Copy(io.Discard, in)
 			cancel()
 		}()
