@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // Whatever a broker and its handlers do, the runtime keeps to source.go, no
@@ -28,7 +30,7 @@ func TestChaos(t *testing.T) {
 		require.NoError(t, err, "SETTLE_CHAOS_SEED")
 	}
 	most := 3 * time.Second
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		most = time.Minute
 	}
 	rounds := 0

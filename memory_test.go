@@ -3,11 +3,11 @@ package settle_test
 import (
 	"context"
 	"log/slog"
-	"os"
 	"runtime"
 	"testing"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -16,7 +16,7 @@ import (
 // A runtime keeps nothing of the messages that went through it.
 func TestMemoryIsFlat(t *testing.T) {
 	total := 100_000
-	if os.Getenv("SETTLE_TEST_ALL") != "" {
+	if services.All() {
 		total = 1_000_000
 	}
 	var broker settlemem.Broker

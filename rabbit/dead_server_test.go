@@ -201,7 +201,7 @@ func TestDeadLettersOfAQueueThatIsNotThere(t *testing.T) {
 func TestSendingBackIsKilled(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	n := 10_000
-	if os.Getenv("SETTLE_TEST_ALL") != "" {
+	if services.All() {
 		n = 100_000
 	}
 	for _, kind := range []QueueKind{Classic, Quorum} {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"runtime"
 	"strconv"
 	"sync"
@@ -281,7 +280,7 @@ func alarm(t testing.TB, on bool) {
 // Whatever happens to the network, what Publish reported as safe is there.
 func TestNothingReportedSafeIsLost(t *testing.T) {
 	total := int64(4_000)
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		total = 20_000
 	}
 	eachServer(t, func(t *testing.T, server string) {

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // asProgram tells the test binary that it is the command.
@@ -28,7 +29,7 @@ func TestMain(m *testing.M) {
 // message is there once. Package rabbit and package pulsar have the same for their copies.
 func TestSendingBackIsKilled(t *testing.T) {
 	n := 5_000
-	if os.Getenv("SETTLE_TEST_ALL") != "" {
+	if services.All() {
 		n = 100_000
 	}
 	eachDatabase(t, func(t *testing.T, flags []string, queue string, q source) {

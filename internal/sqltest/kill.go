@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -128,7 +129,7 @@ func Spawner(t *testing.T, role, dsn string, q *engine.Queue) func() *Process {
 // the end every row is acknowledged, none twice, none lost. spawn starts a [Worker].
 func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Handle, spawn func() *Process) {
 	rows, kills := 600, 3
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		rows, kills = 10_000, 20
 	} else {
 		t.Logf("%d kills over %d rows; SETTLE_TEST_ALL=1 has 20 over 10,000", kills, rows)

@@ -2,20 +2,20 @@ package sqltest
 
 import (
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // Swept are the raises of a sweep: all of them in make test-all, else a sample.
 func Swept(db *engine.Database) []Raise {
 	all := Raises(db)
-	if os.Getenv("SETTLE_TEST_ALL") != "1" {
+	if !services.All() {
 		all = all[:min(Sample, len(all))]
 	}
 	return all

@@ -221,7 +221,7 @@ func TestAProcessIsKilledInEachGap(t *testing.T) {
 func TestProcessesAreKilledAllTheTime(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		n, kills := 300, 3
-		if os.Getenv("SETTLE_TEST_ALL") == "1" {
+		if services.All() {
 			n, kills = 20000, 30
 		}
 		l := newLine(t, db)

@@ -3,7 +3,6 @@ package outbox_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
@@ -43,7 +43,7 @@ func (db *database) refuse(t testing.TB, table, event, when string, r sqltest.Ra
 // change; in make test-all a sample of all that the database has.
 func (db *database) raises() []sqltest.Raise {
 	all := sqltest.Raises(db.Database())
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		all = all[:min(len(all), sqltest.Sample)]
 	} else {
 		all = append(all[:1], all[min(len(all)-1, 2)])

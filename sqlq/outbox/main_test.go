@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/mysql"
@@ -53,7 +53,7 @@ const (
 // eachStore runs a test on a database of one writer and on one of several; in make test-all on every kind.
 func eachStore(t *testing.T, test func(t *testing.T, s store)) {
 	kinds := []string{inSQLite, inPostgres}
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		kinds = append(kinds, inMySQL, inMariaDB)
 	}
 	onStores(t, kinds, test)

@@ -151,7 +151,7 @@ func (l *line) allMarked(t *testing.T, n int) {
 func TestEveryRecordIsMarkedOnce(t *testing.T) {
 	everyStore(t, func(t *testing.T, s store) {
 		records := s.some(2000)
-		if os.Getenv("SETTLE_TEST_ALL") == "1" {
+		if services.All() {
 			records = 50000
 		}
 		l := newLine(t, s)

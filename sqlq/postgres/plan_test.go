@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -89,7 +88,7 @@ func atMost(t *testing.T, after, before int64, what string) {
 
 // many is a number of rows that make test-all has more of.
 func many(n, all int) int {
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		return all
 	}
 	return n

@@ -2,18 +2,18 @@ package sqlite
 
 import (
 	"flag"
-	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv("SETTLE_TEST_ALL") != "1" {
+	if !services.All() {
 		_ = flag.Set("rapid.checks", "20")
 	}
 	sqltest.Main(m, roles)

@@ -34,7 +34,7 @@ import (
 
 // TestMain says the seed before anything else, so that also a run that passes, or never ends, has told it.
 func TestMain(m *testing.M) {
-	if os.Getenv("SETTLE_TEST_ALL") == "1" {
+	if services.All() {
 		if os.Getenv(seedVariable) == "" {
 			os.Setenv(seedVariable, strconv.FormatUint(rand.Uint64(), 10)) // for the run without the race detector as well
 		}

@@ -86,11 +86,11 @@ func (r *report) line(line string) {
 		delete(r.printed, t)
 	case "fail":
 		r.flush(t)
-		if top { // at once: its package may go on for an hour
+		if top {
 			r.failed++
-			fmt.Fprintf(r.out, "failed: %s %s\n", t.pkg, t.name)
-			r.print(t.pkg)
 		}
+		fmt.Fprintf(r.out, "failed: %s %s\n", t.pkg, t.name) // at once: the test that it is a part of may go on for half an hour
+		r.print(t.pkg)
 	case "skip":
 		if top {
 			r.skipped++

@@ -100,5 +100,5 @@ func TestAFailureIsPrintedWholeAndAtOnce(t *testing.T) {
 		event{"output", "p", "", "FAIL\tp\t2s\n"},
 		event{"fail", "p", "", ""},
 	))))
-	assert.Equal(t, "failed: p TestA\np: loud\nfailed: q TestB\nq: loud\nFAIL\tq\t1s\nFAIL\tp\t2s\n", out.String())
+	assert.Equal(t, "failed: q TestB/sub\nq: loud\nfailed: p TestA\np: loud\nfailed: q TestB\nFAIL\tq\t1s\nFAIL\tp\t2s\n", out.String())
 }
