@@ -62,7 +62,13 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			q.Refuse = func(context.Context, settle.Action, []byte) (func(context.Context) error, error) {
 				return server.fill(name + ".dead")
 			}
-			q.Revoke = func(context.Context) (func(context.Context) error, error) { return server.replace(name) }
+			q.Revoke = func(context.Context) (func(context.Context) error, error) {
+				// The consumer must not declare its queue again in between. A quorum queue that is deleted as soon as it is there can
+				// break the node, for all tests: see "A queue that is deleted at once" in docs/rabbitmq.md.
+				line.Blackhole()
+				defer line.Restore()
+				return server.replace(name)
+			}
 			q.Nowhere = name + ".nowhere"
 			q.PublishAttempt = func(ctx context.Context, attempt int, m settle.Message) error {
 				m.Headers = settle.Headers{CountHeader: attempt - 1}
@@ -207,19 +213,13 @@ func (s *server) replace(name string) (restore func(context.Context) error, err 
 			return err
 		})
 	}
-	for err = amqp.ErrClosed; err != nil; { // the consumer may be quicker, and declare its own again
-		if err = remove(nil); err != nil {
-			return nil, err
-		}
-		err = s.on(func(ch *amqp.Channel) error {
-			_, err := ch.QueueDeclare(name, true, false, false, false, amqp.Table{"x-max-length": 1})
-			return err
-		})
-		if err != nil && !isCode(err, amqp.PreconditionFailed) {
-			return nil, err
-		}
+	if err = remove(nil); err != nil {
+		return nil, err
 	}
-	return remove, nil
+	return remove, s.on(func(ch *amqp.Channel) error {
+		_, err := ch.QueueDeclare(name, true, false, false, false, amqp.Table{"x-max-length": 1})
+		return err
+	})
 }
 
 // count is how many messages wait in the queues; one that does not exist has none.
