@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -139,6 +140,30 @@ func TestARelayOutlivesItsTable(t *testing.T) {
 		}
 		require.Eventually(t, func() bool { return strings.Contains(log.log(), told) }, sqltest.Deadline, time.Millisecond)
 		db.exec(t, "DROP TABLE outbox_relay")
+		db.exec(t, "ALTER TABLE elsewhere RENAME TO outbox_relay")
+		db.record(t, box, text("after"))
+		assert.Equal(t, []string{"before", "after"}, bodies(p.await(t, 2)))
+	})
+}
+
+// A session that has a record in work does not end when its table goes. The relay says what is wrong all the same.
+func TestARelayWithARecordInWorkTellsOfItsTable(t *testing.T) {
+	onStores(t, []string{inMySQL, inMariaDB}, func(t *testing.T, s store) {
+		db, box, log := standard(t, s)
+		var offered atomic.Bool
+		held, letGo := context.WithCancel(t.Context())
+		defer letGo()
+		p := &script{answer: func(settle.Message) error {
+			offered.Store(true)
+			<-held.Done()
+			return nil
+		}}
+		start(t, &outbox.Relay{Box: box, Publisher: p, MaxBackoff: 100 * time.Millisecond, Lease: time.Hour, PublishTimeout: time.Hour, Pause: time.Hour})
+		db.record(t, box, text("before"))
+		require.Eventually(t, offered.Load, sqltest.Deadline, time.Millisecond)
+		db.exec(t, "ALTER TABLE outbox_relay RENAME TO elsewhere")
+		letGo()
+		require.Eventually(t, func() bool { return strings.Contains(log.log(), "cannot go on until this is put right") }, sqltest.Deadline, time.Millisecond)
 		db.exec(t, "ALTER TABLE elsewhere RENAME TO outbox_relay")
 		db.record(t, box, text("after"))
 		assert.Equal(t, []string{"before", "after"}, bodies(p.await(t, 2)))

@@ -172,7 +172,7 @@ func (r *Relay) Run(ctx context.Context) error {
 		case !started && (final || time.Since(began) >= own.StartTimeout):
 			return err
 		case final:
-			own.Box.voice.tell(slog.LevelError, "the relay cannot go on until this is put right; trying again", 1, "", err)
+			own.tellSetUp(err)
 		default:
 			own.Box.voice.tell(slog.LevelWarn, "the relay cannot begin; trying again", 1, "", err)
 		}
@@ -181,6 +181,11 @@ func (r *Relay) Run(ctx context.Context) error {
 		}
 		own.Box.forget()
 	}
+}
+
+// tellSetUp tells that the database refuses the relay as it is set up.
+func (r *Relay) tellSetUp(err error) {
+	r.Box.voice.tell(slog.LevelError, "the relay cannot go on until this is put right; trying again", 1, "", err)
 }
 
 // wait waits out a backoff. It returns false when ctx has ended.
@@ -287,6 +292,8 @@ func (s *sending) notify(n settle.Notice) {
 		s.Box.voice.tell(slog.LevelError, "the database refuses to give a record to the relay, so that it waits; trying again", 1, n.ID, n.Err)
 	case settle.NoticeParkedFull:
 		s.Box.voice.tell(slog.LevelError, "the database refuses to give the relay more records than it can step over", 1, "", n.Err)
+	case settle.NoticeFailed: // the session lives on for the records that it has in work
+		s.tellSetUp(n.Err)
 	case settle.NoticeLost:
 		s.once.Do(func() { close(s.lost) })
 	}
