@@ -27,10 +27,14 @@ func caseExpires(c *trial) {
 	name := c.inTime()
 	c.await(func() bool { return c.journal.retried(name) || c.journal.ended(name) > 0 }, "the retry of a message that has expired meanwhile was not settled")
 	s.stop()
-	c.publish("last") // what was given back goes before it
-	s = c.serve(setup{handler: handler})
-	c.await(func() bool { return c.journal.ended("last") > 0 }, "the message behind one that has expired was not acknowledged")
-	s.stop()
+	c.within(func() bool { // what was given back goes before a last one; in another partition it may take more than one
+		before := c.journal.ended("last")
+		c.publish("last")
+		s = c.serve(setup{handler: handler})
+		c.await(func() bool { return c.journal.ended("last") > before }, "the message behind one that has expired was not acknowledged")
+		s.stop()
+		return c.journal.handled(name) > 1 || !c.hasMore()
+	})
 	c.times(0, "old")
 	c.times(1, "m00", name)
 	if in := time.Until(c.journal.callsOf("m00")[0].delivery.Expires); in <= 0 || in > time.Hour+time.Minute {
@@ -45,6 +49,17 @@ func caseExpires(c *trial) {
 	if _, ok := c.queue.Source.(deadletter.Source); ok && !c.fixture.gap(RuleDeadSendBack) {
 		c.expiredLetter()
 	}
+}
+
+// hasMore reports whether the queue says that a message is in it.
+func (c *trial) hasMore() bool {
+	if c.queue.Remaining == nil {
+		return false
+	}
+	ctx, cancel := c.soon()
+	defer cancel()
+	n, err := c.queue.Remaining(ctx)
+	return err == nil && n > 0
 }
 
 // inTime publishes messages that expire soon, each a bit later than the one before, until one is handled in time, and returns its name.
