@@ -114,7 +114,8 @@ func TestTheServerLetsNobodyIn(t *testing.T) {
 			unlock()
 			empty(t, q)
 			assert.Zero(t, broker.Queue("dead").Len())
-			assert.Equal(t, 2, db.count(t, "effects"))
+			// The pool of statements may still hold connections that the server has ended: the count is asked for until one answers.
+			sqltest.Eventually(t, db.Database, 2, "SELECT count(*) FROM effects")
 		})
 	}
 }
