@@ -76,6 +76,20 @@ func TestWhoLooksIfARoundHasNoAnswer(t *testing.T) {
 	})
 }
 
+// A look that spares the pool its ping may meet a dead connection. It is made again then, with the ping.
+func TestALookWithoutAPingIsMadeAgain(t *testing.T) {
+	for hears, want := range map[bool][]bool{true: {true, false}, false: {false}} {
+		var spared []bool
+		r := roundOf(time.Second, 1, func(ctx context.Context) error {
+			spared = append(spared, Repeated(ctx))
+			return errors.New("away")
+		})
+		r.shared.Bell = &hearing{hears: hears}
+		r.stirring(r.idle(), 0, HoldGroup)
+		assert.Equal(t, want, spared, "others tell: %v", hears)
+	}
+}
+
 // Between two looks there is a pause, however long they take. What may have been missed during one makes for another at once.
 func TestTheRestOfARoundBeginsWithItsEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
