@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/settlemq/settle"
 )
@@ -16,20 +17,21 @@ import (
 // subscription any more. A broker that does not answer hides it.
 func (s *settings) tellDeleted(ctx context.Context) {
 	for _, topic := range s.topics {
-		there, err := s.Broker.exists(ctx, topic)
-		if err != nil {
-			continue
-		}
-		stored := false
-		if there {
-			stored, err = s.Broker.subscribed(ctx, topic, s.SubscriptionName)
-			there = !said(err, wordTopicNotFound, "") // its partitions go before itself
-		}
+		var there, stored bool
+		err := whenReady(ctx, s.Broker.config.OperationTimeout, func() (err error) {
+			if there, err = s.Broker.exists(ctx, topic); there {
+				stored, err = s.Broker.subscribed(ctx, topic, s.SubscriptionName)
+			}
+			if said(err, wordTopicNotFound, "") { // its partitions go before itself
+				there, err = false, nil
+			}
+			return err
+		})
 		what := "the topic %q was deleted, and what was in it is gone; the subscription begins anew if it is made again"
 		switch {
-		case !there:
-		case err != nil, stored:
+		case err != nil, there && stored:
 			continue
+		case !there:
 		case s.FromNow:
 			what = "on topic %q the subscription was deleted, or the topic was and has been made again; it begins anew with what is published from now on, and what was not handled before is not delivered"
 		default:
@@ -37,6 +39,20 @@ func (s *settings) tellDeleted(ctx context.Context) {
 		}
 		if _, told := s.missed.LoadOrStore(topic, true); !told {
 			s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: "+what, s.Name(), topic)})
+		}
+	}
+}
+
+// readyPause is the time between two questions to a broker that is not ready.
+const readyPause = 100 * time.Millisecond
+
+// whenReady asks again while the broker says that it cannot answer now, for the given time at most. It says so of a topic that it is
+// deleting; a moment later it would make that anew for our subscription, and nobody would know.
+func whenReady(ctx context.Context, most time.Duration, ask func() error) error {
+	for began := time.Now(); ; {
+		err := ask()
+		if f := classify(err, toConsume); f.kind != isAway || f.word == "" || time.Since(began) >= most || !pause(ctx, readyPause) {
+			return err
 		}
 	}
 }

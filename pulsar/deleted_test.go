@@ -3,9 +3,11 @@ package pulsar
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -52,6 +54,25 @@ func TestADeletedTopicIsSaid(t *testing.T) {
 			}
 		})
 	}
+}
+
+// While it deletes a topic the broker is not ready for it. That moment is too short to be met at will, so its answers stand here as 3.0.2 gave them.
+func TestALookAtATopicWaitsUntilTheBrokerIsReady(t *testing.T) {
+	notReady := errors.New(serverError + wordNotReady + ": Topic is temporarily unavailable")
+	gone := errors.New(serverError + wordTopicNotFound + ": Topic does not exist")
+	last := func(answers ...error) error {
+		return whenReady(context.Background(), time.Minute, func() (err error) {
+			if err = answers[0]; len(answers) > 1 {
+				answers = answers[1:]
+			}
+			return err
+		})
+	}
+	synctest.Test(t, func(t *testing.T) {
+		assert.Equal(t, gone, last(notReady, notReady, gone, nil))
+		assert.Equal(t, io.EOF, last(io.EOF, nil), "a broker that is gone is waited for by who opens")
+		assert.Equal(t, notReady, last(notReady), "a look keeps no session from opening for ever")
+	})
 }
 
 // A subscription that is deleted under its consumer is made anew, and that is said, with where it begins.
