@@ -146,27 +146,4 @@ func TestBatchesThatShareTheCreditDoNotWaitForEachOther(t *testing.T) {
 	})
 }
 
-func TestStage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var s stage
-		s.init(2)
-		assert.True(t, s.put(new(Delivery)))
-		assert.True(t, s.put(new(Delivery)))
-		put := make(chan bool)
-		go func() { put <- s.put(new(Delivery)) }()
-		synctest.Wait()
-		assert.True(t, s.force(new(Delivery)), "force does not wait")
-		into := make([]*Delivery, 2)
-		assert.Equal(t, 2, s.take(into))
-		assert.True(t, <-put, "put waits for space")
-		go func() { put <- s.put(new(Delivery)) }()
-		synctest.Wait()
-		s.close()
-		assert.False(t, <-put)
-		assert.False(t, s.force(new(Delivery)))
-		assert.Equal(t, 2, s.take(into), "what is in is taken out")
-		assert.Equal(t, 0, s.take(into))
-	})
-}
-
 func never() bool { return false }

@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"context"
 	"errors"
 	"time"
 )
@@ -8,22 +9,23 @@ import (
 // This file is how deliveries come in: the receivers of a session, and the way
 // of what they bring to the workers.
 
-// receive is the loop of one receiver.
-func (s *session) receive() {
+// receive is the loop of one receiver. ctx ends with the intake, or before if the receiver is not needed.
+func (s *session) receive(ctx context.Context) {
+	over := func() bool { return s.closedIntake.Load() || ctx.Err() != nil }
 	buf := make([]*Delivery, min(s.traits.Prefetch, s.traits.MaxReceive))
 	if s.sub.limiter != nil {
 		buf = buf[:min(len(buf), s.sub.limiter.Burst())]
 	}
 	failures, spared := 0, false
-	for spared || s.sub.allowed(s.receiving) {
-		room := s.sub.intake.reserve(s.atOnce(len(buf)), &s.room, s.closedIntake.Load)
+	for spared || s.sub.allowed(ctx) {
+		room := s.sub.intake.reserve(s.atOnce(len(buf)), &s.room, over)
 		if room == 0 {
 			return
 		}
-		n, err := s.consumer.Receive(s.receiving, buf[:room])
+		n, err := s.consumer.Receive(ctx, buf[:room])
 		s.sub.intake.received(room, &s.room)
-		if n == room && s.spare.Load() > 0 && s.spare.Add(-1) >= 0 {
-			s.receivers.Go(s.receive)
+		if n == room && s.traits.Receivers > 1 { // there may be more
+			s.addReceiver()
 		}
 		s.sub.came(n)
 		spared = n == 0 // the one that was allowed may still come
@@ -33,10 +35,10 @@ func (s *session) receive() {
 		case err == nil && n > 0:
 			failures = 0
 			s.receivesWell(s.starving.Ends())
-		case errors.Is(err, ErrSessionLost), !s.closedIntake.Load() && errors.As(err, new(*ConfigError)):
+		case errors.Is(err, ErrSessionLost), !over() && errors.As(err, new(*ConfigError)):
 			s.lose(err)
 			return
-		case s.closedIntake.Load():
+		case over():
 			return
 		default:
 			if err == nil {
@@ -44,7 +46,7 @@ func (s *session) receive() {
 			}
 			failures++
 			s.sub.notify(Notice{Kind: NoticeReceiveFailed, Err: err}, s.ails(err))
-			sleep(s.receiving, pause(receiveBackoff, maxBackoff, failures))
+			sleep(ctx, pause(receiveBackoff, maxBackoff, failures))
 		}
 	}
 }
@@ -103,7 +105,7 @@ func (s *session) intoLanes(got []*Delivery, ready, next, unused int) {
 			got[ready] = got[next-1]
 			s.receivers.Go(func() {
 				s.intoLanes(got, ready+1, next, unused)
-				s.receive()
+				s.receive(s.receiving)
 			})
 		}
 	}()

@@ -69,7 +69,8 @@ type session struct {
 	receivers, settlers sync.WaitGroup
 	room                reservation   // of the receivers
 	ended               chan struct{} // closed when a session that outlived a pause has ended
-	spare               atomic.Int32  // receivers that have not begun: the first finds no more than it has room for
+	spares              spares
+	idling              *time.Timer // runs while there is no delivery
 
 	lostOnce sync.Once
 	lost     chan struct{} // closed when the session is lost or failed
@@ -104,6 +105,10 @@ func newSession(sub *Subscription, c Consumer) *session {
 	s.settling, s.stopSettle = newSessionContext(s.epoch)
 	s.stage.init(max(2*t.Prefetch, minStage))
 	s.stage.spare, s.stage.begin = t.Settlers, func() { s.settlers.Go(s.settle) }
+	if sub.lanes.key == nil { // a lane waits for its settlement
+		s.stage.gather = t.Gather
+	}
+	s.idling = time.AfterFunc(idleAfter, s.idle)
 	s.holds.epoch, s.holds.due = s.epoch, s.unhold
 	s.parked.epoch, s.parked.due = s.epoch, s.unpark
 	return s
@@ -117,9 +122,9 @@ func (s *session) start() {
 	s.started = true
 	s.sub.begin(s.traits.Prefetch)
 	if s.sub.limiter == nil && s.sub.lanes.key == nil { // each would bring as many as may come at once, and in its own time
-		s.spare.Store(int32(s.traits.Receivers) - 1)
+		s.spares.off = s.traits.Receivers - 1
 	}
-	s.receivers.Go(s.receive)
+	s.receivers.Go(func() { s.receive(s.receiving) })
 }
 
 // waitResolved waits until every delivery is resolved and reports whether that
@@ -209,6 +214,7 @@ func (s *session) close() error {
 		s.waitFor(&s.settlers, "Settle")
 	}
 	s.stopSettle(nil)
+	s.idling.Stop()
 	err := s.ask("Close", s.consumer.Close)
 	s.cancel(ErrSessionLost)
 	return err

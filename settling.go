@@ -184,8 +184,15 @@ func (s *session) resolve(d *Delivery, err error) {
 }
 
 func (s *session) leavePending(n int) {
-	if n > 0 && s.pending.Add(-int64(n)) <= s.waiting.Load() {
+	if n == 0 {
+		return
+	}
+	left := s.pending.Add(-int64(n))
+	if left <= s.waiting.Load() {
 		s.tellResolved()
+	}
+	if left == 0 {
+		s.mayIdle()
 	}
 }
 

@@ -61,7 +61,7 @@ type Consumer interface {
 	// more than that. It is called by up to Traits.Receivers goroutines at
 	// once. When ctx ends it returns at once what it has, possibly with
 	// ctx.Err(); a delivery it returns in no buffer is given back at no cost
-	// in attempts. A count above zero may come with an error.
+	// in attempts. Other calls may go on then, and more may follow. A count above zero may come with an error.
 	//
 	// Errors: one that wraps [ErrSessionLost] ends the session and the runtime
 	// opens another, as does a [*ConfigError]; after any other the runtime
@@ -147,6 +147,9 @@ type Traits struct {
 	Receivers, Settlers int
 	// MaxReceive and MaxSettle bound what one call is asked for. 0 means 512.
 	MaxReceive, MaxSettle int
+	// Gather is for a source whose Settle takes too little time for groups to form meanwhile. After one call the next comes when so many deliveries
+	// are decided, or 5 ms later. It should be well below what the broker hands out unsettled. It does not hold with a Lane. 0: none wait.
+	Gather int
 	// Prefetch bounds the deliveries in work below what the registration asked
 	// for; a source that claims for the free workers alone sets it to Workers
 	// times Batch. 0: no bound.

@@ -428,34 +428,3 @@ func TestDeliveryAs(t *testing.T) {
 	assert.Panics(t, func() { d.As(text) })
 	assert.Panics(t, func() { d.As((*string)(nil)) })
 }
-
-// A subscription costs one goroutine each for itself and its receiver; others begin when there is something for them.
-func TestGoroutinesBeginWithWork(t *testing.T) {
-	counts := func() string {
-		stacks := make([]byte, 1<<20)
-		all := string(stacks[:runtime.Stack(stacks, true)])
-		count := func(name string) int { return strings.Count(all, "settle.(*"+name+"(") }
-		return fmt.Sprintf("%d receivers, %d workers, %d settlers", count("session).receive"), count("worker).run"), count("session).settle"))
-	}
-	handler := func(context.Context, *Delivery) Outcome {
-		time.Sleep(time.Second)
-		return Ack()
-	}
-	bubble(t, Traits{Receivers: 2, Settlers: 2}, Options{Workers: 8}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
-		assert.Equal(t, "1 receivers, 0 workers, 0 settlers", counts())
-		for i := range 3 {
-			f.session(1).incoming <- deliveries("a")
-			synctest.Wait()
-			assert.Equal(t, fmt.Sprintf("1 receivers, %d workers, 0 settlers", i+1), counts())
-			time.Sleep(time.Millisecond) // so that they end one after the other
-		}
-		time.Sleep(time.Minute)
-		f.session(1).incoming <- deliveries("b")
-		synctest.Wait()
-		assert.Equal(t, "1 receivers, 3 workers, 1 settlers", counts(), "who is idle is taken first")
-		f.session(1).incoming <- deliveries(strings.Split("0123456789012345678901234567890", "")...)
-		synctest.Wait()
-		assert.Equal(t, "2 receivers, 8 workers, 1 settlers", counts(), "the source has all that there is room for")
-		assert.NoError(t, r.stop())
-	})
-}

@@ -1,0 +1,62 @@
+package settle
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestStage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var s stage
+		s.init(2)
+		assert.True(t, s.put(new(Delivery)))
+		assert.True(t, s.put(new(Delivery)))
+		put := make(chan bool)
+		go func() { put <- s.put(new(Delivery)) }()
+		synctest.Wait()
+		assert.True(t, s.force(new(Delivery)), "force does not wait")
+		into := make([]*Delivery, 2)
+		assert.Equal(t, 2, s.take(into))
+		assert.True(t, <-put, "put waits for space")
+		go func() { put <- s.put(new(Delivery)) }()
+		synctest.Wait()
+		s.close()
+		assert.False(t, <-put)
+		assert.False(t, s.force(new(Delivery)))
+		assert.Equal(t, 2, s.take(into), "what is in is taken out")
+		assert.Equal(t, 0, s.take(into))
+	})
+}
+
+// A lone delivery is settled at once. Those right behind it go together: when there are enough, or after a moment.
+func TestSettlementsAreGathered(t *testing.T) {
+	settledAfter := func(f *fakeSource, ids ...string) int {
+		for _, id := range ids {
+			f.session(1).incoming <- deliveries(id)
+			synctest.Wait()
+		}
+		return len(f.session(1).done())
+	}
+	bubble(t, Traits{Gather: 3, Settlers: 2}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+		assert.Equal(t, 1, settledAfter(f, "a"), "a lone one")
+		assert.Equal(t, 1, settledAfter(f, "b", "c"), "too few")
+		assert.Equal(t, 4, settledAfter(f, "d"), "enough")
+		assert.Len(t, f.session(1).asked(), 2)
+		assert.Equal(t, 4, settledAfter(f, "e"))
+		time.Sleep(gatherTime)
+		synctest.Wait()
+		assert.Equal(t, 5, settledAfter(f), "it has waited long enough")
+		time.Sleep(gatherTime)
+		synctest.Wait()
+		assert.Equal(t, 6, settledAfter(f, "f", "g"), "a lone one again, and one behind it")
+		require.NoError(t, r.stop())
+		assert.Equal(t, 7, settledAfter(f), "a drain leaves none behind")
+	})
+	bubble(t, Traits{Gather: 3}, Options{Lane: func(*Delivery) string { return "one" }}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+		assert.Equal(t, 3, settledAfter(f, "a", "b", "c"), "a lane would wait each time")
+	})
+}
