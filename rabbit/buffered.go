@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"bufio"
 	"net"
 	"sync"
 )
@@ -8,18 +9,28 @@ import (
 // bufferSize is how many bytes are kept back at most to go out in one write.
 const bufferSize = 16 << 10
 
+// readSize is how many bytes are read at once at most. The client library reads 4 KiB, which is a few messages.
+const readSize = 32 << 10
+
 // bufferedConn is a network connection whose small writes can be kept back for a
 // moment, to go out together: the client library makes a system call for each
 // message, which is much of what a message costs. Whoever holds writes back releases them before
 // he waits for anything.
 type bufferedConn struct {
 	net.Conn
+	in *bufio.Reader // of Conn, which has one reader
 
 	mu   sync.Mutex // guards what follows, and is held while writing: Conn has one writer at a time anyhow
 	held bool
 	kept []byte
 	err  error // of the first write of what was kept back that failed
 }
+
+func newBufferedConn(socket net.Conn) *bufferedConn {
+	return &bufferedConn{Conn: socket, in: bufio.NewReaderSize(socket, readSize)}
+}
+
+func (c *bufferedConn) Read(p []byte) (int, error) { return c.in.Read(p) }
 
 // Write takes p. What it keeps back and cannot write later ends the
 // connection, like any other write that fails.

@@ -22,8 +22,12 @@ type channel struct {
 	conn   *conn
 	server version
 
-	done  chan struct{} // closed when the channel or its connection is gone
-	cause error         // why; nil after a close of our own. Read after done is closed.
+	// The library sends why the channel or its connection is gone on each of these, and closes them. So no goroutine has to watch.
+	done <-chan *amqp.Error // for who waits
+	why  <-chan *amqp.Error // for err
+
+	mu    sync.Mutex // guards cause
+	cause error      // what has come on why. Only err reads it.
 
 	givenUp atomic.Bool // a request had no answer in time: do closes the channel, and nobody asks for anything more on it
 }
@@ -203,29 +207,22 @@ func (c *conn) channel(ctx context.Context) (*channel, error) {
 	if o.err != nil {
 		return nil, c.channelError(o.err, open)
 	}
-	ch := &channel{Channel: o.ch, conn: c, server: c.server, done: make(chan struct{})}
-	closes := o.ch.NotifyClose(make(chan *amqp.Error, 1))
-	if !c.broker.start(func() { ch.watch(closes) }) {
-		return nil, closedError()
-	}
-	return ch, nil
-}
-
-func (ch *channel) watch(closes <-chan *amqp.Error) {
-	if err := <-closes; err != nil {
-		ch.cause = err
-	}
-	close(ch.done)
+	why := o.ch.NotifyClose(make(chan *amqp.Error, 1)) // first: it is told before done is
+	return &channel{Channel: o.ch, conn: c, server: c.server, why: why, done: o.ch.NotifyClose(make(chan *amqp.Error, 1))}, nil
 }
 
 // err says why the channel is gone: an *amqp.Error, or nil after a close of our own or while it lives.
 func (ch *channel) err() error {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
 	select {
-	case <-ch.done:
-		return ch.cause
+	case err := <-ch.why:
+		if err != nil {
+			ch.cause = err
+		}
 	default:
-		return nil
 	}
+	return ch.cause
 }
 
 // lost is the error of what was under way on this channel when it ended.

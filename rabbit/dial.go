@@ -113,7 +113,7 @@ func (b *Broker) dialNode(ctx context.Context, n node, name string) (*amqp.Conne
 		if err != nil {
 			return nil, err
 		}
-		raw = &bufferedConn{Conn: socket}
+		raw = newBufferedConn(socket)
 		// The handshakes know no context: closing what they read from ends them.
 		stop = context.AfterFunc(ctx, func() { raw.Close() })
 		return raw, nil

@@ -238,7 +238,7 @@ func (p *pipe) ended(before string) error {
 // end says what the server's end of the channel says about what was published on it; nil: nothing.
 func (p *pipe) end() *refusal {
 	<-p.done
-	return refusalOf(p.cause)
+	return refusalOf(p.err())
 }
 
 // wasReturned reports whether the message came back, and why. The server

@@ -195,12 +195,16 @@ func TestStuckWrite(t *testing.T) {
 	pipe := stuck(t, p)
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	require.ErrorIs(t, other.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
-	for what, done := range map[string]chan struct{}{"connection": conn.done, "channel": pipe.done} {
-		select {
-		case <-done:
-		case <-within(t).Done():
-			require.Fail(t, "the "+what+" is taken for dead, though a write is stuck in it")
-		}
+	const stuckInIt = " is taken for dead, though a write is stuck in it"
+	select {
+	case <-conn.done:
+	case <-within(t).Done():
+		require.Fail(t, "the connection"+stuckInIt)
+	}
+	select {
+	case <-pipe.done:
+	case <-within(t).Done():
+		require.Fail(t, "the channel"+stuckInIt)
 	}
 	line.Sever()
 	line.Restore()

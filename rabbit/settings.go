@@ -67,10 +67,15 @@ func (s *settings) prefetch() int {
 	return s.reg.Prefetch + cmp.Or(s.maxHeld, s.reg.Prefetch)
 }
 
+// maxGather is how many acks are worth waiting for: a frame for each costs the client and the server more than the message does.
+const maxGather = 64
+
 func (s *settings) traits(server version) settle.Traits {
 	t := settle.Traits{}
 	if s.cautious(server) {
 		t.Prefetch = s.needed()
+	} else { // a part of what the server hands out beyond what the workers take, so that none of them waits for an ack
+		t.Gather = min((s.prefetch()-s.needed())/4, maxGather)
 	}
 	t.Delay = s.place()
 	if s.inProcess() {
