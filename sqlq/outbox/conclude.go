@@ -15,7 +15,7 @@ import (
 // This file writes down what became of records. If the database refuses that of one, it goes to the shelf:
 // it stays leased, so that it is not sent again, and is tried again with growing pauses, while others go on.
 
-// conclude writes down what became of the records.
+// conclude writes down what became of the records. They may be on the shelf then, so that nobody else is to look at them.
 func (s *sending) conclude(ctx context.Context, records []*record) {
 	records = s.confirm(ctx, records)
 	var alone, others []*record // apart: some verdicts are settled one by one
@@ -97,8 +97,9 @@ func (s *sending) confirm(ctx context.Context, records []*record) []*record {
 	}
 	for try := 1; len(todo) > 0; try++ {
 		refused, err := s.markAnywhere(ctx, todo, try)
-		s.shelf.put(refused)
-		todo = slices.DeleteFunc(todo, func(r *record) bool { return r.marked || r.shelved })
+		put := refused[:len(refused)-len(s.shelf.put(refused))]
+		records = slices.DeleteFunc(slices.Clone(records), func(r *record) bool { return slices.Contains(put, r) })
+		todo = slices.DeleteFunc(todo, func(r *record) bool { return slices.Contains(put, r) || r.marked })
 		if len(todo) == 0 {
 			break
 		}
@@ -110,7 +111,7 @@ func (s *sending) confirm(ctx context.Context, records []*record) []*record {
 	for _, r := range todo { // there is no time left
 		r.verdict = settle.Verdict{Action: settle.ActionRetry, Delay: s.pause(r.d.Attempt)}
 	}
-	return slices.DeleteFunc(slices.Clone(records), func(r *record) bool { return r.shelved })
+	return records
 }
 
 // markAnywhere marks records: in their own rows, or in the side table alone if the database refuses that. It returns those that are for the

@@ -193,18 +193,20 @@ func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
 						msgs := texts(20, "m")
 						msgs[9].Key = "odd"
 						db.record(t, box, msgs...)
-						for round := range 3 {
-							p.await(t, 19*(round+1))
-							db.record(t, box, texts(19, fmt.Sprint("later", round))...)
+						// An answer that may be about the server is known to be about the row by what goes well after it: so more comes until it is told.
+						rounds := 0
+						for end := time.Now().Add(sqltest.Deadline); rounds < 3 || !strings.Contains(log.log(), "the database refuses"); rounds++ {
+							require.True(t, time.Now().Before(end), "the refusal is told")
+							p.await(t, 19*(rounds+1))
+							db.record(t, box, texts(19, fmt.Sprint("later", rounds, "-"))...)
 						}
-						require.Eventually(t, func() bool { return strings.Contains(log.log(), "the database refuses") }, sqltest.Deadline, time.Millisecond)
 						allow()
-						p.await(t, 21+3*19)
+						p.await(t, 21+rounds*19)
 						seen := make(map[string]int)
 						for _, c := range p.copies() {
 							seen[string(c.Body)]++
 						}
-						assert.Len(t, seen, 21+3*19)
+						assert.Len(t, seen, 21+rounds*19)
 						for body, n := range seen {
 							assert.Equal(t, 1, n, body)
 						}

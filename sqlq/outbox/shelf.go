@@ -29,7 +29,7 @@ const (
 	maxRest = 5 * time.Minute
 )
 
-// put puts records on the shelf, and returns those that there is no room for.
+// put puts records on the shelf, and returns the last ones, that there is no room for. The others belong to tidy from now on.
 func (h *shelf) put(records []*record) (over []*record) {
 	if len(records) == 0 {
 		return nil
