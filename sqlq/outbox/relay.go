@@ -43,7 +43,7 @@ type Relay struct {
 	// pause is over is set aside. Default 30: with the default pauses, after a day.
 	MaxSends int
 
-	// Batch is how many records are claimed at a time, two batches at once. Default 256, at most 512. Of each up to 32 MB of bodies are in
+	// Batch is how many records are claimed at a time, four batches at once, on SQLite one. Default 256, at most 512. Of each up to 16 MB of bodies are in
 	// memory, or one that is larger.
 	Batch int
 	// Lease is how long records stay with a relay that has died. Default 30 s; at least 100 ms.
@@ -72,7 +72,7 @@ const (
 	defaultBackoff = 10 * time.Second
 	defaultStart   = 30 * time.Second
 
-	lanes      = 2 // batches at once: one on its way to the broker, one at the database
+	lanes      = 4 // batches at once, so that neither the database nor the broker waits for the other: each is claimed, read, sent and written down
 	minWait    = 50 * time.Millisecond
 	stopGrace  = 5 * time.Second // what is under way when Run ends may take so long
 	maxPurging = time.Minute     // between two looks for records to purge
@@ -209,6 +209,8 @@ type sending struct {
 	sent  sync.WaitGroup // the lanes, and what runs beside them
 	lost  chan struct{}  // closed when the session is
 	once  sync.Once      // of lost
+
+	claiming chan struct{} // has a token of each lane that claims
 }
 
 // open begins a session: a consumer of the side table.
@@ -304,7 +306,12 @@ func (s *sending) notify(n settle.Notice) {
 func (s *sending) run(ctx context.Context) {
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for range max(1, min(lanes, s.c.Traits().Receivers)) {
+	n, receivers := lanes, max(1, s.c.Traits().Receivers)
+	if s.Box.db.OneWriter {
+		n = 1
+	}
+	s.claiming = make(chan struct{}, receivers)
+	for range n {
 		s.sent.Go(func() {
 			s.lane(inner)
 			cancel()
@@ -332,7 +339,7 @@ func (s *sending) lane(ctx context.Context) {
 	buf := make([]*settle.Delivery, s.Batch)
 	claims, sends := 0, 0 // that failed one after the other
 	for ctx.Err() == nil {
-		n, err := s.c.Receive(ctx, buf)
+		n, err := s.claim(ctx, buf)
 		if n > 0 {
 			moved, held := s.send(ctx, buf[:n])
 			clear(buf[:n])
@@ -362,6 +369,13 @@ func (s *sending) lane(ctx context.Context) {
 			s.wait(ctx, claims)
 		}
 	}
+}
+
+// claim waits for records, with no more lanes at once than the session takes.
+func (s *sending) claim(ctx context.Context, buf []*settle.Delivery) (int, error) {
+	s.claiming <- struct{}{} // who has one gives it back when ctx ends
+	defer func() { <-s.claiming }()
+	return s.c.Receive(ctx, buf)
 }
 
 // complain tells of what keeps a lane from sending.

@@ -301,8 +301,8 @@ func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
 				}
 				p.mu.Lock()
 				defer p.mu.Unlock()
-				const least = 50 * time.Millisecond // between two tries of a lane, of which there are two
-				assert.GreaterOrEqual(t, tries[5].Sub(tries[0]), 2*least)
+				const least = 50 * time.Millisecond // between two tries of a lane, of which there are four
+				assert.GreaterOrEqual(t, tries[5].Sub(tries[0]), least)
 			})
 		})
 	}

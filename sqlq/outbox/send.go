@@ -69,7 +69,7 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 
 const (
 	// maxBodies is how many bytes of bodies a lane has in memory, unless one message alone has more.
-	maxBodies = 32 << 20
+	maxBodies = 16 << 20
 	// smallBody is how large a body may be that is read with its batch. The others are read when their turn comes.
 	smallBody = maxBodies / maxBatch
 )
@@ -117,10 +117,10 @@ func (s *sending) sendSome(ctx context.Context, records []*record) (moved bool, 
 		s.complain(held)
 	}
 	s.report(records)
-	s.conclude(ctx, records)
 	for _, r := range records {
 		moved = moved || r.verdict.Action != settle.ActionRelease && r.verdict.Action != putOff
 	}
+	s.conclude(ctx, records)
 	return moved, held
 }
 

@@ -286,11 +286,13 @@ func pickHeads(l *engine.Layout) string {
 
 // runs takes, of the first rows that are due, those of every line whose head is among them and that
 // has none in work: they are the beginning of that line. It ends before a row that somebody else has locked.
+//
+// The server reads a WITH query in its order, and no further than it has to. An ORDER BY over it would have all read, also if the first rows have no key.
 func runs(l *engine.Layout, first string) string {
 	line := "o." + l.Q(engine.RoleKey) + " = k.line"
 	return fmt.Sprintf("WITH settle_first AS MATERIALIZED (SELECT f.id, f.line, row_number() OVER () AS n FROM (%s) AS f), "+
 		"settle_run AS MATERIALIZED (SELECT c.* FROM settle_first AS c WHERE c.line IS NULL OR c.line IN (SELECT k.line FROM (SELECT DISTINCT d.line FROM settle_first AS d WHERE d.line IS NOT NULL) AS k "+
-		"WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) ORDER BY c.n LIMIT %s), "+
+		"WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) LIMIT %s), "+
 		"settle_got(id) AS MATERIALIZED (%s) "+
 		"SELECT u.id FROM (SELECT h.*, bool_and(h.got) OVER (PARTITION BY h.line ORDER BY h.n) AS unbroken "+
 		"FROM (SELECT r.*, r.id IN (SELECT g.id FROM settle_got AS g) AS got FROM settle_run AS r) AS h) AS u WHERE u.got AND (u.line IS NULL OR u.unbroken)",
