@@ -2,19 +2,15 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
-
-	client "github.com/apache/pulsar-client-go/pulsar"
-	amqp "github.com/rabbitmq/amqp091-go"
-
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/pulsar"
-	"github.com/settlemq/settle/rabbit"
-	"github.com/settlemq/settle/sqlq"
+	"runtime"
+	"sync"
+	"time"
 )
+
+// This file measures what large bodies cost in time and in memory. bodies_places.go has the places.
 
 var bodiesPart = part{name: "bodies", extras: []extra{{"large bodies", largeBodies}}}
 
@@ -22,39 +18,39 @@ const (
 	bodyWorkers = 4
 	bodyRounds  = 5
 	bodyBytes   = 256 << 20 // of one run
-	bodyBar     = 3         // peak heap over workers × body
+	bodyBar     = 3         // memory over workers × body
+	bodyLooks   = 3         // at memory, in one run
+	// bodyDwell is how long handlers keep their bodies before a look, so that all has come that is fetched ahead.
+	bodyDwell = 500 * time.Millisecond
 )
 
-// warehouse is a place that has large bodies: the contestants there empty a new queue of n of them.
+var bodySizes = []int{64 << 10, 1 << 20, 16 << 20}
+
+// taking prepares a new queue of n copies of a body, and the run in which bodyWorkers empty it. They call handle for each.
+type taking func(ctx context.Context, n int, body []byte, handle func([]byte)) (run, error)
+
+// warehouse is a place that has large bodies.
 type warehouse struct {
 	name     string
-	sizes    []int
-	raw, our func(ctx context.Context, n, size int) (run, error)
+	raw, our taking
 }
 
-func warehouses() []warehouse {
-	r, p := rabbitServer{}, pulsarServer{}
-	return []warehouse{
-		{"RabbitMQ, classic", []int{64 << 10, 1 << 20, 16 << 20}, r.rawBodies, r.ourBodies},
-		{"PostgreSQL", []int{64 << 10, 1 << 20, 16 << 20}, rawRowBodies, ourRowBodies},
-		{"Pulsar", []int{64 << 10, 1 << 20, 4 << 20}, p.rawBodies, p.ourBodies}, // it takes 5 MiB
-	}
-}
-
-func largeBodies(ctx context.Context, w io.Writer, scale int) error {
-	fmt.Fprintf(w, "Take bodies, do nothing with them, acknowledge them: %d workers, and as many unsettled at once; %d MiB a run, %d rounds, raw and settle alternating, medians (lowest to highest). "+
-		"The bar for memory is %d times what the workers have in hand.\n\n", bodyWorkers, bodyBytes>>20, bodyRounds, bodyBar)
-	rows := [][]string{{"place", "body", "", "MiB/s", "to raw", "peak heap", "over workers × body", ""}}
-	for _, h := range warehouses() {
-		for _, size := range h.sizes {
-			more, err := h.compare(ctx, size, max(bodyBytes/scale/size, bodyWorkers))
+func largeBodies(ctx context.Context, w *sheet, scale int) error {
+	fmt.Fprintf(w, "Take random bytes, do nothing with them, acknowledge them: %d workers, and a Prefetch of as many (on Pulsar both have a receiver queue of 1); %d MiB a run, %d rounds, raw and settle alternating, medians (lowest to highest). "+
+		"Peak heap is the most of these runs, with what the collector has not freed yet (GOGC 100, and 4 MB at least). "+
+		"In use is from a run of its own in which all handlers keep their bodies for %v: the most that a collection leaves then, over what it leaves with bodies of one byte. The bar for that is %d times workers × body.\n\n",
+		bodyWorkers, bodyBytes>>20, bodyRounds, bodyDwell, bodyBar)
+	rows := [][]string{{"place", "body", "", "MiB/s", "to raw", "peak heap", "in use", "over workers × body", ""}}
+	for _, h := range warehouses {
+		for _, size := range bodySizes {
+			more, err := h.compare(ctx, w, size, max(bodyBytes/scale/size, bodyWorkers))
 			var none noServiceError
 			if errors.As(err, &none) {
-				rows = append(rows, []string{h.name, none.what, "", "", "", "", "", ""})
+				rows = append(rows, []string{h.name, none.what, "", "", "", "", "", "", ""})
 				break
 			}
 			if err != nil {
-				return fmt.Errorf("%s: %w", h.name, err)
+				return fmt.Errorf("%s, %d KiB: %w", h.name, size>>10, err)
 			}
 			rows = append(rows, more...)
 		}
@@ -63,158 +59,82 @@ func largeBodies(ctx context.Context, w io.Writer, scale int) error {
 	return nil
 }
 
-func (h warehouse) compare(ctx context.Context, size, n int) (rows [][]string, err error) {
-	var samples [2][]sample
+func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][]string, err error) {
+	body := make([]byte, size)
+	rand.Read(body) // a database would compress zeros
+	takings := [...]taking{h.raw, h.our}
+	var samples [len(takings)][]sample
 	for range bodyRounds {
-		for i, take := range []func(context.Context, int, int) (run, error){h.raw, h.our} {
-			s, err := contestant{prepare: func(ctx context.Context, n int) (run, error) { return take(ctx, n, size) }}.measure(ctx, n)
+		for i, take := range takings {
+			s, err := contestant{prepare: func(ctx context.Context, n int) (run, error) { return take(ctx, n, body, func([]byte) {}) }}.measure(ctx, n)
 			if err != nil {
 				return nil, err
 			}
 			samples[i] = append(samples[i], s)
 		}
 	}
-	mib := float64(size) / (1 << 20)
-	base, _, _ := of(samples[0], func(s sample) float64 { return s.perSecond })
+	speed := func(s sample) float64 { return s.perSecond * float64(size) / (1 << 20) }
+	base, _, _ := of(samples[0], speed)
 	for i, name := range []string{"raw", "settle"} {
-		speed, low, high := of(samples[i], func(s sample) float64 { return s.perSecond })
+		empty, err := takings[i].inUse(ctx, body[:1])
+		if err != nil {
+			return nil, err
+		}
+		full, err := takings[i].inUse(ctx, body)
+		if err != nil {
+			return nil, err
+		}
+		runtime.KeepAlive(body) // it is in both
+		median, _, _ := of(samples[i], speed)
 		peak, _, _ := of(samples[i], func(s sample) float64 { return float64(s.peak) })
-		over, bar := peak/float64(bodyWorkers*size), ""
+		over, bar := float64(full-empty)/float64(bodyWorkers*size), ""
 		if name == "settle" {
 			bar = verdict(over <= bodyBar)
 		}
+		row := fmt.Sprintf("%s, %d KiB, %s", h.name, size>>10, name)
+		w.keep(row, "MiB/s", each(samples[i], speed)...)
+		w.keep(row, "in use over workers × body", over)
 		rows = append(rows, []string{
-			h.name, fmt.Sprintf("%d KiB", size>>10), name, fmt.Sprintf("%.0f (%.0f–%.0f)", speed*mib, low*mib, high*mib), fmt.Sprintf("%.2f", speed/base),
-			fmt.Sprintf("%.0f MiB", peak/(1<<20)), fmt.Sprintf("%.1f", over), bar,
+			h.name, fmt.Sprintf("%d KiB", size>>10), name, spreadText(each(samples[i], speed), 0), fmt.Sprintf("%.2f", median/base),
+			fmt.Sprintf("%.0f MiB", (peak-float64(size))/(1<<20)), fmt.Sprintf("%.1f MiB", float64(full-empty)/(1<<20)), fmt.Sprintf("%.1f", over), bar,
 		})
 	}
 	return rows, nil
 }
 
-// bodies makes a queue with n large bodies.
-func (rabbitServer) bodies(ctx context.Context, n, size int) (s rabbitServer, queue string, end func(), err error) {
-	if s, err = findRabbit(); err != nil {
-		return s, "", nil, err
-	}
-	queue, ch, end, err := s.declare("classic")
-	if err == nil {
-		err = ch.Confirm(false)
-	}
-	body := make([]byte, size)
-	for range n {
-		var c *amqp.DeferredConfirmation
-		if err == nil {
-			c, err = ch.PublishWithDeferredConfirmWithContext(ctx, "", queue, false, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: body})
+// inUse is the most that a collection leaves while each worker has a body in hand, and more wait in the queue.
+func (take taking) inUse(ctx context.Context, body []byte) (most int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, runLimit)
+	defer cancel()
+	var (
+		mu     sync.Mutex // guards what follows, and most
+		begun  int
+		looked = make(chan struct{})
+	)
+	r, err := take(ctx, (bodyLooks+bodyBar+1)*bodyWorkers, body, func(got []byte) {
+		defer runtime.KeepAlive(got)
+		mu.Lock()
+		begun++
+		over, last, until := begun > bodyLooks*bodyWorkers, begun%bodyWorkers == 0, looked
+		if last && !over {
+			wait(ctx, bodyDwell)
+			most = max(most, inUse())
+			close(looked)
+			looked = make(chan struct{})
 		}
-		if err == nil {
-			_, err = c.WaitContext(ctx)
-		}
-	}
-	return s, queue, end, err
-}
-
-func (s rabbitServer) rawBodies(ctx context.Context, n, size int) (run, error) {
-	s, queue, end, err := s.bodies(ctx, n, size)
-	return run{end: end, do: func(ctx context.Context) error {
-		return s.receive(ctx, queue, bodyWorkers, func(_ *amqp.Channel, in <-chan amqp.Delivery) error {
-			for range n {
-				d, ok := <-in
-				if !ok {
-					return errors.New("the channel closed")
-				}
-				if err := d.Ack(false); err != nil {
-					return err
-				}
+		mu.Unlock()
+		if !over {
+			select {
+			case <-until:
+			case <-ctx.Done():
 			}
-			return nil
-		})
-	}}, err
-}
-
-var inHand = settle.Options{Workers: bodyWorkers, Prefetch: bodyWorkers}
-
-func (s rabbitServer) ourBodies(ctx context.Context, n, size int) (run, error) {
-	s, queue, end, err := s.bodies(ctx, n, size)
-	r := s.withBroker(func(b *rabbit.Broker) run {
-		return plainRun(n, &rabbit.ClassicQueue{Broker: b, Queue: queue}, inHand, nil)
+		}
 	})
-	r.end = end
-	return r, err
-}
-
-func rawRowBodies(ctx context.Context, n, size int) (run, error) {
-	db, queue, pool, count, err := postgresQueue(ctx, 0, sqlq.RowLock{})
-	if err != nil {
-		return run{}, err
+	if r.end != nil {
+		defer r.end()
 	}
-	defer db.Close()
-	return takeRows(pool, count, n, bodyWorkers, 1), recordBodies(ctx, queue, n, size)
-}
-
-func ourRowBodies(ctx context.Context, n, size int) (run, error) {
-	db, queue, pool, _, err := postgresQueue(ctx, 0, sqlq.Lease{})
-	if err != nil {
-		return run{}, err
+	if err == nil {
+		err = r.do(ctx)
 	}
-	pool.Close()
-	return plainRun(n, queue, inHand, func() { db.Close() }), recordBodies(ctx, queue, n, size)
-}
-
-func recordBodies(ctx context.Context, to settle.Publisher, n, size int) error {
-	body := make([]byte, size)
-	for range n {
-		if err := to.Publish(ctx, settle.Message{Body: body}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// bodies makes a topic with n large bodies.
-func (pulsarServer) bodies(ctx context.Context, n, size int) (s pulsarServer, c client.Client, topic string, err error) {
-	if s, err = findPulsar(); err != nil {
-		return s, nil, "", err
-	}
-	if c, err = s.client(); err != nil {
-		return s, nil, "", err
-	}
-	if topic, err = s.topic(ctx, c, 0, false); err != nil {
-		return s, c, "", err
-	}
-	producer, err := c.CreateProducer(client.ProducerOptions{Topic: topic, DisableBatching: true})
-	if err != nil {
-		return s, c, "", err
-	}
-	defer producer.Close()
-	body := make([]byte, size)
-	for range n {
-		if _, err := producer.Send(ctx, &client.ProducerMessage{Payload: body}); err != nil {
-			return s, c, "", err
-		}
-	}
-	return s, c, topic, nil
-}
-
-func (s pulsarServer) rawBodies(ctx context.Context, n, size int) (run, error) {
-	_, c, topic, err := s.bodies(ctx, n, size)
-	if err != nil {
-		return run{}, err
-	}
-	return receiveRaw(c, n, client.ConsumerOptions{
-		Topic: topic, SubscriptionName: pulsarSubscription, Type: client.Shared, ReceiverQueueSize: bodyWorkers,
-	}), nil
-}
-
-func (s pulsarServer) ourBodies(ctx context.Context, n, size int) (run, error) {
-	s, c, topic, err := s.bodies(ctx, n, size)
-	if err != nil {
-		return run{}, err
-	}
-	c.Close()
-	broker, err := pulsar.New(pulsar.Config{URL: s.url, Token: s.token, Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		return run{}, err
-	}
-	source := &pulsar.Subscription{Broker: broker, Topic: topic, SubscriptionName: pulsarSubscription}
-	return plainRun(n, source, inHand, func() { broker.Close(context.Background()) }), nil
+	return most, err
 }

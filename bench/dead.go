@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"strconv"
 	"time"
@@ -151,13 +150,13 @@ func bury(ctx context.Context, to settle.Publisher, place string, n int) error {
 	return nil
 }
 
-func manyLetters(ctx context.Context, w io.Writer, scale int) error {
+func manyLetters(ctx context.Context, w *sheet, scale int) error {
 	n := letters / scale
 	fmt.Fprintf(w, "%d dead letters of 200 bytes. A page has %d; the first is to take %v at most. Medians of %d readings (lowest to highest). Then all go back to a queue, each safe there before it leaves.\n\n",
 		n, letterPage, quickPage, pageReadings)
 	rows := [][]string{{"place", "first page", "", "next page", "the newest", "all sent back", "letters/s"}}
 	for _, g := range graveyards {
-		cells, err := g.measure(ctx, n)
+		cells, err := g.measure(ctx, w, n)
 		var none noServiceError
 		switch {
 		case errors.As(err, &none):
@@ -171,7 +170,7 @@ func manyLetters(ctx context.Context, w io.Writer, scale int) error {
 	return nil
 }
 
-func (g graveyard) measure(ctx context.Context, n int) ([]string, error) {
+func (g graveyard) measure(ctx context.Context, w *sheet, n int) ([]string, error) {
 	dead, home, end, err := g.fill(ctx, n)
 	if end != nil {
 		defer end()
@@ -197,6 +196,8 @@ func (g graveyard) measure(ctx context.Context, n int) ([]string, error) {
 	if err == nil && result.Done != n {
 		err = fmt.Errorf("%d of %d letters were sent back, and %d refused", result.Done, n, result.Refused)
 	}
+	w.keepTimes(g.name, "first page", first.low, first.median, first.high)
+	w.keep(g.name, "letters sent back a second", float64(n)/took.Seconds())
 	return []string{first.String(), verdict(first.median <= quickPage), next.String(), newest.String(), took.Round(100 * time.Millisecond).String(), fmt.Sprintf("%.0f", float64(n)/took.Seconds())}, err
 }
 

@@ -24,6 +24,7 @@ type comparison struct {
 	// contestants in the order of the report.
 	contestants []contestant
 	bars        []bar
+	cpuBars     []bar // of CPU a message, at most
 	// missed is the reason that a profile gave where a bar was missed; it is printed where one is.
 	missed string
 }
@@ -179,22 +180,34 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// of returns the median of a figure over samples, and its spread: the lowest
-// and the highest.
-func of(samples []sample, figure func(sample) float64) (median, low, high float64) {
-	if len(samples) == 0 {
+// each returns a figure of each round.
+func each[T any](rounds []T, figure func(T) float64) []float64 {
+	all := make([]float64, len(rounds))
+	for i, r := range rounds {
+		all[i] = figure(r)
+	}
+	return all
+}
+
+// of returns the median of a figure over rounds, and its spread.
+func of[T any](rounds []T, figure func(T) float64) (median, low, high float64) {
+	return spread(each(rounds, figure))
+}
+
+// spread returns the median of some values, the lowest and the highest.
+func spread(values []float64) (median, low, high float64) {
+	n := len(values)
+	if n == 0 {
 		return 0, 0, 0
 	}
-	all := make([]float64, len(samples))
-	for i, s := range samples {
-		all[i] = figure(s)
-	}
-	slices.Sort(all)
-	median = all[len(all)/2]
-	if len(all)%2 == 0 {
-		median = (all[len(all)/2-1] + median) / 2
-	}
-	return median, all[0], all[len(all)-1]
+	all := slices.Sorted(slices.Values(values))
+	return (all[(n-1)/2] + all[n/2]) / 2, all[0], all[n-1]
+}
+
+// spreadText is spread as the report has it, with so many digits behind the point.
+func spreadText(values []float64, digits int) string {
+	median, low, high := spread(values)
+	return fmt.Sprintf("%.*f (%.*f–%.*f)", digits, median, digits, low, digits, high)
 }
 
 // medianOf returns the median of some durations.

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"slices"
 	"strings"
@@ -16,17 +15,16 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
 )
 
 var latencyPart = part{name: "latency", extras: []extra{{"from publish to handler", latencies}}}
 
 const (
-	lowLoad        = 100 // messages a second
+	lowLoad        = 500 // messages a second
 	highLoad       = 0.7 // of the highest rate
-	latencyRun     = 5 * time.Second
-	latencyRounds  = 5
+	latencyRun     = 4 * time.Second
+	latencyRounds  = 15
 	latencyBar     = 1.1
 	latencyWarm    = 10 // one part in so many at the beginning does not count
 	rateMessages   = 50_000
@@ -37,6 +35,7 @@ const (
 type post struct {
 	publish  func(ctx context.Context, body []byte) error
 	raw, our func(ctx context.Context, got func(body []byte)) error
+	receipts *post // its raw calls got when the publisher hears that a message is stored; nil: not measured
 	end      func()
 }
 
@@ -100,6 +99,7 @@ func pulsarPost(ctx context.Context) (post, error) {
 			producer.SendAsync(ctx, &client.ProducerMessage{Payload: body}, func(client.MessageID, *client.ProducerMessage, error) {})
 			return nil
 		},
+		receipts: pulsarReceipts(producer),
 		raw: func(ctx context.Context, got func([]byte)) error {
 			consumer, err := c.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: pulsarSubscription, Type: client.Shared, ReceiverQueueSize: pulsarPrefetch})
 			if err != nil {
@@ -121,15 +121,38 @@ func pulsarPost(ctx context.Context) (post, error) {
 			}
 		},
 		our: func(ctx context.Context, got func([]byte)) error {
-			broker, err := pulsar.New(pulsar.Config{URL: s.url, Token: s.token, Logger: slog.New(slog.DiscardHandler)})
+			broker, err := s.broker()
 			if err != nil {
 				return err
 			}
-			source := &pulsar.Subscription{Broker: broker, Topic: topic, SubscriptionName: pulsarSubscription}
-			return errors.Join(hear(ctx, source, got), broker.Close(context.WithoutCancel(ctx)))
+			return errors.Join(hear(ctx, pulsarSource(broker, topic), got), broker.Close(context.WithoutCancel(ctx)))
 		},
-		end: func() { producer.Close(); c.Close() },
+		end: func() { producer.Close(); c.Close(); s.drop(topic) },
 	}, err
+}
+
+func pulsarReceipts(producer client.Producer) *post {
+	stored := make(chan []byte, lowLoad*latencyRun/time.Second+1) // all of a run
+	return &post{
+		publish: func(ctx context.Context, body []byte) error {
+			producer.SendAsync(ctx, &client.ProducerMessage{Payload: body}, func(_ client.MessageID, _ *client.ProducerMessage, err error) {
+				if err == nil {
+					stored <- body
+				}
+			})
+			return nil
+		},
+		raw: func(ctx context.Context, got func([]byte)) error {
+			for {
+				select {
+				case body := <-stored:
+					got(body)
+				case <-ctx.Done():
+					return nil
+				}
+			}
+		},
+	}
 }
 
 // hear is a settle.Runtime until ctx ends.
@@ -142,9 +165,9 @@ func hear(ctx context.Context, source settle.Source, got func([]byte)) error {
 	return rt.Run(ctx)
 }
 
-func latencies(ctx context.Context, w io.Writer, scale int) error {
-	fmt.Fprintf(w, "The time from a publish on the raw client to the handler, in one process: %v each, %d rounds, raw and settle alternating, medians of the rounds in ms (lowest to highest). "+
-		"High load is %.0f %% of what the raw loop takes while the publisher sends as fast as it can. The bar is %.1f times raw, for all three.\n\n", latencyRun, latencyRounds, 100*highLoad, latencyBar)
+func latencies(ctx context.Context, w *sheet, scale int) error {
+	fmt.Fprintf(w, "The time from a publish on the raw client to the handler, in one process: %v each, %d rounds, contestants alternating, medians of the rounds in ms (lowest to highest). "+
+		"High load is %.0f %% of what the raw loop takes while the publisher sends as fast as it can. The raw loop runs twice a round, which shows the noise; ratios are against the median of both. The bar is %.1f, for all three.\n\n", latencyRun, latencyRounds, 100*highLoad, latencyBar)
 	rows := [][]string{{"place", "messages/s", "", "p50", "p99", "p99.9", "to raw", ""}}
 	posts := []struct {
 		name string
@@ -163,7 +186,12 @@ func latencies(ctx context.Context, w io.Writer, scale int) error {
 		}
 		var more [][]string
 		if err == nil {
-			more, err = p.compare(ctx, one.name, scale)
+			more, err = p.compare(ctx, w, one.name, scale)
+			if err == nil && p.receipts != nil {
+				var row []string
+				row, err = p.receipts.alone(ctx, w, one.name, scale)
+				more = append(more, row)
+			}
 			p.end()
 		}
 		if err != nil {
@@ -175,47 +203,69 @@ func latencies(ctx context.Context, w io.Writer, scale int) error {
 	return nil
 }
 
-func (p post) compare(ctx context.Context, name string, scale int) (rows [][]string, err error) {
-	highest, err := p.highest(ctx, rateMessages/scale)
-	if err != nil {
-		return nil, err
+var quantiles = [...]struct {
+	name string
+	part float64
+}{{"p50", 0.5}, {"p99", 0.99}, {"p99.9", 0.999}}
+
+// waits are the quantiles of one run, in ms.
+type waits [len(quantiles)]float64
+
+func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (rows [][]string, err error) {
+	var highest float64
+	for range 2 { // the first warms up
+		if highest, err = p.highest(ctx, rateMessages/scale); err != nil {
+			return nil, err
+		}
 	}
-	for _, rate := range []float64{lowLoad, highLoad * highest} {
-		var raw, our [][3]time.Duration
-		for range latencyRounds {
-			for _, one := range []struct {
-				consume func(context.Context, func([]byte)) error
-				into    *[][3]time.Duration
-			}{{p.raw, &raw}, {p.our, &our}} {
-				took, err := p.run(ctx, one.consume, rate, max(time.Second, latencyRun/time.Duration(scale)))
-				if err != nil {
-					return nil, err
-				}
-				*one.into = append(*one.into, took)
+	names := [...]string{"raw", "raw" + again, "settle"}
+	consumers := [...]func(context.Context, func([]byte)) error{p.raw, p.raw, p.our}
+	for load, rate := range [...]float64{lowLoad, highLoad * highest} {
+		var rounds [len(names)][]waits
+		for round := range len(names) * latencyRounds {
+			i := (round + round/len(names)) % len(names) // another begins each round
+			took, err := p.run(ctx, consumers[i], rate, max(time.Second, latencyRun/time.Duration(scale)))
+			if err != nil {
+				return nil, err
 			}
+			rounds[i] = append(rounds[i], took)
 		}
-		theirs, ours := []string{name, fmt.Sprintf("%.0f", rate), "raw"}, []string{name, fmt.Sprintf("%.0f", rate), "settle"}
-		var ratios []string
-		held := true
-		for i := range 3 {
-			base, baseText := quantile(raw, i)
-			took, text := quantile(our, i)
-			ratio := float64(took) / float64(base)
-			theirs, ours, ratios, held = append(theirs, baseText), append(ours, text), append(ratios, fmt.Sprintf("%.2f", ratio)), held && ratio <= latencyBar
+		for i, who := range names {
+			row, ratios, held := []string{name, fmt.Sprintf("%.0f", rate), who}, []string{}, true
+			for q := range quantiles {
+				at := func(one waits) float64 { return one[q] }
+				base, _, _ := of(slices.Concat(rounds[0], rounds[1]), at)
+				took, _, _ := of(rounds[i], at)
+				w.keep(fmt.Sprintf("%s, %s load, %s", name, [...]string{"low", "high"}[load], who), quantiles[q].name+", ms", each(rounds[i], at)...)
+				row, ratios, held = append(row, spreadText(each(rounds[i], at), 2)), append(ratios, fmt.Sprintf("%.2f", took/base)), held && took/base <= latencyBar
+			}
+			bar := ""
+			if who == "settle" {
+				bar = verdict(held)
+			}
+			rows = append(rows, append(row, strings.Join(ratios, ", "), bar))
 		}
-		rows = append(rows, append(theirs, "", ""), append(ours, strings.Join(ratios, ", "), verdict(held)))
 	}
 	return rows, nil
 }
 
-// quantile is the median over the rounds of p50, p99 or p99.9, and the same in milliseconds with its spread.
-func quantile(all [][3]time.Duration, which int) (time.Duration, string) {
-	var one []time.Duration
-	for _, q := range all {
-		one = append(one, q[which])
+// alone is the row of the time from a publish to its receipt, at low load: the part of the way in which no consumer has a hand.
+func (p post) alone(ctx context.Context, w *sheet, name string, scale int) ([]string, error) {
+	const who = "until it is stored"
+	rounds := make([]waits, latencyRounds)
+	for i := range rounds {
+		var err error
+		if rounds[i], err = p.run(ctx, p.raw, lowLoad, max(time.Second, latencyRun/time.Duration(scale))); err != nil {
+			return nil, err
+		}
 	}
-	median := medianOf(one)
-	return median, fmt.Sprintf("%.2f (%.2f–%.2f)", 1e3*median.Seconds(), 1e3*slices.Min(one).Seconds(), 1e3*slices.Max(one).Seconds())
+	row := []string{name, fmt.Sprint(lowLoad), who}
+	for q := range quantiles {
+		took := each(rounds, func(one waits) float64 { return one[q] })
+		w.keep(name+", low load, "+who, quantiles[q].name+", ms", took...)
+		row = append(row, spreadText(took, 2))
+	}
+	return append(row, "", ""), nil
 }
 
 // highest is the rate at which the raw loop gets messages that are sent as fast as that goes.
@@ -245,7 +295,7 @@ func (p post) highest(ctx context.Context, n int) (float64, error) {
 var latencyRuns atomic.Uint64
 
 // run publishes at an even rate, whatever the consumer does, and returns p50, p99 and p99.9 of what it takes.
-func (p post) run(ctx context.Context, consume func(context.Context, func([]byte)) error, rate float64, length time.Duration) (q [3]time.Duration, err error) {
+func (p post) run(ctx context.Context, consume func(context.Context, func([]byte)) error, rate float64, length time.Duration) (q waits, err error) {
 	ctx, cancel := context.WithTimeout(ctx, runLimit)
 	defer cancel()
 	n := int(rate * length.Seconds())
@@ -297,8 +347,8 @@ func (p post) run(ctx context.Context, consume func(context.Context, func([]byte
 	}
 	took = took[n/latencyWarm:]
 	slices.Sort(took)
-	for i, part := range []float64{0.5, 0.99, 0.999} {
-		q[i] = took[int(part*float64(len(took)))]
+	for i, at := range quantiles {
+		q[i] = 1e3 * took[int(at.part*float64(len(took)))].Seconds()
 	}
 	return q, nil
 }

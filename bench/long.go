@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -29,7 +28,7 @@ const (
 
 func longRuns() (all []extra) {
 	for _, p := range longPlaces {
-		all = append(all, extra{p.name, func(ctx context.Context, w io.Writer, scale int) error {
+		all = append(all, extra{p.name, func(ctx context.Context, w *sheet, scale int) error {
 			q, err := p.open(ctx)
 			if q.end != nil {
 				defer q.end()
@@ -56,7 +55,7 @@ type load struct {
 
 func (l *load) waiting() int64 { return max(0, l.published.Load()-l.handled.Load()) }
 
-func (l *load) run(ctx context.Context, w io.Writer, window time.Duration) (err error) {
+func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err error) {
 	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(l.source, func(context.Context, *settle.Delivery) settle.Outcome {
 		l.handled.Add(1)
@@ -86,12 +85,15 @@ func (l *load) run(ctx context.Context, w io.Writer, window time.Duration) (err 
 }
 
 // watch offers messages window after window, and reports each.
-func (l *load) watch(ctx context.Context, w io.Writer, window time.Duration, due func(time.Duration, int64) bool) error {
+func (l *load) watch(ctx context.Context, w *sheet, window time.Duration, due func(time.Duration, int64) bool) error {
 	rows := [][]string{{"after", "messages/s", "CPU/message", "waiting", "heap", "server"}}
+	var heaps []float64
 	note := func(after time.Duration, rate, cpu string) error {
 		waiting := l.waiting()
 		size, err := l.size(ctx)
-		rows = append(rows, []string{after.String(), rate, cpu, fmt.Sprint(waiting), megabytes(inUse()), size})
+		heap := inUse()
+		heaps = append(heaps, float64(heap)/1e6)
+		rows = append(rows, []string{after.String(), rate, cpu, fmt.Sprint(waiting), megabytes(heap), size})
 		return err
 	}
 	if err := note(0, "", ""); err != nil {
@@ -102,8 +104,8 @@ func (l *load) watch(ctx context.Context, w io.Writer, window time.Duration, due
 		used := cpuTime()
 		rate, err := l.offer(ctx, window, due)
 		if err == nil {
-			each := float64((cpuTime() - used).Microseconds()) / (rate * window.Seconds())
-			err = note(time.Duration(i+1)*window, fmt.Sprintf("%.0f", rate), fmt.Sprintf("%.1fµs", each))
+			cpu := float64((cpuTime() - used).Microseconds()) / (rate * window.Seconds())
+			err = note(time.Duration(i+1)*window, fmt.Sprintf("%.0f", rate), fmt.Sprintf("%.1fµs", cpu))
 		}
 		if err != nil {
 			return err
@@ -112,6 +114,9 @@ func (l *load) watch(ctx context.Context, w io.Writer, window time.Duration, due
 	}
 	table(w, rows)
 	ratio := rates[longWindows-1] / rates[0]
+	w.keep("each window", "messages/s", rates[:]...)
+	w.keep("each window", "heap, MB", heaps...)
+	w.keep("the last window over the first", "messages/s", ratio)
 	fmt.Fprintf(w, "- the last %v over the first: %.2f (must be %.2f over %v)", window, ratio, longBar, longRun)
 	if window*longWindows == longRun { // a shorter run holds nothing
 		fmt.Fprint(w, ": ", verdict(ratio >= longBar))
@@ -126,7 +131,7 @@ func (l *load) offer(ctx context.Context, length time.Duration, due func(after t
 	err := loop(longPublishers, func() (bool, error) {
 		after := time.Since(began)
 		if !due(after, l.published.Load()-published) {
-			pause(ctx, 2*time.Millisecond)
+			wait(ctx, 2*time.Millisecond)
 			return after < length, ctx.Err()
 		}
 		l.published.Add(longBatch)

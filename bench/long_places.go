@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"os/exec"
 	"strconv"
@@ -123,16 +124,11 @@ func longPulsar(ctx context.Context) (longQueue, error) {
 	if err != nil {
 		return longQueue{}, err
 	}
-	c, err := s.client()
+	topic, err := s.emptyTopic(ctx)
 	if err != nil {
 		return longQueue{}, err
 	}
-	topic, err := s.topic(ctx, c, 0, false)
-	c.Close()
-	if err != nil {
-		return longQueue{}, err
-	}
-	b, err := pulsar.New(pulsar.Config{URL: s.url, Token: s.token, Logger: slog.New(slog.DiscardHandler)})
+	b, err := s.broker()
 	if err != nil {
 		return longQueue{}, err
 	}
@@ -141,12 +137,11 @@ func longPulsar(ctx context.Context) (longQueue, error) {
 			return "storage not known", nil
 		}
 		var stats struct{ StorageSize int64 }
-		text, err := s.ask(ctx, "persistent/public/default/"+topic+"/stats")
+		text, err := s.ask(ctx, http.MethodGet, "persistent/public/default/"+topic+"/stats")
 		if err == nil {
 			err = json.Unmarshal(text, &stats)
 		}
 		return "storage " + megabytes(stats.StorageSize), err
 	}
-	source := &pulsar.Subscription{Broker: b, Topic: topic, SubscriptionName: pulsarSubscription}
-	return longQueue{source, &pulsar.Publisher{Broker: b, Topic: topic}, size, func() { b.Close(context.Background()) }}, nil
+	return longQueue{pulsarSource(b, topic), &pulsar.Publisher{Broker: b, Topic: topic}, size, func() { b.Close(context.Background()); s.drop(topic) }}, nil
 }

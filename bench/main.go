@@ -24,7 +24,7 @@ import (
 	"github.com/settlemq/settle/internal/figures"
 )
 
-// errNoService says that a part's service is not there.
+// noServiceError says that a part's service is not there.
 type noServiceError struct{ what string }
 
 func (e noServiceError) Error() string { return e.what }
@@ -45,7 +45,7 @@ type part struct {
 // extra measures what is not a comparison of speeds.
 type extra struct {
 	name    string
-	measure func(ctx context.Context, w io.Writer, scale int) error
+	measure func(ctx context.Context, w *sheet, scale int) error
 }
 
 func main() {
@@ -152,9 +152,11 @@ func (p part) run(ctx context.Context, w io.Writer, match, alone string, rounds,
 			continue
 		}
 		fmt.Fprintf(w, "### %s: %s\n\n", p.name, e.name)
-		if err := e.measure(ctx, w, scale); err != nil {
+		s := &sheet{Writer: w, measurement: e.name}
+		if err := e.measure(ctx, s, scale); err != nil {
 			return measured, fmt.Errorf("%s: %s: %w", p.name, e.name, err)
 		}
+		measured.Series = append(measured.Series, s.series...)
 	}
 	return measured, nil
 }

@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"time"
 
@@ -332,7 +331,7 @@ func namedLoops(ctx context.Context, db *sql.DB) error {
 }
 
 // depths measures claims at the head of queues of several depths.
-func (s mysqlServer) depths(ctx context.Context, w io.Writer, scale int) error {
+func (s mysqlServer) depths(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprintf(w, "The time a message, 8 workers, over %d messages at the head of a queue; medians of 5.\n\n", atHead)
 	hand, err := s.open()
 	if err != nil {
@@ -356,18 +355,19 @@ func (s mysqlServer) depths(ctx context.Context, w io.Writer, scale int) error {
 			if _, err := hand.ExecContext(ctx, "ANALYZE TABLE bench_jobs"); err != nil {
 				return err
 			}
-			var each []time.Duration
+			var all []time.Duration
 			for range 5 {
 				start := time.Now()
 				if err := runtimeRun(atHead, queue, settle.Options{Workers: 8}, nil).do(ctx); err != nil {
 					return err
 				}
-				each = append(each, time.Since(start)/atHead)
+				all = append(all, time.Since(start)/atHead)
 				if err := fill(ctx, queue, atHead); err != nil {
 					return err
 				}
 			}
-			took := medianOf(each)
+			w.keepTimes(fmt.Sprint(f.name, ", ", depth), "a message", all...)
+			took := medianOf(all)
 			if first == 0 {
 				first = took
 			}
@@ -400,7 +400,7 @@ func doubleRows(ctx context.Context, db *sql.DB, have, want int) error {
 }
 
 // idle counts what an empty queue costs.
-func (s mysqlServer) idle(ctx context.Context, w io.Writer, _ int) error {
+func (s mysqlServer) idle(ctx context.Context, w *sheet, _ int) error {
 	const span = 10 * time.Second
 	fmt.Fprintf(w, "Statements a second that the server gets for one empty queue of one process with default settings, over %v.\n\n", span)
 	rows := [][]string{{"form", "workers", "statements a second"}}
@@ -421,7 +421,9 @@ func (s mysqlServer) idle(ctx context.Context, w io.Writer, _ int) error {
 		}
 		db.Close()
 		const ofOurs = 3 // what the second look itself sends: the settings of its connection and the question
-		rows = append(rows, []string{f.name, "8", fmt.Sprintf("%.1f", float64(after-before-ofOurs)/span.Seconds())})
+		rate := float64(after-before-ofOurs) / span.Seconds()
+		w.keep(f.name, "statements a second", rate)
+		rows = append(rows, []string{f.name, "8", fmt.Sprintf("%.1f", rate)})
 	}
 	table(w, rows)
 	fmt.Fprintf(w, "Must be: 2 at most.\n\n")

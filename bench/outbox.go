@@ -34,7 +34,7 @@ func outboxComparisons(context.Context) ([]comparison, error) {
 	}
 	const hand = "a relay by hand"
 	return []comparison{{
-		part: "outbox", name: "relay to RabbitMQ", messages: 30000, base: hand,
+		part: "outbox", name: "relay to RabbitMQ", messages: 100000, base: hand,
 		work: "Send records of 200 bytes from a table in PostgreSQL to a classic queue of RabbitMQ, each confirmed, and note that in the table; one relay.",
 		contestants: []contestant{
 			{
@@ -55,7 +55,7 @@ func outboxComparisons(context.Context) ([]comparison, error) {
 			},
 		},
 		bars: []bar{{"settle, done on confirm", hand, 1, false}, {"settle, done on mark", hand, 1, false}},
-		missed: "server, broker and relay share two cores, so that work counts and not waits. Of the database's time more than half is the claim, which writes who has a record and how often it was sent: " +
+		missed: "server, broker and relay share two cores, and with four batches under way both are busy. Of the database's time more than half is the claim, which writes who has a record and how often it was sent: " +
 			"that is what brings it back when a relay dies, and ends one that is sent in vain. The loop by hand writes a record once, when it is done; it counts nothing, and holds a transaction open while it waits for the broker.",
 	}}, nil
 }

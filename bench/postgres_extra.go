@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -29,11 +28,11 @@ var forms = []struct {
 	{"advisory lock", sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8, BatchSize: 60}},
 }
 
-func postgresDepths(ctx context.Context, w io.Writer, scale int) error {
+func postgresDepths(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprintf(w, "The time a message, 8 workers, over %d messages at the head of a queue, after %d that warm up; medians of 5.\n\n", atHead-warmUp, warmUp)
 	for _, f := range forms {
 		fmt.Fprintf(w, "With a %s:\n\n", f.name)
-		if err := postgresDepth(ctx, w, f.form, f.quick, scale); err != nil {
+		if err := postgresDepth(ctx, w, f.name, f.form, f.quick, scale); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
 	}
@@ -62,7 +61,7 @@ func steadily(ctx context.Context, queue settle.Source) (time.Duration, error) {
 
 // postgresDepth measures claims at the head of queues of several depths, and
 // with dead rows before the head that an old snapshot has the server keep.
-func postgresDepth(ctx context.Context, w io.Writer, form sqlq.Form, quick settle.Options, scale int) error {
+func postgresDepth(ctx context.Context, w *sheet, name string, form sqlq.Form, quick settle.Options, scale int) error {
 	db, queue, pool, _, err := postgresQueue(ctx, 0, form)
 	if err != nil {
 		return err
@@ -72,13 +71,13 @@ func postgresDepth(ctx context.Context, w io.Writer, form sqlq.Form, quick settl
 	rows := [][]string{{"waiting rows", "time a message", "over the first"}}
 	var first time.Duration
 	measure := func(what string, times int, refill bool) error {
-		var each []time.Duration
+		var all []time.Duration
 		for range times {
 			took, err := steadily(ctx, queue)
 			if err != nil {
 				return err
 			}
-			each = append(each, took)
+			all = append(all, took)
 			if !refill {
 				continue
 			}
@@ -86,7 +85,8 @@ func postgresDepth(ctx context.Context, w io.Writer, form sqlq.Form, quick settl
 				return err
 			}
 		}
-		took := medianOf(each)
+		w.keepTimes(name+", "+what, "a message", all...)
+		took := medianOf(all)
 		if first == 0 {
 			first = took
 		}
@@ -153,7 +153,7 @@ func insertRows(ctx context.Context, pool *pgxpool.Pool, n int) error {
 
 // plainClaim is the time of a claim that begins at the start of the index.
 func plainClaim(ctx context.Context, pool *pgxpool.Pool) (time.Duration, error) {
-	var each []time.Duration
+	var all []time.Duration
 	for range 20 {
 		start := time.Now()
 		tx, err := pool.Begin(ctx)
@@ -168,13 +168,13 @@ func plainClaim(ctx context.Context, pool *pgxpool.Pool) (time.Duration, error) 
 		if err != nil {
 			return 0, err
 		}
-		each = append(each, took)
+		all = append(all, took)
 	}
-	return medianOf(each), nil
+	return medianOf(all), nil
 }
 
 // postgresTrips counts what a message costs in statements and round trips.
-func postgresTrips(ctx context.Context, w io.Writer, _ int) error {
+func postgresTrips(ctx context.Context, w *sheet, _ int) error {
 	const messages = 2000
 	fmt.Fprintf(w, "What one process sends for %d messages, begin and commit among the statements, counted on the wire.\n\n", messages)
 	rows := [][]string{{"form", "workers", "statements a message", "round trips a message"}}
@@ -188,7 +188,10 @@ func postgresTrips(ctx context.Context, w io.Writer, _ int) error {
 				if o.BatchSize > 0 {
 					workers += fmt.Sprintf(", batches of %d", o.BatchSize)
 				}
-				rows = append(rows, []string{f.name, workers, fmt.Sprintf("%.2f", float64(on.statements.Load())/messages), fmt.Sprintf("%.2f", float64(on.trips.Load())/messages)})
+				statements, trips := float64(on.statements.Load())/messages, float64(on.trips.Load())/messages
+				w.keep(f.name+", "+workers, "statements a message", statements)
+				w.keep(f.name+", "+workers, "round trips a message", trips)
+				rows = append(rows, []string{f.name, workers, fmt.Sprintf("%.2f", statements), fmt.Sprintf("%.2f", trips)})
 				return nil
 			})
 			if err != nil {
@@ -222,7 +225,7 @@ func throughWire(ctx context.Context, messages int, form sqlq.Form, use func(*po
 }
 
 // postgresIdle counts what an empty queue costs.
-func postgresIdle(ctx context.Context, w io.Writer, _ int) error {
+func postgresIdle(ctx context.Context, w *sheet, _ int) error {
 	const span = 10 * time.Second
 	fmt.Fprintf(w, "Statements a second that one process sends for one empty queue with default settings, 8 workers, over %v.\n\n", span)
 	rows := [][]string{{"form", "statements a second"}}
@@ -231,7 +234,9 @@ func postgresIdle(ctx context.Context, w io.Writer, _ int) error {
 			return idleRun(ctx, queue, func() {
 				before := on.statements.Load()
 				wait(ctx, span)
-				rows = append(rows, []string{f.name, fmt.Sprintf("%.1f", float64(on.statements.Load()-before)/span.Seconds())})
+				rate := float64(on.statements.Load()-before) / span.Seconds()
+				w.keep(f.name, "statements a second", rate)
+				rows = append(rows, []string{f.name, fmt.Sprintf("%.1f", rate)})
 			})
 		})
 		if err != nil {
@@ -267,7 +272,7 @@ func wait(ctx context.Context, d time.Duration) {
 
 // postgresWakeUp measures how long a row waits for a handler of another process that
 // is idle: without and with NOTIFY, and after its delay.
-func postgresWakeUp(ctx context.Context, w io.Writer, _ int) error {
+func postgresWakeUp(ctx context.Context, w *sheet, _ int) error {
 	fmt.Fprintf(w, "A lease queue that is empty; the publisher is another database value, as in another process; 8 workers; medians (and the 95th percentile).\n\n")
 	rows := [][]string{{"row", "settings", "time"}}
 	for _, c := range []struct {
@@ -285,6 +290,7 @@ func postgresWakeUp(ctx context.Context, w io.Writer, _ int) error {
 		if c.notify {
 			settings = "Notify"
 		}
+		w.keepTimes(c.name+", "+settings, "median", all[len(all)/2])
 		rows = append(rows, []string{c.name, settings, fmt.Sprintf("%v (%v)", all[len(all)/2].Round(100*time.Microsecond), all[len(all)*95/100].Round(100*time.Microsecond))})
 	}
 	table(w, rows)

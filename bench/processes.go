@@ -28,7 +28,7 @@ var processesPart = part{name: "processes", extras: []extra{{"many processes on 
 
 const (
 	processRows    = 40_000
-	processRounds  = 3
+	processRounds  = 5
 	processWorkers = 8
 	processConns   = 4
 	processesBar   = 0.9 // of the best
@@ -36,12 +36,21 @@ const (
 	childVariable, childDSN = "SETTLE_BENCH_CHILD", "SETTLE_BENCH_DSN"
 )
 
-// crews are how many processes there are, and which server they work on.
-var crews = []struct {
+// team is how many processes there are, and which server they work on.
+type team struct {
 	n        int
 	variable string
 	through  string
-}{{1, "SETTLE_POSTGRES_DSN", ""}, {4, "SETTLE_POSTGRES_DSN", ""}, {16, "SETTLE_PGBOUNCER_DSN", "PgBouncer"}, {64, "SETTLE_PGBOUNCER_DSN", "PgBouncer"}}
+}
+
+// teams has 4 processes twice, which shows what the pooler costs by itself.
+var teams = []team{
+	{1, "SETTLE_POSTGRES_DSN", ""},
+	{4, "SETTLE_POSTGRES_DSN", ""},
+	{4, "SETTLE_PGBOUNCER_DSN", "PgBouncer"},
+	{16, "SETTLE_PGBOUNCER_DSN", "PgBouncer"},
+	{64, "SETTLE_PGBOUNCER_DSN", "PgBouncer"},
+}
 
 // crew is a library whose consumers run in processes of their own.
 type crew struct {
@@ -167,55 +176,70 @@ var processCrews = []crew{
 	},
 }
 
-func manyProcesses(ctx context.Context, w io.Writer, scale int) error {
-	n := max(processRows/scale, 2*processWorkers*crews[len(crews)-1].n) // each process gets some
-	fmt.Fprintf(w, "%d rows of 200 bytes, taken by so many processes with %d workers and a pool of %d connections each; %d rounds, settle and river alternating, medians (lowest to highest). "+
+func manyProcesses(ctx context.Context, w *sheet, scale int) error {
+	n := max(processRows/scale, 2*processWorkers*teams[len(teams)-1].n) // each process gets some
+	fmt.Fprintf(w, "%d rows of 200 bytes, taken by so many processes with %d workers and a pool of %d connections each; %d rounds, all rows in turn, medians (lowest to highest). "+
 		"Both poll. The time runs from when every process has its first row. The bar: at least %.1f of the best of fewer processes.\n\n", n, processWorkers, processConns, processRounds, processesBar)
-	rows := [][]string{{"processes", "through", "library", "rows/s", "of its best", "", "transactions a row", "claims that found nothing", "handled twice"}}
-	best := make(map[string]float64)
-	for _, c := range crews {
-		dsn := os.Getenv(c.variable)
-		if dsn == "" {
-			rows = append(rows, []string{fmt.Sprint(c.n), c.through, noServiceError{c.variable + " names no server"}.what, "", "", "", "", "", ""})
-			continue
-		}
-		measured := make(map[string][]teamRun)
-		for range processRounds {
+	measured := make(map[string][]teamRun)
+	for range processRounds {
+		for _, t := range teams {
 			for _, library := range processCrews {
-				r, err := library.measure(ctx, dsn, c.n, n)
-				if err != nil {
-					return fmt.Errorf("%s, %d processes: %w", library.name, c.n, err)
+				if dsn := os.Getenv(t.variable); dsn != "" {
+					r, err := library.measure(ctx, dsn, t.n, n)
+					if err != nil {
+						return fmt.Errorf("%s: %w", t.of(library), err)
+					}
+					measured[t.of(library)] = append(measured[t.of(library)], r)
 				}
-				measured[library.name] = append(measured[library.name], r)
 			}
 		}
+	}
+	reportProcesses(w, measured)
+	return nil
+}
+
+// of names a row of the report.
+func (t team) of(library crew) string {
+	return strings.TrimSpace(fmt.Sprintf("%s, %d processes %s", library.name, t.n, t.through))
+}
+
+func reportProcesses(w *sheet, measured map[string][]teamRun) {
+	rows := [][]string{{"processes", "through", "library", "rows/s", "of its best", "", "transactions a row", "claims that found nothing", "handled twice"}}
+	best, missed := make(map[string]float64), false
+	for _, t := range teams {
 		for _, library := range processCrews {
-			all := measured[library.name]
-			var took []time.Duration
-			twice := 0
-			for _, r := range all {
-				took, twice = append(took, r.took), twice+r.twice
+			all := measured[t.of(library)]
+			if all == nil {
+				rows = append(rows, []string{fmt.Sprint(t.n), t.through, library.name, t.variable + " names no server", "", "", "", "", ""})
+				continue
 			}
-			median := medianOf(took) // sorts them
-			rate := func(d time.Duration) float64 { return float64(n) / d.Seconds() }
-			best[library.name] = max(best[library.name], rate(median))
-			share, bar, empty := rate(median)/best[library.name], "", "not known"
+			rates, transactions := each(all, func(r teamRun) float64 { return r.perSecond }), each(all, func(r teamRun) float64 { return r.transactions })
+			w.keep(t.of(library), "rows/s", rates...)
+			w.keep(t.of(library), "transactions a row", transactions...)
+			rate, _, _ := spread(rates)
+			_, _, twice := of(all, func(r teamRun) float64 { return float64(r.twice) })
+			best[library.name] = max(best[library.name], rate)
+			share, bar, empty := rate/best[library.name], "", "not known"
 			if library.name == "settle" {
-				bar, empty = verdict(share >= processesBar), fmt.Sprint(all[len(all)/2].empty)
+				missed = missed || share < processesBar
+				bar, empty = verdict(share >= processesBar), spreadText(each(all, func(r teamRun) float64 { return float64(r.empty) }), 0)
 			}
 			rows = append(rows, []string{
-				fmt.Sprint(c.n), c.through, library.name, fmt.Sprintf("%.0f (%.0f–%.0f)", rate(median), rate(took[len(took)-1]), rate(took[0])),
-				fmt.Sprintf("%.2f", share), bar, fmt.Sprintf("%.2f", all[len(all)/2].transactions), empty, fmt.Sprint(twice),
+				fmt.Sprint(t.n), t.through, library.name, spreadText(rates, 0), fmt.Sprintf("%.2f", share), bar, spreadText(transactions, 2), empty, fmt.Sprint(twice),
 			})
 		}
 	}
 	table(w, rows)
-	return nil
+	if missed {
+		fmt.Fprint(w, "What a profile says of that: on two cores the server, the pooler and all processes share what 4 processes use up already, so that whatever is added is taken from the rate. "+
+			"The pooler has a tenth of the machine. From 4 to 64 processes behind it a row costs the consumers twice the CPU, as each wakes for a few rows; "+
+			"and the server 1.6 times, as a claim steps over the rows that all others have in work. Taking more rows than there are workers would hide that, and a crash would cost each of them an attempt.\n\n")
+	}
 }
 
 // teamRun is what one run of many processes came to.
 type teamRun struct {
-	took         time.Duration
+	perSecond    float64 // rows
 	transactions float64 // a row
 	empty        int     // claims that found nothing
 	twice        int     // rows handled more than once
@@ -232,13 +256,13 @@ func (c crew) measure(ctx context.Context, dsn string, processes, n int) (r team
 	if err := c.fill(ctx, pool, n); err != nil {
 		return r, err
 	}
-	team := make([]*child, processes)
-	for i := range team {
-		if team[i], err = c.start(ctx, dsn); err != nil {
+	children := make([]*child, processes)
+	for i := range children {
+		if children[i], err = c.start(ctx, dsn); err != nil {
 			return r, err
 		}
 	}
-	for _, one := range team {
+	for _, one := range children {
 		if err := one.hears("ready"); err != nil {
 			return r, err
 		}
@@ -248,21 +272,21 @@ func (c crew) measure(ctx context.Context, dsn string, processes, n int) (r team
 		return r, err
 	}
 	began := time.Now()
-	for _, one := range team {
+	for _, one := range children {
 		if _, err := io.WriteString(one.in, "go\n"); err != nil {
 			return r, err
 		}
 	}
 	looks := 0
 	for busy := true; busy; looks++ {
-		pause(ctx, 25*time.Millisecond)
+		wait(ctx, 25*time.Millisecond)
 		if err := pool.QueryRow(ctx, c.busy).Scan(&busy); err != nil {
 			return r, err
 		}
 	}
-	r.took = time.Since(began)
+	r.perSecond = float64(n) / time.Since(began).Seconds()
 	handled := 0
-	for _, one := range team {
+	for _, one := range children {
 		count, empty, err := one.finish()
 		if err != nil {
 			return r, err

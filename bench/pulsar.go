@@ -59,15 +59,15 @@ func aboutPulsar(ctx context.Context) (string, error) {
 	if err != nil || s.admin == "" {
 		return "", err
 	}
-	text, err := s.ask(ctx, "brokers/version")
+	text, err := s.ask(ctx, http.MethodGet, "brokers/version")
 	return "Pulsar " + strings.TrimSpace(string(text)) + ", standalone, journalSyncData false", err
 }
 
 type pulsarServer struct{ url, token, admin string }
 
 // ask asks the server's administration.
-func (s pulsarServer) ask(ctx context.Context, path string) ([]byte, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.admin+"/admin/v2/"+path, nil)
+func (s pulsarServer) ask(ctx context.Context, method, path string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, method, s.admin+"/admin/v2/"+path, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (s pulsarServer) ask(ctx context.Context, path string) ([]byte, error) {
 		return nil, err
 	}
 	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
+	if answer.StatusCode >= http.StatusMultipleChoices {
 		return nil, fmt.Errorf("%s: %s", path, answer.Status)
 	}
 	return io.ReadAll(answer.Body)
@@ -97,7 +97,30 @@ func (s pulsarServer) client() (client.Client, error) {
 	return client.NewClient(client.ClientOptions{URL: s.url, Authentication: client.NewAuthenticationToken(s.token), Logger: quietPulsar})
 }
 
+func (s pulsarServer) broker() (*pulsar.Broker, error) {
+	return pulsar.New(pulsar.Config{URL: s.url, Token: s.token, Logger: slog.New(slog.DiscardHandler)})
+}
+
 const pulsarSubscription = "bench"
+
+func pulsarSource(b *pulsar.Broker, topic string) settle.Source {
+	return &pulsar.Subscription{Broker: b, Topic: topic, SubscriptionName: pulsarSubscription}
+}
+
+// drop deletes a topic, so that what is measured later does not find the broker busy with it.
+func (s pulsarServer) drop(topic string) {
+	_, _ = s.ask(context.Background(), http.MethodDelete, "persistent/public/default/"+topic+"?force=true")
+}
+
+// emptyTopic makes a new topic with a subscription.
+func (s pulsarServer) emptyTopic(ctx context.Context) (string, error) {
+	c, err := s.client()
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	return s.topic(ctx, c, 0, false)
+}
 
 var pulsarTopics atomic.Int64
 
@@ -143,17 +166,20 @@ func (s pulsarServer) consume(batched bool, contestant func(topic string, n int)
 		if err != nil {
 			return run{}, err
 		}
-		return contestant(topic, n)
+		r, err := contestant(topic, n)
+		end := r.end
+		r.end = func() { end(); s.drop(topic) }
+		return r, err
 	}
 }
 
 func (s pulsarServer) settle(workers int) func(string, int) (run, error) {
 	return func(topic string, n int) (run, error) {
-		broker, err := pulsar.New(pulsar.Config{URL: s.url, Token: s.token})
+		broker, err := s.broker()
 		if err != nil {
 			return run{}, err
 		}
-		source := &pulsar.Subscription{Broker: broker, Topic: topic, SubscriptionName: pulsarSubscription}
+		source := pulsarSource(broker, topic)
 		return plainRun(n, source, settle.Options{Workers: workers, Prefetch: pulsarUnsettled}, func() { broker.Close(context.Background()) }), nil
 	}
 }
@@ -192,7 +218,7 @@ func receiveRaw(c client.Client, n int, options client.ConsumerOptions) run {
 }
 
 // pulsarHolds measures how late a delayed retry comes.
-func pulsarHolds(ctx context.Context, w io.Writer, _ int) error {
+func pulsarHolds(ctx context.Context, w *sheet, _ int) error {
 	const hold, times = 3 * time.Second, 200
 	fmt.Fprintf(w, "How much later than its %v a RetryAfter comes again, %d messages at once.\n\n", hold, times)
 	s, err := findPulsar()
@@ -208,12 +234,12 @@ func pulsarHolds(ctx context.Context, w io.Writer, _ int) error {
 	if err != nil {
 		return err
 	}
-	broker, err := pulsar.New(pulsar.Config{URL: s.url, Token: s.token})
+	broker, err := s.broker()
 	if err != nil {
 		return err
 	}
 	defer broker.Close(context.WithoutCancel(ctx))
-	source := &pulsar.Subscription{Broker: broker, Topic: topic, SubscriptionName: pulsarSubscription}
+	source := pulsarSource(broker, topic)
 	began := make(map[string]time.Time, times)
 	var late []time.Duration
 	err = handlerRun(times, source, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -228,6 +254,7 @@ func pulsarHolds(ctx context.Context, w io.Writer, _ int) error {
 		return err
 	}
 	slices.Sort(late)
+	w.keepTimes("RetryAfter", "late, median", late[len(late)/2])
 	table(w, [][]string{{"earliest", "median", "latest"}, {late[0].String(), late[len(late)/2].String(), late[len(late)-1].String()}})
 	fmt.Fprintf(w, "Must be: never early. Aim: 100 ms.\n\n")
 	return nil

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"runtime"
+	"runtime/pprof"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/mysql"
@@ -21,11 +21,12 @@ import (
 var queuesPart = part{name: "queues", extras: []extra{{"many idle queues in a process", manyQueues}}}
 
 const (
-	queueWorkers = 8
-	calming      = 5 * time.Second // before that, for the first claims
-	idleFor      = 20 * time.Second
-	idleBar      = 2.0 // statements a second for a table
-	notifiedBar  = 0.2
+	queueWorkers  = 8
+	calming       = 5 * time.Second // before that, for the first claims
+	idleFor       = 20 * time.Second
+	idleBar       = 2.0 // statements a second for a table
+	notifiedBar   = 0.2
+	goroutinesBar = 3 // a queue, beside its workers
 )
 
 // crowd is where a process has many queues.
@@ -154,34 +155,39 @@ func rabbitCrowd(_ context.Context, n int) (h hall, err error) {
 	return h, nil
 }
 
-func pulsarCrowd(context.Context, int) (hall, error) {
+func pulsarCrowd(_ context.Context, n int) (hall, error) {
 	s, err := findPulsar()
 	if err != nil {
 		return hall{}, err
 	}
-	b, err := pulsar.New(pulsar.Config{URL: s.url, Token: s.token})
+	b, err := s.broker()
 	if err != nil {
 		return hall{}, err
 	}
 	run := time.Now().UnixNano()
+	name := func(i int) string { return fmt.Sprintf("bench-queue-%d-%d", run, i) }
 	return hall{
-		queue: func(i int) settle.Source {
-			return &pulsar.Subscription{Broker: b, Topic: fmt.Sprintf("bench-queue-%d-%d", run, i), SubscriptionName: pulsarSubscription}
+		queue: func(i int) settle.Source { return pulsarSource(b, name(i)) },
+		end: func() {
+			b.Close(context.Background())
+			for i := range n {
+				s.drop(name(i))
+			}
 		},
-		end: func() { b.Close(context.Background()) },
 	}, nil
 }
 
-func manyQueues(ctx context.Context, w io.Writer, scale int) error {
-	fmt.Fprintf(w, "One process opens queues that have nothing, each with %d workers. Started: until all are open. Then it is at rest for %v. Statements are what it sends, for all queues together; the bar is %.0f a second for a table, and %.1f with Notify.\n\n",
-		queueWorkers, idleFor, idleBar, notifiedBar)
-	rows := [][]string{{"place", "queues", "started in", "goroutines a queue", "heap a queue", "CPU", "statements a second", ""}}
+func manyQueues(ctx context.Context, w *sheet, scale int) error {
+	fmt.Fprintf(w, "One process opens queues that have nothing, each with %d workers. Started: until all are open. Then it is at rest for %v. "+
+		"Goroutines are those that this library has started, for which the bar is %d, and those of its client. Statements are what it sends, for all queues together; the bar is %.0f a second for a table, and %.1f with Notify.\n\n",
+		queueWorkers, idleFor, goroutinesBar, idleBar, notifiedBar)
+	rows := [][]string{{"place", "queues", "started in", "goroutines a queue", "the client's", "heap a queue", "CPU", "statements a second", ""}}
 	for _, c := range crowds {
-		cells, err := c.measure(ctx, max(c.n/scale, 1))
+		cells, err := c.measure(ctx, w, max(c.n/scale, 1))
 		var none noServiceError
 		switch {
 		case errors.As(err, &none):
-			cells = []string{none.what, "", "", "", "", ""}
+			cells = []string{none.what, "", "", "", "", "", ""}
 		case err != nil:
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
@@ -199,7 +205,7 @@ func inUse() int64 {
 	return int64(m.HeapAlloc)
 }
 
-func (c crowd) measure(ctx context.Context, n int) (cells []string, err error) {
+func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, err error) {
 	h, err := c.open(ctx, n)
 	if h.end != nil {
 		defer h.end()
@@ -207,7 +213,7 @@ func (c crowd) measure(ctx context.Context, n int) (cells []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	goroutines, heap := runtime.NumGoroutine(), inUse()
+	all, ours, heap := runtime.NumGoroutine(), ourGoroutines(), inUse()
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	for i := range n {
 		rt.Handle(h.queue(i), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: queueWorkers})
@@ -229,33 +235,49 @@ func (c crowd) measure(ctx context.Context, n int) (cells []string, err error) {
 		}
 	}
 	took := time.Since(began)
-	pause(ctx, calming)
+	wait(ctx, calming)
 	before, used := int64(0), cpuTime()
 	if h.statements != nil {
 		if before, err = h.statements(ctx); err != nil {
 			return nil, err
 		}
 	}
-	pause(ctx, idleFor)
+	began = time.Now()
+	wait(ctx, idleFor)
 	cpu := cpuTime() - used
-	sent, bar := "", ""
+	row := fmt.Sprintf("%s, %d", c.name, n)
+	ours = ourGoroutines() - ours
+	goroutines, clients := float64(ours)/float64(n), float64(runtime.NumGoroutine()-all-ours)/float64(n)
+	kB := float64(inUse()-heap) / float64(n) / 1000
+	w.keep(row, "started in, s", took.Seconds())
+	w.keep(row, "goroutines a queue", goroutines)
+	w.keep(row, "heap a queue, kB", kB)
+	sent, held := "", goroutines < goroutinesBar+0.05 // a few are for all queues
 	if h.statements != nil {
 		after, err := h.statements(ctx)
 		if err != nil {
 			return nil, err
 		}
-		rate := float64(after-before) / idleFor.Seconds()
-		sent, bar = fmt.Sprintf("%.1f", rate), verdict(rate <= c.most*1.05) // a look may fall on the edge
+		rate := float64(after-before) / time.Since(began).Seconds()
+		w.keep(row, "statements a second", rate)
+		sent, held = fmt.Sprintf("%.1f", rate), held && rate <= c.most+1/idleFor.Seconds() // a look may fall on the edge
 	}
 	return []string{
-		took.Round(10 * time.Millisecond).String(), fmt.Sprintf("%.1f", float64(runtime.NumGoroutine()-goroutines)/float64(n)),
-		fmt.Sprintf("%.1f kB", float64(inUse()-heap)/float64(n)/1000), fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/idleFor.Seconds()), sent, bar,
+		took.Round(10 * time.Millisecond).String(), fmt.Sprintf("%.1f", goroutines), fmt.Sprintf("%.1f", clients),
+		fmt.Sprintf("%.1f kB", kB), fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/idleFor.Seconds()), sent, verdict(held),
 	}, nil
 }
 
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+// ourGoroutines counts those that run code of this library.
+func ourGoroutines() (n int) {
+	var stacks strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // which writes each stack once, behind how many have it
+	_, all, _ := strings.Cut(stacks.String(), "\n")
+	for stack := range strings.SplitSeq(all, "\n\n") {
+		var many int
+		if _, err := fmt.Sscan(stack, &many); err == nil && strings.Contains(stack, "\tgithub.com/settlemq/settle") {
+			n += many
+		}
 	}
+	return n
 }

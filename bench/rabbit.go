@@ -50,8 +50,8 @@ func rabbitComparisons(context.Context) ([]comparison, error) {
 			part: "rabbit", name: "consume, " + kind, messages: 100000, base: "raw, ack each",
 			work: fmt.Sprintf("Take 512 bytes of JSON from a %s queue, do nothing with it, acknowledge it; prefetch %d, one worker.", kind, rabbitPrefetch),
 			contestants: []contestant{
-				{name: "settle", settings: "acks in groups, as by default", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(false))},
-				{name: "settle, ack each", settings: "AckEach", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(true))},
+				{name: "settle", settings: "acks in groups, as by default", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(kind, false))},
+				{name: "settle, ack each", settings: "AckEach", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(kind, true))},
 				{name: "raw, ack each", settings: "amqp091-go, one loop", done: "the ack's frame is written", prepare: s.consume(kind, s.raw(1))},
 				{name: "raw, ack every 32", settings: "amqp091-go, one loop, ack with multiple", done: "the frame of an ack of 32 is written", prepare: s.consume(kind, s.raw(32))},
 				{name: "watermill-amqp", settings: "NewDurableQueueConfig, prefetch as the others", done: "the ack's frame is written", prepare: s.consume(kind, s.watermill)},
@@ -60,10 +60,13 @@ func rabbitComparisons(context.Context) ([]comparison, error) {
 				{"settle, ack each", "raw, ack each", 0.97, true},
 				{"settle, ack each", "raw, ack each", 0.90, false},
 				{"settle", "raw, ack each", 1.3, true},
+				{"settle", "raw, ack every 32", 1, false},
 				{"settle", "watermill-amqp", 1.5, true},
 			},
-			missed: "the server shares the two cores and is as busy as the client, so what grouping saves shows as far as the server lets it: compare the loop that acknowledges every 32, which does nothing else, " +
-				"and the two rows of the loop that acknowledges each. The client's own part is CPU/message. watermill-amqp acknowledges each, too, so it is as far behind as its own CPU is above that loop's.",
+			cpuBars: []bar{{"settle", "raw, ack every 32", 1.1, false}},
+			missed: "the server shares the two cores and bounds the rate: compare the loop that acknowledges every 32, which does nothing else, and the two rows of the loop that acknowledges each. " +
+				"What settle has in CPU beyond that loop is in three like parts: one more goroutine that is woken for a message, the worker; the record of the delivery, 740 bytes, which has the collector come sooner " +
+				"in a heap as small as this; and making that record.",
 		})
 	}
 	all = append(all,
@@ -154,11 +157,15 @@ func (s rabbitServer) consume(kind string, contestant func(queue string, n int) 
 	}
 }
 
-func (s rabbitServer) settle(each bool) func(queue string, n int) run {
+// settle has the same prefetch on the server as the others: that is Prefetch, and as much again for holds.
+func (s rabbitServer) settle(kind string, ackEach bool) func(queue string, n int) run {
 	return func(queue string, n int) run {
 		return s.withBroker(func(b *rabbit.Broker) run {
-			q := &rabbit.ClassicQueue{Broker: b, Queue: queue, AckEach: each}
-			return plainRun(n, q, settle.Options{Workers: 1, Prefetch: rabbitPrefetch}, nil)
+			var q settle.Source = &rabbit.ClassicQueue{Broker: b, Queue: queue, AckEach: ackEach}
+			if kind == "quorum" {
+				q = &rabbit.QuorumQueue{Broker: b, Queue: queue, AckEach: ackEach}
+			}
+			return plainRun(n, q, settle.Options{Workers: 1, Prefetch: rabbitPrefetch / 2}, nil)
 		})
 	}
 }

@@ -21,13 +21,14 @@ func (c *comparison) report(w io.Writer, samples map[string][]sample, rounds, sc
 	fmt.Fprintf(w, "### %s: %s\n\n%s\n\n", c.part, c.name, c.work)
 	fmt.Fprintf(w, "%d messages a run, %d rounds, contestants alternating, medians (lowest to highest); ratios are against the median of both rows of the base.\n\n", max(1, c.messages/scale), rounds)
 	speed := func(s sample) float64 { return s.perSecond }
+	cpuOf := func(s sample) float64 { return float64(s.cpu) }
 	base, _, _ := of(against(samples, c.base), speed)
 
 	rows := [][]string{{"contestant", "messages/s", "ratio", "CPU/message", "allocations", "bytes", "peak heap", "notes"}}
 	for _, name := range c.names() {
 		s := samples[name]
 		median, low, high := of(s, speed)
-		cpu, _, _ := of(s, func(s sample) float64 { return float64(s.cpu) })
+		cpu, _, _ := of(s, cpuOf)
 		allocs, _, _ := of(s, func(s sample) float64 { return s.allocs })
 		bytes, _, _ := of(s, func(s sample) float64 { return s.bytes })
 		peak, _, _ := of(s, func(s sample) float64 { return float64(s.peak) })
@@ -56,6 +57,15 @@ func (c *comparison) report(w io.Writer, samples map[string][]sample, rounds, sc
 		}
 		missed = missed || ratio < b.ratio
 		fmt.Fprintf(w, "- %s over %s: %.2f (%s %.2f): %s\n", b.contestant, b.against, ratio, word, b.ratio, verdict(ratio >= b.ratio))
+	}
+	for _, b := range c.cpuBars {
+		if len(samples[b.contestant]) == 0 || len(samples[b.against]) == 0 {
+			continue
+		}
+		ours, _, _ := of(samples[b.contestant], cpuOf)
+		theirs, _, _ := of(against(samples, b.against), cpuOf)
+		missed = missed || ours/theirs > b.ratio
+		fmt.Fprintf(w, "- CPU of %s over %s: %.2f (must be %.2f at most): %s\n", b.contestant, b.against, ours/theirs, b.ratio, verdict(ours/theirs <= b.ratio))
 	}
 	if missed && c.missed != "" {
 		fmt.Fprintf(w, "\nWhat a profile says of that: %s\n", c.missed)

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"strings"
@@ -16,7 +17,7 @@ const resultsHead = `# Results
 
 Made by ` + "`make bench`" + `; ` + "`make bench ONLY=rabbit`" + ` measures a part again and leaves the others.
 Each part says when, on what and by which command it was measured. A ratio carries over to other machines; the
-absolute figures do not. [results.json](results.json) has what each round of a comparison measured, and ` + "`make bench-compare`" + ` shows
+absolute figures do not. [results.json](results.json) has what each round measured, and ` + "`make bench-compare`" + ` shows
 what moved between two such files.
 
 `
@@ -56,6 +57,23 @@ func writeFigures(path, name string, measured figures.Part) error {
 	}
 	f.Parts[name] = measured
 	return f.Write(path)
+}
+
+// sheet is what an extra writes on: its report, and the same figures for programs.
+type sheet struct {
+	io.Writer
+	measurement string
+	series      []figures.Series
+}
+
+// keep keeps a figure of a row of the report, with a value for each round.
+func (s *sheet) keep(row, figure string, values ...float64) {
+	s.series = append(s.series, figures.Series{Measurement: s.measurement, Row: row, Figure: figure, Values: values})
+}
+
+// keepTimes is keep for times, which it keeps in µs.
+func (s *sheet) keepTimes(row, figure string, times ...time.Duration) {
+	s.keep(row, figure+", µs", each(times, func(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) })...)
 }
 
 // figures are what the rounds of a comparison measured.

@@ -1,57 +1,76 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"fmt"
-	"io"
+	"os"
 	"os/exec"
-	"slices"
-	"strconv"
+	"path/filepath"
 	"strings"
 )
 
 var runtimePart = part{name: "runtime", extras: []extra{{"a message in memory", runtimeBenchmarks}}}
 
+const (
+	runtimeRounds = 7
+	runtimeBar    = 300 // ns a message
+)
+
 // runtimeBenchmarks runs the benchmarks of the root package: what the runtime itself costs
 // a message, beside the two channels that any design with workers has.
-func runtimeBenchmarks(ctx context.Context, w io.Writer, _ int) error {
-	const rounds = 5
-	fmt.Fprintf(w, "A message from receive to settle on the broker in memory, without Timeout and Observer; BenchmarkChannels is a pipeline of two channels and the workers between them. Medians of %d.\n\n", rounds)
-	text, err := exec.CommandContext(ctx, "go", "test", "-run", "^$", "-bench", "Runtime|Channels", "-benchmem", "-count", fmt.Sprint(rounds), "..").CombinedOutput()
+func runtimeBenchmarks(ctx context.Context, w *sheet, _ int) error {
+	fmt.Fprintf(w, "A message from receive to settle on the broker in memory, without Timeout and Observer; BenchmarkChannels is a pipeline of two channels and the workers between them. "+
+		"%d rounds, all in turn, medians (lowest to highest). The bar is %d ns and one allocation; it was set on a machine on which the channels take 213 ns.\n\n", runtimeRounds, runtimeBar)
+	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	program := filepath.Join(dir, "settle.test")
+	if text, err := exec.CommandContext(ctx, "go", "test", "-c", "-o", program, "..").CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, text)
 	}
-	rows := [][]string{{"benchmark", "ns a message", "bytes", "allocations"}}
-	var order []string
-	figures := make(map[string][3][]float64)
-	for lines := bufio.NewScanner(bytes.NewReader(text)); lines.Scan(); {
-		f := strings.Fields(lines.Text())
-		if len(f) < 8 || !strings.HasPrefix(f[0], "Benchmark") {
-			continue
-		}
-		all, known := figures[f[0]]
-		if !known {
-			order = append(order, f[0])
-		}
-		for i := range all {
-			v, err := strconv.ParseFloat(f[2+2*i], 64)
+	names := []string{"BenchmarkRuntime/workers=1", "BenchmarkChannels/workers=1", "BenchmarkRuntime/workers=8", "BenchmarkChannels/workers=8"}
+	rounds := make([][]goResult, len(names))
+	for range runtimeRounds {
+		for i, name := range names {
+			r, err := goBenchmark(ctx, program, name)
 			if err != nil {
 				return err
 			}
-			all[i] = append(all[i], v)
+			rounds[i] = append(rounds[i], r)
 		}
-		figures[f[0]] = all
 	}
-	for _, name := range order {
-		row := []string{name}
-		for _, all := range figures[name] {
-			slices.Sort(all)
-			row = append(row, fmt.Sprintf("%.0f", all[len(all)/2]))
+	rows := [][]string{{"benchmark", "ns a message", "over the channels", "bytes", "allocations", ""}}
+	ns := func(r goResult) float64 { return r.ns }
+	for i, name := range names {
+		took, _, _ := of(rounds[i], ns)
+		channels, _, _ := of(rounds[i|1], ns)
+		last, bar := rounds[i][runtimeRounds-1], ""
+		if i%2 == 0 {
+			bar = verdict(took <= runtimeBar && last.allocations <= 1)
 		}
-		rows = append(rows, row)
+		w.keep(name, "ns a message", each(rounds[i], ns)...)
+		w.keep(name, "allocations", last.allocations)
+		rows = append(rows, []string{name, spreadText(each(rounds[i], ns), 0), fmt.Sprintf("%.2f", took/channels), fmt.Sprint(last.bytes), fmt.Sprint(last.allocations), bar})
 	}
 	table(w, rows)
 	return nil
+}
+
+// goResult is what a benchmark of package testing says of one operation.
+type goResult struct{ ns, bytes, allocations float64 }
+
+// goBenchmark runs one benchmark of a program that go test has built.
+func goBenchmark(ctx context.Context, program, name string) (r goResult, err error) {
+	text, err := exec.CommandContext(ctx, program, "-test.run", "^$", "-test.bench", "^"+name+"$", "-test.benchmem").CombinedOutput()
+	if err == nil {
+		_, line, _ := strings.Cut(string(text), name)
+		_, line, _ = strings.Cut(line, "\t") // behind the number of processors
+		_, err = fmt.Sscanf(strings.Join(strings.Fields(line), " "), "%d %f ns/op %f B/op %f allocs/op", new(int), &r.ns, &r.bytes, &r.allocations)
+	}
+	if err != nil {
+		return r, fmt.Errorf("%s: %w: %s", name, err, text)
+	}
+	return r, nil
 }

@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -70,10 +69,11 @@ func sqliteComparisons(context.Context) ([]comparison, error) {
 					prepare: func(ctx context.Context, n int) (run, error) { return goqiteLoops(ctx, n, 1) },
 				},
 			},
-			bars: []bar{{"settle", "by hand, with a claim", 0.9, false}, {"settle", "by hand", 1, true}},
-			missed: "with one worker each message is a commit of its own, of the settlement of one row and the claim of the next. Of the time 70 % is in that transaction. The claim writes the attempt and " +
-				"the lease, which is what brings the row back after a crash with its attempt counted: that is written beside what the loop by hand writes, which holds its transaction open " +
-				"while it works, and with it the database's only write lock. Two hand-overs between goroutines are the rest. With 8 workers 8 rows share a commit.",
+			bars: []bar{{"settle", "by hand", 0.9, true}, {"by hand, with a claim", "by hand", 0.9, true}, {"settle", "by hand, with a claim", 0.9, true}},
+			missed: "with one worker each message is a commit of its own, of the settlement of one row and the claim of the next. The claim writes the attempt and " +
+				"the lease, which is what brings the row back after a crash with its attempt counted. The loop by hand does not: it holds its transaction open " +
+				"while it works, and with it the database's only write lock. The same loop with a claim is the bound for whoever keeps that promise, as it has no statement and no commit to spare. " +
+				"What settle takes beyond it is the waking of a goroutine (7 % of its time) and RETURNING (5 %). With 8 workers 8 rows share a commit.",
 		},
 	}, nil
 }
@@ -326,7 +326,7 @@ func (h *sqliteHand) takeClaimed(ctx context.Context, n int) error {
 
 // sqliteDepth measures claims at the head of queues of several depths, and
 // after many rows came and went.
-func sqliteDepth(ctx context.Context, w io.Writer, scale int) error {
+func sqliteDepth(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprintf(w, "The time a message, 8 workers, over 2,000 messages at the head of a queue.\n\n")
 	rows := [][]string{{"waiting rows", "time a message", "over the first"}}
 	var first time.Duration
@@ -353,18 +353,19 @@ func sqliteDepth(ctx context.Context, w io.Writer, scale int) error {
 		if err := fill(ctx, queue, depth+taken); err != nil {
 			return err
 		}
-		var each []time.Duration
+		var all []time.Duration
 		for range 5 {
 			took, err := measure(queue)
 			if err != nil {
 				return err
 			}
-			each = append(each, took)
+			all = append(all, took)
 			if err := fill(ctx, queue, taken); err != nil {
 				return err
 			}
 		}
-		median := medianOf(each)
+		w.keepTimes(fmt.Sprint(depth), "a message", all...)
+		median := medianOf(all)
 		if first == 0 {
 			first = median
 		}

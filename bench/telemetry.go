@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"log/slog"
 	"runtime"
 	"time"
@@ -37,7 +36,7 @@ type providers struct {
 }
 
 // telemetryCost measures what OpenTelemetry adds to a message whose handler does nothing.
-func telemetryCost(ctx context.Context, w io.Writer, scale int) error {
+func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 	n := observed / scale
 	fmt.Fprintf(w, "Messages whose handler does nothing: settleotel around the runtime on a broker in memory, otelriver's middleware around an empty function. %d messages a run, medians of %d, all in turn. Spans are made and sampled, and exported nowhere. Watermill's middleware for OpenTelemetry could not be had.\n\n", n, telemetryRounds)
 	measures := func() metric.MeterProvider {
@@ -92,6 +91,8 @@ func telemetryCost(ctx context.Context, w io.Writer, scale int) error {
 	}
 	rows := [][]string{{"", "a message", "over none", "allocations over none"}}
 	for i, one := range all {
+		w.keepTimes(one.name, "a message", times[i]...)
+		w.keep(one.name, "allocations", allocs[i])
 		rows = append(rows, []string{one.name, medianOf(times[i]).String(), (medianOf(times[i]) - medianOf(times[one.base])).String(), fmt.Sprintf("%.1f", allocs[i]-allocs[one.base])})
 	}
 	table(w, rows)

@@ -51,6 +51,18 @@ func TestOnlyWhatMovedBeyondItsSpreadIsTold(t *testing.T) {
 	assert.Equal(t, Spread{Median: 0.5, Low: 0.5, High: 0.5}, moves[0].New)
 }
 
+// A series moves as other figures do. One that was measured once has no spread, and moves by more than a tenth.
+func TestASeriesMoves(t *testing.T) {
+	series := func(values ...float64) *File {
+		return &File{Parts: map[string]Part{"queues": {Series: []Series{{Measurement: "idle", Row: "SQLite", Figure: "heap, kB", Values: values}}}}}
+	}
+	assert.Equal(t, Difference{Compared: 1}, Compare(series(20, 30, 40), series(25, 35, 45)))
+	assert.Equal(t, Difference{Compared: 1}, Compare(series(30), series(32)))
+	assert.Len(t, Compare(series(30), series(36)).Moves, 1)
+	assert.Equal(t, []Move{{"queues: idle", "SQLite", "heap, kB", Spread{30, 20, 40}, Spread{55, 50, 60}}}, Compare(series(20, 30, 40), series(50, 55, 60)).Moves)
+	assert.Equal(t, Difference{Alone: []string{"queues: idle"}}, Compare(series(30), &File{}))
+}
+
 // What is in one of the files alone is no move, and named.
 func TestWhatWasNotMeasuredTwiceIsNotCompared(t *testing.T) {
 	one := measured(1000, Contestant{})

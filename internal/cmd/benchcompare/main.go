@@ -36,7 +36,7 @@ func run(args []string, out io.Writer) error {
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(w, "comparison\tcontestant\tfigure\told\tnew\tchange")
 		for _, m := range d.Moves {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%+.0f %%\n", m.Comparison, m.Contestant, m.Figure, text(m.Old), text(m.New), (m.New.Median/m.Old.Median-1)*100)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", m.Comparison, m.Contestant, m.Figure, text(m.Old), text(m.New), change(m))
 		}
 		if err := w.Flush(); err != nil {
 			return err
@@ -51,3 +51,10 @@ func run(args []string, out io.Writer) error {
 }
 
 func text(s figures.Spread) string { return fmt.Sprintf("%.3g (%.3g–%.3g)", s.Median, s.Low, s.High) }
+
+func change(m figures.Move) string {
+	if m.Old.Median == 0 {
+		return "from none"
+	}
+	return fmt.Sprintf("%+.0f %%", (m.New.Median/m.Old.Median-1)*100)
+}
