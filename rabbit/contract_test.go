@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -34,6 +35,21 @@ func (p profile) source(b *Broker, name string) settle.Source {
 	return &ClassicQueue{Broker: b, Queue: name, DeclareTopology: true, Delay: p.delay}
 }
 
+// publishToNewQueue publishes to a queue that its consumer may be declaring just now. RabbitMQ 3.10 was seen to nack what
+// came for a quorum queue in its first milliseconds, after a second declare had been answered.
+func publishToNewQueue(ctx context.Context, p *Publisher, msgs []settle.Message) error {
+	for _, m := range msgs {
+		err := p.Publish(ctx, m)
+		for errors.Is(err, errNack) && ctx.Err() == nil {
+			err = p.Publish(ctx, m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest.Fixture {
 	return settletest.Fixture{
 		New: func(t testing.TB, spec settletest.Spec) *settletest.Queue {
@@ -44,12 +60,16 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			waits := []string{name + ".retry", name + ".retry.250", name + ".retry.600000"}
 			server.remove(append(waits, name, name+".dead")...)
 			publisher := &Publisher{Broker: direct, RoutingKey: name}
+			var revoked atomic.Bool
 			q := &settletest.Queue{
 				Source: p.source(broken, name),
 				Second: p.source(second, name),
 				Publish: func(ctx context.Context, msgs ...settle.Message) error {
 					if err := server.declare(p, broken, name, spec); err != nil {
 						return err
+					}
+					if revoked.Load() {
+						return publishToNewQueue(ctx, publisher, msgs)
 					}
 					return publisher.Publish(ctx, msgs...)
 				},
@@ -67,6 +87,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 				// break the node, for all tests: see "A queue that is deleted at once" in docs/rabbitmq.md.
 				line.Blackhole()
 				defer line.Restore()
+				revoked.Store(true)
 				return server.replace(name)
 			}
 			q.Nowhere = name + ".nowhere"
