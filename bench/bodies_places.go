@@ -82,7 +82,7 @@ func rawRabbitBodies(ctx context.Context, n int, body []byte, handle func([]byte
 
 func ourRabbitBodies(ctx context.Context, n int, body []byte, handle func([]byte)) (run, error) {
 	s, queue, end, err := rabbitBodies(ctx, n, body)
-	r := s.withBroker(func(b *rabbit.Broker) run { return ourBodies(n, rabbitSource(b, "classic", queue), handle, nil) })
+	r := s.withBroker(func(b *rabbit.Broker) run { return ourBodies(n, rabbitSource(b, "classic", queue, false), handle, nil) })
 	r.end = end
 	return r, err
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/settlemq/settle/internal/figures"
 )
 
 // comparison is contestants on the same work in one run. They alternate: each
@@ -191,23 +193,14 @@ func each[T any](rounds []T, figure func(T) float64) []float64 {
 
 // of returns the median of a figure over rounds, and its spread.
 func of[T any](rounds []T, figure func(T) float64) (median, low, high float64) {
-	return spread(each(rounds, figure))
+	s := figures.SpreadOf(each(rounds, figure))
+	return s.Median, s.Low, s.High
 }
 
-// spread returns the median of some values, the lowest and the highest.
-func spread(values []float64) (median, low, high float64) {
-	n := len(values)
-	if n == 0 {
-		return 0, 0, 0
-	}
-	all := slices.Sorted(slices.Values(values))
-	return (all[(n-1)/2] + all[n/2]) / 2, all[0], all[n-1]
-}
-
-// spreadText is spread as the report has it, with so many digits behind the point.
+// spreadText is the spread of values as the report has it, with so many digits behind the point.
 func spreadText(values []float64, digits int) string {
-	median, low, high := spread(values)
-	return fmt.Sprintf("%.*f (%.*f–%.*f)", digits, median, digits, low, digits, high)
+	s := figures.SpreadOf(values)
+	return fmt.Sprintf("%.*f (%.*f–%.*f)", digits, s.Median, digits, s.Low, digits, s.High)
 }
 
 // medianOf returns the median of some durations.

@@ -73,7 +73,7 @@ func rabbitPost(kind string) func(context.Context) (post, error) {
 				if err != nil {
 					return err
 				}
-				return errors.Join(hear(ctx, rabbitSource(b, kind, queue), got), b.Close(context.WithoutCancel(ctx)))
+				return errors.Join(hear(ctx, rabbitSource(b, kind, queue, false), got), b.Close(context.WithoutCancel(ctx)))
 			},
 			end: end,
 		}, err

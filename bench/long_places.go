@@ -105,7 +105,7 @@ func longRabbit(kind string) func(context.Context) (longQueue, error) {
 		if err != nil {
 			return longQueue{end: end}, err
 		}
-		return longQueue{rabbitSource(b, kind, queue), &rabbit.Publisher{Broker: b, RoutingKey: queue}, rabbitMemory, func() { b.Close(context.Background()); end() }}, nil
+		return longQueue{rabbitSource(b, kind, queue, false), &rabbit.Publisher{Broker: b, RoutingKey: queue}, rabbitMemory, func() { b.Close(context.Background()); end() }}, nil
 	}
 }
 

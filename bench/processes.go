@@ -20,6 +20,7 @@ import (
 	"github.com/riverqueue/river/rivermigrate"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/figures"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -216,7 +217,7 @@ func reportProcesses(w *sheet, measured map[string][]teamRun) {
 			rates, transactions := each(all, func(r teamRun) float64 { return r.perSecond }), each(all, func(r teamRun) float64 { return r.transactions })
 			w.keep(t.of(library), "rows/s", rates...)
 			w.keep(t.of(library), "transactions a row", transactions...)
-			rate, _, _ := spread(rates)
+			rate := figures.SpreadOf(rates).Median
 			_, _, twice := of(all, func(r teamRun) float64 { return float64(r.twice) })
 			best[library.name] = max(best[library.name], rate)
 			share, bar, empty := rate/best[library.name], "", "not known"

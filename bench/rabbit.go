@@ -133,11 +133,11 @@ func (s rabbitServer) declare(kind string) (queue string, ch *amqp.Channel, end 
 }
 
 // rabbitSource is the source of a queue that declare has made.
-func rabbitSource(b *rabbit.Broker, kind, queue string) settle.Source {
+func rabbitSource(b *rabbit.Broker, kind, queue string, ackEach bool) settle.Source {
 	if kind == "quorum" {
-		return &rabbit.QuorumQueue{Broker: b, Queue: queue}
+		return &rabbit.QuorumQueue{Broker: b, Queue: queue, AckEach: ackEach}
 	}
-	return &rabbit.ClassicQueue{Broker: b, Queue: queue}
+	return &rabbit.ClassicQueue{Broker: b, Queue: queue, AckEach: ackEach}
 }
 
 // consume prepares a full queue for a contestant that empties it.
@@ -161,11 +161,7 @@ func (s rabbitServer) consume(kind string, contestant func(queue string, n int) 
 func (s rabbitServer) settle(kind string, ackEach bool) func(queue string, n int) run {
 	return func(queue string, n int) run {
 		return s.withBroker(func(b *rabbit.Broker) run {
-			var q settle.Source = &rabbit.ClassicQueue{Broker: b, Queue: queue, AckEach: ackEach}
-			if kind == "quorum" {
-				q = &rabbit.QuorumQueue{Broker: b, Queue: queue, AckEach: ackEach}
-			}
-			return plainRun(n, q, settle.Options{Workers: 1, Prefetch: rabbitPrefetch / 2}, nil)
+			return plainRun(n, rabbitSource(b, kind, queue, ackEach), settle.Options{Workers: 1, Prefetch: rabbitPrefetch / 2}, nil)
 		})
 	}
 }

@@ -24,14 +24,23 @@ func apart(a, b Spread) bool { return outside(a.Median, b) && outside(b.Median, 
 
 func outside(x float64, s Spread) bool { return x < s.Low || x > s.High }
 
-// of returns the spread of values, each over the base.
-func of(values []float64, base float64) Spread {
-	if len(values) == 0 || base == 0 {
+// SpreadOf returns the spread of some values; that of none is zero.
+func SpreadOf(values []float64) Spread {
+	n := len(values)
+	if n == 0 {
 		return Spread{}
 	}
 	all := slices.Sorted(slices.Values(values))
-	n := len(all)
-	return Spread{Median: (all[(n-1)/2] + all[n/2]) / 2 / base, Low: all[0] / base, High: all[n-1] / base}
+	return Spread{Median: (all[(n-1)/2] + all[n/2]) / 2, Low: all[0], High: all[n-1]}
+}
+
+// over returns the spread of values, each over the median of the base.
+func over(values, base []float64) Spread {
+	s, by := SpreadOf(values), SpreadOf(base).Median
+	if by == 0 {
+		return Spread{}
+	}
+	return Spread{Median: s.Median / by, Low: s.Low / by, High: s.High / by}
 }
 
 // Difference is what two files say of the same.
@@ -88,7 +97,7 @@ func (f *File) spreads() map[string][]figure {
 			}
 		}
 		for _, s := range p.Series {
-			name, spread := part+": "+s.Measurement, of(s.Values, 1)
+			name, spread := part+": "+s.Measurement, SpreadOf(s.Values)
 			if len(s.Values) == 1 {
 				by := onceWithin * math.Abs(spread.Median)
 				spread.Low, spread.High = spread.Median-by, spread.Median+by
@@ -116,9 +125,9 @@ func (c *Comparison) base() *Contestant {
 
 func (c *Contestant) figures(base *Contestant) []figure {
 	return []figure{
-		{c.Name, "messages/s over the base", of(c.PerSecond, of(base.PerSecond, 1).Median)},
-		{c.Name, "CPU/message over the base", of(c.CPU, of(base.CPU, 1).Median)},
-		{c.Name, "allocations", of(c.Allocations, 1)},
-		{c.Name, "bytes", of(c.Bytes, 1)},
+		{c.Name, "messages/s over the base", over(c.PerSecond, base.PerSecond)},
+		{c.Name, "CPU/message over the base", over(c.CPU, base.CPU)},
+		{c.Name, "allocations", SpreadOf(c.Allocations)},
+		{c.Name, "bytes", SpreadOf(c.Bytes)},
 	}
 }
