@@ -221,7 +221,7 @@ func (f *advisoryLock) settleDead(ctx context.Context, pin *pinned, todo []*job)
 	var mark sql.NullString
 	mark.String = pin.conn.Name()
 	mark.Valid = mark.String != ""
-	if known, err := f.ended(ctx, mark); err != nil || known == nil && mark.Valid && s.texts.committed != nil && todo[0].row.asked() {
+	if known, err := f.ended(ctx, mark); err != nil || known == nil && mark.Valid && s.texts.committed != nil && f.mayLast(ctx, todo[0].row) {
 		s.fail(todo, fmt.Errorf("whether its transaction committed is not known yet: %w", errors.Join(pin.dead, err)))
 		return
 	}

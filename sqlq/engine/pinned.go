@@ -224,6 +224,13 @@ func (f *pinnedSet) ended(ctx context.Context, mark sql.NullString) (known *int,
 	return known, err
 }
 
+// mayLast reports whether to wait for the transaction of a row while the server has a connection of its name. After a restart or a
+// failover that is another's, and stays. So a row that has changed is answer enough, and the wait has an end.
+func (f *pinnedSet) mayLast(ctx context.Context, r *row) bool {
+	gone, _ := f.s.vanished(ctx, r) // a row that cannot be looked at has not changed
+	return !gone && r.asked()
+}
+
 // freed says that a row is no longer in work, and reports whether its connection has none left.
 func (f *pinnedSet) freed(r *row) (last bool) {
 	f.mu.Lock()

@@ -85,7 +85,7 @@ func (f *rowLock) committed(ctx context.Context, pin *pinned, todo []*job) (bool
 	known, err := f.ended(ctx, pin.txID)
 	reused := s.queue.db.Dialect.(Server).ReusesNames()
 	switch {
-	case known == nil && err == nil && reused && !todo[0].row.asked():
+	case known == nil && err == nil && reused && !f.mayLast(ctx, todo[0].row):
 		return s.vanished(ctx, todo[0].row)
 	case known == nil:
 		return false, fmt.Errorf("whether its transaction committed is not known yet: %w", errors.Join(pin.dead, err))
