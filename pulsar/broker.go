@@ -247,7 +247,9 @@ func (b *Broker) client(url string, words *clientLog) (client.Client, error) {
 // Close ends every session that is still open, answers what is not confirmed
 // with an error and closes the connections. It waits until nothing of the broker
 // is left, or until ctx ends, and returns 5 s after OperationTimeout, or twice KeepAlive if that is
-// longer, at the latest: so long it may take until a broker that does not answer is given up. Every later use of the broker fails. A second Close is harmless.
+// longer, at the latest: so long it may take until a broker that does not answer is given up. One that answers slowly, as after its start, can take longer: the
+// client library cannot be stopped while it subscribes or makes a producer. Close then returns an error, the closing goes on, and another Close waits for it again.
+// Every later use of the broker fails.
 func (b *Broker) Close(ctx context.Context) error {
 	b.mu.Lock()
 	first := !b.closed

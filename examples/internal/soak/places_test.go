@@ -3,6 +3,7 @@ package soak
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/faults"
@@ -252,8 +254,16 @@ func (p *place) table(t *testing.T, name string, of func(sqlq.Table) queue) {
 	p.source, p.publisher, p.dead = q, q, of(sqlq.Standard(name, p.deadLetter))
 }
 
+// closing gives a broker a minute to close. Pulsar's gives up sooner, and is asked again: the last fault may have been a restart.
 func closing(t *testing.T, end func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	require.NoError(t, end(ctx))
+	err := end(ctx)
+	for errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		t.Log(err)
+		err = end(ctx)
+	}
+	if err != nil {
+		t.Fatalf("%v; what is left: %v", err, goleak.Find())
+	}
 }
