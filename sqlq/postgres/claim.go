@@ -195,6 +195,15 @@ func where(conditions ...string) string {
 	return strings.Join(all, " AND ")
 }
 
+// checked is where for rows that are known by their ids: no index serves it. So the server looks for the ids by their own,
+// whatever it believes of the others. If it believes that no row is due, it would read all that are.
+func checked(conditions ...string) string {
+	if all := where(conditions...); all != "" {
+		return "(" + all + ") IS TRUE"
+	}
+	return ""
+}
+
 // least is an id that comes before all others of its type; empty if there is
 // none, so that claims of such a table do without a floor.
 func least(l *engine.Layout) string {
@@ -266,7 +275,7 @@ func head(l *engine.Layout, sameLine string) string {
 func pickLine(l *engine.Layout) string {
 	id := "t." + l.Q(engine.RoleID)
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s LIMIT least(%s, 1)%s", id, l.Ref(),
-		where(id+" = "+head(l, ""), l.Mine("t"), due(l, "t"), "NOT "+held(l, "")), cast(":limit", "bigint"), lock)
+		where(id+" = "+head(l, ""), checked(l.Mine("t"), due(l, "t")), "NOT "+held(l, "")), cast(":limit", "bigint"), lock)
 }
 
 // pickHeads looks among the first rows that are due for those that are the first
@@ -303,7 +312,7 @@ func runs(l *engine.Layout, first string) string {
 // that nobody else has locked.
 func locked(l *engine.Layout, ids string) string {
 	id := "t." + l.Q(engine.RoleID)
-	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s%s", id, l.Ref(), where(id+" = ANY(ARRAY("+ids+"))", due(l, "t"), free(l, "t")), lock)
+	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s%s", id, l.Ref(), where(id+" = ANY(ARRAY("+ids+"))", checked(due(l, "t"), free(l, "t"))), lock)
 }
 
 // pickKeys looks at the first row of every key. It is for when the first rows
@@ -317,7 +326,7 @@ func pickKeys(l *engine.Layout) string {
 	heads := fmt.Sprintf("WITH RECURSIVE settle_lines(line) AS (SELECT %s UNION ALL SELECT %s FROM settle_lines AS k WHERE k.line IS NOT NULL) "+
 		"SELECT t.%s FROM settle_lines AS k CROSS JOIN %s AS t WHERE t.%s = %s AND %s ORDER BY %s LIMIT %s",
 		next("t."+key+" IS NOT NULL"), next("t."+key+" > k.line"),
-		id, l.Ref(), id, head(l, line), where(due(l, "t"), free(l, "t"), "NOT "+held(l, line)), order(l, "t"), cast(":limit", "bigint"))
+		id, l.Ref(), id, head(l, line), where(checked(due(l, "t"), free(l, "t")), "NOT "+held(l, line)), order(l, "t"), cast(":limit", "bigint"))
 	return locked(l, heads)
 }
 
@@ -463,8 +472,7 @@ func (dialect) ClaimOne(*engine.Layout) string { return "" }
 // TakeAll implements engine.Server.
 func (dialect) ClaimMany(l *engine.Layout) string {
 	id := "t." + l.Q(engine.RoleID)
-	// So that the server looks for the ids by their own index, whatever it believes of the others.
-	mine := fmt.Sprintf("%s = ANY(%s) AND (%s) IS TRUE", id, listed(l, ":ids"), where(l.Mine("t"), due(l, "t")))
+	mine := where(id+" = ANY("+listed(l, ":ids")+")", checked(l.Mine("t"), due(l, "t")))
 	if !l.Has(engine.RoleAttempt) {
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Fields("t"), l.Ref(), mine)
 	}

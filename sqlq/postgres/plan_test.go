@@ -145,6 +145,34 @@ func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	}
 }
 
+// The server may have learnt what is in the table while all rows were delayed. It believes then that none is due.
+func TestAClaimReadsNoMoreIfNoRowWasDueAtTheLastAnalysis(t *testing.T) {
+	const insert = "INSERT INTO jobs (queue, payload, msg_key, retry_after) SELECT 'main', 'x', 'k' || i %% 50, now() %s + i * interval '1 millisecond' FROM generate_series(1, 50000) AS i"
+	for name, change := range map[string]func(*sqlq.Table){
+		"plain": nil,
+		"FIFO":  func(table *sqlq.Table) { table.FIFO = true },
+		"runs":  func(table *sqlq.Table) { table.FIFO, table.Runs = true, true },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			inForm(t, sqlq.Lease{For: time.Minute}, change, func(t *testing.T, db *DB, q *Queue) {
+				measure := func() int64 {
+					theirs, pages := metered(t, db.Pool().Config().ConnString())
+					c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
+					return cost(t, c, pages)
+				}
+				sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = false)")
+				sqltest.Exec(t, &db.db, fmt.Sprintf(insert, "+ interval '1 day'"))
+				sqltest.Exec(t, &db.db, "ANALYZE jobs")
+				sqltest.Exec(t, &db.db, fmt.Sprintf(insert, "- interval '1 day'"))
+				stale := measure()
+				sqltest.Exec(t, &db.db, "ANALYZE jobs")
+				atMost(t, stale, measure(), "before the analysis")
+			})
+		})
+	}
+}
+
 // All rows of a claim have one lease. A settlement of many of them looks for each by its id, also where an index on the lease was
 // empty when the server learnt what is in the table.
 func TestASettlementLooksForItsRowsByTheirIDs(t *testing.T) {
