@@ -273,6 +273,9 @@ type Server interface {
 	Defers(ctx context.Context, db Execer) (bool, error)
 	Immediate() string
 
+	// RefusesAcks reports whether the table of l, as it is now, has anything that may refuse the ack of one row and take that of another. If in doubt it has.
+	RefusesAcks(ctx context.Context, db Execer, l *Layout) (bool, error)
+
 	// LockFree finds out about many rows, known as in Many, and waits for nobody: it returns
 	// the number of each that is still its delivery's, and 1 if it has locked it now, as
 	// a settlement needs it or as a renewal does, or 0 if somebody else has it locked. Empty: locks are waited for.

@@ -103,6 +103,9 @@ func (Plain) Defers(context.Context, Execer) (bool, error) { return false, nil }
 // Immediate implements [Server].
 func (Plain) Immediate() string { return "" }
 
+// RefusesAcks implements [Server].
+func (Plain) RefusesAcks(context.Context, Execer, *Layout) (bool, error) { return true, nil }
+
 // EndsWaits implements [Server].
 func (Plain) EndsWaits() bool { return false }
 

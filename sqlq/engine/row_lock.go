@@ -42,15 +42,23 @@ func (rowLockForm) open(ctx context.Context, s *session) (holder, error) {
 	if !ok {
 		return nil, refuse(s.source, "Form", "RowLock is not made for this database", "use Lease")
 	}
-	deferred := false
-	if s.transactional {
-		var err error
-		if deferred, err = server.Defers(ctx, s.queue.db.DB); err != nil {
-			return nil, server.Explain(s.source, err)
-		}
+	f := &rowLock{one: s.transactional}
+	var err error
+	switch {
+	case f.one:
+		f.deferred, err = server.Defers(ctx, s.queue.db.DB)
+	case s.reg.Batch == 1: // no row has a neighbour
+	case len(s.layout.Statements.Ack) > 0 || len(s.layout.Events) > 0: // the user's SQL may do anything
+		f.guarded = true
+	default:
+		f.guarded, err = server.RefusesAcks(ctx, s.queue.db.DB, s.layout)
+	}
+	if err != nil {
+		return nil, server.Explain(s.source, err)
 	}
 	s.listen()
-	return &rowLock{pinnedSet: newPinnedSet(s, s.reg.Workers), one: s.transactional, deferred: deferred}, nil
+	f.pinnedSet = newPinnedSet(s, s.reg.Workers)
+	return f, nil
 }
 
 // rowLock holds rows for a session. What one claim took is settled
@@ -61,6 +69,9 @@ type rowLock struct {
 	*pinnedSet
 	one      bool // handlers have the transaction
 	deferred bool // what they write may be refused when it commits
+	// guarded says that the table may refuse the ack of one row of a batch. A savepoint keeps the others locked then. Other tables do without, since on PostgreSQL
+	// a row that is locked before a savepoint and changed behind it gets a multixact, which later claims pay for: a tenth of the throughput (measured).
+	guarded bool
 }
 
 func (f *rowLock) claim(ctx context.Context, n int, in scope) ([]*row, error) {
@@ -99,7 +110,7 @@ func (f *rowLock) lock(ctx context.Context, pin *pinned, n int, in scope) (rows 
 		if f.one {
 			all = append(all, s.handlerSettings()...)
 		}
-		if pin.savepoint = f.one || s.reg.Batch > 1 || s.careful.Load(); pin.savepoint {
+		if pin.savepoint = f.one || f.guarded || s.careful.Load(); pin.savepoint {
 			all = append(all, Step{SQL: s.texts.savepoint})
 		}
 		return all

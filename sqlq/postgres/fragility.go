@@ -52,3 +52,19 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 	}
 	return engine.Brittle, nil
 }
+
+// guards finds in a table what may refuse that one of its rows is deleted or updated: other tables that have its rows, a row security, a rule, a trigger (a foreign key
+// to it is one as well).
+const guards = `
+	SELECT count(*) FROM pg_class AS c WHERE c.oid = to_regclass($1::text) AND (c.relkind <> 'r' OR c.relispartition OR c.relhassubclass OR c.relrowsecurity OR c.relhasrules
+		OR EXISTS (SELECT 1 FROM pg_trigger AS t WHERE t.tgrelid = c.oid AND t.tgtype & (8 | 16) <> 0 AND t.tgenabled <> 'D'))`
+
+// RefusesAcks implements engine.Server.
+func (d dialect) RefusesAcks(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
+	n, err := count(ctx, db, guards, l.Ref())
+	if err != nil || n > 0 || !l.Has(engine.RoleProcessedAt) {
+		return n > 0, err
+	}
+	f, err := d.Fragility(ctx, db, l) // an ack writes the row anew, so that all is looked at that is for an insert
+	return f == engine.Fragile, err
+}
