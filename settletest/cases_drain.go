@@ -3,6 +3,7 @@ package settletest
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -50,10 +51,18 @@ func caseDrainInFlight(c *trial) {
 	c.await(func() bool { return c.journal.ended("bad") > 0 }, "the message whose handler failed in the drain did not come again")
 	s.stop()
 	c.times(1, "good")
-	if !c.fixture.gap(RuleAttempt) {
-		c.attempts("bad", 1, 2)
-	}
+	c.failedOnceInDrain("bad")
 	c.remains(0)
+}
+
+// failedOnceInDrain checks the attempts of a message that failed once, in a session that drained, and came again in the next. The broker may have sent the
+// retry to the first session before it knew of the drain. That gives it back, which costs an attempt if the fixture says so.
+func (c *trial) failedOnceInDrain(name string) {
+	c.Helper()
+	givenBack := c.fixture.gap(RuleReleaseFree) && slices.Equal(c.journal.attempts(name), []int{1, 3})
+	if !c.fixture.gap(RuleAttempt) && !givenBack {
+		c.attempts(name, 1, 2)
+	}
 }
 
 func caseDrainUnstarted(c *trial) {
