@@ -107,13 +107,16 @@ func openRabbit(t *testing.T, kind string) *place {
 		return p
 	}
 	ctl := func(arguments ...string) func() { return func() { services.Ctl(t, s, arguments...) } }
+	permit, unlimit := ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*"), ctl("clear_vhost_limits", "-p", "/")
+	permit() // the server keeps rights and limits, and the last run may have been killed in a fault
+	unlimit()
 	p.faults = append(append(p.faults, process(t, s)...),
 		fault{"an alarm", ctl("set_vm_memory_high_watermark", "0.00001"), ctl("set_vm_memory_high_watermark", "0.6")},
-		fault{"no rights", ctl("clear_permissions", "-p", "/", "guest"), ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*")},
+		fault{"no rights", ctl("clear_permissions", "-p", "/", "guest"), permit},
 		fault{"a limit of connections", func() {
 			ctl("set_vhost_limits", "-p", "/", `{"max-connections": 0}`)()
 			line.Sever()
-		}, ctl("clear_vhost_limits", "-p", "/")},
+		}, unlimit},
 	)
 	return p
 }
