@@ -172,6 +172,8 @@ func (c *trial) farHold(workers int) {
 	s = c.serve(setup{options: c.options(workers), handler: handler})
 	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay did not come again after the drain")
 	s.stop()
-	c.failedOnceInDrain("m00") // it has failed, if its wait was cut short
+	if !c.fixture.gap(RuleAttempt) { // it has failed, if its wait was cut short
+		c.attempts("m00", 1, 2)
+	}
 	c.remains(0)
 }

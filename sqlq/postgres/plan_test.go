@@ -356,7 +356,7 @@ func TestMissingIndexesAreTold(t *testing.T) {
 
 // A session that has a message in work looks for requests to cancel it by an index, whatever the table keeps.
 func TestRequestsToCancelAreFoundByAnIndex(t *testing.T) {
-	inForm(t, sqlq.RowLock{}, func(table *sqlq.Table) { table.ProcessedAt = "processed_at" }, func(t *testing.T, db *DB, q *Queue) {
+	inForm(t, sqlq.RowLock{}, processed, func(t *testing.T, db *DB, q *Queue) {
 		fill(t, db, q.Table(), 10_000)
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		queue := theirs.Queue(q.Table())
