@@ -144,24 +144,13 @@ func (c *consumer) reconnect() backoff.Policy {
 func (c *consumer) BeforeConsume(m client.ConsumerMessage) {
 	c.batches.arrived(m.Topic(), m.ID())
 	if c.set.Type == Failover { // the message may wait for long before Receive sees it
-		m.Properties()[turnProperty] = strconv.Itoa(int(c.work.turn(m.Topic())))
+		m.Properties()[turnProperty] = strconv.Itoa(int(c.fetched(m.Topic())))
 	}
 }
 
 func (c *consumer) OnAcknowledge(client.Consumer, client.MessageID) {}
 
 func (c *consumer) OnNegativeAcksSend(_ client.Consumer, ids []client.MessageID) { c.nacks.sent(ids) }
-
-// BecameActive and BecameInactive implement the library's ConsumerEventListener.
-func (c *consumer) BecameActive(_ client.Consumer, topic string, _ int32) { c.work.regain(topic) }
-
-// BecameInactive takes away all that is in work of a topic that a Failover subscription has
-// given to another consumer: the broker delivers it again, there.
-func (c *consumer) BecameInactive(_ client.Consumer, topic string, _ int32) {
-	taken := c.work.forfeit(topic)
-	c.redelivery.forfeit(topic)
-	c.takenAway(taken, "another consumer of the Failover subscription has the topic now")
-}
 
 // Traits implements [settle.Consumer].
 func (c *consumer) Traits() settle.Traits { return c.traits }

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -29,16 +30,17 @@ const many = 20_000
 // workload is many messages and a service that works on them.
 type workload struct {
 	*server
-	topic   string
-	names   []string
-	journal *journal
+	topic      string
+	partitions int
+	names      []string
+	journal    *journal
 }
 
 // newWorkload publishes the messages.
 func newWorkload(t testing.TB, s services.Service, n, partitions, batch int) *workload {
 	t.Helper()
 	v := serverOf(t, s)
-	w := &workload{server: v, topic: v.topic(partitions, subscriptionName), names: numbered(n), journal: newJournal()}
+	w := &workload{server: v, topic: v.topic(partitions, subscriptionName), partitions: partitions, names: numbered(n), journal: newJournal()}
 	publish(t, inBatches(v.broker(), w.topic, batch), w.names...)
 	return w
 }
@@ -58,12 +60,22 @@ func (w *workload) done() int { return w.journal.ackedOf(w.names) }
 // finish waits until every message is acknowledged and tells what came more than once.
 func (w *workload) finish() {
 	w.t.Helper()
+	defer w.tellMissing()
 	awaitFor(w.t, 3*time.Minute, "messages are lost", func() bool { return w.done() == len(w.names) })
 	again := 0
 	for _, name := range w.names {
 		again += len(w.journal.attemptsOf(name)) - 1
 	}
 	w.t.Logf("%d messages, lost 0, handled again %d, sessions lost %d", len(w.names), again, w.journal.noticed(settle.NoticeLost))
+}
+
+// tellMissing tells which messages are not acknowledged, if any, and how the broker sees their topic.
+func (w *workload) tellMissing() {
+	missing := slices.DeleteFunc(slices.Clone(w.names), func(name string) bool { return w.journal.ackedOf([]string{name}) > 0 })
+	if len(missing) > 0 {
+		w.t.Logf("%d are missing, from %s (attempts %v) to %s; the broker says %s",
+			len(missing), missing[0], w.journal.attemptsOf(missing[0]), missing[len(missing)-1], w.statsText(w.topic, w.partitions))
+	}
 }
 
 func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {

@@ -32,6 +32,7 @@ import (
 //	of a batch that comes again it asks for the acknowledged messages    permits.go                 TestTheRestOfABatchLeavesRoomForOthers
 //	  too, once BeforeConsume was called for the others
 //	OnNegativeAcksSend is called when nacks were sent                    redeliver.go               none: without it a close takes longer
+//	a nack is sent whatever its id, to the partition that the id names   failover.go                TestATopicIsOursAgainstTheBrokersWord
 //	an acknowledgement that races with Close has no answer               consumer.go                TestCloseJoinsAcknowledgements
 //	a MessageCrypto gets the metadata before it is written               below                      TestDeadLettersKeepTheirSchema, TestCopiesKeepTheKindOfAKey
 //	a refused message is told in the log alone; its producer then        refused.go                 TestTopicRefusesOneMessage

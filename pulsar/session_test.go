@@ -183,68 +183,6 @@ func TestUnloadIsNoticedAtOnce(t *testing.T) {
 	}
 }
 
-// On Failover another consumer may take a topic over while messages are in work
-// here: those are the other's then.
-func TestFailoverTakesOver(t *testing.T) {
-	v := serverOf(t, services.Pulsar)
-	topic := v.topic(2, subscriptionName)
-	b := v.broker()
-	publish(t, &Publisher{Broker: b, Topic: topic}, numbered(20)...)
-	j := newJournal()
-	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: Failover, ConsumerName: "a"}, j)
-	all := take(t, c, 16)
-	byTopic := make(map[string][]*settle.Delivery)
-	for _, d := range all {
-		at := d.Native.(*delivery).native.Topic()
-		byTopic[at] = append(byTopic[at], d)
-	}
-	require.Len(t, byTopic, 2)
-
-	other := open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: Failover, ConsumerName: "b"}, newJournal())
-	taken := take(t, other, 1)[0].Native.(*delivery).native.Topic()
-	await(t, "the loss was not told", func() bool { return j.noticed(settle.NoticeLeaseLost) >= len(byTopic[taken]) })
-	for at, deliveries := range byTopic {
-		for _, d := range deliveries {
-			err := settleAs(c, d, settle.ActionAck)
-			if at == taken {
-				assert.ErrorIs(t, err, settle.ErrLeaseLost)
-			} else {
-				assert.NoError(t, err)
-			}
-		}
-	}
-}
-
-// What was fetched ahead of a topic that another consumer took over is void, also once the topic is back: the other has
-// handled it, or the broker sends it again.
-func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
-	v := serverOf(t, services.Pulsar)
-	topic := v.topic(1, subscriptionName) // in a partition the first name has it
-	all := numbered(100)
-	p := &Publisher{Broker: v.broker(), Topic: topic}
-	publish(t, p, all...)
-	consume := func(name string) *consumer {
-		return open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: Failover, ConsumerName: name, ReceiverQueue: 50}, newJournal())
-	}
-	c := consume("b")
-	take(t, c, 16)
-	await(t, "nothing is fetched ahead", func() bool { return len(c.messages) == cap(c.messages) })
-	other := consume("a")
-	for _, d := range take(t, other, len(all)) {
-		require.NoError(t, settleAs(other, d, settle.ActionAck))
-	}
-	shut(t, other)
-	await(t, "the topic does not come back", func() bool {
-		c.work.mu.Lock()
-		defer c.work.mu.Unlock()
-		return len(c.work.theirs) == 0
-	})
-	publish(t, p, "last")
-	last := take(t, c, 1)[0]
-	assert.Equal(t, "last", string(last.Body))
-	assert.NoError(t, settleAs(c, last, settle.ActionAck))
-}
-
 // A hold waits here, unacknowledged: the message comes neither early nor to
 // another consumer, and comes to one at once when this process goes.
 func TestHoldOfThreeSeconds(t *testing.T) {

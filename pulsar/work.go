@@ -26,8 +26,8 @@ type work struct {
 	acked  echoes // nil: nothing yet
 	ended  bool   // the session is over
 	// theirs are the topics of a Failover subscription that are another
-	// consumer's now.
-	theirs map[string]struct{}
+	// consumer's now; true: a message of it has come all the same.
+	theirs map[string]bool
 	// turns counts how often another has taken each over. What was fetched in an earlier turn is void: the other
 	// has settled it, or the broker sends it again.
 	turns map[string]uint16
@@ -106,9 +106,9 @@ func (w *work) forfeit(topic string) (taken []*delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.theirs == nil {
-		w.theirs, w.turns = make(map[string]struct{}), make(map[string]uint16)
+		w.theirs, w.turns = make(map[string]bool), make(map[string]uint16)
 	}
-	w.theirs[topic] = struct{}{}
+	w.theirs[topic] = false
 	w.turns[topic]++
 	for d := range w.owners.all() {
 		if d.from.topic == topic {
@@ -121,11 +121,22 @@ func (w *work) forfeit(topic string) (taken []*delivery) {
 	return taken
 }
 
-// turn is the one in which a message of a topic is fetched now.
-func (w *work) turn(topic string) uint16 {
+// turn is the one that a topic is in, and whether the topic is another's.
+func (w *work) turn(topic string) (turn uint16, theirs bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.turns[topic]
+	_, theirs = w.theirs[topic]
+	return w.turns[topic], theirs
+}
+
+// fetched is the turn in which a message of a topic has come now. odd: the topic is another's, and this is the first since.
+func (w *work) fetched(topic string) (turn uint16, odd bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if came, theirs := w.theirs[topic]; theirs && !came {
+		w.theirs[topic], odd = true, true
+	}
+	return w.turns[topic], odd
 }
 
 // regain ends forfeit.

@@ -91,7 +91,7 @@ func TestForfeitTakesOneTopicAway(t *testing.T) {
 	in, _, _ = w.admit(of("t", 3))
 	assert.Empty(t, in, "also when the topic has come back")
 	again := of("t", 3)
-	again[0].turn = w.turn("t")
+	again[0].turn, _ = w.turn("t")
 	in, _, _ = w.admit(again)
 	assert.Len(t, in, 1, "what comes then is ours")
 	w.end()

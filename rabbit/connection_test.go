@@ -2,9 +2,9 @@ package rabbit
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/ecdsa"
 	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -67,13 +67,14 @@ func TestDialRefused(t *testing.T) {
 
 func TestDialNoPermission(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
-	services.Ctl(t, services.Rabbit, "add_user", "settle-stranger", "hunter2")
-	t.Cleanup(func() { services.Ctl(t, services.Rabbit, "delete_user", "settle-stranger") })
-	b, _ := testBroker(t, with(t, server, func(u *url.URL) { u.User = url.UserPassword("settle-stranger", "hunter2") }), nil)
+	user := "settle-stranger-" + rand.Text() // a run that is killed leaves its user
+	services.Ctl(t, services.Rabbit, "add_user", user, "hunter2")
+	t.Cleanup(func() { services.Ctl(t, services.Rabbit, "delete_user", user) })
+	b, _ := testBroker(t, with(t, server, func(u *url.URL) { u.User = url.UserPassword(user, "hunter2") }), nil)
 	_, err := b.consuming.channel(within(t))
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
-	assert.Contains(t, config.Reason, `"settle-stranger" may not use vhost "/"`)
+	assert.Contains(t, config.Reason, user+`" may not use vhost "/"`)
 }
 
 // A connection that breaks during the handshake is no wrong password, though
