@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -42,7 +43,8 @@ func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
 		refuse = `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 			IF OLD.payload = 'bad' AND (TG_OP = 'DELETE' OR to_jsonb(NEW) ->> 'processed_at' IS NOT NULL) THEN RAISE EXCEPTION 'not this one'; END IF;
 			RETURN COALESCE(NEW, OLD); END $$`
-		own = "DELETE FROM jobs WHERE id = :id AND 1 / (octet_length(payload) - 3) < 1"
+		below = "CREATE TRIGGER refuse BEFORE DELETE ON part FOR EACH ROW EXECUTE FUNCTION refuse()"
+		own   = "DELETE FROM jobs WHERE id = :id AND 1 / (octet_length(payload) - 3) < 1"
 	)
 	for name, with := range map[string]struct {
 		change func(*sqlq.Table)
@@ -52,6 +54,16 @@ func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
 		"a trigger on UPDATE": {processed, []string{refuse, "CREATE TRIGGER refuse BEFORE UPDATE ON jobs FOR EACH ROW EXECUTE FUNCTION refuse()"}},
 		"a foreign key": {nil, []string{
 			"CREATE TABLE notes (job bigint REFERENCES jobs)", "INSERT INTO notes SELECT id FROM jobs WHERE payload = 'bad'",
+		}},
+		"a rule": {nil, []string{
+			"CREATE TABLE log (payload bytea CHECK (payload <> 'bad'))", "CREATE RULE log AS ON DELETE TO jobs DO ALSO INSERT INTO log VALUES (OLD.payload)",
+		}},
+		"a trigger of a table that inherits": {nil, []string{
+			"CREATE TABLE part () INHERITS (jobs)", "INSERT INTO part SELECT * FROM ONLY jobs", "DELETE FROM ONLY jobs", refuse, below,
+		}},
+		"a trigger of a partition": {nil, []string{
+			"ALTER TABLE jobs RENAME TO old", "CREATE TABLE jobs (LIKE old INCLUDING DEFAULTS INCLUDING IDENTITY, PRIMARY KEY (id)) PARTITION BY HASH (id)",
+			"CREATE TABLE part PARTITION OF jobs FOR VALUES WITH (MODULUS 1, REMAINDER 0)", "INSERT INTO jobs OVERRIDING SYSTEM VALUE SELECT * FROM old", refuse, below,
 		}},
 		"a constraint":      {processed, []string{"ALTER TABLE jobs ADD CHECK (processed_at IS NULL OR payload <> 'bad')"}},
 		"an ack of its own": {func(table *sqlq.Table) { table.Statements.Ack = []string{own} }, nil},
@@ -73,6 +85,19 @@ func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The same holds for a policy, which does not apply to the table's owner.
+func TestTheNeighboursOfAnAckThatAPolicyRefusesStayLocked(t *testing.T) {
+	t.Parallel()
+	h := newHome(t, services.Postgres)
+	db := h.open(t, Options{})
+	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))
+	sqltest.Publish(t, q, "a", "bad", "c")
+	sqltest.Exec(t, &db.db, `ALTER TABLE jobs ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON jobs USING (true);
+		CREATE POLICY not_bad ON jobs AS RESTRICTIVE FOR DELETE USING (1 / (octet_length(payload) - 3) < 1)`)
+	c, ds := threeLocked(t, openURL(t, h.role(t, db, ""), Options{}).Queue(q.Table()))
+	require.True(t, endBesideBad(t, db, c, ack, ds))
 }
 
 // A table that begins to refuse acks while a session runs has the neighbours locked again once, and no more.
