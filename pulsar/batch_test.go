@@ -20,7 +20,7 @@ func TestOneOfABatchIsDeadLettered(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(20)
-	publish(t, inBatches(b, topic, 20), all...)
+	v.publishAsOne(topic, all)
 	options := settle.Options{Workers: 4, MaxAttempts: 3, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	j := newJournal()
@@ -48,7 +48,7 @@ func TestPartOfABatchIsAcknowledged(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(10)
-	publish(t, inBatches(b, topic, 10), all...)
+	v.publishAsOne(topic, all)
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	c := open(t, s, newJournal())
 	for i, d := range take(t, c, 10) {
@@ -74,7 +74,7 @@ func TestPartOfABatchIsAcknowledgedTogether(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(2*pageSize + 6)
-	publish(t, inBatches(b, topic, len(all)), all...)
+	v.publishAsOne(topic, all)
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	c := open(t, s, newJournal())
 	var batch []settle.Settlement
@@ -157,7 +157,7 @@ func TestTheRestOfABatchLeavesRoomForOthers(t *testing.T) {
 	topic, other := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(200)
-	publish(t, &Publisher{Broker: v.broker(), Topic: topic, Batch: len(all), BatchDelay: 2 * time.Second}, all...)
+	v.publishAsOne(topic, all)
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	c := open(t, s, newJournal())
 	var batch []settle.Settlement

@@ -198,7 +198,7 @@ func TestDeadLettersThatWerePublishedAsOne(t *testing.T) {
 	names := numbered(10)
 	other := newJournal()
 	run(t, other, &Subscription{Broker: g.broker(), Topic: g.dead, SubscriptionName: "other"}, ack, settle.Options{})
-	publish(t, inBatches(g.broker(), g.dead, 10), names...)
+	g.publishAsOne(g.dead, names)
 	all := g.list(deadletter.Query{Limit: 3})
 	require.Equal(t, names, bodies(all))
 	to := deadletter.Options{To: g.topic}

@@ -192,6 +192,22 @@ func (v *server) statsText(name string, partitions int) string {
 	return string(answer)
 }
 
+// publishAsOne publishes messages of those names as one batch. A Publisher's clock could cut it in two.
+func (v *server) publishAsOne(topic string, names []string) {
+	v.t.Helper()
+	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, BatchingMaxPublishDelay: never, SendTimeout: -1})
+	require.NoError(v.t, err)
+	defer p.Close()
+	answers := make(chan error, len(names))
+	for _, name := range names {
+		p.SendAsync(soon(v.t), &client.ProducerMessage{Payload: []byte(name)}, func(_ client.MessageID, _ *client.ProducerMessage, err error) { answers <- err })
+	}
+	require.NoError(v.t, p.FlushWithCtx(soon(v.t)))
+	for range names {
+		require.NoError(v.t, receive(v.t, answers))
+	}
+}
+
 // unload has the broker put a topic down and take it up again.
 func (v *server) unload(name string) {
 	v.t.Helper()
