@@ -107,7 +107,7 @@ func openRabbit(t *testing.T, kind string) *place {
 		return p
 	}
 	ctl := func(arguments ...string) func() { return func() { services.Ctl(t, s, arguments...) } }
-	permit, unlimit := ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*"), ctl("clear_vhost_limits", "-p", "/")
+	permit, unlimit := ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*"), ctl("set_vhost_limits", "-p", "/", `{"max-connections": -1}`)
 	permit() // the server keeps rights and limits, and the last run may have been killed in a fault
 	unlimit()
 	p.faults = append(append(p.faults, process(t, s)...),
