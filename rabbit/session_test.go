@@ -238,20 +238,24 @@ func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
 	b, _ := testBroker(t, url, nil)
 	queue, ch := unique(t, url, "q"), rawChannel(t, url)
 	const n = 15
-	var handled atomic.Int32
+	var handled atomic.Uint32 // a bit for each: one that ends just as the server cuts is handled twice
 	source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, ConsumerTimeout: time.Second, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}
 	s := serve(t, source, settle.Options{Workers: 1},
-		func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
+		func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			select {
 			case <-time.After(200 * time.Millisecond): // its work
-				handled.Add(1)
+				handled.Or(1 << d.Body[0])
 			case <-ctx.Done():
 			}
 			return settle.Ack()
 		})
 	s.opened(1)
-	publishTo(t, ch, queue, make([]amqp.Publishing, n)...)
-	eventually(t, func() bool { return handled.Load() == n }, "all are handled")
+	all := make([]amqp.Publishing, n)
+	for i := range all {
+		all[i].Body = []byte{byte(i)}
+	}
+	publishTo(t, ch, queue, all...)
+	eventually(t, func() bool { return handled.Load() == 1<<n-1 }, "all are handled")
 	s.stop()
 	assert.Equal(t, 1, s.noticed(settle.NoticeLost))
 	assert.Zero(t, ready(t, ch, queue))
