@@ -92,6 +92,8 @@ type conn struct {
 	stale atomic.Bool  // nor this one, which can still be used
 	busy  atomic.Int32 // calls under way
 	lent  atomic.Bool  // a handler has its transaction
+
+	shared atomic.Pointer[sharedTx] // nil: none is open
 }
 
 // connect takes a connection out of the pool, which may be one that the server has ended.
@@ -372,6 +374,9 @@ func (c *conn) sever() {
 }
 
 func (c *conn) Close() error {
+	if t := c.shared.Load(); t != nil { // database/sql would wait for its end, also on a connection that was killed
+		_ = t.Rollback(context.Background())
+	}
 	if c.bad.Load() || c.stale.Load() {
 		_ = c.c.Raw(func(any) error { return driver.ErrBadConn }) // has the pool drop it
 	}

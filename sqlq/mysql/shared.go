@@ -41,6 +41,9 @@ func (c *conn) beginShared(ctx context.Context, first []engine.Step) (engine.Tx,
 		}
 		// Its statements have contexts of their own; the end of one must not end the transaction.
 		t.native, err = c.c.BeginTx(context.WithoutCancel(ctx), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+		if err == nil {
+			c.shared.Store(t)
+		}
 		return err
 	})
 	if err != nil {
@@ -149,6 +152,7 @@ func (t *sharedTx) Spoiled() bool { return false }
 
 // end commits or rolls back, which the driver does without a context.
 func (t *sharedTx) end(ctx context.Context, how func() error) error {
+	t.c.shared.Store(nil)
 	t.c.busy.Add(1)
 	defer t.c.busy.Add(-1)
 	defer context.AfterFunc(ctx, t.c.sever)()
