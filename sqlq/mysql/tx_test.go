@@ -188,40 +188,14 @@ func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
 	})
 }
 
-// A session that closes while a transaction is open, with its handler or behind it, undoes it and gives its connection back.
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
-	for name, inHandler := range map[string]bool{"in its handler": true, "behind its handler": false} {
-		t.Run(name, func(t *testing.T) {
-			eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
-				sqltest.Publish(t, q.Queue, "a")
-				var c settle.Consumer
-				source, handle := transactional(q, write(func(*settle.Delivery) settle.Outcome {
-					if inHandler {
-						assert.NoError(t, c.Close(t.Context()))
-					}
-					return settle.Ack()
-				}))
-				c, err := source.Open(t.Context(), sqltest.Registration(settle.Registration{Workers: 1}))
-				require.NoError(t, err)
-				d := sqltest.Receive(t, c, 1)[0]
-				done := make(chan struct{})
-				go func() {
-					defer close(done)
-					handle(t.Context(), d)
-					if !inHandler {
-						assert.NoError(t, c.Close(t.Context()))
-					}
-				}()
-				select {
-				case <-done:
-				case <-time.After(deadline):
-					require.FailNow(t, "it waits for the transaction")
-				}
-				assert.Empty(t, sqltest.One[string](t, &db.db, entries))
-				assert.Zero(t, db.SQL().Stats().InUse, "no connection is left behind")
-			})
+	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
+		sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+			return transactional(q, write(then))
 		})
-	}
+		assert.Empty(t, sqltest.One[string](t, &db.db, entries))
+		assert.Zero(t, db.SQL().Stats().InUse, "no connection is left behind")
+	})
 }
 
 // A handler that outlives its lease is undone, and told so; its worker goes on to the next message.

@@ -450,3 +450,14 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 		assert.Equal(t, 2, sqltest.One[int](t, &look.db, "SELECT count(*) FROM "+other+".jobs"))
 	})
 }
+
+func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
+	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text PRIMARY KEY)")
+		sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+			return engine.Transactional(q.Queue, engine.TxRules{}, nil, write(then))
+		})
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM ledger"))
+		require.Eventually(t, func() bool { return db.Pool().Stat().AcquiredConns() == 0 }, sqltest.Deadline, time.Millisecond, "a connection is left behind")
+	})
+}
