@@ -453,7 +453,7 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text PRIMARY KEY)")
+		withLedger(t, db)
 		sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 			return engine.Transactional(q.Queue, engine.TxRules{}, nil, write(then))
 		})
