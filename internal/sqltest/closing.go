@@ -2,7 +2,6 @@ package sqltest
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -24,7 +23,7 @@ func ClosesOverATransaction(t *testing.T, q *engine.Queue, transactional func(th
 			}
 			return settle.Ack()
 		})
-		c, err := source.Open(t.Context(), Registration(settle.Registration{Workers: 1}))
+		c, err := source.Open(t.Context(), Registration(settle.Registration{Workers: 1, Timeout: 2 * Deadline}))
 		require.NoError(t, err)
 		d := Receive(t, c, 1)[0]
 		done := make(chan struct{})
@@ -35,10 +34,6 @@ func ClosesOverATransaction(t *testing.T, q *engine.Queue, transactional func(th
 				assert.NoError(t, c.Close(t.Context()))
 			}
 		}()
-		select {
-		case <-done:
-		case <-time.After(Deadline):
-			require.FailNow(t, "it waits for the transaction", "in the handler: %v", inHandler)
-		}
+		await(t, done, "it waits for the transaction; in the handler: %v", inHandler)
 	}
 }

@@ -112,6 +112,17 @@ func Receive(t testing.TB, c settle.Consumer, n int) []*settle.Delivery {
 	return buf[:got]
 }
 
+// await returns what comes on ch, and fails with the given message if nothing does within Deadline.
+func await[T any](t testing.TB, ch <-chan T, msgAndArgs ...any) (got T) {
+	t.Helper()
+	select {
+	case got = <-ch:
+	case <-time.After(Deadline):
+		require.FailNow(t, "nothing came within "+Deadline.String(), msgAndArgs...)
+	}
+	return got
+}
+
 // Nothing checks that there is nothing to receive now.
 func Nothing(t testing.TB, c settle.Consumer, why string) {
 	t.Helper()

@@ -183,12 +183,7 @@ func IdleTable(t *testing.T, db *engine.Database, table sqlq.Table) {
 		for i, delay := range []time.Duration{0, 4 * poll} {
 			m := settle.Message{Body: []byte(fmt.Sprint(i)), Delay: delay}
 			require.NoError(t, engine.NewQueue(&others, table).Publish(t.Context(), m))
-			select {
-			case one := <-got:
-				require.Equal(t, fmt.Sprint(g, ": ", i), one)
-			case <-time.After(Deadline):
-				require.Fail(t, "nobody saw it", "queue %q, delay %v", g, delay)
-			}
+			require.Equal(t, fmt.Sprint(g, ": ", i), await(t, got, "nobody saw it: queue %q, delay %v", g, delay))
 		}
 	}
 	looksOnce(t, sent, poll)

@@ -240,11 +240,7 @@ func KeepsItsOwn(t *testing.T, db *engine.Database, q *engine.Queue, odd []strin
 	}})
 	ds := Receive(t, c, 3)
 	require.Len(t, ds, 3)
-	select {
-	case <-lost:
-	case <-time.After(Deadline):
-		t.Fatal("it was renewed")
-	}
+	await(t, lost, "it was renewed")
 	Nothing(t, c, "its lease is over, and it is in work")
 	for _, err := range SettleAll(c, Ack, ds...) {
 		require.NoError(t, err)
@@ -271,11 +267,7 @@ func KeepsItsPlace(t *testing.T, db *engine.Database, q *engine.Queue, odd []str
 		require.NoError(t, Settle(c, ds[0], Ack))
 	}
 	third := Receive(t, c, 4)
-	select {
-	case <-lost:
-	case <-time.After(Deadline):
-		t.Fatal("it was renewed")
-	}
+	await(t, lost, "it was renewed")
 	Nothing(t, c, "the head of the line is in work")
 	require.NoError(t, Settle(c, third[0], settle.Verdict{Action: settle.ActionRetry}))
 	require.Equal(t, []string{"3"}, Bodies(Receive(t, c, 4)), "one that is retried stays the head")

@@ -52,8 +52,13 @@ func HandleSQLTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sq
 	if q == nil || handler == nil {
 		return rt.Handle(q, nil, o) // Run says which
 	}
-	source, h := engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lending(pool{p: q.db.pool})}, nil, handler)
+	source, h := transactionalSQL(q, handler)
 	return rt.Handle(source, h, o)
+}
+
+// transactionalSQL makes the source and the handler that HandleSQLTx registers.
+func transactionalSQL(q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lending(pool{p: q.db.pool})}, nil, handler)
 }
 
 // SQLHandlers is a [DB] for packages that are built on sqlq, such as inbox, whose handlers get a *sql.Tx by it.

@@ -35,9 +35,14 @@ func eachTx(t *testing.T, edit func(*sqlq.Table), test func(t *testing.T, db *DB
 }
 
 func handleSQLTx(rt *settle.Runtime, q *Queue, h txHandler, o settle.Options) *settle.Subscription {
-	return HandleSQLTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+	return HandleSQLTx(rt, q, bySQL(h), o)
+}
+
+// bySQL is h as a handler with a *sql.Tx.
+func bySQL(h txHandler) func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome {
+	return func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		return h(ctx, &standIn{tx: tx}, d)
-	}, o)
+	}
 }
 
 // serve runs a handler until stop is called.

@@ -452,12 +452,21 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 }
 
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-		withLedger(t, db)
-		sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
-			return engine.Transactional(q.Queue, engine.TxRules{}, nil, write(then))
+	for kind, transactional := range map[string]func(*Queue, txHandler) (settle.Source, settle.Handler){
+		"pgx": func(q *Queue, h txHandler) (settle.Source, settle.Handler) {
+			return engine.Transactional(q.Queue, engine.TxRules{}, nil, h)
+		},
+		"sql": func(q *Queue, h txHandler) (settle.Source, settle.Handler) { return transactionalSQL(q, bySQL(h)) },
+	} {
+		t.Run(kind, func(t *testing.T) {
+			eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+				withLedger(t, db)
+				sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+					return transactional(q, write(then))
+				})
+				assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM ledger"))
+				require.Eventually(t, func() bool { return db.Pool().Stat().AcquiredConns() == 0 }, sqltest.Deadline, time.Millisecond, "a connection is left behind")
+			})
 		})
-		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM ledger"))
-		require.Eventually(t, func() bool { return db.Pool().Stat().AcquiredConns() == 0 }, sqltest.Deadline, time.Millisecond, "a connection is left behind")
-	})
+	}
 }

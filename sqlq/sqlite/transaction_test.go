@@ -327,3 +327,12 @@ func TestTransactionsOfAWrappedDatabase(t *testing.T) {
 	require.Error(t, err, "nobody else may write now")
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
+
+func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
+	db, q := ledger(t, Options{}, time.Hour)
+	sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+		return transactional(q, write(then))
+	})
+	assert.Empty(t, sqltest.One[string](t, &db.db, entries))
+	assert.Zero(t, db.pool.Stats().InUse, "no connection is left behind")
+}
