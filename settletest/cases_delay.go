@@ -106,14 +106,19 @@ func caseDelayTooLong(c *trial) {
 }
 
 func caseDrainHolds(c *trial, workers int) {
-	c.nearHold(workers)
+	for delay := 4 * c.fixture.Delay; !c.nearHold(workers, delay) && !c.Failed(); delay *= 2 {
+		if delay > c.fixture.Deadline/4 {
+			c.halt("a delay of %v was over before the drain began, as all shorter ones were. %s", delay, c.journal)
+		}
+	}
 	c.farHold(workers)
 }
 
-// nearHold drains while a message waits for a delay that ends before the drain must.
-func (c *trial) nearHold(workers int) {
+// nearHold drains while a message waits for a delay that ends before the drain must. It reports false if the
+// drain came too late for that, as on a busy machine: the message had waited its time, and was handled again.
+func (c *trial) nearHold(workers int, delay time.Duration) (inTime bool) {
 	spec := c.counted()
-	spec.Delay = 4 * c.fixture.Delay
+	spec.Delay = delay
 	c.open(spec)
 	c.publish("m00", "m01")
 	handler := c.plan(func(name string, nth int) settle.Outcome {
@@ -128,17 +133,20 @@ func (c *trial) nearHold(workers int) {
 	},
 		"beside a message that waits for its delay the other was not handled")
 	s.stop()
-	c.times(1, "m00", "m01")
-	c.remains(1)
-	s = c.serve(setup{options: c.options(workers), handler: handler})
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay did not come again after the drain")
-	s.stop()
+	c.times(1, "m01")
+	if inTime = c.journal.handled("m00") == 1; inTime {
+		c.remains(1)
+		s = c.serve(setup{options: c.options(workers), handler: handler})
+		c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay did not come again after the drain")
+		s.stop()
+	}
 	c.times(2, "m00")
 	c.notEarly("m00", spec.Delay)
 	if !c.fixture.gap(RuleAttempt) {
 		c.attempts("m00", 1, 2)
 	}
 	c.remains(0)
+	return inTime
 }
 
 // farHold drains while a message waits for a delay that ends long after.

@@ -243,3 +243,27 @@ func TestAQueueThatCannotCount(t *testing.T) {
 		assert.Equal(t, c.broken, result.Failed(), "%s: %s", name, result.failures())
 	}
 }
+
+// A source may be so slow that a delay is over before the drain begins that was to meet it. That breaks no rule.
+func TestADelayThatIsOverBeforeTheDrainBreaksNoRule(t *testing.T) {
+	again := make(chan struct{})
+	cameAgain := sync.OnceFunc(func() { close(again) })
+	slow := mutant{
+		delay: settle.DelayBySource,
+		arrive: func(_ *mutated, d *settle.Delivery) {
+			if d.Attempt == 2 {
+				cameAgain()
+			}
+		},
+		settled: func(m *mutated, s *settle.Settlement) {
+			if s.Verdict.Action == settle.ActionAck { // which the case waits for
+				select {
+				case <-again:
+				case <-m.over.Done():
+				}
+			}
+		},
+	}
+	r := recordRun(t, slow.fixture(t, patient), RuleDrainHolds)[RuleDrainHolds]
+	assert.False(t, r.Failed(), r.failures())
+}
