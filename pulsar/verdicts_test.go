@@ -379,14 +379,14 @@ func TestAckTimeoutTakesNothingUnseen(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
-	all := numbered(20)
+	all := numbered(60)
 	publish(t, &Publisher{Broker: b, Topic: topic}, all...)
 	options := settle.Options{Workers: 2, Prefetch: 64, MaxAttempts: 1, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	j := newJournal()
-	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: time.Second}
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: 4 * time.Second}
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome {
-		time.Sleep(150 * time.Millisecond) // at work: ten one after another take longer than AckTimeout
+		time.Sleep(200 * time.Millisecond) // at work: thirty one after another take longer than AckTimeout
 		return settle.Ack()
 	}, options)
 	await(t, "not every message was acknowledged", func() bool { return j.ackedOf(all) == len(all) })

@@ -196,6 +196,7 @@ func (b *Books) Noticed(n settle.Notice) {
 
 func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool, raises []Raise) {
 	t.Helper()
+	began := time.Now()
 	odd := make(map[string]string, len(raises)) // id and code
 	ids := make([]int64, 0, len(raises))
 	for i := range raises {
@@ -211,7 +212,7 @@ func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool
 	}
 	b.cured.Store(true) // first: what is allowed comes again at once
 	Allow(t, db, s.Moment, len(raises))
-	b.wait(t, db, 0, s.Left)
+	b.waitFor(t, db, 0, s.Left, Deadline+2*time.Since(began)) // pauses double: the last may be twice as long as all before it
 	if s.Dead > 0 {
 		assert.Equal(t, Every*len(raises)/s.Dead, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"))
 		assert.Zero(t, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id %% %d <> 7 AND (cause IS NULL OR cause <> '%v')", Every, errOfHandler)), "a cause")
@@ -266,6 +267,12 @@ func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause er
 // wait waits until a query counts so many rows. It gives up when that has not changed for as long as Deadline.
 func (b *Books) wait(t *testing.T, db *engine.Database, want int, query string) {
 	t.Helper()
+	b.waitFor(t, db, want, query, Deadline)
+}
+
+// waitFor is wait with a patience of its own.
+func (b *Books) waitFor(t *testing.T, db *engine.Database, want int, query string, patience time.Duration) {
+	t.Helper()
 	for last, since := -1, time.Now(); ; time.Sleep(Recount(last - want)) {
 		n := One[int](t, db, query)
 		if n == want {
@@ -274,6 +281,6 @@ func (b *Books) wait(t *testing.T, db *engine.Database, want int, query string) 
 		if n != last {
 			last, since = n, time.Now()
 		}
-		require.Less(t, time.Since(since), Deadline, "%d rows are left, and %d should be; errors that were no refusals: %v", n, want, b.Others())
+		require.Less(t, time.Since(since), patience, "%d rows are left, and %d should be; errors that were no refusals: %v", n, want, b.Others())
 	}
 }

@@ -183,6 +183,7 @@ func standard(t testing.TB, s store) (*database, *outbox.Box, *events) {
 type events struct {
 	mu   sync.Mutex // guards what follows
 	all  []outbox.Event
+	seen map[outbox.EventKind]int
 	text strings.Builder
 }
 
@@ -194,6 +195,17 @@ func (e *events) observe(event outbox.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.all = append(e.all, event)
+	if e.seen == nil {
+		e.seen = make(map[outbox.EventKind]int)
+	}
+	e.seen[event.Kind]++
+}
+
+// count is how many events of a kind there were.
+func (e *events) count(kind outbox.EventKind) int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.seen[kind]
 }
 
 func (e *events) Write(p []byte) (int, error) {
@@ -240,6 +252,13 @@ type copyOf struct {
 	settle.Message
 	id string // the record's
 	at time.Time
+}
+
+// publishFunc is a function as a publisher.
+type publishFunc func(context.Context, ...settle.Message) error
+
+func (f publishFunc) Publish(ctx context.Context, msgs ...settle.Message) error {
+	return f(ctx, msgs...)
 }
 
 // script is a publisher that does as a test says, for what no real broker does when

@@ -136,7 +136,8 @@ func (l *line) allMarked(t *testing.T, n int) {
 			marked, since = now, time.Now()
 		}
 		if time.Since(since) > sqltest.Deadline {
-			require.FailNow(t, "nothing is marked any more", "%d of %d records are", marked, n)
+			require.FailNow(t, "nothing is marked any more", "%d of %d records are; %d copies were sent, %d skipped, %d marks failed\n%s", marked, n,
+				l.log.count(outbox.EventSent), l.log.count(outbox.EventSkipped), l.log.count(outbox.EventMarkFailed), l.log.log())
 		}
 	}
 	assert.Equal(t, n, count("SELECT count(*) FROM outbox"))
@@ -161,7 +162,11 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 			l.consume(t, newBroker(t, l.server), 8)
 		}
 		l.relay(t, newBroker(t, l.server))
-		start(t, &outbox.Relay{Box: second, Publisher: &rabbit.Publisher{Broker: newBroker(t, l.server)}})
+		p := &rabbit.Publisher{Broker: newBroker(t, l.server)}
+		start(t, &outbox.Relay{Box: second, Publisher: publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+			_ = p.Publish(ctx, msgs[0]) // a copy that races with the one that counts
+			return p.Publish(ctx, msgs...)
+		})})
 		// SQLite gives its one lock to whoever asks next, not to who has waited longest: a
 		// writer beside that many others tries again, as its user must.
 		begin := func() (transaction, error) {
@@ -172,11 +177,19 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 				}
 			}
 		}
-		const writers = 4
+		// The writers keep near the consumers. A record that waits longer than the relay's pause is sent again and again, and on
+		// a busy machine the queue would hold little else than such copies.
+		const writers, ahead = 4, 1000
+		var written atomic.Int64
+		near := func() bool { return int(written.Load())-l.log.count(outbox.EventMarked) < ahead }
 		var writing sync.WaitGroup
 		for w := range writers {
 			writing.Go(func() {
 				for n := w * records / writers; n < (w+1)*records/writers; n += 50 {
+					if !assert.Eventually(t, near, sqltest.Deadline, 20*time.Millisecond, "the consumers stand still") {
+						return
+					}
+					written.Add(50)
 					tx, err := begin()
 					if !assert.NoError(t, err) {
 						return
@@ -198,7 +211,7 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 		}
 		writing.Wait()
 		l.allMarked(t, records)
-		t.Logf("%d records, %d copies, %d of them skipped", records, len(l.log.of(outbox.EventSent)), len(l.log.of(outbox.EventSkipped)))
+		t.Logf("%d records, %d copies, %d of them skipped", records, l.log.count(outbox.EventSent), l.log.count(outbox.EventSkipped))
 	})
 }
 

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -287,7 +289,8 @@ func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
 				db.record(t, box, msgs...)
 				var tries []time.Time
 				p := &script{answer: func(settle.Message) error {
-					if tries = append(tries, time.Now()); len(tries) <= 5 { // more would take longer than settings have to be put right
+					// Five tries, and fewer on a slow machine: settings have 5 s to be put right.
+					if tries = append(tries, time.Now()); len(tries) <= 5 && tries[len(tries)-1].Sub(tries[0]) < time.Second {
 						return away
 					}
 					return nil
@@ -412,32 +415,33 @@ func TestOnConfirmAConsumerHandlesWhatItGets(t *testing.T) {
 func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
-		const sends, lease = 20, 300 * time.Millisecond
-		tries := 0
-		p := &script{answer: func(m settle.Message) error {
-			if string(m.Body) != "m" {
+		const sends, lease = 20, 2 * time.Second
+		var mu sync.Mutex  // guards what follows
+		var at []time.Time // when m was offered
+		refused := 0       // which of these offers was refused
+		p := publishFunc(func(_ context.Context, msgs ...settle.Message) error {
+			mu.Lock()
+			defer mu.Unlock()
+			i := slices.IndexFunc(msgs, func(m settle.Message) bool { return string(m.Body) == "m" })
+			if i < 0 {
 				return nil
 			}
-			if tries++; tries == sends+1 {
-				return errors.New("the queue is full")
+			if at = append(at, time.Now()); len(at) <= sends || refused > 0 || len(msgs) == 1 { // it takes others to show that the broker is there
+				return nil
 			}
-			return nil
-		}}
-		start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, Pause: time.Millisecond, MaxPause: time.Millisecond, MaxSends: sends + 2})
-		db.record(t, box, text("m"))
-		var at []time.Time
+			refused = len(at) - 1
+			return &settle.PublishError{Total: len(msgs), Failed: []settle.FailedMessage{{Index: i, Err: errors.New("the queue is full")}}}
+		})
+		db.record(t, box, append(texts(7, "other"), text("m"))...)
+		stop := start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, Pause: time.Millisecond, MaxPause: time.Millisecond, MaxSends: 1_000_000})
 		require.Eventually(t, func() bool {
-			db.record(t, box, text("other")) // others are taken
-			at = nil
-			for _, c := range p.copies() {
-				if string(c.Body) == "m" {
-					at = append(at, c.at)
-				}
-			}
-			return len(at) > sends
-		}, sqltest.Deadline, 5*time.Millisecond)
+			mu.Lock()
+			defer mu.Unlock()
+			return refused > 0 && len(at) > refused+1
+		}, sqltest.Deadline+sends*lease, 5*time.Millisecond)
+		stop()
 		assert.Len(t, log.of(outbox.EventParked), 1)
-		pause := at[sends].Sub(at[sends-1])
+		pause := at[refused+1].Sub(at[refused])
 		assert.GreaterOrEqual(t, pause, lease)
 		assert.Less(t, pause, sends/2*lease)
 	})
