@@ -128,11 +128,16 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 }
 
-// cancelBriefly cancels a message and does not wait long for its handler.
+// cancelBriefly cancels a message and does not wait long for its handler: no longer than it takes to find that there is one.
 func cancelBriefly(t *testing.T, q *engine.Queue, id string) error {
-	ctx, cancel := context.WithTimeout(t.Context(), 1200*time.Millisecond)
-	defer cancel()
-	return q.Cancel(ctx, id)
+	for limit := 1200 * time.Millisecond; ; limit *= 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		err := q.Cancel(ctx, id)
+		cancel()
+		if errors.Is(err, sqlq.ErrInWork) || !errors.Is(err, context.DeadlineExceeded) || limit > Deadline {
+			return err
+		}
+	}
 }
 
 // cancelLocked tries to cancel what a row lock holds.
@@ -144,6 +149,13 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	elsewhere := engine.NewQueue(Elsewhere(db), table)
 	for _, err := range []error{cancelBriefly(t, elsewhere, a.ID), elsewhere.Reschedule(t.Context(), a.ID, 0), elsewhere.SetPriority(t.Context(), a.ID, 1)} {
 		assert.ErrorIs(t, err, sqlq.ErrInWork)
+	}
+	for limit := 50 * time.Microsecond; limit < 3*time.Millisecond; limit += 50 * time.Microsecond { // in whatever step the time is up
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(limit, cancel)
+		if err := elsewhere.Reschedule(ctx, a.ID, 0); !errors.Is(err, sqlq.ErrInWork) {
+			require.ErrorIs(t, err, context.Canceled)
+		}
 	}
 	require.NoError(t, Settle(c, a, Ack), "it is as it was")
 }
