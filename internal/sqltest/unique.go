@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -40,6 +41,9 @@ func OneOfMany(t testing.TB, publish func() error) {
 		all.Go(func() {
 			<-start
 			errs[i] = publish()
+			for since := time.Now(); waitedInVain(errs[i]) && time.Since(since) < Deadline; {
+				errs[i] = publish()
+			}
 		})
 	}
 	close(start)
@@ -53,6 +57,11 @@ func OneOfMany(t testing.TB, publish func() error) {
 		}
 	}
 	assert.Equal(t, 1, taken)
+}
+
+// waitedInVain reports whether MySQL gave up a wait for a lock. That is after a second, which the commit of the first may take on a busy machine.
+func waitedInVain(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "Lock wait timeout exceeded")
 }
 
 // Unique holds a database to what is said of unique keys.
