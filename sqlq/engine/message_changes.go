@@ -242,14 +242,14 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 			return err
 		})
 	})
-	switch ended := ctx.Err(); {
+	switch stopped := ctx.Err(); {
 	case err == nil:
-	case ended == nil, errors.Is(err, ended), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
+	case stopped == nil, errors.Is(err, stopped), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
 		return err
 	case errors.Is(err, errOver): // which tells of a transaction that the caller does not have
-		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, ended)
+		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, stopped)
 	default:
-		return fmt.Errorf("%w: %w", ended, err)
+		return fmt.Errorf("%w: %w", stopped, err)
 	}
 	if shared, err := q.db.Shared(ctx); err == nil {
 		tell(shared, row)

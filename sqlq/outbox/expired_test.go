@@ -20,7 +20,7 @@ func TestACopyOfAnExpiredRecordIsHandled(t *testing.T) {
 		db.record(t, box, settle.Message{To: "orders", Body: []byte("30 CHF"), Expires: time.Millisecond})
 		time.Sleep(5 * time.Millisecond) // its time passes
 		stop := start(t, &outbox.Relay{Box: box, Publisher: &script{}})
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventExpired)) == 1 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventExpired) == 1 }, sqltest.Deadline, time.Millisecond)
 		awaitCounts(t, box, outbox.Counts{})
 		stop()
 
@@ -43,7 +43,7 @@ func TestExpiredRecordsArePurged(t *testing.T) {
 		db.record(t, box, settle.Message{To: "orders", Expires: time.Millisecond})
 		time.Sleep(5 * time.Millisecond) // its time passes
 		start(t, &outbox.Relay{Box: box, Publisher: &script{}})
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventExpired)) == 1 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventExpired) == 1 }, sqltest.Deadline, time.Millisecond)
 		awaitCounts(t, box, outbox.Counts{})
 		n, err := box.Purge(t.Context(), 0)
 		require.NoError(t, err)

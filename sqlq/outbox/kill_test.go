@@ -114,7 +114,7 @@ func TestAProcessIsKilledAtEachGap(t *testing.T) {
 				p.Kill()
 				if !relays {
 					l.relay(t, b)
-					require.Eventually(t, func() bool { return len(l.log.of(outbox.EventSent)) >= records }, sqltest.Deadline, 5*time.Millisecond)
+					require.Eventually(t, func() bool { return l.log.count(outbox.EventSent) >= records }, sqltest.Deadline, 5*time.Millisecond)
 				}
 				l.consume(t, b, 1)
 				l.allMarked(t, records)
@@ -127,7 +127,7 @@ func TestAProcessIsKilledAtEachGap(t *testing.T) {
 				}
 				switch role {
 				case "relay that never knows", "consumer that never ends that":
-					require.Eventually(t, func() bool { return len(l.log.of(outbox.EventSkipped)) > 0 }, sqltest.Deadline, 5*time.Millisecond, "a copy came, and its handler was not called")
+					require.Eventually(t, func() bool { return l.log.count(outbox.EventSkipped) > 0 }, sqltest.Deadline, 5*time.Millisecond, "a copy came, and its handler was not called")
 				}
 			})
 		})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -182,8 +183,7 @@ func standard(t testing.TB, s store) (*database, *outbox.Box, *events) {
 // events keeps what a box tells, and what it logs.
 type events struct {
 	mu   sync.Mutex // guards what follows
-	all  []outbox.Event
-	seen map[outbox.EventKind]int
+	seen map[outbox.EventKind][]outbox.Event
 	text strings.Builder
 }
 
@@ -194,18 +194,17 @@ func (e *events) options() outbox.Options {
 func (e *events) observe(event outbox.Event) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.all = append(e.all, event)
 	if e.seen == nil {
-		e.seen = make(map[outbox.EventKind]int)
+		e.seen = make(map[outbox.EventKind][]outbox.Event)
 	}
-	e.seen[event.Kind]++
+	e.seen[event.Kind] = append(e.seen[event.Kind], event)
 }
 
 // count is how many events of a kind there were.
 func (e *events) count(kind outbox.EventKind) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.seen[kind]
+	return len(e.seen[kind])
 }
 
 func (e *events) Write(p []byte) (int, error) {
@@ -224,13 +223,7 @@ func (e *events) log() string {
 func (e *events) of(kind outbox.EventKind) []outbox.Event {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	var some []outbox.Event
-	for _, event := range e.all {
-		if event.Kind == kind {
-			some = append(some, event)
-		}
-	}
-	return some
+	return slices.Clone(e.seen[kind])
 }
 
 // start runs a relay until the returned function is called or the test ends.

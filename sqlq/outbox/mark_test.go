@@ -164,13 +164,13 @@ func TestAHandlerThatIsCutOffMarksNothing(t *testing.T) {
 		} {
 			d := sentOne(t, db, box)
 			d.Final = true
-			before := len(log.of(outbox.EventMarked))
+			before := log.count(outbox.EventMarked)
 			ctx, cancel := context.WithCancelCause(context.Background())
 			box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome {
 				cancel(cause)
 				return settle.Retry(cause)
 			})(ctx, d)
-			assert.Equal(t, marks, len(log.of(outbox.EventMarked)) > before, "%v", cause)
+			assert.Equal(t, marks, log.count(outbox.EventMarked) > before, "%v", cause)
 			box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })(context.Background(), d)
 			awaitCounts(t, box, outbox.Counts{})
 		}
@@ -316,7 +316,7 @@ func TestAMarkBeforeTheRelayKnowsEndsTheRecord(t *testing.T) {
 		}}
 		db.record(t, box, texts(20, "m")...)
 		start(t, &outbox.Relay{Box: box, Publisher: p, Pause: time.Millisecond})
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventMarked)) == 20 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventMarked) == 20 }, sqltest.Deadline, time.Millisecond)
 		awaitCounts(t, box, outbox.Counts{})
 		assert.Len(t, p.copies(), 20)
 		assert.Empty(t, log.log())

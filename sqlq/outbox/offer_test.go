@@ -36,7 +36,7 @@ func TestALoneRefusalIsBelievedOnce(t *testing.T) {
 	db.record(t, box, text("first"))
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	db.record(t, box, text("second"))
-	require.Eventually(t, func() bool { return len(log.of(outbox.EventHeld)) > 3 }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return log.count(outbox.EventHeld) > 3 }, sqltest.Deadline, time.Millisecond)
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 1})
 	assert.Contains(t, log.log(), "all that is sent is refused")
 	db.record(t, box, text("good"))
@@ -54,7 +54,7 @@ func TestADestinationThatNeverAnswersIsSetAside(t *testing.T) {
 	}}
 	start(t, &outbox.Relay{Box: box, Publisher: p, MaxSends: 1, Lease: time.Second, MaxBackoff: 100 * time.Millisecond, Batch: 1})
 	db.record(t, box, text("never"))
-	require.Eventually(t, func() bool { return len(log.of(outbox.EventHeld)) > 3 }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return log.count(outbox.EventHeld) > 3 }, sqltest.Deadline, time.Millisecond)
 	awaitCounts(t, box, outbox.Counts{Waiting: 1})
 	db.record(t, box, text("good"))
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 1})

@@ -227,7 +227,7 @@ func TestTheBrokerIsDownAtFirst(t *testing.T) {
 		l.consume(t, newBroker(t, l.server), 4)
 		l.record(t, 0, records/2)
 		time.Sleep(10 * time.Second) // the fault itself, not a wait for something
-		assert.Zero(t, len(l.log.of(outbox.EventSent)))
+		assert.Zero(t, l.log.count(outbox.EventSent))
 		assert.NotEmpty(t, l.log.of(outbox.EventHeld))
 		proxy.Restore()
 		l.record(t, records/2, records)
@@ -274,7 +274,7 @@ func TestWhatTheServerRefuses(t *testing.T) {
 			settle.Message{To: l.queue, Body: []byte("goes too")},
 		)
 		l.relay(t, b)
-		require.Eventually(t, func() bool { return len(l.log.of(outbox.EventParked)) > 0 && len(l.log.of(outbox.EventSent)) == 3 }, sqltest.Deadline, 5*time.Millisecond)
+		require.Eventually(t, func() bool { return l.log.count(outbox.EventParked) > 0 && l.log.count(outbox.EventSent) == 3 }, sqltest.Deadline, 5*time.Millisecond)
 		l.consume(t, b, 1)
 		awaitCounts(t, l.box, outbox.Counts{Waiting: 3, SetAside: 1})
 		aside, err := l.box.SetAside(context.Background(), 10)

@@ -213,7 +213,7 @@ func whatAllAreRefusedForIsNobodysFault(t *testing.T, v *vhost) {
 					db.record(t, box, settle.Message{ID: ids[i], To: q.name, Key: []string{"", "one", "two"}[i%3], Body: []byte("x")})
 				}
 				start(t, &outbox.Relay{Box: box, Publisher: &rabbit.Publisher{Broker: v.publishing, Exchange: "amq.topic"}})
-				require.Eventually(t, func() bool { return len(log.of(outbox.EventHeld)) >= 5 }, sqltest.Deadline, 5*time.Millisecond)
+				require.Eventually(t, func() bool { return log.count(outbox.EventHeld) >= 5 }, sqltest.Deadline, 5*time.Millisecond)
 				assert.Contains(t, log.log(), c.remedy)
 				awaitCounts(t, box, outbox.Counts{Waiting: 20})
 				stores = append(stores, func() {

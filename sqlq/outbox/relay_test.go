@@ -49,7 +49,7 @@ func TestWhatIsCommittedIsSentAndNothingElse(t *testing.T) {
 		assert.Equal(t, settle.Message{
 			ID: got[1].id, To: "plain", Body: []byte("plain"), Headers: settle.Headers{outbox.DefaultHeader: got[1].id},
 		}, got[1].Message, "without an ID of its own it has the record's")
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventSent)) == 2 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventSent) == 2 }, sqltest.Deadline, time.Millisecond)
 		assert.Empty(t, log.log(), "there is nothing to complain about")
 	})
 }
@@ -66,7 +66,7 @@ func TestARecordExpires(t *testing.T) {
 		assert.Equal(t, []string{"fresh"}, bodies(got))
 		assert.InDelta(t, time.Hour, got[0].Expires, float64(time.Minute))
 		awaitCounts(t, box, outbox.Counts{})
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventExpired)) == 1 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventExpired) == 1 }, sqltest.Deadline, time.Millisecond)
 	})
 }
 

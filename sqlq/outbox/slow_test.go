@@ -51,7 +51,7 @@ func TestALockedRecordIsGivenBackAtNoCost(t *testing.T) {
 		db.record(t, box, text("m"))
 		held := make(chan transaction, 1)
 		p := &script{answer: func(m settle.Message) error {
-			if len(held) > 0 || len(log.of(outbox.EventHeld)) > 0 {
+			if len(held) > 0 || log.count(outbox.EventHeld) > 0 {
 				return nil
 			}
 			tx, err := db.begin(context.Background())
@@ -62,9 +62,9 @@ func TestALockedRecordIsGivenBackAtNoCost(t *testing.T) {
 			return errors.Join(settle.ErrSessionLost, err)
 		}}
 		start(t, &outbox.Relay{Box: box, Publisher: p, MaxSends: 1})
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventHeld)) > 0 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventHeld) > 0 }, sqltest.Deadline, time.Millisecond)
 		require.NoError(t, (<-held).rollback())
-		require.Eventually(t, func() bool { return len(log.of(outbox.EventSent)) > 0 }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return log.count(outbox.EventSent) > 0 }, sqltest.Deadline, time.Millisecond)
 		assert.Equal(t, 1, log.of(outbox.EventSent)[0].Sends)
 	})
 }
