@@ -155,6 +155,7 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 		time.AfterFunc(limit, cancel)
 		if err := elsewhere.Reschedule(ctx, a.ID, 0); !errors.Is(err, sqlq.ErrInWork) {
 			require.ErrorIs(t, err, context.Canceled)
+			require.NotContains(t, err.Error(), "roll back", "the caller has no transaction")
 		}
 	}
 	require.NoError(t, Settle(c, a, Ack), "it is as it was")

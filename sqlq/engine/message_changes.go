@@ -244,10 +244,10 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 	})
 	switch stopped := ctx.Err(); {
 	case err == nil:
+	case stopped != nil && errors.Is(err, errOver): // which tells of a transaction that the caller does not have
+		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, stopped)
 	case stopped == nil, errors.Is(err, stopped), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
 		return err
-	case errors.Is(err, errOver): // which tells of a transaction that the caller does not have
-		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, stopped)
 	default:
 		return fmt.Errorf("%w: %w", stopped, err)
 	}

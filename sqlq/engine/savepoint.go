@@ -59,10 +59,13 @@ func (db *Database) behind(ctx context.Context, tx Execer, steps []Step) error {
 	if gone == nil && let != "" {
 		_, gone = tx.Exec(ctx, let)
 	}
-	if gone != nil {
-		return ended(err)
+	if gone == nil {
+		return err
 	}
-	return err
+	if stopped := ctx.Err(); stopped != nil && !errors.Is(err, stopped) { // that is why there was no way back
+		err = fmt.Errorf("%w, after this: %w", stopped, err)
+	}
+	return ended(err)
 }
 
 // errOver says that a transaction is not there any more, whatever ended it: no other row goes in it.
