@@ -155,7 +155,7 @@ func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	publish(t, p, large)
 	j := newJournal()
-	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, AckTimeout: time.Second}
+	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, AckTimeout: ackTimeout}
 	r := run(t, j, s, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		if string(d.Body) == large {
 			return settle.DeadLetter(errFault)

@@ -302,6 +302,9 @@ func TestDeadLettersOfTheSameService(t *testing.T) {
 	}
 }
 
+// ackTimeout is longer than a busy machine keeps a handler waiting that does not hang.
+const ackTimeout = 4 * time.Second
+
 // AckTimeout takes a message away from a handler that hangs; what the handler says afterwards
 // settles nothing; and the next delivery is the next attempt.
 func TestAckTimeout(t *testing.T) {
@@ -319,7 +322,7 @@ func TestAckTimeout(t *testing.T) {
 			b := v.broker()
 			publish(t, inBatches(b, topic, c.batch), "m", "other")
 			j := newJournal()
-			s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: c.kind, CountedCopies: c.copies, AckTimeout: time.Second}
+			s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: c.kind, CountedCopies: c.copies, AckTimeout: ackTimeout}
 			var cause atomic.Value
 			late := make(chan struct{})
 			r := run(t, j, s, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
@@ -343,7 +346,7 @@ func TestAckTimeout(t *testing.T) {
 			assert.Equal(t, []int{1, 2}, j.attemptsOf("m"))
 			assert.Equal(t, []int{1}, j.attemptsOf("other"), "what was published with it is not disturbed")
 			times := j.timesOf("m")
-			assert.GreaterOrEqual(t, times[1].Sub(times[0]), time.Second)
+			assert.GreaterOrEqual(t, times[1].Sub(times[0]), ackTimeout)
 			v.settledAll(topic)
 		})
 	}
@@ -355,9 +358,9 @@ func TestAWaitOutlivesAckTimeout(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	publish(t, &Publisher{Broker: b, Topic: topic}, "m")
-	const wait = 2200 * time.Millisecond
+	const wait = 2*ackTimeout + 200*time.Millisecond
 	j := newJournal()
-	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: time.Second}
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: ackTimeout}
 	r := run(t, j, s, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if d.Attempt == 1 {
 			return settle.RetryAfter(wait, errFault)
@@ -384,7 +387,7 @@ func TestAckTimeoutTakesNothingUnseen(t *testing.T) {
 	options := settle.Options{Workers: 2, Prefetch: 64, MaxAttempts: 1, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	j := newJournal()
-	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: 4 * time.Second}
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: ackTimeout}
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome {
 		time.Sleep(200 * time.Millisecond) // at work: thirty one after another take longer than AckTimeout
 		return settle.Ack()
