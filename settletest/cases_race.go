@@ -1,8 +1,11 @@
 package settletest
 
 import (
+	"context"
 	"math/rand/v2"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -118,25 +121,59 @@ func caseOneSettlement(c *trial) {
 	}
 }
 
+// maxEchoes is how often the case of two consumers begins anew: see [Fixture.Echoes].
+const maxEchoes = 2
+
 func caseTwoConsumers(c *trial) {
 	spec := c.counted()
 	spec.Delay = c.fixture.Delay
-	c.open(spec)
-	c.needs(c.queue.Second != nil, "Second")
-	all := names(150)
-	c.publish(all...)
-	fates, dead := c.fates(all)
-	first := c.serve(setup{options: c.options(4), handler: c.work(fates)})
-	second := c.serve(setup{source: c.queue.Second, options: c.options(4), handler: c.work(fates)})
-	c.await(func() bool { return c.endedOf(all) >= len(all)/2 }, "half of the messages have not ended")
-	first.stop()
-	c.await(func() bool { return c.journal.allEnded(all) }, "not every message has ended; the first consumer has stopped")
-	second.stop()
-	c.exactly(fates)
-	if spec.DeadLetter {
-		c.deadLetters(dead...)
+	for echoes := 0; ; echoes++ {
+		c.open(spec)
+		c.needs(c.queue.Second != nil, "Second")
+		all := names(150)
+		c.publish(all...)
+		fates, dead := c.fates(all)
+		var seen retries
+		first := c.serve(setup{options: c.options(4), handler: seen.by(1, c.work(fates))})
+		second := c.serve(setup{source: c.queue.Second, options: c.options(4), handler: seen.by(2, c.work(fates))})
+		c.await(func() bool { return c.endedOf(all) >= len(all)/2 }, "half of the messages have not ended")
+		first.stop()
+		c.await(func() bool { return c.journal.allEnded(all) }, "not every message has ended; the first consumer has stopped")
+		second.stop()
+		if name := seen.echo.Load(); name != nil && c.fixture.Echoes && echoes < maxEchoes {
+			c.Logf("one retry of message %q came to both consumers; the case begins anew%s", *name, c.journal.storyOf(*name))
+			continue
+		}
+		c.exactly(fates)
+		if spec.DeadLetter {
+			c.deadLetters(dead...)
+		}
+		c.remains(0)
+		return
 	}
-	c.remains(0)
+}
+
+// retries keeps which consumer had which retry.
+type retries struct {
+	had  sync.Map               // retry: the consumer that had it first
+	echo atomic.Pointer[string] // a message of which one retry came to two consumers
+}
+
+type retry struct {
+	name    string
+	attempt int
+}
+
+// by is the handler h of one consumer.
+func (r *retries) by(consumer int, h settle.Handler) settle.Handler {
+	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+		if name := nameOf(d.Body); d.Attempt > 1 {
+			if first, _ := r.had.LoadOrStore(retry{name, d.Attempt}, consumer); first != consumer {
+				r.echo.Store(&name)
+			}
+		}
+		return h(ctx, d)
+	}
 }
 
 // caseGoroutines goes through all that a session can see; what it left behind

@@ -35,6 +35,10 @@ type Fixture struct {
 	// does not exist, and a gap without a reason, fail.
 	Gaps map[Rule]string
 
+	// Echoes says that the broker now and then sends one retry to two consumers, which no source can prevent. If
+	// that happens in the case of [RuleTwoConsumers], the case logs it and begins anew, twice at most.
+	Echoes bool
+
 	// Deadline is how long the suite waits for a thing that must happen, such as
 	// a message that must come again. It bounds failures; a case that passes never
 	// waits for it. It should be far above what the broker needs. Default 15 s.
