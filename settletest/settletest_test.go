@@ -2,6 +2,7 @@ package settletest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -266,4 +267,45 @@ func TestADelayThatIsOverBeforeTheDrainBreaksNoRule(t *testing.T) {
 	}
 	r := recordRun(t, slow.fixture(t, patient), RuleDrainHolds)[RuleDrainHolds]
 	assert.False(t, r.Failed(), r.failures())
+}
+
+// A broker that sends one retry to two consumers is borne with if its fixture says so, and not for ever.
+func TestEchoesAreBorneWithTwice(t *testing.T) {
+	// echoing makes a queue whose two consumers each get every message, as a second attempt.
+	echoing := func(t testing.TB, spec Spec) *Queue {
+		var both sync.WaitGroup
+		both.Add(2)
+		f := mutant{verdict: func(m *mutated, _ *settle.Settlement) { // neither is done before the other has begun
+			if !m.once.Swap(true) {
+				both.Done()
+			}
+			both.Wait()
+		}}.fixture(t, patient)
+		q, other := f.New(t, spec), f.New(t, spec)
+		q.Second = other.Source
+		q.Publish = func(ctx context.Context, msgs ...settle.Message) (err error) {
+			for _, m := range msgs {
+				err = errors.Join(err, q.PublishAttempt(ctx, 2, m), other.PublishAttempt(ctx, 2, m))
+			}
+			return err
+		}
+		return q
+	}
+	for _, c := range []struct {
+		said   bool
+		echoes int // in so many queues
+		broken bool
+	}{{false, 1, true}, {true, 2, false}, {true, 3, true}} {
+		good, made := mutant{}.fixture(t, patient), 0
+		f := good
+		f.Echoes = c.said
+		f.New = func(t testing.TB, spec Spec) *Queue {
+			if made++; made <= c.echoes {
+				return echoing(t, spec)
+			}
+			return good.New(t, spec)
+		}
+		r := recordRun(t, f, RuleTwoConsumers)[RuleTwoConsumers]
+		assert.Equal(t, c.broken, r.Failed(), "%+v: %s", c, r.failures())
+	}
 }
