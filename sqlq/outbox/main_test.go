@@ -51,6 +51,9 @@ const (
 	inMariaDB  = sqltest.MariaDB
 )
 
+// lease is for a test that waits for what is parked and counts tries: longer than a busy machine keeps a relay from its work.
+const lease = 2 * time.Second
+
 // eachStore runs a test on a database of one writer and on one of several; in make test-all on every kind.
 func eachStore(t *testing.T, test func(t *testing.T, s store)) {
 	kinds := []string{inSQLite, inPostgres}

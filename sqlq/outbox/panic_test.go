@@ -33,7 +33,7 @@ func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
 	require.NoError(t, box.CreateTable(t.Context()))
 	p := careless{new(script)}
 	db.record(t, box, settle.Message{To: "orders", Key: "a", Body: []byte("a")}, settle.Message{To: "orders", Body: []byte("odd")}, settle.Message{To: "orders", Key: "b", Body: []byte("b")})
-	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Lease: 100 * time.Millisecond, MaxSends: 2})
+	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
 	assert.ElementsMatch(t, []string{"a", "b"}, bodies(p.await(t, 2)))
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	aside, err := box.SetAside(t.Context(), 1)
@@ -88,7 +88,7 @@ func TestAPublisherThatPanicsWithAll(t *testing.T) {
 	require.NoError(t, box.CreateTable(t.Context()))
 	db.record(t, box, settle.Message{To: "orders", Body: []byte("a")})
 	p := vain{new(script)}
-	start(t, &outbox.Relay{Box: box, Publisher: p, Lease: 100 * time.Millisecond, MaxSends: 2})
+	start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 2})
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	assert.Len(t, p.copies(), 2)
 }

@@ -224,7 +224,6 @@ func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
 			}
 			return nil
 		}}
-		const lease = 500 * time.Millisecond // longer than a busy machine keeps a relay from its work
 		stop := start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 3})
 		got := p.await(t, 11)
 		awaitCounts(t, box, outbox.Counts{Waiting: 11, SetAside: 1})
@@ -263,7 +262,7 @@ func TestOneDestinationThatDoesNotAnswerIsInNobodysWay(t *testing.T) {
 					}
 					return nil
 				}}
-				start(t, &outbox.Relay{Box: box, Publisher: p, Lease: 2 * time.Second, MaxSends: 1})
+				start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 1})
 				p.await(t, 20)
 				assert.Empty(t, log.of(outbox.EventHeld))
 				awaitCounts(t, box, outbox.Counts{Waiting: 20, SetAside: 1})
@@ -415,7 +414,7 @@ func TestOnConfirmAConsumerHandlesWhatItGets(t *testing.T) {
 func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
-		const sends, lease = 20, 2 * time.Second
+		const sends = 20
 		var mu sync.Mutex  // guards what follows
 		var at []time.Time // when m was offered
 		refused := 0       // which of these offers was refused
