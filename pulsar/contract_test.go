@@ -46,7 +46,7 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 			return p.source(v.broker(), newName()), settle.Options{MaxAttempts: 3}
 		},
 		Gaps:     p.gaps(),
-		Echoes:   p.kind.counts(), // see echoes.go
+		Echoes:   p.kind == Shared, // see echoes.go
 		Deadline: services.Patience(15 * time.Second),
 	}
 }
