@@ -75,6 +75,15 @@ func (c *trial) endedOf(names []string) int {
 	return n
 }
 
+// awaitEnded waits until so many of the messages have ended. Many messages may take longer than
+// one deadline, if they go one by one: it ends the case only after a deadline in which none has ended.
+func (c *trial) awaitEnded(names []string, want int, missing string) {
+	c.Helper()
+	for ended := c.endedOf(names); ended < want; ended = c.endedOf(names) {
+		c.await(func() bool { return c.endedOf(names) > ended }, "%s: %d of %d have, and no other follows", missing, ended, len(names))
+	}
+}
+
 // exactly sees that each message was handled as often as its fate says, never
 // twice at once, and was ended once.
 func (c *trial) exactly(fates map[string]fate) {
@@ -110,7 +119,7 @@ func caseOneSettlement(c *trial) {
 		fates, dead := c.fates(all)
 		for _, part := range []int{len(all) / 3, len(all)} {
 			s := c.serve(setup{options: c.options(8), handler: c.work(fates)})
-			c.await(func() bool { return c.endedOf(all) >= part }, "only %d of %d messages have ended", c.endedOf(all), len(all))
+			c.awaitEnded(all, part, "not enough messages have ended")
 			s.stop()
 		}
 		c.exactly(fates)
@@ -136,9 +145,9 @@ func caseTwoConsumers(c *trial) {
 		var seen retries
 		first := c.serve(setup{options: c.options(4), handler: seen.by(1, c.work(fates))})
 		second := c.serve(setup{source: c.queue.Second, options: c.options(4), handler: seen.by(2, c.work(fates))})
-		c.await(func() bool { return c.endedOf(all) >= len(all)/2 }, "half of the messages have not ended")
+		c.awaitEnded(all, len(all)/2, "half of the messages have not ended")
 		first.stop()
-		c.await(func() bool { return c.journal.allEnded(all) }, "not every message has ended; the first consumer has stopped")
+		c.awaitEnded(all, len(all), "not every message has ended; the first consumer has stopped")
 		second.stop()
 		if name := seen.echo.Load(); name != nil && c.fixture.Echoes && echoes < maxEchoes {
 			c.Logf("one retry of message %q came to both consumers; the case begins anew%s", *name, c.journal.storyOf(*name))
@@ -187,11 +196,11 @@ func caseGoroutines(c *trial) {
 		fates, _ := c.fates(all)
 		c.publish(all...)
 		s := c.serve(setup{options: c.options(8), handler: c.work(fates)})
-		c.await(func() bool { return c.endedOf(all) >= len(all)/2 }, "half of the messages have not ended")
+		c.awaitEnded(all, len(all)/2, "half of the messages have not ended")
 		if c.queue.Sever != nil {
 			c.sever()
 		}
-		c.await(func() bool { return c.journal.allEnded(all) }, "not every message has ended")
+		c.awaitEnded(all, len(all), "not every message has ended")
 		s.stop()
 	}
 }
