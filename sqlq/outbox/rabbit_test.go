@@ -179,17 +179,24 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 		}
 		// The writers keep near the consumers. A record that waits longer than the relay's pause is sent again and again, and on
 		// a busy machine the queue would hold little else than such copies.
-		const writers, ahead = 4, 1000
+		const writers = 4
+		ahead := s.some(1000)
+		var turn sync.Mutex // they wait in turn: else one may lose all room to the others, until its deadline
 		var written atomic.Int64
-		near := func() bool { return int(written.Load())-l.log.count(outbox.EventMarked) < ahead }
+		room := func(n int64) bool {
+			turn.Lock()
+			defer turn.Unlock()
+			defer written.Add(n)
+			near := func() bool { return int(written.Load())-l.log.count(outbox.EventMarked) < ahead }
+			return assert.Eventually(t, near, sqltest.Deadline, 20*time.Millisecond, "the consumers stand still")
+		}
 		var writing sync.WaitGroup
 		for w := range writers {
 			writing.Go(func() {
 				for n := w * records / writers; n < (w+1)*records/writers; n += 50 {
-					if !assert.Eventually(t, near, sqltest.Deadline, 20*time.Millisecond, "the consumers stand still") {
+					if !room(50) {
 						return
 					}
-					written.Add(50)
 					tx, err := begin()
 					if !assert.NoError(t, err) {
 						return
