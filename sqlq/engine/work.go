@@ -78,7 +78,7 @@ type job struct {
 
 // begin marks the rows of a batch as in settlement and returns them. The others
 // of the batch get their errors; lost are those that a renewal has found lost, each of them
-// once. It waits for a renewal that has one of them.
+// once. It waits for a renewal that has one of them, and for no second.
 func (w *work) begin(ctx context.Context, sess *core, batch []settle.Settlement) (jobs []job, lost []*row) {
 	jobs = make([]job, 0, len(batch))
 	w.mu.Lock()
@@ -92,9 +92,10 @@ func (w *work) begin(ctx context.Context, sess *core, batch []settle.Settlement)
 		}
 		s.Err = nil
 		for r.state == rowRenewing && s.Err == nil {
-			r.wanted = true
+			// The next renewal may begin before we wake. It has to leave all the rest alone: else we wait anew for each row.
+			want(sess, batch[i:], true)
 			s.Err = w.wait(ctx)
-			r.wanted = false
+			want(sess, batch[i:], false)
 		}
 		switch {
 		case s.Err != nil:
@@ -114,6 +115,15 @@ func (w *work) begin(ctx context.Context, sess *core, batch []settle.Settlement)
 		}
 	}
 	return jobs, lost
+}
+
+// want notes of the rows of a batch whether a settlement waits for them. The caller holds the mu of the session's work.
+func want(sess *core, batch []settle.Settlement, wanted bool) {
+	for i := range batch {
+		if r, ok := batch[i].Delivery.Native.(*row); ok && r.sess == sess {
+			r.wanted = wanted
+		}
+	}
 }
 
 // wait waits for the renewal under way. The caller holds mu, which is free meanwhile.
