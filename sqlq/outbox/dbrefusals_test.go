@@ -157,6 +157,19 @@ func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
 	})
 }
 
+// A consumer's mark that has waited for a lock in the side table is made in the record itself once that is free.
+// A trigger stands for the lock, so that it ends at just that moment.
+func TestAMarkOfAConsumerOutlastsALockInTheSideTable(t *testing.T) {
+	db, box, log := standard(t, newStore(t, inMySQL))
+	d := sentOne(t, db, box)
+	db.refuse(t, "outbox_relay", "DELETE", "OLD.state <> 'done'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
+	handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
+	assert.Equal(t, settle.Ack(), handler(context.Background(), d))
+	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox WHERE processed_at IS NULL"))
+	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox_relay"))
+	assert.NotContains(t, log.log(), "refuses the mark")
+}
+
 // In a transaction of the handler's own a mark that was swallowed is an error, and not that of a copy which was faster.
 func TestASwallowedMarkIsNoCopy(t *testing.T) {
 	for kind, raise := range map[string]sqltest.Raise{inSQLite: {Do: "RAISE(IGNORE)"}, inPostgres: {Do: "RETURN NULL"}} {

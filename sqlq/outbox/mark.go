@@ -173,6 +173,11 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 	if again != nil || touched == 0 {
 		return nil, b.explain("marking a record", beside)
 	}
+	if err != nil && !b.lasts(err) { // it may have waited for a lock on the row in the side table, as the relay has them, and that is free now
+		if touched, err := b.end(ctx, t.mark[end], value, cause); err == nil && touched > 0 {
+			return nil, nil
+		}
+	}
 	return beside, nil
 }
 

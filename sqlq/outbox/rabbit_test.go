@@ -95,10 +95,13 @@ func (l *line) record(t *testing.T, from, to int) {
 	}
 }
 
+// maxPause brings a record whose mark has failed again before a test of the long run gives up on it.
+const maxPause = time.Minute
+
 // relay starts a relay in this process.
 func (l *line) relay(t *testing.T, b *rabbit.Broker) (stop func()) {
 	t.Helper()
-	return start(t, &outbox.Relay{Box: l.box, Publisher: &rabbit.Publisher{Broker: b}, Lease: time.Second})
+	return start(t, &outbox.Relay{Box: l.box, Publisher: &rabbit.Publisher{Broker: b}, Lease: time.Second, MaxPause: maxPause})
 }
 
 // consume starts a consumer whose handler writes down what it got.
@@ -130,9 +133,11 @@ func handle(db *database, after func()) settle.Handler {
 func (l *line) allMarked(t *testing.T, n int) {
 	t.Helper()
 	count := func(sql string) int { return sqltest.One[int](t, l.db.Database(), sql) }
+	// On a busy MySQL a mark may wait too long for a lock, time and again. Then it is kept in the side table.
+	const beside = "(SELECT count(*) FROM outbox_relay WHERE state = 'done')"
 	marked := 0
 	for since := time.Now(); marked < n; time.Sleep(sqltest.Recount(n - marked)) {
-		if now := count("SELECT count(*) FROM outbox WHERE processed_at IS NOT NULL"); now > marked {
+		if now := count("SELECT count(*) + " + beside + " FROM outbox WHERE processed_at IS NOT NULL"); now > marked {
 			marked, since = now, time.Now()
 		}
 		if time.Since(since) > sqltest.Deadline {
@@ -141,8 +146,9 @@ func (l *line) allMarked(t *testing.T, n int) {
 		}
 	}
 	assert.Equal(t, n, count("SELECT count(*) FROM outbox"))
-	assert.Equal(t, n, count("SELECT count(*) FROM marks"), "no record is marked twice")
-	assert.Equal(t, n, count("SELECT count(DISTINCT id) FROM marks"))
+	assert.Equal(t, n, count("SELECT count(*) + "+beside+" FROM marks"), "no record is marked twice")
+	assert.Equal(t, n, count("SELECT count(DISTINCT id) + "+beside+" FROM marks"))
+	assert.LessOrEqual(t, count("SELECT "+beside), n/100, "hardly any mark is in the side table alone")
 	assert.Equal(t, n, count("SELECT count(DISTINCT id) FROM handled"), "every record was handled")
 	awaitCounts(t, l.box, outbox.Counts{})
 }
@@ -163,7 +169,7 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 		}
 		l.relay(t, newBroker(t, l.server))
 		p := &rabbit.Publisher{Broker: newBroker(t, l.server)}
-		start(t, &outbox.Relay{Box: second, Publisher: publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+		start(t, &outbox.Relay{Box: second, MaxPause: maxPause, Publisher: publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
 			_ = p.Publish(ctx, msgs[0]) // a copy that races with the one that counts
 			return p.Publish(ctx, msgs...)
 		})})
