@@ -259,7 +259,7 @@ func caseStop(c *trial) {
 	if got := s.returned(s.receiveAside(ctx, 4), "it was called after Stop"); len(got) > 0 {
 		c.fail("Receive brought %q after Stop", nameOf(got[0].Body))
 	}
-	if err := s.outcome(d, settle.ActionAck); err != nil {
+	if err := s.insist(verdict(d, settle.ActionAck))[0].Err; err != nil {
 		c.fail("a delivery in work did not settle after Stop: %v", err)
 	}
 	s.close()

@@ -85,7 +85,7 @@ func (c *trial) severedSettle() {
 	c.remains(1)
 	s = c.session()
 	d = s.receive(1)[0]
-	if err := s.outcome(d, settle.ActionAck); err != nil {
+	if err := s.insist(verdict(d, settle.ActionAck))[0].Err; err != nil {
 		c.fail("the message that came again was not settled: %v", err)
 	}
 	s.end()

@@ -2,6 +2,8 @@ package settletest
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -126,10 +128,31 @@ func (s *session) settleAll(batch ...settle.Settlement) []settle.Settlement {
 	return batch
 }
 
-// settle is settleAll if every settlement must succeed.
+// insist is settleAll, and asks again until the deadline for each settlement whose error may pass, as that of a slow server does.
+func (s *session) insist(batch ...settle.Settlement) []settle.Settlement {
+	s.c.Helper()
+	s.settleAll(batch...)
+	s.c.within(func() bool {
+		for i := range batch {
+			if mayPass(batch[i].Err) {
+				s.settleAll(batch[i : i+1]...)
+			}
+		}
+		return !slices.ContainsFunc(batch, func(one settle.Settlement) bool { return mayPass(one.Err) })
+	})
+	return batch
+}
+
+// mayPass reports whether a settlement has failed for no reason of its own, and its delivery is still with the session.
+func mayPass(err error) bool {
+	over := isLost(err) || errors.Is(err, settle.ErrCancelled) || settle.IsPermanent(err)
+	return err != nil && !over && !settle.IsRefused(err) && !errors.Is(err, errUnset)
+}
+
+// settle is insist if every settlement must succeed.
 func (s *session) settle(batch ...settle.Settlement) {
 	s.c.Helper()
-	for i, done := range s.settleAll(batch...) {
+	for i, done := range s.insist(batch...) {
 		if done.Err != nil {
 			s.c.halt("settlement %d of %d failed, the %v of %q: %v", i+1, len(batch), done.Verdict.Action, nameOf(done.Delivery.Body), done.Err)
 		}

@@ -269,6 +269,24 @@ func TestADelayThatIsOverBeforeTheDrainBreaksNoRule(t *testing.T) {
 	assert.False(t, r.Failed(), r.failures())
 }
 
+// The contract lets a settlement fail and be asked for again. A source that does so with each breaks no rule.
+func TestASettlementThatTakesTwoTriesBreaksNoRule(t *testing.T) {
+	var tried sync.Map
+	slow := mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
+		for i := range batch {
+			if _, again := tried.LoadOrStore(batch[i].Delivery, true); again {
+				m.Consumer.Settle(ctx, batch[i:i+1])
+			} else {
+				batch[i].Err = errors.New("it took too long")
+			}
+		}
+	}}
+	for _, rule := range []Rule{RuleSettleEach, RuleReceiveRoom} {
+		r := recordRun(t, slow.fixture(t, patient), rule)[rule]
+		assert.False(t, r.Failed(), r.failures())
+	}
+}
+
 // A broker that sends one retry to two consumers is borne with if its fixture says so, and not for ever.
 func TestEchoesAreBorneWithTwice(t *testing.T) {
 	// echoing makes a queue whose two consumers each get every message, as a second attempt.
