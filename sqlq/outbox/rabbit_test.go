@@ -148,7 +148,11 @@ func (l *line) allMarked(t *testing.T, n int) {
 	assert.Equal(t, n, count("SELECT count(*) FROM outbox"))
 	assert.Equal(t, n, count("SELECT count(*) + "+beside+" FROM marks"), "no record is marked twice")
 	assert.Equal(t, n, count("SELECT count(DISTINCT id) + "+beside+" FROM marks"))
-	assert.LessOrEqual(t, count("SELECT "+beside), n/100, "hardly any mark is in the side table alone")
+	most := 0
+	if l.db.kind == inMySQL || l.db.kind == inMariaDB {
+		most = n / 100
+	}
+	assert.LessOrEqual(t, count("SELECT "+beside), most, "marks in the side table alone")
 	assert.Equal(t, n, count("SELECT count(DISTINCT id) FROM handled"), "every record was handled")
 	awaitCounts(t, l.box, outbox.Counts{})
 }

@@ -62,7 +62,9 @@ func (v *voice) tell(level slog.Level, what string, n int, one string, err error
 	if one != "" {
 		attrs = append(attrs, slog.Int("records", count), slog.String("record", one))
 	}
-	attrs = append(attrs, slog.Any("error", err))
+	if err != nil {
+		attrs = append(attrs, slog.Any("error", err))
+	}
 	var p *settle.PanicError
 	if errors.As(err, &p) {
 		attrs = append(attrs, slog.String("stack", string(p.Stack)))
