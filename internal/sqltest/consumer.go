@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // Deadline bounds what must happen; no test that passes waits for it.
@@ -132,13 +134,38 @@ func Nothing(t testing.TB, c settle.Consumer, why string) {
 	require.Zero(t, n, why)
 }
 
-// Settle settles one delivery and returns its error.
+// Settle is SettleAll for one delivery.
 func Settle(c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
 	return SettleAll(c, v, d)[0]
 }
 
-// SettleAll settles deliveries in one call and returns their errors.
+// SettleAll settles deliveries and returns their errors. On a busy machine any statement may take so long that it is cut off as
+// one that waits for a lock. Such a settlement is asked for again until Deadline, as the runtime would.
 func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
+	errs := SettleOnce(c, v, ds...)
+	for end := time.Now().Add(Deadline); slices.ContainsFunc(errs, waited) && time.Now().Before(end); {
+		time.Sleep(10 * time.Millisecond)
+		var again []*settle.Delivery
+		var at []int
+		for i, err := range errs {
+			if waited(err) {
+				again, at = append(again, ds[i]), append(at, i)
+			}
+		}
+		for n, err := range SettleOnce(c, v, again...) {
+			errs[at[n]] = err
+		}
+	}
+	return errs
+}
+
+// waited reports whether a settlement has waited in vain, and its row is still in work.
+func waited(err error) bool {
+	return (errors.Is(err, engine.ErrWaited) || errors.Is(err, engine.ErrForeign)) && !settle.IsRefused(err) && !errors.Is(err, settle.ErrLeaseLost)
+}
+
+// SettleOnce settles deliveries in one call and returns their errors. It is for tests in which somebody does hold a lock.
+func SettleOnce(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
 	ctx, cancel := context.WithTimeout(context.Background(), Deadline)
 	defer cancel()
 	batch := make([]settle.Settlement, len(ds))

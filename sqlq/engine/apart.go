@@ -21,7 +21,7 @@ func (db *Database) Answered(err error) bool {
 
 // answer is [Dialect.Answer], also for what was ended because it waited.
 func (db *Database) answer(err error) (Answer, string) {
-	if errors.Is(err, errWaited) {
+	if errors.Is(err, ErrWaited) {
 		return Away, "a lock that somebody else has, or a trigger that takes long"
 	}
 	return db.Dialect.Answer(err)

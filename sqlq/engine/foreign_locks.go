@@ -17,9 +17,9 @@ import (
 // ErrForeign says that a row on lease could not be written to. It may pass.
 var ErrForeign = errors.New("somebody else has the row locked, or what goes with it")
 
-// errWaited says that a statement was ended because it took long, most likely to wait for a lock on something else than a row
+// ErrWaited says that a statement was ended because it took long, most likely to wait for a lock on something else than a row
 // of the queue: one that refers to it, or what a trigger writes to. Others may go without that row.
-var errWaited = errors.New("it waited too long, as for something that somebody else has locked")
+var ErrWaited = errors.New("it waited too long, as for something that somebody else has locked")
 
 // briefly does something that may wait for a lock of somebody else's, and ends it when there is still time to go on without that.
 func (s *settler) briefly(ctx context.Context, most time.Duration, do func(context.Context) error) error {
@@ -30,7 +30,7 @@ func (s *settler) briefly(ctx context.Context, most time.Duration, do func(conte
 	defer cancel()
 	err := do(brief)
 	if err != nil && brief.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%w: %w", errWaited, err)
+		return fmt.Errorf("%w: %w", ErrWaited, err)
 	}
 	return err
 }
@@ -59,7 +59,7 @@ func afterwards(ctx context.Context) (context.Context, context.CancelFunc) {
 // waited reports whether a statement ended with err because of a lock of somebody else's.
 func (s *core) waited(err error) bool {
 	d, ok := s.queue.db.Dialect.(Server)
-	return errors.Is(err, errWaited) || ok && d.Waited(err)
+	return errors.Is(err, ErrWaited) || ok && d.Waited(err)
 }
 
 // held is what became of the rows of a statement that passes over those that are locked.

@@ -89,7 +89,7 @@ func (s *claims) usual(ctx context.Context, n int, in scope) ([]*row, error) {
 }
 
 // tryClaim claims by the session's form. Whether a claim that has failed was committed after all does not matter here: such rows are seen as taken.
-// One that takes long ends with errWaited.
+// One that takes long ends with ErrWaited.
 func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) {
 	most := partTime
 	if !in.alone {
@@ -102,7 +102,7 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 		err = u.error
 	}
 	if err != nil && ctx.Err() == nil && s.waited(err) && (!s.queue.db.Answered(err) || time.Since(began) >= most) { // sooner, a trigger may have said the same
-		err = fmt.Errorf("%w: %w", errWaited, err)
+		err = fmt.Errorf("%w: %w", ErrWaited, err)
 	}
 	return rows, err
 }
@@ -147,7 +147,7 @@ func (s *claims) isolate(ctx context.Context, n int, in scope, cause error) ([]*
 	switch {
 	case len(v.bad) > 0 && err == nil:
 		s.slow.Store(0)
-	case errors.Is(cause, errWaited) && (s.rules.joins || len(rows) == 0): // else it may be one that was not tried
+	case errors.Is(cause, ErrWaited) && (s.rules.joins || len(rows) == 0): // else it may be one that was not tried
 		s.slow.Add(1)
 	}
 	return rows, err
@@ -203,7 +203,7 @@ func (v *isolation) try(ctx context.Context, ids []any) error {
 	}
 	most := min(len(ids), v.n-len(v.rows))
 	rows, err := s.tryClaim(ctx, most, in)
-	if errors.Is(err, errWaited) {
+	if errors.Is(err, ErrWaited) {
 		if len(ids) == 1 && v.waits.IsZero() {
 			v.waits = time.Now()
 		}
@@ -298,7 +298,7 @@ func (s *claims) stepOver(ctx context.Context, id any, why error, mustWrite bool
 	call, cancel := s.patient(timed(ctx, claimTime))
 	defer cancel()
 	in, err := s.these([]any{id})
-	if waited := errors.Is(why, errWaited); err == nil && (mustWrite || !waited) { // else it would wait again
+	if waited := errors.Is(why, ErrWaited); err == nil && (mustWrite || !waited) { // else it would wait again
 		err = s.run.run(call, func(ex Execer) (err error) {
 			vs := s.values()
 			vs.id, vs.limit, vs.scan, vs.among, vs.delay = id, 1, 64, in.ids, micros(pause)

@@ -51,7 +51,7 @@ func (f *rowLock) refused(ctx context.Context, pin *pinned, todo []*job, open bo
 			return
 		default:
 			told, failed := f.putOff(ctx, pin, j, err)
-			if errors.Is(failed, errOver) || failed != nil && s.away(failed) && errors.Is(first, errWaited) {
+			if errors.Is(failed, errOver) || failed != nil && s.away(failed) && errors.Is(first, ErrWaited) {
 				f.keep(ctx, pin, first, failed, held)
 				return
 			}
@@ -73,7 +73,7 @@ func (f *rowLock) keep(ctx context.Context, pin *pinned, first, why error, todo 
 	s := f.s
 	back, cancel := afterwards(ctx)
 	defer cancel()
-	if !errors.Is(first, errWaited) || pin.tx.Batch(back, []Step{{SQL: s.texts.rollbackTo}}) != nil {
+	if !errors.Is(first, ErrWaited) || pin.tx.Batch(back, []Step{{SQL: s.texts.rollbackTo}}) != nil {
 		f.broken(ctx, pin, why, todo)
 		return
 	}
@@ -174,7 +174,7 @@ func (f *rowLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 func (f *rowLock) putOffUndone(ctx context.Context, pin *pinned, j *job, why error) {
 	s, one := f.s, []*job{j}
 	told, failed := f.putOff(ctx, pin, j, why)
-	if errors.Is(failed, errWaited) && !errors.Is(failed, errOver) {
+	if errors.Is(failed, ErrWaited) && !errors.Is(failed, errOver) {
 		j.row.owed = why
 		s.quarantine.forget(j.row.id)
 		s.fail(one, failed)

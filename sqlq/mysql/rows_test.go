@@ -149,7 +149,7 @@ func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 		require.NoError(t, err)
 		var id int
 		require.NoError(t, tx.QueryRowContext(t.Context(), "SELECT id FROM jobs WHERE id = ? FOR UPDATE", ds[1].ID).Scan(&id))
-		errs := sqltest.SettleAll(c, ack, ds...)
+		errs := sqltest.SettleOnce(c, ack, ds...)
 		require.ErrorContains(t, errs[1], "somebody else has the row locked")
 		for i, d := range ds { // a statement that was cut off may still be at its end
 			if i != 1 && errs[i] != nil {

@@ -52,7 +52,7 @@ func inWorkOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c settle.Consum
 // A row that somebody else has locked keeps no other from being settled, and is settled once it is free.
 func TestARowThatSomebodyElseHasLockedWaitsAlone(t *testing.T) {
 	db, c, ds, _, foreign := inWork(t, 8, time.Minute)
-	for i, err := range sqltest.SettleAll(c, ack, ds...) {
+	for i, err := range sqltest.SettleOnce(c, ack, ds...) {
 		if i == 2 {
 			require.ErrorContains(t, err, "somebody else")
 			require.False(t, errors.Is(err, settle.ErrLeaseLost) || settle.IsPermanent(err), "%v", err)
@@ -60,7 +60,7 @@ func TestARowThatSomebodyElseHasLockedWaitsAlone(t *testing.T) {
 		}
 		require.NoError(t, err, i)
 	}
-	require.Error(t, sqltest.Settle(c, ds[2], ack), "alone it does not wait for ever either")
+	require.Error(t, sqltest.SettleOnce(c, ack, ds[2])[0], "alone it does not wait for ever either")
 	require.NoError(t, foreign.Rollback(t.Context()))
 	require.NoError(t, sqltest.Settle(c, ds[2], ack))
 	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
@@ -228,13 +228,26 @@ func TestASlowRenewalLosesNoLease(t *testing.T) {
 func TestASlowSettlementIsNoLostLease(t *testing.T) {
 	s, c, ds, lost := slowly(t, time.Minute)
 	s.next.Store(true)
-	for _, err := range sqltest.SettleAll(c, ack, ds...) {
+	for _, err := range sqltest.SettleOnce(c, ack, ds...) {
 		require.ErrorContains(t, err, "somebody else")
 	}
 	require.NoError(t, (<-s.commits)())
 	for _, err := range sqltest.SettleAll(c, ack, ds...) {
 		require.NoError(t, err)
 	}
+	assert.Zero(t, lost.Load())
+}
+
+// A database that is slow for a while, with no lock anywhere, has a settlement cut off. It goes through when it is asked for again.
+func TestASettlementThatWasCutOffGoesThroughLater(t *testing.T) {
+	t.Parallel()
+	db, c, ds, lost, foreign := inWork(t, 4, time.Minute)
+	require.NoError(t, foreign.Rollback(t.Context()))
+	sqltest.Exec(t, &db.db, `CREATE SEQUENCE tries;
+		CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF nextval('tries') <= 3 THEN PERFORM pg_sleep(60); END IF; RETURN OLD; END $$;
+		CREATE TRIGGER linger BEFORE DELETE ON jobs FOR EACH ROW WHEN (OLD.id = 3) EXECUTE FUNCTION linger()`)
+	assert.Equal(t, make([]error, 4), sqltest.SettleAll(c, ack, ds...))
+	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 	assert.Zero(t, lost.Load())
 }
 
@@ -280,7 +293,7 @@ func TestWhatWaitsForALockLosesNothing(t *testing.T) {
 			require.NoError(t, err)
 			_, err = foreign.Exec(t.Context(), "SELECT FROM stats FOR UPDATE")
 			require.NoError(t, err)
-			assert.Error(t, sqltest.Settle(consumer, d, c.verdict))
+			assert.Error(t, sqltest.SettleOnce(consumer, c.verdict, d)[0])
 			require.NoError(t, foreign.Rollback(t.Context()))
 			require.NoError(t, sqltest.Settle(consumer, d, c.verdict))
 			assert.Equal(t, c.left, sqltest.One[string](t, &db.db, "SELECT concat_ws(' ', queue, attempt, coalesce(cause, '')) FROM jobs"))
