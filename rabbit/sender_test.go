@@ -143,23 +143,22 @@ func TestCallerKeepsTheBody(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), nil)
+	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // the connection has to outlive the silence
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	drain(t, raw, queue, 1)
 
-	line.Blackhole()
-	pipe := stuck(t, p)
+	written := len(stuck(t, p, line.Blackhole).window)
 	line.Restore()
-	for range len(pipe.window) {
+	for range written {
 		got := drain(t, raw, queue, 1)[0].Body
 		assert.Len(t, got, 12<<20)
-		assert.Zero(t, bytes.Count(got, []byte("b")))
+		assert.Zero(t, bytes.Count(got, []byte{0}))
 	}
 }
 
-// stuck publishes more than the sockets hold, gives up, and changes the bodies.
-func stuck(t testing.TB, p *Publisher) *pipe {
+// stuck silences the line, publishes more than the sockets hold, gives up, and sets the bodies to zeros.
+func stuck(t testing.TB, p *Publisher, silence func()) *pipe {
 	t.Helper()
 	pipe, ok := p.sender.pipes.current()
 	require.True(t, ok)
@@ -168,33 +167,43 @@ func stuck(t testing.TB, p *Publisher) *pipe {
 	for i := range msgs {
 		msgs[i].Body = bytes.Repeat([]byte("a"), large)
 	}
+	silence()
 	require.ErrorIs(t, p.Publish(for100ms(t), msgs...), context.DeadlineExceeded)
 	require.Less(t, len(pipe.window), len(msgs), "a write is stuck")
 	for i := range msgs {
-		for j := range msgs[i].Body {
-			msgs[i].Body[j] = 'b'
-		}
+		clear(msgs[i].Body)
 	}
 	return pipe
 }
 
-// A write that is stuck in the socket holds no caller past its deadline, and
-// not the broker's Close; the heartbeat ends the connection.
+// A write that is stuck in the socket holds no caller past its deadline, and not the broker's Close.
 func TestStuckWrite(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Second })
+	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // so that it is not the heartbeat that lets them go
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	other := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	require.NoError(t, other.Publish(within(t), settle.Message{}))
-	conn, _ := b.publishing.conns.current()
 
-	line.Blackhole()
-	pipe := stuck(t, p)
+	stuck(t, p, line.Blackhole)
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	require.ErrorIs(t, other.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
+	// The broker's Close at the end of the test has a stuck write to end.
+}
+
+// The heartbeat ends a connection in which a write is stuck.
+func TestStuckWriteEndsByHeartbeat(t *testing.T) {
+	server := services.URL(t, services.Rabbit)
+	queue, _ := rawQueue(t, server, nil)
+	line := faults.Proxy(t, server)
+	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = 4 * time.Second })
+	p := &Publisher{Broker: b, RoutingKey: queue}
+	require.NoError(t, p.Publish(within(t), settle.Message{}))
+	conn, _ := b.publishing.conns.current()
+
+	pipe := stuck(t, p, line.Blackhole)
 	const stuckInIt = " is taken for dead, though a write is stuck in it"
 	select {
 	case <-conn.done:
@@ -209,10 +218,6 @@ func TestStuckWrite(t *testing.T) {
 	line.Sever()
 	line.Restore()
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-
-	line.Blackhole()
-	stuck(t, p)
-	// The broker's Close at the end of the test has a stuck write to end.
 }
 
 // An alarm: callers get ErrBlocked at their deadline, one who waits gets his
