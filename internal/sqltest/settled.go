@@ -55,7 +55,11 @@ func (b *Books) Settle(d *settle.Delivery, err error) {
 	case errors.As(err, &r):
 		b.refused[d.ID] = r
 	case err != nil:
-		b.other[d.ID] = err
+		if before := b.other[d.ID]; before == nil || waited(before) {
+			b.other[d.ID] = err
+		}
+	case waited(b.other[d.ID]): // it went through when it was asked for again
+		delete(b.other, d.ID)
 	}
 }
 
@@ -73,7 +77,7 @@ func (b *Books) Handled() map[string]int {
 	return maps.Clone(b.handled)
 }
 
-// Others returns the errors that were no refusal, by message.
+// Others returns the errors that were no refusal, by message. A wait in vain is none once the settlement has gone through.
 func (b *Books) Others() map[string]error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
