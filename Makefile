@@ -15,7 +15,8 @@ TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 
 # The packages that take longest with every test. test-all begins with them, so that none of them runs alone at the end.
-LONG_PKGS = ./pulsar ./rabbit ./examples/internal/soak ./sqlq/mysql ./sqlq/postgres ./sqlq/outbox ./sqlq/inbox ./cmd/settle ./sqlq/sqlite
+# Three run at once: two of them keep two cores busy, and more only make each test slower.
+LONG_PKGS = ./sqlq/mysql ./rabbit ./examples/internal/soak ./pulsar ./sqlq/postgres ./sqlq/outbox ./sqlq/inbox ./cmd/settle ./sqlq/sqlite
 
 # What make bench starts, and how many rounds it measures.
 BENCH_SERVICES = rabbit postgres pgbouncer mysql mariadb pulsar
@@ -47,9 +48,9 @@ test: ## The gate: start the servers that tests need (installed at the first run
 	@SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) -- \
 		$(TESTLIST) -p 3 -timeout $(TIMEOUT) $(PKGS)
 
-test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. Two hours or so on two cores.
+test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. Over two hours on two cores.
 	@SETTLE_TEST_ALL=1 SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES) $(REST_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) $(REST_SERVICES) -- \
-		$(TESTLIST) -p 6 -timeout 180m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
+		$(TESTLIST) -p 3 -timeout 180m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
 
 services: ## Start servers, leave them running and print the variables to set: eval "$(make services)". SERVICES="rabbit mysql" names others.
 	@bash scripts/services.sh keep $(SERVICES)
