@@ -148,7 +148,7 @@ func TestCallerKeepsTheBody(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	drain(t, raw, queue, 1)
 
-	written := len(stuck(t, p, line.Blackhole).window)
+	written := len(stuck(t, p, line).window)
 	line.Restore()
 	for range written {
 		got := drain(t, raw, queue, 1)[0].Body
@@ -158,7 +158,7 @@ func TestCallerKeepsTheBody(t *testing.T) {
 }
 
 // stuck silences the line, publishes more than the sockets hold, gives up, and sets the bodies to zeros.
-func stuck(t testing.TB, p *Publisher, silence func()) *pipe {
+func stuck(t testing.TB, p *Publisher, line *faults.Line) *pipe {
 	t.Helper()
 	pipe, ok := p.sender.pipes.current()
 	require.True(t, ok)
@@ -167,7 +167,7 @@ func stuck(t testing.TB, p *Publisher, silence func()) *pipe {
 	for i := range msgs {
 		msgs[i].Body = bytes.Repeat([]byte("a"), large)
 	}
-	silence()
+	line.Blackhole()
 	require.ErrorIs(t, p.Publish(for100ms(t), msgs...), context.DeadlineExceeded)
 	require.Less(t, len(pipe.window), len(msgs), "a write is stuck")
 	for i := range msgs {
@@ -187,7 +187,7 @@ func TestStuckWrite(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	require.NoError(t, other.Publish(within(t), settle.Message{}))
 
-	stuck(t, p, line.Blackhole)
+	stuck(t, p, line)
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	require.ErrorIs(t, other.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	// The broker's Close at the end of the test has a stuck write to end.
@@ -203,7 +203,7 @@ func TestStuckWriteEndsByHeartbeat(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	conn, _ := b.publishing.conns.current()
 
-	pipe := stuck(t, p, line.Blackhole)
+	pipe := stuck(t, p, line)
 	const stuckInIt = " is taken for dead, though a write is stuck in it"
 	select {
 	case <-conn.done:

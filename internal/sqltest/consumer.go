@@ -8,7 +8,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -143,17 +142,11 @@ func Settle(c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
 // one that waits for a lock. Such a settlement is asked for again until Deadline, as the runtime would.
 func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
 	errs := SettleOnce(c, v, ds...)
-	for end := time.Now().Add(Deadline); slices.ContainsFunc(errs, waited) && time.Now().Before(end); {
-		time.Sleep(10 * time.Millisecond)
-		var again []*settle.Delivery
-		var at []int
-		for i, err := range errs {
-			if waited(err) {
-				again, at = append(again, ds[i]), append(at, i)
-			}
-		}
-		for n, err := range SettleOnce(c, v, again...) {
-			errs[at[n]] = err
+	end := time.Now().Add(Deadline)
+	for i, d := range ds {
+		for waited(errs[i]) && time.Now().Before(end) {
+			time.Sleep(10 * time.Millisecond)
+			errs[i] = SettleOnce(c, v, d)[0]
 		}
 	}
 	return errs

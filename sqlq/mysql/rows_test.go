@@ -153,12 +153,12 @@ func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 		require.ErrorContains(t, errs[1], "somebody else has the row locked")
 		for i, d := range ds { // a statement that was cut off may still be at its end
 			if i != 1 && errs[i] != nil {
-				require.Eventually(t, func() bool { return sqltest.Settle(c, d, ack) == nil }, deadline, 10*time.Millisecond, "%v", errs[i])
+				require.NoError(t, sqltest.Settle(c, d, ack), "after %v", errs[i])
 			}
 		}
 		assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM jobs"))
 		require.NoError(t, tx.Rollback())
-		require.Eventually(t, func() bool { return sqltest.Settle(c, ds[1], ack) == nil }, deadline, 10*time.Millisecond)
+		require.NoError(t, sqltest.Settle(c, ds[1], ack))
 		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM jobs"))
 	})
 }
