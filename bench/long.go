@@ -13,8 +13,6 @@ import (
 
 // This file keeps a source at work for an hour, and looks for what grows or slows down. long_places.go has the sources.
 
-var longPart = part{name: "long", byName: true, extras: longRuns()}
-
 const (
 	longRun        = time.Hour
 	longWindows    = 6
@@ -26,23 +24,20 @@ const (
 	longTrial      = 30 * time.Second
 )
 
-func longRuns() (all []extra) {
+// longParts has a part for each source, so that one can be measured and kept without the others.
+func longParts() (all []part) {
 	for _, p := range longPlaces {
-		all = append(all, extra{p.name, func(ctx context.Context, w *sheet, scale int) error {
+		measure := func(ctx context.Context, w *sheet, scale int) error {
 			q, err := p.open(ctx)
 			if q.end != nil {
 				defer q.end()
-			}
-			var none noServiceError
-			if errors.As(err, &none) {
-				fmt.Fprintf(w, "Left out: %v.\n\n", none)
-				return nil
 			}
 			if err != nil {
 				return err
 			}
 			return (&load{longQueue: q}).run(ctx, w, longRun/longWindows/time.Duration(scale))
-		}})
+		}
+		all = append(all, part{name: "long-" + p.part, set: "long", extras: []extra{{p.name, measure}}})
 	}
 	return all
 }

@@ -27,16 +27,16 @@ type longQueue struct {
 }
 
 var longPlaces = []struct {
-	name string
-	open func(context.Context) (longQueue, error)
+	part, name string
+	open       func(context.Context) (longQueue, error)
 }{
-	{"SQLite", longSQLite},
-	{"PostgreSQL", longPostgres},
-	{"MySQL", mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.long},
-	{"MariaDB", mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.long},
-	{"RabbitMQ, classic", longRabbit("classic")},
-	{"RabbitMQ, quorum", longRabbit("quorum")},
-	{"Pulsar", longPulsar},
+	{"sqlite", "SQLite", longSQLite},
+	{"postgres", "PostgreSQL", longPostgres},
+	{"mysql", "MySQL", mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.long},
+	{"mariadb", "MariaDB", mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.long},
+	{"classic", "RabbitMQ, classic", longRabbit("classic")},
+	{"quorum", "RabbitMQ, quorum", longRabbit("quorum")},
+	{"pulsar", "Pulsar", longPulsar},
 }
 
 func longSQLite(ctx context.Context) (longQueue, error) {

@@ -11,6 +11,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -32,14 +33,22 @@ func (e noServiceError) Error() string { return e.what }
 // part is a set of comparisons and other measurements that share a service.
 type part struct {
 	name string
-	// byName says that it takes hours, and runs only if -only names it.
-	byName bool
+	// set is a name that it shares with others that take long. Such a part runs only if -only names it or its set.
+	set string
 	// about says which server it is measured on, and how that is set up; nil: there is none. A
-	// noServiceError of it or of comparisons leaves the part out.
+	// noServiceError of it, of comparisons or of an extra leaves the part out.
 	about func(ctx context.Context) (string, error)
 	// comparisons returns what to compare; nil: nothing.
 	comparisons func(ctx context.Context) ([]comparison, error)
 	extras      []extra
+}
+
+// among reports whether p is one of the parts that -only names.
+func (p part) among(names ...string) bool {
+	if len(names) == 0 {
+		return p.set == ""
+	}
+	return slices.Contains(names, p.name) || slices.Contains(names, p.set)
 }
 
 // extra measures what is not a comparison of speeds.
@@ -86,17 +95,17 @@ func main() {
 func bench(ctx context.Context, only, match, alone string, rounds, scale int, out, values string) error {
 	wanted := strings.FieldsFunc(only, func(r rune) bool { return r == ',' })
 	for _, name := range wanted {
-		if !slices.ContainsFunc(parts, func(p part) bool { return p.name == name }) {
+		if !slices.ContainsFunc(parts, func(p part) bool { return p.among(name) }) {
 			return fmt.Errorf("there is no part %q", name)
 		}
 	}
 	for _, p := range parts {
-		if (len(wanted) > 0 || p.byName) && !slices.Contains(wanted, p.name) {
+		if !p.among(wanted...) {
 			continue
 		}
 		var report bytes.Buffer
 		measured, err := p.run(ctx, io.MultiWriter(os.Stdout, &report), match, alone, rounds, scale)
-		if none, ok := err.(noServiceError); ok {
+		if none, ok := errors.AsType[noServiceError](err); ok {
 			fmt.Printf("%s is left out: %v.\n\n", p.name, none)
 			continue
 		}
