@@ -74,6 +74,10 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 	if _, err := l.offer(ctx, window/2, due); err != nil {
 		return err
 	}
+	// What the warm-up has left waiting would raise the first window above the rate that is offered.
+	for end := time.Now().Add(window); l.waiting() > longBatch && time.Now().Before(end) && ctx.Err() == nil; {
+		wait(ctx, 10*time.Millisecond)
+	}
 	fmt.Fprintf(w, "Publish and take 200 bytes for %v, after %v that warm up; %d workers. %.0f messages a second are offered: %.0f %% of the %.0f that go in and out at most. "+
 		"CPU and heap are those of this process, publishers included; the heap after a collection.\n\n", window*longWindows, window/2, longWorkers, rate, 100*highLoad, highest)
 	return l.watch(ctx, w, window, due)
