@@ -23,11 +23,14 @@ type stage struct {
 
 	gather    int         // see [Traits.Gather]
 	gathering bool        // fewer than that wait for the timer
+	taken     time.Time   // when a settler last took any; kept if gather is set
 	timer     *time.Timer // nil: nothing was gathered yet
 }
 
-// gatherTime is how long after a settlement began the next waits for more deliveries, at most.
-const gatherTime = 5 * time.Millisecond
+const (
+	gatherTime = 5 * time.Millisecond // how long after a settlement began the next waits for more deliveries, at most
+	gatherGap  = time.Millisecond     // deliveries that are so far apart on average do not wait: too few would come together
+)
 
 func (s *stage) init(limit int) {
 	s.ready.L, s.space.L, s.limit = &s.mu, &s.mu, limit
@@ -98,14 +101,22 @@ func (s *stage) take(into []*Delivery) int {
 		s.space.Broadcast()
 	}
 	if s.gather > 1 && !s.closed {
-		s.gathering = true
-		if s.timer == nil {
-			s.timer = time.AfterFunc(gatherTime, s.gathered)
-		} else {
-			s.timer.Reset(gatherTime)
-		}
+		s.took(n)
 	}
 	return n
+}
+
+// took has the next deliveries wait for each other, if the n that were just taken came close together. The caller holds mu.
+func (s *stage) took(n int) {
+	now := time.Now()
+	s.gathering, s.taken = now.Sub(s.taken) < time.Duration(n)*gatherGap, now
+	switch {
+	case !s.gathering:
+	case s.timer == nil:
+		s.timer = time.AfterFunc(gatherTime, s.gathered)
+	default:
+		s.timer.Reset(gatherTime)
+	}
 }
 
 // gathered ends the wait for more.

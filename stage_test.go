@@ -32,7 +32,7 @@ func TestStage(t *testing.T) {
 	})
 }
 
-// A lone delivery is settled at once. Those right behind it go together: when there are enough, or after a moment.
+// Deliveries that come far apart are settled at once. Those that come close together go together: when there are enough, or after a moment.
 func TestSettlementsAreGathered(t *testing.T) {
 	settledAfter := func(f *fakeSource, ids ...string) int {
 		for _, id := range ids {
@@ -42,19 +42,23 @@ func TestSettlementsAreGathered(t *testing.T) {
 		return len(f.session(1).done())
 	}
 	bubble(t, Traits{Gather: 3, Settlers: 2}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
-		assert.Equal(t, 1, settledAfter(f, "a"), "a lone one")
-		assert.Equal(t, 1, settledAfter(f, "b", "c"), "too few")
-		assert.Equal(t, 4, settledAfter(f, "d"), "enough")
-		assert.Len(t, f.session(1).asked(), 2)
-		assert.Equal(t, 4, settledAfter(f, "e"))
+		assert.Equal(t, 2, settledAfter(f, "a", "b"), "a lone one, and the one that shows how close they come")
+		assert.Equal(t, 2, settledAfter(f, "c", "d"), "too few")
+		assert.Equal(t, 5, settledAfter(f, "e"), "enough")
+		assert.Len(t, f.session(1).asked(), 3)
+		assert.Equal(t, 5, settledAfter(f, "f"))
 		time.Sleep(gatherTime)
 		synctest.Wait()
-		assert.Equal(t, 5, settledAfter(f), "it has waited long enough")
-		time.Sleep(gatherTime)
-		synctest.Wait()
-		assert.Equal(t, 6, settledAfter(f, "f", "g"), "a lone one again, and one behind it")
+		assert.Equal(t, 6, settledAfter(f), "it has waited long enough")
+		assert.Equal(t, 7, settledAfter(f, "g", "h"), "it was alone, so that the next did not wait")
 		require.NoError(t, r.stop())
-		assert.Equal(t, 7, settledAfter(f), "a drain leaves none behind")
+		assert.Equal(t, 8, settledAfter(f), "a drain leaves none behind")
+	})
+	bubble(t, Traits{Gather: 3}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+		for i, id := range []string{"a", "b", "c", "d"} {
+			assert.Equal(t, i+1, settledAfter(f, id), "they are too far apart")
+			time.Sleep(gatherGap)
+		}
 	})
 	bubble(t, Traits{Gather: 3}, Options{Lane: func(*Delivery) string { return "one" }}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		assert.Equal(t, 3, settledAfter(f, "a", "b", "c"), "a lane would wait each time")
