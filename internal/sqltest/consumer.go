@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -142,11 +143,12 @@ func Settle(c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
 // one that waits for a lock. Such a settlement is asked for again until Deadline, as the runtime would.
 func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
 	errs := SettleOnce(c, v, ds...)
-	end := time.Now().Add(Deadline)
-	for i, d := range ds {
-		for waited(errs[i]) && time.Now().Before(end) {
-			time.Sleep(10 * time.Millisecond)
-			errs[i] = SettleOnce(c, v, d)[0]
+	for end := time.Now().Add(Deadline); slices.ContainsFunc(errs, waited) && time.Now().Before(end); {
+		time.Sleep(10 * time.Millisecond)
+		for i, d := range ds {
+			if waited(errs[i]) {
+				errs[i] = SettleOnce(c, v, d)[0]
+			}
 		}
 	}
 	return errs
