@@ -147,8 +147,8 @@ type Traits struct {
 	Receivers, Settlers int
 	// MaxReceive and MaxSettle bound what one call is asked for. 0 means 512.
 	MaxReceive, MaxSettle int
-	// Gather is for a source whose Settle takes too little time for groups to form meanwhile. While more than 1,000 deliveries a second are decided,
-	// a call comes when there are so many, or 5 ms after the last. It should be well below what the broker hands out unsettled. It does not hold with a Lane. 0: none wait.
+	// Gather is for a source whose Settle takes too little time for groups to form meanwhile. If the deliveries of one call came less than 1 ms apart on average,
+	// the next call comes when so many are decided, or 5 ms later. It should be well below what the broker hands out unsettled. It does not hold with a Lane. 0: none wait.
 	Gather int
 	// Prefetch bounds the deliveries in work below what the registration asked
 	// for; a source that claims for the free workers alone sets it to Workers

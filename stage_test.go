@@ -60,6 +60,11 @@ func TestSettlementsAreGathered(t *testing.T) {
 			time.Sleep(gatherGap)
 		}
 	})
+	bubble(t, Traits{Gather: 3}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+		assert.Equal(t, 2, settledAfter(f, "a", "b", "c"))
+		time.Sleep(2 * gatherGap)
+		assert.Equal(t, 5, settledAfter(f, "d", "e", "f"), "three in two gaps are close on average, so that the next waits")
+	})
 	bubble(t, Traits{Gather: 3}, Options{Lane: func(*Delivery) string { return "one" }}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		assert.Equal(t, 3, settledAfter(f, "a", "b", "c"), "a lane would wait each time")
 	})
