@@ -85,6 +85,15 @@ func postgresComparisons(context.Context) ([]comparison, error) {
 			bars: []bar{{"settle", "river", 1, false}},
 		},
 		{
+			part: "postgres", name: "lease, a backlog of retries", messages: 100000, base: "first attempts",
+			work: "Take a row of 200 bytes, do nothing with it, and be done with it, with many workers. After an outage every row has failed before.",
+			contestants: []contestant{
+				{name: "second attempts", settings: fmt.Sprintf("%d workers, %s", manyWorkers, pool), done: fenced, prepare: atAttempt(2)},
+				{name: "first attempts", settings: fmt.Sprintf("%d workers, %s", manyWorkers, pool), done: fenced, prepare: atAttempt(1)},
+			},
+			bars: []bar{{"second attempts", "first attempts", 0.9, true}},
+		},
+		{
 			part: "postgres", name: "lease, 8 workers", messages: 10000, base: "river",
 			work: "Take a row of 200 bytes, do nothing with it, and be done with it; 8 at once.",
 			contestants: []contestant{
@@ -238,6 +247,23 @@ func settlePostgres(ctx context.Context, n int, form sqlq.Form, o settle.Options
 	}
 	pool.Close()
 	return runtimeRun(n, queue, o, func() { db.Close() }), nil
+}
+
+// atAttempt has many workers take rows that are all at one attempt.
+func atAttempt(attempt int) func(context.Context, int) (run, error) {
+	return func(ctx context.Context, n int) (run, error) {
+		db, queue, pool, _, err := postgresQueue(ctx, n, sqlq.Lease{})
+		if err != nil {
+			return run{}, err
+		}
+		defer pool.Close()
+		for _, statement := range []string{fmt.Sprint("UPDATE bench_jobs SET attempt = ", attempt), "VACUUM (FULL, ANALYZE) bench_jobs"} {
+			if _, err := pool.Exec(ctx, statement); err != nil {
+				return run{}, err
+			}
+		}
+		return runtimeRun(n, queue, settle.Options{Workers: manyWorkers}, func() { db.Close() }), nil
+	}
 }
 
 // rowsByHand is the loop that one writes oneself: a transaction for each batch of rows.

@@ -388,7 +388,7 @@ func (l *lease) renewedRows(rows []*row, kept []bool, late []error, next []any, 
 		switch err := late[i]; {
 		case err == nil && kept[i]:
 			r.token, r.proposed, r.claimed, r.expired = next[i], nil, at, false
-			w.remove(r)
+			w.unlink(r)
 			w.push(r)
 		case err == nil && r.unsure:
 			// Our own settlement was committed, or it is lost: Settle finds out which.

@@ -17,6 +17,7 @@ type work struct {
 	mu      sync.Mutex // guards what follows, and what row says it guards
 	head    *row
 	tail    *row
+	byID    map[any]*row  // the last that was claimed of each id, by [mapKey]
 	renewed chan struct{} // closed when the renewal under way has ended; nil: none
 }
 
@@ -24,12 +25,17 @@ type work struct {
 func (w *work) add(rows []*row, at time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.byID == nil {
+		w.byID = make(map[any]*row)
+	}
 	for _, r := range rows {
-		if r.Attempt != 1 { // a first one cannot be here already
-			if before := w.of(r.id); before != nil {
+		key := mapKey(r.id)
+		if r.Attempt != 1 { // a first one is another message, whatever its id
+			if before := w.byID[key]; before != nil {
 				before.again = true
 			}
 		}
+		w.byID[key] = r
 		r.claimed, r.firstAt = at, at
 		w.push(r)
 	}
@@ -53,8 +59,16 @@ func (w *work) push(r *row) {
 	w.tail = r
 }
 
-// remove takes r out. The caller holds mu.
+// remove takes r out for good. The caller holds mu.
 func (w *work) remove(r *row) {
+	w.unlink(r)
+	if key := mapKey(r.id); w.byID[key] == r {
+		delete(w.byID, key)
+	}
+}
+
+// unlink takes r out of the order. The caller holds mu.
+func (w *work) unlink(r *row) {
 	if r.prev == nil {
 		w.head = r.next
 	} else {
@@ -171,17 +185,7 @@ func isPutOff(err error) bool {
 func (w *work) find(id any) *row {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.of(id)
-}
-
-// of is find. The caller holds mu.
-func (w *work) of(id any) *row {
-	for r := w.head; r != nil; r = r.next {
-		if !r.again && mapKey(r.id) == mapKey(id) {
-			return r
-		}
-	}
-	return nil
+	return w.byID[mapKey(id)]
 }
 
 // knows reports whether it is known of a row in work that its message was cancelled, or that this session has claimed it anew.

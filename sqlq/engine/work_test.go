@@ -53,3 +53,45 @@ func TestASettlementWaitsForOneRenewal(t *testing.T) {
 		assert.Equal(t, len(batch), len(s.work.due(0)))
 	})
 }
+
+// A row is found by its id for as long as it is in work, and of two with one id the later. Nothing is kept of those that have left.
+func TestRowsInWorkAreFoundByID(t *testing.T) {
+	for name, id := range map[string]func(n byte) any{
+		"numbers": func(n byte) any { return int64(n) },
+		"bytes":   func(n byte) any { return []byte{n} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
+			l, w := &lease{s: s, span: time.Minute}, &s.work
+			claim := func(n byte, attempt int) *row {
+				r := &row{sess: s.core, id: id(n)}
+				r.Native, r.Attempt = r, attempt
+				w.add([]*row{r}, 0)
+				return r
+			}
+			end := func(r *row) {
+				jobs, _ := w.begin(t.Context(), s.core, []settle.Settlement{{Delivery: &r.Delivery}})
+				w.end(jobs)
+			}
+			renewed, lost := claim(1, 1), claim(2, 1)
+			l.renewedRows(w.due(0), []bool{true, false}, make([]error, 2), make([]any, 2), 0)
+			assert.True(t, w.find(id(1)) == renewed, "a row that was renewed")
+			assert.True(t, w.find(lost.id) == nil, "a row that is lost")
+
+			anew := claim(1, 2)
+			assert.True(t, renewed.again, "the row was claimed anew")
+			end(renewed)
+			assert.True(t, w.find(id(1)) == anew, "the end of the earlier delivery is not that of the later")
+
+			another := claim(1, 1)
+			assert.False(t, anew.again, "another message has got the id")
+			assert.True(t, w.find(id(1)) == another)
+
+			end(anew)
+			end(another)
+			claim(3, 1)
+			assert.Len(t, w.left(), 1)
+			assert.Empty(t, w.byID)
+		})
+	}
+}
