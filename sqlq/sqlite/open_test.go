@@ -236,6 +236,32 @@ func TestAFullDiskLosesNothing(t *testing.T) {
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: body}), "there is room again")
 }
 
+// While a reader stays the WAL takes all that is written. Afterwards the disk gets its room back.
+func TestTheWALIsCutBack(t *testing.T) {
+	db := openFile(t, Options{})
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	size := func() int64 {
+		wal, err := os.Stat(db.path + "-wal")
+		require.NoError(t, err)
+		return wal.Size()
+	}
+	reader, err := db.SQL().QueryContext(t.Context(), "SELECT name FROM sqlite_schema")
+	require.NoError(t, err)
+	defer reader.Close()
+	require.True(t, reader.Next())
+	const body = 4 << 20
+	for range maxWAL/body + 1 {
+		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: make([]byte, body)}))
+	}
+	require.Greater(t, size(), int64(maxWAL))
+
+	require.NoError(t, reader.Close())
+	for range 2 { // the first ends with a checkpoint, and the second begins the WAL anew
+		require.NoError(t, q.Publish(t.Context(), settle.Message{}))
+	}
+	assert.LessOrEqual(t, size(), int64(maxWAL))
+}
+
 func TestWrap(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	pool, err := sql.Open("sqlite", path) // no pragma, no _txlock

@@ -69,6 +69,9 @@ const (
 	// ownBusyTimeout is that of the connections that this package begins
 	// transactions on: it tries again itself, and ends soon after its context does.
 	ownBusyTimeout = 100 * time.Millisecond
+	// maxWAL is how many bytes the WAL file is cut back to. It grows for as long as one reader stays, such as a backup, and
+	// SQLite by itself gives none of that back until the last connection closes.
+	maxWAL = 64 << 20
 )
 
 // DB is an opened SQLite database. It may be used by several goroutines at once.
@@ -190,6 +193,7 @@ func dsn(path string, busy time.Duration, synchronous string) string {
 		"_pragma": {
 			"busy_timeout(" + strconv.FormatInt(busy.Milliseconds(), 10) + ")",
 			"journal_mode(WAL)",
+			"journal_size_limit(" + strconv.Itoa(maxWAL) + ")",
 			"synchronous(" + synchronous + ")",
 		},
 		"_txlock": {"immediate"},
