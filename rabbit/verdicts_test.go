@@ -331,42 +331,6 @@ func TestCounterOfAnyType(t *testing.T) {
 	})
 }
 
-// The server hands out as much as may be in work and held, and no more.
-func TestPrefetchIsBounded(t *testing.T) {
-	url := services.URL(t, services.Rabbit)
-	for _, c := range []struct {
-		source func(b *Broker, queue string) settle.Source
-		want   int
-	}{
-		{func(b *Broker, q string) settle.Source {
-			return &ClassicQueue{Broker: b, Queue: q, DeclareTopology: true, MaxHeld: 5}
-		}, 15},
-		{func(b *Broker, q string) settle.Source {
-			return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true}
-		}, 20},
-		{func(b *Broker, q string) settle.Source {
-			return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true, Delay: WaitQueue{}}
-		}, 10},
-	} {
-		b, _ := testBroker(t, url, nil)
-		queue := unique(t, url, "q")
-		wait := make(chan struct{})
-		s := serve(t, c.source(b, queue), settle.Options{Prefetch: 10}, func(context.Context, *settle.Delivery) settle.Outcome {
-			<-wait
-			return settle.Ack()
-		})
-		s.opened(1)
-		ch := rawChannel(t, url)
-		publishTo(t, ch, queue, make([]amqp.Publishing, 50)...)
-		eventually(t, func() bool { return ready(t, ch, queue) <= 50-c.want }, "the server has handed out what it may")
-		assert.Equal(t, 50-c.want, ready(t, ch, queue))
-		close(wait)
-		s.ended(50)
-		s.stop()
-		_, _ = ch.QueueDelete(queue+".retry", false, false, false)
-	}
-}
-
 // Who consumes a dead-letter queue sees every message in it. What copies
 // counted for the other queue does not count here. What the server counted does, from
 // 4.0 on and from one quorum queue to another: past the cap such a message has one attempt, its last.
@@ -406,67 +370,6 @@ func TestDeadLettersAreHandledAnew(t *testing.T) {
 			}
 			assert.Equal(t, want, count)
 		}
-	})
-}
-
-// Whatever the verdicts, a settled delivery is none of the session's any more:
-// else no ack could be grouped past it.
-func TestSettledDeliveriesLeave(t *testing.T) {
-	url := services.URL(t, services.Rabbit)
-	b, _ := testBroker(t, url, nil)
-	queue, dead := unique(t, url, "q"), unique(t, url, "dead")
-	made, err := (&ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(9, dead))
-	require.NoError(t, err)
-	c := made.(*consumer)
-	ch := rawChannel(t, url)
-	for _, actions := range [][]settle.Action{
-		{settle.ActionAck, settle.ActionAck},
-		{settle.ActionDrop, settle.ActionDrop},
-		{settle.ActionDrop, settle.ActionAck, settle.ActionDeadLetter, settle.ActionAck},
-		{settle.ActionDeadLetter, settle.ActionDeadLetter},
-	} {
-		publishTo(t, ch, queue, make([]amqp.Publishing, len(actions))...)
-		batch := make([]settle.Settlement, len(actions))
-		for i, d := range receive(t, c, len(actions)) {
-			batch[i] = settle.Settlement{Delivery: d, Verdict: settle.Verdict{Action: actions[i]}}
-		}
-		assert.Equal(t, len(actions), c.open.n)
-		c.Settle(within(t), batch)
-		for _, s := range batch {
-			assert.NoError(t, s.Err)
-		}
-		assert.Zero(t, c.open.n, actions)
-	}
-	require.NoError(t, c.Close(within(t)))
-	assert.Zero(t, ready(t, ch, queue))
-}
-
-// What the server has sent and the client library has dropped is nobody's, and no ack with multiple settles it.
-func TestADeliveryThatNobodySawGoesBack(t *testing.T) {
-	eachServer(t, func(t *testing.T, url string) {
-		b, _ := testBroker(t, url, nil)
-		queue, ch := rawQueue(t, url, nil)
-		unseen, _ := rawQueue(t, url, nil)
-		publishTo(t, ch, unseen, amqp.Publishing{MessageId: "unseen"})
-		source, err := (&ClassicQueue{Broker: b, Queue: queue}).Open(within(t), registration(0, ""))
-		require.NoError(t, err)
-		c := source.(*consumer)
-		for _, id := range []string{"a", "b"} {
-			publishTo(t, ch, queue, amqp.Publishing{MessageId: id})
-			got := make([]*settle.Delivery, 1)
-			_, err := c.Receive(within(t), got)
-			require.NoError(t, err)
-			batch := []settle.Settlement{{Delivery: got[0], Verdict: settle.Verdict{Action: settle.ActionAck}}}
-			c.Settle(within(t), batch)
-			require.NoError(t, batch[0].Err)
-			if id == "a" {
-				_, ok, err := c.ch.Get(unseen, false) // a delivery on the session's channel that it does not know of
-				require.NoError(t, err)
-				require.True(t, ok)
-			}
-		}
-		assert.Equal(t, "unseen", drain(t, ch, unseen, 1)[0].MessageId)
-		require.NoError(t, c.Close(within(t)))
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -84,5 +85,41 @@ func TestTheWindowWidens(t *testing.T) {
 			}
 			s.stop()
 		})
+	}
+}
+
+// The server hands out as much as may be in work and held, and no more.
+func TestPrefetchIsBounded(t *testing.T) {
+	url := services.URL(t, services.Rabbit)
+	for _, c := range []struct {
+		source func(b *Broker, queue string) settle.Source
+		want   int
+	}{
+		{func(b *Broker, q string) settle.Source {
+			return &ClassicQueue{Broker: b, Queue: q, DeclareTopology: true, MaxHeld: 5}
+		}, 15},
+		{func(b *Broker, q string) settle.Source {
+			return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true}
+		}, 20},
+		{func(b *Broker, q string) settle.Source {
+			return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true, Delay: WaitQueue{}}
+		}, 10},
+	} {
+		b, _ := testBroker(t, url, nil)
+		queue := unique(t, url, "q")
+		wait := make(chan struct{})
+		s := serve(t, c.source(b, queue), settle.Options{Prefetch: 10}, func(context.Context, *settle.Delivery) settle.Outcome {
+			<-wait
+			return settle.Ack()
+		})
+		s.opened(1)
+		ch := rawChannel(t, url)
+		publishTo(t, ch, queue, make([]amqp.Publishing, 50)...)
+		eventually(t, func() bool { return ready(t, ch, queue) <= 50-c.want }, "the server has handed out what it may")
+		assert.Equal(t, 50-c.want, ready(t, ch, queue))
+		close(wait)
+		s.ended(50)
+		s.stop()
+		_, _ = ch.QueueDelete(queue+".retry", false, false, false)
 	}
 }
