@@ -164,7 +164,7 @@ func CommitOr(ctx context.Context, tx Tx, last []Step, back string) (open bool, 
 // inTx runs work in a transaction of its own, with the gate held if there is one.
 func inTx(ctx context.Context, db DB, gate *Gate, work func(Execer) error) (err error) {
 	if err := gate.lock(ctx); err != nil {
-		return err
+		return fmt.Errorf("%w; if that is the caller's own transaction, write in it, as PublishTx does", err)
 	}
 	defer gate.unlock()
 	conn, err := db.Conn(ctx)
@@ -232,7 +232,7 @@ func (g *Gate) lock(ctx context.Context) error {
 	case g.slot <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for another writer in this process, which may be the caller's own transaction: publish in that, as by PublishTx: %w", context.Cause(ctx))
+		return fmt.Errorf("waiting for another writer in this process: %w", context.Cause(ctx))
 	}
 }
 

@@ -19,7 +19,7 @@ var ErrForeign = errors.New("somebody else has the row locked, or what goes with
 
 // ErrWaited says that a statement was ended because it took long, most likely to wait for a lock on something else than a row
 // of the queue: one that refers to it, or what a trigger writes to. Others may go without that row.
-var ErrWaited = errors.New("it waited too long, as for something that somebody else has locked")
+var ErrWaited = errors.New("it waited too long, for a lock of somebody else's or for a database that is slow")
 
 // briefly does something that may wait for a lock of somebody else's, and ends it when there is still time to go on without that.
 func (s *settler) briefly(ctx context.Context, most time.Duration, do func(context.Context) error) error {
