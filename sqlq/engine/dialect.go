@@ -118,9 +118,9 @@ type Dialect interface {
 	// Home returns the schema that a table without one was found in, if that goes by a setting of the session, which a handler may change; else
 	// it is empty.
 	Home(ctx context.Context, db Execer, table string) (string, error)
-	// Index names the index that has the rows of l in the order of claims, for a database that has to be told which to walk; else
-	// it is empty. It becomes [Layout.Index].
-	Index(ctx context.Context, db Execer, l *Layout) (string, error)
+	// Index names the indexes that serve the claims of l, for a database that has to be told which to walk; else
+	// it names none. It becomes [Layout.Index].
+	Index(ctx context.Context, db Execer, l *Layout) (IndexNames, error)
 	// HandlerSettings are the steps that give a transaction, which is open, what a handler expects, if its connection is set for claims.
 	HandlerSettings() []Step
 	// First is a query of which only the first n rows are returned.

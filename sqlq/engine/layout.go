@@ -87,7 +87,7 @@ type Use struct {
 // Layout is a [Table] with its columns as they were found. Dialects build their SQL from it.
 type Layout struct {
 	Table
-	Index  string // what an [Indexer] found
+	Index  IndexNames // what [Dialect.Index] found
 	Use    Use
 	d      Dialect
 	found  map[string]Column

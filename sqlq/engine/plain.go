@@ -21,7 +21,7 @@ func (Plain) WithIDs() string { return "" }
 func (Plain) Home(context.Context, Execer, string) (string, error) { return "", nil }
 
 // Index implements [Dialect]: the database finds the index by itself.
-func (Plain) Index(context.Context, Execer, *Layout) (string, error) { return "", nil }
+func (Plain) Index(context.Context, Execer, *Layout) (IndexNames, error) { return IndexNames{}, nil }
 
 // HandlerSettings implements [Dialect]: claims need no settings of their own.
 func (Plain) HandlerSettings() []Step { return nil }

@@ -21,6 +21,13 @@ type Index struct {
 	Only []Condition
 }
 
+// IndexNames say which of a table's indexes do what those of [Table.Indexes] are for. Empty: none does, or none is needed.
+type IndexNames struct {
+	Claim string // has the rows in the order of claims
+	Line  string // has the rows of each key in that order
+	Held  string // has the rows of each key by the end of their lease
+}
+
 // Condition is that a column is NULL, or that it is not.
 type Condition struct {
 	Role Role

@@ -50,7 +50,7 @@ func (s *claims) narrowed(of *Layout, only bool) func() (*texts, error) {
 		l := *of
 		l.among = l.d.Among(&l)
 		if only {
-			l.Index = l.Column(RoleID).Index // a few ids are found sooner by that
+			l.Index.Claim = l.Column(RoleID).Index // a few ids are found sooner by that
 		} else {
 			l.among = "NOT (" + l.among + ")"
 		}

@@ -138,15 +138,21 @@ func (d dialect) check(ctx context.Context, c engine.Conn, l *engine.Layout, sou
 	return k.weak, nil
 }
 
-// index tells where none serves claims.
+// index tells of each that claims need and the table does not have.
 func (k *look) index(context.Context) error {
-	if k.l.Index == "" && k.l.Statements.Claim == "" {
-		needed := engine.Index{What: "claims", Columns: []engine.Role{engine.RoleID}}
-		if all := k.l.Indexes(); len(all) > 0 {
-			needed = all[0]
+	if k.l.Statements.Claim != "" {
+		return nil
+	}
+	all := k.l.Indexes()
+	if len(all) == 0 {
+		all = []engine.Index{{Suffix: "claim", What: "claims", Columns: []engine.Role{engine.RoleID}}}
+	}
+	found := map[string]string{"claim": k.l.Index.Claim, "line": k.l.Index.Line, "held": k.l.Index.Held}
+	for _, i := range all {
+		if name, needed := found[i.Suffix]; needed && name == "" {
+			add, _ := k.d.AddIndex(k.l, &i)
+			k.weak = append(k.weak, i.Missing(k.source, add))
 		}
-		add, _ := k.d.AddIndex(k.l, &needed)
-		k.weak = append(k.weak, needed.Missing(k.source, add))
 	}
 	return nil
 }

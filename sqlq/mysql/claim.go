@@ -18,10 +18,10 @@ const skip = " FOR UPDATE SKIP LOCKED"
 // from is the table as t, by way of the index of claims. FOR JOIN has the server look for where to begin in
 // it; without that MySQL may walk all of the index because it has the right order.
 func from(l *engine.Layout) string {
-	if l.Index == "" {
+	if l.Index.Claim == "" {
 		return l.Ref() + " AS t"
 	}
-	return l.Ref() + " AS t FORCE INDEX FOR JOIN (" + quote(l.Index) + ")"
+	return l.Ref() + " AS t FORCE INDEX FOR JOIN (" + quote(l.Index.Claim) + ")"
 }
 
 // beside is something of t that the index of claims does not have. A query with a LIMIT inside of another that the
@@ -123,7 +123,7 @@ func where(conditions ...string) string {
 // floored reports whether claims can begin above a floor. They cannot if the
 // order of ids in Go is another than that of the server, nor across priorities.
 func floored(l *engine.Layout) bool {
-	if l.Has(engine.RolePriority) || l.Index == "" {
+	if l.Has(engine.RolePriority) || l.Index.Claim == "" {
 		return false
 	}
 	c := l.Column(engine.RoleID)

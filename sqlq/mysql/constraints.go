@@ -41,7 +41,7 @@ func (k *look) constraints(ctx context.Context) error {
 			}
 			return err
 		}
-		weak, err := k.l.Meets(ctx, k.c, k.source, checks(text), table != k.l.Name, k.l.Index != "")
+		weak, err := k.l.Meets(ctx, k.c, k.source, checks(text), table != k.l.Name, k.l.Index.Claim != "")
 		if err != nil {
 			return err
 		}

@@ -44,23 +44,44 @@ func within(l *engine.Layout, ids, fields, locking string) string {
 // for an error; MariaDB does not know OF, and passes over the comment.
 const lockT = " FOR UPDATE /*!80000 OF t */"
 
-// held is the condition that a row of the same line is in work.
-func held(l *engine.Layout, sameLine string) string {
-	return fmt.Sprintf("EXISTS (SELECT 1 FROM %s AS o WHERE %s)", l.Ref(),
-		where(l.Mine("o"), sameLine, fmt.Sprintf("o.%s > %s", l.Q(engine.RoleLockedUntil), now(l.Column(engine.RoleLockedUntil)))))
+// idle is the condition that no row of a line is in work: not even the one whose lease ends last. With EXISTS MySQL reads all
+// of the line, and MariaDB all of the table.
+func idle(l *engine.Layout, sameLine string) string {
+	by := listOf(l, "o.%s DESC", engine.RoleKey, engine.RoleLockedUntil)
+	return fmt.Sprintf("(%s > %s) IS NOT TRUE", firstOf(l, engine.RoleLockedUntil, l.Index.Held, sameLine, by), now(l.Column(engine.RoleLockedUntil)))
 }
 
 // head is the id of the first row of a line.
 func head(l *engine.Layout, sameLine string) string {
-	return fmt.Sprintf("(SELECT o.%s FROM %s AS o WHERE %s ORDER BY %s LIMIT 1)", l.Q(engine.RoleID), l.Ref(),
-		where(l.Mine("o"), sameLine), order(l, "o"))
+	return firstOf(l, engine.RoleID, l.Index.Line, sameLine, listOf(l, "o.%s", engine.RoleKey, engine.RoleRetryAfter, engine.RoleID))
+}
+
+// firstOf is a column of the row o of a line that comes first in an index. The servers read that one row only if the index is named, and the order
+// begins with the key: without the key MySQL sorts all of the line, and with the group before it MariaDB does (measured on 9.7 and 10.11).
+func firstOf(l *engine.Layout, column engine.Role, index, sameLine, by string) string {
+	table := l.Ref() + " AS o"
+	if index != "" {
+		table += " FORCE INDEX (" + quote(index) + ")"
+	}
+	return fmt.Sprintf("(SELECT o.%s FROM %s WHERE %s ORDER BY %s LIMIT 1)", l.Q(column), table, where(l.Mine("o"), sameLine), by)
+}
+
+// listOf lists those of the columns that the table has, each in a format.
+func listOf(l *engine.Layout, format string, columns ...engine.Role) string {
+	var all []string
+	for _, r := range columns {
+		if l.Has(r) {
+			all = append(all, fmt.Sprintf(format, l.Q(r)))
+		}
+	}
+	return strings.Join(all, ", ")
 }
 
 // line is the head of a FIFO queue without keys, if none of it is in work. Whether the claim may have that one is for [within] to say: if it
 // may not, the others wait.
 func line(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT t.%s AS settle_id FROM %s WHERE %s ORDER BY %s LIMIT 1", l.Q(engine.RoleID), from(l),
-		where(l.Mine(""), due(l, "t"), "NOT "+held(l, "")), order(l, "t"))
+		where(l.Mine(""), due(l, "t"), idle(l, "")), order(l, "t"))
 }
 
 // heads looks among the first rows that are due for those that are the first
@@ -73,8 +94,8 @@ func heads(l *engine.Layout) string {
 		return runs(l)
 	}
 	same := "o." + key + " = c.line"
-	return fmt.Sprintf("SELECT c.id AS settle_id FROM (%s) AS c WHERE c.line IS NULL OR (c.id = %s AND NOT %s) LIMIT :limit",
-		first, head(l, same), held(l, same))
+	return fmt.Sprintf("SELECT c.id AS settle_id FROM (%s) AS c WHERE c.line IS NULL OR (c.id = %s AND %s) LIMIT :limit",
+		first, head(l, same), idle(l, same))
 }
 
 // runs takes, of the first rows that are due, those of every line whose head is among them and that has
@@ -91,16 +112,18 @@ func runs(l *engine.Layout) string {
 	return fmt.Sprintf("WITH settle_first AS (%s) "+
 		"SELECT u.id AS settle_id FROM (SELECT h.*, MIN(h.got) OVER (PARTITION BY h.line ORDER BY h.at, h.id) AS unbroken FROM (SELECT r.*, (%s) IS NOT NULL AS got FROM ("+
 		"SELECT c.* FROM settle_first AS c WHERE c.line IS NULL OR c.line IN ("+
-		"SELECT k.line FROM (SELECT DISTINCT d.line FROM settle_first AS d WHERE d.line IS NOT NULL) AS k WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) "+
-		"ORDER BY c.at, c.id LIMIT :limit) AS r) AS h) AS u WHERE u.got AND (u.line IS NULL OR u.unbroken)", first, lock, held(l, same), head(l, same))
+		"SELECT k.line FROM (SELECT DISTINCT d.line FROM settle_first AS d WHERE d.line IS NOT NULL) AS k WHERE %s AND %s IN (SELECT i.id FROM settle_first AS i)) "+
+		"ORDER BY c.at, c.id LIMIT :limit) AS r) AS h) AS u WHERE u.got AND (u.line IS NULL OR u.unbroken)", first, lock, idle(l, same), head(l, same))
 }
 
 // keys looks at the first row of every key. It is for when the first rows
 // that are due are all of keys that have one in work.
 func keys(l *engine.Layout) string {
 	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
-	lines := fmt.Sprintf("SELECT DISTINCT t.%s AS line FROM %s AS t WHERE %s", key, l.Ref(), where(l.Mine("t"), "t."+key+" IS NOT NULL"))
+	// With groups by the first columns of the index the servers leap from key to key; with DISTINCT they read every row.
+	lines := fmt.Sprintf("SELECT t.%s AS line FROM %s AS t WHERE %s GROUP BY %s", key, l.Ref(), where(l.Mine("t"), "t."+key+" IS NOT NULL"),
+		listOf(l, "t.%s", engine.RoleGroup, engine.RoleProcessedAt, engine.RoleKey))
 	same := "o." + key + " = k.line"
 	return fmt.Sprintf("SELECT t.%s AS settle_id FROM (%s) AS k STRAIGHT_JOIN %s AS t ON t.%s = %s WHERE %s ORDER BY %s LIMIT :limit",
-		id, lines, l.Ref(), id, head(l, same), where(due(l, "t"), free(l, "t"), "NOT "+held(l, same)), order(l, "t"))
+		id, lines, l.Ref(), id, head(l, same), where(due(l, "t"), free(l, "t"), idle(l, same)), order(l, "t"))
 }

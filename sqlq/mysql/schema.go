@@ -314,46 +314,57 @@ func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]f
 const primary = "PRIMARY"
 
 // Index implements engine.Dialect.
-func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (string, error) {
+func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.IndexNames, error) {
 	all, err := indexesOf(ctx, db, l.Place(), l.Name)
 	if err != nil {
-		return "", err
+		return engine.IndexNames{}, err
 	}
 	clustered := len(all) > 0 && all[0].name == primary && len(all[0].columns) == 1 && all[0].columns[0].name == l.ID
-	for _, x := range all {
-		if x.serves(l, clustered) {
-			return x.name, nil
+	find := func(fixed []engine.Role, order ...engine.Role) string {
+		for _, x := range all {
+			if x.serves(l, clustered, fixed, order) {
+				return x.name
+			}
 		}
+		return ""
 	}
-	return "", nil
+	waiting := []engine.Role{engine.RoleGroup, engine.RoleProcessedAt}
+	names := engine.IndexNames{Claim: find(waiting, engine.RolePriority, engine.RoleRetryAfter, engine.RoleID)}
+	if l.FIFO {
+		names.Line = find(waiting, engine.RoleKey, engine.RoleRetryAfter, engine.RoleID)
+		names.Held = find([]engine.Role{engine.RoleGroup}, engine.RoleKey, engine.RoleLockedUntil)
+	}
+	return names, nil
 }
 
-// serves reports whether the index has the rows of l in the order of claims: what has
-// one value first, then Priority downwards, RetryAfter and ID. clustered says that the ID is the primary key.
-func (x *foundIndex) serves(l *engine.Layout, clustered bool) bool {
+// serves reports whether the index has the rows of l in an order: first the columns that have one value, then those of the order, Priority
+// downwards. Roles that l does not have are left out. clustered says that the ID is the primary key.
+func (x *foundIndex) serves(l *engine.Layout, clustered bool, fixed, order []engine.Role) bool {
 	left := x.columns
-	next := func(r engine.Role, descending bool) bool {
-		if len(left) == 0 || left[0].name != l.Columns()[r] || !left[0].whole || left[0].descending != descending {
-			return false
-		}
-		left = left[1:]
-		return true
+	if clustered && x.name != primary {
+		left = append(slices.Clone(left), foundColumn{name: l.ID, whole: true})
 	}
-	fixed := make(map[string]bool)
-	for _, r := range []engine.Role{engine.RoleGroup, engine.RoleProcessedAt} {
+	first := make(map[string]bool)
+	for _, r := range fixed {
 		if l.Has(r) {
-			fixed[l.Columns()[r]] = true
+			first[l.Columns()[r]] = true
 		}
 	}
-	for len(fixed) > 0 {
-		if len(left) == 0 || !fixed[left[0].name] || !left[0].whole {
+	for len(first) > 0 {
+		if len(left) == 0 || !first[left[0].name] || !left[0].whole {
 			return false
 		}
-		delete(fixed, left[0].name)
+		delete(first, left[0].name)
 		left = left[1:]
 	}
-	if l.Has(engine.RolePriority) && !next(engine.RolePriority, true) || l.Has(engine.RoleRetryAfter) && !next(engine.RoleRetryAfter, false) {
-		return false
+	for _, r := range order {
+		if !l.Has(r) {
+			continue
+		}
+		if len(left) == 0 || left[0] != (foundColumn{name: l.Columns()[r], descending: r == engine.RolePriority, whole: true}) {
+			return false
+		}
+		left = left[1:]
 	}
-	return next(engine.RoleID, false) || len(left) == 0 && clustered && x.name != primary
+	return true
 }
