@@ -114,6 +114,15 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
 		{
+			part: s.name, name: "FIFO, a backlog of 50,000", messages: 2000, base: "no order",
+			work: "Take the first rows of a backlog on lease, do nothing with them, and delete them; 8 at once. With FIFO the rows of each key go in order.",
+			contestants: []contestant{
+				{name: "10 keys", settings: "FIFO, 8 workers", done: fenced, prepare: s.backlog(10)},
+				{name: "1,000 keys", settings: "FIFO, 8 workers", done: fenced, prepare: s.backlog(1000)},
+				{name: "no order", settings: "8 workers", done: fenced, prepare: s.backlog(0)},
+			},
+		},
+		{
 			part: s.name, name: "row lock one by one, 8 workers", messages: 5000, base: "by hand",
 			work: "Lock a row of 200 bytes in a transaction, do nothing with it, delete it and commit; 8 at once.",
 			contestants: []contestant{
@@ -140,6 +149,26 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 			},
 		},
 	}, nil
+}
+
+// backlog has workers begin with 50,000 rows, whose keys take turns; without keys the queue is no FIFO.
+func (s mysqlServer) backlog(keys int) func(context.Context, int) (run, error) {
+	return func(ctx context.Context, n int) (run, error) {
+		pool, db, err := s.without(ctx, "bench_jobs", mysql.Options{MaxConns: mysqlConns})
+		if err != nil {
+			return run{}, err
+		}
+		defer pool.Close()
+		table := sqlq.Standard("bench_jobs", "bench")
+		table.FIFO = keys > 0
+		queue := db.Queue(table)
+		if err := queue.CreateTable(ctx); err != nil {
+			return run{}, err
+		}
+		_, err = pool.ExecContext(ctx, "INSERT INTO bench_jobs (queue, payload, msg_key) WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 999) "+
+			"SELECT 'bench', ?, b.i % ? FROM d AS a, d AS b WHERE a.i < 50 ORDER BY a.i, b.i", payload, max(keys, 1))
+		return runtimeRun(n, queue, settle.Options{Workers: 8}, func() { db.Close() }), err
+	}
 }
 
 // counted adds what the server counted of statements to a run. Those of transactions are among them.

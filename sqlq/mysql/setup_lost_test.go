@@ -56,12 +56,15 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 		"the table":       {"RENAME TABLE jobs TO jobs_old", "RENAME TABLE jobs_old TO jobs"},
 		"the index":       {"ALTER TABLE jobs RENAME INDEX jobs_claim TO claims", ""},
 		"an index at all": {"ALTER TABLE jobs DROP INDEX jobs_claim", ""},
+		"those of FIFO":   {"ALTER TABLE jobs RENAME INDEX jobs_line TO by_key, DROP INDEX jobs_held", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachServer(t, func(t *testing.T, s services.Service) {
 				h := newHome(t, s)
 				db := h.open(t, Options{})
-				q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+				table := sqlq.Standard("jobs", "main")
+				table.FIFO = strings.Contains(name, "FIFO")
+				q := newQueue(t, db, table)
 				dsn := h.user(t, db, "")
 				change := func(text string) func() {
 					if text == "" {
