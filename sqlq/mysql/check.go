@@ -138,7 +138,7 @@ func (d dialect) check(ctx context.Context, c engine.Conn, l *engine.Layout, sou
 	return k.weak, nil
 }
 
-// index tells of each that claims need and the table does not have.
+// index tells of each index that claims need and the table does not have.
 func (k *look) index(context.Context) error {
 	if k.l.Statements.Claim != "" {
 		return nil
@@ -147,7 +147,10 @@ func (k *look) index(context.Context) error {
 	if len(all) == 0 {
 		all = []engine.Index{{Suffix: "claim", What: "claims", Columns: []engine.Role{engine.RoleID}}}
 	}
-	found := map[string]string{"claim": k.l.Index.Claim, "line": k.l.Index.Line, "held": k.l.Index.Held}
+	found := map[string]string{"claim": k.l.Index.Claim}
+	if keysFit(k.l) {
+		found["line"], found["held"] = k.l.Index.Line, k.l.Index.Held
+	}
 	for _, i := range all {
 		if name, needed := found[i.Suffix]; needed && name == "" {
 			add, _ := k.d.AddIndex(k.l, &i)
@@ -155,6 +158,18 @@ func (k *look) index(context.Context) error {
 		}
 	}
 	return nil
+}
+
+// keysFit reports whether an index can have the whole key of a row, with its group and id.
+func keysFit(l *engine.Layout) bool {
+	room := 3072 - 32 // bytes of an entry in InnoDB, less times and numbers
+	for _, r := range []engine.Role{engine.RoleGroup, engine.RoleKey, engine.RoleID} {
+		c := l.Column(r)
+		if room -= c.Bytes; room < 0 || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
+			return false
+		}
+	}
+	return true
 }
 
 // counts refuses a pool of the caller's that does not count as the user's own statements need it.

@@ -47,23 +47,33 @@ const lockT = " FOR UPDATE /*!80000 OF t */"
 // idle is the condition that no row of a line is in work: not even the one whose lease ends last. With EXISTS MySQL reads all
 // of the line, and MariaDB all of the table.
 func idle(l *engine.Layout, sameLine string) string {
-	by := listOf(l, "o.%s DESC", engine.RoleKey, engine.RoleLockedUntil)
-	return fmt.Sprintf("(%s > %s) IS NOT TRUE", firstOf(l, engine.RoleLockedUntil, l.Index.Held, sameLine, by), now(l.Column(engine.RoleLockedUntil)))
+	over := func(until string) string {
+		return fmt.Sprintf("(%s > %s) IS NOT TRUE", until, now(l.Column(engine.RoleLockedUntil)))
+	}
+	rows := l.Mine("o")
+	if l.Has(engine.RoleProcessedAt) && l.Index.Held != "" {
+		// The index has the processed rows, too. The walk ends at the first row whose lease is over, whatever it is.
+		rows = fmt.Sprintf("(%s OR %s)", rows, over("o."+l.Q(engine.RoleLockedUntil)))
+		if l.Has(engine.RoleGroup) {
+			rows = where("o."+l.Q(engine.RoleGroup)+" = "+l.In(engine.RoleGroup, ":group"), rows)
+		}
+	}
+	return over(firstOf(l, engine.RoleLockedUntil, l.Index.Held, where(rows, sameLine), listOf(l, "o.%s DESC", engine.RoleKey, engine.RoleLockedUntil)))
 }
 
 // head is the id of the first row of a line.
 func head(l *engine.Layout, sameLine string) string {
-	return firstOf(l, engine.RoleID, l.Index.Line, sameLine, listOf(l, "o.%s", engine.RoleKey, engine.RoleRetryAfter, engine.RoleID))
+	return firstOf(l, engine.RoleID, l.Index.Line, where(l.Mine("o"), sameLine), listOf(l, "o.%s", engine.RoleKey, engine.RoleRetryAfter, engine.RoleID))
 }
 
-// firstOf is a column of the row o of a line that comes first in an index. The servers read that one row only if the index is named, and the order
-// begins with the key: without the key MySQL sorts all of the line, and with the group before it MariaDB does (measured on 9.7 and 10.11).
-func firstOf(l *engine.Layout, column engine.Role, index, sameLine, by string) string {
+// firstOf is a column of the first of some rows o of a line. For the servers to stop at that row the index has to be named, and the order has to
+// begin with the key: without the key MySQL sorts all of the line, and with the group before it MariaDB does (measured on 9.7 and 10.11).
+func firstOf(l *engine.Layout, column engine.Role, index, rows, by string) string {
 	table := l.Ref() + " AS o"
 	if index != "" {
 		table += " FORCE INDEX (" + quote(index) + ")"
 	}
-	return fmt.Sprintf("(SELECT o.%s FROM %s WHERE %s ORDER BY %s LIMIT 1)", l.Q(column), table, where(l.Mine("o"), sameLine), by)
+	return fmt.Sprintf("(SELECT o.%s FROM %s WHERE %s ORDER BY %s LIMIT 1)", l.Q(column), table, rows, by)
 }
 
 // listOf lists those of the columns that the table has, each in a format.
@@ -120,7 +130,7 @@ func runs(l *engine.Layout) string {
 // that are due are all of keys that have one in work.
 func keys(l *engine.Layout) string {
 	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
-	// With groups by the first columns of the index the servers leap from key to key; with DISTINCT they read every row.
+	// With GROUP BY on the first columns of the index the servers leap from key to key; with DISTINCT they read every row.
 	lines := fmt.Sprintf("SELECT t.%s AS line FROM %s AS t WHERE %s GROUP BY %s", key, l.Ref(), where(l.Mine("t"), "t."+key+" IS NOT NULL"),
 		listOf(l, "t.%s", engine.RoleGroup, engine.RoleProcessedAt, engine.RoleKey))
 	same := "o." + key + " = k.line"

@@ -24,14 +24,18 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 		"no group":       func(t *sqlq.Table) { t.Group, t.GroupValue = "", "" },
 		"no due times":   func(t *sqlq.Table) { t.RetryAfter = "" },
 		"one line":       func(t *sqlq.Table) { t.Key = "" },
+		"one old line":   func(t *sqlq.Table) { t.Key, t.ProcessedAt = "", "processed_at" },
 	}
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, change := range tables {
+			table := sqlq.Standard("jobs", "main")
+			table.FIFO = true
+			change(&table)
 			for _, keys := range []int{5, 100, many} {
+				if table.Key == "" && keys != many {
+					continue
+				}
 				t.Run(fmt.Sprintf("%s, %d keys", name, keys), func(t *testing.T) {
-					table := sqlq.Standard("jobs", "main")
-					table.FIFO = true
-					change(&table)
 					db := fresh(t, s, Options{})
 					text, err := newQueue(t, db, table).SQL(t.Context(), settle.Options{})
 					require.NoError(t, err)
@@ -59,6 +63,20 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	})
 }
 
+// The lease that a processed row still has keeps no line waiting, and hides no row that is in work.
+func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
+	eachServer(t, func(t *testing.T, s services.Service) {
+		table := sqlq.Standard("jobs", "main")
+		table.FIFO, table.ProcessedAt = true, "processed_at"
+		db := fresh(t, s, Options{})
+		q := newQueue(t, db, table)
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, msg_key, payload, processed_at, locked_until) VALUES "+
+			"('main', 'a', 'done', '2020-01-01', '2100-01-01'), ('main', 'a', 'head of a', NULL, NULL), ('main', 'a', 'in work', NULL, '2099-01-01'), "+
+			"('main', 'b', 'done', '2020-01-01', '2100-01-01'), ('main', 'b', 'head of b', NULL, NULL)")
+		assert.Equal(t, []string{"head of b"}, sqltest.Bodies(sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{Batch: 8}), 8)))
+	})
+}
+
 // The indexes that the lines of a FIFO queue lack are told, each with its statement. Without them the order holds all the same.
 func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -83,16 +101,24 @@ func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 		// One of the user's own serves under any name, and need not name the primary key.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX jobs_line, ADD INDEX own (queue, msg_key, retry_after)")
 		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
+
+		// None is asked for that the server would refuse to make.
+		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX own, DROP INDEX jobs_held")
+		for _, long := range []string{"TINYTEXT", "VARCHAR(600)"} {
+			sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY msg_key "+long+" CHARACTER SET utf8mb4 COLLATE utf8mb4_bin")
+			assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}), long)
+		}
 	})
 }
 
-// fillLines leaves so many rows waiting, whose keys take turns. As many of another queue come before them, and as many that are processed.
+// fillLines leaves so many rows waiting, whose keys take turns. As many of another queue come before them, and as many that
+// are processed, by somebody who has left their leases.
 func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "TRUNCATE jobs")
 	insert := func(group, processed string) {
 		columns, values := []string{"payload"}, []string{"''"}
-		for column, value := range map[string]string{table.Group: group, table.ProcessedAt: processed, table.Key: fmt.Sprint("n.i % ", keys)} {
+		for column, value := range map[string]string{table.Group: group, table.ProcessedAt: processed, table.LockedUntil: processed, table.Key: fmt.Sprint("n.i % ", keys)} {
 			if column != "" {
 				columns, values = append(columns, column), append(values, value)
 			}
