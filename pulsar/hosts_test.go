@@ -73,8 +73,10 @@ func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
 func TestAnErrorNamesEachHost(t *testing.T) {
 	one, two := unused(t), mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))
 	b := brokerAt(t, nil, one+","+two)
+	// One try, with time to end: one that StartTimeout cuts off says only that.
+	_, opening := (&Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}).Open(soon(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
 	for what, err := range map[string]error{
-		"a start":   runOnce(t, &Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}, settle.Options{}, 10*time.Millisecond),
+		"a start":   opening,
 		"a publish": (&Publisher{Broker: b, Topic: "orders"}).Publish(soon(t), settle.Message{}),
 	} {
 		require.Error(t, err, what)
