@@ -69,14 +69,19 @@ func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
 	v.settledAll(topic)
 }
 
+// openError is the error of one try to open a subscription. It has time to end: a try that StartTimeout cuts off says only that.
+func openError(t *testing.T, b *Broker) error {
+	t.Helper()
+	_, err := (&Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}).Open(soon(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
+	return err
+}
+
 // What cannot be reached is said host by host, with the cause of each.
 func TestAnErrorNamesEachHost(t *testing.T) {
 	one, two := unused(t), mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))
 	b := brokerAt(t, nil, one+","+two)
-	// One try, with time to end: one that StartTimeout cuts off says only that.
-	_, opening := (&Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}).Open(soon(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
 	for what, err := range map[string]error{
-		"a start":   opening,
+		"a start":   openError(t, b),
 		"a publish": (&Publisher{Broker: b, Topic: "orders"}).Publish(soon(t), settle.Message{}),
 	} {
 		require.Error(t, err, what)
@@ -90,7 +95,7 @@ func TestAnErrorNamesEachHost(t *testing.T) {
 func TestAnErrorNamesTheAdvertisedAddress(t *testing.T) {
 	nowhere := unused(t)
 	b := brokerAt(t, nil, advertising(t, nowhere))
-	_, err := (&Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}).Open(soon(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
+	err := openError(t, b)
 	require.Error(t, err)
 	assert.ErrorContains(t, err, nowhere)
 	assert.ErrorContains(t, err, "connection refused")
