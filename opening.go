@@ -20,6 +20,7 @@ const (
 // refusal that does not pass by itself.
 func (sub *Subscription) open(ctx context.Context, starting bool) (*session, error) {
 	began := time.Now()
+	var before error // of the try before this one
 	for failures := 0; ; {
 		asked, told := sub.reg, &ear{sub: sub}
 		asked.Notify = told.notify
@@ -41,6 +42,10 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 		if isFinal(err) && (starting || sub.failFast) {
 			return nil, err
 		}
+		if before != nil && isLate(ctx) && err.Error() != before.Error() { // it may say no more than that it was cut off
+			err = fmt.Errorf("%w; the last try: %w", before, err)
+		}
+		before = err
 		failures++
 		if starting {
 			sub.comes(StateOpening, nil, err)
@@ -52,6 +57,12 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 			return nil, fmt.Errorf("opening: %w", err)
 		}
 	}
+}
+
+// isLate reports whether the deadline of ctx has come. A dial ends by that a moment before the context does.
+func isLate(ctx context.Context) bool {
+	deadline, has := ctx.Deadline()
+	return has && !time.Now().Before(deadline)
 }
 
 // reopen opens the next session, after so many that were lost as soon as they opened. It returns none

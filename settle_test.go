@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"os"
 	"runtime"
 	"testing"
 	"testing/synctest"
@@ -116,6 +117,26 @@ func TestStartTimeout(t *testing.T) {
 		assert.Equal(t, 10*time.Second, time.Since(begin))
 		opens, _, _ := down.counts()
 		assert.Greater(t, opens, 3, "it was tried again")
+	})
+}
+
+// The try that StartTimeout cuts off knows no more than that. The error has what the one before it said, too.
+func TestStartTimeoutHidesNoReason(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		down := newFake("down", Traits{})
+		rt := &Runtime{StartTimeout: 10 * time.Second}
+		over := time.Now().Add(rt.StartTimeout)
+		down.open = func(n int) error {
+			if n < 3 {
+				return errTest
+			}
+			time.Sleep(time.Until(over))
+			return os.ErrDeadlineExceeded
+		}
+		rt.Handle(down, ackAll, Options{})
+		err := start(t, rt).wait()
+		assert.ErrorIs(t, err, errTest)
+		assert.ErrorIs(t, err, os.ErrDeadlineExceeded)
 	})
 }
 

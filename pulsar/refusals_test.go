@@ -260,7 +260,7 @@ func TestStartWithoutBroker(t *testing.T) {
 	start := time.Now()
 	err := runOnce(t, s, settle.Options{}, 300*time.Millisecond)
 	require.Error(t, err)
-	require.Regexp(t, "dial tcp "+regexp.QuoteMeta(address)+": .*(connection refused|i/o timeout)", err.Error(), "the last try may end by the deadline")
+	require.Regexp(t, "dial tcp "+regexp.QuoteMeta(address)+": .*connection refused", err.Error())
 	assert.GreaterOrEqual(t, time.Since(start), 300*time.Millisecond)
 }
 
