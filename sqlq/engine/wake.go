@@ -306,8 +306,8 @@ func (s *sleeper) sleep(ctx context.Context, stop <-chan struct{}, until time.Ti
 		at, end, stirs := s.at, until, s.stirs
 		s.stirs = false
 		s.mu.Unlock()
-		if stirs {
-			return false, nil
+		if stirs { // before each sleep, if a look takes longer than a Poll
+			return false, intakeErr(ctx, stop)
 		}
 		told = !at.IsZero() && at.Before(end)
 		if told {
@@ -323,6 +323,16 @@ func (s *sleeper) sleep(ctx context.Context, stop <-chan struct{}, until time.Ti
 		case <-stop:
 			return false, errStopped
 		}
+	}
+}
+
+// intakeErr returns why a receiver is to go on no more, or nil.
+func intakeErr(ctx context.Context, stop <-chan struct{}) error {
+	select {
+	case <-stop:
+		return errStopped
+	default:
+		return ctx.Err()
 	}
 }
 

@@ -48,6 +48,19 @@ func TestASleeperSleepsUntilItsTimeOrUntilItIsTold(t *testing.T) {
 	}
 }
 
+// A consumer whose looks take longer than a Poll is told of the next before each sleep.
+func TestASleeperThatIsAlwaysToldToLookEnds(t *testing.T) {
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	s, later := newSleeper(), time.Now().Add(time.Hour)
+	s.look()
+	_, err := s.sleep(ended, nil, later)
+	assert.ErrorIs(t, err, context.Canceled)
+	s.look()
+	_, err = s.sleep(t.Context(), ended.Done(), later)
+	assert.ErrorIs(t, err, errStopped)
+}
+
 func TestASleeperDoesNotMissWhatItIsToldWhileAwake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hub
