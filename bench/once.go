@@ -44,7 +44,7 @@ func onceComparisons(context.Context) ([]comparison, error) {
 	return []comparison{
 		publishing("publish with a key", "Publish a message of 200 bytes with a unique key, 8 callers at once; the second half finds its keys taken.", 5000, 1,
 			"INSERT .. ON CONFLICT DO NOTHING",
-			"the server runs the same INSERT, and a third of the client's time is in writes to the socket, as by hand. What is more is the client's: the "+
+			"the server looks for the key before it inserts, and says what became of the row. A third of the client's time is in writes to the socket, as by hand. What is more is the client's: the "+
 				"driver makes a batch of the one statement, so that messages which are published together are one transaction, and before that each value "+
 				"is held against its column. The server shares the two cores."),
 		publishing("publish with keys, 100 at a time", "Publish 100 messages of 200 bytes with a unique key each, 8 callers at once; the second half finds its keys taken.", 50000, onceBatch,
