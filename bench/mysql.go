@@ -123,6 +123,14 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 			},
 		},
 		{
+			part: s.name, name: "Priority, behind 40,000 delayed rows", messages: 2000, base: "none delayed",
+			work: "Take the first rows that are due of 50,000 on lease, do nothing with them, and delete them; 8 at once. The delayed rows have a higher priority.",
+			contestants: []contestant{
+				{name: "40,000 delayed", settings: "Priority, 8 workers", done: fenced, prepare: s.behind(40)},
+				{name: "none delayed", settings: "Priority, 8 workers", done: fenced, prepare: s.behind(0)},
+			},
+		},
+		{
 			part: s.name, name: "row lock one by one, 8 workers", messages: 5000, base: "by hand",
 			work: "Lock a row of 200 bytes in a transaction, do nothing with it, delete it and commit; 8 at once.",
 			contestants: []contestant{
@@ -153,20 +161,32 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 
 // backlog has workers begin with 50,000 rows, whose keys take turns; without keys the queue is no FIFO.
 func (s mysqlServer) backlog(keys int) func(context.Context, int) (run, error) {
+	table := sqlq.Standard("bench_jobs", "bench")
+	table.FIFO = keys > 0
+	return s.filled(table, "msg_key", fmt.Sprint("b.i % ", max(keys, 1)))
+}
+
+// behind has workers begin with 50,000 rows, of which so many thousand have a higher priority and are due tomorrow.
+func (s mysqlServer) behind(thousands int) func(context.Context, int) (run, error) {
+	table := sqlq.Standard("bench_jobs", "bench")
+	table.Priority = "priority"
+	return s.filled(table, "priority, retry_after", fmt.Sprintf("a.i < %d, UTC_TIMESTAMP(6) + INTERVAL (a.i < %[1]d) DAY", thousands))
+}
+
+// filled has 8 workers begin with 50,000 rows. The values of their further columns may name a.i, the thousands of a row's number, and b.i, the rest.
+func (s mysqlServer) filled(table sqlq.Table, columns, values string) func(context.Context, int) (run, error) {
 	return func(ctx context.Context, n int) (run, error) {
 		pool, db, err := s.without(ctx, "bench_jobs", mysql.Options{MaxConns: mysqlConns})
 		if err != nil {
 			return run{}, err
 		}
 		defer pool.Close()
-		table := sqlq.Standard("bench_jobs", "bench")
-		table.FIFO = keys > 0
 		queue := db.Queue(table)
 		if err := queue.CreateTable(ctx); err != nil {
 			return run{}, err
 		}
-		_, err = pool.ExecContext(ctx, "INSERT INTO bench_jobs (queue, payload, msg_key) WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 999) "+
-			"SELECT 'bench', ?, b.i % ? FROM d AS a, d AS b WHERE a.i < 50 ORDER BY a.i, b.i", payload, max(keys, 1))
+		_, err = pool.ExecContext(ctx, "INSERT INTO bench_jobs (queue, payload, "+columns+") WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 999) "+
+			"SELECT 'bench', ?, "+values+" FROM d AS a, d AS b WHERE a.i < 50 ORDER BY a.i, b.i", payload)
 		return runtimeRun(n, queue, settle.Options{Workers: 8}, func() { db.Close() }), err
 	}
 }

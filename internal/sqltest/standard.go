@@ -2,6 +2,7 @@ package sqltest
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -53,6 +55,25 @@ func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 		}, Deadline, 10*time.Millisecond)
 		require.NotNil(t, depth.Age)
 		assert.Less(t, *depth.Age, time.Since(began)-delay/2)
+	})
+	t.Run("the depth of many priorities", func(t *testing.T) { depthOfLevels(t, fresh(t)) })
+	t.Run("dead letters of other times are not read", func(t *testing.T) {
+		db := fresh(t)
+		q := Create(t, db, standard)
+		msgs := slices.Repeat([]settle.Message{{To: "dead"}}, 1000)
+		require.NoError(t, q.Publish(t.Context(), append(msgs, settle.Message{To: "dead", Body: []byte("late"), Delay: 48 * time.Hour})...))
+		counter := Count(db)
+		calls := func(f deadletter.Filter, want int) int64 {
+			before := counter.Calls.Load()
+			letters, _, err := deadletter.List(t.Context(), q.DeadLetters("dead"), deadletter.Query{Filter: f})
+			require.NoError(t, err)
+			require.Len(t, letters, want)
+			return counter.Calls.Load() - before
+		}
+		one := calls(deadletter.Filter{IDs: []string{"1"}}, 1)
+		assert.LessOrEqual(t, calls(deadletter.Filter{Since: time.Now().Add(time.Hour)}, 1), one)
+		assert.LessOrEqual(t, calls(deadletter.Filter{Until: time.Now().Add(-time.Hour)}, 0), one)
+		calls(deadletter.Filter{Since: time.Now().Add(-time.Hour), Until: time.Now().Add(time.Hour)}, 100)
 	})
 	t.Run("made before it had an insert time", func(t *testing.T) {
 		db := fresh(t)

@@ -31,12 +31,8 @@ func (s *consumer) Traits() settle.Traits { return s.traits }
 func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
 	defer s.idleWait.passOn() // if there was one row there may be another, and somebody has to look
 	for seen := nothing; ; {
-		select {
-		case <-s.stopped:
-			return 0, errStopped
-		case <-ctx.Done():
-			return 0, ctx.Err()
-		default:
+		if err := intakeErr(ctx, s.stopped); err != nil {
+			return 0, err
 		}
 		if err := s.waitForAcks(ctx); err != nil {
 			return 0, err
@@ -49,6 +45,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return 0, err
 		}
 		s.expire(ctx)
+		s.claims.readLevels(ctx)
 		s.idleWait.unlessLooking(s.sleeper.clear) // who looks may not have seen yet what it is told of
 		rows, err := s.claims.claim(ctx, most)
 		if seen == untold && len(rows) > 0 {
@@ -150,6 +147,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (sight, error) {
 		if s.looksAgain() {
 			endUnseen([]*consumer{s})
 		}
+		began := time.Now()
 		next, later, err := s.due(ctx, slept)
 		if err != nil {
 			return nothing, s.broken(ctx, "looking for the next row", err)
@@ -174,6 +172,9 @@ func (s *consumer) idle(ctx context.Context, tried bool) (sight, error) {
 			wait, timely = again, true
 		}
 		until := time.Now().Add(wait)
+		if time.Since(began) >= slowLook {
+			s.claims.readLevels(ctx)
+		}
 		told, err := s.sleeper.sleep(ctx, s.stopped, until)
 		if told || timely && !time.Now().Before(until) || err != nil {
 			return nothing, err

@@ -28,6 +28,7 @@ type core struct {
 	shared        *Shared
 	work          work
 	floor         floor
+	levels        knownLevels
 	quarantine    *quarantine // of this queue in this process
 	movement      movement    // of dead letters to another table
 	listener      *listener   // for requests to cancel what is in work; nil: the form needs none
@@ -66,7 +67,7 @@ func (s *core) bound(ctx context.Context) context.Context { return s.queue.db.bo
 // values returns what every statement of the session may name, as of now.
 func (s *core) values() values {
 	vs := s.fixed
-	vs.now = time.Now().UnixMicro()
+	vs.now, vs.levels = time.Now().UnixMicro(), s.levels.list.Load()
 	return vs
 }
 

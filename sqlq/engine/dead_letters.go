@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -158,12 +159,7 @@ func (at *graveyard) run(ctx context.Context, text string, vs *values, scan func
 func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, error) {
 	l, vs := *at.l, values{}
 	if query.IDs != nil {
-		var wanted []any
-		for _, text := range query.IDs {
-			if id, err := l.parseID(text); err == nil { // another names no row
-				wanted = append(wanted, id)
-			}
-		}
+		wanted := l.ParseIDs(query.IDs)
 		if len(wanted) == 0 {
 			return nil, nil
 		}
@@ -173,6 +169,13 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 	if query.Cause != "" && l.Has(RoleCause) {
 		where += fmt.Sprintf(" AND t.%s LIKE %s ESCAPE '!'", l.Q(RoleCause), l.In(RoleCause, ":cause"))
 		vs.cause = "%" + strings.NewReplacer("!", "!!", "%", "!%", "_", "!_").Replace(query.Cause) + "%"
+	}
+	if l.Has(RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) { // a letter without a due time has another
+		where += fmt.Sprintf(" AND (%s <= 0 OR %[1]s BETWEEN :since AND :until)", l.Out(RoleRetryAfter, "t"))
+		vs.since, vs.until = query.Since.UnixMicro(), math.MaxInt64
+		if !query.Until.IsZero() {
+			vs.until = query.Until.UnixMicro()
+		}
 	}
 	than, way := ">", ""
 	if query.Newest {

@@ -121,6 +121,8 @@ type Dialect interface {
 	// Index names the indexes that serve the claims of l, for a database that has to be told which to walk; else
 	// it names none. It becomes [Layout.Index].
 	Index(ctx context.Context, db Execer, l *Layout) (IndexNames, error)
+	// Walked is the table as t, for a query that is to walk the index of claims.
+	Walked(l *Layout) string
 	// HandlerSettings are the steps that give a transaction, which is open, what a handler expects, if its connection is set for claims.
 	HandlerSettings() []Step
 	// First is a query of which only the first n rows are returned.

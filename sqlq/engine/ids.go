@@ -52,6 +52,16 @@ func (l *Layout) parseID(text string) (any, error) {
 	return id, l.Misfit(RoleID, id)
 }
 
+// ParseIDs reads ids that somebody names, without those that no row can have.
+func (l *Layout) ParseIDs(texts []string) (ids []any) {
+	for _, text := range texts {
+		if id, err := l.parseID(text); err == nil {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 func compareIDs(a, b any) int {
 	switch x := a.(type) {
 	case int64:

@@ -30,10 +30,13 @@ const (
 	paramHeaders
 	paramKey
 	paramBefore
+	paramSince
+	paramUntil
 	paramExpires
 	paramFloor
 	paramFloorID
 	paramFloors
+	paramLevels
 	paramTransaction
 	paramIDs
 	paramAttempts
@@ -53,8 +56,8 @@ const (
 
 var paramNames = [paramCount]string{
 	"id", "attempt", "token", "next_token", "now", "delay", "lease", "limit", "scan", "group", "dead", "cause", "held",
-	"payload", "priority", "headers", "key", "before", "expires",
-	"floor", "floor_id", "floors", "transaction",
+	"payload", "priority", "headers", "key", "before", "since", "until", "expires",
+	"floor", "floor_id", "floors", "levels", "transaction",
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups",
 	"unique", "hold_for", "hold_group", "hold_id",
 }
@@ -73,11 +76,13 @@ type values struct {
 	token, nextToken         any
 	now, delay, lease, limit int64
 	scan, priority, before   int64
+	since, until             int64 // of dead letters
 	group, dead              string
 	cause, key, headers      any
 	held, payload            any
 	expires                  any // how long until then; nil: never
 	floor, floorID, floors   any // see floor.go
+	levels                   any // see levels.go
 	transaction              any
 	among                    any     // the list of ids that a claim looks at, or leaves out
 	groups                   string  // a JSON list of those that a round asks for
@@ -134,6 +139,10 @@ func (v *values) of(p param) any {
 		return v.key
 	case paramBefore:
 		return v.before
+	case paramSince:
+		return v.since
+	case paramUntil:
+		return v.until
 	case paramExpires:
 		return v.expires
 	case paramFloor:
@@ -142,6 +151,8 @@ func (v *values) of(p param) any {
 		return v.floorID
 	case paramFloors:
 		return v.floors
+	case paramLevels:
+		return v.levels
 	case paramTransaction:
 		return v.transaction
 	case paramAmong:

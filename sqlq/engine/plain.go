@@ -23,6 +23,9 @@ func (Plain) Home(context.Context, Execer, string) (string, error) { return "", 
 // Index implements [Dialect]: the database finds the index by itself.
 func (Plain) Index(context.Context, Execer, *Layout) (IndexNames, error) { return IndexNames{}, nil }
 
+// Walked implements [Dialect].
+func (Plain) Walked(l *Layout) string { return l.Ref() + " AS t" }
+
 // HandlerSettings implements [Dialect]: claims need no settings of their own.
 func (Plain) HandlerSettings() []Step { return nil }
 

@@ -130,6 +130,9 @@ func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (
 	if r.DeadLetter != "" {
 		c.grave = q.grave(r.DeadLetter)
 	}
+	if texts.due.names(paramLevels) {
+		c.levels.set(q.db.Dialect, nil)
+	}
 	c.run = pooled{q.db}
 	if q.db.OneWriter {
 		c.run = &writer{db: q.db.DB, gate: shared.Gate}

@@ -35,13 +35,14 @@ func (in *scope) look(f *floor, st *statement) look {
 
 // ways are the statements by which claims find rows. They may name an index, which can become another.
 type ways struct {
+	layout       *Layout
 	usual        *texts
 	around, only func() (*texts, error) // those without the rows of a list, and of those rows alone
 }
 
 // goBy has claims find rows by the statements t of a layout.
 func (s *claims) goBy(l *Layout, t *texts) {
-	s.ways.Store(&ways{usual: t, around: s.narrowed(l, false), only: s.narrowed(l, true)})
+	s.ways.Store(&ways{layout: l, usual: t, around: s.narrowed(l, false), only: s.narrowed(l, true)})
 }
 
 // narrowed makes the statements of claims that look at the rows of the list :among alone, or at all others. It is called once for each.

@@ -143,16 +143,8 @@ func (k *look) index(context.Context) error {
 	if k.l.Statements.Claim != "" {
 		return nil
 	}
-	all := k.l.Indexes()
-	if len(all) == 0 {
-		all = []engine.Index{{Suffix: "claim", What: "claims", Columns: []engine.Role{engine.RoleID}}}
-	}
-	found := map[string]string{"claim": k.l.Index.Claim}
-	if keysFit(k.l) {
-		found["line"], found["held"] = k.l.Index.Line, k.l.Index.Held
-	}
-	for _, i := range all {
-		if name, needed := found[i.Suffix]; needed && name == "" {
+	for _, i := range wanted(k.l) {
+		if name := nameFor(&k.l.Index, &i); name != nil && *name == "" && (i.Suffix == "claim" || keysFit(k.l)) {
 			add, _ := k.d.AddIndex(k.l, &i)
 			k.weak = append(k.weak, i.Missing(k.source, add))
 		}

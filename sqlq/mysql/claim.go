@@ -24,6 +24,9 @@ func from(l *engine.Layout) string {
 	return l.Ref() + " AS t FORCE INDEX FOR JOIN (" + quote(l.Index.Claim) + ")"
 }
 
+// Walked implements engine.Dialect.
+func (dialect) Walked(l *engine.Layout) string { return from(l) }
+
 // beside is something of t that the index of claims does not have. A query with a LIMIT inside of another that the
 // index alone could answer walks all of it on MySQL (9.7), as it is in the right order, and not from where the condition begins.
 func beside(l *engine.Layout) string {
@@ -74,7 +77,7 @@ func marked(l *engine.Layout) []string {
 // claims, under one more condition.
 func pick(l *engine.Layout, limit, also, locking string, exprs ...string) string {
 	return fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT %s%s", strings.Join(exprs, ", "), from(l),
-		where(l.Mine("t"), due(l, "t"), above(l, "t"), also), order(l, "t"), limit, locking)
+		where(l.Mine("t"), due(l, "t"), leaps(l), above(l, "t"), also), order(l, "t"), limit, locking)
 }
 
 // due is the condition that a row is due. NULLs come first in an index.
@@ -87,6 +90,20 @@ func due(l *engine.Layout, alias string) string {
 		return c + " <= " + now(l.Column(engine.RoleRetryAfter))
 	}
 	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, now(l.Column(engine.RoleRetryAfter)))
+}
+
+// leaps is a condition that every due row meets. It names the priorities in :levels, so that the server leaps from the last due row of one
+// to the first of the next, and does not walk over the delayed rows between them. It makes such ranges of constants alone.
+func leaps(l *engine.Layout) string {
+	if !l.Has(engine.RolePriority) || !l.Has(engine.RoleRetryAfter) {
+		return ""
+	}
+	p := "t." + l.Q(engine.RolePriority)
+	named := p + " IN :levels"
+	if !l.Column(engine.RolePriority).NotNull {
+		named = fmt.Sprintf("(%s OR %s IS NULL)", named, p)
+	}
+	return fmt.Sprintf("(%s AND %s OR %s NOT IN :levels)", named, due(l, "t"), p)
 }
 
 // free is the condition that nobody holds a row.
@@ -176,7 +193,7 @@ func (dialect) Due(l *engine.Layout) string {
 	if l.Has(engine.RoleRetryAfter) {
 		later := "t." + l.Q(engine.RoleRetryAfter) + " > " + now(l.Column(engine.RoleRetryAfter))
 		if l.Has(engine.RolePriority) {
-			looks = append(looks, laterByLevel(l, later))
+			looks = append(looks, laterByLevel(l, later)...)
 		} else {
 			looks = append(looks, fmt.Sprintf("SELECT %s AS settle_a, %s FROM %s WHERE %s ORDER BY %s LIMIT 1",
 				away(l, engine.RoleRetryAfter), beside(l), from(l), where(l.Mine("t"), later), order(l, "t")))
@@ -203,15 +220,21 @@ func away(l *engine.Layout, r engine.Role) string {
 	return fmt.Sprintf("TIMESTAMPDIFF(MICROSECOND, %s, t.%s)", now(l.Column(r)), l.Q(r))
 }
 
-// laterByLevel finds the next time of each priority by itself: no index has them all in one order.
-func laterByLevel(l *engine.Layout, later string) string {
-	p := l.Q(engine.RolePriority)
-	return fmt.Sprintf("WITH RECURSIVE settle_levels (p) AS ("+
-		"SELECT (SELECT MAX(t.%s) FROM %s WHERE %s) "+
-		"UNION ALL SELECT (SELECT MAX(t.%s) FROM %s WHERE %s AND t.%s < o.p) FROM settle_levels AS o WHERE o.p IS NOT NULL) "+
-		"SELECT (SELECT %s FROM %s WHERE %s AND t.%s = v.p AND %s ORDER BY t.%s LIMIT 1) AS settle_a FROM settle_levels AS v WHERE v.p IS NOT NULL",
-		p, from(l), l.Mine("t"), p, from(l), l.Mine("t"), p,
-		away(l, engine.RoleRetryAfter), from(l), l.Mine("t"), p, later, l.Q(engine.RoleRetryAfter))
+// laterByLevel finds the next time of each priority in :levels by itself, as no index has them all in one order; and that of all others, whose
+// delayed rows it reads.
+func laterByLevel(l *engine.Layout, later string) []string {
+	p, next := "t."+l.Q(engine.RolePriority), away(l, engine.RoleRetryAfter)
+	first := func(level, by string) string {
+		return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT 1)", next, from(l), where(l.Mine("t"), p+level, later), by)
+	}
+	looks := []string{
+		fmt.Sprintf("SELECT %s AS settle_a FROM JSON_TABLE(JSON_ARRAY :levels, '$[*]' COLUMNS (p BIGINT PATH '$')) AS v", first(" = v.p", order(l, "t"))),
+		fmt.Sprintf("SELECT MIN(%s) AS settle_a FROM %s WHERE %s", next, from(l), where(l.Mine("t"), p+" NOT IN :levels", later)),
+	}
+	if !l.Column(engine.RolePriority).NotNull { // with the priority in the order MariaDB sorts them all
+		looks = append(looks, "SELECT "+first(" IS NULL", "t."+l.Q(engine.RoleRetryAfter))+" AS settle_a")
+	}
+	return looks
 }
 
 // LockRows implements engine.Server.

@@ -44,12 +44,8 @@ func (d dialect) DropIndex(t *engine.Table, i *engine.Index) string {
 // Indexed implements engine.Dialect.
 func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *engine.Index) (there, taken bool, err error) {
 	all, err := indexesOf(ctx, db, l.Place(), l.Name)
-	want := columnsOf(&l.Table, i)
-	for _, x := range all {
-		there = there || len(x.columns) >= len(want) && slices.Equal(x.columns[:len(want)], want) && (!i.Unique || x.unique && len(x.columns) == len(want))
-		taken = taken || strings.EqualFold(x.name, indexName(l.Name, i.Suffix))
-	}
-	return there, taken && !there, err
+	there = serving(all, &l.Table, i) != ""
+	return there, !there && slices.ContainsFunc(all, func(x foundIndex) bool { return strings.EqualFold(x.name, indexName(l.Name, i.Suffix)) }), err
 }
 
 // Widen implements engine.Dialect.

@@ -1,9 +1,12 @@
 package mysql
 
 import (
+	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -91,6 +94,7 @@ func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 		assert.Equal(t, []string{"a1", "b1"}, sqltest.Bodies(sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{Batch: 8}), 8)))
 		said := sqltest.Weakened(t, q, settle.Options{})
 		require.Len(t, said, 2)
+		assert.Len(t, sqltest.Lacks(t, q.Queue), 2)
 		for _, one := range said {
 			_, create, ok := strings.Cut(one, "; run: ")
 			require.True(t, ok, one)
@@ -101,6 +105,7 @@ func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 		// One of the user's own serves under any name, and need not name the primary key.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX jobs_line, ADD INDEX own (queue, msg_key, retry_after)")
 		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
+		assert.Empty(t, sqltest.Lacks(t, q.Queue))
 
 		// None is asked for that the server would refuse to make.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX own, DROP INDEX jobs_held")
@@ -123,8 +128,7 @@ func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 				columns, values = append(columns, column), append(values, value)
 			}
 		}
-		sqltest.Exec(t, &db.db, fmt.Sprintf("INSERT INTO jobs (%s) WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 99) "+
-			"SELECT %s FROM (SELECT 100 * a.i + b.i AS i FROM d AS a, d AS b) AS n WHERE n.i < %d ORDER BY n.i", strings.Join(columns, ", "), strings.Join(values, ", "), rows))
+		insertRows(t, db, rows, strings.Join(columns, ", "), strings.Join(values, ", "))
 	}
 	if table.Group != "" {
 		insert("'another'", "NULL")
@@ -135,14 +139,162 @@ func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 	insert("'main'", "NULL")
 }
 
-// rowsRead runs a query, which has to find something, and returns how many rows and entries of indexes the server says it has read for that.
+// A claim, and the look of an idle consumer, read as many rows whether few or many are delayed, of whatever priority.
+func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
+	const few, many = 300, 3_000
+	tables := map[string]func(*sqlq.Table){
+		"standard":       func(*sqlq.Table) {},
+		"row lock":       func(t *sqlq.Table) { t.Form = sqlq.RowLock{} },
+		"advisory lock":  func(t *sqlq.Table) { *t = sqltest.In(*t, sqlq.AdvisoryLock{}) },
+		"processed rows": func(t *sqlq.Table) { t.ProcessedAt = "processed_at" },
+		"no group":       func(t *sqlq.Table) { t.Group, t.GroupValue = "", "" },
+		"NULL":           func(*sqlq.Table) {},
+	}
+	eachServer(t, func(t *testing.T, s services.Service) {
+		for name, change := range tables {
+			t.Run(name, func(t *testing.T) {
+				table := sqlq.Standard("jobs", "main")
+				table.Priority = "priority"
+				change(&table)
+				db := fresh(t, s, Options{MaxConns: 3, Poll: time.Hour})
+				q := newQueue(t, db, table)
+				columns, values, levels := "payload, priority", "", []string{"1000", "7", "0", "-5"}
+				if table.Group != "" {
+					columns, values = "queue, "+columns, "'main', "
+				}
+				if name == "NULL" {
+					sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY priority INT")
+					levels = append(levels, "NULL")
+				}
+				var read []int
+				for _, rows := range []int{few, many} {
+					for _, level := range levels {
+						insertRows(t, db, rows, columns+", retry_after", values+"'', "+level+", UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+					}
+					insertRows(t, db, 1, columns, values+"'last', "+levels[len(levels)-1])
+					insertRows(t, db, 1, columns, values+"'first', 7")
+					c := sqltest.Open(t, q, settle.Registration{})
+					before := readSoFar(t, db)
+					assert.Equal(t, []string{"first", "last"}, sqltest.Drain(t, c, 2))
+					sqltest.Nothing(t, c, "the others are delayed")
+					require.NoError(t, c.Close(t.Context()))
+					read = append(read, readSoFar(t, db)-before)
+				}
+				assert.Less(t, read[1]-read[0], many/2, "rows read with few and with many: %v", read)
+			})
+		}
+	})
+}
+
+// A consumer that has nothing to do comes to leap over delayed rows that another process has put there meanwhile.
+func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
+	const many = 100_000
+	eachServer(t, func(t *testing.T, s services.Service) {
+		table := sqlq.Standard("jobs", "main")
+		table.Priority = "priority"
+		db := fresh(t, s, Options{MaxConns: 3, Poll: 20 * time.Millisecond})
+		c := sqltest.Open(t, newQueue(t, db, table), settle.Registration{})
+		var idle sync.WaitGroup
+		defer idle.Wait()
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		idle.Go(func() { _, _ = c.Receive(ctx, make([]*settle.Delivery, 1)) })
+		// nextLook returns what the next statements read, and false if there were none.
+		nextLook := func() (read int, looked bool) {
+			before, selects := readSoFar(t, db), status(t, db, "Variable_name = 'Com_select'")
+			for deadline := time.Now().Add(5 * time.Second); !looked && time.Now().Before(deadline); {
+				looked = status(t, db, "Variable_name = 'Com_select'") >= selects+4
+			}
+			return readSoFar(t, db) - before, looked
+		}
+		_, looked := nextLook()
+		require.True(t, looked)
+		insertRows(t, db, many, "queue, payload, priority, retry_after", "'main', '', 7, UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+		for deadline := time.Now().Add(30 * time.Second); ; {
+			read, looked := nextLook()
+			if looked && read < many {
+				return
+			}
+			require.True(t, time.Now().Before(deadline), "a look still reads %d rows", read)
+		}
+	})
+}
+
+// A priority that a session has not seen is claimed in its turn, and when it is due.
+func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
+	eachServer(t, func(t *testing.T, s services.Service) {
+		table := sqlq.Standard("jobs", "main")
+		table.Priority = "priority"
+		db := fresh(t, s, Options{Poll: time.Hour})
+		q := newQueue(t, db, table)
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority) VALUES ('main', 'a', 9), ('main', 'b', 9), ('main', 'd', 1)")
+		c := sqltest.Open(t, q, settle.Registration{})
+		require.Equal(t, []string{"a"}, sqltest.Drain(t, c, 1))
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority, retry_after) VALUES ('main', 'c', 5, DEFAULT), ('main', 'e', -3, UTC_TIMESTAMP(6) + INTERVAL 500000 MICROSECOND)")
+		assert.Equal(t, []string{"b", "c", "d", "e"}, sqltest.Drain(t, c, 4))
+
+		// So is one that it has seen.
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority, retry_after) VALUES ('main', 'f', 9, UTC_TIMESTAMP(6) + INTERVAL 500000 MICROSECOND)")
+		assert.Equal(t, []string{"f"}, sqltest.Drain(t, c, 1))
+	})
+}
+
+// What Depth reads does not grow with a backlog that is longer than it counts.
+func TestDepthReadsNoMoreWhereMoreRowsWait(t *testing.T) {
+	const counted = 100_000
+	eachServer(t, func(t *testing.T, s services.Service) {
+		table := sqlq.Standard("jobs", "main")
+		table.Priority = "priority"
+		db := fresh(t, s, Options{MaxConns: 3})
+		q := newQueue(t, db, table)
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority, locked_until) VALUES ('main', '', 0, UTC_TIMESTAMP(6) + INTERVAL 1 DAY)")
+		var read []int
+		for _, rows := range []int{counted, counted / 10} {
+			insertRows(t, db, rows, "queue, payload, priority, retry_after", "'main', '', 1, UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+			insertRows(t, db, rows, "queue, payload", "'main', ''")
+			before := readSoFar(t, db)
+			depth, err := q.Depth(t.Context(), "")
+			require.NoError(t, err)
+			read = append(read, readSoFar(t, db)-before)
+			assert.Equal(t, []int{counted, counted, 1}, []int{*depth.Ready, *depth.Delayed, *depth.InWork})
+		}
+		assert.Less(t, read[1]-read[0], counted/20, "rows read before and after more came: %v", read)
+	})
+}
+
+// insertRows inserts up to a million rows, whose values may name their number n.i.
+func insertRows(t *testing.T, db *DB, rows int, columns, values string) {
+	t.Helper()
+	sqltest.Exec(t, &db.db, fmt.Sprintf("INSERT INTO jobs (%s) WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 999) "+
+		"SELECT %s FROM (SELECT 1000 * a.i + b.i AS i FROM d AS a, d AS b WHERE a.i <= %[3]d / 1000) AS n WHERE n.i < %[3]d ORDER BY n.i", columns, values, rows))
+}
+
+// rowsRead runs a query, which has to find something, and returns how many rows it has read. Nothing else uses db meanwhile.
 func rowsRead(t *testing.T, db *DB, query string, args []any) int {
 	t.Helper()
-	conn, err := db.db.DB.Conn(t.Context())
+	before := readSoFar(t, db)
+	rows, err := db.db.DB.Query(t.Context(), query, args...)
 	require.NoError(t, err)
-	defer conn.Close()
-	count := func() (sum int) {
-		rows, err := conn.Query(t.Context(), "SHOW SESSION STATUS WHERE Variable_name LIKE 'Handler_read%' OR Variable_name = 'Handler_icp_attempts'")
+	found := rows.Next()
+	require.NoError(t, rows.Close())
+	require.True(t, found)
+	return readSoFar(t, db) - before
+}
+
+// readSoFar returns how many rows and entries of indexes the server says it has read for the connections of claims.
+func readSoFar(t *testing.T, db *DB) int {
+	t.Helper()
+	return status(t, db, "Variable_name LIKE 'Handler_read%' OR Variable_name = 'Handler_icp_attempts'")
+}
+
+// status adds up some counters of the connections of claims, of which db has three at most.
+func status(t *testing.T, db *DB, which string) (sum int) {
+	t.Helper()
+	for range 3 {
+		conn, err := db.db.DB.Conn(t.Context())
+		require.NoError(t, err)
+		defer conn.Close()
+		rows, err := conn.Query(t.Context(), "SHOW SESSION STATUS WHERE "+which)
 		require.NoError(t, err)
 		for rows.Next() {
 			var n int
@@ -150,13 +302,6 @@ func rowsRead(t *testing.T, db *DB, query string, args []any) int {
 			sum += n
 		}
 		require.NoError(t, rows.Close())
-		return sum
 	}
-	before := count()
-	rows, err := conn.Query(t.Context(), query, args...)
-	require.NoError(t, err)
-	found := rows.Next()
-	require.NoError(t, rows.Close())
-	require.True(t, found)
-	return count() - before
+	return sum
 }

@@ -314,57 +314,51 @@ func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]f
 const primary = "PRIMARY"
 
 // Index implements engine.Dialect.
-func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.IndexNames, error) {
+func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (names engine.IndexNames, err error) {
 	all, err := indexesOf(ctx, db, l.Place(), l.Name)
-	if err != nil {
-		return engine.IndexNames{}, err
-	}
-	clustered := len(all) > 0 && all[0].name == primary && len(all[0].columns) == 1 && all[0].columns[0].name == l.ID
-	find := func(fixed []engine.Role, order ...engine.Role) string {
-		for _, x := range all {
-			if x.serves(l, clustered, fixed, order) {
-				return x.name
-			}
+	for _, i := range wanted(l) {
+		if name := nameFor(&names, &i); name != nil {
+			*name = serving(all, &l.Table, &i)
 		}
-		return ""
 	}
-	waiting := []engine.Role{engine.RoleGroup, engine.RoleProcessedAt}
-	names := engine.IndexNames{Claim: find(waiting, engine.RolePriority, engine.RoleRetryAfter, engine.RoleID)}
-	if l.FIFO {
-		names.Line = find(waiting, engine.RoleKey, engine.RoleRetryAfter, engine.RoleID)
-		names.Held = find([]engine.Role{engine.RoleGroup}, engine.RoleKey, engine.RoleLockedUntil)
-	}
-	return names, nil
+	return names, err
 }
 
-// serves reports whether the index has the rows of l in an order: first the columns that have one value, then those of the order, Priority
-// downwards. Roles that l does not have are left out. clustered says that the ID is the primary key.
-func (x *foundIndex) serves(l *engine.Layout, clustered bool, fixed, order []engine.Role) bool {
-	left := x.columns
-	if clustered && x.name != primary {
-		left = append(slices.Clone(left), foundColumn{name: l.ID, whole: true})
+// wanted are the indexes of a table, with one for claims also if the primary key does for that.
+func wanted(l *engine.Layout) []engine.Index {
+	all := l.Indexes()
+	if len(all) == 0 || all[0].Suffix != "claim" {
+		all = slices.Insert(all, 0, engine.Index{Suffix: "claim", What: "claims", Columns: []engine.Role{engine.RoleID}})
 	}
-	first := make(map[string]bool)
-	for _, r := range fixed {
-		if l.Has(r) {
-			first[l.Columns()[r]] = true
+	return all
+}
+
+// nameFor is where names has that of an index; nil if no statement names it.
+func nameFor(names *engine.IndexNames, i *engine.Index) *string {
+	return map[string]*string{"claim": &names.Claim, "line": &names.Line, "held": &names.Held}[i.Suffix]
+}
+
+// serving returns the name of the first of a table's indexes that does what a recommended one is for; empty if none does.
+func serving(all []foundIndex, t *engine.Table, i *engine.Index) string {
+	want := columnsOf(t, i)
+	fixed := 0 // the first columns, of which a query has one value: their order plays no part
+	for fixed < len(want) && (want[fixed].name == t.Group || want[fixed].name == t.ProcessedAt && !slices.Contains(i.Columns, engine.RoleProcessedAt)) {
+		fixed++
+	}
+	for _, x := range all {
+		has := x.columns
+		if x.name != primary && all[0].name == primary {
+			has = slices.Concat(has, all[0].columns)
 		}
-	}
-	for len(first) > 0 {
-		if len(left) == 0 || !first[left[0].name] || !left[0].whole {
-			return false
-		}
-		delete(first, left[0].name)
-		left = left[1:]
-	}
-	for _, r := range order {
-		if !l.Has(r) {
+		if len(has) < len(want) || i.Unique && (!x.unique || len(x.columns) != len(want)) {
 			continue
 		}
-		if len(left) == 0 || left[0] != (foundColumn{name: l.Columns()[r], descending: r == engine.RolePriority, whole: true}) {
-			return false
+		lacks := func(w foundColumn) bool {
+			return !slices.ContainsFunc(has[:fixed], func(c foundColumn) bool { return c.name == w.name && c.whole })
 		}
-		left = left[1:]
+		if !slices.ContainsFunc(want[:fixed], lacks) && slices.Equal(has[fixed:len(want)], want[fixed:]) {
+			return x.name
+		}
 	}
-	return true
+	return ""
 }

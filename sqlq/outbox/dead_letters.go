@@ -93,23 +93,33 @@ func (d deadLetters) changed(n int64, err error, id string) error {
 	return err
 }
 
-// ids returns those of all records that ended so, in the order they were due.
+// ids returns those of the records that ended so and may match, as far as the side table tells, in the order they were due.
 func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query) (all []any, err error) {
 	side, way := t.side, ""
 	if query.Newest {
 		way = " DESC"
 	}
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(engine.RoleID, "t"), side.Ref(),
-		t.in(":aside", ":dead"), side.Q(engine.RoleRetryAfter), way, side.Q(engine.RoleID), way)
-	after := query.After
-	err = d.query(ctx, d.db.DB, text, engine.Args{}, func(rows engine.Rows) error {
+	which, args := t.in(":aside", ":dead"), engine.Args{}
+	if query.IDs != nil && len(query.IDs) <= deadPage && query.After == "" {
+		ids := side.ParseIDs(query.IDs)
+		if len(ids) == 0 {
+			return nil, nil
+		}
+		which += " AND " + among(side, "t", ids, args)
+	}
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(engine.RoleID, "t"), side.Out(engine.RoleRetryAfter, "t"), side.Ref(),
+		which, side.Q(engine.RoleRetryAfter), way, side.Q(engine.RoleID), way)
+	after, known := query.After, deadletter.Filter{IDs: query.IDs, Since: query.Since, Until: query.Until}
+	err = d.query(ctx, d.db.DB, text, args, func(rows engine.Rows) error {
 		var id any
-		if err := rows.Scan(&id); err != nil {
+		var due int64
+		if err := rows.Scan(&id, &due); err != nil {
 			return err
 		}
-		if after == "" {
+		switch l := (deadletter.Letter{ID: engine.IDText(id), At: time.UnixMicro(due)}); {
+		case after == "" && known.Match(&l):
 			all = append(all, id)
-		} else if engine.IDText(id) == after {
+		case l.ID == after:
 			after = ""
 		}
 		return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -60,6 +61,31 @@ func TestDeadLettersOfAnOutbox(t *testing.T) {
 		assert.Equal(t, 2, r.Done)
 		awaitCounts(t, box, outbox.Counts{})
 		assert.Empty(t, bodies(deadletter.Query{}))
+	})
+}
+
+// Who asks for a record by its id, or for those of some time, has no other read.
+func TestDeadLettersThatAreNotMeantAreNotRead(t *testing.T) {
+	eachStore(t, func(t *testing.T, s store) {
+		db, box, _ := standard(t, s)
+		db.record(t, box, texts(500, "m")...)
+		db.exec(t, "UPDATE outbox_relay SET state = 'set aside'")
+		last, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{Newest: true, Limit: 1})
+		require.NoError(t, err)
+
+		counter := sqltest.Count(db.Database())
+		got, err := deadletter.Get(t.Context(), box.DeadLetters(), last[0].ID)
+		require.NoError(t, err)
+		assert.Equal(t, last[0], got)
+		assert.EqualValues(t, 3, counter.Calls.Swap(0), "its id, and its row in each table")
+
+		none, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{Filter: deadletter.Filter{Since: time.Now().Add(time.Hour)}})
+		require.NoError(t, err)
+		assert.Empty(t, none)
+		assert.EqualValues(t, 1, counter.Calls.Load())
+
+		_, err = deadletter.Get(t.Context(), box.DeadLetters(), "no\x00such \xff")
+		assert.ErrorIs(t, err, deadletter.ErrNotFound)
 	})
 }
 

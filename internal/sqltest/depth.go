@@ -1,0 +1,58 @@
+package sqltest
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// depthOfLevels holds that Depth counts each row once: of more priorities than it goes through one by one, without a priority, and without a due time.
+func depthOfLevels(t *testing.T, db *engine.Database) {
+	const levels = 20
+	table := sqlq.Standard("jobs", "main")
+	table.Priority, table.CreatedAt = "priority", ""
+	for _, text := range db.Dialect.Create(&engine.Table{Table: table}) {
+		lines := strings.Split(text, "\n")
+		for i, line := range lines {
+			if strings.Contains(line, table.Priority) || strings.Contains(line, table.RetryAfter) {
+				lines[i] = strings.Replace(line, " NOT NULL", "", 1)
+			}
+		}
+		Exec(t, db, strings.Join(lines, "\n"))
+	}
+	q := engine.NewQueue(db, table)
+	var msgs []settle.Message
+	for level := range levels + 1 {
+		msgs = append(msgs, settle.Message{Priority: level}, settle.Message{Priority: level, Key: "always"}, settle.Message{Priority: level, Delay: time.Hour})
+	}
+	require.NoError(t, q.Publish(t.Context(), msgs...))
+	Exec(t, db, "UPDATE jobs SET retry_after = NULL WHERE msg_key = 'always'")
+	Exec(t, db, "UPDATE jobs SET priority = NULL WHERE priority = 0")
+
+	// The row that has waited longest is of a low priority, and not of the lowest.
+	hourAgo, args, err := engine.Bind(db.Dialect, "UPDATE jobs SET retry_after = "+db.Dialect.Later(engine.Column{Digits: 6}, ":ago")+" WHERE priority = 2 AND msg_key = 'always'",
+		engine.Args{"now": time.Now().UnixMicro(), "ago": -time.Hour.Microseconds()})
+	require.NoError(t, err)
+	Exec(t, db, hourAgo, args...)
+
+	const due = 2 * (levels + 1)
+	c := Open(t, q, settle.Registration{Batch: due})
+	for inWork := 0; inWork <= due; inWork += due / 2 {
+		depth, err := q.Depth(t.Context(), "")
+		require.NoError(t, err)
+		why := fmt.Sprintf("with %d in work", inWork)
+		assert.Equal(t, []int{due - inWork, inWork, levels + 1}, []int{*depth.Ready, *depth.InWork, *depth.Delayed}, why)
+		assert.Equal(t, inWork < due, *depth.Age > time.Hour/2, why)
+		for more := min(due/2, due-inWork); more > 0; {
+			more -= len(Receive(t, c, more))
+		}
+	}
+}
