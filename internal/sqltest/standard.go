@@ -74,6 +74,7 @@ func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 		assert.LessOrEqual(t, calls(deadletter.Filter{Since: time.Now().Add(time.Hour)}, 1), one)
 		assert.LessOrEqual(t, calls(deadletter.Filter{Until: time.Now().Add(-time.Hour)}, 0), one)
 		calls(deadletter.Filter{Since: time.Now().Add(-time.Hour), Until: time.Now().Add(time.Hour)}, 100)
+		calls(deadletter.Filter{Until: time.Unix(1<<62, 0)}, 100) // more microseconds than an int64 has
 	})
 	t.Run("made before it had an insert time", func(t *testing.T) {
 		db := fresh(t)

@@ -172,8 +172,11 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 	}
 	if l.Has(RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) { // a letter without a due time has another
 		where += fmt.Sprintf(" AND (%s <= 0 OR %[1]s BETWEEN :since AND :until)", l.Out(RoleRetryAfter, "t"))
-		vs.since, vs.until = query.Since.UnixMicro(), math.MaxInt64
-		if !query.Until.IsZero() {
+		vs.until = math.MaxInt64 // a time that has no such number bounds nothing here
+		if query.Since.After(time.UnixMicro(0)) && query.Since.Before(time.UnixMicro(math.MaxInt64)) {
+			vs.since = query.Since.UnixMicro()
+		}
+		if !query.Until.IsZero() && query.Until.Before(time.UnixMicro(math.MaxInt64)) {
 			vs.until = query.Until.UnixMicro()
 		}
 	}
