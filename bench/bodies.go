@@ -5,7 +5,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"math"
 	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
 	"sync"
 	"time"
 )
@@ -36,17 +39,18 @@ type warehouse struct {
 }
 
 func largeBodies(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "Take random bytes, do nothing with them, acknowledge them: %d workers, and a Prefetch of as many (on Pulsar both have a receiver queue of 1); %d MiB a run, %d rounds, raw and settle alternating, medians (lowest to highest). "+
-		"Peak heap is the most of these runs, with what the collector has not freed yet (GOGC 100, and 4 MB at least). "+
-		"In use is from a run of its own in which all handlers keep their bodies for %v: the most that a collection leaves then, over what it leaves with bodies of one byte. The bar for that is %d times workers × body.\n\n",
-		bodyWorkers, bodyBytes>>20, bodyRounds, bodyDwell, bodyBar)
-	rows := [][]string{{"place", "body", "", "MiB/s", "to raw", "peak heap", "in use", "over workers × body", ""}}
+	fmt.Fprintf(w, "Take random bytes, do nothing with them, acknowledge them: %d workers, and a Prefetch of as many (on Pulsar both have a receiver queue of 1); %d MiB a run, %d rounds, contestants alternating, medians (lowest to highest). "+
+		"Memory is counted in workers × body. The peak is the largest heap that a handler finds in any of these runs, over the heap before the run. It has what the collector has not freed yet (GOGC 100, and 4 MB at least). "+
+		"The limit is a GOMEMLIMIT of %[4]d above what the process has before the run. "+
+		"In use is from a run of its own in which all handlers keep their bodies for %[5]v: the most that a collection leaves then, over what it leaves with bodies of one byte. The bar for both is %[4]d.\n\n",
+		bodyWorkers, bodyBytes>>20, bodyRounds, bodyBar, bodyDwell)
+	rows := [][]string{{"place", "body", "", "MiB/s", "to raw", "peak", "in use"}}
 	for _, h := range warehouses {
 		for _, size := range bodySizes {
 			more, err := h.compare(ctx, w, size, max(bodyBytes/scale/size, bodyWorkers))
 			var none noServiceError
 			if errors.As(err, &none) {
-				rows = append(rows, []string{h.name, none.what, "", "", "", "", "", "", ""})
+				rows = append(rows, []string{h.name, none.what, "", "", "", "", ""})
 				break
 			}
 			if err != nil {
@@ -62,44 +66,95 @@ func largeBodies(ctx context.Context, w *sheet, scale int) error {
 func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][]string, err error) {
 	body := make([]byte, size)
 	rand.Read(body) // a database would compress zeros
-	takings := [...]taking{h.raw, h.our}
-	var samples [len(takings)][]sample
+	field := []struct {
+		name          string
+		take          taking
+		ours, limited bool
+		samples       []sample
+	}{
+		{name: "raw", take: h.raw},
+		{name: "settle", take: h.our, ours: true},
+		{name: "settle, with a limit", take: h.our, ours: true, limited: true},
+	}
 	for range bodyRounds {
-		for i, take := range takings {
-			s, err := contestant{prepare: func(ctx context.Context, n int) (run, error) { return take(ctx, n, body, func([]byte) {}) }}.measure(ctx, n)
+		for i, one := range field {
+			s, err := one.take.measure(ctx, n, body, one.limited)
 			if err != nil {
 				return nil, err
 			}
-			samples[i] = append(samples[i], s)
+			field[i].samples = append(one.samples, s)
 		}
 	}
 	speed := func(s sample) float64 { return s.perSecond * float64(size) / (1 << 20) }
-	base, _, _ := of(samples[0], speed)
-	for i, name := range []string{"raw", "settle"} {
-		empty, err := takings[i].inUse(ctx, body[:1])
-		if err != nil {
-			return nil, err
+	peak := func(s sample) float64 { return float64(s.peak) / float64(bodyWorkers*size) }
+	base, _, _ := of(field[0].samples, speed)
+	for _, one := range field {
+		text := func(memory float64) string {
+			if !one.ours {
+				return fmt.Sprintf("%.1f", memory)
+			}
+			return fmt.Sprintf("%.1f %s", memory, verdict(memory <= bodyBar))
 		}
-		full, err := takings[i].inUse(ctx, body)
-		if err != nil {
-			return nil, err
+		row := fmt.Sprintf("%s, %d KiB, %s", h.name, size>>10, one.name)
+		w.keep(row, "MiB/s", each(one.samples, speed)...)
+		w.keep(row, "peak over workers × body", each(one.samples, peak)...)
+		used := ""
+		if !one.limited { // a limit changes nothing of what is in use
+			empty, err := one.take.inUse(ctx, body[:1])
+			if err != nil {
+				return nil, err
+			}
+			full, err := one.take.inUse(ctx, body)
+			if err != nil {
+				return nil, err
+			}
+			runtime.KeepAlive(body) // it is in both
+			over := float64(full-empty) / float64(bodyWorkers*size)
+			w.keep(row, "in use over workers × body", over)
+			used = text(over)
 		}
-		runtime.KeepAlive(body) // it is in both
-		median, _, _ := of(samples[i], speed)
-		peak, _, _ := of(samples[i], func(s sample) float64 { return float64(s.peak) })
-		over, bar := float64(full-empty)/float64(bodyWorkers*size), ""
-		if name == "settle" {
-			bar = verdict(over <= bodyBar)
-		}
-		row := fmt.Sprintf("%s, %d KiB, %s", h.name, size>>10, name)
-		w.keep(row, "MiB/s", each(samples[i], speed)...)
-		w.keep(row, "in use over workers × body", over)
-		rows = append(rows, []string{
-			h.name, fmt.Sprintf("%d KiB", size>>10), name, spreadText(each(samples[i], speed), 0), fmt.Sprintf("%.2f", median/base),
-			fmt.Sprintf("%.0f MiB", (peak-float64(size))/(1<<20)), fmt.Sprintf("%.1f MiB", float64(full-empty)/(1<<20)), fmt.Sprintf("%.1f", over), bar,
-		})
+		median, _, _ := of(one.samples, speed)
+		_, _, most := of(one.samples, peak)
+		rows = append(rows, []string{h.name, fmt.Sprintf("%d KiB", size>>10), one.name, spreadText(each(one.samples, speed), 0), fmt.Sprintf("%.2f", median/base), text(most), used})
 	}
 	return rows, nil
+}
+
+// measure is one run with n bodies. Its peak is what the heap has grown by at most. The handlers look for it: the heap
+// may be collected many times between two looks by the clock.
+func (take taking) measure(ctx context.Context, n int, body []byte, limited bool) (sample, error) {
+	const heap = "/memory/classes/heap/objects:bytes"
+	var (
+		mu           sync.Mutex // guards most
+		before, most uint64
+	)
+	s, err := contestant{prepare: func(ctx context.Context, n int) (run, error) {
+		r, err := take(ctx, n, body, func([]byte) {
+			mu.Lock()
+			defer mu.Unlock()
+			most = max(most, runtimeBytes(heap))
+		})
+		if err != nil {
+			return r, err
+		}
+		inUse() // empties the pools of the publisher
+		debug.FreeOSMemory()
+		before = runtimeBytes(heap)
+		if limited {
+			debug.SetMemoryLimit(int64(runtimeBytes("/memory/classes/total:bytes")-runtimeBytes("/memory/classes/heap/released:bytes")) + int64(bodyBar*bodyWorkers*len(body)))
+		}
+		return r, nil
+	}}.measure(ctx, n)
+	debug.SetMemoryLimit(math.MaxInt64)
+	s.peak = max(most, before) - before
+	return s, err
+}
+
+// runtimeBytes returns a figure of Go's runtime that counts bytes.
+func runtimeBytes(name string) uint64 {
+	one := []metrics.Sample{{Name: name}}
+	metrics.Read(one)
+	return one[0].Value.Uint64()
 }
 
 // inUse is the most that a collection leaves while each worker has a body in hand, and more wait in the queue.

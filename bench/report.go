@@ -146,8 +146,12 @@ func conditions(about string) figures.Conditions {
 			}
 		}
 	}
-	if commit, err := exec.Command("git", "describe", "--always", "--dirty").Output(); err == nil {
+	if commit, err := exec.Command("git", "describe", "--always").Output(); err == nil {
 		c.Commit = strings.TrimSpace(string(commit))
+		// What an earlier part has written to the report is no change to what is measured.
+		if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":/", ":!RESULTS.md", ":!results.json").Run() != nil {
+			c.Commit += "-dirty"
+		}
 	}
 	return c
 }
