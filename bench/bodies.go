@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"math"
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
@@ -128,6 +127,7 @@ func (take taking) measure(ctx context.Context, n int, body []byte, limited bool
 		mu           sync.Mutex // guards most
 		before, most uint64
 	)
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1)) // -1 only reads it
 	s, err := contestant{prepare: func(ctx context.Context, n int) (run, error) {
 		r, err := take(ctx, n, body, func([]byte) {
 			mu.Lock()
@@ -137,7 +137,7 @@ func (take taking) measure(ctx context.Context, n int, body []byte, limited bool
 		if err != nil {
 			return r, err
 		}
-		inUse() // empties the pools of the publisher
+		runtime.GC() // the pools of the publisher are empty after two collections
 		debug.FreeOSMemory()
 		before = runtimeBytes(heap)
 		if limited {
@@ -145,7 +145,6 @@ func (take taking) measure(ctx context.Context, n int, body []byte, limited bool
 		}
 		return r, nil
 	}}.measure(ctx, n)
-	debug.SetMemoryLimit(math.MaxInt64)
 	s.peak = max(most, before) - before
 	return s, err
 }
