@@ -10,7 +10,7 @@ import (
 )
 
 // lazyContext is a context that costs nothing until somebody asks it for more
-// than its deadline: only then does it make a real one below its parent. It
+// than its deadline or a value: only then does it make a real one below its parent. It
 // stands inside the delivery it belongs to, so that a handler that never looks
 // at its context has no allocation for it.
 //
@@ -23,7 +23,7 @@ type lazyContext struct {
 	mu   sync.Mutex                  // guards made and what it points to, but for the step from nil to unseen
 }
 
-// sessionContext is the parent of many lazy contexts. Their deadlines count from its epoch, so that each takes little room.
+// sessionContext is the parent of many lazy contexts, and one that can be cancelled. Their deadlines count from its epoch, so that each takes little room.
 type sessionContext struct {
 	context.Context
 	epoch time.Time
@@ -156,15 +156,19 @@ func (c *lazyContext) Deadline() (time.Time, bool) {
 	return at, ok
 }
 
-// Done, Err and Value implement context.Context. Each makes the real context:
-// package context finds its own way to it through Value.
+// Done and Err implement context.Context. Each makes the real context.
 func (c *lazyContext) Done() <-chan struct{} { return c.real().Done() }
 
 func (c *lazyContext) Err() error { return c.real().Err() }
 
+// Value implements context.Context. Package context finds its own way to the real context through it, by a key that the parent knows as well.
+// For any other key, such as that of a span or a logger, none is made.
 func (c *lazyContext) Value(key any) any {
-	if key == overtime.Key {
+	switch {
+	case key == overtime.Key:
 		return c
+	case c.parent.Value(key) == nil:
+		return nil
 	}
 	return c.real().Value(key)
 }

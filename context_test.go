@@ -14,18 +14,22 @@ import (
 
 type contextKey struct{}
 
-func begun(parent context.Context, timeout time.Duration) *lazyContext {
+func begun(t *testing.T, parent context.Context, timeout time.Duration) *lazyContext {
 	c := new(lazyContext)
+	parent, cancel := context.WithCancel(parent)
+	t.Cleanup(cancel)
 	c.begin(&sessionContext{parent, time.Now()}, timeout)
 	return c
 }
 
 func TestLazyContextCostsNothingUnlooked(t *testing.T) {
-	parent := &sessionContext{context.Background(), time.Now()}
+	parent, cancel := newSessionContext(time.Now())
+	defer cancel(nil)
 	c := new(lazyContext)
 	assert.Zero(t, testing.AllocsPerRun(100, func() {
 		*c = lazyContext{}
-		c.begin(parent, 0)
+		c.begin(parent, time.Minute)
+		_ = c.Value(contextKey{})
 		c.end(nil)
 	}))
 }
@@ -35,7 +39,7 @@ func TestLazyContextEnds(t *testing.T) {
 	cause := errors.New("cause")
 	for _, looked := range []bool{false, true} {
 		for _, with := range []error{nil, cause} {
-			c := begun(context.Background(), 0)
+			c := begun(t, context.Background(), 0)
 			if looked {
 				assert.NoError(t, c.Err())
 			}
@@ -57,7 +61,7 @@ func TestLazyContextUnderTheStandardLibrary(t *testing.T) {
 	parent := context.WithValue(context.Background(), contextKey{}, "value")
 	parent, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
-	c := begun(parent, 0)
+	c := begun(t, parent, 0)
 	assert.Equal(t, "value", c.Value(contextKey{}))
 
 	child, stop := context.WithCancel(c)
@@ -71,17 +75,17 @@ func TestLazyContextUnderTheStandardLibrary(t *testing.T) {
 	assert.Equal(t, cause, context.Cause(child))
 	assert.NoError(t, detached.Err())
 
-	d := begun(parent, 0)
+	d := begun(t, parent, 0)
 	assert.NoError(t, d.Err())
 	cancel(cause)
 	assert.Equal(t, cause, context.Cause(d), "the parent's end is the child's")
-	assert.Equal(t, cause, context.Cause(begun(parent, 0)), "also where the parent had ended before")
+	assert.Equal(t, cause, context.Cause(begun(t, parent, 0)), "also where the parent had ended before")
 }
 
 func TestLazyContextDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		at := time.Now().Add(time.Minute)
-		c := begun(context.Background(), time.Minute)
+		c := begun(t, context.Background(), time.Minute)
 		got, ok := c.Deadline()
 		assert.True(t, ok)
 		assert.Equal(t, at, got)
@@ -92,20 +96,20 @@ func TestLazyContextDeadline(t *testing.T) {
 		assert.Equal(t, context.DeadlineExceeded, c.Err())
 		assert.Equal(t, ErrTimeout, context.Cause(c))
 
-		late := begun(context.Background(), time.Nanosecond)
+		late := begun(t, context.Background(), time.Nanosecond)
 		time.Sleep(time.Nanosecond)
 		assert.Equal(t, context.DeadlineExceeded, late.Err(), "looked at for the first time after the deadline")
 
 		parent, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		got, _ = begun(parent, time.Minute).Deadline()
+		got, _ = begun(t, parent, time.Minute).Deadline()
 		assert.Equal(t, time.Now().Add(time.Second), got, "the parent's deadline, if it is earlier")
 	})
 }
 
 func TestLazyContextRaces(t *testing.T) {
 	for range 200 {
-		c := begun(context.Background(), 0)
+		c := begun(t, context.Background(), 0)
 		var all sync.WaitGroup
 		all.Go(func() { <-c.Done() })
 		all.Go(func() { _ = c.Err() })

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/bits"
+	"slices"
 	"testing"
 	"time"
 
@@ -176,15 +177,84 @@ func IdleTable(t *testing.T, db *engine.Database, table sqlq.Table) {
 	looksOnce(t, sent, poll)
 	for g := range queues {
 		table.GroupValue = g
-		others := engine.Database{ // of another process: what it does wakes nobody here
-			Dialect: db.Dialect, DB: db.DB, Durable: db.Durable, OneWriter: db.OneWriter, Poll: poll,
-			Shared: func(context.Context) (*engine.Shared, error) { return &engine.Shared{}, nil },
-		}
 		for i, delay := range []time.Duration{0, 4 * poll} {
 			m := settle.Message{Body: []byte(fmt.Sprint(i)), Delay: delay}
-			require.NoError(t, engine.NewQueue(&others, table).Publish(t.Context(), m))
+			require.NoError(t, elsewhere(db, table).Publish(t.Context(), m))
 			require.Equal(t, fmt.Sprint(g, ": ", i), await(t, got, "nobody saw it: queue %q, delay %v", g, delay))
 		}
 	}
 	looksOnce(t, sent, poll)
+}
+
+// elsewhere is the queue of a table in another process: what it does wakes nobody here.
+func elsewhere(db *engine.Database, table sqlq.Table) *engine.Queue {
+	return engine.NewQueue(&engine.Database{
+		Dialect: db.Dialect, DB: db.DB, Durable: db.Durable, OneWriter: db.OneWriter, Poll: db.Poll,
+		Shared: func(context.Context) (*engine.Shared, error) { return &engine.Shared{}, nil },
+	}, table)
+}
+
+// IdleShape is the standard table jobs with a change to its index of claims.
+type IdleShape struct {
+	Name     string
+	Table    sqlq.Table
+	Nullable []string // columns, which the caller makes so
+}
+
+// IdleShapes returns tables with and without priorities and NULLs.
+func IdleShapes() []IdleShape {
+	plain := sqlq.Standard("jobs", "main")
+	kept, ranked := plain, plain
+	kept.ProcessedAt, ranked.Priority = "processed_at", "priority"
+	return []IdleShape{
+		{"standard", plain, nil},
+		{"processed rows", kept, nil},
+		{"NULL times", plain, []string{"retry_after"}},
+		{"priorities", ranked, nil},
+		{"NULL priorities", ranked, []string{"priority"}},
+		{"NULL times and priorities", ranked, []string{"retry_after", "priority"}},
+	}
+}
+
+// IdleDelayed is IdleTable for queues that have delayed rows. They share a look as well, and find what others put before, among and behind those rows.
+func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
+	const poll = 50 * time.Millisecond
+	db.Poll = poll
+	delayed, coming := []int{0}, []int{0} // priorities
+	if shape.Table.Priority != "" {
+		delayed, coming = []int{70, 0, -3}, []int{100, 70, 5, -3, -40}
+	}
+	sent := Count(db)
+	got := make(chan string, 1)
+	var others []*engine.Queue
+	for i := range 4 {
+		shape.Table.GroupValue = fmt.Sprint("q", i)
+		others = append(others, elsewhere(db, shape.Table))
+		for _, priority := range delayed[min(i, len(delayed)-1):] { // not all have the same
+			require.NoError(t, others[i].Publish(t.Context(), settle.Message{Priority: priority, Delay: time.Hour}))
+		}
+	}
+	if slices.Contains(shape.Nullable, "priority") {
+		Exec(t, db, "UPDATE jobs SET priority = NULL WHERE priority = 0")
+	}
+	Serve(t, func(rt *settle.Runtime) {
+		for _, q := range others {
+			rt.Handle(engine.NewQueue(db, q.Table()), func(_ context.Context, d *settle.Delivery) settle.Outcome {
+				got <- string(d.Body)
+				return settle.Ack()
+			}, settle.Options{Workers: 1})
+		}
+	})
+	// A consumer that has just had a row looks once more by itself, so each comes when they are at rest.
+	for i, priority := range coming {
+		looksOnce(t, sent, poll)
+		m := settle.Message{Body: fmt.Append(nil, "priority ", priority), Priority: priority, Delay: time.Duration(i%2) * 4 * poll}
+		require.NoError(t, others[i%len(others)].Publish(t.Context(), m))
+		require.Equal(t, string(m.Body), await(t, got, "nobody saw %s", m.Body))
+	}
+	for _, column := range shape.Nullable {
+		looksOnce(t, sent, poll)
+		Exec(t, db, fmt.Sprintf("INSERT INTO jobs (queue, payload, %s) VALUES ('q1', 'NULL %[1]s', NULL)", column))
+		require.Equal(t, "NULL "+column, await(t, got, "nobody saw a NULL in %s", column))
+	}
 }

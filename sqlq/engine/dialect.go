@@ -47,7 +47,7 @@ type Dialect interface {
 	// those that cannot be now. NULL if there is none. It looks at a bounded number of rows.
 	Due(l *Layout) string
 	// Stirring returns the numbers, from 0, of those groups in the JSON list :groups that have a row which is due within :delay
-	// microseconds. It may name others too, and costs as much for a group as finding one row. Empty: groups cannot be compared so.
+	// microseconds. It may name others too. What a group costs does not grow with its delayed rows. Empty: groups cannot be compared so.
 	Stirring(l *Layout) string
 	// Peek returns the ids of up to :limit rows that a claim would look at now, in the order of claims; and if hold, locks
 	// them if rows are locked, without those that others have locked. The second statement comes if the first

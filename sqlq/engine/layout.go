@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -89,11 +90,13 @@ type Layout struct {
 	Table
 	Index  IndexNames // what [Dialect.Index] found
 	Use    Use
+	Early  bool // a row counts as due :delay microseconds before its time, see [Layout.InRound]
 	d      Dialect
 	found  map[string]Column
 	dead   *deadTable // nil: no dead table
 	leased string     // the LockedUntil column, if the form is another than Lease; empty: there is none
 	among  string     // a condition on the rows t that claims look at, beside all others; empty: none
+	group  string     // the expression that names the queue; empty: :group
 	read   time.Time
 }
 
@@ -143,26 +146,21 @@ func QuotedName(d Dialect, schema, name string) string {
 
 // Mine returns the condition that a row is of this queue and not processed. The
 // alias stands before each column; empty for none.
-func (l *Layout) Mine(alias string) string { return l.mine(alias, "%s", ":group") }
+func (l *Layout) Mine(alias string) string { return l.mine(alias, "%s") }
 
-// Of is Mine for rows t of the queue of another group: an expression of text.
-func (l *Layout) Of(group string) string { return l.mine("t", "%s", group) }
-
-// Soon is a condition on RetryAfter, whose name goes into the text, if the index of claims leads to the rows that fulfil it; else it is
-// empty, which is for all rows.
-func (l *Layout) Soon(condition string) string {
-	if !l.Has(RoleRetryAfter) || l.Has(RolePriority) || !l.Column(RoleRetryAfter).NotNull {
-		return ""
-	}
-	return fmt.Sprintf(condition, l.Q(RoleRetryAfter))
+// InRound returns the layout as [Dialect.Stirring] has it: its queue is the one that an expression of text names, and it is Early.
+func (l *Layout) InRound(group string) *Layout {
+	round := *l
+	round.group, round.Early = group, true
+	return &round
 }
 
 // listed is Mine for rows t of which the ids are given. The database finds them by these: the index of claims, which it may prefer while it
 // knows little of the table, leads over all rows of the group.
-func (l *Layout) listed() string { return l.mine("t", "COALESCE(%s, %[1]s)", ":group") }
+func (l *Layout) listed() string { return l.mine("t", "COALESCE(%s, %[1]s)") }
 
 // mine is Mine; group makes of the Group column what is compared with the value.
-func (l *Layout) mine(alias, group, value string) string {
+func (l *Layout) mine(alias, group string) string {
 	var all []string
 	if alias == "t" && l.among != "" {
 		all = append(all, l.among)
@@ -175,7 +173,7 @@ func (l *Layout) mine(alias, group, value string) string {
 		alias += "."
 	}
 	if l.Has(RoleGroup) {
-		all = append(all, fmt.Sprintf(group, alias+l.Q(RoleGroup))+" = "+l.In(RoleGroup, value))
+		all = append(all, fmt.Sprintf(group, alias+l.Q(RoleGroup))+" = "+l.In(RoleGroup, cmp.Or(l.group, ":group")))
 	}
 	if l.Has(RoleProcessedAt) {
 		all = append(all, alias+l.Q(RoleProcessedAt)+" IS NULL")

@@ -70,7 +70,7 @@ func pick(l *engine.Layout, limit, also, locking string, exprs ...string) query 
 		return query{text: part(above(l, "t"), limit)}
 	}
 	at := "t." + l.Q(engine.RoleRetryAfter)
-	due := where(at+" <= "+timeNow(l), above(l, "t"))
+	due := where(at+" <= "+dueBy(l), above(l, "t"))
 	if l.Column(engine.RoleRetryAfter).NotNull {
 		return query{text: part(due, limit)}
 	}
@@ -139,7 +139,13 @@ func levels(l *engine.Layout) string {
 		floors, highest("IS NOT NULL"), highest("< o.p"), highest("> CAST("+floors+" -> 0 ->> 0 AS bigint)"), at(0), at(1), at(2), floors)
 }
 
-func timeNow(l *engine.Layout) string { return nowIn(l.Column(engine.RoleRetryAfter)) }
+// dueBy is the time up to which rows are due.
+func dueBy(l *engine.Layout) string {
+	if l.Early {
+		return later(l, engine.RoleRetryAfter, ":delay")
+	}
+	return nowIn(l.Column(engine.RoleRetryAfter))
+}
 
 // due is the condition that a row is due.
 func due(l *engine.Layout, alias string) string {
@@ -148,9 +154,9 @@ func due(l *engine.Layout, alias string) string {
 	}
 	c := alias + "." + l.Q(engine.RoleRetryAfter)
 	if l.Column(engine.RoleRetryAfter).NotNull {
-		return c + " <= " + timeNow(l)
+		return c + " <= " + dueBy(l)
 	}
-	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, timeNow(l))
+	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, dueBy(l))
 }
 
 // free is the condition that nobody holds a row.
@@ -348,7 +354,7 @@ func (dialect) Due(l *engine.Layout) string {
 		at := "t." + l.Q(engine.RoleRetryAfter)
 		next := func(level, order string) string {
 			return fmt.Sprintf("SELECT %s AS settle_a FROM %s AS t WHERE %s ORDER BY %s LIMIT 1", instant(l, engine.RoleRetryAfter), l.Ref(),
-				where(l.Mine("t"), level, at+" > "+timeNow(l)), order)
+				where(l.Mine("t"), level, at+" > "+dueBy(l)), order)
 		}
 		switch priority := "t." + l.Q(engine.RolePriority); {
 		case !l.Has(engine.RolePriority):
@@ -370,19 +376,13 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT %s, %s FROM (%s) AS a", in(""), in(" FILTER (WHERE settle_a > "+now+")"), strings.Join(looks, " UNION ALL "))
 }
 
-// Stirring implements engine.Dialect. The LIMIT keeps the server from joining the groups with all of the table, and the order, which the index
-// has, from reading that for each group.
+// Stirring implements engine.Dialect: it picks a row of each group. The LIMIT of that keeps the server from joining the groups with all of the table.
 func (dialect) Stirring(l *engine.Layout) string {
 	if l.Column(engine.RoleGroup).Kind != engine.KindText {
 		return ""
 	}
-	by := order(l, "t")
-	if l.Has(engine.RolePriority) {
-		by = orderLevel(l)
-	}
-	return fmt.Sprintf("SELECT s.settle_n - 1 FROM jsonb_array_elements_text(%s) WITH ORDINALITY AS s(settle_group, settle_n) "+
-		"CROSS JOIN LATERAL (SELECT 1 FROM %s AS t WHERE %s ORDER BY %s LIMIT 1) AS f", cast(cast(":groups", "text"), "jsonb"), l.Ref(),
-		where(l.Of(engine.PerRow("group")), l.Soon("t.%s <= "+timeNow(l)+" + "+cast(":delay", "bigint")+" * interval '1 microsecond'")), by)
+	return fmt.Sprintf("SELECT s.settle_n - 1 FROM jsonb_array_elements_text(%s) WITH ORDINALITY AS s(settle_group, settle_n) CROSS JOIN LATERAL (%s) AS f",
+		cast(cast(":groups", "text"), "jsonb"), pick(l.InRound(engine.PerRow("group")), "1", "", "", "1 AS settle_a"))
 }
 
 // instant is a time column of a row t as a point in time.

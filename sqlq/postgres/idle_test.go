@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -72,6 +73,51 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 
 func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
+}
+
+func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
+	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
+}
+
+// A round reads as many pages whether few or many rows are delayed.
+func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
+	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
+		if shape.Table.Priority != "" && slices.Contains(shape.Nullable, "retry_after") {
+			assert.NotEmpty(t, sqltest.Weakened(t, db.Queue(shape.Table), settle.Options{}), "claims walk over them too, and that is told")
+			return
+		}
+		theirs, pages := metered(t, db.Pool().Config().ConnString())
+		text, err := theirs.Queue(shape.Table).SQL(t.Context(), settle.Options{})
+		require.NoError(t, err)
+		query, args := sqltest.Statement(t, text, "due in which groups", map[string]any{"groups": `["main"]`, "delay": int64(1e6)})
+		var read []int64
+		for _, rows := range []int{1_000, 20_000} {
+			sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', 'x', now() + interval '1 day' FROM generate_series(1, $1)", rows)
+			sqltest.Exec(t, &db.db, "ANALYZE jobs")
+			before := pages.Load()
+			sqltest.Exec(t, &theirs.db, query, args...)
+			read = append(read, pages.Load()-before)
+		}
+		atMost(t, read[1], read[0], "20,000 more")
+	})
+}
+
+// eachShape runs a test on a table of each shape, with the index that is recommended for it.
+func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
+	for _, shape := range sqltest.IdleShapes() {
+		t.Run(shape.Name, func(t *testing.T) {
+			t.Parallel()
+			db := fresh(t, Options{})
+			newQueue(t, db, shape.Table)
+			for _, column := range shape.Nullable {
+				sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER "+column+" DROP NOT NULL")
+			}
+			for _, statement := range sqltest.Lacks(t, db.Queue(shape.Table).Queue) {
+				sqltest.Exec(t, &db.db, statement)
+			}
+			test(t, db, shape)
+		})
+	}
 }
 
 // What a transaction of the caller's publishes is seen soon after its commit, though nobody tells of that.

@@ -103,7 +103,7 @@ func pickColumns(l *engine.Layout, also string, exprs ...string) string {
 		more = []string{"v.p AS settle_level", c + " AS settle_due", "t." + l.Q(engine.RoleID) + " AS settle_id"}
 		last = " ORDER BY settle_level DESC, settle_due, settle_id"
 	}
-	return fmt.Sprintf(both, strings.Join(names, ", "), query(c+" IS NULL", more...), query(c+" <= :now", more...), last)
+	return fmt.Sprintf(both, strings.Join(names, ", "), query(c+" IS NULL", more...), query(c+" <= "+dueBy(l), more...), last)
 }
 
 // due is the condition that a row is due. If NULLs are among them, an index
@@ -117,9 +117,17 @@ func due(l *engine.Layout, alias string) string {
 	}
 	c := alias + l.Q(engine.RoleRetryAfter)
 	if l.Column(engine.RoleRetryAfter).NotNull {
-		return c + " <= :now"
+		return c + " <= " + dueBy(l)
 	}
-	return fmt.Sprintf("(+%s IS NULL OR +%s <= :now)", c, c)
+	return fmt.Sprintf("(+%s IS NULL OR +%s <= %s)", c, c, dueBy(l))
+}
+
+// dueBy is the time up to which rows are due.
+func dueBy(l *engine.Layout) string {
+	if l.Early {
+		return ":now + :delay"
+	}
+	return ":now"
 }
 
 // levels is the list of the priorities that rows have, the highest first, found by a
@@ -220,10 +228,10 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT min(a) - :now, min(a) FILTER (WHERE a > :now) - :now FROM (%s)", strings.Join(parts, " UNION ALL "))
 }
 
-// Stirring implements engine.Dialect.
+// Stirring implements engine.Dialect: it picks a row of each group.
 func (dialect) Stirring(l *engine.Layout) string {
-	return fmt.Sprintf("SELECT s.key FROM json_each(:groups) AS s WHERE EXISTS (SELECT 1 FROM %s AS t WHERE %s)",
-		l.Ref(), where(l.Of("s.value"), l.Soon("t.%s <= :now + :delay")))
+	first := strings.ReplaceAll(pickColumns(l.InRound("s.value"), "", "1"), ":limit", "1")
+	return fmt.Sprintf("SELECT s.key FROM json_each(:groups) AS s WHERE (%s) IS NOT NULL", first)
 }
 
 // Peek implements engine.Dialect.

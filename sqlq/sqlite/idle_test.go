@@ -2,6 +2,8 @@ package sqlite
 
 import (
 	"context"
+	"database/sql"
+	"strings"
 	"testing"
 	"time"
 
@@ -23,6 +25,47 @@ func TestAnIdleConsumerReadsOnceAPoll(t *testing.T) {
 func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.IdleTable(t, &db.db, newQueue(t, db, leased(time.Minute)).Table())
+}
+
+func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
+	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
+}
+
+// A round reads as many pages whether few or many rows are delayed.
+func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
+	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
+		text, err := db.Queue(shape.Table).SQL(t.Context(), settle.Options{})
+		require.NoError(t, err)
+		query, args := sqltest.Statement(t, text, "due in which groups", map[string]any{"groups": `["main"]`, "now": 1, "delay": 1})
+		conn, err := db.SQL().Conn(t.Context())
+		require.NoError(t, err)
+		defer conn.Close()
+		var read []int
+		for _, rows := range []int{500, 10_000} {
+			sqltest.Exec(t, &db.db, "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) INSERT INTO jobs (queue, payload) SELECT 'main', 'x' FROM n", rows)
+			read = append(read, pages(t, conn, func() {
+				require.ErrorIs(t, conn.QueryRowContext(t.Context(), query, args...).Scan(new(int)), sql.ErrNoRows)
+			}))
+		}
+		assert.LessOrEqual(t, read[1], read[0]+12, "pages read with few and with many: %v", read)
+	})
+}
+
+// eachShape runs a test on a table of each shape.
+func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
+	for _, shape := range sqltest.IdleShapes() {
+		t.Run(shape.Name, func(t *testing.T) {
+			t.Parallel()
+			db := openFile(t, Options{})
+			newQueue(t, db, shape.Table)
+			create := sqltest.One[string](t, &db.db, "SELECT group_concat(sql, ';') FROM sqlite_schema WHERE tbl_name = 'jobs'")
+			for _, column := range shape.Nullable {
+				create = strings.Replace(create, quote(column)+" INTEGER NOT NULL", quote(column)+" INTEGER", 1)
+			}
+			sqltest.Exec(t, &db.db, "DROP TABLE jobs; "+create)
+			test(t, db, shape)
+		})
+	}
 }
 
 // With a poll of an hour, what happens in this process wakes the consumer.
