@@ -21,7 +21,6 @@ const (
 	longPublishers = 4
 	longBatch      = 50   // messages in one Publish
 	longAhead      = 2000 // messages that may wait while the highest rate is looked for
-	longTrial      = 30 * time.Second
 )
 
 // longParts has a part for each source, so that one can be measured and kept without the others.
@@ -63,23 +62,23 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 		stop()
 		err = errors.Join(<-ended, err)
 	}()
-	var highest float64
-	for range 2 { // the first warms up
-		if highest, err = l.offer(ctx, min(longTrial, window), func(time.Duration, int64) bool { return l.waiting() < longAhead }); err != nil {
-			return err
-		}
+	// The highest rate is that of a server that has worked for a while: a JVM gets faster, and a table slower.
+	keepsUp := func(time.Duration, int64) bool { return l.waiting() < longAhead }
+	if _, err := l.offer(ctx, window*2/5, keepsUp); err != nil {
+		return err
+	}
+	highest, err := l.offer(ctx, window/10, keepsUp)
+	if err != nil {
+		return err
 	}
 	rate := highLoad * highest
 	due := func(after time.Duration, sent int64) bool { return float64(sent) < rate*after.Seconds() }
-	if _, err := l.offer(ctx, window/2, due); err != nil {
-		return err
-	}
 	// What the warm-up has left waiting would raise the first window above the rate that is offered.
 	for end := time.Now().Add(window); l.waiting() > longBatch && time.Now().Before(end) && ctx.Err() == nil; {
 		wait(ctx, 10*time.Millisecond)
 	}
-	fmt.Fprintf(w, "Publish and take 200 bytes for %v, after %v that warm up; %d workers. %.0f messages a second are offered: %.0f %% of the %.0f that go in and out at most. "+
-		"CPU and heap are those of this process, publishers included; the heap after a collection.\n\n", window*longWindows, window/2, longWorkers, rate, 100*highLoad, highest)
+	fmt.Fprintf(w, "Publish and take 200 bytes for %v, after %v at the highest rate; %d workers. %.0f messages a second are offered: %.0f %% of the %.0f that went in and out in the last %v of that. "+
+		"CPU and heap are those of this process, publishers included; the heap after a collection.\n\n", window*longWindows, window/2, longWorkers, rate, 100*highLoad, highest, window/10)
 	return l.watch(ctx, w, window, due)
 }
 
