@@ -29,8 +29,8 @@ func (at *graveyard) build(isTable bool) (err error) {
 		}
 	}
 	all, err := l.compileAll(append(texts, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), free)))
-	if err == nil && !isTable && !at.q.db.OneWriter { // which finds one row by its index, and a list of them by a look at all
-		which := l.d.Among(l) + " AND " + l.listed() + at.unheld("t.")
+	if err == nil && !isTable {
+		which := l.Among("t") + " AND " + l.listed() + at.unheld("t.")
 		at.together, err = l.compileAll([]string{
 			l.d.Latest(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Ref(), which)),
 			fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), which),

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
@@ -158,14 +157,15 @@ func (at *graveyard) run(ctx context.Context, text string, vs *values, scan func
 // ids returns those of the letters that may match, in the order that is asked for: of all, or the first deadStep of the newest.
 func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, error) {
 	l, vs := *at.l, values{}
+	where := l.Mine("t")
 	if query.IDs != nil {
 		wanted := l.ParseIDs(query.IDs)
 		if len(wanted) == 0 {
 			return nil, nil
 		}
-		l.among, vs.among = l.d.Among(&l), l.d.List(wanted)
+		l.among, vs.among = l.Among("t"), l.d.List(wanted)
+		where = l.listed()
 	}
-	where := l.Mine("t")
 	if query.Cause != "" && l.Has(RoleCause) {
 		where += fmt.Sprintf(" AND t.%s LIKE %s ESCAPE '!'", l.Q(RoleCause), l.In(RoleCause, ":cause"))
 		vs.cause = "%" + strings.NewReplacer("!", "!!", "%", "!%", "_", "!_").Replace(query.Cause) + "%"
@@ -245,12 +245,7 @@ func (at *graveyard) after(ctx context.Context, id, than string) (string, error)
 // read returns the letters of some ids, in their order, without those that are not there any more.
 func (at *graveyard) read(ctx context.Context, ids []any) ([]*burial, error) {
 	l := *at.l
-	l.among = l.d.Among(&l)
-	together := [][]any{ids}
-	if at.q.db.OneWriter { // SQLite finds one row by its index, and a list of them by a look at all
-		l.among = fmt.Sprintf("t.%s = %s", l.Q(RoleID), l.In(RoleID, ":id"))
-		together = slices.Collect(slices.Chunk(ids, 1))
-	}
+	l.among = l.Among("t")
 	scan := newScanner(&l)
 	fields := l.Fields("t")
 	var cause sql.NullString
@@ -260,18 +255,16 @@ func (at *graveyard) read(ctx context.Context, ids []any) ([]*burial, error) {
 	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), l.listed())
 	byID := make(map[any]*burial, len(ids))
-	for _, some := range together {
-		err := at.run(ctx, text, &values{id: some[0], among: l.d.List(some)}, func(rows Rows) error {
-			*scan, cause = scanner{dest: scan.dest, roles: scan.roles}, sql.NullString{}
-			if err := rows.Scan(scan.dest...); err != nil {
-				return err
-			}
-			byID[mapKey(scan.id)] = &burial{id: scan.id, letter: at.letter(scan, cause.String)}
-			return nil
-		})
-		if err != nil {
-			return nil, err
+	err := at.run(ctx, text, &values{among: l.d.List(ids)}, func(rows Rows) error {
+		*scan, cause = scanner{dest: scan.dest, roles: scan.roles}, sql.NullString{}
+		if err := rows.Scan(scan.dest...); err != nil {
+			return err
 		}
+		byID[mapKey(scan.id)] = &burial{id: scan.id, letter: at.letter(scan, cause.String)}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	all := make([]*burial, 0, len(ids))
 	for _, id := range ids {

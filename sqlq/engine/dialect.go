@@ -53,8 +53,8 @@ type Dialect interface {
 	// them if rows are locked, without those that others have locked. The second statement comes if the first
 	// finds none.
 	Peek(l *Layout, hold bool) []string
-	// Among is the condition that the id of a row t is one of the list :among.
-	Among(l *Layout) string
+	// Among is the condition that id, which names that column of a row, is one of the list :among. The primary key serves it.
+	Among(l *Layout, id string) string
 	// List is a list of values of one type, some of them nil, as a parameter takes it.
 	List(values []any) any
 	// Candidates returns ID and lock name of up to :limit rows that are due, in

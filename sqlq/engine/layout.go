@@ -155,6 +155,14 @@ func (l *Layout) InRound(group string) *Layout {
 	return &round
 }
 
+// Among returns the condition that a row has one of the ids in the list :among, see [Dialect.List]. The alias stands before the column; empty for none.
+func (l *Layout) Among(alias string) string {
+	if alias != "" {
+		alias += "."
+	}
+	return l.d.Among(l, alias+l.Q(RoleID))
+}
+
 // listed is Mine for rows t of which the ids are given. The database finds them by these: the index of claims, which it may prefer while it
 // knows little of the table, leads over all rows of the group.
 func (l *Layout) listed() string { return l.mine("t", "COALESCE(%s, %[1]s)") }

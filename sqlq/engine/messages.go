@@ -350,18 +350,9 @@ func (m *messages) some(ctx context.Context, ex Execer, ids []any) ([]sqlq.Info,
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	l, all := m.l, make([]sqlq.Info, 0, len(ids))
-	if m.q.db.OneWriter { // SQLite finds one row by its index, and a list of them by a look at all
-		for _, id := range ids {
-			one, err := m.read(ctx, ex, m.byID, &values{id: id})
-			if err != nil {
-				return nil, err
-			}
-			all = append(all, one...)
-		}
-		return all, nil
-	}
-	st, err := compile(l.d, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", m.fields, l.Ref(), l.d.Among(l)))
+	l := m.l
+	var all []sqlq.Info
+	st, err := compile(l.d, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", m.fields, l.Ref(), l.Among("t")))
 	if err == nil {
 		all, err = m.read(ctx, ex, st, &values{among: l.d.List(ids)})
 	}

@@ -49,7 +49,7 @@ func (s *claims) goBy(l *Layout, t *texts) {
 func (s *claims) narrowed(of *Layout, only bool) func() (*texts, error) {
 	return sync.OnceValues(func() (*texts, error) {
 		l := *of
-		l.among = l.d.Among(&l)
+		l.among = l.Among("t")
 		if only {
 			l.Index.Claim = l.Column(RoleID).Index // a few ids are found sooner by that
 		} else {

@@ -234,7 +234,7 @@ func (l *Layout) presence() string {
 // presenceOf selects those ids of the list :among whose rows are in the queue, whoever has them.
 func (l *Layout) presenceOf() string {
 	of := *l
-	of.leased, of.among = "", l.d.Among(l)
+	of.leased, of.among = "", l.Among("t")
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Ref(), of.listed())
 }
 

@@ -283,7 +283,7 @@ func (dialect) Peek(l *engine.Layout, hold bool) []string {
 }
 
 // Among implements engine.Dialect.
-func (dialect) Among(l *engine.Layout) string { return "t." + l.Q(engine.RoleID) + " IN :among" }
+func (dialect) Among(_ *engine.Layout, id string) string { return id + " IN :among" }
 
 // lockOf is the name of a row's advisory lock on the server, which has one space of
 // names for all its databases, and takes 64 characters.

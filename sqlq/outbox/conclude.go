@@ -225,7 +225,7 @@ func (b *Box) refusal(err error) error {
 // unmarked returns those of some records that are there and have no mark.
 func (s *sending) unmarked(ctx context.Context, records []*record) (map[string]bool, error) {
 	t, args, left := s.t.records, engine.Args{}, make(map[string]bool)
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(engine.RoleID, "t"), t.Ref(), among(t, "t", idsOf(records), args), s.t.isMarked())
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(engine.RoleID, "t"), t.Ref(), s.Box.among(t, "t", idsOf(records), args), s.t.isMarked())
 	err := s.Box.query(ctx, s.Box.db.DB, text, args, func(rows engine.Rows) error {
 		var id any
 		err := rows.Scan(&id)
@@ -244,13 +244,13 @@ func (s *sending) markSome(ctx context.Context, records []*record) (int64, error
 		return s.endSome(ctx, records, ":done")
 	}
 	args := engine.Args{}
-	return s.Box.exec(ctx, s.t.markRecords(s.Box.db.Dialect, among(s.t.records, "", idsOf(records), args)), args)
+	return s.Box.exec(ctx, s.t.markRecords(s.Box.db.Dialect, s.Box.among(s.t.records, "", idsOf(records), args)), args)
 }
 
 // endSome writes the end of records into the side table, but of those that have another by now.
 func (s *sending) endSome(ctx context.Context, records []*record, end string) (int64, error) {
 	args := engine.Args{"reason": nil}
-	which := among(s.t.side, "", idsOf(records), args) + " AND " + s.t.in(":waiting")
+	which := s.Box.among(s.t.side, "", idsOf(records), args) + also(s.t.in(":waiting"))
 	return s.Box.exec(ctx, s.t.endAside(s.Box.db.Dialect, end, which), args)
 }
 

@@ -105,7 +105,7 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 		if len(ids) == 0 {
 			return nil, nil
 		}
-		which += " AND " + among(side, "t", ids, args)
+		which = d.among(side, "t", ids, args) + also(which)
 	}
 	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(engine.RoleID, "t"), side.Out(engine.RoleRetryAfter, "t"), side.Ref(),
 		which, side.Q(engine.RoleRetryAfter), way, side.Q(engine.RoleID), way)
@@ -149,7 +149,7 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any) (map[str
 			columns[i] = l.Out(r, "t")
 		}
 		args := engine.Args{}
-		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), l.Ref(), among(l, "t", ids, args))
+		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), l.Ref(), d.among(l, "t", ids, args))
 		return d.query(ctx, d.db.DB, text, args, func(rows engine.Rows) error {
 			payload, headers = nil, nil
 			if err := rows.Scan(dest...); err != nil {

@@ -116,7 +116,7 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	side, args := t.side, engine.Args{}
 	which := t.in(":aside")
 	if len(ids) > 0 {
-		which = t.in(":aside", ":dead") + " AND " + among(side, "", values, args)
+		which = b.among(side, "", values, args) + also(t.in(":aside", ":dead"))
 	}
 	unlimited := "" // who sends it again wants it handled, whatever time it had
 	if side.Has(engine.RoleExpiresAt) {
@@ -259,7 +259,7 @@ func (b *Box) remove(ctx context.Context, t *tables, end ended, ids []any) (n in
 			return 0, err
 		}
 		args := engine.Args{}
-		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND %s", end.of.Out(engine.RoleID, "t"), end.of.Ref(), among(end.of, "t", ids, args), end.which), args)
+		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(engine.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+also(end.which)), args)
 		if unread != nil || len(still) == len(ids) {
 			return 0, cmp.Or(unread, err)
 		}
@@ -273,9 +273,9 @@ func (b *Box) removeAll(ctx context.Context, t *tables, end ended, ids []any) er
 	return b.db.Transact(ctx, b.db.DB, func(ex engine.Execer) error {
 		for _, l := range []*engine.Layout{t.records, t.side} { // who marks a record, or takes its mark back, has its own row first
 			args := engine.Args{}
-			which := among(l, "", ids, args)
+			which := b.among(l, "", ids, args)
 			if l == end.of {
-				which += " AND " + end.which
+				which += also(end.which)
 			}
 			s, err := b.step(fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), which), args, nil)
 			if err != nil {

@@ -221,34 +221,14 @@ func (b *Box) check() error {
 	return nil
 }
 
-// ids is a padded list of ids, so that the database sees few different statements: each is as
-// long as a power of two.
-func padded(ids []any) []any {
-	size := 1
-	for size < len(ids) {
-		size *= 2
-	}
-	all := append(make([]any, 0, size), ids...)
-	for len(all) < size {
-		all = append(all, ids[len(ids)-1])
-	}
-	return all
+// among is the condition that a row, in the alias if there is one, has one of some ids, which it adds to args.
+func (b *Box) among(l *engine.Layout, alias string, ids []any, args engine.Args) string {
+	args["among"] = b.db.Dialect.List(ids)
+	return l.Among(alias)
 }
 
-// among is the condition that a row, in the alias if there is one, has one of some ids, which it adds to args.
-func among(l *engine.Layout, alias string, ids []any, args engine.Args) string {
-	if alias != "" {
-		alias += "."
-	}
-	all := padded(ids)
-	params := make([]string, len(all))
-	for i, id := range all {
-		name := fmt.Sprintf("id%d", i)
-		params[i] = l.In(engine.RoleID, ":"+name)
-		args[name] = id
-	}
-	return alias + l.Q(engine.RoleID) + " IN (" + strings.Join(params, ", ") + ")"
-}
+// also is a further condition on rows that are found by their ids. No index serves it: one by the state would lead over all rows that wait.
+func also(condition string) string { return " AND (" + condition + ") IS TRUE" }
 
 // step makes a statement of a text, which may name the process's time and the states of the side table beside args.
 func (b *Box) step(text string, args engine.Args, rows func(engine.Rows) error) (engine.Step, error) {

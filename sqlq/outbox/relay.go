@@ -253,7 +253,7 @@ func (s *sending) able(ctx context.Context) error {
 	}
 	try := func(text func(which string) string) error {
 		args := engine.Args{}
-		_, err := b.exec(ctx, text(among(t.records, "", idsOf(none), args)), args)
+		_, err := b.exec(ctx, text(b.among(t.records, "", idsOf(none), args)), args)
 		if err = b.explain("trying what the relay does to the records", err); setUp(err) {
 			return err
 		}

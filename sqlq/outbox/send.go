@@ -47,8 +47,8 @@ func (r *record) expired() bool { return !r.d.Expires.IsZero() && !time.Now().Be
 // broker is away, or the records could not be read. They are given back then, as if they had not been claimed.
 func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, held error) {
 	records := make([]*record, len(ds))
+	var row sqlq.Row
 	for i, d := range ds {
-		var row sqlq.Row
 		d.As(&row)
 		records[i] = &record{d: d, id: row.ID, text: engine.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
@@ -220,7 +220,7 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 		columns, dest = append(columns, "CASE WHEN "+s.t.isMarked()+" THEN 1 ELSE 0 END"), append(dest, &marked)
 	}
 	args := engine.Args{}
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), t.Ref(), among(t, "t", idsOf(records), args))
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), t.Ref(), b.among(t, "t", idsOf(records), args))
 	err := b.query(ctx, b.db.DB, text, args, func(rows engine.Rows) error {
 		body, headers = nil, nil
 		if err := rows.Scan(dest...); err != nil {
@@ -248,14 +248,13 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 // address gives a message its ids, and what its headers kept for it.
 func (s *sending) address(r *record) {
 	m := &r.message
-	text := engine.IDText(r.id)
 	headers := m.Headers.Clone()
 	if headers == nil {
 		headers = make(settle.Headers, 1)
 	}
 	m.Headers = headers
 	engine.Unpack(m)
-	m.ID = cmp.Or(m.ID, text)
+	m.ID = cmp.Or(m.ID, r.text)
 	if p, ok := headers[priorityHeader].(int64); ok {
 		m.Priority = int(p)
 	}
@@ -263,7 +262,7 @@ func (s *sending) address(r *record) {
 	delete(headers, s.Box.o.Header) // it may have come with another message
 	delete(headers, formerHeader)
 	if s.Done == OnMark { // else a consumer would find the mark that the confirm makes
-		headers[s.Box.o.Header] = text
+		headers[s.Box.o.Header] = r.text
 	}
 	m.Headers = headers
 }
@@ -318,7 +317,7 @@ func (s *sending) tooMany(ctx context.Context, r *record, sends int) error {
 // refusalOf returns why a record was not taken the last time; empty if it was, or if that cannot be read.
 func (s *sending) refusalOf(ctx context.Context, r *record) (refusal string) {
 	side, args := s.t.side, engine.Args{}
-	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(engine.RoleCause, "t"), side.Ref(), among(side, "t", []any{r.id}, args))
+	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(engine.RoleCause, "t"), side.Ref(), s.Box.among(side, "t", []any{r.id}, args))
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
 	_ = s.Box.query(call, s.Box.db.DB, text, args, func(rows engine.Rows) error { return rows.Scan(&refusal) })

@@ -333,7 +333,7 @@ func (t *tables) isMarked() string {
 // markRecords marks those records that a condition finds and that are not marked.
 func (t *tables) markRecords(d engine.Dialect, which string) string {
 	at := t.records.Q(engine.RoleProcessedAt)
-	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s AND %s IS NULL", t.records.Ref(), at, d.Now(t.records.Column(engine.RoleProcessedAt)), which, at)
+	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", t.records.Ref(), at, d.Now(t.records.Column(engine.RoleProcessedAt)), which+also(at+" IS NULL"))
 }
 
 // endAside writes an end, and :reason, into those rows of the side table that a condition finds and that have no mark. The lease

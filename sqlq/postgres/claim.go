@@ -421,14 +421,14 @@ func (dialect) Peek(l *engine.Layout, hold bool) []string {
 }
 
 // Among implements engine.Dialect.
-func (dialect) Among(l *engine.Layout) string {
-	return "t." + l.Q(engine.RoleID) + " = ANY(" + listed(l, ":among") + ")"
+func (dialect) Among(l *engine.Layout, id string) string {
+	return id + " = ANY(" + listed(l, ":among") + ")"
 }
 
-// listed is a list of ids as the column takes them.
+// listed is a list of ids as the column takes them. Text stays text, as in In: a cast to the column's type would cut off what is longer.
 func listed(l *engine.Layout, param string) string {
 	ids := cast(param, listType(l, "id"))
-	if c := l.Column(engine.RoleID); c.Kind != engine.KindInteger {
+	if c := l.Column(engine.RoleID); c.Kind != engine.KindInteger && c.Kind != engine.KindText {
 		ids = cast(ids, c.Type+"[]")
 	}
 	return ids

@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -246,25 +247,25 @@ func (dialect) Peek(l *engine.Layout, _ bool) []string {
 	}
 }
 
-// Among implements engine.Dialect. A column may hold ids of several types, which quote tells apart.
-func (dialect) Among(l *engine.Layout) string {
-	return "quote(t." + l.Q(engine.RoleID) + ") IN (SELECT value FROM json_each(:among))"
+// Among implements engine.Dialect.
+func (dialect) Among(_ *engine.Layout, id string) string {
+	return id + " IN (SELECT CASE e.type WHEN 'array' THEN unhex(e.value ->> 0) ELSE e.value END FROM json_each(:among) AS e WHERE e.type <> 'null')"
 }
 
-// List implements engine.Dialect: as quote has them.
+// List implements engine.Dialect: in JSON. A column may hold ids of several types. Bytes are in hexadecimal, in a list of their own.
 func (dialect) List(values []any) any {
-	all := make([]string, len(values))
+	all := make([]any, len(values))
 	for i, v := range values {
 		switch v := v.(type) {
 		case []byte:
-			all[i] = fmt.Sprintf("X'%X'", v)
-		case string:
-			all[i] = literal(v)
+			all[i] = []string{hex.EncodeToString(v)}
+		case nil, int64, string:
+			all[i] = v
 		default:
 			all[i] = fmt.Sprint(v)
 		}
 	}
-	text, _ := json.Marshal(all) // of text alone: it cannot fail
+	text, _ := json.Marshal(all) // of whole numbers and text alone: it cannot fail
 	return string(text)
 }
 

@@ -206,3 +206,26 @@ func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
 	t.Logf("pages read fresh: %d; after %d rows came and went: %d", fresh, 10*gone, after)
 	assert.LessOrEqual(t, float64(after), 1.5*float64(fresh)+12)
 }
+
+// A list of ids finds its rows by the primary key, whatever types they have. Its negation finds all others.
+func TestRowsOfAListAreFoundByTheirIDs(t *testing.T) {
+	db := openFile(t, Options{})
+	sqltest.Exec(t, &db.db, "CREATE TABLE mixed (id PRIMARY KEY NOT NULL, name)")
+	sqltest.Exec(t, &db.db, `INSERT INTO mixed VALUES (7, 'number'), ('7', 'digit'), (X'37', 'byte'), ('["37"]', 'list'), ('it''s "é"', 'text'), (9007199254740993, 'huge'), (9007199254740992, 'near')`)
+	conn, err := db.SQL().Conn(t.Context())
+	require.NoError(t, err)
+	defer conn.Close()
+	names := func(condition string, ids ...any) (all string) {
+		query := "SELECT group_concat(name, ' ' ORDER BY name) FROM mixed WHERE " + condition
+		require.NoError(t, conn.QueryRowContext(t.Context(), query, sql.Named("among", dialect{}.List(ids))).Scan(&all))
+		return all
+	}
+	among := dialect{}.Among(nil, "mixed.id")
+	for name, id := range map[string]any{"number": int64(7), "digit": "7", "byte": []byte("7"), "list": `["37"]`, "text": `it's "é"`, "huge": int64(9007199254740993)} {
+		assert.Equal(t, name, names(among, id, nil))
+	}
+	assert.Equal(t, "digit huge list near text", names("NOT ("+among+")", int64(7), nil, []byte("7")))
+
+	sqltest.Exec(t, &db.db, "WITH RECURSIVE n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) INSERT INTO mixed SELECT i, 'another' FROM n")
+	assert.Less(t, pages(t, conn, func() { names(among, int64(7), "7") }), 20)
+}
