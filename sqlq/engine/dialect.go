@@ -199,8 +199,9 @@ type Claim struct {
 	Guard string
 	// Rows takes rows and returns their [Layout.Fields] as they are then.
 	Rows string
-	// Single is Rows for a :limit of 1, if the database has a cheaper way for that. Empty: it has none.
-	Single string
+	// Single and WriteSingle take the place of Rows for a :limit of 1, on a database with one writer. Single returns the row with
+	// what it will hold, and WriteSingle writes that to the row :id: :token and :attempt. Empty: Rows serves.
+	Single, WriteSingle string
 	// Second is Rows once more, for a FIFO table in which Rows took nothing. Empty:
 	// there is no need.
 	Second string

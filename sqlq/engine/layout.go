@@ -204,11 +204,14 @@ var claimed = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleR
 func (l *Layout) Fields(alias string) string { return strings.Join(l.FieldList(alias), ", ") }
 
 // FieldList is Fields, one by one.
-func (l *Layout) FieldList(alias string) []string {
+func (l *Layout) FieldList(alias string) []string { return l.FieldsWith(alias, nil) }
+
+// FieldsWith is FieldList with expressions in the place of some columns.
+func (l *Layout) FieldsWith(alias string, instead map[Role]string) []string {
 	var all []string
 	for _, r := range claimed {
 		if l.Has(r) {
-			all = append(all, l.Out(r, alias))
+			all = append(all, cmp.Or(instead[r], l.Out(r, alias)))
 		}
 	}
 	return all

@@ -35,7 +35,7 @@ func (leaseForm) build(b *builder) {
 		c = Claim{Rows: own.Claim}
 	}
 	b.guard, b.claim, b.second, b.claimWrite = b.make("", c.Guard), b.make("Statements.Claim", c.Rows), b.make("", c.Second), b.make("", c.Write)
-	b.single, b.unguard = b.make("", c.Single), b.make("", c.Unguard)
+	b.single, b.writeSingle, b.unguard = b.make("", c.Single), b.make("", c.WriteSingle), b.make("", c.Unguard)
 	b.renew = b.make("Statements.Renew", firstOf(own.Renew, l.update(l.renewal(one))))
 	if b.server != nil {
 		if own.Renew == "" {
@@ -143,6 +143,7 @@ func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, be
 func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, n int) (rows []*row, began time.Duration, err error) {
 	s := l.s
 	scan := newScanner(s.layout)
+	single := n == 1 && !second && in.single != nil
 	steps := func() []Step {
 		began = time.Since(s.epoch)
 		in := in.now() // it may have waited for its turn
@@ -150,7 +151,7 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 		switch {
 		case second:
 			st = in.second
-		case n == 1 && in.single != nil:
+		case single:
 			st = in.single
 		}
 		vs := s.values()
@@ -163,6 +164,9 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 		return append(all, s.claimStep(st, &vs, &rows, scan))
 	}
 	switch {
+	case single:
+		err = l.claimSingle(ctx, steps, &rows)
+		return rows, began, err
 	case s.texts.claimWrite != nil:
 		err = l.claimInTwoSteps(ctx, steps, &rows)
 		return rows, began, err
@@ -180,6 +184,22 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 		return nil
 	})
 	return rows, began, err
+}
+
+// claimSingle reads a row by the steps, and writes its claim in the same transaction.
+func (l *lease) claimSingle(ctx context.Context, steps func() []Step, rows *[]*row) error {
+	s := l.s
+	return s.run.run(ctx, func(ex Execer) error {
+		if err := ex.Batch(s.bound(ctx), steps()); err != nil || len(*rows) == 0 {
+			return err
+		}
+		vs := s.valuesOf((*rows)[0])
+		n, err := s.texts.writeSingle.exec(s.bound(ctx), ex, &vs)
+		if n == 0 { // a trigger has swallowed it: what is not written down is not handed out
+			*rows = nil
+		}
+		return err
+	})
 }
 
 // claimStep is a claim whose rows are collected into rows.

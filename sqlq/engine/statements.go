@@ -57,7 +57,7 @@ func eventOf(v settle.Verdict, deadLetter bool) event {
 // texts are all statements of one session.
 type texts struct {
 	guard, claim, second, claimWrite *statement // of the lease form, and claim of the row lock; nil: none
-	single                           *statement // claim of one row; nil: claim serves
+	single, writeSingle              *statement // claim of one row; nil: claim serves
 	unguard                          *statement // after the commit of a claim; nil: the commit does it
 	due                              *statement
 	stirring                         *statement // of many queues; nil: each looks by itself

@@ -77,6 +77,7 @@ func (l *listing) addAll(t *texts, deadLetters bool) {
 	l.add("claim", t.claim)
 	l.add("claim of a full batch", t.claimFull)
 	l.add("claim of one", t.single)
+	l.add("mark of one", t.writeSingle)
 	l.add("claim again", t.second)
 	l.add("mark", t.claimWrite)
 	l.add("unguard", t.unguard)

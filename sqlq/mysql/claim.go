@@ -56,21 +56,10 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 
 // marked are the fields of a claim as they will be once the rows are marked.
 func marked(l *engine.Layout) []string {
-	fields := l.FieldList("t")
-	at := 0
-	for _, r := range []engine.Role{engine.RoleID, engine.RolePayload, engine.RoleAttempt, engine.RoleLockedUntil} {
-		if !l.Has(r) {
-			continue
-		}
-		switch c := l.Column(r); r {
-		case engine.RoleAttempt:
-			fields[at] = "CAST(" + dialect{}.NextAttempt(c, "t."+l.Q(r)) + " AS SIGNED)"
-		case engine.RoleLockedUntil:
-			fields[at] = "CAST(" + dialect{}.Later(c, ":lease") + " AS CHAR)"
-		}
-		at++
-	}
-	return fields
+	return l.FieldsWith("t", map[engine.Role]string{
+		engine.RoleAttempt:     "CAST(" + dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+l.Q(engine.RoleAttempt)) + " AS SIGNED)",
+		engine.RoleLockedUntil: "CAST(" + dialect{}.Later(l.Column(engine.RoleLockedUntil), ":lease") + " AS CHAR)",
+	})
 }
 
 // pick selects expressions over up to limit rows that are due, in the order of

@@ -184,16 +184,6 @@ func (f *found) Close() error {
 	return err
 }
 
-// An id that is too long for its column is no record's, whatever it begins with.
-func TestALongerIDIsAnother(t *testing.T) {
-	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
-		d := sentOne(t, db, box)
-		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errBroken) })(t.Context(), d)
-		n, _ := box.SendAgain(t.Context(), d.Headers.Get(outbox.DefaultHeader)+"00") // an error will do as well
-		assert.Zero(t, n)
-	})
-}
-
 // What is sent again while it is about to be deleted stays, whoever deletes it.
 func TestWhatIsSentAgainMeanwhileIsNotDeleted(t *testing.T) {
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {

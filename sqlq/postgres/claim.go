@@ -30,12 +30,9 @@ func take(l *engine.Layout, ids query) string {
 	if l.Has(engine.RoleAttempt) {
 		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+l.Q(engine.RoleAttempt)), set)
 	}
-	fields, until := l.FieldList("t"), l.Out(engine.RoleLockedUntil, "t")
-	for i, field := range fields {
-		if field == until { // none if a trigger has kept the row as it was
-			fields[i] = fmt.Sprintf("CASE WHEN t.%s > %s THEN %s END", l.Q(engine.RoleLockedUntil), nowIn(l.Column(engine.RoleLockedUntil)), until)
-		}
-	}
+	fields := l.FieldsWith("t", map[engine.Role]string{ // no token if a trigger has kept the row as it was
+		engine.RoleLockedUntil: fmt.Sprintf("CASE WHEN t.%s > %s THEN %s END", l.Q(engine.RoleLockedUntil), nowIn(l.Column(engine.RoleLockedUntil)), l.Out(engine.RoleLockedUntil, "t")),
+	})
 	return fmt.Sprintf("%sUPDATE %s AS t SET %s WHERE t.%s = ANY(ARRAY(%s)) RETURNING %s", ids.with, l.Ref(), set, l.Q(engine.RoleID), ids.text, strings.Join(fields, ", "))
 }
 
@@ -425,10 +422,10 @@ func (dialect) Among(l *engine.Layout, id string) string {
 	return id + " = ANY(" + listed(l, ":among") + ")"
 }
 
-// listed is a list of ids as the column takes them. Text stays text, as in In: a cast to the column's type would cut off what is longer.
+// listed is a list of ids as the column takes them.
 func listed(l *engine.Layout, param string) string {
 	ids := cast(param, listType(l, "id"))
-	if c := l.Column(engine.RoleID); c.Kind != engine.KindInteger && c.Kind != engine.KindText {
+	if c := l.Column(engine.RoleID); c.Kind != engine.KindInteger {
 		ids = cast(ids, c.Type+"[]")
 	}
 	return ids

@@ -14,13 +14,16 @@ import (
 // many rows wait. SQLite walks an index only if the query has nothing in its way; that is why
 // NULLs and priorities get queries of their own instead of an OR or a sort.
 
-// Claim takes rows in one statement. Its RETURNING keeps no order.
+// Claim takes several rows in one statement. Its RETURNING keeps no order.
 func (dialect) Claim(l *engine.Layout) engine.Claim {
 	switch {
 	case !l.FIFO:
-		ids := pick(l, free(l, "t"))
-		// For IN it makes a table of the ids, and another of the rows to update; for = neither.
-		return engine.Claim{Rows: claim(l, ids), Single: update(l, "= ("+ids+")")}
+		// For RETURNING it makes a table of the rows and a journal of the statement. With one row that costs more than a second statement.
+		fields := l.FieldsWith("t", map[engine.Role]string{engine.RoleAttempt: nextAttempt(l, "t."), engine.RoleLockedUntil: leaseEnd})
+		return engine.Claim{
+			Rows:   claim(l, pick(l, free(l, "t"))),
+			Single: pickColumns(l, free(l, "t"), fields...), WriteSingle: update(l, ":attempt", ":token", "= :id"),
+		}
 	case !l.Has(engine.RoleKey):
 		return engine.Claim{Rows: claim(l, pickLine(l))}
 	default:
@@ -28,15 +31,25 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 	}
 }
 
-func claim(l *engine.Layout, ids string) string { return update(l, "IN ("+ids+")") }
+// claim takes the rows whose ids a query returns.
+func claim(l *engine.Layout, ids string) string {
+	return update(l, nextAttempt(l, ""), leaseEnd, "IN ("+ids+")") + " RETURNING " + l.Fields("")
+}
 
-// update claims the rows of whose id a condition holds.
-func update(l *engine.Layout, condition string) string {
-	set := fmt.Sprintf("%s = :now + :lease", l.Q(engine.RoleLockedUntil))
+const leaseEnd = ":now + :lease"
+
+// nextAttempt is what a claim makes of the attempt of a row. The prefix stands before the column.
+func nextAttempt(l *engine.Layout, prefix string) string {
+	return dialect{}.NextAttempt(l.Column(engine.RoleAttempt), prefix+l.Q(engine.RoleAttempt))
+}
+
+// update writes an attempt and a token to the rows of whose id a condition holds.
+func update(l *engine.Layout, attempt, token, condition string) string {
+	set := l.Q(engine.RoleLockedUntil) + " = " + token
 	if l.Has(engine.RoleAttempt) {
-		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), dialect{}.NextAttempt(l.Column(engine.RoleAttempt), l.Q(engine.RoleAttempt)), set)
+		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), attempt, set)
 	}
-	return fmt.Sprintf("UPDATE %s SET %s WHERE %s %s RETURNING %s", l.Ref(), set, l.Q(engine.RoleID), condition, l.Fields(""))
+	return fmt.Sprintf("UPDATE %s SET %s WHERE %s %s", l.Ref(), set, l.Q(engine.RoleID), condition)
 }
 
 // free is the condition that nobody holds a row.

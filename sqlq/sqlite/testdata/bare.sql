@@ -17,7 +17,10 @@ SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELEC
 UPDATE "jobs" SET "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE 1 = 1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."id" LIMIT ?3) RETURNING "id", "payload", "locked_until";
 
 -- claim of one :now :lease :limit
-UPDATE "jobs" SET "locked_until" = ?1 + ?2 WHERE "id" = (SELECT t."id" AS a FROM "jobs" AS t WHERE 1 = 1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."id" LIMIT ?3) RETURNING "id", "payload", "locked_until";
+SELECT t."id" AS a, t."payload" AS b, ?1 + ?2 AS c FROM "jobs" AS t WHERE 1 = 1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."id" LIMIT ?3;
+
+-- mark of one :token :id
+UPDATE "jobs" SET "locked_until" = ?1 WHERE "id" = ?2;
 
 -- renew :next_token :id :token
 UPDATE "jobs" SET "locked_until" = ?1 WHERE "id" = ?2 AND ("locked_until" = ?3) IS TRUE;

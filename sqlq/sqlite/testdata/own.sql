@@ -11,7 +11,10 @@ SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELEC
 UPDATE "own jobs" SET "try" = min(max(CAST(coalesce("try", 1) AS INTEGER), 1), 2147483646) + 1, "lock" = ?1 + ?2 WHERE "uuid" IN (SELECT a FROM (SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" IS NULL AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) UNION ALL SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" <= ?1 AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) LIMIT ?3)) RETURNING "uuid", "body", "try", "lock", coalesce("due", -9223372036854775808);
 
 -- claim of one :now :lease :limit
-UPDATE "own jobs" SET "try" = min(max(CAST(coalesce("try", 1) AS INTEGER), 1), 2147483646) + 1, "lock" = ?1 + ?2 WHERE "uuid" = (SELECT a FROM (SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" IS NULL AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) UNION ALL SELECT * FROM (SELECT t."uuid" AS a FROM "own jobs" AS t WHERE 1 = 1 AND t."due" <= ?1 AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) LIMIT ?3)) RETURNING "uuid", "body", "try", "lock", coalesce("due", -9223372036854775808);
+SELECT a, b, c, d, e FROM (SELECT * FROM (SELECT t."uuid" AS a, t."body" AS b, min(max(CAST(coalesce(t."try", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."due", -9223372036854775808) AS e FROM "own jobs" AS t WHERE 1 = 1 AND t."due" IS NULL AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) UNION ALL SELECT * FROM (SELECT t."uuid" AS a, t."body" AS b, min(max(CAST(coalesce(t."try", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."due", -9223372036854775808) AS e FROM "own jobs" AS t WHERE 1 = 1 AND t."due" <= ?1 AND (t."lock" IS NULL OR t."lock" <= ?1) ORDER BY t."due", t."uuid" LIMIT ?3) LIMIT ?3);
+
+-- mark of one :attempt :token :id
+UPDATE "own jobs" SET "try" = ?1, "lock" = ?2 WHERE "uuid" = ?3;
 
 -- renew :next_token :id :attempt :token
 UPDATE "own jobs" SET "lock" = ?1 WHERE "uuid" = ?2 AND ("try" = ?3 AND "lock" = ?4) IS TRUE;
