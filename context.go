@@ -47,9 +47,11 @@ type madeContext struct {
 // unseen stands for all that ended without a cause before anybody looked. Nobody changes it.
 var unseen = &madeContext{ended: true}
 
-// begin readies c for use under parent, for as long as timeout; zero: no bound. Only end may have been called before.
+// begin readies c for use under parent, for as long as timeout; zero: no bound. Only end may have been called before, or begin with the same parent.
 func (c *lazyContext) begin(parent *sessionContext, timeout time.Duration) {
-	c.parent = parent
+	if c.parent != parent { // a settler begins its context again, and somebody may still ask that for a value
+		c.parent = parent
+	}
 	if timeout > 0 {
 		c.deadline.Store(int64(saturatingAdd(timeout, time.Since(parent.epoch))))
 	}

@@ -73,7 +73,7 @@ func sqliteComparisons(context.Context) ([]comparison, error) {
 			missed: "with one worker each message is a commit of its own, of the settlement of one row and the claim of the next. The claim writes the attempt and " +
 				"the lease, which is what brings the row back after a crash with its attempt counted. The loop by hand does not: it holds its transaction open " +
 				"while it works, and with it the database's only write lock. The same loop with a claim is the bound for whoever keeps that promise, as it has no statement and no commit to spare. " +
-				"What settle takes beyond it is the waking of a goroutine (7 % of its time) and RETURNING (5 %). With 8 workers 8 rows share a commit.",
+				"What settle takes beyond it is the waking of a goroutine (3 % of its time), and the reading of nine columns where the loop reads four. With 8 workers 8 rows share a commit.",
 		},
 	}, nil
 }

@@ -143,8 +143,7 @@ func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, be
 func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, n int) (rows []*row, began time.Duration, err error) {
 	s := l.s
 	scan := newScanner(s.layout)
-	single := n == 1 && !second && in.single != nil
-	steps := func() []Step {
+	stepsOf := func(single bool) []Step {
 		began = time.Since(s.epoch)
 		in := in.now() // it may have waited for its turn
 		st := in.claim
@@ -163,9 +162,10 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 		}
 		return append(all, s.claimStep(st, &vs, &rows, scan))
 	}
+	steps := func() []Step { return stepsOf(false) }
 	switch {
-	case single:
-		err = l.claimSingle(ctx, steps, &rows)
+	case n == 1 && !second && in.single != nil:
+		err = l.claimSingle(ctx, stepsOf, &rows)
 		return rows, began, err
 	case s.texts.claimWrite != nil:
 		err = l.claimInTwoSteps(ctx, steps, &rows)
@@ -187,18 +187,18 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 }
 
 // claimSingle reads a row by the steps, and writes its claim in the same transaction.
-func (l *lease) claimSingle(ctx context.Context, steps func() []Step, rows *[]*row) error {
+func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []Step, rows *[]*row) error {
 	s := l.s
 	return s.run.run(ctx, func(ex Execer) error {
-		if err := ex.Batch(s.bound(ctx), steps()); err != nil || len(*rows) == 0 {
+		if err := ex.Batch(s.bound(ctx), steps(true)); err != nil || len(*rows) == 0 {
 			return err
 		}
 		vs := s.valuesOf((*rows)[0])
-		n, err := s.texts.writeSingle.exec(s.bound(ctx), ex, &vs)
-		if n == 0 { // a trigger has swallowed it: what is not written down is not handed out
-			*rows = nil
+		if n, err := s.texts.writeSingle.exec(s.bound(ctx), ex, &vs); err != nil || n > 0 {
+			return err
 		}
-		return err
+		// A trigger has swallowed it, or the driver has changed the id. The usual claim returns only what it has written.
+		return ex.Batch(s.bound(ctx), steps(false))
 	})
 }
 

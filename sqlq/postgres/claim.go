@@ -104,6 +104,10 @@ func pickLevels(l *engine.Layout, limit, also, locking string, exprs []string) q
 	}
 	priority := l.Q(engine.RolePriority)
 	inLevel := func(level, above, order, limit string) string {
+		if l.Early && nulls(l) != "" { // no index serves due then; a round wants one row, and if the first is not due none is
+			return fmt.Sprintf("SELECT %s FROM (SELECT t.%s FROM %s AS t WHERE %s ORDER BY %s LIMIT 1) AS t WHERE %s", strings.Join(exprs, ", "),
+				l.Q(engine.RoleRetryAfter), l.Ref(), where(l.Mine("t"), "t."+priority+level), order, due(l, "t"))
+		}
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT %s%s", strings.Join(exprs, ", "), l.Ref(),
 			where(l.Mine("t"), "t."+priority+level, due(l, "t"), above, also), order, limit, locking)
 	}

@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -82,10 +81,6 @@ func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
 // A round reads as many pages whether few or many rows are delayed.
 func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
-		if shape.Table.Priority != "" && slices.Contains(shape.Nullable, "retry_after") {
-			assert.NotEmpty(t, sqltest.Weakened(t, db.Queue(shape.Table), settle.Options{}), "claims walk over them too, and that is told")
-			return
-		}
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		text, err := theirs.Queue(shape.Table).SQL(t.Context(), settle.Options{})
 		require.NoError(t, err)

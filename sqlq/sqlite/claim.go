@@ -4,7 +4,9 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"math"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -262,24 +264,37 @@ func (dialect) Peek(l *engine.Layout, _ bool) []string {
 
 // Among implements engine.Dialect.
 func (dialect) Among(_ *engine.Layout, id string) string {
-	return id + " IN (SELECT CASE e.type WHEN 'array' THEN unhex(e.value ->> 0) ELSE e.value END FROM json_each(:among) AS e WHERE e.type <> 'null')"
+	return id + " IN (SELECT CASE e.type WHEN 'object' THEN coalesce(unhex(e.value ->> 'blob'), CAST(unhex(e.value ->> 'text') AS TEXT)) ELSE e.value END " +
+		"FROM json_each(:among) AS e WHERE e.type <> 'null')"
 }
 
-// List implements engine.Dialect: in JSON. A column may hold ids of several types. Bytes are in hexadecimal, in a list of their own.
+// List implements engine.Dialect: in JSON. A column may hold ids of several types.
 func (dialect) List(values []any) any {
 	all := make([]any, len(values))
 	for i, v := range values {
-		switch v := v.(type) {
-		case []byte:
-			all[i] = []string{hex.EncodeToString(v)}
-		case nil, int64, string:
-			all[i] = v
-		default:
-			all[i] = fmt.Sprint(v)
+		all[i] = listed(v)
+	}
+	text, _ := json.Marshal(all) // of what listed returns it cannot fail
+	return string(text)
+}
+
+// listed is a value as Among reads it. What JSON would change is in hexadecimal, in an object that names its type.
+func listed(value any) any {
+	switch v := value.(type) {
+	case nil, int64:
+		return v
+	case float64:
+		if !math.IsInf(v, 0) && !math.IsNaN(v) {
+			return v
+		}
+	case []byte:
+		return map[string]string{"blob": hex.EncodeToString(v)}
+	case string:
+		if !utf8.ValidString(v) || strings.ContainsRune(v, 0) {
+			return map[string]string{"text": hex.EncodeToString([]byte(v))}
 		}
 	}
-	text, _ := json.Marshal(all) // of whole numbers and text alone: it cannot fail
-	return string(text)
+	return fmt.Sprint(value)
 }
 
 // Candidates implements engine.Dialect.

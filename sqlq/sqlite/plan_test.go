@@ -211,7 +211,8 @@ func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
 func TestRowsOfAListAreFoundByTheirIDs(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE mixed (id PRIMARY KEY NOT NULL, name)")
-	sqltest.Exec(t, &db.db, `INSERT INTO mixed VALUES (7, 'number'), ('7', 'digit'), (X'37', 'byte'), ('["37"]', 'list'), ('it''s "é"', 'text'), (9007199254740993, 'huge'), (9007199254740992, 'near')`)
+	sqltest.Exec(t, &db.db, `INSERT INTO mixed VALUES (7, 'number'), ('7', 'digit'), (X'37', 'byte'), ('["37"]', 'list'), ('it''s "é"', 'text'), (9007199254740993, 'huge'), (9007199254740992, 'near'), `+
+		`(1.5, 'real'), (CAST(X'61FF' AS TEXT), 'invalid'), (CAST(X'610062' AS TEXT), 'nul'), (X'', 'empty')`)
 	conn, err := db.SQL().Conn(t.Context())
 	require.NoError(t, err)
 	defer conn.Close()
@@ -221,10 +222,13 @@ func TestRowsOfAListAreFoundByTheirIDs(t *testing.T) {
 		return all
 	}
 	among := dialect{}.Among(nil, "mixed.id")
-	for name, id := range map[string]any{"number": int64(7), "digit": "7", "byte": []byte("7"), "list": `["37"]`, "text": `it's "é"`, "huge": int64(9007199254740993)} {
+	for name, id := range map[string]any{
+		"number": int64(7), "digit": "7", "byte": []byte("7"), "list": `["37"]`, "text": `it's "é"`, "huge": int64(9007199254740993),
+		"real": 1.5, "invalid": "a\xff", "nul": "a\x00b", "empty": []byte{},
+	} {
 		assert.Equal(t, name, names(among, id, nil))
 	}
-	assert.Equal(t, "digit huge list near text", names("NOT ("+among+")", int64(7), nil, []byte("7")))
+	assert.Equal(t, "digit empty huge invalid list near nul real text", names("NOT ("+among+")", int64(7), nil, []byte("7")))
 
 	sqltest.Exec(t, &db.db, "WITH RECURSIVE n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) INSERT INTO mixed SELECT i, 'another' FROM n")
 	assert.Less(t, pages(t, conn, func() { names(among, int64(7), "7") }), 20)
