@@ -19,16 +19,16 @@ var files = struct {
 	byPath map[string]*engine.Shared
 }{byPath: make(map[string]*engine.Shared)}
 
-// share returns what all who have this file open in this process share.
-func (d *DB) share(ctx context.Context) (*engine.Shared, error) {
+// share returns what all who have this file open in this process share. db has to try again if the database is busy: if two connections
+// put a new file into WAL mode at once, SQLite refuses one without a wait.
+func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 	d.mu.Lock()
 	known := d.shared
 	d.mu.Unlock()
 	if known != nil {
 		return known, nil
 	}
-	var path string
-	err := d.pool.QueryRowContext(ctx, "SELECT file FROM pragma_database_list WHERE name = 'main'").Scan(&path)
+	path, err := fileOf(ctx, db, "main")
 	if err != nil {
 		return nil, err
 	}
@@ -47,6 +47,18 @@ func (d *DB) share(ctx context.Context) (*engine.Shared, error) {
 	d.shared = shared
 	d.mu.Unlock()
 	return shared, nil
+}
+
+// fileOf returns the full path of the file of a schema; empty if it is in memory.
+func fileOf(ctx context.Context, db engine.DB, schema string) (path string, err error) {
+	rows, err := db.Query(ctx, "SELECT file FROM pragma_database_list WHERE lower(name) = ?1", schema)
+	if err != nil {
+		return "", err
+	}
+	if rows.Next() {
+		err = rows.Scan(&path)
+	}
+	return path, errors.Join(err, rows.Err(), rows.Close())
 }
 
 // exclusion keeps tables of one file to this process: a lock on a file beside
@@ -68,15 +80,8 @@ var errLocked = errors.New("another process has it locked")
 // take locks the table, known by its one name, for this process. The lock is
 // beside the file that the table is in, which may be an attached one.
 func (x *exclusion) take(ctx context.Context, db engine.DB, schema, table string) (func() error, error) {
-	rows, err := db.Query(ctx, "SELECT file FROM pragma_database_list WHERE lower(name) = ?1", schema)
+	path, err := fileOf(ctx, db, schema)
 	if err != nil {
-		return nil, err
-	}
-	var path string
-	if rows.Next() {
-		err = rows.Scan(&path)
-	}
-	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil {
 		return nil, err
 	}
 	sum := fnv.New64a()

@@ -177,7 +177,8 @@ func (d *DB) setUp(o Options, own, durable *sql.DB) {
 	}
 	d.db = engine.Database{
 		Dialect: dialect{path: d.path}, DB: on(own), Durable: on(durable),
-		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware, Shared: d.share,
+		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware,
+		Shared: func(ctx context.Context) (*engine.Shared, error) { return d.share(ctx, on(d.pool)) },
 	}
 }
 

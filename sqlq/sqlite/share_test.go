@@ -1,0 +1,24 @@
+package sqlite
+
+import (
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// Each first connection to a new file puts it into WAL mode. Whoever loses that race tries again.
+func TestSeveralBeginOnANewFileAtOnce(t *testing.T) {
+	for i := 0; i < 100 && !t.Failed(); i++ {
+		db := openFile(t, Options{})
+		var all sync.WaitGroup
+		for range 4 {
+			all.Go(func() {
+				_, err := db.db.Shared(t.Context())
+				assert.NoError(t, err)
+			})
+		}
+		all.Wait()
+		assert.NoError(t, db.Close())
+	}
+}
