@@ -20,7 +20,7 @@ type Args map[string]any
 // A name or arguments that the table does not know are a failure that is counted: its cause is [ErrNoEvent]. So is any event where there
 // are none, as on RabbitMQ and Pulsar, unless [Outcome.Or] says what stands in for it.
 func Event(name string, args Args) Outcome {
-	return Outcome{kind: outcomeEvent, event: &NamedEvent{Name: name, Args: args}}
+	return Outcome{kind: outcomeEvent, with: &NamedEvent{Name: name, Args: args}}
 }
 
 // Or returns an [Event] with the outcome that stands in for it where there are no events of one's own. Any other outcome stays as it is.
@@ -28,7 +28,7 @@ func Event(name string, args Args) Outcome {
 //	return settle.Event("archived", settle.Args{"reason": reason}).Or(settle.Ack())
 func (o Outcome) Or(standIn Outcome) Outcome {
 	if o.kind == outcomeEvent {
-		o.event = &NamedEvent{Name: o.event.Name, Args: o.event.Args, standIn: standIn}
+		o.with = &NamedEvent{Name: o.Event().Name, Args: o.Event().Args, standIn: standIn}
 	}
 	return o
 }
@@ -42,7 +42,10 @@ type NamedEvent struct {
 }
 
 // Event returns what the outcome was made with if that is an [Event], else nil. It is for middleware and for tests of handlers.
-func (o Outcome) Event() *NamedEvent { return o.event }
+func (o Outcome) Event() *NamedEvent {
+	event, _ := o.with.(*NamedEvent)
+	return event
+}
 
 // At returns what the outcome comes to for d: an [Event] that the place of d does not have is its stand-in or a failure. Any
 // other outcome is itself. It is for middleware that has to know how a message ends.
@@ -62,19 +65,19 @@ func (o Outcome) among(events map[string]func(Args) error) Outcome {
 	if o.kind != outcomeEvent {
 		return o
 	}
-	check, known := events[o.event.Name]
+	check, known := events[o.Event().Name]
 	var why error
 	switch {
 	case known:
-		if why = check(o.event.Args); why == nil {
+		if why = check(o.Event().Args); why == nil {
 			return o
 		}
 	case events != nil:
 		why = fmt.Errorf("it is none of %q", slices.Sorted(maps.Keys(events)))
-	case o.event.standIn.kind != outcomeNone:
-		return o.event.standIn.among(nil)
+	case o.Event().standIn.kind != outcomeNone:
+		return o.Event().standIn.among(nil)
 	default:
 		why = errors.New("only queue tables have events; say what to do elsewhere, such as Event(...).Or(Ack())")
 	}
-	return Outcome{cause: fmt.Errorf("%w: %q: %w", ErrNoEvent, o.event.Name, why)} // it decides nothing
+	return Outcome{with: fmt.Errorf("%w: %q: %w", ErrNoEvent, o.Event().Name, why)} // it decides nothing
 }

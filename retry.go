@@ -80,15 +80,15 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	case outcomeAck:
 		return decision{verdict: Verdict{Action: ActionAck}}
 	case outcomeDrop:
-		return decision{verdict: Verdict{Action: ActionDrop, Cause: o.cause}}
+		return decision{verdict: Verdict{Action: ActionDrop, Cause: o.Cause()}}
 	case outcomeDeadLetter:
-		return decision{verdict: Verdict{Action: ActionDeadLetter, Cause: o.cause}}
+		return decision{verdict: Verdict{Action: ActionDeadLetter, Cause: o.Cause()}}
 	case outcomeEvent:
-		return decision{verdict: Verdict{Action: ActionEvent, Event: o.event}}
+		return decision{verdict: Verdict{Action: ActionEvent, Event: o.Event()}}
 	}
 
 	// A failure: retry, retry_after, a panic, or nothing decided.
-	cause, delay := o.cause, o.delay
+	cause, delay := o.Cause(), o.delay
 	if o.kind == outcomeNone && cause == nil {
 		cause = ErrNoOutcome
 	}

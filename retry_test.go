@@ -44,7 +44,7 @@ func TestDecide(t *testing.T) {
 	tooLong := func(d time.Duration, problem error) decision {
 		return decision{verdict: Verdict{Action: ActionRetry, Cause: cause}, tooLong: d, problem: problem}
 	}
-	panicked := Outcome{kind: outcomePanic, cause: cause}
+	panicked := Outcome{kind: outcomePanic, with: cause}
 
 	for _, c := range []struct {
 		name           string

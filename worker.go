@@ -117,7 +117,7 @@ func (w *worker) each() {
 			}
 			o = w.sub.handler(ctx, d).sound(d)
 		}, func(p *PanicError) {
-			o = Outcome{kind: outcomePanic, cause: p}
+			o = Outcome{kind: outcomePanic, with: p}
 			w.conclude(d, r, o, start)
 			w.handled++
 		})
@@ -177,16 +177,16 @@ func (w *worker) together() {
 		outcomes = w.sub.batch(ctx, given)
 	}, func(p *PanicError) {
 		panicked = true
-		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, cause: p} })
+		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: p} })
 	})
 	switch {
 	case panicked:
 	case len(outcomes) != len(batch):
 		err := fmt.Errorf("settle: the batch handler returned %d outcomes for %d deliveries: %w", len(outcomes), len(batch), ErrNoOutcome)
-		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, cause: err} })
+		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: err} })
 	case moved(given, batch):
 		err := fmt.Errorf("settle: the batch handler changed the order of its batch, so that nobody knows whose outcome is whose; sort a copy: %w", ErrNoOutcome)
-		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, cause: err} })
+		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: err} })
 	default:
 		conclude(func(i int) Outcome { return outcomes[i].checked(batch[i]) })
 	}
@@ -210,7 +210,7 @@ func (w *worker) skip(d *Delivery, r *result) bool {
 	case !d.Expires.IsZero() && !time.Now().Before(d.Expires):
 		r.verdict = Verdict{Action: ActionDrop, Cause: ErrExpired}
 	case d.work.broken:
-		r.decision = w.decide(d, Outcome{kind: outcomePanic, cause: d.work.verdict.Cause})
+		r.decision = w.decide(d, Outcome{kind: outcomePanic, with: d.work.verdict.Cause})
 	case d.work.sess.over.Load(), w.sub.cut.Load(), d.work.lazy.hasEnded():
 		r.verdict.Action = ActionRelease // the settler knows if it is too late even for that
 	default:
@@ -257,12 +257,12 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
 		}
 		if w.sub.cut.Load() {
-			return decision{verdict: Verdict{Action: ActionRelease, Cause: o.cause}}
+			return decision{verdict: Verdict{Action: ActionRelease, Cause: o.Cause()}}
 		}
 	}
 	var rest time.Duration
 	if w.sub.breaker.After > 0 && (o.ends() || !s.over.Load()) { // a session that is lost ends its handlers' contexts
-		if lasts, why := w.sub.saw(w.one, !o.ends(), o.cause); why != nil { // one begins with d
+		if lasts, why := w.sub.saw(w.one, !o.ends(), o.Cause()); why != nil { // one begins with d
 			rest, w.rest = lasts, why
 		}
 	}
@@ -345,7 +345,7 @@ func (w *worker) seize() []*Delivery {
 		case d.work.decided:
 		case d.hangs(): // it would in the next process, too
 			s := d.work.sess
-			made := decide(Outcome{kind: outcomePanic, cause: ErrTimeout}, d.Attempt, time.Since(s.epoch)-d.work.received, w.sub.reg.MaxAttempts, s.traits)
+			made := decide(Outcome{kind: outcomePanic, with: ErrTimeout}, d.Attempt, time.Since(s.epoch)-d.work.received, w.sub.reg.MaxAttempts, s.traits)
 			d.work.verdict = made.verdict
 		default:
 			d.work.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
