@@ -50,7 +50,7 @@ func (r *ring) pop(into []*Delivery) int {
 // room = limit - inWork - excess is what may still be received.
 type intake struct {
 	mu        sync.Mutex    // guards what follows
-	ready     sync.Cond     // there is work, or it is closed
+	workers   standby       // those that wait for work, or for it to close
 	room      sync.Cond     // there is room, or a session is over
 	items     ring          // one delivery, or the first of a group that stays whole
 	limit     int           // the prefetch
@@ -59,8 +59,6 @@ type intake struct {
 	excess    int           // held beyond what may be held
 	still     chan struct{} // closed once nothing is in work; nil: nobody waits for that
 	filling   int           // with workers that wait for their batch to fill
-	idle      int           // workers waiting on ready, and those that begin
-	off       []func()      // begin the workers that have had nothing to do yet
 	receivers int           // receivers waiting on room
 	lanes     *lanes        // those in work that wait there go to no worker before others are settled; nil: none do
 	allowed   allowance
@@ -78,7 +76,7 @@ const (
 )
 
 func (q *intake) init() {
-	q.ready.L = &q.mu
+	q.workers.ready.L = &q.mu
 	q.room.L = &q.mu
 }
 
@@ -102,7 +100,7 @@ func (q *intake) allow(a allowance, limit int) {
 	q.mu.Lock()
 	q.allowed, q.tried, q.limit = a, false, limit
 	q.changed()
-	q.ready.Broadcast()
+	q.workers.callAll()
 	q.mu.Unlock()
 }
 
@@ -113,7 +111,7 @@ func (q *intake) barred() bool { return q.allowed == allowNone || q.allowed == a
 func (q *intake) passed() {
 	q.mu.Lock()
 	q.tried = false
-	q.ready.Broadcast()
+	q.workers.callAll()
 	q.mu.Unlock()
 }
 
@@ -122,7 +120,7 @@ func (q *intake) passed() {
 func (q *intake) changed() {
 	q.wakeReceivers()
 	if q.filling > 0 {
-		q.ready.Broadcast()
+		q.workers.callAll()
 	}
 }
 
@@ -208,7 +206,7 @@ func (q *intake) wake() {
 	q.mu.Lock()
 	q.room.Broadcast()
 	if q.filling > 0 {
-		q.ready.Broadcast()
+		q.workers.callAll()
 	}
 	q.mu.Unlock()
 }
@@ -240,21 +238,22 @@ func (q *intake) put(items []*Delivery, unused int) bool {
 	for _, d := range items {
 		q.items.push(d)
 	}
-	for i := 0; i < len(items) && i < q.idle; i++ {
-		q.ready.Signal()
-	}
-	for q.idle < q.items.n && len(q.off) > 0 {
-		q.idle++
-		q.off[0]()
-		q.off = q.off[1:]
-	}
+	q.callWorker()
 	if unused > 0 {
 		q.wakeReceivers()
 	}
 	if q.filling > 0 && q.inLanes() > 0 { // there may be no room for more now
-		q.ready.Broadcast()
+		q.workers.callAll()
 	}
 	return true
+}
+
+// callWorker has a worker come if something waits. Whoever adds items or takes some calls it, and holds mu. So each worker calls the next before
+// its handler begins, and no more are woken than find work.
+func (q *intake) callWorker() {
+	if q.items.n > 0 && q.workers.called == 0 {
+		q.workers.call()
+	}
 }
 
 func (q *intake) inLanes() int {
@@ -264,10 +263,10 @@ func (q *intake) inLanes() int {
 	return int(q.lanes.waiting.Load())
 }
 
-// begun says that a worker which counted as idle is about to take what there is.
+// begun says that a worker which has just begun is about to take what there is.
 func (q *intake) begun() {
 	q.mu.Lock()
-	q.idle--
+	q.workers.called--
 	q.mu.Unlock()
 }
 
@@ -279,14 +278,13 @@ func (q *intake) next(finished int, into []*Delivery) (n int, one bool) {
 	q.calmed()
 	for (q.items.n == 0 || q.barred()) && !q.closed {
 		q.wakeReceivers()
-		q.idle++
-		q.ready.Wait()
-		q.idle--
+		q.workers.wait()
 	}
 	if q.allowed == allowOne {
 		into, one, q.tried = into[:1], true, true
 	}
 	n = q.items.pop(into)
+	q.callWorker()
 	q.wakeReceivers() // with the last item gone, any room is worth a call
 	q.mu.Unlock()
 	return n, one
@@ -309,16 +307,14 @@ func (q *intake) fill(into []*Delivery, wait time.Duration, over func() bool) in
 	timer := time.AfterFunc(wait, func() {
 		q.mu.Lock()
 		expired = true
-		q.ready.Broadcast()
+		q.workers.callAll()
 		q.mu.Unlock()
 	})
 	defer timer.Stop()
 	q.wakeReceivers()
 	q.filling += 1 + n
 	for n < len(into) && !expired && !q.closed && !over() && q.filling+q.inLanes() < q.limit-q.excess {
-		q.idle++
-		q.ready.Wait()
-		q.idle--
+		q.workers.wait()
 		if q.allowed != allowAll {
 			break
 		}
@@ -327,6 +323,7 @@ func (q *intake) fill(into []*Delivery, wait time.Duration, over func() bool) in
 		q.filling += more
 	}
 	q.filling -= 1 + n
+	q.callWorker() // this one may have been called for more than it took
 	return n
 }
 
@@ -363,6 +360,6 @@ func (q *intake) close() []*Delivery {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
-	q.ready.Broadcast()
+	q.workers.callAll()
 	return q.all()
 }

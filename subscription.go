@@ -99,7 +99,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 func (sub *Subscription) run(ctx context.Context, stop func(), s *session, drain *drainClock) (unfinished int, failed error) {
 	defer func() { sub.over(failed) }()
 	for _, w := range sub.crew {
-		sub.intake.off = append(sub.intake.off, func() { sub.workers.Go(w.begin) })
+		sub.intake.workers.off = append(sub.intake.workers.off, func() { sub.workers.Go(w.begin) })
 	}
 	short := 0 // sessions that were lost as soon as they opened, one after the other
 	for failed == nil && ctx.Err() == nil {
