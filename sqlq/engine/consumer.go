@@ -18,6 +18,7 @@ type consumer struct {
 	leave    func() // has the sleeper told of nothing any more
 	round    *round // looks at the table while there is nothing to do; nil: the consumer does so itself
 	idleWait idleWait
+	backlog  backlog
 	settled  chan struct{} // a token once a row is no longer in work
 	sawAt    time.Time     // when it last made sure that it sees the rows; of who idles
 	enduring chan struct{} // has a token while a receiver is in endures
@@ -45,9 +46,11 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return 0, err
 		}
 		s.expire(ctx)
+		s.analyze(ctx)
 		s.claims.readLevels(ctx)
 		s.idleWait.unlessLooking(s.sleeper.clear) // who looks may not have seen yet what it is told of
 		rows, err := s.claims.claim(ctx, most)
+		s.backlog.claimed(len(rows), most)
 		if seen == untold && len(rows) > 0 {
 			s.queue.db.found(s.shared)
 		}

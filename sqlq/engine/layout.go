@@ -90,7 +90,6 @@ type Layout struct {
 	Table
 	Index  IndexNames // what [Dialect.Index] found
 	Use    Use
-	Early  bool // a row counts as due :delay microseconds before its time, see [Layout.InRound]
 	d      Dialect
 	found  map[string]Column
 	dead   *deadTable // nil: no dead table
@@ -115,7 +114,7 @@ func (l *Layout) Column(r Role) Column {
 func (l *Layout) Names() []string { return slices.Sorted(maps.Keys(l.found)) }
 
 // Has reports whether the table has a column for the role.
-func (l *Layout) Has(r Role) bool { return l.Columns()[r] != "" }
+func (l *Layout) Has(r Role) bool { return *l.names()[r] != "" }
 
 // Q returns the quoted name of the role's column.
 func (l *Layout) Q(r Role) string { return l.d.Quote(l.Columns()[r]) }
@@ -151,9 +150,12 @@ func (l *Layout) Mine(alias string) string { return l.mine(alias, "%s") }
 // InRound returns the layout as [Dialect.Stirring] has it: its queue is the one that an expression of text names, and it is Early.
 func (l *Layout) InRound(group string) *Layout {
 	round := *l
-	round.group, round.Early = group, true
+	round.group = group
 	return &round
 }
+
+// Early reports whether a row counts as due :delay microseconds before its time, see [Layout.InRound].
+func (l *Layout) Early() bool { return l.group != "" }
 
 // Among returns the condition that a row has one of the ids in the list :among, see [Dialect.List]. The alias stands before the column; empty for none.
 func (l *Layout) Among(alias string) string {

@@ -197,14 +197,14 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []Step,
 		if n, err := s.texts.writeSingle.exec(s.bound(ctx), ex, &vs); err != nil || n > 0 {
 			return err
 		}
-		// A trigger has swallowed it, or the driver has changed the id. The usual claim returns only what it has written.
+		// A trigger has swallowed it. The usual claim returns only what it has written.
 		return ex.Batch(s.bound(ctx), steps(false))
 	})
 }
 
 // claimStep is a claim whose rows are collected into rows.
 func (s *core) claimStep(st *statement, vs *values, into *[]*row, scan *scanner) Step {
-	return Step{SQL: st.sql, Args: st.args(vs), Walk: true, Rows: func(rows Rows) (err error) {
+	return Step{SQL: st.sql, Args: st.args(vs), Indexed: true, Rows: func(rows Rows) (err error) {
 		*into, err = s.collect((*into)[:0], rows, scan)
 		return err
 	}}

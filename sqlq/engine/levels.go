@@ -51,13 +51,13 @@ func (l *Layout) one(ctx context.Context, db Execer, text string, level any, int
 // rows, as each one in it costs a claim a little. Claims find the same rows whatever it has.
 type knownLevels struct {
 	list atomic.Value // as a statement takes it
-	next atomic.Int64 // when it is read again, as a time since the session began
+	read chore
 }
 
-const (
-	levelsEvery = time.Second           // how long a list of levels serves
-	slowLook    = 10 * time.Millisecond // a look of an idle consumer that takes so long may have walked over a level that the list lacks
-)
+var levelsPace = pace{least: time.Second, most: busyShare * maxCost, limit: pingTimeout}
+
+// A look of an idle consumer that takes as long as slowLook may have walked over a level that the list lacks.
+const slowLook = 10 * time.Millisecond
 
 // set makes these the list. It is never empty, as nothing is NOT IN an empty list of MySQL's.
 func (k *knownLevels) set(d Dialect, levels []any) {
@@ -73,17 +73,9 @@ func (s *claims) readLevels(ctx context.Context) {
 	if !s.texts.due.names(paramLevels) || l.Index.Claim == "" { // without the index each level would cost a look at all rows
 		return
 	}
-	next, began := s.levels.next.Load(), time.Since(s.epoch)
-	if int64(began) < next || !s.levels.next.CompareAndSwap(next, int64(began+pingTimeout)) { // one receiver reads for all
-		return
-	}
-	ctx, cancel := s.patient(ctx)
-	defer cancel()
-	ctx, cancel = context.WithTimeout(ctx, pingTimeout)
-	defer cancel()
-	if all, err := l.delaying(ctx, s.queue.db.DB); err == nil {
-		s.levels.set(l.d, all)
-	}
-	ended := time.Since(s.epoch)
-	s.levels.next.Store(int64(ended + max(levelsEvery, busyShare*min(ended-began, maxCost))))
+	s.levels.read.do(ctx, s.core, levelsPace, func(ctx context.Context) {
+		if all, err := l.delaying(ctx, s.queue.db.DB); err == nil {
+			s.levels.set(l.d, all)
+		}
+	})
 }

@@ -19,8 +19,8 @@ type runner interface {
 	close() error
 }
 
-// run runs work in a transaction, as a [runner] does.
-type run func(ctx context.Context, work func(Execer) error) error
+// Run runs work in a transaction, maybe more than once.
+type Run func(ctx context.Context, work func(Execer) error) error
 
 // pooled runs each unit in a transaction of its own on any connection.
 type pooled struct{ db *Database }

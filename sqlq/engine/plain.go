@@ -26,6 +26,9 @@ func (Plain) Index(context.Context, Execer, *Layout) (IndexNames, error) { retur
 // Walked implements [Dialect].
 func (Plain) Walked(l *Layout) string { return l.Ref() + " AS t" }
 
+// Analyze implements [Dialect]: no plan depends on statistics.
+func (Plain) Analyze(context.Context, *Layout, Run) error { return nil }
+
 // HandlerSettings implements [Dialect]: claims need no settings of their own.
 func (Plain) HandlerSettings() []Step { return nil }
 

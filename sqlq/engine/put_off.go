@@ -32,13 +32,13 @@ func (s *settler) putOff(ctx context.Context, r *row, why error) error {
 	return s.putOffBy(ctx, s.run.run, r, why)
 }
 
-func (s *settler) putOffBy(ctx context.Context, run run, r *row, why error) error {
+func (s *settler) putOffBy(ctx context.Context, run Run, r *row, why error) error {
 	told, _ := s.tryPutOff(ctx, run, r, why)
 	return told
 }
 
 // tryPutOff is putOffBy for who can do it again: failed is why the database did not take it.
-func (s *settler) tryPutOff(ctx context.Context, run run, r *row, why error) (told, failed error) {
+func (s *settler) tryPutOff(ctx context.Context, run Run, r *row, why error) (told, failed error) {
 	kept := true
 	told, failed = s.postpone(r, why, func(st *statement, vs *values) (done bool, err error) {
 		err = run(ctx, func(ex Execer) (err error) {

@@ -173,7 +173,7 @@ func (s *settler) putOffRefused(ctx context.Context, todo []*job) {
 	s.putOffRefusedBy(ctx, s.run.run, todo)
 }
 
-func (s *settler) putOffRefusedBy(ctx context.Context, run run, todo []*job) {
+func (s *settler) putOffRefusedBy(ctx context.Context, run Run, todo []*job) {
 	for _, j := range todo {
 		if err := j.s.Err; err != nil && !wasPutOff(err) && s.queue.db.Answered(err) && !isGone(err) {
 			j.s.Err = s.putOffBy(ctx, run, j.row, err)
@@ -237,7 +237,7 @@ func (s *core) ofRow(ctx context.Context, err error) bool {
 // undo frees a row whose transaction did not commit: what its handler wrote is
 // gone, so the message must come again and cannot be acknowledged any more.
 // If the row is not there to be freed, the transaction did commit.
-func (s *settler) undo(ctx context.Context, j *job, cause error, by run) {
+func (s *settler) undo(ctx context.Context, j *job, cause error, by Run) {
 	r := j.row
 	r.undone = true
 	vs := s.valuesOf(r)

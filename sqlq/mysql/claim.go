@@ -75,7 +75,7 @@ func due(l *engine.Layout, alias string) string {
 		return ""
 	}
 	c, by := alias+"."+l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter))
-	if l.Early {
+	if l.Early() {
 		by += " + INTERVAL :delay MICROSECOND"
 	}
 	if l.Column(engine.RoleRetryAfter).NotNull {

@@ -78,10 +78,13 @@ func pick(l *engine.Layout, limit, also, locking string, exprs ...string) query 
 // cheaper than one for any number that it would plan each claim anew, which takes longer than the claim (200 µs to 130; PostgreSQL 18).
 func limitOf(limit string) string {
 	if strings.HasPrefix(limit, ":") {
-		return "(SELECT " + cast(limit, "bigint") + ")"
+		return unseen(limit, "bigint")
 	}
 	return cast(limit, "bigint")
 }
+
+// unseen is a value of a type that the planner does not look at.
+func unseen(value, as string) string { return "(SELECT " + cast(value, as) + ")" }
 
 // parts is two picks as one, of which the second takes what the first leaves.
 func parts(first, second string) query {
@@ -104,7 +107,7 @@ func pickLevels(l *engine.Layout, limit, also, locking string, exprs []string) q
 	}
 	priority := l.Q(engine.RolePriority)
 	inLevel := func(level, above, order, limit string) string {
-		if l.Early && nulls(l) != "" { // no index serves due then; a round wants one row, and if the first is not due none is
+		if l.Early() && nulls(l) != "" { // no index serves due then; a round wants one row, and if the first is not due none is
 			return fmt.Sprintf("SELECT %s FROM (SELECT t.%s FROM %s AS t WHERE %s ORDER BY %s LIMIT 1) AS t WHERE %s", strings.Join(exprs, ", "),
 				l.Q(engine.RoleRetryAfter), l.Ref(), where(l.Mine("t"), "t."+priority+level), order, due(l, "t"))
 		}
@@ -142,7 +145,7 @@ func levels(l *engine.Layout) string {
 
 // dueBy is the time up to which rows are due.
 func dueBy(l *engine.Layout) string {
-	if l.Early {
+	if l.Early() {
 		return later(l, engine.RoleRetryAfter, ":delay")
 	}
 	return nowIn(l.Column(engine.RoleRetryAfter))

@@ -219,8 +219,8 @@ func TestAClaimLooksAtItsOwnKeys(t *testing.T) {
 	atMost(t, cost(t, c, pages), before, "3,000 keys more")
 }
 
-// The server plans the first claims, and keeps a plan for the others.
-func TestClaimsAreNotPlannedEachTime(t *testing.T) {
+// The server plans the first claims and settlements, and keeps a plan for the others.
+func TestClaimsAndSettlementsAreNotPlannedEachTime(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -228,16 +228,20 @@ func TestClaimsAreNotPlannedEachTime(t *testing.T) {
 	sqltest.Exec(t, &db.db, "ANALYZE jobs")
 	c := sqltest.Open(t, q, settle.Registration{})
 	for range 100 {
-		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
+		ackAll(t, c, sqltest.Receive(t, c, 2)...)
 	}
-	kept := 0
+	kept := map[string]int{"UPDATE % SKIP LOCKED%": 0, "DELETE % unnest%": 0}
 	for _, conn := range db.db.DB.(*pool).p.AcquireAllIdle(t.Context()) {
-		var n int
-		assert.NoError(t, conn.QueryRow(t.Context(), "SELECT coalesce(sum(generic_plans), 0) FROM pg_prepared_statements WHERE statement LIKE 'UPDATE % SKIP LOCKED%'").Scan(&n))
+		for like := range kept {
+			var n int
+			assert.NoError(t, conn.QueryRow(t.Context(), "SELECT coalesce(sum(generic_plans), 0) FROM pg_prepared_statements WHERE statement LIKE $1", like).Scan(&n))
+			kept[like] += n
+		}
 		conn.Release()
-		kept += n
 	}
-	assert.Greater(t, kept, 50, "claims by a plan that was kept")
+	for like, n := range kept {
+		assert.Greater(t, n, 50, "%s by a plan that was kept", like)
+	}
 }
 
 // Rows that are gone, and that an old snapshot keeps in the table, are not walked over; and

@@ -41,23 +41,27 @@ func (dialect) Many(l *engine.Layout, c engine.Change) string {
 }
 
 // entriesOf are lists side by side, as rows s, and the condition that a row t is one of them.
+//
+// The planner is led to expect one entry, so that it looks each up by its id and keeps that plan. It takes a list that it does not see for 10
+// entries, and a LIMIT that it does not see for a tenth of them; NULL is no limit. If it sees a short list it plans each settlement anew, which takes as
+// long as the settlement. If it expects 10 entries it reads all of a small table, and goes on so when that has grown (PostgreSQL 15 and 18).
 func entriesOf(l *engine.Layout, lists []string) (from, fence string) {
 	var params, names []string
 	add := func(list string) {
-		params = append(params, cast(":"+list+"s", listType(l, list)))
+		params = append(params, unseen(":"+list+"s", listType(l, list)))
 		names = append(names, "settle_"+list)
 	}
 	fence = l.Fenced("t.", func(r engine.Role, name string) string {
 		add(name)
-		if r == engine.RoleID {
-			return l.In(r, engine.PerRow(name))
+		if r == engine.RoleID { // a plain = could be a merge join, for which the planner offers itself a walk over all of the primary key
+			return "ANY(ARRAY[" + l.In(r, engine.PerRow(name)) + "])"
 		}
 		return engine.PerRow(name) // as its list has the type already
 	})
 	for _, list := range lists {
 		add(list)
 	}
-	from = fmt.Sprintf("unnest(%s) WITH ORDINALITY AS s(%s, settle_n)", strings.Join(params, ", "), strings.Join(names, ", "))
+	from = fmt.Sprintf("(SELECT * FROM unnest(%s) WITH ORDINALITY LIMIT %s) AS s(%s, settle_n)", strings.Join(params, ", "), unseen("NULL", "bigint"), strings.Join(names, ", "))
 	return from, fence
 }
 

@@ -11,7 +11,7 @@ import (
 // This file keeps the server to the index that claims need. It plans a prepared
 // statement once, and by what it believes of the table then: while that is small, or was when it last
 // looked, it reads and sorts all of it, and goes on so when a million rows have come. So
-// connections of our own have the ways off that do without an index; on others each claim says so. A handler's
+// connections of our own have the ways off that do without an index; on others each claim and settlement says so. A handler's
 // transaction is set as usual.
 //
 // They also have fixed what a transaction of ours would set: the isolation, and whether a commit waits for the disk. So what goes together
@@ -58,7 +58,7 @@ func direct(ctx context.Context, c *pgx.Conn) (bool, error) {
 // steadied are the steps that go before others in their transaction on a connection.
 func steadied(c *pgx.Conn, steps []engine.Step) []engine.Step {
 	for i := range steps {
-		if steps[i].Walk && c.PgConn().CustomData()[steadyKey] == nil {
+		if steps[i].Indexed && c.PgConn().CustomData()[steadyKey] == nil {
 			return []engine.Step{{SQL: steady}}
 		}
 	}

@@ -103,7 +103,8 @@ func pickColumns(l *engine.Layout, also string, exprs ...string) string {
 	level, with := "", ""
 	if l.Has(engine.RolePriority) {
 		with, from = levels(l), "settle_levels AS v CROSS JOIN "+from
-		level, end = "t."+l.Q(engine.RolePriority)+" IS v.p", " LIMIT :limit"
+		// The order is that of the index. If statistics say that most rows have one priority, SQLite would do without it, but for the likelihood.
+		level, end = "likelihood(t."+l.Q(engine.RolePriority)+" IS v.p, 0.001)", " LIMIT :limit"
 	}
 	query := func(when string, more ...string) string {
 		return fmt.Sprintf("%sSELECT %s FROM %s WHERE %s%s", with, strings.Join(append(columns, more...), ", "), from,
@@ -140,10 +141,10 @@ func due(l *engine.Layout, alias string) string {
 
 // dueBy is the time up to which rows are due.
 func dueBy(l *engine.Layout) string {
-	if l.Early {
+	if l.Early() {
 		return ":now + :delay"
 	}
-	return ":now"
+	return unseen(":now")
 }
 
 // levels is the list of the priorities that rows have, the highest first, found by a

@@ -3,6 +3,7 @@ package sqlite
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -66,7 +67,16 @@ func (dialect) Out(r engine.Role, _ engine.Column, ref string) string {
 	return ref
 }
 
-func (dialect) In(_ engine.Role, _ engine.Column, param string) string { return param }
+func (dialect) In(r engine.Role, _ engine.Column, param string) string {
+	if r == engine.RoleGroup {
+		return unseen(param)
+	}
+	return param
+}
+
+// unseen is a parameter that the planner does not look at. After a full ANALYZE it would look up one that an index begins with in its
+// samples, and so prepare the statement anew for each value: a claim takes twice as long then.
+func unseen(param string) string { return "+" + param }
 
 func (dialect) NextAttempt(_ engine.Column, ref string) string {
 	return fmt.Sprintf("min(max(CAST(coalesce(%s, 1) AS INTEGER), 1), %d) + 1", ref, engine.MaxAttempt-1)
@@ -139,6 +149,9 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	case engine.RoleID:
 		if strings.Contains(strings.ToUpper(c.Type), "REAL") || strings.Contains(strings.ToUpper(c.Type), "FLOA") || strings.Contains(strings.ToUpper(c.Type), "DOUB") {
 			return fmt.Sprintf("is declared as %q, which does not tell rows apart exactly", c.Type), "use INTEGER, TEXT or BLOB"
+		}
+		if slices.Contains([]string{"DATE", "DATETIME", "TIMESTAMP"}, strings.ToUpper(c.Type)) {
+			return fmt.Sprintf("is declared as %q, whose values the driver does not write as it has read them", c.Type), "use INTEGER, TEXT or BLOB"
 		}
 	}
 	return "", ""

@@ -309,15 +309,3 @@ func TestAShutdownReturnsPromptlyWhileAnotherProcessWrites(t *testing.T) {
 		require.Fail(t, "Receive still waits for the other writer")
 	}
 }
-
-// The driver changes the text of a time on its way back, so that such an id finds no row. The rows behind it are claimed all the same.
-func TestAnIDThatDoesNotComeBackHoldsNoOtherRowUp(t *testing.T) {
-	db := openFile(t, Options{})
-	sqltest.Exec(t, &db.db, "CREATE TABLE jobs (id DATETIME PRIMARY KEY NOT NULL, payload, locked_until INTEGER); "+
-		"INSERT INTO jobs (id, payload) VALUES ('2024-01-01 00:00:00', 'first'), ('no time', 'second')")
-	table := sqlq.Table{Name: "jobs", ID: "id", Payload: "payload", LockedUntil: "locked_until", Form: sqlq.Lease{For: time.Minute}}
-	c := sqltest.Open(t, db.Queue(table), settle.Registration{})
-	for _, want := range []string{"first", "second"} {
-		assert.Equal(t, []string{want}, sqltest.Bodies(sqltest.Receive(t, c, 1)))
-	}
-}

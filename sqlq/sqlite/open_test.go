@@ -19,7 +19,7 @@ import (
 )
 
 const ownDDL = `CREATE TABLE own (id INTEGER PRIMARY KEY, body TEXT, try INTEGER, due INTEGER, lock INTEGER, done INTEGER, prio INTEGER, head TEXT, grp TEXT, key TEXT,
-	text TEXT, strict_lock INTEGER NOT NULL DEFAULT 0, gen INTEGER GENERATED ALWAYS AS (id + 1), real REAL, stamp DATETIME)`
+	text TEXT, strict_lock INTEGER NOT NULL DEFAULT 0, gen INTEGER GENERATED ALWAYS AS (id + 1), real REAL, stamp DATETIME UNIQUE)`
 
 func ownTable() sqlq.Table {
 	return sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "lock"}
@@ -43,6 +43,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		{"a group without a value", func(t *sqlq.Table) { t.Group = "grp" }, "GroupValue", "no value"},
 		{"a value without a group", func(t *sqlq.Table) { t.GroupValue = "x" }, "Group", "no column"},
 		{"an id that is not unique", func(t *sqlq.Table) { t.ID = "key" }, "ID", "not unique"},
+		{"an id that is a time", func(t *sqlq.Table) { t.ID = "stamp" }, "ID", `"DATETIME"`},
 		{"an attempt that is text", func(t *sqlq.Table) { t.Attempt = "text" }, "Attempt", `"TEXT"`},
 		{"a time that is text", func(t *sqlq.Table) { t.RetryAfter = "text" }, "RetryAfter", "microseconds"},
 		{"a time that is DATETIME", func(t *sqlq.Table) { t.LockedUntil = "stamp" }, "LockedUntil", "microseconds"},

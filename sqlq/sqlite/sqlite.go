@@ -175,10 +175,11 @@ func (d *DB) setUp(o Options, own, durable *sql.DB) {
 	on := func(pool *sql.DB) engine.DB {
 		return &engine.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout}
 	}
+	users := on(d.pool)
 	d.db = engine.Database{
 		Dialect: dialect{path: d.path}, DB: on(own), Durable: on(durable),
 		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware,
-		Shared: func(ctx context.Context) (*engine.Shared, error) { return d.share(ctx, on(d.pool)) },
+		Shared: func(ctx context.Context) (*engine.Shared, error) { return d.share(ctx, users) },
 	}
 }
 

@@ -21,7 +21,7 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 		return []string{row.Select("WHERE NOT EXISTS (" + keyed(l, ":group") + ")"), answer(":group")}
 	}
 	return []string{
-		fmt.Sprintf("DELETE FROM %s WHERE %s IN (%s AND %s <= :now)", l.Ref(), l.Q(engine.RoleID), keyed(l, ":hold_group"), l.Q(engine.RoleRetryAfter)),
+		fmt.Sprintf("DELETE FROM %s WHERE %s = (%s AND %s <= :now)", l.Ref(), l.Q(engine.RoleID), keyed(l, ":hold_group"), l.Q(engine.RoleRetryAfter)),
 		row.Select("WHERE NOT EXISTS (" + keyed(l, ":hold_group") + ")"),
 		hold.Select("WHERE changes() > 0"),
 		answer(":hold_group"),
@@ -32,7 +32,7 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 func keyed(l *engine.Layout, group string) string {
 	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :unique", l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleUnique))
 	if l.Has(engine.RoleGroup) {
-		text += fmt.Sprintf(" AND %s = %s", l.Q(engine.RoleGroup), group)
+		text += fmt.Sprintf(" AND %s = %s", l.Q(engine.RoleGroup), l.In(engine.RoleGroup, group))
 	}
 	return text
 }

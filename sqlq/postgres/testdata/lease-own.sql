@@ -17,55 +17,55 @@ WITH settle_1 AS MATERIALIZED (SELECT r.settle_a FROM (WITH RECURSIVE settle_lev
 UPDATE "own ""jobs""" SET "lock" = CAST($1 AS timestamp with time zone) WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;
 
 -- renew many :ids :attempts :tokens :next_tokens
-UPDATE "own ""jobs""" AS t SET "lock" = CAST(s.settle_next_token AS timestamp with time zone) FROM unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[]), CAST($4 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_next_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "lock" = CAST(s.settle_next_token AS timestamp with time zone) FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[])), (SELECT CAST($4 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_next_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- holding :ids :attempts :tokens
-WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."uuid" AS settle_id FROM "own ""jobs""" AS t JOIN unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) ON t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."uuid" AS settle_id FROM "own ""jobs""" AS x WHERE x."uuid" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
+WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."uuid" AS settle_id FROM "own ""jobs""" AS t JOIN (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) ON t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."uuid" AS settle_id FROM "own ""jobs""" AS x WHERE x."uuid" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
 
 -- holding :ids :attempts :tokens
-WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."uuid" AS settle_id FROM "own ""jobs""" AS t JOIN unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) ON t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."uuid" AS settle_id FROM "own ""jobs""" AS x WHERE x."uuid" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR NO KEY UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
+WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."uuid" AS settle_id FROM "own ""jobs""" AS t JOIN (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) ON t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."uuid" AS settle_id FROM "own ""jobs""" AS x WHERE x."uuid" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR NO KEY UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
 
 -- ack :id :attempt :token
 DELETE FROM "own ""jobs""" WHERE "uuid" = CAST(CAST($1 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($3 AS timestamp with time zone)) IS TRUE;
 
 -- ack many :ids :attempts :tokens
-DELETE FROM "own ""jobs""" AS t USING unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "own ""jobs""" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- drop :id :attempt :token
 DELETE FROM "own ""jobs""" WHERE "uuid" = CAST(CAST($1 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($3 AS timestamp with time zone)) IS TRUE;
 
 -- drop many :ids :attempts :tokens
-DELETE FROM "own ""jobs""" AS t USING unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "own ""jobs""" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- retry :id :attempt :token
 UPDATE "own ""jobs""" SET "lock" = NULL WHERE "uuid" = CAST(CAST($1 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($3 AS timestamp with time zone)) IS TRUE;
 
 -- retry many :ids :attempts :tokens
-UPDATE "own ""jobs""" AS t SET "lock" = NULL FROM unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "lock" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- retryafter :delay :id :attempt :token
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "lock" = NULL WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;
 
 -- retryafter many :ids :attempts :tokens :delays
-UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond', "lock" = NULL FROM unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[]), CAST($4 AS bigint[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond', "lock" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[])), (SELECT CAST($4 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- deadletter :dead :id :attempt :token
 UPDATE "own ""jobs""" SET "kind" = CAST($1 AS text), "lock" = NULL WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;
 
 -- deadletter many :dead :ids :attempts :tokens
-UPDATE "own ""jobs""" AS t SET "kind" = CAST($1 AS text), "lock" = NULL FROM unnest(CAST($2 AS text[]), CAST($3 AS bigint[]), CAST($4 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "kind" = CAST($1 AS text), "lock" = NULL FROM (SELECT * FROM unnest((SELECT CAST($2 AS text[])), (SELECT CAST($3 AS bigint[])), (SELECT CAST($4 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- release :attempt :id :token
 UPDATE "own ""jobs""" SET "try" = $1 - 1, "lock" = NULL WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($1 AS bigint) AND "lock" = CAST($3 AS timestamp with time zone)) IS TRUE;
 
 -- release many :ids :attempts :tokens
-UPDATE "own ""jobs""" AS t SET "try" = s.settle_attempt - 1, "lock" = NULL FROM unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "try" = s.settle_attempt - 1, "lock" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- free :id :attempt :token
 UPDATE "own ""jobs""" SET "lock" = NULL WHERE "uuid" = CAST(CAST($1 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($3 AS timestamp with time zone)) IS TRUE;
 
 -- free many :ids :attempts :tokens
-UPDATE "own ""jobs""" AS t SET "lock" = NULL FROM unnest(CAST($1 AS text[]), CAST($2 AS bigint[]), CAST($3 AS timestamp with time zone[])) WITH ORDINALITY AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "lock" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- put off :delay :attempt :id :token
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "lock" = NULL, "try" = $2 - 1 WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;

@@ -1,0 +1,134 @@
+package postgres
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+const burst = 20_000
+
+// arrive puts n rows into jobs, each with a time of its own.
+func arrive(t *testing.T, db *DB, n int) {
+	t.Helper()
+	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', 'x', clock_timestamp() FROM generate_series(1, $1)", n)
+}
+
+// keptUp leaves jobs as a consumer does that keeps up: rows came and went, and the server has counted those that are left.
+func keptUp(t *testing.T, db *DB, left int) {
+	t.Helper()
+	sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = off)")
+	arrive(t, db, 20)
+	sqltest.Exec(t, &db.db, "DELETE FROM jobs")
+	arrive(t, db, left)
+	sqltest.Exec(t, &db.db, "ANALYZE jobs")
+}
+
+func ackAll(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
+	t.Helper()
+	require.NoError(t, errors.Join(sqltest.SettleAll(c, ack, ds...)...))
+}
+
+// The plan that was made for a small table serves a large one. Too few rows are taken here to have it analyzed, and the pool is not set for claims.
+func TestSettlementsReadNoMoreOnceASmallTableHasGrown(t *testing.T) {
+	for _, together := range []int{1, 4} {
+		t.Run(fmt.Sprint(together), func(t *testing.T) {
+			t.Parallel()
+			inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
+				keptUp(t, db, 60)
+				theirs, pages := metered(t, db.Pool().Config().ConnString())
+				c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: together})
+				read := func() int64 {
+					ds := sqltest.Receive(t, c, together)
+					before := pages.Load()
+					ackAll(t, c, ds...)
+					return pages.Load() - before
+				}
+				for range 12 { // the server keeps a plan after some
+					read()
+				}
+				before := read()
+				arrive(t, db, burst)
+				atMost(t, read(), before, "after a burst")
+			})
+		})
+	}
+}
+
+func TestABacklogIsReadNoMoreIfTheTableWasEmptyAtTheLastAnalysis(t *testing.T) {
+	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+		keptUp(t, db, 0)
+		theirs, pages := metered(t, db.Pool().Config().ConnString())
+		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
+		arrive(t, db, 21)
+		before := cost(t, c, pages)
+		arrive(t, db, burst)
+		for range 64 {
+			ackAll(t, c, sqltest.Receive(t, c, 1)...)
+		}
+		atMost(t, cost(t, c, pages), before, "after a burst")
+	})
+}
+
+func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		known, more int
+		rights      string // of a user who does not own the table; empty: the owner consumes
+		partitioned bool
+		want        int // rows in the statistics, about
+		told        int32
+	}{
+		{name: "grown", more: 5000, want: 5000},
+		{name: "partitioned", more: 5000, partitioned: true, want: 5000},
+		{name: "still small", more: 1000, want: 0},
+		{name: "known to be large", known: 1000, more: 5000, want: 1000},
+		{name: "no right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE", want: 0, told: 1},
+		{name: "the right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE, MAINTAIN", want: 5000},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			h := newHome(t, services.Postgres)
+			db := h.open(t, Options{})
+			table := sqlq.Standard("jobs", "main")
+			table.Unique = ""
+			newQueue(t, db, table)
+			keptUp(t, db, c.known)
+			arrive(t, db, c.more)
+			consumer := db
+			if c.rights != "" {
+				consumer = openURL(t, h.role(t, db, ""), Options{})
+				sqltest.Exec(t, &db.db, fmt.Sprintf("REVOKE ALL ON jobs FROM %s; GRANT %s ON jobs TO %[1]s", h.schema, c.rights))
+			}
+			if c.partitioned {
+				table.Name = "parted"
+				sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER id DROP IDENTITY; CREATE TABLE parted (LIKE jobs INCLUDING ALL) PARTITION BY RANGE (id); ALTER TABLE parted ATTACH PARTITION jobs DEFAULT")
+			}
+			var told atomic.Int32
+			open := sqltest.Open(t, consumer.Queue(table), settle.Registration{Workers: 64, Notify: func(n settle.Notice) {
+				if n.Kind == settle.NoticeWeakened && errors.Is(n.Err, engine.ErrStaleStatistics) {
+					assert.ErrorContains(t, n.Err, "GRANT MAINTAIN")
+					told.Add(1)
+				}
+			}})
+			for range 2 {
+				ackAll(t, open, sqltest.Receive(t, open, 64)...)
+			}
+			var believed float64
+			require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT reltuples FROM pg_class WHERE oid = to_regclass('jobs')").Scan(&believed))
+			assert.InDelta(t, c.want, believed, 128)
+			assert.Equal(t, c.told, told.Load())
+		})
+	}
+}

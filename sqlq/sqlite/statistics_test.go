@@ -1,0 +1,95 @@
+package sqlite
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+// arrive puts n rows into jobs, each due before the last.
+func arrive(t *testing.T, db *DB, n int) {
+	t.Helper()
+	sqltest.Exec(t, &db.db, "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1) "+
+		"INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', zeroblob(200), 1000000 - i FROM n", n)
+}
+
+// workOff takes enough rows without a break for a consumer to see a backlog.
+func workOff(t *testing.T, c settle.Consumer) {
+	t.Helper()
+	for range 2 {
+		require.NoError(t, errors.Join(sqltest.SettleAll(c, settle.Verdict{Action: settle.ActionAck}, sqltest.Receive(t, c, 64)...)...))
+	}
+}
+
+// That holds on every connection, not on the consumer's alone.
+func TestABacklogIsReadNoMoreIfTheTableWasSmallAtTheLastAnalysis(t *testing.T) {
+	db := openFile(t, Options{})
+	q := newQueue(t, db, leased(time.Minute))
+	arrive(t, db, 3)
+	sqltest.Exec(t, &db.db, "ANALYZE; CREATE TABLE later (a)") // as after a restart: all connections have read them
+	arrive(t, db, 5000)
+	all, err := q.SQL(t.Context(), settle.Options{})
+	require.NoError(t, err)
+	query, values := sqltest.Statement(t, all, "claim", map[string]any{"now": time.Now().UnixMicro(), "lease": int64(60e6), "group": "main", "limit": 2})
+	other, err := db.SQL().Conn(t.Context())
+	require.NoError(t, err)
+	defer other.Close()
+	claim := func() {
+		_, err := other.ExecContext(t.Context(), query, values...)
+		require.NoError(t, err)
+	}
+	require.Greater(t, pages(t, other, claim), 250, "SQLite reads all of the table")
+	workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
+	assert.Less(t, pages(t, other, claim), 50)
+}
+
+func TestATableWithoutStatisticsGetsNone(t *testing.T) {
+	db := openFile(t, Options{})
+	q := newQueue(t, db, leased(time.Minute))
+	arrive(t, db, 5000)
+	workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
+	n, err := text(t.Context(), db.db.DB, "SELECT count(*) FROM sqlite_schema WHERE name = 'sqlite_stat1'")
+	require.NoError(t, err)
+	assert.Equal(t, "0", n)
+}
+
+// The statistics say that all rows have one priority, so that the index seems of no use.
+func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
+	for _, rows := range []int{1, 2, 5, 200} {
+		db := openFile(t, Options{})
+		table := leased(time.Minute)
+		table.Priority = "priority"
+		q := newQueue(t, db, table)
+		arrive(t, db, rows)
+		sqltest.Exec(t, &db.db, "ANALYZE; CREATE TABLE later (a)")
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (id, queue, payload, retry_after) VALUES (999, 'main', '', 1)")
+		c := sqltest.Open(t, q, settle.Registration{})
+		assert.Equal(t, "999", sqltest.Receive(t, c, 1)[0].ID, "the one that is due the longest, with %d rows analyzed", rows)
+	}
+}
+
+// A consumer's connection lives long, and may get such statistics at any time.
+func TestStatisticsThatComeLaterAreRenewed(t *testing.T) {
+	db := openFile(t, Options{})
+	c := sqltest.Open(t, newQueue(t, db, leased(time.Minute)), settle.Registration{Workers: 64})
+	arrive(t, db, 130)
+	workOff(t, c)
+	sqltest.Exec(t, &db.db, "ANALYZE")
+	arrive(t, db, 3000)
+	for deadline := time.Now().Add(sqltest.Deadline); ; {
+		arrive(t, db, 128)
+		workOff(t, c)
+		known, err := text(t.Context(), db.db.DB, "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = 'jobs'")
+		require.NoError(t, err)
+		if known != "2" {
+			return
+		}
+		require.True(t, time.Now().Before(deadline), "the table is not analyzed")
+	}
+}
