@@ -149,7 +149,7 @@ func (f *advisoryLock) lock(ctx context.Context, pin *pinned, n int, in scope) (
 // tryLocks takes locks and returns the rows they are of.
 func (f *advisoryLock) tryLocks(ctx context.Context, pin *pinned, vs *values, in scope) (ids, locks []any, err error) {
 	text := in.tryLocks
-	step := Step{SQL: text.sql, Args: text.args(vs), Indexed: true, Rows: func(rows Rows) error {
+	step := Step{SQL: text.sql, Args: text.args(vs), Walk: true, Rows: func(rows Rows) error {
 		ids, locks = ids[:0], locks[:0]
 		for rows.Next() {
 			var id, lock any

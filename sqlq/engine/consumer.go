@@ -13,16 +13,16 @@ import (
 // consumer is one open consumer of a queue. It waits for rows and brings their settlements to the form's [holder].
 type consumer struct {
 	*session
-	traits   settle.Traits
-	sleeper  *sleeper
-	leave    func() // has the sleeper told of nothing any more
-	round    *round // looks at the table while there is nothing to do; nil: the consumer does so itself
-	idleWait idleWait
-	backlog  backlog
-	settled  chan struct{} // a token once a row is no longer in work
-	sawAt    time.Time     // when it last made sure that it sees the rows; of who idles
-	enduring chan struct{} // has a token while a receiver is in endures
-	stopOnce sync.Once
+	traits     settle.Traits
+	sleeper    *sleeper
+	leave      func() // has the sleeper told of nothing any more
+	round      *round // looks at the table while there is nothing to do; nil: the consumer does so itself
+	idleWait   idleWait
+	statistics statistics
+	settled    chan struct{} // a token once a row is no longer in work
+	sawAt      time.Time     // when it last made sure that it sees the rows; of who idles
+	enduring   chan struct{} // has a token while a receiver is in endures
+	stopOnce   sync.Once
 }
 
 // Traits implements settle.Consumer.
@@ -31,6 +31,7 @@ func (s *consumer) Traits() settle.Traits { return s.traits }
 // Receive implements settle.Consumer.
 func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
 	defer s.idleWait.passOn() // if there was one row there may be another, and somebody has to look
+	s.analyze(ctx)
 	for seen := nothing; ; {
 		if err := intakeErr(ctx, s.stopped); err != nil {
 			return 0, err
@@ -46,11 +47,10 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return 0, err
 		}
 		s.expire(ctx)
-		s.analyze(ctx)
 		s.claims.readLevels(ctx)
 		s.idleWait.unlessLooking(s.sleeper.clear) // who looks may not have seen yet what it is told of
 		rows, err := s.claims.claim(ctx, most)
-		s.backlog.claimed(len(rows), most)
+		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == untold && len(rows) > 0 {
 			s.queue.db.found(s.shared)
 		}

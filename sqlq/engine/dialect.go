@@ -123,8 +123,8 @@ type Dialect interface {
 	Index(ctx context.Context, db Execer, l *Layout) (IndexNames, error)
 	// Walked is the table as t, for a query that is to walk the index of claims.
 	Walked(l *Layout) string
-	// Analyze is called now and then while rows pile up. It renews the database's statistics of the table, if they have it so much smaller than
-	// it is that plans read all of it. If the user may not, the error wraps [ErrStaleStatistics] and says what to do.
+	// Analyze is called now and then while rows are claimed. It renews the database's statistics of the table, if they have it so much smaller than
+	// it is that plans read all of it. If that takes a right or more time, the error wraps [ErrStaleStatistics] and says what to do.
 	// run is what claims run by.
 	Analyze(ctx context.Context, l *Layout, run Run) error
 	// HandlerSettings are the steps that give a transaction, which is open, what a handler expects, if its connection is set for claims.

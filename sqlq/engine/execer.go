@@ -26,9 +26,11 @@ type Step struct {
 	Rows func(Rows) error
 	// Touched is told how many rows the statement touched. Nil: nobody asks.
 	Touched func(int64)
-	// Indexed says that an index must serve the statement, however few rows there seem to be: it looks for
-	// rows in the order of claims, or by their ids.
-	Indexed bool
+	// Walk says that the statement looks for rows in the order of claims, so that an index
+	// must serve it, however few rows there seem to be.
+	Walk bool
+	// ByID says the same of one that looks for rows by their ids.
+	ByID bool
 }
 
 // StepError says which of several steps failed.

@@ -204,7 +204,7 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []Step,
 
 // claimStep is a claim whose rows are collected into rows.
 func (s *core) claimStep(st *statement, vs *values, into *[]*row, scan *scanner) Step {
-	return Step{SQL: st.sql, Args: st.args(vs), Indexed: true, Rows: func(rows Rows) (err error) {
+	return Step{SQL: st.sql, Args: st.args(vs), Walk: true, Rows: func(rows Rows) (err error) {
 		*into, err = s.collect((*into)[:0], rows, scan)
 		return err
 	}}

@@ -93,7 +93,7 @@ func (s *claims) peek(ctx context.Context, in scope, n int, hold bool) (ids []an
 		vs := s.values()
 		vs.limit, vs.scan, vs.among = int64(n), int64(64+4*n), in.ids
 		err = s.run.batch(ctx, func() []Step {
-			return append(in.first, Step{SQL: st.sql, Args: st.args(&vs), Indexed: !in.alone, Rows: func(rows Rows) error {
+			return append(in.first, Step{SQL: st.sql, Args: st.args(&vs), Walk: !in.alone, Rows: func(rows Rows) error {
 				ids = ids[:0]
 				for rows.Next() {
 					var id any

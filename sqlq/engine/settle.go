@@ -298,7 +298,7 @@ func (s *settler) step(st *statement, e *entries, touched func(int)) Step {
 	if st.names(paramRows) {
 		vs.lists.rows = server.Pack(e.packed())
 	}
-	return Step{SQL: st.sql, Args: st.args(&vs), Indexed: true, Rows: func(rows Rows) error {
+	return Step{SQL: st.sql, Args: st.args(&vs), ByID: true, Rows: func(rows Rows) error {
 		for rows.Next() {
 			var n int
 			if err := rows.Scan(&n); err != nil {
@@ -317,7 +317,7 @@ func (s *settler) step(st *statement, e *entries, touched func(int)) Step {
 func (s *settler) singly(st *statement, j *job) Step {
 	vs := s.valuesOf(j.row)
 	vs.delay, vs.cause = micros(j.s.Verdict.Delay), s.causeOf(j.row, j.s.Verdict.Cause)
-	return Step{SQL: st.sql, Args: st.args(&vs), Indexed: true, Touched: func(n int64) { j.touched = n > 0 }}
+	return Step{SQL: st.sql, Args: st.args(&vs), ByID: true, Touched: func(n int64) { j.touched = n > 0 }}
 }
 
 // steps are the statements that settle todo, one an event: in lists, or, if an event

@@ -230,7 +230,7 @@ func TestClaimsAndSettlementsAreNotPlannedEachTime(t *testing.T) {
 	for range 100 {
 		ackAll(t, c, sqltest.Receive(t, c, 2)...)
 	}
-	kept := map[string]int{"UPDATE % SKIP LOCKED%": 0, "DELETE % unnest%": 0}
+	kept := map[string]int{"UPDATE % SKIP LOCKED%": 0, "DELETE %unnest%": 0}
 	for _, conn := range db.db.DB.(*pool).p.AcquireAllIdle(t.Context()) {
 		for like := range kept {
 			var n int

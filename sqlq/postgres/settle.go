@@ -42,27 +42,28 @@ func (dialect) Many(l *engine.Layout, c engine.Change) string {
 
 // entriesOf are lists side by side, as rows s, and the condition that a row t is one of them.
 //
-// The planner is led to expect one entry, so that it looks each up by its id and keeps that plan. It takes a list that it does not see for 10
-// entries, and a LIMIT that it does not see for a tenth of them; NULL is no limit. If it sees a short list it plans each settlement anew, which takes as
-// long as the settlement. If it expects 10 entries it reads all of a small table, and goes on so when that has grown (PostgreSQL 15 and 18).
+// They are written for one plan, whatever the statistics say: one search of an index for all ids, and a hash join with the entries. So the planner sees
+// no list; for a short one it would plan each settlement anew, which takes as long as the settlement. It takes a series whose end it does not see
+// for 1,000 rows, and so does not search for each entry: in a table that it believes empty, each search may read a whole index.
 func entriesOf(l *engine.Layout, lists []string) (from, fence string) {
 	var params, names []string
+	param := func(list string) string { return unseen(":"+list+"s", listType(l, list)) }
 	add := func(list string) {
-		params = append(params, unseen(":"+list+"s", listType(l, list)))
+		params = append(params, "unnest("+param(list)+")")
 		names = append(names, "settle_"+list)
 	}
 	fence = l.Fenced("t.", func(r engine.Role, name string) string {
 		add(name)
-		if r == engine.RoleID { // a plain = could be a merge join, for which the planner offers itself a walk over all of the primary key
-			return "ANY(ARRAY[" + l.In(r, engine.PerRow(name)) + "])"
+		if r == engine.RoleID {
+			return l.In(r, engine.PerRow(name))
 		}
 		return engine.PerRow(name) // as its list has the type already
 	})
 	for _, list := range lists {
 		add(list)
 	}
-	from = fmt.Sprintf("(SELECT * FROM unnest(%s) WITH ORDINALITY LIMIT %s) AS s(%s, settle_n)", strings.Join(params, ", "), unseen("NULL", "bigint"), strings.Join(names, ", "))
-	return from, fence
+	from = fmt.Sprintf("ROWS FROM (%s, generate_series(1, cardinality(%s))) AS s(%s, settle_n)", strings.Join(params, ", "), param("id"), strings.Join(names, ", "))
+	return from, where("t."+l.Q(engine.RoleID)+" = ANY("+listed(l, param("id"))+")", fence)
 }
 
 // LockFree implements engine.Server. A row that is to go needs a stronger lock than one that is renewed.

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -11,7 +12,7 @@ import (
 // id by reading all of the index of claims, which no setting of steady.go prevents. Autovacuum corrects that once a minute at best.
 
 // With less than fewRows in its statistics, plans for a table may read all of it.
-const fewRows = 500
+const fewRows = 2000
 
 // believed returns a row if the statistics have few rows in the table $1, with its partitions: whether the user may analyze it. One that
 // was never analyzed is not taken for small. The right MAINTAIN came with version 17.
@@ -37,7 +38,7 @@ func analyze(ctx context.Context, tx engine.Execer, l *engine.Layout) error {
 	if err != nil || !small {
 		return err
 	}
-	if grown, err := l.Grown(ctx, tx); err != nil || !grown {
+	if grown, err := l.HasRows(ctx, tx, 2*fewRows); err != nil || !grown {
 		return err
 	}
 	if !allowed {
@@ -45,5 +46,8 @@ func analyze(ctx context.Context, tx engine.Execer, l *engine.Layout) error {
 			engine.ErrStaleStatistics, l.Ref())
 	}
 	_, err = tx.Exec(ctx, "ANALYZE (SKIP_LOCKED) "+l.Ref()) // it keeps no reader or writer of rows waiting
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("%w, and it takes a consumer too long to renew them; run: ANALYZE %s", engine.ErrStaleStatistics, l.Ref())
+	}
 	return err
 }

@@ -66,6 +66,24 @@ func TestSettlementsReadNoMoreOnceASmallTableHasGrown(t *testing.T) {
 	}
 }
 
+// Until the table is analyzed the server may take any index for the ids. It reads that once, and not once for each row.
+func TestASettlementReadsAnIndexOnceAtMost(t *testing.T) {
+	t.Parallel()
+	const together = 50
+	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
+		keptUp(t, db, 0)
+		arrive(t, db, burst)
+		var indexes int64
+		require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT pg_indexes_size('jobs') / 8192").Scan(&indexes))
+		theirs, pages := metered(t, db.Pool().Config().ConnString())
+		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: together})
+		ds := sqltest.Receive(t, c, together)
+		before := pages.Load()
+		ackAll(t, c, ds...)
+		assert.Less(t, pages.Load()-before, indexes+4*together, "pages read")
+	})
+}
+
 func TestABacklogIsReadNoMoreIfTheTableWasEmptyAtTheLastAnalysis(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		keptUp(t, db, 0)
@@ -93,7 +111,7 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 		{name: "grown", more: 5000, want: 5000},
 		{name: "partitioned", more: 5000, partitioned: true, want: 5000},
 		{name: "still small", more: 1000, want: 0},
-		{name: "known to be large", known: 1000, more: 5000, want: 1000},
+		{name: "known to be large", known: 3000, more: 5000, want: 3000},
 		{name: "no right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE", want: 0, told: 1},
 		{name: "the right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE, MAINTAIN", want: 5000},
 	} {

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -11,7 +12,7 @@ import (
 // This file keeps the server to the index that claims need. It plans a prepared
 // statement once, and by what it believes of the table then: while that is small, or was when it last
 // looked, it reads and sorts all of it, and goes on so when a million rows have come. So
-// connections of our own have the ways off that do without an index; on others each claim and settlement says so. A handler's
+// connections of our own have the ways off that do without an index; on others each claim says so. A handler's
 // transaction is set as usual.
 //
 // They also have fixed what a transaction of ours would set: the isolation, and whether a commit waits for the disk. So what goes together
@@ -23,6 +24,8 @@ import (
 const (
 	unsteady = "SELECT set_config('enable_seqscan', 'on', true), set_config('enable_bitmapscan', 'on', true), set_config('enable_sort', 'on', true)"
 	steady   = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
+	// byIndex is what a settlement needs of that. Its triggers keep bitmap scans, without which a GIN index is of no use.
+	byIndex = "SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)"
 	// steadyKey is where a connection has that it is one of ours. As long as nobody else has had it in hand, fixedKey is where it has that its
 	// transactions are as ours must be, and whether their commits wait for the disk.
 	steadyKey = "settle.steady"
@@ -57,10 +60,12 @@ func direct(ctx context.Context, c *pgx.Conn) (bool, error) {
 
 // steadied are the steps that go before others in their transaction on a connection.
 func steadied(c *pgx.Conn, steps []engine.Step) []engine.Step {
-	for i := range steps {
-		if steps[i].Indexed && c.PgConn().CustomData()[steadyKey] == nil {
-			return []engine.Step{{SQL: steady}}
-		}
+	switch {
+	case c.PgConn().CustomData()[steadyKey] != nil:
+	case slices.ContainsFunc(steps, func(s engine.Step) bool { return s.Walk }):
+		return []engine.Step{{SQL: steady}}
+	case slices.ContainsFunc(steps, func(s engine.Step) bool { return s.ByID }):
+		return []engine.Step{{SQL: byIndex}}
 	}
 	return nil
 }

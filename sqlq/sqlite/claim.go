@@ -144,7 +144,7 @@ func dueBy(l *engine.Layout) string {
 	if l.Early() {
 		return ":now + :delay"
 	}
-	return unseen(":now")
+	return ":now"
 }
 
 // levels is the list of the priorities that rows have, the highest first, found by a

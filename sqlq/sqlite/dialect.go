@@ -67,16 +67,7 @@ func (dialect) Out(r engine.Role, _ engine.Column, ref string) string {
 	return ref
 }
 
-func (dialect) In(r engine.Role, _ engine.Column, param string) string {
-	if r == engine.RoleGroup {
-		return unseen(param)
-	}
-	return param
-}
-
-// unseen is a parameter that the planner does not look at. After a full ANALYZE it would look up one that an index begins with in its
-// samples, and so prepare the statement anew for each value: a claim takes twice as long then.
-func unseen(param string) string { return "+" + param }
+func (dialect) In(_ engine.Role, _ engine.Column, param string) string { return param }
 
 func (dialect) NextAttempt(_ engine.Column, ref string) string {
 	return fmt.Sprintf("min(max(CAST(coalesce(%s, 1) AS INTEGER), 1), %d) + 1", ref, engine.MaxAttempt-1)

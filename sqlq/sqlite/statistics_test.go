@@ -19,7 +19,7 @@ func arrive(t *testing.T, db *DB, n int) {
 		"INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', zeroblob(200), 1000000 - i FROM n", n)
 }
 
-// workOff takes enough rows without a break for a consumer to see a backlog.
+// workOff takes enough rows for a consumer to look at the statistics.
 func workOff(t *testing.T, c settle.Consumer) {
 	t.Helper()
 	for range 2 {
@@ -50,13 +50,20 @@ func TestABacklogIsReadNoMoreIfTheTableWasSmallAtTheLastAnalysis(t *testing.T) {
 }
 
 func TestATableWithoutStatisticsGetsNone(t *testing.T) {
-	db := openFile(t, Options{})
-	q := newQueue(t, db, leased(time.Minute))
-	arrive(t, db, 5000)
-	workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
-	n, err := text(t.Context(), db.db.DB, "SELECT count(*) FROM sqlite_schema WHERE name = 'sqlite_stat1'")
-	require.NoError(t, err)
-	assert.Equal(t, "0", n)
+	for name, change := range map[string]string{
+		"as recommended": "SELECT 1",
+		"no index serves its ids": "DROP INDEX jobs_claim; ALTER TABLE jobs RENAME TO old; CREATE TABLE jobs AS SELECT * FROM old; " +
+			"CREATE UNIQUE INDEX ids ON jobs (id COLLATE NOCASE); CREATE INDEX jobs_claim ON jobs (queue, retry_after, id)",
+	} {
+		db := openFile(t, Options{})
+		q := newQueue(t, db, leased(time.Minute))
+		arrive(t, db, 2*manyRows)
+		sqltest.Exec(t, &db.db, change)
+		workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
+		n, err := text(t.Context(), db.db.DB, "SELECT count(*) FROM sqlite_schema WHERE name = 'sqlite_stat1'")
+		require.NoError(t, err)
+		assert.Equal(t, "0", n, name)
+	}
 }
 
 // The statistics say that all rows have one priority, so that the index seems of no use.

@@ -32,7 +32,7 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 func keyed(l *engine.Layout, group string) string {
 	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :unique", l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleUnique))
 	if l.Has(engine.RoleGroup) {
-		text += fmt.Sprintf(" AND %s = %s", l.Q(engine.RoleGroup), l.In(engine.RoleGroup, group))
+		text += fmt.Sprintf(" AND %s = %s", l.Q(engine.RoleGroup), group)
 	}
 	return text
 }

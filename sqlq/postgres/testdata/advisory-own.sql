@@ -26,31 +26,31 @@ SELECT pg_advisory_unlock(CAST($1 AS bigint));
 DELETE FROM "own ""jobs""" WHERE "uuid" = CAST(CAST($1 AS text) AS uuid) AND ("try" = CAST($2 AS bigint)) IS TRUE;
 
 -- ack many :ids :attempts
-DELETE FROM "own ""jobs""" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "own ""jobs""" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- drop :id :attempt
 DELETE FROM "own ""jobs""" WHERE "uuid" = CAST(CAST($1 AS text) AS uuid) AND ("try" = CAST($2 AS bigint)) IS TRUE;
 
 -- drop many :ids :attempts
-DELETE FROM "own ""jobs""" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "own ""jobs""" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- retryafter :delay :id :attempt
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond' WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint)) IS TRUE;
 
 -- retryafter many :ids :attempts :delays
-UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- deadletter :dead :id :attempt
 UPDATE "own ""jobs""" SET "kind" = CAST($1 AS text) WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint)) IS TRUE;
 
 -- deadletter many :dead :ids :attempts
-UPDATE "own ""jobs""" AS t SET "kind" = CAST($1 AS text) FROM (SELECT * FROM unnest((SELECT CAST($2 AS text[])), (SELECT CAST($3 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "kind" = CAST($1 AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS text[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($2 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($2 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- release :attempt :id
 UPDATE "own ""jobs""" SET "try" = $1 - 1 WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($1 AS bigint)) IS TRUE;
 
 -- release many :ids :attempts
-UPDATE "own ""jobs""" AS t SET "try" = s.settle_attempt - 1 FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "try" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- put off :delay :attempt :id
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "try" = $2 - 1 WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint)) IS TRUE;

@@ -39,37 +39,37 @@ SELECT pg_advisory_unlock(CAST($1 AS bigint));
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
 
 -- ack many :ids :attempts
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- drop :id :attempt
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
 
 -- drop many :ids :attempts
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- retry :cause :id :attempt
 UPDATE "jobs" SET "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint) AND ("attempt" = CAST($3 AS bigint)) IS TRUE;
 
 -- retry many :ids :attempts :causes
-UPDATE "jobs" AS t SET "cause" = CAST(s.settle_cause AS text) FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- retryafter :delay :cause :id :attempt
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($4 AS bigint)) IS TRUE;
 
 -- retryafter many :ids :attempts :delays :causes
-UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "cause" = CAST(s.settle_cause AS text) FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS bigint[])), (SELECT CAST($4 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_delay, settle_cause, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), unnest((SELECT CAST($4 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- deadletter :dead :cause :id :attempt
 UPDATE "jobs" SET "queue" = CAST($1 AS text), "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($4 AS bigint)) IS TRUE;
 
 -- deadletter many :dead :ids :attempts :causes
-UPDATE "jobs" AS t SET "queue" = CAST($1 AS text), "cause" = CAST(s.settle_cause AS text) FROM (SELECT * FROM unnest((SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS bigint[])), (SELECT CAST($4 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "queue" = CAST($1 AS text), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), unnest((SELECT CAST($4 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($2 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- release :attempt :id
 UPDATE "jobs" SET "attempt" = $1 - 1 WHERE "id" = CAST($2 AS bigint) AND ("attempt" = CAST($1 AS bigint)) IS TRUE;
 
 -- release many :ids :attempts
-UPDATE "jobs" AS t SET "attempt" = s.settle_attempt - 1 FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- put off :delay :attempt :id
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;

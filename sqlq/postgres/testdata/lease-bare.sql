@@ -20,49 +20,49 @@ UPDATE "jobs" AS t SET "locked_until" = statement_timestamp() + (CAST($1 AS bigi
 UPDATE "jobs" SET "locked_until" = CAST($1 AS timestamp with time zone) WHERE "id" = CAST($2 AS bigint) AND ("locked_until" = CAST($3 AS timestamp with time zone)) IS TRUE;
 
 -- renew many :ids :tokens :next_tokens
-UPDATE "jobs" AS t SET "locked_until" = CAST(s.settle_next_token AS timestamp with time zone) FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[])), (SELECT CAST($3 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_next_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "locked_until" = CAST(s.settle_next_token AS timestamp with time zone) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_next_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- holding :ids :tokens
-WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."id" AS settle_id FROM "jobs" AS t JOIN (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) ON t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."id" AS settle_id FROM "jobs" AS x WHERE x."id" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
+WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."id" AS settle_id FROM "jobs" AS t JOIN ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) ON t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."id" AS settle_id FROM "jobs" AS x WHERE x."id" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
 
 -- holding :ids :tokens
-WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."id" AS settle_id FROM "jobs" AS t JOIN (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) ON t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."id" AS settle_id FROM "jobs" AS x WHERE x."id" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR NO KEY UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
+WITH settle_mine AS MATERIALIZED (SELECT s.settle_n - 1 AS settle_n, t."id" AS settle_id FROM "jobs" AS t JOIN ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) ON t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE), settle_free AS MATERIALIZED (SELECT x."id" AS settle_id FROM "jobs" AS x WHERE x."id" = ANY(ARRAY(SELECT settle_id FROM settle_mine)) FOR NO KEY UPDATE SKIP LOCKED) SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m;
 
 -- ack :id :token
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
 
 -- ack many :ids :tokens
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- drop :id :token
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
 
 -- drop many :ids :tokens
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- retry :id :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
 
 -- retry many :ids :tokens
-UPDATE "jobs" AS t SET "locked_until" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- retryafter :id :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
 
 -- retryafter many :ids :tokens
-UPDATE "jobs" AS t SET "locked_until" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- release :id :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
 
 -- release many :ids :tokens
-UPDATE "jobs" AS t SET "locked_until" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- free :id :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
 
 -- free many :ids :tokens
-UPDATE "jobs" AS t SET "locked_until" = NULL FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS timestamp with time zone[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
 -- put off :delay :id :token
 UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint) AND ("locked_until" = CAST($3 AS timestamp with time zone)) IS TRUE;

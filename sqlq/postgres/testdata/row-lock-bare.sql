@@ -25,13 +25,13 @@ SELECT t."id", CAST(pg_current_xact_id() AS text) FROM "jobs" AS t WHERE t."id" 
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint);
 
 -- ack many :ids
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- drop :id
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint);
 
 -- drop many :ids
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- committed :transaction
 SELECT CASE pg_xact_status(CAST(CAST($1 AS text) AS xid8)) WHEN 'committed' THEN 1 WHEN 'aborted' THEN 0 END;

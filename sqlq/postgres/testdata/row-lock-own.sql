@@ -26,31 +26,31 @@ UPDATE "own ""jobs""" SET "try" = least(greatest(coalesce("try", 1), 1), 32766) 
 DELETE FROM "own ""jobs""" WHERE "uuid" = CAST(CAST($1 AS text) AS uuid);
 
 -- ack many :ids
-DELETE FROM "own ""jobs""" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) RETURNING s.settle_n - 1;
+DELETE FROM "own ""jobs""" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
 
 -- drop :id
 DELETE FROM "own ""jobs""" WHERE "uuid" = CAST(CAST($1 AS text) AS uuid);
 
 -- drop many :ids
-DELETE FROM "own ""jobs""" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) RETURNING s.settle_n - 1;
+DELETE FROM "own ""jobs""" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
 
 -- retry :id
 UPDATE "own ""jobs""" SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1 WHERE "uuid" = CAST(CAST($1 AS text) AS uuid);
 
 -- retry many :ids
-UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1 FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
 
 -- retryafter :delay :id
 UPDATE "own ""jobs""" SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond' WHERE "uuid" = CAST(CAST($2 AS text) AS uuid);
 
 -- retryafter many :ids :delays
-UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM (SELECT * FROM unnest((SELECT CAST($1 AS text[])), (SELECT CAST($2 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_delay, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
 
 -- deadletter :dead :id
 UPDATE "own ""jobs""" SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "kind" = CAST($1 AS text) WHERE "uuid" = CAST(CAST($2 AS text) AS uuid);
 
 -- deadletter many :dead :ids
-UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "kind" = CAST($1 AS text) FROM (SELECT * FROM unnest((SELECT CAST($2 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(ARRAY[CAST(CAST(s.settle_id AS text) AS uuid)]) RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "kind" = CAST($1 AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS text[]))))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($2 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
 
 -- put off :delay :id
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond' WHERE "uuid" = CAST(CAST($2 AS text) AS uuid);

@@ -54,31 +54,31 @@ UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint);
 
 -- ack many :ids
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- drop :id
 DELETE FROM "jobs" WHERE "id" = CAST($1 AS bigint);
 
 -- drop many :ids
-DELETE FROM "jobs" AS t USING (SELECT * FROM unnest((SELECT CAST($1 AS bigint[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+DELETE FROM "jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- retry :cause :id
 UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint);
 
 -- retry many :ids :causes
-UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "cause" = CAST(s.settle_cause AS text) FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- retryafter :delay :cause :id
 UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint);
 
 -- retryafter many :ids :delays :causes
-UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "cause" = CAST(s.settle_cause AS text) FROM (SELECT * FROM unnest((SELECT CAST($1 AS bigint[])), (SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_delay, settle_cause, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_delay, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- deadletter :dead :cause :id
 UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint);
 
 -- deadletter many :dead :ids :causes
-UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "cause" = CAST(s.settle_cause AS text) FROM (SELECT * FROM unnest((SELECT CAST($2 AS bigint[])), (SELECT CAST($3 AS text[]))) WITH ORDINALITY LIMIT (SELECT CAST(NULL AS bigint))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(ARRAY[CAST(s.settle_id AS bigint)]) RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($2 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- put off :delay :id
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);

@@ -18,43 +18,43 @@ CREATE INDEX IF NOT EXISTS "jobs_claim" ON "jobs" (`queue`, `retry_after`, `id`)
 CREATE UNIQUE INDEX IF NOT EXISTS "jobs_unique" ON "jobs" (`queue`, `unique_key`) WHERE `unique_key` IS NOT NULL;
 
 -- publish :group :now :delay :headers :key :payload
-INSERT INTO "jobs" ("queue", "attempt", "retry_after", "headers", "msg_key", "payload", "created_at") VALUES (+?1, 1, ?2 + ?3, ?4, ?5, ?6, ?2);
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "headers", "msg_key", "payload", "created_at") VALUES (?1, 1, ?2 + ?3, ?4, ?5, ?6, ?2);
 
 -- publish with an id :id :group :now :delay :headers :key :payload
-INSERT INTO "jobs" ("id", "queue", "attempt", "retry_after", "headers", "msg_key", "payload", "created_at") VALUES (?1, +?2, 1, ?3 + ?4, ?5, ?6, ?7, ?3);
+INSERT INTO "jobs" ("id", "queue", "attempt", "retry_after", "headers", "msg_key", "payload", "created_at") VALUES (?1, ?2, 1, ?3 + ?4, ?5, ?6, ?7, ?3);
 
 -- publish what expires :group :now :delay :expires :headers :key :payload
-INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at") VALUES (+?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2);
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at") VALUES (?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2);
 
 -- publish with a key :group :now :delay :expires :headers :key :payload :unique
-INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at", "unique_key") SELECT +?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2, ?8 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?8 AND "queue" = +?1);
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at", "unique_key") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2, ?8 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?8 AND "queue" = ?1);
 
 -- publish with a key :unique :group
-SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = +?2) THEN 0 ELSE 3 END;
+SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
 
 -- publish with a key for a time :unique :hold_group :now
-DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = +?2 AND "retry_after" <= ?3);
+DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3);
 
 -- publish with a key for a time :group :now :delay :expires :headers :key :payload :unique :hold_group
-INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at") SELECT +?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?8 AND "queue" = +?9);
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?8 AND "queue" = ?9);
 
 -- publish with a key for a time :hold_group :now :hold_for :unique
-INSERT INTO "jobs" ("queue", "retry_after", "payload", "unique_key", "created_at") SELECT +?1, ?2 + ?3, 'null', ?4, ?2 WHERE changes() > 0;
+INSERT INTO "jobs" ("queue", "retry_after", "payload", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', ?4, ?2 WHERE changes() > 0;
 
 -- publish with a key for a time :unique :hold_group
-SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = +?2) THEN 0 ELSE 3 END;
+SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
 
 -- due :now :group
-SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT coalesce(t."locked_until", 0) AS a FROM "jobs" AS t WHERE t."queue" = +?2 AND t."retry_after" <= +?1 ORDER BY t."retry_after", t."id" LIMIT 1000) UNION ALL SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE t."queue" = +?2 AND t."retry_after" <= +?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT 1) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE t."queue" = +?2 AND t."retry_after" > ?1 ORDER BY t."retry_after", t."id" LIMIT 1));
+SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT coalesce(t."locked_until", 0) AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT 1000) UNION ALL SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT 1) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" > ?1 ORDER BY t."retry_after", t."id" LIMIT 1));
 
 -- due in which groups :groups :now :delay
-SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = +s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT 1) IS NOT NULL;
+SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT 1) IS NOT NULL;
 
 -- claim :now :lease :group :limit
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = +?3 AND t."retry_after" <= +?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT ?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808);
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT ?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808);
 
 -- claim of one :now :lease :group :limit
-SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."headers" AS f, t."msg_key" AS g, coalesce(t."created_at", -9223372036854775808) AS h, coalesce(t."expires_at", -9223372036854775808) AS i FROM "jobs" AS t WHERE t."queue" = +?3 AND t."retry_after" <= +?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT ?4;
+SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."headers" AS f, t."msg_key" AS g, coalesce(t."created_at", -9223372036854775808) AS h, coalesce(t."expires_at", -9223372036854775808) AS i FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT ?4;
 
 -- mark of one :attempt :token :id
 UPDATE "jobs" SET "attempt" = ?1, "locked_until" = ?2 WHERE "id" = ?3;
@@ -75,7 +75,7 @@ UPDATE "jobs" SET "locked_until" = NULL, "cause" = ?1 WHERE "id" = ?2 AND ("atte
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
 
 -- deadletter :dead :cause :id :attempt :token
-UPDATE "jobs" SET "queue" = +?1, "locked_until" = NULL, "unique_key" = NULL, "expires_at" = NULL, "cause" = ?2 WHERE "id" = ?3 AND ("attempt" = ?4 AND "locked_until" = ?5) IS TRUE;
+UPDATE "jobs" SET "queue" = ?1, "locked_until" = NULL, "unique_key" = NULL, "expires_at" = NULL, "cause" = ?2 WHERE "id" = ?3 AND ("attempt" = ?4 AND "locked_until" = ?5) IS TRUE;
 
 -- release :attempt :id :token
 UPDATE "jobs" SET "attempt" = ?1 - 1, "locked_until" = NULL WHERE "id" = ?2 AND ("attempt" = ?1 AND "locked_until" = ?3) IS TRUE;
