@@ -93,6 +93,7 @@ func postgresComparisons(context.Context) ([]comparison, error) {
 			},
 			bars: []bar{{"second attempts", "first attempts", 0.9, true}},
 		},
+		burst("postgres", 0, burstOnPostgres),
 		{
 			part: "postgres", name: "lease, 8 workers", messages: 10000, base: "river",
 			work: "Take a row of 200 bytes, do nothing with it, and be done with it; 8 at once.",

@@ -50,6 +50,7 @@ func sqliteComparisons(context.Context) ([]comparison, error) {
 			},
 			bars: []bar{{"settle", "goqite", 3, true}},
 		},
+		burst("sqlite", 3, burstOnSQLite),
 		{
 			part: "sqlite", name: "1 worker", messages: 10000, base: "by hand",
 			work: "Take a row of 200 bytes, do nothing with it, and delete it; one after another.",

@@ -1,0 +1,75 @@
+package main
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// burstTable is an empty table bench_jobs, and its queue.
+type burstTable struct {
+	db    *engine.Database
+	queue *engine.Queue
+	end   func()
+}
+
+// burst compares a backlog of which the database's statistics know with one of which they do not: they were taken when left rows were there.
+func burst(part string, left int, open func(context.Context) (burstTable, error)) comparison {
+	const known, unknown = "analyzed when full", "analyzed before"
+	one := func(name string) contestant {
+		return contestant{name: name, settings: "lease, 8 workers", done: "the row's DELETE is committed", prepare: func(ctx context.Context, n int) (run, error) {
+			t, err := open(ctx)
+			if err != nil {
+				return run{}, err
+			}
+			if err = t.quietThen(ctx, left, n); err == nil && name == known {
+				_, err = t.db.DB.Exec(ctx, "ANALYZE bench_jobs")
+			}
+			return runtimeRun(left+n, t.queue, settle.Options{Workers: 8}, t.end), err
+		}}
+	}
+	return comparison{
+		part: part, name: "a burst after a quiet time", messages: 50000, base: known,
+		work:        fmt.Sprintf("Take a row of 200 bytes, do nothing with it, and delete it. Before the rows came the table was analyzed, with %d in it.", left),
+		contestants: []contestant{one(unknown), one(known)},
+		bars:        []bar{{unknown, known, 0.9, true}},
+	}
+}
+
+// quietThen has a few rows come and go, and the table analyzed with those that are left. Then n come.
+func (t burstTable) quietThen(ctx context.Context, left, n int) error {
+	if err := fill(ctx, t.queue, 20); err != nil {
+		return err
+	}
+	for _, text := range []string{fmt.Sprint("DELETE FROM bench_jobs WHERE id > ", left), "ANALYZE bench_jobs"} {
+		if _, err := t.db.DB.Exec(ctx, text); err != nil {
+			return err
+		}
+	}
+	return fill(ctx, t.queue, n)
+}
+
+func burstOnPostgres(ctx context.Context) (burstTable, error) {
+	db, queue, pool, _, err := postgresQueue(ctx, 0, sqlq.Lease{})
+	if err != nil {
+		return burstTable{}, err
+	}
+	return burstTable{db.Database(), queue.Queue, func() { db.Close(); pool.Close() }}, nil
+}
+
+func burstOnSQLite(ctx context.Context) (burstTable, error) {
+	path, remove, err := file()
+	if err != nil {
+		return burstTable{}, err
+	}
+	db, err := sqlite.Open(path, sqlite.Options{})
+	if err != nil {
+		return burstTable{}, err
+	}
+	queue := db.Queue(sqlq.Standard("bench_jobs", "bench"))
+	return burstTable{db.Database(), queue.Queue, func() { db.Close(); remove() }}, queue.CreateTable(ctx)
+}
