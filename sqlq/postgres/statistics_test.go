@@ -3,6 +3,7 @@ package postgres
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -119,6 +120,11 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 			t.Parallel()
 			h := newHome(t, services.Postgres)
 			db := h.open(t, Options{})
+			var version int
+			require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT CAST(current_setting('server_version_num') AS integer)").Scan(&version))
+			if version < 170000 && strings.Contains(c.rights, "MAINTAIN") {
+				t.Skip("the server has no such right before version 17")
+			}
 			table := sqlq.Standard("jobs", "main")
 			table.Unique = ""
 			newQueue(t, db, table)
