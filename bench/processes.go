@@ -234,7 +234,7 @@ func reportProcesses(w *sheet, measured map[string][]teamRun) {
 	if missed {
 		fmt.Fprint(w, "What a profile says of that: on two cores the server, the pooler and all processes share what 4 processes use up already, so that whatever is added is taken from the rate. "+
 			"The pooler has a tenth of the machine. From 4 to 64 processes behind it a row costs the consumers twice the CPU, as each wakes for a few rows; "+
-			"and the server 1.6 times, as a claim steps over the rows that all others have in work. Taking more rows than there are workers would hide that, and a crash would cost each of them an attempt.\n\n")
+			"and the server 1.6 times, as a claim steps over the rows that all others have in work: it reads 75 pages with 4 processes, and 234 with 64. Taking more rows than there are workers would hide that, and a crash would cost each of them an attempt.\n\n")
 	}
 }
 

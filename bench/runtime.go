@@ -55,6 +55,8 @@ func runtimeBenchmarks(ctx context.Context, w *sheet, _ int) error {
 		rows = append(rows, []string{name, spreadText(each(rounds[i], ns), 0), fmt.Sprintf("%.2f", took/channels), fmt.Sprint(last.bytes), fmt.Sprint(last.allocations), bar})
 	}
 	table(w, rows)
+	fmt.Fprint(w, "What a profile says of that: two fifths of the time is the source's, which allocates and fills 400 bytes for each message; the worker has two fifths, and the settler one. "+
+		"The collector runs once or twice for each 10,000 messages, and slows all three.\n\n")
 	return nil
 }
 
