@@ -54,7 +54,7 @@ type knownLevels struct {
 	read chore
 }
 
-var levelsPace = pace{least: time.Second, most: busyShare * maxCost, limit: pingTimeout}
+var levelsCadence = cadence{least: time.Second, most: busyShare * maxCost, limit: pingTimeout}
 
 // A look of an idle consumer that takes as long as slowLook may have walked over a level that the list lacks.
 const slowLook = 10 * time.Millisecond
@@ -73,7 +73,7 @@ func (s *claims) readLevels(ctx context.Context) {
 	if !s.texts.due.names(paramLevels) || l.Index.Claim == "" { // without the index each level would cost a look at all rows
 		return
 	}
-	s.levels.read.do(ctx, s.core, levelsPace, func(ctx context.Context) {
+	s.levels.read.do(ctx, s.core, levelsCadence, func(ctx context.Context) {
 		if all, err := l.delaying(ctx, s.queue.db.DB); err == nil {
 			s.levels.set(l.d, all)
 		}

@@ -21,7 +21,7 @@ type statistics struct {
 // analyzeAfter is how many rows are claimed between two looks, at least: an idle queue has none.
 const analyzeAfter = 64
 
-var analyzePace = pace{least: time.Second, most: 5 * time.Minute, limit: 10 * time.Second}
+var analyzeCadence = cadence{least: time.Second, most: 5 * time.Minute, limit: 10 * time.Second}
 
 // analyze has the database renew its statistics, if the table has outgrown them. Claims go on if that fails.
 func (s *consumer) analyze(ctx context.Context) {
@@ -29,7 +29,7 @@ func (s *consumer) analyze(ctx context.Context) {
 	if st.claimed.Load() < analyzeAfter || intakeErr(ctx, s.stopped) != nil {
 		return
 	}
-	st.look.do(ctx, s.core, analyzePace, func(ctx context.Context) {
+	st.look.do(ctx, s.core, analyzeCadence, func(ctx context.Context) {
 		st.claimed.Store(0)
 		switch err := s.queue.db.Dialect.Analyze(ctx, s.layout, s.run.run); {
 		case errors.Is(err, ErrStaleStatistics):
