@@ -389,3 +389,34 @@ func TestAPlanLeavesNothingBehind(t *testing.T) {
 	require.NoError(t, c.QueryRow(t.Context(), "SELECT count(*) FROM pg_prepared_statements WHERE name = 'settle_explain'").Scan(&left))
 	assert.Zero(t, left)
 }
+
+// If a settlement has waited for rows that somebody else changed, the server runs its plan again for each of them. The fence still decides.
+func TestASettlementThatHasWaitedTellsItsRowsApart(t *testing.T) {
+	t.Parallel()
+	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
+		arrive(t, db, 4)
+		c := sqltest.Open(t, q, settle.Registration{Workers: 4})
+		ds := sqltest.Receive(t, c, 4)
+		other, err := db.Pool().Begin(t.Context())
+		require.NoError(t, err)
+		defer other.Rollback(t.Context())
+		_, err = other.Exec(t.Context(), "UPDATE jobs SET cause = 'seen', attempt = attempt + CAST(id = 3 AS integer)")
+		require.NoError(t, err)
+		settled := make(chan []error, 1)
+		go func() { settled <- sqltest.SettleAll(c, ack, ds...) }()
+		require.Eventually(t, func() (waits bool) {
+			return other.QueryRow(t.Context(), "SELECT EXISTS (SELECT 1 FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))").Scan(&waits) == nil && waits
+		}, sqltest.Deadline, time.Millisecond)
+		require.NoError(t, other.Commit(t.Context()))
+		for i, err := range <-settled {
+			if ds[i].ID == "3" {
+				assert.ErrorIs(t, err, settle.ErrLeaseLost)
+			} else {
+				assert.NoError(t, err)
+			}
+		}
+		var left []int64
+		require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT array_agg(id) FROM jobs").Scan(&left))
+		assert.Equal(t, []int64{3}, left)
+	})
+}
