@@ -27,8 +27,8 @@ func Event(name string, args Args) Outcome {
 //
 //	return settle.Event("archived", settle.Args{"reason": reason}).Or(settle.Ack())
 func (o Outcome) Or(standIn Outcome) Outcome {
-	if o.kind == outcomeEvent {
-		o.with = &NamedEvent{Name: o.Event().Name, Args: o.Event().Args, standIn: standIn}
+	if event := o.Event(); event != nil {
+		o.with = &NamedEvent{Name: event.Name, Args: event.Args, standIn: standIn}
 	}
 	return o
 }
@@ -65,19 +65,20 @@ func (o Outcome) among(events map[string]func(Args) error) Outcome {
 	if o.kind != outcomeEvent {
 		return o
 	}
-	check, known := events[o.Event().Name]
+	event := o.Event()
+	check, known := events[event.Name]
 	var why error
 	switch {
 	case known:
-		if why = check(o.Event().Args); why == nil {
+		if why = check(event.Args); why == nil {
 			return o
 		}
 	case events != nil:
 		why = fmt.Errorf("it is none of %q", slices.Sorted(maps.Keys(events)))
-	case o.Event().standIn.kind != outcomeNone:
-		return o.Event().standIn.among(nil)
+	case event.standIn.kind != outcomeNone:
+		return event.standIn.among(nil)
 	default:
 		why = errors.New("only queue tables have events; say what to do elsewhere, such as Event(...).Or(Ack())")
 	}
-	return Outcome{with: fmt.Errorf("%w: %q: %w", ErrNoEvent, o.Event().Name, why)} // it decides nothing
+	return Outcome{with: fmt.Errorf("%w: %q: %w", ErrNoEvent, event.Name, why)} // it decides nothing
 }

@@ -74,8 +74,7 @@ func TestASettlementReadsAnIndexOnceAtMost(t *testing.T) {
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		keptUp(t, db, 0)
 		arrive(t, db, burst)
-		var indexes int64
-		require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT pg_indexes_size('jobs') / 8192").Scan(&indexes))
+		indexes := sqltest.One[int64](t, &db.db, "SELECT pg_indexes_size('jobs') / 8192")
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: together})
 		ds := sqltest.Receive(t, c, together)
@@ -120,8 +119,7 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 			t.Parallel()
 			h := newHome(t, services.Postgres)
 			db := h.open(t, Options{})
-			var version int
-			require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT CAST(current_setting('server_version_num') AS integer)").Scan(&version))
+			version := sqltest.One[int](t, &db.db, "SELECT CAST(current_setting('server_version_num') AS integer)")
 			if version < 170000 && strings.Contains(c.rights, "MAINTAIN") {
 				t.Skip("the server has no such right before version 17")
 			}
@@ -149,8 +147,7 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 			for range 2 {
 				ackAll(t, open, sqltest.Receive(t, open, 64)...)
 			}
-			var believed float64
-			require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT reltuples FROM pg_class WHERE oid = to_regclass('jobs')").Scan(&believed))
+			believed := sqltest.One[float64](t, &db.db, "SELECT reltuples FROM pg_class WHERE oid = to_regclass('jobs')")
 			assert.InDelta(t, c.want, believed, 128)
 			assert.Equal(t, c.told, told.Load())
 		})
