@@ -12,9 +12,10 @@ import (
 
 // burstTable is an empty table bench_jobs, and its queue.
 type burstTable struct {
-	db    *engine.Database
-	queue *engine.Queue
-	end   func()
+	db      *engine.Database
+	queue   *engine.Queue
+	analyze string // the statement
+	end     func()
 }
 
 // burst compares a backlog of which the database's statistics know with one of which they do not: they were taken when left rows were there.
@@ -27,7 +28,7 @@ func burst(part string, left int, open func(context.Context) (burstTable, error)
 				return run{}, err
 			}
 			if err = t.quietThen(ctx, left, n); err == nil && name == known {
-				_, err = t.db.DB.Exec(ctx, "ANALYZE bench_jobs")
+				_, err = t.db.DB.Exec(ctx, t.analyze)
 			}
 			return runtimeRun(left+n, t.queue, settle.Options{Workers: 8}, t.end), err
 		}}
@@ -45,7 +46,7 @@ func (t burstTable) quietThen(ctx context.Context, left, n int) error {
 	if err := fill(ctx, t.queue, 20); err != nil {
 		return err
 	}
-	for _, text := range []string{fmt.Sprint("DELETE FROM bench_jobs WHERE id > ", left), "ANALYZE bench_jobs"} {
+	for _, text := range []string{fmt.Sprint("DELETE FROM bench_jobs WHERE id > ", left), t.analyze} {
 		if _, err := t.db.DB.Exec(ctx, text); err != nil {
 			return err
 		}
@@ -58,7 +59,7 @@ func burstOnPostgres(ctx context.Context) (burstTable, error) {
 	if err != nil {
 		return burstTable{}, err
 	}
-	return burstTable{db.Database(), queue.Queue, func() { db.Close(); pool.Close() }}, nil
+	return burstTable{db.Database(), queue.Queue, "ANALYZE bench_jobs", func() { db.Close(); pool.Close() }}, nil
 }
 
 func burstOnSQLite(ctx context.Context) (burstTable, error) {
@@ -71,5 +72,6 @@ func burstOnSQLite(ctx context.Context) (burstTable, error) {
 		return burstTable{}, err
 	}
 	queue := db.Queue(sqlq.Standard("bench_jobs", "bench"))
-	return burstTable{db.Database(), queue.Queue, func() { db.Close(); remove() }}, queue.CreateTable(ctx)
+	const analyze = "PRAGMA analysis_limit = 1000; ANALYZE bench_jobs" // without the limit each claim of the base would be prepared anew
+	return burstTable{db.Database(), queue.Queue, analyze, func() { db.Close(); remove() }}, queue.CreateTable(ctx)
 }
