@@ -15,6 +15,8 @@ import (
 // of claims and ends as soon as it has enough, so that it costs the same however
 // many rows wait. SQLite walks an index only if the query has nothing in its way; that is why
 // NULLs and priorities get queries of their own instead of an OR or a sort.
+//
+// A parameter of a LIMIT has a + before it. Without that SQLite prepares the statement anew whenever the value is another.
 
 // Claim takes several rows in one statement. Its RETURNING keeps no order.
 func (dialect) Claim(l *engine.Layout) engine.Claim {
@@ -99,12 +101,12 @@ func pickColumns(l *engine.Layout, also string, exprs ...string) string {
 		name := string(rune('a' + i))
 		columns, names = append(columns, e+" AS "+name), append(names, name)
 	}
-	from, end := l.Ref()+" AS t", " ORDER BY "+order(l, "t")+" LIMIT :limit"
+	from, end := l.Ref()+" AS t", " ORDER BY "+order(l, "t")+" LIMIT +:limit"
 	level, with := "", ""
 	if l.Has(engine.RolePriority) {
 		with, from = levels(l), "settle_levels AS v CROSS JOIN "+from
 		// The order is that of the index. If statistics say that most rows have one priority, SQLite would do without it, but for the likelihood.
-		level, end = "likelihood(t."+l.Q(engine.RolePriority)+" IS v.p, 0.001)", " LIMIT :limit"
+		level, end = "likelihood(t."+l.Q(engine.RolePriority)+" IS v.p, 0.001)", " LIMIT +:limit"
 	}
 	query := func(when string, more ...string) string {
 		return fmt.Sprintf("%sSELECT %s FROM %s WHERE %s%s", with, strings.Join(append(columns, more...), ", "), from,
@@ -114,7 +116,7 @@ func pickColumns(l *engine.Layout, also string, exprs ...string) string {
 		return query(due(l, "t"))
 	}
 	c := "t." + l.Q(engine.RoleRetryAfter)
-	both, last := "SELECT %s FROM (SELECT * FROM (%s) UNION ALL SELECT * FROM (%s)%s LIMIT :limit)", ""
+	both, last := "SELECT %s FROM (SELECT * FROM (%s) UNION ALL SELECT * FROM (%s)%s LIMIT +:limit)", ""
 	var more []string
 	if level != "" { // each query has its rows in order; together they have to be sorted
 		more = []string{"v.p AS settle_level", c + " AS settle_due", "t." + l.Q(engine.RoleID) + " AS settle_id"}
@@ -181,13 +183,13 @@ func head(l *engine.Layout, sameLine string) string {
 // of their key, or have none.
 func pickHeads(l *engine.Layout) string {
 	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
-	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT :scan",
+	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT +:scan",
 		id, key, l.Ref(), where(l.Mine("t"), due(l, "t"), free(l, "t")), order(l, "t"))
 	if l.Runs {
 		return runs(l, first)
 	}
 	same := "o." + key + " = c.line"
-	return fmt.Sprintf("SELECT c.id FROM (%s) AS c WHERE c.line IS NULL OR (c.id = %s AND NOT %s) LIMIT :limit",
+	return fmt.Sprintf("SELECT c.id FROM (%s) AS c WHERE c.line IS NULL OR (c.id = %s AND NOT %s) LIMIT +:limit",
 		first, head(l, same), held(l, same))
 }
 
@@ -197,7 +199,7 @@ func runs(l *engine.Layout, first string) string {
 	same := "o." + l.Q(engine.RoleKey) + " = k.line"
 	return fmt.Sprintf("WITH settle_first AS MATERIALIZED (SELECT f.id, f.line, row_number() OVER () AS n FROM (%s) AS f) "+
 		"SELECT c.id FROM settle_first AS c WHERE c.line IS NULL OR c.line IN (SELECT k.line FROM (SELECT DISTINCT d.line FROM settle_first AS d WHERE d.line IS NOT NULL) AS k "+
-		"WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) ORDER BY c.n LIMIT :limit",
+		"WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) ORDER BY c.n LIMIT +:limit",
 		first, held(l, same), head(l, same))
 }
 
@@ -210,7 +212,7 @@ func pickKeys(l *engine.Layout) string {
 	}
 	same := "o." + key + " = k.line"
 	return fmt.Sprintf("WITH RECURSIVE settle_lines(line) AS NOT MATERIALIZED (SELECT %s UNION ALL SELECT %s FROM settle_lines AS k WHERE k.line IS NOT NULL) "+
-		"SELECT t.%s FROM settle_lines AS k CROSS JOIN %s AS t WHERE t.%s = %s AND %s ORDER BY %s LIMIT :limit",
+		"SELECT t.%s FROM settle_lines AS k CROSS JOIN %s AS t WHERE t.%s = %s AND %s ORDER BY %s LIMIT +:limit",
 		next("t."+key+" IS NOT NULL"), next("t."+key+" > k.line"),
 		id, l.Ref(), id, head(l, same), where(due(l, "t"), free(l, "t"), "NOT "+held(l, same)), order(l, "t"))
 }

@@ -64,6 +64,36 @@ func TestAnIndexOverProcessedRowsIsTold(t *testing.T) {
 	assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}), "one that has processed_at before the order serves")
 }
 
+// A claim asks for as many rows as workers are free. If that number is part of its program, SQLite makes a new one each time it changes.
+func TestAClaimIsOneProgramForAllLimits(t *testing.T) {
+	for _, p := range plans() {
+		t.Run(p.Name, func(t *testing.T) {
+			db := openFile(t, Options{})
+			text, err := p.Create(t, &db.db).SQL(t.Context(), p.Options())
+			require.NoError(t, err)
+			program := func(name string, limit int) (all []string) {
+				query, values := sqltest.Statement(t, text, name, map[string]any{"limit": limit, "scan": 4 * limit})
+				rows, err := db.SQL().QueryContext(t.Context(), "EXPLAIN "+query, values...)
+				require.NoError(t, err)
+				defer rows.Close()
+				for rows.Next() {
+					var opcode, operand string
+					var other any
+					require.NoError(t, rows.Scan(&other, &opcode, &operand, &other, &other, &other, &other, &other))
+					all = append(all, opcode+" "+operand)
+				}
+				require.NoError(t, rows.Err())
+				return all
+			}
+			for _, name := range []string{"claim", "claim again", "candidates"} {
+				if strings.Contains(text, "-- "+name+" :") {
+					assert.Equal(t, program(name, 3), program(name, 8), name)
+				}
+			}
+		})
+	}
+}
+
 // pages returns how many pages a function reads on a connection.
 func pages(t testing.TB, conn *sql.Conn, run func()) int {
 	t.Helper()
