@@ -19,8 +19,9 @@ type Queue struct {
 	db      *Database
 	table   Table
 	name    string
-	key     queueKey // what wake-ups and locks know it by
-	invalid error    // what is wrong with the table, told by whatever is called first
+	key     queueKey  // what wake-ups and locks know it by
+	invalid error     // what is wrong with the table, told by whatever is called first
+	beside  []*Layout // see [Queue.ReadsBeside]
 
 	mu      sync.Mutex // guards what follows
 	inserts *inserts   // nil: not made yet, as is single

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -15,8 +16,12 @@ import (
 type statistics struct {
 	claimed atomic.Int64 // rows, since the last look
 	look    chore
-	told    atomic.Bool // that they could not be renewed
+	told    []*Layout // the tables of which it has told that they could not be renewed; of who looks
 }
+
+// ReadsBeside says that the rows which are claimed are looked up in another table, by their ids. Consumers look after the statistics of that one
+// too. Call it before Open.
+func (q *Queue) ReadsBeside(l *Layout) { q.beside = append(q.beside, l) }
 
 // analyzeAfter is how many rows are claimed between two looks, at least: an idle queue has none.
 const analyzeAfter = 64
@@ -31,13 +36,16 @@ func (s *consumer) analyze(ctx context.Context) {
 	}
 	st.look.do(ctx, s.core, analyzeCadence, func(ctx context.Context) {
 		st.claimed.Store(0)
-		switch err := s.queue.db.Dialect.Analyze(ctx, s.layout, s.run.run); {
-		case errors.Is(err, ErrStaleStatistics):
-			if !st.told.Swap(true) {
-				s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: %w", s.source, err)})
+		for _, l := range append([]*Layout{s.layout}, s.queue.beside...) {
+			switch err := s.queue.db.Dialect.Analyze(ctx, l, s.run.run); {
+			case errors.Is(err, ErrStaleStatistics):
+				if !slices.Contains(st.told, l) {
+					st.told = append(st.told, l)
+					s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: %w", s.source, err)})
+				}
+			case err != nil:
+				s.reg.Logger.Debug("the statistics of the table could not be looked at or renewed", "table", l.Name, "error", err)
 			}
-		case err != nil:
-			s.reg.Logger.Debug("the statistics of the table could not be looked at or renewed", "error", err)
 		}
 	})
 }

@@ -235,7 +235,9 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 	table := b.sideTable("", r.Lease)
 	table.Statements.Retry = []string{parking(t.side, b.db.Dialect, true)}
 	table.Statements.Drop = []string{parking(t.side, b.db.Dialect, false)}
-	s.c, err = engine.NewQueue(b.db, table).Open(ctx, settle.Registration{
+	queue := engine.NewQueue(b.db, table)
+	queue.ReadsBeside(t.records)
+	s.c, err = queue.Open(ctx, settle.Registration{
 		Workers: lanes, Batch: r.Batch, Prefetch: lanes * r.Batch, MaxAttempts: math.MaxInt32, DeadLetter: stateAside,
 		Logger: b.o.Logger, Notify: s.notify,
 	})
