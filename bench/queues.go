@@ -50,13 +50,19 @@ var crowds = []crowd{
 	{"PostgreSQL with Notify", 500, notifiedBar, postgresCrowd(postgres.Options{Notify: true})},
 	{"MySQL", 500, idleBar, mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.crowd},
 	{"MariaDB", 500, idleBar, mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.crowd},
+	{"MySQL, delayed rows", 500, idleBar, mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.delayedCrowd},
+	{"MariaDB, delayed rows", 500, idleBar, mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.delayedCrowd},
 	{"SQLite", 500, 0, sqliteCrowd},
 	{"RabbitMQ, classic", 500, 0, rabbitCrowd},
 	{"RabbitMQ, classic, 5 brokers", 5000, 0, rabbitCrowd},
 	{"Pulsar", 500, 0, pulsarCrowd},
 }
 
-const crowdTable = "bench_queues"
+const (
+	crowdTable      = "bench_queues"
+	crowdDelayed    = 200 // rows a queue
+	crowdPriorities = 10
+)
 
 func crowdQueue(i int) sqlq.Table { return sqlq.Standard(crowdTable, fmt.Sprint("queue-", i)) }
 
@@ -89,16 +95,37 @@ func postgresCrowd(o postgres.Options) func(context.Context, int) (hall, error) 
 }
 
 func (s mysqlServer) crowd(ctx context.Context, _ int) (hall, error) {
+	return s.hall(ctx, crowdQueue)
+}
+
+// delayedCrowd has rows of several priorities in each queue, none of which is due.
+func (s mysqlServer) delayedCrowd(ctx context.Context, n int) (hall, error) {
+	h, err := s.hall(ctx, func(i int) sqlq.Table {
+		t := crowdQueue(i)
+		t.Priority = "priority"
+		return t
+	})
+	later := make([]settle.Message, crowdDelayed)
+	for i := range later {
+		later[i] = settle.Message{Priority: i % crowdPriorities, Delay: time.Hour}
+	}
+	for i := 0; i < n && err == nil; i++ {
+		err = h.queue(i).(settle.Publisher).Publish(ctx, later...)
+	}
+	return h, err
+}
+
+func (s mysqlServer) hall(ctx context.Context, table func(int) sqlq.Table) (hall, error) {
 	plain, db, err := s.without(ctx, crowdTable, mysql.Options{})
 	if err != nil {
 		return hall{}, err
 	}
 	defer plain.Close()
 	return hall{
-		queue:      func(i int) settle.Source { return db.Queue(crowdQueue(i)) },
+		queue:      func(i int) settle.Source { return db.Queue(table(i)) },
 		statements: func(ctx context.Context) (int64, error) { return s.status(ctx, "Com_select") },
 		end:        func() { db.Close() },
-	}, db.Queue(crowdQueue(0)).CreateTable(ctx)
+	}, db.Queue(table(0)).CreateTable(ctx)
 }
 
 func sqliteCrowd(ctx context.Context, _ int) (hall, error) {
@@ -178,9 +205,9 @@ func pulsarCrowd(_ context.Context, n int) (hall, error) {
 }
 
 func manyQueues(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "One process opens queues that have nothing, each with %d workers. Started: until all are open. Then it is at rest for %v. "+
+	fmt.Fprintf(w, "One process opens queues that have nothing, or %d delayed rows of %d priorities; each with %d workers. Started: until all are open. Then it is at rest for %v. "+
 		"Goroutines are those that this library has started, for which the bar is %d, and those of its client. Statements are what it sends, for all queues together; the bar is %.0f a second for a table, and %.1f with Notify.\n\n",
-		queueWorkers, idleFor, goroutinesBar, idleBar, notifiedBar)
+		crowdDelayed, crowdPriorities, queueWorkers, idleFor, goroutinesBar, idleBar, notifiedBar)
 	rows := [][]string{{"place", "queues", "started in", "goroutines a queue", "the client's", "heap a queue", "CPU", "statements a second", ""}}
 	for _, c := range crowds {
 		cells, err := c.measure(ctx, w, max(c.n/scale, 1))

@@ -206,11 +206,14 @@ func IdleShapes() []IdleShape {
 	plain := sqlq.Standard("jobs", "main")
 	kept, ranked := plain, plain
 	kept.ProcessedAt, ranked.Priority = "processed_at", "priority"
+	both := kept
+	both.Priority = ranked.Priority
 	return []IdleShape{
 		{"standard", plain, nil},
 		{"processed rows", kept, nil},
 		{"NULL times", plain, []string{"retry_after"}},
 		{"priorities", ranked, nil},
+		{"priorities and processed rows", both, nil},
 		{"NULL priorities", ranked, []string{"priority"}},
 		{"NULL times and priorities", ranked, []string{"retry_after", "priority"}},
 	}
@@ -230,8 +233,9 @@ func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 	for i := range 4 {
 		shape.Table.GroupValue = fmt.Sprint("q", i)
 		others = append(others, elsewhere(db, shape.Table))
+		rows := []int{1, 1, 150, 150}[i]                            // more than a round reads
 		for _, priority := range delayed[min(i, len(delayed)-1):] { // not all have the same
-			require.NoError(t, others[i].Publish(t.Context(), settle.Message{Priority: priority, Delay: time.Hour}))
+			require.NoError(t, others[i].Publish(t.Context(), slices.Repeat([]settle.Message{{Priority: priority, Delay: time.Hour}}, rows)...))
 		}
 	}
 	if slices.Contains(shape.Nullable, "priority") {

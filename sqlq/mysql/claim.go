@@ -197,31 +197,6 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT MIN(settle_a), MIN(CASE WHEN settle_a > 0 THEN settle_a END) FROM (%s) AS a", strings.Join(looks, " UNION ALL "))
 }
 
-// Stirring implements engine.Dialect. A query for each group cannot pick as claims do: the server makes a range of constants alone, and would
-// walk over all delayed rows.
-func (dialect) Stirring(l *engine.Layout) string {
-	if l.Column(engine.RoleGroup).Kind != engine.KindText {
-		return ""
-	}
-	l = l.InRound(engine.PerRow("group"))
-	has := func(condition, limit string) string {
-		return fmt.Sprintf("(SELECT 1 FROM %s WHERE %s LIMIT %s) IS NOT NULL", from(l), where(l.Mine("t"), condition), limit)
-	}
-	var stirs string
-	switch {
-	case !l.Has(engine.RoleRetryAfter):
-		stirs = has("", "1")
-	case !l.Has(engine.RolePriority): // the first row says it; without the group in the order MySQL (9.7) sorts them all
-		stirs = fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY t.%s, %s LIMIT 1)", due(l, "t"), from(l), l.Mine("t"), l.Q(engine.RoleGroup), order(l, "t"))
-	default:
-		stirs = fmt.Sprintf("CASE WHEN %s THEN TRUE ELSE %s END", has("", fmt.Sprint(maxWalk, ", 1")), has(due(l, "t"), "1"))
-	}
-	return "SELECT s.settle_n - 1 FROM JSON_TABLE(:groups, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_group VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$')) AS s WHERE " + stirs
-}
-
-// maxWalk is how many rows of a group with priorities a round reads. One that has more is named, and so looks by itself.
-const maxWalk = 100
-
 // away is in how many microseconds the time in a column of t comes.
 func away(l *engine.Layout, r engine.Role) string {
 	return fmt.Sprintf("TIMESTAMPDIFF(MICROSECOND, %s, t.%s)", now(l.Column(r)), l.Q(r))

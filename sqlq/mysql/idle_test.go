@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -31,18 +32,90 @@ func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
 func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
 	const few, many = 300, 3_000
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
-		text, err := db.Queue(shape.Table).SQL(t.Context(), settle.Options{})
-		require.NoError(t, err)
-		query, args := sqltest.Statement(t, text, "due in which groups", map[string]any{"groups": `["main", "due"]`, "delay": int64(1e6)})
+		query, args := roundOver(t, db, shape.Table, "main", "due")
 		query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count what its engine passes over
 		insertRows(t, db, 1, "queue, payload", "'due', ''")
 		var read []int
 		for _, rows := range []int{few, many} {
 			insertRows(t, db, rows, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+			if shape.Table.Priority != "" {
+				sqltest.Exec(t, &db.db, "UPDATE jobs SET priority = id % 3 * 5")
+			}
 			read = append(read, rowsRead(t, db, query, args))
 		}
 		assert.Less(t, read[1]-read[0], few, "rows read with few and with many: %v", read)
 	})
+}
+
+// A round names a queue with many delayed rows if one is due, whatever its priority. If none is, only if it has too many priorities to try.
+func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
+	const top, bottom = "9223372036854775807", "-9223372036854775808"
+	queues := []struct {
+		name, delayed, due string // priorities
+		named              bool
+	}{
+		{"empty", "", "", false},
+		{"one priority", "7", "", false},
+		{"ONE PRIORITY", "7", "7", true},
+		{"the widest span", "-40 0 60", "", false},
+		{"due at its top", "-40 0 60", "60", true},
+		{"due at its bottom", "-40 0 60", "-40", true},
+		{"due in between", "-40 0 60", "33", true},
+		{"due above it", "-40 0 60", "61", true},
+		{"due below it", "-40 0 60", "-41", true},
+		{"due with NULL", "0", "NULL", true},
+		{"large numbers", top + " " + top + "-2", "", false},
+		{"due among large numbers", top + " " + top + "-2", top + "-1", true},
+		{"small numbers", bottom, "", false},
+		{"too wide", top + " " + bottom, "", true},
+	}
+	eachServer(t, func(t *testing.T, s services.Service) {
+		db, table := fresh(t, s, Options{}), sqlq.Standard("jobs", "main")
+		table.Priority = "priority"
+		newQueue(t, db, table)
+		sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY priority BIGINT NULL")
+		var all, want []string
+		for _, q := range queues {
+			for p := range strings.FieldsSeq(q.delayed) {
+				insertRows(t, db, maxWalk+1, "queue, payload, priority, retry_after", "'"+q.name+"', '', "+p+", UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+			}
+			if q.due != "" {
+				insertRows(t, db, 1, "queue, payload, priority", "'"+q.name+"', '', "+q.due)
+			}
+			if all = append(all, q.name); q.named {
+				want = append(want, q.name)
+			}
+		}
+		assert.ElementsMatch(t, want, namedByRound(t, db, table, all...))
+	})
+}
+
+func TestARoundTellsSimilarNamesApart(t *testing.T) {
+	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) VALUES ('a', ''), ('😀', '')")
+		assert.ElementsMatch(t, []string{"a", "😀"}, namedByRound(t, db, shape.Table, "A", "a", "ä", "😁", "😀"))
+	})
+}
+
+// namedByRound returns those of some queues that a round would have look closer.
+func namedByRound(t *testing.T, db *DB, table sqlq.Table, queues ...string) (named []string) {
+	query, args := roundOver(t, db, table, queues...)
+	rows, err := db.db.DB.Query(t.Context(), query, args...)
+	require.NoError(t, err)
+	for rows.Next() {
+		var n int
+		require.NoError(t, rows.Scan(&n))
+		named = append(named, queues[n])
+	}
+	require.NoError(t, errors.Join(rows.Err(), rows.Close()))
+	return named
+}
+
+// roundOver returns the statement of a round over some queues of a table.
+func roundOver(t *testing.T, db *DB, table sqlq.Table, queues ...string) (query string, args []any) {
+	text, err := db.Queue(table).SQL(t.Context(), settle.Options{})
+	require.NoError(t, err)
+	return sqltest.Statement(t, text, "due in which groups", map[string]any{"groups": `["` + strings.Join(queues, `", "`) + `"]`, "delay": int64(1e6)})
 }
 
 // eachShape runs a test on a table of each shape, on both servers.
