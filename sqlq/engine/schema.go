@@ -26,6 +26,8 @@ type IndexNames struct {
 	Claim string // has the rows in the order of claims
 	Line  string // has the rows of each key in that order
 	Held  string // has the rows of each key by the end of their lease
+
+	GroupsDescend bool // Claim has the groups in descending order
 }
 
 // Condition is that a column is NULL, or that it is not.

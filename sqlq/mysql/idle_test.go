@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"errors"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -28,23 +29,36 @@ func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
-// A round reads as many rows whether few or many are delayed.
 func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
-	const few, many = 300, 3_000
+	eachShape(t, Options{MaxConns: 3}, assertRoundDoesNotWalk)
+}
+
+func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
-		query, args := roundOver(t, db, shape.Table, "main", "due")
-		query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count what its engine passes over
-		insertRows(t, db, 1, "queue, payload", "'due', ''")
-		var read []int
-		for _, rows := range []int{few, many} {
-			insertRows(t, db, rows, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
-			if shape.Table.Priority != "" {
-				sqltest.Exec(t, &db.db, "UPDATE jobs SET priority = id % 3 * 5")
-			}
-			read = append(read, rowsRead(t, db, query, args))
-		}
-		assert.Less(t, read[1]-read[0], few, "rows read with few and with many: %v", read)
+		declared, err := declaration(t.Context(), db.db.DB, "", "jobs")
+		require.NoError(t, err)
+		rest := regexp.MustCompile("`jobs_claim` \\(`queue`,(.*)\\)").FindStringSubmatch(declared)
+		require.NotNil(t, rest, declared)
+		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP KEY jobs_claim, ADD KEY own (queue DESC, "+rest[1]+")")
+		assertRoundDoesNotWalk(t, db, shape)
 	})
+}
+
+// assertRoundDoesNotWalk checks that a round reads as many rows whether few or many are delayed.
+func assertRoundDoesNotWalk(t *testing.T, db *DB, shape sqltest.IdleShape) {
+	const few, many = 300, 3_000
+	query, args := roundOver(t, db, shape.Table, "main", "due")
+	query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count what its engine passes over
+	insertRows(t, db, 1, "queue, payload", "'due', ''")
+	var read []int
+	for _, rows := range []int{few, many} {
+		insertRows(t, db, rows, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+		if shape.Table.Priority != "" {
+			sqltest.Exec(t, &db.db, "UPDATE jobs SET priority = id % 3 * 5")
+		}
+		read = append(read, rowsRead(t, db, query, args))
+	}
+	assert.Less(t, read[1]-read[0], few, "rows read with few and with many: %v", read)
 }
 
 // A round names a queue with many delayed rows if one is due, whatever its priority. If none is, only if it has too many priorities to try.

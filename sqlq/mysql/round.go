@@ -46,15 +46,26 @@ func (dialect) Stirring(l *engine.Layout) string {
 // which "a" and "A" are. So it names the group's number too.
 func inGroup(l *engine.Layout) string { return where(l.Mine("t"), "s.settle_n > 0") }
 
-// ofFirst is an expression of the group's first row that meets a condition, in the order of claims. Without the group in the order MySQL (9.7) sorts them all.
+// ofFirst is an expression of the group's first row that meets a condition, in the order of claims.
 func ofFirst(l *engine.Layout, expr, condition string) string {
-	return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY t.%s, %s LIMIT 1)", expr, from(l), where(inGroup(l), condition), l.Q(engine.RoleGroup), order(l, "t"))
+	forward, _ := byGroup(l)
+	return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", expr, from(l), where(inGroup(l), condition), forward, order(l, "t"))
+}
+
+// byGroup is how an order begins that reads the index of claims forward, or backward. With any other MySQL (9.7) sorts all rows of the group.
+func byGroup(l *engine.Layout) (forward, backward string) {
+	group := "t." + l.Q(engine.RoleGroup)
+	if l.Index.GroupsDescend {
+		return group + " DESC", group
+	}
+	return group, group + " DESC"
 }
 
 // spans is groups with the highest and the lowest priority of each; NULL is the lowest of all. The LIMIT has the server look them up once, and not at each use.
 func spans(l *engine.Layout) string {
 	p := "t." + l.Q(engine.RolePriority)
-	lowest := fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY t.%s DESC, %s LIMIT 1)", p, from(l), inGroup(l), l.Q(engine.RoleGroup), p)
+	_, backward := byGroup(l)
+	lowest := fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", p, from(l), inGroup(l), backward, p)
 	return fmt.Sprintf("(SELECT s.*, %s AS settle_high, %s AS settle_low FROM %s LIMIT 2147483647) AS s", ofFirst(l, p, ""), lowest, groups)
 }
 

@@ -321,6 +321,9 @@ func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (n
 			*name = serving(all, &l.Table, &i)
 		}
 	}
+	names.GroupsDescend = slices.ContainsFunc(all, func(x foundIndex) bool {
+		return x.name == names.Claim && slices.Contains(x.columns, foundColumn{name: l.Group, descending: true, whole: true})
+	})
 	return names, err
 }
 
