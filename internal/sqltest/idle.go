@@ -155,12 +155,23 @@ func Woken(t *testing.T, db *engine.Database, q *engine.Queue, do func(*testing.
 // IdleTable is what the idle queues of one table cost: one look each Poll for all of them together, which only reads. What others put into
 // one of them, and what they say is due a little later, is found all the same. The table has its queues apart by a column queue.
 func IdleTable(t *testing.T, db *engine.Database, table sqlq.Table) {
-	const poll = 50 * time.Millisecond
-	db.Poll = poll
 	groups := []string{"main", "it's", `"quoted"`, "größe 😀", "a/b", " x", "null"}
 	for i := 0; i < 20 && Leased(table); i++ { // others keep a connection for each worker
 		groups = append(groups, fmt.Sprint("queue ", i))
 	}
+	IdleGroups(t, db, table, groups)
+}
+
+// Groups for columns that are not text. Two of the numbers are the same as floats.
+var (
+	NumberGroups = []string{"0", "-7", "9007199254740992", "9007199254740993"}
+	UUIDGroups   = []string{"0198c0de-0000-7000-8000-000000000001", "0198C0DE-0000-7000-8000-00000000000A", "0198c0de000070008000000000000003"}
+)
+
+// IdleGroups is IdleTable for the given queues.
+func IdleGroups(t *testing.T, db *engine.Database, table sqlq.Table, groups []string) {
+	const poll = 50 * time.Millisecond
+	db.Poll = poll
 	sent := Count(db)
 	got := make(chan string, 1)
 	queues := make(map[string]*engine.Queue)

@@ -147,7 +147,7 @@ func QuotedName(d Dialect, schema, name string) string {
 // alias stands before each column; empty for none.
 func (l *Layout) Mine(alias string) string { return l.mine(alias, "%s") }
 
-// InRound returns the layout as [Dialect.Stirring] has it: its queue is the one that an expression of text names, and it is Early.
+// InRound returns the layout as [Dialect.Stirring] has it: its queue is the one that an expression names, and it is Early.
 func (l *Layout) InRound(group string) *Layout {
 	round := *l
 	round.group = group

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -106,7 +107,8 @@ func (r *round) run(ctx context.Context) {
 		stirring := r.stirring(idle, rest, func(group string) string { return group })
 		if time.Since(tidied) >= expireAfter*r.db.Poll { // before it looks, a consumer deletes what held its keys
 			tidied = time.Now()
-			stirring = append(stirring, r.stirring(idle, 0, HoldGroup)...)
+			holding := slices.DeleteFunc(slices.Clone(idle), func(c *consumer) bool { return c.texts.expire == nil })
+			stirring = append(stirring, r.stirring(holding, 0, HoldGroup)...)
 			endUnseen(idle)
 		}
 		for _, c := range stirring {

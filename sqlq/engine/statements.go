@@ -175,7 +175,7 @@ func build(l *Layout, f form, batch int, source string) (*texts, error) {
 			*into = append(*into, b.make("", text))
 		}
 	}
-	if l.holds() {
+	if l.holds() && l.Misfit(RoleGroup, HoldGroup(l.GroupValue)) == nil {
 		t.expire = b.make("", l.d.Expire(l))
 	}
 	if server != nil {

@@ -140,15 +140,23 @@ func (dialect) In(r engine.Role, c engine.Column, param string) string {
 	switch k := c.Kind; {
 	case r == engine.RoleID && k == engine.KindBytes && perRow:
 		return "FROM_BASE64(" + param + ")"
-	case (r == engine.RoleID || r == engine.RoleGroup) && k == engine.KindText && perRow && c.Collation != "":
-		charset, _, _ := strings.Cut(c.Collation, "_")
-		return fmt.Sprintf("CONVERT(%s USING %s) COLLATE %s", param, charset, c.Collation)
+	case r == engine.RoleID && k == engine.KindText && perRow:
+		return collated(c, param)
 	case r == engine.RoleID && k == engine.KindUUID && perRow:
 		return "CAST(" + param + " AS UUID)"
 	case k == engine.KindTime && perRow:
 		return "CAST(" + param + " AS DATETIME(6))"
 	}
 	return param
+}
+
+// collated is a text in the collation of a column, if that has one.
+func collated(c engine.Column, text string) string {
+	if c.Collation == "" {
+		return text
+	}
+	charset, _, _ := strings.Cut(c.Collation, "_")
+	return fmt.Sprintf("CONVERT(%s USING %s) COLLATE %s", text, charset, c.Collation)
 }
 
 // counted is an attempt as a number from 1 to most.

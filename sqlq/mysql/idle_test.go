@@ -25,12 +25,56 @@ func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
 }
 
+func TestIdleQueuesShareALookIfTheirGroupIsNotText(t *testing.T) {
+	eachGroupType(t, Options{}, "", func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
+		sqltest.IdleGroups(t, &db.db, table, groups)
+	})
+}
+
+func TestARoundUsesTheIndexIfTheGroupIsNotText(t *testing.T) {
+	for _, priority := range []string{"", "priority"} {
+		eachGroupType(t, Options{MaxConns: 3}, priority, func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
+			due := groups[len(groups)-1]
+			assertRoundDoesNotWalk(t, db, table, due)
+			assert.Equal(t, []string{due}, namedByRound(t, db, table, groups...))
+		})
+	}
+}
+
+// eachGroupType runs a test on tables whose group is not text, with some groups that each takes. The table names the first.
+func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.T, *DB, sqlq.Table, []string)) {
+	words := []string{"main", "1", "größe"}
+	eachServer(t, func(t *testing.T, s services.Service) {
+		types := map[string][]string{
+			"BIGINT":                     sqltest.NumberGroups,
+			"BIGINT UNSIGNED":            {"1", "9223372036854775806", "9223372036854775807"},
+			"DECIMAL(20, 1) UNSIGNED":    {"1.5", "2", "1.4"},
+			"VARBINARY(20)":              words,
+			"ENUM('main', 'größe', '1')": words,
+			"ENUM('main', 'größe', '1') CHARACTER SET latin1": words,
+		}
+		if s == services.MariaDB {
+			types["UUID"] = sqltest.UUIDGroups
+		}
+		for as, groups := range types {
+			t.Run(as, func(t *testing.T) {
+				t.Parallel()
+				db, table := fresh(t, s, o), sqlq.Standard("jobs", groups[0])
+				table.Priority = priority
+				newQueue(t, db, table)
+				sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY queue "+as+" NOT NULL")
+				test(t, db, table, groups)
+			})
+		}
+	})
+}
+
 func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
 func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
-	eachShape(t, Options{MaxConns: 3}, assertRoundDoesNotWalk)
+	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { assertRoundDoesNotWalk(t, db, shape.Table, "due") })
 }
 
 func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
@@ -40,20 +84,20 @@ func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
 		rest := regexp.MustCompile("`jobs_claim` \\(`queue`,(.*)\\)").FindStringSubmatch(declared)
 		require.NotNil(t, rest, declared)
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP KEY jobs_claim, ADD KEY own (queue DESC, "+rest[1]+")")
-		assertRoundDoesNotWalk(t, db, shape)
+		assertRoundDoesNotWalk(t, db, shape.Table, "due")
 	})
 }
 
-// assertRoundDoesNotWalk checks that a round reads as many rows whether few or many are delayed.
-func assertRoundDoesNotWalk(t *testing.T, db *DB, shape sqltest.IdleShape) {
+// assertRoundDoesNotWalk checks that a round reads as many rows whether few or many of the table's group are delayed. The group due gets a row that is due.
+func assertRoundDoesNotWalk(t *testing.T, db *DB, table sqlq.Table, due string) {
 	const few, many = 300, 3_000
-	query, args := roundOver(t, db, shape.Table, "main", "due")
+	query, args := roundOver(t, db, table, table.GroupValue, due)
 	query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count what its engine passes over
-	insertRows(t, db, 1, "queue, payload", "'due', ''")
+	insertRows(t, db, 1, "queue, payload", "'"+due+"', ''")
 	var read []int
 	for _, rows := range []int{few, many} {
-		insertRows(t, db, rows, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
-		if shape.Table.Priority != "" {
+		insertRows(t, db, rows, "queue, payload, retry_after", "'"+table.GroupValue+"', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+		if table.Priority != "" {
 			sqltest.Exec(t, &db.db, "UPDATE jobs SET priority = id % 3 * 5")
 		}
 		read = append(read, rowsRead(t, db, query, args))

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -21,10 +22,11 @@ const (
 
 // Stirring implements engine.Dialect.
 func (dialect) Stirring(l *engine.Layout) string {
-	if l.Column(engine.RoleGroup).Kind != engine.KindText {
+	group := groupAs(l.Column(engine.RoleGroup))
+	if group == "" {
 		return ""
 	}
-	l = l.InRound(engine.PerRow("group"))
+	l = l.InRound(group)
 	has := func(condition, limit string) string {
 		return fmt.Sprintf("(SELECT 1 FROM %s WHERE %s LIMIT %s) IS NOT NULL", from(l), where(inGroup(l), condition), limit)
 	}
@@ -40,6 +42,27 @@ func (dialect) Stirring(l *engine.Layout) string {
 		stirs = fmt.Sprintf("CASE WHEN NOT (%s) THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", deep, stirs, span, maxSpan, dueInSpan(l))
 	}
 	return "SELECT s.settle_n - 1 FROM " + table + " WHERE " + stirs
+}
+
+// groupAs is the group of s in the type of a column, so that the column's index serves. Empty: there is no such cast.
+func groupAs(c engine.Column) string {
+	group := engine.PerRow("group")
+	switch {
+	case c.Kind == engine.KindText, len(c.Labels) > 0:
+		return collated(c, group)
+	case c.Kind == engine.KindInteger && isUnsigned(c):
+		return "CAST(" + group + " AS UNSIGNED)"
+	case c.Kind == engine.KindInteger:
+		return "CAST(" + group + " AS SIGNED)"
+	case c.Kind == engine.KindBytes:
+		return "CAST(" + group + " AS BINARY)"
+	case c.Kind == engine.KindUUID:
+		return "CAST(" + group + " AS UUID)"
+	case strings.HasPrefix(c.Type, "decimal"):
+		as, _, _ := strings.Cut(c.Exact, " ") // a cast takes no UNSIGNED
+		return "CAST(" + group + " AS " + as + ")"
+	}
+	return ""
 }
 
 // inGroup is the condition that t is in the group of s. MariaDB (10.11) reuses a subquery's answer if the outer columns that it names are equal,

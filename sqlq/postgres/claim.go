@@ -382,9 +382,6 @@ func (dialect) Due(l *engine.Layout) string {
 
 // Stirring implements engine.Dialect: it picks a row of each group. The LIMIT of that keeps the server from joining the groups with all of the table.
 func (dialect) Stirring(l *engine.Layout) string {
-	if l.Column(engine.RoleGroup).Kind != engine.KindText {
-		return ""
-	}
 	return fmt.Sprintf("SELECT s.settle_n - 1 FROM jsonb_array_elements_text(%s) WITH ORDINALITY AS s(settle_group, settle_n) CROSS JOIN LATERAL (%s) AS f",
 		cast(cast(":groups", "text"), "jsonb"), pick(l.InRound(engine.PerRow("group")), "1", "", "", "1 AS settle_a"))
 }

@@ -17,15 +17,19 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// counter counts what is sent to the server, a batch as one.
-type counter struct{ sent atomic.Int64 }
+// counter counts what is sent to the server, a batch as one, and the single statements that fail.
+type counter struct{ sent, failed atomic.Int64 }
 
 func (c *counter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
 	c.sent.Add(1)
 	return ctx
 }
 
-func (c *counter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+func (c *counter) TraceQueryEnd(_ context.Context, _ *pgx.Conn, end pgx.TraceQueryEndData) {
+	if end.Err != nil {
+		c.failed.Add(1)
+	}
+}
 
 func (c *counter) TraceBatchStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
 	c.sent.Add(1)
@@ -72,6 +76,39 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 
 func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
+}
+
+func TestIdleQueuesShareALookIfTheirGroupIsNotText(t *testing.T) {
+	words := []string{"mail", "main", "größe"}
+	for as, groups := range map[string][]string{"bigint": sqltest.NumberGroups, "numeric(20)": sqltest.NumberGroups, "uuid": sqltest.UUIDGroups, "kind": words, "char(8)": words, "bytea": words} {
+		t.Run(as, func(t *testing.T) {
+			t.Parallel()
+			db := fresh(t, Options{})
+			sqltest.Exec(t, &db.db, "CREATE TYPE kind AS ENUM ('main', 'mail', 'größe')")
+			sqltest.IdleGroups(t, &db.db, groupedBy(t, db, as), groups)
+		})
+	}
+}
+
+// Each 120 Polls an idle queue looks for rows that held its keys. A column of numbers cannot have their group, and asking for it is an error.
+func TestARoundAsksForNoGroupThatTheColumnRefuses(t *testing.T) {
+	home := fresh(t, Options{})
+	table := groupedBy(t, home, "bigint")
+	table.GroupValue = "7"
+	db, calls := traced(t, home.Pool().Config().ConnString(), Options{Poll: 2 * time.Millisecond})
+	sqltest.Serve(t, func(rt *settle.Runtime) {
+		rt.Handle(db.Queue(table), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+	})
+	sent := calls.sent.Load()
+	require.Eventually(t, func() bool { return calls.sent.Load() > sent+300 }, sqltest.Deadline, time.Millisecond)
+	assert.Zero(t, calls.failed.Load())
+}
+
+// groupedBy makes the standard table with another type of group.
+func groupedBy(t *testing.T, db *DB, as string) sqlq.Table {
+	table := newQueue(t, db, sqlq.Standard("jobs", "main")).Table()
+	sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER queue TYPE "+as+" USING NULL")
+	return table
 }
 
 func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
