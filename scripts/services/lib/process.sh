@@ -15,7 +15,7 @@ started_at() {
 process_id() {
   local pid start
   read -r pid start 2>/dev/null <"$home/$1.pid" || return 1
-  [[ $(started_at "$pid") == "$start" ]] && echo "$pid"
+  [[ -n $start && $(started_at "$pid") == "$start" ]] && echo "$pid"
 }
 
 # running LABEL...: every one of these runs.
@@ -28,7 +28,7 @@ running() {
 # the foreground. A shell waits for it: where nobody else does, a dead server would stay as a zombie and look alive to
 # its successor. Descriptors above 2 are closed: a lock of the caller must not live on in a service.
 spawn() {
-  local label=$1 pid= deadline=$((SECONDS + 10))
+  local label=$1 deadline=$((SECONDS + 10))
   shift
   rm -f "$home/$label.pid"
   (
@@ -36,15 +36,16 @@ spawn() {
       fd=${fd##*/}
       ((fd > 2)) && eval "exec $fd>&-"
     done
+    # The inner shell writes the whole pid file: the caller may be interrupted at any time.
     # shellcheck disable=SC2016 # the inner shell expands these
-    exec setsid bash -c 'file=$1 && shift && { "$@" & } && echo "$!" >"$file.new" && mv "$file.new" "$file" && wait' \
+    exec setsid bash -c "$(declare -f started_at)"'
+      file=$1 && shift && { "$@" & } && echo "$! $(started_at "$!")" >"$file.new" && mv "$file.new" "$file" && wait' \
       spawn "$home/$label.pid" "$@" </dev/null >"$home/$label.log" 2>&1
   ) &
-  until read -r pid 2>/dev/null <"$home/$label.pid"; do
+  until read -r 2>/dev/null <"$home/$label.pid"; do
     ((SECONDS < deadline)) || die "$name: $label could not be started; see $home/$label.log"
     sleep 0.01
   done
-  echo "$pid $(started_at "$pid")" >"$home/$label.pid"
 }
 
 # wait_for SECONDS LABEL COMMAND... tries a condition until it holds; gives up early when the process has died.
