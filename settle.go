@@ -50,8 +50,8 @@ type Runtime struct {
 	// unsettled is given back. Default 15 s, which leaves time to close a broker before a pod is killed
 	// (docs/kubernetes.md); negative is refused.
 	DrainTimeout time.Duration
-	// StartTimeout is how long Run tries to reach brokers that are down before
-	// it gives up. Default 30 s; negative is refused.
+	// StartTimeout is how long Run tries to open all sources before it gives up: brokers may be down,
+	// and thousands of queues take their time. Default 30 s; negative is refused.
 	StartTimeout time.Duration
 	// FailFast ends Run, with a drain, as soon as one source that was open answers with a [*ConfigError] that
 	// does not pass by itself. Default false: opening is tried on, with growing pauses, for as long as Run goes on.
@@ -298,17 +298,22 @@ func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error)
 	if err == nil && ctx.Err() == nil {
 		return sessions, nil
 	}
+	opened := 0
 	for i, s := range sessions {
 		if s != nil {
+			opened++
 			err = errors.Join(err, s.close())
 			if ctx.Err() == nil {
 				subs[i].logger.Warn("closed again: nothing is wrong with it, but the start failed because of another source")
 			}
 		}
 	}
-	if ctx.Err() != nil && !errors.As(err, &config) {
+	switch {
+	case errors.As(err, &config):
+		return nil, err
+	case ctx.Err() != nil:
 		clear(errs)
 		return nil, nil // asked to end before it had begun
 	}
-	return nil, err
+	return nil, errors.Join(err, fmt.Errorf("settle: %d of %d sources opened within %v; if the servers are up and need longer, raise Runtime.StartTimeout", opened, len(subs), timeout))
 }

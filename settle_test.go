@@ -120,6 +120,20 @@ func TestStartTimeout(t *testing.T) {
 	})
 }
 
+// What is cut off may say only "context deadline exceeded". The error tells whose deadline that was.
+func TestAStartThatTakesTooLongNamesTheSetting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := newFake("slow", Traits{})
+		slow.open = func(int) error { return context.DeadlineExceeded }
+		rt := &Runtime{}
+		rt.Handle(newFake("fast", Traits{}), ackAll, Options{})
+		rt.Handle(slow, ackAll, Options{})
+		err := start(t, rt).wait()
+		assert.ErrorContains(t, err, "1 of 2 sources opened within 30s")
+		assert.ErrorContains(t, err, "raise Runtime.StartTimeout")
+	})
+}
+
 // The try that StartTimeout cuts off knows no more than that. The error has what the one before it said, too.
 func TestStartTimeoutHidesNoReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

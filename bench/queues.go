@@ -241,7 +241,7 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 		return nil, err
 	}
 	all, ours, heap := runtime.NumGoroutine(), ourGoroutines(), inUse()
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: 5 * time.Minute} // the start is measured, also on a slow day
 	for i := range n {
 		rt.Handle(h.queue(i), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: queueWorkers})
 	}
