@@ -1,13 +1,28 @@
-// Package deadletter looks at dead letters, sends them back and deletes them, the same way on every broker.
+// Package deadletter lists, redrives and deletes the messages of a dead-letter queue (DLQ), with
+// the same calls on every backend.
 //
-//	dead, err := deadletter.Of(subscription)   // or broker.DeadLetters("orders.dead")
-//	letters, next, err := deadletter.List(ctx, dead, deadletter.Query{Limit: 20})
+// Get the [Queue] from a subscription, or by name from the backend:
+//
+//	dead, err := deadletter.Of(subscription) // or broker.DeadLetters("orders.dead")
+//
+// [List] returns a page of dead letters, and [Get] returns one. Set Query.Preview to keep large
+// bodies out of memory:
+//
+//	letters, next, err := deadletter.List(ctx, dead, deadletter.Query{Limit: 20, Preview: 200})
+//
+// [SendBack] redrives dead letters to the queue they came from, where they restart at attempt 1.
+// [Delete] removes them permanently. Both take a [Filter] and support a dry run:
+//
 //	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
 //
-// A letter that is sent back goes to where it came from, and begins there at its first attempt. It leaves its place only
-// when its copy is safe: what ends in the middle leaves a duplicate at worst.
+// A dead letter is removed only after its copy is confirmed or committed. An interrupted redrive
+// can leave duplicates, but loses nothing.
 //
-// Who writes a source gives it a method DeadLetters, which returns a [Queue]; the rest of the package works on that.
+// If the name belongs to a live queue, calls fail with a [*LiveQueueError] instead of treating its
+// pending messages as dead letters. Filter.AllowLive overrides the check.
+//
+// To support this package in a custom source, implement [Source] and [Queue], and wrap the queue
+// with [Guard].
 package deadletter
 
 import (
@@ -22,95 +37,114 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Letter is one dead letter.
+// Letter is a dead-lettered message with the details of its failure.
 type Letter struct {
-	// ID names the letter among those of its place, for as long as it lies there.
+	// ID identifies the dead letter for as long as it is in its queue. It is not Message.ID.
 	ID string
-	// Message is what goes back, without the headers that tell of its death.
+	// Message is the original message, without the headers added by dead-lettering.
 	Message settle.Message
-	// Cause says why it died; empty if nobody wrote it down.
+	// Size is the length of the whole body in bytes. It exceeds len(Message.Body) if Query.Preview
+	// truncated the body.
+	Size int
+	// Cause is the text of the error that dead-lettered the message, or empty if none was recorded.
 	Cause string
-	// Attempts is how often it had been delivered; 0 if that is not known.
+	// Attempts is the number of deliveries before dead-lettering, or 0 if unknown.
 	Attempts int
-	// Source is the Name of the source it came from, such as `rabbit: queue "orders"`; empty if that is not known.
+	// Source is the Name of the original source, such as `rabbit: queue "orders"`, or empty if
+	// unknown.
 	Source string
-	// To is where it goes when it is sent back: a queue, a topic, a group, as [settle.Message].To has it. Who visits the letter may
-	// change it. Empty if it is not known where the letter came from: then it cannot be sent back without.
+	// To is the redrive destination, in the form of [settle.Message].To. A Walk visitor may change
+	// it. It is empty if the origin is unknown; a redrive then needs Options.To.
 	To string
-	// At is when it died; zero if that is not known.
+	// At is when the message was dead-lettered, or zero if unknown.
 	At time.Time
+	// Live reports that the message appears to be waiting for a consumer: nothing shows that it was
+	// dead-lettered into this queue. See [Guard].
+	Live bool
 }
 
-// Action is what becomes of a letter that was looked at.
+// Action is what a Walk visitor asks to be done with a dead letter.
 type Action uint8
 
-// The actions.
+// The actions that a visitor can return.
 const (
-	ActionKeep     Action = iota // it stays as it is and where it is
-	ActionSendBack               // it goes to Letter.To
-	ActionDelete                 // it goes for good
-	ActionStop                   // it stays, and no other is shown
+	ActionKeep     Action = iota // leave it unchanged
+	ActionSendBack               // redrive it to Letter.To
+	ActionDelete                 // delete it permanently
+	ActionStop                   // leave it unchanged and end the walk
 )
 
-// Queue is the dead letters of one place, such as a queue or a topic. Its methods may be called by several goroutines at
-// once. What follows is for those who write one; users call the functions of this package.
+// Queue is one dead-letter queue: a broker queue, a topic, or rows of a table. Its methods are safe
+// for concurrent use. Most programs call [List], [Get], [SendBack] and [Delete] instead of Walk.
 type Queue interface {
-	// Name tells the place from others in logs and errors, such as `rabbit: queue "orders.dead"`.
+	// Name identifies the queue in logs and errors, such as `rabbit: queue "orders.dead"`.
 	Name() string
 
-	// Walk shows letters to visit, one after the other, and makes each answer true. It returns when all that it
-	// was asked for is done or refused.
+	// Walk calls visit for each dead letter and applies the returned action. It returns once every
+	// action has succeeded or failed. An implementation must follow these rules:
 	//
-	//   - It shows those that query matches ([Query.Match]) and that were there when it began, each once: not what dies
-	//     meanwhile, and so not what dies again after it was sent back. The order is that in which they died,
-	//     as far as the broker keeps it.
-	//   - A letter goes only when its copy is confirmed or committed. Killed at any line, Walk leaves a duplicate at
-	//     worst. It sends many at once, and has a bounded number of bodies in memory.
-	//   - The copy has the message's own ID, key, headers and properties, and nothing of its first life that would be
-	//     counted again.
-	//   - [Query.Tell] is called once for each letter that was to go: with nil when it has gone, else with the reason
-	//     why it stays. One that is refused does not stop the others.
-	//   - What stays is as it was, at no cost in attempts if the broker allows that.
-	//   - visit and Tell are called by the goroutine that called Walk. A letter is visit's to keep.
+	//   - Visit each dead letter that matches query ([Filter.Match]) and was present when the walk
+	//     began, exactly once. Skip messages dead-lettered later, including redriven ones that fail
+	//     again. Visit in order of dead-lettering, as far as the broker keeps that order.
+	//   - Remove a dead letter only after its copy is confirmed or committed, so that a crash leaves
+	//     a duplicate at worst. Send copies in batches, and keep a bounded number of bodies in memory.
+	//   - Give the copy the message's ID, key, headers, properties and whole body, and reset its
+	//     attempt count.
+	//   - Call [Query.Tell] once for each ActionSendBack or ActionDelete: with nil on success, or with
+	//     the reason why the dead letter remains. One failure does not stop the others.
+	//   - Leave other dead letters unchanged, without spending an attempt if the broker allows that.
+	//   - Call visit and Tell on the goroutine that called Walk. The visitor may retain the Letter.
 	//
-	// An error says that the walk ended early: the server is away, refuses more than single letters, or ctx ended. It is
-	// [ErrNotFound] if the letter query.After is gone and nothing else says where to begin, and [errors.ErrUnsupported], before a
-	// letter was shown, if the broker cannot show the newest first.
+	// An error means that the walk ended early, for example because the server is unavailable or ctx
+	// ended. It is [ErrNotFound] if query.After no longer exists and its position is unknown. It is
+	// [errors.ErrUnsupported], before any visit, if the broker cannot list the newest first.
 	Walk(ctx context.Context, query Query, visit func(*Letter) Action) error
 }
 
-// Source is what a [settle.Source] with dead letters implements.
+// Source is implemented by a [settle.Source] whose dead letters can be browsed.
 type Source interface {
-	// DeadLetters returns the dead letters at the place that name means as [settle.Options].DeadLetter.
+	// DeadLetters returns the dead-letter queue that name denotes as a [settle.Options].DeadLetter.
 	DeadLetters(name string) Queue
 }
 
-// Of returns the dead letters of a subscription.
+// Of returns the dead-letter queue of a subscription. It fails if Options.DeadLetter is empty, and
+// with [errors.ErrUnsupported] if the source does not implement [Source].
 func Of(sub *settle.Subscription) (Queue, error) {
 	name := sub.Source().Name()
 	source, ok := sub.Source().(Source)
 	switch {
 	case sub.DeadLetter() == "":
-		return nil, fmt.Errorf("%s: it has no dead letters: Options.DeadLetter is empty", name)
+		return nil, fmt.Errorf("%s: no dead-letter queue: Options.DeadLetter is empty", name)
 	case !ok:
-		return nil, fmt.Errorf("%s: this source does not show its dead letters: %w", name, errors.ErrUnsupported)
+		return nil, fmt.Errorf("%s: source cannot list dead letters: %w", name, errors.ErrUnsupported)
 	}
 	return source.DeadLetters(sub.DeadLetter()), nil
 }
 
-// Filter says which letters are meant. The zero value means all; of several fields each must fit.
+// Filter selects dead letters. The zero value selects all. Every field that is set must match.
 type Filter struct {
-	IDs   []string  // these alone, by Letter.ID
-	Cause string    // a part of the cause, as it is written there
-	From  string    // where they came from: Letter.Source or Letter.To
-	Since time.Time // died at this time or later
-	Until time.Time // died before this time
-	// Only, if set, is asked for each letter that all of these fit: those for which it returns false are not meant.
+	IDs   []string  // values of Letter.ID; an empty, non-nil slice selects nothing
+	Cause string    // a case-sensitive substring of Letter.Cause; use Only for an exact match
+	From  string    // the origin: equal to Letter.Source or Letter.To
+	Since time.Time // dead-lettered at or after this time
+	Until time.Time // dead-lettered before this time
+	// Only, if set, is called for each dead letter that matches the other fields, and selects it by
+	// returning true.
 	Only func(*Letter) bool
+	// AllowLive treats the messages of a live queue as dead letters, instead of failing with a
+	// [*LiveQueueError].
+	AllowLive bool
+
+	// stopAtLive makes a live message match, so that Guard sees it whatever the filter selects.
+	stopAtLive bool
 }
 
-// Match reports whether the filter means l. A letter whose time of death is not known fits no time.
+// Match reports whether the filter selects l. A dead letter without a time matches neither Since
+// nor Until.
 func (f *Filter) Match(l *Letter) bool {
+	if f.stopAtLive && l.Live {
+		return true
+	}
 	return (f.IDs == nil || slices.Contains(f.IDs, l.ID)) &&
 		strings.Contains(l.Cause, f.Cause) &&
 		(f.From == "" || f.From == l.Source || f.From == l.To) &&
@@ -119,28 +153,34 @@ func (f *Filter) Match(l *Letter) bool {
 		(f.Only == nil || f.Only(l))
 }
 
-// Query says which letters are to be shown, and how.
+// Query selects dead letters and sets their order and paging.
 type Query struct {
 	Filter
-	// After is the ID of the letter to begin after; empty: with the first.
+	// After is the ID of the dead letter to start after. Empty starts at the beginning.
 	After string
-	// Newest shows those that died last first.
+	// Newest lists the most recent dead letters first.
 	Newest bool
-	// Limit is how many are shown at most; 0: all, and for List 100.
+	// Limit is the maximum number of dead letters. Zero means all for Walk, and 100 for List.
 	Limit int
-	// Done, if set, is told of each letter that was to go: nil when it has gone, else why it stays.
+	// Preview, if positive, truncates each Message.Body to this many bytes. Letter.Size keeps the full
+	// length. Tables then read only the preview, so Only may see a truncated body too. A redrive
+	// always sends the whole body.
+	Preview int
+	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
+	// why the dead letter remains.
 	Done func(*Letter, error)
 }
 
-// Tell calls Done, if there is one.
+// Tell reports the result for one dead letter to Done, if Done is set.
 func (q *Query) Tell(l *Letter, err error) {
 	if q.Done != nil {
 		q.Done(l, err)
 	}
 }
 
-// Read returns the letter of a message that lies among dead letters as this library's copies do: it takes the headers of
-// the settle.HeaderDead constants off a copy of m.Headers and reads them. The rest is the broker's to fill in.
+// Read builds a Letter from a message that carries the settle.HeaderDead headers. It parses these
+// headers and removes them from a copy of m.Headers. If the message has none of them, Letter.Live is
+// true. The backend fills in ID and To, and corrects Live if it has other evidence.
 func Read(m settle.Message) *Letter {
 	l := &Letter{Message: m, Cause: m.Headers.Get(settle.HeaderDeadCause), Source: m.Headers.Get(settle.HeaderDeadSource)}
 	l.Attempts, _ = strconv.Atoi(m.Headers.Get(settle.HeaderDeadAttempt))
@@ -151,6 +191,7 @@ func Read(m settle.Message) *Letter {
 	for _, name := range []string{settle.HeaderDeadCause, settle.HeaderDeadSource, settle.HeaderDeadAttempt, settle.HeaderDeadAt} {
 		delete(headers, name)
 	}
+	l.Live = len(headers) == len(m.Headers)
 	if len(headers) == 0 {
 		headers = nil
 	}

@@ -8,19 +8,20 @@ import (
 	"slices"
 )
 
-// ErrNotFound says that no dead letter has the ID that was asked for: it was sent back or deleted meanwhile, or never was there.
-var ErrNotFound = errors.New("deadletter: there is no such letter")
+// ErrNotFound reports that no dead letter has the requested ID. It may have been redriven or deleted.
+var ErrNotFound = errors.New("deadletter: dead letter not found")
 
 const (
 	defaultPage = 100
 	maxRefusals = 100 // kept in a Result
 )
 
-// List returns a page of letters, and the ID to give as Query.After for the next page; empty if there is none. Looking changes
-// nothing. If the letter to begin after is gone the error may be [ErrNotFound]: begin again.
+// List returns a page of dead letters and the value of Query.After for the next page, which is empty
+// after the last page. It changes nothing. If query.After no longer exists, the error may be
+// [ErrNotFound]; start again from the first page.
 //
-// A broker that keeps its letters in one order alone, as RabbitMQ does, is walked from the first one for each page, and for
-// the newest from the first to the last.
+// The page holds whole bodies unless query.Preview is set. RabbitMQ and Pulsar deliver only the
+// oldest first, so each page reads the queue from its head, and Query.Newest reads all of it.
 func List(ctx context.Context, q Queue, query Query) (letters []*Letter, next string, err error) {
 	size := cmp.Or(query.Limit, defaultPage)
 	query.Limit = size + 1 // one more shows whether there is another page
@@ -43,7 +44,7 @@ func List(ctx context.Context, q Queue, query Query) (letters []*Letter, next st
 
 // lastBefore returns the newest letters of a broker that shows the oldest first: the last ones before query.After.
 func lastBefore(ctx context.Context, q Queue, query Query) ([]*Letter, error) {
-	all, found := Query{Filter: query.Filter}, query.After == ""
+	all, found := Query{Filter: query.Filter, Preview: query.Preview}, query.After == ""
 	var last []*Letter
 	err := q.Walk(ctx, all, func(l *Letter) Action {
 		if query.After != "" && l.ID == query.After {
@@ -64,7 +65,7 @@ func lastBefore(ctx context.Context, q Queue, query Query) ([]*Letter, error) {
 	return last, err
 }
 
-// Get returns one letter. If it is not there the error is [ErrNotFound].
+// Get returns the dead letter with the given Letter.ID, including its whole body, or [ErrNotFound].
 func Get(ctx context.Context, q Queue, id string) (*Letter, error) {
 	var found *Letter
 	err := q.Walk(ctx, Query{Filter: Filter{IDs: []string{id}}, Limit: 1}, func(l *Letter) Action {
@@ -81,30 +82,39 @@ func notFound(q Queue, id string) error {
 	return fmt.Errorf("%s: letter %q: %w", q.Name(), id, ErrNotFound)
 }
 
-// Options are the settings of SendBack and Delete.
+// Options configures [SendBack] and [Delete].
 type Options struct {
-	// To sends letters to another place than where they came from: a queue, a topic, a group, as settle.Message.To has it. For SendBack alone.
+	// To redrives to this destination, in the form of settle.Message.To, instead of each dead letter's
+	// origin. Delete ignores it.
 	To string
-	// Progress, if set, is called after each letter that is done or refused. It must be quick.
+	// DryRun changes nothing, and counts in Result.Done the dead letters that would be changed. It does
+	// not find out whether the destination would accept them.
+	DryRun bool
+	// Preview, if positive, lets tables read only this many bytes of each body for Filter.Only. Without
+	// Filter.Only, tables do not read the bodies.
+	Preview int
+	// Progress, if set, is called after each dead letter succeeds or fails. It must return quickly.
 	Progress func(Result)
 }
 
-// Result is what became of the letters that were meant.
+// Result counts the outcome of [SendBack] or [Delete].
 type Result struct {
-	Done     int       // sent back, or deleted
-	Refused  int       // they stay where they are
-	Refusals []Refusal // why; the first 100
+	Done     int       // dead letters redriven or deleted
+	Refused  int       // dead letters that failed and remain in the queue
+	Refusals []Refusal // the first 100 failures
 }
 
-// Refusal is why one letter stays.
+// Refusal is the failure to redrive or delete one dead letter.
 type Refusal struct {
-	ID  string
+	ID  string // its Letter.ID
 	Err error
 }
 
-// SendBack sends letters back: those that the filter means and that are there as it begins. One that cannot be sent stays, with
-// its reason in the result, and the others go on. An error says that it ended early; what the result
-// counts is done all the same, and calling it again goes on with the rest. After a crash or an error a few may arrive twice.
+// SendBack redrives the dead letters that match f and are present when the call begins. A dead
+// letter that cannot be sent remains in the queue and is counted in the result; the others continue.
+//
+// An error means that the call ended early. The result is still accurate, and another call continues
+// with the rest. After a crash or an error, a few messages may arrive twice.
 func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	return change(ctx, q, f, o, func(l *Letter) Action {
 		l.To = cmp.Or(o.To, l.To)
@@ -112,7 +122,8 @@ func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error)
 	})
 }
 
-// Delete deletes letters, for good, as SendBack sends them back.
+// Delete permanently deletes the dead letters that match f and are present when the call begins. It
+// reports failures as [SendBack] does.
 func Delete(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	return change(ctx, q, f, o, func(*Letter) Action { return ActionDelete })
 }
@@ -121,7 +132,10 @@ func change(ctx context.Context, q Queue, f Filter, o Options, visit func(*Lette
 	if f.IDs != nil && len(f.IDs) == 0 {
 		return r, nil
 	}
-	query := Query{Filter: f, Limit: len(f.IDs)}
+	query := Query{Filter: f, Limit: len(f.IDs), Preview: o.Preview}
+	if f.Only == nil {
+		query.Preview = 1 // nothing reads the body
+	}
 	query.Done = func(l *Letter, err error) {
 		if err == nil {
 			r.Done++
@@ -135,6 +149,21 @@ func change(ctx context.Context, q Queue, f Filter, o Options, visit func(*Lette
 			o.Progress(r)
 		}
 	}
+	if o.DryRun {
+		visit = dryRun(&query, visit)
+	}
 	err = q.Walk(ctx, query, visit)
 	return r, err
+}
+
+// dryRun returns a visitor that reports what visit would do, and keeps every dead letter.
+func dryRun(query *Query, visit func(*Letter) Action) func(*Letter) Action {
+	return func(l *Letter) Action {
+		var err error
+		if visit(l) == ActionSendBack && l.To == "" {
+			err = errors.New("deadletter: original queue unknown; name a destination")
+		}
+		query.Tell(l, err)
+		return ActionKeep
+	}
 }

@@ -1,0 +1,82 @@
+package deadletter
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"regexp"
+)
+
+// LiveQueueError reports that a queue holds messages for consumers, not dead letters. No live
+// message was changed. Filter.AllowLive overrides the check.
+type LiveQueueError struct {
+	Queue  string // the Name of the queue
+	Reason string // the evidence, such as `message "7" was never dead-lettered`
+}
+
+func (e *LiveQueueError) Error() string {
+	return fmt.Sprintf("%s: live queue, not a dead-letter queue: %s; use the name in Options.DeadLetter, or set Filter.AllowLive", e.Queue, e.Reason)
+}
+
+// LiveChecker is implemented by a [Queue] that can recognize a live queue without reading its
+// messages. [Guard] calls it before each walk.
+type LiveChecker interface {
+	// CheckLive returns the evidence that the queue is live, such as `it has the dead-letter queue
+	// "orders.dead"`, or "" if there is none.
+	CheckLive(ctx context.Context) (reason string, err error)
+}
+
+// Guard wraps a backend's queue with the behaviour that all backends share. Backends call it in
+// their DeadLetters method, passing on the name that the method was given.
+//
+// The returned queue fails with a [*LiveQueueError] if q is a [LiveChecker] that finds the queue
+// live, or when the walk reaches a message with Letter.Live set. Both checks are skipped if
+// Filter.AllowLive is set, or if the last word of name is "dead", "dlq" or "dead-letter(s)", as in
+// "orders.dead" and "orders-DLQ".
+//
+// The returned queue also sets Letter.Size and applies Query.Preview, if q has not done so.
+func Guard(q Queue, name string) Queue {
+	return &guard{Queue: q, trusted: deadName.MatchString(name)}
+}
+
+var deadName = regexp.MustCompile(`(?i)(^|[^\pL\pN])(dlq|dead([-_.]?letters?([-_.]?queue)?)?)$`)
+
+type guard struct {
+	Queue
+	trusted bool // the name says that it holds dead letters
+}
+
+// Walk implements [Queue].
+func (g *guard) Walk(ctx context.Context, query Query, visit func(*Letter) Action) error {
+	query.stopAtLive = !g.trusted && !query.AllowLive
+	if checker, ok := g.Queue.(LiveChecker); ok && query.stopAtLive {
+		reason, err := checker.CheckLive(ctx)
+		if err != nil {
+			return err
+		}
+		if reason != "" {
+			return &LiveQueueError{Queue: g.Name(), Reason: reason}
+		}
+	}
+	var live error
+	err := g.Queue.Walk(ctx, query, func(l *Letter) Action {
+		if query.stopAtLive && l.Live {
+			live = &LiveQueueError{Queue: g.Name(), Reason: fmt.Sprintf("message %q was never dead-lettered", l.ID)}
+			return ActionStop
+		}
+		l.Size = max(l.Size, len(l.Message.Body))
+		if query.Preview <= 0 || len(l.Message.Body) <= query.Preview {
+			return visit(l)
+		}
+		// The backend may redrive from l, so the visitor gets a copy.
+		preview := *l
+		preview.Message.Body = bytes.Clone(l.Message.Body[:query.Preview])
+		action := visit(&preview)
+		l.To = preview.To
+		return action
+	})
+	if err == nil {
+		err = live
+	}
+	return err
+}
