@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
-	"math"
+	"strconv"
 	"strings"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
@@ -81,8 +81,8 @@ func query(ctx context.Context, q querier, multi bool, text string, args []any) 
 // is greater than that.
 type rows struct {
 	*sql.Rows
-	rest   func() error // what is to run behind it; nil: nothing
-	binary []bool       // which columns are bytes; nil: not asked for
+	rest  func() error // what is to run behind it; nil: nothing
+	types []string     // database type of each column; nil until first needed
 }
 
 func (r *rows) Scan(dest ...any) error {
@@ -90,32 +90,37 @@ func (r *rows) Scan(dest ...any) error {
 		return err
 	}
 	for i, d := range dest {
-		if v, ok := d.(*any); ok {
-			switch n := (*v).(type) {
-			case []byte:
-				if !r.isBinary(i) {
-					*v = string(n)
-				}
-			case uint64:
-				if n <= math.MaxInt64 {
-					*v = int64(n)
-				}
+		v, ok := d.(*any)
+		if !ok {
+			continue
+		}
+		value, ok := (*v).([]byte)
+		if !ok {
+			continue
+		}
+		switch name := r.typeOf(i); {
+		case name == "UNSIGNED BIGINT": // the driver returns digits above math.MaxInt64
+			n, err := strconv.ParseUint(string(value), 10, 64)
+			if err != nil {
+				return err
 			}
+			*v = n
+		case !strings.HasSuffix(name, "BINARY") && !strings.HasSuffix(name, "BLOB"):
+			*v = string(value)
 		}
 	}
 	return nil
 }
 
-func (r *rows) isBinary(i int) bool {
-	if r.binary == nil {
+func (r *rows) typeOf(i int) string {
+	if r.types == nil {
 		types, _ := r.ColumnTypes() // it fails on rows that are closed alone
-		r.binary = make([]bool, max(len(types), i+1))
+		r.types = make([]string, max(len(types), i+1))
 		for n, t := range types {
-			name := t.DatabaseTypeName()
-			r.binary[n] = strings.HasSuffix(name, "BINARY") || strings.HasSuffix(name, "BLOB")
+			r.types[n] = t.DatabaseTypeName()
 		}
 	}
-	return r.binary[i]
+	return r.types[i]
 }
 
 // Close reads what is left, so that an error of a statement behind the rows is found.
