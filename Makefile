@@ -2,8 +2,8 @@
 
 # The servers that the gate (make test) starts, and those that only make test-all adds. scripts/services.sh list names
 # every server there is; a test whose server is in neither list is skipped, and the list at the end says so.
-GATE_SERVICES = rabbit rabbit-310 rabbit-fault postgres pgbouncer mysql mariadb pulsar chromium
-REST_SERVICES = rabbit-cluster postgres-15 postgres-fault mysql-fault mariadb-fault pulsar-30 pulsar-fault prometheus \
+GATE_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres pgbouncer mysql mariadb pulsar chromium
+REST_SERVICES = rabbit-313 rabbit-42 mysql-84 mariadb-118 rabbit-cluster postgres-15 postgres-fault mysql-fault mariadb-fault pulsar-30 pulsar-fault prometheus \
 	rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
 
 # Which servers `make services` starts; SERVICES=... takes others.
@@ -89,7 +89,7 @@ screenshots: ## Take the pictures of docs/ui.md anew.
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./examples/internal/browser
 
 bench: ## Compare with the raw clients and other libraries and write bench/RESULTS.md and results.json, on a quiet machine. ONLY=rabbit,postgres measures parts of it again. About an hour.
-	@bash scripts/services.sh with $(BENCH_SERVICES) -- \
+	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
 		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) -out RESULTS.md -json results.json'
 
 bench-compare: ## What moved beyond its spread between two runs of make bench: OLD=... NEW=..., two files like bench/results.json.

@@ -15,7 +15,7 @@ x-rabbit-node: &rabbit-node
 
 x-postgres-check: &postgres-check
   environment: { POSTGRES_USER: settle, POSTGRES_PASSWORD: settle }
-  command: [postgres, -c, max_connections=300]
+  command: [postgres, -c, max_connections=600]
   healthcheck: { test: [CMD, pg_isready, -h, 127.0.0.1, -U, settle], interval: 1s, timeout: 5s, retries: 60 }
 
 x-pulsar-settings: &pulsar-settings
@@ -76,6 +76,21 @@ services:
     image: rabbitmq:3.10
     hostname: rabbit-310
     ports: ["127.0.0.1:21310:5672"]
+  rabbit-313:
+    <<: *rabbit-check
+    image: rabbitmq:3.13
+    hostname: rabbit-313
+    ports: ["127.0.0.1:21313:5672"]
+  rabbit-40:
+    <<: *rabbit-check
+    image: rabbitmq:4.0
+    hostname: rabbit-40
+    ports: ["127.0.0.1:21400:5672"]
+  rabbit-42:
+    <<: *rabbit-check
+    image: rabbitmq:4.2
+    hostname: rabbit-42
+    ports: ["127.0.0.1:21420:5672"]
   rabbit-fault:
     <<: *rabbit-check
     image: rabbitmq:4.3
@@ -130,10 +145,14 @@ services:
   mysql: &mysql
     image: mysql:9.7
     environment: { MYSQL_ROOT_PASSWORD: settle }
-    command: [mysqld, --mysqlx=OFF, --max-connections=300, --init-file=/accounts.sql]
+    command: [mysqld, --mysqlx=OFF, --max-connections=1000, --init-file=/accounts.sql]
     configs: [{ source: accounts, target: /accounts.sql }]
     ports: ["127.0.0.1:21597:3306"]
     healthcheck: { test: [CMD, mysqladmin, ping, -h, 127.0.0.1, -usettle, -psettle], interval: 1s, timeout: 5s, retries: 90 }
+  mysql-84:
+    <<: *mysql
+    image: mysql:8.4
+    ports: ["127.0.0.1:21584:3306"]
   mysql-fault:
     <<: *mysql
     ports: ["127.0.0.1:21607:3306"]
@@ -143,10 +162,14 @@ services:
   mariadb: &mariadb
     image: mariadb:10.11
     environment: { MARIADB_ROOT_PASSWORD: settle }
-    command: [mariadbd, --max-connections=300, --init-file=/accounts.sql]
+    command: [mariadbd, --max-connections=1000, --init-file=/accounts.sql]
     configs: [{ source: accounts, target: /accounts.sql }]
     ports: ["127.0.0.1:21511:3306"]
     healthcheck: { test: [CMD, mariadb-admin, ping, -h, 127.0.0.1, -usettle, -psettle], interval: 1s, timeout: 5s, retries: 90 }
+  mariadb-118:
+    <<: *mariadb
+    image: mariadb:11.8
+    ports: ["127.0.0.1:21618:3306"]
   mariadb-fault:
     <<: *mariadb
     ports: ["127.0.0.1:21611:3306"]

@@ -29,19 +29,32 @@ every() { for file in "$scripts"/services/*.sh; do basename "$file" .sh; done; }
 # load SERVICE reads its file; run it in a subshell.
 load() {
   name=$1 home=$cache/services/$1
-  unset -v variable suite port members cluster mapper peers token measured axe # a member is loaded inside its cluster
+  unset -v variable suite port members cluster mapper peers token measured axe conda unavailable plugins advanced # a member is loaded inside its cluster
+  srv=/srv # $home as the server sees it
   [[ -f $scripts/services/$1.sh ]] || die "there is no service \"$1\"; there are: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090
   source "$scripts/services/$1.sh"
   # shellcheck disable=SC2153 # the service's file sets variable
   given=${!variable:-}
   mkdir -p "$home" && chmod 755 "$home"
-  [[ $docker == no ]] || source "$scripts/services/lib/docker.sh"
+  if [[ $docker == yes ]]; then
+    source "$scripts/services/lib/docker.sh"
+  elif [[ -n ${conda:-} ]]; then
+    source "$scripts/services/lib/conda.sh"
+  fi
+}
+
+# fast succeeds if the database that is about to start may skip fsync, and records the answer. Benchmarks (SETTLE_DURABLE)
+# and the servers that tests kill do not. The server runs under eatmydata: its settings stay durable, because settle
+# warns about settings that are not.
+fast() {
+  rm -f "$home/fast"
+  [[ -z ${SETTLE_DURABLE:-}${conda:-} && $name != *-fault && $name != *-soak ]] && touch "$home/fast"
 }
 
 # possible: this machine can provide services in one of our two ways; if not, it says what is missing.
 possible() {
-  [[ $docker == no ]] || return 0
+  [[ $docker == no && -z ${conda:-} ]] || return 0
   [[ $(id -u) == 0 ]] && grep -qE '^ID(_LIKE)?=.*debian' /etc/os-release 2>/dev/null && command -v apt-get >/dev/null ||
     die "cannot provide $name: no Docker engine answers (docker info), and this is not root on Debian. Provide one of them, or set $variable to the address of a running server"
   unshare -m true 2>/dev/null ||
@@ -52,6 +65,7 @@ possible() {
 installed() (
   load "$1"
   [[ -z $given ]] || exit 0
+  [[ -z ${unavailable:-} ]] || { say "skipping $name: $unavailable" && exit 0; }
   possible
   exec {lock}>"$cache/lock" && flock "$lock"
   service_install
@@ -61,8 +75,11 @@ installed() (
 up() (
   installed "$1" || exit 1
   load "$1"
-  [[ -z $given ]] || exit 0
+  [[ -z $given && -z ${unavailable:-} ]] || exit 0
   exec {lock}>"$home/lock" && flock "$lock"
+  if [[ -n ${SETTLE_DURABLE:-} && -e $home/fast ]] && service_runs; then
+    die "$name is running without fsync, and this run needs durable commits; run make stop first"
+  fi
   service_start
 )
 
@@ -89,6 +106,7 @@ all() {
 exported() (
   load "$1"
   [[ -z $given ]] || exit 0
+  [[ -z ${unavailable:-} ]] || { echo "export ${variable}_UNAVAILABLE='$unavailable'" && exit 0; }
   service_env | while IFS='=' read -r key value; do printf "export %s='%s'\n" "$key" "$value"; done
 )
 

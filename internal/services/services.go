@@ -8,17 +8,19 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 // Service names a server as scripts/services.sh does.
 type Service string
 
-// The servers. A bare name is the newest version we know of; a number is an old one that is still supported. A test
-// reads the version from the server if it matters, as the newest moves on.
+// The servers. A bare name is the version that most tests use; a number names another supported
+// version. A test that depends on the version reads it from the server.
 const (
 	Rabbit    Service = "rabbit"
 	Rabbit310 Service = "rabbit-310"
+	Rabbit313 Service = "rabbit-313"
+	Rabbit40  Service = "rabbit-40"
+	Rabbit42  Service = "rabbit-42"
 
 	// RabbitFault is a second server of the newest version: for tests that stop, kill or block it. Such tests do not run
 	// in parallel with others that use it.
@@ -34,7 +36,9 @@ const (
 	Postgres   Service = "postgres"
 	Postgres15 Service = "postgres-15"
 	MySQL      Service = "mysql"
+	MySQL84    Service = "mysql-84"
 	MariaDB    Service = "mariadb"
+	MariaDB118 Service = "mariadb-118"
 
 	// These are to the others what RabbitFault is to Rabbit.
 	PostgresFault Service = "postgres-fault"
@@ -68,6 +72,9 @@ const (
 var variables = map[Service]string{
 	Rabbit:        "SETTLE_RABBIT_URL",
 	Rabbit310:     "SETTLE_RABBIT_310_URL",
+	Rabbit313:     "SETTLE_RABBIT_313_URL",
+	Rabbit40:      "SETTLE_RABBIT_40_URL",
+	Rabbit42:      "SETTLE_RABBIT_42_URL",
 	RabbitFault:   "SETTLE_RABBIT_FAULT_URL",
 	RabbitCluster: "SETTLE_RABBIT_CLUSTER",
 	RabbitA:       "SETTLE_RABBIT_A_URL",
@@ -76,7 +83,9 @@ var variables = map[Service]string{
 	Postgres:      "SETTLE_POSTGRES_DSN",
 	Postgres15:    "SETTLE_POSTGRES15_DSN",
 	MySQL:         "SETTLE_MYSQL_DSN",
+	MySQL84:       "SETTLE_MYSQL_84_DSN",
 	MariaDB:       "SETTLE_MARIADB_DSN",
+	MariaDB118:    "SETTLE_MARIADB_118_DSN",
 	PostgresFault: "SETTLE_POSTGRES_FAULT_DSN",
 	MySQLFault:    "SETTLE_MYSQL_FAULT_DSN",
 	MariaDBFault:  "SETTLE_MARIADB_FAULT_DSN",
@@ -103,8 +112,12 @@ const required = "SETTLE_REQUIRE_SERVICES"
 // Required reports whether SETTLE_REQUIRE_SERVICES asks for the service: a test must then not be skipped for want of it.
 func Required(s Service) bool {
 	asked := os.Getenv(required)
-	return asked == "1" || slices.Contains(strings.Fields(asked), string(s))
+	return unavailable(s) == "" && (asked == "1" || slices.Contains(strings.Fields(asked), string(s)))
 }
+
+// unavailable returns the reason why scripts/services.sh cannot install an optional service on
+// this machine, or "" if it can.
+func unavailable(s Service) string { return os.Getenv(variables[s] + "_UNAVAILABLE") }
 
 // Wanted finds in the reason of a skipped test the service that was not there.
 func Wanted(reason string) (Service, bool) {
@@ -170,14 +183,6 @@ func PrometheusFiles(t testing.TB) string {
 // All reports whether this is `make test-all`.
 func All() bool { return os.Getenv("SETTLE_TEST_ALL") == "1" }
 
-// Patience is how long a test waits for what must happen: d, and longer in `make test-all`, which keeps the machine busy all the time.
-func Patience(d time.Duration) time.Duration {
-	if All() {
-		return 4 * d
-	}
-	return d
-}
-
 // TestAll skips a test that only `make test-all` runs: a long one, or one of a version or a pair that the gate leaves out.
 func TestAll(t testing.TB) {
 	t.Helper()
@@ -194,8 +199,10 @@ func lookup(t testing.TB, s Service, variable string) string {
 	switch {
 	case Required(s):
 		t.Fatalf("%s%s: %s is not set, and SETTLE_REQUIRE_SERVICES asks for it", missing, s, variable)
+	case unavailable(s) != "":
+		t.Skipf("%s%s: %s", missing, s, unavailable(s))
 	case os.Getenv(required) != "":
-		t.Skipf("%s%s: this run does without it; make test-all has it", missing, s)
+		t.Skipf("%s%s: not started for this run", missing, s)
 	default:
 		t.Skipf("%s%s: %s is not set; `make test` starts what it needs, `make services` leaves servers running and prints what to set", missing, s, variable)
 	}

@@ -60,6 +60,14 @@ func TestAMissingServiceSkipsOrFails(t *testing.T) {
 	}
 }
 
+func TestURL_SkipsAServiceThatCannotBeInstalled(t *testing.T) {
+	t.Setenv("SETTLE_REQUIRE_SERVICES", "mysql-84")
+	t.Setenv("SETTLE_MYSQL_84_DSN", "")
+	t.Setenv("SETTLE_MYSQL_84_DSN_UNAVAILABLE", "micromamba is not installed")
+	assert.Equal(t, "skipped: no service mysql-84: micromamba is not installed", ended(t, func(t testing.TB) { URL(t, MySQL84) }))
+	assert.False(t, Required(MySQL84))
+}
+
 func TestAVariableIsTheAddress(t *testing.T) {
 	t.Setenv("SETTLE_RABBIT_CLUSTER", "amqp://a,amqp://b,amqp://c")
 	t.Setenv("SETTLE_PULSAR_30_ADMIN_URL", "http://admin")

@@ -1,13 +1,15 @@
-# A MySQL or MariaDB server from a chroot. The service's file sets: suite, port, package, server (the program), and
-# make_files, which makes the files of a new server in /srv/database. What both servers take stands here.
+# A MySQL or MariaDB server. The service's file sets: suite and package (or conda), port, server and client (the
+# programs), options, and make_files, which initializes $srv/database.
 
-service_install() { chroot_packages "$suite" "$package"; }
+account=mysql
+
+service_install() { chroot_packages "$suite" "$package" eatmydata; }
 
 service_start() {
   running server && return 0
   free "$port"
   if [[ ! -e $home/made ]]; then
-    rm -rf "$home/database" && enter "$suite" install -d -o mysql -g mysql -m 700 /srv/database &&
+    rm -rf "$home/database" && enter "$suite" install -d -o "$account" -m 700 "$srv/database" &&
       make_files >"$home/make.log" 2>&1 && touch "$home/made" || die "$name: the files of a new server could not be made; see $home/make.log"
   fi
   cat >"$home/accounts.sql" <<'SQL'
@@ -16,12 +18,14 @@ GRANT ALL PRIVILEGES ON *.* TO 'settle'@'%' WITH GRANT OPTION;
 CREATE DATABASE IF NOT EXISTS settle;
 SQL
   # A server that starts deletes the temporary tables that it finds, also those of another.
-  enter "$suite" install -d -o mysql -g mysql -m 700 /srv/tmp
+  enter "$suite" install -d -o "$account" -m 700 "$srv/tmp"
+  local speed=()
+  ! fast || speed=(eatmydata)
   inside "$suite"
-  spawn server "${inside[@]}" "$server" --no-defaults --user=mysql --datadir=/srv/database --init-file=/srv/accounts.sql \
-    --bind-address=127.0.0.1 --port="$port" --socket=/srv/database/socket --pid-file=/srv/database/pid \
-    --character-set-server=utf8mb4 --max-connections=300 --tmpdir=/srv/tmp $options
-  wait_for 60 server answers_sql
+  spawn server "${inside[@]}" "${speed[@]}" "$server" --no-defaults --user="$account" --datadir="$srv/database" --init-file="$srv/accounts.sql" \
+    --bind-address=127.0.0.1 --port="$port" --socket="$srv/database/socket" --pid-file="$srv/database/pid" \
+    --character-set-server=utf8mb4 --max-connections=1000 --tmpdir="$srv/tmp" $options
+  wait_for 180 server answers_sql
 }
 
 answers_sql() { service_ctl -e 'SELECT 1'; }

@@ -3,7 +3,7 @@
 
 eval "behind_$(declare -f service_start)" # the same under another name
 
-service_install() { chroot_packages "$suite" postgresql pgbouncer; }
+service_install() { chroot_packages "$suite" postgresql pgbouncer eatmydata; }
 
 service_start() {
   running server pooler && return 0

@@ -1,16 +1,18 @@
 # A PostgreSQL server from a chroot. The service's file sets: suite, port.
 
-service_install() { chroot_packages "$suite" postgresql; }
+service_install() { chroot_packages "$suite" postgresql eatmydata; }
 
 service_start() {
   running server && return 0
   free "$port"
   as_postgres
   [[ -e $home/database/PG_VERSION ]] || make_database >"$home/initdb.log" 2>&1 || die "$name: initdb failed; see $home/initdb.log"
+  local speed=()
+  ! fast || speed=(eatmydata)
   inside "$suite"
-  spawn server "${inside[@]}" "${as_postgres[@]}" postgres -D /srv/database -p "$port" -c listen_addresses=127.0.0.1 \
-    -c unix_socket_directories=/srv/database -c max_connections=300 -c timezone=UTC
-  wait_for 60 server answers_sql postgres
+  spawn server "${inside[@]}" "${as_postgres[@]}" "${speed[@]}" postgres -D /srv/database -p "$port" -c listen_addresses=127.0.0.1 \
+    -c unix_socket_directories=/srv/database -c max_connections=600 -c timezone=UTC
+  wait_for 180 server answers_sql postgres
   answers_sql settle || enter "$suite" "${as_postgres[@]}" createdb -h 127.0.0.1 -p "$port" settle || die "$name: the database \"settle\" could not be made"
 }
 

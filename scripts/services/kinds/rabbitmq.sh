@@ -1,10 +1,12 @@
-# One RabbitMQ node from a chroot. The service's file sets: suite, port (it uses port+1 and port+2 too), and for a node
+# One RabbitMQ node. The service's file sets: suite or conda, port (it uses port+1 and port+2 too), and for a node
 # of a cluster also cluster, mapper and peers: the service it belongs to, the port of the mapper there, the members.
+# Optional: plugins (comma-separated) and advanced (the path of an advanced.config).
 # Each node, or cluster, has a port mapper (epmd) and a cookie of its own, so that it meets no other Erlang.
 
 node=${cluster:+$name}
 node=${node:-rabbit}@localhost
 mapper=${mapper:-$((port + 2))}
+account=rabbitmq
 patience=20 # seconds a node may take to stop in good order
 
 service_install() { chroot_packages "$suite" rabbitmq-server; }
@@ -15,16 +17,16 @@ service_start() {
   free "$port" "$((port + 1))"
   write_configuration
   inside "$suite" && as_rabbit
-  spawn node "${inside[@]}" sh -c 'chown -R rabbitmq: /srv/node && exec "$@"' sh "${as_rabbit[@]}" \
-    /usr/lib/rabbitmq/bin/rabbitmq-server
-  wait_for 60 node answers_amqp
+  enter "$suite" chown -R "$account:" "$srv/node"
+  spawn node "${inside[@]}" "${as_rabbit[@]}" rabbitmq-server
+  wait_for 180 node answers_amqp
 }
 
 start_mapper() {
   free "$mapper"
-  inside "$suite"
-  spawn epmd "${inside[@]}" setpriv --reuid=rabbitmq --regid=rabbitmq --init-groups epmd -port "$mapper" -address 127.0.0.1
-  wait_for 10 epmd connects "$mapper"
+  inside "$suite" && as_rabbit
+  spawn epmd "${inside[@]}" "${as_rabbit[@]}" epmd -port "$mapper" -address 127.0.0.1
+  wait_for 30 epmd connects "$mapper"
 }
 
 # as_rabbit puts into the array of that name what every program of the node runs with: its user, folder, names and
@@ -32,12 +34,15 @@ start_mapper() {
 # machine a rabbitmqctl that spins takes a minute.
 as_rabbit() {
   local loopback='-kernel inet_dist_use_interface {127,0,0,1}' still='+sbwt none +sbwtdcpu none +sbwtdio none'
-  as_rabbit=(setpriv --reuid=rabbitmq --regid=rabbitmq --init-groups env -i
-    PATH=/usr/lib/rabbitmq/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8 HOME=/srv/node/home
+  local user=(setpriv --reuid="$account" --regid="$account" --init-groups) programs=/usr/lib/rabbitmq/bin
+  [[ -z ${conda:-} ]] || user=() programs=$prefix/lib/rabbitmq/sbin:$prefix/bin
+  as_rabbit=("${user[@]}" env -i
+    PATH="$programs:/usr/sbin:/usr/bin:/sbin:/bin" LANG=C.UTF-8 HOME="$srv/node/home"
     RABBITMQ_NODENAME="$node" RABBITMQ_DIST_PORT="$((port + 1))" ERL_EPMD_PORT="$mapper" ERL_EPMD_ADDRESS=127.0.0.1
-    RABBITMQ_CONFIG_FILE=/srv/node/rabbitmq RABBITMQ_ENABLED_PLUGINS_FILE=/srv/node/enabled_plugins
-    RABBITMQ_CONF_ENV_FILE=/srv/node/none.conf RABBITMQ_MNESIA_BASE=/srv/node/data RABBITMQ_LOG_BASE=/srv/node/log
-    RABBITMQ_LOGS=- RABBITMQ_PID_FILE=/srv/node/pid RUNNING_UNDER_SYSTEMD=true # the server takes the place of its script
+    RABBITMQ_CONFIG_FILE="$srv/node/rabbitmq" RABBITMQ_ENABLED_PLUGINS_FILE="$srv/node/enabled_plugins"
+    RABBITMQ_ADVANCED_CONFIG_FILE="$srv/node/advanced.config"
+    RABBITMQ_CONF_ENV_FILE="$srv/node/none.conf" RABBITMQ_MNESIA_BASE="$srv/node/data" RABBITMQ_LOG_BASE="$srv/node/log"
+    RABBITMQ_LOGS=- RABBITMQ_PID_FILE="$srv/node/pid" RUNNING_UNDER_SYSTEMD=true # the server takes the place of its script
     RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="$loopback $still"
     RABBITMQ_CTL_ERL_ARGS="$loopback $still +S 1")
 }
@@ -52,7 +57,9 @@ write_configuration() {
     rm -f "$secret.$name"
   fi
   install -m 400 "$secret" "$home/node/home/.erlang.cookie"
-  echo '[].' >"$home/node/enabled_plugins"
+  echo "[${plugins:-}]." >"$home/node/enabled_plugins"
+  rm -f "$home/node/advanced.config"
+  [[ -z ${advanced:-} ]] || cp "$advanced" "$home/node/advanced.config"
   {
     echo "listeners.tcp.1 = 127.0.0.1:$port"
     if [[ -n ${cluster:-} ]]; then

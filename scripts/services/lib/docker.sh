@@ -40,8 +40,8 @@ service_ctl() {
   case $name in
   rabbit*) compose exec -T "${containers%% *}" rabbitmqctl "$@" ;;
   postgres*) compose exec -T "$name" psql -U settle -d settle -At "$@" ;;
-  mysql) compose exec -T -e MYSQL_PWD=settle "$name" mysql -u settle -D settle -sN "$@" ;;
-  mariadb) compose exec -T -e MYSQL_PWD=settle "$name" mariadb -u settle -D settle -sN "$@" ;;
+  mysql*) compose exec -T -e MYSQL_PWD=settle "$name" mysql -u settle -D settle -sN "$@" ;;
+  mariadb*) compose exec -T -e MYSQL_PWD=settle "$name" mariadb -u settle -D settle -sN "$@" ;;
   *) die "$name has no command of its own" ;;
   esac
 }
