@@ -32,6 +32,8 @@ type Delivery struct {
 	// Native is the source's own record of this delivery, which its Settle reads
 	// back and [Delivery.As] searches. It is for sources; handlers use As.
 	Native any
+	// ContentEncoding and ReplyTo are the values that the publisher set, or empty. See [Message].
+	ContentEncoding, ReplyTo string
 
 	work work
 }

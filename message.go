@@ -43,6 +43,11 @@ type Message struct {
 	ContentType string
 	// Unique keeps a second message with the same key out. Queue tables and the outbox have that; others refuse it.
 	Unique Unique
+	// ContentEncoding names the encoding that was applied to Body, such as "gzip". The publisher
+	// does not encode Body. [JSON] decodes gzip and deflate.
+	ContentEncoding string
+	// ReplyTo names the destination for a reply. settle only carries it to the consumer.
+	ReplyTo string
 }
 
 // Unique is a key that one message of a queue has at a time. Another that is published with it meanwhile is not taken,
@@ -71,10 +76,12 @@ const (
 // Headers that carry a field of a [Message] if the broker has none for it: properties on Pulsar, and entries of a queue table's Headers
 // column. A [Delivery] has what they say in its own field of that name, and not among its Headers.
 const (
-	HeaderCorrelationID = "x-settle-correlation-id"
-	HeaderType          = "x-settle-type"
-	HeaderContentType   = "x-settle-content-type"
-	HeaderExpires       = "x-settle-expires" // when Expires is over, in milliseconds since 1970; on RabbitMQ too
+	HeaderCorrelationID   = "x-settle-correlation-id"
+	HeaderType            = "x-settle-type"
+	HeaderContentType     = "x-settle-content-type"
+	HeaderContentEncoding = "x-settle-content-encoding"
+	HeaderReplyTo         = "x-settle-reply-to"
+	HeaderExpires         = "x-settle-expires" // when Expires is over, in milliseconds since 1970; on RabbitMQ too
 )
 
 // Publisher sends messages. Publish returns nil when every message is safe at
