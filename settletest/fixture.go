@@ -53,6 +53,16 @@ type Fixture struct {
 	// has started, or one of its goroutines. One that [time.AfterFunc] starts is not seen:
 	// run one fixture without Parallel.
 	Parallel bool
+
+	// Concurrency is how many rules run concurrently. Each rule has its own queue and mostly waits,
+	// so 4 to 8 shorten the suite considerably. Concurrent rules find leaked goroutines as with
+	// Parallel. New must be safe for concurrent use, and Sever, Refuse and Revoke must affect only
+	// their own queue. The default is 1.
+	Concurrency int
+
+	// Serial lists rules that run alone, after the others, when Concurrency is above 1. Use it for
+	// rules whose faults affect the whole broker.
+	Serial []Rule
 }
 
 // Spec is what one case needs of its queue.

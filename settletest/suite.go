@@ -2,7 +2,9 @@ package settletest
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -30,13 +32,35 @@ func run(t testing.TB, f Fixture, sub func(name string, fn func(testing.TB))) {
 		return
 	}
 	cases := cases()
-	for _, r := range Rules() {
+	runRule := func(f Fixture, r Rule) {
 		sub(string(r), func(t testing.TB) {
 			if reason, ok := f.Gaps[r]; ok {
 				t.Skipf("gap: %s: %s", r.Sentence(), reason)
 			}
 			try(t, f, r, cases[r])
 		})
+	}
+	// Subtests start from goroutines instead of calling t.Parallel, so that the limit does not
+	// depend on the -parallel flag and all of them have ended when Run returns.
+	concurrent := f
+	concurrent.Parallel = true
+	var running sync.WaitGroup
+	var serial []Rule
+	slots := make(chan struct{}, max(f.Concurrency, 1))
+	for _, r := range Rules() {
+		if f.Concurrency <= 1 || slices.Contains(f.Serial, r) {
+			serial = append(serial, r)
+			continue
+		}
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			runRule(concurrent, r)
+		})
+	}
+	running.Wait()
+	for _, r := range serial {
+		runRule(f, r)
 	}
 	t.Log(f.summary())
 }
