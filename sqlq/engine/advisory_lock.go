@@ -262,7 +262,7 @@ func (f *advisoryLock) heldByAnybody(ctx context.Context, pin *pinned) (locks []
 		}
 		return nil
 	}}
-	return locks, step.run(ctx, pin.conn)
+	return locks, Sequence(ctx, pin.conn, []Step{step})
 }
 
 // heldList returns those that this session has, and more, as a list.

@@ -6,6 +6,8 @@ import (
 	"database/sql/driver"
 	"errors"
 	"time"
+
+	"github.com/settlemq/settle/internal/sqlexec"
 )
 
 // SQL is a [DB] on a database/sql pool. The database refuses a ROLLBACK if no transaction is open, as SQLite does: so it is known
@@ -85,25 +87,8 @@ func (s *SQL) patiently(ctx context.Context, call func() error) error {
 	}
 }
 
-// SQLTx makes an [Execer] of a transaction of database/sql.
-func SQLTx(tx *sql.Tx) Execer {
-	if tx == nil {
-		return nil
-	}
-	return sqlTx{tx}
-}
-
-type sqlTx struct{ tx *sql.Tx }
-
-func (t sqlTx) Exec(ctx context.Context, query string, args ...any) (int64, error) {
-	return affected(t.tx.ExecContext(ctx, query, args...))
-}
-
-func (t sqlTx) Query(ctx context.Context, query string, args ...any) (Rows, error) {
-	return rowsOf(t.tx.QueryContext(ctx, query, args...))
-}
-
-func (t sqlTx) Batch(ctx context.Context, steps []Step) error { return Sequence(ctx, t, steps) }
+// SQLTx adapts a database/sql transaction. It returns nil if tx is nil.
+func SQLTx(tx *sql.Tx) Execer { return sqlexec.Tx(tx) }
 
 // sqlConn is a pinned connection. Its transactions are plain statements, so
 // that they are prepared as all others are.

@@ -4,52 +4,31 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/settlemq/settle/internal/sqlexec"
 )
 
-// Execer runs SQL: on a pool, on one connection, or in a transaction. It is all
-// that this package knows of a driver.
-type Execer interface {
-	// Exec runs a statement and returns how many rows it touched.
-	Exec(ctx context.Context, sql string, args ...any) (int64, error)
-	// Query runs a statement that returns rows; the caller closes them.
-	Query(ctx context.Context, sql string, args ...any) (Rows, error)
-	// Batch runs steps in their order, in as few round trips as the driver can,
-	// and ends at the first that fails, with a [*StepError] that tells which.
-	Batch(ctx context.Context, steps []Step) error
-}
+// Execer runs SQL on a pool, on one connection or in a transaction. It is the engine's whole view
+// of a driver, and has three methods:
+//
+//	// Exec runs a statement and returns the number of affected rows.
+//	Exec(ctx context.Context, sql string, args ...any) (int64, error)
+//	// Query runs a statement that returns rows. The caller closes them.
+//	Query(ctx context.Context, sql string, args ...any) (Rows, error)
+//	// Batch runs steps in order and stops at the first failure, with a *StepError.
+//	Batch(ctx context.Context, steps []Step) error
+type Execer = sqlexec.Execer
 
-// Step is one statement of several that go to the database together.
-type Step struct {
-	SQL  string
-	Args []any
-	// Rows reads what the statement returns, and need not close it. Nil: nothing.
-	Rows func(Rows) error
-	// Touched is told how many rows the statement touched. Nil: nobody asks.
-	Touched func(int64)
-	// Walk says that the statement looks for rows in the order of claims, so that an index
-	// must serve it, however few rows there seem to be.
-	Walk bool
-	// ByID says the same of one that looks for rows by their ids.
-	ByID bool
-}
+// Step is one statement of a batch. SQL and Args are the statement. The optional callbacks Rows
+// and Touched receive its result and its number of affected rows. Walk and ByID mark statements
+// that must use an index even on a small table: scans in claim order and lookups by id.
+type Step = sqlexec.Step
 
-// StepError says which of several steps failed.
-type StepError struct {
-	Index int
-	Err   error
-}
+// StepError reports that the step at Index failed with Err.
+type StepError = sqlexec.StepError
 
-func (e *StepError) Error() string { return e.Err.Error() }
-
-func (e *StepError) Unwrap() error { return e.Err }
-
-// Rows are the result of a Query, as *sql.Rows has them.
-type Rows interface {
-	Next() bool
-	Scan(dest ...any) error
-	Err() error
-	Close() error
-}
+// Rows is the result of a query, with the methods Next, Scan, Err and Close of *sql.Rows.
+type Rows = sqlexec.Rows
 
 // DB is a pool of connections. Its Batch is a transaction of its own; an error
 // that [Unsure] marked may come from a commit that took effect.
@@ -126,30 +105,9 @@ func unknown(err error) bool {
 	return errors.As(err, &u)
 }
 
-// Sequence runs steps one by one: the Batch of a driver that has no better way.
+// Sequence runs steps one by one. It implements Batch for drivers without pipelining.
 func Sequence(ctx context.Context, ex Execer, steps []Step) error {
-	for i := range steps {
-		if err := steps[i].run(ctx, ex); err != nil {
-			return &StepError{Index: i, Err: err}
-		}
-	}
-	return nil
-}
-
-func (s *Step) run(ctx context.Context, ex Execer) error {
-	if s.Rows == nil {
-		n, err := ex.Exec(ctx, s.SQL, s.Args...)
-		if err == nil && s.Touched != nil {
-			s.Touched(n)
-		}
-		return err
-	}
-	rows, err := ex.Query(ctx, s.SQL, s.Args...)
-	if err != nil {
-		return err
-	}
-	err = s.Rows(rows)
-	return errors.Join(err, rows.Err(), rows.Close())
+	return sqlexec.Sequence(ctx, ex, steps)
 }
 
 // CommitOr implements [Tx.CommitOr] by the other methods of a transaction.

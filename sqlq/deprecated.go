@@ -1,0 +1,17 @@
+package sqlq
+
+import (
+	"database/sql"
+
+	"github.com/settlemq/settle/internal/sqlexec"
+)
+
+// Execer runs SQL on a pool, on one connection or in a transaction.
+//
+// Deprecated: Use [github.com/settlemq/settle/sqlq/engine.Execer], which is the same type.
+type Execer = sqlexec.Execer
+
+// SQLTx adapts a database/sql transaction for PublishIn and the outbox.
+//
+// Deprecated: Use postgres.SQLTx, mysql.Tx or sqlite.Tx.
+func SQLTx(tx *sql.Tx) Execer { return sqlexec.Tx(tx) }
