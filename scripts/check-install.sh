@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Installs every published module the way a user does, outside the checkout: first from a local git URL, then from the
+# module zips that the go command built from it. It runs a consumer and the command each time. It checks HEAD, so commit
+# first. With a version argument it installs that tag instead of @latest.
+set -eu -o pipefail
+cd "$(dirname "$0")/.."
+source scripts/modules.sh
+query=${1:-latest}
+
+if [[ $(git rev-parse --is-shallow-repository 2>/dev/null) != false ]]; then
+  echo "SKIPPED: the install check needs the git history, because pins name earlier commits; run git fetch --unshallow"
+  exit
+fi
+
+# The repository that users see has HEAD as main, and no other branch. A pin that is not in its history cannot resolve.
+git init -q --bare -b main "$scratch/repository"
+git -C "$scratch/repository" fetch -q --no-tags "$PWD" HEAD:main
+# Without tags @latest is HEAD. Only the tags that are pinned or asked for are needed.
+for version in "$query" $(pins $(module_files) | cut -d ' ' -f 2 | sort -u); do
+  for tag in $(git tag -l "$version" "*/$version"); do git -C "$scratch/repository" fetch -q --no-tags "$PWD" tag "$tag"; done
+done
+[[ $query != latest || -z $(git -C "$scratch/repository" tag) ]] || query=main
+git clone -q "$scratch/repository" "$scratch/clone"
+cd "$scratch/clone"
+
+# step DESCRIPTION COMMAND... runs a command and shows its output only if it fails.
+step() {
+  "${@:2}" >"$scratch/log" 2>&1 && return
+  cat "$scratch/log" >&2
+  die "$1 failed${hint:+. $hint}"
+}
+
+echo "go list and go doc in a fresh clone"
+step "go list" go list -m all
+step "go list" go list work
+step "go doc" go doc ./rabbit
+step "go doc" go doc settle.Runtime
+git diff --exit-code || die "go list or go doc changed a fresh clone; run make tidy"
+
+# A module cache of its own keeps unpublished commits out of the developer's. Its path is fixed, so that the build cache
+# stays valid for the dependencies.
+cache=${SETTLE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/settle}/install
+mkdir -p "$cache"
+if command -v flock >/dev/null; then exec {lock}>"$cache/lock" && flock "$lock"; fi
+GOPROXY=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)
+export GOPROXY GOMODCACHE=$cache/modules GOBIN=$scratch/bin GOFLAGS="-modcacherw -buildvcs=false"
+hint="If a nested module needs newer code than its pin, merge that code to main and run make pin"
+
+forget() { rm -rf "$GOMODCACHE/${root%/*}" "$GOMODCACHE/cache/download/${root%/*}" "$GOMODCACHE/cache/vcs" "$GOBIN" "$scratch/users"; }
+
+install_all() {
+  local dir path user
+  for dir in $(published); do
+    path=$(module_path "$dir") user=$scratch/users/$(tr ./ _ <<<"$dir")
+    echo "  $path@$query"
+    if [[ $dir == ./cmd/settle ]]; then
+      step "go install $path" go -C "$scratch" install "$path@$query"
+      continue
+    fi
+    # Each module is installed alone: together with the root module, a stale pin would go unnoticed.
+    mkdir -p "$user"
+    step "go mod init" go -C "$user" mod init user
+    step "go get $path" go -C "$user" get $(go_packages "$dir" | sed "s/\$/@$query/")
+    step "building $path" go -C "$user" list -export $(go_packages "$dir")
+  done
+
+  user=$scratch/users/_
+  cp scripts/testdata/consumer/main.go "$user"
+  step "the consumer" go -C "$user" run . jobs.db
+  grep -qx 'handled hello' "$scratch/log" || die "the consumer did not handle its message: $(cat "$scratch/log")"
+  step "the command" "$GOBIN/settle" -url "sqlite:$user/jobs.db" -table jobs dead list jobs.dead
+  grep -q 'rejected by the install' "$scratch/log" || die "the command did not list the dead letter: $(cat "$scratch/log")"
+}
+
+# go_packages DIR prints the import path of each public package of the module in DIR.
+go_packages() {
+  git ls-files "$1/*.go" | grep -vE '_test\.go$|(^|/)(internal|testdata)/' | xargs -n 1 dirname | sort -u | while read -r package; do
+    module=$package
+    until [[ -e $module/go.mod ]]; do module=$(dirname "$module"); done
+    [[ ! $module -ef $1 ]] || echo "$root/$package" | sed 's#/\.$##'
+  done
+}
+
+echo "from a git URL"
+forget
+serve_from "$scratch/repository"
+install_all
+step "building cmd/settle without the workspace" go -C cmd/settle list -deps .
+
+echo "from module zips"
+mkdir -p "$scratch/zips/${root%/*}"
+cp -R "$GOMODCACHE/cache/download/$root" "$scratch/zips/$root"
+# Like a module proxy, answer queries with the version that was just resolved.
+for dir in $(published); do
+  path=$(module_path "$dir")
+  info=$scratch/zips/$path/@v/$(go -C "$scratch" list -m -f '{{.Version}}' "$path@$query").info
+  cp "$info" "$scratch/zips/$path/@latest" && cp "$info" "$scratch/zips/$path/@v/main.info"
+done
+forget
+GOPROXY=file://$scratch/zips,file://$GOMODCACHE/cache/download GONOPROXY=none GOVCS='*:off' GOSUMDB=off install_all
+forget
+echo "all modules install"
