@@ -126,7 +126,7 @@ func TestToAnotherPlace(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)
 	require.Len(t, r.Refusals, 1)
-	assert.ErrorContains(t, r.Refusals[0].Err, "say where it is to go")
+	assert.ErrorContains(t, r.Refusals[0].Err, "name a destination")
 	r, err = deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{To: "elsewhere"})
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)

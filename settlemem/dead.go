@@ -16,8 +16,10 @@ import (
 
 // This file shows the dead letters of a queue, and how much a queue has.
 
-// DeadLetters returns what lies in the queue of that name, for package deadletter. Name it as Options.DeadLetter does.
-func (q *Queue) DeadLetters(name string) deadletter.Queue { return deadLetters{q.broker.Queue(name)} }
+// DeadLetters implements [deadletter.Source]. The name is that of a queue, as in Options.DeadLetter.
+func (q *Queue) DeadLetters(name string) deadletter.Queue {
+	return deadletter.Guard(deadLetters{q.broker.Queue(name)}, name)
+}
 
 var (
 	_ deadletter.Source  = (*Queue)(nil)
@@ -33,7 +35,7 @@ func (d deadLetters) Name() string { return d.queue.Name() }
 func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	after, err := strconv.Atoi(cmp.Or(query.After, "0"))
 	if err != nil {
-		return fmt.Errorf("%s: letter %q: %w", d.Name(), query.After, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: dead letter %q: %w", d.Name(), query.After, deadletter.ErrNotFound)
 	}
 	shown := 0
 	for _, m := range d.queue.inOrder(query.Newest) {
@@ -75,7 +77,7 @@ func letter(m placed) *deadletter.Letter {
 // sendBack puts the letter's message into the queue it is to go to.
 func (d deadLetters) sendBack(m placed, l *deadletter.Letter) error {
 	if l.To == "" {
-		return errors.New("settlemem: the message does not say where it came from: say where it is to go")
+		return errors.New("settlemem: original queue unknown; name a destination")
 	}
 	to := d.queue.broker.Queue(l.To)
 	back := &message{Message: l.Message, published: m.published}
@@ -83,7 +85,7 @@ func (d deadLetters) sendBack(m placed, l *deadletter.Letter) error {
 		return err
 	}
 	if !d.queue.remove(m) {
-		return fmt.Errorf("%s: letter %q: %w", d.Name(), l.ID, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: dead letter %q: %w", d.Name(), l.ID, deadletter.ErrNotFound)
 	}
 	to.add(back, 0)
 	d.queue.leave()
@@ -131,7 +133,7 @@ func (q *Queue) leave() {
 	q.gone()
 }
 
-// Depth implements [settle.DepthSource]. It knows everything.
+// Depth implements [settle.DepthSource]. It reports every field except Unsettled.
 func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	if err := ctx.Err(); err != nil {
 		return settle.Depth{}, err
