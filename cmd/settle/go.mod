@@ -2,11 +2,6 @@ module github.com/settlemq/settle/cmd/settle
 
 go 1.26.0
 
-replace (
-	github.com/settlemq/settle => ../../
-	github.com/settlemq/settle/pulsar => ../../pulsar
-)
-
 require (
 	github.com/go-sql-driver/mysql v1.11.0
 	github.com/jedib0t/go-pretty/v6 v6.9.2
