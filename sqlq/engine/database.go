@@ -35,6 +35,10 @@ type Database struct {
 	// Shared returns what all who have this database open in this process share.
 	// It may ask the database which it is.
 	Shared func(ctx context.Context) (*Shared, error)
+	// OnError is called with the error of a failed transaction, including a publish in a caller's
+	// transaction. A driver package uses it to discard connections to a server that has become
+	// read-only. It may be nil and is called concurrently.
+	OnError func(error)
 
 	rounds  rounds
 	unheard atomic.Int64 // when a row was found that nobody had told of, in Unix nanoseconds
@@ -48,6 +52,13 @@ func (db *Database) Through(ctx context.Context, to settle.Place, msgs []settle.
 	return settle.PublishThrough(ctx, db.Middleware, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 		return publish(ctx, msgs)
 	})
+}
+
+// observe passes a non-nil error to OnError.
+func (db *Database) observe(err error) {
+	if err != nil && db.OnError != nil {
+		db.OnError(err)
+	}
 }
 
 // bound is [session.bound] for calls that belong to no session.

@@ -114,6 +114,7 @@ func (db *Database) repeat(ctx context.Context, work func() error) error {
 	}
 	for n := 1; ; n++ {
 		err := work()
+		db.observe(err)
 		if err == nil || n == most || unknown(err) || !db.Dialect.Again(err) {
 			return err
 		}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-
-	"github.com/settlemq/settle"
 )
 
 // This file inserts rows in a transaction of the caller's, which outlives that the database refuses one of them.
@@ -27,12 +25,13 @@ const longTexts = 2000
 // Within runs steps, which insert rows, in a transaction of the caller's and in as few round trips as there can be. With a savepoint it does all of them
 // or, after an error, none, and the transaction goes on as it was before. If an error costs more than the step that failed,
 // it says that the transaction is over, and [Database.Refuses] is false.
-func (db *Database) Within(ctx context.Context, tx Execer, steps []Step, f Fragility, savepoint bool) error {
+func (db *Database) Within(ctx context.Context, tx Execer, steps []Step, f Fragility, savepoint bool) (err error) {
+	defer func() { db.observe(err) }()
 	ctx = db.bound(ctx)
 	if savepoint || f == Fragile {
 		return db.behind(ctx, tx, steps)
 	}
-	err := tx.Batch(ctx, steps)
+	err = tx.Batch(ctx, steps)
 	var at *StepError
 	if err == nil || f == Sturdy && errors.As(err, &at) && at.Index == 0 {
 		return err
@@ -103,7 +102,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		if err == nil {
 			there = append(there, rows[i])
 		} else {
-			rows[i].fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, err)))
+			rows[i].fail(q.db.PublishError(fmt.Errorf("%s: publishing: %w", q.name, err)))
 		}
 	}
 	return there, nil

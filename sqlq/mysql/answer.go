@@ -35,6 +35,7 @@ const (
 	erUnknownDatabase       = 1049
 	erServerShutdown        = 1053
 	erNoColumn              = 1054
+	erUnknown               = 1105 // also Aurora during a zero-downtime patch
 	erTableFull             = 1114
 	erHostBlocked           = 1129
 	erHostDenied            = 1130
@@ -87,6 +88,9 @@ const (
 	erHoldTimeout           = 3781 // group replication has a new primary, which is not ready
 	erHoldKilled            = 3782
 	erHoldFailed            = 3783
+	erGroupSync             = 3796 // to 3798: group replication cannot provide the requested consistency
+	erGroupWaitBefore       = 3797
+	erGroupWaitCommit       = 3798
 	erGroupStops            = 3799
 	erCheckViolated         = 3819
 	erAccountBlocked        = 3955 // after so many failed logins
@@ -164,7 +168,8 @@ func answerOf(number uint16) engine.Answer {
 		erStatementTimeout, erNewAbortingConnection, erRecordChanged, erNoSavepoint, erNotPrepared, erCommitHook, erCommitUndone,
 		erLocksFull, erTableChanged, erTooManyTransactions, erOffline, erInactive, erGlobalMemory,
 		erCannotOpen, erCannotRead, erCannotWrite, erEngine, erDamagedFile, erNoNewThread, erNetRead, erNetReadTimeout, erNetWrite, erNetWriteTimeout, erTooManyPrepared,
-		erEngineReadOnly, erSchemaReadOnly, erEngineMemory, erNoMemory, erHoldTimeout, erHoldKilled, erHoldFailed, erGroupStops:
+		erEngineReadOnly, erSchemaReadOnly, erEngineMemory, erNoMemory, erHoldTimeout, erHoldKilled, erHoldFailed, erGroupStops,
+		erUnknown, erGroupSync, erGroupWaitBefore, erGroupWaitCommit:
 		return engine.Away
 	case erTooManyConns, erUserLimit, erUserConnections,
 		erAccessDenied, erNoPassword, erHostDenied, erHostBlocked, erPasswordExpired, erPasswordIsOld, erAccountLocked, erAccountIsLocked, erAccountBlocked, erUserIsBlocked,
@@ -175,6 +180,29 @@ func answerOf(number uint16) engine.Answer {
 		return engine.Away
 	}
 	return engine.Refused
+}
+
+// rowErrors are the errors about a value whose SQLSTATE does not say so.
+var rowErrors = []uint16{
+	1062, 1048, // duplicate key, NULL in a NOT NULL column
+	1118, erPacketTooLarge, 1301, // too large
+	1265, erNotText, erWrongValue, 1411, 1525, 1977, 3854, 3988, // cannot be converted
+	1643, 1644, // SIGNAL
+	3751, 3752, 3903, 3904, 3905, 3906, 3907, // does not fit a functional index
+	erCheckViolated, erMariaCheck,
+}
+
+// AboutRow implements [engine.RowErrors].
+func (dialect) AboutRow(err error) bool {
+	var e *mysqldriver.MySQLError
+	if !errors.As(err, &e) {
+		return errors.Is(err, mysqldriver.ErrPktTooLarge)
+	}
+	switch string(e.SQLState[:2]) {
+	case "22", "23", "44", "45": // data, constraints, WITH CHECK OPTION, user-defined
+		return true
+	}
+	return slices.Contains(rowErrors, e.Number)
 }
 
 // ofFiles reports whether the server could not do something with a file or had no memory, whatever the row: a full disk is told by many of

@@ -3,7 +3,6 @@ package mysql
 import (
 	"context"
 	"database/sql/driver"
-	"errors"
 	"io"
 	"time"
 )
@@ -45,7 +44,7 @@ func watched[T any](ctx context.Context, l *lentLink, run func(context.Context) 
 		defer close(killed)
 		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelPatience)
 		defer cancel()
-		err := l.killer.pool.killQuery(call, l.id)
+		err := l.killer.killQuery(call, l.facts)
 		select {
 		case <-ended:
 			return
@@ -95,11 +94,7 @@ func (l *lentLink) PrepareContext(ctx context.Context, query string) (driver.Stm
 		if err != nil {
 			return nil, err
 		}
-		full, ok := s.(nativeStmt)
-		if !ok {
-			return nil, errors.Join(errors.New("mysql: the driver's statement does not do what this package needs"), s.Close())
-		}
-		return &lentStmt{full, l}, nil
+		return &lentStmt{s.(nativeStmt), l}, nil
 	})
 }
 

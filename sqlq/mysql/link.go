@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql/driver"
 	"errors"
 	"fmt"
@@ -9,7 +10,7 @@ import (
 	"net"
 	"reflect"
 	"sync"
-	"time"
+	"sync/atomic"
 	"weak"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
@@ -22,10 +23,12 @@ type connector struct {
 	inner  driver.Connector
 	setUp  []string // run on each new connection
 	killer *killer  // of statements whose context ends; nil: those end with their connection
+
+	failover *failover
 }
 
-func newConnector(config *mysqldriver.Config, killer *killer, setUp ...string) (*connector, error) {
-	c := &connector{config: config, killer: killer, setUp: setUp}
+func newConnector(config *mysqldriver.Config, killer *killer, f *failover, setUp ...string) (*connector, error) {
+	c := &connector{config: config, killer: killer, failover: f, setUp: setUp}
 	if config.Net == "tcp" || config.Net == "unix" { // another is registered with the driver, which alone can dial it
 		config.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			var d net.Dialer
@@ -61,9 +64,9 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 	full, ok := conn.(native)
 	if !ok {
-		return nil, errors.Join(errors.New("mysql: the driver's connection does not do what this package needs"), conn.Close())
+		return nil, errors.Join(errors.New("mysql: unsupported driver: its connections lack a required interface"), conn.Close())
 	}
-	l := &link{native: full, wire: line.conn}
+	l := &link{native: full, wire: line.conn, failover: c.failover}
 	for _, text := range c.setUp {
 		if err == nil {
 			_, err = full.ExecContext(ctx, text, nil)
@@ -99,12 +102,16 @@ type link struct {
 	native
 	wire net.Conn // nil: of a network that is registered with the driver
 	facts
+
+	failover *failover
+	readOnly atomic.Bool
 }
 
 // facts are what the server says of a connection.
 type facts struct {
-	id   int64 // its name; 0: not known
-	most int64 // max_allowed_packet: the connection ends if more comes at once
+	id   int64  // its name; 0: not known
+	most int64  // max_allowed_packet: the connection ends if more comes at once
+	lock string // the named lock that identifies the session to a killer; empty: it has none
 }
 
 // Close implements driver.Conn. A connection that cannot say goodbye is closed all the same.
@@ -113,19 +120,89 @@ func (l *link) Close() error {
 	return nil
 }
 
-func factsOf(ctx context.Context, c driver.QueryerContext) (facts, error) {
-	rows, err := c.QueryContext(ctx, "SELECT CAST(CONNECTION_ID() AS SIGNED), CAST(@@max_allowed_packet AS SIGNED)", nil)
-	if err != nil {
-		return facts{}, err
+// observe returns err, and retires the connection if err says that it is read-only. All statements
+// pass through it, including the application's own.
+func (l *link) observe(err error) error {
+	if isReadOnly(err) {
+		l.readOnly.Store(true)
+		l.failover.observe(err)
 	}
-	var values [2]driver.Value
+	return err
+}
+
+// IsValid implements driver.Validator.
+func (l *link) IsValid() bool { return !l.readOnly.Load() && l.native.IsValid() }
+
+// ExecContext implements driver.ExecerContext.
+func (l *link) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+	result, err := l.native.ExecContext(ctx, query, args)
+	return result, l.observe(err)
+}
+
+// QueryContext implements driver.QueryerContext.
+func (l *link) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+	rows, err := l.native.QueryContext(ctx, query, args)
+	return rows, l.observe(err)
+}
+
+// PrepareContext implements driver.ConnPrepareContext.
+func (l *link) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
+	s, err := l.native.PrepareContext(ctx, query)
+	if err != nil {
+		return nil, l.observe(err)
+	}
+	full, ok := s.(nativeStmt)
+	if !ok {
+		return nil, errors.Join(errors.New("mysql: unsupported driver: its statements lack a required interface"), s.Close())
+	}
+	return &linkStmt{full, l}, nil
+}
+
+// linkStmt is a prepared statement of a link.
+type linkStmt struct {
+	nativeStmt
+	of *link
+}
+
+// ExecContext implements driver.StmtExecContext.
+func (s *linkStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
+	result, err := s.nativeStmt.ExecContext(ctx, args)
+	return result, s.of.observe(err)
+}
+
+// QueryContext implements driver.StmtQueryContext.
+func (s *linkStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
+	rows, err := s.nativeStmt.QueryContext(ctx, args)
+	return rows, s.of.observe(err)
+}
+
+// factsOf reads the facts of a session and takes its named lock. A server that has no named locks,
+// such as a Galera node, gets a session without one.
+func factsOf(ctx context.Context, c driver.QueryerContext) (facts, error) {
+	lock := "settle:session:" + rand.Text()
+	f, locked, err := queryFacts(ctx, c, "GET_LOCK('"+lock+"', 0)")
+	if number(err) != 0 {
+		f, locked, err = queryFacts(ctx, c, "0")
+	}
+	if locked {
+		f.lock = lock
+	}
+	return f, err
+}
+
+func queryFacts(ctx context.Context, c driver.QueryerContext, lock string) (f facts, locked bool, err error) {
+	rows, err := c.QueryContext(ctx, "SELECT CAST(CONNECTION_ID() AS SIGNED), CAST(@@max_allowed_packet AS SIGNED), "+lock, nil)
+	if err != nil {
+		return f, false, err
+	}
+	var values [3]driver.Value
 	err = rows.Next(values[:])
 	if errors.Is(err, io.EOF) {
-		err = errors.New("the server does not tell the connection's id")
+		err = errors.New("the server returned no connection id")
 	}
-	id, _ := values[0].(int64)
-	most, _ := values[1].(int64)
-	return facts{id, most}, errors.Join(err, rows.Close())
+	f.id, _ = values[0].(int64)
+	f.most, _ = values[1].(int64)
+	return f, values[2] == int64(1), errors.Join(err, rows.Close())
 }
 
 // connFacts are those of connections of a pool of the caller's. Each is asked once, so that what it does can be ended.
@@ -162,45 +239,4 @@ func (o *connFacts) of(ctx context.Context, dc any) facts {
 	}
 	o.known[key] = all
 	return all
-}
-
-// killer has the server end connections that cannot be asked to, because a
-// statement runs on them: closing the socket would not end the statement, nor free its locks.
-type killer struct {
-	pool    *pool
-	running sync.WaitGroup
-}
-
-const (
-	killPatience = 5 * time.Second
-	endPatience  = time.Second
-)
-
-// end is kill, and waits until the connection is gone.
-func (k *killer) end(id int64) {
-	ctx, cancel := context.WithTimeout(context.Background(), endPatience)
-	defer cancel()
-	if k.pool.kill(ctx, id) != nil {
-		return
-	}
-	for {
-		var left int
-		err := k.pool.db.QueryRowContext(ctx, fmt.Sprintf("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID = %d", id)).Scan(&left)
-		if err != nil || left == 0 {
-			return
-		}
-		select {
-		case <-time.After(2 * time.Millisecond):
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-func (k *killer) kill(id int64) {
-	k.running.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), killPatience)
-		defer cancel()
-		_ = k.pool.kill(ctx, id) // without it the server finds out by itself, later
-	})
 }

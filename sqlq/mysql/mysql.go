@@ -83,6 +83,9 @@ type DB struct {
 	tx     engine.Database // for handlers with transactions
 	killer killer
 	shared *engine.Shared
+
+	failover   failover
+	overridden []string // warnings about DSN settings that Open replaced
 }
 
 // Open makes ready the database that a DSN of the driver leads to. It does no I/O: what is wrong
@@ -93,9 +96,9 @@ func Open(dsn string, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	config, err := mysqldriver.ParseDSN(dsn)
+	config, overridden, err := parseDSN(dsn)
 	if err != nil {
-		return nil, &settle.ConfigError{Source: "mysql", Setting: "dsn", Reason: "it cannot be read", Fix: "write it like user:password@tcp(host:3306)/database", Err: err}
+		return nil, err
 	}
 	if config.Timeout == 0 {
 		config.Timeout = dialPatience
@@ -105,7 +108,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	if config.MaxAllowedPacket == mysqldriver.NewConfig().MaxAllowedPacket {
 		config.MaxAllowedPacket = 0 // each connection asks the server, which closes those that send it more
 	}
-	d := &DB{}
+	d := &DB{overridden: overridden}
 	zone := ""
 	if config.Params["time_zone"] == "" {
 		zone = ", time_zone = '+00:00'"
@@ -113,6 +116,9 @@ func Open(dsn string, o Options) (*DB, error) {
 	own := config.Clone()
 	own.MultiStatements, own.InterpolateParams = true, true
 	own.RejectReadOnly = false // it would have each call try one connection after the other; we see to it ourselves
+	if err := own.Apply(mysqldriver.TinyInt1IsBool(false)); err != nil {
+		return nil, err
+	}
 	if own.ReadTimeout > 0 {
 		own.ReadTimeout = max(own.ReadTimeout, minRead)
 	}
@@ -132,15 +138,16 @@ func Open(dsn string, o Options) (*DB, error) {
 
 // open makes one pool. A killer ends statements whose context ends.
 func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...string) (*sql.DB, error) {
-	c, err := newConnector(config, k, setUp...)
+	c, err := newConnector(config, k, &d.failover, setUp...)
 	if err != nil {
-		return nil, &settle.ConfigError{Source: "mysql", Setting: "dsn", Reason: "the driver does not take it", Fix: "correct it", Err: err}
+		return nil, &settle.ConfigError{Source: "mysql", Setting: "dsn", Reason: "the driver rejects the DSN", Fix: "correct that setting", Err: err}
 	}
 	p := sql.OpenDB(c)
 	p.SetMaxOpenConns(o.MaxConns)
 	p.SetMaxIdleConns(o.MaxConns)
 	p.SetConnMaxLifetime(connLife)
 	d.owned = append(d.owned, p)
+	d.failover.watch(p)
 	return p, nil
 }
 
@@ -163,6 +170,8 @@ func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	d := &DB{pool: pool}
 	d.setUp(o, pool, false, "")
 	d.tx.Room = d.db.Room // it is one pool
+	d.db.Lent = true
+	d.failover.watch(pool)
 	return d, nil
 }
 
@@ -187,11 +196,12 @@ func (o Options) check() (Options, error) {
 func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	d.shared = &engine.Shared{}
 	own := &pool{db: claims, multi: multi, killer: &d.killer}
-	d.killer.pool = own
+	d.killer.pool = claims
 	lent := &pool{db: d.pool, shared: true, killer: &d.killer}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
 		at.Dialect, at.DB, at.Durable, at.Poll, at.Middleware = dialect{database: database}, p, p, o.Poll, o.Middleware
-		at.Home = database
+		at.Home, at.OnError = database, d.failover.observe
+		p.failover, p.wrapped, p.overridden = &d.failover, !multi, d.overridden
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
 		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }
 	}
@@ -214,6 +224,7 @@ func (d *DB) HandlerRoom() *engine.Room { return d.tx.Room }
 
 // Close closes the database. It leaves one that was wrapped open.
 func (d *DB) Close() error {
+	d.failover.close()
 	d.killer.running.Wait()
 	var errs []error
 	for _, p := range d.owned {

@@ -25,6 +25,10 @@ type pool struct {
 	shared bool // the transactions of its connections go to handlers
 	killer *killer
 	theirs connFacts // of connections that are not ours
+
+	failover   *failover
+	wrapped    bool     // db is the caller's
+	overridden []string // warnings about DSN settings that Open replaced
 }
 
 const (
@@ -41,7 +45,9 @@ type querier interface {
 }
 
 func (p *pool) Exec(ctx context.Context, text string, args ...any) (int64, error) {
-	return exec(ctx, p.db, p.multi, text, args)
+	n, err := exec(ctx, p.db, p.multi, text, args)
+	p.failover.observe(err)
+	return n, err
 }
 
 func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
@@ -68,16 +74,6 @@ func (p *pool) Conn(ctx context.Context) (engine.Conn, error) { return p.take(ct
 func (p *pool) take(ctx context.Context) (*conn, error) {
 	c := &conn{of: p, multi: p.multi}
 	return c, c.connect(ctx)
-}
-
-func (p *pool) kill(ctx context.Context, id int64) error {
-	_, err := p.db.ExecContext(ctx, fmt.Sprintf("KILL %d", id))
-	return err
-}
-
-func (p *pool) killQuery(ctx context.Context, id int64) error {
-	_, err := p.db.ExecContext(ctx, fmt.Sprintf("KILL QUERY %d", id))
-	return err
 }
 
 // conn implements engine.Conn.
@@ -154,14 +150,18 @@ func (m measured) QueryContext(ctx context.Context, text string, args ...any) (*
 	return m.to.QueryContext(ctx, text, args...)
 }
 
-// maxStale bounds how many connections that have ended meanwhile a call finds in the pool.
-const maxStale = 100
+// retire keeps a read-only connection out of the pool: the primary may be elsewhere by now.
+func (c *conn) retire() {
+	c.stale.Store(true)
+	c.of.failover.reset()
+}
 
 // call does something on the connection. One that has ended while it lay in the pool, which
 // shows before anything is sent, is replaced by another; not so if a part was done already.
 func (c *conn) call(ctx context.Context, do func() error) error {
 	c.busy.Add(1)
 	defer c.busy.Add(-1)
+	maxStale := 0 // how many more connections may have ended in the pool
 	for stale := 0; ; stale++ {
 		err := do()
 		if err == nil {
@@ -171,9 +171,8 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 		var refused *mysqldriver.MySQLError
 		if errors.As(err, &refused) {
 			c.used = true
-			switch refused.Number {
-			case erReadOnly, erReadOnlyMode, erReadOnlyTx: // the primary may be elsewhere by now
-				c.stale.Store(true)
+			if isReadOnly(err) {
+				c.retire()
 			}
 			return err
 		}
@@ -182,10 +181,13 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 		}
 		var at *engine.StepError
 		begun := errors.As(err, &at) && at.Index > 0
+		if stale == 0 { // with rejectReadOnly, new connections to a read-only server fail the same way
+			maxStale = c.of.db.Stats().OpenConnections + 1
+		}
 		if c.used || begun || stale == maxStale || !errors.Is(err, driver.ErrBadConn) {
 			c.bad.Store(true)
 			if ctx.Err() != nil && c.id != 0 { // the server would go on with the statement, and what comes next meet its locks
-				c.of.killer.end(c.id)
+				c.of.killer.end(c.facts)
 			}
 			return err
 		}
@@ -351,9 +353,7 @@ func (c *conn) Ping(ctx context.Context) error {
 
 // Cancel implements engine.Conn.
 func (c *conn) Cancel(ctx context.Context) {
-	if c.id != 0 {
-		_ = c.of.killer.pool.killQuery(ctx, c.id) // if that fails, the call's own context ends it later
-	}
+	_ = c.of.killer.killQuery(ctx, c.facts) // if that fails, the call's own context ends it later
 }
 
 // Kill implements engine.Conn.
@@ -366,7 +366,7 @@ func (c *conn) Kill() {
 // connection alone would leave it at work, with its locks.
 func (c *conn) sever() {
 	if c.id != 0 && (c.lent.Load() || c.busy.Load() > 0) {
-		c.of.killer.kill(c.id)
+		c.of.killer.kill(c.facts)
 	}
 	if c.link != nil && c.link.wire != nil {
 		_ = c.link.wire.Close()
@@ -378,7 +378,7 @@ func (c *conn) Close() error {
 		_ = t.Rollback(context.Background())
 	}
 	if c.bad.Load() || c.stale.Load() {
-		_ = c.c.Raw(func(any) error { return driver.ErrBadConn }) // has the pool drop it
+		discard(c.c)
 	}
 	if err := c.c.Close(); err != nil && !errors.Is(err, sql.ErrConnDone) && !c.bad.Load() && !c.stale.Load() {
 		return err

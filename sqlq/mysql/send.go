@@ -112,6 +112,16 @@ func (r *rows) Scan(dest ...any) error {
 	return nil
 }
 
+// Columns returns the column names without the table prefix that columnsWithAlias=true adds.
+func (r *rows) Columns() ([]string, error) {
+	prefixed, err := r.Rows.Columns()
+	names := make([]string, len(prefixed))
+	for i, name := range prefixed {
+		names[i] = name[strings.LastIndexByte(name, '.')+1:]
+	}
+	return names, err
+}
+
 func (r *rows) typeOf(i int) string {
 	if r.types == nil {
 		types, _ := r.ColumnTypes() // it fails on rows that are closed alone

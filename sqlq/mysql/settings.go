@@ -76,7 +76,7 @@ const utf8mb4 = "utf8mb4"
 const minRows = 100_000
 
 // settings refuses a server or a session that cannot keep what is promised.
-func (k *look) settings(context.Context) error {
+func (k *look) settings(ctx context.Context) error {
 	s := k.server
 	least, old := s.old()
 	limit := s["sql_select_limit"]
@@ -95,9 +95,15 @@ func (k *look) settings(context.Context) error {
 	case !s.on("autocommit"):
 		return k.refuse("autocommit", "it is off, so that statements outside of a transaction are never committed", "take autocommit=0 out of the DSN")
 	case s.on("transaction_read_only") || s.on("tx_read_only"):
+		if c, ok := k.c.(*conn); ok {
+			c.retire()
+		}
 		return k.refuse("transaction_read_only", "it is on, so that nothing can be claimed or settled", "take it back for this user")
 	case s.on("sql_safe_updates"):
 		return k.refuse("sql_safe_updates", "it is on, so that the server refuses claims and settlements of many rows", "set sql_safe_updates=0 in the DSN")
+	}
+	if err := k.poolSettings(ctx); err != nil {
+		return err
 	}
 	if s["sql_big_selects"] != "" && !s.on("sql_big_selects") {
 		k.note("sql_big_selects is off, so that claims are refused as soon as more rows wait than max_join_size says; set sql_big_selects=1 in the DSN")
@@ -113,6 +119,26 @@ func (k *look) settings(context.Context) error {
 		k.note("column %q keeps %d digits of a second, and without an Attempt column two claims of one row in that time cannot be told apart; use DATETIME(6)", c.Name, c.Digits)
 	}
 	return nil
+}
+
+// poolSettings warns about DSN settings that Open replaced, and about a wrapped pool that does not
+// recover from a failover.
+func (k *look) poolSettings(ctx context.Context) error {
+	c, ok := k.c.(*conn)
+	if !ok {
+		return nil
+	}
+	for _, warning := range c.of.overridden {
+		k.note("%s", warning)
+	}
+	if !c.of.wrapped || c.link != nil {
+		return nil
+	}
+	keeps, err := keepsReadOnly(ctx, c, k.l)
+	if keeps {
+		k.note("the wrapped pool keeps connections to a read-only server, so your own transactions can keep failing after a failover; add rejectReadOnly=true to its DSN")
+	}
+	return err
 }
 
 const (

@@ -124,6 +124,23 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 	return a, reason
 }
 
+// AboutRow implements [engine.RowErrors].
+func (dialect) AboutRow(err error) bool {
+	var e *pgconn.PgError
+	if !errors.As(err, &e) {
+		return false
+	}
+	switch (e.Code + "  ")[:2] {
+	case "22", "23", "27", "44", "54", "P0": // data, constraints, size limits, PL/pgSQL
+		return true
+	}
+	if _, raised := function(e); raised { // a trigger may ask for a retry by its choice of code
+		a, _ := answerOf(e.Code)
+		return a != engine.Away
+	}
+	return e.Routine == "ExecWithCheckOptions" // row-level security
+}
+
 // over reports whether the connection is over with this answer, or has not come about: no statement was refused.
 func over(e *pgconn.PgError) bool {
 	switch cmp.Or(e.SeverityUnlocalized, e.Severity) { // PgBouncer sends the second alone
@@ -155,7 +172,7 @@ func answerOf(code string) (a engine.Answer, ofRow bool) {
 	switch (code + "  ")[:2] {
 	case "08", "57": // the connection, or a server that starts or stops
 		return engine.Away, false
-	case "40", "53", "58":
+	case "40", "53", "58", "72", "F0", "XX":
 		return engine.Away, true
 	case "28", "3D", "3F":
 		return engine.SetUp, true

@@ -58,7 +58,7 @@ func HandleSQLTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sq
 
 // transactionalSQL makes the source and the handler that HandleSQLTx registers.
 func transactionalSQL(q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
-	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lending(pool{p: q.db.pool})}, nil, handler)
+	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lending(pool{p: q.db.pool, failover: q.db.failover})}, nil, handler)
 }
 
 // SQLHandlers is a [DB] for packages that are built on sqlq, such as inbox, whose handlers get a *sql.Tx by it.
@@ -71,7 +71,7 @@ func (d *DB) WithSQLTx() SQLHandlers { return SQLHandlers{d} }
 
 // HandlerTx is [DB.HandlerTx] with a transaction of database/sql.
 func (d SQLHandlers) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return engine.Lend[*sql.Tx](ctx, d.lending(pool{p: d.users}), isTxEnded, slices.Concat(durable, first)...)
+	return engine.Lend[*sql.Tx](ctx, d.lending(pool{p: d.users, failover: d.failover}), isTxEnded, slices.Concat(durable, first)...)
 }
 
 func isTxEnded(err error) bool { return errors.Is(err, errTxEnded) }

@@ -29,6 +29,7 @@ func (l *lending) Conn(ctx context.Context) (engine.Conn, error) {
 		return nil, err
 	}
 	std := c.(*stdlib.Conn)
+	l.failover.inspect(std.Conn())
 	return &conn{native: std.Conn(), lent: &lent{Conn: std, lender: l.lender}}, nil
 }
 

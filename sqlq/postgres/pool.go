@@ -42,20 +42,35 @@ type querier interface {
 
 // pool implements engine.DB.
 type pool struct {
-	p       *pgxpool.Pool
-	durable bool // commits of Batch wait for the disk
+	p        *pgxpool.Pool
+	durable  bool // commits of Batch wait for the disk
+	failover *failover
+}
+
+func (p *pool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
+	c, err := p.p.Acquire(ctx)
+	if err == nil {
+		p.failover.inspect(c.Conn())
+	}
+	return c, err
 }
 
 func (p *pool) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
-	return affected(p.p.Exec(ctx, sql, args...))
+	tag, err := p.p.Exec(ctx, sql, args...)
+	p.failover.observe(err)
+	return affected(tag, err)
 }
 
 func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
-	return rowsOf(p.p.Query(ctx, sql, args...))
+	found, err := p.p.Query(ctx, sql, args...)
+	if err == nil {
+		p.failover.inspect(found.Conn())
+	}
+	return rowsOf(found, err)
 }
 
 func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
-	c, err := p.p.Acquire(ctx)
+	c, err := p.acquire(ctx)
 	if err != nil {
 		return err
 	}
@@ -84,7 +99,7 @@ func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step)
 }
 
 func (p *pool) Conn(ctx context.Context) (engine.Conn, error) {
-	c, err := p.p.Acquire(ctx)
+	c, err := p.acquire(ctx)
 	if err != nil {
 		return nil, err
 	}

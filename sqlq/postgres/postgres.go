@@ -38,6 +38,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -75,6 +76,8 @@ const (
 	defaultMaxConns    = 16
 	defaultPoll        = 500 * time.Millisecond
 	defaultNotifyEvery = 10 * time.Millisecond
+	// defaultConnectTimeout keeps a host that has vanished from delaying the next host of the DSN.
+	defaultConnectTimeout = 10 * time.Second
 	// A query whose context ends is cancelled on the server; if that does not
 	// answer within this time the connection is given up.
 	cancelPatience = 2 * time.Second
@@ -89,6 +92,8 @@ type DB struct {
 	shared *engine.Shared
 	bell   *bell // nil without Notify
 	std    standard
+
+	failover *failover
 }
 
 // Open makes ready the database that a DSN leads to, as pgxpool.ParseConfig takes
@@ -99,16 +104,21 @@ func Open(dsn string, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	config, err := pgxpool.ParseConfig(dsn)
+	config, err := parseDSN(dsn)
 	if err != nil {
-		return nil, &settle.ConfigError{Source: "postgres", Setting: "dsn", Reason: "it cannot be read", Fix: "write it like postgres://user:password@host:5432/database", Err: err}
+		return nil, err
 	}
+	d := &DB{failover: new(failover)}
+	d.failover.hook(&config.ConnConfig.Config)
 	given, err := pgx.ParseConfig(dsn) // which leaves the pool's own settings where they are
 	switch {
 	case o.MaxConns > 0:
 		config.MaxConns = int32(o.MaxConns)
 	case err == nil && given.RuntimeParams["pool_max_conns"] == "":
 		config.MaxConns = max(defaultMaxConns, config.MaxConns)
+	}
+	if err == nil && given.ConnectTimeout == 0 && !strings.Contains(dsn, "connect_timeout") {
+		config.ConnConfig.ConnectTimeout = defaultConnectTimeout
 	}
 	if config.ConnConfig.RuntimeParams["application_name"] == "" {
 		config.ConnConfig.RuntimeParams["application_name"] = "settle"
@@ -136,7 +146,8 @@ func Open(dsn string, o Options) (*DB, error) {
 		users.Close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	d := &DB{pool: pool, users: users}
+	d.pool, d.users = pool, users
+	d.failover.watch(pool, users)
 	d.setUp(o)
 	d.room = roomOf(users)
 	return d, nil
@@ -158,7 +169,8 @@ func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &DB{pool: pool, users: pool}
+	d := &DB{pool: pool, users: pool, failover: new(failover)}
+	d.failover.watch(pool)
 	d.setUp(o)
 	d.db.Lent, d.room = true, d.db.Room
 	return d, nil
@@ -185,9 +197,12 @@ var durable = []engine.Step{{SQL: "SELECT set_config('synchronous_commit', 'on',
 func (d *DB) setUp(o Options) {
 	d.shared = &engine.Shared{}
 	d.db = engine.Database{
-		Dialect: dialect{}, DB: &pool{p: d.pool}, Durable: &pool{p: d.pool, durable: true}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
-		Room:   roomOf(d.pool),
-		Shared: func(context.Context) (*engine.Shared, error) { return d.shared, nil },
+		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
+		DB:      &pool{p: d.pool, failover: d.failover},
+		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
+		OnError: d.failover.observe,
+		Room:    roomOf(d.pool),
+		Shared:  func(context.Context) (*engine.Shared, error) { return d.shared, nil },
 	}
 	if o.Notify {
 		d.bell = newBell(d.pool, d.shared, o)
@@ -209,7 +224,7 @@ func (d *DB) Database() *engine.Database { return &d.db }
 // HandlerTx begins a transaction at READ COMMITTED for a handler of messages from elsewhere, on a connection of [DB.Pool], and runs
 // steps in it first. It is for packages that are built on sqlq, such as inbox. Its commit waits for the disk.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[pgx.Tx], error) {
-	return engine.Lend[pgx.Tx](ctx, &pool{p: d.users}, isTxEnded, slices.Concat(durable, first)...)
+	return engine.Lend[pgx.Tx](ctx, &pool{p: d.users, failover: d.failover}, isTxEnded, slices.Concat(durable, first)...)
 }
 
 // HandlerRoom is for the same packages: that of the pool that HandlerTx takes its connections from.

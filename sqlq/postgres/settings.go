@@ -20,6 +20,9 @@ func (k *look) settings(ctx context.Context) error {
 	var synchronous string
 	err := k.c.QueryRow(ctx, `SELECT current_setting('server_version_num')::int, pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool,
 		current_setting('synchronous_commit'), current_setting('fsync')::bool`).Scan(&version, &recovery, &refuses, &synchronous, &syncs)
+	if recovery || refuses {
+		end(k.c) // the next try needs a new session
+	}
 	switch {
 	case err != nil:
 		return err

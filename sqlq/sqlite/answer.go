@@ -27,7 +27,9 @@ const (
 	codeCantOpen   = 14
 	codeProtocol   = 15
 	codeSchema     = 17
+	codeTooBig     = 18
 	codeConstraint = 19
+	codeMismatch   = 20
 	codeAuth       = 23
 	codeNotADB     = 26
 
@@ -80,4 +82,14 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 		}
 	}
 	return engine.Refused, reason
+}
+
+// AboutRow implements [engine.RowErrors]. The generic code is what functions in constraints and
+// triggers fail with, for example on malformed JSON.
+func (dialect) AboutRow(err error) bool {
+	switch code(err) {
+	case codeError, codeTooBig, codeConstraint, codeMismatch:
+		return true
+	}
+	return false
 }

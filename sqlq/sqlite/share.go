@@ -33,7 +33,7 @@ func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 		return nil, err
 	}
 	if path == "" {
-		return nil, &settle.ConfigError{Source: "sqlite", Setting: "database", Reason: "it is in memory, where each connection may have a database of its own", Fix: "use a file in a temporary directory, or package settlemem in tests"}
+		return nil, &settle.ConfigError{Source: "sqlite", Setting: "database", Reason: inMemory, Fix: fixInMemory}
 	}
 	files.mu.Lock()
 	shared := files.byPath[path]

@@ -89,20 +89,13 @@ type DB struct {
 // does no I/O: what is wrong with the file is the error of the first call that needs it. Close
 // the result when everything that uses it has ended.
 func Open(path string, o Options) (*DB, error) {
+	if err := checkPath(path); err != nil {
+		return nil, err
+	}
 	source := fmt.Sprintf("sqlite: %q", path)
 	o, err := o.check(source)
 	if err != nil {
 		return nil, err
-	}
-	switch {
-	case strings.ContainsRune(path, 0):
-		return nil, &settle.ConfigError{Source: source, Setting: "path", Reason: "it holds a NUL byte, where SQLite would end it", Fix: "take it out"}
-	case path == "":
-		return nil, &settle.ConfigError{Source: "sqlite", Setting: "path", Reason: "it is empty", Fix: "name the database's file"}
-	case strings.HasPrefix(path, ":memory:"):
-		return nil, &settle.ConfigError{Source: source, Setting: "path", Reason: "in memory each connection has a database of its own", Fix: "use a file in a temporary directory, or package settlemem in tests"}
-	case strings.HasPrefix(path, "file:"):
-		return nil, &settle.ConfigError{Source: source, Setting: "path", Reason: "it is a URI, and this wants the path of a file", Fix: "pass the path alone, or open the database yourself and use Wrap"}
 	}
 	// The file stays the same one when the process changes its directory.
 	if path, err = filepath.Abs(path); err != nil {

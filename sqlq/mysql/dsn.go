@@ -1,0 +1,90 @@
+package mysql
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	mysqldriver "github.com/go-sql-driver/mysql"
+
+	"github.com/settlemq/settle"
+)
+
+// The errors in this file quote nothing of a DSN until its structure is known to be right. In a
+// malformed DSN any part may belong to the password.
+
+const fixForm = "use the form user:password@tcp(host:3306)/database?name=value"
+
+var (
+	urlScheme = regexp.MustCompile(`(?i)^[\s"']*((jdbc:)?(mysql[2x]?|mariadb|postgres(ql)?)(\+\w+)?://)`)
+	// address matches what stands between the password and the database name.
+	address = regexp.MustCompile(`(?s)^(|tcp|unix|[^:=;()\s]*\(.*\))$`)
+	// addressAfterAt matches an address that the driver would read as part of the database name or
+	// of a parameter.
+	addressAfterAt = regexp.MustCompile(`@[\w-]*\(`)
+	singleAt       = regexp.MustCompile(`(^|[^@])@([^@]|$)`)
+)
+
+// parseDSN parses a DSN of the driver. It rejects a DSN that the driver would misread or partly
+// ignore. overridden has a warning for each setting that Open replaces.
+func parseDSN(dsn string) (config *mysqldriver.Config, overridden []string, err error) {
+	params, err := checkStructure(dsn)
+	if err != nil {
+		return nil, nil, err
+	}
+	for param := range strings.SplitSeq(params, "&") {
+		name, value, hasValue := strings.Cut(param, "=")
+		switch lower := strings.ToLower(name); {
+		case param == "":
+		case lower == "user", lower == "password", lower == "pwd":
+			return nil, nil, dsnError("the user and password cannot be passed as parameters", fixForm)
+		case !hasValue:
+			return nil, nil, dsnError(fmt.Sprintf("parameter %q has no value, so the driver would ignore it", name), "write it as name=value")
+		case name == "strict": // the driver panics
+			return nil, nil, dsnError("the driver no longer has the strict parameter", "remove it")
+		case name == "clientFoundRows" && isOff(value):
+			overridden = append(overridden, "the DSN turns clientFoundRows off, but Open always turns it on; remove the parameter, or use Wrap")
+		case lower == "autocommit" && isOff(value):
+			overridden = append(overridden, "the DSN turns autocommit off, but Open always turns it on; remove the parameter")
+		}
+	}
+	if config, err = mysqldriver.ParseDSN(dsn); err != nil {
+		return nil, nil, &settle.ConfigError{Source: "mysql", Setting: "dsn", Reason: "the driver rejects the DSN", Fix: fixForm, Err: err}
+	}
+	return config, overridden, nil
+}
+
+// checkStructure splits a DSN as the driver does, and returns its parameters.
+func checkStructure(dsn string) (params string, err error) {
+	if m := urlScheme.FindStringSubmatch(dsn); m != nil {
+		return "", dsnError(fmt.Sprintf("the DSN starts with %s, but the driver does not take a URL", m[1]), "remove the prefix and "+fixForm)
+	}
+	if dsn == "" {
+		return "", nil
+	}
+	const noSlash = "the DSN has no slash between the address and the database name"
+	slash := strings.LastIndexByte(dsn, '/')
+	if slash < 0 {
+		return "", dsnError(noSlash, fixForm)
+	}
+	head, tail := dsn[:slash], dsn[slash+1:]
+	at := head[strings.LastIndexByte(head, '@')+1:]
+	switch explicit := strings.HasSuffix(at, ")"); {
+	case addressAfterAt.MatchString(tail), !explicit && singleAt.MatchString(tail): // the slash is in the password
+		return "", dsnError(noSlash, fixForm)
+	case strings.Contains(at, ")/") && strings.Contains(at, "?"):
+		return "", dsnError("a parameter value contains an unescaped slash", "write it as %2F, as in loc=Europe%2FBerlin")
+	case !address.MatchString(at):
+		return "", dsnError("the address is not written as tcp(host:port) or unix(path)", fixForm)
+	}
+	_, params, _ = strings.Cut(tail, "?")
+	return params, nil
+}
+
+func isOff(value string) bool {
+	return value == "0" || strings.EqualFold(value, "false") || strings.EqualFold(value, "off")
+}
+
+func dsnError(reason, fix string) error {
+	return &settle.ConfigError{Source: "mysql", Setting: "dsn", Reason: reason, Fix: fix}
+}
