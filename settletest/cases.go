@@ -41,6 +41,8 @@ func cases() map[Rule]func(*trial) {
 		RuleDrainOverstay:     caseDrainOverstay,
 		RulePause:             casePause,
 		RulePauseSever:        casePauseSever,
+		RuleRestarts:          caseRestarts,
+		RuleHandover:          caseHandover,
 		RuleRunOnce:           caseRunOnce,
 		RuleShutdownTwice:     caseShutdownTwice,
 		RuleSever:             workers(caseSever),

@@ -30,6 +30,16 @@ type Fixture struct {
 	// a [*settle.ConfigError]. Nil needs a gap at [RuleRefuse].
 	Refused func(t testing.TB) (settle.Source, settle.Options)
 
+	// Ordered opts in to [RuleHandover]. It has one function for each configuration that promises
+	// order across consumers, such as a single active consumer, keyed by a name for failure messages.
+	// Each function works like New and must set [Queue.Second]. All messages of the case have the same
+	// Key. If Ordered is empty, the rule is skipped.
+	Ordered map[string]func(t testing.TB, spec Spec) *Queue
+
+	// HandoverCounts declares that the broker counts an attempt for each prefetched message when an
+	// ordered queue changes its consumer. [RuleHandover] then checks order and overlap only.
+	HandoverCounts bool
+
 	// Gaps says what this broker cannot do: rule by rule, the reason. Such a
 	// rule is not run; each is listed in the output of the suite. A rule that
 	// does not exist, and a gap without a reason, fail.

@@ -69,6 +69,14 @@ type mutated struct {
 	mutant
 	*shared
 	registration settle.Registration
+	active       atomic.Bool // this session holds the token of shared.single
+}
+
+// resign lets the next session of a queue with a single active consumer receive.
+func (m *mutated) resign() {
+	if m.active.Swap(false) {
+		<-m.single
+	}
 }
 
 // shared is what a source and its sessions have together.
@@ -80,7 +88,8 @@ type shared struct {
 	after     context.Context // ends after that
 	sessions  atomic.Int32    // opened so far
 	unsettled atomic.Int64
-	once      atomic.Bool // for what goes wrong once
+	single    chan struct{} // the active session holds its token; nil: all sessions receive
+	once      atomic.Bool   // for what goes wrong once
 }
 
 func (m *mutated) Check(r settle.Registration) error {
@@ -115,6 +124,14 @@ func (m *mutated) Traits() settle.Traits {
 }
 
 func (m *mutated) Receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
+	if m.single != nil && !m.active.Load() {
+		select {
+		case m.single <- struct{}{}:
+			m.active.Store(true)
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
 	if m.receive != nil {
 		n, err = m.receive(m, ctx, buf)
 	} else {
@@ -160,6 +177,7 @@ func (m *mutated) Stop(ctx context.Context) error {
 }
 
 func (m *mutated) Close(ctx context.Context) error {
+	defer m.resign()
 	if m.close != nil {
 		return m.close(m, ctx)
 	}
@@ -191,7 +209,7 @@ func (b mutant) fixture(t testing.TB, deadline time.Duration) Fixture {
 		t.Cleanup(end)
 		return &mutated{Source: s.queue, mutant: b, shared: s}
 	}
-	return Fixture{
+	f := Fixture{
 		Deadline: deadline,
 		Delay:    50 * time.Millisecond,
 		New: func(t testing.TB, spec Spec) *Queue {
@@ -230,4 +248,10 @@ func (b mutant) fixture(t testing.TB, deadline time.Duration) Fixture {
 			return source(t), settle.Options{MaxAttempts: 3, DeadLetter: mutantQueue}
 		},
 	}
+	f.Ordered = map[string]func(testing.TB, Spec) *Queue{"single active consumer": func(t testing.TB, spec Spec) *Queue {
+		q := f.New(t, spec)
+		q.Source.(*mutated).single = make(chan struct{}, 1)
+		return q
+	}}
+	return f
 }

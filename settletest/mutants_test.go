@@ -144,6 +144,18 @@ var mutants = []struct {
 		},
 	}},
 	{RulePauseSever, "there is no second session", "after Resume", noSecondSession},
+	{RuleRestarts, "releases count", "and should be 1 time", countsReleases},
+	{RuleRestarts, "released messages are lost", "restart", losesReleases},
+	{RuleHandover, "Stop passes the queue on", "2 handlers ran concurrently", mutant{stop: func(m *mutated, ctx context.Context) error {
+		m.resign()
+		return m.Consumer.Stop(ctx)
+	}}},
+	{RuleHandover, "released messages go to the end", "handled in the order", mutant{verdict: func(m *mutated, s *settle.Settlement) {
+		if s.Verdict.Action == settle.ActionRelease {
+			s.Verdict.Action = settle.ActionAck
+			m.publish(mutantQueue, whole(s.Delivery))
+		}
+	}}},
 	{RuleShutdownTwice, "Close hangs", "Shutdown returned context deadline exceeded", hangsOnClose},
 	{RuleSever, "what is lost settles with nil", "the source settled a delivery that was lost", settlesStale},
 	{RuleSever, "a lost session is not told", "not every message was acknowledged after the session was lost", mutant{open: deaf.open, receive: deaf.receive, settled: settlesStale.settled}},

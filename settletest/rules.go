@@ -44,6 +44,8 @@ const (
 	RuleDrainOverstay     Rule = "drain-overstay"
 	RulePause             Rule = "pause"
 	RulePauseSever        Rule = "pause-sever"
+	RuleRestarts          Rule = "restarts"
+	RuleHandover          Rule = "handover"
 	RuleRunOnce           Rule = "run-once"
 	RuleShutdownTwice     Rule = "shutdown-twice"
 	RuleSever             Rule = "sever"
@@ -140,6 +142,8 @@ var rules = []struct {
 	{RuleDrainOverstay, "a handler that overstays the drain is told so by its context; its message comes again and Run returns a DrainError"},
 	{RulePause, "a pause lets finish what runs and gives the rest back, at no cost and to whoever consumes; at Resume work goes on, also beside a handler that still runs"},
 	{RulePauseSever, "a pause waits for the handlers of a lost session too, and lasts until Resume"},
+	{RuleRestarts, "25 graceful restarts under a backlog with MaxAttempts 1 lose no message, dead-letter none and spend no attempt"},
+	{RuleHandover, "on a queue that promises order, a consumer that stops or pauses hands over to the next in order, and their handlers never overlap"},
 	{RuleRunOnce, "Run returns ErrRunning when the runtime runs or has run"},
 	{RuleShutdownTwice, "Shutdown ends Run and may be called again"},
 	{RuleSever, "a delivery whose session or lease is lost settles with ErrSessionLost or ErrLeaseLost, and the message comes again"},
