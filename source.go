@@ -124,6 +124,10 @@ type Registration struct {
 	Timeout         time.Duration // of a handler; 0: none
 	MaxParked       int           // deliveries kept unsettled, beside Prefetch and holds, because the server refuses them
 
+	// Done is closed when the subscription has ended permanently. A pause or a reconnect does not close
+	// it. It is nil outside a [Runtime].
+	Done <-chan struct{}
+
 	// Logger is never nil.
 	Logger *slog.Logger
 	// Notify takes what the source has to tell. It does not block and may be

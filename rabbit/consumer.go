@@ -220,6 +220,7 @@ func (c *consumer) read(d *delivery) {
 	d.Published = native.Timestamp
 	d.Expires = c.policy.expires(native.Headers)
 	d.CorrelationID, d.Type, d.ContentType = native.CorrelationId, native.Type, native.ContentType
+	d.ContentEncoding, d.ReplyTo = native.ContentEncoding, native.ReplyTo
 	d.Native = d
 }
 

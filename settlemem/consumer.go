@@ -170,6 +170,7 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		d.message, d.session, d.of = m, c, d
 		d.ID, d.Key, d.Body, d.Headers = m.ID, m.Key, m.Body, m.Headers
 		d.CorrelationID, d.Type, d.ContentType = m.CorrelationID, m.Type, m.ContentType
+		d.ContentEncoding, d.ReplyTo = m.ContentEncoding, m.ReplyTo
 		d.Attempt, d.Published, d.Expires, d.Native = m.attempts, m.published, m.expires, d
 		d.insertBefore(&c.unsettled)
 		buf[n] = &d.Delivery

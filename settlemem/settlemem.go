@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
@@ -134,6 +135,9 @@ func (q *Queue) publish(ctx context.Context, _ settle.Place, msgs []settle.Messa
 // refuses returns why the queue does not take a message; nil if it does.
 func (q *Queue) refuses(m *settle.Message) error {
 	if err := lifetime.Check(m); err != nil {
+		return settle.Permanent(fmt.Errorf("%s: %w", q.Name(), err))
+	}
+	if err := headers.Check(m.Headers); err != nil {
 		return settle.Permanent(fmt.Errorf("%s: %w", q.Name(), err))
 	}
 	if fail := q.broker.FailPublish; fail != nil {

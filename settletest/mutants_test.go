@@ -144,7 +144,7 @@ var mutants = []struct {
 		},
 	}},
 	{RulePauseSever, "there is no second session", "after Resume", noSecondSession},
-	{RuleRestarts, "releases count", "and should be 1 time", countsReleases},
+	{RuleRestarts, "releases count", "no message was delivered after", countsReleases},
 	{RuleRestarts, "released messages are lost", "restart", losesReleases},
 	{RuleHandover, "Stop passes the queue on", "2 handlers ran concurrently", mutant{stop: func(m *mutated, ctx context.Context) error {
 		m.resign()
