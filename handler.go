@@ -2,7 +2,6 @@ package settle
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"sync"
@@ -31,7 +30,7 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 	}
 	h := func(ctx context.Context, d *Delivery) Outcome {
 		var v T
-		if err := json.Unmarshal(d.Body, &v); err != nil {
+		if err := unmarshalBody(d, &v); err != nil {
 			return DeadLetter(fmt.Errorf("settle: the body is not JSON for %T: %w", v, err))
 		}
 		return handle(ctx, v, d)
