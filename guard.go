@@ -21,7 +21,14 @@ func guard(call func(), onPanic func(*PanicError)) {
 			return
 		}
 		v := recover()
-		onPanic(&PanicError{Value: harmless(v), Stack: debug.Stack(), Goexit: v == nil})
+		p := &PanicError{Stack: debug.Stack(), Goexit: v == nil}
+		defer onPanic(p) // also if a method of v calls Goexit
+		if v != nil {
+			p.Value = fmt.Sprintf("a value of type %T whose methods panic or call runtime.Goexit", v)
+			if harmless(v) {
+				p.Value = v
+			}
+		}
 	}()
 	call()
 	returned = true
@@ -37,7 +44,7 @@ func probe(cause error, depth int) {
 		_ = cause.Error()
 	}
 	if depth > maxCauseDepth {
-		panic(fmt.Sprintf("settle: a cause of the type %T wraps more than %d errors", cause, maxCauseDepth))
+		panic(fmt.Sprintf("settle: a cause of type %T wraps more than %d errors", cause, maxCauseDepth))
 	}
 	if e, ok := cause.(interface{ Is(error) bool }); ok {
 		e.Is(ErrNoOutcome)
@@ -60,20 +67,15 @@ func probe(cause error, depth int) {
 	}
 }
 
-// harmless is what somebody panicked with; of an error whose own methods panic only the type, as
-// [PanicError.Unwrap] would have a settler ask it.
-func harmless(v any) (value any) {
-	err, ok := v.(error)
-	if !ok {
-		return v
+// harmless reports whether a settler or a logger can call the methods of a panic value.
+func harmless(v any) (ok bool) {
+	defer func() { _ = recover() }()
+	if err, isErr := v.(error); isErr {
+		probe(err, 0)
+	} else {
+		_ = fmt.Sprint(v)
 	}
-	defer func() {
-		if recover() != nil {
-			value = fmt.Sprintf("an error of the type %T, whose own methods panic", v)
-		}
-	}()
-	probe(err, 0)
-	return v
+	return true
 }
 
 // guardedObserver is the user's Observer. What panics in it is logged once a method, and
@@ -84,7 +86,7 @@ type guardedObserver struct {
 }
 
 func newGuardedObserver(o Observer, logger *slog.Logger) *guardedObserver {
-	return &guardedObserver{Observer: o, Watcher: panics.Watcher{Name: "the Observer", Logger: logger}}
+	return &guardedObserver{Observer: o, Watcher: panics.Watcher{Name: "Observer", Logger: logger}}
 }
 
 func (o *guardedObserver) Received(ctx context.Context, d *Delivery) context.Context {

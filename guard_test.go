@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"testing"
 	"testing/synctest"
 
@@ -105,7 +106,7 @@ func TestAnObserverThatPanicsChangesNothing(t *testing.T) {
 				synctest.Wait()
 				assert.Equal(t, []string{"a ack", "b ack", "c ack"}, actions(f.session(1).done()))
 				assert.NoError(t, r.stop())
-				assert.Equal(t, 1, lines.containing("the Observer panicked"))
+				assert.Equal(t, 1, lines.containing("callback panicked"))
 			})
 		})
 	}
@@ -139,4 +140,35 @@ func TestALogThatPanicsChangesNothing(t *testing.T) {
 		assert.Len(t, f.session(1).done(), 1)
 		assert.NoError(t, r.stop())
 	})
+}
+
+// Panic values whose methods end the goroutine.
+type (
+	errorExits  struct{}
+	stringExits struct{}
+)
+
+func (errorExits) Error() string   { runtime.Goexit(); return "" }
+func (stringExits) String() string { runtime.Goexit(); return "" }
+
+func TestPanic_ValueThatCallsGoexitIsOneCountedFailure(t *testing.T) {
+	for _, value := range []any{errorExits{}, stringExits{}} {
+		t.Run(fmt.Sprintf("%T", value), func(t *testing.T) {
+			calls := 0
+			handler := func(context.Context, *Delivery) Outcome {
+				if calls++; calls == 1 {
+					panic(value)
+				}
+				return Ack()
+			}
+			bubble(t, Traits{}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+				f.session(1).incoming <- deliveries("a", "b")
+				synctest.Wait()
+				done := f.session(1).done()
+				require.Equal(t, []string{"a retry", "b ack"}, actions(done))
+				assert.ErrorContains(t, done[0].Verdict.Cause, fmt.Sprintf("%T", value))
+				assert.NoError(t, r.stop())
+			})
+		})
+	}
 }
