@@ -482,3 +482,20 @@ func TestAStartThatFailsClearsTheOthers(t *testing.T) {
 		assert.Equal(t, 1, lines.containing("nothing is wrong with it"))
 	})
 }
+
+func TestLog_TruncatesLongValues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		long := strings.Repeat("é", 1<<20)
+		rt := &Runtime{Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+		source := newFake("queue", Traits{})
+		rt.Handle(source, func(context.Context, *Delivery) Outcome { return DeadLetter(errors.New(long)) }, Options{DeadLetter: "dead"})
+		go func() { assert.NoError(t, rt.Run(t.Context())) }()
+		synctest.Wait()
+		source.session(1).incoming <- deliveries(long)
+		synctest.Wait()
+		require.NoError(t, rt.Shutdown(t.Context()))
+		assert.Equal(t, 2, strings.Count(log.String(), "é... (2095152 more bytes)"), "the id and the cause")
+		assert.Less(t, log.Len(), 5000)
+	})
+}

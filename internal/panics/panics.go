@@ -35,7 +35,7 @@ func (w *Watcher) Caught(method string) {
 	if method != "" {
 		attrs = append(attrs, "method", method)
 	}
-	w.Logger.Error(w.Name+" panicked; all else goes on without it", attrs...)
+	w.Logger.Error("callback panicked", append(attrs, "callback", w.Name)...)
 }
 
 // Call returns what call returns, or its panic as an error: the same one each time. The name says whose it is.
@@ -60,7 +60,8 @@ func place() string {
 	}
 }
 
-// Logger returns l with a handler whose panics cost their lines.
+// Logger returns l with a handler that recovers from panics and truncates long values (see
+// MaxLogValue). Every logger that a user supplies goes through it.
 func Logger(l *slog.Logger) *slog.Logger {
 	if _, guarded := l.Handler().(logHandler); guarded {
 		return l
@@ -80,7 +81,7 @@ func (h logHandler) Enabled(ctx context.Context, level slog.Level) (enabled bool
 
 func (h logHandler) Handle(ctx context.Context, r slog.Record) (err error) {
 	defer h.caught(&err)
-	return h.Handler.Handle(ctx, r)
+	return h.Handler.Handle(ctx, truncated(r))
 }
 
 func (h logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
@@ -101,6 +102,6 @@ func (h logHandler) caught(err *error) {
 		*err = fmt.Errorf("settle: the handler of a Logger panicked: %v", v)
 	}
 	h.told.Do(func() {
-		fmt.Fprintf(os.Stderr, "settle: the handler of a Logger panicked, and its lines are lost: %v\n%s", v, debug.Stack())
+		fmt.Fprintf(os.Stderr, "settle: the handler of a Logger panicked, and its log records are lost: %v\n%s", v, debug.Stack())
 	})
 }
