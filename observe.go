@@ -90,4 +90,5 @@ type Notice struct {
 	Count    int       // of what the notice stands for; 0: this one
 	Delay    time.Duration
 	Err      error
+	Server   Server // set by the runtime
 }

@@ -17,6 +17,7 @@ type Subscription struct {
 	source  Source
 	name    string
 	place   Place
+	server  Server
 	isBatch bool // by HandleBatch
 	options Options
 	valve   valve
@@ -58,6 +59,9 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, logged: make(map[string]bool)}
 	if !isNil(source) {
 		sub.name, sub.place = source.Name(), source.Place() // once: they may be made at each call
+	}
+	if known, ok := source.(ServerSource); ok && !isNil(source) {
+		sub.server = known.Server()
 	}
 	sub.intake.init()
 	sub.comes(StateOpening, nil, nil)

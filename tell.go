@@ -163,7 +163,7 @@ var noticeLevels = map[NoticeKind]slog.Level{
 
 // notify tells the observer of n, and the log if loud says so.
 func (sub *Subscription) notify(n Notice, loud bool) {
-	n.Source, n.Place = sub.name, sub.place
+	n.Source, n.Place, n.Server = sub.name, sub.place, sub.server
 	if sub.observer != nil {
 		sub.observer.Noticed(n)
 	}
