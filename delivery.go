@@ -8,29 +8,27 @@ import (
 	"time"
 )
 
-// Delivery is one message as it was handed to this process once. A source
-// fills the exported fields before it hands the delivery over; nobody changes
-// them afterwards. Handlers may keep a Delivery after they return, and must not
-// write to it or to what Body and Headers hold.
+// Delivery is one delivery of a message to this process. The source sets the exported fields, and
+// they do not change afterwards. A handler may retain a Delivery, but must not modify it or the
+// contents of Body and Headers.
 type Delivery struct {
-	ID      string  // the message's identity as its publisher or table gave it; may be empty
+	ID      string  // the message id, or the row id in a queue table; may be empty
 	Key     string  // the ordering or routing key; may be empty
 	Body    []byte  // the payload
 	Headers Headers // nil when there are none
-	// Attempt is the number of this delivery: 1 for the first. 0 if the
-	// broker cannot tell (see the broker's page in docs/).
+	// Attempt is the attempt number, starting at 1. It is 0 if the backend cannot count attempts.
 	Attempt int
-	// Final says that a failure of this attempt dead-letters the message.
+	// Final reports whether this is the last attempt, so that a failure dead-letters the message.
 	Final bool
-	// Published is when the message was published or inserted, by the broker's
-	// clock; the zero time if the broker does not tell.
+	// Published is when the message was published or inserted, by the backend's clock. It is zero
+	// if the backend does not report it.
 	Published time.Time
-	// Expires is when the message expires, see [Message]; the zero time: never.
+	// Expires is when the message expires, or zero if it does not. See [Message].
 	Expires time.Time
-	// CorrelationID, Type and ContentType are what the publisher set, see [Message]; empty if it did not.
+	// CorrelationID, Type and ContentType are the values that the publisher set, or empty.
 	CorrelationID, Type, ContentType string
-	// Native is the source's own record of this delivery, which its Settle reads
-	// back and [Delivery.As] searches. It is for sources; handlers use As.
+	// Native is the source's own record of the delivery. Only sources use it; handlers call
+	// [Delivery.As].
 	Native any
 	// ContentEncoding and ReplyTo are the values that the publisher set, or empty. See [Message].
 	ContentEncoding, ReplyTo string
@@ -38,10 +36,9 @@ type Delivery struct {
 	work work
 }
 
-// As finds the broker's own form of the delivery: it sets *target and returns
-// true when the source has a value of that type, such as an amqp.Delivery or a
-// pulsar.Message. The package of each source says which types it offers.
-// target must be a non-nil pointer; As panics otherwise.
+// As retrieves the client library's form of the delivery, such as an amqp.Delivery or a
+// pulsar.Message. If the source has a value of the type that target points to, As stores it and
+// returns true. Each backend package lists its types. As panics unless target is a non-nil pointer.
 func (d *Delivery) As(target any) bool {
 	t := reflect.ValueOf(target)
 	if t.Kind() != reflect.Pointer || t.IsNil() {
@@ -58,9 +55,9 @@ func (d *Delivery) As(target any) bool {
 	return false
 }
 
-// Context returns the context of this delivery: what the observer returned for
-// it, or that of its handler. A batch handler uses it to reach each delivery's
-// trace. Outside a handler it returns a context that has ended.
+// Context returns the context that an observer created for this delivery, or else the handler's
+// context. A batch handler uses it to reach the trace of each delivery. Outside a handler, the
+// context is already cancelled.
 func (d *Delivery) Context() context.Context {
 	switch lead := d.work.lead.Load(); {
 	case d.work.ctx != nil:
@@ -74,7 +71,8 @@ func (d *Delivery) Context() context.Context {
 	}
 }
 
-// Place returns where the delivery came from; the zero Place for one that no Runtime has received.
+// Place returns the queue that the delivery came from. It is zero if no Runtime received the
+// delivery.
 func (d *Delivery) Place() Place {
 	if d.work.sess == nil {
 		return Place{}
@@ -82,12 +80,12 @@ func (d *Delivery) Place() Place {
 	return d.work.sess.sub.place
 }
 
-// Headers are the metadata of a message. Text values travel on every broker;
-// what else does stands in the broker's page. A nil Headers can be read.
+// Headers are the metadata of a message. String values work on every backend; each backend
+// documents the other types that it supports. A nil Headers can be read.
 type Headers map[string]any
 
-// Get returns the value of name as text: as it is if it is a string or bytes, formatted
-// if it is another type, and empty if it is absent or nil.
+// Get returns the named header as a string. It formats values that are not strings or bytes, and
+// returns "" if the header is absent or nil.
 func (h Headers) Get(name string) string {
 	switch v := h[name].(type) {
 	case nil:
@@ -101,7 +99,7 @@ func (h Headers) Get(name string) string {
 	}
 }
 
-// Clone returns a copy that shares no map with h; values are shared.
+// Clone returns a shallow copy of h.
 func (h Headers) Clone() Headers {
 	if h == nil {
 		return nil

@@ -7,38 +7,41 @@ import (
 	"time"
 )
 
-// Depth is how much a source has. A field is nil if the server does not tell, which is not the same as 0.
+// Depth is the backlog of a source. A field is nil if the server does not report it.
 type Depth struct {
 	Ready   *int           // messages that could be delivered now
-	Delayed *int           // that wait for their time
-	InWork  *int           // delivered to a consumer of any process, and not settled
-	Dead    *int           // at the dead letter; nil also without one
-	Age     *time.Duration // how long the message that is next has been due: since it was published, or since its delay was over; 0 if none is ready
+	Delayed *int           // messages that are not due yet
+	InWork  *int           // in-flight messages, in any process
+	Dead    *int           // dead letters; nil without a dead-letter queue
+	Age     *time.Duration // how long the next ready message has been due; 0 if there is none
 
-	// Unsettled is ready, delayed and in work together, if the server tells their sum alone; else nil.
+	// Unsettled is the sum of ready, delayed and in-flight messages. It is set only if the server
+	// does not report them separately.
 	Unsettled *int
 }
 
-// DepthSource is a [Source] that can say how much it has. The page of each broker says what it cannot tell.
+// DepthSource is a [Source] that can report its backlog.
 type DepthSource interface {
 	Source
-	// Depth asks the server, at a cost that does not grow with what waits there. deadLetter is Options.DeadLetter, or
-	// empty. It may be called at any time, also while no session is open, by several goroutines at once.
+	// Depth queries the server, at a cost that does not grow with the backlog. deadLetter is
+	// Options.DeadLetter and may be empty. Depth must be safe for concurrent use, with or without
+	// an open session.
 	Depth(ctx context.Context, deadLetter string) (Depth, error)
 }
 
-// Depth returns how much the source of the subscription has. It asks the server each time. The
-// error is [errors.ErrUnsupported] if the source cannot tell anything.
+// Depth queries the server for the backlog of the subscription's source. The error is
+// [errors.ErrUnsupported] if the source cannot report it.
 func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 	source, ok := sub.source.(DepthSource)
 	if !ok {
-		return Depth{}, fmt.Errorf("%s: it does not tell its depth: %w", sub.name, errors.ErrUnsupported)
+		return Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", sub.name, errors.ErrUnsupported)
 	}
 	return source.Depth(ctx, sub.options.DeadLetter)
 }
 
-// Source returns what Handle was given.
+// Source returns the source that was passed to Handle.
 func (sub *Subscription) Source() Source { return sub.source }
 
-// DeadLetter returns the Options.DeadLetter that Handle was given. Package deadletter shows what is there.
+// DeadLetter returns the name of the dead-letter queue from Options. Package deadletter lists its
+// messages.
 func (sub *Subscription) DeadLetter() string { return sub.options.DeadLetter }

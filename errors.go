@@ -7,81 +7,81 @@ import (
 )
 
 var (
-	// ErrNoOutcome is the cause of a retry whose handler returned the zero Outcome.
+	// ErrNoOutcome is the cause of a retry when the handler returned the zero Outcome.
 	ErrNoOutcome = errors.New("settle: the handler returned no outcome")
 
-	// ErrNoEvent is the cause of a retry whose handler returned an [Event] that the message's source does not
-	// have, or not with these arguments.
-	ErrNoEvent = errors.New("settle: the event cannot be made true")
+	// ErrNoEvent is the cause of a retry when the handler returned an [Event] that the source does
+	// not define, or invalid arguments for it.
+	ErrNoEvent = errors.New("settle: unknown event or invalid event arguments")
 
-	// ErrTooManyAttempts is the cause of a dead letter that was past its cap
-	// when it arrived, so that no handler saw it.
-	ErrTooManyAttempts = errors.New("settle: the message is past its maximum of attempts")
+	// ErrTooManyAttempts is the cause of a dead letter that arrived with an attempt number above
+	// MaxAttempts and did not reach the handler. Crashes during earlier attempts lead to this.
+	ErrTooManyAttempts = errors.New("settle: the message exceeded MaxAttempts")
 
-	// ErrExpired is the cause of a drop: the message's time was over before a handler began with it. See [Message].Expires.
+	// ErrExpired is the cause of a drop when the message expired before a handler started. See
+	// [Message].Expires.
 	ErrExpired = errors.New("settle: the message has expired")
 
-	// ErrDelayTooLong says that a wait was at or over the longest its place
-	// allows, so that the message was retried without it.
-	ErrDelayTooLong = errors.New("settle: the delay is longer than this place can wait")
+	// ErrDelayTooLong reports that a retry delay was not below the queue's maximum, so the message
+	// was retried without it.
+	ErrDelayTooLong = errors.New("settle: the retry delay exceeds the maximum for this queue")
 
-	// ErrNoDelay says that the place cannot wait at all, so that the message
-	// was retried at once.
-	ErrNoDelay = errors.New("settle: this place cannot wait")
+	// ErrNoDelay reports that the queue does not support delays, so the message was retried
+	// immediately.
+	ErrNoDelay = errors.New("settle: this queue does not support retry delays")
 
-	// ErrLeaseLost says that a delivery is no longer this consumer's: its lease
-	// or lock ended or was taken over. Nothing was settled.
-	ErrLeaseLost = errors.New("settle: the lease of this delivery is lost")
+	// ErrLeaseLost reports that the delivery's lease (visibility timeout) or lock expired or was
+	// taken by another consumer. The delivery was not settled.
+	ErrLeaseLost = errors.New("settle: lease lost")
 
-	// ErrSessionLost says that the session a delivery came from is gone. Nothing
-	// was settled; the broker delivers the message again.
-	ErrSessionLost = errors.New("settle: the session of this delivery is lost")
+	// ErrSessionLost reports that the session of a delivery has ended. The delivery was not
+	// settled, and the broker redelivers the message.
+	ErrSessionLost = errors.New("settle: session lost")
 
-	// ErrCancelled says that somebody has cancelled a message while it was in work. It is the cause of its handler's
-	// context, and that of the drop by which the message has ended, whatever its handler said.
+	// ErrCancelled reports that a message was cancelled while in flight. It is the cause of the
+	// handler's context and of the resulting drop.
 	ErrCancelled = errors.New("settle: the message was cancelled")
 
-	// ErrDraining is the cause of a handler's context that ended because the
-	// runtime's DrainTimeout passed.
+	// ErrDraining is the cause of a handler's context when Runtime.DrainTimeout has passed.
 	ErrDraining = errors.New("settle: the drain deadline passed")
 
-	// ErrTimeout is the cause of a handler's context that ended because
-	// Options.Timeout passed. ctx.Err() is context.DeadlineExceeded.
-	ErrTimeout = errors.New("settle: the handler's timeout passed")
+	// ErrTimeout is the cause of a handler's context when Options.Timeout has passed. ctx.Err() is
+	// then context.DeadlineExceeded.
+	ErrTimeout = errors.New("settle: the handler timed out")
 
-	// ErrUnroutable says that a message reached no queue. It is permanent.
+	// ErrUnroutable reports that a published message reached no queue. It is permanent.
 	ErrUnroutable = errors.New("settle: the message could not be routed")
 
-	// ErrBlocked says that the broker takes no messages now (an alarm, a full
-	// disk) and the caller's deadline passed meanwhile.
+	// ErrBlocked reports that the caller's deadline passed while the broker was blocking
+	// publishers, for example during a memory or disk alarm.
 	ErrBlocked = errors.New("settle: the broker is blocked")
 
-	// ErrUnconfirmed says that a message is not known to have arrived, for no fault of its
-	// own: what was sent beside it was refused, or the answer was lost. It may be sent again,
-	// at the risk of a duplicate.
-	ErrUnconfirmed = errors.New("settle: the message is not known to have arrived")
+	// ErrUnconfirmed reports that a message may not have arrived, because its confirmation was lost
+	// or another message sent with it was rejected. Publishing it again is safe but may cause a
+	// duplicate.
+	ErrUnconfirmed = errors.New("settle: the message was not confirmed")
 
-	// ErrDuplicate says that a message was not taken because one with its Unique key is
-	// there: only who sets [Unique].Tell gets it. It may pass: the key is free again some time. A message without a key gets it, as a
-	// permanent error, from a queue table whose ids are text and that has its ID.
-	ErrDuplicate = errors.New("settle: a message with this unique key is there already")
+	// ErrDuplicate reports that a message was not enqueued because another message holds its Unique
+	// key. It is returned only if [Unique].Tell is set, and it is temporary. A queue table with
+	// text ids also returns it, as a permanent error, for an ID that already exists.
+	ErrDuplicate = errors.New("settle: a message with this unique key already exists")
 
-	// ErrRunning says that Run was called on a runtime that runs or has run.
-	ErrRunning = errors.New("settle: the runtime runs already or has run")
+	// ErrRunning is returned by a second call of Run.
+	ErrRunning = errors.New("settle: Run was already called")
 )
 
-// ConfigError says that a setting cannot be kept, or that the server's answer would be
-// the same for every message: a missing right, table, queue or column. At Run's start it
-// is final, unless MayPass is set. Once a session of the registration was open it never
-// is: the runtime opens again, with growing pauses.
+// ConfigError reports an invalid setting, or a server error that affects every message, such as a
+// missing privilege, table, queue or column. At start, Run returns it immediately unless MayPass is
+// set. After a subscription has opened once, the runtime keeps reopening it with exponential
+// backoff instead.
 type ConfigError struct {
-	Source  string // the source or thing that was configured, such as `sqlq: table "jobs"`
+	Source  string // the configured object, such as `sqlq: table "jobs"`
 	Setting string // the setting at fault, such as "MaxAttempts"
-	Reason  string // why it cannot be kept
-	Fix     string // what to do about it
-	Err     error  // the error below, if there is one
-	// MayPass is true if this may pass without a change by anybody, such as a limit of
-	// connections: Run's start tries it until StartTimeout.
+	Reason  string // why the setting is invalid
+	Fix     string // how to fix it
+	Err     error  // the underlying error, or nil
+	// MayPass reports that the error may be temporary, such as a connection limit. Run then retries
+	// until StartTimeout.
 	MayPass bool
 }
 
@@ -107,22 +107,22 @@ func (e *ConfigError) Error() string {
 
 func (e *ConfigError) Unwrap() error { return e.Err }
 
-// DrainError says that Run ended before all work did.
+// DrainError reports that Run returned before all work had finished.
 type DrainError struct {
-	// Unfinished is how many deliveries were given back because their handler
-	// or their settlement had not ended by the drain deadline.
+	// Unfinished is the number of deliveries that were released because their handler or settlement
+	// had not finished by the drain deadline.
 	Unfinished int
 }
 
 func (e *DrainError) Error() string {
-	return fmt.Sprintf("settle: %d deliveries were unfinished at the drain deadline and are given back", e.Unfinished)
+	return fmt.Sprintf("settle: %d deliveries were unfinished at the drain deadline and were released", e.Unfinished)
 }
 
-// PanicError is the cause of a retry whose handler panicked or ended its
-// goroutine with runtime.Goexit, and what Publish returns where a [PublishMiddleware] panicked.
+// PanicError is the cause of a retry when the handler panicked or called runtime.Goexit. Publish
+// also returns it when a [PublishMiddleware] panics.
 type PanicError struct {
-	Value any    // what panic was called with; nil for Goexit
-	Stack []byte // the stack of the handler's goroutine; the log shows it, Error does not
+	Value any    // the argument of panic; nil for Goexit
+	Stack []byte // the stack trace; it is logged but not included in Error
 	// Goexit is true when the handler called runtime.Goexit (as t.FailNow does).
 	Goexit bool
 
@@ -145,9 +145,9 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
-// Permanent marks err as one that no second try can cure. [Backoff.Outcome]
-// dead-letters it; a publisher or settler that returns it will refuse the same
-// message again. Permanent(nil) is nil.
+// Permanent marks err as an error that a retry cannot fix. [Backoff.Outcome] dead-letters such an
+// error. A publisher or consumer that returns one will reject the same message again.
+// Permanent(nil) returns nil.
 func Permanent(err error) error {
 	if err == nil {
 		return nil
@@ -161,26 +161,26 @@ func IsPermanent(err error) bool {
 	return errors.As(err, &p)
 }
 
-// RefusedError says that the server answered about one message and refuses what was
-// asked for it. Neither the message's neighbours nor the session are at fault. A source
-// returns it from Settle, or tells it by a [Notice] of the kind [NoticeRefused]; the
-// runtime tries again a few times, then parks the delivery.
+// RefusedError reports that the server rejected an operation on one message. Other messages and the
+// session are not affected. A source returns it from Settle, or reports it in a [Notice] of kind
+// [NoticeRefused]. The runtime parks the delivery immediately and retries the settlement with
+// exponential backoff.
 type RefusedError struct {
-	// Reason names what refused, such as `constraint "jobs_attempt_check"`: the constraint,
-	// column, limit or right, with the server's code. It is the same for all messages that
-	// are refused for the same reason, and has nothing of a message in it.
+	// Reason names the constraint, column, limit or privilege that caused the rejection, with the
+	// server's error code, such as `constraint "jobs_attempt_check"`. It contains no message data,
+	// so it is the same for all messages that are rejected for one reason.
 	Reason string
-	// PutOff is true if the message was put off where it lies, at no cost in attempts: it is
-	// no longer this session's and comes again later.
+	// PutOff reports that the message was deferred in its queue without spending an attempt. It has
+	// left this session and will be redelivered later.
 	PutOff bool
-	Err    error // the server's answer
+	Err    error // the server's error
 }
 
 func (e *RefusedError) Error() string {
 	if e.Err == nil {
-		return "refused by " + e.Reason
+		return "rejected by " + e.Reason
 	}
-	return "refused by " + e.Reason + ": " + e.Err.Error()
+	return "rejected by " + e.Reason + ": " + e.Err.Error()
 }
 
 func (e *RefusedError) Unwrap() error { return e.Err }

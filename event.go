@@ -9,21 +9,23 @@ import (
 
 // This file is about events of a service's own: ends of a message beside an ack, a drop and a dead letter.
 
-// Args are the arguments of an [Event] by name. A value is what database/sql takes: text, bytes, a number, a bool,
-// a time, nil, or a driver.Valuer.
+// Args are the named arguments of an [Event]. A value may be anything that database/sql accepts: a
+// string, bytes, a number, a bool, a time, nil or a driver.Valuer.
 type Args map[string]any
 
-// Event says that the message was processed and ends by an event of the service's own. Queue tables have such events: each is SQL that
-// runs in the place of an ack's, see Events of sqlq.Table. It is an end as [Ack] is one, also at the cap. args may be nil, and must not be
-// changed afterwards.
+// Event completes the message with a custom event. On a queue table, the event's SQL runs instead
+// of the ack; see Events in sqlq.Table. Like [Ack], it also applies on the last attempt. args may
+// be nil and must not be modified afterwards.
 //
-// A name or arguments that the table does not know are a failure that is counted: its cause is [ErrNoEvent]. So is any event where there
-// are none, as on RabbitMQ and Pulsar, unless [Outcome.Or] says what stands in for it.
+// An unknown name or invalid arguments count as a failed attempt with the cause [ErrNoEvent]. So
+// does any event on a backend without events, such as RabbitMQ or Pulsar, unless [Outcome.Or] sets
+// a fallback.
 func Event(name string, args Args) Outcome {
 	return Outcome{kind: outcomeEvent, with: &NamedEvent{Name: name, Args: args}}
 }
 
-// Or returns an [Event] with the outcome that stands in for it where there are no events of one's own. Any other outcome stays as it is.
+// Or sets the fallback of an [Event] for backends without custom events. It returns any other
+// outcome unchanged.
 //
 //	return settle.Event("archived", settle.Args{"reason": reason}).Or(settle.Ack())
 func (o Outcome) Or(standIn Outcome) Outcome {
@@ -33,7 +35,7 @@ func (o Outcome) Or(standIn Outcome) Outcome {
 	return o
 }
 
-// NamedEvent is what an [Event] was made with.
+// NamedEvent holds the name and arguments of an [Event].
 type NamedEvent struct {
 	Name string
 	Args Args
@@ -41,14 +43,16 @@ type NamedEvent struct {
 	standIn Outcome // the zero Outcome: none
 }
 
-// Event returns what the outcome was made with if that is an [Event], else nil. It is for middleware and for tests of handlers.
+// Event returns the name and arguments if the outcome is an [Event], and otherwise nil. Use it in
+// middleware and in handler tests.
 func (o Outcome) Event() *NamedEvent {
 	event, _ := o.with.(*NamedEvent)
 	return event
 }
 
-// At returns what the outcome comes to for d: an [Event] that the place of d does not have is its stand-in or a failure. Any
-// other outcome is itself. It is for middleware that has to know how a message ends.
+// At resolves the outcome for d. An [Event] that the source of d does not define becomes its
+// fallback or a failure. Any other outcome is returned unchanged. Use it in middleware that needs
+// the effective outcome.
 func (o Outcome) At(d *Delivery) Outcome {
 	if o.kind != outcomeEvent {
 		return o
@@ -74,11 +78,11 @@ func (o Outcome) among(events map[string]func(Args) error) Outcome {
 			return o
 		}
 	case events != nil:
-		why = fmt.Errorf("it is none of %q", slices.Sorted(maps.Keys(events)))
+		why = fmt.Errorf("the defined events are %q", slices.Sorted(maps.Keys(events)))
 	case event.standIn.kind != outcomeNone:
 		return event.standIn.among(nil)
 	default:
-		why = errors.New("only queue tables have events; say what to do elsewhere, such as Event(...).Or(Ack())")
+		why = errors.New("only queue tables have events; set a fallback, such as Event(...).Or(Ack())")
 	}
 	return Outcome{with: fmt.Errorf("%w: %q: %w", ErrNoEvent, event.Name, why)} // it decides nothing
 }

@@ -38,9 +38,9 @@ func TestWhatAnEventComesTo(t *testing.T) {
 	}{
 		{"known", archived, archives(), ActionEvent, ""},
 		{"known, with a stand-in", archived.Or(Ack()), archives(), ActionEvent, ""},
-		{"unknown", Event("archivd", nil), archives(), ActionRetry, `"archivd": it is none of ["archived" "forwarded"]`},
-		{"unknown, with a stand-in", Event("archivd", nil).Or(Ack()), archives(), ActionRetry, `"archivd": it is none of`},
-		{"none is declared", archived.Or(Ack()), map[string]func(Args) error{}, ActionRetry, `"archived": it is none of []`},
+		{"unknown", Event("archivd", nil), archives(), ActionRetry, `"archivd": the defined events are ["archived" "forwarded"]`},
+		{"unknown, with a stand-in", Event("archivd", nil).Or(Ack()), archives(), ActionRetry, `"archivd": the defined events are`},
+		{"none is declared", archived.Or(Ack()), map[string]func(Args) error{}, ActionRetry, `"archived": the defined events are []`},
 		{"without its argument", Event("archived", nil).Or(Ack()), archives(), ActionRetry, `"archived": it needs the argument reason`},
 		{"elsewhere", archived, nil, ActionRetry, `"archived": only queue tables`},
 		{"elsewhere, with a stand-in", archived.Or(Drop(why)), nil, ActionDrop, "why"},
@@ -95,7 +95,7 @@ func TestEventsAreToldByTheirNames(t *testing.T) {
 		c := sub.Status().Counts
 		assert.Equal(t, Counts{Retry: 1, DeadLetter: 1, Events: map[string]int64{"archived": 1, "forwarded": 0}}, c)
 		assert.Contains(t, log.String(), "verdict=archived")
-		assert.Contains(t, log.String(), "the handler is at fault")
+		assert.Contains(t, log.String(), "handler panicked or returned an invalid outcome")
 	})
 }
 

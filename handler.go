@@ -7,23 +7,27 @@ import (
 	"sync"
 )
 
-// Handler processes one delivery and returns what is to become of it. Up to
-// Options.Workers calls run at once. ctx ends when Options.Timeout passes, when
-// the delivery's lease or session is lost, when the drain deadline passes, and when the
-// handler returns; context.Cause tells which. A handler that outlives its context keeps its
-// worker busy; its outcome still counts unless the delivery is no longer ours.
+// Handler processes one delivery and returns its outcome. Up to Options.Workers calls run
+// concurrently.
 //
-// A panic in a handler, or runtime.Goexit, is a [Retry] whose cause is a [*PanicError].
+// The context is cancelled when Options.Timeout passes, when the delivery's lease or session is
+// lost, when the drain deadline passes, and when the handler returns. context.Cause returns the
+// reason. A handler that ignores its context keeps its worker busy, and its outcome still applies
+// unless the delivery was lost or released.
+//
+// A panic or runtime.Goexit in a handler is a [Retry] with a [*PanicError] as its cause.
 type Handler func(ctx context.Context, d *Delivery) Outcome
 
-// BatchHandler processes several deliveries at once and returns an outcome for
-// each, index for index. A result of another length, or a panic, is a retry of
-// them all; so is a batch whose order was changed: sort a copy. ctx ends as a Handler's does; a lost lease of one delivery ends it.
+// BatchHandler processes several deliveries and returns one outcome for each, at the same index.
+// All deliveries are retried if the handler panics, returns a different number of outcomes, or
+// reorders the batch; sort a copy instead. The context is cancelled as for a [Handler], and also
+// when the lease of any delivery is lost.
 type BatchHandler func(ctx context.Context, batch []*Delivery) []Outcome
 
-// JSON makes a Handler of a function that takes the body decoded from JSON. A body
-// that is not JSON for a T is dead-lettered: a second try cannot decode it either.
-// Fields that T does not know are ignored.
+// JSON returns a Handler that decodes the body into a T and calls handle. Unknown fields are
+// ignored. A byte order mark is accepted, and gzip and deflate bodies are decompressed up to
+// [MaxDecompressedSize]. A body that cannot be decoded is dead-lettered, because a retry cannot
+// succeed.
 func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Handler {
 	if handle == nil {
 		return nil
@@ -31,7 +35,7 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 	h := func(ctx context.Context, d *Delivery) Outcome {
 		var v T
 		if err := unmarshalBody(d, &v); err != nil {
-			return DeadLetter(fmt.Errorf("settle: the body is not JSON for %T: %w", v, err))
+			return DeadLetter(fmt.Errorf("settle: cannot decode the body as JSON into %T: %w", v, err))
 		}
 		return handle(ctx, v, d)
 	}
@@ -48,7 +52,7 @@ func isJSON(h Handler) bool {
 	return ok
 }
 
-// FromError makes a Handler of a function that returns an error, by [Backoff.Outcome].
+// FromError returns a Handler that calls handle and converts its error with [Backoff.Outcome].
 func FromError(handle func(ctx context.Context, d *Delivery) error, backoff Backoff) Handler {
 	if handle == nil {
 		return nil

@@ -31,7 +31,7 @@ func TestAStartTellsOfJSONWithoutADeadLetter(t *testing.T) {
 				r := start(t, rt)
 				synctest.Wait()
 				assert.NoError(t, r.stop())
-				assert.Equal(t, c.told, bytes.Count(log.Bytes(), []byte("there is no Options.DeadLetter")))
+				assert.Equal(t, c.told, bytes.Count(log.Bytes(), []byte("no dead-letter queue")))
 			})
 		})
 	}

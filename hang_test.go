@@ -133,7 +133,7 @@ func TestADrainEndsASettleThatKeepsToItsContext(t *testing.T) {
 		if assert.ErrorAs(t, r.stopsWithin(t, 8*time.Second), &drain) {
 			assert.Equal(t, 1, drain.Unfinished)
 		}
-		assert.Zero(t, lines.containing("does not return"), "the source is not blamed")
+		assert.Zero(t, lines.containing("did not return"), "the source is not blamed")
 		assert.Zero(t, overlaps.Load())
 	})
 }

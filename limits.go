@@ -13,26 +13,35 @@ import (
 
 // This file is what keeps a subscription from doing too much: its rate, and its rest after many failures.
 
-// Rate is how many deliveries a subscription takes in this process. What is beyond it stays with the broker, but for what that sends ahead: on RabbitMQ and
-// Pulsar as many as the Prefetch wait here, so keep one of your own below what comes in ten minutes. Held messages count too, see there.
+// Rate is a rate limit for one subscription in one process. Messages beyond the limit stay in the
+// queue. RabbitMQ and Pulsar still send up to Prefetch messages ahead, and held messages count too,
+// so keep a custom Prefetch below ten minutes of messages.
 type Rate struct {
+	// PerSecond is the sustained number of deliveries per second. Zero means no limit.
 	PerSecond float64
-	// Burst is how many may come at once after a while without any. Default: what comes in 100 ms, at least 1, or a whole batch.
+	// Burst is how many deliveries may start together after an idle period. The default is 100 ms
+	// of messages, and at least one message or one batch.
 	Burst int
 }
 
-// Breaker rests a subscription whose handlers fail one after the other, because what they need is away: no message spends its attempts on that.
+// Breaker is a circuit breaker. It pauses a subscription after consecutive failures, so that
+// messages do not spend their attempts while a dependency is unavailable.
 //
-// A failure is a Retry, a RetryAfter, a panic or no outcome. After so many of them in a row, whatever worker has them, no handler begins for a while.
-// Then one delivery is tried. If that fails the subscription rests again, twice as long each time, up to ten times
-// Pause; else all goes on. [Subscription.Resume] ends a rest early. The message whose Retry began the rest comes again after it, behind the one
-// that is tried; on a FIFO queue of package sqlq it keeps its place and is the one.
+// A failure is a Retry, a RetryAfter, a panic or the zero Outcome, on any worker. When the pause
+// ends, one delivery is tried. If it fails, the pause doubles, up to ten times Pause. If it
+// succeeds, the subscription continues normally. [Subscription.Resume] ends a pause early.
 //
-// What the process has already stays with it meanwhile, unsettled: keep ten times Pause below the time that the broker gives a consumer (RabbitMQ's
-// consumer_timeout, 30 minutes by default; AckTimeout on Pulsar), or it delivers that again.
+// The message whose Retry opened the breaker is redelivered after the pause, behind the trial
+// message. In a FIFO queue table, it keeps its position and is the trial message.
+//
+// Prefetched messages stay in the process during a pause. Keep ten times Pause below the broker's
+// timeout (consumer_timeout on RabbitMQ, 30 minutes by default; AckTimeout on Pulsar), or the
+// broker redelivers them.
 type Breaker struct {
+	// After is the number of consecutive failures that opens the breaker. Zero disables it.
 	After int
-	Pause time.Duration // Default 10 s.
+	// Pause is the length of the first pause. The default is 10 s.
+	Pause time.Duration
 }
 
 const (
@@ -56,15 +65,15 @@ func (r Rate) limiter(batch int) *rate.Limiter {
 func (o *Options) checkLimits(refuse func(setting, reason, fix string)) {
 	switch r := o.Rate; {
 	case r.PerSecond < 0 || r.Burst < 0 || math.IsNaN(r.PerSecond):
-		refuse("Rate", fmt.Sprintf("%v a second, %d at once, cannot be kept", r.PerSecond, r.Burst), "use positive values, or zero for no bound")
+		refuse("Rate", fmt.Sprintf("PerSecond %v with Burst %d is invalid", r.PerSecond, r.Burst), "use positive values, or zero for no limit")
 	case r.PerSecond == 0 && r.Burst > 0:
-		refuse("Rate", "there is a Burst and no PerSecond", "set PerSecond, or leave Burst out")
+		refuse("Rate", "Burst is set without PerSecond", "set PerSecond, or remove Burst")
 	}
 	switch b := o.Breaker; {
 	case b.After < 0 || b.Pause < 0:
-		refuse("Breaker", fmt.Sprintf("a pause of %v after %d failures cannot be kept", b.Pause, b.After), "use positive values, or zero for none")
+		refuse("Breaker", fmt.Sprintf("Pause %v with After %d is invalid", b.Pause, b.After), "use positive values, or zero for none")
 	case b.After == 0 && b.Pause > 0:
-		refuse("Breaker", "there is a Pause and no After", "say after how many failures in a row it begins")
+		refuse("Breaker", "Pause is set without After", "set After to the number of consecutive failures that opens the breaker")
 	}
 }
 
@@ -174,9 +183,9 @@ func (b *breaker) saw(q *intake, one, failed bool, cause error) error {
 		return nil
 	}
 	b.rests++
-	b.why = fmt.Errorf("settle: %d deliveries failed in a row; another is tried %v later", b.failures, b.rest())
+	b.why = fmt.Errorf("settle: circuit breaker open after %d consecutive failures; next trial in %v", b.failures, b.rest())
 	if cause != nil {
-		b.why = fmt.Errorf("%w; the last: %w", b.why, cause)
+		b.why = fmt.Errorf("%w; last error: %w", b.why, cause)
 	}
 	b.failures = 0
 	q.allow(allowNone, 0)

@@ -9,39 +9,43 @@ import (
 	"time"
 )
 
-// Message is what a [Publisher] takes. Only Body is needed; a publisher refuses
-// with a permanent error what its broker cannot carry.
+// Message is the input of a [Publisher]. All fields are optional. A publisher returns a permanent
+// error for a field that its backend cannot carry. See docs/messages.md for the support per
+// backend.
 type Message struct {
-	// ID identifies the message to its consumers: message-id on RabbitMQ, a
-	// property on Pulsar; if the broker makes its own identity, a header.
+	// ID identifies the message in logs and to consumers. It is the message-id on RabbitMQ and a
+	// property on Pulsar. A queue table that generates row ids stores it as a header; there,
+	// Delivery.ID is the row id and not this value.
 	ID string
-	// To is where the message goes: a routing key, a topic, a group. Empty means
-	// the publisher's own destination.
+	// To is the destination: a routing key, a topic, or a group in a queue table. If it is empty,
+	// the publisher's own destination is used.
 	To string
-	// Key groups messages whose order matters: the message key on Pulsar, the
-	// column with the Key role in a queue table.
+	// Key groups messages whose order matters. It is the message key on Pulsar and the Key column
+	// of a queue table.
 	Key string
-	// Body is the payload. The publisher does not keep it after it returns.
+	// Body is the payload. The publisher does not retain it after Publish returns.
 	Body []byte
-	// Headers travel with the message. Text values travel everywhere.
+	// Headers are the message's metadata. String values work on every backend. A value may nest at
+	// most 32 lists or maps, and a message may have at most 8,000 values, counting list items and
+	// map entries.
 	Headers Headers
-	// Delay keeps the message from consumers for this long. Zero: none.
+	// Delay makes this a delayed job: consumers do not receive it until this time has passed.
 	Delay time.Duration
-	// Expires is how long the message is of use, counted from its publishing; it has to outlast Delay. Once that is over no
-	// handler begins with it, nor with a retry of it: it is dropped with [ErrExpired]. Zero: it never expires.
-	// A dead letter does not expire, and neither does one that is sent back. docs/messages.md has the rest.
+	// Expires is the time to live (TTL), counted from publishing. It must be longer than Delay. An
+	// expired message, or a retry of it, is dropped with [ErrExpired] instead of reaching a
+	// handler. Dead letters and redriven messages do not expire. Zero means no expiry.
 	Expires time.Duration
-	// Priority is higher for a message that should go first, if the
-	// destination has priorities. One that has none refuses it, or takes the message
-	// without it, as its package says.
+	// Priority orders messages, highest first. A destination without priorities rejects or ignores
+	// it, as its package documents.
 	Priority int
-	// CorrelationID says what the message belongs to, such as the request that it answers.
+	// CorrelationID links the message to another, such as the request that it answers.
 	CorrelationID string
-	// Type says what kind of message it is, such as "order.created".
+	// Type is the message type or job type, such as "order.created".
 	Type string
-	// ContentType says what Body is, such as "application/json".
+	// ContentType is the MIME type of Body, such as "application/json".
 	ContentType string
-	// Unique keeps a second message with the same key out. Queue tables and the outbox have that; others refuse it.
+	// Unique deduplicates messages by key. Queue tables and the outbox support it; other publishers
+	// reject it.
 	Unique Unique
 	// ContentEncoding names the encoding that was applied to Body, such as "gzip". The publisher
 	// does not encode Body. [JSON] decodes gzip and deflate.
@@ -50,78 +54,83 @@ type Message struct {
 	ReplyTo string
 }
 
-// Unique is a key that one message of a queue has at a time. Another that is published with it meanwhile is not taken,
-// and that is a success: what should be in the queue is there.
+// Unique describes a unique job: a key that only one message in a queue can hold at a time.
+// Publishing another message with that key succeeds without enqueuing it.
 type Unique struct {
-	// Key is compared within one queue. Empty: the message has none.
+	// Key is the deduplication key, compared within one queue. Empty means no deduplication.
 	Key string
-	// For is how long the key is taken from the publish on, whatever becomes of the message. Zero: as long as
-	// the message waits or is in work, between retries too; when it is done or a dead letter the key is free.
-	// Keys of the two kinds do not meet. A message with Expires needs it.
+	// For is how long the key is held after publishing, whatever happens to the message. If it is
+	// zero, the key is held while the message is waiting, running or between retries, and freed
+	// when it completes or is dead-lettered. Keys with and without For do not conflict. A unique
+	// message with Expires must set For.
 	For time.Duration
-	// Tell has Publish return [ErrDuplicate] for a message that was not taken.
+	// Tell makes Publish return [ErrDuplicate] for a duplicate.
 	Tell bool
 }
 
-// Headers that a dead letter carries beside its own if this library makes the
-// copy. A row of a queue table has a Cause column in their place, and if crashes take a
-// message past the limit of a quorum queue the server moves it as it is (see rabbit.Deaths).
+// Headers that settle adds to a dead letter that it copies. A queue table stores the cause in its
+// Cause column instead. A message that RabbitMQ dead-letters itself, after crashes exceed the
+// delivery limit of a quorum queue, has none of them (see rabbit.Deaths).
 const (
 	HeaderDeadCause   = "x-settle-cause"   // the text of the outcome's cause
 	HeaderDeadAttempt = "x-settle-attempt" // the number of the last attempt
-	HeaderDeadSource  = "x-settle-source"  // the Name of the source it came from
-	HeaderDeadAt      = "x-settle-dead-at" // when it died, in milliseconds since 1970
+	HeaderDeadSource  = "x-settle-source"  // the Name of the original source
+	HeaderDeadAt      = "x-settle-dead-at" // when it was dead-lettered, in Unix milliseconds
 )
 
-// Headers that carry a field of a [Message] if the broker has none for it: properties on Pulsar, and entries of a queue table's Headers
-// column. A [Delivery] has what they say in its own field of that name, and not among its Headers.
+// Headers that carry a field of a [Message] on backends that have no such field: as properties on
+// Pulsar, and in the Headers column of a queue table. A [Delivery] has these values in its own
+// fields, not in its Headers.
 const (
 	HeaderCorrelationID   = "x-settle-correlation-id"
 	HeaderType            = "x-settle-type"
 	HeaderContentType     = "x-settle-content-type"
 	HeaderContentEncoding = "x-settle-content-encoding"
 	HeaderReplyTo         = "x-settle-reply-to"
-	HeaderExpires         = "x-settle-expires" // when Expires is over, in milliseconds since 1970; on RabbitMQ too
+	HeaderExpires         = "x-settle-expires" // the expiry in Unix milliseconds; also on RabbitMQ
 )
 
-// Publisher sends messages. Publish returns nil when every message is safe at
-// the broker (confirmed, or committed), or another with its Unique key is. If some are and some are not it
-// returns a [*PublishError] that names those that are not; any other error
-// speaks of all of them. An error marked by [Permanent] will come again for the
-// same message; any other may pass. After an error a message may still have
-// arrived: sending it again can make a duplicate, never a loss.
+// Publisher enqueues messages. Publish returns nil when every message is confirmed or committed, or
+// is a duplicate of one that is. If only some messages fail, it returns a [*PublishError] that
+// lists them. Any other error applies to all messages.
 //
-// Publish may be called by several goroutines at once.
+// An error marked by [Permanent] will recur for the same message; other errors may be temporary. A
+// message may have arrived despite an error, so publishing it again can cause a duplicate but not a
+// loss.
+//
+// Publish is safe for concurrent use.
 type Publisher interface {
 	Publish(ctx context.Context, msgs ...Message) error
 }
 
-// PublishJSON publishes v as JSON: [JSON] makes a handler for it. m has the rest of the message; a ContentType that it does not name is
-// application/json. An error is permanent if v has no JSON.
+// PublishJSON publishes m with the JSON encoding of v as its body. ContentType defaults to
+// application/json. It returns a permanent error if v cannot be encoded. [JSON] creates the
+// matching handler.
 func PublishJSON(ctx context.Context, to Publisher, v any, m Message) error {
 	body, err := json.Marshal(v)
 	if err != nil {
-		return Permanent(fmt.Errorf("settle: a %T cannot be published as JSON: %w", v, err))
+		return Permanent(fmt.Errorf("settle: cannot encode %T as JSON: %w", v, err))
 	}
 	m.Body, m.ContentType = body, cmp.Or(m.ContentType, "application/json")
 	return to.Publish(ctx, m)
 }
 
-// PublishError names the messages of one Publish that are not known to be safe.
+// PublishError lists the messages of one Publish call that are not known to have arrived.
 type PublishError struct {
-	Failed []FailedMessage // in the order of Index
-	Total  int             // how many messages the call had
+	Failed []FailedMessage // sorted by Index
+	Total  int             // the number of messages in the call
 }
 
-// FailedMessage is one message that is not known to be safe; or, if Err is [ErrDuplicate], in whose place another is.
+// FailedMessage is a message that is not known to have arrived or, if Err is [ErrDuplicate], a
+// duplicate.
 type FailedMessage struct {
-	Index int // into the call's messages
+	Index int // the position in the call's messages
 	Err   error
 }
 
 func (e *PublishError) Error() string {
 	if len(e.Failed) == 0 {
-		return fmt.Sprintf("settle: all of %d messages were published", e.Total)
+		return fmt.Sprintf("settle: all %d messages were published", e.Total)
 	}
 	first := e.Failed[0]
 	return fmt.Sprintf("settle: %d of %d messages were not published; message %d: %v", len(e.Failed), e.Total, first.Index, first.Err)
@@ -136,8 +145,8 @@ func (e *PublishError) Unwrap() []error {
 	return errs
 }
 
-// PublishErrors spreads the error of a Publish over its total messages: the
-// result is as long as that, nil at each message that is safe.
+// PublishErrors returns one error for each of the total messages of a Publish call that returned
+// err. The element is nil for each message that was published.
 func PublishErrors(err error, total int) []error {
 	errs := make([]error, total)
 	var p *PublishError

@@ -7,33 +7,38 @@ import (
 	"sync/atomic"
 )
 
-// Middleware wraps a Handler with another: tracing, logging, deduplication.
+// Middleware wraps a Handler, for example to add tracing, logging or deduplication.
 type Middleware func(Handler) Handler
 
-// BatchMiddleware wraps a BatchHandler with another. [Delivery.Context] has what belongs to one delivery of the batch.
+// BatchMiddleware wraps a BatchHandler. Use [Delivery.Context] for values that belong to one
+// delivery.
 type BatchMiddleware func(BatchHandler) BatchHandler
 
-// PublishFunc publishes messages to a place, as [Publisher] does.
+// PublishFunc publishes messages to a destination, with the semantics of [Publisher].
 type PublishFunc func(ctx context.Context, to Place, msgs []Message) error
 
-// PublishMiddleware wraps what publishes: tracing, signing, a header for the tenant, metrics. The settings of a broker or
-// database take it, and all that its users publish passes it: by a Publisher, in a transaction, into an outbox, as a request or its reply.
-// Copies that a source makes of a delivery do not.
+// PublishMiddleware wraps publishing, for example to add tracing, a signature or a tenant header.
+// Set it in the configuration of a broker or database. It then sees every message published there,
+// including those in transactions, in an outbox, and requests and replies. It does not see the
+// copies that a source makes for retries and dead letters.
 //
-// msgs may be changed, but not what their Headers and Body hold: put others in their place ([Headers.Clone]). next takes as many
-// messages as there were, in their order. It may be called again, or not at all. [PublishErrors] has what became of each message.
+// Middleware may modify the elements of msgs, but not the contents of their Headers and Body;
+// replace those instead (see [Headers.Clone]). It must pass the same number of messages to next, in
+// the same order. It may call next more than once or not at all. [PublishErrors] returns the result
+// for each message.
 type PublishMiddleware func(next PublishFunc) PublishFunc
 
-// Place is where messages go to or come from, in parts that are fit for labels of metrics.
+// Place identifies a queue or destination, in parts that are suitable as metric labels.
 type Place struct {
-	// Broker is its kind: rabbitmq, pulsar, postgres, mysql, sqlite, memory.
+	// Broker is the backend: rabbitmq, pulsar, postgres, mysql, sqlite or memory.
 	Broker string
-	// Exchange is that of a publisher on RabbitMQ. Empty: the default exchange, or none.
+	// Exchange is the exchange of a RabbitMQ publisher. It is empty for the default exchange and
+	// for other backends.
 	Exchange string
-	// Queue is the queue, the topic, or the table with its group, such as jobs/emails. Behind an Exchange it is the routing key.
-	// A Message with a To goes there in its place.
+	// Queue is the queue, the topic, or the table and group, such as jobs/emails. With an Exchange,
+	// it is the routing key. Message.To overrides it.
 	Queue string
-	// Subscription is the one on a Pulsar topic.
+	// Subscription is the name of the Pulsar subscription.
 	Subscription string
 }
 
@@ -44,7 +49,7 @@ func chain[H any, M ~func(H) H](h H, mw []M) (H, error) {
 		guard(func() { h = mw[i](h) }, func(p *PanicError) { panicked = p })
 		switch {
 		case panicked != nil:
-			return h, fmt.Errorf("middleware %d panicked while it wrapped the handler: %v\n%s", i, panicked.Value, panicked.Stack)
+			return h, fmt.Errorf("middleware %d panicked while wrapping the handler: %v\n%s", i, panicked.Value, panicked.Stack)
 		case reflect.ValueOf(h).IsNil():
 			return h, fmt.Errorf("middleware %d returned no handler", i)
 		}
@@ -52,10 +57,12 @@ func chain[H any, M ~func(H) H](h H, mw []M) (H, error) {
 	return h, nil
 }
 
-// PublishThrough calls publish by way of the middleware, the first of them outermost. It is for those who write a [Publisher]: the
-// messages that reach publish may be others than msgs, which stay as they are. What panics on the way is a [*PanicError] of the call, of
-// which [PublishErrors] still knows what became of each message if publish had returned by then; a middleware that returns nothing, or
-// panics while it wraps, is a [*ConfigError].
+// PublishThrough calls publish through the middleware, with the first element outermost. It is for
+// implementers of [Publisher]. It does not modify msgs.
+//
+// A panic is returned as a [*PanicError]. If publish had already returned, [PublishErrors] still
+// gives the result for each message. Middleware that returns nil, or panics while wrapping, causes
+// a [*ConfigError].
 func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs []Message, publish PublishFunc) (err error) {
 	n := len(msgs)
 	passed := make([]Message, n) // msgs itself does not escape to the heap for this
@@ -63,7 +70,7 @@ func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs
 	var answer atomic.Pointer[error] // of publish; nil: it has not returned
 	next := PublishFunc(func(ctx context.Context, to Place, got []Message) error {
 		if len(got) != n {
-			return Permanent(fmt.Errorf("settle: a PublishMiddleware passed on %d messages of %d: pass on as many as there were", len(got), n))
+			return Permanent(fmt.Errorf("settle: a PublishMiddleware passed %d of %d messages to next; it must pass all of them", len(got), n))
 		}
 		err := publish(ctx, to, got)
 		answer.Store(&err)
@@ -82,7 +89,7 @@ func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs
 		p.publishing = true
 		switch answer := answer.Load(); {
 		case wrapping >= 0:
-			err = misfit(wrapping, "it panicked while it wrapped", p)
+			err = misfit(wrapping, "it panicked while wrapping", p)
 		case answer != nil:
 			err = fmt.Errorf("%w; before that: %w", p, fared(*answer, n))
 		default:
@@ -105,5 +112,5 @@ func fared(err error, total int) *PublishError {
 
 // misfit says what is wrong with a PublishMiddleware, whatever is published.
 func misfit(n int, reason string, err error) error {
-	return &ConfigError{Source: "settle: publishing", Setting: fmt.Sprintf("Middleware[%d]", n), Reason: reason, Err: err, Fix: "return a PublishFunc from it, whatever it is given"}
+	return &ConfigError{Source: "settle: publishing", Setting: fmt.Sprintf("Middleware[%d]", n), Reason: reason, Err: err, Fix: "always return a PublishFunc"}
 }

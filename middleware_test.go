@@ -97,11 +97,11 @@ func TestPublishMiddlewarePassesOnAllMessages(t *testing.T) {
 		return nil
 	}
 	for name, m := range map[string]PublishMiddleware{
-		"1 messages of 2": func(next PublishFunc) PublishFunc {
+		"1 of 2 messages": func(next PublishFunc) PublishFunc {
 			return func(ctx context.Context, to Place, msgs []Message) error { return next(ctx, to, msgs[:1]) }
 		},
-		"returned nil":     func(PublishFunc) PublishFunc { return nil },
-		"while it wrapped": func(PublishFunc) PublishFunc { panic("no tracer") },
+		"returned nil":   func(PublishFunc) PublishFunc { return nil },
+		"while wrapping": func(PublishFunc) PublishFunc { panic("no tracer") },
 	} {
 		err := PublishThrough(t.Context(), []PublishMiddleware{m}, Place{}, make([]Message, 2), none)
 		assert.ErrorContains(t, err, name)

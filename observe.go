@@ -6,61 +6,87 @@ import (
 	"time"
 )
 
-// Observer is told what the runtime does. Its methods are called on the
-// runtime's own goroutines, several at once, so they must be quick, must not
-// block and must not call the runtime. A nil Observer costs nothing.
+// Observer receives the runtime's events. Its methods are called concurrently on the runtime's
+// goroutines. They must be fast, must not block, and must not call the runtime. A nil Observer has
+// no overhead.
 type Observer interface {
-	// Received is called before the handler. The context it returns, made from
-	// ctx, is the handler's (for a batch: each delivery's own, see
-	// [Delivery.Context]) and comes back in Settled.
+	// Received is called before the handler. It returns ctx or a context derived from it, which is
+	// passed to the handler and later to Settled. In a batch, [Delivery.Context] returns it.
 	Received(ctx context.Context, d *Delivery) context.Context
-	// Settled is called once a delivery, when its settlement has ended: with a
-	// nil Err when it is settled, else with the reason why it is not.
+	// Settled is called once for each delivery, when its settlement has succeeded or finally
+	// failed.
 	Settled(ctx context.Context, s Settled)
-	// Noticed is called for what is not about one settlement.
+	// Noticed is called for all other events.
 	Noticed(n Notice)
 }
 
-// IdleObserver is an [Observer] that may have nobody to tell. Run asks it as it begins, and tells it nothing if it is idle: it costs nothing then.
+// IdleObserver is an [Observer] that can be inactive. Run calls Idle once at start. If it returns
+// true, the observer is never called.
 type IdleObserver interface {
 	Observer
 	Idle() bool
 }
 
-// Settled is how one delivery ended. It may come long after its handler did: a RetryAfter that is held in the process comes
-// first. A delivery that no handler saw has no Received.
+// Settled describes how one delivery ended. It can be reported long after the handler returned, for
+// example after a delay that was held in memory. Received is not called for a delivery that did not
+// reach the handler.
 type Settled struct {
 	Source   string
 	Delivery *Delivery
-	Verdict  Verdict       // what the settler was asked for
-	Duration time.Duration // the handler's; zero if no handler was called
-	Err      error         // nil: settled; else why not
+	Verdict  Verdict       // the settlement that was requested
+	Duration time.Duration // the handler's run time; zero if it was not called
+	Err      error         // why the settlement failed, or nil
 }
 
-// NoticeKind is what a [Notice] tells.
+// NoticeKind is the type of event that a [Notice] reports.
 type NoticeKind uint8
 
 // The kinds of notice.
 const (
-	NoticeOpened        NoticeKind = iota + 1 // a session is open; Delay is how long there was none since the last
-	NoticeLost                                // a session ended; Err says why
-	NoticeReopening                           // an attempt to open failed with Err; another follows
-	NoticeFailed                              // the server refuses the source as it is set up: Err names the remedy; it is tried on, but for Runtime.FailFast
-	NoticeReceiveFailed                       // a receive failed with Err on a session that lives
-	NoticeSettleFailed                        // a settlement failed with Err and is tried again
-	NoticeBlocked                             // the broker takes no messages now
-	NoticeUnblocked                           // it takes them again
-	NoticeLeaseLost                           // Delivery is no longer ours
-	NoticeDelayTooLong                        // Delivery asked for Delay, which its place cannot wait
-	NoticeHoldsFull                           // intake pauses: as many deliveries as may be held are
-	NoticeHoldsLost                           // a wait in the process ended early, with its session
-	NoticeWeakened                            // the broker or table keeps less than was asked; Err says what
-	NoticeDrained                             // intake ended and all work is settled or given back
-	NoticeRefused                             // the server refuses messages: Err is a *RefusedError, Delivery or ID names one of them, Count is how many so far; once a reason and minute
-	NoticePaused                              // no handler runs, by Subscription.Pause; or none begins, by Options.Breaker, which Err says
-	NoticeParkedFull                          // as many deliveries as may be parked are: more count as holds
-	NoticeCancelled                           // somebody has cancelled Delivery while it is in work
-	NoticeReceiving                           // receives go well again after NoticeReceiveFailed, or NoticeFailed of an open session; Delay is how long they did not
+	// NoticeOpened reports a new session. Delay is the time since the previous session ended.
+	NoticeOpened NoticeKind = iota + 1
+	// NoticeLost reports that a session ended with Err.
+	NoticeLost
+	// NoticeReopening reports that opening failed with Err and will be retried.
+	NoticeReopening
+	// NoticeFailed reports that the server rejects the source's configuration. Err names the fix.
+	// Opening is retried unless Runtime.FailFast is set.
+	NoticeFailed
+	// NoticeReceiveFailed reports that a receive failed with Err while the session stays open.
+	NoticeReceiveFailed
+	// NoticeSettleFailed reports that a settlement failed with Err and will be retried.
+	NoticeSettleFailed
+	// NoticeBlocked reports that the broker is blocking publishers.
+	NoticeBlocked
+	// NoticeUnblocked reports that the broker accepts messages again.
+	NoticeUnblocked
+	// NoticeLeaseLost reports that this consumer lost its lease on Delivery.
+	NoticeLeaseLost
+	// NoticeDelayTooLong reports that the queue cannot apply the Delay requested for Delivery.
+	NoticeDelayTooLong
+	// NoticeHoldsFull reports that receiving is paused because the limit on held deliveries is
+	// reached.
+	NoticeHoldsFull
+	// NoticeHoldsLost reports that in-process delays ended early because their session ended.
+	NoticeHoldsLost
+	// NoticeWeakened reports that the backend provides a weaker guarantee than requested. Err has
+	// the details.
+	NoticeWeakened
+	// NoticeDrained reports that receiving has stopped and all deliveries are settled or released.
+	NoticeDrained
+	// NoticeRefused reports that the server rejects messages, at most once per reason and minute.
+	// Err is a *RefusedError, Delivery or ID identifies one message, and Count is the total so far.
+	NoticeRefused
+	// NoticePaused reports a pause by Subscription.Pause or, if Err is set, by Options.Breaker.
+	NoticePaused
+	// NoticeParkedFull reports that Options.MaxParked is reached. Further rejected deliveries count
+	// as held.
+	NoticeParkedFull
+	// NoticeCancelled reports that Delivery was cancelled while in flight.
+	NoticeCancelled
+	// NoticeReceiving reports that an open session recovered from NoticeReceiveFailed or
+	// NoticeFailed. Delay is the length of the outage.
+	NoticeReceiving
 )
 
 var noticeWords = [...]string{
@@ -80,14 +106,14 @@ func (k NoticeKind) String() string {
 	return fmt.Sprintf("notice %d", uint8(k))
 }
 
-// Notice is something a source or the runtime has to tell.
+// Notice is an event reported by a source or by the runtime.
 type Notice struct {
 	Kind     NoticeKind
-	Source   string // filled in by the runtime, as is Place
+	Source   string // set by the runtime, as is Place
 	Place    Place
-	Delivery *Delivery // if the notice is about one
-	ID       string    // of the message, if there is no Delivery
-	Count    int       // of what the notice stands for; 0: this one
+	Delivery *Delivery // the affected delivery, or nil
+	ID       string    // the affected message, if there is no Delivery
+	Count    int       // the number of occurrences; 0 means one
 	Delay    time.Duration
 	Err      error
 	Server   Server // set by the runtime

@@ -43,7 +43,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 			return nil, err
 		}
 		if before != nil && isLate(ctx) && err.Error() != before.Error() { // it may say no more than that it was cut off
-			err = fmt.Errorf("%w; the last try: %w", before, err)
+			err = fmt.Errorf("%w; last attempt: %w", before, err)
 		}
 		before = err
 		failures++
@@ -105,8 +105,8 @@ func (sub *Subscription) suits(s *session) error {
 	}
 	return &ConfigError{
 		Source: sub.name, Setting: "Lane",
-		Reason: "the source settles several deliveries as one, so two of a lane among them would wait for each other",
-		Fix:    "leave Lane out, or use Handle in the place of HandleBatch",
+		Reason: "the source settles a batch as a unit, so two deliveries of one lane in a batch would deadlock",
+		Fix:    "remove Lane, or use Handle instead of HandleBatch",
 	}
 }
 
@@ -158,5 +158,5 @@ func openBounded(ctx context.Context, source Source, r Registration) (Consumer, 
 			_ = o.c.Close(late)
 		}
 	}()
-	return nil, fmt.Errorf("its Open does not return: %w", ctx.Err())
+	return nil, fmt.Errorf("Source.Open did not return: %w", ctx.Err())
 }

@@ -7,58 +7,65 @@ import (
 	"time"
 )
 
-// Options are the settings of one Handle call. The zero value of each field
-// means the default that stands beside it; a negative value is refused by Run.
+// Options configures one subscription. The zero value of each field selects its default. Run
+// rejects negative values.
 type Options struct {
-	// Workers is how many handlers run at once. Default 1.
+	// Workers is the concurrency: how many handlers run at the same time. The default is 1.
 	Workers int
-	// Prefetch is how many deliveries this process has at once, waiting for a
-	// worker or with one. Default: 32, or twice what the workers take at once
-	// if that is more; with a Rate no more than come in ten minutes, or than the workers take. Messages that are held
-	// for a RetryAfter count too, those beyond the source's MaxHeld, which on RabbitMQ is the prefetch by default. A source that claims rows takes no
-	// more than the free workers can use, whatever the prefetch.
-	Prefetch int
-	// MaxAttempts is the cap: an attempt with this number that fails is
-	// dead-lettered, and one past it does not reach the handler. Default 0: no cap.
-	MaxAttempts int
-	// DeadLetter names where dead letters go: a queue, a topic, a group; the
-	// page of each broker says which. Default empty: nowhere, a dead letter is a drop.
-	DeadLetter string
-	// MaxParked is how many deliveries whose settlement the server refuses are kept
-	// unsettled beside Prefetch and holds, and tried again with pauses that grow to
-	// minutes. More than that count as holds, which is told. Default 1000.
-	MaxParked int
-	// NoPacing lets a message come again at once for ever. Without it, and without a cap, the sixth Retry
-	// of a message in a row waits 50 ms, each further one twice as long, 10 s at most; so it does with a cap if
-	// the message's attempts do not count up. Default false.
-	NoPacing bool
-	// Timeout ends a handler's context. Default 0: none. With one, a handler that still hangs when Run ends has failed its
-	// attempt, so that a message which always hangs ends at MaxAttempts; without, it is given back uncounted.
-	Timeout time.Duration
-	// BatchSize is the most deliveries a BatchHandler takes at once. Default
-	// 16. For HandleBatch only.
-	BatchSize int
-	// BatchWait is how long a worker waits for its batch to fill once it has a
-	// first delivery; less if Prefetch has no room for more. Default 0: it takes
-	// what is there. For HandleBatch only.
-	BatchWait time.Duration
-	// Lane gives a delivery's lane: those of one lane are handled one at a time
-	// in this process, first deliveries in the order they arrived; those of
-	// other lanes go in parallel, within the prefetch. A lane waits until its
-	// delivery is settled or held; a retried one may fall behind those after
-	// it. An empty string is no lane. Default nil: no lanes. It must be quick.
-	// For that order one call brings deliveries at a time, where a queue table has several claims under way without it.
+	// Prefetch is the most deliveries that this process holds, running or waiting for a worker. The
+	// default is 32, or twice Workers times BatchSize if that is more. With a Rate, the default is
+	// at most ten minutes of messages, but enough for all workers.
 	//
-	// Other processes know nothing of it: for order across processes use what
-	// the broker has (single active consumer, Key_Shared, FIFO groups).
+	// Messages held in memory for a RetryAfter count too, once they exceed the source's MaxHeld. A
+	// queue table claims only as many rows as its idle workers can use, whatever the prefetch.
+	Prefetch int
+	// MaxAttempts is the attempt limit. If this attempt fails, the message is dead-lettered. A
+	// message that arrives with a higher attempt number is dead-lettered without reaching the
+	// handler. The default of 0 means no limit.
+	MaxAttempts int
+	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a Pulsar topic, or a group in
+	// a queue table. If it is empty, dead-lettering a message drops it.
+	DeadLetter string
+	// MaxParked is how many deliveries may be parked in addition to Prefetch. A delivery is parked
+	// when the server rejects its settlement, which is then retried with exponential backoff.
+	// Deliveries beyond the limit count as held, and a notice reports that. The default is 1000.
+	MaxParked int
+	// NoPacing disables the automatic backoff for immediate retries. By default, if MaxAttempts is
+	// 0 or the attempt number does not increase, the sixth consecutive Retry of a message waits 50
+	// ms. The wait doubles with each further retry, up to 10 s.
+	NoPacing bool
+	// Timeout cancels the handler's context after this duration. The default of 0 means no timeout.
+	// A handler that is still running past its Timeout when Run ends has failed its attempt, so a
+	// message that always hangs reaches MaxAttempts. Without a Timeout, its message is released and
+	// no attempt is counted.
+	Timeout time.Duration
+	// BatchSize is the most deliveries in one call of a BatchHandler. The default is 16. It is
+	// valid only with HandleBatch.
+	BatchSize int
+	// BatchWait is how long a worker waits for its batch to fill after the first delivery. The wait
+	// ends early if Prefetch is exhausted. The default of 0 takes the deliveries that are
+	// available. It is valid only with HandleBatch.
+	BatchWait time.Duration
+	// Lane returns the ordering key of a delivery. Deliveries with the same key are handled one at
+	// a time in this process, in order of arrival. Different keys run concurrently, within
+	// Prefetch. An empty key imposes no order. The function must be fast.
+	//
+	// A lane is busy until its delivery is settled or held for a delay, so a retried message may be
+	// overtaken. To keep the order of arrival, a queue table runs one claim at a time when Lane is
+	// set.
+	//
+	// Lanes do not span processes. For that, use a single active consumer on RabbitMQ, Key_Shared
+	// on Pulsar, or a FIFO queue table.
 	Lane func(*Delivery) string
-	// Rate bounds how many deliveries come in a second, in this process. Default: no bound.
+	// Rate is the rate limit of this subscription in this process. The default is no limit.
 	Rate Rate
-	// Breaker rests the subscription after many failures in a row. Default: none.
+	// Breaker is a circuit breaker that pauses the subscription after consecutive failures. It is
+	// off by default.
 	Breaker Breaker
-	// Middleware wraps the handler, the first outermost. Not for HandleBatch.
+	// Middleware wraps the handler, with the first element outermost. It is valid only with Handle.
 	Middleware []Middleware
-	// BatchMiddleware wraps the batch handler, the first outermost. For HandleBatch only.
+	// BatchMiddleware wraps the batch handler, with the first element outermost. It is valid only
+	// with HandleBatch.
 	BatchMiddleware []BatchMiddleware
 }
 
@@ -98,39 +105,39 @@ func (o *Options) check(source string, batch bool) []error {
 		value int
 	}{{"Workers", o.Workers}, {"Prefetch", o.Prefetch}, {"BatchSize", o.BatchSize}} {
 		if s.value > maxAtOnce {
-			refuse(s.name, fmt.Sprintf("%d is more than a process can work on", s.value), fmt.Sprintf("use %d at most", maxAtOnce))
+			refuse(s.name, fmt.Sprintf("%d is too large", s.value), fmt.Sprintf("use at most %d", maxAtOnce))
 		}
 	}
 	o.checkLimits(refuse)
 	if batch {
 		if len(o.Middleware) > 0 {
-			refuse("Middleware", "middleware wraps a Handler, and HandleBatch has none", "use BatchMiddleware, or Handle")
+			refuse("Middleware", "not valid with HandleBatch", "use BatchMiddleware, or Handle")
 		}
 		if size := o.batch(true); o.Prefetch > 0 && o.Prefetch < size {
-			refuse("Prefetch", fmt.Sprintf("%d deliveries never fill a batch of %d", o.Prefetch, size), "raise Prefetch or lower BatchSize")
+			refuse("Prefetch", fmt.Sprintf("%d is smaller than the batch size of %d", o.Prefetch, size), "raise Prefetch or lower BatchSize")
 		}
 		if size, burst := o.batch(true), o.Rate.Burst; burst > 0 && burst < size {
-			refuse("Rate", fmt.Sprintf("a Burst of %d never fills a batch of %d", burst, size), "leave Burst out, raise it or lower BatchSize")
+			refuse("Rate", fmt.Sprintf("Burst %d is smaller than the batch size of %d", burst, size), "remove or raise Burst, or lower BatchSize")
 		}
 	} else {
 		if o.BatchSize != 0 {
-			refuse("BatchSize", "a Handler takes one delivery at a time", "use HandleBatch, or leave BatchSize out")
+			refuse("BatchSize", "not valid with Handle", "use HandleBatch, or remove BatchSize")
 		}
 		if o.BatchWait != 0 {
-			refuse("BatchWait", "a Handler takes one delivery at a time", "use HandleBatch, or leave BatchWait out")
+			refuse("BatchWait", "not valid with Handle", "use HandleBatch, or remove BatchWait")
 		}
 		if len(o.BatchMiddleware) > 0 {
-			refuse("BatchMiddleware", "it wraps a BatchHandler, and Handle has none", "use Middleware, or HandleBatch")
+			refuse("BatchMiddleware", "not valid with Handle", "use Middleware, or HandleBatch")
 		}
 	}
 	for i, m := range o.Middleware {
 		if m == nil {
-			refuse("Middleware", fmt.Sprintf("middleware %d is nil", i), "leave it out")
+			refuse("Middleware", fmt.Sprintf("middleware %d is nil", i), "remove it")
 		}
 	}
 	for i, m := range o.BatchMiddleware {
 		if m == nil {
-			refuse("BatchMiddleware", fmt.Sprintf("middleware %d is nil", i), "leave it out")
+			refuse("BatchMiddleware", fmt.Sprintf("middleware %d is nil", i), "remove it")
 		}
 	}
 	return errs

@@ -5,10 +5,9 @@ import (
 	"time"
 )
 
-// Outcome is what a handler decided about a delivery. Make one with [Ack],
-// [Drop], [Retry], [RetryAfter], [DeadLetter] or [Event]. The zero Outcome decides
-// nothing: it is retried as a failure with [ErrNoOutcome] as its cause, so a
-// forgotten branch in a handler is counted and ends at the cap.
+// Outcome is a handler's decision about a delivery. Create one with [Ack], [Drop], [Retry],
+// [RetryAfter], [DeadLetter] or [Event]. The zero Outcome is retried with the cause [ErrNoOutcome],
+// so a forgotten branch in a handler counts toward MaxAttempts.
 type Outcome struct {
 	// Four words, which the compiler keeps in registers. With a fifth each return of one goes through memory, at 20 ns.
 	kind  outcomeKind
@@ -29,35 +28,33 @@ const (
 	outcomePanic // the runtime's own: the handler panicked or left its goroutine
 )
 
-// Ack says the message was processed: it is settled and gone.
+// Ack acknowledges the message: it was processed and leaves the queue.
 func Ack() Outcome { return Outcome{kind: outcomeAck} }
 
-// Drop says the message is of no use and may go without a copy. On RabbitMQ a
-// dropped message still follows the queue's own dead-letter exchange, if it
-// has one. The cause is logged and observed; it may be nil.
+// Drop discards the message without dead-lettering it. On RabbitMQ, a dropped message still goes to
+// the queue's own dead-letter exchange, if there is one. The cause is logged and observed, and may
+// be nil.
 func Drop(cause error) Outcome { return Outcome{kind: outcomeDrop, with: cause} }
 
-// Retry says that this attempt failed and the next may come at once. At the
-// cap (see Options.MaxAttempts) the message is dead-lettered instead.
+// Retry reports a failed attempt and asks for immediate redelivery. On the last attempt (see
+// Options.MaxAttempts), the message is dead-lettered instead.
 func Retry(cause error) Outcome { return Outcome{kind: outcomeRetry, with: cause} }
 
-// RetryAfter says that this attempt failed and the next should come after d,
-// never earlier but for the exceptions that the package documentation lists. A d of
-// zero or less is [Retry]. At the cap the message is dead-lettered instead,
-// without the wait.
+// RetryAfter reports a failed attempt and asks for redelivery after d. The package documentation
+// lists the cases in which the message can arrive earlier. If d is zero or negative, it equals
+// [Retry]. On the last attempt, the message is dead-lettered immediately instead.
 func RetryAfter(d time.Duration, cause error) Outcome {
 	return Outcome{kind: outcomeRetryAfter, delay: max(d, 0), with: cause}
 }
 
-// DeadLetter says that no further attempt can help: the message goes to the
-// dead letter of its registration at once, whatever its attempt. If the
-// registration has no dead letter it is a drop. The cause reaches the log,
-// the observer and, if the broker can carry it, the dead letter.
+// DeadLetter moves the message to the dead-letter queue immediately, whatever its attempt. Without
+// Options.DeadLetter, the message is dropped. The cause is logged, observed, and stored with the
+// dead letter if the backend supports that.
 func DeadLetter(cause error) Outcome { return Outcome{kind: outcomeDeadLetter, with: cause} }
 
-// Action returns what the outcome asks for below the cap: [ActionAck], [ActionDrop],
-// [ActionDeadLetter], [ActionEvent], or [ActionRetry] for a retry, with or without a delay, and for a handler that
-// decided nothing. It is for middleware and for tests of handlers.
+// Action returns the action that the outcome requests before MaxAttempts is applied. It is
+// [ActionRetry] for Retry, RetryAfter and the zero Outcome. Use it in middleware and in handler
+// tests.
 func (o Outcome) Action() Action {
 	switch o.kind {
 	case outcomeAck:
@@ -73,7 +70,7 @@ func (o Outcome) Action() Action {
 	}
 }
 
-// Cause returns the error the outcome was made with, or nil.
+// Cause returns the error that the outcome was created with, or nil.
 func (o Outcome) Cause() error {
 	cause, _ := o.with.(error)
 	return cause
@@ -104,10 +101,10 @@ func (o Outcome) ends() bool {
 	return o.kind == outcomeAck || o.kind == outcomeDrop || o.kind == outcomeDeadLetter || o.kind == outcomeEvent
 }
 
-// Delay returns the wait that RetryAfter asked for; zero for every other outcome.
+// Delay returns the delay of a RetryAfter, and zero for every other outcome.
 func (o Outcome) Delay() time.Duration { return o.delay }
 
-// String returns the outcome as a word for logs, with the cause if there is one.
+// String returns the name of the outcome, followed by its cause if there is one.
 func (o Outcome) String() string {
 	var word string
 	switch o.kind {

@@ -15,7 +15,7 @@ const (
 	maxParkPause  = 5 * time.Minute // between two tries of a settlement that stays refused
 	tellingPause  = time.Minute     // between two lines about one reason
 	maxReasons    = 300             // that are told apart, as many as PostgreSQL has codes; more than these are told as one
-	unknownReason = "one of many reasons"
+	unknownReason = "other reasons"
 )
 
 // parkPause is the wait before a refused settlement is tried again: 50 ms, doubling to minutes.
@@ -173,7 +173,7 @@ func (sub *Subscription) remember(d *Delivery, err error) {
 	case err != nil && sub.reg.MaxAttempts > 0 && v.Action != ActionRelease && !d.work.decided: // only a cap asks for it
 		why := fmt.Errorf("its %s was not settled: %w", v, err)
 		if v.Cause != nil {
-			why = fmt.Errorf("%w; its handler said: %w", why, v.Cause)
+			why = fmt.Errorf("%w; handler error: %w", why, v.Cause)
 		}
 		sub.recall.change(d, func(r *recalled) { r.why = why })
 	}

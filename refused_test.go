@@ -68,14 +68,14 @@ func TestARefusalIsToldOnceAReasonAndMinute(t *testing.T) {
 			c.incoming <- deliveries("bad" + strconv.Itoa(i))
 			time.Sleep(10 * time.Millisecond)
 		}
-		assert.Equal(t, 1, lines.containing("refused"), "the thousandth says no more than the first")
+		assert.Equal(t, 1, lines.containing("server rejected"), "the thousandth says no more than the first")
 		time.Sleep(10 * time.Minute)
-		assert.InDelta(t, 8, lines.containing("refused"), 3, "again once a minute at most")
+		assert.InDelta(t, 8, lines.containing("server rejected"), 3, "again once a minute at most")
 		assert.Zero(t, lines.containing("settle failed"))
-		before := lines.containing("refused")
+		before := lines.containing("server rejected")
 		c.scripted(refusing("another"))
 		time.Sleep(time.Second * 59)
-		assert.LessOrEqual(t, lines.containing("refused"), before+2)
+		assert.LessOrEqual(t, lines.containing("server rejected"), before+2)
 	})
 }
 

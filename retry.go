@@ -7,29 +7,31 @@ import (
 	"time"
 )
 
-// Backoff turns the number of an attempt into the wait before the next one:
-// exponential, capped, with full jitter, so that messages that failed together do not come
-// back together. The zero value waits up to 1 s after the first attempt, doubles, and stops at 5 min.
+// Backoff computes exponential backoff with full jitter, so that messages that failed together are
+// not retried together. The zero value waits up to 1 s after the first attempt, doubles that bound
+// with each attempt, and stops growing at 5 min.
 type Backoff struct {
-	Base   time.Duration // the upper bound after attempt 1; 0: 1 s
-	Max    time.Duration // the upper bound at most; 0: 5 min
-	Factor float64       // what the bound grows by with each attempt; 0: 2
-	// Min is the least wait: jitter falls between Min and the bound. 0: none.
+	// Base is the upper bound of the delay after the first attempt. The default is 1 s.
+	Base time.Duration
+	// Max limits the upper bound. The default is 5 min.
+	Max time.Duration
+	// Factor multiplies the upper bound with each attempt. The default is 2.
+	Factor float64
+	// Min is the shortest delay. The default is 0.
 	Min time.Duration
 }
 
-// Delay returns the wait after the given attempt failed: random, evenly
-// spread between Min and min(Max, Base·Factor^(attempt-1)). An attempt under 1
-// counts as 1. Settings that make no sense are bent, not refused: a negative
-// duration counts as 0, a factor under 1 as 1.
+// Delay returns the delay after the given attempt has failed. It is uniformly distributed between
+// Min and min(Max, Base·Factor^(attempt-1)). An attempt below 1 counts as 1, a negative duration as
+// 0, and a factor below 1 as 1.
 func (b Backoff) Delay(attempt int) time.Duration {
 	bound := b.bound(attempt)
 	least := min(max(b.Min, 0), bound)
 	return least + time.Duration(rand.Uint64N(uint64(bound-least)+1))
 }
 
-// Outcome returns what becomes of a message whose attempt ended with err: nil is Ack, an error marked by [Permanent] is
-// DeadLetter, any other is RetryAfter with the Delay of the attempt.
+// Outcome converts the error of an attempt into an outcome. It returns Ack for nil, DeadLetter for
+// an error marked by [Permanent], and RetryAfter with the attempt's Delay for any other error.
 func (b Backoff) Outcome(attempt int, err error) Outcome {
 	switch {
 	case err == nil:

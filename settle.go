@@ -1,28 +1,95 @@
-// Package settle runs handlers on messages and settles each message as its
-// handler decided: acknowledged, dropped, retried, retried after a delay, or
-// dead-lettered. The packages below it do so on RabbitMQ, on Apache Pulsar and
-// on queue tables in SQL databases.
+// Package settle consumes messages and runs background jobs. A handler returns an [Outcome] (ack,
+// drop, retry, retry after a delay, or dead-letter), and settle applies it on RabbitMQ, on Apache
+// Pulsar, or on a queue table in PostgreSQL, MySQL, MariaDB or SQLite.
 //
-// Which type does what:
+// # Consuming
 //
-//   - [Runtime] takes registrations (Handle) and runs them (Run) until its
-//     context ends; then it drains.
-//   - [Handler] is the user's function; it returns an [Outcome]. [JSON] and
-//     [FromError] make one from simpler functions.
-//   - [Delivery] is one message, delivered once.
-//   - [Message] and [Publisher] are for sending.
-//   - [Observer] is told what happens.
-//   - [Source] and [Consumer] are the contract with brokers, for those who
-//     write one.
+// A [Runtime] runs handlers. Register each handler on a queue, which the API calls a [Source], and
+// call [Runtime.Run]:
 //
-// # Promises
+//	rt := &settle.Runtime{}
+//	rt.Handle(queue, settle.JSON(sendEmail), settle.Options{
+//		Workers:     8,
+//		MaxAttempts: 5,
+//		DeadLetter:  "emails.dead",
+//	})
+//	err := rt.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
 //
-// A message is settled by the session that received it or not at all. Nothing
-// is lost: a crash at any line leaves a duplicate at worst, so handlers should
-// bear one. A failing message ends at Options.MaxAttempts. A retry is never
-// earlier than its delay, but for three exceptions, each logged and observed:
-// the wait was held in the process and its session or process ended first; the place cannot
-// wait; the delay is at or over the longest that the place allows.
+// The queue comes from a backend package: rabbit, pulsar, sqlq/postgres, sqlq/mysql or sqlq/sqlite.
+// Package settlemem has an in-memory broker for unit tests. The same handler works on all of them.
+//
+// # Handlers and outcomes
+//
+// A [Handler] receives a [Delivery] and returns an outcome. It never acknowledges a message itself.
+// [JSON] decodes the body first:
+//
+//	func sendEmail(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//		switch err := deliver(ctx, e); {
+//		case err == nil:
+//			return settle.Ack()
+//		case errors.Is(err, errNoSuchUser):
+//			return settle.DeadLetter(err)
+//		default:
+//			return settle.RetryAfter(settle.Backoff{}.Delay(d.Attempt), err)
+//		}
+//	}
+//
+// [Backoff] computes exponential backoff with jitter. [FromError] adapts a function that returns an
+// error, and [Runtime.HandleBatch] passes several messages to one call. A panic counts as a failed
+// attempt.
+//
+// # Retries and dead letters
+//
+// [Options].MaxAttempts limits how often a message is tried. When the last attempt fails, the
+// message moves to the dead-letter queue (DLQ) named by [Options].DeadLetter, together with the
+// cause. Package deadletter lists, redrives and deletes dead letters.
+//
+// # Publishing
+//
+// Every backend has a [Publisher]. Publish returns nil only after the broker has confirmed the
+// messages or the database has committed them:
+//
+//	err := settle.PublishJSON(ctx, publisher, Email{To: "a@example.com"}, settle.Message{
+//		Delay: time.Minute,
+//	})
+//
+// Queue tables can also enqueue a job inside your own transaction. Package sqlq/outbox does the
+// same for brokers, and package sqlq/schedule publishes periodic jobs.
+//
+// # Concurrency and flow control
+//
+// [Options].Workers sets the concurrency, and [Options].Prefetch bounds the messages in the
+// process. [Options].Lane handles messages with the same key one at a time. [Rate] is a rate limit
+// and [Breaker] is a circuit breaker. [Subscription.Pause] stops one subscription. All of these
+// apply to one process.
+//
+// # Graceful shutdown
+//
+// When the context of Run is cancelled, the runtime stops receiving and releases prefetched
+// messages to the broker. Running handlers have [Runtime].DrainTimeout to finish. This phase is
+// called the drain.
+//
+// # Guarantees
+//
+// Delivery is at-least-once. A crash at any point can cause a duplicate but not a loss, so handlers
+// should be idempotent. To apply a database change exactly once, use HandleTx of a database
+// package, or package sqlq/inbox.
+//
+// Only the session that received a message can settle it. A session is one connection, channel or
+// claim loop of a subscription; the runtime reopens it after a failure.
+//
+// A retry is not delivered before its delay has passed. There are three exceptions, each of which
+// is logged and reported to observers: the delay was held in memory and the session or process
+// ended; the queue does not support delays; or the delay is not below the queue's maximum.
+//
+// # Observability and extension
+//
+// [Runtime].Logger receives structured logs, and [Runtime.Status] returns the state of each
+// subscription. Packages health, settleotel and settleui provide health checks, OpenTelemetry and a
+// web UI. [Middleware], [PublishMiddleware] and [Observer] are the hooks for custom
+// instrumentation.
+//
+// To add a backend, implement [Source] and [Consumer], and verify them with package settletest.
 package settle
 
 import (
@@ -38,25 +105,28 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
-// Runtime runs handlers. Its zero value is ready for Handle. The exported
-// fields are read when Run begins.
+// Runtime runs handlers on their sources. The zero value is ready to use. Run reads the exported
+// fields once, when it starts.
 type Runtime struct {
-	// Logger takes what a person may have to act on; never a body. Default slog.Default().
+	// Logger receives the runtime's logs. Message bodies are never logged, and values are truncated
+	// to 2,000 bytes. The default is slog.Default().
 	Logger *slog.Logger
-	// Observer is told what happens. Default nil: nobody.
+	// Observer is notified of deliveries, settlements and notices. It may be nil.
 	Observer Observer
-	// DrainTimeout is how long handlers and holds may go on once Run's context
-	// has ended. Then handlers' contexts end, and a second later what is
-	// unsettled is given back. Default 15 s, which leaves time to close a broker before a pod is killed
-	// (docs/kubernetes.md); negative is refused.
+	// DrainTimeout is how long running handlers and in-process delays may continue after the
+	// context of Run is cancelled. Then handler contexts are cancelled, and one second later
+	// unsettled messages are released. The default of 15 s leaves time to close the broker within
+	// the 30 s grace period of Kubernetes. It must not be negative.
 	DrainTimeout time.Duration
-	// StartTimeout is how long Run tries to open all sources before it gives up: brokers may be down,
-	// and thousands of queues take their time. Default 30 s; negative is refused.
+	// StartTimeout is how long Run tries to open all sources before it fails. Raise it for
+	// thousands of queues. The default is 30 s. It must not be negative.
 	StartTimeout time.Duration
-	// FailFast ends Run, with a drain, as soon as one source that was open answers with a [*ConfigError] that
-	// does not pass by itself. Default false: opening is tried on, with growing pauses, for as long as Run goes on.
+	// FailFast makes Run drain and return when a source that was open fails with a [*ConfigError]
+	// that is not temporary. By default, the runtime keeps reopening the source with exponential
+	// backoff.
 	FailFast bool
-	// Middleware and BatchMiddleware wrap the handlers of all registrations, outside of what their Options have.
+	// Middleware and BatchMiddleware wrap the handlers of all subscriptions, outside the middleware
+	// in their Options.
 	Middleware      []Middleware
 	BatchMiddleware []BatchMiddleware
 
@@ -71,15 +141,13 @@ type Runtime struct {
 	result   error
 }
 
-// Handle registers a handler on a source. What is wrong with the arguments
-// comes back from Run. Handle panics when Run has been called: a registration
-// that nothing would run is a mistake in the program. The Subscription that it returns can be paused and tells how it
-// is; who needs neither leaves it.
+// Handle registers a handler on a source. Run reports invalid arguments. The returned Subscription
+// offers pausing and status, and may be ignored. Handle panics if Run has been called.
 func (rt *Runtime) Handle(source Source, handler Handler, options Options) *Subscription {
 	return rt.register(newSubscription(source, handler, nil, options))
 }
 
-// HandleBatch registers a batch handler on a source, as Handle does.
+// HandleBatch registers a batch handler on a source. It otherwise behaves like [Runtime.Handle].
 func (rt *Runtime) HandleBatch(source Source, handler BatchHandler, options Options) *Subscription {
 	sub := newSubscription(source, nil, handler, options)
 	sub.isBatch = true
@@ -96,8 +164,7 @@ func (rt *Runtime) register(sub *Subscription) *Subscription {
 	return sub
 }
 
-// Observe adds an observer, beside Runtime.Observer and others: for packages that have one of their own. Like Handle
-// it panics when Run has been called.
+// Observe adds an observer in addition to Runtime.Observer. It panics if Run has been called.
 func (rt *Runtime) Observe(o Observer) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
@@ -107,16 +174,17 @@ func (rt *Runtime) Observe(o Observer) {
 	rt.watching = append(rt.watching, o)
 }
 
-// Run opens every source and calls handlers until ctx ends or [Runtime.Shutdown] is called.
-// Then it drains: intake ends, what no handler has started is given back,
-// handlers and near holds go on until DrainTimeout, the rest is given back, and
-// the sessions close.
+// Run opens every source and calls handlers until ctx is cancelled or [Runtime.Shutdown] is called.
+// It then drains: it stops receiving, releases prefetched messages, waits up to DrainTimeout for
+// running handlers and short in-process delays, releases the remaining messages and closes the
+// sessions.
 //
-// It returns nil after a clean drain and a [*DrainError] after one that was
-// not. If a source cannot be opened at the start it closes the others and returns every error,
-// joined: a [*ConfigError] at once unless it may pass, any other after StartTimeout. Once a source was open
-// it is opened again after every loss, whatever the server answers, for as long as Run goes on, unless
-// FailFast is set. Run may be called once; a second call returns [ErrRunning].
+// Run returns nil after a clean drain, and a [*DrainError] if work was unfinished. If a source
+// cannot be opened at start, Run closes the other sources and returns all errors joined. It returns
+// a [*ConfigError] immediately unless MayPass is set, and any other error after StartTimeout. After
+// the start, a failed source is reopened indefinitely unless FailFast is set.
+//
+// Run may be called once. A second call returns [ErrRunning].
 func (rt *Runtime) Run(ctx context.Context) (err error) {
 	rt.mu.Lock()
 	if rt.running {
@@ -193,11 +261,12 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 	return errors.Join(errs...)
 }
 
-// Shutdown ends Run as the end of its context does, waits until Run has
-// returned and returns what Run did. When ctx ends first it cuts the drain
-// short, as if DrainTimeout had passed, and returns ctx's error at once. It may be called at any
-// time, also before Run, and more than once. A handler that calls it waits for itself, until DrainTimeout: end
-// the context of Run there, or call Shutdown in a goroutine.
+// Shutdown starts a graceful shutdown, waits for Run to return, and returns the result of Run. If
+// ctx ends first, Shutdown cuts the drain short as if DrainTimeout had passed, and returns
+// ctx.Err().
+//
+// Shutdown may be called before Run and more than once. A handler that calls it waits for itself
+// until DrainTimeout; cancel the context of Run instead, or call Shutdown in a goroutine.
 func (rt *Runtime) Shutdown(ctx context.Context) error {
 	rt.mu.Lock()
 	rt.init()
@@ -244,15 +313,15 @@ func (rt *Runtime) check(subs []*Subscription) error {
 		refuse("settle: Runtime", "StartTimeout", fmt.Sprintf("%v is negative", rt.StartTimeout), "use zero for 30 s, or a positive value")
 	}
 	if len(subs) == 0 {
-		refuse("settle: Runtime", "Handle", "nothing is registered, so there is nothing to run", "call Handle before Run")
+		refuse("settle: Runtime", "Handle", "no handler is registered", "call Handle before Run")
 	}
 	for i, sub := range subs {
 		if isNil(sub.source) {
-			refuse(fmt.Sprintf("settle: registration %d", i+1), "Source", "it is nil", "pass the queue or subscription to handle")
+			refuse(fmt.Sprintf("settle: registration %d", i+1), "Source", "the source is nil", "pass the queue or subscription to handle")
 			continue
 		}
 		if sub.handler == nil && sub.batch == nil {
-			refuse(sub.name, "Handler", "it is nil", "pass a function")
+			refuse(sub.name, "Handler", "the handler is nil", "pass a function")
 		}
 		errs = append(errs, sub.options.check(sub.name, sub.isBatch)...)
 	}
@@ -304,7 +373,7 @@ func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error)
 			opened++
 			err = errors.Join(err, s.close())
 			if ctx.Err() == nil {
-				subs[i].logger.Warn("closed again: nothing is wrong with it, but the start failed because of another source")
+				subs[i].logger.Warn("source closed: another source failed to start")
 			}
 		}
 	}

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// State is how the source of a subscription is.
+// State is the connection state of a subscription.
 type State uint8
 
 // The states.
 const (
-	StateOpening State = iota + 1 // no session was open yet
-	StateOpen                     // deliveries come and go, or there are none
-	StatePaused                   // by Subscription.Pause; or by Options.Breaker, which Err says
-	StateLost                     // the server is away; it is tried on
-	StateRefused                  // the server refuses the source as it is set up; it is tried on, Err names the remedy
+	StateOpening State = iota + 1 // no session has opened yet
+	StateOpen                     // consuming, or waiting for messages
+	StatePaused                   // by Subscription.Pause or, if Err is set, by Options.Breaker
+	StateLost                     // the server is unavailable; reconnecting
+	StateRefused                  // the server rejects the configuration; retrying; Err names the fix
 	StateEnded                    // drained, or ended by Runtime.FailFast
 )
 
@@ -30,41 +30,43 @@ func (s State) String() string {
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// Status is how one subscription is. It says at once what [Runtime.Ready] says only of what lasts.
+// Status is the current state of one subscription. It reflects a failure immediately, whereas
+// [Runtime.Ready] tolerates short outages.
 type Status struct {
 	Source string
 	Place  Place
 	State  State
-	Since  time.Time // when it came to that state
-	// PauseAsked says that Pause was called, and Resume was not since. State follows: to StatePaused once no handler runs,
-	// and from there once a session is open.
+	Since  time.Time // when the state was entered
+	// PauseAsked reports that Pause was called and Resume was not. State becomes StatePaused once
+	// no handler is running, and StateOpen once a session is open after Resume.
 	PauseAsked bool
-	Err        error  // why it is not open; nil if it is
-	InWork     int    // deliveries received and not yet decided
-	Held       int    // that wait for their time or for the server to take their settlement
-	Parked     int    // whose settlement the server refuses
-	Limited    bool   // Options.Rate keeps the next delivery waiting
-	Counts     Counts // since Run began
+	Err        error  // why the subscription is not open, or nil
+	InWork     int    // in-flight deliveries: running or waiting for a worker
+	Held       int    // deliveries waiting in memory for a delay or a settlement retry
+	Parked     int    // deliveries whose settlement the server rejects
+	Limited    bool   // Options.Rate is delaying the next delivery
+	Counts     Counts // totals since Run started
 }
 
-// Counts are how many deliveries of a subscription were settled, by verdict.
+// Counts holds the number of settled deliveries of a subscription, by verdict.
 type Counts struct {
 	Ack, Drop, Retry, DeadLetter, Release int64
-	Failed                                int64 // not settled: the broker delivers them again
-	// Events are the settlements by events of one's own, by name, see [Event]: 0 for one that has not occurred. Nil if the source has none.
+	Failed                                int64 // not settled; the broker redelivers them
+	// Events counts settlements by custom [Event] name, including zero counts. It is nil if the
+	// source defines no events.
 	Events map[string]int64
 }
 
-// Subscriptions returns what the Handle calls returned, in their order. It may be called at any time, by several
-// goroutines at once.
+// Subscriptions returns all subscriptions in the order of registration. It is safe for concurrent
+// use.
 func (rt *Runtime) Subscriptions() []*Subscription {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	return slices.Clone(rt.subs)
 }
 
-// Status returns how each subscription is, in the order of the Handle calls. It may be called
-// at any time, by several goroutines at once.
+// Status returns the status of each subscription in the order of registration. It is safe for
+// concurrent use.
 func (rt *Runtime) Status() []Status {
 	subs := rt.Subscriptions()
 	all := make([]Status, len(subs))
@@ -77,8 +79,9 @@ func (rt *Runtime) Status() []Status {
 // unreadyAfter is how long something that worked may be away before Ready says so.
 const unreadyAfter = 30 * time.Second
 
-// Ready returns nil if each subscription is open or paused, else an error for each that is not, joined. One that worked has 30 s to come back, so
-// that a server's restart is no failure of each process that uses it; one that was open for less than 5 s did not work.
+// Ready is the readiness health check. It returns nil if every subscription is open or paused, and
+// otherwise the joined errors of those that are not. A subscription that was open for at least 5 s
+// has 30 s to recover, so that a server restart does not make every process unready.
 func (rt *Runtime) Ready() error {
 	var errs []error
 	for _, sub := range rt.Subscriptions() {
@@ -95,7 +98,7 @@ func (rt *Runtime) Ready() error {
 	return errors.Join(errs...)
 }
 
-// Status returns how the subscription is.
+// Status returns the current state of the subscription.
 func (sub *Subscription) Status() Status {
 	sub.mu.Lock()
 	now, s := sub.current, sub.session

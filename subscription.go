@@ -11,8 +11,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Subscription is one Handle call at work: its workers, and one session after another on its
-// source. Its methods may be called at any time, by several goroutines at once.
+// Subscription is a handler registered on a source, with its workers and its current session. Its
+// methods are safe for concurrent use and may be called at any time.
 type Subscription struct {
 	source  Source
 	name    string
@@ -73,7 +73,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	sub.logger, sub.failFast = logger.With("source", sub.name), failFast
 	sub.observer = guarded(observing, sub.logger)
 	if sub.options.DeadLetter == "" && isJSON(sub.handler) {
-		sub.logger.Warn("there is no Options.DeadLetter: a message whose body is not the JSON that the handler wants is dropped, unless its queue has a place of its own for it")
+		sub.logger.Warn("no dead-letter queue: messages with invalid JSON will be dropped", "hint", deadLetterHint)
 	}
 	var err error
 	setting := "Middleware"
@@ -84,7 +84,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 		sub.batch, err = chain(sub.batch, sub.options.BatchMiddleware)
 	}
 	if err != nil {
-		return &ConfigError{Source: sub.name, Setting: setting, Reason: err.Error(), Fix: "return a handler from it, whatever it is given"}
+		return &ConfigError{Source: sub.name, Setting: setting, Reason: err.Error(), Fix: "always return a handler"}
 	}
 	sub.reg = sub.options.registration(sub.batch != nil, sub.logger)
 	if err := sub.source.Check(sub.reg); err != nil {

@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,6 +162,27 @@ var noticeLevels = map[NoticeKind]slog.Level{
 	NoticeFailed:    slog.LevelError, NoticeRefused: slog.LevelError,
 }
 
+// noticeMessages are the log messages of the kinds whose String is not clear by itself.
+var noticeMessages = map[NoticeKind]string{
+	NoticeOpened:       "session opened",
+	NoticeLost:         "session lost",
+	NoticeReopening:    "reopening after an error",
+	NoticeFailed:       "source failed: invalid configuration",
+	NoticeBlocked:      "broker blocked",
+	NoticeUnblocked:    "broker unblocked",
+	NoticeDelayTooLong: "retry delay too long",
+	NoticeHoldsFull:    "receiving paused: too many held messages",
+	NoticeHoldsLost:    "retry delays ended early",
+	NoticeWeakened:     "guarantee weakened",
+	NoticeDrained:      "subscription drained",
+	NoticeRefused:      "server rejected a message",
+	NoticePaused:       "subscription paused",
+	NoticeParkedFull:   "too many parked messages",
+	NoticeReceiving:    "receiving recovered",
+}
+
+const deadLetterHint = "set Options.DeadLetter, unless the queue has its own dead-letter routing"
+
 // notify tells the observer of n, and the log if loud says so.
 func (sub *Subscription) notify(n Notice, loud bool) {
 	n.Source, n.Place, n.Server = sub.name, sub.place, sub.server
@@ -200,7 +222,7 @@ func (sub *Subscription) notify(n Notice, loud bool) {
 	if n.Err != nil {
 		attrs = append(attrs, slog.Any("error", n.Err))
 	}
-	sub.logger.LogAttrs(ctx, level, n.Kind.String(), attrs...)
+	sub.logger.LogAttrs(ctx, level, cmp.Or(noticeMessages[n.Kind], n.Kind.String()), attrs...)
 }
 
 // identify appends what says which message a line is about. One without an ID is told from others by what else it has.
@@ -247,30 +269,31 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 		sub.observer.Settled(ctx, Settled{Source: sub.name, Delivery: d, Verdict: v, Duration: d.work.took, Err: err})
 	}
 	var level slog.Level
-	var text string
+	var text, hint string
 	switch {
 	case err != nil && v.Action == ActionRelease:
 		return // the broker has it again either way
 	case errors.Is(err, ErrSessionLost), IsRefused(err): // which have lines of their own
-		level, text = slog.LevelDebug, "not settled; the broker delivers it again"
+		level, text = slog.LevelDebug, "message not settled: it will be redelivered"
 	case err != nil:
-		level, text = slog.LevelWarn, "not settled; the broker delivers it again"
+		level, text = slog.LevelWarn, "message not settled: it will be redelivered"
 	case v.Action == ActionDeadLetter && sub.reg.DeadLetter == "":
-		level, text = slog.LevelWarn, "dropped: it is a dead letter, and Options.DeadLetter names no place for it; it is gone unless its queue has a place of its own"
+		level, text, hint = slog.LevelWarn, "message dropped: no dead-letter queue", deadLetterHint
 	case v.Action == ActionDeadLetter:
-		level, text = slog.LevelWarn, "dead-lettered"
+		level, text = slog.LevelWarn, "message dead-lettered"
 	case v.Action == ActionDrop && errors.Is(v.Cause, ErrCancelled):
-		level, text = slog.LevelInfo, "cancelled"
+		level, text = slog.LevelInfo, "message cancelled"
 	case v.Action == ActionDrop && v.Cause != nil:
-		level, text = slog.LevelInfo, "dropped"
+		level, text = slog.LevelInfo, "message dropped"
 	case v.Action == ActionRetry && isFault(v.Cause):
-		level, text = slog.LevelWarn, "retried: the handler is at fault"
+		level, text = slog.LevelWarn, "message retried: handler panicked or returned an invalid outcome"
 	case v.Action == ActionRetry && sub.reg.MaxAttempts == 0 && sub.first("no cap"):
-		level, text = slog.LevelWarn, "retried, and no cap is set: without MaxAttempts a message that always fails comes again until its broker gives it up, if that ever does"
+		level, text = slog.LevelWarn, "message retried without an attempt limit"
+		hint = "set Options.MaxAttempts, or a poison message may be retried indefinitely"
 	case v.Action == ActionRetry:
-		level, text = slog.LevelDebug, "retried"
+		level, text = slog.LevelDebug, "message retried"
 	case v.Action == ActionEvent:
-		level, text = slog.LevelDebug, "ended by an event of the service's own"
+		level, text = slog.LevelDebug, "message completed by a custom event"
 	default:
 		return
 	}
@@ -287,6 +310,9 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	}
 	if err != nil {
 		attrs = append(attrs, slog.Any("error", err))
+	}
+	if hint != "" {
+		attrs = append(attrs, slog.String("hint", hint))
 	}
 	sub.logger.LogAttrs(ctx, level, text, attrs...)
 }

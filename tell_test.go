@@ -134,7 +134,7 @@ func TestARetryWithoutACapIsWarnedOfOnce(t *testing.T) {
 				f.session(1).incoming <- deliveries("a")
 			}
 			synctest.Wait()
-			assert.Equal(t, c.want, lines.containing("no cap is set"))
+			assert.Equal(t, c.want, lines.containing("without an attempt limit"))
 		})
 	}
 }
@@ -186,8 +186,8 @@ func TestAnOutageOfReceivesIsLoggedOnce(t *testing.T) {
 			time.Sleep(8 * time.Hour)
 		}
 		assert.Equal(t, 2, lines.containing("receive failed"))
-		assert.Equal(t, 2, lines.containing("receives go well again"))
-		attrs, _ := lines.attrs.Load("receives go well again")
+		assert.Equal(t, 2, lines.containing("receiving recovered"))
+		attrs, _ := lines.attrs.Load("receiving recovered")
 		assert.InDelta(t, time.Hour, attrs.(map[string]any)["away"], float64(maxBackoff), "the outage, and not the time to the next message")
 		assert.Equal(t, 2, len(seen.noticed(NoticeReceiving)))
 		require.NoError(t, r.stop())
@@ -220,7 +220,7 @@ func TestAHandlersMistakeIsLogged(t *testing.T) {
 			logBubble(t, Options{}, handler, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 				f.session(1).incoming <- deliveries("a")
 				time.Sleep(time.Minute)
-				assert.Equal(t, 1, lines.containing("handler is at fault"))
+				assert.Equal(t, 1, lines.containing("invalid outcome"))
 			})
 		})
 	}
@@ -229,7 +229,7 @@ func TestAHandlersMistakeIsLogged(t *testing.T) {
 		logBubble(t, Options{}, nil, batch, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 			f.session(1).incoming <- deliveries("a")
 			time.Sleep(time.Minute)
-			assert.Equal(t, 1, lines.containing("handler is at fault"))
+			assert.Equal(t, 1, lines.containing("invalid outcome"))
 		})
 	})
 }
@@ -316,7 +316,7 @@ func TestADeadLetterWithoutAPlaceIsToldEachTime(t *testing.T) {
 				f.session(1).incoming <- deliveries("a")
 			}
 			synctest.Wait()
-			assert.Equal(t, c.want, lines.containing("dropped: it is a dead letter"))
+			assert.Equal(t, c.want, lines.containing("message dropped: no dead-letter queue"))
 			assert.Equal(t, 5-c.want, lines.containing("dead-lettered"))
 		})
 	}
@@ -410,9 +410,9 @@ func TestALogFindsTheTrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		handler := func(ctx context.Context, d *Delivery) Outcome {
 			switch d.ID {
-			case "dead-lettered":
+			case "message dead-lettered":
 				return DeadLetter(errors.New("broken"))
-			case "delay too long":
+			case "retry delay too long":
 				return RetryAfter(time.Hour, errTest)
 			case "lease lost":
 				<-ctx.Done()
@@ -429,12 +429,12 @@ func TestALogFindsTheTrace(t *testing.T) {
 				switch batch[i].Delivery.ID {
 				case "settle failed":
 					batch[i].Err = errTest
-				case "refused":
+				case "server rejected a message":
 					batch[i].Err = &RefusedError{Reason: "odd", Err: errTest}
 				}
 			}
 		})
-		said := []string{"dead-lettered", "delay too long", "lease lost", "settle failed", "refused"}
+		said := []string{"message dead-lettered", "retry delay too long", "lease lost", "settle failed", "server rejected a message"}
 		ds := deliveries(said...)
 		f.session(1).incoming <- ds
 		synctest.Wait()
@@ -460,7 +460,7 @@ func TestALineAboutAMessageWithoutAnID(t *testing.T) {
 		f.session(1).incoming <- []*Delivery{{Key: "ann", CorrelationID: "order 7", Published: published, Attempt: 1}}
 		synctest.Wait()
 		require.NoError(t, r.stop())
-		attrs, _ := lines.attrs.Load("dead-lettered")
+		attrs, _ := lines.attrs.Load("message dead-lettered")
 		assert.Subset(t, attrs, map[string]any{"key": "ann", "correlation_id": "order 7", "published": published})
 	})
 }
@@ -479,7 +479,7 @@ func TestAStartThatFailsClearsTheOthers(t *testing.T) {
 		err := rt.Run(t.Context())
 		require.ErrorContains(t, err, "there is none")
 		assert.NotContains(t, err.Error(), "fine")
-		assert.Equal(t, 1, lines.containing("nothing is wrong with it"))
+		assert.Equal(t, 1, lines.containing("another source failed to start"))
 	})
 }
 

@@ -185,7 +185,7 @@ func (w *worker) together() {
 		err := fmt.Errorf("settle: the batch handler returned %d outcomes for %d deliveries: %w", len(outcomes), len(batch), ErrNoOutcome)
 		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: err} })
 	case moved(given, batch):
-		err := fmt.Errorf("settle: the batch handler changed the order of its batch, so that nobody knows whose outcome is whose; sort a copy: %w", ErrNoOutcome)
+		err := fmt.Errorf("settle: the batch handler reordered its batch, so outcomes cannot be matched to deliveries; sort a copy: %w", ErrNoOutcome)
 		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: err} })
 	default:
 		conclude(func(i int) Outcome { return outcomes[i].checked(batch[i]) })
@@ -297,7 +297,7 @@ func (w *worker) handOver() {
 		w.rest = nil
 	}
 	if taken {
-		w.sub.logger.Warn("a handler ended after its delivery was given back", "deliveries", len(hand))
+		w.sub.logger.Warn("handler returned after its message was released", "deliveries", len(hand))
 		clear(hand)
 		clear(w.results)
 		return

@@ -1,8 +1,9 @@
-// Package health answers the probes of whatever keeps a service running, such as Kubernetes.
+// Package health serves liveness and readiness health checks for a [settle.Runtime], for Kubernetes
+// and similar systems.
 //
 //	mux.Handle("/", health.Handler(rt))
 //
-// docs/kubernetes.md says what to do with it.
+// See docs/kubernetes.md for the probe settings.
 package health
 
 import (
@@ -12,11 +13,12 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Handler serves two paths, by GET and HEAD:
+// Handler returns an HTTP handler that answers GET and HEAD on two paths:
 //
-//   - /readyz answers 200 where [settle.Runtime.Ready] is nil, else 503 with its text, a line for
-//     each registration that is not open, or was not for 30 s if it worked before. It names sources and their servers' answers, so keep it inside.
-//   - /livez answers 200 as long as the process can answer at all: a broker that is away is no reason to start it anew.
+//   - /readyz returns 200 if [settle.Runtime.Ready] returns nil. Otherwise it returns 503 with one
+//     line for each subscription that is not ready. The text includes source names and server
+//     errors, so do not expose it publicly.
+//   - /livez always returns 200, because restarting the process does not fix an unavailable broker.
 func Handler(rt *settle.Runtime) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { answer(w, nil) })

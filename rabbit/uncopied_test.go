@@ -120,7 +120,7 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 			continue
 		}
 		assert.LessOrEqual(t, largeCalls.Load(), int32(large))
-		assert.Contains(t, s.log.String(), "refused by the server's max_message_size of 102400 bytes")
+		assert.Contains(t, s.log.String(), "rejected by the server's max_message_size of 102400 bytes")
 		defer func() {
 			largest(t, 16<<20)
 			b.refusals.doubt()
@@ -366,6 +366,6 @@ func TestAWaitQueueThatMayNotBeDeclared(t *testing.T) {
 		publishTo(t, rawChannel(t, a.guest()), "q", msgs...)
 		eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == n }, "all are done")
 		s.stop()
-		assert.ErrorContains(t, s.notice(settle.NoticeRefused).Err, `refused by queue "q.retry.1000", which is not declared`)
+		assert.ErrorContains(t, s.notice(settle.NoticeRefused).Err, `rejected by queue "q.retry.1000", which is not declared`)
 	})
 }

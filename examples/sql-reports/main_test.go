@@ -15,7 +15,7 @@ func TestRun(t *testing.T) {
 	for _, line := range []string{
 		"year, attempt 1: its lease is taken away\n",
 		"year, attempt 1: stopped at page ",
-		"the lease of this delivery is lost\n",
+		"lease lost\n",
 		"year, attempt 1: its retry settles nothing\n",
 		"2 reports are in the archive\n",
 	} {

@@ -170,7 +170,7 @@ func Poison(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Pr
 	assert.Equal(t, "main.dead", One[string](t, db, "SELECT queue FROM jobs"))
 	assert.Equal(t, "poison", string(One[[]byte](t, db, "SELECT payload FROM jobs")))
 	assert.Equal(t, 5, One[int](t, db, "SELECT attempt FROM jobs"))
-	assert.Contains(t, One[string](t, db, "SELECT cause FROM jobs"), "past its maximum")
+	assert.Contains(t, One[string](t, db, "SELECT cause FROM jobs"), "exceeded MaxAttempts")
 }
 
 // SharedTable has two processes work on one table until both have done some of

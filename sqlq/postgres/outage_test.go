@@ -64,12 +64,12 @@ func TestAnOutageIsToldOnce(t *testing.T) {
 	log.waitFor(t, "receive failed")
 	log.waitFor(t, "lease lost") // renewed in vain for as long as it held
 	line.Restore()
-	log.waitFor(t, "receives go well again")
+	log.waitFor(t, "receiving recovered")
 	close(end)
 	sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 	log.waitFor(t, "no lease waits")
 	require.NoError(t, stop())
-	for _, text := range []string{"receive failed", "receives go well again", "leases could not be renewed", "no lease waits"} {
+	for _, text := range []string{"receive failed", "receiving recovered", "leases could not be renewed", "no lease waits"} {
 		assert.Equal(t, 1, log.with(text), text)
 	}
 	if t.Failed() {
