@@ -3,6 +3,7 @@ package schedule
 import (
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -37,6 +38,7 @@ func Cron(expression, zone string) When {
 		c.err = errors.New("no such day ever comes")
 	default:
 		c.times, c.hourly = times, times.Hour&allHours == allHours
+		c.oddStep = oddStep(expression)
 	}
 	return c
 }
@@ -47,13 +49,38 @@ var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month 
 
 const allHours = 1<<24 - 1
 
+// cronFields are the fields of an expression, with the number of values of each.
+var cronFields = [...]struct {
+	name string
+	size int
+}{{"minute", 60}, {"hour", 24}, {"day of month", 31}, {"month", 12}, {"day of week", 7}}
+
+// oddStep describes a step that is far from the interval it suggests. A step restarts with its
+// field, so */90 minutes is hourly and */45 alternates between 45 and 15 minutes.
+func oddStep(expression string) string {
+	for i, field := range strings.Fields(expression) {
+		f := cronFields[i]
+		for item := range strings.SplitSeq(field, ",") {
+			values, text, _ := strings.Cut(item, "/")
+			switch step, _ := strconv.Atoi(text); {
+			case step > f.size:
+				return fmt.Sprintf("the %s field has %d values, so %s matches only the first", f.name, f.size, item)
+			case values == "*" && step > f.size/2 && step < f.size:
+				return fmt.Sprintf("the %s field has %d values, so the gaps of %s alternate between %d and %d", f.name, f.size, item, step, f.size-step)
+			}
+		}
+	}
+	return ""
+}
+
 // clock has times that a clock on a wall shows.
 type clock struct {
-	text   string
-	loc    *time.Location
-	err    error
-	times  *cron.SpecSchedule // asked in UTC, whose clocks are never changed
-	hourly bool               // a star for the hour
+	text    string
+	loc     *time.Location
+	err     error
+	times   *cron.SpecSchedule // asked in UTC, whose clocks are never changed
+	oddStep string             // why a step is probably a mistake; empty if none is
+	hourly  bool               // a star for the hour
 }
 
 func (c *clock) String() string { return c.text }

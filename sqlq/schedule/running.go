@@ -32,8 +32,9 @@ type running struct {
 // plan is an entry and how it fares.
 type plan struct {
 	Entry
-	id     string // its row
-	failed int    // turns, one after the other
+	id     string          // its row
+	failed int             // turns, one after the other
+	parsed map[string]When // the spellings of its siblings
 	complaint
 	busy atomic.Bool // it is at work, maybe for a turn that is over
 }
@@ -66,7 +67,7 @@ const (
 	tellEvery       = time.Minute            // how often the log has what goes on failing
 )
 
-var backoff = settle.Backoff{Base: 2 * firstWait, Max: longest, Min: firstWait}
+var backoff = settle.Backoff{Base: 2 * firstWait, Max: 5 * time.Second, Min: firstWait}
 
 func (r *running) run(ctx context.Context) error {
 	defer r.work.Wait()
@@ -88,7 +89,7 @@ func (r *running) run(ctx context.Context) error {
 			return nil
 		case err == nil:
 			if !started {
-				r.lookAtTable(ctx)
+				r.warnAtStart(ctx)
 			}
 			started, try = true, 0
 			refused.told = nil
@@ -118,8 +119,15 @@ func (r *running) run(ctx context.Context) error {
 	}
 }
 
-// lookAtTable warns of a table that may lose the last times: each entry then begins anew, and what it missed is never published.
-func (r *running) lookAtTable(ctx context.Context) {
+// warnAtStart warns of cron steps that are probably meant as intervals, and of a table that may lose
+// the last times: each entry would then begin again, and its missed times would never be published.
+func (r *running) warnAtStart(ctx context.Context) {
+	for _, p := range r.plans {
+		if c, ok := p.When.(*clock); ok && c.oddStep != "" {
+			r.Logger.WarnContext(ctx, "schedule: cron step is not an interval", "entry", p.Name, "cron", c.text, "reason", c.oddStep,
+				"hint", "use schedule.Every for a fixed interval, or list the values if these times are intended")
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if reason, fix, _, err := r.db.Dialect.Unsafe(ctx, r.db.DB, r.TableSchema, r.Table); err == nil && reason != "" {
@@ -142,7 +150,7 @@ func (r *running) turn(ctx context.Context) (time.Duration, error) {
 		}
 		r.work.Go(func() {
 			r.room <- struct{}{}
-			wait := r.turnOf(ctx, p, known[p.id], now)
+			wait := r.turnOf(ctx, p, known, now)
 			<-r.room
 			p.busy.Store(false)
 			waits <- wait
@@ -161,12 +169,12 @@ func (r *running) turn(ctx context.Context) (time.Duration, error) {
 }
 
 // turnOf publishes what is due of an entry, and returns how long there is nothing more to do for it.
-func (r *running) turnOf(ctx context.Context, p *plan, last stamp, now time.Time) time.Duration {
+func (r *running) turnOf(ctx context.Context, p *plan, known map[string]stamp, now time.Time) time.Duration {
 	within, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var next time.Time
 	err := panics.Call(fmt.Sprintf("schedule: the When or To of entry %q", p.Name), func() (err error) {
-		next, err = r.advance(within, p, last, now)
+		next, err = r.advance(within, p, known, now)
 		return err
 	})
 	if err != nil {
@@ -195,9 +203,11 @@ func (r *running) read(ctx context.Context) (now time.Time, known map[string]sta
 }
 
 // advance publishes the messages of an entry that are due, if nobody else does, and returns when to look at it again; zero: there is no next time.
-func (r *running) advance(ctx context.Context, p *plan, known stamp, now time.Time) (next time.Time, err error) {
+func (r *running) advance(ctx context.Context, p *plan, rows map[string]stamp, now time.Time) (next time.Time, err error) {
+	known, siblings := rows[p.id], p.siblings(rows, now)
 	if known == "" {
-		return p.When.Next(now), r.begin(ctx, p, now)
+		start := p.start(siblings, now)
+		return p.When.Next(start), r.begin(ctx, p, start)
 	}
 	last, err := known.time()
 	if err != nil {
@@ -210,32 +220,52 @@ func (r *running) advance(ctx context.Context, p *plan, known stamp, now time.Ti
 		}
 		return p.When.Next(last), nil
 	}
+	more := len(slots) == most
+	slots = p.unpublished(slots, siblings)
 	msgs, err := p.messages(slots)
 	if err != nil {
 		if len(msgs) == 0 {
 			return next, err
 		}
-		until = slots[len(msgs)-1] // the next turn begins with the one that failed
+		slots = slots[:len(msgs)]
+		until = slots[len(slots)-1] // the next turn begins with the one that failed
 	}
-	ours := false
-	err = r.db.Commit(ctx, func(ex engine.Execer) (err error) {
+	err = r.publish(ctx, p, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	switch {
+	case errors.Is(err, errOvertaken):
+		more = more || len(siblings) > 0 // the winner may have published other slots
+	case err != nil:
+		return next, r.explain(fmt.Sprintf("publishing %q", p.Name), err)
+	case len(msgs) > 0:
+		p.To.Wake()
+	}
+	if more {
+		return now, nil
+	}
+	return p.When.Next(until), nil
+}
+
+var errOvertaken = errors.New("another process advanced the entry")
+
+// publish applies the changes and publishes msgs in one transaction. It returns errOvertaken if a
+// row has changed since it was read.
+func (r *running) publish(ctx context.Context, p *plan, changes []change, msgs []settle.Message) error {
+	return r.db.Commit(ctx, func(ex engine.Execer) error {
 		moving, cancel := context.WithTimeout(ctx, r.patience)
 		defer cancel()
-		if ours, err = r.move(moving, ex, p, known, until); err != nil || !ours || len(msgs) == 0 {
-			return err
+		for _, c := range changes {
+			switch moved, err := r.move(moving, ex, c); {
+			case err != nil:
+				return err
+			case !moved:
+				return errOvertaken
+			}
+		}
+		if len(msgs) == 0 {
+			return nil
 		}
 		return p.To.PublishIn(ctx, ex, msgs...)
 	})
-	switch {
-	case err != nil:
-		return next, r.explain(fmt.Sprintf("publishing %q", p.Name), err)
-	case ours && len(msgs) > 0:
-		p.To.Wake()
-	}
-	if next = p.When.Next(until); len(slots) == most {
-		return now, nil // there may be more
-	}
-	return next, nil
 }
 
 // messages makes those of some times, up to the first that fails.

@@ -135,9 +135,15 @@ func (s *Scheduler) settings() (*running, error) {
 	return r, nil
 }
 
-// idOf is what an entry is known by in the table: its name and times, in letters that every collation takes for the same or for others.
-func idOf(e *Entry) string {
-	ascii := strconv.QuoteToASCII(strings.ToLower(e.Name + ": " + e.When.String()))
+// separator stands between the name and the times in the id of a row.
+const separator = ": "
+
+// idOf returns the id of an entry's row. Released versions use the same id, so it must not change.
+func idOf(e *Entry) string { return escape(e.Name + separator + e.When.String()) }
+
+// escape returns text in lower-case ASCII, which every collation compares alike.
+func escape(text string) string {
+	ascii := strconv.QuoteToASCII(strings.ToLower(text))
 	return ascii[1 : len(ascii)-1]
 }
 

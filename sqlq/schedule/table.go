@@ -97,11 +97,11 @@ func (r *running) try(ctx context.Context) error {
 	return nil
 }
 
-// begin notes that an entry begins now. Another process may do so as well, and one of them is first.
-func (r *running) begin(ctx context.Context, p *plan, now time.Time) error {
+// begin inserts the row of an entry. Another process may do so as well, and one of them is first.
+func (r *running) begin(ctx context.Context, p *plan, at time.Time) error {
 	q := r.db.Dialect.Quote
 	err := r.db.Transact(ctx, r.db.Durable, func(ex engine.Execer) error {
-		n, err := r.exec(ctx, ex, fmt.Sprintf("INSERT INTO %s (%s, %s) VALUES (:id, :at)", r.ref(), q("entry"), q("last_at")), engine.Args{"id": p.id, "at": text(now)})
+		n, err := r.exec(ctx, ex, fmt.Sprintf("INSERT INTO %s (%s, %s) VALUES (:id, :at)", r.ref(), q("entry"), q("last_at")), engine.Args{"id": p.id, "at": text(at)})
 		if err == nil && n == 0 {
 			return engine.KeptOut(r.Table) // or it would begin anew each time, and never publish
 		}
@@ -117,21 +117,29 @@ func (r *running) begin(ctx context.Context, p *plan, now time.Time) error {
 	return errors.Join(err, unread)
 }
 
-// move sets the last time of an entry, and reports false if it is not what it was: another process has published then.
-func (r *running) move(ctx context.Context, ex engine.Execer, p *plan, from stamp, to time.Time) (bool, error) {
-	n, err := r.set(ctx, ex, p.id, from, to)
-	if err != nil || text(to) == string(from) {
+// move applies a change. It reports false if another process has changed the row first.
+func (r *running) move(ctx context.Context, ex engine.Execer, c change) (bool, error) {
+	if c.to.IsZero() {
+		is, err := r.lock(ctx, ex, c.id)
+		return is == c.from, err
+	}
+	n, err := r.set(ctx, ex, c.id, c.from, c.to)
+	if err != nil || text(c.to) == string(c.from) {
 		return n > 0, err
 	}
-	var is stamp
-	q := r.db.Dialect.Quote
-	err = r.query(ctx, ex, fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.ref(), q("entry")), engine.Args{"id": p.id}, func(rows engine.Rows) error {
-		return rows.Scan((*string)(&is))
-	})
-	if err == nil && is == from { // or it would be published again and again, or never
+	is, err := r.lock(ctx, ex, c.id)
+	if err == nil && is == c.from { // or it would be published again and again, or never
 		err = errors.New("last_at stays as it was, without an error: a trigger, rule or policy of the table keeps it so; have it let the UPDATE through")
 	}
 	return n > 0 && err == nil, err
+}
+
+// lock locks a row and returns its last time.
+func (r *running) lock(ctx context.Context, ex engine.Execer, id string) (is stamp, err error) {
+	q := r.db.Dialect.Quote
+	query := r.db.Dialect.Latest(fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.ref(), q("entry")))
+	err = r.query(ctx, ex, query, engine.Args{"id": id}, func(rows engine.Rows) error { return rows.Scan((*string)(&is)) })
+	return is, err
 }
 
 func (r *running) set(ctx context.Context, ex engine.Execer, id string, from stamp, to time.Time) (int64, error) {

@@ -1,0 +1,188 @@
+package schedule
+
+import (
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// deployment runs releases of one entry against one database, on a clock that the test sets.
+type deployment struct {
+	t    *testing.T
+	db   DB
+	jobs *engine.Queue
+	now  time.Time
+}
+
+func deploy(t *testing.T, db DB) *deployment {
+	require.NoError(t, (&Scheduler{DB: db}).CreateTable(t.Context()))
+	return &deployment{t, db, sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon.Add(time.Second)}
+}
+
+func (d *deployment) release(name string, when When, missed Missed) *running {
+	return prepare(d.t, &Scheduler{DB: d.db, Entries: []Entry{{Name: name, When: when, To: d.jobs, Message: stamped, Missed: missed}}}, &d.now)
+}
+
+// turns advances the clock and lets the releases take their turns in order, twice.
+func (d *deployment) turns(by time.Duration, releases ...*running) {
+	d.now = d.now.Add(by)
+	for range 2 {
+		for _, r := range releases {
+			takeTurn(d.t, r)
+			require.NoError(d.t, r.plans[0].told)
+		}
+	}
+}
+
+// releasedTurn does what 239393a does for an hourly entry: it knows its own row only.
+func (d *deployment) releasedTurn(row string) {
+	ctx, r := d.t.Context(), d.release("unused", Every(time.Hour), MissedLast)
+	known, err := r.last(ctx)
+	require.NoError(d.t, err)
+	if known[row] == "" {
+		require.NoError(d.t, r.begin(ctx, &plan{id: row}, d.now))
+		return
+	}
+	last, err := known[row].time()
+	require.NoError(d.t, err)
+	slot := d.now.Truncate(time.Hour)
+	require.NoError(d.t, r.db.Commit(ctx, func(ex engine.Execer) error {
+		if !slot.After(last) {
+			return nil
+		}
+		if n, err := r.set(ctx, ex, row, known[row], slot); err != nil || n == 0 {
+			return err
+		}
+		return d.jobs.PublishIn(ctx, ex, stamped(slot))
+	}))
+}
+
+func (d *deployment) assertPublished(want ...string) {
+	d.t.Helper()
+	var got []string
+	for _, body := range published(d.t, d.db.Database()) {
+		got = append(got, body[3:8])
+	}
+	assert.ElementsMatch(d.t, want, got)
+}
+
+// renamed is a custom When.
+type renamed struct {
+	When
+	text string
+}
+
+func (r renamed) String() string { return r.text }
+
+func TestSpellings_PublishEachInstantOnce(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, open func() DB) {
+		d := deploy(t, open())
+		var all []*running
+		for _, when := range []When{
+			Cron("0 * * * *", ""), Cron("0 * * * *", "UTC"), Cron("0  *\t* * *", "Etc/UTC"), Cron("0 */1 * * *", ""),
+			Cron("@hourly", "Europe/Berlin"), Every(time.Hour),
+			renamed{Every(time.Hour), "on the hour"},
+		} {
+			all = append(all, d.release("report", when, MissedAll))
+		}
+		d.turns(0, all...)
+		for range 3 {
+			d.now = d.now.Add(time.Hour)
+			var turns sync.WaitGroup
+			for _, r := range all {
+				turns.Go(func() {
+					_, err := r.turn(t.Context())
+					assert.NoError(t, err)
+				})
+			}
+			turns.Wait()
+		}
+		d.assertPublished("13:00", "14:00", "15:00")
+		d.turns(2*time.Hour, all...)
+		d.assertPublished("13:00", "14:00", "15:00", "16:00", "17:00")
+	})
+}
+
+func TestSpellings_RunAlongsideTheReleasedVersion(t *testing.T) {
+	const row = "report: 0 * * * *"
+	for name, zone := range map[string]string{"unchanged": "", "respelled": "UTC"} {
+		t.Run(name, func(t *testing.T) {
+			eachDatabase(t, func(t *testing.T, open func() DB) {
+				d := deploy(t, open())
+				d.releasedTurn(row)
+				next := d.release("Report", Cron("0 * * * *", zone), MissedAll)
+				d.turns(time.Hour, next) // the slot came between the two releases
+				d.releasedTurn(row)
+				d.now = d.now.Add(time.Hour)
+				d.releasedTurn(row) // the released version is first
+				d.turns(0, next)
+				d.turns(time.Hour, next) // the current version is first
+				d.releasedTurn(row)
+				d.now = d.now.Add(time.Hour)
+				d.releasedTurn(row) // after a rollback
+				d.assertPublished("13:00", "14:00", "15:00", "16:00")
+			})
+		})
+	}
+}
+
+func TestSpellings_ContinueAcrossDowntime(t *testing.T) {
+	t.Parallel()
+	for _, pair := range [][2]When{
+		{Cron("0 8 * * *", "America/New_York"), Cron("00 8 */1 * *", "America/New_York")},
+		{Cron("0 8 * * *", "US/Eastern"), Cron("0 8 * * *", "America/New_York")},
+		{Cron("0 13 * * *", "Etc/UTC"), Cron("0 14 * * *", "Etc/GMT-1")},
+	} {
+		d := deploy(t, openFile(t))
+		d.turns(0, d.release("report", pair[0], MissedLast))
+		d.turns(2*time.Hour, d.release("report", pair[1], MissedLast))
+		d.assertPublished("13:00")
+	}
+}
+
+func TestSpellings_ChangedTimesShareOnlyCommonInstants(t *testing.T) {
+	t.Parallel()
+	d := deploy(t, openFile(t))
+	hourly, halves := d.release("report", Every(time.Hour), MissedAll), d.release("report", Every(30*time.Minute), MissedAll)
+	d.turns(0, hourly)
+	d.turns(45*time.Minute, halves) // new times begin now: 12:30 is not missed
+	d.turns(90*time.Minute, hourly, halves)
+	d.turns(time.Hour, halves, hourly)
+	d.assertPublished("13:00", "13:30", "14:00", "14:30", "15:00")
+}
+
+func TestSpellings_KeepSimilarNamesApart(t *testing.T) {
+	t.Parallel()
+	d := deploy(t, openFile(t))
+	all := []*running{d.release("report: eu", Every(time.Hour), MissedLast), d.release("report", Every(time.Hour), MissedLast)}
+	d.turns(0, all...)
+	d.turns(time.Hour, all...)
+	d.turns(time.Hour, all[1], all[0])
+	d.assertPublished("13:00", "13:00", "14:00", "14:00")
+}
+
+func TestCron_WarnsOfStepsThatAreNoInterval(t *testing.T) {
+	t.Parallel()
+	db := openFile(t)
+	for expression, warns := range map[string]bool{
+		"*/90 * * * *": true, "0 */48 * * *": true, "*/45 * * * *": true, "0 0 */45 * *": true, "0 0 1 */18 *": true, "0 0 * * */14": true,
+		"0-59/120 * * * *": true, "5,10/90 * * * *": true, "0 */18 * * *": true,
+		"*/60 * * * *": false, "0 */24 * * *": false, "*/30 */12 * * *": false, "*/7 * * * *": false, "0 0 */2 */6 *": false, "@daily": false,
+	} {
+		var log strings.Builder
+		d := deploy(t, db)
+		r := d.release("report", Cron(expression, ""), MissedLast)
+		r.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		r.warnAtStart(t.Context())
+		assert.Equal(t, warns, strings.Contains(log.String(), "schedule.Every"), "%s: %s", expression, &log)
+	}
+}
