@@ -40,7 +40,10 @@ func (f advisoryLockForm) rules(_ *Table, r settle.Registration) rules {
 	return own
 }
 
-func (advisoryLockForm) open(_ context.Context, s *session) (holder, error) {
+func (advisoryLockForm) open(ctx context.Context, s *session) (holder, error) {
+	if err := s.detectSuppression(ctx); err != nil {
+		return nil, err
+	}
 	f := &advisoryLock{pinnedSet: newPinnedSet(s, s.reg.Workers), held: make(map[any]int)}
 	f.lost = f.forgetLocks
 	f.lookout = s.lookOut(f.stillHas)

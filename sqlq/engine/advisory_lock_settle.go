@@ -83,6 +83,9 @@ func (f *advisoryLock) settleTogether(ctx context.Context, pin *pinned, todo []*
 		return err
 	}
 	pin.kept = unlocked == len(todo)
+	for _, j := range todo {
+		j.unlocked = true
+	}
 	f.s.conclude(ctx, todo)
 	f.unlocked(pin, pin.kept, err)
 	return nil
@@ -115,7 +118,7 @@ func (f *advisoryLock) putOff(ctx context.Context, pin *pinned, j *job, why erro
 		return err
 	})
 	r.owed, j.s.Err = nil, told
-	if given := errors.Is(why, errSwallowed) && !undone; given || pin.dead != nil {
+	if j.unlocked || pin.dead != nil {
 		return // it went with the commit that changed nothing
 	}
 	if failed != nil && s.away(failed) {
@@ -197,14 +200,14 @@ func (f *advisoryLock) commit(ctx context.Context, pin *pinned, todo []*job, unl
 			return err
 		}
 	}
-	if s.inLists(todo) {
+	if s.pipelines(todo) {
 		return pin.conn.Transact(ctx, s.steps(todo), after)
 	}
 	tx, err := pin.conn.Begin(ctx)
 	if err != nil {
 		return err
 	}
-	if err := s.applyAll(ctx, tx, todo); err != nil {
+	if err := s.applyVerified(ctx, tx, todo); err != nil {
 		return errors.Join(err, tx.Rollback(ctx))
 	}
 	return tx.Commit(ctx, nil, after)

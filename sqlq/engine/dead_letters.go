@@ -16,10 +16,17 @@ import (
 // This file shows the dead letters of a queue. How they are sent back and deleted stands in dead_changes.go: each goes back in one
 // transaction, so that it is in one place at any time.
 
-// DeadLetters returns what lies where name leads as settle.Options.DeadLetter: in a group of the table, or in
-// another table ("table:NAME"). A letter's time is when its last attempt was due. A row that changed its group does not say where it
-// came from: it goes back to this queue, so give each queue a group of dead letters of its own. Another table keeps the groups of this one apart.
-func (q *Queue) DeadLetters(name string) deadletter.Queue { return &deadLetters{q: q, at: name} }
+// DeadLetters returns the dead-letter queue that name denotes as a [settle.Options].DeadLetter: a
+// group of this table, or another table ("table:NAME").
+//
+// The time of dead-lettering is kept in the RetryAfter column. It is unknown if the table has no
+// such column, or if a custom Statements.DeadLetter does not name it.
+//
+// A row that changed its group does not record its origin, and is redriven to this queue. Give
+// each queue its own dead-letter group. A dead-letter table keeps the original groups.
+func (q *Queue) DeadLetters(name string) deadletter.Queue {
+	return deadletter.Guard(&deadLetters{q: q, at: name}, name)
+}
 
 var _ deadletter.Source = (*Queue)(nil)
 
@@ -33,14 +40,15 @@ func (d *deadLetters) Name() string { return fmt.Sprintf("%s: dead letters %q", 
 const (
 	deadPage = 100    // letters that are read, and changed, together
 	deadStep = 10_000 // ids that are noted together, the newest first
+	// Bodies up to inlineBody bytes are read with their page, larger ones one at a time. Changes are
+	// applied early if their letters hold more than maxHeld bytes.
+	inlineBody = 64 << 10
+	maxHeld    = 16 << 20
 )
 
 // Walk implements [deadletter.Queue]. It notes the ids of what is there first. The newest first it notes them in steps: what is sent back and
 // dies again is newer than those that follow. A row that somebody is at work on is not shown.
 func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
-	if d.q.invalid != nil {
-		return d.q.invalid
-	}
 	at, err := d.open(ctx)
 	if err != nil {
 		return err
@@ -48,6 +56,10 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	ids, err := at.ids(ctx, &query)
 	if err != nil {
 		return at.failed("listing", err)
+	}
+	wanted := math.MaxInt // bytes of each body
+	if query.Preview > 0 {
+		wanted = query.Preview
 	}
 	shown, more := 0, query.Newest && len(ids) == deadStep
 	for stop := false; len(ids) > 0 && !stop; {
@@ -61,17 +73,29 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 			}
 			more = len(ids) == deadStep
 		}
-		letters, err := at.read(ctx, page)
+		letters, err := at.read(ctx, page, min(wanted, inlineBody))
 		if err != nil {
 			return at.failed("reading", err)
 		}
 		var todo []*burial
+		held := 0
 		for _, b := range letters {
-			if !query.Match(b.letter) {
+			if min(b.letter.Size, wanted) > inlineBody {
+				if b, err = at.readLarge(ctx, b, query.Filter, wanted); err != nil {
+					return at.failed("reading", err)
+				}
+			}
+			if b == nil || !query.Match(b.letter) {
 				continue
 			}
 			if b.action = visit(b.letter); b.action == deadletter.ActionSendBack || b.action == deadletter.ActionDelete {
-				todo = append(todo, b)
+				todo, held = append(todo, b), held+len(b.letter.Message.Body)
+			}
+			if held > maxHeld {
+				if err := at.change(ctx, todo, &query); err != nil {
+					return at.failed("changing", err)
+				}
+				todo, held = nil, 0
 			}
 			if shown++; b.action == deadletter.ActionStop || shown == query.Limit {
 				stop = true
@@ -108,6 +132,9 @@ type burial struct {
 }
 
 func (d *deadLetters) open(ctx context.Context) (*graveyard, error) {
+	if d.q.invalid != nil {
+		return nil, d.q.invalid
+	}
 	db := d.q.db
 	t := d.q.table
 	t.Form, t.FIFO, t.Runs = nil, false, false // nobody claims them here
@@ -143,7 +170,7 @@ func (at *graveyard) run(ctx context.Context, text string, vs *values, scan func
 	if err != nil {
 		return err
 	}
-	vs.group, vs.now = at.l.GroupValue, time.Now().UnixMicro()
+	vs.group, vs.now = firstOf(vs.group, at.l.GroupValue), time.Now().UnixMicro()
 	rows, err := at.q.db.DB.Query(ctx, st.sql, st.args(vs)...)
 	if err != nil {
 		return err
@@ -170,8 +197,8 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 		where += fmt.Sprintf(" AND t.%s LIKE %s ESCAPE '!'", l.Q(RoleCause), l.In(RoleCause, ":cause"))
 		vs.cause = "%" + strings.NewReplacer("!", "!!", "%", "!%", "_", "!_").Replace(query.Cause) + "%"
 	}
-	if l.Has(RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) { // a letter without a due time has another
-		where += fmt.Sprintf(" AND (%s <= 0 OR %[1]s BETWEEN :since AND :until)", l.Out(RoleRetryAfter, "t"))
+	if l.Has(RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) {
+		where += fmt.Sprintf(" AND %s BETWEEN :since AND :until", l.Out(RoleRetryAfter, "t"))
 		vs.until = math.MaxInt64 // a time that has no such number bounds nothing here
 		if query.Since.After(time.UnixMicro(0)) && query.Since.Before(time.UnixMicro(math.MaxInt64)) {
 			vs.since = query.Since.UnixMicro()
@@ -242,13 +269,44 @@ func (at *graveyard) after(ctx context.Context, id, than string) (string, error)
 	return fmt.Sprintf("(t.%s %s %s OR t.%[1]s = %[3]s AND %[4]s)", at.order[0], than, due, behind), nil
 }
 
+// readLarge reads a letter again with up to limit bytes of its body. It returns nil if the letter is
+// gone, or if the filter excludes it whatever its body.
+func (at *graveyard) readLarge(ctx context.Context, b *burial, filter deadletter.Filter, limit int) (*burial, error) {
+	if filter.Only = nil; !filter.Match(b.letter) {
+		return nil, nil
+	}
+	again, err := at.read(ctx, []any{b.id}, limit)
+	if len(again) == 0 {
+		return nil, err
+	}
+	return again[0], nil
+}
+
+// PayloadPrefix returns two expressions over a row t: at least the first limit bytes of its payload,
+// and the payload's size in bytes. A text column is cut after limit characters.
+func (l *Layout) PayloadPrefix(limit int) (prefix, size string) {
+	if !l.Has(RolePayload) {
+		return "NULL", "0"
+	}
+	prefix = l.Out(RolePayload, "t")
+	size = fmt.Sprintf("COALESCE(octet_length(%s), 0)", prefix)
+	if limit < 1<<30 {
+		prefix = fmt.Sprintf("substr(%s, 1, %d)", prefix, limit)
+	}
+	return prefix, size
+}
+
 // read returns the letters of some ids, in their order, without those that are not there any more.
-func (at *graveyard) read(ctx context.Context, ids []any) ([]*burial, error) {
+// It reads about limit bytes of each body.
+func (at *graveyard) read(ctx context.Context, ids []any, limit int) ([]*burial, error) {
 	l := *at.l
 	l.among = l.Among("t")
 	scan := newScanner(&l)
-	fields := l.Fields("t")
+	prefix, length := l.PayloadPrefix(limit)
+	fields := strings.Join(append(l.FieldsWith("t", map[Role]string{RolePayload: prefix}), length), ", ")
+	var size int
 	var cause sql.NullString
+	scan.dest = append(scan.dest, &size)
 	if l.Has(RoleCause) {
 		fields += ", " + l.Out(RoleCause, "t")
 		scan.dest = append(scan.dest, &cause)
@@ -260,7 +318,7 @@ func (at *graveyard) read(ctx context.Context, ids []any) ([]*burial, error) {
 		if err := rows.Scan(scan.dest...); err != nil {
 			return err
 		}
-		byID[mapKey(scan.id)] = &burial{id: scan.id, letter: at.letter(scan, cause.String)}
+		byID[mapKey(scan.id)] = &burial{id: scan.id, letter: at.letter(scan, cause.String, size)}
 		return nil
 	})
 	if err != nil {
@@ -276,16 +334,15 @@ func (at *graveyard) read(ctx context.Context, ids []any) ([]*burial, error) {
 }
 
 // letter makes a letter of a row.
-func (at *graveyard) letter(scan *scanner, cause string) *deadletter.Letter {
+func (at *graveyard) letter(scan *scanner, cause string, size int) *deadletter.Letter {
 	t := &at.home.Table
-	l := &deadletter.Letter{ID: idText(scan.id), Cause: cause, Source: at.q.name, To: firstOf(t.GroupValue, t.Name)}
+	l := &deadletter.Letter{ID: idText(scan.id), Size: size, Cause: cause, Source: at.q.name, To: firstOf(t.GroupValue, t.Name)}
 	if at.l.Has(RoleAttempt) {
 		l.Attempts = int(max(scan.attempt-1, 0))
 	}
-	for _, us := range []int64{scan.due, scan.created} {
-		if us > 0 && l.At.IsZero() {
-			l.At = time.UnixMicro(us)
-		}
+	custom := t.Statements.DeadLetter
+	if scan.due > 0 && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter))) {
+		l.At = time.UnixMicro(scan.due)
 	}
 	l.Message = scan.message(at.l)
 	return l

@@ -363,11 +363,19 @@ func (s *claims) checkUnclaimed(ctx context.Context, ids []any) error {
 	call, cancel := s.patient(ctx)
 	defer cancel()
 	still, err := s.peek(call, in, len(ids), true)
-	if len(still) == 0 {
-		s.lastCheck.Store(int64(time.Since(s.epoch)))
-	}
+	found := false
 	for _, id := range still {
-		s.stepOver(ctx, id, errKept, false)
+		suppressed, err := s.claimSuppressed(call, id)
+		if err != nil && !s.queue.db.Answered(err) { // the next claim deals with a refusal
+			return err
+		}
+		if suppressed {
+			found = true
+			s.stepOver(ctx, id, errKept, false)
+		}
+	}
+	if !found {
+		s.lastCheck.Store(int64(time.Since(s.epoch)))
 	}
 	return err
 }

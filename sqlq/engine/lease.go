@@ -49,7 +49,10 @@ func (leaseForm) rules(t *Table, _ settle.Registration) rules {
 	return rules{unblocks: t.FIFO, joins: true, writes: true}
 }
 
-func (leaseForm) open(_ context.Context, s *session) (holder, error) {
+func (leaseForm) open(ctx context.Context, s *session) (holder, error) {
+	if err := s.checkClaimShape(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.queue.db.starved(s.source, s.reg); err != nil {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: err})
 	}

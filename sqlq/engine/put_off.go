@@ -54,7 +54,7 @@ func (s *settler) tryPutOff(ctx context.Context, run Run, r *row, why error) (to
 		})
 		return done || !kept, err
 	})
-	if !kept {
+	if !kept && !errors.Is(why, errSwallowed) { // a suppressed settlement is why another worker has the row
 		s.quarantine.forget(r.id)
 		return lostRow(s.source, r.id), nil
 	}

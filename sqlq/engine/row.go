@@ -150,10 +150,14 @@ func (s *scanner) message(l *Layout) settle.Message {
 
 // collect reads all rows of a claim, in no order.
 func (s *core) collect(into []*row, rows Rows, scan *scanner) ([]*row, error) {
+	dest := scan.dest
+	if s.layout.Statements.Claim != "" {
+		dest = scan.customClaimDest(rows)
+	}
 	for rows.Next() {
 		*scan = scanner{dest: scan.dest, roles: scan.roles}
-		if err := rows.Scan(scan.dest...); err != nil {
-			err = s.unreadable(rows, scan, err)
+		if err := rows.Scan(dest...); err != nil {
+			err = s.unreadable(rows, scan.roles, dest, err)
 			_ = rows.Close()
 			return into, fmt.Errorf("reading a claimed row: %w", err)
 		}
@@ -215,14 +219,14 @@ func sortRows(rows []*row) {
 }
 
 // unreadable is the error of a row with a value that the driver cannot read as its role has it.
-func (s *core) unreadable(rows Rows, scan *scanner, err error) error {
+func (s *core) unreadable(rows Rows, roles []Role, into []any, err error) error {
 	reason := "a value that cannot be read"
-	for i, r := range scan.roles {
-		dest := make([]any, len(scan.dest))
+	for i, r := range roles[:min(len(roles), len(into))] {
+		dest := make([]any, len(into))
 		for n := range dest {
 			dest[n] = new(any)
 		}
-		if dest[i] = scan.dest[i]; rows.Scan(dest...) != nil {
+		if dest[i] = into[i]; rows.Scan(dest...) != nil {
 			reason = fmt.Sprintf("column %q, whose value cannot be read", s.layout.Columns()[r])
 			break
 		}

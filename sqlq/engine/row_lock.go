@@ -42,6 +42,9 @@ func (rowLockForm) open(ctx context.Context, s *session) (holder, error) {
 	if !ok {
 		return nil, refuse(s.source, "Form", "RowLock is not made for this database", "use Lease")
 	}
+	if err := s.detectSuppression(ctx); err != nil {
+		return nil, err
+	}
 	f := &rowLock{one: s.transactional}
 	var err error
 	switch {
@@ -205,11 +208,13 @@ func (f *rowLock) commit(ctx context.Context, pin *pinned, todo []*job) (open bo
 	if f.one {
 		first = []Step{{SQL: s.texts.rollbackTo}}
 	}
-	if !pin.savepoint && slices.ContainsFunc(todo, func(j *job) bool { return s.event(j) != eventAck }) { // most of what is refused is one of these, which are few
+	pipelined := s.pipelines(todo)
+	// Most refusals are of other events than acks, which are few.
+	if !pin.savepoint && (!pipelined && len(todo) > 1 || slices.ContainsFunc(todo, func(j *job) bool { return s.event(j) != eventAck })) {
 		first, pin.savepoint = append(first, Step{SQL: s.texts.savepoint}), true
 	}
 	first = append(first, f.countSteps(todo)...)
-	if s.inLists(todo) {
+	if pipelined {
 		all := append(first, s.steps(todo)...)
 		if pin.savepoint {
 			return pin.tx.CommitOr(ctx, all, s.texts.rollbackTo)
@@ -217,12 +222,14 @@ func (f *rowLock) commit(ctx context.Context, pin *pinned, todo []*job) (open bo
 		return false, pin.tx.Commit(ctx, all, nil)
 	}
 	if err = pin.tx.Batch(ctx, first); err == nil {
-		err = s.applyAll(ctx, pin.tx, todo)
+		err = s.applyVerified(ctx, pin.tx, todo)
 	}
 	switch {
 	case err == nil:
 		return false, pin.tx.Commit(ctx, nil, nil)
 	case pin.savepoint && s.queue.db.Answered(err) && pin.tx.Batch(ctx, []Step{{SQL: s.texts.rollbackTo}}) == nil:
+		return true, err
+	case !pin.savepoint && errors.Is(err, errSwallowed): // a single ack, which changed nothing
 		return true, err
 	}
 	return false, errors.Join(err, pin.tx.Rollback(ctx))

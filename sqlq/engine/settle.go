@@ -14,10 +14,11 @@ import (
 // many at once is not to be had or one of them is in the way.
 type settler struct {
 	*core
-	passed  atomic.Int64 // settlements and renewals that the database took
-	careful atomic.Bool  // a settlement was refused: row locks have a savepoint from then on
-	ackless atomic.Bool  // the database takes no acknowledgement, whatever the row
-	unacked unacked      // the same, as far as shows
+	passed   atomic.Int64 // settlements and renewals that the database took
+	careful  atomic.Bool  // a settlement was refused: row locks have a savepoint from then on
+	verifies atomic.Bool  // the table may suppress a settlement, see applyVerified
+	ackless  atomic.Bool  // the database takes no acknowledgement, whatever the row
+	unacked  unacked      // the same, as far as shows
 }
 
 // settleTogether settles rows in one transaction. A row that the database does not take does not keep the

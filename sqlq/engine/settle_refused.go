@@ -136,6 +136,7 @@ var errSwallowed = errors.New("the statement changed nothing, and the row is the
 
 // swallowed is the error of a row that is still ours and was not changed.
 func (s *settler) swallowed(j *job) error {
+	s.verifies.Store(true)
 	return &settle.RefusedError{Reason: s.layout.swallower(), Err: s.about(j, errSwallowed)}
 }
 

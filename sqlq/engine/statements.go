@@ -309,6 +309,7 @@ func (l *Layout) change(e event, per func(string) string) (Change, bool) {
 		unlock()
 		unkey()
 		set(RoleExpiresAt, "NULL", "")
+		set(RoleRetryAfter, l.d.Now(l.Column(RoleRetryAfter)), "") // the time of dead-lettering
 		cause()
 	case eventRelease:
 		if l.Has(RoleAttempt) && !l.Locked() {
@@ -361,6 +362,8 @@ func (l *Layout) bury() string {
 			name = l.d.DeadID(c, l.dead.ref, name)
 		case c.Name == l.LockedUntil:
 			name = "NULL"
+		case c.Name == l.RetryAfter:
+			name = l.d.Now(c)
 		case c.Name == l.Attempt && l.Locked():
 			name = l.d.NextAttempt(c, name)
 		case c.Name == l.Cause:

@@ -84,10 +84,11 @@ func (w *work) unlink(r *row) {
 
 // job is one settlement of a batch that may go ahead.
 type job struct {
-	s       *settle.Settlement
-	row     *row
-	touched bool // the row was still the delivery's
-	over    bool // the row is no longer in work
+	s        *settle.Settlement
+	row      *row
+	touched  bool // the row was still the delivery's
+	over     bool // the row is no longer in work
+	unlocked bool // its advisory lock was released by a commit
 }
 
 // begin marks the rows of a batch as in settlement and returns them. The others

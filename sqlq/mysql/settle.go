@@ -78,6 +78,8 @@ func bury(l *engine.Layout) string {
 			value = dialect{}.DeadID(c, dead, quote(c.Name))
 		case c.Name == l.LockedUntil:
 			value = "NULL"
+		case c.Name == l.RetryAfter: // the time of dead-lettering
+			value = now(c)
 		case c.Name == l.Cause:
 			value = l.In(engine.RoleCause, engine.PerRow("cause"))
 		case c.Name == l.Attempt && l.Locked():

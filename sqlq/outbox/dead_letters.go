@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"strings"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 // DeadLetters returns the records that were set aside and those whose consumer dead-lettered them, for package deadletter. A letter's ID
 // is the record's. One that is sent back is sent by the relay as if it were new, as [Box.SendAgain] has it: to where the record says, and
 // nowhere else. Deleting one deletes the record.
-func (b *Box) DeadLetters() deadletter.Queue { return deadLetters{b} }
+func (b *Box) DeadLetters() deadletter.Queue { return deadletter.Guard(deadLetters{b}, "") }
 
 type deadLetters struct{ *Box }
 
@@ -23,6 +24,9 @@ func (d deadLetters) Name() string { return d.Box.name + ": dead letters" }
 
 // deadPage is how many records are read together.
 const deadPage = 100
+
+// inlineBody is the size up to which a body is read with its page. Larger ones are read one at a time.
+const inlineBody = 64 << 10
 
 // Walk implements [deadletter.Queue]. It notes the ids of what is there first.
 func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
@@ -34,16 +38,26 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 	if err != nil {
 		return d.explain("listing dead letters", err)
 	}
-	shown := 0
+	shown, wanted := 0, math.MaxInt
+	if query.Preview > 0 {
+		wanted = query.Preview
+	}
 	for len(ids) > 0 {
 		page := ids[:min(deadPage, len(ids))]
 		ids = ids[len(page):]
-		letters, err := d.letters(ctx, t, page)
+		letters, err := d.letters(ctx, t, page, min(wanted, inlineBody))
 		if err != nil {
 			return d.explain("reading dead letters", err)
 		}
 		for _, id := range page {
 			l := letters[engine.IDText(id)]
+			if l != nil && min(l.Size, wanted) > inlineBody {
+				large, err := d.letters(ctx, t, []any{id}, wanted)
+				if err != nil {
+					return d.explain("reading dead letters", err)
+				}
+				l = large[l.ID]
+			}
 			if l == nil || !query.Match(l) {
 				continue
 			}
@@ -93,7 +107,7 @@ func (d deadLetters) changed(n int64, err error, id string) error {
 	return err
 }
 
-// ids returns those of the records that ended so and may match, as far as the side table tells, in the order they were due.
+// ids returns those of the records that ended so and may match, as far as the side table tells, oldest first.
 func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query) (all []any, err error) {
 	side, way := t.side, ""
 	if query.Newest {
@@ -130,12 +144,14 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 	return all, err
 }
 
-// letters returns the records of some ids as letters. It reads the two tables one after the other: a database may refuse to compare their ids, as
+// letters returns the records of some ids as letters, with about limit bytes of each body.
+// It reads the two tables one after the other: a database may refuse to compare their ids, as
 // MySQL does if their collations differ.
-func (d deadLetters) letters(ctx context.Context, t *tables, ids []any) (map[string]*deadletter.Letter, error) {
+func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit int) (map[string]*deadletter.Letter, error) {
 	var (
 		id               any
 		next, due        int64
+		size             int
 		reason, key, to  sql.NullString
 		payload, headers []byte
 	)
@@ -147,6 +163,10 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any) (map[str
 		columns := make([]string, len(roles))
 		for i, r := range roles {
 			columns[i] = l.Out(r, "t")
+		}
+		if l == t.records {
+			prefix, length := l.PayloadPrefix(limit)
+			columns, dest = append(columns, prefix, length), append(dest, &payload, &size)
 		}
 		args := engine.Args{}
 		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), l.Ref(), d.among(l, "t", ids, args))
@@ -181,9 +201,9 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any) (map[str
 		return nil, err
 	}
 	all := make(map[string]*deadletter.Letter, len(ended))
-	err = read(t.records, []engine.Role{engine.RoleCause, engine.RolePayload}, []any{&to, &payload}, func(id string) {
+	err = read(t.records, []engine.Role{engine.RoleCause}, []any{&to}, func(id string) {
 		if l := ended[id]; l != nil {
-			l.To, l.Message.Body = to.String, payload
+			l.To, l.Message.Body, l.Size = to.String, payload, size
 			unpack(&l.Message)
 			all[id] = l
 		}

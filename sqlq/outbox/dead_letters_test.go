@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"bytes"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -106,4 +107,32 @@ func TestDeadLettersOfATableWithAnotherCollation(t *testing.T) {
 			assert.Equal(t, "m", string(letters[0].Message.Body))
 		})
 	}
+}
+
+func TestDeadLetters_HaveTheirTimeAndReadPreviews(t *testing.T) {
+	everyStore(t, func(t *testing.T, s store) {
+		db, box, _ := standard(t, s)
+		body := bytes.Repeat([]byte("\x00\xffbody.."), 1<<15)
+		db.record(t, box, settle.Message{To: "orders", Body: body})
+		longAgo := "'2020-01-01'"
+		if s.kind == inSQLite {
+			longAgo = "1"
+		}
+		db.exec(t, "UPDATE outbox_relay SET due_at = "+longAgo)
+		stop := start(t, &outbox.Relay{Box: box, Publisher: &script{answer: func(settle.Message) error { return settle.Permanent(errBroken) }}})
+		awaitCounts(t, box, outbox.Counts{SetAside: 1})
+		stop()
+
+		recent := deadletter.Filter{Since: time.Now().Add(-time.Hour)}
+		for preview, want := range map[int][]byte{0: body, 10: body[:10], 100_000: body[:100_000]} {
+			longest := 0 // Only sees what was read from the table
+			recent.Only = func(l *deadletter.Letter) bool { longest = len(l.Message.Body); return true }
+			letters, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{Filter: recent, Preview: preview})
+			require.NoError(t, err)
+			require.Len(t, letters, 1)
+			assert.True(t, bytes.Equal(want, letters[0].Message.Body))
+			assert.Equal(t, len(want), longest)
+			assert.Equal(t, len(body), letters[0].Size)
+		}
+	})
 }

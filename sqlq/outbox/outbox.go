@@ -214,7 +214,7 @@ func (b *Box) check() error {
 		return b.refuse("Name", "a name holds a NUL byte", "take it out")
 	case strings.EqualFold(t.Side, t.Name):
 		return b.refuse("Side", "it is the table of records itself", "give the side table a name of its own")
-	case slices.ContainsFunc([]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, priorityHeader},
+	case slices.ContainsFunc([]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, priorityHeader},
 		func(taken string) bool { return strings.EqualFold(b.o.Header, taken) }):
 		return b.refuse("Header", fmt.Sprintf("%q carries something else already", b.o.Header), "use another name")
 	}

@@ -481,3 +481,12 @@ func (dialect) ClaimMany(l *engine.Layout) string {
 	return fmt.Sprintf("UPDATE %s AS t SET %s = %s WHERE %s = ANY(ARRAY(SELECT %s FROM %s AS t WHERE %s%s)) RETURNING %s",
 		l.Ref(), attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+attempt), id, id, l.Ref(), mine, lock, l.Fields("t"))
 }
+
+// Columns returns the column names, as (*sql.Rows).Columns does. The engine uses it to check
+// a custom claim.
+func (r rows) Columns() (names []string, _ error) {
+	for _, f := range r.FieldDescriptions() {
+		names = append(names, f.Name)
+	}
+	return names, nil
+}

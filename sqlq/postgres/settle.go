@@ -97,6 +97,8 @@ func bury(l *engine.Layout, from, where string) string {
 		case c.Name == l.LockedUntil:
 			moved = append(moved, "NULL AS "+name)
 			kept[len(kept)-1] = "CAST(" + name + " AS " + c.Type + ")"
+		case c.Name == l.RetryAfter: // the time of dead-lettering
+			moved = append(moved, nowIn(c)+" AS "+name)
 		case c.Name == l.Cause:
 			moved = append(moved, engine.PerRow("cause")+" AS "+name)
 		case c.Name == l.Attempt && l.Locked():
