@@ -2,6 +2,7 @@ package sqltest
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -146,8 +147,7 @@ func FIFO() Shape {
 	return Shape{Name: "lease, FIFO", Table: table, Dead: "main.dead", Rare: true}
 }
 
-// Contract runs the suite on each shape. The rare ones are many, and most of a case is waiting: their forms run side by side. Those of one form do not,
-// as the names of advisory locks are the server's.
+// Contract runs the suite on each shape. The rare ones are many, and most of a case is waiting: their forms run side by side.
 func (b *Broker) Contract(t *testing.T, shapes []Shape) {
 	rare := make(map[reflect.Type][]Shape)
 	for _, s := range shapes {
@@ -180,15 +180,33 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 		if b.Sever == nil && !Leased(s.Table) {
 			maps.Copy(gaps, severed)
 		}
+		// Each rule may hold a dozen connections, and the rare shapes run alongside each other.
+		concurrency := 6
+		if s.Rare {
+			concurrency = 2
+		}
 		settletest.Run(t, settletest.Fixture{
-			New:      func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, &s, spec) },
-			Refused:  func(t testing.TB) (settle.Source, settle.Options) { return b.refusedCap(t, &s) },
-			Gaps:     gaps,
-			Delay:    200 * time.Millisecond,
-			Parallel: s.Rare,
-			Deadline: services.Patience(15 * time.Second),
+			Concurrency: concurrency,
+			Ordered:     b.ordered(s),
+			New:         func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, s, spec) },
+			Refused:     func(t testing.TB) (settle.Source, settle.Options) { return b.refusedCap(t, &s) },
+			Gaps:        gaps,
+			Delay:       200 * time.Millisecond,
+			Parallel:    s.Rare,
+			Deadline:    services.Patience(15 * time.Second),
 		})
 	})
+}
+
+// ordered returns the FIFO variant of a shape for the handover rule, or nil if it has none.
+func (b *Broker) ordered(s Shape) map[string]func(testing.TB, settletest.Spec) *settletest.Queue {
+	if !Leased(s.Table) || s.Rare && !s.Table.FIFO {
+		return nil
+	}
+	s.Table.FIFO = true
+	return map[string]func(testing.TB, settletest.Spec) *settletest.Queue{
+		"fifo": func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, s, spec) },
+	}
 }
 
 // refusedCap is a table without an attempt column, which cannot keep a cap.
@@ -198,7 +216,10 @@ func (b *Broker) refusedCap(t testing.TB, s *Shape) (settle.Source, settle.Optio
 }
 
 // queue makes a queue of the shape for one case.
-func (b *Broker) queue(t testing.TB, s *Shape, spec settletest.Spec) *settletest.Queue {
+func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.Queue {
+	if lock, ok := s.Table.Form.(sqlq.AdvisoryLock); ok { // on PostgreSQL all schemas share the lock names
+		s.Table.Form = sqlq.AdvisoryLock{Key: rand.Text() + lock.Key}
+	}
 	open := b.Home(t)
 	db := open()
 	q := engine.NewQueue(db, s.Table)
@@ -213,7 +234,7 @@ func (b *Broker) queue(t testing.TB, s *Shape, spec settletest.Spec) *settletest
 		Second: engine.NewQueue(open(), s.Table), Nowhere: "a group\x00that no column has",
 	}
 	if spec.DeadLetter {
-		made.DeadLetter, made.DeadLetters = s.Dead, b.deadLetters(t, s, db)
+		made.DeadLetter, made.DeadLetters = s.Dead, b.deadLetters(t, &s, db)
 	}
 	quote := db.Dialect.Quote
 	switch {
