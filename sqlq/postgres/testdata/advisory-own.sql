@@ -41,10 +41,10 @@ UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (
 UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- deadletter :dead :id :attempt
-UPDATE "own ""jobs""" SET "kind" = CAST($1 AS text) WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint)) IS TRUE;
+UPDATE "own ""jobs""" SET "kind" = CAST($1 AS text), "due" = (statement_timestamp() AT TIME ZONE 'UTC') WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($3 AS bigint)) IS TRUE;
 
 -- deadletter many :dead :ids :attempts
-UPDATE "own ""jobs""" AS t SET "kind" = CAST($1 AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS text[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($2 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($2 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "own ""jobs""" AS t SET "kind" = CAST($1 AS text), "due" = (statement_timestamp() AT TIME ZONE 'UTC') FROM ROWS FROM (unnest((SELECT CAST($2 AS text[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($2 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($2 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- release :attempt :id
 UPDATE "own ""jobs""" SET "try" = $1 - 1 WHERE "uuid" = CAST(CAST($2 AS text) AS uuid) AND ("try" = CAST($1 AS bigint)) IS TRUE;

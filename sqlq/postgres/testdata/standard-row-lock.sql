@@ -75,10 +75,10 @@ UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483
 UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_delay, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- deadletter :dead :cause :id
-UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint);
+UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "retry_after" = statement_timestamp(), "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint);
 
 -- deadletter many :dead :ids :causes
-UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($2 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "unique_key" = NULL, "expires_at" = NULL, "retry_after" = statement_timestamp(), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($2 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- put off :delay :id
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);

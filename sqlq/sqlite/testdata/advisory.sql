@@ -41,8 +41,8 @@ UPDATE "jobs" SET "cause" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3) IS TRUE;
 -- retryafter :now :delay :cause :id :attempt
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5) IS TRUE;
 
--- deadletter :dead :cause :id :attempt
-UPDATE "jobs" SET "queue" = ?1, "cause" = ?2 WHERE "id" = ?3 AND ("attempt" = ?4) IS TRUE;
+-- deadletter :dead :now :cause :id :attempt
+UPDATE "jobs" SET "queue" = ?1, "retry_after" = ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5) IS TRUE;
 
 -- release :attempt :id
 UPDATE "jobs" SET "attempt" = ?1 - 1 WHERE "id" = ?2 AND ("attempt" = ?1) IS TRUE;

@@ -52,8 +52,8 @@ UPDATE "jobs" SET "locked_until" = NULL, "cause" = ?1 WHERE "id" = ?2 AND ("atte
 -- retryafter :now :delay :cause :id :attempt :token
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
 
--- deadletter :dead :cause :id :attempt :token
-UPDATE "jobs" SET "queue" = ?1, "locked_until" = NULL, "cause" = ?2 WHERE "id" = ?3 AND ("attempt" = ?4 AND "locked_until" = ?5) IS TRUE;
+-- deadletter :dead :now :cause :id :attempt :token
+UPDATE "jobs" SET "queue" = ?1, "locked_until" = NULL, "retry_after" = ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
 
 -- release :attempt :id :token
 UPDATE "jobs" SET "attempt" = ?1 - 1, "locked_until" = NULL WHERE "id" = ?2 AND ("attempt" = ?1 AND "locked_until" = ?3) IS TRUE;
