@@ -59,6 +59,10 @@ configs:
       cluster_formation.classic_config.nodes.1 = rabbit@rabbit-a
       cluster_formation.classic_config.nodes.2 = rabbit@rabbit-b
       cluster_formation.classic_config.nodes.3 = rabbit@rabbit-c
+  oauth:
+    file: scripts/services/rabbit-oauth.config
+  oauth-plugin:
+    content: "[rabbitmq_auth_backend_oauth2]."
   accounts:
     content: |
       CREATE USER IF NOT EXISTS 'settle'@'%' IDENTIFIED BY 'settle';
@@ -95,6 +99,9 @@ services:
     <<: *rabbit-check
     image: rabbitmq:4.3
     hostname: rabbit-fault
+    configs:
+      - { source: oauth, target: /etc/rabbitmq/advanced.config }
+      - { source: oauth-plugin, target: /etc/rabbitmq/enabled_plugins }
     ports: ["127.0.0.1:21440:5672"]
 
   rabbit-soak:
