@@ -46,6 +46,12 @@ type Config struct {
 	// TLS is used for amqps URLs. Default nil: what the URL's own parameters say,
 	// or the system's certificate authorities.
 	TLS *tls.Config
+	// Credentials, if set, supplies the login in place of the user and password in the URLs. It is
+	// called before each connection attempt, and again before a token expires (see
+	// [Credentials].Expires), so passwords and tokens can rotate without a restart. An error fails
+	// the attempt, which is retried with backoff, and is logged: keep secrets out of it. The
+	// function may be called concurrently and must return when ctx ends.
+	Credentials func(ctx context.Context) (Credentials, error)
 	// Name is shown by the server's tools beside each connection. Default: the
 	// program's name.
 	Name string
@@ -76,6 +82,7 @@ type Broker struct {
 
 	consuming, publishing *link
 	replies               *sender                      // sends what Reply is given
+	declared              declarations                 // what is declared again after a reconnect
 	refusals              knownRefusals                // what the server has refused lately
 	channelLimit          atomic.Pointer[channelLimit] // the limit of channels that it has answered with; nil: none
 
@@ -105,17 +112,11 @@ func New(config Config) (*Broker, error) {
 	if len(config.URLs) == 0 {
 		return refuse("URLs", "there is none", `use one such as "amqp://user:password@host:5672/vhost"`)
 	}
-	switch h := config.Heartbeat; {
-	case h == 0:
-		config.Heartbeat = defaultHeartbeat
-	case h < time.Second || h%time.Second != 0 || h > 65535*time.Second:
-		return refuse("Heartbeat", fmt.Sprintf("the protocol cannot carry %v", h), "use whole seconds, 1 s at least, or zero for 10 s")
+	if h := config.Heartbeat; h < 0 || h%time.Second != 0 || h > 65535*time.Second {
+		return refuse("Heartbeat", fmt.Sprintf("AMQP cannot carry %v", h), "use whole seconds from 1 to 65535, or zero for 10s")
 	}
-	switch d := config.DialTimeout; {
-	case d == 0:
-		config.DialTimeout = defaultDialTimeout
-	case d < 0:
-		return refuse("DialTimeout", fmt.Sprintf("%v is negative", d), "use zero for 10 s, or a positive value")
+	if d := config.DialTimeout; d < 0 {
+		return refuse("DialTimeout", fmt.Sprintf("%v is negative", d), "use a positive value, or zero for 10s")
 	}
 	if config.Name == "" {
 		config.Name = filepath.Base(os.Args[0])
@@ -129,12 +130,16 @@ func New(config Config) (*Broker, error) {
 	}
 	nodes := make([]node, len(config.URLs))
 	for i, url := range config.URLs {
-		n, reason := parseNode(url)
-		if reason != "" {
-			return refuse(fmt.Sprintf("URLs[%d]", i), reason,
-				`write it as "amqp://user:password@host:5672/vhost" and percent-encode what is special in it, such as @ : / ? # in a password`)
+		n, problem := parseNode(url, &config)
+		if problem != nil {
+			return refuse(fmt.Sprintf("URLs[%d]", i), problem.reason, problem.fix)
 		}
 		nodes[i] = n
+	}
+	for _, n := range nodes {
+		for _, s := range n.ignored {
+			config.Logger.Warn("rabbit: connection setting ignored", "node", n.addr, "setting", s.name, "reason", s.reason, "hint", s.hint)
+		}
 	}
 	b := &Broker{config: config, nodes: nodes, logger: config.Logger, alternates: make(map[string]struct{})}
 	b.ctx, b.cancel = context.WithCancel(context.Background())

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"net"
 	"sync"
+	"sync/atomic"
 )
 
 // bufferSize is how many bytes are kept back at most to go out in one write.
@@ -18,7 +19,8 @@ const readSize = 32 << 10
 // he waits for anything.
 type bufferedConn struct {
 	net.Conn
-	in *bufio.Reader // of Conn, which has one reader
+	in    *bufio.Reader             // of Conn, which has one reader
+	ahead atomic.Pointer[readAhead] // nil: reading never pauses
 
 	mu   sync.Mutex // guards what follows, and is held while writing: Conn has one writer at a time anyhow
 	held bool
@@ -30,7 +32,16 @@ func newBufferedConn(socket net.Conn) *bufferedConn {
 	return &bufferedConn{Conn: socket, in: bufio.NewReaderSize(socket, readSize)}
 }
 
-func (c *bufferedConn) Read(p []byte) (int, error) { return c.in.Read(p) }
+func (c *bufferedConn) Read(p []byte) (int, error) {
+	ahead := c.ahead.Load()
+	if ahead == nil {
+		return c.in.Read(p)
+	}
+	ahead.admit()
+	n, err := c.in.Read(p)
+	ahead.spend(n)
+	return n, err
+}
 
 // Write takes p. What it keeps back and cannot write later ends the
 // connection, like any other write that fails.

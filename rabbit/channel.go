@@ -109,7 +109,7 @@ func (b *Broker) beyondLimit(open int) error {
 // askForRoom finds out whether a limit is still there, on a connection of its own: the server counts the channels of a user on all connections, so the
 // answer is the same there, and ends no other channel. If there is no connection for that either, who needs a channel has to find out.
 func (b *Broker) askForRoom(limit *channelLimit) {
-	ctx, cancel := context.WithTimeout(b.ctx, b.config.DialTimeout)
+	ctx, cancel := context.WithTimeout(b.ctx, b.nodes[0].dialTimeout)
 	defer cancel()
 	own := newLink(b, "asking")
 	defer own.close(ctx)
@@ -218,7 +218,7 @@ func (ch *channel) err() error {
 	select {
 	case err := <-ch.why:
 		if err != nil {
-			ch.cause = err
+			ch.cause = explainClose(err)
 		}
 	default:
 	}

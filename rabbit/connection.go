@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -48,7 +49,15 @@ func (l *link) get(ctx context.Context) (*conn, error) {
 	if err != nil && ctx.Err() != nil {
 		return nil, l.late(ctx)
 	}
-	return c, err
+	if err != nil || c.usable == nil {
+		return c, err
+	}
+	select {
+	case <-c.usable:
+		return c, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("rabbit: timed out while the topology was redeclared on %s: %w", c.addr, context.Cause(ctx))
+	}
 }
 
 // late is the error of who waited for a connection when ctx ended.
@@ -97,10 +106,10 @@ func (l *link) tryNodes(ctx context.Context) (*conn, error) {
 	first := rand.IntN(len(nodes))
 	var errs []error
 	for i := range nodes {
-		n := nodes[(first+i)%len(nodes)]
-		client, raw, err := l.broker.dialNode(ctx, n, l.broker.config.Name+" ("+l.role+")")
+		n := &nodes[(first+i)%len(nodes)]
+		d, err := l.broker.dialNode(ctx, n, l.broker.config.Name+" ("+l.role+")")
 		if err == nil {
-			return l.adopt(n, client, raw)
+			return l.adopt(n, d)
 		}
 		errs = append(errs, err)
 		if ctx.Err() != nil {
@@ -111,7 +120,8 @@ func (l *link) tryNodes(ctx context.Context) (*conn, error) {
 }
 
 // adopt watches over a connection that was just made.
-func (l *link) adopt(n node, client *amqp.Connection, raw *bufferedConn) (*conn, error) {
+func (l *link) adopt(n *node, d dialed) (*conn, error) {
+	client, raw := d.client, d.raw
 	c := &conn{
 		Connection: client,
 		broker:     l.broker,
@@ -124,7 +134,27 @@ func (l *link) adopt(n node, client *amqp.Connection, raw *bufferedConn) (*conn,
 	}
 	closes := client.NotifyClose(make(chan *amqp.Error, 1))
 	blocks := client.NotifyBlocked(make(chan amqp.Blocking, 16))
-	if !l.broker.start(func() { c.watch(closes, blocks) }) {
+	var due []declaration
+	if l == l.broker.consuming || l == l.broker.publishing {
+		due = l.broker.declared.due(l.ever.Load())
+	}
+	if len(due) > 0 {
+		c.usable = make(chan struct{})
+	}
+	started := l.broker.start(func() {
+		ctx, cancel := context.WithCancel(l.broker.ctx) // ends with the connection
+		var upkeep sync.WaitGroup
+		if len(due) > 0 {
+			upkeep.Go(func() { c.redeclare(ctx, due) })
+		}
+		if !d.login.Expires.IsZero() {
+			upkeep.Go(func() { c.refreshToken(ctx, n, d.login) })
+		}
+		c.watch(closes, blocks)
+		cancel()
+		upkeep.Wait()
+	})
+	if !started {
 		raw.Close()
 		return nil, closedError()
 	}
@@ -157,6 +187,7 @@ type conn struct {
 	frameMax int // bytes of a frame, 0: no limit
 
 	channels channels
+	usable   chan struct{} // closed when the topology is redeclared; nil: there is none to redeclare
 
 	// blockade is set while the server takes no messages.
 	blockade atomic.Pointer[blockade]
@@ -205,8 +236,8 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 			c.raw.Close()
 			c.block(false, "")
 			if err != nil {
-				c.cause = err
-				logger.Warn("rabbit: connection lost", "error", err)
+				c.cause = explainClose(err)
+				logger.Warn("rabbit: connection lost", "error", c.cause)
 			}
 			close(c.done)
 			return

@@ -17,27 +17,27 @@ import (
 
 // Each answer to a login says what it is about, and whether it may pass by itself.
 func TestWhatARefusedLoginMeans(t *testing.T) {
-	n := node{addr: "host:5672", uri: amqp.URI{Username: "u", Vhost: "v"}}
+	n := &node{addr: "host:5672", uri: amqp.URI{Username: "u", Vhost: "v"}}
 	for name, c := range map[string]struct {
 		code    int
 		words   string
 		reason  string // empty: the server is away
 		mayPass bool
 	}{
-		"password":         {403, "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN", `refuses user "u"`, false},
+		"password":         {403, "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN", `login failed for user "u"`, false},
 		"no vhost":         {530, "NOT_ALLOWED - vhost v not found", `no vhost "v"`, false},
 		"no rights":        {530, "NOT_ALLOWED - access to vhost 'v' refused for user 'u'", `may not use vhost "v"`, false},
-		"limit of a vhost": {530, "NOT_ALLOWED - access to vhost 'v' refused for user 'u': connection limit (1) is reached", "limit of connections", true},
-		"limit of a user":  {530, "NOT_ALLOWED - connection refused for user 'u': user connection limit (1) is reached", "limit of connections", true},
-		"limit of a node":  {530, "NOT_ALLOWED - connection refused: node connection limit (1) is reached", "limit of connections", true},
-		"who decides away": {530, "NOT_ALLOWED - access to vhost 'v' refused for user 'u': {error,timeout}", "does not let", true},
+		"limit of a vhost": {530, "NOT_ALLOWED - access to vhost 'v' refused for user 'u': connection limit (1) is reached", "connection limit", true},
+		"limit of a user":  {530, "NOT_ALLOWED - connection refused for user 'u': user connection limit (1) is reached", "connection limit", true},
+		"limit of a node":  {530, "NOT_ALLOWED - connection refused: node connection limit (1) is reached", "connection limit", true},
+		"who decides away": {530, "NOT_ALLOWED - access to vhost 'v' refused for user 'u': {error,timeout}", "at the moment", true},
 		"its backend away": {530, "NOT_ALLOWED - access to vhost 'v' refused for user 'u', backend rabbit_auth_backend_http returned an error: {failed_connect,...", "", false},
-		"unknown":          {530, "NOT_ALLOWED - something new", "does not let", true},
+		"unknown":          {530, "NOT_ALLOWED - something new", "at the moment", true},
 		"vhost down":       {541, "INTERNAL_ERROR - access to vhost 'v' refused for user 'u': vhost 'v' is down", "", false},
 		"shutting down":    {320, "CONNECTION_FORCED - broker forced connection closure", "", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := new(Broker).dialError(n, &amqp.Error{Code: c.code, Reason: c.words, Server: true})
+			err := new(Broker).dialError(n, "u", &amqp.Error{Code: c.code, Reason: c.words, Server: true})
 			var config *settle.ConfigError
 			if c.reason == "" {
 				require.False(t, errors.As(err, &config), err)

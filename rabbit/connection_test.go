@@ -2,15 +2,9 @@ package rabbit
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
-	"io"
 	"log/slog"
-	"math/big"
 	"net"
 	"net/url"
 	"strings"
@@ -44,8 +38,8 @@ func TestDialRefused(t *testing.T) {
 			url    string
 			reason string
 		}{
-			{"wrong password", with(t, server, func(u *url.URL) { u.User = url.UserPassword("guest", "hunter2") }), `refuses user "guest"`},
-			{"unknown user", with(t, server, func(u *url.URL) { u.User = url.UserPassword("nobody", "hunter2") }), `refuses user "nobody"`},
+			{"wrong password", with(t, server, func(u *url.URL) { u.User = url.UserPassword("guest", "hunter2") }), `login failed for user "guest"`},
+			{"unknown user", with(t, server, func(u *url.URL) { u.User = url.UserPassword("nobody", "hunter2") }), `login failed for user "nobody"`},
 			{"unknown vhost", with(t, server, func(u *url.URL) { u.Path = "/no-such-vhost" }), `no vhost "no-such-vhost"`},
 			{"mechanism not offered", server + "?auth_mechanism=external", "authentication mechanisms"},
 		} {
@@ -304,64 +298,6 @@ func TestCloseOfAPartedNetwork(t *testing.T) {
 	defer cancel()
 	_ = b.Close(ctx)
 	eventually(t, func() bool { return b.Close(within(t)) == nil }, "and leaves nothing behind")
-}
-
-// TLS against the real server, by a proxy that speaks it: the servers of the
-// tests listen without.
-func TestTLS(t *testing.T) {
-	certificate, roots := selfSigned(t)
-	server, err := url.Parse(services.URL(t, services.Rabbit))
-	require.NoError(t, err)
-	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{certificate}})
-	require.NoError(t, err)
-	var proxying sync.WaitGroup
-	t.Cleanup(proxying.Wait)
-	t.Cleanup(func() { listener.Close() })
-	proxying.Go(func() {
-		for {
-			client, err := listener.Accept()
-			if err != nil {
-				return
-			}
-			proxying.Go(func() {
-				defer client.Close()
-				upstream, err := net.Dial("tcp", server.Host)
-				if !assert.NoError(t, err) {
-					return
-				}
-				proxying.Go(func() {
-					_, _ = io.Copy(upstream, client)
-					upstream.Close()
-				})
-				_, _ = io.Copy(client, upstream)
-			})
-		}
-	})
-	secure := with(t, server.String(), func(u *url.URL) { u.Scheme, u.Host = "amqps", listener.Addr().String() })
-
-	b, _ := testBroker(t, secure, func(c *Config) { c.TLS = &tls.Config{RootCAs: roots} })
-	require.ErrorIs(t, (&Publisher{Broker: b}).Publish(within(t), settle.Message{To: "settle-test-nowhere"}), settle.ErrUnroutable)
-
-	b, _ = testBroker(t, secure, nil)
-	_, err = b.consuming.channel(within(t))
-	var unknown x509.UnknownAuthorityError
-	require.ErrorAs(t, err, &unknown, "a certificate that nobody vouches for is refused")
-}
-
-func selfSigned(t *testing.T) (tls.Certificate, *x509.CertPool) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	require.NoError(t, err)
-	leaf, err := x509.ParseCertificate(der)
-	require.NoError(t, err)
-	roots := x509.NewCertPool()
-	roots.AddCert(leaf)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, roots
 }
 
 // A request without an answer in time costs its channel, and not the connection with all that others have on it: nothing more is sent on that channel, not

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -21,23 +22,24 @@ import (
 
 // DeadLetters returns the dead letters in the queue of that name, whoever put them there, for package deadletter.
 func (b *Broker) DeadLetters(queue string) deadletter.Queue {
-	return &deadLetters{broker: b, queue: queue, countHeader: CountHeader}
+	return deadletter.Guard(&deadLetters{broker: b, queue: queue, countHeader: CountHeader}, queue)
 }
 
 // DeadLetters implements [deadletter.Source]: name is that of a queue.
 func (q *ClassicQueue) DeadLetters(name string) deadletter.Queue {
-	return &deadLetters{broker: q.Broker, queue: name, countHeader: cmp.Or(q.CountHeader, CountHeader)}
+	return deadletter.Guard(&deadLetters{broker: q.Broker, queue: name, consumed: q.Queue, countHeader: cmp.Or(q.CountHeader, CountHeader)}, name)
 }
 
 // DeadLetters implements [deadletter.Source]: name is that of a queue.
 func (q *QuorumQueue) DeadLetters(name string) deadletter.Queue {
-	return &deadLetters{broker: q.Broker, queue: name, countHeader: cmp.Or(q.CountHeader, CountHeader)}
+	return deadletter.Guard(&deadLetters{broker: q.Broker, queue: name, consumed: q.Queue, countHeader: cmp.Or(q.CountHeader, CountHeader)}, name)
 }
 
 // deadLetters are those of one queue.
 type deadLetters struct {
 	broker      *Broker
 	queue       string
+	consumed    string // the queue of the source that asked; empty: none
 	countHeader string
 }
 
@@ -52,7 +54,7 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 	delete(back.Headers, countQueueHeader)
 	l := deadletter.Read(settle.Message{
 		ID: d.MessageId, Headers: settle.Headers(back.Headers), Body: d.Body, Priority: int(d.Priority),
-		CorrelationID: d.CorrelationId, Type: d.Type, ContentType: d.ContentType,
+		CorrelationID: d.CorrelationId, Type: d.Type, ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, ReplyTo: d.ReplyTo,
 	})
 	back.Headers = make(amqp.Table, len(l.Message.Headers)+3)
 	maps.Copy(back.Headers, l.Message.Headers)
@@ -62,17 +64,17 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 	}
 	if deaths := Deaths(&settle.Delivery{Headers: settle.Headers(d.Headers)}); len(deaths) > 0 {
 		last := deaths[0]
-		l.Cause = cmp.Or(l.Cause, last.Reason)
-		if l.At.IsZero() {
-			l.At = last.At
-		}
-		if l.To == "" {
-			l.Source, l.To = queueName(last.Queue), last.Queue
+		if last.Reason == "expired" && waitsFor(last.Queue) == q.queue {
+			l.Live = true // it has only waited for its delay
+		} else {
+			l.Live = slices.ContainsFunc(deaths, func(d Death) bool { return d.Queue == q.queue })
+			applyDeath(l, last)
 		}
 		if _, known := back.Headers[originKeyHeader]; !known && len(last.Keys) > 0 && (last.Exchange != "" || last.Keys[0] != last.Queue) {
 			back.Headers[originExchangeHeader], back.Headers[originKeyHeader] = last.Exchange, last.Keys[0]
 		}
 	}
+	l.Live = l.Live || l.To == q.queue
 	l.Message.Key = cmp.Or(text(back.Headers[keyHeader]), text(back.Headers[originKeyHeader]))
 	for _, own := range []string{keyHeader, originExchangeHeader, originKeyHeader} {
 		delete(l.Message.Headers, own)
@@ -81,6 +83,26 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 		l.Message.Headers = nil
 	}
 	return l, back
+}
+
+// applyDeath adds the server's latest record to l. Our copies carry no x-death, so the record is
+// newer than the settle.HeaderDead headers. Those remain when a shovel moves a dead letter back.
+func applyDeath(l *deadletter.Letter, last Death) {
+	switch l.To {
+	case last.Queue: // moved back, and dead-lettered again
+		l.Cause, l.Attempts = last.Reason, 0
+	case "":
+		l.Source, l.To = queueName(last.Queue), last.Queue
+	}
+	l.Cause = cmp.Or(l.Cause, last.Reason)
+	switch {
+	case last.Count > 1:
+		// The server keeps the time of the first occurrence only. A time that is too early would
+		// let a deletion by age remove a recent dead letter.
+		l.At = time.Time{}
+	case last.At.After(l.At):
+		l.At = last.At
+	}
 }
 
 // anew returns the copy that takes the place of a letter which the server has handed out too often. l and back are what read returned for it.
@@ -94,6 +116,7 @@ func anew(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Pub
 	if l.Cause != "" {
 		p.Headers[settle.HeaderDeadCause] = l.Cause
 	}
+	delete(p.Headers, settle.HeaderDeadAt)
 	if !l.At.IsZero() {
 		p.Headers[settle.HeaderDeadAt] = l.At.UnixMilli()
 	}

@@ -35,6 +35,22 @@ func deadQueue(t testing.TB, url string, kind QueueKind, n int) (b *Broker, sour
 	return b, source, dead
 }
 
+// deadName returns a unique name that ends in ".dead". Such a queue may hold messages without
+// dead-letter headers and still does not count as live.
+func deadName(t testing.TB, url string) string {
+	name := unique(t, url, "q") + ".dead"
+	remove(t, url, name)
+	return name
+}
+
+func rawDeadQueue(t testing.TB, url string, args amqp.Table) (string, *amqp.Channel) {
+	t.Helper()
+	name, ch := deadName(t, url), rawChannel(t, url)
+	_, err := ch.QueueDeclare(name, true, false, false, false, args)
+	require.NoError(t, err)
+	return name, ch
+}
+
 // What the server moved goes back to the queue it died in, and to no other of its exchange; what another program put there
 // says nothing, and stays until somebody says where it is to go.
 func TestDeadLettersOfOthers(t *testing.T) {
@@ -43,7 +59,7 @@ func TestDeadLettersOfOthers(t *testing.T) {
 			t.Run(kind.String(), func(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
-				exchange, queue, other, dead := unique(t, url, "x"), unique(t, url, "q"), unique(t, url, "other"), unique(t, url, "dead")
+				exchange, queue, other, dead := unique(t, url, "x"), unique(t, url, "q"), unique(t, url, "other"), deadName(t, url)
 				require.NoError(t, b.Declare(within(t), Topology{
 					Exchanges: []Exchange{{Name: exchange, Kind: Topic}},
 					Queues:    []Queue{{Name: queue, Kind: kind, DeadLetter: &DeadLetterRoute{Key: dead}}, {Name: other, Kind: kind}, {Name: dead, Kind: kind}},
@@ -128,7 +144,7 @@ func TestLookingAtDeadLetters(t *testing.T) {
 func TestDeadLettersThatAreAlike(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	dead, ch := rawQueue(t, url, nil)
+	dead, ch := rawDeadQueue(t, url, nil)
 	for range 3 {
 		require.NoError(t, ch.PublishWithContext(within(t), "", dead, true, false, amqp.Publishing{Body: []byte("same")}))
 	}
@@ -282,7 +298,7 @@ func sendBackUntilKilled() error {
 func TestLookingOftenLosesNoDeadLetter(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
-		dead, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(3)})
+		dead, ch := rawDeadQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(3)})
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: dead}).Publish(within(t), settle.Message{ID: "1"}, settle.Message{ID: "2"}, settle.Message{ID: "3"}))
 		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "they have arrived")
 		for range 10 {

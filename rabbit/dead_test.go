@@ -44,8 +44,8 @@ func TestReadDeadLetters(t *testing.T) {
 		"moved, and published to the queue itself": {death("", "orders"), deadletter.Letter{
 			Message: settle.Message{Headers: own}, Cause: "delivery_limit", Source: `rabbit: queue "orders"`, To: "orders", At: at,
 		}, amqp.Table{"tenant": "north"}},
-		"another program's": {amqp.Table{"tenant": "north"}, deadletter.Letter{Message: settle.Message{Headers: own}}, amqp.Table{"tenant": "north"}},
-		"without headers":   {nil, deadletter.Letter{}, amqp.Table{}},
+		"another program's": {amqp.Table{"tenant": "north"}, deadletter.Letter{Message: settle.Message{Headers: own}, Live: true}, amqp.Table{"tenant": "north"}},
+		"without headers":   {nil, deadletter.Letter{Live: true}, amqp.Table{}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			q := &deadLetters{queue: "orders.dead", countHeader: "my-count"}

@@ -40,14 +40,16 @@ type walk struct {
 	visit  func(*deadletter.Letter) deadletter.Action
 	own    *link
 	ch     *channel
+	ahead  *readAhead
 	copies *sender
 	limit  int // of the queue's deliveries; 0: not asked, negative: none
 
 	deliveries <-chan amqp.Delivery
-	consumers  int  // begun so far
-	ending     bool // the one that is on ends, and another follows
-	window     int  // the prefetch of the one that is on
-	kept       int  // how much of it is taken up by letters that stay
+	pending    chan answer // receives the answer to the request in flight; nil: there is none
+	consumers  int         // begun so far
+	ending     bool        // the one that is on ends, and another follows
+	window     int         // the prefetch of the one that is on
+	kept       int         // how much of it is taken up by letters that stay
 
 	stay    int  // letters that stay, of the consumers before
 	rest    bool // the last letter had been given back before, and others may have been
@@ -59,9 +61,16 @@ type walk struct {
 
 	batch   []*copied // decided, and not yet published
 	under   int       // batches that are being published
+	copying int       // bytes of the bodies in batch and under
 	results chan []*copied
 	err     error // ends the walk
 	timer   *time.Timer
+}
+
+// answer is the result of a request that runs alongside the walk.
+type answer struct {
+	ready int // messages in the queue, if the request was for that
+	err   error
 }
 
 // copied is a letter on its way.
@@ -96,10 +105,11 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		return fmt.Errorf("%s: %w", q.Name(), err)
 	}
 	w := &walk{
-		deadLetters: q, query: &query, visit: visit, own: own, ch: ch, copies: newSender(q.broker, defaultWindow),
+		deadLetters: q, query: &query, visit: visit, own: own, ch: ch, ahead: limitReadAhead(ch.conn), copies: newSender(q.broker, defaultWindow),
 		found: query.After == "", alike: make(map[string]int), results: make(chan []*copied), timer: time.NewTimer(letterIdle),
 	}
 	defer w.timer.Stop()
+	defer w.ahead.waiting()
 	defer func() {
 		if p, ok := w.copies.pipes.current(); ok {
 			p.discard()
@@ -148,6 +158,32 @@ func (w *walk) do(ctx context.Context, request func(*amqp.Channel) error) error 
 	defer cancel()
 	return w.ch.do(ctx, request)
 }
+
+// ask makes a request in the background. Its answer arrives behind all prefetched letters, so the
+// walk has to keep taking those, or their bodies would pile up in memory. No other may be pending.
+func (w *walk) ask(request func() answer) {
+	pending := make(chan answer, 1)
+	w.pending = pending
+	go func() { pending <- request() }()
+}
+
+// answered takes the answer to the pending request.
+func (w *walk) answered(a answer) {
+	w.pending = nil
+	w.fail(a.err)
+}
+
+// cancel ends the current consumer. Its deliveries close after the last prefetched letter.
+func (w *walk) cancel(ctx context.Context) {
+	tag := w.tag()
+	w.ending = true
+	w.ask(func() answer {
+		return answer{err: w.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(tag, false) })}
+	})
+}
+
+// saturated reports whether copies have to be confirmed before another letter is taken.
+func (w *walk) saturated() bool { return w.under >= maxBatches || w.copying >= windowBytes }
 
 // run looks at the letters and sees to it that each decision is made true. Whatever ends it, the rest is given back.
 func (w *walk) run(ctx context.Context) error {
@@ -204,18 +240,40 @@ func givenBack(d *amqp.Delivery) bool {
 // leaves the order as it was.
 func (w *walk) giveBack(ctx context.Context) error {
 	if w.ch.IsClosed() {
+		if w.pending != nil {
+			<-w.pending
+		}
 		return nil // the server has done so
 	}
-	if err := w.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(w.tag(), false) }); err != nil {
-		return err
-	}
-	for d := range w.deliveries {
-		w.stays(ctx, &d)
-		for w.under >= maxBatches {
+	for deliveries := w.deliveries; deliveries != nil || w.pending != nil; {
+		if w.pending == nil && !w.ending {
+			w.cancel(ctx)
+		}
+		for w.saturated() {
+			w.publish(ctx)
 			w.settle(ctx, <-w.results)
 		}
+		w.ahead.waiting()
+		select {
+		case d, open := <-deliveries:
+			if !open {
+				deliveries = nil
+				continue
+			}
+			w.ahead.took(len(d.Body))
+			w.stays(ctx, &d)
+		case a := <-w.pending:
+			w.answered(a)
+			if w.ch.givenUp.Load() || w.broker.ctx.Err() != nil {
+				deliveries = nil // they may never close
+			}
+		}
 	}
+	w.ahead.waiting()
 	w.finish(ctx)
+	if w.ch.IsClosed() || w.ch.givenUp.Load() {
+		return nil
+	}
 	back := w.stay + w.kept
 	patience := letterIdle + time.Duration(back)*letterBack
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer+patience)
@@ -272,11 +330,10 @@ func (w *walk) renew(ctx context.Context) {
 		need = min(need, w.query.Limit-w.shown)
 	}
 	free := w.window - w.kept
-	if w.ending || free*2 >= need && w.window <= 2*w.wanted() {
+	if w.ending || w.pending != nil || free*2 >= need && w.window <= 2*w.wanted() {
 		return
 	}
-	w.ending = true
-	w.fail(w.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(w.tag(), false) }))
+	w.cancel(ctx)
 }
 
 func (w *walk) fail(err error) {
@@ -288,6 +345,8 @@ func (w *walk) fail(err error) {
 // next returns the next letter, and sees to the others meanwhile; nil: there is none, or the walk ends.
 func (w *walk) next(ctx context.Context) *amqp.Delivery {
 	began := time.Now()
+	var counted time.Time // when this call last asked how many are ready
+	empty := false        // the server had none, but letters may still be on their way
 	for w.err == nil {
 		if len(w.batch) > 0 {
 			w.timer.Reset(batchWait)
@@ -295,38 +354,58 @@ func (w *walk) next(ctx context.Context) *amqp.Delivery {
 			w.timer.Reset(letterIdle)
 		}
 		deliveries := w.deliveries
-		if w.under >= maxBatches {
+		if w.saturated() {
 			deliveries = nil
+		} else {
+			w.ahead.waiting()
 		}
 		select {
 		case d, open := <-deliveries:
-			switch {
-			case open:
+			if open {
+				w.ahead.took(len(d.Body))
 				return &d
+			}
+			if w.pending != nil {
+				w.answered(<-w.pending)
+			}
+			switch {
+			case w.ch.err() != nil:
+				w.err = w.ch.lost() // it says more than a request that failed with it
+			case w.err != nil:
+			case empty:
+				return nil // others took them
 			case w.ending:
 				w.fail(w.consume(ctx))
-			case w.ch.err() != nil:
-				w.fail(w.ch.lost())
 			default:
 				w.fail(errCancelled)
+			}
+		case a := <-w.pending:
+			w.answered(a)
+			switch {
+			case w.ending || a.err != nil:
+			case !counted.IsZero() && a.ready == 0:
+				empty = true
+				w.cancel(ctx)
+			case counted.Sub(began) > maxIdle:
+				w.fail(fmt.Errorf("the server delivers none of its %d messages: the queue has a single active consumer elsewhere, or is a stream", a.ready))
+			default:
+				w.renew(ctx)
 			}
 		case r := <-w.results:
 			w.settle(ctx, r)
 			w.renew(ctx) // refused letters take up room too
+			began = time.Now()
 		case <-ctx.Done():
 			w.fail(context.Cause(ctx))
 		case <-w.timer.C:
 			if w.under > 0 || len(w.batch) > 0 {
 				w.publish(ctx)
-				continue
-			}
-			switch n, err := w.ready(ctx); {
-			case err != nil:
-				w.fail(err)
-			case n == 0:
-				return nil // others took them
-			case time.Since(began) > maxIdle:
-				w.fail(fmt.Errorf("the server hands out none of its %d messages: another consumer has the queue for itself (single active consumer), or it is a stream", n))
+			} else if w.pending == nil && !w.ending {
+				counted = time.Now()
+				w.ask(func() (a answer) {
+					a.ready, a.err = w.ready(ctx)
+					return a
+				})
 			}
 		}
 	}
@@ -407,7 +486,7 @@ func (w *walk) worn(ctx context.Context, d *amqp.Delivery) bool {
 		w.limit = -1
 		ctx, cancel := w.unhurried(ctx)
 		defer cancel()
-		at := w.broker.declarer(w.own)
+		at := w.broker.declarer(w.broker.consuming) // on our own, the answers would come behind the letters
 		defer at.close()
 		f, err := at.ask(ctx, w.queue)
 		switch {
@@ -426,6 +505,7 @@ func (w *walk) worn(ctx context.Context, d *amqp.Delivery) bool {
 // copy has a copy published with the next batch.
 func (w *walk) copy(ctx context.Context, c *copied) {
 	w.batch = append(w.batch, c)
+	w.copying += len(c.msg.Body)
 	if len(w.batch) >= batchCopies {
 		w.publish(ctx)
 	}
@@ -464,6 +544,7 @@ func (w *walk) publish(ctx context.Context) {
 func (w *walk) settle(ctx context.Context, batch []*copied) {
 	w.under--
 	for _, c := range batch {
+		w.copying -= len(c.msg.Body)
 		err, ends := c.err, true
 		var config *settle.ConfigError
 		switch {
@@ -475,6 +556,7 @@ func (w *walk) settle(ctx context.Context, batch []*copied) {
 			err, ends = plain(err), false
 		case c.tries < copyTries && (w.err == nil || c.letter == nil && !w.ch.IsClosed()):
 			c.tries++
+			w.copying += len(c.msg.Body)
 			w.batch = append(w.batch, c)
 			continue
 		default:

@@ -63,7 +63,7 @@ func isAway(err error) bool {
 
 // declare makes one attempt.
 func (b *Broker) declare(ctx context.Context, t *Topology) error {
-	d := b.declarer(b.publishing)
+	d := b.declarer(b.publishing).remembering(nil)
 	defer d.close()
 	if err := t.checkServer(ctx, d); err != nil {
 		return err
@@ -153,16 +153,19 @@ func routeError(source, setting string, err error) error {
 // each refusal, so it opens them as it needs them.
 type declarer struct {
 	broker *Broker
-	link   *link
+	open   func(context.Context) (*channel, error)
 	ch     *channel // nil before the first
+
+	remembers bool            // see remembering
+	until     <-chan struct{} // see remembering
 }
 
-func (b *Broker) declarer(l *link) *declarer { return &declarer{broker: b, link: l} }
+func (b *Broker) declarer(l *link) *declarer { return &declarer{broker: b, open: l.channel} }
 
 // channel returns one that is open.
 func (d *declarer) channel(ctx context.Context) (*channel, error) {
 	if d.ch == nil || d.ch.IsClosed() || d.ch.givenUp.Load() {
-		ch, err := d.link.channel(ctx)
+		ch, err := d.open(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -207,12 +210,19 @@ func (d *declarer) hasExchange(ctx context.Context, source, name string) error {
 func (d *declarer) exchange(ctx context.Context, e *Exchange) error {
 	on := d
 	if !e.standard() {
-		on = d.broker.declarer(newLink(d.broker, "declaring"))
-		defer on.link.close(ctx)
+		if _, err := d.channel(ctx); err != nil { // its connection stands for the server, see declaration.on
+			return err
+		}
+		own := newLink(d.broker, "declaring")
+		defer own.close(ctx)
+		on = d.broker.declarer(own)
 	}
 	err := on.do(ctx, func(ch *amqp.Channel) error {
 		return ch.ExchangeDeclare(e.Name, e.Kind, true, false, e.Internal, false, e.arguments())
 	})
+	if err == nil {
+		d.rememberExchange(*e)
+	}
 	return declareError(fmt.Sprintf("rabbit: exchange %q", e.Name), fmt.Sprintf("exchange %q", e.Name), err)
 }
 
@@ -224,6 +234,11 @@ func (d *declarer) queue(ctx context.Context, q *Queue) error {
 
 // limitedQueue declares a queue and returns the MaxDeliveries that the server has it with.
 func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, err error) {
+	defer func() {
+		if err == nil {
+			d.rememberQueue(*q)
+		}
+	}()
 	name := fmt.Sprintf("queue %q", q.Name)
 	if q.existing == existingAny {
 		if err := d.hasQueue(ctx, "rabbit: "+name, q.Name); !isCode(err, amqp.NotFound) {
@@ -235,7 +250,7 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 		if args == nil {
 			args = q.arguments(d.ch.server)
 		}
-		_, err := ch.QueueDeclare(q.Name, true, false, false, false, args)
+		_, err := ch.QueueDeclare(q.Name, !q.exclusive, false, q.exclusive, false, args)
 		return err
 	}
 	deliveries = q.MaxDeliveries
@@ -275,5 +290,8 @@ func (d *declarer) binding(ctx context.Context, b *Binding) error {
 		}
 		return ch.ExchangeBind(b.ToExchange, b.Key, b.Exchange, false, widen(b.Arguments))
 	})
+	if err == nil {
+		d.rememberBinding(*b)
+	}
 	return declareError(fmt.Sprintf("rabbit: binding %v", b), fmt.Sprintf("binding %v", b), err)
 }

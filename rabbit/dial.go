@@ -1,11 +1,13 @@
 package rabbit
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
-	"maps"
 	"net"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -19,164 +21,133 @@ import (
 // This file makes one network connection into an open AMQP connection and
 // tells final errors from those that may pass.
 
-// node is one parsed URL.
-type node struct {
-	url  string // holds the password: never printed
-	addr string // host:port, for logs and errors
-	uri  amqp.URI
-}
-
-// parseNode parses a URL. The reason it returns for a bad one repeats no part
-// of it: any part may be a piece of the password.
-func parseNode(url string) (n node, reason string) {
-	uri, err := amqp.ParseURI(url)
-	switch {
-	case err != nil && !strings.HasPrefix(url, "amqp://") && !strings.HasPrefix(url, "amqps://"):
-		return node{}, `it does not begin with "amqp://" or "amqps://"`
-	case err != nil:
-		return node{}, "it is not a valid URL"
-	case uri.Port < 1 || uri.Port > 65535:
-		return node{}, "its port is not between 1 and 65535"
-	}
-	for _, mechanism := range uri.AuthMechanism {
-		if newCredentials(mechanism, uri, nil) == nil {
-			return node{}, "its auth_mechanism is none of plain, amqplain and external"
-		}
-	}
-	return node{url: url, addr: net.JoinHostPort(uri.Host, strconv.Itoa(uri.Port)), uri: uri}, ""
-}
-
-// credentials are a SASL mechanism that also tells the server to answer a
-// refusal. The client library does not announce that it understands the
-// answer; without it the server hangs up in silence after some seconds, which cannot be
-// told from a broken network.
-type credentials struct {
-	amqp.Authentication
-	properties amqp.Table // what the client says of itself
-}
-
-// Response is called after the library has filled in the capabilities and
-// before it sends them.
-func (c *credentials) Response() string {
-	if capabilities, ok := c.properties["capabilities"].(amqp.Table); ok {
-		capabilities["authentication_failure_close"] = true
-	}
-	return c.Authentication.Response()
-}
-
-// newCredentials returns nil for a mechanism that does not exist.
-func newCredentials(mechanism string, uri amqp.URI, properties amqp.Table) amqp.Authentication {
-	var auth amqp.Authentication
-	switch strings.ToUpper(mechanism) {
-	case "PLAIN":
-		auth = uri.PlainAuth()
-	case "AMQPLAIN":
-		auth = uri.AMQPlainAuth()
-	case "EXTERNAL":
-		auth = &amqp.ExternalAuth{}
-	default:
-		return nil
-	}
-	return &credentials{Authentication: auth, properties: properties}
+// dialed is an open connection and the login that it was opened with.
+type dialed struct {
+	client *amqp.Connection
+	raw    *bufferedConn
+	login  Credentials
 }
 
 // dialNode opens a connection to one node. It returns by ctx's end or the dial
 // timeout, and leaves nothing behind when it fails.
-func (b *Broker) dialNode(ctx context.Context, n node, name string) (*amqp.Connection, *bufferedConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, b.config.DialTimeout)
+func (b *Broker) dialNode(ctx context.Context, n *node, name string) (d dialed, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, n.dialTimeout, fmt.Errorf("dial timeout of %v: %w", n.dialTimeout, context.DeadlineExceeded))
 	defer cancel()
-	properties := maps.Clone(clientProperties)
-	properties.SetClientConnectionName(name)
+	if d.login, err = b.credentials(ctx, n); err != nil {
+		return dialed{}, fmt.Errorf("rabbit: cannot connect to %s: %w", n.addr, err)
+	}
+	var secure *tls.Config
+	if n.secure() {
+		if secure, err = n.tlsConfig(b.config.TLS); err != nil {
+			return dialed{}, err
+		}
+	}
+	var socket net.Conn
+	err = panics.Call("Config.Dial", func() (err error) {
+		socket, err = b.config.Dial(ctx, "tcp", n.addr)
+		return err
+	})
+	if err == nil {
+		raw := newBufferedConn(socket)
+		// The AMQP handshake takes no context: closing the socket ends it.
+		stop := context.AfterFunc(ctx, func() { raw.Close() })
+		d.raw = raw
+		d.client, err = handshake(ctx, raw, secure, n.amqpConfig(name, d.login))
+		if stop() && err == nil {
+			return d, nil
+		}
+		raw.Close()
+	}
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return dialed{}, b.dialError(n, d.login.Username, err)
+}
+
+// handshake runs the TLS handshake, unless secure is nil, and then the AMQP handshake.
+func handshake(ctx context.Context, socket net.Conn, secure *tls.Config, config amqp.Config) (*amqp.Connection, error) {
+	if secure == nil {
+		return amqp.Open(socket, config)
+	}
+	encrypted, err := startTLS(ctx, socket, secure)
+	if err != nil {
+		return nil, err
+	}
+	client, err := amqp.Open(encrypted, config)
+	if err != nil {
+		return nil, encrypted.cause(err)
+	}
+	return client, nil
+}
+
+func (n *node) amqpConfig(name string, login Credentials) amqp.Config {
+	config := amqp.Config{
+		Vhost: n.uri.Vhost, Heartbeat: n.heartbeat, ChannelMax: n.uri.ChannelMax, FrameSize: n.frameMax, Locale: "en_US",
+		Properties: amqp.Table{"product": "settle", "platform": "golang"},
+	}
+	config.Properties.SetClientConnectionName(name)
 	mechanisms := n.uri.AuthMechanism
 	if len(mechanisms) == 0 {
 		mechanisms = []string{"PLAIN"}
 	}
-	config := amqp.Config{
-		Heartbeat:  b.config.Heartbeat,
-		Properties: properties,
+	for _, name := range mechanisms {
+		config.SASL = append(config.SASL, newMechanism(name, login, config.Properties))
 	}
-	for _, mechanism := range mechanisms {
-		config.SASL = append(config.SASL, newCredentials(mechanism, n.uri, properties))
-	}
-	if b.config.TLS != nil {
-		config.TLSClientConfig = b.config.TLS.Clone() // the library writes the server's name into it
-	}
-
-	var raw *bufferedConn
-	stop := func() bool { return true }
-	config.Dial = func(network, addr string) (net.Conn, error) {
-		var socket net.Conn
-		err := panics.Call("Config.Dial", func() (err error) {
-			socket, err = b.config.Dial(ctx, network, addr)
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-		raw = newBufferedConn(socket)
-		// The handshakes know no context: closing what they read from ends them.
-		stop = context.AfterFunc(ctx, func() { raw.Close() })
-		return raw, nil
-	}
-	conn, err := amqp.DialConfig(n.url, config)
-	if !stop() || err != nil {
-		if raw != nil {
-			raw.Close()
-		}
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
-		return nil, nil, b.dialError(n, err)
-	}
-	return conn, raw, nil
-}
-
-var clientProperties = amqp.Table{
-	"product":  "settle",
-	"platform": "golang",
+	return config
 }
 
 // dialError names the node, and says what the server's refusal means: a *settle.ConfigError is the
 // same for everybody who dials with these settings, any other error says that the server is away.
-func (b *Broker) dialError(n node, err error) error {
+func (b *Broker) dialError(n *node, user string, err error) error {
+	config := tlsRefusal(err)
 	var reply *amqp.Error
 	if errors.As(err, &reply) {
-		if config := loginRefusal(n, reply); config != nil {
-			config.Source, config.Setting, config.Err = "rabbit: "+n.addr, "URLs", err
-			return config
-		}
-		if !reply.Server {
+		config = b.loginRefusal(n, user, reply)
+		if config == nil && !reply.Server {
 			// The library's own guess at why the other side hung up. With
 			// credentials that ask for an answer it is only ever the network.
-			err = errors.New("the connection ended during the handshake")
+			text := "the connection ended during the handshake"
+			if !n.secure() && reply != amqp.ErrCredentials && reply != amqp.ErrVhost {
+				text += " (check that the port serves AMQP; a TLS port needs amqps://)"
+			}
+			err = errors.New(text)
 		}
+	}
+	if config != nil {
+		config.Source, config.Setting, config.Err = "rabbit: "+n.addr, cmp.Or(config.Setting, "URLs"), err
+		return config
 	}
 	return fmt.Errorf("rabbit: cannot connect to %s: %w", n.addr, err)
 }
 
 // loginRefusal says what is wrong with a login that the server refused; nil: it says nothing about the login.
-func loginRefusal(n node, reply *amqp.Error) *settle.ConfigError {
-	user, vhost := n.uri.Username, n.uri.Vhost
+func (b *Broker) loginRefusal(n *node, user string, reply *amqp.Error) *settle.ConfigError {
+	vhost := n.uri.Vhost
 	switch words := reply.Reason; {
 	case reply == amqp.ErrSASL:
-		return &settle.ConfigError{Reason: "the server offers none of the URL's authentication mechanisms", Fix: "change auth_mechanism in the URL, or the server's"}
+		return &settle.ConfigError{Reason: "the server offers none of the URL's authentication mechanisms", Fix: "change auth_mechanism in the URL, or enable the mechanism on the server"}
 	case !reply.Server || notNow(reply):
 		return nil
+	case reply.Code == amqp.AccessRefused && b.config.Credentials != nil:
+		return &settle.ConfigError{Setting: "Credentials", Reason: fmt.Sprintf("login failed for user %q", user), Fix: "check the password or token that Config.Credentials returns"}
 	case reply.Code == amqp.AccessRefused:
-		return &settle.ConfigError{Reason: fmt.Sprintf("the server refuses user %q", user), Fix: "check the user and the password in the URL"}
+		return &settle.ConfigError{Reason: fmt.Sprintf("login failed for user %q", user), Fix: "check the user and password in the URL; use Config.Credentials if they rotate"}
 	case reply.Code != amqp.NotAllowed:
 		return nil // 541 if the vhost is down, among others
 	case strings.Contains(words, "limit (") && strings.HasSuffix(words, "is reached"):
 		// The server may count a connection of ours that is lost already.
-		return &settle.ConfigError{MayPass: true, Reason: "a limit of connections is reached", Fix: "raise the limit of the user, the vhost or the node, or close connections; it is tried again"}
+		return &settle.ConfigError{MayPass: true, Reason: "connection limit reached", Fix: "raise the limit of the user, vhost or node, or close other connections"}
 	case strings.HasSuffix(words, "not found"):
 		return &settle.ConfigError{Reason: fmt.Sprintf("the server has no vhost %q", vhost), Fix: "check the path of the URL, or create the vhost"}
-	case strings.HasSuffix(words, "refused for user '"+user+"'"), strings.HasSuffix(words, "..."): // it cuts off long names
-		return &settle.ConfigError{Reason: fmt.Sprintf("user %q may not use vhost %q", user, vhost), Fix: "give the user permissions on the vhost"}
+	case saysVhostDenied.MatchString(words), strings.HasSuffix(words, "..."): // it cuts off long names
+		return &settle.ConfigError{Reason: fmt.Sprintf("user %q may not use vhost %q", user, vhost), Fix: "grant the user permissions on the vhost"}
 	default:
-		return &settle.ConfigError{MayPass: true, Reason: fmt.Sprintf("the server does not let user %q into vhost %q now", user, vhost), Fix: "see the server's reason; it is tried again"}
+		return &settle.ConfigError{MayPass: true, Reason: fmt.Sprintf("user %q cannot open vhost %q at the moment", user, vhost), Fix: "see the server's reason"}
 	}
 }
+
+// saysVhostDenied matches any user, because a token or a certificate can supply the name.
+var saysVhostDenied = regexp.MustCompile(`refused for user '[^']*'$`)
 
 // version is the server's.
 type version struct{ major, minor, patch int }

@@ -8,12 +8,16 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	headerlimits "github.com/settlemq/settle/internal/headers"
 )
 
 // toTable makes headers that the protocol can carry, and a table of our own.
 func toTable(headers settle.Headers, key string) (amqp.Table, error) {
 	if len(headers) == 0 && key == "" {
 		return nil, nil
+	}
+	if err := headerlimits.Check(headers); err != nil {
+		return nil, fmt.Errorf("rabbit: %w", err)
 	}
 	table := make(amqp.Table, len(headers)+2)
 	for name, value := range headers {

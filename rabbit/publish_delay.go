@@ -81,7 +81,7 @@ func (p *Publisher) haveWait(ctx context.Context, o *outgoing, d time.Duration) 
 		return nil
 	}
 	err := patient(ctx, func(ctx context.Context) error {
-		at := p.Broker.declarer(p.Broker.consuming) // the server may take nothing from who publishes
+		at := p.Broker.declarer(p.Broker.consuming).remembering(nil) // the server may take nothing from who publishes
 		defer at.close()
 		if err := at.hasQueue(ctx, queueName(o.waits), o.waits); err != nil {
 			return err

@@ -90,7 +90,7 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	}
 	if through := p.Broker.config.Middleware; len(through) > 0 {
 		to := settle.Place{Broker: system, Exchange: p.Exchange, Queue: p.RoutingKey}
-		return settle.PublishThrough(ctx, through, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
+		return settle.PublishThrough(settle.WithServer(ctx, p.Broker.server()), through, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 			return p.send(ctx, msgs)
 		})
 	}
@@ -213,15 +213,17 @@ func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 		o.mandatory = false // the delayed-message plugin returns every message that waits, and delivers it later
 	}
 	o.msg = amqp.Publishing{
-		Headers:       headers,
-		ContentType:   cmp.Or(m.ContentType, p.ContentType),
-		DeliveryMode:  amqp.Persistent,
-		Priority:      uint8(m.Priority),
-		CorrelationId: m.CorrelationID,
-		MessageId:     m.ID,
-		Timestamp:     now,
-		Type:          m.Type,
-		Body:          m.Body,
+		Headers:         headers,
+		ContentType:     cmp.Or(m.ContentType, p.ContentType),
+		ContentEncoding: m.ContentEncoding,
+		ReplyTo:         m.ReplyTo,
+		DeliveryMode:    amqp.Persistent,
+		Priority:        uint8(m.Priority),
+		CorrelationId:   m.CorrelationID,
+		MessageId:       m.ID,
+		Timestamp:       now,
+		Type:            m.Type,
+		Body:            m.Body,
 	}
 	o.expires(m.Expires, now)
 	if p.Transient {

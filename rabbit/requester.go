@@ -52,6 +52,8 @@ type Response struct {
 	Body        []byte
 	Headers     settle.Headers // nil when there are none
 	ContentType string
+	// ContentEncoding names the encoding of Body, such as "gzip". Body is not decoded.
+	ContentEncoding string
 }
 
 // Request publishes the request, as a [Publisher] does, and returns its reply.
@@ -76,12 +78,16 @@ func (b *Broker) publishOne(ctx context.Context, to settle.Place, m settle.Messa
 	if len(b.config.Middleware) == 0 {
 		return publish(ctx, m)
 	}
+	ctx = settle.WithServer(ctx, b.server())
 	return settle.PublishThrough(ctx, b.config.Middleware, to, []settle.Message{m}, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 		return publish(ctx, msgs[0])
 	})
 }
 
 func (r *Requester) request(ctx context.Context, m settle.Message) (Response, error) {
+	if m.ReplyTo != "" {
+		return Response{}, settle.Permanent(errors.New("rabbit: a request cannot have ReplyTo, because the Requester receives the reply itself; leave it empty, or use a Publisher"))
+	}
 	o, err := r.publisher.encode(&m, time.Now())
 	if err != nil {
 		return Response{}, settle.Permanent(err)
@@ -149,7 +155,7 @@ func (r *Requester) listen(ch *amqp.Channel) error {
 			delete(r.waiting, d.CorrelationId)
 			r.mu.Unlock()
 			if reply != nil {
-				reply <- Response{Body: d.Body, Headers: settle.Headers(d.Headers), ContentType: d.ContentType}
+				reply <- Response{Body: d.Body, Headers: settle.Headers(d.Headers), ContentType: d.ContentType, ContentEncoding: d.ContentEncoding}
 			}
 		}
 	})

@@ -103,7 +103,8 @@ type Queue struct {
 	// ignores a name that it does not know.
 	Arguments map[string]any
 
-	existing existing // set by the sources' Topology
+	existing  existing // set by the sources' Topology
+	exclusive bool     // set by BroadcastQueue: the queue belongs to one connection
 }
 
 // existing says how a queue that the server has already may differ.

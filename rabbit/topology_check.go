@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 )
 
 // This file refuses, before anything is sent, what the server would refuse with
@@ -170,6 +171,10 @@ func (b *Binding) check() []error {
 
 // arguments refuses values that the protocol has no type for.
 func (r *refusals) arguments(args map[string]any) {
+	if err := headers.Check(args); err != nil {
+		r.add("Arguments", err.Error(), "use fewer or flatter arguments")
+		return
+	}
 	for _, name := range slices.Sorted(maps.Keys(args)) {
 		value, err := toField(args[name])
 		if err == nil {

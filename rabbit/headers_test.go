@@ -1,0 +1,179 @@
+package rabbit
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/services"
+)
+
+// nestedLists returns a value inside depth lists.
+func nestedLists(depth int) any {
+	var v any = true
+	for range depth {
+		v = []any{v}
+	}
+	return v
+}
+
+func TestHeaders_OverTheLimitAreRejectedOnEveryPath(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b, _ := testBroker(t, url, nil)
+	queue, ch := rawQueue(t, url, nil)
+	cycle, list := map[string]any{}, []any{nil}
+	cycle["h"], list[0] = cycle, list
+	for name, value := range map[string]any{"deep": nestedLists(33), "long": make([]any, 8193), "map cycle": cycle, "list cycle": list} {
+		m := settle.Message{Headers: settle.Headers{"h": value}}
+		_, requestErr := (&Requester{Broker: b, RoutingKey: queue}).Request(within(t), m)
+		for path, err := range map[string]error{
+			"publish": settle.PublishErrors((&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), m), 1)[0],
+			"request": requestErr,
+			"reply":   b.Reply(within(t), &settle.Delivery{Native: amqp.Delivery{ReplyTo: queue}}, m),
+		} {
+			assert.ErrorContains(t, err, `header "h"`, "%s, %s", name, path)
+			assert.True(t, settle.IsPermanent(err), "%s, %s", name, path)
+		}
+		var config *settle.ConfigError
+		assert.ErrorAs(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: queue, Arguments: m.Headers}}}), &config, name)
+	}
+	assert.Zero(t, ready(t, ch, queue))
+}
+
+// A publish either fails permanently, or a consumer decodes the same headers.
+func TestHeaders_AcceptedAreDelivered(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b, _ := testBroker(t, url, nil)
+	queue, ch := rawQueue(t, url, nil)
+	p := &Publisher{Broker: b, RoutingKey: queue, Transient: true}
+	near := func(limit int) *rapid.Generator[int] {
+		return rapid.OneOf(rapid.IntRange(0, 3), rapid.IntRange(0, 3), rapid.IntRange(limit-2, limit+2))
+	}
+	scalars := rapid.OneOf(rapid.Bool().AsAny(), rapid.Int64().AsAny(), rapid.String().AsAny(), rapid.Just[any](nil))
+	rapid.Check(t, func(rt *rapid.T) {
+		sent, values, deepest := settle.Headers{}, 0, 0
+		for i := range rapid.IntRange(1, 3).Draw(rt, "headers") {
+			v, depth := scalars.Draw(rt, "scalar"), 0
+			values++
+			if n := near(rapid.SampledFrom([]int{headers.MaxValues, 8192}).Draw(rt, "limit")).Draw(rt, "items"); n > 0 {
+				list := make([]any, n)
+				list[0], v = v, list
+				values, depth = values+n, 1
+			}
+			for range near(headers.MaxDepth).Draw(rt, "depth") {
+				if values, depth = values+1, depth+1; rapid.Bool().Draw(rt, "list") {
+					v = []any{v}
+				} else {
+					v = amqp.Table{"k": v}
+				}
+			}
+			sent[fmt.Sprint("h", i)], deepest = v, max(deepest, depth)
+		}
+		err := settle.PublishErrors(p.Publish(within(t), settle.Message{Headers: sent}), 1)
+		if values > headers.MaxValues || deepest > headers.MaxDepth {
+			require.True(rt, len(err) == 1 && settle.IsPermanent(err[0]), "%v", err)
+			return
+		}
+		for _, err := range err {
+			require.NoError(rt, err)
+		}
+		got := drain(t, ch, queue, 1)[0].Headers
+		delete(got, returnHeader)
+		require.Equal(rt, amqp.Table(sent), got)
+	})
+}
+
+func TestHeaders_UndecodableFromAnotherPublisherAreExplained(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	for name, c := range map[string]struct {
+		value        any
+		query, cause string
+	}{
+		"deep":  {nestedLists(33), "", "nested more than 32 deep"},
+		"long":  {make([]any, 8193), "", "more than 8192 items"},
+		"large": {strings.Repeat("x", 20_000), "?frame_max=16384", "larger than frame_max"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b, log := testBroker(t, url+c.query, nil)
+			queue, ch := rawQueue(t, url, nil)
+			s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, acks)
+			s.opened(1)
+			publishTo(t, ch, queue, amqp.Publishing{Headers: amqp.Table{"h": c.value}})
+			explains := func(text string) bool {
+				return strings.Contains(text, c.cause) && strings.Contains(text, "remove or move the message")
+			}
+			eventually(t, func() bool { return explains(fmt.Sprint(s.runtime.Status()[0].Err)) }, "the status names the cause and the fix")
+			eventually(t, func() bool { return explains(log.String()) }, "so does the log")
+
+			eventually(t, func() bool {
+				_, err := ch.QueuePurge(queue, false)
+				return err == nil && (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}) == nil && ended(s) > 0
+			}, "the consumer recovers once the message is removed")
+		})
+	}
+}
+
+func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, url string) {
+		b, _ := testBroker(t, url, nil)
+		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		var body bytes.Buffer
+		zip := gzip.NewWriter(&body)
+		_, _ = zip.Write([]byte(`"hello"`))
+		require.NoError(t, zip.Close())
+		var seen tries
+		decode := settle.JSON(func(_ context.Context, greeting string, _ *settle.Delivery) settle.Outcome {
+			assert.Equal(t, "hello", greeting)
+			return settle.Retry(errFault)
+		})
+		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: 2, DeadLetter: dead},
+			func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+				seen.next(d)
+				return decode(ctx, d)
+			})
+		s.opened(1)
+		require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{Body: body.Bytes(), ContentEncoding: "gzip", ReplyTo: "answers"}))
+		s.ended(2)
+		letters, _, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{})
+		require.NoError(t, err)
+		require.Len(t, letters, 1)
+		assert.Equal(t, errFault.Error(), letters[0].Cause)
+		assert.Equal(t, "gzip answers", letters[0].Message.ContentEncoding+" "+letters[0].Message.ReplyTo)
+		_, err = deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+		require.NoError(t, err)
+		s.ended(4)
+		for _, d := range seen.deliveries() {
+			assert.Equal(t, "gzip answers", d.ContentEncoding+" "+d.ReplyTo)
+		}
+	})
+}
+
+func TestProperties_OnRequestsAndReplies(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b, _ := testBroker(t, url, nil)
+	r := &Requester{Broker: b, RoutingKey: answering(t, url, func(request *settle.Delivery, d amqp.Delivery) {
+		assert.NoError(t, b.Reply(within(t), request, settle.Message{ContentEncoding: "re-" + d.ContentEncoding}))
+	})}
+	response, err := r.Request(within(t), settle.Message{ContentEncoding: "gzip"})
+	require.NoError(t, err)
+	assert.Equal(t, "re-gzip", response.ContentEncoding)
+	_, err = r.Request(within(t), settle.Message{ReplyTo: "elsewhere"})
+	assert.ErrorContains(t, err, "ReplyTo")
+}

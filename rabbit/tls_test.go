@@ -1,0 +1,151 @@
+package rabbit
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"io"
+	"math/big"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+)
+
+// tlsProxy terminates TLS in front of the real server, which listens without it. It returns the
+// amqps URL.
+func tlsProxy(t *testing.T, config *tls.Config) string {
+	server, err := url.Parse(services.URL(t, services.Rabbit))
+	require.NoError(t, err)
+	listener, err := tls.Listen("tcp", "127.0.0.1:0", config)
+	require.NoError(t, err)
+	var proxying sync.WaitGroup
+	t.Cleanup(proxying.Wait)
+	t.Cleanup(func() { listener.Close() })
+	proxying.Go(func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			proxying.Go(func() {
+				defer client.Close()
+				if client.(*tls.Conn).Handshake() != nil {
+					return
+				}
+				upstream, err := net.Dial("tcp", server.Host)
+				if !assert.NoError(t, err) {
+					return
+				}
+				proxying.Go(func() {
+					_, _ = io.Copy(upstream, client)
+					upstream.Close()
+				})
+				_, _ = io.Copy(client, upstream)
+			})
+		}
+	})
+	return with(t, server.String(), func(u *url.URL) { u.Scheme, u.Host = "amqps", listener.Addr().String() })
+}
+
+// selfSigned returns a certificate for 127.0.0.1 and adds it to roots.
+func selfSigned(t *testing.T, roots *x509.CertPool, validFor time.Duration) tls.Certificate {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-24 * time.Hour), NotAfter: time.Now().Add(validFor),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
+	require.NoError(t, err)
+	leaf, err := x509.ParseCertificate(der)
+	require.NoError(t, err)
+	roots.AddCert(leaf)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+}
+
+func writePEM(t *testing.T, path string, c tls.Certificate) {
+	key, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
+	require.NoError(t, err)
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate[0]})
+	text = append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
+	require.NoError(t, os.WriteFile(path, text, 0o600))
+}
+
+func TestTLS(t *testing.T) {
+	t.Parallel()
+	roots := x509.NewCertPool()
+	secure := tlsProxy(t, &tls.Config{Certificates: []tls.Certificate{selfSigned(t, roots, time.Hour)}})
+
+	b, _ := testBroker(t, secure, func(c *Config) { c.TLS = &tls.Config{RootCAs: roots} })
+	require.ErrorIs(t, (&Publisher{Broker: b}).Publish(within(t), settle.Message{To: "settle-test-nowhere"}), settle.ErrUnroutable)
+
+	b, _ = testBroker(t, secure, nil)
+	_, err := b.consuming.channel(within(t))
+	var unknown x509.UnknownAuthorityError
+	require.ErrorAs(t, err, &unknown, "a certificate that nobody vouches for is refused")
+}
+
+func TestTLS_RejectedClientCertificateNamesTheAlert(t *testing.T) {
+	t.Parallel()
+	roots := x509.NewCertPool()
+	secure := tlsProxy(t, &tls.Config{
+		Certificates: []tls.Certificate{selfSigned(t, roots, time.Hour)},
+		ClientAuth:   tls.RequireAndVerifyClientCert, ClientCAs: roots, MinVersion: tls.VersionTLS13,
+	})
+	for alert, certificates := range map[string][]tls.Certificate{
+		"tls: certificate required": nil,
+		"tls: expired certificate":  {selfSigned(t, roots, -time.Hour)},
+	} {
+		b, _ := testBroker(t, secure, func(c *Config) { c.TLS = &tls.Config{RootCAs: roots, Certificates: certificates} })
+		err := refused(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{})
+		assert.Equal(t, "TLS", err.Setting)
+		assert.ErrorContains(t, err, alert)
+		assert.False(t, err.MayPass)
+	}
+}
+
+func TestTLS_FilesAreReadAtEachDial(t *testing.T) {
+	t.Parallel()
+	roots := x509.NewCertPool()
+	server, expired, renewed := selfSigned(t, roots, time.Hour), selfSigned(t, roots, -time.Hour), selfSigned(t, roots, time.Hour)
+	secure := tlsProxy(t, &tls.Config{Certificates: []tls.Certificate{server}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: roots})
+	ca, client := filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "client.pem")
+	b, _ := testBroker(t, secure+"?"+url.Values{"cacertfile": {ca}, "certfile": {client}, "keyfile": {client}}.Encode(), nil)
+	dial := func() error {
+		_, err := b.consuming.get(within(t))
+		return err
+	}
+	require.NoError(t, os.WriteFile(ca, []byte("not PEM"), 0o600))
+	require.ErrorContains(t, dial(), "cannot load cacertfile")
+	writePEM(t, ca, server)
+	require.ErrorContains(t, dial(), "cannot load certfile and keyfile")
+	writePEM(t, client, expired)
+	require.ErrorContains(t, dial(), "expired certificate")
+	writePEM(t, client, renewed)
+	require.NoError(t, dial())
+}
+
+func TestTLS_WrongSchemeIsNamed(t *testing.T) {
+	t.Parallel()
+	secure := tlsProxy(t, &tls.Config{Certificates: []tls.Certificate{selfSigned(t, x509.NewCertPool(), time.Hour)}})
+	b, _ := testBroker(t, with(t, secure, func(u *url.URL) { u.Scheme = "amqp" }), nil)
+	_, err := b.consuming.get(within(t))
+	assert.ErrorContains(t, err, "a TLS port needs amqps://")
+
+	b, _ = testBroker(t, with(t, services.URL(t, services.Rabbit), func(u *url.URL) { u.Scheme = "amqps" }), nil)
+	_, err = b.consuming.get(within(t))
+	assert.ErrorContains(t, err, "the port does not serve TLS")
+}
