@@ -56,6 +56,10 @@ func (sub *Subscription) leave(ctx context.Context, drain *drainClock) int {
 func (sub *Subscription) drain(s *session, drain *drainClock) int {
 	draining := drain.begin()
 	end, _ := draining.Deadline()
+	if s.traits.Stranded != nil {
+		s.retire(end, sub.setAside)
+		sub.handleStranded(draining, s, drain)
+	}
 	s.retire(end, sub.unstarted)
 
 	// The workers are waited for too: they may have deliveries of a session before this one.

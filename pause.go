@@ -125,6 +125,10 @@ func (sub *Subscription) rest(ctx context.Context, s *session, turned <-chan str
 	s.retire(time.Now().Add(never), sub.setAside)
 	resumed, cancel := endingWith(ctx, turned)
 	defer cancel()
+	if s.traits.Stranded != nil && s.waitHandled(resumed) {
+		sub.handleStranded(resumed, s, drain)
+		giveBack(sub.setAside())
+	}
 	handled := s.waitHandled(resumed)
 	if handled && sub.calm(resumed) {
 		sub.comes(StatePaused, s, nil)

@@ -182,6 +182,12 @@ type Traits struct {
 	// UntilClose says that what the session was given, and has not settled, goes to no other consumer before Close, whatever Stop does. So
 	// a pause does not wait for what the runtime holds: it gives that back at once, and closes the session.
 	UntilClose bool
+	// Stranded, if set, returns prefetched messages that the session cannot give back to the broker
+	// without harm, for example because the broker would drop them. The runtime calls it after Stop,
+	// whenever no delivery is in flight, and handles what it returns before it calls Close. It stops
+	// asking when Stranded returns none, while the Breaker is open, and after half of the DrainTimeout.
+	// Each delivery must be a new one, also for a message that was released before.
+	Stranded func(ctx context.Context) []*Delivery
 	// Events are the events of one's own that this session makes true, by name, see [Event]. Each function says what is
 	// wrong with the arguments; it may be called by several goroutines at once. Nil: the source has no such thing, and never gets an
 	// ActionEvent.

@@ -22,6 +22,7 @@ type Subscription struct {
 	options Options
 	valve   valve
 	breaker breaker
+	done    chan struct{} // closed when the subscription has ended
 	limiter *rate.Limiter // nil: Options.Rate is none
 
 	reg      Registration
@@ -56,7 +57,7 @@ type Subscription struct {
 
 // newSubscription keeps what a Handle call was given until Run prepares it.
 func newSubscription(source Source, handler Handler, batch BatchHandler, o Options) *Subscription {
-	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, logged: make(map[string]bool)}
+	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, done: make(chan struct{}), logged: make(map[string]bool)}
 	if !isNil(source) {
 		sub.name, sub.place = source.Name(), source.Place() // once: they may be made at each call
 	}
@@ -87,6 +88,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 		return &ConfigError{Source: sub.name, Setting: setting, Reason: err.Error(), Fix: "always return a handler"}
 	}
 	sub.reg = sub.options.registration(sub.batch != nil, sub.logger)
+	sub.reg.Done = sub.done
 	if err := sub.source.Check(sub.reg); err != nil {
 		return err
 	}
@@ -155,6 +157,7 @@ func (sub *Subscription) over(why error) {
 	sub.breaker.end()
 	sub.comes(StateEnded, nil, why)
 	sub.valve.end()
+	close(sub.done)
 }
 
 // lost ends a lost session. It returns why the source is given up, by FailFast alone.

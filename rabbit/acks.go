@@ -86,3 +86,40 @@ func (o *openDeliveries) putBack(d *delivery) {
 	defer o.mu.Unlock()
 	d.state = unsettled
 }
+
+// unsettled returns the deliveries that nobody is settling and that match, in the order of their tags.
+func (o *openDeliveries) unsettled(match func(*delivery) bool) (all []*delivery) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for d := o.first; d != nil; d = d.after {
+		if d.state == unsettled && match(d) {
+			all = append(all, d)
+		}
+	}
+	return all
+}
+
+// replace puts next in the place of d, which was claimed and now counts as settled.
+func (o *openDeliveries) replace(d, next *delivery) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	next.before, next.after = d.before, d.after
+	if d.before == nil {
+		o.first = next
+	} else {
+		d.before.after = next
+	}
+	if d.after == nil {
+		o.last = next
+	} else {
+		d.after.before = next
+	}
+	d.before, d.after, d.state = nil, nil, settled
+}
+
+// handOut notes that the runtime gets a retained delivery.
+func (o *openDeliveries) handOut(d *delivery) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	d.retained = false
+}

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	amqp "github.com/rabbitmq/amqp091-go"
-
 	"github.com/settlemq/settle"
 )
 
@@ -41,18 +39,28 @@ type consumer struct {
 	each bool          // no ack with multiple
 	turn chan struct{} // holds a token while a Settle call acks
 
-	// These are the receiver's own.
-	spare    *delivery   // for the next delivery
-	got      []*delivery // of one Receive
-	newest   uint64      // the tag of the last delivery; 0: there was none
-	unsure   bool        // the queue may be of another type than the source says
-	noStream bool        // it is no stream, whatever its messages look like
+	// receiving guards the next fields. Receive holds it; so do Stop and Close, which take over from it.
+	receiving  sync.Mutex
+	spare      *delivery   // for the next delivery
+	got        []*delivery // of one Receive
+	newest     uint64      // the tag of the last delivery; 0: there was none
+	unsure     bool        // the queue may be of another type than the source says
+	noStream   bool        // it is no stream, whatever its messages look like
+	cancelSent bool        // the consumer was cancelled, or that was tried
+	stoppedAt  uint64      // newest, when the runtime first asked for stranded messages
 
 	odd     sync.Once   // a count header that is none was logged
 	lone    sync.Once   // a dead letter without a place to go was told
 	blocked atomic.Bool // told that copies cannot be sent
 
-	behind atomic.Int64 // settlements since the last cancel, after which the queue had all before it
+	// How the session ends, see stop.go and handover.go.
+	ordered     bool        // the queue has a single active consumer, or may have
+	uncopyable  atomic.Bool // the copy of a released delivery failed
+	lastChance  atomic.Bool // Close settles the retained deliveries
+	withholding atomic.Bool // acks wait for Close, so that the server sends no more messages
+	withheld    []*delivery // guarded by turn
+
+	behind atomic.Int64 // settlement frames since the last cancel, after which the queue had all before it
 
 	// What the session does beside what it is asked for.
 	beside background
@@ -85,12 +93,17 @@ func newConsumer(s *settings, ch *channel) *consumer {
 		unsure:    s.unsure(),
 		beside:    newBackground(s.broker),
 		keeps:     keeps,
+		ordered:   s.ordered(ch.server),
 		stopping:  make(chan struct{}),
 		closing:   make(chan struct{}),
 		watched:   make(chan struct{}),
 		lost:      make(chan struct{}),
 	}
 	c.window.init(s, ch.server)
+	c.traits.UntilClose = c.ordered
+	if s.isQuorum() || c.unsure {
+		c.traits.Stranded = c.stranded
+	}
 	return c
 }
 
@@ -102,7 +115,12 @@ var errStopped = errors.New("rabbit: the consumer was stopped")
 
 // Receive implements [settle.Consumer].
 func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
+	c.receiving.Lock()
+	defer c.receiving.Unlock()
 	for n == 0 && err == nil && len(buf) > 0 { // what came too early is not handed on
+		if c.stopped() {
+			return 0, errStopped
+		}
 		n, err = c.receive(ctx, buf)
 	}
 	return n, err
@@ -166,9 +184,7 @@ func (c *consumer) give(ctx context.Context, buf []*settle.Delivery) (int, error
 // hand fills buf with what was received.
 func (c *consumer) hand(buf []*settle.Delivery) int {
 	for _, d := range c.got {
-		c.returnUnseen(d.native.DeliveryTag)
-		c.read(d)
-		d.from.open.Add(1)
+		c.accept(d)
 	}
 	c.open.add(c.got)
 	c.window.takes()
@@ -188,6 +204,16 @@ func (c *consumer) hand(buf []*settle.Delivery) int {
 	return n
 }
 
+// accept takes note of a delivery that was read from its stream.
+func (c *consumer) accept(d *delivery) {
+	c.returnUnseen(d.native.DeliveryTag)
+	if c.unsure && d.native.Redelivered {
+		c.shown(&d.native)
+	}
+	c.read(d)
+	d.from.open.Add(1)
+}
+
 // returnUnseen gives back what the server has sent between the last delivery and that with the tag, and nobody has seen: the client library drops what comes
 // for a consumer that has ended. An ack with multiple would settle it.
 func (c *consumer) returnUnseen(tag uint64) {
@@ -201,9 +227,6 @@ func (c *consumer) returnUnseen(tag uint64) {
 func (c *consumer) read(d *delivery) {
 	native := &d.native
 	d.owner = c
-	if c.unsure && native.Redelivered {
-		c.shown(native)
-	}
 	var odd any
 	d.counts, odd = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
 	if odd != nil {
@@ -226,10 +249,8 @@ func (c *consumer) read(d *delivery) {
 
 // ended says why there are no more deliveries.
 func (c *consumer) ended() error {
-	select {
-	case <-c.stopping:
+	if c.stopped() {
 		return errStopped
-	default:
 	}
 	timer := time.NewTimer(openGrace)
 	defer timer.Stop()
@@ -269,114 +290,3 @@ func (c *consumer) watch() {
 // errCancelled is the end of a session by basic.cancel. The channel still lives then, but
 // the server sends nothing more on it.
 var errCancelled = fmt.Errorf("rabbit: %w: the server cancelled the consumer, because the queue was deleted or moved to another node, or a delivery stayed unsettled for longer than the consumer timeout", settle.ErrSessionLost)
-
-// Stop implements [settle.Consumer].
-func (c *consumer) Stop(ctx context.Context) error {
-	if err := c.cancel(ctx); err != nil {
-		return err
-	}
-	// What came in between the last Receive and the end goes back by nack, which is no failure.
-	from := c.intake.now.Load()
-	var copied []*delivery
-	for {
-		select {
-		case d, open := <-from.deliveries:
-			if !open {
-				if from = c.follow(from); from == nil {
-					c.copyBack(ctx, copied)
-					return nil
-				}
-				continue
-			}
-			if c.policy.loses(frameRelease, &d) {
-				copied = append(copied, &delivery{native: d})
-				continue
-			}
-			if err := c.ch.Nack(d.DeliveryTag, false, true); err != nil {
-				return writeError(err)
-			}
-			c.behind.Add(1)
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-}
-
-// copyBack gives back what the server would give up if it came back as it is.
-func (c *consumer) copyBack(ctx context.Context, all []*delivery) {
-	if len(all) == 0 {
-		return
-	}
-	out := make([]outgoing, len(all))
-	for i, d := range all {
-		d.counts, _ = countsOf(&d.native, c.policy.queue, c.policy.countHeader, true, c.policy.limit)
-		d.Attempt = d.counts.attempt()
-		out[i] = c.policy.copy(settle.Verdict{Action: settle.ActionRelease}, d)
-	}
-	errs := c.publisher.publish(ctx, out)
-	for i, d := range all {
-		if errs == nil || errs[i] == nil {
-			_ = c.ch.Ack(d.native.DeliveryTag, false) // if it fails the message comes twice
-			continue
-		}
-		_ = c.ch.Nack(d.native.DeliveryTag, false, true)
-		c.notify(settle.Notice{
-			Kind: settle.NoticeWeakened, ID: d.native.MessageId,
-			Err: fmt.Errorf("rabbit: a message that has failed more often than its queue allows goes back without a copy, so the server may drop it: %w", copyError(errs[i])),
-		})
-	}
-}
-
-// Close implements [settle.Consumer].
-func (c *consumer) Close(ctx context.Context) error {
-	ended := c.over()
-	c.closeOnce.Do(func() { close(c.closing) })
-	<-c.watched
-	c.beside.close(ctx)
-	if ended {
-		return nil
-	}
-	// A channel that closes with unsettled deliveries counts a failure of each
-	// from 4.3 on; giving them all back first does not.
-	if f := c.settings.memory.facts.Load(); f != nil && f.kind == streamKind {
-		return c.ch.close(ctx) // 3.10 ends the connection for a nack to a stream
-	}
-	if err := c.cancel(ctx); err == nil {
-		_ = c.ch.Nack(0, true, true) // 0: all that there are
-		c.flush(ctx)
-	}
-	return c.ch.close(ctx)
-}
-
-// maxPassedOn is how many settlements a channel passes on before a quorum queue has taken in the first of them. It keeps the others to itself, and forgets
-// them when it closes (measured on 3.10 and 4.3).
-const maxPassedOn = 32
-
-// flush returns when the queue has all settlements. A consumer that begins or ends waits for that.
-func (c *consumer) flush(ctx context.Context) {
-	if !c.policy.quorum.Load() || c.behind.Load() < maxPassedOn {
-		return
-	}
-	_ = c.ch.do(ctx, func(ch *amqp.Channel) error {
-		const tag = consumerTag + ".last"
-		if err := ch.Qos(1, 0, false); err != nil {
-			return err
-		}
-		if _, err := ch.Consume(c.policy.queue, tag, false, false, false, false, nil); err != nil {
-			return err
-		}
-		return ch.Cancel(tag, false)
-	})
-	_ = c.ch.Nack(0, true, true) // what it was given
-}
-
-// over reports whether the session has ended: a copy made for it now would be
-// one too many.
-func (c *consumer) over() bool {
-	select {
-	case <-c.closing:
-		return true
-	default:
-		return c.ch.IsClosed()
-	}
-}

@@ -24,16 +24,19 @@ type profile struct {
 	quorum bool
 	delay  Delay
 	pace   DelayedRetry
+	single bool // the queue has a single active consumer
 	gaps   map[settletest.Rule]string
 }
 
 // source makes the profile's queue.
 func (p profile) source(b *Broker, name string) settle.Source {
 	if p.quorum {
-		return &QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, Delay: p.delay, DelayedRetry: p.pace}
+		return &QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, Settings: p.settings(), Delay: p.delay, DelayedRetry: p.pace}
 	}
-	return &ClassicQueue{Broker: b, Queue: name, DeclareTopology: true, Delay: p.delay}
+	return &ClassicQueue{Broker: b, Queue: name, DeclareTopology: true, Settings: p.settings(), Delay: p.delay}
 }
+
+func (p profile) settings() Queue { return Queue{SingleActiveConsumer: p.single} }
 
 // publishToNewQueue publishes to a queue that its consumer may be declaring just now. RabbitMQ 3.10 was seen to nack what
 // came for a quorum queue in its first milliseconds, after a second declare had been answered.
@@ -51,7 +54,7 @@ func publishToNewQueue(ctx context.Context, p *Publisher, msgs []settle.Message)
 }
 
 func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest.Fixture {
-	return settletest.Fixture{
+	f := settletest.Fixture{
 		New: func(t testing.TB, spec settletest.Spec) *settletest.Queue {
 			line := faults.Proxy(t, url)
 			broken, direct, second := newBroker(t, line.URL()), newBroker(t, url), newBroker(t, url)
@@ -113,9 +116,16 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			}
 			return p.source(b, name), settle.Options{MaxAttempts: 3, DeadLetter: name}
 		},
-		Gaps:     withAnswers(gaps),
-		Deadline: services.Patience(15 * time.Second),
+		Gaps:        withAnswers(gaps),
+		Deadline:    services.Patience(15 * time.Second),
+		Concurrency: 6,
 	}
+	if !p.single {
+		ordered := p
+		ordered.single = true
+		f.Ordered = map[string]func(testing.TB, settletest.Spec) *settletest.Queue{"single active consumer": ordered.fixture(url, nil).New}
+	}
+	return f
 }
 
 // withAnswers adds the rules of what this server answers to nobody.
@@ -189,7 +199,7 @@ func (s *server) remove(names ...string) {
 // declare declares the profile's queue as its source does, so that something
 // can be published before a consumer is open.
 func (s *server) declare(p profile, b *Broker, name string, spec settletest.Spec) error {
-	o := settings{broker: b, queue: name, quorum: p.quorum, declare: true, delay: p.delay, pace: p.pace, reg: settle.Registration{MaxAttempts: spec.MaxAttempts, Prefetch: 1}}
+	o := settings{broker: b, queue: name, quorum: p.quorum, declare: true, with: p.settings(), delay: p.delay, pace: p.pace, reg: settle.Registration{MaxAttempts: spec.MaxAttempts, Prefetch: 1}}
 	if spec.DeadLetter {
 		o.reg.DeadLetter = name + ".dead"
 	}
@@ -275,14 +285,29 @@ func (s *server) deadLetters(name string) (all []settletest.DeadLetter, err erro
 	return all, err
 }
 
-// The gate runs one profile of each queue type.
-func TestContractClassic(t *testing.T) {
-	settletest.Run(t, profile{}.fixture(services.URL(t, services.Rabbit), nil))
+// contract runs the suite alongside other tests.
+func (p profile) contract(t *testing.T, server services.Service) {
+	t.Parallel()
+	f := p.fixture(services.URL(t, server), p.gaps)
+	f.Parallel = true
+	f.HandoverCounts = p.quorum && server != services.Rabbit
+	if server == services.Rabbit310 {
+		f.Deadline = 5 * time.Minute // what waits on this server, and finds the queue busy when its time is over, is tried again after three
+	}
+	settletest.Run(t, f)
 }
 
-func TestContractQuorum(t *testing.T) {
-	settletest.Run(t, profile{quorum: true}.fixture(services.URL(t, services.Rabbit), nil))
+// The classic contract runs before the parallel tests, so that its serial rules see every goroutine.
+func TestContractClassic(t *testing.T) {
+	f := profile{}.fixture(services.URL(t, services.Rabbit), nil)
+	f.Serial = []settletest.Rule{settletest.RuleGoroutines, settletest.RuleSever, settletest.RuleClose}
+	settletest.Run(t, f)
 }
+
+func TestContractQuorum(t *testing.T) { profile{quorum: true}.contract(t, services.Rabbit) }
+
+// Before 4.3 a quorum queue counts every return.
+func TestContractQuorum40(t *testing.T) { profile{quorum: true}.contract(t, services.Rabbit40) }
 
 var noDelay = map[settletest.Rule]string{
 	settletest.RuleDelay:      "NoDelay{} does not wait; it says so",
@@ -301,31 +326,30 @@ func TestContractAll(t *testing.T) {
 		"quorum, no delay":              {quorum: true, delay: NoDelay{}, gaps: noDelay},
 		"quorum, delayed retry":         {quorum: true, pace: DelayedRetry{Min: 5 * time.Millisecond, Max: 20 * time.Millisecond}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			f := p.fixture(services.URL(t, services.Rabbit), p.gaps)
-			f.Parallel = true
-			settletest.Run(t, f)
-		})
+		t.Run(name, func(t *testing.T) { p.contract(t, services.Rabbit) })
 	}
 }
 
 func TestContractAll310(t *testing.T) {
 	services.TestAll(t)
-	counts := map[settletest.Rule]string{settletest.RuleReleaseFree: "before 4.0 a quorum queue counts every return of a delivery"}
 	for name, p := range map[string]profile{
 		"classic":             {},
 		"classic, wait queue": {delay: WaitQueue{}},
 		"classic, no delay":   {delay: NoDelay{}, gaps: noDelay},
-		"quorum":              {quorum: true, gaps: counts},
-		"quorum, wait queue":  {quorum: true, delay: WaitQueue{PerDelay: true}, gaps: counts},
+		"quorum":              {quorum: true},
+		"quorum, wait queue":  {quorum: true, delay: WaitQueue{PerDelay: true}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			f := p.fixture(services.URL(t, services.Rabbit310), p.gaps)
-			f.Parallel = true
-			f.Deadline = 5 * time.Minute // what waits on this server, and finds the queue busy when its time is over, is tried again after three
-			settletest.Run(t, f)
-		})
+		t.Run(name, func(t *testing.T) { p.contract(t, services.Rabbit310) })
+	}
+}
+
+func TestContractAll313(t *testing.T) { contractOfBothKinds(t, services.Rabbit313) }
+
+func TestContractAll42(t *testing.T) { contractOfBothKinds(t, services.Rabbit42) }
+
+func contractOfBothKinds(t *testing.T, server services.Service) {
+	services.TestAll(t)
+	for name, p := range map[string]profile{"classic": {}, "quorum": {quorum: true}} {
+		t.Run(name, func(t *testing.T) { p.contract(t, server) })
 	}
 }

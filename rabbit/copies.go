@@ -30,10 +30,14 @@ const delayHeader = "x-delay"
 // it would be counted, routed or taken for a cycle on account of its original.
 func stale(header string) bool {
 	switch header {
-	case deathHeader, deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader:
+	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader:
 		return true
 	}
-	return strings.HasPrefix(header, "x-first-death-") || strings.HasPrefix(header, "x-last-death-")
+	return recordsDeath(header)
+}
+
+func recordsDeath(header string) bool {
+	return header == deathHeader || strings.HasPrefix(header, "x-first-death-") || strings.HasPrefix(header, "x-last-death-")
 }
 
 // clean returns the publishing that carries d on: its body, and all properties
@@ -76,6 +80,19 @@ func (m *copyMaker) again(d *amqp.Delivery, attempt int) amqp.Publishing {
 	m.keepOrigin(d, p.Headers)
 	if m.expires(d.Headers).IsZero() {
 		delete(p.Headers, settle.HeaderExpires)
+	}
+	return p
+}
+
+// released is the copy that replaces a message no handler has started. Unlike a retry it keeps the
+// expiration, the end of a delay and the record of earlier dead-lettering.
+func (m *copyMaker) released(d *amqp.Delivery, attempts int) amqp.Publishing {
+	p := m.again(d, attempts)
+	p.Expiration = d.Expiration
+	for name, v := range d.Headers {
+		if name == dueHeader || recordsDeath(name) {
+			p.Headers[name] = v
+		}
 	}
 	return p
 }

@@ -21,6 +21,7 @@ type delivery struct {
 	// What follows belongs to owner.open and is guarded by its lock.
 	before, after *delivery // its neighbours among the unsettled
 	state         state
+	retained      bool // no handler has started it, and the runtime does not have it
 }
 
 // copied reports whether the copy that was sent in an earlier Settle call is safe by now, or else may still be.

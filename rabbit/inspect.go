@@ -68,6 +68,14 @@ func (s *settings) single() bool {
 	return s.with.SingleActiveConsumer || f != nil && f.single
 }
 
+// ordered reports whether a session ends with an ordered handover. If the server does not reveal the
+// queue's arguments, it does wherever that costs no attempt.
+func (s *settings) ordered(server version) bool {
+	f := s.memory.facts.Load()
+	unknown := s.unsure() || f != nil && f.inferred
+	return s.single() || unknown && (!s.isQuorum() || server.atLeast(4, 3))
+}
+
 // unsure reports whether only deliveries can show what the queue is.
 func (s *settings) unsure() bool {
 	f := s.memory.facts.Load()
@@ -215,7 +223,7 @@ func (c *consumer) shown(native *amqp.Delivery) {
 		return
 	}
 	c.policy.quorum.Store(counted)
-	f := facts{kind: Classic.String()}
+	f := facts{kind: Classic.String(), inferred: true}
 	if counted {
 		f.kind = Quorum.String()
 	}

@@ -160,10 +160,8 @@ func (c *consumer) another(ctx context.Context) bool {
 		return false
 	}
 	defer func() { <-c.intake.turn }()
-	select {
-	case <-c.stopping:
+	if c.stopped() {
 		return false
-	default:
 	}
 	err := c.ch.do(ctx, func(ch *amqp.Channel) error {
 		if err := c.end(ch, c.intake.last.Load()); err != nil {
@@ -184,21 +182,4 @@ func (c *consumer) end(ch *amqp.Channel, s *stream) error {
 		return errRoom
 	}
 	return ch.Cancel(s.tag, true)
-}
-
-// cancel ends intake: when it returns nil the server sends no more.
-func (c *consumer) cancel(ctx context.Context) (err error) {
-	c.stopOnce.Do(func() {
-		close(c.stopping)
-		select {
-		case c.intake.turn <- struct{}{}:
-		case <-ctx.Done():
-			err = context.Cause(ctx)
-			return
-		}
-		defer func() { <-c.intake.turn }()
-		c.behind.Store(0)
-		err = c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.intake.last.Load().tag, false) })
-	})
-	return err
 }

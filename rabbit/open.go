@@ -80,7 +80,7 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 }
 
 // declarer declares on the connection that consumes.
-func (s *settings) declarer() *declarer { return s.broker.declarer(s.broker.consuming) }
+func (s *settings) declarer() *declarer { return s.remembered(s.broker.declarer(s.broker.consuming)) }
 
 // topology declares everything, or checks that everything is there. The
 // dead-letter queue is first, so that nothing is ever dead-lettered to nowhere.
@@ -196,10 +196,13 @@ func (o *opening) weakened(queue *Queue) {
 	if o.reg.MaxAttempts > 0 && o.reg.DeadLetter == "" {
 		tell("rabbit: MaxAttempts without DeadLetter: a message at its cap follows the queue's own dead-letter exchange if it has one, else it is dropped")
 	}
+	if o.single() && o.isQuorum() && !o.at.ch.server.atLeast(4, 3) {
+		tell(errHandoverCounts.Error())
+	}
 	if o.place() == settle.NoDelay {
 		tell("rabbit: NoDelay: what is to be retried after a while is retried at once")
 	}
-	if most := o.timeout(); o.reg.Timeout > most {
+	if most := o.timeout(); o.reg.Timeout > most && o.timesOut(o.at.ch.server) {
 		tell(fmt.Sprintf("rabbit: a handler may take %v (Timeout), and the server takes a delivery back after %v (ConsumerTimeout), with all others of the session: a message that needs so long comes again and again, and its attempts may not count; make Timeout shorter, or raise the server's consumer_timeout and set ConsumerTimeout to it", o.reg.Timeout, most))
 	}
 }

@@ -30,6 +30,9 @@ type policy struct {
 	counted    bool         // a retry is a copy that carries the count
 	limit      int          // the x-delivery-limit that was put on the queue for a cap; negative: none
 	spares     int          // the most failures with which a message may come back to the queue; negative: any number
+	returns    int          // how many counted returns a message survives, as far as we know; negative: any number
+	attempts   int          // MaxAttempts; 0: no limit
+	before43   bool         // a quorum queue of this server counts every return
 	deadLetter string       // the queue dead letters go to; empty: none
 	delay      Delay        // nil: no copy ever waits
 	route      route        // the queue's own, for what it rejects
@@ -79,6 +82,21 @@ func (p *policy) loses(f frame, d *amqp.Delivery) bool {
 	return spent > p.spares
 }
 
+// countsReturns reports whether the server counts every return of a message toward the delivery limit.
+func (p *policy) countsReturns() bool { return p.before43 && p.quorum.Load() }
+
+// cannotReturn reports whether one more counted return would take d past a known limit.
+func (p *policy) cannotReturn(d *delivery) bool {
+	return p.returns >= 0 && d.counts.server >= p.returns || p.attempts > 0 && d.counts.attempt() >= p.attempts
+}
+
+// releasesByCopy reports whether d is released by a copy, because a nack would harm it. A delivery
+// whose copy was rejected before is nacked all the same, unless the server would drop it.
+func (p *policy) releasesByCopy(d *delivery) bool {
+	rejected := d.trouble != nil && !d.trouble.early
+	return p.countsReturns() && !rejected || p.loses(frameRelease, &d.native)
+}
+
 // copy returns the copy for a verdict whose frame is frameCopy.
 func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	if v.Action == settle.ActionDeadLetter {
@@ -89,11 +107,10 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 		}
 		return out
 	}
-	attempts := d.Attempt
 	if v.Action == settle.ActionRelease {
-		attempts-- // this one did not count
+		return outgoing{key: p.queue, mandatory: true, msg: p.released(&d.native, d.counts.attempt()-1)}
 	}
-	out := outgoing{key: p.queue, mandatory: true, msg: p.again(&d.native, attempts)}
+	out := outgoing{key: p.queue, mandatory: true, msg: p.again(&d.native, d.Attempt)}
 	if v.Delay > 0 && p.delay != nil {
 		p.delay.send(p.queue, &out, v.Delay)
 	}

@@ -38,6 +38,7 @@ type facts struct {
 	autoDelete bool             // it goes with its last consumer
 	transient  bool             // it goes with a restart of its server
 	single     bool             // it has a single active consumer
+	inferred   bool             // a delivery showed its kind, and nothing else is known
 	expires    bool             // it goes when nobody has used it for a while
 	ttl        bool             // its messages expire
 	bound      string           // the argument that bounds it; empty: none
@@ -104,7 +105,8 @@ func (d *declarer) ask(ctx context.Context, queue string) (f facts, err error) {
 			f.transient = true
 		case arg == "auto_delete" && !f.autoDelete:
 			f.autoDelete = true
-		case !has || again:
+		case !has || again: // the answer was cut off, as it is with long names
+			f.single = f.single || arg == "x-single-active-consumer"
 			return f, nil
 		default:
 			args[arg] = value

@@ -19,8 +19,7 @@ import (
 // queue's delivery limit, so it needs DeclareTopology. A dead letter is a copy to Options.DeadLetter, the name of a queue,
 // confirmed before the original is acknowledged. What crashes take past the limit the server moves there, at least once.
 //
-// Before 4.0 the server counts every return to the queue, also of a delivery that no
-// handler started.
+// Before 4.3 the server counts every return to the queue. A stop republishes prefetched messages there.
 type QuorumQueue struct {
 	// Broker is needed.
 	Broker *Broker

@@ -79,12 +79,14 @@ func (s *settings) traits(server version) settle.Traits {
 	}
 	t.Delay = s.place()
 	if s.inProcess() {
-		t.LongestDelay = s.timeout()
+		if s.timesOut(server) {
+			t.LongestDelay = s.timeout()
+		}
 		t.MaxHeld = s.prefetch() - cmp.Or(t.Prefetch, s.reg.Prefetch)
 	} else {
 		_, t.LongestDelay = s.delay.place()
 	}
-	if s.copies() {
+	if s.copies() || s.isQuorum() && !server.atLeast(4, 3) {
 		// One settler may wait for confirms while the other goes on with the acks.
 		t.Settlers = 2
 	}
@@ -96,6 +98,12 @@ func (s *settings) timeout() time.Duration {
 	declared, _ := toField(s.with.Arguments["x-consumer-timeout"])
 	ms, _ := count(declared)
 	return cmp.Or(s.consumerTimeout, time.Duration(ms)*time.Millisecond, defaultConsumerTimeout)
+}
+
+// timesOut reports whether the consumer timeout applies. From 4.3 on classic queues have none, but a
+// ConsumerTimeout that is set still holds.
+func (s *settings) timesOut(server version) bool {
+	return !server.atLeast(4, 3) || s.isQuorum() || s.unsure() || s.consumerTimeout > 0
 }
 
 // copies reports whether any verdict needs a copy.
@@ -115,18 +123,26 @@ func (s *settings) place() settle.DelayPlace {
 // counted reports whether a plain retry is a counted copy.
 func (s *settings) counted() bool { return !s.quorum && s.reg.MaxAttempts > 0 }
 
-// spares is with how many failures a message may come back to the queue, whatever it comes back for; negative: with any number.
-func (s *settings) spares(server version) int {
+// deliveryLimit is the queue's x-delivery-limit, or the server's default; negative: none. A policy may lower it.
+func (s *settings) deliveryLimit(server version) int {
 	f := s.memory.facts.Load()
 	switch {
-	case !s.isQuorum() || !server.atLeast(4, 0): // before, no count comes along from another queue
-		return noLimit
 	case s.declare:
 		return s.has - 1
-	case f == nil || !f.limited || f.limit == noLimit:
+	case f != nil && f.limited && f.limit != noLimit:
+		return f.limit
+	case server.atLeast(4, 0):
 		return serversLimit
 	}
-	return f.limit
+	return noLimit
+}
+
+// spares is with how many failures a message may come back to the queue, whatever it comes back for; negative: with any number.
+func (s *settings) spares(server version) int {
+	if !s.isQuorum() || !server.atLeast(4, 0) { // before, no count comes along from another queue
+		return noLimit
+	}
+	return s.deliveryLimit(server)
 }
 
 func (s *settings) policy(server version) policy {
@@ -142,6 +158,9 @@ func (s *settings) policy(server version) policy {
 		counted:    s.counted(),
 		limit:      limit,
 		spares:     s.spares(server),
+		returns:    s.deliveryLimit(server),
+		attempts:   s.reg.MaxAttempts,
+		before43:   !server.atLeast(4, 3),
 		deadLetter: s.reg.DeadLetter,
 		delay:      s.delay,
 		route:      s.route(),
@@ -272,7 +291,7 @@ func (s *settings) checkEach() error {
 	case s.capped() && !s.declare:
 		return s.refuse("MaxAttempts", "a quorum queue keeps the cap by its delivery limit, which is put on it when it is declared",
 			"set DeclareTopology, or leave MaxAttempts out and give the queue its limit where you declare it")
-	case !s.declare && !reflect.ValueOf(s.with).IsZero():
+	case !s.declare && !reflect.DeepEqual(s.with, Queue{SingleActiveConsumer: s.with.SingleActiveConsumer}):
 		return s.refuse("Settings", "they are for declaring the queue", "set DeclareTopology, or leave them out")
 	case !s.declare && len(s.bindings) > 0:
 		return s.refuse("Bindings", "they are for declaring the queue", "set DeclareTopology, or leave them out")

@@ -52,6 +52,9 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 	if len(s.copied) > 0 {
 		c.copy(ctx, s)
+		if c.stopped() {
+			c.retainUncopied(s)
+		}
 		c.intake.settling.RLock()
 		defer c.intake.settling.RUnlock()
 		c.leave(s)
@@ -103,7 +106,15 @@ func (c *consumer) frames(s *settling) {
 				f = frameAck
 			}
 		}
-		if c.policy.loses(f, &d.native) {
+		switch {
+		case f != frameRelease:
+			if c.policy.loses(f, &d.native) {
+				f = frameCopy
+			}
+		case c.ordered && c.stopped() && !c.lastChance.Load():
+			c.retain(d)
+			continue
+		case c.policy.releasesByCopy(d):
 			f = frameCopy
 		}
 		switch f {
@@ -140,7 +151,6 @@ func (c *consumer) claim(from *settle.Delivery) (*delivery, error) {
 func (c *consumer) leave(s *settling) {
 	if len(s.done) > 0 {
 		c.open.leave(s.done)
-		c.behind.Add(int64(len(s.done)))
 		s.done = s.done[:0]
 	}
 }
@@ -165,6 +175,7 @@ func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) er
 	if err != nil {
 		return writeError(err)
 	}
+	c.behind.Add(1)
 	c.freeRoom(d)
 	return nil
 }
@@ -189,16 +200,23 @@ func (c *consumer) acknowledge(s *settling) {
 	for _, i := range s.acks {
 		s.group = append(s.group, s.delivery(i))
 	}
+	if c.withholding.Load() {
+		c.withheld = append(c.withheld, s.group...)
+		s.acks, s.group = s.acks[:0], s.group[:0]
+		return
+	}
 	var upTo uint64
 	var groupErr error
 	if last := c.open.group(s.group); last != nil && !c.each {
 		upTo = last.native.DeliveryTag
 		groupErr = c.ch.Ack(upTo, true)
+		c.behind.Add(1)
 	}
 	for j, d := range s.group {
 		err := groupErr
 		if tag := d.native.DeliveryTag; tag > upTo {
 			err = c.ch.Ack(tag, false)
+			c.behind.Add(1)
 		}
 		if err != nil {
 			s.batch[s.acks[j]].Err = writeError(err)

@@ -16,8 +16,14 @@ import (
 // Rabbit runs an example on the real server and returns what it printed.
 func Rabbit(t *testing.T, run func(context.Context, *rabbit.Broker, io.Writer) error) string {
 	t.Helper()
+	return RabbitOn(t, services.Rabbit, run)
+}
+
+// RabbitOn is [Rabbit] on the given server.
+func RabbitOn(t *testing.T, server services.Service, run func(context.Context, *rabbit.Broker, io.Writer) error) string {
+	t.Helper()
 	broker, err := rabbit.New(rabbit.Config{
-		URLs: []string{services.URL(t, services.Rabbit)}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		URLs: []string{services.URL(t, server)}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
 	})
 	require.NoError(t, err)
 	return Run(t, func(ctx context.Context, out io.Writer) error {

@@ -1,0 +1,313 @@
+package rabbit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/settlemq/settle"
+)
+
+// This file ends a session without harm to the messages that no handler has started.
+//
+// On a classic queue, and on a quorum queue from 4.3 on, they are returned with basic.nack, which is
+// free. Before 4.3 a quorum queue counts every return toward its delivery limit, and a policy may set
+// that limit where no client can see it. So there each message is replaced by a copy. A message that
+// cannot be copied is stranded: the runtime handles it before it closes the session.
+//
+// A queue with a single active consumer is different, see handover.go.
+
+const (
+	// quietTime without a delivery means that a consumer with free prefetch is not being served.
+	quietTime = 50 * time.Millisecond
+	// maxCollect bounds the wait for a full prefetch or for quietTime.
+	maxCollect = 3 * time.Second
+)
+
+// Stop implements [settle.Consumer].
+func (c *consumer) Stop(ctx context.Context) error {
+	c.endReceiving()
+	defer c.receiving.Unlock()
+	if c.ordered {
+		c.withholding.Store(c.policy.quorum.Load() && !c.policy.countsReturns()) // see returnInOrder
+		return nil
+	}
+	if err := c.cancel(ctx); err != nil {
+		return err
+	}
+	c.settleAll(ctx, settle.ActionRelease, c.open.unsettled(isRetained))
+	return nil
+}
+
+// endReceiving makes Receive return and takes over its state. The caller unlocks c.receiving.
+func (c *consumer) endReceiving() {
+	c.stopOnce.Do(func() { close(c.stopping) })
+	c.receiving.Lock()
+}
+
+func (c *consumer) stopped() bool {
+	select {
+	case <-c.stopping:
+		return true
+	default:
+		return false
+	}
+}
+
+// cancel ends the consumer on the server and retains the deliveries that Receive has not taken. The
+// caller holds c.receiving.
+func (c *consumer) cancel(ctx context.Context) error {
+	if c.cancelSent {
+		return nil
+	}
+	c.cancelSent = true
+	select {
+	case c.intake.turn <- struct{}{}:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	defer func() { <-c.intake.turn }()
+	if c.policy.countsReturns() {
+		// The server itself returns, and so counts, a delivery that is on its way to a cancelled
+		// consumer. None is on its way once the prefetch is full, and it stays full without acks.
+		c.intake.settling.Lock()
+		defer c.intake.settling.Unlock()
+		c.collect(ctx, true)
+	}
+	c.behind.Store(0)
+	if err := c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.intake.last.Load().tag, false) }); err != nil {
+		return err
+	}
+	for from := c.intake.now.Load(); from != nil; {
+		select {
+		case native, open := <-from.deliveries:
+			from = c.arrived(from, &native, open)
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// collect retains deliveries until the prefetch is full or the queue has no more to send. served
+// says that the server still serves this consumer. The caller holds c.receiving.
+func (c *consumer) collect(ctx context.Context, served bool) {
+	quiet, limit := time.NewTimer(quietTime), time.NewTimer(maxCollect)
+	defer quiet.Stop()
+	defer limit.Stop()
+	for from := c.intake.now.Load(); from != nil && !c.intake.last.Load().full(); quiet.Reset(quietTime) {
+		select {
+		case native, open := <-from.deliveries:
+			from = c.arrived(from, &native, open)
+		case <-quiet.C:
+			if standby := c.ordered && c.newest == 0; standby || !served || !c.hasBacklog(ctx) {
+				return
+			}
+		case <-limit.C:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// arrived retains what was read from a stream and returns the stream to read next; nil: none.
+func (c *consumer) arrived(from *stream, native *amqp.Delivery, open bool) *stream {
+	if !open {
+		return c.follow(from)
+	}
+	d := &delivery{native: *native, from: from, retained: true}
+	c.accept(d)
+	c.open.add([]*delivery{d})
+	return from
+}
+
+// hasBacklog reports whether the queue has ready messages.
+func (c *consumer) hasBacklog(ctx context.Context) bool {
+	// A request that is given up closes the channel, which would count every delivery.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCollect)
+	defer cancel()
+	var q amqp.Queue
+	err := c.ch.do(ctx, func(ch *amqp.Channel) (err error) {
+		q, err = ch.QueueDeclarePassive(c.policy.queue, true, false, false, false, nil)
+		return err
+	})
+	return err == nil && q.Messages > 0
+}
+
+// retain keeps a released delivery unsettled. For the runtime d is settled; a new delivery takes its place.
+func (c *consumer) retain(d *delivery) {
+	next := &delivery{native: d.native, from: d.from, late: d.late, retained: true}
+	c.read(next)
+	c.open.replace(d, next)
+}
+
+func isRetained(d *delivery) bool { return d.retained }
+
+// retainUncopied retains the released deliveries of a stopping session whose copies failed.
+func (c *consumer) retainUncopied(s *settling) {
+	for i := range s.batch {
+		b := &s.batch[i]
+		if b.Verdict.Action != settle.ActionRelease || b.Err == nil || errors.Is(b.Err, settle.ErrSessionLost) {
+			continue
+		}
+		if d, err := c.claim(b.Delivery); err == nil {
+			if c.uncopyable.CompareAndSwap(false, true) {
+				c.logger.Warn("rabbit: cannot republish prefetched messages; handling them before the stop completes", "error", b.Err)
+			}
+			c.retain(d)
+			b.Err = nil
+		}
+	}
+}
+
+// stranded implements [settle.Traits.Stranded].
+func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
+	c.receiving.Lock()
+	defer c.receiving.Unlock()
+	var all []*delivery
+	if c.ordered {
+		all = c.strandedInOrder(ctx)
+	} else {
+		all = c.open.unsettled(isRetained)
+	}
+	var got []*settle.Delivery
+	for _, d := range all[:min(len(all), c.settings.needed())] {
+		if c.policy.delay != nil && remaining(&d.native) > 0 {
+			break // its delay is not over
+		}
+		c.withholding.Store(true)
+		c.open.handOut(d)
+		got = append(got, &d.Delivery)
+	}
+	return got
+}
+
+// settleAll settles deliveries that the runtime does not have.
+func (c *consumer) settleAll(ctx context.Context, action settle.Action, all []*delivery) {
+	batch := make([]settle.Settlement, len(all))
+	for i, d := range all {
+		batch[i] = settle.Settlement{Delivery: &d.Delivery, Verdict: settle.Verdict{Action: action}}
+	}
+	c.Settle(ctx, batch)
+}
+
+// Close implements [settle.Consumer].
+func (c *consumer) Close(ctx context.Context) error {
+	c.beside.end()
+	c.endReceiving()
+	defer c.receiving.Unlock()
+	c.beside.close(ctx)
+	ended := c.over()
+	// 3.10 ends the connection for a nack to a stream.
+	if f := c.settings.memory.facts.Load(); !ended && (f == nil || f.kind != streamKind) {
+		if c.ordered {
+			c.handOver(ctx)
+		} else {
+			c.returnAll(ctx)
+		}
+	}
+	c.closeOnce.Do(func() { close(c.closing) })
+	<-c.watched
+	if ended {
+		return nil
+	}
+	return c.ch.close(ctx)
+}
+
+// returnAll cancels the consumer and returns all unsettled deliveries. From 4.3 on that is free,
+// whereas closing the channel would count a failure for each.
+func (c *consumer) returnAll(ctx context.Context) {
+	if c.cancel(ctx) != nil {
+		return
+	}
+	c.ackWithheld(ctx)
+	c.lastChance.Store(true)
+	c.replaceByCopies(ctx)
+	_ = c.ch.Nack(0, true, true) // 0: all that there are
+	c.flush(ctx)
+}
+
+// replaceByCopies copies the unsettled deliveries that a nack would harm, and reports those that remain.
+func (c *consumer) replaceByCopies(ctx context.Context) {
+	all := c.open.unsettled(c.policy.releasesByCopy)
+	if len(all) == 0 {
+		return
+	}
+	copying, cancel := context.WithTimeout(ctx, copyTimeout/2) // the channel must still close
+	defer cancel()
+	c.settleAll(copying, settle.ActionRelease, all)
+	if left := c.open.unsettled(func(d *delivery) bool { return d.retained && c.policy.releasesByCopy(d) }); len(left) > 0 {
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: left[0].ID, Err: fmt.Errorf(
+			"rabbit: %d prefetched messages could be neither republished nor handled before the stop; the server counts their return "+
+				"and drops or dead-letters those at the delivery limit; raise DrainTimeout, lower Prefetch, or use RabbitMQ 4.3 or later", len(left))})
+	}
+}
+
+// ackWithheld writes the acks that were withheld while stranded messages were handled.
+func (c *consumer) ackWithheld(ctx context.Context) {
+	c.withholding.Store(false)
+	c.turn <- struct{}{}
+	all := c.withheld
+	c.withheld = nil
+	<-c.turn
+	for _, d := range all {
+		c.open.putBack(d)
+	}
+	c.settleAll(ctx, settle.ActionAck, all)
+}
+
+// maxPassedOn is how many settlement frames a channel passes on before a quorum queue has applied the
+// first of them. It buffers the others and forgets them when it closes (measured on 3.10 and 4.3).
+const maxPassedOn = 32
+
+// flush returns when the queue has all settlements. A consumer that starts or ends waits for that,
+// and so does basic.get.
+func (c *consumer) flush(ctx context.Context) {
+	switch {
+	case !c.policy.quorum.Load() || c.behind.Load() < maxPassedOn:
+	case !c.policy.countsReturns():
+		_ = c.visit(ctx, nil)
+		_ = c.ch.Nack(0, true, true) // what it was given
+	case !c.ordered && !c.uncopyable.Load():
+		d := &delivery{from: c.intake.last.Load(), retained: true}
+		got := false
+		err := c.ch.do(ctx, func(ch *amqp.Channel) (err error) {
+			d.native, got, err = ch.Get(c.policy.queue, false)
+			return err
+		})
+		if err == nil && got {
+			c.read(d)
+			c.open.add([]*delivery{d})
+			c.replaceByCopies(ctx)
+		}
+	}
+}
+
+// visit starts a second consumer on the session's channel and cancels it.
+func (c *consumer) visit(ctx context.Context, args amqp.Table) error {
+	return c.ch.do(ctx, func(ch *amqp.Channel) error {
+		const tag = consumerTag + ".last"
+		if err := ch.Qos(1, 0, false); err != nil {
+			return err
+		}
+		if _, err := ch.Consume(c.policy.queue, tag, false, false, false, false, args); err != nil {
+			return err
+		}
+		return ch.Cancel(tag, false)
+	})
+}
+
+// over reports whether the session has ended: a copy made for it now would be
+// one too many.
+func (c *consumer) over() bool {
+	select {
+	case <-c.closing:
+		return true
+	default:
+		return c.ch.IsClosed()
+	}
+}

@@ -1,0 +1,44 @@
+package settle
+
+import "context"
+
+// This file handles prefetched messages that a stopping session cannot return to the broker without
+// harm. See [Traits.Stranded].
+
+// handleStranded runs the stranded messages of a retired session through the workers. It starts none
+// after half of the drain timeout, which leaves the other half for the last handlers.
+func (sub *Subscription) handleStranded(ctx context.Context, s *session, drain *drainClock) {
+	starting, cancel := context.WithTimeout(ctx, drain.timeout/2)
+	defer cancel()
+	for s.waitHandled(starting) && starting.Err() == nil && !s.over.Load() && sub.intake.open() {
+		got := s.traits.Stranded(ctx)
+		if len(got) == 0 {
+			return
+		}
+		if !sub.allowed(starting) {
+			for _, d := range got {
+				d.work.sess = s
+			}
+			s.pending.Add(int64(len(got)))
+			giveBack(got)
+			return
+		}
+		sub.came(len(got))
+		sub.intake.admit(len(got))
+		s.accept(got, len(got))
+	}
+}
+
+// open reports whether the workers may take everything: the circuit breaker is closed.
+func (q *intake) open() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.allowed == allowAll
+}
+
+// admit counts n deliveries as in flight that no receiver has reserved capacity for.
+func (q *intake) admit(n int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.inWork += n
+}
