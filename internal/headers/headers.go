@@ -12,10 +12,11 @@ import (
 
 // The limits follow the RabbitMQ client, which closes the connection when it receives a table
 // that is nested more than 32 deep or has more than 8,192 entries. MaxValues leaves capacity for
-// the headers that settle and the broker add to retries and dead letters.
+// the headers that settle and the broker add to retries and dead letters. MariaDB stores JSON of at most
+// 31 levels, one of which is the headers object.
 const (
 	// MaxDepth is how many lists and maps one header value may nest.
-	MaxDepth = 32
+	MaxDepth = 30
 	// MaxValues is how many values a message's headers may hold: headers, list items and map entries.
 	MaxValues = 8000
 )

@@ -32,8 +32,8 @@ func TestCheck_Limits(t *testing.T) {
 	selfNode.Next = selfNode
 	var selfPointer any
 	selfPointer = &selfPointer
-	var shared any = "leaf" // 2^30 values in 30 lists
-	for range 30 {
+	var shared any = "leaf" // 2^25 values in 25 lists
+	for range 25 {
 		shared = []any{shared, shared}
 	}
 	rawJSON := func(depth int) json.RawMessage {
