@@ -1,18 +1,17 @@
 package settleui
 
 import (
-	"bytes"
 	"encoding/hex"
-	"encoding/json"
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/settlemq/settle/internal/display"
 )
 
 const (
-	maxShown  = 256 << 10 // bytes of a body that are shown
-	maxHex    = 4 << 10   // of one that is no text
-	maxNested = 50        // levels of JSON that are set apart: each line is as long as it is deep
+	maxShown = display.Limit // bytes of a body that are shown
+	maxHex   = 4 << 10       // of one that is no text
 )
 
 // body is a body to read. Nothing in it is interpreted.
@@ -25,11 +24,9 @@ type body struct {
 
 func readBody(b []byte) body {
 	shown := body{Size: size(len(b)), Cut: len(b) > maxShown}
-	switch {
-	case !shown.Cut && nesting(b) <= maxNested && json.Valid(b):
-		var out bytes.Buffer
-		_ = json.Indent(&out, bytes.TrimSpace(b), "", "  ") // it is valid
-		shown.Kind, shown.Text = "JSON", out.String()
+	switch indented, isJSON := display.Indent(b); {
+	case isJSON:
+		shown.Kind, shown.Text = "JSON", string(indented)
 	case isText(b[:min(len(b), maxShown)]):
 		shown.Kind, shown.Text = "text", strings.ToValidUTF8(string(b[:min(len(b), maxShown)]), "")
 	default:
@@ -37,21 +34,6 @@ func readBody(b []byte) body {
 		shown.Cut = len(b) > maxHex
 	}
 	return shown
-}
-
-// nesting returns how deep b is, if it is JSON. Brackets in strings count too: what has so many is read as it is.
-func nesting(b []byte) (deepest int) {
-	depth := 0
-	for _, c := range b {
-		switch c {
-		case '{', '[':
-			depth++
-			deepest = max(deepest, depth)
-		case '}', ']':
-			depth--
-		}
-	}
-	return deepest
 }
 
 // isText reports whether b is text, but for a character that was cut off at its end.

@@ -95,7 +95,7 @@ func newTraffic(slots []slot) traffic {
 		}
 		half, nearly := s.took.under(0.5), s.took.under(0.95)
 		times[i] = column{
-			Text:  fmt.Sprintf("%s: half under %s, 95 of 100 under %s", at, span(half), span(nearly)),
+			Text:  fmt.Sprintf("%s: p50 %s, p95 %s", at, span(half), span(nearly)),
 			Parts: []part{{Kind: "half", value: float64(half)}, {Kind: "nearly", value: float64(nearly - half)}},
 		}
 	}
@@ -105,7 +105,7 @@ func newTraffic(slots []slot) traffic {
 		fmt.Sprintf("Messages in the last %d minutes: %d handled, %d retried, %d failed.", minutes, t.Handled, t.Retried, t.Failed),
 		func(n float64) string { return fmt.Sprintf("%s in %s", number(int(n)), span(slotLength)) })
 	t.Times = newChart(times,
-		fmt.Sprintf("Time in handlers in the last %d minutes: half under %s, 95 of 100 under %s.", minutes, span(t.Half), span(t.Nearly)),
+		fmt.Sprintf("Handler duration in the last %d minutes: p50 %s, p95 %s.", minutes, span(t.Half), span(t.Nearly)),
 		func(n float64) string { return span(time.Duration(n)) })
 	return t
 }

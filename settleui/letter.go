@@ -4,13 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/display"
 )
 
 // letter is the view of one dead letter.
@@ -18,15 +19,16 @@ type letter struct {
 	frame
 	Registration registration
 	*deadletter.Letter
-	Headers []figure
-	Body    body
-	Back    string // the address of the list
-	Form    string // the address that stands for this letter
-	Raw     string // the address of its body as it is
+	Headers   []figure
+	FieldsCut bool // some fields or headers are not shown whole
+	Body      body
+	Back      string // the address of the list
+	Form      string // the address that stands for this letter
+	Raw       string // the address of its body as it is
 }
 
 func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, reg registration, at address) {
-	q, err := deadletter.Of(reg.Subscription)
+	q, err := h.deadLetters(reg)
 	if err != nil {
 		h.refuse(w, r, http.StatusNotFound, err.Error())
 		return
@@ -36,7 +38,7 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, reg registr
 	l, err := deadletter.Get(ctx, q, at.Letter)
 	switch {
 	case errors.Is(err, deadletter.ErrNotFound):
-		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was sent back or deleted.")
+		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was redriven or deleted.")
 		return
 	case err != nil:
 		h.refuse(w, r, http.StatusBadGateway, err.Error())
@@ -51,11 +53,29 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, reg registr
 		frame: h.frame("Dead letter", r), Registration: reg, Letter: l, Body: readBody(l.Message.Body),
 		Back: address{Source: reg.Key}.String(), Form: at.String(), Raw: raw.String(),
 	}
-	for name := range l.Message.Headers {
-		view.Headers = append(view.Headers, figure{name, headerText(l.Message.Headers[name])})
-	}
-	slices.SortFunc(view.Headers, func(a, b figure) int { return strings.Compare(a.Name, b.Name) })
+	view.limitFields()
 	h.render(w, http.StatusOK, "letter", view)
+}
+
+// limitFields fills in Headers, and cuts them and the other texts to display.Limit in total.
+func (l *letter) limitFields() {
+	left := display.Limit
+	take := func(text string) string {
+		kept := display.Cut(text, left)
+		left -= len(kept)
+		l.FieldsCut = l.FieldsCut || len(kept) < len(text)
+		return kept
+	}
+	m := &l.Message
+	for _, field := range []*string{&m.ID, &m.Key, &m.Type, &m.CorrelationID, &m.ReplyTo, &m.ContentType, &m.ContentEncoding, &l.Source, &l.To, &l.Cause} {
+		*field = take(*field)
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
+		if l.FieldsCut {
+			return
+		}
+		l.Headers = append(l.Headers, figure{take(name), take(headerText(m.Headers[name]))})
+	}
 }
 
 func headerText(value any) string {

@@ -5,16 +5,20 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
 )
 
 const (
-	pageSize      = 500 // dead letters that are looked at for one page
-	shownOfReason = 10  // of them, if the page has several reasons
-	excerptSize   = 100 // characters of a body in a list
+	pageSize      = 500             // dead letters that are looked at for one page
+	shownOfReason = 10              // of them, if the page has several reasons
+	excerptSize   = 100             // characters of a body in a list
+	previewSize   = 4 * excerptSize // bytes of a body that are read for that
+	causeSize     = 2000            // bytes of a cause in a list
 	// listTimeout is how long the page looks. What it has seen until then it shows.
 	listTimeout = 5 * time.Second
 )
@@ -58,7 +62,7 @@ type row struct {
 
 func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, reg registration, at address) {
 	view := letters{frame: h.frame("Dead letters", r), Registration: reg, At: at, Form: address{Source: reg.Key}.String()}
-	q, err := deadletter.Of(reg.Subscription)
+	q, err := h.deadLetters(reg)
 	if err != nil {
 		h.refuse(w, r, http.StatusNotFound, err.Error())
 		return
@@ -111,7 +115,7 @@ func (v *letters) look(ctx context.Context, q deadletter.Queue) error {
 
 // read returns the rows of a page, and the ID that the next one begins after.
 func (v *letters) read(ctx context.Context, q deadletter.Queue, newest bool) (rows []row, further string, err error) {
-	query := deadletter.Query{After: v.At.After, Newest: newest}
+	query := deadletter.Query{After: v.At.After, Newest: newest, Preview: previewSize}
 	if v.At.Known {
 		query.Cause = reason.Part(v.At.Reason)
 	} else {
@@ -140,11 +144,11 @@ func (v *letters) read(ctx context.Context, q deadletter.Queue, newest bool) (ro
 // row keeps of a letter what the list shows, so that the bodies of a page are not in memory together.
 func (v *letters) row(l *deadletter.Letter) row {
 	r := row{
-		Address: address{Source: v.Registration.Key, Letter: l.ID}.String(), Name: cmp.Or(l.Message.ID, l.ID), At: l.At, Attempts: l.Attempts,
-		Excerpt: cut(string(l.Message.Body[:min(len(l.Message.Body), 4*excerptSize)]), excerptSize), cause: l.Cause,
+		Address: address{Source: v.Registration.Key, Letter: l.ID}.String(), Name: cut(cmp.Or(l.Message.ID, l.ID), excerptSize), At: l.At, Attempts: l.Attempts,
+		Excerpt: cut(string(l.Message.Body[:min(len(l.Message.Body), previewSize)]), excerptSize), cause: strings.Clone(display.Cut(l.Cause, causeSize)),
 	}
 	if l.Source != v.Registration.Name {
-		r.From = l.Source
+		r.From = cut(l.Source, 2*excerptSize)
 	}
 	return r
 }

@@ -23,12 +23,13 @@ import (
 )
 
 func TestLettersStandByTheirReason(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "order 48151: no stock", "order 48152: no stock", "the endpoint refuses it: 404", "the endpoint refuses it: 422", "same", "same")
 	_, view := s.get(dead())
 	for _, want := range []string{
 		`<span class="count">2</span> order …: no stock`, `<span class="count">2</span> same`,
 		`<span class="count">1</span> the endpoint refuses it: 404`, `<span class="count">1</span> the endpoint refuses it: 422`,
-		"Send back all 6",
+		"Redrive all 6",
 	} {
 		assert.Contains(t, view, want)
 	}
@@ -36,6 +37,7 @@ func TestLettersStandByTheirReason(t *testing.T) {
 }
 
 func TestLettersAreSentBack(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "order 48151: no stock", "order 48152: no stock", "no stock", "b", "c")
 	close(s.ill)
 	left := func() (ids []string) {
@@ -44,30 +46,32 @@ func TestLettersAreSentBack(t *testing.T) {
 		}
 		return ids
 	}
-	assert.Contains(t, s.press(dead("reason", "no stock"), "send back"), "1 letter sent back")
+	assert.Contains(t, s.finish(dead("reason", "no stock"), "send back"), "1 dead letter redriven")
 	assert.Equal(t, []string{"m0", "m1", "m3", "m4"}, left(), "a reason is no part of another")
-	assert.Contains(t, s.press(dead("reason", "order …: no stock"), "send back"), "2 letters sent back")
+	assert.Contains(t, s.finish(dead("reason", "order …: no stock"), "send back"), "2 dead letters redriven")
 	assert.Equal(t, []string{"m3", "m4"}, left())
 
-	assert.Contains(t, s.press(dead("letter", "4"), "send back"), "1 letter sent back")
+	assert.Contains(t, s.finish(dead("letter", "4"), "send back"), "1 dead letter redriven")
 	assert.Equal(t, []string{"m4"}, left())
 	code, view := s.get(dead("letter", "4"))
 	assert.Equal(t, http.StatusNotFound, code)
 	assert.Contains(t, view, "no longer a dead letter")
 
-	assert.Contains(t, s.press(dead(), "send back"), "There are no dead letters")
+	assert.Contains(t, s.finish(dead(), "send back"), "No dead letters")
 	s.shows("", "5 handled")
 }
 
 func TestLettersAreDeleted(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "b")
-	assert.Contains(t, s.press(dead("reason", "a"), "delete"), "2 letters deleted")
+	assert.Contains(t, s.finish(dead("reason", "a"), "delete"), "2 dead letters deleted")
 	assert.Equal(t, 1, s.Queue("orders.dead").Len())
 	assert.Zero(t, s.Queue("orders").Len())
 }
 
 // What cannot be sent stays, and the page says why.
 func TestLettersThatStay(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "b")
 	s.FailPublish = func(_ string, m settle.Message) error {
 		if string(m.Body) == "a" {
@@ -76,15 +80,16 @@ func TestLettersThatStay(t *testing.T) {
 		return nil
 	}
 	close(s.ill)
-	view := s.press(dead(), "send back")
-	assert.Contains(t, view, "1 letter sent back")
-	assert.Contains(t, view, "2 letters could not be, and stay:")
+	view := s.finish(dead(), "send back")
+	assert.Contains(t, view, "1 dead letter redriven")
+	assert.Contains(t, view, "2 dead letters could not be redriven:")
 	assert.Contains(t, view, "it is &lt;too&gt; large (2 times)")
 	assert.Equal(t, 2, s.Queue("orders.dead").Len())
 }
 
 // Long work goes on by itself: the page shows how far it is, and stops it.
 func TestProgress(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "a")
 	reached, goOn := make(chan struct{}), make(chan struct{})
 	s.FailPublish = func(_ string, m settle.Message) error {
@@ -95,19 +100,20 @@ func TestProgress(t *testing.T) {
 		return nil
 	}
 	close(s.ill)
-	view := s.press(dead(), "send back")
+	s.press(dead(), "send back")
 	<-reached
-	assert.Contains(t, view, "1 letter sent back so far")
+	_, view := s.get(dead("work", ""))
+	assert.Contains(t, view, "1 dead letter redriven so far")
 	assert.Equal(t, http.StatusConflict, s.do(post(dead(), "delete")).Code)
-	assert.Contains(t, s.press(dead(), "stop"), "Work in progress", "it ends as soon as it can")
+	assert.Contains(t, s.press(dead(), "stop"), "In progress", "it ends as soon as it can")
 	close(goOn)
 	require.Eventually(t, func() bool {
 		code, _ := s.get(dead("work", ""))
 		return code == http.StatusSeeOther
 	}, timeout, tick)
 	_, view = s.get(dead())
-	assert.Contains(t, view, "2 letters sent back")
-	assert.Contains(t, view, "stopped before its end")
+	assert.Contains(t, view, "2 dead letters redriven")
+	assert.Contains(t, view, "Stopped before completion")
 	assert.Equal(t, 1, s.Queue("orders.dead").Len())
 }
 
@@ -115,6 +121,7 @@ const markup = `<script>alert(1)</script><img src=x onerror=alert(2)>"'` + "`{{.
 
 // Who decides about a letter sees what kind of message it is, and what it belongs to.
 func TestALetterIsShownWithAllItHas(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	require.NoError(t, s.Queue("orders.dead").Publish(t.Context(), settle.Message{
 		ID: "id-1", Key: "ann", Type: "order.created", CorrelationID: "request-9", ContentType: "text/plain", Priority: 7, Headers: settle.Headers{"tenant": "eu"}, Body: []byte("the body"),
@@ -127,6 +134,7 @@ func TestALetterIsShownWithAllItHas(t *testing.T) {
 
 // Nothing that comes with a message is interpreted: not in a body, a header, a key, an ID or a cause.
 func TestMarkupIsText(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	require.NoError(t, s.Queue("orders.dead").Publish(t.Context(), settle.Message{
 		ID: markup, Key: markup, Body: []byte(markup),
@@ -145,6 +153,7 @@ func TestMarkupIsText(t *testing.T) {
 }
 
 func TestManyLettersComeInPages(t *testing.T) {
+	t.Parallel()
 	const total = 1203
 	s := serve(t, settleui.Options{})
 	for i := range total {
@@ -153,10 +162,10 @@ func TestManyLettersComeInPages(t *testing.T) {
 			ID: fmt.Sprint("m", i), Headers: settle.Headers{settle.HeaderDeadCause: cause},
 		}))
 	}
-	further := regexp.MustCompile(`<a href="([^"]*)">Earlier ones`)
+	further := regexp.MustCompile(`<a href="([^"]*)">Older`)
 	for query, want := range map[string][]string{
-		dead():                {"500 letters of 1,203", "500 letters of 1,203", "203 letters of 1,203"},
-		dead("reason", "odd"): {"500 letters. ", "101 letters. "},
+		dead():                {"500 dead letters of 1,203", "500 dead letters of 1,203", "203 dead letters of 1,203"},
+		dead("reason", "odd"): {"500 dead letters. ", "101 dead letters. "},
 	} {
 		for i, text := range want {
 			_, view := s.get(query)
@@ -170,7 +179,7 @@ func TestManyLettersComeInPages(t *testing.T) {
 			query = html.UnescapeString(next[1])
 		}
 	}
-	assert.Contains(t, s.press(dead("reason", "odd"), "delete"), "601 letters deleted")
+	assert.Contains(t, s.finish(dead("reason", "odd"), "delete"), "601 dead letters deleted")
 }
 
 // slow is a source whose server does not answer a look at its dead letters.
@@ -187,6 +196,7 @@ func (silent) Walk(ctx context.Context, _ deadletter.Query, _ func(*deadletter.L
 
 // No view waits for ever for a server.
 func TestAViewEndsWithoutAnAnswer(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var broker settlemem.Broker
 		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}

@@ -38,7 +38,7 @@ type figure struct{ Name, Text string }
 
 func (h *handler) showRegistrations(w http.ResponseWriter, r *http.Request) {
 	regs := h.registrations()
-	view := overview{frame: h.frame("Registrations", r), Registrations: make([]card, len(regs))}
+	view := overview{frame: h.frame("Queues", r), Registrations: make([]card, len(regs))}
 	ctx, cancel := context.WithTimeout(r.Context(), depthTimeout)
 	defer cancel()
 	var asking sync.WaitGroup
@@ -68,14 +68,14 @@ func (h *handler) card(ctx context.Context, reg registration, mayChange bool) ca
 		}
 		return figure{name, number(*n)}
 	}
-	oldest := figure{Name: "oldest"}
+	oldest := figure{Name: "Oldest"}
 	if depth.Age != nil {
 		oldest.Text = span(*depth.Age)
 	}
 	if depth.Unsettled != nil {
-		c.Depth = []figure{count("waiting or in work", depth.Unsettled), oldest}
+		c.Depth = []figure{count("Backlog", depth.Unsettled), oldest}
 	} else {
-		c.Depth = []figure{count("ready", depth.Ready), count("delayed", depth.Delayed), oldest}
+		c.Depth = []figure{count("Ready", depth.Ready), count("Delayed", depth.Delayed), oldest}
 	}
 	c.Dead = count("", depth.Dead).Text
 	return c
@@ -94,13 +94,13 @@ func parts(name string) (broker, queue string) {
 func (c card) Says() string {
 	switch {
 	case c.State == settle.StateOpen && c.PauseAsked:
-		return "pausing: " + many(c.InWork, "message") + " in work"
+		return "pausing: " + many(c.InWork, "message") + " running"
 	case c.State == settle.StatePaused && c.Err != nil:
-		return "resting"
+		return "paused after errors"
 	case c.State == settle.StatePaused && !c.PauseAsked:
 		return "resuming"
 	case c.Limited:
-		return "open, at its rate"
+		return "open, rate limited"
 	default:
 		return c.State.String()
 	}
@@ -111,5 +111,5 @@ func (h *handler) pause(r *http.Request, reg registration) {
 	ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
 	_ = reg.Pause(ctx) // an error says that handlers still run
-	h.logger().InfoContext(r.Context(), "paused from the page", "source", reg.Name)
+	h.logger().InfoContext(r.Context(), "subscription paused from web UI", "source", reg.Name)
 }

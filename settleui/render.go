@@ -72,8 +72,8 @@ func (h *handler) frame(heading string, r *http.Request) frame {
 func (h *handler) render(w http.ResponseWriter, status int, name string, view any) {
 	var page bytes.Buffer
 	if err := views.ExecuteTemplate(&page, name, view); err != nil {
-		h.logger().Error("the page could not be made", "view", name, "error", err)
-		http.Error(w, "The page could not be made; the log says why.", http.StatusInternalServerError)
+		h.logger().Error("web UI rendering failed", "view", name, "error", err)
+		http.Error(w, "Rendering failed; see the service log.", http.StatusInternalServerError)
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")

@@ -1,13 +1,20 @@
-// Package settleui is a web page for the people who run a service. It shows how each registration of a runtime is, pauses and
-// resumes it, and shows its dead letters, sends them back and deletes them.
+// Package settleui is a web UI for a [settle.Runtime]. It shows the state, throughput, latency and
+// depth of each queue, pauses and resumes subscriptions, and lists, redrives and deletes dead letters.
 //
-//	mux.Handle("/settle", requireAdmin(settleui.New(rt, settleui.Options{}))) // before rt.Run
+// Mount it under any path, before the runtime runs:
 //
-// The page asks nobody who they are: put it behind the authentication that the service has. docs/ui.md says more.
+//	mux.Handle("/settle", requireAdmin(settleui.New(rt, settleui.Options{})))
+//
+// The handler does not authenticate, and it shows message bodies. Put it behind the authentication
+// of your service, and use [Options].MayChange for read-only users.
+//
+// The UI shows and pauses only the process that serves it. Queue depths and dead letters come from
+// the broker, so they are the same in every process. See docs/ui.md for limits and proxy settings.
 package settleui
 
 import (
 	"cmp"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"os"
@@ -20,23 +27,35 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
-// Options are the settings of a page. The zero value is good.
+// Options configures the web UI. The zero value is valid.
 type Options struct {
-	// Title stands above the page. Default: the name of the program.
+	// Title is shown at the top of every page. The default is the program's name.
 	Title string
-	// MayChange says whether who sent a request may pause, resume, send back and delete. Who may not sees no buttons.
-	// Default nil: everybody who reaches the page may.
+	// MayChange reports whether a request may pause, resume, redrive and delete. If it returns false,
+	// the page has no buttons and a POST is rejected. Nil allows every request.
 	MayChange func(*http.Request) bool
+	// TrustedOrigins lists origins, such as "http://admin.example.com:8080", whose POST requests are
+	// accepted. It is needed only over plain HTTP behind a proxy that changes the Host header.
+	TrustedOrigins []string
+	// AllowLive treats every message in a subscription's Options.DeadLetter as a dead letter, even if
+	// that queue looks live. See [deadletter.Guard].
+	AllowLive bool
 }
 
-// New returns the page of a runtime. Call it before Run, since the page counts from then on; after Run was called it panics.
+// New returns the web UI of rt. Call it before Run, because the UI collects its statistics as an
+// observer. It panics if Run was already called, or if a trusted origin is malformed.
 //
-// It serves under any path: its addresses differ by their query alone. It looks by GET and changes by POST, which it takes
-// from its own pages alone: one that another site makes a browser send is refused.
+// The handler works under any path, because its URLs differ only in their query. GET requests change
+// nothing. Cross-origin POST requests are rejected.
 func New(rt *settle.Runtime, o Options) http.Handler {
-	h := &handler{rt: rt, title: o.Title, mayChange: o.MayChange, began: time.Now(), works: make(map[string]*work)}
+	h := &handler{rt: rt, title: o.Title, mayChange: o.MayChange, allowLive: o.AllowLive, began: time.Now(), works: make(map[string]*work)}
 	if h.title == "" {
 		h.title = filepath.Base(os.Args[0])
+	}
+	for _, origin := range o.TrustedOrigins {
+		if err := h.origin.AddTrustedOrigin(origin); err != nil {
+			panic("settleui: Options.TrustedOrigins: " + err.Error())
+		}
 	}
 	h.host, _ = os.Hostname()
 	rt.Observe(&h.recorder)
@@ -48,6 +67,7 @@ type handler struct {
 	title     string
 	host      string
 	mayChange func(*http.Request) bool
+	allowLive bool
 	began     time.Time
 	recorder  recorder
 	origin    http.CrossOriginProtection
@@ -76,18 +96,30 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.show(w, r, at)
 	case http.MethodPost:
 		if err := h.origin.Check(r); err != nil {
-			h.refuse(w, r, http.StatusForbidden, "This did not come from the page itself, so nothing was done. Behind a proxy: let it pass the Host header on.")
+			h.refuse(w, r, http.StatusForbidden, crossOrigin(r))
 			return
 		}
 		if !h.allows(r) {
-			h.refuse(w, r, http.StatusForbidden, "You may look, and not change anything.")
+			h.refuse(w, r, http.StatusForbidden, "You have read-only access.")
 			return
 		}
 		h.change(w, r, at)
 	default:
 		header.Set("Allow", "GET, HEAD, POST")
-		h.refuse(w, r, http.StatusMethodNotAllowed, "The page is read by GET and changed by POST.")
+		h.refuse(w, r, http.StatusMethodNotAllowed, "Use GET to view and POST to make changes.")
 	}
+}
+
+// crossOrigin explains why a POST was rejected. Over plain HTTP browsers send no Sec-Fetch-Site, so
+// Origin is compared with Host, which a proxy may have changed.
+func crossOrigin(r *http.Request) string {
+	if r.Header.Get("Sec-Fetch-Site") != "" {
+		return "Cross-origin request rejected; nothing was changed."
+	}
+	return fmt.Sprintf("Cross-origin request rejected; nothing was changed. Origin %q does not match Host %q. "+
+		"If a proxy is in front of this service, make it forward the Host header including the port "+
+		"(nginx: proxy_set_header Host $http_host), add the address you use to Options.TrustedOrigins, or use HTTPS.",
+		cut(r.Header.Get("Origin"), excerptSize), cut(r.Host, excerptSize))
 }
 
 func (h *handler) allows(r *http.Request) bool { return h.mayChange == nil || h.mayChange(r) }
@@ -101,7 +133,7 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 	reg, ok := h.registration(at.Source)
 	switch {
 	case !ok:
-		h.refuse(w, r, http.StatusNotFound, "This process has no registration on "+at.Source+".")
+		h.refuse(w, r, http.StatusNotFound, "This process has no subscription to "+at.Source+".")
 	case at.Working:
 		h.showWork(w, r, reg)
 	case at.Letter != "":
@@ -116,7 +148,7 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 	r.Body = http.MaxBytesReader(w, r.Body, 64<<10)
 	reg, ok := h.registration(at.Source)
 	if !ok {
-		h.refuse(w, r, http.StatusNotFound, "This process has no registration on "+at.Source+".")
+		h.refuse(w, r, http.StatusNotFound, "This process has no subscription to "+at.Source+".")
 		return
 	}
 	do := r.PostFormValue("do")
@@ -125,7 +157,7 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.pause(r, reg)
 	case "resume":
 		reg.Resume()
-		h.logger().InfoContext(r.Context(), "resumed from the page", "source", reg.Name)
+		h.logger().InfoContext(r.Context(), "subscription resumed from web UI", "source", reg.Name)
 	case "stop":
 		h.stopWork(w, r, reg)
 		return
@@ -133,7 +165,7 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.startWork(w, r, reg, at, do)
 		return
 	default:
-		h.refuse(w, r, http.StatusBadRequest, "The page knows no change "+strconv.Quote(do)+".")
+		h.refuse(w, r, http.StatusBadRequest, "Unknown action "+strconv.Quote(do)+".")
 		return
 	}
 	redirect(w, "?#"+reg.Anchor)

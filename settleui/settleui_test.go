@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 )
@@ -27,10 +28,9 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const orders = `settlemem: queue "orders"`
 
-const (
-	timeout = 10 * time.Second
-	tick    = time.Millisecond
-)
+const tick = time.Millisecond
+
+var timeout = services.Patience(30 * time.Second)
 
 // service is a runtime with one registration, whose messages die with their body as the cause while it is ill, and its page.
 type service struct {
@@ -109,6 +109,18 @@ func (s *service) press(query, do string) string {
 	return view
 }
 
+// finish is press for work on dead letters: it waits for the end of the work, and returns the list.
+func (s *service) finish(query, do string) string {
+	s.t.Helper()
+	s.press(query, do)
+	require.Eventually(s.t, func() bool {
+		code, _ := s.get(dead("work", ""))
+		return code == http.StatusSeeOther
+	}, timeout, tick)
+	_, view := s.get(dead())
+	return view
+}
+
 // dead is the address of the dead letters, with more of a query.
 func dead(more ...string) string {
 	q := url.Values{"source": {orders}}
@@ -119,11 +131,12 @@ func dead(more ...string) string {
 }
 
 func TestTheFirstView(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{Title: "Shop"}, "a", "b")
 	s.shows("", "2 failed")
 	code, view := s.get("")
 	assert.Equal(t, http.StatusOK, code)
-	for _, want := range []string{"Shop", `queue &#34;orders&#34;`, "open", "0 handled", "<dt>in work here</dt><dd>0<", ">ready<", ">2<span class=\"unseen\"> dead letters of"} {
+	for _, want := range []string{"Shop", `queue &#34;orders&#34;`, "open", "0 handled", "<dt>Running</dt><dd>0<", ">Ready<", ">2<span class=\"unseen\"> dead letters of"} {
 		assert.Contains(t, view, want)
 	}
 	code, _ = s.get("?source=nobody")
@@ -139,20 +152,22 @@ func (partly) Depth(context.Context, string) (settle.Depth, error) {
 
 // What a server does not tell is not shown as 0.
 func TestDepthsThatAreNotTold(t *testing.T) {
+	t.Parallel()
 	var broker settlemem.Broker
 	var rt settle.Runtime
 	rt.Handle(partly{broker.Queue("a")}, nil, settle.Options{})
 	rt.Handle(struct{ settle.Source }{broker.Queue("b")}, nil, settle.Options{})
 	w := httptest.NewRecorder()
 	settleui.New(&rt, settleui.Options{}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
-	assert.Contains(t, w.Body.String(), "<dt>waiting or in work</dt><dd>1,234<")
-	assert.Contains(t, w.Body.String(), "<dt>oldest</dt><dd>–<")
-	assert.Equal(t, 1, strings.Count(w.Body.String(), "<dt>oldest"))
-	assert.NotContains(t, w.Body.String(), "<dt>ready")
+	assert.Contains(t, w.Body.String(), "<dt>Backlog</dt><dd>1,234<")
+	assert.Contains(t, w.Body.String(), "<dt>Oldest</dt><dd>–<")
+	assert.Equal(t, 1, strings.Count(w.Body.String(), "<dt>Oldest"))
+	assert.NotContains(t, w.Body.String(), "<dt>Ready")
 }
 
 // Whoever mounts the page strips a prefix or does not, and a proxy before it may have another: only the query counts.
 func TestAddressesHoldUnderAnyPath(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	mux := http.NewServeMux()
 	mux.Handle("/plain", s.page)
@@ -190,6 +205,7 @@ func formTo(t *testing.T, address, do string) *http.Request {
 }
 
 func TestPauseAndResume(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{})
 	assert.Contains(t, s.press(dead(), "pause"), ">Resume<")
 	assert.Equal(t, settle.StatePaused, s.sub.Status().State)
@@ -199,6 +215,7 @@ func TestPauseAndResume(t *testing.T) {
 
 // A browser that another site drives sends the user's login with it: none of its requests may change anything.
 func TestAnotherSiteChangesNothing(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	for name, headers := range map[string]http.Header{
 		"another site":              {"Sec-Fetch-Site": {"cross-site"}},
@@ -230,6 +247,7 @@ func TestAnotherSiteChangesNothing(t *testing.T) {
 }
 
 func TestWhoMayOnlyLook(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{MayChange: func(r *http.Request) bool { return r.Header.Get("Role") == "admin" }}, "a")
 	for _, query := range []string{"", dead(), dead("letter", "1")} {
 		code, view := s.get(query)
@@ -246,6 +264,7 @@ func TestWhoMayOnlyLook(t *testing.T) {
 
 // What a browser is told about each answer.
 func TestHeaders(t *testing.T) {
+	t.Parallel()
 	s := serve(t, settleui.Options{})
 	for query, kind := range map[string]string{"": "text/html", "?asset=style.css": "text/css", "?asset=script.js": "text/javascript", "?asset=icon.svg": "image/svg+xml"} {
 		w := s.do(httptest.NewRequest(http.MethodGet, "/"+query, nil))

@@ -34,7 +34,7 @@ func span(d time.Duration) string {
 	if d <= 0 {
 		return "0 s"
 	}
-	return "under 1 ms"
+	return "<1 ms"
 }
 
 // size says how much a body is.

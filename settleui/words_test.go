@@ -15,7 +15,7 @@ func TestWords(t *testing.T) {
 		assert.Equal(t, want, number(n))
 	}
 	for d, want := range map[time.Duration]string{
-		0: "0 s", time.Microsecond: "under 1 ms", 1500 * time.Microsecond: "1.5 ms", 12 * time.Millisecond: "12 ms",
+		0: "0 s", time.Microsecond: "<1 ms", 1500 * time.Microsecond: "1.5 ms", 12 * time.Millisecond: "12 ms",
 		time.Second: "1 s", 59 * time.Second: "59 s", 90 * time.Minute: "2 h", 49 * time.Hour: "2 d",
 	} {
 		assert.Equal(t, want, span(d))

@@ -34,7 +34,7 @@ type work struct {
 
 // startWork sends back or deletes what the address shows: a letter, a reason, or all.
 func (h *handler) startWork(w http.ResponseWriter, r *http.Request, reg registration, at address, does string) {
-	q, err := deadletter.Of(reg.Subscription)
+	q, err := h.deadLetters(reg)
 	if err != nil {
 		h.refuse(w, r, http.StatusNotFound, err.Error())
 		return
@@ -43,9 +43,9 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, reg registra
 	what := "all"
 	switch {
 	case at.Letter != "":
-		filter.IDs, what = []string{at.Letter}, "letter "+at.Letter
+		filter.IDs, what = []string{at.Letter}, "id "+at.Letter
 	case at.Known:
-		filter.Cause, what = reason.Part(at.Reason), "those with the reason "+strconv.Quote(at.Reason)
+		filter.Cause, what = reason.Part(at.Reason), "cause "+strconv.Quote(at.Reason)
 		filter.Only = func(l *deadletter.Letter) bool { return reason.Of(l.Cause) == at.Reason }
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
@@ -53,7 +53,7 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, reg registra
 	made.total, _ = strconv.Atoi(r.PostFormValue("total"))
 	if !h.begin(made) {
 		cancel()
-		h.refuse(w, r, http.StatusConflict, "Something is being done with these dead letters already. Wait until it has ended, or stop it.")
+		h.refuse(w, r, http.StatusConflict, "A redrive or deletion is already running on this dead-letter queue. Wait for it, or stop it.")
 		return
 	}
 	go func() {
@@ -62,9 +62,9 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, reg registra
 		if does == "delete" {
 			do = deadletter.Delete
 		}
-		result, err := do(ctx, q, filter, deadletter.Options{Progress: made.tell})
+		result, err := do(ctx, q, filter, deadletter.Options{Preview: 1, Progress: made.tell})
 		made.end(result, err)
-		h.logger().InfoContext(ctx, "dead letters were changed from the page", "place", made.place, "asked", does, "letters", what,
+		h.logger().InfoContext(ctx, "dead letters changed from web UI", "place", made.place, "asked", does, "letters", what,
 			"done", result.Done, "refused", result.Refused, "error", err)
 	}()
 	h.showEnd(w, r, reg, made)
@@ -103,7 +103,7 @@ func (h *handler) showEnd(w http.ResponseWriter, r *http.Request, reg registrati
 
 // workOf returns the newest work at the dead letters of a registration; nil if there was none.
 func (h *handler) workOf(reg registration) *work {
-	q, err := deadletter.Of(reg.Subscription)
+	q, err := h.deadLetters(reg)
 	if err != nil {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (h *handler) showWork(w http.ResponseWriter, r *http.Request, reg registrat
 		redirect(w, address{Source: reg.Key}.String())
 		return
 	}
-	view := progress{frame: h.frame("Work in progress", r), report: made.report(), Form: address{Source: reg.Key}.String()}
+	view := progress{frame: h.frame("In progress", r), report: made.report(), Form: address{Source: reg.Key}.String()}
 	view.Working = true
 	h.render(w, http.StatusOK, "work", view)
 }
@@ -169,7 +169,7 @@ func (w *work) hasEnded() bool {
 
 // report is how work goes, or went.
 type report struct {
-	Did      string // "sent back" or "deleted"
+	Did      string // "redriven" or "deleted"
 	Place    string
 	Total    int
 	Done     int
@@ -188,13 +188,13 @@ type refusal struct {
 func (w *work) report() report {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r := report{Did: "sent back", Place: w.place, Total: w.total, Done: w.result.Done, Refused: w.result.Refused, Ended: w.ended}
+	r := report{Did: "redriven", Place: w.place, Total: w.total, Done: w.result.Done, Refused: w.result.Refused, Ended: w.ended}
 	if w.does == "delete" {
 		r.Did = "deleted"
 	}
 	switch {
 	case errors.Is(w.err, context.Canceled):
-		r.Err = "It was stopped before its end."
+		r.Err = "Stopped before completion."
 	case w.err != nil:
 		r.Err = w.err.Error()
 	}

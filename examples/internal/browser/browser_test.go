@@ -26,7 +26,7 @@ import (
 	"github.com/settlemq/settle/settleui"
 )
 
-const timeout = time.Minute
+var timeout = services.Patience(time.Minute)
 
 // markup would be seen in the title, were it run.
 const markup = `{"name":"<script>document.title='run'</script><img src=x onerror=\"document.title='run'\">"}`
@@ -164,14 +164,14 @@ func TestADeadLetterIsSentBackAndDelivered(t *testing.T) {
 	assert.Contains(t, ask(tab, chromedp.TextContent("pre")), `"name": "<script>document.title='run'</script>`, "markup is text")
 	assert.Equal(t, "Dead letter · Shop", ask(tab, chromedp.Title()))
 	tab.do(press("send back"))
-	tab.reads(".report", "1 letter sent back")
+	tab.reads(".report", "1 dead letter redriven")
 	tab.reads(".reason h2", "11 no stock")
 	tab.do(chromedp.Click(".back a"))
 	tab.reads(".key.handled", "1 handled")
 
 	tab.do(chromedp.Click(".figures a"), chromedp.Click(".reason summary"),
 		chromedp.Click(".reason button.danger"))
-	tab.reads(".report", "11 letters deleted")
+	tab.reads(".report", "11 dead letters deleted")
 	assert.Zero(t, s.Queue("orders.dead").Len())
 }
 
@@ -185,12 +185,12 @@ func TestProgress(t *testing.T) {
 	}
 	close(s.mended)
 	tab.do(chromedp.Navigate(s.url+s.views()["letters"]), press("send back"))
-	tab.reads("h1", "Work in progress")
-	tab.reads(".report", "0 letters sent back so far")
+	tab.reads("h1", "In progress")
+	tab.reads(".report", "0 dead letters redriven so far")
 	tab.axe()
 	close(goOn)
 	tab.reads("h1", "Dead letters")
-	tab.reads(".report", "12 letters sent back")
+	tab.reads(".report", "12 dead letters redriven")
 }
 
 // views are all there are, by their query.

@@ -103,11 +103,11 @@ func warehouse(seed uint64) settle.Handler {
 		time.Sleep(time.Duration(5+chance.ExpFloat64()*20) * time.Millisecond)
 		switch n := chance.IntN(400); {
 		case n < 1:
-			return settle.DeadLetter(fmt.Errorf("order %s: the card was refused", d.ID))
+			return settle.DeadLetter(fmt.Errorf("order %s: card declined", d.ID))
 		case n < 2:
-			return settle.DeadLetter(errors.New("the warehouse answers 422: no such article"))
+			return settle.DeadLetter(errors.New("warehouse returned 422: unknown article"))
 		case n < 40:
-			return settle.RetryAfter(time.Second, errors.New("the warehouse answers 503"))
+			return settle.RetryAfter(time.Second, errors.New("warehouse returned 503"))
 		default:
 			return settle.Ack()
 		}

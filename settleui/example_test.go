@@ -1,0 +1,47 @@
+package settleui_test
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/settlemem"
+	"github.com/settlemq/settle/settleui"
+)
+
+// Mount the UI behind your own authentication, before the runtime runs. Here every user who is
+// logged in may look, and only "admin" may pause, redrive and delete.
+func ExampleNew() {
+	var broker settlemem.Broker
+	rt := &settle.Runtime{}
+	rt.Handle(broker.Queue("orders"), func(context.Context, *settle.Delivery) settle.Outcome {
+		return settle.Ack()
+	}, settle.Options{MaxAttempts: 5, DeadLetter: "orders.dead"})
+
+	// A real service takes the user from its session.
+	user := func(r *http.Request) string { return r.Header.Get("X-User") }
+	ui := settleui.New(rt, settleui.Options{
+		Title:     "Shop",
+		MayChange: func(r *http.Request) bool { return user(r) == "admin" },
+	})
+	mux := http.NewServeMux()
+	mux.HandleFunc("/settle", func(w http.ResponseWriter, r *http.Request) {
+		if user(r) == "" {
+			http.Error(w, "log in first", http.StatusUnauthorized)
+			return
+		}
+		ui.ServeHTTP(w, r)
+	})
+
+	for _, method := range []string{http.MethodGet, http.MethodPost} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest(method, "/settle", nil)
+		r.Header.Set("X-User", "support")
+		mux.ServeHTTP(w, r)
+		fmt.Println(method, w.Code)
+	}
+	// Output:
+	// GET 200
+	// POST 403
+}
