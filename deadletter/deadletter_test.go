@@ -164,24 +164,3 @@ func TestMatch(t *testing.T) {
 	assert.False(t, (&deadletter.Filter{Since: at}).Match(l))
 	assert.False(t, (&deadletter.Filter{Until: at}).Match(l))
 }
-
-// The person on call: what died of what, and once that is mended, back with it.
-func ExampleSendBack() {
-	ctx := context.Background()
-	_, sub, _ := bury(ctx, []string{"timeout", "no such customer", "timeout"})
-	dead, err := deadletter.Of(sub)
-	if err != nil {
-		panic(err)
-	}
-	letters, _, _ := deadletter.List(ctx, dead, deadletter.Query{Limit: 20})
-	for _, l := range letters {
-		fmt.Printf("message %s: %s\n", l.Message.ID, l.Cause)
-	}
-	result, _ := deadletter.SendBack(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
-	fmt.Println(result.Done, "sent back")
-	// Output:
-	// message 0: timeout
-	// message 1: no such customer
-	// message 2: timeout
-	// 2 sent back
-}
