@@ -1,18 +1,14 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/records"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -28,16 +24,9 @@ type event struct {
 // added counts what enqueue found.
 type added struct{ fresh, known int }
 
-// enqueue puts the events into the queue that are not known yet. That an event is known and
-// that it is in the queue is written in one transaction, so a crash leaves both or neither.
-func enqueue(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue, path string, errs io.Writer) (n added, err error) {
-	events, err := read(path, errs)
-	if err != nil {
-		return n, err
-	}
-	if len(events) == 0 {
-		return n, fmt.Errorf("there is no event in %s", path)
-	}
+// enqueue publishes the events that this database has not seen. Recording an event and publishing it
+// share one transaction, so a crash leaves both or neither.
+func enqueue(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue, events []event) (n added, err error) {
 	if _, err := db.SQL().ExecContext(ctx, "CREATE TABLE IF NOT EXISTS events (id TEXT PRIMARY KEY) WITHOUT ROWID"); err != nil {
 		return n, err
 	}
@@ -66,9 +55,12 @@ func enqueue(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue, path strin
 	return n, tx.Commit()
 }
 
-// read returns the events of a file, or the sample. A line that is not JSON is
-// reported and left out.
-func read(path string, errs io.Writer) ([]event, error) {
+// read returns the events of a file, or the sample. A malformed file yields no events.
+func read(path, formatName string) ([]event, error) {
+	format, err := records.ParseFormat(formatName)
+	if err != nil {
+		return nil, err
+	}
 	if path == "" {
 		return sample(), nil
 	}
@@ -79,32 +71,16 @@ func read(path string, errs io.Writer) ([]event, error) {
 	defer f.Close()
 	var all []event
 	seen := make(map[string]int)
-	lines := bufio.NewReader(f)
-	for number := 1; ; number++ {
-		line, err := lines.ReadBytes('\n')
-		if number == 1 {
-			line = bytes.TrimPrefix(line, []byte("\ufeff")) // the mark that some editors put before UTF-8
-		}
-		if err != nil && !errors.Is(err, io.EOF) {
-			return nil, fmt.Errorf("%s: line %d: %w", path, number, err)
-		}
-		if body := bytes.TrimSpace(line); len(body) > 0 {
-			if reason := notJSON(body); reason != nil {
-				fmt.Fprintf(errs, "%s: line %d is left out: %v\n", path, number, reason)
-			} else {
-				all = append(all, event{id: identity(body, seen), body: body})
-			}
-		}
+	for record, err := range records.Read(f, records.Options{Format: format, RequireJSON: true}) {
 		if err != nil {
-			return all, nil
+			return nil, fmt.Errorf("%s: %w", path, err)
 		}
+		all = append(all, event{id: identity(record.Body, seen), body: record.Body})
 	}
-}
-
-// notJSON says why a line is not one JSON value.
-func notJSON(line []byte) error {
-	var v json.RawMessage
-	return json.Unmarshal(line, &v)
+	if len(all) == 0 {
+		return nil, fmt.Errorf("%s has no events", path)
+	}
+	return all, nil
 }
 
 // identity names an event by its content. A body that stands in the file twice

@@ -2,14 +2,14 @@
 //
 //	go run ./examples/quickstart
 //
-// It starts a flaky endpoint in this process, puts webhooks into a queue and
-// delivers them with several workers. An answer of 2xx is done, of 3xx or 4xx a dead
-// letter; 5xx, a timeout or no answer is tried again after a backoff, up to a cap.
+// It starts a flaky endpoint in this process, enqueues webhooks and delivers them with several
+// workers. A 2xx response acknowledges the message, and a 3xx or 4xx dead-letters it. A 5xx, a timeout
+// or a connection error is retried with exponential backoff, up to the attempt limit.
 //
-// With -db the file stays, and what is in it is not enqueued again: kill the
-// process in mid-work, run it again, and it delivers the rest.
+// With -db the file is kept, and known events are not enqueued again. Kill the process and run it
+// again, and it delivers the rest.
 //
-// With -ui it prints the address of a page that shows all this, pauses it, and sends dead letters back.
+// With -ui it prints the address of the web UI, which can pause the queue and redrive dead letters.
 package main
 
 import (
@@ -33,11 +33,11 @@ import (
 
 // settings are what the command line says.
 type settings struct {
-	db, events, url string
-	workers         int
-	attempts        int
-	timeout         time.Duration
-	verbose, ui     bool
+	db, events, format, url string
+	workers                 int
+	attempts                int
+	timeout                 time.Duration
+	verbose, ui             bool
 }
 
 const deadGroup = "webhooks.dead"
@@ -47,14 +47,15 @@ const lease = 5 * time.Second
 
 func main() {
 	var s settings
-	flag.StringVar(&s.db, "db", "", "the SQLite file; empty: a temporary one, deleted at the end")
-	flag.StringVar(&s.events, "events", "", "a file of events, each line one JSON value; empty: a sample")
-	flag.StringVar(&s.url, "url", "", "where to deliver; empty: a flaky endpoint in this process")
-	flag.IntVar(&s.workers, "workers", 8, "deliveries at once")
-	flag.IntVar(&s.attempts, "attempts", 5, "attempts before an event is a dead letter")
-	flag.DurationVar(&s.timeout, "timeout", time.Second, "how long an endpoint may take to answer")
-	flag.BoolVar(&s.ui, "ui", false, "show a page of what goes on, and go on until Ctrl+C")
-	flag.BoolVar(&s.verbose, "v", false, "log what happens to standard error")
+	flag.StringVar(&s.db, "db", "", "SQLite file (default: a temporary file, deleted on exit)")
+	flag.StringVar(&s.events, "events", "", "file of JSON events (default: a generated sample)")
+	flag.StringVar(&s.format, "format", "auto", "format of -events: jsonl (one JSON value per line), json (an array, or pretty-printed values) or auto")
+	flag.StringVar(&s.url, "url", "", "endpoint to deliver to (default: a flaky endpoint in this process)")
+	flag.IntVar(&s.workers, "workers", 8, "number of concurrent deliveries")
+	flag.IntVar(&s.attempts, "attempts", 5, "attempts before an event is dead-lettered")
+	flag.DurationVar(&s.timeout, "timeout", time.Second, "timeout of one HTTP request")
+	flag.BoolVar(&s.ui, "ui", false, "serve the web UI, and keep running until Ctrl+C")
+	flag.BoolVar(&s.verbose, "v", false, "write debug logs to standard error")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		fmt.Fprintf(os.Stderr, "quickstart: unexpected argument %q; -help lists the flags\n", flag.Arg(0))
@@ -88,15 +89,19 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 		defer flaky.close()
 		endpoint = flaky.url
 	} else if u, err := url.Parse(endpoint); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
-		return fmt.Errorf("-url %q is not the address of an HTTP endpoint, such as http://localhost:8080/hooks", endpoint)
+		return errors.New("-url is not an HTTP URL such as http://localhost:8080/hooks") // the value may hold a password
 	}
 	switch {
 	case s.timeout <= 0:
-		return fmt.Errorf("-timeout %v: say how long an endpoint may take, such as 1s", s.timeout)
+		return fmt.Errorf("-timeout %v: must be positive, such as 1s", s.timeout)
 	case s.workers < 1:
-		return fmt.Errorf("-workers %d: at least one has to deliver", s.workers)
+		return fmt.Errorf("-workers %d: must be at least 1", s.workers)
 	case s.attempts < 1:
-		return fmt.Errorf("-attempts %d: at least one has to be made", s.attempts)
+		return fmt.Errorf("-attempts %d: must be at least 1", s.attempts)
+	}
+	events, err := read(s.events, s.format)
+	if err != nil {
+		return fmt.Errorf("nothing was enqueued: %w", err)
 	}
 	path := s.db
 	if path == "" {
@@ -119,11 +124,11 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	if err := queue.CreateTable(ctx); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
-	added, err := enqueue(ctx, db, queue, s.events, errs)
+	added, err := enqueue(ctx, db, queue, events)
 	if err != nil {
 		return fmt.Errorf("enqueuing into %s: %w", path, err)
 	}
-	fmt.Fprintf(out, "%d webhooks enqueued, %d were in the file before; delivering to %s\n", added.fresh, added.known, redacted(endpoint))
+	fmt.Fprintf(out, "%d webhooks enqueued, %d already known; delivering to %s\n", added.fresh, added.known, redacted(endpoint))
 
 	level := slog.LevelError
 	if s.verbose {
@@ -141,10 +146,10 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	}
 	defer deliver.client.CloseIdleConnections()
 	rt.Handle(queue, deliver.handle, settle.Options{Workers: s.workers, MaxAttempts: s.attempts, DeadLetter: deadGroup})
-	again := "That file is temporary and goes now; -db FILE keeps it, and -ui has a page that sends them back."
-	command := "go run ./cmd/settle -url sqlite:" + path + " -table webhooks dead send-back -all " + deadGroup
+	again := "This file is temporary and is deleted now. Use -db FILE to keep it, or -ui to redrive dead letters from the web UI."
+	command := "go run ./cmd/settle -url sqlite:" + path + " -table webhooks dead redrive -all " + deadGroup
 	if s.db != "" {
-		again = "To deliver them again: run it with -ui, and press Send back on the page. Or send them back by\n  " + command + "\nand run it once more."
+		again = "To deliver them again: run with -ui and press Redrive. Or redrive them with\n  " + command + "\nand run the quickstart again."
 	}
 	if s.ui {
 		page, err := servePage(rt)
@@ -152,8 +157,8 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 			return err
 		}
 		defer page.close()
-		fmt.Fprintln(out, "look at it, and pause it, on", page.url)
-		again = "To deliver them again: press Send back on " + page.url + ", or run\n  " + command + "\nThis goes on until Ctrl+C."
+		fmt.Fprintln(out, "web UI:", page.url)
+		again = "To deliver them again: press Redrive on " + page.url + ", or run\n  " + command + "\nPress Ctrl+C to exit."
 	}
 
 	running, done := context.WithCancel(ctx)

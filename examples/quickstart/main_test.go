@@ -24,6 +24,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	_ "modernc.org/sqlite"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // TestMain runs the command itself where a test started this binary for that.
@@ -80,15 +82,17 @@ func (r *receiver) counts() map[string]int {
 }
 
 func TestItEndsWithAnEmptyQueue(t *testing.T) {
+	t.Parallel()
 	cmd, out := command()
 	require.NoError(t, cmd.Run(), out.String())
 	assert.Contains(t, out.String(), "120 webhooks enqueued")
-	assert.Contains(t, out.String(), "the endpoint refuses it: 422")
+	assert.Contains(t, out.String(), "endpoint rejected the event: 422")
 	assert.Contains(t, out.String(), "still queued      0")
 }
 
 // With -ui it goes on, and a dead letter that is sent back from the page arrives.
 func TestSentBackFromThePage(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "events.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte("1\n2\n"), 0o600))
 	var mended atomic.Bool
@@ -98,14 +102,14 @@ func TestSentBackFromThePage(t *testing.T) {
 		}
 		return http.StatusOK
 	})
-	cmd, _ := command("-events", file, "-url", to.URL, "-ui")
+	cmd, _ := command("-events", file, "-url", to.URL, "-ui", "-timeout", "1m")
 	cmd.Stdout = nil
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	var address string
 	for lines := bufio.NewScanner(out); address == "" && lines.Scan(); {
-		_, after, _ := strings.Cut(lines.Text(), "press Send back on ")
+		_, after, _ := strings.Cut(lines.Text(), "press Redrive on ")
 		address, _, _ = strings.Cut(after, ". ")
 	}
 	require.NotEmpty(t, address)
@@ -120,22 +124,25 @@ func TestSentBackFromThePage(t *testing.T) {
 	}
 	letters := regexp.MustCompile(`<dd><a href="([^"]*)"`).FindStringSubmatch(view(http.Get(address)))
 	require.NotEmpty(t, letters)
-	page := view(http.PostForm(address+letters[1], url.Values{"do": {"send back"}}))
-	assert.Contains(t, page, "1 letter sent back")
+	view(http.PostForm(address+letters[1], url.Values{"do": {"send back"}}))
+	assert.Eventually(t, func() bool {
+		return strings.Contains(view(http.Get(address+letters[1])), "1 dead letter redriven")
+	}, services.Patience(30*time.Second), 10*time.Millisecond)
 	assert.Eventually(t, func() bool {
 		to.mu.Lock()
 		defer to.mu.Unlock()
 		return to.bodies["2"] == 2
-	}, 30*time.Second, time.Millisecond)
+	}, services.Patience(30*time.Second), time.Millisecond)
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))
 	_, _ = io.Copy(io.Discard, out)
 	assert.NoError(t, cmd.Wait())
 }
 
 func TestEventsOfAFile(t *testing.T) {
+	t.Parallel()
 	file := filepath.Join(t.TempDir(), "events.jsonl")
 	long := `"` + strings.Repeat("x", 200_000) + `"`
-	lines := []string{"\ufeff" + `{"a":1}`, ``, `not json`, `7`, `"text"`, `null`, `{"a":1}`, `{"cut":`, `[1] [2]`, long}
+	lines := []string{"\ufeff" + `{"a":1}`, ``, `7`, `"text"`, `null`, `{"a":1}`, long}
 	require.NoError(t, os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o600)) // the last line has no end
 	to := newReceiver(t, func(body string) int {
 		switch body {
@@ -146,21 +153,42 @@ func TestEventsOfAFile(t *testing.T) {
 		}
 		return http.StatusOK
 	})
-	cmd, out := command("-events", file, "-url", to.URL, "-attempts", "2")
+	cmd, out := command("-events", file, "-url", to.URL, "-attempts", "2", "-timeout", "1m")
 	require.NoError(t, cmd.Run(), out.String())
 	assert.Contains(t, out.String(), "6 webhooks enqueued")
-	for _, line := range []string{"line 3", "line 8", "line 9"} {
-		assert.Contains(t, out.String(), line, "a line that is not JSON is named")
-	}
 	assert.Equal(t, map[string]int{`{"a":1}`: 2, "7": 1, `"text"`: 1, "null": 2, long: 1}, to.bodies,
 		"each line is an event, a refused one goes once, a failing one up to the cap")
-	assert.Contains(t, out.String(), "the endpoint fails: 502")
-	assert.Contains(t, out.String(), "the endpoint refuses it: 404")
+	assert.Contains(t, out.String(), "endpoint failed: 502")
+	assert.Contains(t, out.String(), "endpoint rejected the event: 404")
+}
+
+func TestEvents_MalformedFileEnqueuesNothing(t *testing.T) {
+	t.Parallel()
+	to := newReceiver(t, func(string) int { return http.StatusOK })
+	file := filepath.Join(t.TempDir(), "events.json")
+	for content, want := range map[string]string{
+		"1\nnot json\n":     "line 2: invalid JSON",
+		"1\n\n{\"cut\":":    "line 3: invalid JSON",
+		"[1] [2]":           "line 1: invalid JSON",
+		"[\n  1,\n  2\n]\n": "-format json",
+	} {
+		require.NoError(t, os.WriteFile(file, []byte(content), 0o600))
+		cmd, out := command("-events", file, "-url", to.URL)
+		assert.Error(t, cmd.Run())
+		assert.Contains(t, out.String(), want)
+	}
+	assert.Empty(t, to.counts())
+
+	require.NoError(t, os.WriteFile(file, []byte("\xff\xfe[\x001\x00,\x00\r\x00\n\x002\x00]\x00"), 0o600))
+	cmd, out := command("-events", file, "-format", "json", "-url", to.URL)
+	require.NoError(t, cmd.Run(), out.String())
+	assert.Len(t, to.counts(), 2)
 }
 
 // Killed in mid-work and run again: everything arrives, and what was
 // acknowledged does not arrive a second time.
 func TestKilledAndRunAgain(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	path, file := filepath.Join(dir, "webhooks.db"), filepath.Join(dir, "events.jsonl")
 	var lines strings.Builder
@@ -173,11 +201,11 @@ func TestKilledAndRunAgain(t *testing.T) {
 		time.Sleep(5 * time.Millisecond) // an endpoint's work, so that there is a middle to be killed in
 		return http.StatusOK
 	})
-	args := []string{"-db", path, "-events", file, "-url", to.URL}
+	args := []string{"-db", path, "-events", file, "-url", to.URL, "-timeout", "1m"}
 
 	first, out := command(args...)
 	require.NoError(t, first.Start())
-	require.Eventually(t, func() bool { return len(to.counts()) > total/4 }, 30*time.Second, time.Millisecond, "%s", out)
+	require.Eventually(t, func() bool { return len(to.counts()) > total/4 }, services.Patience(30*time.Second), time.Millisecond, "%s", out)
 	require.NoError(t, first.Process.Kill())
 	_ = first.Wait()
 	before := to.counts()
@@ -186,7 +214,7 @@ func TestKilledAndRunAgain(t *testing.T) {
 
 	second, out := command(args...)
 	require.NoError(t, second.Run(), out.String())
-	assert.Contains(t, out.String(), fmt.Sprintf("0 webhooks enqueued, %d were in the file before", total))
+	assert.Contains(t, out.String(), fmt.Sprintf("0 webhooks enqueued, %d already known", total))
 	after := to.counts()
 	assert.Len(t, after, total, "nothing is lost")
 	for id, n := range after {
@@ -218,25 +246,27 @@ func queued(t *testing.T, path string) map[string]bool {
 
 // A redirect that is followed would deliver nothing and look like a success.
 func TestARedirectIsNoDelivery(t *testing.T) {
+	t.Parallel()
 	elsewhere := newReceiver(t, func(string) int { return http.StatusOK })
 	redirecting := httptest.NewServer(http.RedirectHandler(elsewhere.URL, http.StatusFound))
 	defer redirecting.Close()
 	file := filepath.Join(t.TempDir(), "events.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte("1\n"), 0o600))
-	cmd, out := command("-events", file, "-url", redirecting.URL)
+	cmd, out := command("-events", file, "-url", redirecting.URL, "-timeout", "1m")
 	require.NoError(t, cmd.Run(), out.String())
-	assert.Contains(t, out.String(), "the endpoint redirects: 302 Found to "+elsewhere.URL)
+	assert.Contains(t, out.String(), "endpoint redirected: 302 Found to "+elsewhere.URL)
 	assert.Empty(t, elsewhere.counts())
 }
 
 func TestBadInput(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	for _, c := range []struct {
 		args []string
 		want string
 	}{
 		{[]string{"-events", filepath.Join(dir, "absent.jsonl")}, "no such file"},
-		{[]string{"-url", "localhost:80"}, "is not the address of an HTTP endpoint"},
+		{[]string{"-url", "localhost:80"}, "is not an HTTP URL"},
 		{[]string{"-workers", "-1"}, "-workers -1"},
 		{[]string{"-attempts", "0"}, "-attempts 0"},
 		{[]string{"-timeout", "0s"}, "-timeout"},

@@ -52,7 +52,7 @@ func watch(ctx context.Context, queue *sqlite.Queue, t *tally, lease time.Durati
 			if n := t.delivered.Load() + t.retried.Load() + t.dead.Load(); n != ended {
 				ended, still = n, 0
 			} else if still++; still > 5 {
-				line += fmt.Sprintf("  (what a killed process had in work comes back within %v)", lease)
+				line += fmt.Sprintf("  (jobs of a killed process are redelivered within %v)", lease)
 			}
 			switch {
 			case live:
@@ -118,7 +118,7 @@ func (t *tally) summary(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue,
 		if !header {
 			header = true
 			fmt.Fprintf(out, "\ndead letters, in table webhooks, queue %q, of %s:\n", deadGroup, path)
-			fmt.Fprintf(out, "%6s %8s  %-60s %s\n", "id", "attempts", "why", "event")
+			fmt.Fprintf(out, "%6s %8s  %-60s %s\n", "id", "attempts", "cause", "event")
 		}
 		fmt.Fprintf(out, "%6d %8d  %-60s %s\n", id, attempts, cut(cause, 60), cut(string(body), 60))
 	}
