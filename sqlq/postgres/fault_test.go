@@ -161,6 +161,8 @@ func TestTheServerIsRestarted(t *testing.T) {
 	for _, how := range []string{"restart", "kill"} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%s %T", how, f), func(t *testing.T) {
+				services.URL(t, services.PostgresFault)
+				faults.Exclusive(t, string(services.PostgresFault))
 				db := newHome(t, services.PostgresFault).open(t, Options{MaxConns: 20})
 				q := newQueue(t, db, sqltest.KillTable(f))
 				work(t, db, q, 600, func(done func() int) {
