@@ -35,6 +35,8 @@ type Database struct {
 	// Shared returns what all who have this database open in this process share.
 	// It may ask the database which it is.
 	Shared func(ctx context.Context) (*Shared, error)
+	// Server is the first configured host, for telemetry. It is zero if unknown.
+	Server settle.Server
 	// OnError is called with the error of a failed transaction, including a publish in a caller's
 	// transaction. A driver package uses it to discard connections to a server that has become
 	// read-only. It may be nil and is called concurrently.
@@ -49,7 +51,7 @@ func (db *Database) Through(ctx context.Context, to settle.Place, msgs []settle.
 	if len(db.Middleware) == 0 || len(msgs) == 0 {
 		return publish(ctx, msgs)
 	}
-	return settle.PublishThrough(ctx, db.Middleware, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
+	return settle.PublishThrough(settle.WithServer(ctx, db.Server), db.Middleware, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 		return publish(ctx, msgs)
 	})
 }

@@ -13,6 +13,7 @@ import (
 // A cause never keeps a verdict from being made: what its column's character set lacks is replaced, and it is cut to the
 // characters, or the bytes, that the column counts.
 func TestACauseThatDoesNotFit(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		for _, c := range []struct {
 			column, cause string

@@ -41,6 +41,7 @@ func ownTable() sqlq.Table {
 
 // What a table cannot have is refused at Open, with the setting and what to do.
 func TestTablesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		before  string // SQL
@@ -93,6 +94,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 }
 
 func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		q = h.open(t, Options{MaxConns: 8}).Queue(q.Table())
 		if sqltest.Leased(q.Table()) { // a lease keeps no connection
@@ -108,6 +110,7 @@ func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 
 // Privileges that are missing are told at the start, each with the table.
 func TestPrivilegesThatAreMissing(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		db := h.open(t, Options{})
@@ -141,6 +144,7 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 
 // What the session cannot keep is refused, with the setting.
 func TestSessionsThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ name, value, setting string }{
 		{"sql_mode", "%27%27", "sql_mode"},
 		{"autocommit", "0", "autocommit"},
@@ -150,6 +154,7 @@ func TestSessionsThatAreRefused(t *testing.T) {
 		{"sql_select_limit", "10", "sql_select_limit"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				h := newHome(t, s)
 				newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
@@ -171,6 +176,7 @@ func TestSessionsThatAreRefused(t *testing.T) {
 
 // A pool of the caller's does all, one statement a round trip.
 func TestAPoolOfTheCallers(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		pool, err := sql.Open("mysql", h.dsn)
 		require.NoError(t, err)
@@ -205,6 +211,7 @@ func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
 
 // Who cannot come in is told so at once; who reaches nobody tries again.
 func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		for _, c := range []struct {
@@ -233,6 +240,7 @@ func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
 
 // Statements of the user's own count the rows that they find, which the driver has to be told.
 func TestAPoolOfTheCallersWithStatementsCountsFoundRows(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		table := sqlq.Standard("jobs", "main")
@@ -260,6 +268,7 @@ func TestAPoolOfTheCallersWithStatementsCountsFoundRows(t *testing.T) {
 
 // Who may not make temporary tables can use statements of its own all the same, and is told what could not be looked at.
 func TestAUserWithoutTemporaryTables(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		db := h.open(t, Options{})
@@ -267,7 +276,7 @@ func TestAUserWithoutTemporaryTables(t *testing.T) {
 		table.Events = map[string][]string{"archived": {"UPDATE jobs SET queue = 'archive' WHERE id = :id"}}
 		dsn := h.user(t, db, "")
 		sqltest.Exec(t, &db.db, fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %[1]s.* TO %[1]s", h.name))
-		pool, err := sql.Open("mysql", with(dsn, "clientFoundRows", "true"))
+		pool, err := sql.Open("mysql", with(with(dsn, "clientFoundRows", "true"), "rejectReadOnly", "true"))
 		require.NoError(t, err)
 		defer pool.Close()
 		theirs, err := Wrap(pool, Options{})
@@ -278,6 +287,7 @@ func TestAUserWithoutTemporaryTables(t *testing.T) {
 
 // A limit on how much a SELECT may look at stops no queue because it is long; a pool of the caller's is told.
 func TestALongQueueUnderALimitOfRows(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		q := newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
@@ -285,7 +295,7 @@ func TestALongQueueUnderALimitOfRows(t *testing.T) {
 		dsn := with(h.dsn, "max_join_size", "100")
 		c := sqltest.Open(t, openDSN(t, dsn, Options{}).Queue(q.Table()), settle.Registration{Workers: 4})
 		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
-		pool, err := sql.Open("mysql", dsn)
+		pool, err := sql.Open("mysql", with(dsn, "rejectReadOnly", "true"))
 		require.NoError(t, err)
 		defer pool.Close()
 		theirs, err := Wrap(pool, Options{})
@@ -296,6 +306,7 @@ func TestALongQueueUnderALimitOfRows(t *testing.T) {
 
 // A message that fails with the same words each time ends at its cap, whatever a pool of the caller's counts.
 func TestTheSameFailureInAPoolOfTheCallers(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		for _, found := range []bool{false, true} {
 			pool, err := sql.Open("mysql", with(h.dsn, "clientFoundRows", fmt.Sprint(found)))
@@ -317,6 +328,7 @@ func TestTheSameFailureInAPoolOfTheCallers(t *testing.T) {
 
 // To write what a message has already is no failure, whatever a pool of the caller's counts.
 func TestChangesThatChangeNothing(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		table := sqlq.Standard("jobs", "main")

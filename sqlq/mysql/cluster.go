@@ -3,6 +3,7 @@ package mysql
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -32,7 +33,7 @@ func (k *look) locks(ctx context.Context) error {
 	if what != "RowLock" {
 		const name = "CONCAT('settle:try:', CONNECTION_ID())"
 		_, err := k.c.Exec(ctx, fmt.Sprintf("DO GET_LOCK(%s, 0), RELEASE_LOCK(%[1]s)", name))
-		if number(err) != 0 && k.d.refuses(err) {
+		if number(err) != 0 && (k.d.refuses(err) || strings.Contains(err.Error(), "GET_LOCK")) { // Percona uses the generic 1105
 			return &settle.ConfigError{Source: k.source, Setting: "Form", Reason: what + " needs GET_LOCK, which the server refuses", Fix: "use Lease without FIFO, or a server that is no node of such a cluster", Err: err}
 		}
 		if err != nil {

@@ -27,6 +27,7 @@ func (lockless) Exec(context.Context, string, ...any) (int64, error) {
 
 // A cluster that takes writes on several nodes is told of where the locks of one node matter, and refused where it has none.
 func TestAClusterOfSeveralWriters(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		fifo := sqlq.Standard("jobs", "main")
@@ -101,6 +102,7 @@ func (tx collidingTx) Commit(ctx context.Context, steps, after []engine.Step) er
 
 // A handler's transaction that the nodes of a cluster do not agree on costs no attempt.
 func TestAConflictAtTheCommit(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		var armed atomic.Bool
 		db.tx.DB = colliding{db.tx.DB, &armed}

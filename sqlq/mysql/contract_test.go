@@ -22,15 +22,21 @@ func forms() map[string]sqlq.Form {
 }
 
 // TestContract runs the suite on the recommended table, in each form and on each server.
-func TestContract(t *testing.T) { contract(t, false) }
+func TestContract(t *testing.T) { contract(t, false, both...) }
+
+// TestContract_OtherVersions runs the same on the other supported versions.
+func TestContract_OtherVersions(t *testing.T) {
+	services.TestAll(t)
+	contract(t, false, services.MySQL84, services.MariaDB118)
+}
 
 // TestContractAll runs it on other tables, of which some are the user's own.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
-	contract(t, true)
+	contract(t, true, both...)
 }
 
-func contract(t *testing.T, rare bool) {
+func contract(t *testing.T, rare bool, servers ...services.Service) {
 	own := sqlq.Table{
 		Name: "my `jobs`; --", ID: "uuid", Payload: "Body", Attempt: "try", RetryAfter: "run at", LockedUntil: "lock'd", Headers: "meta", Cause: "why",
 	}
@@ -39,9 +45,9 @@ func contract(t *testing.T, rare bool) {
 	json.Headers = ""
 	const jsonColumns = "(id varchar(40) CHARACTER SET latin1 PRIMARY KEY, queue varchar(10) NOT NULL, payload json NOT NULL, attempt bigint, retry_after timestamp(6) NULL, locked_until timestamp NULL, msg_key int, cause text, expires_at timestamp(6) NULL, KEY (queue, retry_after))"
 
-	for _, s := range both {
+	for _, s := range servers {
 		id := []any{"binary(16)", "(UUID_TO_BIN(UUID(), 1))"}
-		if s == services.MariaDB {
+		if s == services.MariaDB || s == services.MariaDB118 {
 			id = []any{"uuid", "(UUID())"}
 		}
 		shapes := []sqltest.Shape{sqltest.FIFO()}

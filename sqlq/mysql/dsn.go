@@ -2,7 +2,9 @@ package mysql
 
 import (
 	"fmt"
+	"net"
 	"regexp"
+	"strconv"
 	"strings"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
@@ -16,7 +18,8 @@ import (
 const fixForm = "use the form user:password@tcp(host:3306)/database?name=value"
 
 var (
-	urlScheme = regexp.MustCompile(`(?i)^[\s"']*((jdbc:)?(mysql[2x]?|mariadb|postgres(ql)?)(\+\w+)?://)`)
+	urlScheme  = regexp.MustCompile(`(?i)^[\s"']*((jdbc:)?(mysql[2x]?|mariadb|postgres(ql)?)(\+\w+)?://)`)
+	loginParam = regexp.MustCompile(`(?i)[?&](user|password|pwd)=`)
 	// address matches what stands between the password and the database name.
 	address = regexp.MustCompile(`(?s)^(|tcp|unix|[^:=;()\s]*\(.*\))$`)
 	// addressAfterAt matches an address that the driver would read as part of the database name or
@@ -36,8 +39,6 @@ func parseDSN(dsn string) (config *mysqldriver.Config, overridden []string, err 
 		name, value, hasValue := strings.Cut(param, "=")
 		switch lower := strings.ToLower(name); {
 		case param == "":
-		case lower == "user", lower == "password", lower == "pwd":
-			return nil, nil, dsnError("the user and password cannot be passed as parameters", fixForm)
 		case !hasValue:
 			return nil, nil, dsnError(fmt.Sprintf("parameter %q has no value, so the driver would ignore it", name), "write it as name=value")
 		case name == "strict": // the driver panics
@@ -59,6 +60,9 @@ func checkStructure(dsn string) (params string, err error) {
 	if m := urlScheme.FindStringSubmatch(dsn); m != nil {
 		return "", dsnError(fmt.Sprintf("the DSN starts with %s, but the driver does not take a URL", m[1]), "remove the prefix and "+fixForm)
 	}
+	if loginParam.MatchString(dsn) {
+		return "", dsnError("the user and password cannot be passed as parameters", fixForm)
+	}
 	if dsn == "" {
 		return "", nil
 	}
@@ -79,6 +83,16 @@ func checkStructure(dsn string) (params string, err error) {
 	}
 	_, params, _ = strings.Cut(tail, "?")
 	return params, nil
+}
+
+// serverOf returns the address of a DSN. A registered network may have any form of address.
+func serverOf(config *mysqldriver.Config) settle.Server {
+	if host, port, err := net.SplitHostPort(config.Addr); err == nil {
+		if n, err := strconv.Atoi(port); err == nil {
+			return settle.Server{Address: host, Port: n}
+		}
+	}
+	return settle.Server{Address: config.Addr}
 }
 
 func isOff(value string) bool {

@@ -13,6 +13,7 @@ import (
 )
 
 func TestEvents(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{}} {
 			t.Run(sqltest.FormName(f), func(t *testing.T) { sqltest.Events(t, &fresh(t, s, Options{}).db, f, nil) })
@@ -29,5 +30,6 @@ func TestEvents(t *testing.T) {
 }
 
 func TestEventsAtStart(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) { sqltest.EventsAtStart(t, &fresh(t, s, Options{}).db) })
 }

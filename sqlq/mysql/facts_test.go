@@ -21,6 +21,7 @@ import (
 
 // Side by side claims get rows of their own: none locks what it does not take. A sort would lock all.
 func TestClaimsLeaveTheOtherRowsToOthers(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a", "b", "c", "d", "e", "f")
 		c := sqltest.Open(t, q, settle.Registration{Workers: 6})
@@ -32,6 +33,7 @@ func TestClaimsLeaveTheOtherRowsToOthers(t *testing.T) {
 
 // A table without the index of claims works, and is told of with the index to make; with it the warning is gone.
 func TestAMissingIndexIsNamed(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim ON jobs")
 		sqltest.Publish(t, q.Queue, "a", "b")
@@ -49,6 +51,7 @@ func TestAMissingIndexIsNamed(t *testing.T) {
 
 // The index of the claims may be made anew under another name while a consumer runs.
 func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		h := func(rt *settle.Runtime) {
 			rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
@@ -66,6 +69,7 @@ func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
 
 // While rows are in work, others can be inserted anywhere: there are no gap locks, whatever the server's default is.
 func TestRowsInWorkDoNotKeepInsertsWaiting(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a", "b")
 		c := sqltest.Open(t, q, settle.Registration{})
@@ -82,6 +86,7 @@ func TestRowsInWorkDoNotKeepInsertsWaiting(t *testing.T) {
 
 // A lease is renewed and settled whatever its column keeps of a second.
 func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, kind := range []string{"DATETIME", "DATETIME(1)", "DATETIME(3)", "DATETIME(6)", "TIMESTAMP NULL", "TIMESTAMP(3) NULL", "TIMESTAMP(6) NULL"} {
 			t.Run(kind, func(t *testing.T) {
@@ -108,6 +113,7 @@ func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
 
 // Ids beyond an int64, of bytes, of MariaDB's UUIDs, and text in another character set.
 func TestIDsOfAllTypes(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		kind, values string
 		only         services.Service
@@ -156,6 +162,7 @@ func TestIDsOfAllTypes(t *testing.T) {
 // Names of locks are the server's own, fold case and end at 64 characters: two databases, or two
 // keys that differ in case or far behind, have locks of their own.
 func TestAdvisoryLocksAreOfOneDatabaseAndOneKey(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		long := strings.Repeat("x", 200)
 		keys := []string{"a", "A", "ä", long + "1", long + "2", "it's"}
@@ -183,8 +190,10 @@ func TestAdvisoryLocksAreOfOneDatabaseAndOneKey(t *testing.T) {
 
 // Rows that somebody has read in an old snapshot stay in the index until he is done. Claims do not walk over them.
 func TestClaimsDoNotWalkOverRowsThatAnOldSnapshotKeeps(t *testing.T) {
+	t.Parallel()
 	for name, f := range forms() {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				db := fresh(t, s, Options{})
 				q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
@@ -250,6 +259,7 @@ func beginsAt(t *testing.T, db *DB, s services.Service, id int64, query string, 
 
 // What an idle consumer asks begins where the delayed rows begin, and does not walk over the others.
 func TestALookForTheNextRowBeginsWhereItIs(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT 'other', '', UTC_TIMESTAMP(6) + INTERVAL i HOUR FROM n")
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT 'main', '', UTC_TIMESTAMP(6) + INTERVAL i HOUR FROM n")

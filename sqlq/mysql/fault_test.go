@@ -46,6 +46,7 @@ func through(t *testing.T, h home, q *Queue) (*Queue, *faults.Line) {
 }
 
 func TestConnectionsAreSevered(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		theirs, line := through(t, h, q)
 		work(t, db, theirs, 400, func(done func() int) {
@@ -60,6 +61,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 // A server that is restarted in the middle, by force too.
 func TestTheServerIsRestarted(t *testing.T) {
 	services.TestAll(t)
+	t.Parallel()
 	for _, s := range []services.Service{services.MySQLFault, services.MariaDBFault} {
 		for how, again := range map[string]func(testing.TB, services.Service){
 			"restart": services.Restart,
@@ -70,6 +72,8 @@ func TestTheServerIsRestarted(t *testing.T) {
 		} {
 			for name, f := range forms() {
 				t.Run(fmt.Sprintf("%s %s %s", s, how, name), func(t *testing.T) {
+					services.URL(t, s)
+					faults.Exclusive(t, string(s))
 					db := fresh(t, s, Options{})
 					q := newQueue(t, db, sqltest.KillTable(f))
 					work(t, db, q, 400, func(done func() int) {
@@ -85,6 +89,7 @@ func TestTheServerIsRestarted(t *testing.T) {
 // The address moves to another place, as a failover behind a proxy does, and back.
 func TestTheAddressMoves(t *testing.T) {
 	services.TestAll(t)
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		theirs, line := through(t, h, q)
 		work(t, db, theirs, 300, func(done func() int) {
@@ -101,6 +106,7 @@ func TestTheAddressMoves(t *testing.T) {
 
 func TestConnectionsAreKilled(t *testing.T) {
 	services.TestAll(t)
+	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		work(t, db, q, 400, func(done func() int) {
 			for i := range 4 {
@@ -114,6 +120,7 @@ func TestConnectionsAreKilled(t *testing.T) {
 // Statements that take too long, because somebody keeps the table locked, are ended by the server.
 func TestStatementsTimeOut(t *testing.T) {
 	services.TestAll(t)
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		setting, value := "lock_wait_timeout", "1"
 		theirs := openDSN(t, with(with(h.dsn, setting, value), "innodb_lock_wait_timeout", "1"), Options{}).Queue(q.Table())
@@ -133,6 +140,7 @@ func TestStatementsTimeOut(t *testing.T) {
 
 // Deadlocks with transactions of others', that lock rows in another order, are tried again.
 func TestDeadlocksWithOthers(t *testing.T) {
+	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		work(t, db, q, 400, func(done func() int) {
 			for done() < 300 {
@@ -153,6 +161,7 @@ func TestDeadlocksWithOthers(t *testing.T) {
 // A server that becomes read-only and comes back: nothing is lost, and work goes on.
 func TestTheServerTakesNoWritesForAWhile(t *testing.T) {
 	services.TestAll(t)
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		user := h.name
 		sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE USER %s IDENTIFIED BY 'settle'", user))

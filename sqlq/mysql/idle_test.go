@@ -18,20 +18,24 @@ import (
 
 // An idle queue costs two queries a second, with half a second a Poll.
 func TestAnIdleQueueCostsOneLookAPoll(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleCost(t, &db.db, q.Queue) })
 }
 
 func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
 }
 
 func TestIdleQueuesShareALookIfTheirGroupIsNotText(t *testing.T) {
+	t.Parallel()
 	eachGroupType(t, Options{}, "", func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
 		sqltest.IdleGroups(t, &db.db, table, groups)
 	})
 }
 
 func TestARoundUsesTheIndexIfTheGroupIsNotText(t *testing.T) {
+	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
 		eachGroupType(t, Options{MaxConns: 3}, priority, func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
 			due := groups[len(groups)-1]
@@ -70,14 +74,17 @@ func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.
 }
 
 func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
+	t.Parallel()
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
 func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
+	t.Parallel()
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { assertRoundDoesNotWalk(t, db, shape.Table, "due") })
 }
 
 func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
+	t.Parallel()
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		declared, err := declaration(t.Context(), db.db.DB, "", "jobs")
 		require.NoError(t, err)
@@ -107,6 +114,7 @@ func assertRoundDoesNotWalk(t *testing.T, db *DB, table sqlq.Table, due string) 
 
 // A round names a queue with many delayed rows if one is due, whatever its priority. If none is, only if it has too many priorities to try.
 func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
+	t.Parallel()
 	const top, bottom = "9223372036854775807", "-9223372036854775808"
 	queues := []struct {
 		name, delayed, due string // priorities
@@ -149,6 +157,7 @@ func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
 }
 
 func TestARoundTellsSimilarNamesApart(t *testing.T) {
+	t.Parallel()
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) VALUES ('a', ''), ('😀', '')")
 		assert.ElementsMatch(t, []string{"a", "😀"}, namedByRound(t, db, shape.Table, "A", "a", "ä", "😁", "😀"))
@@ -196,10 +205,12 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 
 // What a transaction of the caller's publishes is seen soon after its commit, though nobody tells of that.
 func TestWhatATransactionPublishesIsLookedFor(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.Uncommitted(t, &db.db, q.Queue) })
 }
 
 func TestARowBehindManyInWorkIsFound(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		sqltest.BehindMany(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)

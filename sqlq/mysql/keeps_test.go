@@ -17,6 +17,7 @@ import (
 
 // What the columns would refuse, or cut off in a session that is not strict, is refused before anything is written.
 func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
+	t.Parallel()
 	long := strings.Repeat("é", 21)
 	for _, c := range []struct {
 		name, ddl string
@@ -62,6 +63,7 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 
 // What only the server can refuse costs the caller's transaction that message alone.
 func TestATransactionOutlivesWhatTheServerRefuses(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, rule := range sqltest.Within {
 			t.Run(name, func(t *testing.T) {

@@ -39,18 +39,21 @@ func handleKilled(q *Queue) sqltest.Handle {
 }
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		sqltest.KilledWorkers(t, &db.db, q.Queue, handleKilled(q), sqltest.Spawner(t, "worker", h.dsn, q.Queue))
 	})
 }
 
 func TestARowThatKillsItsProcess(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		sqltest.Poison(t, &db.db, q.Queue, sqltest.Spawner(t, "suicide", h.dsn, q.Queue))
 	})
 }
 
 func TestTwoProcessesShareATable(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		sqltest.SharedTable(t, &db.db, q.Queue, sqltest.Spawner(t, "worker", h.dsn, q.Queue))
 	})

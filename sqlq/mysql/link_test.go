@@ -36,6 +36,7 @@ func init() {
 // A network that is registered with the driver is as good as TCP. A server that takes no writes is asked on few connections, also
 // where the DSN has the driver give up each on which it finds that out.
 func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
+	t.Parallel()
 	for _, s := range both { // one after the other: they share the count
 		t.Run(string(s), func(t *testing.T) {
 			h := newHome(t, s)
@@ -69,6 +70,7 @@ func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
 
 // A message that is larger than the server takes is refused alone, and once, whatever the driver would let go.
 func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.MariaDB)
 	db := h.open(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "main"))

@@ -3,6 +3,7 @@ package mysql
 import (
 	"context"
 	"database/sql"
+	"flag"
 	"fmt"
 	"os"
 	"strings"
@@ -16,7 +17,12 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-func TestMain(m *testing.M) { sqltest.Main(m, roles) }
+func TestMain(m *testing.M) {
+	// The tests mostly wait for the server, so more run at once than there are cores. The servers'
+	// max_connections is the limit. A -parallel flag overrides this.
+	_ = flag.Set("test.parallel", "8")
+	sqltest.Main(m, roles)
+}
 
 var deadline = sqltest.Deadline
 
@@ -106,6 +112,7 @@ func eachHome(t *testing.T, test func(t *testing.T, h home, db *DB, q *Queue), c
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, f := range forms() {
 			t.Run(name, func(t *testing.T) {
+				t.Parallel()
 				table := sqltest.In(sqlq.Standard("jobs", "main"), f)
 				for _, c := range change {
 					if c != nil {

@@ -15,6 +15,7 @@ import (
 
 // An id that no int64 holds, as UUID_SHORT makes them on some servers, is as good as any.
 func TestSingleMessagesWithHugeIDs(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		table := sqlq.Standard("jobs", "main")
@@ -35,6 +36,7 @@ func TestSingleMessagesWithHugeIDs(t *testing.T) {
 }
 
 func TestSingleMessages(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newHome(t, s).open(t, Options{MaxConns: 30}).Database() }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
 	})

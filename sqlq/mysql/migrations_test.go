@@ -9,18 +9,21 @@ import (
 )
 
 func TestMigrations(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Migrations(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db })
 	})
 }
 
 func TestUpgradeUnderLoad(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Upgrade(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db })
 	})
 }
 
 func TestDiff(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Diff(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db },
 			"ALTER TABLE jobs MODIFY id INT NOT NULL AUTO_INCREMENT", "ALTER TABLE jobs MODIFY payload BLOB NOT NULL",

@@ -133,6 +133,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	d.setUp(o, claims, true, config.DBName)
 	d.db.Dialect = dialect{database: config.DBName, patient: true}
+	d.db.Server, d.tx.Server = serverOf(config), serverOf(config)
 	return d, nil
 }
 

@@ -13,6 +13,7 @@ import (
 
 // The higher priority comes first, then what has been due for longer, then what was there first: in every form, on both servers.
 func TestOrder(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name     string
 		priority string
@@ -31,6 +32,7 @@ func TestOrder(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			eachHome(t, func(t *testing.T, _ home, db *DB, q *Queue) {
 				table := q.Table()
 				table.Priority = c.priority
@@ -49,5 +51,6 @@ func TestOrder(t *testing.T) {
 
 // A claim that takes several rows of a key takes them without a gap.
 func TestRunsKeepTheirOrder(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Runs(t, fresh(t, s, Options{}).Database()) })
 }

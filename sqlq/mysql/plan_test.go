@@ -19,6 +19,7 @@ import (
 
 // A claim of a FIFO queue reads as many rows whether the lines of its keys are short or long, whatever else is in the table.
 func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
+	t.Parallel()
 	const few, many = 500, 5_000
 	tables := map[string]func(*sqlq.Table){
 		"standard":       func(*sqlq.Table) {},
@@ -68,6 +69,7 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 
 // The lease that a processed row still has keeps no line waiting, and hides no row that is in work.
 func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.FIFO, table.ProcessedAt = true, "processed_at"
@@ -82,6 +84,7 @@ func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
 
 // The indexes that the lines of a FIFO queue lack are told, each with its statement. Without them the order holds all the same.
 func TestMissingIndexesOfLinesAreTold(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.FIFO = true
@@ -141,6 +144,7 @@ func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 
 // A claim, and the look of an idle consumer, read as many rows whether few or many are delayed, of whatever priority.
 func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
+	t.Parallel()
 	const few, many = 300, 3_000
 	tables := map[string]func(*sqlq.Table){
 		"standard":       func(*sqlq.Table) {},
@@ -188,6 +192,7 @@ func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 
 // A consumer that has nothing to do comes to leap over delayed rows that another process has put there meanwhile.
 func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
+	t.Parallel()
 	const many = 100_000
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
@@ -222,6 +227,7 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 
 // A priority that a session has not seen is claimed in its turn, and when it is due.
 func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
@@ -241,6 +247,7 @@ func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
 
 // What Depth reads does not grow with a backlog that is longer than it counts.
 func TestDepthReadsNoMoreWhereMoreRowsWait(t *testing.T) {
+	t.Parallel()
 	const counted = 100_000
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")

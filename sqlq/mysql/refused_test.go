@@ -28,6 +28,7 @@ const (
 
 // What keeps one row from being claimed keeps no other: the row is named, and comes when that is mended.
 func TestRefusedClaims(t *testing.T) {
+	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
 		{
 			Name: "a CHECK on the attempt",
@@ -53,6 +54,7 @@ func TestRefusedClaims(t *testing.T) {
 		},
 	} {
 		t.Run(o.Name, func(t *testing.T) {
+			t.Parallel()
 			eachWriting(t, func(t *testing.T, db *DB, q *Queue) { o.Stands(t, &db.db, q.Queue, 4) })
 		})
 	}
@@ -60,6 +62,7 @@ func TestRefusedClaims(t *testing.T) {
 
 // If all rows are refused with an answer that may be about the server, they are named as soon as the server shows that it takes other writes.
 func TestClaimsThatAreAllRefused(t *testing.T) {
+	t.Parallel()
 	o := sqltest.Obstacle{
 		Make: []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF " + counts + " THEN SIGNAL SQLSTATE '42S02' SET MYSQL_ERRNO = 1146, MESSAGE_TEXT = 'no'; END IF; END"},
 		Cure: []string{cured}, Reason: "1146",
@@ -80,6 +83,7 @@ func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range sqltest.Writing {
 			t.Run(sqltest.FormName(f), func(t *testing.T) {
+				t.Parallel()
 				db := fresh(t, s, Options{})
 				test(t, db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)))
 			})
@@ -89,13 +93,16 @@ func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 
 // TestSweepOfClaims: whatever code a trigger raises for a row, it is that row's.
 func TestSweepOfClaims(t *testing.T) {
+	t.Parallel()
 	eachWriting(t, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
 }
 
 // TestALineWaitsBehindWhatIsRefused: its order is kept, and other lines go on.
 func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
+	t.Parallel()
 	for name, when := range map[string]string{"its time can be written": counts, "nothing can be": "true"} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			o := sqltest.Obstacle{Make: raising(when, signal), Cure: []string{cured}}
 			eachServer(t, func(t *testing.T, s services.Service) {
 				db, table := fresh(t, s, Options{}), sqlq.Standard("jobs", "main")
@@ -108,6 +115,7 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 
 // TestRefusedClaimsWithTransactions: as for other handlers.
 func TestRefusedClaimsWithTransactions(t *testing.T) {
+	t.Parallel()
 	o := sqltest.Obstacle{Make: raising(counts, signal), Cure: []string{cured}}
 	eachWriting(t, func(t *testing.T, db *DB, q *Queue) {
 		o.StandsBeforeTx(t, &db.db, q.Queue, func(rt *settle.Runtime, told func(*settle.Delivery)) {
@@ -121,6 +129,7 @@ func TestRefusedClaimsWithTransactions(t *testing.T) {
 
 // A claim that has to wait for a lock on something else than its rows keeps no other row waiting.
 func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
+	t.Parallel()
 	odd := append(raising(counts, "UPDATE customers SET seen = seen + 1"), "INSERT INTO customers VALUES (0)")
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range sqltest.Writing {
@@ -155,6 +164,7 @@ func (h home) wrap(t testing.TB) *DB {
 
 // A session does not claim anew what it has in work.
 func TestASessionKeepsWhatItHasInWork(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
@@ -164,6 +174,7 @@ func TestASessionKeepsWhatItHasInWork(t *testing.T) {
 
 // The line of a FIFO queue without keys keeps its order when the lease of its head is over before it is settled.
 func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})

@@ -19,6 +19,7 @@ import (
 
 // What may stand in a table of the user's. Every row is delivered and can be settled; none keeps the others from going on.
 func TestOddRows(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		try     string // the type of the Attempt column
@@ -44,6 +45,7 @@ func TestOddRows(t *testing.T) {
 		{"due before all times", "INT", "'x', 1, '1000-01-01', NULL, NULL", "x", 1, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				for name, f := range forms() {
 					t.Run(name, func(t *testing.T) {
@@ -80,6 +82,7 @@ func TestOddRows(t *testing.T) {
 
 // A message that the table does not take is refused for itself, for good; the others go.
 func TestMessagesThatTheTableDoesNotTake(t *testing.T) {
+	t.Parallel()
 	eachForm(t, func(table *sqlq.Table) { table.Payload = "payload" }, func(t *testing.T, db *DB, q *Queue) {
 		long := strings.Repeat("x", 10_000)
 		err := q.Publish(t.Context(),
@@ -103,6 +106,7 @@ func TestMessagesThatTheTableDoesNotTake(t *testing.T) {
 
 // A cause that is longer than its column is cut, and the row settles.
 func TestACauseIsCutToItsColumn(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY cause VARCHAR(10) CHARACTER SET utf8mb4")
 		sqltest.Publish(t, q.Queue, "a", "b")
@@ -117,6 +121,7 @@ func TestACauseIsCutToItsColumn(t *testing.T) {
 
 // A body of some megabytes comes back as it went, byte by byte, at once or in a transaction of its own.
 func TestLargeBodies(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -136,6 +141,7 @@ func TestLargeBodies(t *testing.T) {
 
 // A row that somebody else has locked keeps no other from being settled.
 func TestARowThatSomebodyElseHasLocked(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second}))
@@ -165,6 +171,7 @@ func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 
 // The clock of the process plays no part: no statement asks for it.
 func TestTimesAreTheServers(t *testing.T) {
+	t.Parallel()
 	for _, g := range goldens() {
 		t.Run(g.Name, func(t *testing.T) {
 			db := fresh(t, services.MySQL, Options{})
@@ -177,6 +184,7 @@ func TestTimesAreTheServers(t *testing.T) {
 
 // The dead letters of two tables may have the same id in one dead table.
 func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		other, dead := q.Table(), q.Table()
 		other.Name, dead.Name = "other", "dead"
@@ -198,12 +206,14 @@ func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 }
 
 func TestTheRecommendedTable(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Standard(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 	})
 }
 
 func TestUniqueKeys(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Unique(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 	})
@@ -211,11 +221,13 @@ func TestUniqueKeys(t *testing.T) {
 
 // What is in a column that both tables got while a consumer runs goes with a dead letter.
 func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 	})
 }
 
 func TestExpires(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Expires(t, &fresh(t, s, Options{}).db, "DATETIME(6)") })
 }

@@ -21,6 +21,7 @@ import (
 
 // What is refused its settlement is in nobody's way, whatever the code. If it would keep a connection or a lock it is put off, and handled again.
 func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
 		for name, f := range forms() {
 			if _, lease := f.(sqlq.Lease); lease {
@@ -32,6 +33,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 					if s.Name == sqltest.OnRetry.Name {
 						services.TestAll(t)
 					}
+					t.Parallel()
 					db := fresh(t, server, Options{})
 					q := newQueue(t, db, table)
 					sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, name != "lease", sqltest.Swept(&db.db)...)
@@ -40,6 +42,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 					if s.Name != sqltest.OnAck.Name {
 						services.TestAll(t)
 					}
+					t.Parallel()
 					db := fresh(t, server, Options{})
 					q := newQueue(t, db, table)
 					register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
@@ -54,6 +57,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 
 // Nor is a row that another table refers to.
 func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
 		sqltest.AroundReferred(t, &db.db, q.Queue, nil, settle.Options{Workers: 8}, !lease)
@@ -108,6 +112,7 @@ func (t deadlockedTx) Exec(ctx context.Context, text string, args ...any) (int64
 
 // What was settled in a transaction that the server has ended is not told as settled.
 func TestADeadlockWhileARowIsPutOff(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
 		db := fresh(t, server, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))

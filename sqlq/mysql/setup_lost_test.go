@@ -18,6 +18,7 @@ var brief = sqlq.Lease{For: 2 * time.Second}
 
 // What a user loses while its consumer runs costs nothing but time: work goes on once it has that back.
 func TestAUserThatLosesWhatItNeeds(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"its password": {"ALTER USER %s IDENTIFIED BY 'another'", "ALTER USER %s IDENTIFIED BY 'settle'"},
 		"a valid one":  {"ALTER USER %s PASSWORD EXPIRE", "ALTER USER %s IDENTIFIED BY 'settle'"},
@@ -25,6 +26,7 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 		"its rights":   {"REVOKE ALL ON %[1]s.* FROM %[1]s", "GRANT ALL ON %[1]s.* TO %[1]s"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				h := newHome(t, s)
 				db := h.open(t, Options{})
@@ -51,6 +53,7 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 
 // Handlers lose nothing of what they have in hand while claims are refused, or go by another index.
 func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"rights":          {"REVOKE ALL ON %s.jobs FROM %s", "GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s"},
 		"the table":       {"RENAME TABLE jobs TO jobs_old", "RENAME TABLE jobs_old TO jobs"},
@@ -59,6 +62,7 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 		"those of FIFO":   {"ALTER TABLE jobs RENAME INDEX jobs_line TO by_key, DROP INDEX jobs_held", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				h := newHome(t, s)
 				db := h.open(t, Options{})
@@ -81,6 +85,7 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 
 // A right that only acknowledgements need stops the consumer, and not the handlers' work from counting.
 func TestAUserThatMayClaimAndNotAcknowledge(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		db := h.open(t, Options{})
@@ -96,6 +101,7 @@ func TestAUserThatMayClaimAndNotAcknowledge(t *testing.T) {
 
 // A limit that leaves a consumer fewer connections than it has workers costs it nothing but those workers.
 func TestALimitBelowTheWorkers(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}} {
 			t.Run(name, func(t *testing.T) {

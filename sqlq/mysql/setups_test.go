@@ -12,6 +12,7 @@ import (
 
 // What sessions and tables are set to elsewhere changes nothing for a queue.
 func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ mode, ddl, only string }{
 		"ANSI":                  {"ANSI,STRICT_ALL_TABLES", "", ""},
 		"no backslashes":        {"NO_BACKSLASH_ESCAPES,STRICT_ALL_TABLES", "", ""},
@@ -27,6 +28,7 @@ func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
 		"partitions":            {"", "ALTER TABLE jobs DROP INDEX jobs_unique, DROP COLUMN unique_key PARTITION BY HASH (id) PARTITIONS 4", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				if c.only != "" && !strings.HasPrefix(string(s), c.only) {
 					t.Skip("the other server has no such thing")

@@ -77,6 +77,7 @@ var startCases = []struct {
 
 // What the server shows at start of what it will refuse or undo is refused or told, with the thing and the way out.
 func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
+	t.Parallel()
 	for _, c := range startCases {
 		eachServer(t, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {
@@ -106,6 +107,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 
 // Settings of a session, whoever made them, that a delivery does not survive are told in each form that needs it.
 func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
+	t.Parallel()
 	lease, row := sqlq.Lease{}, sqlq.RowLock{}
 	for _, c := range []struct {
 		name, value   string
@@ -158,6 +160,7 @@ func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 
 // What can be set for the whole server alone is told by what it says.
 func TestSettingsOfTheServerAreTold(t *testing.T) {
+	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.Form = sqlq.RowLock{}
 	for says, s := range map[string]server{
@@ -193,6 +196,7 @@ func summer(t *testing.T, db *DB) string {
 
 // A zone that is at UTC today and not in half a year is told of, for columns that hold UTC and for those that are points in time.
 func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		db := h.open(t, Options{})
@@ -217,6 +221,7 @@ func (e elsewhere) Query(ctx context.Context, text string, args ...any) (engine.
 
 // A column that is filled with the server's local time is told of, though our own sessions are in UTC.
 func TestADefaultInLocalTimeIsTold(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for column, says := range map[string]string{
 			"DATETIME NOT NULL DEFAULT CURRENT_TIMESTAMP":         "5h0m0s",
@@ -245,6 +250,7 @@ func TestADefaultInLocalTimeIsTold(t *testing.T) {
 
 // A limit of connections may pass; who is locked out is told what to do.
 func TestALimitOfConnectionsMayPass(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		db := h.open(t, Options{})

@@ -64,6 +64,7 @@ func once(o settle.Outcome) func(*settle.Delivery) settle.Outcome {
 
 // An ack commits what its handler wrote together with the settlement; everything else undoes it, and still settles.
 func TestTransactionalOutcomes(t *testing.T) {
+	t.Parallel()
 	boom := errors.New("boom")
 	first := func(do func(context.Context, *sql.Tx) error) txHandler {
 		return func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
@@ -118,6 +119,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 // A transaction that the server ended by itself is not committed statement by statement, and its message comes again: after a
 // deadlock that the handler passes over, what it writes then is undone too.
 func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "CREATE TABLE account (id INT PRIMARY KEY, v INT)")
 		sqltest.Exec(t, &db.db, "INSERT INTO account VALUES (1, 0), (2, 0)")
@@ -172,6 +174,7 @@ func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 
 // A query that is cut off by its handler's timeout ends at the server too, so that the row does not wait for it.
 func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a")
 		stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
@@ -180,7 +183,7 @@ func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
 			}
 			_, err := tx.ExecContext(ctx, "DO SLEEP(600)") // longer than the test waits
 			return settle.Retry(err)
-		}, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead", Timeout: 50 * time.Millisecond})
+		}, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead", Timeout: services.Patience(500 * time.Millisecond)})
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
 		assert.Regexp(t, "^a/[23]$", sqltest.One[string](t, &db.db, entries), "with a row lock it may be here again before its attempt is counted")
@@ -189,6 +192,7 @@ func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
 }
 
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 			return transactional(q, write(then))
@@ -200,9 +204,10 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 
 // A handler that outlives its lease is undone, and told so; its worker goes on to the next message.
 func TestAHandlerThatLosesItsLease(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 200 * time.Millisecond}))
+		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(time.Second)}))
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
 		sqltest.Publish(t, q.Queue, "a", "b", "c")
 		var lost atomic.Int64
@@ -227,6 +232,7 @@ func TestAHandlerThatLosesItsLease(t *testing.T) {
 
 // What is published in a transaction is there once that commits, and not before.
 func TestPublishInATransaction(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		for _, commit := range []bool{false, true} {
 			tx, err := db.SQL().BeginTx(t.Context(), nil)
@@ -251,6 +257,7 @@ func TestPublishInATransaction(t *testing.T) {
 
 // The transaction of a handler goes on after a query of it was cut off, so that it may still be acknowledged.
 func TestTheTransactionGoesOnAfterAQueryThatWasCutOff(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a")
 		stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
@@ -278,9 +285,10 @@ func TestTheTransactionGoesOnAfterAQueryThatWasCutOff(t *testing.T) {
 
 // A server that takes no writes for a while costs a message no attempt: neither its ack nor what puts it off is taken then.
 func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 3 * time.Second}))
+		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(3 * time.Second)}))
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
 		sqltest.Publish(t, q.Queue, "a")
 		events := []string{"UPDATE", "DELETE"}
@@ -306,6 +314,7 @@ func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
 
 // A handler that is idle for longer than the server allows comes to its cap.
 func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute}))
@@ -323,6 +332,7 @@ func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 
 // What is set in a transaction before its handler has it, such as the savepoint behind a claim that had to look twice, is there afterwards.
 func TestSavepointsOutliveTheHandler(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		conn, err := db.tx.DB.Conn(t.Context())
@@ -342,6 +352,7 @@ func TestSavepointsOutliveTheHandler(t *testing.T) {
 // Whatever database a handler leaves its connection with, its own message is acknowledged, and no row of another table of that name is taken. What is
 // published in a transaction of another pool is the queue's.
 func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
+	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		other := home{dsn: strings.Replace(h.dsn, h.name, h.name+"_other", 1), name: h.name + "_other"}
 		sqltest.Exec(t, &db.db, "CREATE DATABASE "+other.name)
@@ -373,6 +384,7 @@ func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 
 // Names of locks are those that older versions give them, which may run beside this one.
 func TestNamesOfLocksStay(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		large := home{dsn: strings.Replace(h.dsn, h.name, h.name+"_Other", 1), name: h.name + "_Other"}

@@ -61,6 +61,7 @@ func unanswered(err error) error {
 
 // After an outage the runtime asks again only every few seconds. An ack that is committed must not wait for several of those: a drain would call it unfinished.
 func TestACommitBeforeARestartIsKnownAtOnce(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, name := range []string{"row lock", "advisory lock"} {
 			t.Run(name, func(t *testing.T) {

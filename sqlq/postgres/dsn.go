@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
@@ -112,6 +113,14 @@ func explainParse(err error, fix string) error {
 		return dsnError(swallowedPassword, fix)
 	}
 	return dsnError(cause, "correct that setting")
+}
+
+// serverOf returns the first host of a configuration.
+func serverOf(c *pgx.ConnConfig) settle.Server {
+	if network, path := pgconn.NetworkAddress(c.Host, c.Port); network == "unix" {
+		return settle.Server{Address: path}
+	}
+	return settle.Server{Address: c.Host, Port: int(c.Port)}
 }
 
 func dsnError(reason, fix string) error {

@@ -201,6 +201,7 @@ func (d *DB) setUp(o Options) {
 		DB:      &pool{p: d.pool, failover: d.failover},
 		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
 		OnError: d.failover.observe,
+		Server:  serverOf(d.pool.Config().ConnConfig),
 		Room:    roomOf(d.pool),
 		Shared:  func(context.Context) (*engine.Shared, error) { return d.shared, nil },
 	}

@@ -3,6 +3,7 @@ package sqlite
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -11,7 +12,8 @@ import (
 
 var (
 	urlPrefix     = regexp.MustCompile(`(?i)^(jdbc:|sqlite3?:|[a-z][a-z0-9+.-]+://)`)
-	dsnParameters = regexp.MustCompile(`(?s)\?\w+=.*`)
+	dsnParameters = regexp.MustCompile(`(?s)\?[\w&]+=.*`)
+	databaseName  = regexp.MustCompile(`^[^.]*\.(db|sqlite3?)$`) // its only extension is at the end
 	otherDSN      = regexp.MustCompile(`(?i)@(tcp|unix)\(|(^|[ ;])password ?=|^data source ?=`)
 )
 
@@ -40,7 +42,7 @@ func checkPath(path string) error {
 		return reject("Open takes a file path, not a file: URI", useWrap)
 	case foreign && !exists(path):
 		return reject("Open takes a file path, not a URL or DSN", useWrap)
-	case dsnParameters.MatchString(path) && !exists(path):
+	case dsnParameters.MatchString(path) && !databaseName.MatchString(filepath.Base(path)) && !exists(path):
 		return reject(`the parameters after "?" would become part of the file name`,
 			useWrap+"; Open sets WAL mode and the busy timeout itself")
 	}
