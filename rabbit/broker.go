@@ -99,7 +99,7 @@ type Broker struct {
 const system = "rabbitmq"
 
 // errClosed says that the broker value was closed by its owner.
-var errClosed = errors.New("the broker is closed")
+var errClosed = errors.New("broker is closed")
 
 // New returns a broker and does not dial: sources, publishers and requesters
 // do, when they first need it. It returns a [*settle.ConfigError] for settings
@@ -110,7 +110,7 @@ func New(config Config) (*Broker, error) {
 		return nil, &settle.ConfigError{Source: "rabbit: broker", Setting: setting, Reason: reason, Fix: fix}
 	}
 	if len(config.URLs) == 0 {
-		return refuse("URLs", "there is none", `use one such as "amqp://user:password@host:5672/vhost"`)
+		return refuse("URLs", "no URL given", `add one, such as "amqp://user:password@host:5672/vhost"`)
 	}
 	if h := config.Heartbeat; h < 0 || h%time.Second != 0 || h > 65535*time.Second {
 		return refuse("Heartbeat", fmt.Sprintf("AMQP cannot carry %v", h), "use whole seconds from 1 to 65535, or zero for 10s")
@@ -177,7 +177,7 @@ func (b *Broker) Close(ctx context.Context) error {
 	case <-gone:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("rabbit: broker: not everything ended in time: %w", context.Cause(ctx))
+		return fmt.Errorf("rabbit: broker: Close timed out: %w", context.Cause(ctx))
 	}
 }
 
@@ -217,7 +217,7 @@ func (b *Broker) hasAlternate(exchange string) bool {
 // closedError is what every use of a closed broker gets.
 func closedError() error {
 	return &settle.ConfigError{
-		Source: "rabbit: broker", Reason: "it was used after Close", Err: errClosed,
-		Fix: "close the broker after Run has returned and publishers have ended",
+		Source: "rabbit: broker", Reason: "used after Close", Err: errClosed,
+		Fix: "close the broker only after Run and all Publish calls have returned",
 	}
 }

@@ -19,7 +19,7 @@ func TestNewRefuses(t *testing.T) {
 		setting string
 		reason  string
 	}{
-		{"no URL", Config{}, "URLs", "there is none"},
+		{"no URL", Config{}, "URLs", "no URL given"},
 		{"another scheme", Config{URLs: []string{"http://host"}}, "URLs[0]", `begin with "amqp://"`},
 		{"no scheme", Config{URLs: []string{"host:5672"}}, "URLs[0]", `begin with "amqp://"`},
 		{"the second is bad", Config{URLs: []string{good[0], "amqp://host:port"}}, "URLs[1]", "not a valid URL"},

@@ -136,8 +136,8 @@ func (c *conn) channelError(err error, open int) error {
 		return fmt.Errorf("rabbit: cannot open a channel on %s: %w", c.addr, err)
 	}
 	why := &settle.ConfigError{
-		Source: "rabbit: " + c.addr, Setting: "URLs", Reason: "the server opens no more channels for this user", MayPass: true,
-		Fix: "raise the user's limit of channels (max-channels), or use fewer sources and publishers", Err: err,
+		Source: "rabbit: " + c.addr, Setting: "URLs", Reason: "channel limit reached for this user", MayPass: true,
+		Fix: "raise the user's max-channels limit, or use fewer sources and publishers", Err: err,
 	}
 	c.broker.limitMet(&channelLimit{of: c, open: open, kept: minLimitKept, why: why})
 	return why
@@ -201,7 +201,7 @@ func (c *conn) channel(ctx context.Context) (*channel, error) {
 	case o = <-result:
 	case <-ctx.Done():
 		c.channels.answered(nil)
-		return nil, fmt.Errorf("rabbit: no channel from %s in time: %w", c.addr, context.Cause(ctx))
+		return nil, fmt.Errorf("rabbit: timed out opening a channel on %s: %w", c.addr, context.Cause(ctx))
 	}
 	c.channels.answered(o.ch)
 	if o.err != nil {
@@ -239,7 +239,7 @@ func (ch *channel) lost() error {
 // that one, or behind the close, would have the server end the connection.
 func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) error {
 	if ch.givenUp.Load() {
-		return fmt.Errorf("rabbit: %w: an earlier request had no answer from %s in time", settle.ErrSessionLost, ch.conn.addr)
+		return fmt.Errorf("rabbit: %w: an earlier request to %s timed out", settle.ErrSessionLost, ch.conn.addr)
 	}
 	result := make(chan error, 1)
 	if !ch.conn.broker.start(func() { result <- request(ch.Channel) }) {
@@ -260,7 +260,7 @@ func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) er
 
 // late is the error of a request that had no answer when ctx ended.
 func (ch *channel) late(ctx context.Context) error {
-	return fmt.Errorf("rabbit: no answer from %s in time: %w", ch.conn.addr, context.Cause(ctx))
+	return fmt.Errorf("rabbit: request to %s timed out: %w", ch.conn.addr, context.Cause(ctx))
 }
 
 // Close closes the channel, unless do does.

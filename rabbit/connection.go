@@ -63,9 +63,9 @@ func (l *link) get(ctx context.Context) (*conn, error) {
 // late is the error of who waited for a connection when ctx ended.
 func (l *link) late(ctx context.Context) error {
 	if failed := l.failed.Load(); failed != nil {
-		return fmt.Errorf("rabbit: no %s connection in time: %w: %w", l.role, context.Cause(ctx), *failed)
+		return fmt.Errorf("rabbit: timed out waiting for the %s connection: %w: %w", l.role, context.Cause(ctx), *failed)
 	}
-	return fmt.Errorf("rabbit: no %s connection in time: %w", l.role, context.Cause(ctx))
+	return fmt.Errorf("rabbit: timed out waiting for the %s connection: %w", l.role, context.Cause(ctx))
 }
 
 // dial makes one attempt: each node once, beginning at a random one.
@@ -77,7 +77,7 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 	switch {
 	case err == nil:
 		if l.failures > 0 {
-			l.broker.logger.Info("rabbit: connected after attempts that failed", "connection", l.role, "attempts", l.failures, "time", time.Since(l.since).Round(time.Millisecond))
+			l.broker.logger.Info("rabbit: connected after failed attempts", "connection", l.role, "attempts", l.failures, "time", time.Since(l.since).Round(time.Millisecond))
 		}
 		l.failures = 0
 		l.ever.Store(true)
@@ -95,7 +95,7 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 		}
 		if time.Since(l.told) >= maxSilence {
 			l.told = time.Now()
-			l.broker.logger.Warn("rabbit: cannot connect; trying on while somebody needs it", "connection", l.role, "error", err)
+			l.broker.logger.Warn("rabbit: connection failed, retrying", "connection", l.role, "error", err)
 		}
 	}
 	return c, err
@@ -226,9 +226,9 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 			}
 			c.block(b.Active, b.Reason)
 			if b.Active {
-				logger.Warn("rabbit: the server takes no messages for now", "reason", b.Reason)
+				logger.Warn("rabbit: publishing blocked by the server", "reason", b.Reason, "hint", "clear the server's memory or disk alarm")
 			} else {
-				logger.Info("rabbit: the server takes messages again")
+				logger.Info("rabbit: publishing unblocked")
 			}
 		case err := <-closes:
 			// A write that is stuck in the socket holds what the library needs

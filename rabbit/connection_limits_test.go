@@ -118,7 +118,7 @@ func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
 	}, patience, time.Millisecond)
 	require.ErrorAs(t, err, &config)
 	require.ErrorIs(t, err, context.DeadlineExceeded, "it waited")
-	assert.Contains(t, log.String(), "check the user and the password")
+	assert.Contains(t, log.String(), "check the user and password")
 	a.ctl("change_password", a.user, "secret")
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
@@ -222,7 +222,7 @@ func TestALimitOfQueuesPasses(t *testing.T) {
 		b, _ := testBroker(t, a.url, nil)
 		s := serve(t, &QuorumQueue{Broker: b, Queue: "new", DeclareTopology: true}, settle.Options{}, acks)
 		eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "it is refused")
-		assert.ErrorContains(t, s.notice(settle.NoticeFailed).Err, "limit of queues is reached")
+		assert.ErrorContains(t, s.notice(settle.NoticeFailed).Err, "queue limit reached")
 		_, err = ch.QueueDelete("old", false, false, false)
 		require.NoError(t, err)
 		s.opened(1)

@@ -86,10 +86,10 @@ type copied struct {
 // Walk implements [deadletter.Queue].
 func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) (err error) {
 	if query.Newest {
-		return fmt.Errorf("%s: RabbitMQ shows the oldest first: %w", q.Name(), errors.ErrUnsupported)
+		return fmt.Errorf("%s: RabbitMQ can list only the oldest first: %w", q.Name(), errors.ErrUnsupported)
 	}
 	if q.broker == nil {
-		return &settle.ConfigError{Source: q.Name(), Setting: "Broker", Reason: "it is nil", Fix: "set it to what rabbit.New returned"}
+		return &settle.ConfigError{Source: q.Name(), Setting: "Broker", Reason: "is nil", Fix: "set it to the result of rabbit.New"}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -120,9 +120,9 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	}
 	switch {
 	case err != nil:
-		return declareError(q.Name(), "looking at it", err)
+		return declareError(q.Name(), "listing its dead letters", err)
 	case !w.found:
-		return fmt.Errorf("%s: letter %q: %w", q.Name(), query.After, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: dead letter %q: %w", q.Name(), query.After, deadletter.ErrNotFound)
 	}
 	return nil
 }
@@ -437,7 +437,7 @@ func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
 	case deadletter.ActionSendBack:
 		if l.To == "" {
 			w.stays(ctx, d)
-			w.query.Tell(l, errors.New("rabbit: the message does not say where it came from: say where it is to go"))
+			w.query.Tell(l, errors.New("rabbit: the dead letter has no source queue; name a destination (Options.To)"))
 			break
 		}
 		w.copy(ctx, &copied{letter: l, of: d, to: l.To, msg: back})
@@ -564,7 +564,7 @@ func (w *walk) settle(ctx context.Context, batch []*copied) {
 		}
 		if c.letter == nil {
 			w.kept++
-			w.fail(fmt.Errorf("a letter is at the delivery limit of its queue, and no copy can take its place, so the server may drop it: %w", err))
+			w.fail(fmt.Errorf("cannot replace a dead letter that is at its queue's delivery limit, so the server may drop it: %w", err))
 			continue
 		}
 		if ends {

@@ -80,8 +80,8 @@ func (b *Broker) declare(ctx context.Context, t *Topology) error {
 		case allKeys:
 			b.noteAlternate(e.Name)
 		case someKeys:
-			b.logger.Warn("rabbit: the alternate exchange takes some keys alone: what is unroutable under another is returned to its publisher, or gone where that does not ask",
-				"exchange", e.Name, "alternate", e.Alternate, "fix", "bind a queue to it under every key: by any binding of a rabbit.Fanout exchange, or by # of a rabbit.Topic one")
+			b.logger.Warn("rabbit: alternate exchange does not route every key",
+				"exchange", e.Name, "alternate", e.Alternate, "hint", "messages with other keys are returned or dropped; use a Fanout exchange, or bind # on a Topic exchange")
 		}
 	}
 	for i := range t.Queues {
@@ -132,7 +132,7 @@ func (t *Topology) checkExchange(ctx context.Context, d *declarer, source, setti
 	if err := d.hasExchange(ctx, source, name); err != nil {
 		return routeError(source, setting, err)
 	}
-	d.broker.logger.Info("rabbit: a route leads through an exchange outside the topology; its bindings are unchecked",
+	d.broker.logger.Info("rabbit: bindings of an exchange outside the topology are not checked",
 		"of", source, "setting", setting, "exchange", name)
 	return nil
 }
@@ -142,7 +142,7 @@ func routeError(source, setting string, err error) error {
 	var config *settle.ConfigError
 	if errors.As(err, &config) && isCode(err, amqp.NotFound) {
 		return &settle.ConfigError{
-			Source: source, Setting: setting, Reason: config.Reason + ", and it would drop in silence what is routed there",
+			Source: source, Setting: setting, Reason: config.Reason + ", so messages routed there would be dropped silently",
 			Fix: "add it to the Topology, or declare it first", Err: config.Err,
 		}
 	}
@@ -261,8 +261,9 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 	case q.MaxDeliveries == 0 && limit == noLimit:
 		// The arguments of a queue cannot be changed, and this one may be from
 		// a time when the server had no limit of its own.
-		d.broker.logger.Warn("rabbit: the queue was declared without a delivery limit, so the server's own of 20 failures holds; past it a message is dead-lettered or, without a dead letter, gone",
-			"queue", q.Name, "dead letter", q.DeadLetter != nil, "fix", "set MaxDeliveries and declare the queue anew, or set delivery-limit by a policy")
+		d.broker.logger.Warn("rabbit: queue uses the server's default delivery limit of 20",
+			"queue", q.Name, "dead letter", q.DeadLetter != nil,
+			"hint", "messages past the limit are dead-lettered or dropped; set delivery-limit in a policy, or recreate the queue with MaxDeliveries")
 		delete(args, limitArgument)
 		deliveries = serversLimit + 1
 		err = d.do(ctx, declare)

@@ -39,35 +39,35 @@ func declareError(source, thing string, err error) error {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix, Err: err}
 	}
 	if arg, how, ok := inequivalent(err); ok {
-		return final(arg, fmt.Sprintf("the server has %s with another %s (%s)", thing, arg, how),
-			"ask for what the server has; or, for a queue once it is empty, delete it there and declare it anew; or use another name")
+		return final(arg, fmt.Sprintf("%s exists with a different %s (%s)", thing, arg, how),
+			"match the existing settings, use another name, or delete it (drain a queue first) and declare it again")
 	}
 	if m := saysInvalid.FindStringSubmatch(reply.Reason); m != nil {
-		return final(m[1], fmt.Sprintf("the server refuses this %s for %s (%s)", m[1], thing, m[3]), "change it, or leave it out")
+		return final(m[1], fmt.Sprintf("invalid %s for %s (%s)", m[1], thing, m[3]), "change or remove it")
 	}
 	if m := saysMissing.FindStringSubmatch(reply.Reason); m != nil && reply.Code == amqp.NotFound {
 		return final("", fmt.Sprintf("the server has no %s %q in vhost %q", m[1], m[2], m[3]), "declare it first, or check the name")
 	}
 	switch {
 	case strings.Contains(reply.Reason, "unknown exchange type"):
-		return final("Kind", fmt.Sprintf("the server does not know the kind of %s", thing), "enable the plugin that brings it, or use another kind")
+		return final("Kind", fmt.Sprintf("unknown exchange type for %s", thing), "enable the plugin that provides it, or use another kind")
 	case reply.Code == amqp.AccessRefused && strings.HasPrefix(thing, "queue ") && saysNoExchange.MatchString(reply.Reason):
 		m := saysNoExchange.FindStringSubmatch(reply.Reason)
-		return final("DeadLetter", fmt.Sprintf("the server does not let dead letters of %s go to exchange %q", thing, m[1]), writeRight(m))
+		return final("DeadLetter", fmt.Sprintf("permission denied: %s cannot dead-letter to exchange %q", thing, m[1]), writeRight(m))
 	case reply.Code == amqp.AccessRefused && saysDenied.MatchString(reply.Reason):
 		m := saysDenied.FindStringSubmatch(reply.Reason)
-		return final("", fmt.Sprintf("the server does not allow %s to this user", thing),
-			fmt.Sprintf("give user %q the right to %s %s %q, or use another name", m[4], cmp.Or(m[1], "use"), m[2], m[3]))
+		return final("", fmt.Sprintf("permission denied for %s", thing),
+			fmt.Sprintf("grant user %q %s permission on %s %q, or use another name", m[4], cmp.Or(m[1], "the missing"), m[2], m[3]))
 	case reply.Code == amqp.AccessRefused && !strings.HasSuffix(reply.Reason, "in exclusive use"):
-		return final("", fmt.Sprintf("the server does not allow %s to this user", thing), "grant the permission, or use another name")
+		return final("", fmt.Sprintf("permission denied for %s", thing), "grant the permission, or use another name")
 	case reply.Code == amqp.PreconditionFailed && saysFull.MatchString(reply.Reason):
 		kind := saysFull.FindStringSubmatch(reply.Reason)[1]
 		return &settle.ConfigError{
-			Source: source, MayPass: true, Reason: fmt.Sprintf("the server takes no %s: its limit of %ss is reached", thing, kind),
-			Fix: fmt.Sprintf("raise the limit, or delete a %s that nobody needs; it is tried again", kind), Err: err,
+			Source: source, MayPass: true, Reason: fmt.Sprintf("cannot declare %s: %s limit reached", thing, kind),
+			Fix: fmt.Sprintf("raise the limit, or delete an unused %s", kind), Err: err,
 		}
 	case reply.Code == amqp.PreconditionFailed:
-		return final("", fmt.Sprintf("the server refuses %s", thing), "see the server's reason")
+		return final("", fmt.Sprintf("the server rejected %s", thing), "see the server's reason")
 	}
 	return fmt.Errorf("%s: %s: %w", source, thing, err)
 }

@@ -134,7 +134,7 @@ func TestDeclareMissingRoute(t *testing.T) {
 		dead := declared(t, b, server, Queue{})
 		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: name, DeadLetter: &DeadLetterRoute{Key: dead}}}}))
 		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: unique(t, server, "q2"), DeadLetter: &DeadLetterRoute{Exchange: "amq.direct"}}}}))
-		assert.Contains(t, log.String(), "bindings are unchecked")
+		assert.Contains(t, log.String(), "are not checked")
 	})
 }
 
@@ -152,7 +152,7 @@ func TestDeclareMissingEnds(t *testing.T) {
 		}
 		var config *settle.ConfigError
 		require.ErrorAs(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: "amq.reserved"}}}), &config)
-		assert.Contains(t, config.Reason, "does not allow")
+		assert.Contains(t, config.Reason, "permission denied")
 	})
 }
 
@@ -204,7 +204,7 @@ func TestDeclareNoDeliveryLimit(t *testing.T) {
 		older, _ := rawQueue(t, server, amqp.Table{"x-queue-type": "quorum"})
 		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: older}, {Name: unique(t, server, "next")}}}))
 		if probe, err := b.consuming.channel(within(t)); assert.NoError(t, err) && probe.server.atLeast(4, 0) {
-			assert.Contains(t, log.String(), "declared without a delivery limit")
+			assert.Contains(t, log.String(), "default delivery limit of 20")
 		} else {
 			assert.Empty(t, log.String(), "3.10 has no limit of its own")
 		}
@@ -397,10 +397,10 @@ func TestDeclareError(t *testing.T) {
 		{reply(406, "PRECONDITION_FAILED - invalid property 'auto-delete' for queue 'q' in vhost '/'"), true, "auto-delete", "auto-delete"},
 		{reply(406, "PRECONDITION_FAILED - unknown exchange type 'x-delayed-message'"), true, "Kind", "kind"},
 		{reply(503, "COMMAND_INVALID - unknown exchange type 'x-delayed-message'"), true, "Kind", "kind"},
-		{reply(406, "PRECONDITION_FAILED - something new"), true, "", "refuses"},
+		{reply(406, "PRECONDITION_FAILED - something new"), true, "", "rejected"},
 		{reply(404, "NOT_FOUND - no queue 'q' in vhost '/'"), true, "", `no queue "q" in vhost "/"`},
 		{reply(404, "NOT_FOUND - home node 'rabbit@x' of durable queue 'q' in vhost '/' is down or inaccessible"), false, "", "down"},
-		{reply(403, "ACCESS_REFUSED - configure access to queue 'q' in vhost '/' refused for user 'u'"), true, "", "does not allow"},
+		{reply(403, "ACCESS_REFUSED - configure access to queue 'q' in vhost '/' refused for user 'u'"), true, "", "permission denied"},
 		{reply(403, "ACCESS_REFUSED - queue 'q' in vhost '/' in exclusive use"), false, "", "exclusive"},
 		{reply(405, "RESOURCE_LOCKED - cannot obtain exclusive access to locked queue 'q' in vhost '/'"), false, "", "locked"},
 		{reply(541, "INTERNAL_ERROR"), false, "", "INTERNAL"},

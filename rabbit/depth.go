@@ -23,13 +23,13 @@ func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Dept
 
 func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay) (d settle.Depth, err error) {
 	if b == nil {
-		return d, &settle.ConfigError{Source: queueName(queue), Setting: "Broker", Reason: "it is nil", Fix: "set it to what rabbit.New returned"}
+		return d, &settle.ConfigError{Source: queueName(queue), Setting: "Broker", Reason: "is nil", Fix: "set it to the result of rabbit.New"}
 	}
 	at := b.declarer(b.consuming)
 	defer at.close()
 	ready, err := at.messages(ctx, queue)
 	if err != nil {
-		return d, declareError(queueName(queue), "asking for its depth", err)
+		return d, declareError(queueName(queue), "reading its depth", err)
 	}
 	d.Ready = &ready
 	switch delay := delay.(type) {
@@ -41,14 +41,14 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		}
 		n, err := at.messages(ctx, queue+waitSuffix)
 		if err != nil && !isCode(err, amqp.NotFound) {
-			return d, declareError(queueName(queue), "asking for the depth of its wait queue", err)
+			return d, declareError(queueName(queue), "reading the depth of its wait queue", err)
 		}
 		d.Delayed = &n
 	}
 	if deadLetter != "" {
 		n, err := at.messages(ctx, deadLetter)
 		if err != nil && !isCode(err, amqp.NotFound) {
-			return d, declareError(queueName(queue), "asking for the depth of its dead letter", err)
+			return d, declareError(queueName(queue), "reading the depth of its dead-letter queue", err)
 		}
 		d.Dead = &n
 	}

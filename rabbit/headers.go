@@ -54,7 +54,7 @@ func toField(value any) (any, error) {
 		return toField(uint64(v))
 	case uint64:
 		if v > math.MaxInt64 {
-			return nil, fmt.Errorf("%d does not fit into the protocol's 64 bits with a sign", v)
+			return nil, fmt.Errorf("%d overflows AMQP's signed 64-bit integer", v)
 		}
 		return int64(v), nil
 	case []byte:

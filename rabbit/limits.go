@@ -41,7 +41,7 @@ func checkFrames(o *outgoing, frameMax int) error {
 		return err
 	}
 	if size := headerFixed + properties + headers; frameMax > 0 && size > frameMax-frameOverhead {
-		return fmt.Errorf("rabbit: the headers take %d bytes and the server carries %d at most (frame_max %d); the largest is %q: shorten them, or raise the server's frame_max",
+		return fmt.Errorf("rabbit: headers too large: %d bytes, the limit is %d (frame_max %d) and the largest is %q; shorten them, or raise the server's frame_max",
 			size, frameMax-frameOverhead, frameMax, largest)
 	}
 	return nil
@@ -92,10 +92,10 @@ func headersSize(headers amqp.Table) (size int, largest string, err error) {
 			return 0, "", fmt.Errorf("rabbit: header %q: %w", name, err)
 		}
 		if _, isList := value.([]any); !isList && (name == "CC" || name == "BCC") {
-			return 0, "", fmt.Errorf("rabbit: header %q: the server takes a list of routing keys, and this is a %T", name, value)
+			return 0, "", fmt.Errorf("rabbit: header %q: must be a list of routing keys, not a %T", name, value)
 		}
 		if len(name) > maxShort {
-			return 0, "", fmt.Errorf("rabbit: header %q...: its name has %d bytes and the protocol carries %d at most", name[:32], len(name), maxShort)
+			return 0, "", fmt.Errorf("rabbit: header %q...: name too long: %d bytes, the AMQP limit is %d", name[:32], len(name), maxShort)
 		}
 		n += 1 + len(name)
 		size += n
@@ -107,7 +107,7 @@ func headersSize(headers amqp.Table) (size int, largest string, err error) {
 }
 
 func tooLong(name, value string) error {
-	return fmt.Errorf("rabbit: the %s has %d bytes and the protocol carries %d at most", name, len(value), maxShort)
+	return fmt.Errorf("rabbit: %s too long: %d bytes, the AMQP limit is %d", name, len(value), maxShort)
 }
 
 // fieldSize returns how many bytes a header's value takes, its type included.
@@ -123,7 +123,7 @@ func fieldSize(value any) (int, error) {
 		return 5, nil
 	case int: // the library writes 32 bits of it
 		if v < math.MinInt32 || v > math.MaxInt32 {
-			return 0, fmt.Errorf("%d does not fit into the 32 bits that an int travels in; use int64", v)
+			return 0, fmt.Errorf("%d overflows the 32 bits in which an int is sent; use int64", v)
 		}
 		return 5, nil
 	case int64, float64, time.Time:
@@ -152,12 +152,12 @@ func fieldSize(value any) (int, error) {
 				return 0, fmt.Errorf("%q: %w", name, err)
 			}
 			if len(name) > maxShort {
-				return 0, fmt.Errorf("the name %q... in it has more than the %d bytes that the protocol carries", name[:32], maxShort)
+				return 0, fmt.Errorf("key %q... too long: the AMQP limit is %d bytes", name[:32], maxShort)
 			}
 			size += 1 + len(name) + n
 		}
 		return size, nil
 	default:
-		return 0, fmt.Errorf("a %T cannot travel in a header", value)
+		return 0, fmt.Errorf("unsupported type %T", value)
 	}
 }

@@ -162,7 +162,7 @@ func (p *pipe) prepare(o *outgoing, from origin) {
 	}
 	err := checkFrames(o, frameMax)
 	if n := len(o.msg.Body); err == nil && from == users && n > p.maxBody {
-		err = fmt.Errorf("rabbit: the body has %d bytes and the server takes %d at most: send less, or raise the server's max_message_size and MaxBody", n, p.maxBody)
+		err = fmt.Errorf("rabbit: body too large: %d bytes, the limit is %d; shrink it, or raise the server's max_message_size and Publisher.MaxBody", n, p.maxBody)
 	}
 	if err != nil {
 		o.err = settle.Permanent(err)
@@ -210,9 +210,9 @@ func (p *pipe) answer(o *outgoing) {
 	switch {
 	case o.confirm.Acked():
 		if reason, returned := p.wasReturned(o.serial); returned {
-			why := "no binding of the exchange takes it"
+			why := "no binding of the exchange matches"
 			if o.exchange == "" {
-				why = "the default exchange leads to the queue of that name, and there is none"
+				why = "the default exchange routes to the queue with this name, and there is none"
 			}
 			o.err = fmt.Errorf("rabbit: exchange %q, key %q: %w (%s): %s", o.exchange, o.key, settle.ErrUnroutable, reason, why)
 		}
@@ -224,7 +224,7 @@ func (p *pipe) answer(o *outgoing) {
 }
 
 // errNack says that the server refused a message, as a full queue does.
-var errNack = errors.New("the server did not take the message (nack)")
+var errNack = errors.New("the server rejected the message (nack)")
 
 // ended is the error of what still waited for something when the channel ended.
 func (p *pipe) ended(before string) error {

@@ -118,7 +118,7 @@ func (p *pipe) writeNext(c *call, i int) bool {
 		if errors.Is(err, amqp.ErrClosed) {
 			return false // nothing was written
 		}
-		err = fmt.Errorf("rabbit: exchange %q, key %q: the write failed: %w: %w", o.exchange, o.key, settle.ErrUnconfirmed, err)
+		err = fmt.Errorf("rabbit: exchange %q, key %q: write failed: %w: %w", o.exchange, o.key, settle.ErrUnconfirmed, err)
 	}
 	if cap(p.scratch) > maxScratch {
 		p.scratch = nil

@@ -20,13 +20,13 @@ import (
 func (p *Publisher) delayed(o outgoing, m *settle.Message) (outgoing, error) {
 	d := m.Delay
 	if p.Delay == nil {
-		return o, fmt.Errorf("rabbit: there is no place where the message could wait for %v: set Publisher.Delay, such as rabbit.WaitQueue{}, or retry it with settle.RetryAfter where it is consumed", d)
+		return o, fmt.Errorf("rabbit: cannot delay the message by %v; set Publisher.Delay, such as rabbit.WaitQueue{}, or return settle.RetryAfter from its handler", d)
 	}
 	if _, longest := p.Delay.place(); d >= longest {
-		return o, fmt.Errorf("rabbit: the message cannot wait for %v, and at most %v: publish it later", d, longest)
+		return o, fmt.Errorf("rabbit: delay of %v too long: it must be under %v; publish the message later", d, longest)
 	}
 	if w, ok := p.Delay.(WaitQueue); ok && m.Expires > 0 && m.Expires <= w.lasts(d) {
-		return o, fmt.Errorf("rabbit: the message expires after %v, and waits %v in its queue, so that no handler would ever get it", m.Expires, w.lasts(d))
+		return o, fmt.Errorf("rabbit: the message would expire after %v, before its delay of %v ends; raise Expires", m.Expires, w.lasts(d))
 	}
 	o.mandatory = true // what finds no place to wait is not dropped in silence
 	o.waits = o.key
@@ -105,7 +105,7 @@ func (p *Publisher) unwaited(o *outgoing, err error) error {
 	}
 	if w, ok := p.Delay.(WaitQueue); ok && w.PerDelay { // somebody deleted it: the next call has it declared again
 		p.waits.set(o.key, false)
-		return fmt.Errorf("rabbit: the wait queue %q is gone: publish the message again: %w", o.key, err)
+		return fmt.Errorf("rabbit: wait queue %q was deleted; publish the message again: %w", o.key, err)
 	}
-	return settle.Permanent(fmt.Errorf("rabbit: queue %q, in which messages for %q wait, is not there: the consumer declares it with Delay and DeclareTopology: %w", o.key, o.waits, err))
+	return settle.Permanent(fmt.Errorf("rabbit: wait queue %q of queue %q does not exist; start its consumer with Delay and DeclareTopology, or use Broker.Declare: %w", o.key, o.waits, err))
 }

@@ -49,8 +49,8 @@ func TestADelayWithoutAPlaceToWait(t *testing.T) {
 		b, _ := testBroker(t, server, nil)
 		late := settle.Message{To: queue, Delay: time.Minute}
 		for says, p := range map[string]*Publisher{
-			"set Publisher.Delay":                   {Broker: b},
-			`queue "` + queue + `.retry", in which`: {Broker: b, Delay: WaitQueue{}, DropUnroutable: true},
+			"set Publisher.Delay":                  {Broker: b},
+			`queue "` + queue + `.retry" of queue`: {Broker: b, Delay: WaitQueue{}, DropUnroutable: true},
 		} {
 			err := p.Publish(within(t), late, settle.Message{To: queue})
 			require.ErrorContains(t, err, says)

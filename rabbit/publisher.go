@@ -169,22 +169,22 @@ func (p *Publisher) init() error {
 		}
 		switch {
 		case p.Broker == nil:
-			refuse("Broker", "it is nil", "set it to what rabbit.New returned")
+			refuse("Broker", "is nil", "set it to the result of rabbit.New")
 			return
 		case p.Window < 0:
 			refuse("Window", fmt.Sprintf("%d is negative", p.Window), "use zero for 512, or a positive value")
 		case p.Delay == Delay(NoDelay{}):
-			refuse("Delay", "NoDelay keeps no message back", "use WaitQueue, or leave it out")
+			refuse("Delay", "NoDelay cannot delay a message", "use WaitQueue, or leave Delay unset")
 		case p.Delay != nil && p.Exchange != "":
-			refuse("Delay", "what has waited goes to the one queue that its routing key names, and to no exchange", "use a publisher without Exchange for messages with a Delay")
+			refuse("Delay", "delayed messages go directly to a queue, not through an exchange", "use a publisher without Exchange for messages with a Delay")
 		case p.MaxBody < 0:
 			refuse("MaxBody", fmt.Sprintf("%d is negative", p.MaxBody), "use zero for the server's default, or a positive value")
 		}
 		p.sender = newSender(p.Broker, cmp.Or(p.Window, defaultWindow))
 		p.sender.maxBody = p.MaxBody
 		if !p.DropUnroutable && p.Broker.hasAlternate(p.Exchange) {
-			p.Broker.logger.Warn("rabbit: the exchange has an alternate exchange, which takes what is unroutable: the publisher is not told",
-				"exchange", p.Exchange, "fix", "set DropUnroutable to say that this is meant, or declare the exchange without Alternate")
+			p.Broker.logger.Warn("rabbit: alternate exchange hides unroutable messages from the publisher",
+				"exchange", p.Exchange, "hint", "set DropUnroutable if this is intended, or declare the exchange without Alternate")
 		}
 	})
 	return p.err
@@ -195,11 +195,11 @@ func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 	o := outgoing{exchange: p.Exchange, key: cmp.Or(m.To, p.RoutingKey), mandatory: !p.DropUnroutable}
 	switch {
 	case o.exchange == "" && o.key == "":
-		return o, errors.New("rabbit: the message has no To and the publisher no RoutingKey, so there is no queue to send it to")
+		return o, errors.New("rabbit: no destination queue; set Message.To or Publisher.RoutingKey")
 	case m.Unique.Key != "":
-		return o, fmt.Errorf("rabbit: the message has the Unique key %q, and RabbitMQ cannot tell whether another has it: publish it through an outbox, or leave the key out", m.Unique.Key)
+		return o, fmt.Errorf("rabbit: RabbitMQ cannot deduplicate by Unique key %q; publish through an outbox, or remove the key", m.Unique.Key)
 	case m.Priority < 0 || m.Priority > math.MaxUint8:
-		return o, fmt.Errorf("rabbit: the priority %d is not between 0 and 255", m.Priority)
+		return o, fmt.Errorf("rabbit: priority %d is not between 0 and 255", m.Priority)
 	}
 	if err := lifetime.Check(m); err != nil {
 		return o, fmt.Errorf("rabbit: %w", err)

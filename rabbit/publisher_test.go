@@ -86,22 +86,22 @@ func TestPublishRefuses(t *testing.T) {
 		bad  settle.Message
 		says string
 	}{
-		{"no destination", settle.Message{}, "no To"},
+		{"no destination", settle.Message{}, "no destination"},
 		{"a delay", settle.Message{To: queue, Delay: time.Second}, "1s"},
 		{"negative priority", settle.Message{To: queue, Priority: -1}, "priority -1"},
 		{"priority too high", settle.Message{To: queue, Priority: 256}, "priority 256"},
-		{"a unique key", settle.Message{To: queue, Unique: settle.Unique{Key: "k"}}, "cannot tell whether another has it"},
-		{"long routing key", settle.Message{To: long}, "routing key has 256 bytes"},
-		{"long id", settle.Message{To: queue, ID: long}, "message id has 256 bytes"},
-		{"long header name", settle.Message{To: queue, Headers: settle.Headers{long: 1}}, "its name has 256 bytes"},
+		{"a unique key", settle.Message{To: queue, Unique: settle.Unique{Key: "k"}}, "cannot deduplicate"},
+		{"long routing key", settle.Message{To: long}, "routing key too long: 256 bytes"},
+		{"long id", settle.Message{To: queue, ID: long}, "message id too long: 256 bytes"},
+		{"long header name", settle.Message{To: queue, Headers: settle.Headers{long: 1}}, "name too long: 256 bytes"},
 		{"long nested header name", settle.Message{To: queue, Headers: settle.Headers{"h": map[string]any{long: 1}}}, `header "h"`},
-		{"a header of a type that AMQP lacks", settle.Message{To: queue, Headers: settle.Headers{"h": time.Second}}, `header "h": a time.Duration cannot travel`},
-		{"a channel in a list", settle.Message{To: queue, Headers: settle.Headers{"h": []any{make(chan int)}}}, `header "h": a chan int`},
+		{"a header of a type that AMQP lacks", settle.Message{To: queue, Headers: settle.Headers{"h": time.Second}}, `header "h": unsupported type time.Duration`},
+		{"a channel in a list", settle.Message{To: queue, Headers: settle.Headers{"h": []any{make(chan int)}}}, `header "h": unsupported type chan int`},
 		{"an unsigned number too large", settle.Message{To: queue, Headers: settle.Headers{"h": uint64(math.MaxUint64)}}, `header "h": 18446744073709551615`},
-		{"CC that is no list", settle.Message{To: queue, Headers: settle.Headers{"CC": "other"}}, `header "CC": the server takes a list`},
-		{"BCC of nothing", settle.Message{To: queue, Headers: settle.Headers{"BCC": nil}}, `header "BCC": the server takes a list`},
+		{"CC that is no list", settle.Message{To: queue, Headers: settle.Headers{"CC": "other"}}, `header "CC": must be a list`},
+		{"BCC of nothing", settle.Message{To: queue, Headers: settle.Headers{"BCC": nil}}, `header "BCC": must be a list`},
 		{"headers over frame_max", settle.Message{To: queue, Headers: settle.Headers{"small": 1, "huge": strings.Repeat("x", 200_000)}}, `the largest is "huge"`},
-		{"a body over the server's limit", settle.Message{To: queue, Body: make([]byte, 20<<20)}, "20971520 bytes and the server takes 16777216"},
+		{"a body over the server's limit", settle.Message{To: queue, Body: make([]byte, 20<<20)}, "20971520 bytes, the limit is 16777216"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			err := p.Publish(within(t), good, c.bad, good)
@@ -344,7 +344,7 @@ func TestMandatoryBesideAlternate(t *testing.T) {
 	drain(t, rawChannel(t, server), queue, 3)
 }
 
-// An alternate exchange that takes some keys alone loses the others, or has them returned: Declare says so, and nobody is advised
+// An alternate exchange that does not route every key loses the others, or has them returned: Declare says so, and nobody is advised
 // to let them be lost.
 func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
@@ -365,7 +365,7 @@ func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
 				Queues:    []Queue{{Name: queue}},
 				Bindings:  []Binding{{Exchange: alternate, Queue: queue, Key: c.key}},
 			}))
-			assert.Equal(t, !c.all, strings.Contains(log.String(), "takes some keys alone"))
+			assert.Equal(t, !c.all, strings.Contains(log.String(), "does not route every key"))
 			err := (&Publisher{Broker: b, Exchange: exchange}).Publish(within(t), settle.Message{To: "k"})
 			if c.all {
 				require.NoError(t, err)

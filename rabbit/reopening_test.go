@@ -35,7 +35,7 @@ func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
 		for i, c := range []struct{ name, refuse, cure, remedy string }{
 			{
 				"another password", erlang(`rabbit_auth_backend_internal:change_password(<<%q>>, <<"other">>, <<"test">>).`, a.user),
-				erlang(`rabbit_auth_backend_internal:change_password(<<%q>>, <<"secret">>, <<"test">>).`, a.user), "check the user and the password",
+				erlang(`rabbit_auth_backend_internal:change_password(<<%q>>, <<"secret">>, <<"test">>).`, a.user), "check the user and password",
 			},
 			{
 				"no rights", erlang(`rabbit_auth_backend_internal:clear_permissions(<<%[1]q>>, <<%[1]q>>, <<"test">>).`, a.user),
@@ -43,7 +43,7 @@ func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
 			},
 			{
 				"no such user", erlang(`rabbit_auth_backend_internal:delete_user(<<%q>>, <<"test">>).`, a.user),
-				erlang(`rabbit_auth_backend_internal:add_user(<<%[1]q>>, <<"secret">>, <<"test">>), `+permissions+`.`, a.user), "check the user and the password",
+				erlang(`rabbit_auth_backend_internal:add_user(<<%[1]q>>, <<"secret">>, <<"test">>), `+permissions+`.`, a.user), "check the user and password",
 			},
 			{
 				"no such vhost", erlang(`rabbit_vhost:delete(<<%q>>, <<"test">>).`, a.vhost),
@@ -94,7 +94,7 @@ func TestALimitIsTriedAtTheStart(t *testing.T) {
 	b, log := testBroker(t, a.url, nil)
 	s := serve(t, &QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true}, settle.Options{}, acks)
 	eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "it is told")
-	assert.Contains(t, log.String(), "a limit of connections is reached")
+	assert.Contains(t, log.String(), "connection limit reached")
 	a.ctl("clear_vhost_limits", "-p", a.vhost)
 	s.opened(1)
 	s.stop()

@@ -123,7 +123,7 @@ func (r *Requester) request(ctx context.Context, m settle.Message) (Response, er
 		}
 		return Response{}, out[0].on.ended("reply, so the request may or may not have been handled")
 	case <-ctx.Done():
-		return Response{}, fmt.Errorf("rabbit: no reply in time: %w", context.Cause(ctx))
+		return Response{}, fmt.Errorf("rabbit: timed out waiting for the reply: %w", context.Cause(ctx))
 	}
 }
 
@@ -170,7 +170,7 @@ func (r *Requester) listen(ch *amqp.Channel) error {
 func (b *Broker) Reply(ctx context.Context, request *settle.Delivery, m settle.Message) error {
 	var d amqp.Delivery
 	if !request.As(&d) || d.ReplyTo == "" {
-		return settle.Permanent(errors.New("rabbit: the message asks for no reply: it has no reply-to"))
+		return settle.Permanent(errors.New("rabbit: cannot reply: the message has no reply-to"))
 	}
 	m.To = d.ReplyTo
 	return b.publishOne(ctx, settle.Place{Broker: system}, m, func(ctx context.Context, m settle.Message) error {

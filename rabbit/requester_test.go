@@ -81,7 +81,7 @@ func TestRequestToNobody(t *testing.T) {
 		require.ErrorIs(t, err, settle.ErrUnroutable)
 		assert.True(t, settle.IsPermanent(err))
 		_, err = r.Request(within(t), settle.Message{})
-		require.ErrorContains(t, err, "no To")
+		require.ErrorContains(t, err, "no destination")
 		assert.True(t, settle.IsPermanent(err))
 		_, err = (&Requester{}).Request(within(t), settle.Message{To: "q"})
 		var config *settle.ConfigError
@@ -194,7 +194,7 @@ func TestReply(t *testing.T) {
 
 		for _, none := range []*settle.Delivery{{}, {Native: amqp.Delivery{}}} {
 			err := b.Reply(within(t), none, settle.Message{})
-			require.ErrorContains(t, err, "asks for no reply")
+			require.ErrorContains(t, err, "has no reply-to")
 			assert.True(t, settle.IsPermanent(err))
 		}
 	})

@@ -219,5 +219,5 @@ func (c *conn) late(ctx context.Context) error {
 	if b := c.blockade.Load(); b != nil {
 		return fmt.Errorf("rabbit: %s: %w (%s): %w", c.addr, settle.ErrBlocked, b.reason, context.Cause(ctx))
 	}
-	return fmt.Errorf("rabbit: %s: not confirmed in time: %w", c.addr, context.Cause(ctx))
+	return fmt.Errorf("rabbit: %s: timed out waiting for the publisher confirm: %w", c.addr, context.Cause(ctx))
 }

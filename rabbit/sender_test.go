@@ -258,8 +258,8 @@ func TestBlocked(t *testing.T) {
 	alarm(t, false)
 	patient.Wait()
 	require.False(t, b.blocked())
-	assert.Contains(t, log.String(), "takes no messages for now")
-	assert.Contains(t, log.String(), "takes messages again")
+	assert.Contains(t, log.String(), "publishing blocked")
+	assert.Contains(t, log.String(), "publishing unblocked")
 }
 
 // The broker closes while it is blocked, though the server would not answer.

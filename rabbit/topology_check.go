@@ -32,20 +32,20 @@ func (r *refusals) add(setting, reason, fix string) {
 func (r *refusals) name(setting, name string) {
 	switch {
 	case name == "":
-		r.add(setting, "it is empty", "give it a name")
+		r.add(setting, "is empty", "set a name")
 	case len(name) > maxShort:
-		r.add(setting, fmt.Sprintf("it has %d bytes and the protocol carries %d at most", len(name), maxShort), "shorten it")
+		r.add(setting, fmt.Sprintf("too long: %d bytes, the AMQP limit is %d", len(name), maxShort), "shorten it")
 	}
 }
 
 func (r *refusals) millis(setting string, d time.Duration) {
 	switch {
 	case d < 0:
-		r.add(setting, fmt.Sprintf("%v is negative", d), "use zero for none, or a positive time")
+		r.add(setting, fmt.Sprintf("%v is negative", d), "use zero for none, or a positive duration")
 	case d%time.Millisecond != 0:
-		r.add(setting, fmt.Sprintf("the server counts whole milliseconds, and %v is none", d), "round it")
+		r.add(setting, fmt.Sprintf("%v is not a whole number of milliseconds", d), "round it")
 	case d.Milliseconds() > maxMillis:
-		r.add(setting, fmt.Sprintf("the server keeps %v at most", maxMillis*time.Millisecond), "lower it, or use zero for no limit")
+		r.add(setting, fmt.Sprintf("must be at most %v", maxMillis*time.Millisecond), "lower it, or use zero for no limit")
 	}
 }
 
@@ -54,13 +54,13 @@ func (e *Exchange) check() []error {
 	r := refusals{source: fmt.Sprintf("rabbit: exchange %q", e.Name)}
 	r.name("Name", e.Name)
 	if e.Kind == "" {
-		r.add("Kind", "it is empty", "use rabbit.Direct, Fanout, Topic or Headers, or a plugin's kind")
+		r.add("Kind", "is empty", "use rabbit.Direct, Fanout, Topic or Headers, or a plugin's kind")
 	}
 	if e.Alternate != "" && e.Alternate == e.Name {
-		r.add("Alternate", "it is the exchange itself, so what is unroutable would be dropped in silence", "name another exchange")
+		r.add("Alternate", "names the exchange itself, so unroutable messages would be dropped silently", "name another exchange")
 	}
 	if _, both := e.Arguments["alternate-exchange"]; both {
-		r.add("Arguments", "alternate-exchange has a field", "use Alternate")
+		r.add("Arguments", "alternate-exchange has a dedicated field", "use Alternate")
 	}
 	r.arguments(e.Arguments)
 	return r.errs
@@ -94,37 +94,37 @@ func (q *Queue) check() []error {
 		}
 	}
 	if q.Overflow > RejectPublishDLX {
-		r.add("Overflow", fmt.Sprintf("there is no overflow %d", q.Overflow), "use DropHead, RejectPublish or RejectPublishDLX")
+		r.add("Overflow", fmt.Sprintf("unknown value %d", q.Overflow), "use DropHead, RejectPublish or RejectPublishDLX")
 	}
 	switch q.Kind {
 	case Quorum:
 		if q.MaxPriority != 0 {
-			r.add("MaxPriority", "a quorum queue has no number of priorities to set: from 4.3 on it tells 32 apart by itself, before that it has none or two", "leave it out, or use Kind: rabbit.Classic")
+			r.add("MaxPriority", "not configurable on a quorum queue, which has 32 priorities from RabbitMQ 4.3 and at most two before", "remove it, or use Kind: rabbit.Classic")
 		}
 		if q.Overflow == RejectPublishDLX {
-			r.add("Overflow", "a quorum queue takes RejectPublishDLX for DropHead and loses the oldest message", "use RejectPublish, or Kind: rabbit.Classic")
+			r.add("Overflow", "a quorum queue treats RejectPublishDLX as DropHead and drops the oldest message", "use RejectPublish, or Kind: rabbit.Classic")
 		}
 		for _, name := range []string{"x-queue-mode", "x-queue-version"} {
 			if _, ok := q.Arguments[name]; ok {
-				r.add(name, "the server refuses it on a quorum queue", "leave it out, or use Kind: rabbit.Classic")
+				r.add(name, "not supported on a quorum queue", "remove it, or use Kind: rabbit.Classic")
 			}
 		}
 	case Classic:
 		if q.MaxPriority < 0 || q.MaxPriority > math.MaxUint8 {
-			r.add("MaxPriority", fmt.Sprintf("%d is not between 0 and 255", q.MaxPriority), "use 1 to 255; under 10 serves most")
+			r.add("MaxPriority", fmt.Sprintf("%d is not between 0 and 255", q.MaxPriority), "use 1 to 255; fewer than 10 are usually enough")
 		}
 		if q.MaxDeliveries != 0 {
 			r.add("MaxDeliveries", "a classic queue does not count deliveries", "use Kind: rabbit.Quorum, or settle.Options.MaxAttempts")
 		}
 	default:
-		r.add("Kind", fmt.Sprintf("there is no %v", q.Kind), "use rabbit.Quorum or rabbit.Classic")
+		r.add("Kind", fmt.Sprintf("unknown %v", q.Kind), "use rabbit.Quorum or rabbit.Classic")
 	}
 	if dl := q.DeadLetter; dl != nil {
 		q.checkDeadLetter(&r, dl)
 	}
 	for _, name := range slices.Sorted(maps.Keys(q.Arguments)) {
 		if field, ok := queueFields[name]; ok {
-			r.add(name, "it has a field", "use "+field)
+			r.add(name, "has a dedicated field", "use "+field)
 		}
 	}
 	r.arguments(q.Arguments)
@@ -133,21 +133,21 @@ func (q *Queue) check() []error {
 
 func (q *Queue) checkDeadLetter(r *refusals, dl *DeadLetterRoute) {
 	if dl.Exchange == "" && dl.Key == "" {
-		r.add("DeadLetter.Key", "the default exchange leads to the queue that the key names, and there is no key", "set Key to a queue's name")
+		r.add("DeadLetter.Key", "is empty, but the default exchange routes by queue name", "set Key to a queue's name")
 	}
 	if dl.Exchange == "" && dl.Key == q.Name && q.Name != "" {
-		r.add("DeadLetter.Key", "it leads back to this queue: a rejected message would turn for ever, and one that expired would be dropped", "name another queue")
+		r.add("DeadLetter.Key", "routes back to this queue, so rejected messages would loop forever and expired ones would be dropped", "name another queue")
 	}
 	if len(dl.Key) > maxShort {
-		r.add("DeadLetter.Key", fmt.Sprintf("it has %d bytes and the protocol carries %d at most", len(dl.Key), maxShort), "shorten it")
+		r.add("DeadLetter.Key", fmt.Sprintf("too long: %d bytes, the AMQP limit is %d", len(dl.Key), maxShort), "shorten it")
 	}
 	if !dl.AtLeastOnce {
 		return
 	}
 	if q.Kind != Quorum {
-		r.add("DeadLetter.AtLeastOnce", "only quorum queues keep a message until its dead letter is safe", "use Kind: rabbit.Quorum, or leave it out")
+		r.add("DeadLetter.AtLeastOnce", "only quorum queues support at-least-once dead-lettering", "use Kind: rabbit.Quorum, or remove it")
 	} else if q.Overflow != RejectPublish {
-		r.add("DeadLetter.AtLeastOnce", "without Overflow: rabbit.RejectPublish the server falls back to at-most-once in silence", "set Overflow: rabbit.RejectPublish")
+		r.add("DeadLetter.AtLeastOnce", "without Overflow: rabbit.RejectPublish the server falls back to at-most-once silently", "set Overflow: rabbit.RejectPublish")
 	}
 }
 
@@ -155,14 +155,14 @@ func (q *Queue) checkDeadLetter(r *refusals, dl *DeadLetterRoute) {
 func (b *Binding) check() []error {
 	r := refusals{source: fmt.Sprintf("rabbit: binding %v", b)}
 	if b.Exchange == "" {
-		r.add("Exchange", "the default exchange has its bindings by itself and takes no others", "name the exchange the messages come from")
+		r.add("Exchange", "the default exchange accepts no bindings", "name the source exchange")
 	}
 	if (b.Queue == "") == (b.ToExchange == "") {
-		r.add("Queue", "a binding leads to one thing", "set Queue or ToExchange, and not both")
+		r.add("Queue", "a binding needs exactly one destination", "set either Queue or ToExchange")
 	}
 	for setting, name := range map[string]string{"Exchange": b.Exchange, "Queue": b.Queue, "ToExchange": b.ToExchange, "Key": b.Key} {
 		if len(name) > maxShort {
-			r.add(setting, fmt.Sprintf("it has %d bytes and the protocol carries %d at most", len(name), maxShort), "shorten it")
+			r.add(setting, fmt.Sprintf("too long: %d bytes, the AMQP limit is %d", len(name), maxShort), "shorten it")
 		}
 	}
 	r.arguments(b.Arguments)
@@ -181,7 +181,7 @@ func (r *refusals) arguments(args map[string]any) {
 			_, err = fieldSize(value)
 		}
 		if err != nil {
-			r.add("Arguments", fmt.Sprintf("%s: %v", name, err), "use a text, a number, a bool or a list of them")
+			r.add("Arguments", fmt.Sprintf("%s: %v", name, err), "use a string, a number, a bool or a list of them")
 		}
 	}
 }
@@ -210,7 +210,7 @@ func (t *Topology) checkTwice() (errs []error) {
 	seen := make(map[string]bool)
 	once := func(thing string) {
 		if seen[thing] {
-			errs = append(errs, &settle.ConfigError{Source: "rabbit: " + thing, Setting: "Name", Reason: "the topology has it twice", Fix: "leave one of the two"})
+			errs = append(errs, &settle.ConfigError{Source: "rabbit: " + thing, Setting: "Name", Reason: "appears twice in the topology", Fix: "remove the duplicate"})
 		}
 		seen[thing] = true
 	}
@@ -230,7 +230,7 @@ func (t *Topology) checkRoutes() (errs []error) {
 		if dl := q.DeadLetter; dl != nil && dl.Exchange != "" && t.leadsNowhere(dl.Exchange, dl.Key) {
 			errs = append(errs, &settle.ConfigError{
 				Source: fmt.Sprintf("rabbit: queue %q", q.Name), Setting: "DeadLetter",
-				Reason: fmt.Sprintf("exchange %q has no binding that takes its dead letters, so the server would drop them in silence", dl.Exchange),
+				Reason: fmt.Sprintf("exchange %q has no binding that matches its dead letters, so they would be dropped silently", dl.Exchange),
 				Fix:    "add a Binding from that exchange to a queue",
 			})
 		}
@@ -239,7 +239,7 @@ func (t *Topology) checkRoutes() (errs []error) {
 		if e.Alternate != "" && t.leadsNowhere(e.Alternate, "") {
 			errs = append(errs, &settle.ConfigError{
 				Source: fmt.Sprintf("rabbit: exchange %q", e.Name), Setting: "Alternate",
-				Reason: fmt.Sprintf("exchange %q has no binding, so the server would drop unroutable messages in silence", e.Alternate),
+				Reason: fmt.Sprintf("exchange %q has no binding, so unroutable messages would be dropped silently", e.Alternate),
 				Fix:    "add a Binding from that exchange to a queue",
 			})
 		}
