@@ -12,6 +12,7 @@ import (
 )
 
 func TestNewRefuses(t *testing.T) {
+	t.Parallel()
 	good := []string{"amqp://u:p@host:5672/v"}
 	for _, c := range []struct {
 		name    string
@@ -48,6 +49,7 @@ func TestNewRefuses(t *testing.T) {
 // A password with a character that breaks the URL is in the very piece that a
 // parser complains about.
 func TestNewKeepsThePassword(t *testing.T) {
+	t.Parallel()
 	for _, url := range []string{
 		"amqp://user:hunter2@host:port/", "amqp://user:hunter2 @host", "amqp://user:hunter2%zz@host/", "user:hunter2@host:5672",
 		"amqp://user:hunter2/x@host:5672/", "amqp://user:hunter2#@host:5672", "amqp://user:hunter2@host:99999/", "amqps//user:hunter2@host",
@@ -72,6 +74,7 @@ func FuzzNewKeepsThePassword(f *testing.F) {
 }
 
 func TestClosedBroker(t *testing.T) {
+	t.Parallel()
 	b, err := New(Config{URLs: []string{"amqp://host"}})
 	require.NoError(t, err)
 	require.NoError(t, b.Close(context.Background()))
@@ -86,6 +89,7 @@ func TestClosedBroker(t *testing.T) {
 }
 
 func TestVersion(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		text any
 		want version

@@ -17,6 +17,7 @@ import (
 
 // Each answer to a login says what it is about, and whether it may pass by itself.
 func TestWhatARefusedLoginMeans(t *testing.T) {
+	t.Parallel()
 	n := &node{addr: "host:5672", uri: amqp.URI{Username: "u", Vhost: "v"}}
 	for name, c := range map[string]struct {
 		code    int
@@ -54,6 +55,7 @@ func TestWhatARefusedLoginMeans(t *testing.T) {
 // A limit of connections that is reached is no wrong login: it may pass, at the start and later,
 // and then work goes on.
 func TestALimitOfConnectionsPasses(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
@@ -99,6 +101,7 @@ func serverOf(t testing.TB) services.Service {
 
 // A publisher whose login is refused after it was good waits for it to be good again.
 func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
+	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	_, err := rawChannel(t, a.guest()).QueueDeclare("q", true, false, false, false, nil)
 	require.NoError(t, err)
@@ -109,22 +112,24 @@ func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
 	require.NoError(t, err)
 	a.ctl("change_password", a.user, "other")
 	c.raw.Close()
-	short, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
+	eventually(t, c.gone, "the connection is lost")
+	ctx, cancel := context.WithCancel(within(t))
 	defer cancel()
+	published := make(chan error, 1)
+	go func() { published <- p.Publish(ctx, settle.Message{}) }()
+	eventually(t, func() bool { return strings.Contains(log.String(), "check the user and password") }, "the login is rejected")
+	cancel()
+	err = <-published
 	var config *settle.ConfigError
-	require.Eventually(t, func() bool {
-		err = p.Publish(short, settle.Message{})
-		return errors.As(err, &config) || short.Err() != nil
-	}, patience, time.Millisecond)
 	require.ErrorAs(t, err, &config)
-	require.ErrorIs(t, err, context.DeadlineExceeded, "it waited")
-	assert.Contains(t, log.String(), "check the user and password")
+	require.ErrorIs(t, err, context.Canceled, "it waited")
 	a.ctl("change_password", a.user, "secret")
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
 // One channel too many costs the connection, and is not asked for again and again.
 func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
+	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	ch := rawChannel(t, a.guest())
 	for _, q := range []string{"one", "two"} {
@@ -182,6 +187,7 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 
 // Where there is no connection to ask on either, a channel is tried where it is needed.
 func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
+	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.ctl("set_user_limits", a.user, `{"max-channels":1,"max-connections":1}`)
 	b, _ := testBroker(t, a.url, nil)
@@ -201,6 +207,7 @@ func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
 
 // A limit that is met again though there seemed to be room is believed for longer each time.
 func TestALimitOfChannelsThatIsMetAgain(t *testing.T) {
+	t.Parallel()
 	b := new(Broker)
 	for _, kept := range []time.Duration{minLimitKept, 2 * minLimitKept, 4 * minLimitKept} {
 		b.limitMet(&channelLimit{of: new(conn), open: 1, kept: minLimitKept})
@@ -213,6 +220,7 @@ func TestALimitOfChannelsThatIsMetAgain(t *testing.T) {
 
 // So does a limit of queues: what is not there yet is declared once there is room.
 func TestALimitOfQueuesPasses(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())

@@ -32,6 +32,7 @@ func with(t testing.TB, raw string, change func(*url.URL)) string {
 
 // What the server refuses for good is final and named, soon, and no password is told.
 func TestDialRefused(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		for _, c := range []struct {
 			name   string
@@ -60,6 +61,7 @@ func TestDialRefused(t *testing.T) {
 }
 
 func TestDialNoPermission(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	user := "settle-stranger-" + rand.Text() // a run that is killed leaves its user
 	services.Ctl(t, services.Rabbit, "add_user", user, "hunter2")
@@ -74,6 +76,7 @@ func TestDialNoPermission(t *testing.T) {
 // A connection that breaks during the handshake is no wrong password, though
 // the client library takes it for one.
 func TestDialCutDuringLogin(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, server, func(c *Config) {
 		c.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -101,6 +104,7 @@ func (c *cutAtLogin) Write(p []byte) (int, error) {
 }
 
 func TestDialNobodyThere(t *testing.T) {
+	t.Parallel()
 	addr := unused(t)
 	b, log := testBroker(t, "amqp://user:hunter2@"+addr+"/", nil)
 	_, err := b.consuming.channel(within(t))
@@ -114,6 +118,7 @@ func TestDialNobodyThere(t *testing.T) {
 // A server that accepts and says nothing holds nobody past ctx, and the
 // attempt ends with the last who waits.
 func TestDialHonoursContext(t *testing.T) {
+	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer silent.Close()
@@ -152,6 +157,7 @@ func (c *closeTold) Close() error {
 }
 
 func TestDialTimeout(t *testing.T) {
+	t.Parallel()
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	line.Blackhole()
 	b, _ := testBroker(t, line.URL(), func(c *Config) { c.DialTimeout = 50 * time.Millisecond })
@@ -160,6 +166,7 @@ func TestDialTimeout(t *testing.T) {
 }
 
 func TestNextNodeIsTried(t *testing.T) {
+	t.Parallel()
 	b, _ := testBroker(t, "amqp://"+unused(t)+"/", func(c *Config) {
 		c.URLs = append(c.URLs, services.URL(t, services.Rabbit))
 	})
@@ -173,6 +180,7 @@ func TestNextNodeIsTried(t *testing.T) {
 // Those who come while a connection is dialled share it, and consuming and
 // publishing have one each, named.
 func TestConnectionsAreShared(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		var dials atomic.Int32
 		b, _ := testBroker(t, server, func(c *Config) {
@@ -201,6 +209,7 @@ func TestConnectionsAreShared(t *testing.T) {
 
 // Attempts that fail are spread out, and whoever waits shares them.
 func TestRedialBacksOff(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var at []time.Duration
 		start := time.Now()
@@ -232,6 +241,7 @@ func TestRedialBacksOff(t *testing.T) {
 
 // A Dial of the user's that panics is a server that cannot be reached.
 func TestADialThatPanicsIsAnError(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b, err := New(Config{URLs: []string{"amqp://host"}, Logger: slog.New(slog.DiscardHandler), Dial: func(context.Context, string, string) (net.Conn, error) { panic("no proxy") }})
 		require.NoError(t, err)
@@ -243,6 +253,7 @@ func TestADialThatPanicsIsAnError(t *testing.T) {
 }
 
 func TestConsumingComesBack(t *testing.T) {
+	t.Parallel()
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	b, log := testBroker(t, line.URL(), nil)
 	ch, err := b.consuming.channel(within(t))
@@ -289,6 +300,7 @@ func TestRequestHonoursContext(t *testing.T) {
 
 // Close does not wait for a server that does not answer.
 func TestCloseOfAPartedNetwork(t *testing.T) {
+	t.Parallel()
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	b, _ := testBroker(t, line.URL(), nil)
 	_, err := b.consuming.channel(within(t))
@@ -303,6 +315,7 @@ func TestCloseOfAPartedNetwork(t *testing.T) {
 // A request without an answer in time costs its channel, and not the connection with all that others have on it: nothing more is sent on that channel, not
 // even a second close.
 func TestAChannelThatIsGivenUpIsLeftAlone(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		line := faults.Proxy(t, url)
 		b, _ := testBroker(t, line.URL(), nil)

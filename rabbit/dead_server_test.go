@@ -54,6 +54,7 @@ func rawDeadQueue(t testing.TB, url string, args amqp.Table) (string, *amqp.Chan
 // What the server moved goes back to the queue it died in, and to no other of its exchange; what another program put there
 // says nothing, and stays until somebody says where it is to go.
 func TestDeadLettersOfOthers(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
@@ -112,6 +113,7 @@ func TestDeadLettersOfOthers(t *testing.T) {
 
 // Looking costs no attempt from 4.3 on, and leaves the order as it is on every server.
 func TestLookingAtDeadLetters(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
@@ -142,6 +144,7 @@ func TestLookingAtDeadLetters(t *testing.T) {
 
 // Letters that are the same in everything can be told apart, so that one of them is sent back and not all.
 func TestDeadLettersThatAreAlike(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	dead, ch := rawDeadQueue(t, url, nil)
@@ -164,6 +167,7 @@ func TestDeadLettersThatAreAlike(t *testing.T) {
 
 // Whoever consumes the dead letters goes on, and a walk beside it ends.
 func TestDeadLettersBesideAConsumer(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, kind := range []QueueKind{Classic, Quorum} {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -192,6 +196,7 @@ func TestDeadLettersBesideAConsumer(t *testing.T) {
 
 // What other consumers have for themselves is told, and not waited for without end.
 func TestDeadLettersThatSomebodyHasForHimself(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	dead, ch := rawQueue(t, url, amqp.Table{"x-single-active-consumer": true})
@@ -205,6 +210,7 @@ func TestDeadLettersThatSomebodyHasForHimself(t *testing.T) {
 }
 
 func TestDeadLettersOfAQueueThatIsNotThere(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	_, _, err := deadletter.List(within(t), b.DeadLetters("absent"), deadletter.Query{})
@@ -215,6 +221,7 @@ func TestDeadLettersOfAQueueThatIsNotThere(t *testing.T) {
 
 // Sending back is killed twice in the middle, by kill -9, and called once more: every message arrives, once or twice.
 func TestSendingBackIsKilled(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	n := 10_000
 	if services.All() {
@@ -269,6 +276,7 @@ func TestSendingBackIsKilled(t *testing.T) {
 
 // A quorum queue that is too busy to count says that it has nothing. Its letters are sent back all the same.
 func TestABusyQueueIsNotTakenForEmpty(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
 	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)), {Name, _} = amqqueue:get_pid(Q),
@@ -296,6 +304,7 @@ func sendBackUntilKilled() error {
 
 // A queue with a delivery limit gives up what was given back too often, and looking gives back. No letter is lost by being looked at.
 func TestLookingOftenLosesNoDeadLetter(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		dead, ch := rawDeadQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(3)})
@@ -312,6 +321,7 @@ func TestLookingOftenLosesNoDeadLetter(t *testing.T) {
 // On 4.3 a letter that a quorum queue gave up brings its count along, and a dead-letter queue that was declared elsewhere has the same limit of 20: it drops
 // what comes back with more. No letter is lost by a look, whether it is shown, handed out ahead or left over when the walk is cut short, and each still says how it came there.
 func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	const n = 100
 	for name, look := range map[string]func(*testing.T, deadletter.Queue){
@@ -371,6 +381,7 @@ func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
 
 // Letters that cannot go back stay, and those behind them go all the same, however many they are.
 func TestRefusedLettersStopNoOther(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const refused, good = 100, 20
 		b, source, dead := deadQueue(t, url, Quorum, 0)

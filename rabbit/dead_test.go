@@ -16,6 +16,7 @@ import (
 
 // What is read of a dead letter, and what goes back, whoever put it there.
 func TestReadDeadLetters(t *testing.T) {
+	t.Parallel()
 	at := time.UnixMilli(1_700_000_000_000)
 	maker := copyMaker{queue: "orders", countHeader: "my-count"}
 	ours := maker.dead(&amqp.Delivery{
@@ -60,6 +61,7 @@ func TestReadDeadLetters(t *testing.T) {
 
 // The name of a letter does not change by looking at it, and does with anything else.
 func TestIdentityOfADeadLetter(t *testing.T) {
+	t.Parallel()
 	letter := func(change func(*amqp.Delivery)) string {
 		d := &amqp.Delivery{MessageId: "1", Body: []byte("body"), Headers: amqp.Table{"a": "1", "b": amqp.Table{"x": int64(1), "y": "2"}}, DeliveryTag: 1}
 		change(d)
@@ -83,6 +85,7 @@ func TestIdentityOfADeadLetter(t *testing.T) {
 
 // Who looks at dead letters over a slow line has all the time for an answer that he wants, and the walk has some more to give them back.
 func TestAWalkIsNotHurried(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := &walk{deadLetters: &deadLetters{broker: &Broker{ctx: t.Context()}}}
 		ctx, leave := context.WithCancel(t.Context())
@@ -100,6 +103,7 @@ func TestAWalkIsNotHurried(t *testing.T) {
 
 // The copy that takes the place of a dead letter says all that the letter said, though it has no x-death.
 func TestACopyInThePlaceOfADeadLetter(t *testing.T) {
+	t.Parallel()
 	q := &deadLetters{queue: "dead", countHeader: CountHeader}
 	d := amqp.Delivery{Headers: amqp.Table{"x-delivery-count": int64(21), "x-death": []any{amqp.Table{
 		"queue": "orders", "reason": "delivery_limit", "exchange": "shop", "routing-keys": []any{"eu.new"}, "time": time.Unix(7, 0),

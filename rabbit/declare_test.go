@@ -25,6 +25,7 @@ func declared(t testing.TB, b *Broker, url string, q Queue, more ...Queue) strin
 
 // A second Declare of the same is no error, and nothing goes wrong on the way.
 func TestDeclare(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, log := testBroker(t, server, nil)
 		x, alternate, internal := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "internal")
@@ -65,6 +66,7 @@ func TestDeclare(t *testing.T) {
 // A queue that is there with another argument is refused, and the error names
 // the argument: whichever it is.
 func TestDeclareDiffers(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		for arg, change := range map[string]func(*Queue){
@@ -108,6 +110,7 @@ func TestDeclareDiffers(t *testing.T) {
 // What a route needs and neither the topology nor the server has is refused,
 // and nothing is declared: the server would take it and lose messages.
 func TestDeclareMissingRoute(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, log := testBroker(t, server, nil)
 		name := unique(t, server, "q")
@@ -139,6 +142,7 @@ func TestDeclareMissingRoute(t *testing.T) {
 }
 
 func TestDeclareMissingEnds(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		for says, binding := range map[string]Binding{
@@ -159,6 +163,7 @@ func TestDeclareMissingEnds(t *testing.T) {
 // A kind of exchange that needs a plugin which is not there: servers before
 // 4.0 end the connection on it, so nobody else may be on that one.
 func TestDeclarePluginExchange(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		queue, _ := rawQueue(t, server, nil)
@@ -182,6 +187,7 @@ func TestDeclarePluginExchange(t *testing.T) {
 // A queue without a limit has none on either version, though 4.0 and later
 // have a default of 20; one that was declared by an older server keeps it, with a warning.
 func TestDeclareNoDeliveryLimit(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, log := testBroker(t, server, nil)
 		raw := rawChannel(t, server)
@@ -213,6 +219,7 @@ func TestDeclareNoDeliveryLimit(t *testing.T) {
 
 // The limit of deliveries is what it says, and at-least-once dead letters arrive.
 func TestMaxDeliveries(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		dead := declared(t, b, server, Queue{})
@@ -243,6 +250,7 @@ func TestMaxDeliveries(t *testing.T) {
 
 // What the fields say is what the server does.
 func TestQueueSettings(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		for _, kind := range []QueueKind{Quorum, Classic} {
 			t.Run(kind.String(), func(t *testing.T) {
@@ -305,6 +313,7 @@ func TestQueueSettings(t *testing.T) {
 }
 
 func TestPriorities(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		queue := declared(t, b, server, Queue{Kind: Classic, MaxPriority: 5})
@@ -320,6 +329,7 @@ func TestPriorities(t *testing.T) {
 
 // From 4.3 on a quorum queue has priorities, and a message without one stands at 4.
 func TestPrioritiesOfQuorumQueues(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		queue := declared(t, b, server, Queue{})
@@ -341,6 +351,7 @@ func TestPrioritiesOfQuorumQueues(t *testing.T) {
 
 // The facts on which refusals rest, on the server itself.
 func TestServerFacts(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		for _, args := range []amqp.Table{
 			{"x-queue-type": "quorum", "x-max-priority": 5},
@@ -383,6 +394,7 @@ func TestServerFacts(t *testing.T) {
 
 // The server's words are the key to what is final; texts of both versions.
 func TestDeclareError(t *testing.T) {
+	t.Parallel()
 	reply := func(code int, reason string) error { return &amqp.Error{Code: code, Reason: reason, Server: true} }
 	for _, c := range []struct {
 		err     error
@@ -424,6 +436,7 @@ func TestDeclareError(t *testing.T) {
 }
 
 func TestDeclareHonoursContext(t *testing.T) {
+	t.Parallel()
 	b, _ := testBroker(t, services.URL(t, services.Rabbit), nil)
 	ctx := for100ms(t)
 	<-ctx.Done()

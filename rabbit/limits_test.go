@@ -55,6 +55,7 @@ func (r *recorder) headerFrame(t *rapid.T) int {
 
 // A message is measured to the byte, whatever is in it.
 func TestFramesAreMeasured(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	wire := new(recorder)
 	b, _ := testBroker(t, server, func(c *Config) {
@@ -98,6 +99,7 @@ func TestFramesAreMeasured(t *testing.T) {
 }
 
 func TestToTable(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		in, want any
 	}{
@@ -135,6 +137,7 @@ func TestToTable(t *testing.T) {
 
 // An int that does not fit what the library writes of it is refused, not cut.
 func TestIntThatWouldBeCut(t *testing.T) {
+	t.Parallel()
 	_, err := fieldSize(math.MaxInt32 + 1)
 	assert.ErrorContains(t, err, "32 bits")
 	_, err = fieldSize(math.MinInt32)

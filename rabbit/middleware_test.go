@@ -15,6 +15,7 @@ import (
 
 // All that users publish passes the broker's middleware: messages, requests and replies.
 func TestPublishMiddleware(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	var log publishlog.Log
 	b, err := New(Config{URLs: []string{server}, Middleware: log.Middleware()})

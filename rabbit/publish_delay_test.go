@@ -13,6 +13,7 @@ import (
 
 // A message with a Delay comes to its consumer when that is over, whole and as a first attempt.
 func TestAPublishedDelay(t *testing.T) {
+	t.Parallel()
 	const delay = 300 * time.Millisecond
 	for name, w := range map[string]WaitQueue{"one wait queue": {}, "one for each delay": {PerDelay: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -44,6 +45,7 @@ func TestAPublishedDelay(t *testing.T) {
 
 // A message that has no place to wait is refused by the name of what is missing.
 func TestADelayWithoutAPlaceToWait(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, nil)
 		b, _ := testBroker(t, server, nil)
@@ -70,6 +72,7 @@ func TestADelayWithoutAPlaceToWait(t *testing.T) {
 
 // A wait queue that somebody has deleted is declared again with the next call. No message of the one that finds out is given up.
 func TestAWaitQueueThatIsGoneComesBack(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, nil)
 		b, _ := testBroker(t, server, nil)

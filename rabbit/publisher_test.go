@@ -19,6 +19,7 @@ import (
 
 // What is published is what arrives.
 func TestPublish(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, amqp.Table{"x-max-priority": 5})
 		b, _ := testBroker(t, server, nil)
@@ -53,6 +54,7 @@ func TestPublish(t *testing.T) {
 // What waits in an exchange of the delayed-message plugin is on its way, though the plugin returns it: so no return is asked for. The plugin is not to be had
 // here. In its place stands an exchange that leads nowhere, which returns the same.
 func TestWhatADelayedExchangeKeepsIsNotUnroutable(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	exchange := unique(t, url, "later")
@@ -72,6 +74,7 @@ func TestWhatADelayedExchangeKeepsIsNotUnroutable(t *testing.T) {
 
 // What cannot be sent is refused, for good and by name, and costs the others nothing.
 func TestPublishRefuses(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -122,6 +125,7 @@ func TestPublishRefuses(t *testing.T) {
 // What fits a frame to the byte is sent, and a byte more is not: past 8 bytes
 // more, which it forgives, the server ends the connection with everything on it.
 func TestHeadersFillTheFrame(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, _ := rawQueue(t, server, nil)
 		b, _ := testBroker(t, server, nil)
@@ -151,6 +155,7 @@ func TestHeadersFillTheFrame(t *testing.T) {
 
 // A server with default settings before 4.0 takes 128 MiB.
 func TestLargeBody(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit310)
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -163,6 +168,7 @@ func TestLargeBody(t *testing.T) {
 // If MaxBody is wrong the server closes the channel: the error has its
 // reason, and neither other publishers nor the next message suffer.
 func TestBodyTheServerRefuses(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -179,6 +185,7 @@ func TestBodyTheServerRefuses(t *testing.T) {
 
 // Exactly the messages that reach no queue come back, whatever is published beside them.
 func TestUnroutable(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, nil)
 		b, _ := testBroker(t, server, nil)
@@ -233,6 +240,7 @@ func TestUnroutable(t *testing.T) {
 // For a source's copy an unroutable message is not for good: the queue may
 // come back.
 func TestUnroutableCopy(t *testing.T) {
+	t.Parallel()
 	b, _ := testBroker(t, services.URL(t, services.Rabbit), nil)
 	for name, publish := range map[string]func(context.Context, []outgoing) []error{"broker": (&settings{broker: b, memory: new(memory)}).publisher().publish, "publisher": (&Publisher{Broker: b}).publish} {
 		errs := publish(within(t), []outgoing{{key: "settle-test-nowhere", mandatory: true}, {key: "settle-test-nowhere"}})
@@ -245,6 +253,7 @@ func TestUnroutableCopy(t *testing.T) {
 
 // A source tries again by itself: its copies do not wait for a server that is down.
 func TestCopiesDoNotWait(t *testing.T) {
+	t.Parallel()
 	b, _ := testBroker(t, "amqp://"+unused(t), nil)
 	ctx := within(t)
 	errs := newSender(b, defaultWindow).publish(ctx, make([]outgoing, 3), copies)
@@ -257,6 +266,7 @@ func TestCopiesDoNotWait(t *testing.T) {
 
 // The server refuses what a full queue rejects with a nack, which is not a return.
 func TestNack(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, amqp.Table{"x-max-length": 3, "x-overflow": "reject-publish"})
 		b, _ := testBroker(t, server, nil)
@@ -281,6 +291,7 @@ func TestNack(t *testing.T) {
 // An exchange that does not exist ends the channel: every message on it is
 // answered, with the reason, and other publishers go on.
 func TestMissingExchange(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, _ := rawQueue(t, server, nil)
 		b, _ := testBroker(t, server, nil)
@@ -302,6 +313,7 @@ func TestMissingExchange(t *testing.T) {
 
 // A message goes to the keys in CC as well.
 func TestCC(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -310,6 +322,7 @@ func TestCC(t *testing.T) {
 }
 
 func TestPublisherSettings(t *testing.T) {
+	t.Parallel()
 	b, _ := testBroker(t, "amqp://"+unused(t), nil)
 	for setting, p := range map[string]*Publisher{
 		"Broker":  {},
@@ -327,6 +340,7 @@ func TestPublisherSettings(t *testing.T) {
 
 // Behind an alternate exchange nothing is unroutable: whoever counts on it is told.
 func TestMandatoryBesideAlternate(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)
 	exchange, alternate, queue := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "q")
@@ -347,6 +361,7 @@ func TestMandatoryBesideAlternate(t *testing.T) {
 // An alternate exchange that does not route every key loses the others, or has them returned: Declare says so, and nobody is advised
 // to let them be lost.
 func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	for name, c := range map[string]struct {
 		kind, key string
@@ -379,6 +394,7 @@ func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
 
 // What an alternate exchange takes that was declared before is not known: nothing is said of it.
 func TestAnAlternateThatIsDeclaredElsewhere(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)
 	exchange, alternate, queue := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "q")
@@ -409,6 +425,7 @@ func ExamplePublisher() {
 
 // A handler may publish another message with the headers it got: that one begins at its first attempt, and has nobody else's routing key.
 func TestHeadersCanBePassedOn(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for name, header := range map[string]string{"the usual header": "", "a header of its own": "attempts"} {
 		t.Run(name, func(t *testing.T) {

@@ -40,6 +40,7 @@ func answering(t testing.TB, server string, answer func(*settle.Delivery, amqp.D
 
 // Each of many requests at once gets its own reply, and the server keeps nothing.
 func TestRequest(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		replier, _ := testBroker(t, server, nil)
@@ -74,6 +75,7 @@ func TestRequest(t *testing.T) {
 }
 
 func TestRequestToNobody(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		r := &Requester{Broker: b}
@@ -93,12 +95,16 @@ func TestRequestToNobody(t *testing.T) {
 // A reply that does not come in time is an error; one that comes later goes
 // to nobody, and the next request gets its own.
 func TestRequestInTime(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		var late []*settle.Delivery
+		first, giveUp := context.WithCancelCause(within(t))
+		defer giveUp(nil)
 		queue := answering(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
 			late = append(late, request)
 			if len(late) == 1 {
+				giveUp(context.DeadlineExceeded)
 				return
 			}
 			for _, r := range late {
@@ -106,7 +112,7 @@ func TestRequestInTime(t *testing.T) {
 			}
 		})
 		r := &Requester{Broker: b, RoutingKey: queue}
-		_, err := r.Request(for100ms(t), settle.Message{Body: []byte("first")})
+		_, err := r.Request(first, settle.Message{Body: []byte("first")})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.Empty(t, r.waiting, "nobody waits any more")
 		reply, err := r.Request(within(t), settle.Message{Body: []byte("second")})
@@ -117,6 +123,7 @@ func TestRequestInTime(t *testing.T) {
 
 // A channel that takes no more requests stays for the replies that are on their way.
 func TestARequestKeepsItsChannel(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	r := &Requester{Broker: b}
@@ -146,6 +153,7 @@ func TestARequestKeepsItsChannel(t *testing.T) {
 // Whoever waits for a reply is answered when the connection goes, and the next
 // request goes out on a new one.
 func TestRequestWhileTheConnectionGoes(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, server)
 	b, _ := testBroker(t, line.URL(), nil)
@@ -176,6 +184,7 @@ func TestRequestWhileTheConnectionGoes(t *testing.T) {
 }
 
 func TestReply(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		queue, raw := rawQueue(t, server, nil)
@@ -203,13 +212,19 @@ func TestReply(t *testing.T) {
 // A requester that has gone costs the replier nothing, whatever became of its
 // address.
 func TestReplyToSomebodyGone(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		requests := make(chan *settle.Delivery, 1)
-		queue := answering(t, server, func(request *settle.Delivery, _ amqp.Delivery) { requests <- request })
+		ctx, giveUp := context.WithCancelCause(within(t))
+		defer giveUp(nil)
+		queue := answering(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
+			requests <- request
+			giveUp(context.DeadlineExceeded)
+		})
 		requester, _ := testBroker(t, server, nil)
 		r := &Requester{Broker: requester, RoutingKey: queue}
-		_, err := r.Request(for100ms(t), settle.Message{})
+		_, err := r.Request(ctx, settle.Message{})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NoError(t, requester.Close(within(t)))
 		request := <-requests
@@ -250,6 +265,7 @@ func ExampleRequester() {
 
 // A request to what was refused before goes out by itself, and its reply comes all the same.
 func TestRequestAfterARefusal(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	exchange := unique(t, url, "x")

@@ -21,7 +21,8 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// for100ms is a caller who does not wait long.
+// for100ms is a caller who does not wait long. A test that needs a message written within that
+// time is not parallel.
 func for100ms(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	t.Cleanup(cancel)
@@ -109,6 +110,7 @@ func TestRetiredPipeWaitsForItsLast(t *testing.T) {
 // Every message that waits for its confirm is answered when the connection
 // goes, without a deadline.
 func TestOutstandingIsAnswered(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
@@ -178,6 +180,7 @@ func stuck(t testing.TB, p *Publisher, line *faults.Line) *pipe {
 
 // A write that is stuck in the socket holds no caller past its deadline, and not the broker's Close.
 func TestStuckWrite(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
@@ -195,6 +198,7 @@ func TestStuckWrite(t *testing.T) {
 
 // The heartbeat ends a connection in which a write is stuck.
 func TestStuckWriteEndsByHeartbeat(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
@@ -358,6 +362,7 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 
 // Messages of one call keep their order.
 func TestOrder(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -373,6 +378,7 @@ func TestOrder(t *testing.T) {
 }
 
 func TestCallerThatHasGoneSendsNothing(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -389,6 +395,7 @@ func TestCallerThatHasGoneSendsNothing(t *testing.T) {
 
 // What a pipe could not write any more has no answer: it goes out on the next.
 func TestDeadPipeWritesNothing(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
@@ -408,6 +415,7 @@ func TestDeadPipeWritesNothing(t *testing.T) {
 
 // A message that is being written when its caller goes may arrive, and says so; one behind it was never sent.
 func TestAMessageInTheWritersHandIsUnconfirmed(t *testing.T) {
+	t.Parallel()
 	p := &pipe{channel: &channel{conn: new(conn)}, window: make(chan struct{}, 8)}
 	ctx, cancel := context.WithCancel(context.Background())
 	c := newCall(ctx, make([]outgoing, 2), users)

@@ -16,6 +16,7 @@ import (
 
 // Whoever starts first, producer or consumer: both declare the same.
 func TestAProducerDeclaresWhatTheConsumerDoes(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		for name, c := range map[string]struct {
@@ -56,6 +57,7 @@ func TestAProducerDeclaresWhatTheConsumerDoes(t *testing.T) {
 
 // MaxAttempts can be lowered by a deploy: the queue keeps its higher limit, and the cap holds all the same, over crashes too.
 func TestALowerCapTakesTheQueueAsItIs(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		for name, limit := range map[string]any{"a higher limit": int64(7), "no limit of its own": nil} {
@@ -99,6 +101,7 @@ func TestALowerCapTakesTheQueueAsItIs(t *testing.T) {
 
 // Declare waits for a server that is away, as Run does.
 func TestDeclareWaitsForTheServer(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
 	line.Refuse()

@@ -15,6 +15,7 @@ import (
 
 // Each row is one mistake and the setting that the refusal names.
 func TestTopologyRefuses(t *testing.T) {
+	t.Parallel()
 	long := strings.Repeat("x", 256)
 	queue := func(q Queue) Topology {
 		if q.Name == "" {
@@ -92,6 +93,7 @@ func TestTopologyRefuses(t *testing.T) {
 }
 
 func TestTopologyRefusesAll(t *testing.T) {
+	t.Parallel()
 	topology := Topology{Queues: []Queue{{Name: "a", MaxPriority: 1}, {Name: "b", TTL: -1}}}
 	err := topology.check()
 	assert.ErrorContains(t, err, `queue "a": MaxPriority`)
@@ -99,6 +101,7 @@ func TestTopologyRefusesAll(t *testing.T) {
 }
 
 func TestTopologyAccepts(t *testing.T) {
+	t.Parallel()
 	for name, topology := range map[string]Topology{
 		"nothing": {},
 		"a dead letter by a topic": {
@@ -129,6 +132,7 @@ func TestTopologyAccepts(t *testing.T) {
 
 // Nobody is told that an exchange takes everything unless that is known.
 func TestWhatAnExchangeTakes(t *testing.T) {
+	t.Parallel()
 	next := func(kind, alternate string) []Exchange {
 		return []Exchange{{Name: "x", Kind: kind, Alternate: alternate}, {Name: "next", Kind: Direct}, {Name: "rest", Kind: Fanout}}
 	}
@@ -153,6 +157,7 @@ func TestWhatAnExchangeTakes(t *testing.T) {
 }
 
 func TestQueueArguments(t *testing.T) {
+	t.Parallel()
 	v4, v3 := version{4, 3, 0}, version{3, 10, 0}
 	for _, c := range []struct {
 		name   string
@@ -180,6 +185,7 @@ func TestQueueArguments(t *testing.T) {
 }
 
 func TestTopicMatches(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		pattern, key string
 		want         bool
