@@ -1,15 +1,3 @@
-// Package rabbit makes the outcomes of package settle true on RabbitMQ, and
-// publishes to it. It is held against RabbitMQ 4.3 and 3.10.
-//
-// Which type does what:
-//
-//   - [Broker] is a server or cluster: a connection for consuming and one for
-//     publishing, dialled when they are needed.
-//   - [ClassicQueue] and [QuorumQueue] are sources: handlers are registered on them.
-//   - [Publisher] sends with confirms; [Requester] and [Broker.Reply] are for
-//     requests and their replies.
-//   - [Topology] is what a service wants the server to have; [Broker.Declare] makes it so.
-//   - [Deaths] reads what the server wrote down about its own dead lettering.
 package rabbit
 
 import (
@@ -36,15 +24,15 @@ const (
 	maxCloseAnswer     = 2 * time.Second // how long a server may take to answer that we close
 )
 
-// Config says where a broker is and how to connect to it. The zero value of
-// each field but URLs means the default that stands beside it.
+// Config configures a [Broker]. Only URLs is required.
 type Config struct {
-	// URLs are the nodes of one server or cluster, such as
-	// "amqp://user:password@host:5672/vhost". The first that answers is used,
-	// beginning at a random one. Needed. A password never appears in a log or an error.
+	// URLs lists the nodes of one server or cluster, one URL each, such as
+	// "amqp://user:password@host:5672/vhost". Each connection attempt starts at a random node and
+	// uses the first that answers. Percent-encode special characters in the user, password and
+	// vhost. Passwords never appear in logs or errors.
 	URLs []string
-	// TLS is used for amqps URLs. Default nil: what the URL's own parameters say,
-	// or the system's certificate authorities.
+	// TLS configures amqps:// connections. If it is nil, the URL's TLS parameters and the system's
+	// root certificates apply. It has no effect on amqp:// URLs, for which New logs a warning.
 	TLS *tls.Config
 	// Credentials, if set, supplies the login in place of the user and password in the URLs. It is
 	// called before each connection attempt, and again before a token expires (see
@@ -52,29 +40,31 @@ type Config struct {
 	// the attempt, which is retried with backoff, and is logged: keep secrets out of it. The
 	// function may be called concurrently and must return when ctx ends.
 	Credentials func(ctx context.Context) (Credentials, error)
-	// Name is shown by the server's tools beside each connection. Default: the
-	// program's name.
+	// Name labels the connections in the server's management tools. It defaults to the program
+	// name.
 	Name string
-	// Heartbeat is how often an idle connection shows that it lives; a peer
-	// silent for one and a half of it is taken for dead. Default 10 s; at least 1 s, whole seconds. A heartbeat in
-	// a URL comes first.
+	// Heartbeat is the AMQP heartbeat timeout, in whole seconds. A connection that is silent for
+	// 1.5 times as long counts as lost. It defaults to 10 seconds. The URL parameter heartbeat
+	// overrides it.
 	Heartbeat time.Duration
-	// DialTimeout bounds one attempt at one node, the handshakes included.
-	// Default 10 s.
+	// DialTimeout limits one connection attempt to one node, including the handshakes and the call
+	// of Credentials. It defaults to 10 seconds. The URL parameter connection_timeout overrides it.
 	DialTimeout time.Duration
-	// Logger takes what a person may have to act on; never a body, never a password. Default slog.Default().
+	// Logger receives connection events and warnings, never message bodies or passwords. It
+	// defaults to slog.Default().
 	Logger *slog.Logger
-	// Middleware is passed by all that is published on the broker by its users, the first outermost. Default: none.
+	// Middleware wraps every Publish, Request and Reply call on the Broker. The first is the
+	// outermost.
 	Middleware []settle.PublishMiddleware
-	// Dial makes the network connection, for proxies and tests. Default: a
-	// net.Dialer's DialContext.
+	// Dial opens the network connection, for example through a proxy. It defaults to
+	// [net.Dialer.DialContext].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Broker is a RabbitMQ server or cluster as this process sees it: one
-// connection for consuming and one for publishing, each dialled when it is
-// first needed and again after it was lost. Sources, publishers and requesters
-// share it. Its methods may be called by several goroutines at once.
+// Broker is a client for one RabbitMQ server or cluster, shared by sources, publishers and
+// requesters. It has one connection for consuming and one for publishing. Each is dialled on first
+// use and again after it is lost, and the Broker then redeclares its topology. A Broker is safe for
+// concurrent use.
 type Broker struct {
 	config Config
 	nodes  []node
@@ -101,10 +91,9 @@ const system = "rabbitmq"
 // errClosed says that the broker value was closed by its owner.
 var errClosed = errors.New("broker is closed")
 
-// New returns a broker and does not dial: sources, publishers and requesters
-// do, when they first need it. It returns a [*settle.ConfigError] for settings
-// that cannot be kept, a bad URL among them. Close the broker when all that
-// uses it has ended.
+// New returns a Broker without connecting. It returns a [*settle.ConfigError] for an invalid
+// setting or URL, and logs a warning for each setting that has no effect. Call [Broker.Close] after
+// the runtime and all publishers have stopped.
 func New(config Config) (*Broker, error) {
 	refuse := func(setting, reason, fix string) (*Broker, error) {
 		return nil, &settle.ConfigError{Source: "rabbit: broker", Setting: setting, Reason: reason, Fix: fix}
@@ -148,9 +137,9 @@ func New(config Config) (*Broker, error) {
 	return b, nil
 }
 
-// Close closes both connections and waits until nothing of the broker is left,
-// or until ctx ends, 9 s at most. What is unsettled then is the server's again, what is not
-// confirmed is answered with an error, and every later use of the broker fails. A second Close is harmless.
+// Close closes the connections and waits for the Broker's goroutines, until ctx ends and for at
+// most 9 seconds. The server requeues unacknowledged deliveries. Unconfirmed publishes and all
+// later calls fail. Close may be called more than once.
 func (b *Broker) Close(ctx context.Context) error {
 	b.mu.Lock()
 	b.closed = true

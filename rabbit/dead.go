@@ -20,17 +20,18 @@ import (
 // This file reads dead letters: those that this library made, those that the server moved, and those of other programs. How they
 // are looked at and sent back stands in dead_walk.go.
 
-// DeadLetters returns the dead letters in the queue of that name, whoever put them there, for package deadletter.
+// DeadLetters returns the dead-letter queue with the given name, for use with package deadletter.
+// It reads messages that were dead-lettered by this package, by the server or by other programs.
 func (b *Broker) DeadLetters(queue string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, queue: queue, countHeader: CountHeader}, queue)
 }
 
-// DeadLetters implements [deadletter.Source]: name is that of a queue.
+// DeadLetters implements [deadletter.Source]. name is a queue name.
 func (q *ClassicQueue) DeadLetters(name string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: q.Broker, queue: name, consumed: q.Queue, countHeader: cmp.Or(q.CountHeader, CountHeader)}, name)
 }
 
-// DeadLetters implements [deadletter.Source]: name is that of a queue.
+// DeadLetters implements [deadletter.Source]. name is a queue name.
 func (q *QuorumQueue) DeadLetters(name string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: q.Broker, queue: name, consumed: q.Queue, countHeader: cmp.Or(q.CountHeader, CountHeader)}, name)
 }

@@ -13,13 +13,16 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Declare makes the server have the topology: exchanges, then queues, then
-// bindings. What it has already the same stays as it is. Nothing is declared
-// when the topology itself is refused, by a [*settle.ConfigError] for each reason, joined: what the
-// server would refuse, and what it would take and then lose messages by. A thing that the server
-// has with other arguments is a ConfigError that names the argument; other errors may pass.
+// Declare declares the exchanges, queues and bindings of t, in that order. Objects that already
+// exist with the same settings are unchanged. The Broker declares them again after every reconnect,
+// until it is closed.
 //
-// It waits for a server that is away: until ctx ends or, without a deadline, for 30 s.
+// Declare validates t first and declares nothing if it is invalid or would lose messages. The error
+// then joins one [*settle.ConfigError] per problem. An object that exists with different arguments
+// also gives a ConfigError, which names the argument.
+//
+// If the server is unavailable, Declare retries until ctx ends, or for 30 seconds if ctx has no
+// deadline.
 func (b *Broker) Declare(ctx context.Context, t Topology) error {
 	if err := t.check(); err != nil {
 		return err

@@ -11,12 +11,14 @@ import (
 // This file asks how much a queue has. The protocol tells how many messages of a queue are ready, and nothing more: not how
 // many are in work, and not how old they are without taking one out.
 
-// Depth implements [settle.DepthSource]. RabbitMQ tells what is ready, also of wait queues and dead letters.
+// Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queue
+// and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
 func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay)
 }
 
-// Depth implements [settle.DepthSource]. RabbitMQ tells what is ready, also of wait queues and dead letters.
+// Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queue
+// and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
 func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay)
 }

@@ -91,18 +91,3 @@ func TestAWaitQueueThatIsGoneComesBack(t *testing.T) {
 		eventually(t, func() bool { return ready(t, raw, wait) == 3 }, "all three wait")
 	})
 }
-
-// A reminder that reaches its queue in an hour. The consumer of the queue need not have the same Delay.
-func ExamplePublisher_delay() {
-	broker, err := New(Config{URLs: []string{"amqp://guest:guest@localhost:5672/"}})
-	if err != nil {
-		panic(err)
-	}
-	defer broker.Close(context.Background())
-	reminders := &Publisher{Broker: broker, RoutingKey: "reminders", Delay: WaitQueue{PerDelay: true}}
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	if err := reminders.Publish(ctx, settle.Message{Body: []byte("order 7 is not paid"), Delay: time.Hour}); err != nil {
-		panic(err)
-	}
-}

@@ -19,47 +19,47 @@ import (
 // keyHeader carries settle.Message.Key, which the protocol has no field for.
 const keyHeader = "x-settle-key"
 
-// Publisher publishes to one exchange and returns when the server has
-// confirmed. It has a channel of its own on the broker's publishing connection,
-// opened when it is first needed and again when it was lost; Broker.Close ends
-// it. Set its fields before its first use, and do not copy it after. It implements [settle.Publisher].
+// Publisher publishes messages to one exchange with publisher confirms. It implements
+// [settle.Publisher] and is safe for concurrent use. It opens its own channel on first use and
+// reopens it when needed; [Broker.Close] closes it. Do not change or copy a Publisher after its
+// first use.
 //
-// The parts of a [settle.Message]: ID is the message-id, and CorrelationID, Type and ContentType are properties too; To is the routing key, or
-// with the default exchange the name of the queue; Key travels in the header
-// x-settle-key; Priority is 0 to 255, and a higher one goes first on a classic queue that was declared with MaxPriority.
-// On a quorum queue from RabbitMQ 4.3 on it does from 1 on, but a message without one (0) stands at 4: use 5 and more there for
-// what is urgent and 1 to 3 for what can wait. Delay needs the setting of that name: RabbitMQ itself does not keep a
-// published message back. Headers keep their types as far as AMQP has them; ints become
-// 64 bits wide.
+// A [settle.Message] maps to AMQP as follows:
+//   - To is the routing key. With the default exchange, that is the queue name.
+//   - ID, CorrelationID, Type, ContentType, ContentEncoding and ReplyTo are message properties.
+//   - Key is sent in the header x-settle-key.
+//   - Headers keep their types where AMQP has them. An int is sent as 64 bits.
+//   - Priority is 0 to 255. A classic queue needs Queue.MaxPriority. A quorum queue on RabbitMQ 4.3
+//     or later treats 0 as 4, so use 5 or more for urgent messages and 1 to 3 for the least urgent.
+//   - Delay needs Publisher.Delay.
 type Publisher struct {
-	// Broker is needed.
+	// Broker is required.
 	Broker *Broker
-	// Exchange is where messages go. It must exist. Default: the default
-	// exchange, which leads to the queue that the routing key names.
+	// Exchange is the exchange to publish to. It must exist. Empty means the default exchange,
+	// which routes to the queue that the routing key names.
 	Exchange string
-	// RoutingKey is used for messages whose To is empty. With the default
-	// exchange one of the two is needed.
+	// RoutingKey applies to messages whose To is empty. The default exchange needs one of the two.
 	RoutingKey string
-	// DropUnroutable lets the server drop what reaches no queue. Default: such a message is
-	// answered with settle.ErrUnroutable (a mandatory publish, to which the
-	// header x-settle-return is added). Beside an alternate exchange only
-	// what that routes nowhere either is answered so. A message to an Exchange with a header x-delay above zero is never: the exchange of the
-	// delayed-message plugin answers so for each message that waits, and delivers it later.
+	// DropUnroutable lets the server drop messages that reach no queue. By default, messages are
+	// mandatory and carry the header x-settle-return, and such a message fails with
+	// [settle.ErrUnroutable]. A message that an alternate exchange routes counts as routed. A
+	// message to a named Exchange with a positive x-delay header is never mandatory, because the
+	// delayed-message plugin returns every message that it delays.
 	DropUnroutable bool
-	// Transient lets messages be lost when the server restarts. Default: they
-	// are persistent.
+	// Transient publishes non-persistent messages, which a server restart may lose.
 	Transient bool
-	// ContentType is put on every message that names none, such as "application/json".
+	// ContentType applies to messages that have none, such as "application/json".
 	ContentType string
-	// Window is how many messages may be unconfirmed at once. Default 512.
+	// Window is the maximum number of unconfirmed messages. It defaults to 512.
 	Window int
-	// Delay is where messages with a Delay wait for their queue, which the routing key names: as its consumer has it, such as [WaitQueue], whose queue
-	// has to be there; with PerDelay the publisher declares the wait queues itself. In one wait queue a message that waits long holds up
-	// those behind it, retries included: for delays of several lengths use PerDelay. Not with an Exchange. Default: such messages are refused.
+	// Delay enables delayed messages. Use the same value as the queue's consumer. With [WaitQueue],
+	// the wait queue must exist, and a long delay holds up the messages and retries behind it. With
+	// WaitQueue.PerDelay, the Publisher declares one wait queue per delay. Delay cannot be combined
+	// with Exchange. If it is nil, a message with a Delay is rejected.
 	Delay Delay
-	// MaxBody is the most bytes a body may have. The server refuses a larger one by closing
-	// the channel, with everything that is under way on it, so it is refused here first. Default:
-	// the server's own default, 16 MiB since 4.0 and 128 MiB before.
+	// MaxBody is the maximum body size in bytes. Set it to the server's max_message_size. Larger
+	// bodies are rejected before sending, because the server would close the channel. It defaults
+	// to the server's default: 16 MiB from RabbitMQ 4.0, and 128 MiB before.
 	MaxBody int
 
 	once   sync.Once
@@ -70,20 +70,18 @@ type Publisher struct {
 
 var _ settle.Publisher = (*Publisher)(nil)
 
-// Publish sends the messages in order, without waiting between them, and
-// returns when each is confirmed and none came back, or when ctx ends. It
-// waits for a server that is down or blocked until then, so give ctx a deadline.
+// Publish sends the messages in order and returns nil once the server has confirmed and routed all
+// of them. It waits for an unavailable or blocked server until ctx ends, so give ctx a deadline.
 //
-// The error is a [*settle.PublishError] that names the messages that are not
-// safe, with an error for each:
-//   - permanent, for a message that cannot be sent or is too large, that reached no queue
-//     (settle.ErrUnroutable), or that the server refuses (a [*settle.RefusedError] with its reason).
-//     What was sent beside it arrives as if it were not there.
-//   - settle.ErrUnconfirmed for one that may have arrived: no confirm came before ctx ended or the
-//     connection was lost, or another message was refused meanwhile. It may be sent again.
-//   - settle.ErrBlocked when ctx ended while the server took no messages.
-//   - a [*settle.ConfigError] if no message can be sent with these settings or rights.
-//   - others if the server did not take the message now (a nack, as of a full queue).
+// If some messages fail, Publish returns a [*settle.PublishError] with one of these errors for
+// each:
+//   - A permanent error if the message is invalid or too large, reached no queue
+//     ([settle.ErrUnroutable]), or was rejected by the server ([*settle.RefusedError]).
+//   - [settle.ErrUnconfirmed] if the message may have arrived: ctx ended, the connection was lost,
+//     or another message closed the channel. Publishing it again may create a duplicate.
+//   - [settle.ErrBlocked] if ctx ended during a memory or disk alarm.
+//   - A [*settle.ConfigError] if the settings or permissions allow no publishing at all.
+//   - Another error if the server nacked the message, as a full queue does.
 func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	if err := p.init(); err != nil {
 		return err

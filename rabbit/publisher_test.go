@@ -2,7 +2,6 @@ package rabbit
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"strings"
 	"sync"
@@ -404,23 +403,6 @@ func TestAnAlternateThatIsDeclaredElsewhere(t *testing.T) {
 	require.NoError(t, b.Declare(within(t), Topology{Exchanges: []Exchange{{Name: exchange, Kind: Direct, Alternate: alternate}}}))
 	require.ErrorIs(t, (&Publisher{Broker: b, Exchange: exchange}).Publish(within(t), settle.Message{To: "k"}), settle.ErrUnroutable)
 	assert.NotContains(t, log.String(), "alternate exchange")
-}
-
-func ExamplePublisher() {
-	broker, err := New(Config{URLs: []string{"amqp://guest:guest@localhost:5672/"}})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer broker.Close(context.Background())
-	orders := &Publisher{Broker: broker, Exchange: "orders", ContentType: "application/json"}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	err = orders.Publish(ctx,
-		settle.Message{To: "order.placed", Body: []byte(`{"id": 1}`)},
-		settle.Message{To: "order.placed", Body: []byte(`{"id": 2}`)},
-	)
-	fmt.Println(err)
 }
 
 // A handler may publish another message with the headers it got: that one begins at its first attempt, and has nobody else's routing key.

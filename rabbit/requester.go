@@ -19,23 +19,22 @@ import (
 // directReplyTo is the server's name for "to the channel that asked".
 const directReplyTo = "amq.rabbitmq.reply-to"
 
-// Requester publishes requests and waits for their replies, over the server's
-// direct reply-to: replies need no queue and are not acknowledged, so there is
-// nothing to settle, and one that nobody waits for any more is gone. Set its
-// fields before its first use, and do not copy it after. Request may be called by several
-// goroutines at once.
+// Requester publishes requests and waits for their replies (RPC), using RabbitMQ's direct reply-to.
+// Replies need no queue and are not acknowledged, and a late reply is discarded. Answer requests
+// with [Broker.Reply]. A Requester is safe for concurrent use. Do not change or copy it after its
+// first use.
 type Requester struct {
-	// Broker is needed.
+	// Broker is required.
 	Broker *Broker
-	// Exchange is where requests go. It must exist. Default: the default
-	// exchange, which leads to the queue that the routing key names.
+	// Exchange is the exchange to publish requests to. It must exist. Empty means the default
+	// exchange, which routes to the queue that the routing key names.
 	Exchange string
-	// RoutingKey is used for requests whose To is empty.
+	// RoutingKey applies to requests whose To is empty.
 	RoutingKey string
-	// Persistent keeps requests over a restart of the server. Default: they
-	// are not, as their replies would find nobody.
+	// Persistent makes requests survive a server restart. By default they do not, because the reply
+	// could no longer reach the requester.
 	Persistent bool
-	// ContentType is put on every request.
+	// ContentType applies to requests that have none.
 	ContentType string
 
 	once      sync.Once
@@ -50,17 +49,19 @@ type Requester struct {
 // Response is the reply to a request.
 type Response struct {
 	Body        []byte
-	Headers     settle.Headers // nil when there are none
+	Headers     settle.Headers // nil if there are none
 	ContentType string
 	// ContentEncoding names the encoding of Body, such as "gzip". Body is not decoded.
 	ContentEncoding string
 }
 
-// Request publishes the request, as a [Publisher] does, and returns its reply.
-// The request expires when ctx does, so that nobody handles it in vain: give ctx a deadline. Errors are those of
-// Publisher.Publish for one message (settle.ErrUnroutable: there is no queue to take it), ctx's
-// when no reply came in time, and one that says that the connection was lost
-// meanwhile: the request may have been handled then.
+// Request publishes m and returns its reply. Give ctx a deadline: the request expires on the server
+// at that time. Request sets the correlation ID and the reply-to itself, and rejects a message with
+// ReplyTo.
+//
+// It returns the error that [Publisher.Publish] has for one message, such as
+// [settle.ErrUnroutable], or the cause of ctx if no reply arrived in time. After a timeout or a
+// lost connection, the request may have been handled.
 func (r *Requester) Request(ctx context.Context, m settle.Message) (response Response, err error) {
 	if err := r.init(); err != nil {
 		return Response{}, err
@@ -162,11 +163,13 @@ func (r *Requester) listen(ch *amqp.Channel) error {
 	return nil
 }
 
-// Reply answers a request, from its handler: it publishes the message to where
-// the request asks and returns when the server has confirmed. To is ignored. A requester
-// that has gone gets nothing, and Reply does not learn of it, as with direct reply-to the server
-// does not tell. A handler that gets an error may retry: the requester takes the
-// first reply. An error is permanent, and settle.ErrUnroutable if it names a queue that does not exist.
+// Reply publishes m to the reply-to address of request, with the request's correlation ID, and
+// waits for the confirm. m.To is ignored. It is safe to retry, because a [Requester] takes the
+// first reply only.
+//
+// Reply fails permanently if the request has no reply-to, and with [settle.ErrUnroutable] if the
+// address is a queue that does not exist. With direct reply-to, the server does not report a
+// requester that has gone, and Reply returns nil.
 func (b *Broker) Reply(ctx context.Context, request *settle.Delivery, m settle.Message) error {
 	var d amqp.Delivery
 	if !request.As(&d) || d.ReplyTo == "" {

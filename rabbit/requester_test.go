@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -238,29 +237,6 @@ func TestReplyToSomebodyGone(t *testing.T) {
 		require.NoError(t, b.Reply(within(t), &settle.Delivery{Native: amqp.Delivery{ReplyTo: other}}, settle.Message{}))
 		drain(t, raw, other, 1)
 	})
-}
-
-func ExampleRequester() {
-	broker, err := New(Config{URLs: []string{"amqp://guest:guest@localhost:5672/"}})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer broker.Close(context.Background())
-
-	// The one who answers is a handler on the queue "prices".
-	_ = settle.Handler(func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		if err := broker.Reply(ctx, d, settle.Message{Body: []byte("42")}); err != nil {
-			return settle.Retry(err)
-		}
-		return settle.Ack()
-	})
-
-	prices := &Requester{Broker: broker, RoutingKey: "prices"}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-	defer cancel()
-	reply, err := prices.Request(ctx, settle.Message{Body: []byte("apples")})
-	fmt.Println(string(reply.Body), err)
 }
 
 // A request to what was refused before goes out by itself, and its reply comes all the same.

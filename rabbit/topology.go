@@ -7,15 +7,14 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// Topology is what a service wants the server to have. Make it one with
-// [Broker.Declare]. Everything in it is durable.
+// Topology is a set of durable exchanges, queues and bindings. Pass it to [Broker.Declare].
 type Topology struct {
 	Exchanges []Exchange
 	Queues    []Queue
 	Bindings  []Binding
 }
 
-// The exchange kinds that every server has.
+// The built-in exchange types, for Exchange.Kind.
 const (
 	Direct  = amqp.ExchangeDirect
 	Fanout  = amqp.ExchangeFanout
@@ -23,32 +22,34 @@ const (
 	Headers = amqp.ExchangeHeaders
 )
 
-// Exchange is where publishers send.
+// Exchange describes a durable exchange.
 type Exchange struct {
-	// Name is needed; the default exchange exists already.
+	// Name is required.
 	Name string
-	// Kind says how it routes: Direct, Fanout, Topic, Headers, or a plugin's own kind. Needed.
+	// Kind is the exchange type: Direct, Fanout, Topic, Headers, or that of a plugin. It is
+	// required.
 	Kind string
-	// Alternate names the exchange that takes what this one routes nowhere. It must exist, or be
-	// in the same Topology with a binding. Nothing published here is unroutable then. Default: none.
+	// Alternate names an exchange that receives the messages which this one cannot route. It must
+	// exist, or be in the same Topology with a binding.
 	Alternate string
-	// Internal takes messages from other exchanges alone.
+	// Internal makes the exchange accept messages from other exchanges only.
 	Internal bool
-	// Arguments are for what has no field, such as x-delayed-type.
+	// Arguments are further exchange arguments, such as x-delayed-type.
 	Arguments map[string]any
 }
 
-// QueueKind is how a queue keeps its messages.
+// QueueKind is a queue type.
 type QueueKind uint8
 
-// The kinds of queue.
+// The queue types.
 const (
-	// Quorum queues are replicated; they count deliveries. They have priorities of their own from 4.3 on, see Publisher.
+	// Quorum queues are replicated and count deliveries.
 	Quorum QueueKind = iota
-	// Classic queues live on one node.
+	// Classic queues are stored on one node.
 	Classic
 )
 
+// String returns the x-queue-type value, "quorum" or "classic".
 func (k QueueKind) String() string {
 	switch k {
 	case Quorum:
@@ -60,47 +61,50 @@ func (k QueueKind) String() string {
 	}
 }
 
-// Overflow is what a full queue does.
+// Overflow is the behaviour of a queue that has reached its maximum length.
 type Overflow uint8
 
-// What a full queue does.
+// The overflow behaviours.
 const (
-	// DropHead drops (or dead-letters) the oldest message.
+	// DropHead drops or dead-letters the oldest message.
 	DropHead Overflow = iota
-	// RejectPublish refuses the new message: its publisher is told.
+	// RejectPublish rejects the new message with a nack to its publisher.
 	RejectPublish
-	// RejectPublishDLX refuses the new message and dead-letters it. Classic queues only:
-	// quorum queues take it for DropHead.
+	// RejectPublishDLX rejects the new message and dead-letters it. Only classic queues support it.
 	RejectPublishDLX
 )
 
-// Queue is where messages wait. Durations are whole milliseconds.
+// Queue describes a durable queue. Durations must be whole milliseconds.
 type Queue struct {
-	// Name is needed.
+	// Name is required.
 	Name string
-	// Kind is Quorum or Classic. Default Quorum.
+	// Kind is Quorum (the default) or Classic.
 	Kind QueueKind
-	// TTL is how long a message may wait before it expires; it is dead-lettered, or gone. Default 0: for ever.
+	// TTL is how long a message may wait before it is dead-lettered or dropped. Zero means no
+	// limit.
 	TTL time.Duration
-	// Expires is how long the queue lives without consumers. It goes with all its messages. Default 0: for ever.
+	// Expires deletes the queue and its messages after it has been unused for this long. Zero means
+	// never.
 	Expires time.Duration
-	// MaxLength and MaxBytes bound the queue. Default 0: no bound.
+	// MaxLength and MaxBytes limit the number and total size of ready messages. Zero means no
+	// limit.
 	MaxLength, MaxBytes int64
-	// Overflow is what the queue does at its bound. Default DropHead.
+	// Overflow applies at MaxLength or MaxBytes. It defaults to DropHead.
 	Overflow Overflow
-	// DeadLetter is where messages go that are rejected, expire, or are
-	// dropped at the bound. Default nil: nowhere, they are gone.
+	// DeadLetter is where the server sends messages that are rejected, expire or overflow. If it is
+	// nil, the server drops them.
 	DeadLetter *DeadLetterRoute
-	// SingleActiveConsumer lets one consumer have the queue at a time; another takes over when it goes.
+	// SingleActiveConsumer delivers to one consumer at a time, and to another when that one ends.
 	SingleActiveConsumer bool
-	// MaxPriority is the highest priority the queue tells apart, 1 to 255. Classic only. Default 0: no priorities.
+	// MaxPriority is the highest priority of a classic queue, from 1 to 255. Zero disables
+	// priorities.
 	MaxPriority int
-	// MaxDeliveries is how often a message is delivered at most before it is
-	// dead-lettered, or gone. Quorum only. Default 0: no limit, also on servers since 4.0, whose
-	// own default would be 21 deliveries.
+	// MaxDeliveries is how many times a quorum queue delivers a message before it dead-letters or
+	// drops it (x-delivery-limit + 1). Zero means no limit, and overrides the default of 21
+	// deliveries that RabbitMQ has from 4.0.
 	MaxDeliveries int
-	// Arguments are for what has no field, such as x-queue-leader-locator. The server
-	// ignores a name that it does not know.
+	// Arguments are further queue arguments, such as x-queue-leader-locator. The server ignores
+	// unknown names.
 	Arguments map[string]any
 
 	existing  existing // set by the sources' Topology
@@ -116,26 +120,29 @@ const (
 	existingAny                   // it is taken as it is
 )
 
-// DeadLetterRoute is where a queue's dead letters go.
+// DeadLetterRoute is a queue's dead-letter exchange (DLX) and routing key.
 type DeadLetterRoute struct {
-	// Exchange must exist, or be in the same Topology with a binding that
-	// takes them. Default: the default exchange, which leads to the queue that Key names.
+	// Exchange must exist, or be in the same Topology with a matching binding. Empty means the
+	// default exchange, which routes to the queue that Key names.
 	Exchange string
-	// Key is the routing key of dead letters. Default: that of the message. Needed with the default exchange.
+	// Key replaces the routing key of dead letters. It is required with the default exchange.
 	Key string
-	// AtLeastOnce lets the queue keep a message until its dead letter is safe.
-	// Quorum only, and with Overflow RejectPublish; otherwise a dead letter can be lost on its way.
+	// AtLeastOnce keeps a message until its dead letter is confirmed. It needs a quorum queue with
+	// Overflow RejectPublish. Without it, the server can lose a dead letter in transit.
 	AtLeastOnce bool
 }
 
-// Binding leads messages from an exchange to a queue, or to another exchange.
+// Binding routes messages from an exchange to a queue or to another exchange.
 type Binding struct {
-	Exchange   string // where they come from; needed
-	Queue      string // where they go: this
-	ToExchange string // or this
-	// Key is what the routing key must be (Direct) or match (Topic).
+	// Exchange is the source exchange. It is required.
+	Exchange string
+	// Queue is the destination queue. Set either Queue or ToExchange.
+	Queue string
+	// ToExchange is the destination exchange.
+	ToExchange string
+	// Key is the routing key (Direct) or the pattern (Topic) to match.
 	Key string
-	// Arguments are for exchanges that route by them (Headers).
+	// Arguments are the binding arguments, such as the values that a Headers exchange matches.
 	Arguments map[string]any
 }
 
@@ -194,6 +201,7 @@ func (q *Queue) arguments(server version) amqp.Table {
 	return table
 }
 
+// String describes the binding for error messages.
 func (b *Binding) String() string {
 	to := fmt.Sprintf("queue %q", b.Queue)
 	if b.Queue == "" {
