@@ -60,8 +60,6 @@ func parseNode(raw string, config *Config) (node, *urlProblem) {
 	switch {
 	case err != nil || uri.Port < 1 || uri.Port > math.MaxUint16:
 		return node{}, &urlProblem{"the port is not between 1 and 65535", urlEscapes}
-	case strings.ContainsAny(uri.Host, ",;"):
-		return node{}, &urlProblem{"the URL lists several hosts", "put one URL per node in Config.URLs"}
 	case !hasPassword && strings.Contains(uri.Username, ":"):
 		return node{}, &urlProblem{"the colon between user and password is percent-encoded", "encode the user and the password separately"}
 	case len(uri.Vhost) > maxShort:
@@ -100,7 +98,7 @@ func checkURLSyntax(raw string) *urlProblem {
 		return &urlProblem{"the URL contains an unescaped #", urlEscapes}
 	}
 	address, query, _ := strings.Cut(rest, "?")
-	_, path, _ := strings.Cut(address, "/")
+	authority, path, _ := strings.Cut(address, "/")
 	misplaced := strings.Contains(path, "@")
 	for parameter := range strings.SplitSeq(query, "&") {
 		name, _, _ := strings.Cut(parameter, "=")
@@ -108,6 +106,9 @@ func checkURLSyntax(raw string) *urlProblem {
 	}
 	if misplaced {
 		return &urlProblem{"the URL contains an @ after a / or ?, so the end of the password is ambiguous", urlEscapes}
+	}
+	if host := authority[strings.LastIndex(authority, "@")+1:]; strings.ContainsAny(host, ",;") {
+		return &urlProblem{"the URL lists several hosts", "put one URL per node in Config.URLs"}
 	}
 	return nil
 }

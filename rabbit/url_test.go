@@ -27,6 +27,7 @@ func TestURL_AmbiguousIsRejected(t *testing.T) {
 		"amqp://u:Kx7@h/,amqp://u:Kx7@h/": "several URLs",
 		"amqp://u:Kx7@h;AMQPS://u:Kx7@h":  "several URLs",
 		"amqp://u:Kx7@h1,h2/":             "several hosts",
+		"amqp://u:Kx7@h1:1,h2:2/":         "several hosts",
 		"amqp://u:Kx7@Tm#9@h":             "unescaped #",
 		"amqp://u:a@Kx7/9@h":              "@ after",
 		"amqp://u:12?Kx7@h":               "@ after",
