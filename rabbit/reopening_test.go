@@ -39,7 +39,7 @@ func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
 			},
 			{
 				"no rights", erlang(`rabbit_auth_backend_internal:clear_permissions(<<%[1]q>>, <<%[1]q>>, <<"test">>).`, a.user),
-				erlang(permissions+`.`, a.user), "give the user permissions",
+				erlang(permissions+`.`, a.user), "grant the user permissions",
 			},
 			{
 				"no such user", erlang(`rabbit_auth_backend_internal:delete_user(<<%q>>, <<"test">>).`, a.user),
