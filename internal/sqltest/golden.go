@@ -61,8 +61,10 @@ func (g *Golden) Compare(t testing.TB, db *engine.Database) {
 	q := g.Create(t, db)
 	text, err := q.SQL(t.Context(), g.Options())
 	require.NoError(t, err)
-	if db.Home != "" { // each test has another
-		text = strings.ReplaceAll(text, db.Dialect.Quote(db.Home)+".", "")
+	home, err := db.SchemaOf(t.Context(), db.DB, "", g.Table.Name) // each test has another
+	require.NoError(t, err)
+	text = strings.ReplaceAll(text, db.Dialect.Quote(home)+".", "")
+	if db.Home != "" {
 		text = strings.ReplaceAll(text, db.Dialect.Literal(db.Home), "DATABASE()")
 	}
 	if g.DDL == "" {

@@ -42,6 +42,7 @@ type Database struct {
 	// read-only. It may be nil and is called concurrently.
 	OnError func(error)
 
+	homes   sync.Map // from the name of a table without a schema to the schema it is bound to
 	rounds  rounds
 	unheard atomic.Int64 // when a row was found that nobody had told of, in Unix nanoseconds
 }

@@ -40,6 +40,9 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	if name, isTable := q.dead(deadLetter); name != "" {
 		if isTable {
 			l.Name, l.Index = name, IndexNames{}
+			if c.err == nil {
+				l.home, c.err = q.db.SchemaOf(ctx, c.db, l.Schema, name)
+			}
 		} else {
 			l.GroupValue = name
 		}

@@ -33,7 +33,7 @@ func (db *Database) Lacks(ctx context.Context, table sqlq.Table, source string) 
 		return nil, err
 	}
 	if len(columns) == 0 {
-		return d.Create(t), nil
+		return db.CreateStatements(ctx, db.DB, t)
 	}
 	var all []string
 	there := *t // as far as it has columns
@@ -83,8 +83,12 @@ func (db *Database) made(ctx context.Context, t Table) (bool, error) {
 	if len(d.Create(&t)) == 1 { // which makes the indexes as well
 		return true, nil
 	}
-	for _, i := range t.allIndexes() {
-		if there, taken, err := d.Indexed(ctx, db.DB, t.assumed(d), &i); err != nil || !there && !taken {
+	for _, usual := range t.allIndexes() {
+		i, err := db.named(ctx, db.DB, &t, usual)
+		if err != nil {
+			return false, err
+		}
+		if there, taken, err := d.Indexed(ctx, db.DB, t.assumed(d), i); err != nil || !there && !taken {
 			return false, err
 		}
 	}
@@ -97,10 +101,14 @@ func (db *Database) unindexed(ctx context.Context, t *Table, l *Layout, source s
 	for name, c := range l.found {
 		whole.found[name] = c
 	}
-	for _, i := range t.allIndexes() {
-		kept, taken, err := d.Indexed(ctx, db.DB, whole, &i)
+	for _, usual := range t.allIndexes() {
+		i, err := db.named(ctx, db.DB, t, usual)
+		if err != nil {
+			return nil, err
+		}
+		kept, taken, err := d.Indexed(ctx, db.DB, whole, i)
 		if err == nil && !kept && l.Columns() == t.Columns() {
-			kept, err = db.served(ctx, l, &i, source)
+			kept, err = db.served(ctx, l, &usual, source)
 		}
 		switch {
 		case err != nil:
@@ -108,9 +116,9 @@ func (db *Database) unindexed(ctx context.Context, t *Table, l *Layout, source s
 		case kept:
 			continue
 		case taken: // by one of other columns, or one that was never finished
-			all = append(all, d.DropIndex(t, &i))
+			all = append(all, d.DropIndex(t, i))
 		}
-		if add, _ := d.AddIndex(whole, &i); add != "" {
+		if add, _ := d.AddIndex(whole, i); add != "" {
 			all = append(all, add)
 		}
 	}

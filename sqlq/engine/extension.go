@@ -18,11 +18,13 @@ import (
 // Layout reads the columns of a table, on ex, and checks that they can have their roles. The
 // table's Form and what belongs to the claims of a queue may be empty. source is for errors.
 func (db *Database) Layout(ctx context.Context, ex Execer, t sqlq.Table, source string) (*Layout, error) {
-	return load(ctx, ex, db.Dialect, Table{Table: t, home: db.Home}, source)
+	return load(ctx, ex, db.Dialect, Table{Table: t, db: db}, source)
 }
 
-// Locate has the statements that a layout is for name the schema of its table, so that they reach that whatever search path a handler leaves a connection.
-func (db *Database) Locate(ctx context.Context, l *Layout) error { return l.locate(ctx, db.DB) }
+// Locate does nothing.
+//
+// Deprecated: [Database.Layout] binds the table to its schema.
+func (db *Database) Locate(context.Context, *Layout) error { return nil }
 
 // Transact runs work in a transaction of its own on one of the database's pools,
 // DB or Durable, and commits it. work keeps nothing of the transaction.

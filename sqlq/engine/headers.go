@@ -11,19 +11,26 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // fieldHeaders are the names of those fields of a message that travel among its headers.
-var fieldHeaders = [...]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType}
+var fieldHeaders = [...]string{
+	sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType,
+	settle.HeaderContentEncoding, settle.HeaderReplyTo,
+}
 
 // fieldsOf returns these fields, in the same order: apart from their names, so that a name that is kept does not keep the message.
 func fieldsOf(m *settle.Message) [len(fieldHeaders)]*string {
-	return [...]*string{&m.ID, &m.CorrelationID, &m.Type, &m.ContentType}
+	return [...]*string{&m.ID, &m.CorrelationID, &m.Type, &m.ContentType, &m.ContentEncoding, &m.ReplyTo}
 }
 
 // encodeHeaders makes the JSON object that the Headers column takes, with the fields of m that have no column; nil if there is nothing to keep.
 func encodeHeaders(m *settle.Message) (any, error) {
+	if err := headers.Check(m.Headers); err != nil {
+		return nil, err
+	}
 	fields := fieldsOf(m)
 	n := len(m.Headers)
 	for _, value := range fields {
@@ -89,8 +96,21 @@ func taken(h settle.Headers, name string) string {
 	return text
 }
 
+// storedHeaders reads the Headers column of a queue. If that fails, the headers say so in
+// [sqlq.HeaderUnreadable].
+func storedHeaders(text []byte) (settle.Headers, error) {
+	h, err := decodeHeaders(text)
+	if err != nil {
+		h = settle.Headers{sqlq.HeaderUnreadable: string(text)}
+	}
+	return h, err
+}
+
 // decodeHeaders reads a JSON object: whole numbers become int64, others float64.
 func decodeHeaders(text []byte) (settle.Headers, error) {
+	if string(text) == "[]" { // how PHP and Lua write an empty map
+		return nil, nil
+	}
 	dec := json.NewDecoder(bytes.NewReader(text))
 	dec.UseNumber()
 	var h settle.Headers

@@ -13,7 +13,12 @@ import (
 
 // hides reports whether the database may hide rows of the table from us.
 func (q *Queue) hides(ctx context.Context) (reason, fix string, err error) {
-	return q.db.Dialect.Hides(q.db.bound(ctx), q.db.DB, q.table.Schema, q.table.Name)
+	ctx = q.db.bound(ctx)
+	schema, err := q.db.SchemaOf(ctx, q.db.DB, q.table.Schema, q.table.Name)
+	if err != nil {
+		return "", "", err
+	}
+	return q.db.Dialect.Hides(ctx, q.db.DB, schema, q.table.Name)
 }
 
 // unseen returns an error if rows that are not found may be there, and the session began without that.

@@ -23,9 +23,11 @@ func (q *Queue) tell(ctx context.Context, ex Execer, in *inserts, rows []outgoin
 		o.runs++
 		switch {
 		case o.found == OnceDone:
+			o.acknowledge()
 		case o.found == OnceTaken:
 			o.fail(settle.Permanent(fmt.Errorf("%s: another row has its ID, or another value that must be unique", q.name)))
 		case o.found == OnceThere || !in.lacks || !lost():
+			o.acknowledge()
 			if o.tell {
 				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.unique.key, settle.ErrDuplicate))
 			}

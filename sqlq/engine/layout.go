@@ -77,12 +77,23 @@ func (c Column) ParseID(text string) (any, error) {
 	return text, nil
 }
 
+// NewID generates an id for a column that is not an integer. A UUID has the form of version 7.
+func (c Column) NewID() (any, error) {
+	id := newID()
+	if c.Kind == KindUUID {
+		at, random := id[3:16], id[16:] // the time has three zeros before it, for some thousand years
+		id = fmt.Sprintf("%s-%s-7%s%s-8%s-%s0", at[:8], at[8:12], at[12:], random[:2], random[2:5], random[5:])
+	}
+	return c.ParseID(id)
+}
+
 // Use is what a session asks of a table beyond what the table says.
 type Use struct {
 	Dead          string        // the group that dead letters get; empty: they go elsewhere or nowhere
 	MaxAttempts   int           // 0: no cap
 	Timeout       time.Duration // of a handler; 0: none
 	Transactional bool          // handlers have transactions
+	Builtin       bool          // Table.Statements come from this library and always change their row
 }
 
 // Layout is a [Table] with its columns as they were found. Dialects build their SQL from it.
@@ -121,19 +132,6 @@ func (l *Layout) Q(r Role) string { return l.d.Quote(l.Columns()[r]) }
 
 // Ref returns the quoted name of the table.
 func (l *Layout) Ref() string { return QuotedName(l.d, l.Place(), l.Name) }
-
-// locate has statements name the schema that the table is in, so that they reach it whatever search path a handler leaves them.
-func (l *Layout) locate(ctx context.Context, db Execer) (err error) {
-	if l.Place() != "" {
-		return nil
-	}
-	if l.home, err = l.d.Home(ctx, db, l.Name); err != nil || l.home == "" || l.dead == nil {
-		return err
-	}
-	home, err := l.d.Home(ctx, db, l.dead.name)
-	l.dead.ref = QuotedName(l.d, home, l.dead.name)
-	return err
-}
 
 // QuotedName is the name of a table as statements have it.
 func QuotedName(d Dialect, schema, name string) string {
@@ -229,7 +227,19 @@ func (l *Layout) Out(r Role, alias string) string {
 }
 
 // In returns a parameter as the role's column takes it.
-func (l *Layout) In(r Role, param string) string { return l.d.In(r, l.Column(r), param) }
+func (l *Layout) In(r Role, param string) string {
+	value := l.d.In(r, l.Column(r), param)
+	if d, ok := l.d.(payloadGuard); ok && r == RolePayload {
+		return d.GuardPayload(l, value)
+	}
+	return value
+}
+
+// payloadGuard is a dialect that would silently convert a payload whose column has changed its type.
+type payloadGuard interface {
+	// GuardPayload wraps a value so that the statement fails instead.
+	GuardPayload(l *Layout, value string) string
+}
 
 // Fence returns the roles of the columns that say that a delivery still has its
 // row: all of them are as its claim left them. A row that is locked is its delivery's anyway.
@@ -299,17 +309,15 @@ func load(ctx context.Context, db Execer, d Dialect, t Table, source string) (*L
 	if reason, fix := d.Refuses(t.Form); reason != "" {
 		return nil, refuse(source, "Form", reason, fix)
 	}
-	columns, err := d.Found(ctx, db, t.Place(), t.Name)
+	home, columns, err := t.find(ctx, db, d, t.Name)
 	if err != nil {
 		return nil, d.Explain(source, fmt.Errorf("reading the table's columns: %w", err))
 	}
 	if len(columns) == 0 {
 		return nil, refuse(source, "Name", "there is no such table", "make it with CreateTable or with the SQL of Schema, or correct the name")
 	}
-	l := &Layout{Table: t, d: d, read: time.Now(), found: make(map[string]Column, len(columns))}
-	for _, c := range columns {
-		l.found[c.Name] = c
-	}
+	t.home = home
+	l := &Layout{Table: t, d: d, read: time.Now(), found: byName(columns)}
 	for _, came := range later {
 		if _, ok := l.found[t.Columns()[came.role]]; !ok { // the table is older than the role
 			l.drop(came.role)
@@ -378,14 +386,14 @@ func (l *Layout) unusable(r Role, c Column) (reason, fix string) {
 
 // withDead returns the layout with a dead table, whose columns it checks.
 func (l *Layout) withDead(ctx context.Context, db Execer, name, source string) (*Layout, error) {
-	columns, err := l.d.Found(ctx, db, l.Place(), name)
+	home, columns, err := l.find(ctx, db, l.d, name)
 	if err != nil {
 		return nil, l.d.Explain(source, fmt.Errorf("reading the columns of table %q: %w", name, err))
 	}
 	if len(columns) == 0 {
 		return nil, refuse(source, "DeadLetter", fmt.Sprintf("there is no table %q", name), "make it with the same columns, or correct the name")
 	}
-	dead := &deadTable{name: name, ref: QuotedName(l.d, l.Place(), name)}
+	dead := &deadTable{name: name, ref: QuotedName(l.d, home, name)}
 	for _, c := range columns {
 		if _, ok := l.found[c.Name]; ok && !c.ReadOnly && !l.leaves(c.Name) {
 			dead.columns = append(dead.columns, c)

@@ -214,6 +214,9 @@ func (m *messages) failed(what string, err error) error {
 	case errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
 		return fmt.Errorf("%s: %s: %w", m.q.name, what, err)
 	}
+	if m.q.db.Answered(err) {
+		m.q.forget() // the table may have changed
+	}
 	return m.q.db.Dialect.Explain(m.q.name, fmt.Errorf("%s: %w", what, err))
 }
 

@@ -55,9 +55,6 @@ func (s *settler) readColumns(ctx context.Context, jobs []job) {
 	l, err := s.queue.layout(ctx, s.reg)
 	if err == nil {
 		l.Use = s.layout.Use
-		err = l.locate(ctx, s.queue.db.DB)
-	}
-	if err == nil {
 		server, _ := l.d.(Server)
 		made := &builder{texts: &texts{}, l: l, server: server, source: s.source}
 		if made.settles(eventDeadLetter, nil); made.err == nil {

@@ -51,6 +51,7 @@ const (
 	paramHoldFor
 	paramHoldGroup
 	paramHoldID
+	paramAbsent
 	paramCount
 )
 
@@ -59,7 +60,7 @@ var paramNames = [paramCount]string{
 	"payload", "priority", "headers", "key", "before", "since", "until", "expires",
 	"floor", "floor_id", "floors", "levels", "transaction",
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups",
-	"unique", "hold_for", "hold_group", "hold_id",
+	"unique", "hold_for", "hold_group", "hold_id", "absent",
 }
 
 // statement is SQL with its parameters in the order the driver takes them.
@@ -96,6 +97,7 @@ type unique struct {
 	holdFor int64 // microseconds; 0: there is no such row
 	group   string
 	id      any
+	absent  int64 // 1: the transaction sees no row with the key, see [KeyGuards]
 }
 
 // lists are what is known of many rows, side by side.
@@ -179,6 +181,8 @@ func (u *unique) of(p param) any {
 		return u.group
 	case paramHoldID:
 		return u.id
+	case paramAbsent:
+		return u.absent
 	}
 	return nil
 }

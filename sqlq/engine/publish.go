@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // inserts are the statements that publish, and what they depend on.
@@ -20,6 +22,9 @@ type inserts struct {
 	keyless   error            // why there are none
 	fragility Fragility        // of a caller's transaction
 	lacks     bool             // see [Layout.Lacks]
+	guards    guards           // of once
+
+	returning func() (*returning, error) // built for the first Enqueue
 }
 
 // Publish implements [settle.Publisher]: it inserts the messages in one
@@ -33,45 +38,65 @@ type inserts struct {
 // Body, Headers and Key are kept as they are: a payload column of a text type
 // takes text.
 func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
-	return q.publish(ctx, q.db.DB, msgs, func(ctx context.Context, in *inserts, rows []outgoing) error {
-		for todo := rows; len(todo) > 0; {
-			var of []int
-			err := q.batch(ctx, q.db.Durable, "publishing", func() (steps []Step) {
+	return q.publish(ctx, q.db.DB, msgs, nil, q.commitRows)
+}
+
+// commitRows is the [sendFunc] that has a transaction of its own.
+func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) error {
+	keyed := false
+	for i := range todo {
+		if o := &todo[i]; o.unique != nil {
+			o.probes, keyed = true, true
+		}
+	}
+	for len(todo) > 0 {
+		var of []int
+		err := q.call(ctx, "publishing", func() error {
+			return q.db.Insert(ctx, keyed, func() (steps []Step) {
 				steps, of = in.insertions(todo)
 				return steps
 			})
-			var bad *StepError
-			switch {
-			case err == nil:
-				again := q.tell(ctx, q.db.DB, in, todo)
-				if shared, err := q.db.Shared(ctx); err == nil {
-					q.eachQueue(todo, shared.wake)
-				}
-				todo = again
-				continue
-			case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit is refused
-				if answer, reason := q.db.answer(err); answer == SetUp && reason != "" {
-					q.forget() // the table may be another than it was
-				}
-				for i := range todo { // not those that an earlier turn has committed
-					todo[i].fail(err)
-				}
-				return nil
+		})
+		var bad *StepError
+		switch {
+		case err == nil:
+			again := q.tell(ctx, q.db.DB, in, todo)
+			if shared, err := q.db.Shared(ctx); err == nil {
+				q.eachQueue(todo, shared.wake)
 			}
-			// The database does not take this one; the others go without it.
-			i := of[bad.Index]
-			if o := &todo[i]; o.named && o.unique == nil && q.has(ctx, in.layout, &o.values) {
-				err = fmt.Errorf("%w: by its ID: %w", settle.ErrDuplicate, err)
+			todo = again
+			continue
+		case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit is refused
+			if answer, reason := q.db.answer(err); answer == SetUp && reason != "" {
+				q.forget() // the table may be another than it was
 			}
-			todo[i].fail(settle.Permanent(err))
-			todo = append(todo[:i:i], todo[i+1:]...)
+			for i := range todo { // not those that an earlier turn has committed
+				todo[i].fail(err)
+			}
+			return nil
 		}
-		return nil
-	})
+		// The database does not take this one; the others go without it.
+		i := of[bad.Index]
+		q.reject(ctx, q.db.DB, in, &todo[i], err)
+		todo = append(todo[:i:i], todo[i+1:]...)
+	}
+	return nil
+}
+
+// reject fails a message whose row the database has rejected.
+func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing, err error) {
+	if o.named && o.unique == nil && q.has(ctx, ex, in.layout, &o.values) {
+		if o.receipt != nil {
+			*o.receipt = sqlq.Receipt{ID: idText(o.id), Duplicate: true}
+		}
+		o.fail(settle.Permanent(fmt.Errorf("%w: Message.ID is taken: %w", settle.ErrDuplicate, err)))
+		return
+	}
+	o.fail(q.db.PublishError(err))
 }
 
 // has reports whether the group of a message has a row with its ID.
-func (q *Queue) has(ctx context.Context, l *Layout, v *values) bool {
+func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *values) bool {
 	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE t.%s = %s", l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))
 	if l.Has(RoleGroup) {
 		text += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
@@ -80,7 +105,7 @@ func (q *Queue) has(ctx context.Context, l *Layout, v *values) bool {
 	if err != nil {
 		return false
 	}
-	found, err := queryOne(ctx, q.db.DB, st.sql, st.args(v), new(int))
+	found, err := queryOne(q.db.bound(ctx), ex, st.sql, st.args(v), new(int))
 	return err == nil && found
 }
 
@@ -92,10 +117,18 @@ func (q *Queue) has(ctx context.Context, l *Layout, v *values) bool {
 // others are there, and the transaction goes on as if that one had never been published. After any other error roll back. The packages of
 // databases have a method for their own type of transaction.
 func (q *Queue) PublishIn(ctx context.Context, tx Execer, msgs ...settle.Message) error {
+	return q.publishIn(ctx, tx, msgs, nil)
+}
+
+func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message, receipts []sqlq.Receipt) error {
 	if tx == nil {
 		return fmt.Errorf("%s: publishing in a transaction needs the one that the messages belong to, and it is nil; Publish has one of its own", q.name)
 	}
-	return q.publish(ctx, tx, msgs, func(ctx context.Context, in *inserts, rows []outgoing) error {
+	return q.publish(ctx, tx, msgs, receipts, func(ctx context.Context, in *inserts, rows []outgoing) error {
+		if err := in.peek(ctx, tx, rows); err != nil {
+			q.forget()
+			return fmt.Errorf("%s: publishing: %w", q.name, ended(err))
+		}
 		var besides []Step
 		q.eachQueue(rows, func(l queueKey, after time.Duration) { besides = append(besides, q.db.uncommitted(ctx, l, after)...) })
 		for todo := rows; len(todo) > 0; {
@@ -117,42 +150,62 @@ type outgoing struct {
 	tell  bool   // the caller asks whether its key was there
 	found int    // what became of it: OnceDone and so on
 	runs  int    // how often it was inserted
+
+	probes bool  // see [KeyGuards]
+	pins   int64 // 1: see [KeyGuards]
+
+	receipt *sqlq.Receipt // nil: the caller wants none
+	rowID   any           // as the database returned it
 }
 
 func (o *outgoing) fail(err error) { *o.err = err }
 
 // publish sorts out what cannot be carried and sends the rest. An error of send is that of all it
 // was to send; what it takes out of them has its own.
-func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, send sendFunc) error {
+func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, receipts []sqlq.Receipt, send sendFunc) error {
 	return q.db.Through(ctx, q.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error {
-		return q.insert(ctx, db, msgs, send)
+		return q.insert(ctx, db, msgs, receipts, send)
 	})
 }
 
 // sendFunc inserts rows.
 type sendFunc func(context.Context, *inserts, []outgoing) error
 
-func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, send sendFunc) error {
+// insert sends messages, and once more those that failed if the table has changed meanwhile.
+// receipts is nil, or has one for each message.
+func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, receipts []sqlq.Receipt, send sendFunc) error {
 	if len(msgs) == 0 {
 		return nil
 	}
+	clear(receipts) // a middleware may publish twice
 	in, err := q.prepareFor(ctx, db, msgs)
 	if err != nil {
 		return err
 	}
-	rows, errs := in.rows(q, msgs)
+	errs := make([]error, len(msgs))
+	rows := in.rows(q, msgs, errs, receipts, nil)
 	if len(rows) < len(msgs) && in.layout.Old() {
-		q.forget() // a column may have more room by now
-		if in, err = q.prepareFor(ctx, db, msgs); err != nil {
+		if in, err = q.prepareAgain(ctx, db, msgs); err != nil { // a column may have more room by now
 			return err
 		}
-		rows, errs = in.rows(q, msgs)
+		rows = in.rows(q, msgs, errs, receipts, nil)
 	}
-	if len(rows) > 0 {
-		if err := send(ctx, in, rows); err != nil {
-			for i := range errs {
-				errs[i] = cmp.Or(errs[i], err)
+	err = in.send(ctx, rows, send)
+	if at := slices.IndexFunc(errs, q.rejected); err == nil && at >= 0 && in.layout.Stale(ctx, db, errs[at]) {
+		var failed error
+		if in, failed = q.prepareAgain(ctx, db, msgs); failed == nil {
+			err = in.send(ctx, in.rows(q, msgs, errs, receipts, q.rejected), send)
+		}
+		for i := range errs {
+			if failed != nil && q.rejected(errs[i]) {
+				errs[i] = failed
 			}
+		}
+	}
+	if err != nil {
+		clear(receipts)
+		for i := range errs {
+			errs[i] = cmp.Or(errs[i], err)
 		}
 	}
 	all := &settle.PublishError{Total: len(msgs)}
@@ -165,6 +218,29 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, se
 		return nil
 	}
 	return all
+}
+
+// rejected reports whether the database has answered that a message is not inserted.
+func (q *Queue) rejected(err error) bool {
+	return err != nil && !errors.Is(err, settle.ErrDuplicate) && !errors.Is(err, errKeptOut) && q.db.Answered(err)
+}
+
+func (in *inserts) send(ctx context.Context, rows []outgoing, send sendFunc) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	if rows[0].receipt != nil {
+		if _, err := in.returning(); err != nil {
+			return err
+		}
+	}
+	return send(ctx, in, rows)
+}
+
+// prepareAgain is prepareFor after the table may have changed.
+func (q *Queue) prepareAgain(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
+	q.forget()
+	return q.prepareFor(ctx, db, msgs)
 }
 
 // prepareFor is prepare for messages that may need what only some do.
@@ -192,11 +268,23 @@ func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
 	if in != nil {
 		return in, nil
 	}
+	in, err := q.readInserts(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	q.mu.Lock()
+	q.inserts = in
+	q.mu.Unlock()
+	return in, nil
+}
+
+// readInserts reads the table and builds the statements for messages without a key.
+func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	l, err := load(ctx, db, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return nil, err
 	}
-	in = &inserts{layout: l}
+	in := &inserts{layout: l, returning: sync.OnceValues(l.returning)}
 	if in.lacks, err = l.Lacks(ctx, db); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("reading what may keep messages out of the table: %w", err))
 	}
@@ -214,9 +302,6 @@ func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
 			return nil, err
 		}
 	}
-	q.mu.Lock()
-	q.inserts = in
-	q.mu.Unlock()
 	return in, nil
 }
 
@@ -224,7 +309,7 @@ func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
 func (q *Queue) forget() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.inserts = nil
+	q.inserts, q.single = nil, nil
 }
 
 // insertion inserts the row of a message. expires says that it has a value for the column that says when.
@@ -261,18 +346,27 @@ func (l *Layout) dated(row *Insertion) {
 	}
 }
 
-// rows makes rows of messages. Those that the table cannot carry have an error each instead.
-func (in *inserts) rows(q *Queue, msgs []settle.Message) (rows []outgoing, errs []error) {
-	rows, errs = make([]outgoing, 0, len(msgs)), make([]error, len(msgs))
+// rows makes rows of messages: of all, or of those whose earlier error only selects. Those that the
+// table cannot carry have an error each instead.
+func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts []sqlq.Receipt, only func(error) bool) []outgoing {
+	rows := make([]outgoing, 0, len(msgs))
 	for i := range msgs {
+		if only != nil && !only(errs[i]) {
+			continue
+		}
 		v, err := in.row(q, &msgs[i])
-		if err != nil {
+		if errs[i] = nil; err != nil {
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
 		}
-		rows = append(rows, outgoing{values: v, err: &errs[i], named: v.id != nil && msgs[i].ID != "", tell: v.unique != nil && msgs[i].Unique.Tell})
+		o := outgoing{values: v, err: &errs[i], named: v.id != nil && msgs[i].ID != "", tell: v.unique != nil && msgs[i].Unique.Tell}
+		if receipts != nil {
+			o.receipt = &receipts[i]
+			in.layout.identify(&o.values)
+		}
+		rows = append(rows, o)
 	}
-	return rows, errs
+	return rows
 }
 
 // row makes of a message what its row takes.
@@ -334,7 +428,7 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 	case err != nil:
 		return v, err
 	case v.headers != nil && !l.Has(RoleHeaders):
-		return v, errors.New("it has Headers, an ID, a CorrelationID or a Type, and the table has no Headers column")
+		return v, errors.New("it has Headers, an ID, a CorrelationID, a Type, a ContentEncoding or a ReplyTo, and the table has no Headers column")
 	case v.headers == nil && l.Column(RoleHeaders).NotNull:
 		v.headers = "{}"
 	}
@@ -363,11 +457,22 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
 		o := &rows[i]
 		o.now = time.Now().UnixMicro()
 		switch {
+		case o.probes && o.unique.holdFor > 0:
+			steps = o.guard(steps, in.guards.probeHold)
+		case o.probes:
+			steps = o.guard(steps, in.guards.probe)
+		}
+		switch {
+		case o.receipt != nil:
+			steps = o.returned(in, steps)
 		case o.unique != nil:
 			steps = o.keyed(in, steps)
 		default:
 			st := in.plain[index(o.id != nil)][index(o.expires != nil)]
 			steps = append(steps, o.noted(Step{SQL: st.sql, Args: st.args(&o.values)}, in.lacks))
+		}
+		if o.pins == 1 {
+			steps = o.guard(steps, in.guards.pin)
 		}
 		for len(of) < len(steps) {
 			of = append(of, i)

@@ -33,7 +33,7 @@ var _ sqlq.Queue = (*Queue)(nil)
 // NewQueue returns the queue of a table. It does no I/O: what is wrong with the
 // table is the error of the first call that needs it.
 func NewQueue(db *Database, table sqlq.Table) *Queue {
-	t := Table{Table: table, home: db.Home}
+	t := Table{Table: table, home: db.Home, db: db}
 	if t.Form == nil {
 		t.Form = sqlq.Lease{}
 	}
@@ -101,22 +101,13 @@ func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (
 	if err != nil {
 		return nil, err
 	}
-	l.Use = Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional}
+	l.Use = Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional, Builtin: len(q.beside) > 0}
 	if name, isTable := q.dead(r.DeadLetter); !isTable {
 		l.Use.Dead = name
 	}
 	texts, weak, err := q.check(ctx, l, f, r)
 	if err != nil {
 		return nil, err
-	}
-	home := l.home
-	if err = l.locate(ctx, q.db.DB); err != nil {
-		return nil, q.db.Dialect.Explain(q.name, err)
-	}
-	if l.home != home {
-		if texts, err = build(l, f, r.Batch, q.name); err != nil {
-			return nil, err
-		}
 	}
 	hidden, _, err := q.hides(ctx)
 	if err != nil {
@@ -315,7 +306,12 @@ func (q *Queue) CreateTable(ctx context.Context) error {
 			_, err = q.fitting(ctx, q.db.DB)
 			return err
 		}
-		return q.db.Commit(ctx, func(ex Execer) error { return q.create(ctx, ex) })
+		if err := q.db.Commit(ctx, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
+			return err
+		}
+		q.forget()
+		_, err := q.db.SchemaOf(ctx, q.db.DB, q.table.Schema, q.table.Name) // so that no transaction has to
+		return err
 	})
 }
 
@@ -324,7 +320,11 @@ func (q *Queue) create(ctx context.Context, ex Execer) error {
 	if err != nil {
 		return err
 	}
-	for _, text := range q.db.Dialect.Create(table) {
+	all, err := q.db.CreateStatements(ctx, ex, table)
+	if err != nil {
+		return err
+	}
+	for _, text := range all {
 		if _, err := ex.Exec(ctx, text); err != nil {
 			return err
 		}
@@ -349,11 +349,6 @@ func (q *Queue) fitting(ctx context.Context, ex Execer) (*Table, error) {
 	}
 	table.Unique = l.Unique // no index on a column that is not there
 	return &table, nil
-}
-
-// batch runs steps in a transaction of their own. They are made when it runs.
-func (q *Queue) batch(ctx context.Context, db DB, doing string, steps func() []Step) error {
-	return q.call(ctx, doing, func() error { return q.db.Batch(ctx, db, steps) })
 }
 
 // call does something with the database, and names the queue in what goes wrong.

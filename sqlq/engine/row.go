@@ -142,7 +142,7 @@ func (s *scanner) message(l *Layout) settle.Message {
 		m.ID = idText(s.id)
 	}
 	if len(s.headers) > 0 {
-		m.Headers, _ = decodeHeaders(s.headers) // a consumer has none of what cannot be read either
+		m.Headers, _ = storedHeaders(s.headers) // which then say that they are unreadable
 		unpack(&m)
 	}
 	return m
@@ -192,14 +192,16 @@ func (s *core) newRow(scan *scanner) *row {
 		}
 	}
 	if len(scan.headers) > 0 {
-		h, err := decodeHeaders(scan.headers)
+		h, err := storedHeaders(scan.headers)
 		if err != nil {
-			s.reg.Logger.Warn("the headers of a row cannot be read; its handler gets none", "id", r.ID, "error", err)
+			s.reg.Logger.Error("message has unreadable headers", "id", r.ID, "error", err,
+				"hint", "the Headers column must hold a JSON object; the handler gets its text in the header "+sqlq.HeaderUnreadable)
 		}
 		if id, ok := h[sqlq.MessageIDHeader].(string); ok && id != "" {
 			r.ID = id
 		}
 		r.CorrelationID, r.Type, r.ContentType = taken(h, settle.HeaderCorrelationID), taken(h, settle.HeaderType), taken(h, settle.HeaderContentType)
+		r.ContentEncoding, r.ReplyTo = taken(h, settle.HeaderContentEncoding), taken(h, settle.HeaderReplyTo)
 		if len(h) > 0 {
 			r.Headers = h
 		}

@@ -102,7 +102,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		if err == nil {
 			there = append(there, rows[i])
 		} else {
-			rows[i].fail(q.db.PublishError(fmt.Errorf("%s: publishing: %w", q.name, err)))
+			q.reject(ctx, tx, in, &rows[i], fmt.Errorf("%s: publishing: %w", q.name, err))
 		}
 	}
 	return there, nil

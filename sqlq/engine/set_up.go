@@ -70,9 +70,6 @@ func (s *consumer) readAnew(ctx context.Context) (*Layout, *texts, error) {
 		return nil, nil, err
 	}
 	l.Use = s.layout.Use
-	if err := l.locate(call, s.queue.db.DB); err != nil {
-		return nil, nil, err
-	}
 	t, err := build(l, formOf(l.Form, l.d, s.transactional), s.reg.Batch, s.source)
 	return l, t, err
 }

@@ -13,6 +13,8 @@ import (
 type Table struct {
 	sqlq.Table
 	home string // the schema that it is in, if it names none and that is known
+
+	db *Database // binds the name to a schema; nil: it is looked up as written
 }
 
 // Place is the schema that the table is in; empty: where its name leads.

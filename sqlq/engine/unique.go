@@ -67,20 +67,25 @@ type onces struct {
 }
 
 // once makes the statements for messages with a key; nil if the table has no column for that.
-func (l *Layout) once() (*onces, error) {
+func (l *Layout) once() (*onces, error) { return l.onceBy(l.d.Once) }
+
+// onceFunc is [Dialect.Once] or a variant of it.
+type onceFunc func(l *Layout, row, hold *Insertion) []string
+
+func (l *Layout) onceBy(once onceFunc) (*onces, error) {
 	if !l.Has(RoleUnique) {
 		return nil, nil
 	}
 	all := &onces{}
 	for i, withID := range []bool{false, true} {
 		var err error
-		if all.waiting[i], err = l.compileAll(l.Once(l.insertion(withID, true), false)); err != nil {
+		if all.waiting[i], err = l.compileAll(l.onceTexts(once, l.insertion(withID, true), false)); err != nil {
 			return nil, err
 		}
 		if !l.holds() {
 			continue
 		}
-		if all.timed[i], err = l.compileAll(l.Once(l.insertion(withID, true), true)); err != nil {
+		if all.timed[i], err = l.compileAll(l.onceTexts(once, l.insertion(withID, true), true)); err != nil {
 			return nil, err
 		}
 	}
@@ -122,13 +127,15 @@ func HoldGroup(group string) string { return group + "/unique" }
 
 // Once returns the statements of [Dialect.Once] for a row that gets the key :unique in the group :group; or, if timed, for one whose key is held
 // by a row :hold_id in :hold_group, see [HoldGroup], for :hold_for microseconds.
-func (l *Layout) Once(row *Insertion, timed bool) []string {
+func (l *Layout) Once(row *Insertion, timed bool) []string { return l.onceTexts(l.d.Once, row, timed) }
+
+func (l *Layout) onceTexts(once onceFunc, row *Insertion, timed bool) []string {
 	if timed {
-		return l.d.Once(l, row, l.hold())
+		return once(l, row, l.hold())
 	}
 	with := Insertion{Into: row.Into, Columns: slices.Clone(row.Columns), Values: slices.Clone(row.Values)}
 	with.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
-	return l.d.Once(l, &with, nil)
+	return once(l, &with, nil)
 }
 
 // CheckUnique returns what is wrong with the Unique of a message, whatever table it goes to.
@@ -177,12 +184,11 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 	if in.once != nil || !slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" }) {
 		return in, nil
 	}
-	l, err := load(ctx, db, q.db.Dialect, q.table, q.name)
+	with, err := q.readInserts(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	with := *in
-	with.layout = l
+	l := with.layout
 	switch {
 	case q.table.Unique == "":
 		with.keyless = errors.New("the table has no Unique column: name it")
@@ -195,31 +201,38 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 		}
 		if !kept {
 			with.keyless = fmt.Errorf("no unique index is over %s alone: run what Diff returns", strings.Join(l.KeyColumns(), " and "))
-			return &with, nil
+			return with, nil
 		}
 		if reason, err := l.d.Keyless(ctx, db, l); err != nil {
 			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("looking for what refuses unique keys: %w", err))
 		} else if reason != "" {
 			with.keyless = errors.New(reason)
-			return &with, nil
+			return with, nil
 		}
 		if with.once, err = l.once(); err != nil {
 			return nil, err
 		}
+		if with.guards, err = l.guards(); err != nil {
+			return nil, err
+		}
 		q.mu.Lock()
-		q.inserts = &with
+		q.inserts = with
 		q.mu.Unlock()
 	}
-	return &with, nil
+	return with, nil
+}
+
+// of returns the statements that insert o.
+func (all *onces) of(o *outgoing) []*statement {
+	if o.unique.holdFor > 0 {
+		return all.timed[index(o.id != nil)]
+	}
+	return all.waiting[index(o.id != nil)]
 }
 
 // keyed adds the steps that insert a message with a key.
 func (o *outgoing) keyed(in *inserts, all []Step) []Step {
-	texts := &in.once.waiting
-	if o.unique.holdFor > 0 {
-		texts = &in.once.timed
-	}
-	for _, st := range texts[index(o.id != nil)] {
+	for _, st := range in.once.of(o) {
 		all = append(all, Step{SQL: st.sql, Args: st.args(&o.values)})
 	}
 	all[len(all)-1].Rows = func(rows Rows) (err error) {

@@ -52,7 +52,7 @@ func (w *work[T]) handle(ctx context.Context, d *settle.Delivery) settle.Outcome
 	wait := &wait{of: w.state, d: d}
 	defer wait.over()
 	for run, waited := 1, 0; ; {
-		tx, first, err := w.begin(ctx, m, wait)
+		tx, first, err := w.begin(ctx, &m, wait)
 		if err != nil {
 			return settle.Retry(err)
 		}
@@ -97,18 +97,18 @@ const (
 
 // begin begins a transaction that has the mark, or reports that there is one already: then nothing is open. It waits for a transaction
 // that has just written it, and for a database that is away, as long as ctx lasts: neither spends an attempt.
-func (w *work[T]) begin(ctx context.Context, m mark, wait *wait) (tx engine.HandlerTx[T], first bool, err error) {
+func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx engine.HandlerTx[T], first bool, err error) {
 	refused := 0
 	for try := 1; ; try++ {
 		var marked int64
-		s, err := w.step(m, &marked)
+		s, err := w.step(*m, &marked)
 		if err != nil {
 			return tx, false, err
 		}
 		there := false
 		if tx, err = w.native.HandlerTx(ctx, s); err == nil && marked == 0 {
 			// A proxy may send what is read outside of the transaction to a replica that does not have the mark yet.
-			there, err = w.there(ctx, tx.Exec, m, false)
+			there, err = w.there(ctx, tx.Exec, *m, false)
 			_ = tx.Rollback()
 			if err == nil && !there {
 				err = errSwallowed // or it was purged in between, which the next try shows
@@ -121,6 +121,9 @@ func (w *work[T]) begin(ctx context.Context, m mark, wait *wait) (tx engine.Hand
 		if ctx.Err() != nil {
 			return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.name, errors.Join(context.Cause(ctx), err))
 		}
+		if w.reload(ctx, m, err) {
+			continue
+		}
 		if w.db.Refuses(err) {
 			if refused++; refused == maxRefused {
 				return tx, false, w.explain("marking a message", err)
@@ -132,6 +135,19 @@ func (w *work[T]) begin(ctx context.Context, m mark, wait *wait) (tx engine.Hand
 		}
 		sleep(ctx, waits.Delay(try))
 	}
+}
+
+// reload reads the table again if a mark failed with err because the table has changed.
+func (w *work[T]) reload(ctx context.Context, m *mark, err error) bool {
+	if !m.t.Stale(ctx, w.db.DB, err) {
+		return false
+	}
+	t, err := w.readAndTry(ctx)
+	if err != nil || t.Misfit(engine.RoleKey, m.id) != nil {
+		return false
+	}
+	m.t = t
+	return true
 }
 
 // run has the handler write, and ends the transaction as it says.

@@ -108,6 +108,9 @@ func (b *Box[T]) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Deliver
 			err = errSwallowed
 		}
 	}
+	if err != nil && b.db.Answered(err) {
+		b.forget() // the table may have changed
+	}
 	return n > 0, b.explain("marking a message", err)
 }
 

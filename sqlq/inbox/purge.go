@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +18,8 @@ const (
 	purgeEach = 250
 	// purgePatience bounds that: a worker waits for it.
 	purgePatience = 5 * time.Second
+	// The time between two purges of a subscription is Options.Keep, within these bounds.
+	minPurgeEvery, maxPurgeEvery = 100 * time.Millisecond, time.Minute
 )
 
 // purger counts messages up to the next purge.
@@ -31,8 +34,52 @@ func (b *Box[T]) purgeSome(ctx context.Context, t *table) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgePatience)
 	defer cancel()
-	if _, err := b.purge(ctx, t, b.o.Keep); err != nil {
-		b.waiting.log.Warn("inbox: old ids cannot be deleted; trying again later", "error", err)
+	_, err := b.purge(ctx, t, b.o.Keep)
+	b.purgeFailed(err)
+}
+
+// purgeByTime deletes one batch of old marks now, so that a short-lived process purges too. It
+// deletes the rest in the background, and again at intervals until stop is called.
+func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
+	if b.o.Keep == 0 {
+		return func() {}
+	}
+	first, cancel := context.WithTimeout(ctx, purgePatience)
+	defer cancel()
+	var n int64
+	t, err := b.open(first)
+	if err == nil {
+		n, err = b.purge(first, t, b.o.Keep)
+	}
+	b.purgeFailed(err)
+
+	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
+	var loop sync.WaitGroup
+	loop.Go(func() {
+		ticker := time.NewTicker(min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery))
+		defer ticker.Stop()
+		for due := n >= purgeRows; ; due = true {
+			if due {
+				if _, err := b.Purge(ctx, b.o.Keep); ctx.Err() == nil {
+					b.purgeFailed(err)
+				}
+			}
+			select {
+			case <-ticker.C:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return func() {
+		end()
+		loop.Wait()
+	}
+}
+
+func (b *Box[T]) purgeFailed(err error) {
+	if err != nil {
+		b.waiting.log.Warn("inbox: purge failed; will retry", "error", err)
 	}
 }
 

@@ -46,6 +46,7 @@ type guarded struct {
 	box interface {
 		reserve(settle.Registration) (leave func() error, err error) // without I/O
 		ready(context.Context, settle.Registration) error
+		purgeByTime(context.Context) (stop func())
 	}
 	timeout time.Duration // of the handler, which the runtime does not know
 	state   *state
@@ -85,7 +86,9 @@ func (s *guarded) Open(ctx context.Context, r settle.Registration) (settle.Consu
 		return nil, errors.Join(err, leave())
 	}
 	s.state.notify.Store(&r.Notify)
+	stopPurging := s.box.purgeByTime(ctx)
 	return &seated{c, func() error {
+		stopPurging()
 		s.state.notify.CompareAndSwap(&r.Notify, nil)
 		return leave()
 	}}, nil
@@ -100,6 +103,14 @@ type seated struct {
 // Close implements [settle.Consumer]. The connections are free before the source is closed, which may hang.
 func (s *seated) Close(ctx context.Context) error {
 	return errors.Join(s.leave(), s.Consumer.Close(ctx))
+}
+
+// Server implements [settle.ServerSource].
+func (s *guarded) Server() settle.Server {
+	if source, ok := s.Source.(settle.ServerSource); ok {
+		return source.Server()
+	}
+	return settle.Server{}
 }
 
 // Depth implements [settle.DepthSource].

@@ -35,7 +35,7 @@ type table struct {
 	find   string  // that mark, as the table has it
 	weak   []error // what is merely weaker than it should be
 	cuts   []engine.Cut
-	tried  bool // see [Box.try]; its statements name the schema that the table is in
+	tried  bool // see [Box.try]
 }
 
 // open returns the table, read and tried the first time. All marks go to the one that is found then, also after a handler that has set another search
@@ -47,7 +47,12 @@ func (b *Box[T]) open(ctx context.Context) (*table, error) {
 	if t := b.known(); t != nil && t.tried {
 		return t, nil
 	}
-	t, err := b.read(ctx, b.db.DB, b.db.Locate)
+	return b.readAndTry(ctx)
+}
+
+// readAndTry reads and tries the table, and remembers it.
+func (b *Box[T]) readAndTry(ctx context.Context) (*table, error) {
+	t, err := b.read(ctx, b.db.DB)
 	if err != nil {
 		return nil, err
 	}
@@ -59,8 +64,7 @@ func (b *Box[T]) open(ctx context.Context) (*table, error) {
 	return t, nil
 }
 
-// find returns the table for a transaction of the caller's. If nobody has opened it, it is read there, as the transaction may keep others from writing, and goes by the
-// search path of each.
+// find returns the table for a transaction of the caller's. If nobody has opened it, it is read there, as the transaction may keep others from writing.
 func (b *Box[T]) find(ctx context.Context, tx engine.Execer) (*table, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
@@ -68,7 +72,7 @@ func (b *Box[T]) find(ctx context.Context, tx engine.Execer) (*table, error) {
 	if t := b.known(); t != nil {
 		return t, nil
 	}
-	t, err := b.read(ctx, tx, func(context.Context, *engine.Layout) error { return nil })
+	t, err := b.read(ctx, tx)
 	if err == nil {
 		b.keep(t)
 	}
@@ -90,8 +94,15 @@ func (b *Box[T]) keep(t *table) {
 	}
 }
 
-// read reads and checks the table. locate is asked before the statements are made.
-func (b *Box[T]) read(ctx context.Context, ex engine.Execer, locate func(context.Context, *engine.Layout) error) (*table, error) {
+// forget has the next call read the table again.
+func (b *Box[T]) forget() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.table = nil
+}
+
+// read reads and checks the table.
+func (b *Box[T]) read(ctx context.Context, ex engine.Execer) (*table, error) {
 	d := b.db.Dialect
 	l, err := b.db.Layout(ctx, ex, b.form(), b.name)
 	var config *settle.ConfigError
@@ -107,15 +118,12 @@ func (b *Box[T]) read(ctx context.Context, ex engine.Execer, locate func(context
 	if err := l.Misfit(engine.RoleGroup, b.o.Consumer); err != nil {
 		return nil, b.refuse("Consumer", err.Error(), "use another name")
 	}
-	if err := locate(ctx, l); err != nil {
-		return nil, b.explain("reading where the table is", err)
-	}
 	t := &table{Layout: l}
 	t.insert = d.InsertNew(fmt.Sprintf("INSERT INTO %s (%s, %s, %s) VALUES (%s, %s, %s)", l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleKey), l.Q(engine.RoleCreatedAt),
 		l.In(engine.RoleGroup, ":consumer"), l.In(engine.RoleKey, ":id"), d.Now(l.Column(engine.RoleCreatedAt))), l.Q(engine.RoleGroup), l.Q(engine.RoleKey))
 	t.find = fmt.Sprintf("SELECT t.%s, t.%s FROM %s AS t WHERE t.%s = %s AND t.%s = %s", l.Q(engine.RoleGroup), l.Q(engine.RoleKey), l.Ref(),
 		l.Q(engine.RoleGroup), l.In(engine.RoleGroup, ":consumer"), l.Q(engine.RoleKey), l.In(engine.RoleKey, ":id"))
-	reason, fix, refused, err := d.Unsafe(ctx, ex, b.o.Schema, b.o.Table)
+	reason, fix, refused, err := d.Unsafe(ctx, ex, l.Place(), b.o.Table)
 	switch {
 	case err != nil:
 		return nil, b.explain("reading how the table is kept", err)
@@ -208,7 +216,11 @@ func (b *Box[T]) CreateTable(ctx context.Context) error {
 		if err != nil || len(there) > 0 {
 			return err
 		}
-		for _, text := range b.db.Dialect.Create(&engine.Table{Table: b.form()}) {
+		all, err := b.db.CreateStatements(ctx, ex, &engine.Table{Table: b.form()})
+		if err != nil {
+			return err
+		}
+		for _, text := range all {
 			if _, err := ex.Exec(ctx, text); err != nil {
 				return err
 			}

@@ -200,14 +200,46 @@ func TestKeep(t *testing.T) {
 		o := billing()
 		o.Keep = time.Hour
 		b := db.make(t, o)
-		db.mark(t, b, ids(0, 400)...)
-		db.age(t)
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		serve(t, b, q, db.writer(ack), settle.Options{Workers: 4})
+		publish(t, q, "first") // the purge at startup is over once this is handled
+		empty(t, q)
+		db.mark(t, b, ids(0, 400)...)
+		db.age(t)
 		publish(t, q, ids(1000, 1260)...)
 		empty(t, q)
 		assert.Equal(t, 260, db.count(t, "inbox"))
+	})
+}
+
+func TestKeep_PurgesInShortLivedProcess(t *testing.T) {
+	everyKind(t, func(t *testing.T, db *database) {
+		o := billing()
+		o.Keep = time.Hour
+		db.mark(t, db.make(t, o), ids(0, 30)...)
+		db.age(t)
+		var broker settlemem.Broker
+		q := broker.Queue("orders")
+		stop := serve(t, db.inbox(o), q, db.writer(ack), settle.Options{})
+		publish(t, q, "new")
+		empty(t, q)
+		require.NoError(t, stop())
+		assert.Equal(t, 1, db.count(t, "inbox"))
+	})
+}
+
+func TestKeep_PurgesWhileIdle(t *testing.T) {
+	everyKind(t, func(t *testing.T, db *database) {
+		o := billing()
+		o.Keep = 200 * time.Millisecond
+		var broker settlemem.Broker
+		q := broker.Queue("orders")
+		serve(t, db.make(t, o), q, db.writer(ack), settle.Options{})
+		publish(t, q, "only")
+		empty(t, q)
+		assert.Equal(t, 1, db.count(t, "effects"))
+		sqltest.Eventually(t, db.Database, 0, "SELECT count(*) FROM inbox")
 	})
 }
 

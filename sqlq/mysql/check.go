@@ -166,7 +166,7 @@ func keysFit(l *engine.Layout) bool {
 
 // counts refuses a pool of the caller's that does not count as the user's own statements need it.
 func (k *look) counts(ctx context.Context) error {
-	if wrapped, ok := k.c.(*conn); ok && wrapped.link == nil && (ownCounts(&k.l.Statements) || len(k.l.Events) > 0) {
+	if wrapped, ok := k.c.(*conn); ok && wrapped.link == nil && !k.l.Use.Builtin && (ownCounts(&k.l.Statements) || len(k.l.Events) > 0) {
 		err := foundRows(ctx, k.c, k.source)
 		if denied(err) {
 			k.note("whether clientFoundRows is on cannot be found out, as the user may not create temporary tables; without it statements of your own which write what is there already look as if their row was lost")

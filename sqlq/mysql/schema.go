@@ -47,6 +47,18 @@ var definitions = []engine.Definition{
 	{Role: engine.RolePayload, As: "LONGBLOB NOT NULL"},
 }
 
+// Home implements engine.Dialect: it is the session's current database, if that has the table.
+func (dialect) Home(ctx context.Context, db engine.Execer, table string) (schema string, err error) {
+	rows, err := db.Query(ctx, "SELECT DATABASE() FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = ?", table)
+	if err != nil {
+		return "", err
+	}
+	if rows.Next() {
+		err = rows.Scan(&schema)
+	}
+	return schema, errors.Join(err, rows.Err(), rows.Close())
+}
+
 // Follow implements engine.Dialect.
 func (dialect) Follow(first, _, second string) []string {
 	return []string{first, strings.ReplaceAll(second, engine.NewRowID, "LAST_INSERT_ID()")}

@@ -19,8 +19,72 @@ const (
 	wordTaken = "9223372036854775805"
 )
 
+// inserted has a row unless the last INSERT has left one of the words.
+const inserted = "FROM DUAL WHERE LAST_INSERT_ID() NOT IN (" + wordThere + ", " + wordTaken + ")"
+
 // Once implements engine.Dialect.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
+	return keyedInsert(l, row, hold, "")
+}
+
+// OnceReturning is Once with the row id as a second column. The id of a duplicate comes from a
+// locking read, which sees a row that is newer than the transaction's snapshot. That read locks the
+// entry in the index of keys and not the row.
+func (d dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []string {
+	all := keyedInsert(l, row, hold, ", "+d.newID(l))
+	if hold != nil {
+		return all
+	}
+	return append(all, fmt.Sprintf("SELECT NULL, %s FROM %s AS t WHERE LAST_INSERT_ID() = %s AND %s%s SKIP LOCKED",
+		l.Out(engine.RoleID, "t"), l.Ref(), wordThere, l.HasKey(":group"), share))
+}
+
+// RowReturning inserts a row and returns its id.
+func (d dialect) RowReturning(l *engine.Layout, row *engine.Insertion) []string {
+	return []string{fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s;\nSELECT %d, %s", row.Row(), engine.OnceDone, d.newID(l))}
+}
+
+// ReturnsID reports that only AUTO_INCREMENT values can be read back.
+func (dialect) ReturnsID(c engine.Column) bool { return c.Kind == engine.KindInteger }
+
+// newID is the id that the last INSERT has generated, or NULL.
+func (d dialect) newID(l *engine.Layout) string {
+	if !d.ReturnsID(l.Column(engine.RoleID)) {
+		return "NULL"
+	}
+	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s), NULL, LAST_INSERT_ID())", wordThere, wordTaken)
+}
+
+// share takes shared locks. Only these spellings accept NOWAIT and SKIP LOCKED, and each server
+// reads the other's as a comment.
+const share = " /*!80001 FOR SHARE */ /*M! LOCK IN SHARE MODE */"
+
+// KeyGuards returns the statements around Once.
+//
+// An INSERT that waits for a key also blocks inserts into the gap before that key, where messages
+// without a key go. Probe fails first. At REPEATABLE READ, the search for an absent key locks the
+// same gap, so Peek lets Once skip that search. Pin is skipped as well: if the key has appeared
+// since, ON DUPLICATE KEY UPDATE has locked its row.
+func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
+	from := " FROM " + l.Ref() + " AS t WHERE "
+	// InnoDB locks the row itself only if the query reads a column that is not in the index.
+	column := engine.RoleID
+	for _, r := range []engine.Role{engine.RolePayload, engine.RoleRetryAfter, engine.RoleAttempt} {
+		if l.Has(r) {
+			column = r
+		}
+	}
+	return engine.KeyGuards{
+		Peek:      "SELECT COUNT(*) = 0, COUNT(*) > 0" + from + l.HasKey(":group"),
+		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
+		Probe:     "SELECT 1" + from + l.HasKey(":group") + share + " NOWAIT",
+		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
+		Inserted:  inserted,
+	}
+}
+
+// keyedInsert is Once with more columns in its answer.
+func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []string {
 	answer := fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d ELSE %d END", wordThere, engine.OnceThere, wordTaken, engine.OnceTaken, engine.OnceDone)
 	all := []string{"DO LAST_INSERT_ID(0)"}
 	// A collation may take two keys for one, such as those that differ in a space at the end. The index keeps them apart, so that is told.
@@ -32,7 +96,7 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 			same += " AND " + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
 		}
 		// It looks first, without a lock: what comes after waits for a handler that has the row locked.
-		look := fmt.Sprintf("FROM DUAL WHERE COALESCE((SELECT LAST_INSERT_ID(%s) FROM %s WHERE %s), 0) = 0", wordThere, l.Ref(), same)
+		look := fmt.Sprintf("FROM DUAL WHERE COALESCE((SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s), 0) = 0", wordThere, l.Ref(), same)
 		all = append(all, fmt.Sprintf("%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[2]s)",
 			row.Select(look), l.Q(engine.RoleUnique), same, wordThere, wordTaken))
 	} else {
@@ -40,9 +104,9 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 		all = append(all, // one assignment after the other
 			fmt.Sprintf("%s ON DUPLICATE KEY UPDATE %s = IF(%s <= %s, %s, %[2]s), %[3]s = IF(%[3]s <= %[4]s, %[6]s, IF(LAST_INSERT_ID(IF(%[7]s, %[8]s, %[9]s)) = 0, NULL, %[3]s))",
 				hold.Row(), unique, quote(until.Name), now(until), l.In(engine.RoleUnique, ":unique"), dialect{}.Later(until, ":hold_for"), exact, wordThere, wordTaken),
-			row.Select("FROM DUAL WHERE LAST_INSERT_ID() NOT IN ("+wordThere+", "+wordTaken+")"))
+			row.Select(inserted))
 	}
-	return []string{strings.Join(append(all, answer), ";\n")}
+	return []string{strings.Join(append(all, answer+more), ";\n")}
 }
 
 // KeepsApart implements engine.Dialect.

@@ -112,3 +112,8 @@ func bounds(c engine.Column) (least, greatest int64) {
 	}
 	return -1 << (bits - 1), 1<<(bits-1) - 1
 }
+
+// Header returns the text of a header.
+func (dialect) Header(_ engine.Column, ref, name string) string {
+	return fmt.Sprintf("JSON_UNQUOTE(JSON_EXTRACT(IF(JSON_VALID(%s), %[1]s, NULL), %s))", ref, literal(`$."`+name+`"`))
+}

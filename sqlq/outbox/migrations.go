@@ -35,7 +35,9 @@ func (b *Box) Diff(ctx context.Context) (string, error) {
 	}
 	var all []string
 	if records != nil {
-		all = b.db.Dialect.Create(records)
+		if all, err = b.db.CreateStatements(ctx, b.db.DB, records); err != nil {
+			return "", b.explain("reading the tables", err)
+		}
 	}
 	lacks, err := b.db.Lacks(ctx, side.Table, b.name)
 	if err != nil {

@@ -177,6 +177,9 @@ func (b *Box) explain(doing string, err error) error {
 	if err == nil || errors.As(err, &config) {
 		return err
 	}
+	if b.db.Answered(err) {
+		b.forget() // a table may have changed
+	}
 	return b.db.Dialect.Explain(b.name, fmt.Errorf("%s: %w", doing, err))
 }
 

@@ -35,11 +35,14 @@ func (b *Box) Record(ctx context.Context, tx engine.Execer, msgs ...settle.Messa
 
 // record is Record; run says how often a message with a key was tried, this time included.
 func (b *Box) record(ctx context.Context, tx engine.Execer, msgs []settle.Message, run int) error {
-	steps, of, all, err := b.insertions(ctx, tx, msgs)
+	t, all, err := b.insertions(ctx, tx, msgs)
+	if err == nil {
+		err = b.pin(ctx, tx, t, all)
+	}
 	if err != nil {
 		return err
 	}
-	t, err := b.open(ctx, tx)
+	steps, of, err := b.stepsOf(t, all)
 	if err != nil {
 		return err
 	}
@@ -49,6 +52,8 @@ func (b *Box) record(ctx context.Context, tx engine.Execer, msgs []settle.Messag
 	if err := b.db.Within(ctx, tx, steps, t.fragility, savepoint); err != nil {
 		if !b.db.Refuses(err) {
 			b.forget() // the tables may refuse more than they did
+		} else if run < engine.MaxOnce && b.stale(ctx, tx, t, err) {
+			return b.record(ctx, tx, msgs, run+1)
 		}
 		return b.recorded(err, of)
 	}
@@ -73,7 +78,7 @@ func (b *Box) recorded(err error, of []int) error {
 		doing = fmt.Sprintf("recording message %d", of[step.Index])
 	}
 	if b.db.Refuses(err) {
-		return settle.Permanent(b.explain(doing, err))
+		return b.db.PublishError(b.explain(doing, err))
 	}
 	return b.explain(doing, err)
 }
@@ -96,15 +101,19 @@ func (p publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 
 // commit is record in a transaction of its own.
 func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error {
-	steps, of, all, err := b.insertions(ctx, b.db.DB, msgs)
+	t, all, err := b.insertions(ctx, b.db.DB, msgs)
 	if err != nil {
 		return err
 	}
-	t, err := b.open(ctx, b.db.DB)
+	keyed := t.probe(all)
+	steps, of, err := b.stepsOf(t, all)
 	if err != nil {
 		return err
 	}
-	if err = b.db.Batch(ctx, b.db.Durable, func() []engine.Step { return steps }); err != nil {
+	if err = b.db.Insert(ctx, keyed, func() []engine.Step { return steps }); err != nil {
+		if run < engine.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
+			return b.commit(ctx, msgs, run+1)
+		}
 		return b.recorded(err, of)
 	}
 	b.Wake()
@@ -116,27 +125,27 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 	return b.taken(all, len(msgs), func(i int) error { return b.commit(ctx, msgs[i:i+1], run+1) })
 }
 
-// insertions are the steps that record messages, the index of the message that each is of, and what they tell of each message.
-func (b *Box) insertions(ctx context.Context, ex engine.Execer, msgs []settle.Message) (steps []engine.Step, of []int, all []*asked, err error) {
-	t, err := b.open(ctx, ex)
-	if err != nil {
-		return nil, nil, nil, err
+// insertions checks messages against the tables and returns how each is recorded.
+func (b *Box) insertions(ctx context.Context, ex engine.Execer, msgs []settle.Message) (t *tables, all []*asked, err error) {
+	if t, err = b.open(ctx, ex); err != nil {
+		return nil, nil, err
 	}
-	if steps, of, all, err = b.insertionsInto(t, msgs); !settle.IsPermanent(err) || !t.records.Old() {
-		return steps, of, all, err
+	if all, err = b.insertionsInto(t, msgs); !settle.IsPermanent(err) || !t.records.Old() {
+		return t, all, err
 	}
 	b.forget() // a column may have more room by now
 	if t, err = b.open(ctx, ex); err != nil {
-		return nil, nil, nil, err
+		return nil, nil, err
 	}
-	return b.insertionsInto(t, msgs)
+	all, err = b.insertionsInto(t, msgs)
+	return t, all, err
 }
 
-func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (steps []engine.Step, of []int, all []*asked, err error) {
+func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*asked, err error) {
 	for i := range msgs {
 		m := &msgs[i]
 		args, err := b.args(t, m)
-		texts, read := t.insert, -1
+		texts, answer := t.insert, -1
 		if err == nil && m.Expires != 0 {
 			texts, err = b.expiring(t, m)
 		}
@@ -145,33 +154,56 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (steps []engine.S
 		}
 		if err == nil && m.Unique.Key != "" {
 			texts, err = b.key(t, m, args)
-			read = len(texts) - 1
+			answer = len(texts) - 1
 		}
 		if err != nil {
-			return nil, nil, nil, settle.Permanent(fmt.Errorf("%s: message %d: %w", b.name, i, err))
+			return nil, settle.Permanent(fmt.Errorf("%s: message %d: %w", b.name, i, err))
 		}
-		if read >= 0 {
+		if answer >= 0 {
 			texts = append(slices.Clip(texts), t.keyed.record)
 		}
-		a := &asked{index: i, Unique: m.Unique, args: args, found: engine.OnceDone}
-		all = append(all, a)
-		for n, text := range texts {
-			s, err := b.step(text, args, nil)
-			switch last := n == len(texts)-1; {
-			case err != nil:
-				return nil, nil, nil, err
-			case n == read:
-				s.Rows = a.read
-			case !t.counts:
-			case last && read < 0:
-				s.Touched = func(n int64) { a.unsent = n == 0 }
-			case last || read < 0:
-				s.Touched = func(n int64) { a.unkept = n == 0 }
+		all = append(all, &asked{index: i, Unique: m.Unique, args: args, texts: texts, answer: answer, found: engine.OnceDone})
+	}
+	return all, nil
+}
+
+// stepsOf returns the steps that record messages, and the index of the message that each is of.
+func (b *Box) stepsOf(t *tables, all []*asked) (steps []engine.Step, of []int, err error) {
+	for _, a := range all {
+		for n := -1; n <= len(a.texts); n++ {
+			s, err := b.stepOf(t, a, n)
+			if err != nil {
+				return nil, nil, err
 			}
-			steps, of = append(steps, s), append(of, i)
+			if s.SQL != "" {
+				steps, of = append(steps, s), append(of, a.index)
+			}
 		}
 	}
-	return steps, of, all, nil
+	return steps, of, nil
+}
+
+// stepOf returns the n-th statement of a message. Its guards, which may be empty, come before the
+// first and after the last.
+func (b *Box) stepOf(t *tables, a *asked, n int) (engine.Step, error) {
+	if n < 0 || n == len(a.texts) {
+		guard := a.guards[min(n+1, 1)]
+		if guard == "" {
+			return engine.Step{}, nil
+		}
+		return b.step(guard, a.args, func(engine.Rows) error { return nil })
+	}
+	s, err := b.step(a.texts[n], a.args, nil)
+	switch last := n == len(a.texts)-1; {
+	case n == a.answer:
+		s.Rows = a.read
+	case !t.counts:
+	case last && a.answer < 0:
+		s.Touched = func(n int64) { a.unsent = n == 0 }
+	case last || a.answer < 0:
+		s.Touched = func(n int64) { a.unkept = n == 0 }
+	}
+	return s, err
 }
 
 // expiring returns the statements that record a message which expires.
@@ -208,7 +240,7 @@ func (b *Box) args(t *tables, m *settle.Message) (engine.Args, error) {
 		args["expires"] = micros(m.Expires)
 	}
 	if !t.counted {
-		if args["id"], err = newID(t.records.Column(engine.RoleID)); err != nil {
+		if args["id"], err = t.records.Column(engine.RoleID).NewID(); err != nil {
 			return nil, err
 		}
 	}
@@ -239,15 +271,4 @@ func (t *tables) keep(args engine.Args) error {
 		}
 	}
 	return nil
-}
-
-// newID makes an id for a column that the database does not count. A uuid is one of version 7 by its form: it
-// begins with the time, and a database that checks takes it.
-func newID(c engine.Column) (any, error) {
-	id := engine.NewID()
-	if c.Kind == engine.KindUUID {
-		at, random := id[3:16], id[16:] // the time has three zeros before it, for some thousand years
-		id = fmt.Sprintf("%s-%s-7%s%s-8%s-%s0", at[:8], at[8:12], at[12:], random[:2], random[2:5], random[5:])
-	}
-	return c.ParseID(id)
 }

@@ -347,6 +347,8 @@ func (s *sending) lane(ctx context.Context) {
 			clear(buf[:n])
 			switch {
 			case ctx.Err() != nil:
+			case s.Box.stale(ctx, s.Box.db.DB, s.t, held):
+				return // the next session reads the tables again
 			case held != nil:
 				if moved {
 					sends = 0

@@ -233,6 +233,12 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 		r.found, r.marked, r.size = true, marked > 0, length
 		r.message = settle.Message{
 			To: to.String, Key: r.d.Key, Body: body, Headers: r.d.Headers, CorrelationID: r.d.CorrelationID, Type: r.d.Type, ContentType: r.d.ContentType,
+			ContentEncoding: r.d.ContentEncoding, ReplyTo: r.d.ReplyTo,
+		}
+		if text, unreadable := r.d.Headers[sqlq.HeaderUnreadable].(string); unreadable { // in the side table
+			if _, err := engine.DecodeHeaders([]byte(text)); err != nil {
+				r.broken = fmt.Errorf("its headers: %w", err)
+			}
 		}
 		if len(headers) > 0 {
 			if r.message.Headers, r.broken = engine.DecodeHeaders(headers); r.broken != nil {

@@ -107,6 +107,16 @@ func (b *Box) forget() {
 	b.tables = nil
 }
 
+// stale reports whether a statement may have failed with err because a table has changed since t
+// was read. The next call then reads the tables again.
+func (b *Box) stale(ctx context.Context, ex engine.Execer, t *tables, err error) bool {
+	if !t.records.Stale(ctx, ex, err) && !t.side.Stale(ctx, ex, err) {
+		return false
+	}
+	b.forget()
+	return true
+}
+
 // read reads and checks the tables.
 func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	t := &tables{}
@@ -114,7 +124,7 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	if t.records, err = b.db.Layout(ctx, ex, b.recordsTable(), b.name); err != nil {
 		return nil, inOurWords(err)
 	}
-	all, err := b.db.Dialect.Found(ctx, ex, b.table.Schema, b.table.Name)
+	all, err := b.db.Dialect.Found(ctx, ex, t.records.Place(), b.table.Name)
 	if err != nil {
 		return nil, b.explain("reading the table's columns", err)
 	}
@@ -143,7 +153,7 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	if sideID := t.side.Column(engine.RoleID); (sideID.Kind == engine.KindInteger) != (id.Kind == engine.KindInteger) {
 		return nil, b.refuse("Side", fmt.Sprintf("the ids of table %q are of the type %s, and those of the records %s", b.table.Side, sideID.Type, id.Type), "make it anew with CreateTable")
 	}
-	if err := b.kept(ctx, ex); err != nil {
+	if err := b.kept(ctx, ex, t); err != nil {
 		return nil, err
 	}
 	for _, l := range []*engine.Layout{t.records, t.side} {
@@ -184,9 +194,9 @@ func misfitting(id engine.Column) (reason, fix string) {
 }
 
 // kept looks whether the tables are kept: it tells of one that may lose what is in it, and refuses one that others do not see.
-func (b *Box) kept(ctx context.Context, ex engine.Execer) error {
-	for _, table := range []string{b.table.Name, b.table.Side} {
-		reason, fix, refused, err := b.db.Dialect.Unsafe(ctx, ex, b.table.Schema, table)
+func (b *Box) kept(ctx context.Context, ex engine.Execer, t *tables) error {
+	for _, l := range []*engine.Layout{t.records, t.side} {
+		reason, fix, refused, err := b.db.Dialect.Unsafe(ctx, ex, l.Place(), l.Name)
 		switch {
 		case err != nil:
 			return b.explain("reading how the tables are kept", err)
@@ -201,7 +211,11 @@ func (b *Box) kept(ctx context.Context, ex engine.Execer) error {
 
 // hidden returns why the user may not see all records, nil if it does.
 func (b *Box) hidden(ctx context.Context) (why, err error) {
-	reason, fix, err := b.db.Dialect.Hides(ctx, b.db.DB, b.table.Schema, b.table.Name)
+	schema, err := b.db.SchemaOf(ctx, b.db.DB, b.table.Schema, b.table.Name)
+	if err != nil {
+		return nil, b.explain("looking the table up", err)
+	}
+	reason, fix, err := b.db.Dialect.Hides(ctx, b.db.DB, schema, b.table.Name)
 	if err != nil || reason == "" {
 		return nil, b.explain("reading who sees the records", err)
 	}
@@ -381,7 +395,9 @@ func (b *Box) schema(ctx context.Context, ex engine.Execer) ([]string, error) {
 	}
 	var all []string
 	if records != nil {
-		all = b.db.Dialect.Create(records)
+		if all, err = b.db.CreateStatements(ctx, ex, records); err != nil {
+			return nil, err
+		}
 	}
 	there, err := b.db.Dialect.Found(ctx, ex, b.table.Schema, b.table.Side)
 	if err != nil {
@@ -394,7 +410,8 @@ func (b *Box) schema(ctx context.Context, ex engine.Execer) ([]string, error) {
 		}
 		side.Unique = l.Unique // no index on a column that is not there
 	}
-	return append(all, b.db.Dialect.Create(side)...), nil
+	more, err := b.db.CreateStatements(ctx, ex, side)
+	return append(all, more...), err
 }
 
 // Schema returns the SQL that makes the tables and indexes that are missing, for those who migrate

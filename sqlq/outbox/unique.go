@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 type keyed struct {
 	waiting, timed []string // the last of them returns what became of the row in the side table
 	record         string
+	engine.KeyGuards
 }
 
 // keys makes the statements about keys, or says why there are none.
@@ -44,9 +46,12 @@ func (t *tables) keys(ctx context.Context, ex engine.Execer, d engine.Dialect, r
 		t.keyless = errors.New(reason)
 		return nil
 	}
+	// A record that was sent is not pinned: the lock would only hold up its consumer's mark.
+	guards := t.side.KeyGuards("t." + t.side.Q(engine.RoleAttempt) + " <= 1")
+	inserted := fmt.Sprintf("FROM %s AS t WHERE t.%s = %s", t.side.Ref(), t.side.Q(engine.RoleID), t.side.In(engine.RoleID, ":id"))
 	t.keyed = &keyed{
 		waiting: t.side.Once(side, false), timed: t.side.Once(side, true),
-		record: record.Select(fmt.Sprintf("FROM %s AS t WHERE t.%s = %s", t.side.Ref(), t.side.Q(engine.RoleID), t.side.In(engine.RoleID, ":id"))),
+		record: record.Select(cmp.Or(guards.Inserted, inserted)), KeyGuards: guards,
 	}
 	return nil
 }
@@ -56,10 +61,13 @@ type asked struct {
 	index int
 	settle.Unique
 	args   engine.Args
-	found  int   // see [engine.OnceDone]
-	unkept bool  // no record was inserted
-	unsent bool  // nor a row in the side table
-	lost   error // see keptOut
+	texts  []string  // its statements
+	answer int       // the index of the one that returns found; -1: it has no key
+	guards [2]string // run before and after them; empty: none
+	found  int       // see [engine.OnceDone]
+	unkept bool      // no record was inserted
+	unsent bool      // nor a row in the side table
+	lost   error     // see keptOut
 }
 
 // keptOut returns the error of a message that the database keeps out, in silence. A row in the side table that has no record the relay takes away.
@@ -109,14 +117,58 @@ func (b *Box) key(t *tables, m *settle.Message, args engine.Args) ([]string, err
 	if err := t.side.Misfit(engine.RoleUnique, key); err != nil {
 		return nil, fmt.Errorf("its Unique.Key cannot be kept, with its destination: %w", err)
 	}
-	args["group"], args["unique"] = stateWaiting, key
+	args["group"], args["unique"], args["absent"] = stateWaiting, key, int64(0)
 	if u.For == 0 {
 		return t.keyed.waiting, nil
 	}
 	var err error
 	args["hold_group"], args["hold_for"] = engine.HoldGroup(stateWaiting), micros(u.For)
-	args["hold_id"], err = newID(t.side.Column(engine.RoleID))
+	args["hold_id"], err = t.side.Column(engine.RoleID).NewID()
 	return t.keyed.timed, err
+}
+
+// probe has messages with a key fail instead of waiting in the database, see [engine.KeyGuards].
+func (t *tables) probe(all []*asked) (keyed bool) {
+	for _, a := range all {
+		switch {
+		case a.Key == "":
+			continue
+		case a.For > 0:
+			a.guards[0] = t.keyed.ProbeHold
+		default:
+			a.guards[0] = t.keyed.Probe
+		}
+		keyed = true
+	}
+	return keyed
+}
+
+// pin has a caller's transaction hold back the unsent records that have its messages' keys.
+func (b *Box) pin(ctx context.Context, tx engine.Execer, t *tables, all []*asked) error {
+	var steps []engine.Step
+	for _, a := range all {
+		if a.Key == "" || a.For > 0 || t.keyed.Peek == "" {
+			continue
+		}
+		s, err := b.step(t.keyed.Peek, a.args, func(rows engine.Rows) (err error) {
+			var absent, pins int64
+			if rows.Next() {
+				err = rows.Scan(&absent, &pins)
+			}
+			if a.args["absent"] = absent; pins == 1 {
+				a.guards[1] = t.keyed.Pin
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		steps = append(steps, s)
+	}
+	if len(steps) == 0 {
+		return nil
+	}
+	return b.explain("looking up unique keys", tx.Batch(ctx, steps))
 }
 
 // taken returns what the caller is to hear of messages that were not recorded, though nothing failed, mostly because their key is taken. again

@@ -107,6 +107,9 @@ func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
 		if c.Kind == engine.KindBytes {
 			return ref
 		}
+		// If the column becomes bytea while a statement is in use, its text would be hexadecimal.
+		text := cast(ref, "text")
+		return fmt.Sprintf("CASE WHEN pg_typeof(%s) = CAST('bytea' AS regtype) THEN convert_from(%s, 'UTF8') ELSE %s END", ref, cast(text, "bytea"), text)
 	case engine.RoleID, engine.RolePriority:
 		if c.Kind == engine.KindInteger {
 			return cast(ref, "bigint")

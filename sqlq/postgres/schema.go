@@ -115,6 +115,31 @@ func (dialect) Home(ctx context.Context, db engine.Execer, table string) (schema
 	return schema, errors.Join(err, rows.Err(), rows.Close())
 }
 
+// CheckPath returns an error if the session has set its own search_path and several schemas have a
+// table of this name.
+func (dialect) CheckPath(ctx context.Context, ex engine.Execer, table string) error {
+	n, err := count(ctx, ex, `SELECT count(*) FROM pg_class WHERE relname = $1::text AND relkind IN ('r', 'p')
+		AND (SELECT setting <> reset_val FROM pg_settings WHERE name = 'search_path')`, table)
+	if err == nil && n > 1 {
+		err = fmt.Errorf("table %q exists in several schemas, the transaction has its own search_path, and the pool has no free connection "+
+			"to look the table up; set the table's Schema, or call CreateTable at startup", table)
+	}
+	return err
+}
+
+// IndexNameTaken reports whether a relation other than an index of t has the name of i.
+func (d dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
+	n, err := count(ctx, ex, `SELECT count(*) FROM pg_class AS x WHERE x.relname = $1::text
+		AND x.relnamespace = coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass($2::text)),
+			(SELECT oid FROM pg_namespace WHERE nspname = coalesce(nullif($3::text, ''), current_schema())))
+		AND NOT EXISTS (SELECT 1 FROM pg_index WHERE indexrelid = x.oid AND indrelid = to_regclass($2::text))`,
+		indexName(t.Name, i.Suffix), engine.QuotedName(d, t.Schema, t.Name), t.Schema)
+	return n > 0, err
+}
+
+// CreateIndex returns the statement of Create for one index.
+func (dialect) CreateIndex(t *engine.Table, i *engine.Index) string { return createIndex(t, i, "") }
+
 // maxIndexed is how many bytes of text an index takes for sure, beside the short columns that it has as well: it has room
 // for 2,704, compressed.
 const maxIndexed = 2600

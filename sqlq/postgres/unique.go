@@ -22,26 +22,52 @@ const keptOut = "a trigger, rule or policy of the table keeps messages out"
 // Once implements engine.Dialect, in one statement. It looks first: ON CONFLICT waits for a transaction that is deleting the row, as that of
 // a handler may for long. What it does not see is a row that was committed since it began.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
-	same := func(group string) string {
-		all := fmt.Sprintf("t.%s = %s", l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":unique"))
-		if l.Has(engine.RoleGroup) {
-			all += fmt.Sprintf(" AND t.%s = %s", l.Q(engine.RoleGroup), l.In(engine.RoleGroup, group))
-		}
-		return all
+	return keyedInsert(l, row, hold, false)
+}
+
+// OnceReturning is Once with the row id as a second column.
+func (dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []string {
+	return keyedInsert(l, row, hold, true)
+}
+
+// RowReturning inserts a row and returns its id.
+func (dialect) RowReturning(l *engine.Layout, row *engine.Insertion) []string {
+	return []string{fmt.Sprintf("%s RETURNING %d, %s", row.Row(), engine.OnceDone, l.Out(engine.RoleID, ""))}
+}
+
+// ReturnsID reports that RETURNING works for an id of any type.
+func (dialect) ReturnsID(engine.Column) bool { return true }
+
+func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []string {
+	field, id, newID, noID := "1", "", "", ""
+	if withID {
+		field, id, newID, noID = l.Out(engine.RoleID, "")+" AS settle_id", ", settle_id", ", (SELECT settle_id FROM settle_new)", ", NULL"
 	}
 	if hold == nil {
-		return []string{fmt.Sprintf("WITH settle_there AS MATERIALIZED (SELECT 1 FROM %s AS t WHERE %s), settle_new AS (%s %s DO NOTHING RETURNING 1) "+
-			"SELECT %d FROM settle_new UNION ALL SELECT %d FROM settle_there",
-			l.Ref(), same(":group"), row.Select("WHERE NOT EXISTS (SELECT 1 FROM settle_there)"), onKey(l), engine.OnceDone, engine.OnceThere)}
+		return []string{fmt.Sprintf("WITH settle_there AS MATERIALIZED (SELECT %s FROM %s AS t WHERE %s), settle_new AS (%s %s DO NOTHING RETURNING %[1]s) "+
+			"SELECT %[6]d%[8]s FROM settle_new UNION ALL SELECT %[7]d%[8]s FROM settle_there",
+			field, l.Ref(), l.HasKey(":group"), row.Select("WHERE NOT EXISTS (SELECT 1 FROM settle_there)"), onKey(l), engine.OnceDone, engine.OnceThere, id)}
 	}
 	into := *hold
 	into.Into += " AS t"
 	until := l.Q(engine.RoleRetryAfter)
 	over := fmt.Sprintf("t.%s <= %s", until, nowIn(l.Column(engine.RoleRetryAfter)))
-	return []string{fmt.Sprintf("WITH settle_held AS (%s %s DO UPDATE SET %s = excluded.%s WHERE %s RETURNING 1), settle_new AS (%s RETURNING 1) "+
-		"SELECT CASE WHEN EXISTS (SELECT 1 FROM settle_new) THEN %d ELSE CAST('%s: ' || (SELECT count(*) FROM settle_new) AS bigint) END FROM settle_held "+
-		"UNION ALL SELECT %d FROM %s AS t WHERE %s AND NOT %s",
-		into.Row(), onKey(l), until, until, over, row.Select("FROM settle_held"), engine.OnceDone, keptOut, engine.OnceThere, l.Ref(), same(":hold_group"), over)}
+	return []string{fmt.Sprintf("WITH settle_held AS (%s %s DO UPDATE SET %s = excluded.%s WHERE %s RETURNING 1), settle_new AS (%s RETURNING %s) "+
+		"SELECT CASE WHEN EXISTS (SELECT 1 FROM settle_new) THEN %d ELSE CAST('%s: ' || (SELECT count(*) FROM settle_new) AS bigint) END%s FROM settle_held "+
+		"UNION ALL SELECT %d%s FROM %s AS t WHERE %s AND NOT %s",
+		into.Row(), onKey(l), until, until, over, row.Select("FROM settle_held"), field, engine.OnceDone, keptOut, newID,
+		engine.OnceThere, noID, l.Ref(), l.HasKey(":hold_group"), over)}
+}
+
+// KeyGuards returns the statements around Once. A row lock needs the UPDATE privilege, which a role
+// that only publishes may lack. The role may differ in each transaction.
+func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
+	const probe = "SELECT set_config('lock_timeout', '100ms', true)"
+	return engine.KeyGuards{
+		Peek:  fmt.Sprintf("SELECT 0, CASE WHEN has_any_column_privilege(to_regclass(%s), 'UPDATE') THEN 1 ELSE 0 END", literal(l.Ref())),
+		Pin:   fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s FOR SHARE SKIP LOCKED", l.Ref(), waiting),
+		Probe: probe, ProbeHold: probe,
+	}
 }
 
 // KeepsApart implements engine.Dialect.

@@ -221,3 +221,20 @@ func (dialect) Narrows(from, to engine.Column) string {
 	}
 	return fmt.Sprintf("has the type %s", to.Exact)
 }
+
+// GuardPayload makes an insert fail once a bytea column has become text. The server would otherwise
+// store the bytes in hexadecimal.
+func (dialect) GuardPayload(l *engine.Layout, value string) string {
+	if l.Column(engine.RolePayload).Kind != engine.KindBytes {
+		return value
+	}
+	return fmt.Sprintf("coalesce(%s, (CAST(NULL AS %s)).%s)", value, l.Ref(), l.Q(engine.RolePayload))
+}
+
+// Header returns the text of a header.
+func (dialect) Header(c engine.Column, ref, name string) string {
+	if c.Kind != engine.KindJSON {
+		ref = cast("nullif("+ref+", '')", "json")
+	}
+	return ref + " ->> " + literal(name)
+}

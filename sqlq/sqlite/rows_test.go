@@ -60,7 +60,9 @@ func TestOddRows(t *testing.T) {
 			d := seen["1"]
 			assert.Equal(t, c.body, string(d.Body))
 			assert.Equal(t, c.attempt, d.Attempt)
-			assert.Nil(t, d.Headers)
+			assert.Equal(t, strings.HasPrefix(c.name, "headers that are"), d.Headers.Get(sqlq.HeaderUnreadable) != "")
+			delete(d.Headers, sqlq.HeaderUnreadable)
+			assert.Empty(t, d.Headers)
 			assert.Equal(t, "good", string(seen["2"].Body))
 			require.NoError(t, sqltest.Settle(consumer, d, retry), "it can be settled")
 			again := sqltest.Receive(t, consumer, 1)[0]

@@ -1,7 +1,10 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -53,6 +56,40 @@ func indexName(t *engine.Table, i *engine.Index) string {
 // indexed quotes a column's name where an index is made. In double quotes SQLite
 // would take a name that is no column for a text constant, and index that.
 func indexed(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
+
+// Home implements engine.Dialect. Naming the main database keeps statements from a temporary table
+// of the same name.
+func (dialect) Home(ctx context.Context, db engine.Execer, table string) (string, error) {
+	there, err := returnsRow(ctx, db, "SELECT 1 FROM main.sqlite_master WHERE type IN ('table', 'view') AND name = ?1 COLLATE NOCASE", table)
+	if !there {
+		return "", err
+	}
+	return "main", err
+}
+
+// IndexNameTaken reports whether something other than an index of t has the name of i.
+func (dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
+	return returnsRow(ctx, ex, "SELECT 1 FROM "+quote(cmp.Or(t.Schema, "main"))+".sqlite_master WHERE type <> 'trigger' "+
+		"AND name = ?1 COLLATE NOCASE AND tbl_name <> ?2 COLLATE NOCASE", t.Name+"_"+i.Suffix, t.Name)
+}
+
+// CreateIndex returns the statement of Create for one index.
+func (dialect) CreateIndex(t *engine.Table, i *engine.Index) string { return createIndex(t, i) }
+
+// Header returns the text of a header.
+func (dialect) Header(_ engine.Column, ref, name string) string {
+	return fmt.Sprintf("CASE WHEN json_valid(CAST(%s AS TEXT)) THEN json_extract(CAST(%[1]s AS TEXT), %s) END", ref, literal(`$."`+name+`"`))
+}
+
+// returnsRow reports whether a query returns a row.
+func returnsRow(ctx context.Context, ex engine.Execer, query string, args ...any) (bool, error) {
+	rows, err := ex.Query(ctx, query, args...)
+	if err != nil {
+		return false, err
+	}
+	found := rows.Next()
+	return found, errors.Join(rows.Err(), rows.Close())
+}
 
 // Found implements engine.Dialect.
 func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table string) ([]engine.Column, error) {

@@ -14,17 +14,38 @@ import (
 
 // Once implements engine.Dialect. The row that holds a key comes last, so that there is none without its message.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
+	return keyedInsert(l, row, hold, false)
+}
+
+// OnceReturning is Once with the row id as a second column.
+func (dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []string {
+	return keyedInsert(l, row, hold, true)
+}
+
+// RowReturning inserts a row and returns its id.
+func (dialect) RowReturning(l *engine.Layout, row *engine.Insertion) []string {
+	return []string{fmt.Sprintf("%s RETURNING %d, %s", row.Row(), engine.OnceDone, l.Q(engine.RoleID))}
+}
+
+// ReturnsID reports that RETURNING works for an id of any type.
+func (dialect) ReturnsID(engine.Column) bool { return true }
+
+func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []string {
 	answer := func(group string) string {
 		return fmt.Sprintf("SELECT CASE WHEN changes() > 0 THEN %d WHEN EXISTS (%s) THEN %d ELSE %d END", engine.OnceDone, keyed(l, group), engine.OnceThere, engine.OnceKeptOut)
 	}
+	var id, newID, noID string
+	if withID {
+		id, newID, noID = ", ("+keyed(l, ":group")+")", " RETURNING NULL, "+l.Q(engine.RoleID), ", NULL"
+	}
 	if hold == nil {
-		return []string{row.Select("WHERE NOT EXISTS (" + keyed(l, ":group") + ")"), answer(":group")}
+		return []string{row.Select("WHERE NOT EXISTS (" + keyed(l, ":group") + ")"), answer(":group") + id}
 	}
 	return []string{
 		fmt.Sprintf("DELETE FROM %s WHERE %s = (%s AND %s <= :now)", l.Ref(), l.Q(engine.RoleID), keyed(l, ":hold_group"), l.Q(engine.RoleRetryAfter)),
-		row.Select("WHERE NOT EXISTS (" + keyed(l, ":hold_group") + ")"),
+		row.Select("WHERE NOT EXISTS ("+keyed(l, ":hold_group")+")") + newID,
 		hold.Select("WHERE changes() > 0"),
-		answer(":hold_group"),
+		answer(":hold_group") + noID,
 	}
 }
 
@@ -40,8 +61,8 @@ func keyed(l *engine.Layout, group string) string {
 // KeepsApart implements engine.Dialect.
 func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
 	var in any
-	if l.Schema != "" {
-		in = l.Schema
+	if l.Place() != "" {
+		in = l.Place()
 	}
 	rows, err := db.Query(ctx, `SELECT i.name, coalesce(c.name, '') FROM pragma_index_list(?1, ?2) AS i JOIN pragma_index_info(i.name, ?2) AS c WHERE i."unique"`, l.Name, in)
 	if err != nil {

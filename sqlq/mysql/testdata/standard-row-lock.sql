@@ -24,9 +24,9 @@ INSERT INTO `jobs` (`id`, `queue`, `attempt`, `retry_after`, `headers`, `msg_key
 -- publish what expires :group :delay :expires :headers :key :payload
 INSERT INTO `jobs` (`queue`, `attempt`, `retry_after`, `expires_at`, `headers`, `msg_key`, `payload`) VALUES (?, 1, (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), ?, ?, ?);
 
--- publish with a key :group :delay :expires :headers :key :payload :unique :unique :unique :group :unique :unique :group
+-- publish with a key :group :delay :expires :headers :key :payload :unique :absent :unique :unique :group :unique :unique :group
 DO LAST_INSERT_ID(0);
-INSERT INTO `jobs` (`queue`, `attempt`, `retry_after`, `expires_at`, `headers`, `msg_key`, `payload`, `unique_key`) SELECT ?, 1, (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), ?, ?, ?, ? FROM DUAL WHERE COALESCE((SELECT LAST_INSERT_ID(9223372036854775806) FROM `jobs` WHERE CAST(CONVERT(`unique_key` USING utf8mb4) AS BINARY) = CAST(CONVERT(? USING utf8mb4) AS BINARY) AND `unique_key` = ? AND `queue` = ?), 0) = 0 ON DUPLICATE KEY UPDATE `unique_key` = IF(LAST_INSERT_ID(IF(CAST(CONVERT(`unique_key` USING utf8mb4) AS BINARY) = CAST(CONVERT(? USING utf8mb4) AS BINARY) AND `unique_key` = ? AND `queue` = ?, 9223372036854775806, 9223372036854775805)) = 0, NULL, `unique_key`);
+INSERT INTO `jobs` (`queue`, `attempt`, `retry_after`, `expires_at`, `headers`, `msg_key`, `payload`, `unique_key`) SELECT ?, 1, (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), ?, ?, ?, ? FROM DUAL WHERE COALESCE((SELECT LAST_INSERT_ID(9223372036854775806) FROM `jobs` WHERE ? = 0 AND CAST(CONVERT(`unique_key` USING utf8mb4) AS BINARY) = CAST(CONVERT(? USING utf8mb4) AS BINARY) AND `unique_key` = ? AND `queue` = ?), 0) = 0 ON DUPLICATE KEY UPDATE `unique_key` = IF(LAST_INSERT_ID(IF(CAST(CONVERT(`unique_key` USING utf8mb4) AS BINARY) = CAST(CONVERT(? USING utf8mb4) AS BINARY) AND `unique_key` = ? AND `queue` = ?, 9223372036854775806, 9223372036854775805)) = 0, NULL, `unique_key`);
 SELECT CASE LAST_INSERT_ID() WHEN 9223372036854775806 THEN 0 WHEN 9223372036854775805 THEN 2 ELSE 1 END;
 
 -- publish with a key for a time :hold_group :hold_for :unique :unique :hold_for :unique :group :delay :expires :headers :key :payload

@@ -5,10 +5,10 @@ CREATE TABLE IF NOT EXISTS "jobs" (
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
 
 -- publish :payload
-INSERT INTO "jobs" ("payload") VALUES (CAST($1 AS bytea));
+INSERT INTO "jobs" ("payload") VALUES (coalesce(CAST($1 AS bytea), (CAST(NULL AS "jobs"))."payload"));
 
 -- publish with an id :id :payload
-INSERT INTO "jobs" ("id", "payload") VALUES (CAST($1 AS bigint), CAST($2 AS bytea));
+INSERT INTO "jobs" ("id", "payload") VALUES (CAST($1 AS bigint), coalesce(CAST($2 AS bytea), (CAST(NULL AS "jobs"))."payload"));
 
 -- due :floor_id
 SELECT CAST(extract(epoch FROM min(greatest(least(settle_a, statement_timestamp() + interval '1 hour'), statement_timestamp())) - statement_timestamp()) * 1000000 AS bigint), CAST(extract(epoch FROM min(greatest(least(settle_a, statement_timestamp() + interval '1 hour'), statement_timestamp())) FILTER (WHERE settle_a > statement_timestamp()) - statement_timestamp()) * 1000000 AS bigint) FROM (SELECT settle_a FROM (SELECT coalesce(t."locked_until", '-infinity') AS settle_a FROM "jobs" AS t WHERE 1 = 1 AND t."id" >= coalesce(CAST($1 AS bigint), -9223372036854775808) ORDER BY t."id" LIMIT CAST(1000 AS bigint)) AS l0 UNION ALL SELECT settle_a FROM (SELECT CAST('-infinity' AS timestamptz) AS settle_a FROM "jobs" AS t WHERE 1 = 1 AND t."id" >= coalesce(CAST($1 AS bigint), -9223372036854775808) AND (t."locked_until" IS NULL OR t."locked_until" <= statement_timestamp()) ORDER BY t."id" LIMIT CAST(1 AS bigint)) AS l1) AS a;

@@ -1,0 +1,125 @@
+package engine
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file publishes messages and reports their row ids.
+
+var _ sqlq.Enqueuer = (*Queue)(nil)
+
+// Enqueue is like [Queue.Publish], but also returns one receipt per message, in the same order. A
+// receipt has the row id that [Queue.Get] and [Queue.Cancel] take, and reports whether the message
+// was a duplicate. The receipts are valid even when Enqueue returns an error.
+//
+// Reading the id needs the SELECT privilege on the ID column.
+func (q *Queue) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sqlq.Receipt, error) {
+	receipts := make([]sqlq.Receipt, len(msgs))
+	return receipts, q.publish(ctx, q.db.DB, msgs, receipts, q.commitRows)
+}
+
+// EnqueueIn is like [Queue.Enqueue], but inserts the messages in the caller's transaction. See
+// [Queue.PublishIn] for its errors.
+func (q *Queue) EnqueueIn(ctx context.Context, tx Execer, msgs ...settle.Message) ([]sqlq.Receipt, error) {
+	receipts := make([]sqlq.Receipt, len(msgs))
+	return receipts, q.publishIn(ctx, tx, msgs, receipts)
+}
+
+// idReturner is a dialect that reports the ids of inserted rows. Each of its statements returns no
+// rows, or rows of two columns: [OnceDone] or another result, and the row id. Either may be NULL.
+type idReturner interface {
+	// RowReturning is Insertion.Row in that form.
+	RowReturning(l *Layout, row *Insertion) []string
+	// OnceReturning is Dialect.Once in that form. The id of a duplicate is that of the existing message.
+	OnceReturning(l *Layout, row, hold *Insertion) []string
+	// ReturnsID reports whether the statements can return a value that the database generates for c.
+	ReturnsID(c Column) bool
+}
+
+// returning are the statements of [inserts] in the form that returns ids.
+type returning struct {
+	plain [2][2][]*statement
+	once  *onces
+}
+
+func (l *Layout) returning() (all *returning, err error) {
+	d, ok := l.d.(idReturner)
+	if !ok {
+		return nil, settle.Permanent(fmt.Errorf("%s cannot return row ids; use Publish: %w", l.d.Name(), errors.ErrUnsupported))
+	}
+	all = &returning{}
+	for i, withID := range []bool{false, true} {
+		for j, expires := range []bool{false, true} {
+			if all.plain[i][j], err = l.compileAll(d.RowReturning(l, l.insertion(withID, expires))); err != nil {
+				return nil, err
+			}
+		}
+	}
+	all.once, err = l.onceBy(d.OnceReturning)
+	return all, err
+}
+
+// identify gives a row an id if the database would generate one that it cannot report.
+func (l *Layout) identify(v *values) {
+	c := l.Column(RoleID)
+	if d, ok := l.d.(idReturner); !ok || v.id != nil || c.ReadOnly || c.Kind == KindInteger || d.ReturnsID(c) {
+		return
+	}
+	if id, err := c.NewID(); err == nil && l.Misfit(RoleID, id) == nil {
+		v.id = id
+	}
+}
+
+// returned adds the steps that insert a message and read its id.
+func (o *outgoing) returned(in *inserts, steps []Step) []Step {
+	all, _ := in.returning() // insert has checked the error
+	texts := all.plain[index(o.id != nil)][index(o.expires != nil)]
+	o.found, o.rowID = OnceDone, nil
+	switch {
+	case o.unique != nil:
+		texts, o.found = all.once.of(o), onceUnseen
+	case in.lacks:
+		o.found = OnceKeptOut
+	}
+	for _, st := range texts {
+		steps = append(steps, Step{SQL: st.sql, Args: st.args(&o.values), Rows: o.readID})
+	}
+	return steps
+}
+
+func (o *outgoing) readID(rows Rows) error {
+	for rows.Next() {
+		var found sql.NullInt64
+		var id any
+		if err := rows.Scan(&found, &id); err != nil {
+			return err
+		}
+		if found.Valid {
+			o.found = int(found.Int64)
+		}
+		if id != nil {
+			o.rowID = id
+		}
+	}
+	return nil
+}
+
+// acknowledge fills in the receipt of a message that is in the table, or whose key is.
+func (o *outgoing) acknowledge() {
+	if o.receipt == nil {
+		return
+	}
+	*o.receipt = sqlq.Receipt{Duplicate: o.found == OnceThere}
+	switch {
+	case o.found == OnceDone && o.id != nil:
+		o.receipt.ID = idText(o.id)
+	case o.rowID != nil:
+		o.receipt.ID = idText(o.rowID)
+	}
+}

@@ -1,0 +1,101 @@
+package engine
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file finds messages by the ID that their publisher gave them, and the queues of a table.
+
+// headerReader is a dialect that can read a header in SQL.
+type headerReader interface {
+	// Header returns the text of the named header in the column that ref names, or NULL.
+	Header(c Column, ref, name string) string
+}
+
+// FindByMessageID returns the messages of this queue that were published with the given
+// [settle.Message].ID, in the order of their row ids, or [sqlq.ErrNotFound]. Pass [sqlq.Info].ID of
+// a result to [Queue.Cancel] or [Queue.Reschedule].
+//
+// If the table's ID column is text, Message.ID is the row id and at most one message matches.
+// Otherwise Message.ID is a header that need not be unique: FindByMessageID scans the queue's rows
+// and returns at most 1,000 matches. It finds processed rows, but not dead letters.
+func (q *Queue) FindByMessageID(ctx context.Context, id string) ([]sqlq.Info, error) {
+	return q.FindByMessageIDIn(ctx, q.db.DB, id)
+}
+
+// FindByMessageIDIn is like [Queue.FindByMessageID], but reads in the caller's transaction.
+func (q *Queue) FindByMessageIDIn(ctx context.Context, tx Execer, id string) ([]sqlq.Info, error) {
+	m, err := q.messages(ctx, tx, "")
+	if err != nil {
+		return nil, err
+	}
+	found, err := m.byMessageID(ctx, tx, id)
+	// A collation may take different ids for equal.
+	found = slices.DeleteFunc(found, func(i sqlq.Info) bool { return i.Message.ID != id || i.State == sqlq.StateElsewhere })
+	if err == nil && len(found) == 0 {
+		err = sqlq.ErrNotFound
+	}
+	if err != nil {
+		return nil, m.failed(fmt.Sprintf("Message.ID %q", id), err)
+	}
+	return found, nil
+}
+
+func (m *messages) byMessageID(ctx context.Context, ex Execer, id string) ([]sqlq.Info, error) {
+	l := m.l
+	d, readsHeaders := l.d.(headerReader)
+	switch c := l.Column(RoleID); {
+	case id == "" || noText(id) != "":
+		return nil, nil
+	case l.d.TakesID(c) && !c.ReadOnly:
+		key, err := m.key(id)
+		if err != nil {
+			return nil, err
+		}
+		return m.read(ctx, ex, m.byID, &values{id: key})
+	case !l.Has(RoleHeaders) || !readsHeaders:
+		return nil, refuse(m.q.name, "Headers", "the table stores no Message.ID: it has neither a Headers column nor a text ID column", "add a Headers column, or use Get with the row id")
+	}
+	where := d.Header(l.Column(RoleHeaders), "t."+l.Q(RoleHeaders), sqlq.MessageIDHeader) + " = :key"
+	if l.Has(RoleGroup) {
+		where += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
+	}
+	st, err := compile(l.d, l.d.First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s", m.fields, l.Ref(), where, l.Q(RoleID)), listMost))
+	if err != nil {
+		return nil, err
+	}
+	return m.read(ctx, ex, st, &values{key: id})
+}
+
+// QueueNames returns the sorted names of all queues that have rows in this queue's table,
+// including dead-letter queues. A queue without rows is not listed. The result is nil if the table
+// has no Group column. QueueNames may scan the whole table.
+func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
+	m, err := q.messages(ctx, q.db.DB, "")
+	if err != nil || !m.l.Has(RoleGroup) {
+		return nil, err
+	}
+	rows, err := q.db.DB.Query(ctx, fmt.Sprintf("SELECT DISTINCT %s FROM %s AS t", m.l.Out(RoleGroup, "t"), m.l.Ref()))
+	if err != nil {
+		return nil, m.failed("listing queue names", err)
+	}
+	var names []string
+	for err == nil && rows.Next() {
+		var group sql.NullString
+		if err = rows.Scan(&group); group.String != "" {
+			names = append(names, strings.TrimSuffix(strings.TrimSuffix(group.String, HoldGroup("")), requestGroup("")))
+		}
+	}
+	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil {
+		return nil, m.failed("listing queue names", err)
+	}
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
