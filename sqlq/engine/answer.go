@@ -6,19 +6,19 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Answer is whom an error of the database is about, as far as its code tells. What a user's
-// trigger raises may have any code, so that a session believes the code only if no
-// neighbour shows otherwise.
+// Answer classifies a database error by its code. A trigger can raise any code, so a consumer
+// trusts the class only until other rows show otherwise.
 type Answer uint8
 
-// The answers.
+// The classes of errors.
 const (
-	// Away: there was no answer, or it says nothing about a row: starting, failing over, read-only,
-	// overloaded, a lock wait, a deadlock, a serialization failure. The same may go well later.
+	// Away means that the database is unavailable or the error is transient: a lost connection, a
+	// failover, overload, a lock timeout, a deadlock or a serialization failure.
 	Away Answer = iota
-	// Refused: the database answered about this row. Codes that nobody knows are this.
+	// Refused means that the database rejected this row. Unknown codes have this class.
 	Refused
-	// SetUp: the answer is the same for every row: a right, a login, a limit of connections, a missing table or column.
+	// SetUp means a configuration error that affects every row, such as a missing privilege, table
+	// or column, a failed login or a connection limit.
 	SetUp
 )
 
@@ -28,8 +28,7 @@ func refuses(d Dialect, err error) bool {
 	return a == Refused && reason != ""
 }
 
-// Refuses reports whether err is an answer of the database about one row, so that other rows
-// may go though this one does not.
+// Refuses reports whether the database rejected one row, so that other rows may still succeed.
 func (db *Database) Refuses(err error) bool {
 	return settle.IsRefused(err) || refuses(db.Dialect, err) && !errors.Is(err, errOver)
 }

@@ -10,30 +10,30 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Database is an opened database as a dialect's package hands it to [NewQueue].
+// Database is what a driver package passes to [NewQueue]. Set its fields before first use.
 type Database struct {
+	// Dialect provides the SQL.
 	Dialect Dialect
 	// DB runs claims and settlements.
 	DB DB
-	// Durable runs what must be on the disk when it has committed: new messages.
+	// Durable runs transactions that must be on disk when they commit, such as publishes.
 	Durable DB
-	// OneWriter says that the database has room for one writer at a time, so
-	// that a session puts all it writes through one connection, in groups.
+	// OneWriter is true if the database allows one writer at a time. A consumer then groups its
+	// writes on one connection.
 	OneWriter bool
-	// Room is that of DB. Nil: it can have any number of connections.
+	// Room is the connection budget of DB. Nil means unlimited.
 	Room *Room
-	// Lent says that DB is the user's own pool, whose connections handlers may use up.
+	// Lent is true if DB is the application's pool, which handlers can exhaust.
 	Lent bool
-	// Home is the schema of tables that name none, if that is known whatever connection a statement comes by: a handler may leave
-	// one with another. Empty: the connection says.
+	// Home is the schema of tables that do not name one, if it is known without asking a
+	// connection. A handler can change the default schema of its connection.
 	Home string
-	// Poll is how long a session waits before it looks again at a table that
-	// had nothing for it.
+	// Poll is the interval at which an idle consumer checks for messages.
 	Poll time.Duration
-	// Middleware is passed by all that is published, in queues and outboxes.
+	// Middleware wraps every publish to a queue or an outbox.
 	Middleware []settle.PublishMiddleware
-	// Shared returns what all who have this database open in this process share.
-	// It may ask the database which it is.
+	// Shared returns the state shared by all users of this database in the process. It may query
+	// the database to identify it.
 	Shared func(ctx context.Context) (*Shared, error)
 	// Server is the first configured host, for telemetry. It is zero if unknown.
 	Server settle.Server
@@ -47,7 +47,7 @@ type Database struct {
 	unheard atomic.Int64 // when a row was found that nobody had told of, in Unix nanoseconds
 }
 
-// Through has messages published by way of the Middleware.
+// Through calls publish through the Middleware.
 func (db *Database) Through(ctx context.Context, to settle.Place, msgs []settle.Message, publish func(context.Context, []settle.Message) error) error {
 	if len(db.Middleware) == 0 || len(msgs) == 0 {
 		return publish(ctx, msgs)
@@ -72,15 +72,15 @@ func (db *Database) bound(ctx context.Context) context.Context {
 	return ctx
 }
 
-// Shared is what all who have one database open in this process share.
+// Shared is the state shared by all users of one database in a process.
 type Shared struct {
-	// Gate is nil for a database with room for several writers.
+	// Gate serializes writers. It is nil for a database with concurrent writers.
 	Gate *Gate
-	// Exclude takes the right to hold advisory locks on a table in this process
-	// alone, and returns what gives it back. Nil if the database holds the locks.
+	// Exclude reserves the advisory locks of a table for this process, and returns a function that
+	// releases the reservation. It is nil if the database holds the locks.
 	Exclude func(ctx context.Context, db DB, schema, table string) (release func() error, err error)
 
-	// Bell carries wake-ups to other processes and from them; nil: there is none.
+	// Bell carries wake-ups between processes. It may be nil.
 	Bell Bell
 
 	hub         hub
@@ -90,22 +90,22 @@ type Shared struct {
 	quarantines quarantines
 }
 
-// Bell tells the consumers of other processes that a queue has a row for them,
-// and those here what others tell.
+// Bell sends and receives notifications about new rows between processes.
 type Bell interface {
-	// Ring says that a queue has a new row, due now or soon. It does not wait.
+	// Ring announces that a queue has a new row that is due now or soon. It does not block.
 	Ring(schema, table, group string)
-	// Within returns the statements by which a transaction says so when it commits; none if others did just now: who hears one looks a few times, see
+	// Within returns the statements that make the announcement when a transaction commits. It
+	// returns none if an announcement was just made, because listeners then poll several times; see
 	// [Shared.WakeIf].
 	Within(schema, table, group string) []Step
-	// Hears reports whether that is so now: looks at tables come seldom then.
+	// Hears reports whether notifications are being received. Consumers then poll less often.
 	Hears() bool
-	// Listen has [Shared.WakeIf] called for what others ring about queues of the table, until stop.
+	// Listen calls [Shared.WakeIf] for notifications about the table, until stop is called.
 	Listen(schema, table string) (stop func())
 }
 
-// WakeIf has consumers look for rows now: those of the queues that which reports true for. more: a few times again, for transactions that are about to
-// commit and do not tell.
+// WakeIf makes the consumers of the queues selected by which poll now. If more is true they poll
+// several more times, to find rows of transactions that are about to commit without a notification.
 func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool) {
 	for _, l := range s.hub.lines() {
 		if which(l.schema, l.table, l.group) {
@@ -117,7 +117,7 @@ func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool)
 	}
 }
 
-// Missed says that others may have told of rows while nobody listened. Tables are looked at for that, and not each queue by itself.
+// Missed reports that notifications may have been lost. It triggers one poll per table.
 func (s *Shared) Missed() {
 	s.missed.give()
 	s.hub.missed()
@@ -202,7 +202,7 @@ func (s *Database) starved(source string, r settle.Registration) error {
 	if !s.Lent || room == 0 || room >= need {
 		return nil
 	}
-	return fmt.Errorf("%s: the pool has room for %d connections: handlers that take one each leave none to renew leases with, and lose them; let it have %d or more", source, room, need)
+	return fmt.Errorf("%s: the pool has only %d connections, so handlers can exhaust it and block lease renewal; raise its size to %d or more", source, room, need)
 }
 
 // locks are the advisory locks that this process holds itself.

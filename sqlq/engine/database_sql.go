@@ -10,16 +10,17 @@ import (
 	"github.com/settlemq/settle/internal/sqlexec"
 )
 
-// SQL is a [DB] on a database/sql pool. The database refuses a ROLLBACK if no transaction is open, as SQLite does: so it is known
-// of a commit that fails whether it took effect.
+// SQL is a [DB] on a database/sql pool. The database must reject ROLLBACK when no transaction is
+// open, as SQLite does. That shows whether a failed commit took effect.
 type SQL struct {
+	// Pool provides the connections.
 	Pool *sql.DB
 	// BeginWith is the statement that begins a transaction.
 	BeginWith string
-	// Busy reports whether a call failed because of another connection's work. A
-	// connection, a transaction, and a statement outside of one are tried again then,
-	// for as long as Patience.
-	Busy     func(error) bool
+	// Busy reports whether an error was caused by another connection's lock. Connecting, beginning
+	// a transaction and statements outside a transaction are then retried. It may be nil.
+	Busy func(error) bool
+	// Patience is how long busy calls are retried.
 	Patience time.Duration
 }
 
@@ -43,7 +44,7 @@ func (s *SQL) Query(ctx context.Context, query string, args ...any) (rows Rows, 
 	return rows, err
 }
 
-// Batch implements [DB]: one transaction, and a round trip for each step.
+// Batch implements [DB]. It uses one transaction and one round trip per step.
 func (s *SQL) Batch(ctx context.Context, steps []Step) error {
 	return inTx(ctx, s, nil, func(ex Execer) error { return Sequence(ctx, ex, steps) })
 }
@@ -87,7 +88,7 @@ func (s *SQL) patiently(ctx context.Context, call func() error) error {
 	}
 }
 
-// SQLTx adapts a database/sql transaction. It returns nil if tx is nil.
+// SQLTx adapts a database/sql transaction to an [Execer].
 func SQLTx(tx *sql.Tx) Execer { return sqlexec.Tx(tx) }
 
 // sqlConn is a pinned connection. Its transactions are plain statements, so

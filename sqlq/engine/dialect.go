@@ -7,292 +7,301 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Dialect is the SQL of one database: what its statements look like and what
-// it can do. Text that a dialect returns may name parameters as [sqlq.Statements] do.
+// Dialect provides the SQL and the capabilities of one database. SQL that it returns may use named
+// parameters, as [sqlq.Statements] do.
 type Dialect interface {
-	// Name begins errors and source names, such as "sqlite".
+	// Name is the prefix of errors and source names, such as "sqlite".
 	Name() string
-	// Quote makes an identifier of any name.
+	// Quote quotes an identifier.
 	Quote(name string) string
-	// Placeholder is the n-th parameter of a statement, from 1. If all of them
-	// look alike, an argument is passed once for each place that names it.
+	// Placeholder returns the n-th parameter of a statement, counting from 1. If all placeholders
+	// are the same, an argument is passed once per use.
 	Placeholder(n int) string
 
-	// Now is the time by the database's clock, as the column holds times.
+	// Now returns an expression for the database's current time, in the type of c.
 	Now(c Column) string
-	// Later is the time that comes so many microseconds after Now, as the column
-	// can hold it: never sooner than that.
+	// Later returns an expression for Now plus micros microseconds, rounded up to the precision of
+	// c.
 	Later(c Column, micros string) string
-	// Out is what a claim returns of the column c, which ref names, in the role:
-	// an ID as int64, text or bytes; RetryAfter as a whole number of microseconds that
-	// sorts as claims do, NULL as the least; Payload and Headers as bytes; Key as text.
+	// Out returns the expression that a claim selects for column c, referenced as ref. An ID is
+	// int64, text or bytes. RetryAfter is microseconds in claim order, with NULL first. Payload and
+	// Headers are bytes, and Key is text.
 	Out(r Role, c Column, ref string) string
-	// In makes of a parameter what is compared with the column c, or written to it, in the role.
+	// In converts a parameter for comparison with, or assignment to, column c.
 	In(r Role, c Column, param string) string
-	// NextAttempt makes of an Attempt column, which ref names, the number that it holds after
-	// a claim: one more, at least 2, and never beyond what the column can hold.
+	// NextAttempt returns the value of the Attempt column ref after a claim: one more, at least 2
+	// and at most the column's maximum.
 	NextAttempt(c Column, ref string) string
-	// Join makes text of several expressions side by side; NULL counts as empty.
+	// Join concatenates expressions as text, treating NULL as empty.
 	Join(parts []string) string
-	// Literal makes a text constant.
+	// Literal returns a string literal.
 	Literal(text string) string
-	// Advance adds to a time that the database returned of the LockedUntil column c, and
-	// rounds up to what the column holds once that is written.
+	// Advance adds a duration to a value read from the LockedUntil column c, rounding up to its
+	// precision.
 	Advance(c Column, token any, by time.Duration) any
 
-	// Claim is how rows are taken on lease.
+	// Claim returns the statements that lease rows.
 	Claim(l *Layout) Claim
-	// Due returns two numbers: in how many microseconds the next row can be claimed, as
-	// far as its columns tell, zero or less if one can be now; and in how many the next of
-	// those that cannot be now. NULL if there is none. It looks at a bounded number of rows.
+	// Due returns a query for two numbers: the microseconds until the next row can be claimed (zero
+	// or less if one can be now), and until the next row that cannot be claimed yet. Each is NULL
+	// if there is no such row. The query reads a bounded number of rows.
 	Due(l *Layout) string
-	// Stirring returns the numbers, from 0, of those groups in the JSON list :groups that have a row which is due within :delay
-	// microseconds. It may name others too. What a group costs does not grow with its delayed rows. Empty: groups cannot be compared so.
+	// Stirring returns a query for the zero-based positions of the groups in the JSON list :groups
+	// that have a row due within :delay microseconds. False positives are allowed. Its cost must
+	// not grow with the number of delayed rows. It is empty if unsupported.
 	Stirring(l *Layout) string
-	// Peek returns the ids of up to :limit rows that a claim would look at now, in the order of claims; and if hold, locks
-	// them if rows are locked, without those that others have locked. The second statement comes if the first
-	// finds none.
+	// Peek returns queries for the ids of up to :limit claimable rows, in claim order. With hold,
+	// they lock the rows and skip locked ones. The second query runs if the first finds nothing.
 	Peek(l *Layout, hold bool) []string
-	// Among is the condition that id, which names that column of a row, is one of the list :among. The primary key serves it.
+	// Among returns the condition that the column id is in the list :among. It must use the primary
+	// key.
 	Among(l *Layout, id string) string
-	// List is a list of values of one type, some of them nil, as a parameter takes it.
+	// List encodes values of one type, which may include nil, as one parameter.
 	List(values []any) any
-	// Candidates returns ID and lock name of up to :limit rows that are due, in
-	// the order of claims, without those whose lock is in the JSON list :held.
-	// lock is the expression of the name over a row called t. It is for locks that the
-	// process holds; a database that holds them is a [Server].
+	// Candidates returns a query for the ID and lock name of up to :limit due rows, in claim order,
+	// excluding the locks in the JSON list :held. lock is the name's expression over a row t. It is
+	// for locks held in the process; a database that holds locks implements [Server].
 	Candidates(l *Layout, lock string) string
-	// ClaimOne counts the attempt of the row :id if it is still due, and returns its
-	// [Layout.Fields].
+	// ClaimOne returns a statement that counts an attempt on row :id, if it is still due, and
+	// returns its [Layout.Fields].
 	ClaimOne(l *Layout) string
-	// Once inserts a row whose key no other of its group has, see [Layout.KeyColumns]: the last of its statements, which run on one
-	// connection in one transaction, returns [OnceDone] or what else became of it; it fails if the hold would stay without the row. With a hold the row comes without its key:
-	// it is inserted if the hold is, or if another hold of the key is there whose RetryAfter has come and that gets the new one's.
+	// Once returns statements that insert a row unless its unique key is taken; see
+	// [Layout.KeyColumns]. They run in one transaction, and the last returns [OnceDone] or another
+	// result. With a hold, the row has no key and is inserted only if the hold is inserted or
+	// replaces an expired one. The statements fail rather than leave a hold without its row.
 	Once(l *Layout, row, hold *Insertion) []string
-	// KeepsApart reports whether a unique index over the key columns, in any order, keeps all rows apart that have a key.
+	// KeepsApart reports whether a unique index on the key columns, in any order, covers all rows
+	// that have a key.
 	KeepsApart(ctx context.Context, db Execer, l *Layout) (bool, error)
-	// Keyless says why the database takes no message with a key, though the index is there; empty: it does.
+	// Keyless returns the reason why unique keys cannot be used despite the index, or "".
 	Keyless(ctx context.Context, db Execer, l *Layout) (reason string, err error)
-	// Expire deletes up to :limit rows of :hold_group whose RetryAfter has come.
+	// Expire returns a statement that deletes up to :limit expired rows of :hold_group.
 	Expire(l *Layout) string
-	// Purge deletes up to :limit rows processed more than :before microseconds ago.
+	// Purge returns a statement that deletes up to :limit rows processed more than :before
+	// microseconds ago.
 	Purge(l *Layout) string
 
-	// Found returns the columns of a table, none if it does not exist.
+	// Found returns the columns of a table, or none if it does not exist.
 	Found(ctx context.Context, db Execer, schema, table string) ([]Column, error)
-	// Unusable says why a column cannot have the role, and what to do about it;
-	// empty if it can.
+	// Unusable returns why a column cannot have a role, and the fix. Both are empty if it can.
 	Unusable(r Role, c Column) (reason, fix string)
-	// Body is a message's body as the Payload column takes it.
+	// Body converts a message body to a parameter for the Payload column.
 	Body(c Column, body []byte) any
-	// TakesID reports whether the ID column takes a Message.ID, any text.
+	// TakesID reports whether the ID column can store any Message.ID.
 	TakesID(c Column) bool
-	// Create returns the statements that make the table and its indexes if
-	// they are missing.
+	// Create returns the statements that create the table and its indexes if they are missing.
 	Create(t *Table) []string
-	// AddColumn returns the statements that add the column of a role to a table that is in use. They keep nobody waiting for longer
-	// than a moment, whatever the table has.
+	// AddColumn returns the statements that add the column of a role to a live table. They must
+	// block others only briefly, whatever the table's size.
 	AddColumn(t *Table, r Role) []string
-	// AddIndex returns the statement that gives a table that is in use an index, and whether that cannot be in a transaction. Empty: the
-	// table cannot have it.
+	// AddIndex returns the statement that adds an index to a live table, and whether it must run
+	// outside a transaction. It is empty if the table cannot have the index.
 	AddIndex(l *Layout, i *Index) (text string, alone bool)
-	// DropIndex returns the statement that takes the index away again.
+	// DropIndex returns the statement that drops an index.
 	DropIndex(t *Table, i *Index) string
-	// Indexed reports whether the table has the index, alone or as the beginning of another; and else, whether its name is taken.
+	// Indexed reports whether the table has the index, possibly as a prefix of another, and
+	// otherwise whether its name is taken.
 	Indexed(ctx context.Context, db DB, l *Layout, i *Index) (there, taken bool, err error)
-	// Check looks at what only this database has. It returns a ConfigError for
-	// what cannot be kept, and what is merely weaker than it should be, each with its remedy.
+	// Check runs the start-up checks specific to this database. It returns warnings, and a
+	// ConfigError if the queue cannot work. Each names its fix.
 	Check(ctx context.Context, db DB, l *Layout, source string) (weak []error, err error)
-	// Prepare checks the user's own statement without running it.
+	// Prepare validates a custom statement without running it.
 	Prepare(ctx context.Context, db Execer, sql string, args []any) error
-	// Refuses says why the database cannot hold rows in the form, and what to
-	// use instead; empty if it can.
+	// Refuses returns why the database does not support a form, and an alternative. Both are empty
+	// if it does.
 	Refuses(f sqlq.Form) (reason, fix string)
 
-	// What follows is different in a few databases alone. [Plain] has the answers of the others.
+	// [Plain] provides defaults for most of the following methods.
 
-	// OneName returns the one name that all names of a table come to.
+	// OneName returns the canonical name of a table.
 	OneName(schema, table string) (string, string)
-	// WithIDs is what stands before the rows of an INSERT that brings ids which the table makes by itself; empty: nothing has to.
+	// WithIDs returns the clause that lets an INSERT override generated ids, or "".
 	WithIDs() string
-	// Home returns the schema that a table without one was found in, if that goes by a setting of the session, which a handler may change; else
-	// it is empty.
+	// Home returns the schema in which an unqualified table was found, if that depends on a session
+	// setting. Otherwise it returns "".
 	Home(ctx context.Context, db Execer, table string) (string, error)
-	// Index names the indexes that serve the claims of l, for a database that has to be told which to walk; else
-	// it names none. It becomes [Layout.Index].
+	// Index returns the indexes that claims use, for a database that needs index hints. The result
+	// becomes [Layout.Index].
 	Index(ctx context.Context, db Execer, l *Layout) (IndexNames, error)
-	// Walked is the table as t, for a query that is to walk the index of claims.
+	// Walked returns the table, aliased as t, for a query that must scan the claim index.
 	Walked(l *Layout) string
-	// Analyze is called now and then while rows are claimed. It renews the database's statistics of the table, if they have it so much smaller than
-	// it is that plans read all of it. If that takes a right or more time, the error wraps [ErrStaleStatistics] and says what to do.
-	// run is what claims run by.
+	// Analyze is called periodically during claims. It refreshes statistics that understate the
+	// table so much that plans scan all of it. If it lacks a privilege or time, its error wraps
+	// [ErrStaleStatistics] and names the fix. run executes statements as claims do.
 	Analyze(ctx context.Context, l *Layout, run Run) error
-	// HandlerSettings are the steps that give a transaction, which is open, what a handler expects, if its connection is set for claims.
+	// HandlerSettings returns the steps that restore default settings in a handler's transaction,
+	// on a connection that is tuned for claims.
 	HandlerSettings() []Step
-	// First is a query of which only the first n rows are returned.
+	// First limits a query to its first n rows.
 	First(query string, n int) string
-	// Latest is a query of one row that sees what others have committed since the transaction began, and keeps them from the row.
+	// Latest makes a single-row query read the latest committed version and lock it.
 	Latest(query string) string
-	// NoWait is Latest for who does not wait: if somebody else has the row locked it fails, with an error that Taken knows.
+	// NoWait is like Latest, but the query fails if the row is locked.
 	NoWait(query string) string
+	// Taken reports whether err is that failure of a NoWait query.
 	Taken(err error) bool
-	// Width returns how many bytes a character takes in the column's character set; 0 if that lacks it.
+	// Width returns the size in bytes of a character in the column's character set, or 0 if the set
+	// lacks it.
 	Width(c Column, r rune) int
-	// Misfit says why the column refuses a text, or changes it; empty if nothing shows that.
+	// Misfit returns why the column would reject or alter a text, or "".
 	Misfit(c Column, text string) string
-	// Widen returns the statement that gives a column the type that is recommended for its role, if it has less room.
+	// Widen returns the statements that enlarge a column to the recommended type for its role, if
+	// it is smaller.
 	Widen(t *Table, r Role, c Column) []string
-	// Narrows says what is lost or refused of a value of the column from in the column to; empty: nothing.
+	// Narrows describes how values are lost or rejected when copied between two columns, or returns
+	// "".
 	Narrows(from, to Column) string
-	// Unsafe says why a table loses what is in it, or why others do not see it; empty: neither. Refused: it cannot be a queue at all.
+	// Unsafe returns why a table is not durable or not visible to other sessions, or "". refused is
+	// true if it cannot be a queue at all.
 	Unsafe(ctx context.Context, db Execer, schema, table string) (reason, fix string, refused bool, err error)
-	// Cuts returns the settings of the session that end a handler's transaction.
+	// Cuts returns the session timeouts that can end a handler's transaction.
 	Cuts(ctx context.Context, db Execer) ([]Cut, error)
-	// Hides says why a table may have rows that the user is not shown, though nothing tells of them; empty: it shows all.
+	// Hides returns why rows of a table may be silently hidden from the user, or "".
 	Hides(ctx context.Context, db Execer, schema, table string) (reason, fix string, err error)
-	// DeadID returns what a dead letter gets as its id in the dead table: the
-	// expression id of the row t, or another if that is taken there.
+	// DeadID returns the expression for a row's id in the dead-letter table: id, of the row t, or a
+	// new one if that is taken.
 	DeadID(c Column, table, id string) string
-	// InsertNew makes of an INSERT of one row one that touches no row if there is one with the same values in the key: quoted
-	// columns that have a unique index together. It waits for a transaction that has just written such a row.
+	// InsertNew makes a single-row INSERT affect no row if key, the quoted columns of a unique
+	// index, is taken. It waits for a transaction that has just written that key.
 	InsertNew(insert string, key ...string) string
-	// Savepoint are the statements that set a savepoint, go back to it, and let go of it, which may stay set then. Let is empty if the
-	// next one of the name takes its place.
+	// Savepoint returns the statements that set, roll back to and release a savepoint. let is empty
+	// if setting the same name again replaces the savepoint.
 	Savepoint(name string) (set, back, let string)
-	// Fragility says what an INSERT into the table of l that fails costs its transaction.
+	// Fragility returns the effect of a failed INSERT into the table on its transaction.
 	Fragility(ctx context.Context, db Execer, l *Layout) (Fragility, error)
-	// Missing is about an INSERT of a row that touches none and does not fail: it returns a row if that one is lost then, and none if a trigger or
-	// rule may have put it into this table or another. Empty: each INSERT that does not fail has its row.
+	// Missing returns a query to run after an INSERT succeeds without affecting a row. It returns a
+	// row if the message is lost, and none if a trigger or rule may have stored it. It is empty if
+	// a successful INSERT always stores its row.
 	Missing(l *Layout) string
-	// Follow returns the statements that run first, an INSERT of one row, and then second, an
-	// INSERT .. SELECT of one row without a FROM in which [NewRowID] stands for the value that the
-	// column id of the first row got. They run on one connection.
+	// Follow returns statements that run two inserts on one connection. first inserts one row.
+	// second is an INSERT .. SELECT without FROM, in which [NewRowID] stands for the column id of
+	// that row.
 	Follow(first, id, second string) []string
 
-	// Argument makes of a value that a handler gives an event, a driver.Value, what the driver takes wherever it stands in a statement.
+	// Argument converts a driver.Value passed to an event into a value that the driver accepts
+	// anywhere in a statement.
 	Argument(v any) any
 
-	// Again reports whether err says that the database has ended a transaction by itself which
-	// succeeds when it is run again, as after a deadlock; or that there was no connection for it because of a limit, as one of the others may soon be free.
+	// Again reports whether the transaction should be retried immediately, as after a deadlock or
+	// at a connection limit.
 	Again(err error) bool
-	// Stale reports whether err says that something which the statements of a session name is
-	// not there any more: they have to be made anew.
+	// Stale reports whether err means that a consumer's statements name something that no longer
+	// exists and must be rebuilt.
 	Stale(err error) bool
-	// OfTable reports whether err, of a commit, is about rows of the table: a constraint or trigger of its own, or a foreign key to it.
+	// OfTable reports whether a commit error is about this table: its constraint or trigger, or a
+	// foreign key to it.
 	OfTable(ctx context.Context, db Execer, l *Layout, err error) (bool, error)
 
-	// Explain makes of an error of the database, met at the start or in a call, one that
-	// names the source and what to do; a ConfigError if no second try can help.
+	// Explain adds the source and a fix to a database error. It returns a ConfigError if a retry
+	// cannot help.
 	Explain(source string, err error) error
-	// Answer says whom an error is about, and by whose doing: the constraint, column,
-	// trigger, limit or right, with the database's code. The reason is the same for all rows that fail
-	// for the same reason, and has nothing of a row in it. It is empty if err cannot be about a
-	// row, whatever becomes of others: no answer, or one of a server that starts or stops.
+	// Answer classifies an error. The reason names the constraint, column, trigger, limit or
+	// privilege, with the database's code. It contains no row data, so it is equal for rows that
+	// fail alike. It is empty if err cannot be about a row, as with a lost connection.
 	Answer(err error) (a Answer, reason string)
 }
 
-// MaxAttempt is the highest number that an Attempt column gets: attempts beyond
-// it are counted no more, and fit an int everywhere.
+// MaxAttempt is the highest value of an Attempt column. Further attempts are not counted.
 const MaxAttempt = 1<<31 - 1
 
-// Claim is how rows are taken on lease: up to :limit of them, for :lease
-// microseconds. Its statements run in one transaction.
+// Claim holds the statements that lease up to :limit rows for :lease microseconds. They run in one
+// transaction.
 type Claim struct {
-	// Guard runs first: it keeps other claims away if rows of one line must
-	// not be taken at once. Empty: nothing.
+	// Guard, if set, runs first and blocks concurrent claims, as FIFO requires.
 	Guard string
-	// Rows takes rows and returns their [Layout.Fields] as they are then.
+	// Rows leases rows and returns their updated [Layout.Fields].
 	Rows string
-	// Single and WriteSingle take the place of Rows for a :limit of 1, on a database with one writer. Single returns the row with
-	// what it will hold, and WriteSingle writes that to the row :id: :token and :attempt. Empty: Rows serves.
+	// Single and WriteSingle, if set, replace Rows when :limit is 1 on a database with one writer.
+	// Single returns the row with its new values, and WriteSingle writes :token and :attempt to row
+	// :id.
 	Single, WriteSingle string
-	// Second is Rows once more, for a FIFO table in which Rows took nothing. Empty:
-	// there is no need.
+	// Second, if set, runs when Rows found nothing in a FIFO table.
 	Second string
-	// Write is for a database that cannot return what it updates: Rows then locks rows and
-	// returns what they will hold, with the same token for all, and Write writes that to the rows
-	// of the list :ids: :token, and an attempt more. Empty: Rows does both.
+	// Write is for a database without UPDATE .. RETURNING. Rows then only locks rows and returns
+	// their new values, with one token for all. Write stores :token and increments the attempt of
+	// the rows in :ids.
 	Write string
-	// Unguard gives back, after the commit and on the same connection, what Guard took. Guard then
-	// returns whether it took it: true or 1. Empty: the commit does that.
+	// Unguard, if set, releases the guard after the commit, on the same connection. Guard must then
+	// return true or 1 on success.
 	Unguard string
 }
 
-// Change is what a settlement, or a renewal, makes of many rows. What is known of
-// each row comes in lists side by side; the text that makes the change calls a
-// row of them s, with columns named by [PerRow].
+// Change describes a settlement or a lease renewal of many rows. The values for each row are passed
+// as parallel lists. SQL refers to them as the row s, with columns named by [PerRow].
 type Change struct {
-	Set  []string // "column = expression" of the update; none: the row goes
-	Dead bool     // the row goes to the dead table
-	// Lists are the names of the lists that the change needs beside those of
-	// [Layout.Fence]: delay, cause, next_token. The parameter of a list has its name and an s.
+	// Set holds the "column = expression" assignments. If it is empty, the row is deleted.
+	Set []string
+	// Dead moves the row to the dead-letter table.
+	Dead bool
+	// Lists names the lists needed in addition to those of [Layout.Fence]: delay, cause or
+	// next_token. A list's parameter is its name plus "s".
 	Lists []string
 }
 
-// PerRow is how the text of a [Change] names what is known of a row: id,
-// attempt, token, delay, cause, next_token.
+// PerRow returns the SQL name of a per-row value in a [Change]: id, attempt, token, delay, cause or
+// next_token.
 func PerRow(name string) string { return "s.settle_" + name }
 
-// Server is the dialect of a database with room for several writers, which holds
-// row locks and advisory locks itself. What it has to say about an unknown commit, a position in
-// the order of claims or many rows at once it may leave empty.
+// Server is the dialect of a database with concurrent writers, row locks and advisory locks.
 type Server interface {
 	Dialect
 
-	// LockRows locks up to limit rows, a parameter or a number, that are due and that nobody has locked, and
-	// returns their [Layout.Fields] in the order of claims; and behind those, if there is a Committed,
-	// what that needs to know of the transaction, as text. It waits for nobody.
+	// LockRows returns a query that locks up to limit due rows, skipping locked ones, and returns
+	// their [Layout.Fields] in claim order. If Committed is supported, a last text column
+	// identifies the transaction. limit is a parameter or a number.
 	LockRows(l *Layout, limit string) string
-	// Relock locks the row :id again, whose attempt is :attempt, and returns its ID, and behind
-	// that the same as LockRows; no row if somebody else has it or had it.
+	// Relock returns a query that locks row :id again if its attempt is still :attempt. It returns
+	// the ID and the transaction as LockRows does, or no row if another worker has claimed it.
 	Relock(l *Layout) string
-	// Count adds one to the attempt of the row :id if it is still :attempt and
-	// nobody has the row locked.
+	// Count returns a statement that increments the attempt of row :id, if it is still :attempt and
+	// the row is not locked.
 	Count(l *Layout) string
 
-	// TryLocks tries up to :scan rows that are due, in the order of claims, for those
-	// whose advisory lock is free: it takes up to :limit locks, one of each
-	// name, and returns ID and lock of the rows. It leaves out the locks in the list :held.
-	// lock is the expression of the name over a row called t.
+	// TryLocks returns a query that scans up to :scan due rows in claim order and takes up to
+	// :limit distinct advisory locks that are free and not in the list :held. It returns each row's
+	// ID and lock. lock is the name's expression over a row t.
 	TryLocks(l *Layout, lock string) string
-	// ClaimMany is ClaimOne for all rows in the list :ids.
+	// ClaimMany is ClaimOne for the rows in the list :ids.
 	ClaimMany(l *Layout) string
-	// HeldLocks returns the advisory locks that anybody has, as TryLocks returns them. Empty: there is no telling.
+	// HeldLocks returns a query for the advisory locks held by any session, in the form of
+	// TryLocks. It is empty if unsupported.
 	HeldLocks() string
-	// Unlock is an expression that gives back an advisory lock of this connection, which a parameter has. Its value is
-	// whether the connection held it: true or 1.
+	// Unlock returns an expression that releases the advisory lock in a parameter. It yields true
+	// or 1 if this connection held the lock.
 	Unlock(param string) string
 
-	// Many makes a change to many rows in one statement, or in several that its Execer takes
-	// for one, and returns the numbers, from 0, of those that were still the delivery's.
-	// Empty: rows are settled one by one.
+	// Many returns SQL that applies a change to many rows and returns the zero-based positions of
+	// those that passed the fence. If it is empty, rows are settled one by one.
 	Many(l *Layout, c Change) string
 
-	// Committed returns what became of the transaction :transaction: 1 if it is committed,
-	// 0 if it is not and never will be, 2 if it is over and there is no telling how, NULL if
-	// that is not known yet. Empty: there is no telling.
+	// Committed returns a query for the result of :transaction: 1 if committed, 0 if rolled back, 2
+	// if it ended with an unknown result, or NULL if it may still be open. It is empty if
+	// unsupported.
 	Committed() string
-	// ReusesNames reports whether the name of a transaction, see [Conn], may be another's soon after its end.
+	// ReusesNames reports whether a transaction name (see [Conn.Name]) can be reused soon after it
+	// ends.
 	ReusesNames() bool
 
-	// Defers reports whether there are constraints that are looked at when a transaction commits; Immediate is the
-	// statement that has the database look at them now, empty if there never are any.
+	// Defers reports whether the database has deferred constraints.
 	Defers(ctx context.Context, db Execer) (bool, error)
+	// Immediate returns the statement that checks deferred constraints now, or "" if there are
+	// never any.
 	Immediate() string
 
-	// RefusesAcks reports whether the table of l, as it is now, has anything that may refuse the ack of one row and take that of another. If in doubt it has.
+	// RefusesAcks reports whether the table could reject the ack of one row and accept that of
+	// another. If in doubt, it returns true.
 	RefusesAcks(ctx context.Context, db Execer, l *Layout) (bool, error)
 
-	// LockFree finds out about many rows, known as in Many, and waits for nobody: it returns
-	// the number of each that is still its delivery's, and 1 if it has locked it now, as
-	// a settlement needs it or as a renewal does, or 0 if somebody else has it locked. Empty: locks are waited for.
+	// LockFree returns a query that tries to lock rows, identified as in Many, for a settlement or
+	// a renewal without waiting. For each row that passes the fence it returns the position, and 1
+	// if it got the lock or else 0. If it is empty, statements wait for locks.
 	LockFree(l *Layout, renewal bool) string
-	// EndsWaits reports whether connections end a wait for a lock by themselves, within
-	// a second or so, so that no statement has to be cut off; Waited, whether err says that of a statement.
+	// EndsWaits reports whether lock waits time out by themselves within about a second.
 	EndsWaits() bool
+	// Waited reports whether err means that a statement timed out or was cancelled while waiting.
 	Waited(err error) bool
-	// Pack returns the parameter :rows of a database whose statements about many rows take all that is known of
-	// them in one. That comes in this order for each row: id, attempt,
-	// token, delay, cause, next_token; nil if it is not known.
+	// Pack encodes the parameter :rows, for a database that takes all per-row values in one
+	// parameter. Each row holds id, attempt, token, delay, cause and next_token, with nil for
+	// unknown values.
 	Pack(rows [][]any) any
 }

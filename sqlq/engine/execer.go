@@ -30,73 +30,72 @@ type StepError = sqlexec.StepError
 // Rows is the result of a query, with the methods Next, Scan, Err and Close of *sql.Rows.
 type Rows = sqlexec.Rows
 
-// DB is a pool of connections. Its Batch is a transaction of its own; an error
-// that [Unsure] marked may come from a commit that took effect.
+// DB is a connection pool. Its Batch runs in a new transaction. After an error marked by [Unsure],
+// that transaction may have committed.
 type DB interface {
 	Execer
 	// Conn takes a connection out of the pool.
 	Conn(ctx context.Context) (Conn, error)
 }
 
-// Conn is one connection, used by one goroutine at a time but for Cancel and Kill.
+// Conn is one connection. Only Cancel and Kill may be called concurrently with other methods.
 type Conn interface {
 	Execer
-	// Begin begins a transaction that may write, at READ COMMITTED if there are
-	// levels, and runs steps in it. It waits for another writer until ctx ends
-	// or the database's own patience does. After an error nothing is open.
+	// Begin starts a read-write transaction, at READ COMMITTED if the database has isolation
+	// levels, and runs the given steps in it. It waits for another writer until ctx ends or the
+	// database times out. After an error no transaction is open.
 	Begin(ctx context.Context, first ...Step) (Tx, error)
-	// Transact runs steps in a transaction of their own, commits, and then runs
-	// those that come after, as [Tx] does in Commit.
+	// Transact runs steps in a new transaction, commits, and then runs after, like [Tx.Commit].
 	Transact(ctx context.Context, steps, after []Step) error
-	// Name is what Committed of a [Server] needs to know of the transactions on the connection; empty if that is not known.
+	// Name identifies the connection's transactions for [Server.Committed]. It is empty if unknown.
 	Name() string
-	// Ping has the server show that the connection lives.
+	// Ping checks that the connection is alive.
 	Ping(ctx context.Context) error
-	// Cancel asks the server to end the statement that runs on the connection, while somebody uses that. It fails then, unless it is done or is
-	// being committed, and the connection stays. Cancel returns once it can end no later statement, or when ctx ends.
+	// Cancel asks the server to stop the running statement and keeps the connection open. The
+	// statement fails unless it has finished or is committing. Cancel returns when it can no longer
+	// affect a later statement, or when ctx ends.
 	Cancel(ctx context.Context)
-	// Kill ends the connection at once, also while somebody uses it. What it had
-	// open is rolled back. Close still has to be called.
+	// Kill closes the connection immediately, even while it is in use, which rolls back its
+	// transaction. Close must still be called.
 	Kill()
-	// Close gives the connection back to its pool, or ends it if its state
-	// is not known.
+	// Close returns the connection to its pool, or discards it if its state is unknown.
 	Close() error
 }
 
 // Tx is a transaction on a [Conn].
 type Tx interface {
 	Execer
-	// Commit runs the last steps, commits, and then runs those that come after on
-	// the connection. The transaction is over afterwards, whatever the error: a
-	// [*StepError] of the last steps rolls it back; an [*AfterError] says that it
-	// is committed; if it is not known whether it is, the error is marked by [Unsure].
+	// Commit runs last, commits, and then runs after on the same connection. It always ends the
+	// transaction. A [*StepError] means that it was rolled back, an [*AfterError] that it was
+	// committed, and an error marked by [Unsure] that the result is unknown.
 	Commit(ctx context.Context, last, after []Step) error
-	// CommitOr is Commit without what comes after. If one of the steps fails, the transaction goes back to its
-	// savepoint by the statement back, and is open, which it reports; not if it is over.
+	// CommitOr runs last and commits. If a step fails, it runs back, which rolls back to a
+	// savepoint, and reports whether the transaction is still open.
 	CommitOr(ctx context.Context, last []Step, back string) (open bool, err error)
+	// Rollback rolls the transaction back.
 	Rollback(ctx context.Context) error
-	// Spoiled reports whether a statement has failed, or a handler has rolled back, and nothing but a rollback goes any more.
+	// Spoiled reports whether the transaction can only be rolled back, because a statement failed
+	// or a handler rolled it back.
 	Spoiled() bool
-	// Native is the transaction as the driver's users know it.
+	// Native returns the driver's transaction type, for handlers.
 	Native() any
 }
 
-// AfterError says that a transaction is committed, and that what came after it
-// on its connection failed.
+// AfterError reports that a transaction committed but a later statement on its connection failed.
 type AfterError struct{ Err error }
 
 func (e *AfterError) Error() string { return "after the commit: " + e.Err.Error() }
 
 func (e *AfterError) Unwrap() error { return e.Err }
 
-// Unsure marks an error after which work may be committed or not.
+// Unsure marks err as leaving it unknown whether a transaction committed.
 func Unsure(err error) error { return &unsureError{err} }
 
 type unsureError struct{ error }
 
 func (e *unsureError) Unwrap() error { return e.error }
 
-// IsUnsure reports whether err is, or wraps, an error that [Unsure] marked.
+// IsUnsure reports whether err, or an error that it wraps, was marked by [Unsure].
 func IsUnsure(err error) bool { return unknown(err) }
 
 // unknown reports whether work that ended with err may have been committed.
@@ -110,7 +109,7 @@ func Sequence(ctx context.Context, ex Execer, steps []Step) error {
 	return sqlexec.Sequence(ctx, ex, steps)
 }
 
-// CommitOr implements [Tx.CommitOr] by the other methods of a transaction.
+// CommitOr implements [Tx.CommitOr] using the other methods of tx.
 func CommitOr(ctx context.Context, tx Tx, last []Step, back string) (open bool, err error) {
 	if err := tx.Batch(ctx, last); err != nil {
 		if _, gone := tx.Exec(ctx, back); gone == nil {
@@ -124,7 +123,7 @@ func CommitOr(ctx context.Context, tx Tx, last []Step, back string) (open bool, 
 // inTx runs work in a transaction of its own, with the gate held if there is one.
 func inTx(ctx context.Context, db DB, gate *Gate, work func(Execer) error) (err error) {
 	if err := gate.lock(ctx); err != nil {
-		return fmt.Errorf("%w; if that is the caller's own transaction, write in it, as PublishTx does", err)
+		return fmt.Errorf("%w; if your own transaction is the writer, use PublishTx or another method that takes the transaction", err)
 	}
 	defer gate.unlock()
 	conn, err := db.Conn(ctx)
@@ -172,8 +171,8 @@ func queryOne(ctx context.Context, db Execer, sql string, args []any, dest ...an
 	return found && err == nil, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// Gate lets one writer of this process at a time at a database that has room
-// for one: they queue here, in order, and do not collide there. A nil Gate is always open.
+// Gate serializes the writers of a process, in arrival order, for a database that allows one writer
+// at a time. A nil Gate never blocks.
 type Gate struct{ slot chan struct{} }
 
 // NewGate returns an open gate.

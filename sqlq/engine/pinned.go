@@ -142,7 +142,7 @@ func (f *pinnedSet) acquire(ctx context.Context) (*pinned, error) {
 	conn, err := f.s.conns.Conn(call)
 	if err != nil {
 		<-f.slots
-		return nil, fmt.Errorf("taking a connection: %w", err)
+		return nil, fmt.Errorf("acquiring a connection: %w", err)
 	}
 	return &pinned{of: f, conn: conn, token: make(chan struct{}, 1)}, nil
 }
@@ -306,7 +306,7 @@ func (f *pinnedSet) notifyLost(pin *pinned, why error) {
 }
 
 func lostLock(source string, r *row, why error) error {
-	return fmt.Errorf("%w: its lock is gone: %w", lostRow(source, r.id), why)
+	return fmt.Errorf("%w: its lock was lost: %w", lostRow(source, r.id), why)
 }
 
 // byConnection groups the jobs of one call by their connections.
@@ -356,5 +356,5 @@ func (f *pinnedSet) killAll() {
 
 var (
 	errEnded = errors.New("the session has ended")
-	errTaken = errors.New("its handler was still using it")
+	errTaken = errors.New("the handler was still using the connection")
 )

@@ -7,29 +7,29 @@ import (
 	"unicode/utf8"
 )
 
-// Plain has the answers of a database without peculiarities. A dialect embeds it and has methods of its own for what is
-// different there.
+// Plain provides defaults for the methods of [Dialect] and [Server] that few databases need. A
+// dialect embeds it and overrides the methods that differ.
 type Plain struct{}
 
-// OneName implements [Dialect]: a table has one name.
+// OneName implements [Dialect]: it returns the names unchanged.
 func (Plain) OneName(schema, table string) (string, string) { return schema, table }
 
 // WithIDs implements [Dialect].
 func (Plain) WithIDs() string { return "" }
 
-// Home implements [Dialect]: statements find a table by its name.
+// Home implements [Dialect]: it returns no schema.
 func (Plain) Home(context.Context, Execer, string) (string, error) { return "", nil }
 
-// Index implements [Dialect]: the database finds the index by itself.
+// Index implements [Dialect]: it names no index.
 func (Plain) Index(context.Context, Execer, *Layout) (IndexNames, error) { return IndexNames{}, nil }
 
 // Walked implements [Dialect].
 func (Plain) Walked(l *Layout) string { return l.Ref() + " AS t" }
 
-// Analyze implements [Dialect]: no plan depends on statistics.
+// Analyze implements [Dialect]: it does nothing.
 func (Plain) Analyze(context.Context, *Layout, Run) error { return nil }
 
-// HandlerSettings implements [Dialect]: claims need no settings of their own.
+// HandlerSettings implements [Dialect]: it returns no steps.
 func (Plain) HandlerSettings() []Step { return nil }
 
 // First implements [Dialect].
@@ -41,27 +41,27 @@ func (Plain) Latest(query string) string { return query + " FOR UPDATE" }
 // NoWait implements [Dialect].
 func (Plain) NoWait(query string) string { return query + " FOR UPDATE NOWAIT" }
 
-// Taken implements [Dialect]: nobody locks rows.
+// Taken implements [Dialect]: it returns false.
 func (Plain) Taken(error) bool { return false }
 
 // Width implements [Dialect]: text is UTF-8.
 func (Plain) Width(_ Column, r rune) int { return utf8.RuneLen(r) }
 
-// Misfit implements [Dialect]: a column takes any text.
+// Misfit implements [Dialect]: it accepts any text.
 func (Plain) Misfit(Column, string) string { return "" }
 
-// Widen implements [Dialect]: a column has room for what there is.
+// Widen implements [Dialect]: it returns no statements.
 func (Plain) Widen(*Table, Role, Column) []string { return nil }
 
-// Unsafe implements [Dialect]: every table keeps what is in it.
+// Unsafe implements [Dialect]: it treats every table as durable.
 func (Plain) Unsafe(context.Context, Execer, string, string) (reason, fix string, refused bool, err error) {
 	return "", "", false, nil
 }
 
-// Cuts implements [Dialect]: a transaction may take as long as it likes.
+// Cuts implements [Dialect]: it reports no timeouts.
 func (Plain) Cuts(context.Context, Execer) ([]Cut, error) { return nil, nil }
 
-// Hides implements [Dialect]: who may read a table sees all of it.
+// Hides implements [Dialect]: it reports no hidden rows.
 func (Plain) Hides(context.Context, Execer, string, string) (reason, fix string, err error) {
 	return "", "", nil
 }
@@ -74,13 +74,13 @@ func (Plain) InsertNew(insert string, key ...string) string {
 // Argument implements [Dialect].
 func (Plain) Argument(v any) any { return v }
 
-// Again implements [Dialect]: the database ends no transaction by itself.
+// Again implements [Dialect]: it returns false.
 func (Plain) Again(error) bool { return false }
 
-// Stale implements [Dialect]: statements name what is there.
+// Stale implements [Dialect]: it returns false.
 func (Plain) Stale(error) bool { return false }
 
-// OfTable implements [Dialect]: a commit refuses nothing that was done before.
+// OfTable implements [Dialect]: it returns false.
 func (Plain) OfTable(context.Context, Execer, *Layout, error) (bool, error) { return false, nil }
 
 // HeldLocks implements [Server].

@@ -77,12 +77,12 @@ func (l *lease) writeClaim(ctx context.Context, conn Conn, steps []Step, rows *[
 	}
 	if n := int64(len(*rows)); marked != n { // what is not written down is not handed out
 		*rows = nil
-		return fmt.Errorf("a claim locked %d rows, and could mark %d of them: is there a trigger on the table?", n, marked)
+		return fmt.Errorf("a claim locked %d rows but updated only %d; check the table's triggers", n, marked)
 	}
 	return nil
 }
 
-var errGuarded = errors.New("another claim of this queue takes too long")
+var errGuarded = errors.New("timed out waiting for another claim on this queue")
 
 // isTrue reports whether a database returned true or 1.
 func isTrue(v any) bool {
@@ -128,8 +128,8 @@ func (db *Database) repeat(ctx context.Context, work func() error) error {
 	}
 }
 
-// Commit runs work in a transaction of its own whose commit waits for the disk; again if the database ends it for a reason that passes: a deadlock, or that
-// somebody has just made the same table.
+// Commit runs work in a new transaction whose commit waits for the disk. It retries after a
+// transient failure, such as a deadlock or the concurrent creation of the same table.
 func (db *Database) Commit(ctx context.Context, work func(Execer) error) error {
 	return db.repeat(ctx, func() error { return db.Transact(ctx, db.Durable, work) })
 }

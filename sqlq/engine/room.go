@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// Room is how many connections a pool can have, and how many of them deliveries keep. It may be used by several goroutines at once.
+// Room is the connection budget of a pool: its size and the connections reserved for deliveries. It
+// is safe for concurrent use.
 type Room struct {
-	// Most returns how many the pool can have, 0 for any number.
+	// Most returns the size of the pool, or 0 if it is unlimited.
 	Most func() int
 
 	mu    sync.Mutex // guards taken
@@ -26,9 +27,9 @@ func (r *Room) most() int {
 	return r.Most()
 }
 
-// Reserve refuses a session whose deliveries would take so many connections of a
-// pool that handlers get none. It returns what gives them back. what says what needs them, and fix what to do
-// besides giving the pool more.
+// Reserve reserves n connections and returns a function that releases them. It returns a
+// [*settle.ConfigError] if fewer than two would remain for polls and handlers' queries. In that
+// error, what describes the need and fix lists alternatives to a larger pool.
 func (r *Room) Reserve(source, setting, what, fix string, n int) (release func() error, err error) {
 	most := r.most()
 	if most == 0 {
@@ -39,10 +40,10 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 	if need := r.taken + n + spare; need > most {
 		others := ""
 		if r.taken > 0 {
-			others = fmt.Sprintf(" beside %d of other queues", r.taken)
+			others = fmt.Sprintf(" in addition to %d for other queues", r.taken)
 		}
-		return nil, refuse(source, setting, fmt.Sprintf("%s%s, and the pool has room for %d", what, others, most),
-			fmt.Sprintf("let the pool have %d connections or more%s", need, fix))
+		return nil, refuse(source, setting, fmt.Sprintf("%s%s, but the pool size is %d", what, others, most),
+			fmt.Sprintf("raise the pool size to %d connections or more%s", need, fix))
 	}
 	r.taken += n
 	return sync.OnceValue(func() error {

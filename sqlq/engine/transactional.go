@@ -8,35 +8,40 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// HandlerTx is a transaction for a handler: T is what the driver calls one.
+// HandlerTx is a transaction for a handler. T is the driver's transaction type.
 type HandlerTx[T any] struct {
+	// Native is passed to the handler.
 	Native T
-	Exec   Execer // runs in the transaction
-	// Intact fails if the transaction is not the one that was begun any more. It
-	// comes once, before the settlement and the commit. Nil: a commit finds that out.
+	// Exec runs statements in the transaction.
+	Exec Execer
+	// Intact returns an error if the transaction has ended or been replaced. It is called once,
+	// before the settlement and the commit. If it is nil, the commit detects that.
 	Intact func(context.Context) error
-	// Undo takes back what the handler wrote and leaves the transaction open. Nil: it cannot.
-	Undo     func(context.Context) error
-	Commit   func() error
-	Rollback func() error // harmless once the transaction has ended
-	// Ended reports whether an error of Exec or Commit says that the handler
-	// ended the transaction itself.
+	// Undo rolls back the handler's writes and keeps the transaction open. It may be nil.
+	Undo func(context.Context) error
+	// Commit commits the transaction.
+	Commit func() error
+	// Rollback rolls the transaction back. It is safe to call after the transaction has ended.
+	Rollback func() error
+	// Ended reports whether an error from Exec or Commit means that the handler ended the
+	// transaction.
 	Ended func(error) bool
 }
 
-// TxRules are what a database asks of a transactional registration.
+// TxRules are a database's requirements for handlers that run in a transaction.
 type TxRules struct {
-	// OneAtATime: one worker, because nobody else can write meanwhile. The handler
-	// needs a Timeout under half the lease, because the lease cannot be renewed.
+	// OneAtATime is true if the transaction blocks all other writers. It requires one worker and a
+	// Timeout under half the lease, which cannot be renewed meanwhile.
 	OneAtATime bool
-	// Conns has the connections whose transactions handlers get, which come out of the same pool as those of [Database].DB. Nil: that is where they are from.
+	// Conns provides the connections for handlers' transactions, from the same pool as
+	// [Database].DB. Nil means that DB itself.
 	Conns DB
 }
 
-// Transactional makes a source and a handler of a queue whose handler writes in a
-// transaction that commits together with its settlement. T is what the
-// driver calls a transaction. begin opens one that outlives ctx, for a database with one writer; for others it is nil,
-// and handlers get the Native of a [Tx].
+// Transactional returns a source and a handler that run handle in a transaction which commits
+// together with the settlement. T is the driver's transaction type. For a database with one writer,
+// begin opens a transaction that outlives ctx. Otherwise begin is nil and handle receives
+// [Tx.Native].
 func Transactional[T any](q *Queue, rules TxRules, begin func(ctx context.Context) (HandlerTx[T], error),
 	handle func(context.Context, T, *settle.Delivery) settle.Outcome,
 ) (settle.Source, settle.Handler) {
@@ -97,20 +102,20 @@ func (t *txSource) Open(ctx context.Context, r settle.Registration) (settle.Cons
 
 func (rules TxRules) check(q *Queue, r settle.Registration) error {
 	if r.Batch > 1 {
-		return refuse(q.Name(), "BatchSize", "a transaction belongs to one delivery", "leave it out")
+		return refuse(q.Name(), "BatchSize", "a handler's transaction covers one message, not a batch", "remove BatchSize")
 	}
 	if !rules.OneAtATime {
 		return nil
 	}
 	if r.Workers > 1 {
-		return refuse(q.Name(), "Workers", fmt.Sprintf("%d handlers cannot have a transaction at once, because the database has one writer", r.Workers), "leave it out, or use Handle")
+		return refuse(q.Name(), "Workers", fmt.Sprintf("%d handlers cannot run transactions concurrently, because the database has one writer", r.Workers), "set Workers to 1, or use Handle")
 	}
 	half := q.table.lease() / 2
 	switch {
 	case r.Timeout == 0:
-		return refuse(q.Name(), "Timeout", "a handler with a transaction keeps every other writer waiting, and its lease cannot be renewed meanwhile", "set it, under half the lease")
+		return refuse(q.Name(), "Timeout", "a handler's transaction blocks all other writers, including lease renewal", "set Timeout to under half the lease")
 	case half > 0 && r.Timeout >= half:
-		return refuse(q.Name(), "Timeout", fmt.Sprintf("%v is not under half the lease of %v, which cannot be renewed while the handler has its transaction", r.Timeout, 2*half), "lower Timeout or raise Lease.For")
+		return refuse(q.Name(), "Timeout", fmt.Sprintf("%v is not under half the lease of %v, which cannot be renewed during the handler's transaction", r.Timeout, 2*half), "lower Timeout or raise Lease.For")
 	}
 	return nil
 }

@@ -34,14 +34,14 @@ func (k *look) locks(ctx context.Context) error {
 		const name = "CONCAT('settle:try:', CONNECTION_ID())"
 		_, err := k.c.Exec(ctx, fmt.Sprintf("DO GET_LOCK(%s, 0), RELEASE_LOCK(%[1]s)", name))
 		if number(err) != 0 && (k.d.refuses(err) || strings.Contains(err.Error(), "GET_LOCK")) { // Percona uses the generic 1105
-			return &settle.ConfigError{Source: k.source, Setting: "Form", Reason: what + " needs GET_LOCK, which the server refuses", Fix: "use Lease without FIFO, or a server that is no node of such a cluster", Err: err}
+			return &settle.ConfigError{Source: k.source, Setting: "Form", Reason: what + " needs GET_LOCK, which the server rejects", Fix: "use Lease without FIFO, or a server that supports GET_LOCK", Err: err}
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if k.server.severalWriters() {
-		k.note("the server is a node of a cluster that takes writes on several nodes, and the locks of %s are known to one node alone: a message may be handled on each; let all processes use the same node, or use Lease without FIFO", what)
+		k.note("the server is part of a multi-primary cluster and the locks of %s are local to each node, so a message can be handled once per node; connect all processes to the same node, or use Lease without FIFO", what)
 	}
 	return nil
 }

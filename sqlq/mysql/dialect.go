@@ -228,7 +228,7 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 			return has + ", and holds a time", "use datetime(6)"
 		}
 		if strings.Contains(c.Type, onUpdate) {
-			return "changes by itself with each update of its row", "declare it without ON UPDATE CURRENT_TIMESTAMP"
+			return "changes automatically on every update", "declare it without ON UPDATE CURRENT_TIMESTAMP"
 		}
 	case engine.RolePayload:
 		if k != engine.KindBytes && k != engine.KindText && k != engine.KindJSON {

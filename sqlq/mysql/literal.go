@@ -94,7 +94,7 @@ func until(text, end string) int {
 func inline(text string, args []any) ([]string, error) {
 	t := templateOf(text)
 	if want := len(t.pieces) - len(t.ends); want != len(args) {
-		return nil, fmt.Errorf("mysql: the statement takes %d arguments, and there are %d", want, len(args))
+		return nil, fmt.Errorf("mysql: the statement takes %d arguments, got %d", want, len(args))
 	}
 	all := make([]string, 0, len(t.ends))
 	at, n := 0, 0
@@ -153,7 +153,7 @@ func appendLiteral(out []byte, v any) ([]byte, error) {
 	}
 	plain, err := driver.DefaultParameterConverter.ConvertValue(v)
 	if err != nil {
-		return out, fmt.Errorf("mysql: an argument of the type %T: %w", v, err)
+		return out, fmt.Errorf("mysql: argument of type %T: %w", v, err)
 	}
 	return appendLiteral(out, plain)
 }

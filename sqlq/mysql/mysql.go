@@ -1,39 +1,55 @@
-// Package mysql keeps queues in a database of MySQL, 8.0 or newer, or MariaDB,
-// 10.8 or newer, with the driver github.com/go-sql-driver/mysql.
+// Package mysql runs job queues in MySQL 8.0 or newer and MariaDB 10.8 or newer, using
+// github.com/go-sql-driver/mysql.
 //
 //	db, err := mysql.Open("user:password@tcp(127.0.0.1:3306)/app", mysql.Options{})
 //	defer db.Close()
+//
 //	emails := db.Queue(sqlq.Standard("jobs", "emails"))
 //	err = emails.CreateTable(ctx)
+//	err = emails.Publish(ctx, settle.Message{Body: body})
+//
 //	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
-// # Forms
+// [Wrap] uses an existing *sql.DB instead of a DSN.
 //
-// With [sqlq.Lease] a delivery takes no connection while its handler runs. A claim of
-// any number of rows costs two round trips, and so does a settlement of any number of them at the most. With
-// [sqlq.RowLock] each worker keeps a connection with an open transaction, and a
-// message costs two round trips: begin and claim in one, settlement and commit in
-// the other. With [sqlq.AdvisoryLock] the rows of one claim share a connection that holds their
-// locks, made by GET_LOCK. Names of locks hold for the whole server, so they are hashed together with the database's
-// name: 'settle:' and SHA2('DATABASE/key/NAME', 224).
+// # Transactions
 //
-// # Types
+// [Queue.PublishTx] enqueues a message in your transaction. [HandleTx] gives a handler a
+// transaction that commits together with the ack:
 //
-// An id may be of an integer type, char, varchar, binary, varbinary or MariaDB's uuid. A payload is a blob, text or JSON; a text
-// or JSON column takes only what is that, and MySQL's JSON gives back the same value, not the same bytes.
-// A DATETIME holds UTC: fill it by UTC_TIMESTAMP(6), not by NOW(). All times are the
-// server's: the clock of the process plays no part. What is compared of text is compared by its column's collation; the
-// tables that this package makes tell groups and keys apart to the letter.
+//	mysql.HandleTx(rt, transfers, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+//		if _, err := tx.ExecContext(ctx, "INSERT INTO ledger (entry) VALUES (?)", d.Body); err != nil {
+//			return settle.Retry(err) // rolls back
+//		}
+//		return settle.Ack() // commits
+//	}, settle.Options{Workers: 8})
 //
-// # Settings
+// # Locking
 //
-// Everything runs at READ COMMITTED, whatever the server's default is. Of the DSN, [Open] keeps what it says but for
-// clientFoundRows, which is on, and parseTime and loc, which play no part in what this package does; its own connections besides take
-// several statements in one text (multiStatements) and are strict. Sessions have time_zone '+00:00', and maxAllowedPacket is the server's, unless the DSN says
-// otherwise. A connection is used for three minutes at most, so that nobody stays with a server that is not the primary any more.
+// With [sqlq.Lease], a running handler holds no connection, and claiming or settling any number of
+// rows costs at most two round trips. With [sqlq.RowLock], each worker holds a connection with an
+// open transaction. With [sqlq.AdvisoryLock], the rows of one claim share a connection that holds
+// GET_LOCK locks. Lock names are server-wide, so they include the database:
 //
-// A deadlock (1213) undoes a transaction, which is then run again. Our own connections wait a second for a lock that somebody
-// else has; then rows that are free are settled and renewed without the one that is not, which is tried again.
+//	CONCAT('settle:', SHA2('DATABASE/key/NAME', 224))
+//
+// Statements run at READ COMMITTED, whatever the server's default. A transaction that ends in a
+// deadlock (error 1213) is retried. Consumers wait one second for a row lock, then settle the other
+// rows and retry the locked row later.
+//
+// # Column types
+//
+// An id is an integer, char, varchar, binary, varbinary or MariaDB's uuid. A payload is a blob,
+// text or JSON. A text or JSON column accepts only valid text or JSON, and MySQL's JSON preserves
+// the value but not the bytes. A DATETIME holds UTC, so fill it with UTC_TIMESTAMP(6), not NOW().
+// Times come from the server's clock, except that a consumer checks Message.Expires against its own
+// clock. Text is compared by the column's collation, which is case-sensitive in tables that
+// CreateTable creates.
+//
+// # Failover
+//
+// When a session turns out to be read-only, idle connections are closed, so that the pools follow a
+// failover. The pools of [Open] also replace each connection after three minutes.
 package mysql
 
 import (
@@ -50,16 +66,17 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Options are the settings of a database. The zero value of each means the default.
+// Options configures a [DB]. Zero values select the defaults.
 type Options struct {
-	// MaxConns is how many connections each of the two pools of [Open] may have: that for
-	// claims and settlements, and that of [DB.SQL] and [HandleTx]. Default 16. Not for [Wrap].
+	// MaxConns is the size of each of the two pools that [Open] creates: one for consumers and
+	// publishers, and one for [DB.SQL] and [HandleTx]. The default is 16. It must be zero for
+	// [Wrap].
 	MaxConns int
-	// Poll is how long a consumer waits before it looks again at a queue that
-	// had nothing for it. Default 500 ms. What is published by the same DB, and what
-	// falls due, is seen at once.
+	// Poll is the interval at which an idle consumer checks for messages. The default is 500 ms.
+	// Messages published through the same DB, and delayed messages that become due, are seen
+	// immediately.
 	Poll time.Duration
-	// Middleware is passed by all that is published in queues and outboxes, the first outermost. Default: none.
+	// Middleware wraps every publish to a queue or an outbox of this DB. The first is outermost.
 	Middleware []settle.PublishMiddleware
 }
 
@@ -75,7 +92,7 @@ const (
 	connLife = 3 * time.Minute
 )
 
-// DB is an opened database. It may be used by several goroutines at once.
+// DB is a MySQL or MariaDB database. It is safe for concurrent use.
 type DB struct {
 	pool   *sql.DB // the user's, and for handlers' transactions
 	owned  []*sql.DB
@@ -88,9 +105,13 @@ type DB struct {
 	overridden []string // warnings about DSN settings that Open replaced
 }
 
-// Open makes ready the database that a DSN of the driver leads to. It does no I/O: what is wrong
-// with the database is the error of the first call that needs it, which also tells MySQL from MariaDB. Close the result
-// when everything that uses it has ended.
+// Open returns a DB for a DSN of the form user:password@tcp(host:3306)/database. It does not
+// connect: connection errors are returned by the first call that needs the database. An invalid or
+// ambiguous DSN returns a [*settle.ConfigError] that does not contain the password.
+//
+// Open always turns on clientFoundRows and autocommit. Unless the DSN sets them, time_zone is
+// '+00:00', timeout is 10 s and maxAllowedPacket is the server's. The consumers' pool also uses
+// multiStatements, utf8mb4 and strict mode. Close the DB after everything that uses it has stopped.
 func Open(dsn string, o Options) (*DB, error) {
 	o, err := o.check()
 	if err != nil {
@@ -152,17 +173,19 @@ func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...str
 	return p, nil
 }
 
-// Wrap makes ready a database that the caller has opened, with its settings; [DB.Close] leaves it open. Its pool must have
-// room for a connection of each worker with a [sqlq.RowLock], an [sqlq.AdvisoryLock] or a transaction, and two
-// more, and should keep as many when they are idle (SetMaxIdleConns), each for some minutes (SetConnMaxLifetime): a consumer that only waits
-// finds a new primary no sooner. Each statement is a round trip of its own, if a
-// database of [Open] sends several at once. A table with Statements or Events needs clientFoundRows=true in the DSN.
+// Wrap returns a DB that uses the caller's pool and its settings. [DB.Close] leaves the pool open.
+// Each statement costs a round trip, whereas [Open] sends several at a time.
+//
+// The pool needs one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a
+// transaction, plus two. Set SetMaxIdleConns to the same number. To follow a failover, add
+// rejectReadOnly=true to its DSN and set SetConnMaxLifetime to a few minutes. A table with custom
+// Statements or Events needs clientFoundRows=true.
 func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	if pool == nil {
-		return nil, &settle.ConfigError{Source: "mysql", Setting: "pool", Reason: "it is nil", Fix: "pass the database you opened"}
+		return nil, &settle.ConfigError{Source: "mysql", Setting: "pool", Reason: "the pool is nil", Fix: "pass an open *sql.DB"}
 	}
 	if o.MaxConns != 0 {
-		return nil, &settle.ConfigError{Source: "mysql", Setting: "MaxConns", Reason: "the pool is the caller's", Fix: "call its SetMaxOpenConns"}
+		return nil, &settle.ConfigError{Source: "mysql", Setting: "MaxConns", Reason: "Wrap does not resize the pool", Fix: "call SetMaxOpenConns on the pool"}
 	}
 	o, err := o.check()
 	if err != nil {
@@ -208,22 +231,22 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	}
 }
 
-// SQL returns a pool for queries and transactions of your own.
+// SQL returns a pool for the application's queries and transactions.
 func (d *DB) SQL() *sql.DB { return d.pool }
 
-// Database is for packages that keep tables of their own beside a queue's.
+// Database returns the engine's view of the DB, for packages built on sqlq such as outbox.
 func (d *DB) Database() *engine.Database { return &d.db }
 
-// HandlerTx begins a transaction at READ COMMITTED for a handler of messages from elsewhere, on a connection of [DB.SQL], and runs
-// steps in it first. It is for packages that are built on sqlq, such as inbox.
+// HandlerTx begins a READ COMMITTED transaction on [DB.SQL] and runs the given steps in it. It is
+// for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
 	return engine.Lend[*sql.Tx](ctx, d.tx.DB, func(err error) bool { return errors.Is(err, errTxEnded) }, first...)
 }
 
-// HandlerRoom is for the same packages: that of the pool that HandlerTx takes its connections from.
+// HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.
 func (d *DB) HandlerRoom() *engine.Room { return d.tx.Room }
 
-// Close closes the database. It leaves one that was wrapped open.
+// Close stops background work and closes the pools that [Open] created.
 func (d *DB) Close() error {
 	d.failover.close()
 	d.killer.running.Wait()
@@ -234,26 +257,26 @@ func (d *DB) Close() error {
 	return errors.Join(errs...)
 }
 
-// Queue is one queue in a table of a MySQL or MariaDB database.
+// Queue is a queue in a MySQL or MariaDB table. It is a [settle.Source] and a [settle.Publisher].
 type Queue struct {
 	*engine.Queue
 	db *DB
 }
 
-// Queue returns the queue of a table. It does no I/O: what is wrong with the
-// table is the error of the first call that needs it.
+// Queue returns the queue described by t. It does no I/O: problems with the table are returned by
+// the first call that needs it.
 func (d *DB) Queue(t sqlq.Table) *Queue {
 	return &Queue{Queue: engine.NewQueue(&d.db, t), db: d}
 }
 
-// PublishTx is [engine.Queue.PublishIn] in a transaction of database/sql: the
-// messages are there once tx commits, as durable as its settings make it. Consumers in this
-// process see them soon after, others within a Poll.
+// PublishTx enqueues messages in the caller's transaction. They become visible when tx commits,
+// with the durability of its settings. Consumers of this DB see them shortly after the commit, and
+// other processes at their next poll. See [engine.Queue.PublishIn] for errors.
 func (q *Queue) PublishTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
 	return q.PublishIn(ctx, Tx(tx), msgs...)
 }
 
-// Tx makes a transaction of database/sql what package outbox and the engine run statements in.
+// Tx adapts a transaction for methods that take an [engine.Execer], such as those of an outbox.
 func Tx(tx *sql.Tx) engine.Execer {
 	if tx == nil {
 		return nil
@@ -261,20 +284,19 @@ func Tx(tx *sql.Tx) engine.Execer {
 	return userTx{tx}
 }
 
-// HandleTx registers a handler that writes to the same database in a transaction
-// of its delivery: an Ack commits its writes together with the settlement, all
-// else undoes them and settles. The handler neither commits nor rolls back, runs nothing that commits by itself, such as
-// CREATE TABLE, and publishes with PublishTx. The transaction is at READ COMMITTED.
+// HandleTx registers a handler that runs in a READ COMMITTED transaction. An Ack commits the
+// handler's writes together with the ack. Any other outcome rolls them back and is then applied.
+// The handler must not commit, roll back or run a statement that commits implicitly, such as CREATE
+// TABLE. It publishes with [Queue.PublishTx].
 //
-// It works with every form, and takes a connection of the pool of [DB.SQL] for each worker. With
-// [sqlq.RowLock] the row is locked in that transaction. With [sqlq.Lease] the lease is
-// renewed while the handler runs, and a handler that has lost it is undone, with
-// [settle.ErrLeaseLost]. With [sqlq.AdvisoryLock] the lock is on the transaction's connection.
-// Batches are refused.
+// Each worker uses one connection of [DB.SQL]. With [sqlq.RowLock], the transaction holds the row
+// lock. With [sqlq.Lease], the lease is renewed while the handler runs; if it is lost, the
+// transaction is rolled back with [settle.ErrLeaseLost]. With [sqlq.AdvisoryLock], the
+// transaction's connection holds the lock. Batches are not supported.
 //
-// A query that is cut off by its context is ended at the server, and the transaction goes on, to be rolled back or
-// committed by the outcome. In a pool of the caller's ([Wrap]) the driver closes the connection instead, and with it the transaction: what the
-// handler wrote is undone, and the attempt is counted afterwards, unless another worker has the row by then.
+// A query whose context ends is stopped with KILL QUERY, and the transaction stays open for the
+// outcome. After [Wrap], the driver closes the connection instead. The handler's writes are then
+// rolled back, and the attempt is counted afterwards unless another worker has claimed the row.
 func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
 		return rt.Handle(q, nil, o) // Run says which

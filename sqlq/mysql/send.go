@@ -251,7 +251,7 @@ func (c *conn) readChunk(ctx context.Context, text string, steps []*engine.Step)
 	return (&rows{Rows: found}).Close()
 }
 
-var errNoRows = errors.New("mysql: a statement that has to return rows returned none")
+var errNoRows = errors.New("mysql: a statement returned no result set")
 
 // part is one result of several: who has read it does not close the others.
 type part struct{ *rows }
@@ -280,4 +280,4 @@ func (c *conn) countChunk(ctx context.Context, text string, of *chunk) error {
 	})
 }
 
-var errNoCounts = errors.New("mysql: the driver does not tell how many rows each statement touched")
+var errNoCounts = errors.New("mysql: the driver did not report the affected rows of each statement")

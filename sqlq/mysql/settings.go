@@ -82,41 +82,41 @@ func (k *look) settings(ctx context.Context) error {
 	limit := s["sql_select_limit"]
 	switch {
 	case s["version"] == "", limit != "" && s.number("sql_select_limit") < minRows: // the answer about that may be cut short itself
-		return k.refuse("sql_select_limit", fmt.Sprintf("it is below %d, so that the server leaves out rows of an answer and says nothing", minRows), "set sql_select_limit=DEFAULT for this user")
+		return k.refuse("sql_select_limit", fmt.Sprintf("the limit is below %d, so the server silently truncates results", minRows), "set sql_select_limit=DEFAULT for this user")
 	case old:
-		return k.refuse("database", fmt.Sprintf("the server's version is %s, and the least is %s", s["version"], least), "use a newer server")
+		return k.refuse("database", fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
 	case !strings.Contains(s["sql_mode"], "STRICT_"):
-		return k.refuse("sql_mode", "it is not strict, so that the server cuts off what is too long for a column and says nothing", "add STRICT_TRANS_TABLES to the sql_mode of the session")
+		return k.refuse("sql_mode", "the mode is not strict, so the server silently truncates values that are too long", "add STRICT_TRANS_TABLES to the sql_mode of the session")
 	case strings.Contains(s["sql_mode"], "EMPTY_STRING_IS_NULL"):
-		return k.refuse("sql_mode", "it has EMPTY_STRING_IS_NULL, so that an empty body or key is kept as none", "take that out of the sql_mode of the session")
+		return k.refuse("sql_mode", "EMPTY_STRING_IS_NULL stores an empty body or key as NULL", "remove it from the sql_mode of the session")
 	case s["character_set_client"] != utf8mb4 || s["character_set_results"] != utf8mb4:
-		return k.refuse("charset", fmt.Sprintf("the session reads %s and writes %q, so that text would arrive damaged", s["character_set_client"], s["character_set_results"]),
-			"leave charset and collation out of the DSN, or set charset=utf8mb4")
+		return k.refuse("charset", fmt.Sprintf("the session reads %s and writes %q, which would corrupt text", s["character_set_client"], s["character_set_results"]),
+			"remove charset and collation from the DSN, or set charset=utf8mb4")
 	case !s.on("autocommit"):
-		return k.refuse("autocommit", "it is off, so that statements outside of a transaction are never committed", "take autocommit=0 out of the DSN")
+		return k.refuse("autocommit", "autocommit is off, so statements outside a transaction are never committed", "remove autocommit=0 from the DSN")
 	case s.on("transaction_read_only") || s.on("tx_read_only"):
 		if c, ok := k.c.(*conn); ok {
 			c.retire()
 		}
-		return k.refuse("transaction_read_only", "it is on, so that nothing can be claimed or settled", "take it back for this user")
+		return k.refuse("transaction_read_only", "the session is read-only, so messages cannot be claimed or settled", "turn it off for this user")
 	case s.on("sql_safe_updates"):
-		return k.refuse("sql_safe_updates", "it is on, so that the server refuses claims and settlements of many rows", "set sql_safe_updates=0 in the DSN")
+		return k.refuse("sql_safe_updates", "safe-updates mode rejects claims and settlements of several rows", "set sql_safe_updates=0 in the DSN")
 	}
 	if err := k.poolSettings(ctx); err != nil {
 		return err
 	}
 	if s["sql_big_selects"] != "" && !s.on("sql_big_selects") {
-		k.note("sql_big_selects is off, so that claims are refused as soon as more rows wait than max_join_size says; set sql_big_selects=1 in the DSN")
+		k.note("sql_big_selects is off, so claims fail once the backlog exceeds max_join_size; set sql_big_selects=1 in the DSN")
 	}
 	if s["innodb_flush_log_at_trx_commit"] != "1" {
-		k.note("innodb_flush_log_at_trx_commit is %s, so a crash of the server may undo what was committed last: published messages are lost then, and settled ones come again; set it to 1", s["innodb_flush_log_at_trx_commit"])
+		k.note("innodb_flush_log_at_trx_commit is %s, so a server crash can undo the latest commits, losing published messages and redelivering acked ones; set it to 1", s["innodb_flush_log_at_trx_commit"])
 	}
 	if s.on("log_bin") && s["sync_binlog"] != "1" {
-		k.note("sync_binlog is %s, so where the server's machine loses power what was committed last may be undone: published messages are lost then, and settled ones come again; set it to 1", s["sync_binlog"])
+		k.note("sync_binlog is %s, so a power failure can undo the latest commits, losing published messages and redelivering acked ones; set it to 1", s["sync_binlog"])
 	}
 	_, leased := k.l.Form.(sqlq.Lease)
 	if c := k.l.Column(engine.RoleLockedUntil); leased && !k.l.Has(engine.RoleAttempt) && c.Digits < 6 {
-		k.note("column %q keeps %d digits of a second, and without an Attempt column two claims of one row in that time cannot be told apart; use DATETIME(6)", c.Name, c.Digits)
+		k.note("column %q has %d fractional digits and the table has no Attempt column, so two claims of a row in quick succession look the same; use DATETIME(6)", c.Name, c.Digits)
 	}
 	return nil
 }
@@ -153,7 +153,7 @@ const (
 func (s server) cuts() (all []engine.Cut) {
 	for _, name := range []string{"wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout"} {
 		if most := s.within(name, time.Second); most > 0 && most < minHandler {
-			all = append(all, engine.Cut{Setting: name, After: most, What: "a handler that takes longer between two of its queries loses its transaction", Fix: "raise it for this user"})
+			all = append(all, engine.Cut{Setting: name, After: most, What: "a handler that is idle for longer between two queries loses its transaction", Fix: "raise it for this user"})
 		}
 	}
 	return all
@@ -174,20 +174,20 @@ func (k *look) timeouts(context.Context) error {
 	case k.l.HoldsConn():
 		for _, c := range s.cuts() {
 			if c.After < minIdle && (c.Setting == "wait_timeout" || k.l.HoldsTx()) {
-				k.note("%s is %v, and a connection that holds locks is asked for a sign of life once a second, which a busy process does later; set it to %v or more for this user", c.Setting, c.After, minIdle)
+				k.note("%s is %v, but connections that hold locks are pinged only once a second, or later in a busy process; set it to %v or more for this user", c.Setting, c.After, minIdle)
 			}
 		}
 	}
 	for name, unit := range map[string]time.Duration{"max_execution_time": time.Millisecond, "max_statement_time": time.Second} {
 		if most := s.within(name, unit); most > 0 && most < minStatement {
-			k.note("%s is %v, and a claim or a settlement of many rows that takes longer fails; set it to %v or more for this user", name, most, minStatement)
+			k.note("%s is %v, so claiming or settling a large batch can time out; set it to %v or more for this user", name, most, minStatement)
 		}
 	}
 	if s.on("innodb_rollback_on_timeout") && k.l.HoldsTx() {
-		k.note("innodb_rollback_on_timeout is on, so that one wait for a lock that takes too long undoes all of a transaction, a handler's with what it wrote: its message comes again; take it off")
+		k.note("innodb_rollback_on_timeout is on, so one lock wait timeout rolls back a handler's whole transaction and its message is redelivered; turn it off")
 	}
 	if s["lock_wait_timeout"] == "0" {
-		k.note("lock_wait_timeout is 0, so that claims and settlements fail while anybody changes the table's definition; set it to 1 or more")
+		k.note("lock_wait_timeout is 0, so claims and settlements fail during any ALTER TABLE; set it to 1 or more")
 	}
 	return nil
 }
@@ -215,9 +215,9 @@ func (k *look) zone(ctx context.Context) error {
 	for _, c := range times {
 		switch {
 		case isTimestamp(c) && least != most:
-			k.note("column %q is a TIMESTAMP, and sessions have the time zone %q: in an hour that comes twice there its times are wrong by an hour; use DATETIME(6), or set time_zone='+00:00' in the DSN", c.Name, name)
+			k.note("column %q is a TIMESTAMP and sessions use the time zone %q, so its times are off by an hour when daylight saving time ends; use DATETIME(6), or set time_zone='+00:00' in the DSN", c.Name, name)
 		case !isTimestamp(c) && (least != 0 || most != 0):
-			k.note("column %q is a DATETIME, which this package reads and writes as UTC, and sessions have the time_zone %q, up to %v off in the course of a year: NOW() written there by others is wrong by that; write UTC_TIMESTAMP(6), or set time_zone='+00:00' in the DSN",
+			k.note("column %q is a DATETIME, which settle treats as UTC, but sessions use time_zone %q, so NOW() written by other programs is off by up to %v; write UTC_TIMESTAMP(6), or set time_zone='+00:00' in the DSN",
 				c.Name, name, max(-least, most))
 		default:
 			continue
@@ -252,8 +252,8 @@ func (k *look) localDefaults(ctx context.Context, times []engine.Column) error {
 	}
 	least, most, err := offsets(ctx, k.c, "@@GLOBAL.time_zone")
 	if err == nil && (least != 0 || most != 0) {
-		k.note("column %q is a DATETIME, which this package reads and writes as UTC, and its default is the local time, which on this server is up to %v off: a message that others insert comes that much too late or too early; "+
-			"make the default (UTC_TIMESTAMP(6)), and write that in the place of NOW()", found, max(-least, most))
+		k.note("column %q is a DATETIME, which settle treats as UTC, but its default is the server's local time, so messages inserted by other programs are early or late by up to %v; "+
+			"make the default (UTC_TIMESTAMP(6)), and use that instead of NOW()", found, max(-least, most))
 	}
 	return err
 }

@@ -27,8 +27,8 @@ const (
 )
 
 var (
-	errTxEnded = errors.New("the handler's transaction had ended before its outcome, so that what it wrote may be committed: look for tx.Commit, tx.Rollback, a deadlock, or a statement that commits, such as CREATE TABLE, in the handler; return settle.Ack() to commit")
-	errTxBusy  = errors.New("the handler's transaction cannot be used: did it leave the rows of a query open?")
+	errTxEnded = errors.New("the transaction ended before the handler returned, so its writes may be committed: check the handler for tx.Commit, tx.Rollback, a deadlock or an implicit commit such as CREATE TABLE; return settle.Ack() to commit")
+	errTxBusy  = errors.New("the handler's transaction cannot be used; check that the handler closes the rows of every query")
 )
 
 func (c *conn) beginShared(ctx context.Context, first []engine.Step) (engine.Tx, error) {

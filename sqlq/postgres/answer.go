@@ -112,7 +112,7 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 	case e.Routine == "ExecWithCheckOptions":
 		return engine.Refused, fmt.Sprintf("row level security (%s, %s)", e.Message, reason)
 	case e.Code == noRight:
-		reason = fmt.Sprintf("a missing right (%s, %s)", e.Message, reason)
+		reason = fmt.Sprintf("a missing privilege (%s, %s)", e.Message, reason)
 	}
 	a, named := answerOf(e.Code)
 	if e.Code == unsupported && e.Routine != "RevalidateCachedQuery" {

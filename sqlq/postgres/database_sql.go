@@ -34,20 +34,21 @@ func (d *DB) lending(p pool) *lending {
 	return &lending{pool: p, lender: func() *sql.DB { return d.standard().lender }}
 }
 
-// SQL returns the pool of [DB.Pool] for database/sql, and for what is built on that, such as GORM, sqlx, bun and ent. It has no
-// connections of its own: their number is that of the pool.
+// SQL returns [DB.Pool] as a *sql.DB, for database/sql and libraries such as GORM, sqlx, bun and
+// ent. It shares the pool's connections and size limit.
 func (d *DB) SQL() *sql.DB { return d.standard().users }
 
-// PublishSQLTx is [Queue.PublishTx] in a transaction of database/sql. Each message is a round trip.
+// PublishSQLTx is [Queue.PublishTx] for a database/sql transaction. Each message costs one round
+// trip.
 func (q *Queue) PublishSQLTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
 	return q.PublishIn(ctx, SQLTx(tx), msgs...)
 }
 
-// SQLTx is [Tx] for a transaction of database/sql.
+// SQLTx is [Tx] for a database/sql transaction.
 func SQLTx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
 
-// HandleSQLTx is [HandleTx] for a handler that writes by database/sql, or by an ORM on it. Commit and Rollback of its transaction are an error
-// and do nothing at the server: the outcome decides.
+// HandleSQLTx is [HandleTx] for a handler that uses database/sql or an ORM. The outcome ends the
+// transaction: its Commit and Rollback methods return an error and send nothing to the server.
 func HandleSQLTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
 		return rt.Handle(q, nil, o) // Run says which
@@ -61,15 +62,15 @@ func transactionalSQL(q *Queue, handler func(context.Context, *sql.Tx, *settle.D
 	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lending(pool{p: q.db.pool, failover: q.db.failover})}, nil, handler)
 }
 
-// SQLHandlers is a [DB] for packages that are built on sqlq, such as inbox, whose handlers get a *sql.Tx by it.
+// SQLHandlers is a [DB] whose handler transactions are *sql.Tx values. See [DB.WithSQLTx].
 type SQLHandlers struct{ *DB }
 
-// WithSQLTx returns the same database for an inbox whose handlers get a *sql.Tx:
+// WithSQLTx returns the DB for an inbox whose handlers receive a *sql.Tx:
 //
 //	box := inbox.New(db.WithSQLTx(), inbox.Options{Consumer: "billing"})
 func (d *DB) WithSQLTx() SQLHandlers { return SQLHandlers{d} }
 
-// HandlerTx is [DB.HandlerTx] with a transaction of database/sql.
+// HandlerTx is [DB.HandlerTx] for a database/sql transaction.
 func (d SQLHandlers) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
 	return engine.Lend[*sql.Tx](ctx, d.lending(pool{p: d.users, failover: d.failover}), isTxEnded, slices.Concat(durable, first)...)
 }

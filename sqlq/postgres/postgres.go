@@ -1,35 +1,54 @@
-// Package postgres keeps queues in a PostgreSQL database, version 13 or newer, with the driver
-// github.com/jackc/pgx/v5 and its pool.
+// Package postgres runs job queues in PostgreSQL 13 or newer, using github.com/jackc/pgx/v5.
 //
-//	db, err := postgres.Open(dsn, postgres.Options{})
+//	db, err := postgres.Open("postgres://user:password@localhost:5432/app", postgres.Options{})
 //	defer db.Close()
+//
 //	emails := db.Queue(sqlq.Standard("jobs", "emails"))
 //	err = emails.CreateTable(ctx)
+//	err = emails.Publish(ctx, settle.Message{Body: body})
+//
 //	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
-// # Forms
+// [Wrap] uses an existing pgxpool.Pool instead of a DSN.
 //
-// With [sqlq.Lease] a delivery takes no connection while its handler runs. With
-// [sqlq.RowLock] each worker keeps a connection with an open transaction, and a
-// message costs two round trips: begin and claim in one, settlement and commit in
-// the other. With [sqlq.AdvisoryLock] the rows of one claim share a connection
-// that holds their locks: session locks on hashtextextended(name, 0), so that others can
-// take part by `SELECT pg_advisory_lock(hashtextextended('jobs-7', 0))`.
+// # Transactions
 //
-// # Types
+// [Queue.PublishTx] enqueues a message in your transaction. [HandleTx] gives a handler a
+// transaction that commits together with the ack:
 //
-// An id may be of an integer type, uuid, text or any other that has an order and an exact text. A payload is bytea,
-// text, json or jsonb; a text or JSON column takes only what is that, and jsonb gives
-// back the same value, not the same bytes. A time column without time zone holds
-// UTC. All times are the server's; the clock of the process
-// tells only whether a message with an Expires is over.
+//	postgres.HandleTx(rt, transfers, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+//		if _, err := tx.Exec(ctx, "INSERT INTO ledger (entry) VALUES ($1)", d.Body); err != nil {
+//			return settle.Retry(err) // rolls back
+//		}
+//		return settle.Ack() // commits
+//	}, settle.Options{Workers: 8})
 //
-// # Settings
+// [Queue.PublishSQLTx] and [HandleSQLTx] do the same with database/sql, and so with GORM, sqlx, bun
+// and ent.
 //
-// Everything runs at READ COMMITTED, whatever the session's default is. Publish
-// waits for the disk also if synchronous_commit is off; the settlements of
-// such a session may be undone by a crash of the server, so that messages come again.
-// In a transaction of the caller its own settings stand.
+// # Locking
+//
+// With [sqlq.Lease], a running handler holds no connection. With [sqlq.RowLock], each worker holds
+// a connection with an open transaction, and a message costs two round trips. With
+// [sqlq.AdvisoryLock], the rows of one claim share a connection that holds session locks. Other
+// programs can take the same locks:
+//
+//	SELECT pg_advisory_lock(hashtextextended('jobs-7', 0))
+//
+// # Column types
+//
+// An id is an integer, a uuid, text, or any other ordered type with an exact text form. A payload
+// is bytea, text, json or jsonb. A text or JSON column accepts only valid text or JSON, and jsonb
+// preserves the value but not the bytes. A timestamp without time zone holds UTC. Times come from
+// the server's clock, except that a consumer checks Message.Expires against its own clock.
+//
+// # Durability and failover
+//
+// Statements run at READ COMMITTED, whatever the session's default. Publish waits for the disk even
+// if synchronous_commit is off. With that setting, a server crash can undo the latest acks, and
+// those messages are redelivered. Your own transactions keep their own settings.
+//
+// When a session turns out to be read-only, the pools reconnect, so that they follow a failover.
 package postgres
 
 import (
@@ -51,24 +70,26 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Options are the settings of a database. The zero value of each means the default.
+// Options configures a [DB]. Zero values select the defaults.
 type Options struct {
-	// MaxConns is how many connections the consumers and publishers of [Open] may have, and
-	// beside them the user of Pool. Default: pool_max_conns of the DSN, else 16. Not for [Wrap].
+	// MaxConns is the size of each of the two pools that [Open] creates: one for consumers and
+	// publishers, and [DB.Pool]. The default is pool_max_conns of the DSN, or else the larger of 16
+	// and the number of CPUs. It must be zero for [Wrap].
 	MaxConns int
-	// Poll is how long a consumer waits before it looks again at a queue that
-	// had nothing for it; the queues of one table share a look. What is published by the same DB, and what
-	// falls due, is seen at once. Default 500 ms; with Notify 5 s, as long as the connection that listens is there and no look finds what
-	// nobody has notified of.
+	// Poll is the interval at which an idle consumer checks for messages. The queues of one table
+	// share a poll. Messages published through the same DB, and delayed messages that become due,
+	// are seen immediately. The default is 500 ms. With Notify it is 5 s, while the listening
+	// connection is up and polls find no message that lacked a notification.
 	Poll time.Duration
-	// Notify has consumers listen, on one connection for all, to NOTIFY of those
-	// who publish with it in other processes, so that they need not wait for a Poll. A notification is
-	// sent after the commit, by itself, and at most once each NotifyEvery for a queue: commits with a NOTIFY go one at a
-	// time at the server. In a transaction of the caller's it goes with the messages, for the first in each NotifyEvery. Polling goes on.
+	// Notify uses LISTEN/NOTIFY to wake consumers in other processes. Set it for both publishers
+	// and consumers. All consumers of a DB share one listening connection, and polling continues as
+	// a fallback. Publish notifies after its commit. In a caller's transaction, the notification is
+	// sent with the messages.
 	Notify bool
-	// NotifyEvery bounds the notifications of this process. Default 10 ms.
+	// NotifyEvery is the minimum interval between this process's notifications for one queue,
+	// because the server serializes commits that contain a NOTIFY. The default is 10 ms.
 	NotifyEvery time.Duration
-	// Middleware is passed by all that is published in queues and outboxes, the first outermost. Default: none.
+	// Middleware wraps every publish to a queue or an outbox of this DB. The first is outermost.
 	Middleware []settle.PublishMiddleware
 }
 
@@ -83,7 +104,7 @@ const (
 	cancelPatience = 2 * time.Second
 )
 
-// DB is an opened PostgreSQL database. It may be used by several goroutines at once.
+// DB is a PostgreSQL database. It is safe for concurrent use.
 type DB struct {
 	pool   *pgxpool.Pool // of the package
 	users  *pgxpool.Pool // of its user; the same if it was wrapped
@@ -96,9 +117,12 @@ type DB struct {
 	failover *failover
 }
 
-// Open makes ready the database that a DSN leads to, as pgxpool.ParseConfig takes
-// it. It does no I/O: what is wrong with the database is the error of the first
-// call that needs it. Close the result when everything that uses it has ended.
+// Open returns a DB for a URL or a keyword/value DSN, as accepted by pgxpool.ParseConfig. It does
+// not connect: connection errors are returned by the first call that needs the database. An invalid
+// or ambiguous DSN returns a [*settle.ConfigError] that does not contain the password.
+//
+// The default connect_timeout is 10 s and client_encoding is always UTF8. Close the DB after
+// everything that uses it has stopped.
 func Open(dsn string, o Options) (*DB, error) {
 	o, err := o.check()
 	if err != nil {
@@ -153,18 +177,19 @@ func Open(dsn string, o Options) (*DB, error) {
 	return d, nil
 }
 
-// Wrap makes ready a database that the caller has opened; [DB.Close] leaves it
-// open. Its pool must have room for a connection of each worker with a
-// [sqlq.RowLock], an [sqlq.AdvisoryLock] or a transaction, and two more. A
-// query of a handler in its transaction that is cut off by its context costs the connection, unless the pool's
-// BuildContextWatcherHandler sends a cancel request; the attempt is counted all the same.
+// Wrap returns a DB that uses the caller's pool. [DB.Close] leaves the pool open. The pool needs
+// one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a transaction,
+// plus two. It is reset when one of its sessions turns out to be read-only.
+//
+// If a handler's query is cancelled by its context, pgx closes the connection unless the pool's
+// BuildContextWatcherHandler sends a cancel request. The attempt is counted either way.
 func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
 	if pool == nil {
-		return nil, &settle.ConfigError{Source: "postgres", Setting: "pool", Reason: "it is nil", Fix: "pass the pool you opened"}
+		return nil, &settle.ConfigError{Source: "postgres", Setting: "pool", Reason: "the pool is nil", Fix: "pass an open pool"}
 	}
 	o, err := o.check()
 	if err == nil && o.MaxConns != 0 {
-		err = &settle.ConfigError{Source: "postgres", Setting: "MaxConns", Reason: "the pool is the caller's", Fix: "set its MaxConns"}
+		err = &settle.ConfigError{Source: "postgres", Setting: "MaxConns", Reason: "Wrap does not resize the pool", Fix: "set MaxConns in the pool's configuration"}
 	}
 	if err != nil {
 		return nil, err
@@ -215,23 +240,24 @@ func roomOf(p *pgxpool.Pool) *engine.Room {
 	return &engine.Room{Most: func() int { return int(p.Config().MaxConns) }}
 }
 
-// Pool returns a pool for queries and transactions of your own. That of [Open] is not the
-// one that consumers take their connections from, has room for as many, and opens none before it is used.
+// Pool returns a pool for the application's queries and transactions. After [Open], it is separate
+// from the consumers' pool, has the same size and connects on first use. After [Wrap], it is the
+// wrapped pool.
 func (d *DB) Pool() *pgxpool.Pool { return d.users }
 
-// Database returns the database for packages that are built on sqlq, such as outbox.
+// Database returns the engine's view of the DB, for packages built on sqlq such as outbox.
 func (d *DB) Database() *engine.Database { return &d.db }
 
-// HandlerTx begins a transaction at READ COMMITTED for a handler of messages from elsewhere, on a connection of [DB.Pool], and runs
-// steps in it first. It is for packages that are built on sqlq, such as inbox. Its commit waits for the disk.
+// HandlerTx begins a READ COMMITTED transaction on [DB.Pool] and runs the given steps in it. Its
+// commit waits for the disk. It is for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[pgx.Tx], error) {
 	return engine.Lend[pgx.Tx](ctx, &pool{p: d.users, failover: d.failover}, isTxEnded, slices.Concat(durable, first)...)
 }
 
-// HandlerRoom is for the same packages: that of the pool that HandlerTx takes its connections from.
+// HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.
 func (d *DB) HandlerRoom() *engine.Room { return d.room }
 
-// Close ends what runs for the database and closes its pools. It leaves a pool that was wrapped open.
+// Close stops background work and closes the pools that [Open] created.
 func (d *DB) Close() error {
 	if d.bell != nil {
 		d.bell.close()
@@ -243,26 +269,26 @@ func (d *DB) Close() error {
 	return d.standard().close()
 }
 
-// Queue is one queue in a table of a PostgreSQL database.
+// Queue is a queue in a PostgreSQL table. It is a [settle.Source] and a [settle.Publisher].
 type Queue struct {
 	*engine.Queue
 	db *DB
 }
 
-// Queue returns the queue of a table. It does no I/O: what is wrong with the
-// table is the error of the first call that needs it.
+// Queue returns the queue described by t. It does no I/O: problems with the table are returned by
+// the first call that needs it.
 func (d *DB) Queue(t sqlq.Table) *Queue {
 	return &Queue{Queue: engine.NewQueue(&d.db, t), db: d}
 }
 
-// PublishTx is [engine.Queue.PublishIn] in a transaction of pgx: the messages are
-// there once tx commits, as durable as its settings make it. Consumers in this
-// process see them soon after, and others as [Options].Notify says.
+// PublishTx enqueues messages in a pgx transaction. They become visible when tx commits, with the
+// durability of its settings. Consumers of this DB see them shortly after the commit, and other
+// processes at their next poll or notification. See [engine.Queue.PublishIn] for errors.
 func (q *Queue) PublishTx(ctx context.Context, tx pgx.Tx, msgs ...settle.Message) error {
 	return q.PublishIn(ctx, Tx(tx), msgs...)
 }
 
-// Tx makes a transaction of pgx what package outbox and the engine run statements in.
+// Tx adapts a pgx transaction for methods that take an [engine.Execer], such as those of an outbox.
 func Tx(tx pgx.Tx) engine.Execer {
 	if tx == nil {
 		return nil
@@ -270,16 +296,14 @@ func Tx(tx pgx.Tx) engine.Execer {
 	return userTx{tx}
 }
 
-// HandleTx registers a handler that writes to the same database in a transaction
-// of its delivery: an Ack commits its writes together with the settlement, all
-// else undoes them and settles. The handler neither commits nor rolls back, and publishes
-// with PublishTx. The transaction is at READ COMMITTED.
+// HandleTx registers a handler that runs in a READ COMMITTED transaction. An Ack commits the
+// handler's writes together with the ack. Any other outcome rolls them back and is then applied.
+// The handler must not commit or roll back, and publishes with [Queue.PublishTx].
 //
-// It works with every form, and takes a connection of the pool for each worker. With
-// [sqlq.RowLock] the row is locked in that transaction. With [sqlq.Lease] the lease is
-// renewed while the handler runs, and a handler that has lost it is undone, with
-// [settle.ErrLeaseLost]. With [sqlq.AdvisoryLock] the lock is on the transaction's connection.
-// Batches are refused.
+// Each worker uses one connection. With [sqlq.RowLock], the transaction holds the row lock. With
+// [sqlq.Lease], the lease is renewed while the handler runs; if it is lost, the transaction is
+// rolled back with [settle.ErrLeaseLost]. With [sqlq.AdvisoryLock], the transaction's connection
+// holds the lock. Batches are not supported.
 func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
 		return rt.Handle(q, nil, o) // Run says which
@@ -288,7 +312,7 @@ func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, pgx.Tx
 	return rt.Handle(source, h, o)
 }
 
-// Channel is the channel that a table's queues are notified on, with the queue's GroupValue as the
-// payload, or an empty one for all queues of the table. Those who insert rows by other means can notify
-// consumers with it: SELECT pg_notify(channel, group).
+// Channel returns the LISTEN/NOTIFY channel of the queue's table. After inserting rows with your
+// own SQL, wake consumers with SELECT pg_notify(channel, group), where group is the queue's
+// GroupValue. An empty payload wakes all queues of the table.
 func (q *Queue) Channel() string { return channel(q.Table().Schema, q.Table().Name) }

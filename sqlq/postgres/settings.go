@@ -27,27 +27,27 @@ func (k *look) settings(ctx context.Context) error {
 	case err != nil:
 		return err
 	case version < minVersion:
-		return k.refuse("database", fmt.Sprintf("the server's version is %d, and the least is %d", version/10000, minVersion/10000), "use a newer server")
+		return k.refuse("database", fmt.Sprintf("PostgreSQL %d is too old; version %d or newer is required", version/10000, minVersion/10000), "upgrade the server")
 	case recovery: // it may be the primary soon
-		return fmt.Errorf("%s: the server is a standby, which takes no writes; connect to the primary (target_session_attrs=read-write)", k.source)
+		return fmt.Errorf("%s: the server is a read-only standby; connect to the primary (target_session_attrs=read-write)", k.source)
 	case refuses:
 		return &settle.ConfigError{
-			Source: k.source, Setting: "default_transaction_read_only", Reason: "it is on, so that nothing can be claimed or settled",
-			Fix: "take it back for this user and database", MayPass: true,
+			Source: k.source, Setting: "default_transaction_read_only", Reason: "sessions are read-only, so messages cannot be claimed or settled",
+			Fix: "turn it off for this user and database", MayPass: true,
 		}
 	}
 	if err := damages(ctx, native{k.c}); err != nil {
 		return err
 	}
 	if !syncs {
-		k.note("fsync is off, so a crash of the server's machine may damage all that is in the database; set it on")
+		k.note("fsync is off, so a crash of the server's machine can corrupt the database; turn it on")
 	}
 	if synchronous == "off" {
-		k.note("synchronous_commit is off, so a crash of the server may undo the last settlements, and their messages come again; set it on")
+		k.note("synchronous_commit is off, so a server crash can undo the latest acks and redeliver their messages; turn it on")
 	}
 	l := k.l
 	if l.Has(engine.RolePriority) && l.Has(engine.RoleRetryAfter) && !l.Column(engine.RoleRetryAfter).NotNull {
-		k.note("column %q may be NULL in a table with priorities, so claims walk over delayed rows; declare it NOT NULL", l.RetryAfter)
+		k.note("column %q is nullable in a table with priorities, so claims scan delayed rows; declare it NOT NULL", l.RetryAfter)
 	}
 	return nil
 }
@@ -66,7 +66,7 @@ func damages(ctx context.Context, db engine.Execer) error {
 		return err
 	}
 	return &settle.ConfigError{
-		Setting: "client_encoding", Reason: fmt.Sprintf("it is %s, and the driver reads and writes UTF8, so that text would arrive damaged", client),
+		Setting: "client_encoding", Reason: fmt.Sprintf("the session uses %s but the driver uses UTF8, which would corrupt text", client),
 		Fix: "add client_encoding=UTF8 to the DSN of the pool",
 	}
 }
@@ -90,9 +90,9 @@ func (dialect) Cuts(ctx context.Context, db engine.Execer) (all []engine.Cut, er
 		if err := rows.Scan(&name, &ms); err != nil {
 			return nil, errors.Join(err, rows.Close())
 		}
-		what := "the transaction of a handler that takes longer is ended"
+		what := "a handler that runs longer loses its transaction"
 		if name != "transaction_timeout" {
-			what = "a handler that takes longer between two of its queries loses its transaction"
+			what = "a handler that is idle for longer between two queries loses its transaction"
 		}
 		all = append(all, engine.Cut{Setting: name, After: time.Duration(ms) * time.Millisecond, What: what, Fix: "set it to 0 for this user"})
 	}
@@ -115,10 +115,10 @@ func (k *look) timeouts(ctx context.Context) error {
 		k.weak = append(k.weak, engine.Cuts(cuts, k.source, k.l.Use.Timeout)...)
 	}
 	if k.l.HoldsConn() && idle > 0 && idle < minIdle {
-		k.note("idle_session_timeout is %v, and a connection that holds locks is asked for a sign of life once a second; set it to %v or more for this user", idle, minIdle)
+		k.note("idle_session_timeout is %v, but connections that hold locks are pinged only once a second; set it to %v or more for this user", idle, minIdle)
 	}
 	if statement > 0 && statement < minStatement {
-		k.note("statement_timeout is %v, and a claim or a settlement of many rows that takes longer fails; set it to %v or more for this user", statement, minStatement)
+		k.note("statement_timeout is %v, so claiming or settling a large batch can time out; set it to %v or more for this user", statement, minStatement)
 	}
 	return nil
 }
@@ -138,7 +138,7 @@ func (k *look) zone(ctx context.Context) error {
 			return err
 		}
 		if seconds != 0 {
-			k.note("column %q is a timestamp without time zone, which this package reads and writes as UTC, and sessions have the TimeZone %s, up to %v off in the course of a year: now() written there by others is wrong by that; use timestamptz, and restart behind that change all that works with the table",
+			k.note("column %q is a timestamp without time zone, which settle treats as UTC, but sessions use TimeZone %s, so now() written by other programs is off by up to %v; use timestamptz, and after that change restart every process that uses the table",
 				k.l.Columns()[r], name, time.Duration(seconds)*time.Second)
 		}
 		return nil

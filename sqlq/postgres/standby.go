@@ -28,5 +28,5 @@ func standsAlone(c *pgx.Conn) error {
 	if c.PgConn().CustomData()[aloneKey] == nil {
 		return nil
 	}
-	return engine.Unsure(fmt.Errorf("%w: it is committed, and its synchronous standby has not confirmed that in time", settle.ErrUnconfirmed))
+	return engine.Unsure(fmt.Errorf("%w: committed on the primary, but the synchronous standby did not confirm in time", settle.ErrUnconfirmed))
 }

@@ -21,7 +21,7 @@ type tx struct {
 }
 
 // errTxEnded says that a handler has ended its transaction in a way of its own.
-var errTxEnded = errors.New("the transaction was ended by a statement of the handler's")
+var errTxEnded = errors.New("a statement in the handler ended the transaction")
 
 // open returns an error if there is no transaction any more.
 func (t *tx) open() error {
@@ -139,7 +139,7 @@ func (t *tx) Native() any {
 // handlersTx is a transaction in the hands of a handler, which does not end it.
 type handlersTx struct{ pgx.Tx }
 
-var errNotYours = errors.New("postgres: the outcome of a handler commits or rolls back its transaction: return settle.Ack() to commit")
+var errNotYours = errors.New("postgres: a handler must not commit or roll back its transaction; return settle.Ack() to commit")
 
 func (handlersTx) Commit(context.Context) error   { return errNotYours }
 func (handlersTx) Rollback(context.Context) error { return errNotYours }

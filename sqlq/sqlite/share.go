@@ -75,7 +75,7 @@ type hold struct {
 }
 
 // errLocked says that another process has the lock.
-var errLocked = errors.New("another process has it locked")
+var errLocked = errors.New("locked by another process")
 
 // take locks the table, known by its one name, for this process. The lock is
 // beside the file that the table is in, which may be an attached one.

@@ -1,31 +1,36 @@
-// Package sqlite keeps queues in a SQLite database, with the driver modernc.org/sqlite.
+// Package sqlite runs job queues in a SQLite file, using modernc.org/sqlite. It needs no server and
+// no cgo.
 //
 //	db, err := sqlite.Open("app.db", sqlite.Options{})
 //	defer db.Close()
+//
 //	emails := db.Queue(sqlq.Standard("jobs", "emails"))
 //	err = emails.CreateTable(ctx)
+//	err = emails.Publish(ctx, settle.Message{Body: body})
+//
 //	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
-// # What is kept, and when
+// [Queue.PublishTx] enqueues a message in your transaction, and [HandleTx] commits a handler's
+// writes together with the ack. [Wrap] uses an existing *sql.DB.
 //
-// Times are whole microseconds since 1970 by the process's clock, in INTEGER
-// columns. The database is in WAL mode. What Publish commits is on the disk
-// (synchronous=FULL). Claims and settlements are not waited for on the disk
-// (synchronous=NORMAL), unless Options.Durable says so: they survive a crash of
-// the process, and if the machine loses power the last of them may be undone, so
-// that a message comes again. Nothing is lost by that. In a transaction of the caller the settings of
-// its own connection stand.
+// # Durability
 //
-// # Processes
+// The database runs in WAL mode. Publish waits for the disk (synchronous=FULL). Claims and
+// settlements do not (synchronous=NORMAL), unless Options.Durable is set. They survive a crash of
+// the process. A power failure can undo the latest of them, which redelivers messages but loses
+// none. Your own transactions keep the settings of their connection.
 //
-// With [sqlq.Lease] several processes may work on one file. With
-// [sqlq.AdvisoryLock] the locks live in the process, so a second process on the
-// same table is refused, by a lock on a file beside the database. [sqlq.RowLock]
-// is refused: SQLite has no row locks.
+// Times are stored in INTEGER columns, as microseconds since 1970 by the process's clock.
 //
-// SQLite has one writer at a time. Those of one process that use this package queue
-// up in order; against others there is Options.BusyTimeout. A transaction of
-// your own that stays open keeps all queues of the file waiting.
+// # Concurrency
+//
+// With [sqlq.Lease], several processes can share a file. With [sqlq.AdvisoryLock], the locks are in
+// memory, so a lock file next to the database keeps a second process off the table. [sqlq.RowLock]
+// is not supported.
+//
+// SQLite has one writer at a time. Writers of this package in one process take turns. They wait up
+// to Options.BusyTimeout for any other writer. An open write transaction blocks every queue in the
+// file.
 package sqlite
 
 import (
@@ -47,19 +52,18 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Options are the settings of a database. The zero value of each means the
-// default that stands beside it.
+// Options configures a [DB]. Zero values select the defaults.
 type Options struct {
-	// BusyTimeout is how long a writer waits for another. Default 5 s.
+	// BusyTimeout is how long a writer waits for another writer. The default is 5 s.
 	BusyTimeout time.Duration
-	// Poll is how long a consumer waits before it looks again at a queue that
-	// had nothing for it. Default 500 ms. What is published in the same process, and what falls
-	// due, is seen at once.
+	// Poll is the interval at which an idle consumer checks for messages. The default is 500 ms.
+	// Messages published in the same process, and delayed messages that become due, are seen
+	// immediately.
 	Poll time.Duration
-	// Durable has claims and settlements too wait for the disk. It costs a sync for
-	// each group of them.
+	// Durable makes claims and settlements wait for the disk too. It costs one sync per group
+	// commit.
 	Durable bool
-	// Middleware is passed by all that is published in queues and outboxes, the first outermost. Default: none.
+	// Middleware wraps every publish to a queue or an outbox of this DB. The first is outermost.
 	Middleware []settle.PublishMiddleware
 }
 
@@ -74,7 +78,7 @@ const (
 	maxWAL = 64 << 20
 )
 
-// DB is an opened SQLite database. It may be used by several goroutines at once.
+// DB is a SQLite database. It is safe for concurrent use.
 type DB struct {
 	pool  *sql.DB // the user's, and for handlers' transactions
 	pools []*sql.DB
@@ -85,9 +89,12 @@ type DB struct {
 	shared *engine.Shared
 }
 
-// Open makes ready the database in the file at path, which need not exist yet. It
-// does no I/O: what is wrong with the file is the error of the first call that needs it. Close
-// the result when everything that uses it has ended.
+// Open returns a DB for the file at path, which is created on first use. Errors about the file are
+// returned by the first call that needs it. Close the DB after everything that uses it has stopped.
+//
+// The path is a file name, not a DSN. A URL, or a path with parameters such as
+// app.db?_journal_mode=WAL, is rejected unless a file with that exact name exists. Use [Wrap] to
+// pass driver parameters.
 func Open(path string, o Options) (*DB, error) {
 	if err := checkPath(path); err != nil {
 		return nil, err
@@ -124,12 +131,12 @@ func Open(path string, o Options) (*DB, error) {
 	return d, nil
 }
 
-// Wrap makes ready a database that the caller has opened, with its driver and
-// its settings; [DB.Close] leaves it open. Its pool must have room for two
-// connections, one for each consumer that runs, and those the handlers need.
+// Wrap returns a DB that uses the caller's pool, driver and settings. [DB.Close] leaves the pool
+// open. The driver must provide SQLite 3.42 or newer. The pool needs one connection for each
+// consumer, plus two, plus those that handlers use.
 func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	if pool == nil {
-		return nil, &settle.ConfigError{Source: "sqlite", Setting: "pool", Reason: "it is nil", Fix: "pass the database you opened"}
+		return nil, &settle.ConfigError{Source: "sqlite", Setting: "pool", Reason: "the pool is nil", Fix: "pass an open *sql.DB"}
 	}
 	o, err := o.check("sqlite")
 	if err != nil {
@@ -196,14 +203,14 @@ func dsn(path string, busy time.Duration, synchronous string) string {
 	return "file:" + escaped + "?" + settings.Encode()
 }
 
-// SQL returns the database's pool, for queries and transactions of your own:
-// with the busy timeout, in WAL mode, and with transactions that begin as writers.
+// SQL returns a pool for the application's queries and transactions. After [Open], it uses WAL mode
+// and the busy timeout, and its transactions start with BEGIN IMMEDIATE.
 func (d *DB) SQL() *sql.DB { return d.pool }
 
-// Database returns the database for packages that are built on sqlq, such as outbox.
+// Database returns the engine's view of the DB, for packages built on sqlq such as outbox.
 func (d *DB) Database() *engine.Database { return &d.db }
 
-// Close closes the database. It leaves one that was wrapped open.
+// Close closes the pools that [Open] created.
 func (d *DB) Close() error {
 	var errs []error
 	for _, p := range d.pools {
@@ -212,37 +219,34 @@ func (d *DB) Close() error {
 	return errors.Join(errs...)
 }
 
-// Queue is one queue in a table of a SQLite database.
+// Queue is a queue in a SQLite table. It is a [settle.Source] and a [settle.Publisher].
 type Queue struct {
 	*engine.Queue
 	db *DB
 }
 
-// Queue returns the queue of a table. It does no I/O: what is wrong with the
-// table is the error of the first call that needs it.
+// Queue returns the queue described by t. It does no I/O: problems with the table are returned by
+// the first call that needs it.
 func (d *DB) Queue(t sqlq.Table) *Queue {
 	return &Queue{Queue: engine.NewQueue(&d.db, t), db: d}
 }
 
-// Tx makes a transaction of database/sql what package outbox and the engine run statements in.
+// Tx adapts a transaction for methods that take an [engine.Execer], such as those of an outbox.
 func Tx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
 
-// PublishTx is [engine.Queue.PublishIn] in a transaction of database/sql: the
-// messages are there once tx commits, as durable as its connection's settings
-// make it. Consumers in this process see them soon after, others within a Poll.
+// PublishTx enqueues messages in the caller's transaction. They become visible when tx commits,
+// with the durability of its connection. Consumers in this process see them shortly after the
+// commit, and other processes at their next poll. See [engine.Queue.PublishIn] for errors.
 func (q *Queue) PublishTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
 	return q.PublishIn(ctx, Tx(tx), msgs...)
 }
 
-// HandleTx registers a handler that writes to the same database in a
-// transaction of its delivery: an Ack commits its writes together with the settlement, all
-// else undoes them and settles. The handler neither commits nor rolls back, and
-// publishes with PublishTx.
+// HandleTx registers a handler that runs in a transaction. An Ack commits the handler's writes
+// together with the ack. Any other outcome rolls them back and is then applied. The handler must
+// not commit or roll back, and publishes with [Queue.PublishTx].
 //
-// SQLite has one writer, so the transaction begins before the handler and keeps
-// every other writer waiting. Handlers go one at a time: Workers is 1. Timeout
-// must be set, under half the lease. A handler that outlives its lease is
-// undone, with [settle.ErrLeaseLost].
+// The transaction blocks every other writer, so Workers must be 1 and Timeout must be set to less
+// than half the lease. A handler that outlives its lease is rolled back with [settle.ErrLeaseLost].
 func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
 		return rt.Handle(q, nil, o) // Run says which
@@ -285,12 +289,12 @@ func begin(ctx context.Context, on interface {
 	}, nil
 }
 
-// HandlerRoom is for the same packages as HandlerTx: there is no bound, as handlers go one at a time.
+// HandlerRoom returns nil: handlers run one at a time, so they need no connection budget.
 func (d *DB) HandlerRoom() *engine.Room { return nil }
 
-// HandlerTx begins a transaction for a handler of messages from elsewhere, and runs steps in it first. It is for
-// packages that are built on sqlq, such as inbox. Its commit waits for the disk: the message is acknowledged behind it. Until its end all
-// other writers of this process wait.
+// HandlerTx begins a transaction and runs the given steps in it. It blocks the other writers of
+// this process until it ends, and its commit waits for the disk. It is for packages built on sqlq,
+// such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
 	return engine.LendOne(ctx, &d.db, d.beginDurable, first...)
 }

@@ -70,6 +70,10 @@ func run(t *testing.T, s *site, lasts time.Duration, all ...fault) {
 	awaitFlows(t, flows, time.Minute)
 	for _, f := range all {
 		ok := t.Run(f.name, func(t *testing.T) {
+			for _, f := range flows {
+				f.allow(int(lasts/sendEvery) + streak)
+			}
+			<-time.After(3 * sendEvery) // so that the fault meets messages in flight
 			end := sync.OnceFunc(f.begin(t, s))
 			defer end()
 			<-time.After(lasts)
@@ -121,7 +125,8 @@ func awaitFlows(t *testing.T, flows map[string]*flow, within time.Duration) {
 	}
 }
 
-// flow sends numbered messages along a path and remembers which were accepted.
+// flow sends numbered messages along a path and remembers which were accepted. It rests once it has
+// a full streak and has used its allowance, so that no backlog builds up on a slow machine.
 type flow struct {
 	path
 	stop func()
@@ -130,6 +135,7 @@ type flow struct {
 	accepted  []int64
 	streak    []int64 // the first consecutive successes since restartStreak
 	round     int     // counts calls of restartStreak
+	allowance int     // how many more messages may be accepted
 	last      error
 	permanent error
 }
@@ -157,8 +163,11 @@ func startFlow(t *testing.T, p path) *flow {
 
 func (f *flow) sendOne(n int64) {
 	f.mu.Lock()
-	round := f.round
+	round, rest := f.round, len(f.streak) == streak && f.allowance <= 0
 	f.mu.Unlock()
+	if rest {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(5*time.Second))
 	defer cancel()
 	id, err := f.send(ctx, n)
@@ -170,6 +179,7 @@ func (f *flow) sendOne(n int64) {
 	}
 	if err == nil {
 		f.accepted = append(f.accepted, id)
+		f.allowance--
 	} else {
 		f.last = err
 	}
@@ -186,7 +196,13 @@ func (f *flow) restartStreak() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.round++
-	f.streak = nil
+	f.streak, f.allowance = nil, 0
+}
+
+func (f *flow) allow(messages int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.allowance = messages
 }
 
 func (f *flow) lastError() error {

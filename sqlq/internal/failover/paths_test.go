@@ -111,6 +111,9 @@ func (s *site) checkEffects(t *testing.T) {
 		slices.Sort(all)
 		assert.NotEmpty(t, all, name)
 		assert.Equal(t, slices.Compact(slices.Clone(all)), all, "%s has duplicates", name)
+		if name == "scheduler" && len(all) > 0 {
+			assert.Len(t, all, int(all[len(all)-1]-all[0])+1, "the scheduler skipped a second")
+		}
 	}
 }
 
