@@ -95,7 +95,7 @@ func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 		}
 		e := sqltest.Refusal(t, q, settle.Registration{Workers: 8})
 		assert.Equal(t, "Workers", e.Setting)
-		assert.ErrorContains(t, e, "let the pool have 10 connections or more")
+		assert.ErrorContains(t, e, "raise the pool size to 10 connections or more")
 		sqltest.Open(t, q, settle.Registration{Workers: 6})
 	})
 }
@@ -116,7 +116,7 @@ func TestAPoolThatHandlersMayUseUpIsTold(t *testing.T) {
 		sqltest.Open(t, wrapped.Queue(table), settle.Registration{Workers: workers, Notify: func(n settle.Notice) { all = append(all, n) }})
 		require.Len(t, all, told)
 		if told > 0 {
-			assert.ErrorContains(t, all[0].Err, "let it have 6 or more")
+			assert.ErrorContains(t, all[0].Err, "raise its size to 6 or more")
 		}
 	}
 }

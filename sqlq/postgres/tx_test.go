@@ -377,7 +377,7 @@ func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
 	assert.Equal(t, "Workers", sqltest.Refusal(t, source, settle.Registration{Workers: 5}).Setting)
 	first := sqltest.Open(t, source, settle.Registration{Workers: 4})
 	e := sqltest.Refusal(t, source, settle.Registration{Workers: 1})
-	assert.ErrorContains(t, e, "beside 4 of other queues")
+	assert.ErrorContains(t, e, "in addition to 4 for other queues")
 	require.NoError(t, first.Close(t.Context()))
 	sqltest.Open(t, source, settle.Registration{Workers: 1})
 
