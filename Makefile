@@ -1,96 +1,168 @@
-# What can be done with this project: `make` or `make help` lists it.
+# Run `make help` for the targets. docs/testing.md explains the test suites.
 
-# The servers that the gate (make test) starts, and those that only make test-all adds. scripts/services.sh list names
-# every server there is; a test whose server is in neither list is skipped, and the list at the end says so.
-GATE_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres pgbouncer mysql mariadb pulsar chromium
-REST_SERVICES = rabbit-313 rabbit-42 mysql-84 mariadb-118 rabbit-cluster postgres-15 postgres-fault mysql-fault mariadb-fault pulsar-30 pulsar-fault prometheus \
-	rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
+# For each backend: its packages, the servers that its tests need, and the servers that the long suite adds.
+# `scripts/services.sh list` prints all servers. A test whose server is not started is skipped.
+BACKENDS = rabbit pulsar postgres mysql mariadb sqlite shared soak
 
-# Which servers `make services` starts; SERVICES=... takes others.
-SERVICES ?= $(GATE_SERVICES)
+rabbit_PKGS = ./rabbit ./examples/rabbit-...
+rabbit_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault
+rabbit_LONG = rabbit-313 rabbit-42 rabbit-cluster
 
-# What go test runs, and for how long a package may. "work" is every package of every module that go.work names.
-PKGS ?= work
+pulsar_PKGS = ./pulsar ./examples/pulsar-...
+pulsar_SERVICES = pulsar
+pulsar_LONG = pulsar-30 pulsar-fault
+
+SQL_PKGS = ./sqlq/outbox ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
+
+postgres_PKGS = ./sqlq/postgres $(SQL_PKGS) ./examples/sql-... ./examples/orms
+postgres_SERVICES = postgres pgbouncer
+postgres_LONG = postgres-15 postgres-fault
+
+mysql_PKGS = ./sqlq/mysql $(SQL_PKGS)
+mysql_SERVICES = mysql
+mysql_LONG = mysql-84 mysql-fault
+
+mariadb_PKGS = $(mysql_PKGS)
+mariadb_SERVICES = mariadb
+mariadb_LONG = mariadb-118 mariadb-fault
+
+sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
+
+# "shared" is every package that belongs to no single backend: the runtime, and the tests that combine backends.
+shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
+shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar chromium
+shared_LONG = rabbit-cluster prometheus
+
+# The soak test runs in the long suite only.
+soak_PKGS = ./examples/internal/soak
+soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
+
+# The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
+ALL_PKGS = ./sqlq/mysql ./rabbit ./pulsar ./sqlq/postgres ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./cmd/settle work
+
+ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
+$(error unknown BACKEND "$(BACKEND)"; use one of: $(BACKENDS))
+endif
+
+PKGS ?= $(if $(BACKEND),$($(BACKEND)_PKGS),$(ALL_PKGS))
+SERVICES ?= $(sort $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_SERVICES)))
+LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_LONG)))
+
+# Most tests wait for a server or a timer, so more run concurrently than there are cores.
+PARALLEL ?= -p 4 -parallel 6
 TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 
-# The packages that take longest with every test. test-all begins with them, so that none of them runs alone at the end.
-# Three run at once: two of them keep two cores busy, and more only make each test slower.
-LONG_PKGS = ./sqlq/mysql ./rabbit ./examples/internal/soak ./pulsar ./sqlq/postgres ./sqlq/outbox ./sqlq/inbox ./cmd/settle ./sqlq/sqlite
-
-# What make bench starts, and how many rounds it measures.
 BENCH_SERVICES = rabbit postgres pgbouncer mysql mariadb pulsar
 ROUNDS ?= 5
 
-# Tools by version; go run takes them from the Go module proxy.
 GOFUMPT = mvdan.cc/gofumpt@v0.12.0
 STATICCHECK = honnef.co/go/tools/cmd/staticcheck@v0.8.2
+GOVULNCHECK = golang.org/x/vuln/cmd/govulncheck@v1.11.0
+APICHECK = GOWORK=off go -C internal/cmd/apicheck
 
-# Every module of the tree, by its folder.
-MODULES = $(sort $(patsubst %/go.mod,%,$(shell find . -name go.mod)))
+# Modules that are not published, and therefore not in go.work.
+TOOL_MODULES = bench internal/cmd/apicheck
 
-# The race detector watches all but SQLite itself. That is C, translated: its memory is not Go's, so that the detector sees nothing of it,
-# and makes it some 30 times slower.
+# SQLite is translated C with its own heap. The race detector cannot see into it and would slow it down 30 times.
 UNWATCHED = modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory
 RACE = -race $(foreach p,$(UNWATCHED),'-gcflags=$(p)=-race=false')
 
 APART = $(if $(wildcard /proc/self/autogroup),-exec "bash '$(CURDIR)/scripts/apart.sh'")
 
-TESTLIST = go run ./internal/cmd/testlist -count=1 $(RACE) $(APART)
+# make lint runs go vet.
+TESTLIST = go run ./internal/cmd/testlist -vet=off
+
+# $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests with the race detector and stops the servers.
+# By default the race detector sleeps for a second when a process exits.
+suite = GORACE="atexit_sleep_ms=0 $$GORACE" SETTLE_REQUIRE_SERVICES="$(or $(1),none)" bash scripts/services.sh with $(1) -- \
+	$(TESTLIST) -count=1 $(RACE) $(APART) $(2)
 
 .DEFAULT_GOAL := help
-.PHONY: help test test-all services stop clean lint format fuzz bench bench-compare screenshots
+.PHONY: help quick check test test-all services stop clean lint api api-snapshot install-check vulncheck tidy pin format \
+	fuzz screenshots bench bench-compare
 
-help: ## List what can be done.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help: ## List the targets.
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@echo "BACKEND is one of: $(BACKENDS)"
 
-test: ## The gate: start the servers that tests need (installed at the first run), run every test but the long ones, stop what was started.
-	@SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) -- \
-		$(TESTLIST) -p 3 -timeout $(TIMEOUT) $(PKGS)
+quick: ## Run the tests that need no server, without the race detector.
+	@unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p'); \
+		$(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
 
-test-all: ## Everything: all servers and versions, the faults, the kills, the long ones. Over two hours on two cores.
-	@SETTLE_TEST_ALL=1 SETTLE_REQUIRE_SERVICES="$(GATE_SERVICES) $(REST_SERVICES)" bash scripts/services.sh with $(GATE_SERVICES) $(REST_SERVICES) -- \
-		$(TESTLIST) -p 3 -timeout 180m $(if $(filter work,$(PKGS)),$(LONG_PKGS)) $(PKGS)
+check: ## Run the tests of one BACKEND with the race detector, starting only its servers.
+	@$(if $(BACKEND),,$(error make check needs BACKEND, one of: $(BACKENDS)))
+	@$(call suite,$(SERVICES),$(PARALLEL) -timeout $(TIMEOUT) $(PKGS))
 
-services: ## Start servers, leave them running and print the variables to set: eval "$(make services)". SERVICES="rabbit mysql" names others.
+test: ## Run the tests of all backends with the race detector. The first run installs the servers.
+	@$(call suite,$(SERVICES),$(PARALLEL) -timeout $(TIMEOUT) $(PKGS))
+
+test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
+	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m $(PKGS))
+
+services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)
 
-stop: ## Stop every server that was started from here.
+stop: ## Stop all test servers.
 	@bash scripts/services.sh stop
 
-clean: ## Stop the servers and delete all that was installed or stored for them.
+clean: ## Stop all test servers and delete their programs and data.
 	@bash scripts/services.sh clean
 
-# Within the workspace go vet fails for a module that go.work does not name; without it staticcheck reads a module with the
-# versions that it asks for itself.
-lint: ## Formatting, and for each module go mod tidy, go vet, staticcheck: all of them, whatever the first finds.
+lint: ## Check formatting, go.mod files and API compatibility, and run go vet and staticcheck.
 	@failed=; \
-	unformatted=$$(go run $(GOFUMPT) -l .) || failed=1; \
-	if [ -n "$$unformatted" ]; then echo "not formatted (make format):"; echo "$$unformatted"; failed=1; fi; \
-	for module in $(MODULES); do \
-		echo "$$module: go mod tidy, go vet, staticcheck"; \
-		(cd $$module && GOWORK=off go mod tidy -diff) || failed=1; \
-		(cd $$module && go vet ./...) || failed=1; \
-		(cd $$module && GOWORK=off go run $(STATICCHECK) ./...) || failed=1; \
+	check() { echo "$$*"; "$$@" || failed=1; }; \
+	echo gofumpt; unformatted=$$(go run $(GOFUMPT) -l .) || failed=1; \
+	if [ -n "$$unformatted" ]; then echo "not formatted (run make format):"; echo "$$unformatted"; failed=1; fi; \
+	for dir in $$(find . -name go.mod -not -path '*/.*/*' | sed 's#/go.mod$$##'); do \
+		case " $(TOOL_MODULES:%=./%) $$(go list -m -f '{{.Dir}}' | sed 's#^$(CURDIR)#.#' | xargs) " in *" $$dir "*) ;; \
+		*) echo "$$dir is not in go.work; run go work use $$dir"; failed=1 ;; esac; \
 	done; \
+	check bash scripts/tidy.sh -diff; \
+	check go vet work; \
+	check go run $(STATICCHECK) work; \
+	for dir in $(TOOL_MODULES); do \
+		check env GOWORK=off go -C $$dir vet ./...; \
+		check env GOWORK=off go -C $$dir run $(STATICCHECK) ./...; \
+	done; \
+	check $(MAKE) -s api; \
 	[ -z "$$failed" ]
 
-format: ## Format every file.
+api: ## Compare the exported API with the snapshot of the last release in api/.
+	@$(APICHECK) test ./...
+	@$(APICHECK) run . -source "$(CURDIR)" "$(CURDIR)/api"
+
+api-snapshot: api ## Replace the snapshot in api/ with the current API. Run it for a release.
+	@$(APICHECK) run . -write -source "$(CURDIR)" "$(CURDIR)/api"
+
+install-check: ## Install every published module of HEAD outside the checkout, and run a consumer and the command.
+	@bash scripts/check-install.sh
+
+vulncheck: ## Check the dependencies for known vulnerabilities. Needs network access.
+	@set -e; for dir in . pulsar settleotel cmd/settle; do go -C $$dir run $(GOVULNCHECK) ./...; done
+
+tidy: ## Run go mod tidy for every module, and complete go.work.sum.
+	@bash scripts/tidy.sh
+
+pin: ## Pin the nested modules to the newest commit of main, and commit.
+	@bash scripts/pin.sh
+
+format: ## Format all Go files.
 	go run $(GOFUMPT) -w .
 
-fuzz: ## Run each fuzz target for a while: FUZZTIME=30s each.
+fuzz: ## Run each fuzz target for FUZZTIME (30s).
 	@set -e; grep -rEo --include='*_test.go' '^func Fuzz[A-Za-z0-9_]+' . | while IFS=: read -r file target; do \
 		echo "$$file $${target#func }"; \
 		go test -run '^$$' -fuzz "^$${target#func }\$$" -fuzztime $(FUZZTIME) "$$(dirname "$$file")"; \
 	done
 
-screenshots: ## Take the pictures of docs/ui.md anew.
+screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./examples/internal/browser
 
-bench: ## Compare with the raw clients and other libraries and write bench/RESULTS.md and results.json, on a quiet machine. ONLY=rabbit,postgres measures parts of it again. About an hour.
+bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and an hour. ONLY=rabbit,postgres runs a part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
 		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) -out RESULTS.md -json results.json'
 
-bench-compare: ## What moved beyond its spread between two runs of make bench: OLD=... NEW=..., two files like bench/results.json.
+bench-compare: ## Print the significant differences between two bench/results.json files, OLD and NEW.
 	@go run ./internal/cmd/benchcompare "$(OLD)" "$(NEW)"

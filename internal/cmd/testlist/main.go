@@ -1,6 +1,6 @@
-// Command testlist runs `go test` with the arguments it is given and says more plainly what happened: a line a package
-// as go test prints it, the output of what failed, then every skipped test with its reason, then the counts. It fails
-// when go test does, and when a test was skipped for want of a service that SETTLE_REQUIRE_SERVICES asks for.
+// Command testlist runs go test with the given arguments and prints a summary: one line for each
+// package, the output of failed tests, the skipped tests, the slowest tests and the counts. It fails
+// if go test fails, or if a test was skipped for a server that SETTLE_REQUIRE_SERVICES requires.
 package main
 
 import (

@@ -2,10 +2,13 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/internal/services"
@@ -17,6 +20,7 @@ type event struct {
 	Package string
 	Test    string
 	Output  string
+	Elapsed float64 // seconds
 }
 
 // test names one test of one package.
@@ -29,8 +33,17 @@ type report struct {
 	printed                 map[test]*strings.Builder   // output of tests that have not ended
 	packages                map[string]*strings.Builder // what is to be said of packages that have not ended: they run side by side
 	skips                   []skip
+	durations               []duration                  // of top-level tests
 	passed, failed, skipped int
 	missing                 []skip // those that a service should have been there for
+}
+
+// slowest is the number of tests in the list of the slowest. Tests that take less than a second are never listed.
+const slowest = 15
+
+type duration struct {
+	test
+	seconds float64
 }
 
 type skip struct {
@@ -69,6 +82,9 @@ func (r *report) line(line string) {
 	if e.Test == "" && (e.Action == "pass" || e.Action == "fail" || e.Action == "skip") {
 		r.endPackage(e.Package)
 		return
+	}
+	if top && e.Elapsed >= 1 {
+		r.durations = append(r.durations, duration{t, e.Elapsed})
 	}
 	switch e.Action {
 	case "build-output":
@@ -161,7 +177,24 @@ func (r *report) skip(t test) {
 	}
 }
 
-// finish prints the list of skipped tests and the counts, and reports whether the run may pass.
+// printSkips lists the skipped tests. Those that only belong to another suite are counted, not named.
+func (r *report) printSkips() {
+	counts := map[string]int{}
+	for _, s := range r.skips {
+		if server, ok := services.Wanted(s.reason); ok {
+			counts[s.reason[strings.Index(s.reason, "no service "+string(server)):]]++
+		} else if _, suite, ok := strings.Cut(s.reason, "runs in make test-all"); ok {
+			counts["runs in make test-all"+suite]++
+		} else {
+			fmt.Fprintf(r.out, "skipped: %s %s: %s\n", s.pkg, s.name, s.reason)
+		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(counts)) {
+		fmt.Fprintf(r.out, "skipped %d: %s\n", counts[reason], reason)
+	}
+}
+
+// finish prints the skipped tests, the slowest tests and the counts, and reports whether the run may pass.
 func (r *report) finish() bool {
 	// Where go test itself was ended, packages have not.
 	for t := range r.printed {
@@ -170,11 +203,13 @@ func (r *report) finish() bool {
 	for pkg := range r.packages {
 		r.endPackage(pkg)
 	}
-	for _, s := range r.skips {
-		fmt.Fprintf(r.out, "skipped: %s %s: %s\n", s.pkg, s.name, s.reason)
+	r.printSkips()
+	slices.SortStableFunc(r.durations, func(a, b duration) int { return cmp.Compare(b.seconds, a.seconds) })
+	for _, d := range r.durations[:min(slowest, len(r.durations))] {
+		fmt.Fprintf(r.out, "slow: %6.1fs %s %s\n", d.seconds, d.pkg, d.name)
 	}
 	for _, s := range r.missing {
-		fmt.Fprintf(r.out, "FAIL: %s %s was skipped for a service that SETTLE_REQUIRE_SERVICES asks for\n", s.pkg, s.name)
+		fmt.Fprintf(r.out, "FAIL: %s %s was skipped for a server that SETTLE_REQUIRE_SERVICES requires\n", s.pkg, s.name)
 	}
 	fmt.Fprintf(r.out, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, r.skipped)
 	return len(r.missing) == 0

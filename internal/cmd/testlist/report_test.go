@@ -23,7 +23,7 @@ func events(t *testing.T, all ...event) string {
 	return lines.String()
 }
 
-func output(test, text string) event { return event{"output", "p", test, text} }
+func output(test, text string) event { return event{"output", "p", test, text, 0} }
 
 func TestSkipsAreListedWithTheirReason(t *testing.T) {
 	t.Setenv("SETTLE_REQUIRE_SERVICES", "") // make test sets it
@@ -35,17 +35,17 @@ func TestSkipsAreListedWithTheirReason(t *testing.T) {
 		output("TestA", "    a_test.go:3: an earlier remark\n"),
 		output("TestA", "    a_test.go:4: no service rabbit: not set\n"),
 		output("TestA", "--- SKIP: TestA (0.00s)\n"),
-		event{"skip", "p", "TestA", ""},
-		event{"skip", "p", "TestB/sub", ""},
-		event{"pass", "p", "TestB", ""},
+		event{"skip", "p", "TestA", "", 0},
+		event{"skip", "p", "TestB/sub", "", 0},
+		event{"pass", "p", "TestB", "", 0},
 		output("", "PASS\n"),
 		output("", "ok  \tp\t0.1s\n"),
-		event{"pass", "p", "", ""},
+		event{"pass", "p", "", "", 0},
 	))))
 	assert.True(t, r.finish())
 	assert.Equal(t, "ok  \tp\t0.1s\n"+
-		"skipped: p TestA: a_test.go:4: no service rabbit: not set\n"+
 		"skipped: p TestB/sub: no reason given\n"+
+		"skipped 1: no service rabbit: not set\n"+
 		"1 passed, 0 failed, 1 skipped\n", out.String())
 }
 
@@ -53,7 +53,7 @@ func TestASkippedServiceFailsARunThatRequiresServices(t *testing.T) {
 	run := events(
 		t,
 		output("TestA", "    a_test.go:4: no service rabbit: not set\n"),
-		event{"skip", "p", "TestA", ""},
+		event{"skip", "p", "TestA", "", 0},
 	)
 	for required, pass := range map[string]bool{"": true, "mysql": true, "mysql rabbit": false, "1": false} {
 		t.Setenv("SETTLE_REQUIRE_SERVICES", required)
@@ -69,11 +69,11 @@ func TestOutputOfFailuresIsPrinted(t *testing.T) {
 	r := report{out: &out}
 	require.NoError(t, r.read(strings.NewReader(events(
 		t,
-		event{"build-output", "", "", "x.go:1: does not compile\n"},
+		event{"build-output", "", "", "x.go:1: does not compile\n", 0},
 		output("TestGood", "quiet\n"),
-		event{"pass", "p", "TestGood", ""},
+		event{"pass", "p", "TestGood", "", 0},
 		output("TestBad", "loud\n"),
-		event{"fail", "p", "TestBad", ""},
+		event{"fail", "p", "TestBad", "", 0},
 		output("TestHung", "never ended\n"),
 		output("", "panic: test timed out\n"),
 	)+"go: a plain line\n")))
@@ -90,15 +90,30 @@ func TestAFailureIsPrintedWholeAndAtOnce(t *testing.T) {
 	r := report{out: &out}
 	require.NoError(t, r.read(strings.NewReader(events(
 		t,
-		event{"output", "p", "TestA", "p: loud\n"},
-		event{"output", "q", "TestB/sub", "q: loud\n"},
-		event{"fail", "q", "TestB/sub", ""},
-		event{"fail", "p", "TestA", ""},
-		event{"fail", "q", "TestB", ""},
-		event{"output", "q", "", "FAIL\tq\t1s\n"},
-		event{"fail", "q", "", ""},
-		event{"output", "p", "", "FAIL\tp\t2s\n"},
-		event{"fail", "p", "", ""},
+		event{"output", "p", "TestA", "p: loud\n", 0},
+		event{"output", "q", "TestB/sub", "q: loud\n", 0},
+		event{"fail", "q", "TestB/sub", "", 0},
+		event{"fail", "p", "TestA", "", 0},
+		event{"fail", "q", "TestB", "", 0},
+		event{"output", "q", "", "FAIL\tq\t1s\n", 0},
+		event{"fail", "q", "", "", 0},
+		event{"output", "p", "", "FAIL\tp\t2s\n", 0},
+		event{"fail", "p", "", "", 0},
 	))))
 	assert.Equal(t, "failed: q TestB/sub\nq: loud\nfailed: p TestA\np: loud\nfailed: q TestB\nFAIL\tq\t1s\nFAIL\tp\t2s\n", out.String())
+}
+
+func TestReport_ListsTheSlowestTestsFirst(t *testing.T) {
+	var out strings.Builder
+	r := report{out: &out}
+	require.NoError(t, r.read(strings.NewReader(events(
+		t,
+		event{"pass", "p", "TestQuick", "", 0.2},
+		event{"pass", "p", "TestSlow", "", 2},
+		event{"pass", "q", "TestSlower/sub", "", 30},
+		event{"pass", "q", "TestSlower", "", 31.5},
+		event{"pass", "q", "", "", 40},
+	))))
+	r.finish()
+	assert.Equal(t, "slow:   31.5s q TestSlower\nslow:    2.0s p TestSlow\n3 passed, 0 failed, 0 skipped\n", out.String())
 }
