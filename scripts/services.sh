@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# The real services that tests run against, on 127.0.0.1, on ports of their own. `make help` names the usual ways in;
-# this is what they call:
+# Installs, starts and stops the servers that the tests use. They listen on 127.0.0.1, on non-default ports.
 #
-#   services.sh list                      every service and the variable that carries its address
-#   services.sh install SERVICE...        install only: for an image, or before the network is cut
-#   services.sh keep SERVICE...           install, start and leave running
-#   services.sh with SERVICE... -- COMMAND   run a command with its services; what it started ends with it
-#   services.sh stop [SERVICE...]         stop these, or all
-#   services.sh clean                     stop all and delete everything that was installed or stored
-#   services.sh env|status|start|restart|kill|ctl SERVICE...   for people and for fault tests
+#   services.sh list                         print every service and the variable that holds its address
+#   services.sh install SERVICE...           install without starting
+#   services.sh keep SERVICE...              install, start and leave running
+#   services.sh with SERVICE... -- COMMAND   run a command with the services, then stop those it started
+#   services.sh stop [SERVICE...]            stop these services, or all
+#   services.sh clean                        stop all, and delete their programs and data
+#   services.sh env|status SERVICE...        print the variables to export, or the state
+#   services.sh start|restart|kill SERVICE   control one service, as the fault tests do
+#   services.sh ctl SERVICE ARGUMENT...      run its client, such as rabbitmqctl or psql
 #
-# A service is one file in services/, with the same functions in each: service_install, service_start, service_stop,
-# service_restart, service_kill, service_runs, service_ctl, service_env. One whose variable is set in the environment is
-# somebody else's: it is used as it is and never touched. Otherwise it comes from a Docker engine where one answers
-# (SETTLE_DOCKER=no passes it by), else from Debian packages as root. Everything that is installed or stored lies under
-# $SETTLE_CACHE, by default ~/.cache/settle.
+# Each service is a file in services/ that defines service_install, service_start (which returns when the server is
+# ready), service_stop, service_restart, service_kill, service_runs, service_ctl and service_env. If a service's variable
+# is already set, that server is used and never touched. Otherwise the service comes from Docker if an engine is running
+# (SETTLE_DOCKER=no disables this), or from packages. Everything is stored in $SETTLE_CACHE, by default ~/.cache/settle.
 set -u -o pipefail
 scripts=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${SETTLE_CACHE:-${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/settle}
@@ -31,7 +31,7 @@ load() {
   name=$1 home=$cache/services/$1
   unset -v variable suite port members cluster mapper peers token measured axe conda unavailable plugins advanced # a member is loaded inside its cluster
   srv=/srv # $home as the server sees it
-  [[ -f $scripts/services/$1.sh ]] || die "there is no service \"$1\"; there are: $(every | tr '\n' ' ')"
+  [[ -f $scripts/services/$1.sh ]] || die "unknown service \"$1\"; use one of: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090
   source "$scripts/services/$1.sh"
   # shellcheck disable=SC2153 # the service's file sets variable
@@ -56,9 +56,9 @@ fast() {
 possible() {
   [[ $docker == no && -z ${conda:-} ]] || return 0
   [[ $(id -u) == 0 ]] && grep -qE '^ID(_LIKE)?=.*debian' /etc/os-release 2>/dev/null && command -v apt-get >/dev/null ||
-    die "cannot provide $name: no Docker engine answers (docker info), and this is not root on Debian. Provide one of them, or set $variable to the address of a running server"
+    die "cannot provide $name: this needs a Docker engine (check docker info) or root on Debian. Alternatively, set $variable to the address of a running server"
   unshare -m true 2>/dev/null ||
-    die "cannot provide $name: this container may not mount. Give it CAP_SYS_ADMIN, or set $variable to the address of a running server"
+    die "cannot provide $name: mounting is not permitted in this container. Grant it CAP_SYS_ADMIN, or set $variable to the address of a running server"
 }
 
 # installed SERVICE installs it where it is not, unless it is given; one at a time.
@@ -113,11 +113,11 @@ exported() (
 status() (
   load "$1"
   if [[ -n $given ]]; then
-    echo "$name: given by $variable"
+    echo "$name: external ($variable)"
   elif service_runs; then
-    echo "$name: runs$([[ -e $home/keep ]] && echo ', until it is stopped')"
+    echo "$name: running$([[ -e $home/keep ]] && echo ', until make stop')"
   else
-    echo "$name: does not run"
+    echo "$name: stopped"
   fi
 )
 
@@ -125,7 +125,7 @@ status() (
 ours() (
   load "$1"
   [[ -z $given || $(service_env | head -n 1) == "$variable=$given" ]] ||
-    die "$name is given by $variable and was not started here: it cannot be restarted or killed from here"
+    die "$name is an external server ($variable is set), so this script cannot control it"
   local verb=$2
   shift 2
   "service_$verb" "$@"
@@ -154,7 +154,7 @@ with() {
       exec {fd}>&-
     done
   }
-  all up "${names[@]}" || die "not every service is up: see above"
+  all up "${names[@]}" || die "some services failed to start; see above"
   for name in "${names[@]}"; do
     lines=$(exported "$name") || exit 1
     eval "$lines"
@@ -167,12 +167,12 @@ verb=${1:-list}
 shift || true
 docker=no
 [[ ${SETTLE_DOCKER:-} != no ]] && command -v docker >/dev/null && timeout 10 docker info >/dev/null 2>&1 && docker=yes
-mkdir -p "$cache/services" && chmod 755 "$cache" || die "cannot write to $cache; set SETTLE_CACHE to a folder that can be written"
+mkdir -p "$cache/services" && chmod 755 "$cache" || die "cannot write to $cache; set SETTLE_CACHE to a writable directory"
 case $verb in
 install) all installed "$@" ;;
 list) for name in $(every); do (load "$name" && echo "$name $variable"); done ;;
 keep)
-  all up "$@" || die "not every service is up: see above"
+  all up "$@" || die "some services failed to start; see above"
   for name in "$@"; do touch "$cache/services/$name/keep" && exported "$name"; done
   ;;
 with) with "$@" ;;
@@ -182,8 +182,8 @@ status) for name in ${@:-$(every)}; do status "$name"; done ;;
 start | restart | kill) ours "$1" "$verb" ;;
 ctl) ours "$1" ctl "${@:2}" ;;
 clean)
-  all down $(every) || die "not every service stopped: nothing was deleted"
+  all down $(every) || die "some services failed to stop; nothing was deleted"
   rm -rf --one-file-system "$cache"
   ;;
-*) die "there is no verb \"$verb\"; the first lines of $0 name them" ;;
+*) die "unknown command \"$verb\"; see the top of $0" ;;
 esac

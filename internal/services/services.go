@@ -1,6 +1,6 @@
-// Package services leads tests to the real servers they run against. A server's address comes from an environment
-// variable; scripts/services.sh starts servers and sets the variables (make test, make services). A test whose server
-// is not there is skipped and says why, or fails if SETTLE_REQUIRE_SERVICES asks for it.
+// Package services gives tests the addresses of real servers. Each address comes from an
+// environment variable that scripts/services.sh sets (make test, make services). If a server is
+// missing, the test is skipped, or fails if SETTLE_REQUIRE_SERVICES names the server.
 package services
 
 import (
@@ -198,13 +198,13 @@ func lookup(t testing.TB, s Service, variable string) string {
 	}
 	switch {
 	case Required(s):
-		t.Fatalf("%s%s: %s is not set, and SETTLE_REQUIRE_SERVICES asks for it", missing, s, variable)
+		t.Fatalf("%s%s: %s is not set, but SETTLE_REQUIRE_SERVICES requires it", missing, s, variable)
 	case unavailable(s) != "":
 		t.Skipf("%s%s: %s", missing, s, unavailable(s))
 	case os.Getenv(required) != "":
 		t.Skipf("%s%s: not started for this run", missing, s)
 	default:
-		t.Skipf("%s%s: %s is not set; `make test` starts what it needs, `make services` leaves servers running and prints what to set", missing, s, variable)
+		t.Skipf("%s%s: %s is not set; run `make test`, or start the servers with `make services`", missing, s, variable)
 	}
 	return ""
 }

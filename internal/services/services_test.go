@@ -96,6 +96,6 @@ func TestAServerFromElsewhereIsNotTouched(t *testing.T) {
 	t.Setenv("SETTLE_RABBIT_URL", "amqp://elsewhere.example/")
 	for _, verb := range []func(testing.TB, Service){Kill, Restart, Start} {
 		got := ended(t, func(t testing.TB) { verb(t, Rabbit) })
-		assert.Contains(t, got, "rabbit is given by SETTLE_RABBIT_URL and was not started here")
+		assert.Contains(t, got, "rabbit is an external server (SETTLE_RABBIT_URL is set)")
 	}
 }

@@ -10,7 +10,7 @@ service_start() {
   free "$port"
   if [[ ! -e $home/made ]]; then
     rm -rf "$home/database" && enter "$suite" install -d -o "$account" -m 700 "$srv/database" &&
-      make_files >"$home/make.log" 2>&1 && touch "$home/made" || die "$name: the files of a new server could not be made; see $home/make.log"
+      make_files >"$home/make.log" 2>&1 && touch "$home/made" || die "$name: cannot initialize the data directory; see $home/make.log"
   fi
   cat >"$home/accounts.sql" <<'SQL'
 CREATE USER IF NOT EXISTS 'settle'@'%' IDENTIFIED BY 'settle';

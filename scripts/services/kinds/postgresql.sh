@@ -13,7 +13,7 @@ service_start() {
   spawn server "${inside[@]}" "${as_postgres[@]}" "${speed[@]}" postgres -D /srv/database -p "$port" -c listen_addresses=127.0.0.1 \
     -c unix_socket_directories=/srv/database -c max_connections=600 -c timezone=UTC
   wait_for 180 server answers_sql postgres
-  answers_sql settle || enter "$suite" "${as_postgres[@]}" createdb -h 127.0.0.1 -p "$port" settle || die "$name: the database \"settle\" could not be made"
+  answers_sql settle || enter "$suite" "${as_postgres[@]}" createdb -h 127.0.0.1 -p "$port" settle || die "$name: cannot create the database \"settle\""
 }
 
 # as_postgres puts into the array of that name what every program of the server runs with: its user, and the newest

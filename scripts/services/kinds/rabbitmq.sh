@@ -93,7 +93,7 @@ service_kill() { kill_hard node; }
 # service_ctl ARGUMENT... runs rabbitmqctl on the node. Where no node runs it would leave a port mapper behind, which keeps the next
 # one from starting.
 service_ctl() {
-  running node || die "$name does not run"
+  running node || die "$name is not running"
   as_rabbit
   enter "$suite" "${as_rabbit[@]}" rabbitmqctl "$@"
 }

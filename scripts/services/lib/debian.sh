@@ -13,7 +13,7 @@ packages() {
 }
 
 # lists fetches apt's lists: on a bare machine there are none.
-lists() { apt-get update >>"$cache/apt.log" 2>&1 || say "apt-get update failed (see $cache/apt.log); going on with the lists that are there"; }
+lists() { apt-get update >>"$cache/apt.log" 2>&1 || say "apt-get update failed (see $cache/apt.log); using the existing package lists"; }
 
 # mirror prints the address of the Debian archive that apt on this machine uses.
 mirror() {
@@ -32,7 +32,7 @@ chroot_made() {
   local root=$cache/$1
   [[ ! -d $root ]] || return 0
   command -v debootstrap >/dev/null || packages debootstrap
-  say "making a chroot of Debian $1 in $root (about a minute)"
+  say "creating a Debian $1 chroot in $root (about a minute)"
   rm -rf --one-file-system "$root.partial"
   unshare -m --propagation private \
     debootstrap --variant=minbase --include=ca-certificates "$1" "$root.partial" "$(mirror)" >"$cache/$1.log" 2>&1 ||
@@ -54,7 +54,7 @@ chroot_packages() {
     enter "$suite" dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null | grep -qx installed || missing+=("$package")
   done
   ((${#missing[@]})) || return 0
-  say "installing in the chroot of Debian $suite: ${missing[*]}"
+  say "installing in the Debian $suite chroot: ${missing[*]}"
   cp /etc/resolv.conf "$cache/$suite/etc/resolv.conf"
   enter "$suite" sh -c 'dpkg --configure -a && apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@" && apt-get clean' sh "${missing[@]}" \
     >>"$cache/$suite.log" 2>&1 || die "apt-get install ${missing[*]} failed in the chroot of Debian $suite; see $cache/$suite.log"

@@ -11,8 +11,8 @@ service_install() { [[ -z ${axe:-} ]] || axe_fetched; }
 # shellcheck disable=SC2086
 service_start() {
   [[ $name != prometheus ]] || { mkdir -p "$home/files" && export SETTLE_PROMETHEUS_FILES=$home/files; }
-  compose up -d --wait $containers >"$home/docker.log" 2>&1 || die "$name: its container did not come up; see $home/docker.log"
-  [[ -z ${token:-} ]] || fetch_tokens || die "$name: its tokens could not be read"
+  compose up -d --wait $containers >"$home/docker.log" 2>&1 || die "$name: the container failed to start; see $home/docker.log"
+  [[ -z ${token:-} ]] || fetch_tokens || die "$name: cannot read the tokens"
 }
 
 fetch_tokens() {
@@ -42,6 +42,6 @@ service_ctl() {
   postgres*) compose exec -T "$name" psql -U settle -d settle -At "$@" ;;
   mysql*) compose exec -T -e MYSQL_PWD=settle "$name" mysql -u settle -D settle -sN "$@" ;;
   mariadb*) compose exec -T -e MYSQL_PWD=settle "$name" mariadb -u settle -D settle -sN "$@" ;;
-  *) die "$name has no command of its own" ;;
+  *) die "$name has no client for ctl" ;;
   esac
 }

@@ -55,11 +55,11 @@ wait_for() {
   until "$@" >/dev/null 2>&1; do
     if ! running "$label"; then
       tail -n 20 "$home/$label.log" >&2
-      die "$name: $label ended while it was starting; its last lines stand above, all of them in $home/$label.log"
+      die "$name: $label exited during startup; see $home/$label.log"
     fi
     if ((SECONDS >= deadline)); then
       tail -n 20 "$home/$label.log" >&2
-      die "$name: $label was not ready after $limit seconds; its last lines stand above, all of them in $home/$label.log"
+      die "$name: $label was not ready after $limit seconds; see $home/$label.log"
     fi
     sleep 0.1
   done
@@ -107,7 +107,7 @@ halt() {
 # stopped first, so that it makes no child that nobody knows of.
 kill_hard() {
   local pid members
-  pid=$(process_id "$1") || die "$name: $1 does not run"
+  pid=$(process_id "$1") || die "$name: $1 is not running"
   kill -s STOP "$pid"
   members=$(family "$pid")
   cut -d ' ' -f 1 <<<"$members" | xargs kill -s KILL 2>/dev/null
@@ -122,6 +122,6 @@ connects() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 free() {
   local port
   for port in "$@"; do
-    ! connects "$port" || die "$name: port $port on 127.0.0.1 is taken by another program (a checkout with another SETTLE_CACHE?); stop it, or set $variable"
+    ! connects "$port" || die "$name: port $port on 127.0.0.1 is in use by another program (a checkout with another SETTLE_CACHE?); stop it, or set $variable"
   done
 }
