@@ -1,0 +1,59 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+const library = `package lib
+
+const Limit = 3
+
+type Options struct {
+	Workers int
+	state   state
+}
+
+type state struct{ n int }
+
+type Source interface{ Open() error }
+
+type hidden struct{}
+
+func (hidden) Name() string { return "" }
+
+func New[T any](o Options, v T) *hidden { return nil }
+`
+
+func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {
+	source, snapshot := t.TempDir(), t.TempDir()
+	write := func(name, text string) {
+		if err := os.WriteFile(filepath.Join(source, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("go.mod", "module example.com/owner/lib\n\ngo 1.26.0\n")
+	write("lib.go", library)
+	if err := run(source, snapshot, true); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct{ old, new, want string }{
+		{"Workers int", "Workers int\nLanes int", ""},
+		{"hidden", "renamed", ""},
+		{"Workers int", "", "Options.Workers: removed"},
+		{"n int", "n []int", "old is comparable, new is not"},
+		{"Open() error", "Open() error; Close()", "Source.Close: added"},
+		{"Name()", "Title()", "Name: removed"},
+		{"v T)", "v T, more ...int)", "New: changed"},
+		{"Limit = 3", "Limit = 4", "Limit: value changed"},
+		{"package lib", "package main\nfunc main() {}", "package removed"},
+	} {
+		write("lib.go", strings.ReplaceAll(library, c.old, c.new))
+		err := run(source, snapshot, false)
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%q to %q: got %v, want %q", c.old, c.new, err, c.want)
+		}
+	}
+}
