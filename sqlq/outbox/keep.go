@@ -117,6 +117,9 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	which := t.in(":aside")
 	if len(ids) > 0 {
 		which = b.among(side, "", values, args) + also(t.in(":aside", ":dead"))
+		if err := b.unmarkDead(ctx, t, values); err != nil {
+			return 0, b.explain("clearing the processed mark of dead letters", err)
+		}
 	}
 	unlimited := "" // who sends it again wants it handled, whatever time it had
 	if side.Has(engine.RoleExpiresAt) {
@@ -130,6 +133,28 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 		b.Wake()
 	}
 	return n, b.explain("sending records again", err)
+}
+
+// unmarkDead clears the processed mark that early releases set on dead letters. The relay would
+// take such a record for done and never send it. It reads first, so that redriving other records
+// needs no UPDATE privilege on the table of records.
+func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
+	if t.aside {
+		return nil
+	}
+	side, records, args := t.side, t.records, engine.Args{}
+	at := records.Q(engine.RoleProcessedAt)
+	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(engine.RoleID),
+		side.Q(engine.RoleID), side.Ref(), b.among(side, "", ids, args)+also(t.in(":dead")))
+	marked := false
+	err := b.query(ctx, b.db.DB, fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(engine.Rows) error {
+		marked = true
+		return nil
+	})
+	if err == nil && marked {
+		_, err = b.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL WHERE %s", records.Ref(), at, which), args)
+	}
+	return err
 }
 
 // exec runs a text in a transaction of its own and returns how many rows it touched.
