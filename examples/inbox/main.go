@@ -1,5 +1,6 @@
-// Command inbox books payments that come from RabbitMQ, each delivered twice, and sends a receipt for
-// each: the payment, its mark and its receipt are one transaction, so that each is there once.
+// Command inbox is an idempotent consumer. Each payment arrives twice from RabbitMQ and takes
+// effect once, because the balance update, the inbox row and the outgoing receipt commit in one
+// transaction.
 //
 //	go run ./examples/inbox
 package main
@@ -51,7 +52,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) (err error) 
 		return err
 	}
 
-	// The sender is not sure whether its first try arrived, and sends each payment again under the same id.
+	// Publish each payment twice with the same ID, as a sender does after a timeout.
 	publisher := &rabbit.Publisher{Broker: broker, RoutingKey: incoming.Queue}
 	for range 2 {
 		for _, p := range payments {
@@ -98,7 +99,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) (err error) 
 	return b.report(ctx)
 }
 
-// bank is what the handlers work on.
+// bank holds the state that the handlers share.
 type bank struct {
 	db       *sqlite.DB
 	out      io.Writer
@@ -107,7 +108,7 @@ type bank struct {
 	receipts chan string
 }
 
-// prepare makes the tables, and the queues, which go a minute after the example has ended.
+// prepare creates the tables and the queues. The queues expire a minute after the example exits.
 func (b *bank) prepare(ctx context.Context, broker *rabbit.Broker, queues ...string) error {
 	_, err := b.db.SQL().ExecContext(ctx, "CREATE TABLE account (balance INTEGER NOT NULL); INSERT INTO account VALUES (0)")
 	if err == nil {
@@ -120,7 +121,7 @@ func (b *bank) prepare(ctx context.Context, broker *rabbit.Broker, queues ...str
 	return errors.Join(err, broker.Declare(ctx, t))
 }
 
-// book is the handler: all that it does in tx is committed with the mark of the message, or not at all.
+// book is the handler. Its writes to tx commit atomically with the message's inbox row.
 func (b *bank) book(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 	var p payment
 	if err := json.Unmarshal(d.Body, &p); err != nil {
@@ -136,7 +137,7 @@ func (b *bank) book(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.
 	return settle.Ack()
 }
 
-// receipt is a consumer further on.
+// receipt is a downstream consumer.
 func (b *bank) receipt(_ context.Context, d *settle.Delivery) settle.Outcome {
 	fmt.Fprintf(b.out, "receipt: %s\n", d.Body)
 	b.receipts <- d.ID

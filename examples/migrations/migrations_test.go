@@ -32,6 +32,7 @@ type tool struct{ up, down func() error }
 func each(t *testing.T, with func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool) {
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, sqltest.SQLite} {
 		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
 			pool, queue := open(t, kind, sqltest.Home(t, kind))
 			tool := with(t, kind, pool, queue)
 			require.NoError(t, tool.up())

@@ -8,7 +8,7 @@ import (
 	"github.com/uptrace/bun/dialect/pgdialect"
 )
 
-// Bun writes by bun.
+// Bun implements [ORM] with bun.
 type Bun struct{ DB *bun.DB }
 
 // NewBun opens bun on a pool.

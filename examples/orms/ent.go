@@ -9,11 +9,11 @@ import (
 	entsql "entgo.io/ent/dialect/sql"
 )
 
-// Ent writes by the driver of ent, without generated code. With it, ent.NewClient(ent.Driver(entDriver(tx))) is the client for a
-// transaction that is there, a handler's or one of your own.
+// Ent implements [ORM] with ent's SQL driver, without generated code. With generated code,
+// ent.NewClient(ent.Driver(entDriver(tx))) returns a client for an existing transaction.
 type Ent struct{ Pool *sql.DB }
 
-// entDriver is the driver of a client that works in a transaction. The client begins none of its own.
+// entDriver returns a driver that runs in tx. Its client must not begin another transaction.
 func entDriver(tx *sql.Tx) *entsql.Driver {
 	return entsql.NewDriver(dialect.Postgres, entsql.Conn{ExecQuerier: tx})
 }
@@ -24,7 +24,8 @@ func (Ent) Bill(ctx context.Context, tx *sql.Tx, customer string) error {
 	return entDriver(tx).Exec(ctx, query, args, nil)
 }
 
-// Order implements [ORM]. The transaction is begun on the pool, because that of an ent client does not hand out its *sql.Tx.
+// Order implements [ORM]. It begins the transaction on the pool, because an ent transaction does
+// not expose its *sql.Tx.
 func (e Ent) Order(ctx context.Context, customer string, publish func(*sql.Tx) error) error {
 	tx, err := e.Pool.BeginTx(ctx, nil)
 	if err != nil {

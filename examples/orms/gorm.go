@@ -9,7 +9,7 @@ import (
 	"gorm.io/gorm"
 )
 
-// GORM writes by GORM.
+// GORM implements [ORM] with GORM.
 type GORM struct{ DB *gorm.DB }
 
 // NewGORM opens GORM on a pool, such as that of [postgres.DB.SQL].
@@ -20,7 +20,7 @@ func NewGORM(pool *sql.DB) (GORM, error) {
 
 // Bill implements [ORM].
 func (g GORM) Bill(ctx context.Context, tx *sql.Tx, customer string) error {
-	in := g.DB.WithContext(ctx) // a statement of its own
+	in := g.DB.WithContext(ctx) // a new session, so g.DB is not modified
 	in.Statement.ConnPool = tx
 	return in.Create(&Invoice{Customer: customer}).Error
 }
@@ -32,8 +32,8 @@ func (g GORM) Order(ctx context.Context, customer string, publish func(*sql.Tx) 
 			return err
 		}
 		tx, ok := in.Statement.ConnPool.(*sql.Tx)
-		if !ok { // with PrepareStmt it is a *gorm.PreparedStmtTX, whose Tx it is
-			return fmt.Errorf("%T is no *sql.Tx", in.Statement.ConnPool)
+		if !ok { // with PrepareStmt it is a *gorm.PreparedStmtTX; use its Tx field
+			return fmt.Errorf("%T is not a *sql.Tx", in.Statement.ConnPool)
 		}
 		return publish(tx)
 	})

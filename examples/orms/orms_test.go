@@ -26,6 +26,7 @@ func each(t *testing.T, test func(t *testing.T, db *postgres.DB, orm ORM)) {
 		"ent":  func(pool *sql.DB) (ORM, error) { return Ent{pool}, nil },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			db, err := postgres.Open(sqltest.Home(t, sqltest.Postgres), postgres.Options{})
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.Close()) })

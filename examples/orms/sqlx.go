@@ -8,7 +8,7 @@ import (
 	"github.com/jmoiron/sqlx"
 )
 
-// SQLX writes by sqlx.
+// SQLX implements [ORM] with sqlx.
 type SQLX struct{ DB *sqlx.DB }
 
 // NewSQLX opens sqlx on a pool.

@@ -1,14 +1,14 @@
-// Command outbox takes orders over HTTP and tells about each on RabbitMQ, so
-// that no crash comes between the two: the order and its event are stored in one transaction, a
-// relay sends the event, and a consumer marks it.
+// Command outbox demonstrates the transactional outbox. It accepts orders over HTTP and stores each
+// order and its event in one transaction. A relay publishes the event to RabbitMQ, and a consumer
+// marks it as processed.
 //
-//	go run ./examples/outbox                  nothing goes wrong
-//	go run ./examples/outbox -crash recorded  killed when an event is stored and not sent
-//	go run ./examples/outbox -crash sent      killed when it is sent, and that is not written down
-//	go run ./examples/outbox -crash handled   killed when it is handled and not marked
+//	go run ./examples/outbox                  no crash
+//	go run ./examples/outbox -crash recorded  crash after the commit, before publishing
+//	go run ./examples/outbox -crash sent      crash after publishing, before recording that
+//	go run ./examples/outbox -crash handled   crash after handling, before marking
 //
-// With -crash a first process takes orders and kills itself (SIGKILL) in that gap.
-// A second one then takes up what the first left.
+// With -crash, a first process accepts orders and kills itself (SIGKILL) at that point. A second
+// process then finishes its work.
 package main
 
 import (
@@ -28,10 +28,10 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// A process that has this variable set is the first one; what it works on is in it.
+// inherited is the environment variable that passes the first process its settings.
 const inherited = "SETTLE_EXAMPLE_OUTBOX"
 
-var crash = flag.String("crash", "", "where a first process is killed: recorded, sent or handled; empty: nowhere")
+var crash = flag.String("crash", "", "kill a first process when an event is recorded, sent or handled")
 
 func main() {
 	if os.Getenv(inherited) != "" {
@@ -43,7 +43,7 @@ func main() {
 	})
 }
 
-// run has orders taken, their events sent and handled, and says what became of them.
+// run places orders, relays and handles their events, and prints the result.
 func run(ctx context.Context, broker *rabbit.Broker, out io.Writer, at gap) (err error) {
 	if err := at.check(); err != nil {
 		return err
@@ -77,7 +77,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer, at gap) (err
 	return s.report(ctx, "in the end")
 }
 
-// killed starts the first process and waits for its end.
+// killed starts the first process and waits until it has been killed.
 func (w work) killed(ctx context.Context, out io.Writer) error {
 	self := exec.CommandContext(ctx, os.Args[0], os.Args[1:]...)
 	self.Env = append(os.Environ(), inherited+"="+strings.Join([]string{w.db, w.queue, string(w.at)}, "\n"))
@@ -90,7 +90,7 @@ func (w work) killed(ctx context.Context, out io.Writer) error {
 	case err != nil:
 		return fmt.Errorf("the first process: %w", err)
 	default:
-		return errors.New("the first process ended by itself")
+		return errors.New("the first process exited instead of crashing")
 	}
 }
 
@@ -98,7 +98,7 @@ func (w work) killed(ctx context.Context, out io.Writer) error {
 func first(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	parts := strings.Split(os.Getenv(inherited), "\n")
 	if len(parts) != 3 {
-		return fmt.Errorf("%s is not what the example sets", inherited)
+		return fmt.Errorf("invalid %s; unset it", inherited)
 	}
 	s, err := open(ctx, broker, work{db: parts[0], queue: parts[1], at: gap(parts[2])}, out)
 	if err != nil {
@@ -109,7 +109,7 @@ func first(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	return errors.Join(s.serve(ctx, "table", "shelf"), s.close())
 }
 
-// gap is where the first process is killed.
+// gap is the point at which the first process is killed.
 type gap string
 
 const (
@@ -131,14 +131,14 @@ func (g gap) meaning() string {
 	case recorded:
 		return "an event was stored and not sent"
 	case sent:
-		return "an event was sent, and that was not written down"
+		return "an event was sent and not recorded as sent"
 	case handled:
 		return "an event was handled and not marked"
 	}
 	return ""
 }
 
-// die kills this process if it is in the gap that it was told to die in.
+// die kills this process if here is the configured crash point.
 func (g gap) die(here gap) {
 	if g != here {
 		return
@@ -149,7 +149,7 @@ func (g gap) die(here gap) {
 	select {}
 }
 
-// deadly is a publisher that may die before it sends, or after.
+// deadly is a publisher that can crash before or after it publishes.
 type deadly struct {
 	settle.Publisher
 	at gap

@@ -43,7 +43,7 @@ func TestRun(t *testing.T) {
 			_, end, found := strings.Cut(out, "in the end: ")
 			require.True(t, found)
 			var orders, shipped, twice, marked int
-			_, err := fmt.Sscanf(end, "orders %d, shipped %d, of them twice %d, events marked %d", &orders, &shipped, &twice, &marked)
+			_, err := fmt.Sscanf(end, "orders %d, shipped %d, shipped twice %d, events marked %d", &orders, &shipped, &twice, &marked)
 			require.NoError(t, err)
 			assert.GreaterOrEqual(t, orders, 3)
 			assert.Equal(t, orders, shipped)

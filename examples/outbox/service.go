@@ -17,14 +17,14 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// work is what a service works on.
+// work holds a service's settings.
 type work struct {
 	db, queue string
-	at        gap // where it dies
+	at        gap // the crash point
 }
 
-// service takes orders, sends their events and handles them. A real one would do
-// these in different processes.
+// service accepts orders, relays their events and handles them. In production these are usually
+// separate processes.
 type service struct {
 	work
 	broker *rabbit.Broker
@@ -38,7 +38,7 @@ type order struct {
 	Item string
 }
 
-// open makes the tables and the queue.
+// open creates the tables and the queue.
 func open(ctx context.Context, broker *rabbit.Broker, w work, out io.Writer) (*service, error) {
 	files, err := sqlite.Open(w.db, sqlite.Options{})
 	if err != nil {
@@ -51,7 +51,7 @@ func open(ctx context.Context, broker *rabbit.Broker, w work, out io.Writer) (*s
 	if err == nil {
 		err = s.box.CreateTable(ctx)
 	}
-	if err == nil { // the queue is there before anything is sent to it; it goes a minute after the example has ended
+	if err == nil { // declare the queue before publishing; it expires a minute after the example exits
 		err = broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{{Name: w.queue, Kind: rabbit.Classic, Expires: time.Minute}}})
 	}
 	if err != nil {
@@ -62,14 +62,14 @@ func open(ctx context.Context, broker *rabbit.Broker, w work, out io.Writer) (*s
 
 func (s *service) close() error { return s.files.Close() }
 
-// serve runs all there is of a service, orders the items, and ends when every event is marked.
+// serve runs the service, orders the items, and returns when every event is marked.
 func (s *service) serve(ctx context.Context, items ...string) (err error) {
 	running, stop := context.WithCancel(ctx)
 	ended := make(chan error, 2)
 	relay := &outbox.Relay{
 		Box:       s.box,
 		Publisher: deadly{&rabbit.Publisher{Broker: s.broker}, s.at},
-		Lease:     time.Second, // how long the records of a relay that died wait
+		Lease:     time.Second, // how long a crashed relay's records stay claimed
 	}
 	go func() { ended <- relay.Run(running) }()
 	rt := &settle.Runtime{}
@@ -97,7 +97,7 @@ func (s *service) serve(ctx context.Context, items ...string) (err error) {
 	return s.wait(ctx)
 }
 
-// place is a customer.
+// place sends an order as a customer would.
 func place(ctx context.Context, url, item string) error {
 	body, err := json.Marshal(order{Item: item})
 	if err != nil {
@@ -114,23 +114,23 @@ func place(ctx context.Context, url, item string) error {
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusCreated {
-		return fmt.Errorf("the order was answered with %s", response.Status)
+		return fmt.Errorf("placing the order: %s", response.Status)
 	}
 	return nil
 }
 
-// take is the endpoint: it stores an order and its event, both or neither.
+// take is the HTTP handler. It stores an order and its event atomically.
 func (s *service) take(w http.ResponseWriter, r *http.Request) {
 	var o order
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<16)).Decode(&o); err != nil || o.Item == "" {
-		http.Error(w, "this is no order", http.StatusBadRequest)
+		http.Error(w, "invalid order", http.StatusBadRequest)
 		return
 	}
 	if err := s.store(r.Context(), &o); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
-	s.box.Wake() // the transaction is committed: have the relay look at once
+	s.box.Wake() // committed: make the relay poll immediately
 	w.WriteHeader(http.StatusCreated)
 }
 
@@ -139,7 +139,7 @@ func (s *service) store(ctx context.Context, o *order) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = tx.Rollback() }() // of no effect after the commit
+	defer func() { _ = tx.Rollback() }() // a no-op after Commit
 	result, err := tx.ExecContext(ctx, "INSERT INTO orders (item) VALUES (?)", o.Item)
 	if err != nil {
 		return err
@@ -166,7 +166,7 @@ func (s *service) ship(ctx context.Context, o order, _ *settle.Delivery) settle.
 	return settle.Ack()
 }
 
-// wait waits until nothing is left to send or to mark.
+// wait blocks until every record is sent and marked.
 func (s *service) wait(ctx context.Context) error {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
@@ -183,7 +183,7 @@ func (s *service) wait(ctx context.Context) error {
 	}
 }
 
-// report says what became of the orders.
+// report prints the number of orders, shipments and marked events.
 func (s *service) report(ctx context.Context, when string) error {
 	var orders, shipped, twice, marked int
 	err := s.files.SQL().QueryRowContext(ctx, `SELECT
@@ -192,7 +192,7 @@ func (s *service) report(ctx context.Context, when string) error {
 		(SELECT count(*) FROM (SELECT 1 FROM shipments GROUP BY order_id HAVING count(*) > 1)),
 		(SELECT count(*) FROM outbox WHERE processed_at IS NOT NULL)`).Scan(&orders, &shipped, &twice, &marked)
 	if err == nil {
-		_, err = fmt.Fprintf(s.out, "%s: orders %d, shipped %d, of them twice %d, events marked %d\n", when, orders, shipped, twice, marked)
+		_, err = fmt.Fprintf(s.out, "%s: orders %d, shipped %d, shipped twice %d, events marked %d\n", when, orders, shipped, twice, marked)
 	}
 	return err
 }

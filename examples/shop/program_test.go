@@ -15,6 +15,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // program is one of the two, as a process that can be killed and started again.
@@ -65,7 +67,7 @@ func (p *program) said() string {
 }
 
 var client = &http.Client{
-	Timeout:       10 * time.Second,
+	Timeout:       services.Patience(10 * time.Second),
 	Transport:     &http.Transport{DisableKeepAlives: true},
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 }

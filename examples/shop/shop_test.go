@@ -120,7 +120,7 @@ func (s *system) unknownItem(t *testing.T) {
 		return assert.NoError(t, err) && len(letters) == 1
 	})
 	assert.Equal(t, "odd", letters[0].Message.ID)
-	assert.Equal(t, "the warehouse has never had a unicorn", letters[0].Cause)
+	assert.Equal(t, "unknown item: unicorn", letters[0].Cause)
 
 	s.stock(t, "unicorn", 1)
 	result, err := deadletter.SendBack(t.Context(), dead, deadletter.Filter{Cause: "unicorn"}, deadletter.Options{})
@@ -134,7 +134,7 @@ func (s *system) outOfStock(t *testing.T) {
 	page := "/settle?source=" + url.QueryEscape(`postgres: table "jobs", group "parcels"`)
 	await(t, "the page shows the job with its reason", func() bool {
 		_, body := s.warehouse.ask(t, http.MethodGet, "operators", page, "")
-		return strings.Contains(body, "too few in stock: lamp")
+		return strings.Contains(body, "out of stock: lamp")
 	})
 	s.stock(t, "lamp", 2)
 	code, body := s.warehouse.ask(t, http.MethodPost, "operators", page, "do=send+back")

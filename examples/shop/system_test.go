@@ -162,7 +162,7 @@ func (p *program) left(t *testing.T) int {
 // eventually waits for what must come, for as long as a slow machine may take, and reports whether it came.
 func eventually(t *testing.T, what string, came func() bool) bool {
 	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !came(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(services.Patience(time.Minute)); !came(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			return assert.Fail(t, "in vain: "+what)
 		}

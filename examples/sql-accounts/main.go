@@ -1,10 +1,10 @@
-// Command sql-accounts books payments so that those of one account go one at a time, in two
-// services that know nothing of each other, while other accounts go side by side. The rows are held by advisory locks of
-// the database whose names are made of the account.
+// Command sql-accounts processes the payments of each account one at a time, across two independent
+// services, while different accounts run concurrently. It claims rows with database advisory locks
+// named after the account.
 //
 //	go run ./examples/sql-accounts
 //
-// It runs on PostgreSQL, MySQL and MariaDB, whichever the DSN leads to.
+// It runs on PostgreSQL, MySQL or MariaDB, depending on -dsn.
 package main
 
 import (
@@ -35,20 +35,19 @@ var (
 )
 
 const (
-	each    = 15 // payments of an account
-	workers = 4  // of a service: one alone does not have a payment of each account in work
+	each    = 15 // payments per account
+	workers = 4  // per service; fewer than the accounts, so that both services get work
 )
 
 func main() {
-	dsn := flag.String("dsn", "", "the database: postgres://user:password@host/database or, of MySQL and MariaDB, user:password@tcp(host:port)/database "+
-		"(default SETTLE_POSTGRES_DSN, SETTLE_MYSQL_DSN, else a PostgreSQL on this machine)")
+	dsn := flag.String("dsn", "", "postgres://user:password@host/database or, for MySQL and MariaDB, user:password@tcp(host:port)/database "+
+		"(default $SETTLE_POSTGRES_DSN, $SETTLE_MYSQL_DSN or PostgreSQL on localhost)")
 	program.Main("sql-accounts", dbserver.Absent, func(ctx context.Context, out io.Writer) error {
 		return run(ctx, cmp.Or(*dsn, os.Getenv("SETTLE_POSTGRES_DSN"), os.Getenv("SETTLE_MYSQL_DSN"), dbserver.Local), out)
 	})
 }
 
-// payments is the recommended table with a column of ours for the account. There is no lease, so
-// it has no column for one.
+// payments is the standard table with the account as its key. Advisory locks need no lease column.
 func payments() sqlq.Table {
 	table := sqlq.Standard("settle_example_payments", "")
 	table.Key, table.LockedUntil = "account_id", ""
@@ -56,7 +55,7 @@ func payments() sqlq.Table {
 	return table
 }
 
-// service is one that books payments. It has the database to itself, as a process of its own would.
+// service is one consumer. It has its own connection pool, as a separate process would.
 type service struct {
 	queue *engine.Queue
 	exec  func(ctx context.Context, text string) error
@@ -129,7 +128,7 @@ func run(ctx context.Context, dsn string, out io.Writer) (err error) {
 	return err
 }
 
-// publish puts the payments of all accounts into the table, one account after the other in turns.
+// publish enqueues the payments, alternating between accounts.
 func publish(ctx context.Context, queue *engine.Queue) error {
 	if err := queue.CreateTable(ctx); err != nil {
 		return err
@@ -143,21 +142,21 @@ func publish(ctx context.Context, queue *engine.Queue) error {
 	return queue.Publish(ctx, msgs...)
 }
 
-// ledger is what both services see of each other here.
+// ledger records how both services processed the payments.
 type ledger struct {
-	together chan struct{} // closed when each has begun
+	together chan struct{} // closed when both services have started
 
 	mu           sync.Mutex // guards what follows
 	began        map[string]bool
 	inWork       map[string]int
-	by           map[string]map[string]int // how many of an account were booked by whom
-	most, beside int                       // the most payments of one account, and of all, that were in work at once
+	by           map[string]map[string]int // payments by account and service
+	most, beside int                       // peak concurrency for one account, and overall
 }
 
-// book is a handler that takes some time.
+// book is the handler. It simulates a few milliseconds of work.
 func (l *ledger) book(ctx context.Context, who string, d *settle.Delivery) settle.Outcome {
 	l.begin(who, d.Key)
-	select { // the first payments wait for the other service, so that there is something to see
+	select { // the first payments wait for the other service, so that both take part
 	case <-l.together:
 	case <-ctx.Done():
 	}
@@ -200,5 +199,5 @@ func (l *ledger) report(out io.Writer) {
 	for _, account := range accounts {
 		fmt.Fprintf(out, "account %s: %d payments by %s, %d by %s\n", account, l.by[account][names[0]], names[0], l.by[account][names[1]], names[1])
 	}
-	fmt.Fprintf(out, "at most %d payment of one account and %d of all were in work at once\n", l.most, l.beside)
+	fmt.Fprintf(out, "peak concurrency: %d per account, %d overall\n", l.most, l.beside)
 }

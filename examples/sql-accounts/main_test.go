@@ -20,9 +20,9 @@ func TestRun(t *testing.T) {
 			dsn := services.URL(t, service)
 			out := exampletest.Run(t, func(ctx context.Context, out io.Writer) error { return run(ctx, dsn, out) })
 			var most, beside int
-			_, last, found := strings.Cut(out, "at most ")
+			_, last, found := strings.Cut(out, "peak concurrency: ")
 			require.True(t, found, out)
-			_, err := fmt.Sscanf(last, "%d payment of one account and %d of all", &most, &beside)
+			_, err := fmt.Sscanf(last, "%d per account, %d overall", &most, &beside)
 			require.NoError(t, err, out)
 			assert.Equal(t, 1, most, "payments of one account go one at a time, over both services")
 			assert.Greater(t, beside, 1, "those of others go side by side")

@@ -1,7 +1,7 @@
-// Command sql-existing makes a queue of a table that an application has had for years: with
-// names and types of its own, a UUID for an id, a JSON document for a payload, and a state that reports are made
-// of. Nothing is added to the table. Its other users go on as before: they insert rows with plain SQL, and
-// find in the state what became of them.
+// Command sql-existing consumes an application's existing table as a queue, without changing its
+// schema. The table has its own column names, a UUID primary key, a JSON payload and a state
+// column. Other applications keep inserting rows with plain SQL and read the result from the state
+// column.
 //
 //	go run ./examples/sql-existing
 package main
@@ -22,7 +22,7 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// old is what the application made when it was young, and what it has in it today.
+// old is the application's existing schema and data.
 const old = `
 CREATE TABLE mail_tasks (
     task_id   uuid PRIMARY KEY DEFAULT gen_random_uuid(),
@@ -38,15 +38,16 @@ INSERT INTO mail_tasks (document) VALUES ('{"to": "ann"}'), ('{"to": "busy"}'), 
 
 const attempts = 3
 
-// tasks gives the columns their roles. The queue is the rows in state new, so a dead letter is a change of state; the
-// word for what is done is set by statements of our own, in one transaction with the line in the log.
+// tasks maps the columns to their roles. The queue is the rows in state "new", so dead-lettering
+// changes the state. Custom ack statements set the state to "sent" and write a log row in one
+// transaction.
 var tasks = sqlq.Table{
 	Name: "mail_tasks", ID: "task_id", Payload: "document",
 	Group: "state", GroupValue: "new",
 	Attempt: "tries", RetryAfter: "due", LockedUntil: "busy_till", Cause: "trouble",
 	Form: sqlq.Lease{For: 10 * time.Second},
 	Statements: sqlq.Statements{Ack: []string{
-		// The first one says by :attempt and :token that the row is still this delivery's.
+		// :attempt and :token check that this delivery still owns the row.
 		"UPDATE mail_tasks SET state = 'sent', busy_till = NULL WHERE task_id = :id AND tries = :attempt AND busy_till = :token",
 		"INSERT INTO mail_log (task_id, line) VALUES (:id, 'sent')",
 	}},
@@ -73,7 +74,7 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 		defer stop()
 		running <- rt.Run(ctx)
 	}()
-	// Another user of the table. It knows of no library; a consumer looks twice a second.
+	// Another application inserts a row without settle. The consumer finds it at its next poll.
 	if _, err := db.Pool().Exec(ctx, `INSERT INTO mail_tasks (document) VALUES ('{"to": "late"}')`); err != nil {
 		return err
 	}
@@ -87,7 +88,7 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 
 type mail struct{ To string }
 
-// send is what a service does for its living.
+// send stands in for the business logic.
 func send(m mail, attempt int) settle.Outcome {
 	switch {
 	case m.To == "nobody":
@@ -99,7 +100,7 @@ func send(m mail, attempt int) settle.Outcome {
 	}
 }
 
-// report is what the application has always shown of its tasks.
+// report prints the application's own view of its tasks.
 func report(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	rows, err := db.Pool().Query(ctx, `SELECT concat_ws(' ', document->>'to', 'is', state, trouble) FROM mail_tasks
 		UNION ALL SELECT 'the log has ' || count(*) || ' lines' FROM mail_log`)
@@ -113,13 +114,13 @@ func report(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	return err
 }
 
-// advice prints what the library has to say of the table when it starts: what holds, but less well than it could.
+// advice prints settle's startup warnings about the table, such as a missing index.
 type advice struct{ out io.Writer }
 
 // Noticed implements settle.Observer.
 func (a *advice) Noticed(n settle.Notice) {
 	if n.Kind == settle.NoticeWeakened {
-		fmt.Fprintln(a.out, "at the start:", n.Err)
+		fmt.Fprintln(a.out, "startup warning:", n.Err)
 	}
 }
 

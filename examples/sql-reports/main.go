@@ -1,8 +1,9 @@
-// Command sql-reports writes reports that take longer than a lease on their rows in
-// PostgreSQL. No connection and no transaction is kept while a handler works: the lease is a time
-// in the row, which is renewed at half of its life. From one report the lease is taken away, as from a
-// process that was cut off for too long: its handler's context ends, what it decides settles
-// nothing, and the report is written by who has the row then.
+// Command sql-reports runs PostgreSQL jobs that take longer than their lease (visibility timeout).
+// A running handler holds no connection or transaction: the lease is a timestamp in the row,
+// renewed when half of it has passed.
+//
+// One job loses its lease, as it would after a long network outage. Its handler's context is
+// cancelled, its outcome is discarded, and the job is redelivered.
 //
 //	go run ./examples/sql-reports
 package main
@@ -23,7 +24,7 @@ import (
 
 const (
 	lease = time.Second
-	pages = 10 // of a report
+	pages = 10 // per report
 	page  = 250 * time.Millisecond
 )
 
@@ -34,7 +35,7 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 		return err
 	}
 	table := sqlq.Standard("reports", "")
-	table.Form = sqlq.Lease{For: lease} // the default, 30 s, would be long to watch
+	table.Form = sqlq.Lease{For: lease} // the default of 30 s is too long for a demo
 	queue := db.Queue(table)
 	if err := queue.CreateTable(ctx); err != nil {
 		return err
@@ -64,7 +65,7 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	return err
 }
 
-// press writes reports, and watches what becomes of their deliveries.
+// press writes the reports and observes their settlements.
 type press struct {
 	db  *postgres.DB
 	out io.Writer
@@ -73,7 +74,7 @@ type press struct {
 func (p *press) write(ctx context.Context, d *settle.Delivery) settle.Outcome {
 	leases := make(map[time.Time]bool)
 	taken := false
-	for n := 1; n <= pages || taken; n++ { // from whom it is taken works on until he is told
+	for n := 1; n <= pages || taken; n++ { // without its lease, the handler runs until ctx is cancelled
 		select {
 		case <-time.After(page):
 		case <-ctx.Done():
@@ -85,25 +86,25 @@ func (p *press) write(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			leases[until] = true
 		}
 		if string(d.Body) == "year" && d.Attempt == 1 && n == 2 {
-			fmt.Fprintf(p.out, "%s, attempt %d: its lease is taken away\n", d.Body, d.Attempt)
+			fmt.Fprintf(p.out, "%s, attempt %d: lease revoked\n", d.Body, d.Attempt)
 			if _, err := p.db.Pool().Exec(ctx, "UPDATE reports SET locked_until = NULL WHERE id = $1::bigint", d.ID); err != nil {
 				return settle.Retry(err)
 			}
 			taken = true
 		}
 	}
-	// Who has lost a lease may learn of it too late, so a report may be written twice; it is archived once.
+	// A handler may notice a lost lease too late, so the insert must be idempotent.
 	if _, err := p.db.Pool().Exec(ctx, "INSERT INTO archive VALUES ($1) ON CONFLICT DO NOTHING", string(d.Body)); err != nil {
 		return settle.RetryAfter(page, err)
 	}
-	fmt.Fprintf(p.out, "%s, attempt %d: written in %v, its lease of %v renewed %d times\n", d.Body, d.Attempt, pages*page, lease, len(leases)-1)
+	fmt.Fprintf(p.out, "%s, attempt %d: written in %v, %v lease renewed %d times\n", d.Body, d.Attempt, pages*page, lease, len(leases)-1)
 	return settle.Ack()
 }
 
 // Settled implements settle.Observer.
 func (p *press) Settled(_ context.Context, s settle.Settled) {
 	if errors.Is(s.Err, settle.ErrLeaseLost) {
-		fmt.Fprintf(p.out, "%s, attempt %d: its %v settles nothing\n", s.Delivery.Body, s.Delivery.Attempt, s.Verdict.Action)
+		fmt.Fprintf(p.out, "%s, attempt %d: %v discarded\n", s.Delivery.Body, s.Delivery.Attempt, s.Verdict.Action)
 	}
 }
 

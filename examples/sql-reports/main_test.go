@@ -13,10 +13,10 @@ import (
 func TestRun(t *testing.T) {
 	out := exampletest.Postgres(t, run)
 	for _, line := range []string{
-		"year, attempt 1: its lease is taken away\n",
+		"year, attempt 1: lease revoked\n",
 		"year, attempt 1: stopped at page ",
 		"lease lost\n",
-		"year, attempt 1: its retry settles nothing\n",
+		"year, attempt 1: retry discarded\n",
 		"2 reports are in the archive\n",
 	} {
 		assert.Contains(t, out, line)
@@ -26,7 +26,7 @@ func TestRun(t *testing.T) {
 	for _, line := range strings.Split(out, "\n") {
 		name, _, _ := strings.Cut(line, ", ")
 		var attempt, renewed int
-		if _, err := fmt.Sscanf(strings.TrimPrefix(line, name), ", attempt %d: written in 2.5s, its lease of 1s renewed %d times", &attempt, &renewed); err == nil {
+		if _, err := fmt.Sscanf(strings.TrimPrefix(line, name), ", attempt %d: written in 2.5s, 1s lease renewed %d times", &attempt, &renewed); err == nil {
 			written, renewals = written+1, renewals+renewed
 		}
 	}

@@ -1,7 +1,7 @@
-// Command sql-transfer moves money between accounts in PostgreSQL. A row lock holds each
-// message, and its handler writes in the transaction that has the lock: an Ack commits the transfer and
-// the end of its message together, and anything else undoes what the handler wrote. An auditor adds up the
-// accounts all the while.
+// Command sql-transfer moves money between accounts in PostgreSQL. Each message is claimed with a
+// row lock, and its handler writes in the transaction that holds the lock. An Ack commits the
+// transfer and the acknowledgement together; any other outcome rolls the transfer back. An auditor
+// checks the total balance throughout.
 //
 //	go run ./examples/sql-transfer
 package main
@@ -37,10 +37,10 @@ type transfer struct {
 
 var transfers = []transfer{
 	{"ann", "bob", 30},
-	{"bob", "cleo", 60},  // which bob has as soon as ann's has come
-	{"cleo", "ann", 500}, // which cleo never has
-	{"ann", "dora", 10},  // who has no account
-	{"ann", "cleo", 25},  // whose handler panics in the middle, once
+	{"bob", "cleo", 60},  // succeeds after the first transfer
+	{"cleo", "ann", 500}, // insufficient funds
+	{"ann", "dora", 10},  // unknown account
+	{"ann", "cleo", 25},  // the handler panics on the first attempt
 }
 
 func main() { dbserver.Postgres("sql-transfer", run) }
@@ -50,7 +50,7 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 		return err
 	}
 	table := sqlq.Standard("transfers", "transfers")
-	table.Form, table.LockedUntil = sqlq.RowLock{}, "" // the lock is the database's, and needs no column
+	table.Form, table.LockedUntil = sqlq.RowLock{}, "" // a row lock needs no lease column
 	queue := db.Queue(table)
 	if err := queue.CreateTable(ctx); err != nil {
 		return err
@@ -81,7 +81,7 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 		func() error { return audit(ctx, db, &audits) },
 	} {
 		go func() {
-			defer stop() // where one cannot go on, neither does the other
+			defer stop() // if one fails, stop the other
 			running <- work()
 		}()
 	}
@@ -90,23 +90,23 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	if err := cmp.Or(<-running, <-running, err); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "the accounts were added up %d times and always had %d\n", audits.Load(), total)
+	fmt.Fprintf(out, "%d audits, total balance always %d\n", audits.Load(), total)
 	return report(context.WithoutCancel(ctx), db, out)
 }
 
 var errNoAccount = errors.New("there is no such account")
 
-// move is one transfer. What it writes is undone unless it returns an Ack.
+// move performs one transfer. Its writes are rolled back unless it returns Ack.
 func move(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 	var t transfer
 	if err := json.Unmarshal(d.Body, &t); err != nil {
 		return settle.DeadLetter(err)
 	}
-	// Both accounts are locked in one order, so that two transfers do not wait for each other in a circle.
+	// Lock both accounts in a fixed order to avoid deadlocks.
 	if _, err := tx.Exec(ctx, "SELECT FROM accounts WHERE name IN ($1, $2) ORDER BY name FOR UPDATE", t.From, t.To); err != nil {
 		return settle.Retry(err)
 	}
-	// Where the balance does not suffice the CHECK fails, and with it the transaction; the retry is kept all the same.
+	// Insufficient funds violate the CHECK constraint. settle still records the retry.
 	if _, err := tx.Exec(ctx, "UPDATE accounts SET balance = balance - $1 WHERE name = $2", t.Amount, t.From); err != nil {
 		return settle.RetryAfter(100*time.Millisecond, err)
 	}
@@ -118,12 +118,12 @@ func move(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 	case err != nil:
 		return settle.Retry(err)
 	case paid.RowsAffected() == 0:
-		return settle.DeadLetter(errNoAccount) // the debit above is undone
+		return settle.DeadLetter(errNoAccount) // rolls back the debit above
 	}
 	return settle.Ack()
 }
 
-// audit adds up the accounts until ctx ends. No transfer is ever seen half done.
+// audit sums the balances until ctx is done. It never sees a partial transfer.
 func audit(ctx context.Context, db *postgres.DB, audits *atomic.Int64) error {
 	for ctx.Err() == nil {
 		var sum int
@@ -131,7 +131,7 @@ func audit(ctx context.Context, db *postgres.DB, audits *atomic.Int64) error {
 			return err
 		}
 		if sum != total {
-			return fmt.Errorf("the accounts have %d together, and not %d", sum, total)
+			return fmt.Errorf("total balance is %d, want %d", sum, total)
 		}
 		audits.Add(1)
 		time.Sleep(time.Millisecond)

@@ -12,7 +12,7 @@ import (
 func TestRun(t *testing.T) {
 	out := exampletest.Postgres(t, run)
 	for _, line := range []string{
-		"and always had 150",
+		"total balance always 150",
 		"ann has 45\n", "bob has 20\n", "cleo has 85\n", // each transfer took effect once or not at all
 		`{"From":"ann","To":"bob","Amount":30}, attempt 1: ack`,
 		`{"From":"ann","To":"cleo","Amount":25}, attempt 2: ack`, // after the panic

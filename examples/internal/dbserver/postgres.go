@@ -1,4 +1,4 @@
-// Package dbserver finds the database server that an example program runs on, and gives it room there.
+// Package dbserver connects an example program to PostgreSQL and gives it a schema of its own.
 package dbserver
 
 import (
@@ -18,26 +18,26 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// Example is the body of an example on PostgreSQL: it makes its tables in db, and prints what happened.
+// Example is the body of an example. It creates its tables in db and prints the results to out.
 type Example func(ctx context.Context, db *postgres.DB, out io.Writer) error
 
-// Absent is what to say where no server answers.
-const Absent = "no database answers at %v: start one with `docker run -d -p 5432:5432 -e POSTGRES_PASSWORD=postgres postgres:18`, or name one with -dsn"
+// Absent is the format of the message for an unreachable server.
+const Absent = "cannot connect to the database at %v; start one with `docker run -d -p 5432:5432 -e POSTGRES_PASSWORD=postgres postgres:18`, or set -dsn"
 
-// Local is a server that was started so.
+// Local is the DSN of the server that [Absent] tells the user to start.
 const Local = "postgres://postgres:postgres@localhost:5432/postgres"
 
-// Postgres is the main function of an example on PostgreSQL: it reads -dsn, runs
-// the example in a schema of its own, and ends the process.
+// Postgres is the main function of a PostgreSQL example. It parses -dsn and runs the example in a
+// temporary schema.
 func Postgres(name string, example Example) {
-	dsn := flag.String("dsn", "", "the database: postgres://user:password@host/database (default SETTLE_POSTGRES_DSN, else a server on this machine)")
+	dsn := flag.String("dsn", "", "database URL, such as postgres://user:password@host/database (default $SETTLE_POSTGRES_DSN or localhost)")
 	program.Main(name, Absent, func(ctx context.Context, out io.Writer) error {
 		return InSchema(ctx, cmp.Or(*dsn, os.Getenv("SETTLE_POSTGRES_DSN"), Local), name, example, out)
 	})
 }
 
-// InSchema runs an example in a schema that it has to itself: one that an example
-// of the same name has left behind goes first, and this goes at the end.
+// InSchema runs an example in a new schema, which it drops afterwards. It first drops any schema
+// left over from an earlier run.
 func InSchema(ctx context.Context, dsn, name string, example Example, out io.Writer) (err error) {
 	schema := "settle_example_" + strings.ReplaceAll(name, "-", "_")
 	admin, err := pgx.Connect(ctx, dsn)
@@ -60,7 +60,7 @@ func InSchema(ctx context.Context, dsn, name string, example Example, out io.Wri
 	return errors.Join(example(ctx, db, out), db.Close())
 }
 
-// with adds a setting to a DSN, which is a URL or names and values.
+// with adds a setting to a DSN in URL or keyword/value form.
 func with(dsn, name, value string) string {
 	switch {
 	case !strings.Contains(dsn, "://"):
@@ -72,7 +72,7 @@ func with(dsn, name, value string) string {
 	}
 }
 
-// Empty waits until a queue has no row left, or until ctx ends.
+// Empty blocks until the queue has no rows or ctx is done.
 func Empty(ctx context.Context, queue interface {
 	Len(context.Context) (int, error)
 },

@@ -11,12 +11,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
-// Run runs an example and returns what it printed. Nothing of it goes on afterwards.
+// Run runs an example and returns its output. It fails the test if the example leaks a goroutine.
 func Run(t *testing.T, run func(ctx context.Context, out io.Writer) error) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(time.Minute))
 	defer cancel()
 	out := new(output)
 	err := run(ctx, out)
@@ -25,7 +27,7 @@ func Run(t *testing.T, run func(ctx context.Context, out io.Writer) error) strin
 	return out.String()
 }
 
-// output takes what several goroutines print.
+// output is a buffer that is safe for concurrent use.
 type output struct {
 	mu   sync.Mutex // guards text
 	text bytes.Buffer

@@ -1,4 +1,4 @@
-// Package program is the main function that the example programs with a server have in common.
+// Package program is the shared main function of the examples that need a server.
 package program
 
 import (
@@ -14,11 +14,11 @@ import (
 	"syscall"
 )
 
-// Main reads the flags, those that the caller has defined and -v, runs the example until it
-// ends or is interrupted, and ends the process. Where no server answers it says in one line what to start: absent,
-// a format that takes the address.
+// Main parses the caller's flags and -v, runs the example until it returns or is interrupted, and
+// exits with status 1 on an error. If the server is unreachable, Main prints absent, a format that
+// takes the server's address.
 func Main(name, absent string, run func(ctx context.Context, out io.Writer) error) {
-	verbose := flag.Bool("v", false, "log what happens to standard error")
+	verbose := flag.Bool("v", false, "write debug logs to standard error")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

@@ -1,4 +1,4 @@
-// Package rabbitserver finds the RabbitMQ server that an example program runs on.
+// Package rabbitserver connects an example program to RabbitMQ.
 package rabbitserver
 
 import (
@@ -14,12 +14,10 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// Main is the main function of an example on RabbitMQ: it reads -url, runs
-// the example and ends the process. Where no server answers it says in one
-// line what to start.
+// Main is the main function of a RabbitMQ example. It parses -url and runs the example.
 func Main(example string, run func(context.Context, *rabbit.Broker, io.Writer) error) {
-	url := flag.String("url", cmp.Or(os.Getenv("SETTLE_RABBIT_URL"), "amqp://guest:guest@localhost:5672/"), "the server")
-	const absent = "no RabbitMQ answers at %v: start one with `docker run -d -p 5672:5672 rabbitmq:4`, or name one with -url"
+	url := flag.String("url", cmp.Or(os.Getenv("SETTLE_RABBIT_URL"), "amqp://guest:guest@localhost:5672/"), "RabbitMQ URL")
+	const absent = "cannot connect to RabbitMQ at %v; start one with `docker run -d -p 5672:5672 rabbitmq:4`, or set -url"
 	program.Main(example, absent, func(ctx context.Context, out io.Writer) error {
 		broker, err := rabbit.New(rabbit.Config{URLs: []string{*url}, Name: example})
 		if err != nil {

@@ -1,4 +1,4 @@
-// Package messages is what the shop and the warehouse tell each other, and the queues that carry it.
+// Package messages defines the messages and queues that the shop and the warehouse share.
 package messages
 
 import (
@@ -12,7 +12,7 @@ import (
 // Order goes from the shop to the warehouse, on the queue Orders.
 type Order struct {
 	ID       string `json:"id"`
-	Customer string `json:"customer"` // the address for the mail
+	Customer string `json:"customer"` // email address
 	Item     string `json:"item"`
 	Quantity int    `json:"quantity"`
 }
@@ -22,11 +22,11 @@ type Shipped struct {
 	OrderID string `json:"order_id"`
 }
 
-// JSON returns the body of a message.
+// JSON encodes a message body.
 func JSON(message any) []byte {
 	body, err := json.Marshal(message)
 	if err != nil {
-		panic(err) // text and numbers can always be written
+		panic(err) // strings and numbers always encode
 	}
 	return body
 }
@@ -37,13 +37,14 @@ const (
 	Shipments = "shipments"
 )
 
-// Queue returns one of the queues, and the options of who consumes it.
+// Queue returns the named queue and its consumer's options.
 func Queue(broker *rabbit.Broker, name string) (*rabbit.QuorumQueue, settle.Options) {
 	return &rabbit.QuorumQueue{Broker: broker, Queue: name, DeclareTopology: true},
 		settle.Options{Workers: 8, MaxAttempts: 10, DeadLetter: name + ".dead"}
 }
 
-// Declare makes the queues as their consumers do. Each program calls it, so that either may begin first.
+// Declare declares both queues with their consumers' settings. Both programs call it, so either can
+// start first.
 func Declare(ctx context.Context, broker *rabbit.Broker) error {
 	for _, name := range []string{Orders, Shipments} {
 		queue, options := Queue(broker, name)

@@ -12,7 +12,8 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// Serve answers HTTP until ctx ends, and finishes what was asked before. The log says where it listens, and for whom.
+// Serve serves HTTP until ctx is done, then shuts down gracefully. It logs the address and its
+// audience.
 func Serve(ctx context.Context, whom, address string, handler http.Handler) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
@@ -36,19 +37,19 @@ func Serve(ctx context.Context, whom, address string, handler http.Handler) erro
 func Answer(w http.ResponseWriter, code int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(value) // who asked is gone
+	_ = json.NewEncoder(w).Encode(value) // fails only if the client has disconnected
 }
 
-// source is how one registration of the runtime is, and how much waits there.
+// source is the state and backlog of one subscription.
 type source struct {
 	Name   string
 	State  string
 	InWork int
-	Counts settle.Counts // since the process began
+	Counts settle.Counts // since the process started
 	Depth  settle.Depth
 }
 
-// status answers with the numbers that go to whatever watches the service.
+// status serves the counters and backlogs as JSON.
 func (s *Service) status(w http.ResponseWriter, r *http.Request) {
 	var all struct {
 		Sources []source
@@ -63,7 +64,7 @@ func (s *Service) status(w http.ResponseWriter, r *http.Request) {
 		status := sub.Status()
 		depth, err := sub.Depth(r.Context())
 		if err != nil {
-			slog.WarnContext(r.Context(), "no depth", "source", status.Source, "err", err) // the rest is worth having
+			slog.WarnContext(r.Context(), "cannot read queue depth", "source", status.Source, "err", err) // report the other fields anyway
 		}
 		all.Sources = append(all.Sources, source{status.Source, status.State.String(), status.InWork, status.Counts, depth})
 	}

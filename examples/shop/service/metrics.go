@@ -11,7 +11,8 @@ import (
 	"github.com/settlemq/settle/settleotel"
 )
 
-// telemetry returns what measures the service, and what Prometheus reads of it. Who has a collector sets a TracerProvider for traces here.
+// telemetry returns the service's instrumentation and its Prometheus handler. To export traces,
+// also set a TracerProvider.
 func telemetry() (*settleotel.Telemetry, http.Handler, error) {
 	registry := prometheus.NewRegistry()
 	export, err := exporter.New(exporter.WithRegisterer(registry))

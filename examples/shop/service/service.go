@@ -1,5 +1,5 @@
-// Package service is what each program has around its own work: the connections, the relay of its outbox, the probes and
-// the page for those who run it, and an end that loses nothing.
+// Package service is the infrastructure that both programs share: connections, the outbox relay,
+// health checks, the web UI and graceful shutdown.
 package service
 
 import (
@@ -24,13 +24,15 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// Lease is how long what a killed process had in hand waits for another one: jobs, and records of the outbox.
+// Lease is how long the jobs and outbox records of a crashed process stay claimed.
 const Lease = 5 * time.Second
 
-// Retry says when a message comes again whose attempt has failed. Ten attempts take about two minutes: time for a database to be back.
+// Retry is the exponential backoff for failed attempts. Ten attempts span about two minutes, enough
+// for a database failover.
 var Retry = settle.Backoff{Base: time.Second, Max: time.Minute}
 
-// Service is one process. Runtime has what it consumes, Outbox what it publishes, Inside what it answers to those who run it.
+// Service is one process. It consumes through Runtime, publishes through Outbox, and serves its
+// internal endpoints on Inside.
 type Service struct {
 	Broker  *rabbit.Broker
 	DB      *postgres.DB
@@ -41,12 +43,13 @@ type Service struct {
 	address string // of Inside
 }
 
-// Main runs a program until it is told to end, by SIGTERM or Ctrl+C. The program registers its handlers and calls [Service.Run].
+// Main runs a program until SIGTERM or Ctrl+C. The program registers its handlers and calls
+// [Service.Run].
 func Main(name, inside string, program func(context.Context, *Service) error) {
 	var (
-		dsn     = flag.String("db", cmp.Or(os.Getenv("SETTLE_POSTGRES_DSN"), "postgres://postgres:postgres@localhost:5432/postgres"), "the database")
-		url     = flag.String("rabbit", cmp.Or(os.Getenv("SETTLE_RABBIT_URL"), "amqp://guest:guest@localhost:5672/"), "RabbitMQ")
-		address = flag.String("inside", inside, "where the probes and the page are served; keep it inside")
+		dsn     = flag.String("db", cmp.Or(os.Getenv("SETTLE_POSTGRES_DSN"), "postgres://postgres:postgres@localhost:5432/postgres"), "PostgreSQL URL")
+		url     = flag.String("rabbit", cmp.Or(os.Getenv("SETTLE_RABBIT_URL"), "amqp://guest:guest@localhost:5672/"), "RabbitMQ URL")
+		address = flag.String("inside", inside, "address for health checks, metrics and the web UI; do not expose it publicly")
 	)
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -57,7 +60,7 @@ func Main(name, inside string, program func(context.Context, *Service) error) {
 		err = errors.Join(program(ctx, s), s.close())
 	}
 	if err != nil {
-		slog.Error(name+" ends", "err", err)
+		slog.Error("service failed", "service", name, "err", err)
 		os.Exit(1)
 	}
 }
@@ -89,13 +92,14 @@ func open(name, dsn, url string) (*Service, error) {
 	return s, nil
 }
 
-// Run prepares what the program needs, such as tables, and then runs all there is of it until ctx ends: the Runtime, the relay of the
-// Outbox, and what else it does. The first part that fails ends the others.
+// Run calls prepare, then runs the Runtime, the outbox relay and the functions in also until ctx is
+// done. If one of them fails, Run stops the others.
 //
-// A pod has 30 s from SIGTERM on: handlers may go on for 15 of them (Runtime.DrainTimeout), and to close takes the other 15 at the very most.
+// Kubernetes allows 30 s after SIGTERM. Handlers get 15 s to finish (Runtime.DrainTimeout), and
+// closing takes at most another 15 s.
 func (s *Service) Run(ctx context.Context, prepare func(context.Context) error, also ...func(context.Context) error) error {
 	all, ctx := errgroup.WithContext(ctx)
-	asked, enough := context.WithCancel(context.WithoutCancel(ctx)) // the probes are answered to the end
+	asked, enough := context.WithCancel(context.WithoutCancel(ctx)) // serve health checks during the drain
 	all.Go(func() error { return Serve(asked, "operators", s.address, s.Inside) })
 	all.Go(func() error {
 		defer enough()
@@ -104,7 +108,7 @@ func (s *Service) Run(ctx context.Context, prepare func(context.Context) error, 
 		}
 		relay := &outbox.Relay{
 			Box: s.Outbox, Publisher: &rabbit.Publisher{Broker: s.Broker}, Lease: Lease,
-			Done: outbox.OnConfirm, Keep: 24 * time.Hour, // who consumes it has a database of its own
+			Done: outbox.OnConfirm, Keep: 24 * time.Hour, // the consumer cannot mark records in this database
 		}
 		parts, ctx := errgroup.WithContext(ctx)
 		for _, part := range append(also, relay.Run, s.Runtime.Run) {

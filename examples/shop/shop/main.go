@@ -1,4 +1,4 @@
-// Command shop takes orders over HTTP and has the warehouse ship them. See the README beside it.
+// Command shop accepts orders over HTTP and sends them to the warehouse. See ../README.md.
 //
 //	go run ./examples/shop/shop
 package main
@@ -28,7 +28,7 @@ CREATE TABLE IF NOT EXISTS orders (
 	shipped  boolean NOT NULL DEFAULT false
 )`
 
-var listen = flag.String("listen", "localhost:8080", "where customers order")
+var listen = flag.String("listen", "localhost:8080", "address of the public API")
 
 func main() { service.Main("shop", "localhost:8081", run) }
 
@@ -50,12 +50,12 @@ func (s shop) prepare(ctx context.Context) error {
 	return errors.Join(err, messages.Declare(ctx, s.Broker))
 }
 
-// place takes an order. The order and the message to the warehouse are committed together, or neither is. The customer names the
-// order: who got no answer asks again, and it stays one order.
+// place commits an order and its message to the warehouse in one transaction. The customer chooses
+// the order's ID, so repeating the request is idempotent.
 func (s shop) place(w http.ResponseWriter, r *http.Request) {
 	var o messages.Order
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<16)).Decode(&o); err != nil || o.Item == "" || o.Customer == "" || o.Quantity < 1 {
-		http.Error(w, `an order is {"customer": "ann@example.com", "item": "book", "quantity": 1}`, http.StatusBadRequest)
+		http.Error(w, `invalid order; expected {"customer": "ann@example.com", "item": "book", "quantity": 1}`, http.StatusBadRequest)
 		return
 	}
 	o.ID = r.PathValue("id")
@@ -74,7 +74,7 @@ func (s shop) place(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusAccepted)
 }
 
-// look says how an order is.
+// look serves an order's status.
 func (s shop) look(w http.ResponseWriter, r *http.Request) {
 	var shipped bool
 	err := s.DB.Pool().QueryRow(r.Context(), "SELECT shipped FROM orders WHERE id = $1", r.PathValue("id")).Scan(&shipped)
@@ -88,11 +88,11 @@ func (s shop) look(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// shipped hears from the warehouse. Hearing it twice changes nothing.
+// shipped handles a shipment from the warehouse. It is idempotent.
 func (s shop) shipped(ctx context.Context, m messages.Shipped, d *settle.Delivery) settle.Outcome {
 	order, err := s.DB.Pool().Exec(ctx, "UPDATE orders SET shipped = true WHERE id = $1", m.OrderID)
 	if err == nil && order.RowsAffected() == 0 {
-		err = settle.Permanent(fmt.Errorf("nobody has ordered %s", m.OrderID))
+		err = settle.Permanent(fmt.Errorf("unknown order %s", m.OrderID))
 	}
 	return service.Retry.Outcome(d.Attempt, err)
 }

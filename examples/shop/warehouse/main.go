@@ -1,4 +1,5 @@
-// Command warehouse packs what the shop has sold, and tells the customer and the shop. See the README beside it.
+// Command warehouse packs the shop's orders and notifies the customer and the shop. See
+// ../README.md.
 //
 //	go run ./examples/shop/warehouse
 package main
@@ -60,8 +61,8 @@ func (w warehouse) prepare(ctx context.Context) error {
 	return errors.Join(err, w.orders.CreateTable(ctx), w.parcels.CreateTable(ctx), messages.Declare(ctx, w.Broker))
 }
 
-// work makes a handler of a step that an order takes. What the step writes in tx is committed once, however often its message comes and
-// whoever is killed.
+// work turns an order step into a handler. The step's writes to tx commit once, despite
+// redeliveries and crashes.
 func work(step func(context.Context, pgx.Tx, messages.Order) error) func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome {
 	return func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 		var o messages.Order
@@ -73,26 +74,26 @@ func work(step func(context.Context, pgx.Tx, messages.Order) error) func(context
 	}
 }
 
-// accept takes an order from the shop, and makes a job of it.
+// accept enqueues a packing job for an order from the shop.
 func (w warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order) error {
 	var known bool
 	if err := tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM stock WHERE item = $1)", o.Item).Scan(&known); err != nil {
 		return err
 	}
 	if !known {
-		return settle.Permanent(fmt.Errorf("the warehouse has never had a %s", o.Item)) // a dead letter at once
+		return settle.Permanent(fmt.Errorf("unknown item: %s", o.Item)) // dead-lettered without retries
 	}
 	return w.parcels.PublishTx(ctx, tx, settle.Message{Body: messages.JSON(o)})
 }
 
-// pack takes the items from the stock, and has the customer and the shop told.
+// pack takes the items from stock, enqueues the customer's email and notifies the shop.
 func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order) error {
 	taken, err := tx.Exec(ctx, "UPDATE stock SET quantity = quantity - $1 WHERE item = $2 AND quantity >= $1", o.Quantity, o.Item)
 	if err != nil {
 		return err
 	}
 	if taken.RowsAffected() == 0 {
-		return settle.Permanent(fmt.Errorf("too few in stock: %s", o.Item))
+		return settle.Permanent(fmt.Errorf("out of stock: %s", o.Item))
 	}
 	if err := w.mails.PublishTx(ctx, tx, settle.Message{Body: messages.JSON(o)}); err != nil {
 		return err
@@ -100,18 +101,19 @@ func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order) error 
 	return w.Outbox.Record(ctx, postgres.Tx(tx), settle.Message{To: messages.Shipments, ID: o.ID, Body: messages.JSON(messages.Shipped{OrderID: o.ID})})
 }
 
-// mail writes to the customer. The post of this example is a table, so each mail goes once. A real mail server would have one twice
-// if the process is killed before the commit: give it the order's ID to know it by.
+// mail emails the customer. Here the mail server is a table, so each email is sent once. A real
+// server receives a duplicate after a crash before the commit, so pass it the order's ID as an
+// idempotency key.
 func (w warehouse) mail(ctx context.Context, tx pgx.Tx, o messages.Order) error {
 	_, err := tx.Exec(ctx, "INSERT INTO mails VALUES ($1, $2, $3)", o.ID, o.Customer, fmt.Sprintf("%d %s: on the way", o.Quantity, o.Item))
 	return err
 }
 
-// restock says how many of an item there are.
+// restock sets the quantity of an item in stock.
 func (w warehouse) restock(rw http.ResponseWriter, r *http.Request) {
 	quantity, err := strconv.Atoi(r.PathValue("quantity"))
 	if err != nil {
-		http.Error(rw, "say how many: /stock/lamp/10", http.StatusBadRequest)
+		http.Error(rw, "invalid quantity; expected a path such as /stock/lamp/10", http.StatusBadRequest)
 		return
 	}
 	_, err = w.DB.Pool().Exec(r.Context(), "INSERT INTO stock VALUES ($1, $2) ON CONFLICT (item) DO UPDATE SET quantity = excluded.quantity", r.PathValue("item"), quantity)
