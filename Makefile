@@ -12,7 +12,7 @@ pulsar_PKGS = ./pulsar ./examples/pulsar-...
 pulsar_SERVICES = pulsar
 pulsar_LONG = pulsar-30 pulsar-fault
 
-SQL_PKGS = ./sqlq/outbox ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
+SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
 
 postgres_PKGS = ./sqlq/postgres $(SQL_PKGS) ./examples/sql-... ./examples/orms
 postgres_SERVICES = postgres pgbouncer
