@@ -25,7 +25,7 @@ func BenchmarkCalls(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			o := observer{t}
+			o := observer{Telemetry: t}
 			handle := t.handler(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
 			d := &settle.Delivery{Attempt: 1, Published: time.Now(), Headers: settle.Headers{"a": "b"}}
 			s := settle.Settled{Delivery: d, Verdict: settle.Verdict{Action: settle.ActionAck}, Duration: time.Millisecond}

@@ -29,15 +29,18 @@ type depth struct {
 	err    error
 }
 
-// Depth has the depth and age of a place measured that no observed runtime consumes, such as an outbox, whose relay has to keep up:
+// Depth reports the depth and age of a queue that no observed runtime consumes, such as an outbox:
 //
 //	tel.Depth(box.Place(), box.Depth)
 //
-// The server is asked when metrics are collected, every ten seconds at most. Queues that a runtime consumes are measured without this.
+// ask is called when metrics are collected, at most every ten seconds. The queue counts toward
+// Config.MaxQueues.
 func (t *Telemetry) Depth(p settle.Place, ask func(context.Context) (settle.Depth, error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.depths = append(t.depths, depth{place: t.places.of(p), ask: ask})
+	if own := t.queues.of(p, settle.Server{}); own.series == own {
+		t.depths = append(t.depths, depth{place: own, ask: ask})
+	}
 }
 
 // watch has the counts and gauges read when they are collected.
@@ -58,22 +61,40 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 	t.mu.Unlock()
 
 	sums := make(map[*place]*sum)
+	var order []*place
 	for _, rt := range runtimes {
 		for _, sub := range rt.Subscriptions() {
 			now := sub.Status()
-			p := t.places.of(now.Place)
+			own := t.queues.of(now.Place, sub.Server())
+			p := own.series
 			if sums[p] == nil {
-				sums[p] = new(sum)
-				if now.State != settle.StateOpening && now.State != settle.StateEnded {
+				sums[p], order = new(sum), append(order, p)
+				if p == own && now.State != settle.StateOpening && now.State != settle.StateEnded {
 					depths = append(depths, depth{place: p, ask: sub.Depth})
 				}
 			}
 			sums[p].add(now)
 		}
 	}
-	t.places.each(func(p *place) { t.publishers(o, p) })
-	for p, s := range sums {
-		t.consumers(o, p, s)
+	// An SDK keeps the series that it sees first. So the order is stable, and the series whose
+	// number varies (publish errors and custom events) come last.
+	destinations := t.destinations.current().ordered
+	for _, p := range destinations {
+		if n := p.published.Load(); n > 0 {
+			o.ObserveInt64(t.sent, n, p.with(opSend))
+		}
+	}
+	for _, p := range destinations {
+		t.publishFailures(o, p)
+	}
+	for _, p := range order {
+		t.consumers(o, p, sums[p])
+	}
+	for _, p := range order {
+		events := sums[p].Events
+		for _, name := range slices.Sorted(maps.Keys(events)) {
+			o.ObserveInt64(t.handled, events[name], p.with(outcomeKey.String(name)))
+		}
 	}
 	t.measure(ctx, o, depths)
 	return nil
@@ -95,16 +116,13 @@ func (s *sum) add(now settle.Status) {
 	}
 }
 
-// publishers tells what was sent to a place, if anything was.
-func (t *Telemetry) publishers(o metric.Observer, p *place) {
-	if n := p.published.Load(); n > 0 {
-		o.ObserveInt64(t.sent, n, p.with(opSend))
-	}
+// publishFailures reports the messages that were not published, by error type.
+func (t *Telemetry) publishFailures(o metric.Observer, p *place) {
 	p.mu.Lock()
 	failures := maps.Clone(p.failures)
 	p.mu.Unlock()
-	for kind, n := range failures {
-		o.ObserveInt64(t.sent, n, p.with(opSend, semconv.ErrorTypeKey.String(kind)))
+	for _, kind := range slices.Sorted(maps.Keys(failures)) {
+		o.ObserveInt64(t.sent, failures[kind], p.with(opSend, semconv.ErrorTypeKey.String(kind)))
 	}
 }
 
@@ -122,7 +140,6 @@ func (t *Telemetry) consumers(o metric.Observer, p *place, s *sum) {
 		settle.ActionAck.String(): s.Ack, settle.ActionDrop.String(): s.Drop, settle.ActionRetry.String(): s.Retry,
 		settle.ActionDeadLetter.String(): s.DeadLetter, settle.ActionRelease.String(): s.Release, "failed": s.Failed,
 	}
-	maps.Copy(counts, s.Events) // whose names are none of these
 	for outcome, n := range counts {
 		o.ObserveInt64(t.handled, n, p.with(outcomeKey.String(outcome)))
 	}

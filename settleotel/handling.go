@@ -13,6 +13,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
 )
 
 // The attributes of spans and metrics that the conventions have no name for.
@@ -26,7 +27,10 @@ const (
 var opProcess = semconv.MessagingOperationName("process")
 
 // observer is what a runtime tells.
-type observer struct{ *Telemetry }
+type observer struct {
+	*Telemetry
+	rt *settle.Runtime
+}
 
 // handling is one delivery at its handler. Its context carries it.
 type handling struct {
@@ -44,6 +48,11 @@ func handlingOf(ctx context.Context) *handling {
 
 // Idle implements settle.IdleObserver: without an SDK nobody looks.
 func (t observer) Idle() bool {
+	// Run is starting. Registering the queues in Handle order gives the same queues their own
+	// series in every process.
+	for _, s := range t.rt.Subscriptions() {
+		t.queues.of(s.Status().Place, s.Server())
+	}
 	traces, measures := t.awake()
 	return !traces && !measures
 }
@@ -54,11 +63,12 @@ func (t observer) Received(ctx context.Context, d *settle.Delivery) context.Cont
 	if !traces && !measures {
 		return ctx
 	}
-	p := t.places.of(d.Place())
+	p := t.queues.of(d.Place(), d.Server())
 	if traces {
 		ctx = t.process(ctx, p, d)
 	}
 	if measures {
+		p = p.series
 		p.received.Add(1)
 		if d.Attempt <= 1 && !d.Published.IsZero() && p.measures(d.Published) { // later ones have waited for their retry
 			t.lag.Record(ctx, max(time.Since(d.Published), 0).Seconds(), p.waited...)
@@ -82,15 +92,27 @@ func (t observer) process(ctx context.Context, p *place, d *settle.Delivery) con
 	return context.WithValue(ctx, handlingKey{}, h)
 }
 
+// rabbitDelivery is the Native of a delivery from package rabbit, which this package does not link.
+type rabbitDelivery interface {
+	RabbitMQRouting() (routingKey string, deliveryTag uint64)
+}
+
 // describe returns the attributes of a span about one delivery.
 func (p *place) describe(d *settle.Delivery, more ...attribute.KeyValue) []attribute.KeyValue {
-	attrs := append(make([]attribute.KeyValue, 0, len(p.labels)+len(more)+4), p.labels...)
+	attrs := append(make([]attribute.KeyValue, 0, len(p.labels)+len(more)+6), p.labels...)
 	attrs = append(append(attrs, more...), semconv.MessagingMessageBodySize(len(d.Body)))
 	if d.ID != "" {
 		attrs = append(attrs, semconv.MessagingMessageID(d.ID))
 	}
 	if d.Attempt > 0 {
 		attrs = append(attrs, attemptKey.Int(d.Attempt))
+	}
+	if r, ok := d.Native.(rabbitDelivery); ok {
+		key, tag := r.RabbitMQRouting()
+		attrs = append(attrs, semconv.RabbitMQMessageDeliveryTag(int(tag)))
+		if key != "" {
+			attrs = append(attrs, semconv.RabbitMQDestinationRoutingKey(key))
+		}
 	}
 	return attrs
 }
@@ -120,7 +142,7 @@ func (t *Telemetry) batchHandler(next settle.BatchHandler) settle.BatchHandler {
 			}
 		}
 		own := slices.Clone(batch) // the handler may do with its list as it likes
-		p := t.places.of(batch[0].Place())
+		p := t.queues.of(batch[0].Place(), batch[0].Server())
 		attrs := append(p.labels[:len(p.labels):len(p.labels)], opProcess, semconv.MessagingOperationTypeProcess, semconv.MessagingBatchMessageCount(len(batch)))
 		ctx, span := t.tracer.Start(ctx, spanName("process", p.name), trace.WithSpanKind(trace.SpanKindConsumer), trace.WithLinks(links...), trace.WithAttributes(attrs...))
 		defer span.End()
@@ -164,7 +186,7 @@ func (h *handling) end(v settle.Verdict, took time.Duration) {
 	case failed && cause == nil:
 		cause = errNoCause
 	case !failed && cause != nil:
-		h.span.SetAttributes(causeKey.String(cause.Error()))
+		h.span.SetAttributes(causeKey.String(panics.Truncate(cause.Error())))
 		cause = nil
 	}
 	endSpan(h.span, cause, trace.WithTimestamp(h.ended()))
@@ -181,14 +203,14 @@ func (t observer) Settled(ctx context.Context, s settle.Settled) {
 	if !traces && !measures {
 		return
 	}
-	p := t.places.of(s.Delivery.Place())
+	p := t.queues.of(s.Delivery.Place(), s.Delivery.Server())
 	if !traces {
 		ctx = context.Background() // the runtime makes its context when somebody looks into it, and an exemplar would
 	}
 	if measures && s.Duration > 0 {
-		options, v := p.processed, s.Verdict
+		options, v := p.series.processed, s.Verdict
 		if v.Action == settle.ActionRetry || v.Action == settle.ActionDeadLetter {
-			options = []metric.RecordOption{p.with(opProcess, semconv.ErrorTypeKey.String(errorType(v.Cause)))}
+			options = []metric.RecordOption{p.series.with(opProcess, semconv.ErrorTypeKey.String(errorType(v.Cause)))}
 		}
 		t.processed.Record(ctx, s.Duration.Seconds(), options...)
 	}
@@ -210,7 +232,7 @@ func (t observer) settled(ctx context.Context, p *place, s settle.Settled) {
 	action := v.String()
 	attrs := p.describe(d, semconv.MessagingOperationName(action), semconv.MessagingOperationTypeSettle, outcomeKey.String(action))
 	if v.Cause != nil {
-		attrs = append(attrs, causeKey.String(v.Cause.Error()))
+		attrs = append(attrs, causeKey.String(panics.Truncate(v.Cause.Error())))
 	}
 	if v.Delay > 0 {
 		attrs = append(attrs, delayKey.Float64(v.Delay.Seconds()))
@@ -223,8 +245,8 @@ func (t observer) settled(ctx context.Context, p *place, s settle.Settled) {
 func (t observer) Noticed(n settle.Notice) {
 	switch n.Kind {
 	case settle.NoticeLost:
-		t.places.of(n.Place).lost.Add(1)
+		t.queues.of(n.Place, n.Server).series.lost.Add(1)
 	case settle.NoticeSettleFailed:
-		t.places.of(n.Place).unsettled.Add(1)
+		t.queues.of(n.Place, n.Server).series.unsettled.Add(1)
 	}
 }

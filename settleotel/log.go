@@ -7,8 +7,9 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// LogHandler returns a handler for slog that adds trace_id and span_id to each line whose context has a span, and hands it on. The lines that the runtime
-// writes about a delivery have its context.
+// LogHandler returns a slog.Handler that adds trace_id and span_id to each record whose context has
+// a span, and passes the record to next. The runtime logs each delivery with that delivery's
+// context.
 func LogHandler(next slog.Handler) slog.Handler { return logHandler{next} }
 
 type logHandler struct{ slog.Handler }

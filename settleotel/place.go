@@ -1,8 +1,7 @@
 package settleotel
 
 import (
-	"context"
-	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -17,11 +16,19 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// place is what is known of a [settle.Place]: its attributes, made once, and its counts.
-type place struct {
+// placeKey identifies a queue or destination on one server.
+type placeKey struct {
 	settle.Place
+	server settle.Server
+}
+
+// place holds the attributes and counts of one queue or destination.
+type place struct {
+	placeKey
 	name   string               // the destination's; may be empty
 	labels []attribute.KeyValue // of spans and metrics
+	// series is the place whose metrics count this one: itself, or the overflow place of its broker.
+	series *place
 
 	// The attributes of what goes well, made once. What fails may take its time.
 	sent, processed, waited []metric.RecordOption
@@ -36,86 +43,123 @@ type place struct {
 	failures map[string]int64 // messages that were not published, by the type of the error
 }
 
-// maxPlaces bounds the places that have labels of their own. Who has more of them makes their names of something that has no end.
-const maxPlaces = 1000
+const (
+	// defaultMaxQueues keeps the largest instrument, with six outcomes per queue, below the
+	// SDK's default cardinality limit of 2,000 series.
+	defaultMaxQueues = 300
+	// maxDestinations bounds the destinations that are published to, whose names may be generated.
+	maxDestinations = 1000
+)
 
-// other is the name of all places beyond maxPlaces.
+// other is the label of all places beyond a limit.
 const other = "_OTHER"
 
-// places are all that were seen.
+// places is a registry in which the first max places have their own metric series.
 type places struct {
+	max    int
+	logger *slog.Logger
+	hint   string // for the warning at overflow
+	// keepAll keeps the places beyond max too, so that their spans have their names. It is for
+	// consumed queues, whose number the program bounds.
+	keepAll bool
+
 	known atomic.Pointer[known]
 	mu    sync.Mutex // held while known is replaced
 }
 
 // known is never changed.
 type known struct {
-	first []*place // a few, which are found faster by comparing
-	all   map[settle.Place]*place
+	ordered []*place // in the order of registration
+	byKey   map[placeKey]*place
 }
 
+// compared is how many places are found by comparing, which is faster than hashing.
 const compared = 8
 
-func (all *places) of(p settle.Place) *place {
-	now := all.known.Load()
-	if now == nil {
-		return all.add(p)
-	}
-	for _, one := range now.first {
-		if one.Place == p {
-			return one
-		}
-	}
-	if found := now.all[p]; found != nil {
-		return found
-	}
-	return all.add(p)
-}
-
-func (all *places) add(p settle.Place) *place {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	next := &known{all: make(map[settle.Place]*place)}
+func (all *places) of(p settle.Place, server settle.Server) *place {
+	key := placeKey{p, server}
 	if now := all.known.Load(); now != nil {
-		if len(now.all) >= maxPlaces {
-			p = settle.Place{Broker: p.Broker, Queue: other}
+		for _, one := range now.ordered[:min(len(now.ordered), compared)] {
+			if one.placeKey == key {
+				return one
+			}
 		}
-		if found := now.all[p]; found != nil {
+		if found := now.byKey[key]; found != nil {
 			return found
 		}
-		next.first = now.first
-		maps.Copy(next.all, now.all)
 	}
-	added := newPlace(p)
-	next.all[p] = added
-	if len(next.first) < compared {
-		next.first = append(next.first[:len(next.first):len(next.first)], added)
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return all.add(key)
+}
+
+// add returns the place of key and registers it if it is new. The caller holds mu.
+func (all *places) add(key placeKey) *place {
+	now := all.current()
+	if found := now.byKey[key]; found != nil {
+		return found
 	}
+	if len(now.ordered) < all.max {
+		return all.store(newPlace(key))
+	}
+	if len(now.ordered) == all.max {
+		all.logger.Warn("too many queues for metrics: further queues share the label "+other,
+			"limit", all.max, "queue", destination(key.Place, ""), "hint", all.hint)
+	}
+	overflowKey := placeKey{Place: settle.Place{Broker: key.Broker, Queue: other}}
+	overflow := now.byKey[overflowKey]
+	if overflow == nil {
+		overflow = all.store(newPlace(overflowKey))
+	}
+	if !all.keepAll || key == overflowKey {
+		return overflow
+	}
+	p := newPlace(key)
+	p.series = overflow
+	return all.store(p)
+}
+
+func (all *places) store(p *place) *place {
+	now := all.current()
+	next := &known{ordered: append(slices.Clip(now.ordered), p), byKey: make(map[placeKey]*place, len(now.byKey)+1)}
+	maps.Copy(next.byKey, now.byKey)
+	next.byKey[p.placeKey] = p
 	all.known.Store(next)
-	return added
+	return p
 }
 
-func (all *places) each(visit func(*place)) {
+func (all *places) current() known {
 	if now := all.known.Load(); now != nil {
-		for _, p := range now.all {
-			visit(p)
-		}
+		return *now
 	}
+	return known{}
 }
 
-func newPlace(p settle.Place) *place {
-	all := &place{Place: p, name: destination(p, "")}
-	all.labels = []attribute.KeyValue{semconv.MessagingSystemNameKey.String(p.Broker)}
-	if all.name != "" {
-		all.labels = append(all.labels, semconv.MessagingDestinationName(all.name))
+func newPlace(key placeKey) *place {
+	p := &place{placeKey: key, name: destination(key.Place, "")}
+	p.series = p
+	p.labels = key.appendServer([]attribute.KeyValue{semconv.MessagingSystemNameKey.String(p.Broker)})
+	if p.name != "" {
+		p.labels = append(p.labels, semconv.MessagingDestinationName(p.name))
 	}
 	if p.Subscription != "" {
-		all.labels = append(all.labels, semconv.MessagingDestinationSubscriptionName(p.Subscription))
+		p.labels = append(p.labels, semconv.MessagingDestinationSubscriptionName(p.Subscription))
 	}
-	all.sent = []metric.RecordOption{all.with(opSend, semconv.MessagingOperationTypeSend)}
-	all.processed = []metric.RecordOption{all.with(opProcess)}
-	all.waited = []metric.RecordOption{all.with()}
-	return all
+	p.sent = []metric.RecordOption{p.with(opSend, semconv.MessagingOperationTypeSend)}
+	p.processed = []metric.RecordOption{p.with(opProcess)}
+	p.waited = []metric.RecordOption{p.with()}
+	return p
+}
+
+// appendServer appends the attributes of the server, as far as it is known.
+func (k placeKey) appendServer(attrs []attribute.KeyValue) []attribute.KeyValue {
+	if k.server.Address != "" {
+		attrs = append(attrs, semconv.ServerAddress(k.server.Address))
+	}
+	if k.server.Port != 0 {
+		attrs = append(attrs, semconv.ServerPort(k.server.Port))
+	}
+	return attrs
 }
 
 // with are the labels with others.
@@ -157,47 +201,4 @@ func destination(p settle.Place, to string) string {
 		return p.Exchange + ":" + queue
 	}
 	return p.Exchange + queue
-}
-
-// errorType names the kind of an error. There are no others than these, so that labels stay few.
-func errorType(err error) string {
-	var (
-		panicked *settle.PanicError
-		refused  *settle.RefusedError
-		config   *settle.ConfigError
-	)
-	switch {
-	case errors.As(err, &panicked):
-		return "panic"
-	case errors.As(err, &refused):
-		return "refused"
-	case errors.As(err, &config):
-		return "config"
-	}
-	for _, known := range knownErrors {
-		if errors.Is(err, known.err) {
-			return known.name
-		}
-	}
-	return other
-}
-
-var knownErrors = []struct {
-	err  error
-	name string
-}{
-	{settle.ErrNoOutcome, "no_outcome"},
-	{settle.ErrNoEvent, "no_event"},
-	{settle.ErrTooManyAttempts, "too_many_attempts"},
-	{settle.ErrExpired, "expired"},
-	{settle.ErrTimeout, "timeout"},
-	{settle.ErrUnroutable, "unroutable"},
-	{settle.ErrBlocked, "blocked"},
-	{settle.ErrUnconfirmed, "unconfirmed"},
-	{settle.ErrLeaseLost, "lease_lost"},
-	{settle.ErrCancelled, "cancelled"},
-	{settle.ErrSessionLost, "session_lost"},
-	{settle.ErrDraining, "draining"},
-	{context.DeadlineExceeded, "timeout"},
-	{context.Canceled, "canceled"},
 }

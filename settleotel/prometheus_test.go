@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -62,6 +63,41 @@ func TestDashboardAndAlerts(t *testing.T) {
 			return server.value(fmt.Sprintf(`ALERTS{alertname=%q, alertstate="firing", job=%q}`, alert[1], server.job))
 		})
 	}
+}
+
+// The alert for a stopped consumer fires when no process is left to report it, and the dashboard
+// lists a service that only publishes.
+func TestMonitoring_CoversStoppedAndPublishOnlyServices(t *testing.T) {
+	services.TestAll(t)
+	server := monitor{t: t, url: services.URL(t, services.Prometheus), files: services.PrometheusFiles(t), job: fmt.Sprintf("stopped-%d", os.Getpid())}
+	var series atomic.Value
+	series.Store(`settle_open_sessions{messaging_destination_name="orders"} 1`)
+	metrics := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/plain; version=0.0.4")
+		if r.URL.Path == "/publisher" {
+			fmt.Fprintln(w, "messaging_client_sent_messages_total 1")
+			return
+		}
+		fmt.Fprintln(w, series.Load())
+	}))
+	t.Cleanup(metrics.Close)
+	rules, err := os.ReadFile("../docs/prometheus/settle.yaml")
+	require.NoError(t, err)
+	server.put("yaml", regexp.MustCompile(`(?m)^( +for:) .*$`).ReplaceAllString(string(rules), "$1 1s"))
+	server.put("json", fmt.Sprintf(`[{"targets": [%[1]q], "labels": {"job": "%[2]s"}},
+		{"targets": [%[1]q], "labels": {"job": "%[2]s-publisher", "__metrics_path__": "/publisher"}}]`, metrics.Listener.Addr(), server.job))
+	server.reload()
+	server.await("the consumer is scraped", func() bool { return server.value(fmt.Sprintf("settle_open_sessions{job=%q}", server.job)) })
+	alert := fmt.Sprintf(`ALERTS{alertname="SettleNotConsuming", job=%q}`, server.job)
+	assert.False(t, server.value(alert))
+	series.Store("")
+	server.await(alert, func() bool { return server.value(alert) })
+
+	board, err := os.ReadFile("../docs/grafana/settle.json")
+	require.NoError(t, err)
+	selector := regexp.MustCompile(`label_values\((.+), job\)`).FindStringSubmatch(strings.ReplaceAll(string(board), `\"`, `"`))[1]
+	listed := fmt.Sprintf(`count by (job) (%s) and on (job) up{job="%s-publisher"}`, selector, server.job)
+	server.await(listed, func() bool { return server.value(listed) })
 }
 
 // troubled runs a service until the test ends, and returns what brings the trouble.

@@ -12,15 +12,16 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
 )
 
 var opSend = semconv.MessagingOperationName("send")
 
-// Publishing returns what a broker or database is given as its Middleware, so that all that is published there is traced and counted:
-// rabbit.Config, pulsar.Config, and the Options of each database.
+// Publishing returns middleware that traces and counts published messages. Pass it as Middleware in
+// rabbit.Config, pulsar.Config or the Options of a database.
 //
-// A Publish is one span, below that of its context. If that has none, as in the relay of an outbox, each message that carries a trace in its headers has a span
-// of its own there.
+// Each Publish call is one span, a child of the span in its context. If the context has no span, as
+// in the outbox relay, each message with a trace in its headers gets a span in that trace.
 func (t *Telemetry) Publishing() []settle.PublishMiddleware {
 	return []settle.PublishMiddleware{t.publish}
 }
@@ -34,7 +35,7 @@ func (t *Telemetry) publish(next settle.PublishFunc) settle.PublishFunc {
 		if len(msgs) == 0 {
 			return next(ctx, to, msgs)
 		}
-		p := t.places.of(to)
+		p := t.destinations.of(to, settle.ServerFrom(ctx))
 		var all sending
 		if traces {
 			ctx, all = t.send(ctx, p, msgs)
@@ -112,6 +113,7 @@ func (t *Telemetry) send(ctx context.Context, p *place, msgs []settle.Message) (
 
 func (t *Telemetry) sendSpan(ctx context.Context, p *place, msgs []settle.Message) (context.Context, trace.Span) {
 	attrs := append(make([]attribute.KeyValue, 0, 8), semconv.MessagingSystemNameKey.String(p.Broker), opSend, semconv.MessagingOperationTypeSend)
+	attrs = p.appendServer(attrs)
 	name := p.name
 	if len(msgs) == 1 {
 		m := &msgs[0]
@@ -169,7 +171,7 @@ func (s *sending) end(err error, errs []error) {
 
 func endSpan(span trace.Span, err error, options ...trace.SpanEndOption) {
 	if err != nil {
-		span.SetStatus(codes.Error, err.Error())
+		span.SetStatus(codes.Error, panics.Truncate(err.Error()))
 		span.SetAttributes(semconv.ErrorTypeKey.String(errorType(err)))
 	}
 	span.End(options...)

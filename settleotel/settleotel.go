@@ -1,21 +1,25 @@
-// Package settleotel tells OpenTelemetry what a service does with its messages: one trace from the request that published a message
-// to its last retry, and metrics.
+// Package settleotel instruments settle with OpenTelemetry. It produces metrics, and one trace from
+// the request that published a message to its last retry.
 //
-//	tel, err := settleotel.New(settleotel.Config{}) // the global providers and propagator
+//	tel, err := settleotel.New(settleotel.Config{}) // uses the global providers
 //	broker, err := rabbit.New(rabbit.Config{URLs: urls, Middleware: tel.Publishing()})
 //	db, err := postgres.Open(dsn, postgres.Options{Middleware: tel.Publishing()})
 //	rt := &settle.Runtime{Logger: slog.New(settleotel.LogHandler(slog.Default().Handler()))}
 //	tel.Observe(rt)
 //
-// Names are those of the semantic conventions for messaging, version 1.45; what they have no name for begins with "settle.".
-// docs/telemetry.md lists them all.
+// Names follow version 1.45 of the semantic conventions for messaging. Additional names start with
+// "settle.". docs/telemetry.md lists them all.
 //
-// Set the SDK up before the runtimes run. One that begins without an SDK is not observed, which costs nothing.
+// Set up the SDK before calling Run. A runtime that starts without an SDK is not observed and has
+// no overhead.
 package settleotel
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
 	"reflect"
 	"strings"
 	"sync"
@@ -30,25 +34,35 @@ import (
 	notraces "go.opentelemetry.io/otel/trace/noop"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
 )
 
 // scope is what spans and metrics say they come from.
 const scope = "github.com/settlemq/settle/settleotel"
 
-// Config are the settings of a [Telemetry]. The zero value of each means the default that stands beside it.
+// Config configures a [Telemetry]. The zero value of each field selects its default.
 type Config struct {
-	// TracerProvider makes the spans. Default: the global one.
+	// TracerProvider creates the spans. The default is the global provider.
 	TracerProvider trace.TracerProvider
-	// MeterProvider makes the metrics. Default: the global one.
+	// MeterProvider creates the metrics. The default is the global provider.
 	MeterProvider metric.MeterProvider
-	// Propagator writes the trace into the headers of messages, and reads it there. Default: the global one; while nobody has set that, W3C's trace
-	// context and baggage.
+	// Propagator carries the trace context in message headers. The default is the global propagator
+	// or, if none is set, W3C trace context and baggage.
 	Propagator propagation.TextMapPropagator
-	// Links gives each handling a trace of its own, with a link to that of the message. Default false: both are one trace.
+	// Links starts a new trace for each delivery, linked to the trace of the message. By default, a
+	// delivery continues the trace of the message.
 	Links bool
+	// MaxQueues is how many consumed queues have their own metric series. Further queues share the
+	// destination name _OTHER and report no depth. The default of 300 fits the SDK's default
+	// cardinality limit of 2,000 series. To raise it, also raise that limit to 7 times MaxQueues.
+	MaxQueues int
+	// Logger receives the warning that a limit on metric series is reached. The default is
+	// slog.Default().
+	Logger *slog.Logger
 }
 
-// Telemetry makes spans and metrics for any number of brokers, databases and runtimes. It may be used by several goroutines at once.
+// Telemetry creates spans and metrics for any number of brokers, databases and runtimes. It is safe
+// for concurrent use.
 type Telemetry struct {
 	tracer     trace.Tracer
 	propagator propagation.TextMapPropagator
@@ -59,16 +73,29 @@ type Telemetry struct {
 	anySpans, anyPropagator, anyMeasures bool // the global ones count
 
 	instruments
-	places places
+	queues, destinations places // consumed from; published to
 
 	mu       sync.Mutex // guards runtimes and depths
 	runtimes []*settle.Runtime
 	depths   []depth
 }
 
-// New returns a Telemetry. An error is one of the MeterProvider.
+// New returns a Telemetry. It fails if MaxQueues is negative or the MeterProvider rejects an
+// instrument.
 func New(c Config) (*Telemetry, error) {
 	t := &Telemetry{links: c.Links, anySpans: c.TracerProvider == nil, anyMeasures: c.MeterProvider == nil, anyPropagator: c.Propagator == nil}
+	if c.MaxQueues < 0 {
+		return nil, &settle.ConfigError{
+			Source: "settleotel", Setting: "MaxQueues", Reason: fmt.Sprintf("%d is negative", c.MaxQueues),
+			Fix: "use zero for the default, or a positive value",
+		}
+	}
+	logger := panics.Logger(cmp.Or(c.Logger, slog.Default()))
+	t.queues = places{
+		max: cmp.Or(c.MaxQueues, defaultMaxQueues), logger: logger, keepAll: true,
+		hint: "raise settleotel.Config.MaxQueues, and the SDK's cardinality limit to 7 times that",
+	}
+	t.destinations = places{max: maxDestinations, logger: logger, hint: "use one publisher and set Message.To"}
 	if t.anySpans {
 		c.TracerProvider = otel.GetTracerProvider()
 	} else {
@@ -89,14 +116,14 @@ func New(c Config) (*Telemetry, error) {
 	t.tracer = c.TracerProvider.Tracer(scope, trace.WithSchemaURL(semconv.SchemaURL))
 	t.propagator = c.Propagator
 	if err := t.instruments.make(c.MeterProvider.Meter(scope, metric.WithSchemaURL(semconv.SchemaURL))); err != nil {
-		return nil, errors.Join(errors.New("settleotel: the MeterProvider refuses an instrument"), err)
+		return nil, errors.Join(errors.New("settleotel: the MeterProvider rejected an instrument"), err)
 	}
 	return t, t.watch()
 }
 
-// Observe has the telemetry told of all that a runtime does. Call it before Run.
+// Observe instruments the handlers and subscriptions of rt. Call it before Run.
 func (t *Telemetry) Observe(rt *settle.Runtime) {
-	rt.Observe(observer{t})
+	rt.Observe(observer{t, rt})
 	rt.Middleware = append([]settle.Middleware{t.handler}, rt.Middleware...)
 	rt.BatchMiddleware = append([]settle.BatchMiddleware{t.batchHandler}, rt.BatchMiddleware...)
 	t.mu.Lock()
