@@ -25,30 +25,24 @@ func TestVersionsNamesEachModule(t *testing.T) {
 	}
 }
 
-// A file map in design.md names each file of its package, and none that is not there.
-func TestFileMaps(t *testing.T) {
-	page, err := os.ReadFile("design.md")
+// The map in CONTRIBUTING.md names each package, and none that does not exist.
+func TestPackageMap_IsComplete(t *testing.T) {
+	page, err := os.ReadFile("../CONTRIBUTING.md")
 	require.NoError(t, err)
-	for section, folders := range map[string][]string{
-		"The way of a message": {"."}, "Queue tables": {"sqlq/engine"}, "Databases": {"sqlq/postgres", "sqlq/mysql", "sqlq/sqlite"},
-		"The outbox": {"sqlq/outbox"}, "The inbox": {"sqlq/inbox"}, "Schedules": {"sqlq/schedule"}, "RabbitMQ": {"rabbit"}, "Apache Pulsar": {"pulsar"}, "The page": {"settleui"},
-	} {
-		_, text, found := strings.Cut(string(page), "\n## "+section+"\n")
-		require.True(t, found, section)
-		text, _, _ = strings.Cut(text, "\n## ")
-		var named, there []string
-		for _, row := range regexp.MustCompile(`(?m)^\|[^|]+\|`).FindAllString(text, -1) {
-			named = append(named, regexp.MustCompile(`\w+\.go`).FindAllString(row, -1)...)
+	_, table, _ := strings.Cut(string(page), "\n## Package map\n")
+	table, _, _ = strings.Cut(table, "\n## ")
+	var named []string
+	for _, cell := range regexp.MustCompile(`(?m)^\|[^|]+\|`).FindAllString(table, -1) {
+		for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cell, -1) {
+			assert.DirExists(t, filepath.Join("..", name[1]))
+			named = append(named, name[1])
 		}
-		for _, folder := range folders {
-			files, err := filepath.Glob(filepath.Join("..", folder, "*.go"))
-			require.NoError(t, err)
-			for _, file := range files {
-				if name := filepath.Base(file); !strings.HasSuffix(name, "_test.go") && !slices.Contains(there, name) {
-					there = append(there, name)
-				}
-			}
+	}
+	for _, file := range filesNamed(t, ".go") {
+		folder := filepath.ToSlash(filepath.Dir(strings.TrimPrefix(file, "../")))
+		if !strings.HasPrefix(folder, "examples/") && !slices.Contains(named, folder) {
+			t.Errorf("the package map lacks %s", folder)
+			named = append(named, folder)
 		}
-		assert.ElementsMatch(t, there, named, "the map of %q", section)
 	}
 }

@@ -16,7 +16,7 @@ func Example_batches() {
 		panic(err)
 	}
 	save := func(_ context.Context, clicks []*settle.Delivery) error { // INSERT .. VALUES (..), (..), (..) ON CONFLICT DO NOTHING
-		fmt.Println(len(clicks), "clicks saved at once")
+		fmt.Println(len(clicks), "clicks saved in one statement")
 		stop()
 		return nil
 	}
@@ -31,6 +31,6 @@ func Example_batches() {
 	}, settle.Options{BatchSize: 500, BatchWait: time.Second, MaxAttempts: 20, DeadLetter: "clicks.dead"})
 	fmt.Println("ended:", rt.Run(ctx))
 	// Output:
-	// 3 clicks saved at once
+	// 3 clicks saved in one statement
 	// ended: <nil>
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_restWhileAway() {
+func Example_circuitBreaker() {
 	ctx, stop := context.WithCancel(context.Background())
 	payments := new(settlemem.Broker).Queue("payments")
 	if err := payments.Publish(ctx, settle.Message{Body: []byte("30 EUR")}); err != nil {
@@ -19,21 +19,21 @@ func Example_restWhileAway() {
 	rt := &settle.Runtime{}
 	rt.Handle(payments, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if d.Attempt < 4 {
-			fmt.Println("the bank is away")
-			return settle.Retry(errors.New("the bank is away"))
+			fmt.Println("the bank is unavailable")
+			return settle.Retry(errors.New("the bank is unavailable"))
 		}
 		fmt.Printf("%s paid\n", d.Body)
 		stop()
 		return settle.Ack()
 	}, settle.Options{
 		MaxAttempts: 10, DeadLetter: "payments.dead",
-		Breaker: settle.Breaker{After: 2, Pause: 100 * time.Millisecond}, // your service takes seconds
+		Breaker: settle.Breaker{After: 2, Pause: 100 * time.Millisecond}, // use seconds in production
 	})
 	fmt.Println("ended:", rt.Run(ctx))
 	// Output:
-	// the bank is away
-	// the bank is away
-	// the bank is away
+	// the bank is unavailable
+	// the bank is unavailable
+	// the bank is unavailable
 	// 30 EUR paid
 	// ended: <nil>
 }

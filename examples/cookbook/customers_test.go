@@ -11,14 +11,14 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// eachCustomer bounds the calls of each customer. One that comes too soon goes back to the queue until its turn.
+// eachCustomer limits the rate per customer. A message over the limit is retried when its turn comes.
 func eachCustomer(perSecond rate.Limit) settle.Middleware {
 	var mu sync.Mutex
 	limits := make(map[string]*rate.Limiter)
 	wait := func(customer string) time.Duration {
 		mu.Lock()
 		defer mu.Unlock()
-		maps.DeleteFunc(limits, func(_ string, l *rate.Limiter) bool { return l.Tokens() >= 1 }) // those without a call for a while
+		maps.DeleteFunc(limits, func(_ string, l *rate.Limiter) bool { return l.Tokens() >= 1 }) // forget idle customers
 		if limits[customer] == nil {
 			limits[customer] = rate.NewLimiter(perSecond, 1)
 		}
@@ -26,7 +26,7 @@ func eachCustomer(perSecond rate.Limit) settle.Middleware {
 	}
 	return func(next settle.Handler) settle.Handler {
 		return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-			if d.Attempt == 1 { // a later one had its turn
+			if d.Attempt == 1 { // a retry has already waited for its turn
 				if left := wait(d.Key); left > 0 {
 					return settle.RetryAfter(left, nil)
 				}

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_sendBackDeadLetters() {
+func Example_redrive() {
 	orders := new(settlemem.Broker).Queue("orders")
 	serve := func(handler func(*settle.Delivery) settle.Outcome) {
 		ctx, stop := context.WithCancel(context.Background())
@@ -26,14 +26,14 @@ func Example_sendBackDeadLetters() {
 	}
 	serve(func(*settle.Delivery) settle.Outcome { return settle.DeadLetter(errors.New("unknown currency")) })
 	sent, err := deadletter.SendBack(context.Background(), orders.DeadLetters("orders.dead"), deadletter.Filter{Cause: "currency"}, deadletter.Options{})
-	fmt.Println(sent.Done, "sent back:", err)
+	fmt.Println(sent.Done, "redriven:", err)
 	serve(func(d *settle.Delivery) settle.Outcome {
 		fmt.Printf("an order of %s\n", d.Body)
 		return settle.Ack()
 	})
 	// Output:
 	// ended: <nil>
-	// 1 sent back: <nil>
+	// 1 redriven: <nil>
 	// an order of 30 CHF
 	// ended: <nil>
 }

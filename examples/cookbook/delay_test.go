@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_laterToday() {
+func Example_delayedJob() {
 	ctx, stop := context.WithCancel(context.Background())
 	reminders := new(settlemem.Broker).Queue("reminders")
 	rt := &settle.Runtime{}
@@ -21,7 +21,7 @@ func Example_laterToday() {
 		return settle.Ack()
 	}, settle.Options{MaxAttempts: 5, DeadLetter: "reminders.dead"})
 	if err := reminders.Publish(ctx,
-		settle.Message{Body: []byte("your basket waits"), Delay: 200 * time.Millisecond}, // hours and days will do as well
+		settle.Message{Body: []byte("your basket waits"), Delay: 200 * time.Millisecond}, // hours or days also work
 		settle.Message{Body: []byte("thank you for your visit")},
 	); err != nil {
 		panic(err)

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_deployWithoutLoss() {
+func Example_gracefulShutdown() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT) // from Kubernetes and systemd; from Ctrl+C
 	parcels := new(settlemem.Broker).Queue("parcels")
 	if err := parcels.Publish(ctx, settle.Message{Body: []byte("parcel 7")}); err != nil {
@@ -24,7 +24,7 @@ func Example_deployWithoutLoss() {
 		case <-time.After(200 * time.Millisecond): // the work
 			fmt.Printf("%s: packed\n", d.Body)
 			return settle.Ack()
-		case <-ctx.Done(): // DrainTimeout has passed: another process begins anew
+		case <-ctx.Done(): // DrainTimeout has passed: another process gets the message
 			return settle.Retry(context.Cause(ctx))
 		}
 	}, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "parcels.dead"})

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func Example_tableOfYourOwn() {
+func Example_existingTable() {
 	ctx, stop := context.WithCancel(context.Background())
 	db, err := sqlite.Open("old.db", sqlite.Options{})
 	if err != nil {
@@ -29,7 +29,7 @@ func Example_tableOfYourOwn() {
 		fmt.Printf("a mail for %s\n", d.Body)
 		stop()
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 3, DeadLetter: "failed"}) // then its state is failed
+	}, settle.Options{MaxAttempts: 3, DeadLetter: "failed"}) // dead-lettering sets state to "failed"
 	fmt.Println("ended:", rt.Run(ctx))
 	// Output:
 	// a mail for ann

@@ -10,11 +10,11 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_tooLate() {
+func Example_expiry() {
 	ctx, stop := context.WithCancel(context.Background())
 	codes := new(settlemem.Broker).Queue("codes")
 	first := codes.Publish(ctx, settle.Message{Body: []byte("code 1"), Expires: 50 * time.Millisecond})
-	time.Sleep(100 * time.Millisecond) // nobody is there to send it
+	time.Sleep(100 * time.Millisecond) // no consumer is running yet
 	second := codes.Publish(ctx, settle.Message{Body: []byte("code 2"), Expires: 10 * time.Minute})
 	if err := errors.Join(first, second); err != nil {
 		panic(err)

@@ -11,13 +11,13 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func TestMailServerAwayForAnHour(t *testing.T) {
+func TestMailer_SurvivesAnHourOfOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // an hour passes in a millisecond
 		var broker settlemem.Broker
 		emails, began := broker.Queue("emails"), time.Now()
 		send := func(context.Context, *settle.Delivery) error {
 			if time.Since(began) < time.Hour {
-				return errors.New("the mail server is away")
+				return errors.New("the mail server is unavailable")
 			}
 			return nil
 		}
@@ -30,7 +30,7 @@ func TestMailServerAwayForAnHour(t *testing.T) {
 			t.Fatal(err)
 		}
 		if broker.Queue("emails.dead").Len() > 0 {
-			t.Error("the email died: raise MaxAttempts, or the backoff")
+			t.Error("the email was dead-lettered: raise MaxAttempts or the backoff")
 		}
 	})
 }

@@ -20,7 +20,7 @@ func Example_typedMessages() {
 		fmt.Printf("%s pays %d.%02d\n", o.Customer, o.Cents/100, o.Cents%100)
 		stop()
 		return settle.Ack()
-	}), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"}) // what is no order goes there at once
+	}), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"}) // invalid JSON is dead-lettered immediately
 	if err := settle.PublishJSON(ctx, orders, order{"ann", 3050}, settle.Message{ID: "order-1"}); err != nil {
 		panic(err)
 	}

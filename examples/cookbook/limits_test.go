@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func TestABusyCustomer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // in time that passes at once
+func TestRateLimit_BusyCustomerDoesNotDelayOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // uses fake time
 		broker, began := &settlemem.Broker{Delay: settle.DelayBySource}, time.Now() // in your service: a table, or RabbitMQ with WaitQueue
 		calls, all, last := broker.Queue("calls"), rate.NewLimiter(100, 1), make(map[string]time.Duration)
 		rt := &settle.Runtime{}

@@ -17,7 +17,7 @@ func Example_migrate() {
 	}
 	jobs := db.Queue(sqlq.Standard("jobs", "emails"))
 	created := jobs.CreateTable(ctx)
-	_, err = db.SQL().ExecContext(ctx, "ALTER TABLE jobs DROP COLUMN expires_at") // now it is that of an older release
+	_, err = db.SQL().ExecContext(ctx, "ALTER TABLE jobs DROP COLUMN expires_at") // simulates an older release
 	if err := errors.Join(created, err); err != nil {
 		panic(err)
 	}

@@ -26,10 +26,10 @@ func Example_consumeWriteAndPublish() {
 	if err := errors.Join(booked.CreateTable(ctx), events.CreateTable(ctx), payments.Publish(ctx, settle.Message{ID: "7"})); err != nil {
 		panic(err)
 	}
-	go (&outbox.Relay{Box: events, Publisher: payments, Done: outbox.OnConfirm}).Run(ctx) // sends what is committed
+	go (&outbox.Relay{Box: events, Publisher: payments, Done: outbox.OnConfirm}).Run(ctx) // sends committed records
 	rt := &settle.Runtime{}
 	booked.Handle(rt, payments, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-		err := events.Record(ctx, sqlite.Tx(tx), settle.Message{To: "receipts", Body: d.Body}) // and what you write yourself
+		err := events.Record(ctx, sqlite.Tx(tx), settle.Message{To: "receipts", Body: d.Body}) // add your own writes to tx
 		return settle.Backoff{}.Outcome(d.Attempt, err)                                        // an Ack commits all
 	}, settle.Options{MaxAttempts: 5, DeadLetter: "payments.dead", Timeout: time.Minute})
 	fmt.Println("ended:", rt.Run(ctx))

@@ -10,18 +10,18 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_tryAgainLater() {
+func Example_retry() {
 	ctx, stop := context.WithCancel(context.Background())
 	emails := new(settlemem.Broker).Queue("emails") // in your service: RabbitMQ, Pulsar or a table
 	send := func(_ context.Context, d *settle.Delivery) error {
 		fmt.Printf("attempt %d for %s\n", d.Attempt, d.Body)
 		if d.Attempt < 3 {
-			return errors.New("the mail server is busy") // again later; settle.Permanent(err): never again
+			return errors.New("the mail server is busy") // retried; settle.Permanent(err) would dead-letter
 		}
 		stop() // ends this example
 		return nil
 	}
-	backoff := settle.Backoff{Base: 50 * time.Millisecond, Max: time.Hour} // at random up to 50 ms, 100 ms, 200 ms, ...
+	backoff := settle.Backoff{Base: 50 * time.Millisecond, Max: time.Hour} // a random delay of up to 50 ms, 100 ms, 200 ms, ...
 	rt := &settle.Runtime{}
 	rt.Handle(emails, settle.FromError(send, backoff), settle.Options{MaxAttempts: 10, DeadLetter: "emails.dead"})
 	if err := emails.Publish(ctx, settle.Message{Body: []byte("ann")}); err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func Example_workAtSetTimes() {
+func Example_periodicJob() {
 	ctx, stop := context.WithCancel(context.Background())
 	db, err := sqlite.Open("times.db", sqlite.Options{})
 	if err != nil {
@@ -25,7 +25,7 @@ func Example_workAtSetTimes() {
 	if err := errors.Join(jobs.CreateTable(ctx), scheduler.CreateTable(ctx)); err != nil {
 		panic(err)
 	}
-	go scheduler.Run(ctx) // in every process: each time comes once
+	go scheduler.Run(ctx) // safe to run in every process
 	rt := &settle.Runtime{}
 	rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome {
 		fmt.Println("time for new prices")

@@ -9,12 +9,12 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_endWhatHangs() {
+func Example_timeout() {
 	ctx, stop := context.WithCancel(context.Background())
 	pages := new(settlemem.Broker).Queue("pages")
 	fetch := func(ctx context.Context, d *settle.Delivery) error {
 		if d.Attempt == 1 {
-			<-ctx.Done() // a server that never answers: pass ctx to all that you call
+			<-ctx.Done() // a server that never answers: pass ctx to every call
 			fmt.Println("attempt 1:", ctx.Err())
 			return ctx.Err()
 		}

@@ -26,8 +26,8 @@ func Example_jobInTransaction() {
 	_, err = tx.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS customer (email TEXT); INSERT INTO customer VALUES ('ann@example.com')")
 	check(err)
 	check(emails.PublishTx(ctx, tx, settle.Message{Body: []byte("welcome, ann@example.com")}))
-	check(tx.Commit()) // both are there, or neither
-	emails.Wake()      // consumers in this process look at once
+	check(tx.Commit()) // commits both or neither
+	emails.Wake()      // consumers in this process poll immediately
 
 	depth, err := emails.Depth(ctx, "")
 	check(err)

@@ -9,14 +9,14 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_oneJobForEachKey() {
+func Example_uniqueJob() {
 	ctx, stop := context.WithCancel(context.Background())
 	reports := new(settlemem.Broker).Queue("reports") // in your service: a queue table or an outbox
 	for range 3 {                                     // impatient people press the button again
 		report := settle.Message{Body: []byte("ann"), Unique: settle.Unique{Key: "ann", Tell: true}}
 		switch err := reports.Publish(ctx, report); {
 		case errors.Is(err, settle.ErrDuplicate): // without Tell there is no error
-			fmt.Println("it is on its way already")
+			fmt.Println("already enqueued")
 		case err != nil:
 			panic(err)
 		}
@@ -29,8 +29,8 @@ func Example_oneJobForEachKey() {
 	}, settle.Options{MaxAttempts: 5, DeadLetter: "reports.dead"})
 	fmt.Println("ended:", rt.Run(ctx))
 	// Output:
-	// it is on its way already
-	// it is on its way already
+	// already enqueued
+	// already enqueued
 	// a report for ann
 	// ended: <nil>
 }

@@ -9,17 +9,17 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-func Example_howMuchWaits() {
+func Example_queueDepth() {
 	ctx := context.Background()
 	emails := new(settlemem.Broker).Queue("emails")
 	if err := emails.Publish(ctx, settle.Message{}, settle.Message{}, settle.Message{Delay: time.Hour}); err != nil {
 		panic(err)
 	}
-	depth, err := emails.Depth(ctx, "emails.dead") // the same on every broker; what its server cannot tell is nil
+	depth, err := emails.Depth(ctx, "emails.dead") // a field is nil if the backend does not report it
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(*depth.Ready, "ready,", *depth.Delayed, "for later,", *depth.Dead, "dead")
+	fmt.Println(*depth.Ready, "ready,", *depth.Delayed, "delayed,", *depth.Dead, "dead")
 	// Output:
-	// 2 ready, 1 for later, 0 dead
+	// 2 ready, 1 delayed, 0 dead
 }

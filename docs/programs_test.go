@@ -1,0 +1,93 @@
+package docs
+
+import (
+	"bufio"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
+)
+
+// The test follows each page as a reader does. A Go block is saved under the name in its first
+// line. A text block is the output of the files saved so far, in any order of lines.
+func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
+	for _, page := range []string{"../README.md", "tutorial.md"} {
+		t.Run(filepath.Base(page), func(t *testing.T) {
+			t.Parallel()
+			dir, built := t.TempDir(), false
+			for _, block := range fenced.FindAllStringSubmatch(read(t, page), -1) {
+				switch language, text := block[1], block[2]; language {
+				case "go":
+					first, _, _ := strings.Cut(text, "\n")
+					require.Regexp(t, `^// \w+\.go$`, first, "a Go block starts with its file name")
+					require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(text), 0o600))
+					built = false
+				case "text":
+					build(t, dir)
+					built = true
+					t.Run("output", func(t *testing.T) { expectOutput(t, dir, strings.Split(strings.TrimSpace(text), "\n")) })
+				}
+			}
+			assert.True(t, built, "the last Go block is followed by its output")
+		})
+	}
+}
+
+func build(t *testing.T, dir string) {
+	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	require.NoError(t, err)
+	args := append([]string{"build", "-ldflags=-w", "-o", filepath.Join(dir, "program")}, files...)
+	out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+}
+
+// expectOutput runs the program until it has printed as many lines as want, and interrupts it.
+func expectOutput(t *testing.T, dir string, want []string) {
+	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(time.Minute))
+	defer cancel()
+	var log strings.Builder
+	program := exec.CommandContext(ctx, filepath.Join(dir, "program"))
+	program.Dir, program.Stderr = dir, &log
+	if strings.Contains(read(t, filepath.Join(dir, "main.go")), "AMQP_URL") {
+		program.Env = append(os.Environ(), "AMQP_URL="+rabbitWithoutQueues(t, "emails", "emails.dead"))
+	}
+	stdout, err := program.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, program.Start())
+	var got []string
+	for lines := bufio.NewScanner(stdout); lines.Scan(); {
+		if got = append(got, lines.Text()); len(got) == len(want) {
+			assert.NoError(t, program.Process.Signal(os.Interrupt))
+		}
+	}
+	assert.NoError(t, program.Wait(), &log)
+	assert.ElementsMatch(t, want, got, &log)
+}
+
+// rabbitWithoutQueues returns the URL of a server on which the queues are deleted, now and after the test.
+func rabbitWithoutQueues(t *testing.T, queues ...string) string {
+	url := services.URL(t, services.Rabbit)
+	conn, err := amqp.Dial(url)
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, conn.Close()) })
+	channel, err := conn.Channel()
+	require.NoError(t, err)
+	remove := func() {
+		for _, queue := range queues {
+			_, err := channel.QueueDelete(queue, false, false, false)
+			assert.NoError(t, err)
+		}
+	}
+	remove()
+	t.Cleanup(remove)
+	return url
+}
