@@ -80,7 +80,7 @@ func (sub *Subscription) finish(s *session, draining context.Context, ended <-ch
 	}
 
 	if err := s.close(); err != nil {
-		sub.logger.Warn("the source did not close cleanly", "error", err)
+		sub.logger.Warn("source did not close cleanly", "error", err)
 	}
 }
 
@@ -104,7 +104,7 @@ func (s *session) retire(end time.Time, unstarted func() []*Delivery) {
 	if !s.over.Load() && !s.retired {
 		s.retired = true
 		if err := s.ask("Stop", s.consumer.Stop); err != nil && !s.over.Load() {
-			s.sub.logger.Warn("the source did not stop cleanly", "error", err)
+			s.sub.logger.Warn("source did not stop cleanly", "error", err)
 		}
 	}
 	giveBack(back)

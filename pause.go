@@ -11,12 +11,19 @@ import (
 // This file is how a subscription pauses: its session ends as in a drain, but for the workers, which stay,
 // and another one opens when it resumes.
 
-// Pause ends intake and waits until no handler runs: what none has started goes back to the broker, at no cost in
-// attempts if the broker allows that, and what runs finishes and is settled. Waits for a RetryAfter that the process holds
-// go on while it is paused; if the broker would keep other messages back meanwhile, as Pulsar does, they end early, which is told.
-// A batch that waits to fill waits no longer, and runs. It stays paused, whatever becomes of the server, until Resume. Before Run it has the subscription start paused.
+// Pause stops receiving messages and blocks until running handlers have finished and their outcomes
+// are settled. Prefetched messages are released to the broker without spending an attempt. If the
+// broker cannot take them back unharmed, they are handled first; see docs/rabbitmq.md. A batch that
+// is still filling runs immediately.
 //
-// It returns ctx's error if that ends first; the subscription pauses all the same. An error says too that Resume was called meanwhile. A handler that calls it waits for itself.
+// In-process RetryAfter delays continue during the pause. They end early, with a notice, if the
+// open session would block other consumers, as on Pulsar or with a single active consumer.
+//
+// The subscription stays paused until Resume, also across reconnects. If Pause is called before
+// Run, the subscription starts paused.
+//
+// Pause returns an error if ctx ends first, in which case the subscription still pauses, or if
+// Resume is called meanwhile. A handler that calls Pause waits for itself until ctx ends.
 func (sub *Subscription) Pause(ctx context.Context) error {
 	still, turned := sub.valve.turn(true)
 	if sub.Status().State == StateOpening { // before Run, or as it starts
@@ -31,14 +38,18 @@ func (sub *Subscription) Pause(ctx context.Context) error {
 	case <-still:
 		return nil
 	case <-turned:
-		return fmt.Errorf("%s: Resume was called before its handlers had ended", sub.name)
+		return fmt.Errorf("%s: Resume was called before running handlers finished", sub.name)
 	case <-ctx.Done():
-		return fmt.Errorf("%s: it is paused, and handlers still run: %w", sub.name, ctx.Err())
+		return fmt.Errorf("%s: paused, but handlers are still running: %w", sub.name, ctx.Err())
 	}
 }
 
-// Resume lets deliveries come again. It does not wait, nor do they for handlers that still run from before the pause: what those finish counts.
-// On Pulsar alone what the consumer from before the pause had room for waits for them, and all if the subscription takes one consumer at a time. What the process still held for a RetryAfter goes back early, which is told.
+// Resume restarts a paused subscription, or lets an open circuit breaker try a message, and returns
+// immediately. Handlers from before the pause keep running, and their outcomes count. In-process
+// delays from before the pause end early, with a notice.
+//
+// New messages do not wait for those handlers, except on a queue that allows one active consumer.
+// On Pulsar, the messages that the previous consumer prefetched also wait.
 func (sub *Subscription) Resume() {
 	sub.valve.turn(false)
 	sub.try()
@@ -179,7 +190,7 @@ func (sub *Subscription) conclude(ctx context.Context, s *session) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		s.lose(fmt.Errorf("%w: it ended for a pause, and the server did not take all settlements", ErrSessionLost))
+		s.lose(fmt.Errorf("%w: closed for a pause before the server accepted all settlements", ErrSessionLost))
 	}
 	sub.end(s)
 	return true
@@ -220,7 +231,7 @@ func (sub *Subscription) end(s *session) {
 		err = s.close()
 	}
 	if err != nil {
-		sub.logger.Debug("a session did not close cleanly", "error", err)
+		sub.logger.Debug("session did not close cleanly", "error", err)
 	}
 }
 

@@ -234,7 +234,7 @@ func (s *session) ask(name string, call func(context.Context) error) error {
 	case err := <-result:
 		return err
 	default:
-		return fmt.Errorf("%s does not return", name)
+		return fmt.Errorf("%s did not return in time", name)
 	}
 }
 
@@ -251,7 +251,7 @@ func (s *session) waitFor(calls *sync.WaitGroup, name string) bool {
 	if returned(calls, closeTimeout+cutGrace) { // one that keeps its deadline is in time
 		return true
 	}
-	s.sub.logger.Error("a call of the source does not return; going on without it", "call", name)
+	s.sub.logger.Error("source call did not return; abandoning it", "call", name)
 	return false
 }
 

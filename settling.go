@@ -47,8 +47,8 @@ func (s *session) settle() {
 	defer func() {
 		if !returned { // nothing can stop Goexit, and without the loop the source would stand still
 			s.lose(&ConfigError{
-				Source: s.sub.name, Setting: "Observer", Reason: "it ended the goroutine that called it with runtime.Goexit",
-				Fix: "return from it; a test fails there with t.Error or assert, not t.Fatal or require",
+				Source: s.sub.name, Setting: "Observer", Reason: "it called runtime.Goexit",
+				Fix: "return normally; in a test use t.Error or assert instead of t.Fatal or require",
 			})
 		}
 	}()
@@ -138,7 +138,7 @@ func (s *session) finish(batch []Settlement) {
 			if err == nil {
 				counts[batch[i].Verdict.Action]++
 				if after := s.failing[batch[i].Verdict.Action].Ends(); after > 0 {
-					s.sub.logger.Info("settlements go well again", "verdict", batch[i].Verdict.Action.String(), "after", after)
+					s.sub.logger.Info("settlements recovered", "verdict", batch[i].Verdict.Action.String(), "after", after)
 				}
 				if batch[i].Verdict.Action == ActionEvent {
 					s.sub.countEvent(batch[i].Verdict.Event.Name)
@@ -249,5 +249,5 @@ func (s *session) release(d *Delivery) {
 }
 
 func (s *session) tellHoldsLost(waits int) {
-	s.sub.notify(Notice{Kind: NoticeHoldsLost, Err: fmt.Errorf("%d waits end early, with their session", waits)}, true)
+	s.sub.notify(Notice{Kind: NoticeHoldsLost, Err: fmt.Errorf("the session ended with %d retry delays still running", waits)}, true)
 }

@@ -7,122 +7,118 @@ import (
 	"time"
 )
 
-// Source is a place deliveries come from: a queue, a subscription, a table.
-// Handlers are registered on one with [Runtime.Handle]. This file is for those
-// who write sources; the suite in settletest holds one to every rule below.
+// Source is a queue, subscription or table that delivers messages. Register a handler on one with
+// [Runtime.Handle]. Implement Source to add a backend, and check it with package settletest.
 type Source interface {
-	// Name tells the source from others in logs and errors, such as
-	// `rabbit: queue "orders"`.
+	// Name identifies the source in logs and errors, such as `rabbit: queue "orders"`.
 	Name() string
 
-	// Place is the same in parts, for labels of metrics. It does not change.
+	// Place returns the backend and queue name, for metric labels. It must not change.
 	Place() Place
 
-	// Check returns what Open would refuse whatever the server says: a [*ConfigError], or several joined. It does no I/O. The runtime
-	// calls it for all sources before it opens the first.
+	// Check validates the registration without I/O. It returns a [*ConfigError], or several joined.
+	// The runtime checks all sources before it opens the first.
 	Check(r Registration) error
 
-	// Open starts one session for the registration. It refuses with a
-	// [*ConfigError] what it cannot keep: that is final at Run's start, unless
-	// MayPass is set, and tried again with growing pauses once a session was
-	// open. Any other error names the source, says that the server is away and is tried again.
-	// Everything it started is gone when it returns an error. It
-	// returns promptly when ctx ends; ctx is not the session's.
+	// Open starts one session for the registration.
 	//
-	// The runtime opens the next session of a registration when the last is closed; or when that is stopped, for a pause that
-	// ended before its handlers did. It may open the same source for several registrations.
+	// A [*ConfigError] means that the source cannot work with these settings. It fails the start of
+	// Run unless MayPass is set; after a session has been open, it is retried with backoff. Any
+	// other error must name the source, means that the server is unavailable, and is retried.
+	//
+	// Open must return promptly when ctx ends and leave nothing running after an error. The session
+	// outlives ctx.
+	//
+	// The runtime opens a registration's next session after the previous one has closed. If a pause
+	// is resumed while handlers still run, the previous session may only be stopped. One source may
+	// be opened for several registrations.
 	Open(ctx context.Context, r Registration) (Consumer, error)
 }
 
-// Consumer is one open session. When it is lost the runtime closes it and opens
-// another; a delivery belongs to the session that received it, for ever.
+// Consumer is one open session of a [Source]. When a session is lost, the runtime closes it and
+// opens another. Only the session that received a delivery can settle it.
 //
-// Receive, Settle and Stop may be called at the same time; Close comes after
-// every Receive and Settle has returned.
+// Receive, Settle and Stop may be called concurrently. Close is called after every Receive and
+// Settle has returned.
 //
-// Every answer of the server, to any call, is one of three. One place of a source
-// decides which, and the error says it:
+// A source classifies each server error as one of three kinds:
 //
-//   - Refused, a [*RefusedError]: the server answered about one message. A code that
-//     the source does not know is this.
-//   - Set-up, a [*ConfigError]: the answer would be the same for every message, such as
-//     a missing right or table. Fix says what to do.
-//   - Away, any other error: there was no answer, or one that says nothing about a
-//     message, as of a server that starts, is read-only or overloaded, or of a deadlock.
+//   - [*RefusedError]: the server rejected one message. Unknown error codes belong here.
+//   - [*ConfigError]: every message would fail, for example because a permission or table is
+//     missing.
+//   - Any other error: the server is unavailable. It did not answer, or it is starting, read-only,
+//     overloaded or reported a deadlock.
 //
-// What is refused for one message never changes what becomes of another.
+// The rejection of one message must not affect any other.
 type Consumer interface {
-	// Traits says what this session can do. It does not change.
+	// Traits returns the session's capabilities. They must not change.
 	Traits() Traits
 
-	// Receive waits for deliveries, fills buf from the start and returns how
-	// many it wrote: at least one, unless it returns an error or ctx ends.
-	// len(buf) is what the runtime can take now; a source that claims takes no
-	// more than that. It is called by up to Traits.Receivers goroutines at
-	// once. When ctx ends it returns at once what it has, possibly with
-	// ctx.Err(); a delivery it returns in no buffer is given back at no cost
-	// in attempts. Other calls may go on then, and more may follow. A count above zero may come with an error.
+	// Receive waits for deliveries, writes them to the start of buf and returns their number. It
+	// returns at least one unless it fails or ctx ends, and it may return deliveries together with
+	// an error. A source that claims messages must claim at most len(buf). Up to Traits.Receivers
+	// calls run concurrently.
 	//
-	// Errors: one that wraps [ErrSessionLost] ends the session and the runtime
-	// opens another, as does a [*ConfigError]; after any other the runtime
-	// calls Receive again, with backoff, on the same session. A source that returns such errors tells [NoticeReceiving]
-	// whenever it has looked and there was nothing, or the outage would seem to last until the next delivery.
+	// When ctx ends, Receive returns immediately with the deliveries it has, possibly with
+	// ctx.Err(). The session stays usable. A message that Receive never returns must not lose an
+	// attempt.
 	//
-	// A message that the server refuses to hand out is no error of Receive. The source
-	// steps over it, tells of it by a [NoticeRefused] with its ID and a [*RefusedError],
-	// and tries it again with pauses that grow.
+	// An error that wraps [ErrSessionLost], or a [*ConfigError], ends the session. After any other
+	// error the runtime calls Receive again with backoff. A source that returns such errors must
+	// send [NoticeReceiving] after each empty poll, so that the runtime sees the outage end.
+	//
+	// If the server will not deliver one message, Receive does not fail. The source skips the
+	// message, sends [NoticeRefused] with its ID and a [*RefusedError], and retries it with
+	// backoff.
 	Receive(ctx context.Context, buf []*Delivery) (int, error)
 
-	// Settle makes each verdict true and sets each Err: nil if the database
-	// committed or the broker was told. It is called by up to Traits.Settlers
-	// goroutines at once, and never twice at once for one delivery.
+	// Settle applies each verdict and sets each Err, to nil if the database committed or the broker
+	// was notified. Up to Traits.Settlers calls run concurrently, never two for one delivery.
 	//
-	// After these errors a delivery is over, and the runtime asks no more for it:
+	// These errors are final for a delivery:
 	//
-	//   - [ErrLeaseLost] or [ErrSessionLost]: it is not this session's any more, and nothing
-	//     was settled. The source has to know that: a statement that touched no row may
-	//     have been refused.
-	//   - [ErrCancelled]: somebody has taken the message out of its queue while it was in work. It is
-	//     told as a drop, whatever the verdict was.
-	//   - a [*RefusedError] with PutOff: the source cannot keep the message unsettled, so it
-	//     gave it back, at no cost in attempts. It comes again after a pause that grows each time.
-	//   - one that [Permanent] marks: it is left to the broker.
+	//   - [ErrLeaseLost] or [ErrSessionLost]: the session no longer owns it, and nothing was
+	//     settled. The source must be certain, since a statement that changed no row may have been
+	//     rejected.
+	//   - [ErrCancelled]: the message was removed while in flight. It is reported as a drop.
+	//   - A [*RefusedError] with PutOff: the source could not keep it unsettled and deferred it
+	//     without spending an attempt. The deferral grows each time.
+	//   - An error marked with [Permanent]: the delivery is left to the broker.
 	//
-	// After any other the delivery stays with the session, and the runtime asks again
-	// later: with the same verdict, or with ActionRelease at the end. Pauses grow to seconds,
-	// and to minutes for what is refused, which keeps no other message waiting.
+	// After any other error the session keeps the delivery, and the runtime retries the verdict
+	// with backoff, or releases the delivery at shutdown. The backoff grows to seconds. For a
+	// rejected message it grows to minutes and blocks no other message.
 	//
-	// A verdict that is refused for what goes beside it is made with less: as much of a
-	// Cause as fits, or none.
-	//
-	// Settle does not wait for what may never come, such as a blocked connection: it
-	// sets an error and is asked again. It does not keep batch. ctx carries the deadline
-	// of this call and outlives Run's.
+	// If the server rejects a verdict because of its Cause, Settle applies it with a shorter Cause
+	// or none. Settle must not wait indefinitely, for example on a blocked connection, and must not
+	// retain batch. ctx has the deadline of this call and outlives the context of Run.
 	Settle(ctx context.Context, batch []Settlement)
 
-	// Stop ends intake: no delivery is claimed or taken from the broker any
-	// more, those that Receive never returned are given back, and Receive
-	// returns. Deliveries in work still settle. It is called at most once, and
-	// not on a lost session.
+	// Stop ends receiving. Receive returns, and messages that it has not returned go back to the
+	// broker. Deliveries in flight can still be settled. Stop is called at most once, and never on
+	// a lost session.
+	//
+	// A source that promises order may keep these messages, and those released after Stop, until
+	// Close. It then sets Traits.UntilClose.
 	Stop(ctx context.Context) error
 
-	// Close ends the session and leaves nothing behind. What is unsettled is
-	// the broker's again. It returns by ctx's end at the latest.
+	// Close ends the session and frees its resources. Unsettled deliveries go back to the broker.
+	// Close must return when ctx ends.
 	Close(ctx context.Context) error
 }
 
-// Registration is what one Handle call asked for, defaults filled in. The
-// source puts it on the broker or refuses it.
+// Registration holds the options of one Handle call, with defaults applied. A source must implement
+// them or return a [*ConfigError].
 type Registration struct {
-	Workers         int           // handlers that run at once; at least 1
-	Prefetch        int           // deliveries in this process at once; at least 1
-	DefaultPrefetch bool          // nobody chose the Prefetch: a source may take fewer where a crash costs each of them an attempt
-	MaxAttempts     int           // the cap; 0: none
-	DeadLetter      string        // where dead letters go; empty: nowhere
-	Batch           int           // the most deliveries a handler takes at once; 1 for a Handler
+	Workers         int           // concurrent handlers; at least 1
+	Prefetch        int           // maximum deliveries in flight; at least 1
+	DefaultPrefetch bool          // Prefetch is the default, so the source may lower it
+	MaxAttempts     int           // the attempt limit; 0 means none
+	DeadLetter      string        // the dead-letter queue; empty means none
+	Batch           int           // maximum batch size; 1 for a Handler
 	BatchWait       time.Duration // how long a batch waits to fill
-	Timeout         time.Duration // of a handler; 0: none
-	MaxParked       int           // deliveries kept unsettled, beside Prefetch and holds, because the server refuses them
+	Timeout         time.Duration // the handler timeout; 0 means none
+	MaxParked       int           // maximum parked deliveries, in addition to Prefetch
 
 	// Done is closed when the subscription has ended permanently. A pause or a reconnect does not close
 	// it. It is nil outside a [Runtime].
@@ -130,57 +126,63 @@ type Registration struct {
 
 	// Logger is never nil.
 	Logger *slog.Logger
-	// Notify takes what the source has to tell. It does not block and may be
-	// called by any goroutine, Close included, until Close returns.
-	// [NoticeLeaseLost] and [NoticeCancelled] end the context of the delivery's handler. A source may tell
-	// [NoticeRefused] as often as it likes: the runtime passes each Reason on once a minute
-	// at most, with a count. So it may [NoticeReceiving], which is passed on after a
-	// [NoticeReceiveFailed] or [NoticeFailed] alone. What Settle returns it tells by itself. [NoticeLost]
-	// ends the session, as a Receive that returns its Err does: while the
-	// prefetch is full no Receive is under way that could tell. [NoticeFailed] says that an open session hands out nothing, for how the
-	// server is set up, until a delivery or NoticeReceiving comes: so a source keeps handlers from work that it could not settle. With a
-	// Delivery these three are about what handlers wait for before they begin, such as another server: then the log has nothing, and NoticeReceiving alone ends it.
+	// Notify reports a notice to the runtime. It does not block, and any goroutine may call it
+	// until Close returns. Errors that Settle returns need no notice. Some kinds have an effect:
+	//
+	//   - [NoticeLeaseLost] and [NoticeCancelled] cancel the context of the delivery's handler.
+	//   - [NoticeLost] ends the session. Send it when the session is lost, because no Receive runs
+	//     while the prefetch is full.
+	//   - [NoticeFailed] marks an open session as unable to deliver because of the server's
+	//     configuration, until a delivery or NoticeReceiving follows.
+	//   - [NoticeRefused] may be sent freely. The runtime forwards each Reason at most once a
+	//     minute, with a count.
+	//   - [NoticeReceiving] may be sent freely. It is forwarded only after [NoticeReceiveFailed] or
+	//     NoticeFailed.
+	//
+	// With a Delivery, NoticeReceiveFailed, NoticeFailed and NoticeReceiving describe a dependency
+	// that handlers wait for before they start, such as another server. These are not logged, and
+	// only NoticeReceiving clears the failure.
 	Notify func(Notice)
 }
 
-// Traits are what a session can do. The zero value is a source that knows the
-// attempt and leaves delays to the runtime, with one receiver and one settler.
+// Traits are the capabilities of a session. The zero value describes a source with one receiver and
+// one settler that counts attempts and leaves delays to the runtime.
 type Traits struct {
-	// Receivers and Settlers are how many calls of Receive and of Settle may
-	// run at once. 0 means 1.
+	// Receivers and Settlers limit concurrent calls of Receive and Settle. Zero means 1.
 	Receivers, Settlers int
-	// MaxReceive and MaxSettle bound what one call is asked for. 0 means 512.
+	// MaxReceive and MaxSettle limit the deliveries per call. Zero means 512.
 	MaxReceive, MaxSettle int
-	// Gather is for a source whose Settle takes too little time for groups to form meanwhile. If the deliveries of one call came less than 1 ms apart on average,
-	// the next call comes when so many are decided, or 5 ms later. It should be well below what the broker hands out unsettled. It does not hold with a Lane. 0: none wait.
+	// Gather batches settlements for a source whose Settle is too fast for batches to form. While
+	// deliveries finish less than 1 ms apart on average, the next call waits for this many, or for
+	// 5 ms. Keep it well below the broker's prefetch. It is ignored with Options.Lane. Zero
+	// disables it.
 	Gather int
-	// Prefetch bounds the deliveries in work below what the registration asked
-	// for; a source that claims for the free workers alone sets it to Workers
-	// times Batch. 0: no bound.
+	// Prefetch lowers the registration's limit on deliveries in flight. A source that claims only
+	// for idle workers sets it to Workers times Batch. Zero keeps the limit.
 	Prefetch int
-	// Whole says that what one Receive returned goes to one worker and settles
-	// in one Settle call: the rows of one transaction.
+	// Whole sends the deliveries of one Receive to one worker and to one Settle call, as the rows
+	// of one transaction require.
 	Whole bool
-	// Delay says who waits out a RetryAfter.
+	// Delay selects where a RetryAfter waits.
 	Delay DelayPlace
-	// LongestDelay is the delay at which, and over which, a message is retried
-	// without it. 0: any delay can be kept. If the runtime waits, the time
-	// since the delivery was received counts towards it.
+	// LongestDelay is the shortest delay that is too long: the message is then retried immediately.
+	// For DelayInProcess it includes the time since the delivery was received. Zero means no limit.
 	LongestDelay time.Duration
-	// Paces says that a source with NoDelay takes a retry with a Verdict.Delay all the same, and keeps the message from its own consumers for
-	// that time. The runtime asks for it where a message would come again and again without a pause; what holds a connection or a lock would
-	// keep others waiting if the runtime held it.
+	// Paces means that a source with NoDelay still accepts a Verdict.Delay and hides the message
+	// from its own consumers for that time. The runtime uses it to slow down a hot retry loop
+	// without holding a connection or a lock.
 	Paces bool
-	// Ordered says that a message which is retried at once comes before those behind it, and one with a delay may not: a Breaker then asks for
-	// no delay of its own.
+	// Ordered means that an immediate retry keeps its position in the queue and a delayed retry may
+	// not. A Breaker then adds no delay.
 	Ordered bool
-	// MaxHeld is how many deliveries the runtime may hold beside those in work
-	// before holds take the place of new deliveries. 0 means the prefetch.
+	// MaxHeld is how many deliveries may wait in the process before they reduce the prefetch. Zero
+	// means the prefetch.
 	MaxHeld int
-	// Held, if set, is told of each delivery that the runtime holds: its handler has ended, and it is settled later. It does not block.
+	// Held, if set, is called for each delivery whose handler has returned and whose settlement is
+	// postponed. It must not block.
 	Held func(*Delivery)
-	// UntilClose says that what the session was given, and has not settled, goes to no other consumer before Close, whatever Stop does. So
-	// a pause does not wait for what the runtime holds: it gives that back at once, and closes the session.
+	// UntilClose means that the session's unsettled messages reach no other consumer before Close.
+	// A pause then ends in-process delays early and closes the session.
 	UntilClose bool
 	// Stranded, if set, returns prefetched messages that the session cannot give back to the broker
 	// without harm, for example because the broker would drop them. The runtime calls it after Stop,
@@ -188,48 +190,45 @@ type Traits struct {
 	// asking when Stranded returns none, while the Breaker is open, and after half of the DrainTimeout.
 	// Each delivery must be a new one, also for a message that was released before.
 	Stranded func(ctx context.Context) []*Delivery
-	// Events are the events of one's own that this session makes true, by name, see [Event]. Each function says what is
-	// wrong with the arguments; it may be called by several goroutines at once. Nil: the source has no such thing, and never gets an
-	// ActionEvent.
+	// Events lists the session's custom events by name, see [Event]. Each function validates an
+	// event's arguments and must be safe for concurrent use. If Events is nil, the session never
+	// gets an ActionEvent.
 	Events map[string]func(Args) error
-	// AttemptUnknown says that Delivery.Attempt is 0 on this source. A source
-	// refuses a cap then.
+	// AttemptUnknown means that Delivery.Attempt is always 0. Such a source must reject
+	// MaxAttempts.
 	AttemptUnknown bool
 }
 
-// DelayPlace says who waits out a RetryAfter.
+// DelayPlace selects where a message waits for a RetryAfter.
 type DelayPlace uint8
 
-// The places a delay can be waited out.
+// The values of DelayPlace.
 const (
-	// DelayInProcess: the runtime holds the delivery unsettled, then asks for a plain retry.
+	// DelayInProcess makes the runtime hold the delivery unsettled, then request a plain retry.
 	DelayInProcess DelayPlace = iota
-	// DelayBySource: the source is asked for a retry with a delay at once.
+	// DelayBySource passes the delay to the source in Verdict.Delay.
 	DelayBySource
-	// NoDelay: the place cannot wait; the message is retried at once.
+	// NoDelay means that the source cannot delay messages, so they are retried immediately.
 	NoDelay
 )
 
-// Action is what a settler does with one delivery.
+// Action is the operation that Settle applies to one delivery.
 type Action uint8
 
-// The actions. Every source makes all of them true but for ActionEvent.
+// The actions. Every source supports all of them except ActionEvent.
 const (
-	// ActionAck ends the message: processed.
+	// ActionAck removes a message that was processed.
 	ActionAck Action = iota + 1
-	// ActionDrop ends the message: not wanted.
+	// ActionDrop removes an unwanted message.
 	ActionDrop
-	// ActionRetry brings the message back as its next attempt, after
-	// Verdict.Delay if the source waits.
+	// ActionRetry redelivers the message as its next attempt, after Verdict.Delay if that is set.
 	ActionRetry
-	// ActionDeadLetter moves the message to the registration's dead letter; the
-	// original goes only when the copy is safe. Without a dead letter it is a
-	// drop.
+	// ActionDeadLetter moves the message to the dead-letter queue. The original is removed only
+	// after the copy is stored. Without a dead-letter queue it is a drop.
 	ActionDeadLetter
-	// ActionRelease gives the message back as if it had never been received, at
-	// no cost in attempts if the broker allows that.
+	// ActionRelease requeues the message without spending an attempt.
 	ActionRelease
-	// ActionEvent ends the message by an event of the service's own, Verdict.Event, which is one of Traits.Events.
+	// ActionEvent settles the message with Verdict.Event, one of the custom Traits.Events.
 	ActionEvent
 )
 
@@ -237,6 +236,7 @@ var actionWords = [...]string{
 	ActionAck: "ack", ActionDrop: "drop", ActionRetry: "retry", ActionDeadLetter: "dead-letter", ActionRelease: "release", ActionEvent: "event",
 }
 
+// String returns the action's name in logs and metrics, such as "dead-letter".
 func (a Action) String() string {
 	if int(a) < len(actionWords) && actionWords[a] != "" {
 		return actionWords[a]
@@ -244,7 +244,7 @@ func (a Action) String() string {
 	return fmt.Sprintf("action %d", uint8(a))
 }
 
-// Verdict is what the runtime asks of a settler, after the cap and the delay.
+// Verdict is a handler's outcome after the runtime has applied the attempt limit and the delay.
 type Verdict struct {
 	Action Action
 	Delay  time.Duration // for ActionRetry if Traits.Delay is DelayBySource
@@ -252,7 +252,7 @@ type Verdict struct {
 	Event  *NamedEvent   // for ActionEvent; else nil
 }
 
-// String returns the verdict as a word for logs and metrics: that of its action, or the name of its event.
+// String returns the name of the verdict's event or action, for logs and metrics.
 func (v Verdict) String() string {
 	if v.Event != nil {
 		return v.Event.Name
@@ -260,7 +260,7 @@ func (v Verdict) String() string {
 	return v.Action.String()
 }
 
-// Settlement is one delivery to settle and, afterwards, how that went.
+// Settlement is one delivery to settle, with its result.
 type Settlement struct {
 	Delivery *Delivery
 	Verdict  Verdict

@@ -8,6 +8,9 @@ import "context"
 // handleStranded runs the stranded messages of a retired session through the workers. It starts none
 // after half of the drain timeout, which leaves the other half for the last handlers.
 func (sub *Subscription) handleStranded(ctx context.Context, s *session, drain *drainClock) {
+	if !s.started { // it started paused, or Run failed: no handler may run
+		return
+	}
 	starting, cancel := context.WithTimeout(ctx, drain.timeout/2)
 	defer cancel()
 	for s.waitHandled(starting) && starting.Err() == nil && !s.over.Load() && sub.intake.open() {

@@ -80,3 +80,17 @@ func TestStranded_HandledBeforeClose(t *testing.T) {
 		})
 	}
 }
+
+func TestStranded_NotHandledWhenStartedPaused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		queue := new(settlemem.Broker).Queue("orders")
+		require.NoError(t, queue.Publish(t.Context(), settle.Message{}))
+		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+		rt.Handle(stranding{Source: queue}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+		require.NoError(t, rt.Subscriptions()[0].Pause(t.Context()))
+		go func() { assert.NoError(t, rt.Run(t.Context())) }()
+		synctest.Wait()
+		require.NoError(t, rt.Shutdown(t.Context()))
+		assert.Equal(t, 1, queue.Len())
+	})
+}

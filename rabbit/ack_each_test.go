@@ -72,6 +72,7 @@ func (w *ackWatch) frame(kind byte, payload []byte) {
 
 // Deliveries that are ready together share an ack, unless AckEach forbids it.
 func TestAckEach(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			for _, each := range []bool{false, true} {

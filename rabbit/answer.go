@@ -72,7 +72,7 @@ func refusalOf(end error) *refusal {
 		if m := saysMissing.FindStringSubmatch(words); m != nil && m[1] == "exchange" {
 			r.exchange, r.named = m[2], true
 			r.reason = fmt.Sprintf("exchange %q, which does not exist (404)", m[2])
-			r.fix = "declare it, by Broker.Declare for one, or correct the name"
+			r.fix = "declare it, for example with Broker.Declare, or correct the name"
 			return r
 		}
 	case amqp.AccessRefused:
@@ -83,14 +83,14 @@ func refusalOf(end error) *refusal {
 		}
 		if m := saysNoExchange.FindStringSubmatch(words); m != nil {
 			r.exchange, r.named = strings.TrimPrefix(m[1], defaultExchangeName), true
-			r.reason = fmt.Sprintf("a missing right of user %q to write to %q (403)", m[3], m[1])
+			r.reason = fmt.Sprintf("the missing permission of user %q to write to %q (403)", m[3], m[1])
 			r.fix = writeRight(m)
 			return r
 		}
 		if m := saysInternal.FindStringSubmatch(words); m != nil {
 			r.exchange, r.named = m[1], true
 			r.reason = fmt.Sprintf("exchange %q, which is internal (403)", m[1])
-			r.fix = "publish to an exchange that leads to it, or declare it without Internal"
+			r.fix = "publish to an exchange that is bound to it, or declare it without Internal"
 			return r
 		}
 	case amqp.PreconditionFailed:
@@ -106,7 +106,7 @@ func refusalOf(end error) *refusal {
 
 // writeRight says which right is missing, after saysNoExchange.
 func writeRight(m []string) string {
-	return fmt.Sprintf("give user %q the right to write to %q in vhost %q", m[3], m[1], m[2])
+	return fmt.Sprintf("grant user %q permission to write to %q in vhost %q", m[3], m[1], m[2])
 }
 
 func sizeReason(most int) string {
@@ -153,7 +153,7 @@ func (r *refusal) refuse(o *outgoing) {
 		o.err = settle.Permanent(fmt.Errorf("rabbit: exchange %q, key %q: %w", o.exchange, o.key, &settle.RefusedError{Reason: r.reason, Err: r.err}))
 		return
 	}
-	what := fmt.Sprintf("the server does not take what is published to exchange %q", o.exchange)
+	what := fmt.Sprintf("the server rejects messages published to exchange %q", o.exchange)
 	if r.err.Code == amqp.NotFound {
 		what = fmt.Sprintf("the server has no exchange %q", o.exchange)
 	}

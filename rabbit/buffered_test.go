@@ -116,6 +116,7 @@ func TestCorkFails(t *testing.T) {
 // A channel that ends while its writer is at work leaves the connection
 // released: requests on it are answered.
 func TestCorkIsPulledWhenAChannelEnds(t *testing.T) {
+	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, server, nil)
 	p := &Publisher{Broker: b, Exchange: "settle-test-no-exchange", Window: 100_000}

@@ -8,50 +8,47 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// ClassicQueue is a classic queue as a source of deliveries: pass a pointer to one to
-// [settle.Runtime.Handle]. The zero value of each field but Broker and Queue means the
-// default that stands beside it. Do not change or copy it once it is registered.
+// ClassicQueue consumes a classic queue. Pass a pointer to [settle.Runtime.Handle]. Broker and
+// Queue are required. Do not modify or copy it after it is registered.
 //
-// A classic queue counts nothing itself. So with Options.MaxAttempts a retry is a
-// copy of the message with the attempts so far in its header, published to the
-// end of the queue and confirmed before the original is acknowledged. Without a
-// cap a retry is a basic.reject with requeue, uncounted. Options.DeadLetter is the name of
-// the queue dead letters go to, as such a copy too. A crash of the consumer is not counted by anybody.
+// The server counts no attempts on a classic queue. With Options.MaxAttempts, a retry republishes
+// the message to the end of the queue with the count in a header, and acknowledges the original
+// after the confirm. Without it, a retry is an uncounted requeue. Options.DeadLetter names the
+// queue that dead letters are republished to.
+//
+// Consumer crashes are never counted, so a message that kills the process is redelivered
+// indefinitely. Use [QuorumQueue] to bound that.
 type ClassicQueue struct {
-	// Broker is needed.
+	// Broker is the connection to the server. It is required.
 	Broker *Broker
-	// Queue is the name of the queue to consume. Needed.
+	// Queue is the name of the queue to consume, at most 238 bytes. It is required.
 	Queue string
-	// DeclareTopology declares the queue at each start, durable, and with it the
-	// dead-letter queue and what Delay needs; a dead-letter queue that exists is taken as it is. Default: the queues are
-	// checked at each start, and one that is missing stops the start.
+	// DeclareTopology declares the durable queue, its dead-letter queue and the objects that Delay
+	// needs at each start. An existing dead-letter queue is used as it is. By default nothing is
+	// declared, and a missing queue fails the start.
 	DeclareTopology bool
-	// Settings are further settings of the queue for DeclareTopology: its time to live, its
-	// bounds, a single active consumer and more. Its name and kind, and with a
-	// cap its limit and dead letter, follow from the rest.
+	// Settings are further queue arguments for DeclareTopology, such as a TTL, a maximum length or
+	// a single active consumer. Leave Name and Kind unset.
 	Settings Queue
-	// Bindings lead messages to the queue, for DeclareTopology. Their exchanges must
-	// exist; their Queue is this one.
+	// Bindings are declared with DeclareTopology. Their exchanges must exist. Leave their Queue
+	// empty.
 	Bindings []Binding
-	// Delay says where a message waits that is to be retried after a while.
-	// Default: in this process, unacknowledged.
+	// Delay selects where a RetryAfter waits. By default it waits unacknowledged in this process.
 	Delay Delay
-	// MaxHeld is how many deliveries may wait in this process beside those in
-	// work: as many more the server hands out. Default: Options.Prefetch. With
-	// a Delay there are none.
+	// MaxHeld is how many deliveries may wait for a RetryAfter in this process. It is added to the
+	// server's prefetch. The default is Options.Prefetch. It cannot be combined with Delay.
 	MaxHeld int
-	// AckEach acknowledges each delivery by a frame of its own. Default: those that are
-	// ready together and have nothing unsettled before them share one (basic.ack
-	// with multiple), which is faster.
+	// AckEach sends one ack frame per delivery. By default consecutive deliveries share one
+	// basic.ack with the multiple flag, which is faster.
 	AckEach bool
-	// ConsumerTimeout is the server's consumer_timeout, after which it takes back
-	// a delivery that is not settled. A delay that would reach it is not waited out
-	// in this process, and Options.Timeout belongs below it. Default 30 min, as the server's.
+	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
+	// reach it becomes an immediate retry. Keep Options.Timeout below it. The default is 30
+	// minutes. From RabbitMQ 4.3 on, classic queues have no timeout and the default is no limit.
 	ConsumerTimeout time.Duration
-	// CountHeader is the header for the attempts so far. Default: the constant [CountHeader].
+	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
-	// RetryPublisher sends the copies of retries, waits and dead letters: a publisher with a window of
-	// its own, or on another connection. Its Exchange and routing key do not matter. Default: the broker sends them.
+	// RetryPublisher republishes retries and dead letters, for example with its own window or
+	// connection. Its Exchange and RoutingKey are ignored. By default the Broker publishes them.
 	RetryPublisher *Publisher
 
 	memory memory
@@ -80,8 +77,8 @@ func (q *ClassicQueue) Open(ctx context.Context, r settle.Registration) (settle.
 	return open(ctx, q.settings(r))
 }
 
-// Topology returns what the queue declares at its start with these options: the queue itself, its bindings, its dead letter and where
-// messages wait. A producer that may be the first to start makes it so by [Broker.Declare]; the order does not matter then.
+// Topology returns the queues, exchanges and bindings that the source declares with these options.
+// A producer that may start before the consumer passes it to [Broker.Declare].
 func (q *ClassicQueue) Topology(o settle.Options) (Topology, error) {
 	s := q.settings(forOptions(o))
 	return s.declares()

@@ -231,7 +231,7 @@ func (c *consumer) read(d *delivery) {
 	d.counts, odd = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
 	if odd != nil {
 		c.odd.Do(func() {
-			c.logger.Warn("rabbit: a message's count of attempts is not a whole number and counts as none",
+			c.logger.Warn("rabbit: ignoring an attempt count that is not a whole number",
 				"header", c.policy.countHeader, "type", fmt.Sprintf("%T", odd), "id", native.MessageId)
 		})
 	}
@@ -258,7 +258,7 @@ func (c *consumer) ended() error {
 	case <-c.lost:
 		return c.lostErr
 	case <-timer.C:
-		return fmt.Errorf("rabbit: %w: the deliveries ended", settle.ErrSessionLost)
+		return fmt.Errorf("rabbit: %w: the delivery stream closed", settle.ErrSessionLost)
 	}
 }
 
@@ -289,4 +289,4 @@ func (c *consumer) watch() {
 
 // errCancelled is the end of a session by basic.cancel. The channel still lives then, but
 // the server sends nothing more on it.
-var errCancelled = fmt.Errorf("rabbit: %w: the server cancelled the consumer, because the queue was deleted or moved to another node, or a delivery stayed unsettled for longer than the consumer timeout", settle.ErrSessionLost)
+var errCancelled = fmt.Errorf("rabbit: %w: the server cancelled the consumer: the queue was deleted or moved to another node, or a delivery exceeded the consumer timeout", settle.ErrSessionLost)

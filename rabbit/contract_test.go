@@ -87,7 +87,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			}
 			q.Revoke = func(context.Context) (func(context.Context) error, error) {
 				// The consumer must not declare its queue again in between. A quorum queue that is deleted as soon as it is there can
-				// break the node, for all tests: see "A queue that is deleted at once" in docs/rabbitmq.md.
+				// break the node, for all tests: see "Attempt limit" in docs/rabbitmq.md.
 				line.Blackhole()
 				defer line.Restore()
 				revoked.Store(true)

@@ -22,6 +22,7 @@ import (
 // A message keeps its body, properties and header types over counted retries
 // and waits, and a copy carries nothing of its past.
 func TestCopiesKeepTheMessage(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for name, delay := range map[string]Delay{"counted retries": nil, "waits": WaitQueue{}} {
 			t.Run(name, func(t *testing.T) {
@@ -92,6 +93,7 @@ func remove(t testing.TB, url string, queues ...string) { dialServer(t, url).rem
 
 // Waiting again and again is no cycle to the server, and x-death does not grow.
 func TestManyWaits(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -119,6 +121,7 @@ func TestManyWaits(t *testing.T) {
 // Waits and plain retries of one message count together, on a quorum queue too,
 // if the server counts the one and the copies the other.
 func TestWaitsAndRetriesCountTogether(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -145,6 +148,7 @@ func TestWaitsAndRetriesCountTogether(t *testing.T) {
 
 // With PerDelay a long wait holds up no short one; without, it may. Neither comes early.
 func TestHeadOfTheWaitQueue(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, perDelay := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -182,6 +186,7 @@ func TestHeadOfTheWaitQueue(t *testing.T) {
 // A copy that reaches no queue leaves its original where it is: nothing is
 // acknowledged, others go on, and it goes its way when the queue is there.
 func TestUnroutableCopyKeepsTheOriginal(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -216,6 +221,7 @@ func TestUnroutableCopyKeepsTheOriginal(t *testing.T) {
 // With DeclareTopology a queue that copies go to and that somebody deleted is
 // declared again.
 func TestDeletedTargetComesBack(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for name, delay := range map[string]WaitQueue{"wait queue": {}, "per delay": {PerDelay: true}} {
 			t.Run(name, func(t *testing.T) {
@@ -252,6 +258,7 @@ func TestDeletedTargetComesBack(t *testing.T) {
 // without those that are not needed; if not even the count fits the message is dead-lettered as it
 // was. Nothing is lost, nothing stands still, and each is told.
 func TestCopyTooLargeForAFrame(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -285,6 +292,7 @@ func TestCopyTooLargeForAFrame(t *testing.T) {
 
 // RetryPublisher sends the copies, and has a window of its own.
 func TestRetryPublisher(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		other, _ := testBroker(t, url, nil)
@@ -310,6 +318,7 @@ func TestRetryPublisher(t *testing.T) {
 // mandatory. The plugin is not to be had here: in its place stands a direct exchange, which
 // routes at once what the plugin would hold back. So this shows too that no handler gets a message early.
 func TestDelayedExchange(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -346,6 +355,7 @@ func TestDelayedExchange(t *testing.T) {
 
 // The native delivery is there to look at; the outcome settles it, not its methods.
 func TestNativeDelivery(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -386,6 +396,7 @@ func TestCopyErrorIsNotALostSession(t *testing.T) {
 // The key of a delivery is the one it was first published with, over retries,
 // waits and publishers.
 func TestKeyStays(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, exchange := unique(t, url, "q"), unique(t, url, "x")
@@ -423,6 +434,7 @@ func TestKeyStays(t *testing.T) {
 
 // The count travels in the header that the queue names, and in no other.
 func TestCountHeaderOfOnesOwn(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue := unique(t, url, "q")
@@ -445,6 +457,7 @@ func TestCountHeaderOfOnesOwn(t *testing.T) {
 
 // A body of many frames is copied like any other.
 func TestLargeBodyIsCopied(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -463,6 +476,7 @@ func TestLargeBodyIsCopied(t *testing.T) {
 
 // A copy whose confirm comes late is not made again: there is one message after it, however often the runtime asks.
 func TestALateConfirmMakesNoOtherCopy(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
 	b, _ := testBroker(t, url, nil)

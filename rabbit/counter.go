@@ -9,8 +9,7 @@ import (
 // This file reads how often a message was tried. Two counts add up: that of the
 // header which a copy carries, and that of the server on a quorum queue.
 
-// CountHeader is the header that carries the attempts so far on a counted copy, unless
-// the queue's CountHeader names another.
+// CountHeader is the default header in which a republished message carries its attempt count.
 const CountHeader = "x-ruststream-retry-count"
 
 const (

@@ -8,24 +8,26 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Death is one way in which a message died in one queue, once or more often:
-// an entry of the header x-death, in which the server writes down its dead lettering.
+// Death is one entry of the x-death header, in which the server records that it dead-lettered a
+// message from one queue for one reason.
 type Death struct {
-	Queue string // where it died
+	Queue string // the queue that dead-lettered it
 	// Reason is "rejected", "expired", "maxlen" or "delivery_limit".
 	Reason   string
-	Count    int       // how often it died there for that reason; 1 if the server does not tell
-	Exchange string    // what it had been published to before it died; empty is the default exchange
-	Keys     []string  // the routing keys it had, those of CC included
-	At       time.Time // the first time, in whole seconds; zero if the server does not tell
-	// Expiration is the message's own, which the server took off; empty if it had none.
+	Count    int       // how often that happened; 1 if unknown
+	Exchange string    // the exchange it was published to; empty is the default exchange
+	Keys     []string  // its routing keys, including CC
+	At       time.Time // the first occurrence, in whole seconds; zero if unknown
+	// Expiration is the message's original expiration, which the server removed, or empty.
 	Expiration string
 }
 
-// Deaths returns what the server wrote down about the deaths of a message, the
-// latest first, or nil. Entries that cannot be read are left out, missing
-// fields are zero. Since 4.0 the server alone writes this header; before, any publisher could. The
-// copies this library makes carry none: a dead letter of its own has the headers settle.HeaderDead....
+// Deaths parses the x-death header of a delivery, latest entry first. It returns nil if there is
+// none, skips unreadable entries and leaves missing fields zero. Publishers can set this header
+// too, so do not trust it for authorization.
+//
+// Dead letters that settle publishes have no x-death. They carry [settle.HeaderDeadCause] and the
+// related headers.
 func Deaths(d *settle.Delivery) []Death {
 	var deaths []Death
 	for _, entry := range list(d.Headers[deathHeader]) {

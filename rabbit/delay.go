@@ -8,11 +8,11 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Delay says where a message waits that is to be retried after a while:
-// [WaitQueue], [DelayedExchange] or [NoDelay]. A queue without one holds such a delivery
-// unacknowledged in this process: that costs nothing on the server, but the wait is
-// over when the session ends, and long or many waits keep prefetch busy. What waits on the server
-// outlives this process and its connections.
+// Delay selects where a message waits for a delayed retry: [WaitQueue], [DelayedExchange] or
+// [NoDelay]. A delay on the server survives restarts and reconnects.
+//
+// With a nil Delay, the delivery waits unacknowledged in this process. That needs no other queue,
+// but the delay ends early with the session, and waiting messages occupy the prefetch.
 type Delay interface {
 	// place says who waits, and the delay at which waiting ends to be possible; 0: none.
 	place() (settle.DelayPlace, time.Duration)
@@ -28,9 +28,8 @@ type Delay interface {
 // milliseconds can carry, 49 days.
 const longestServerDelay = (math.MaxUint32 - 2) * time.Millisecond
 
-// NoDelay retries at once whatever delay was asked for, and each subscription
-// says so in its log: for handlers that never return settle.RetryAfter, and for those
-// who want the order of the queue more than the pause.
+// NoDelay retries immediately, whatever delay was requested, and logs a warning at start. Use it if
+// handlers never return settle.RetryAfter, or if order matters more than the delay.
 type NoDelay struct{}
 
 func (NoDelay) place() (settle.DelayPlace, time.Duration) { return settle.NoDelay, 0 }

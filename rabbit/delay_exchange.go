@@ -8,13 +8,13 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// DelayedExchange lets a message wait in an exchange of the delayed-message plugin, named after
-// the consumed queue with ".delay" behind it. The plugin does not exist for
-// RabbitMQ 4.3 and later; a server without it refuses at the start.
+// DelayedExchange delays messages in an exchange of the delayed-message plugin, named
+// "<queue>.delay". The start fails if the server lacks the plugin, which does not exist for
+// RabbitMQ 4.3 and later.
 //
-// What the plugin does with a message when its time is over, no confirm tells. So the binding is
-// made sure of at each start, with or without DeclareTopology: to bind again is the
-// only check there is. The waiting messages live on one node of the server; if that may fail use [WaitQueue].
+// The plugin does not confirm delivery to the queue, so the exchange is bound at each start, even
+// without DeclareTopology. Delayed messages are stored on a single node. Prefer [WaitQueue] if that
+// node can fail.
 type DelayedExchange struct{}
 
 const delayedKind = "x-delayed-message"
@@ -40,7 +40,7 @@ func (DelayedExchange) open(ctx context.Context, o *opening) error {
 		return &settle.ConfigError{
 			Source: o.name(), Setting: "Delay",
 			Reason: "DelayedExchange needs the delayed-message plugin, which the server (" + o.at.ch.server.String() + ") does not have",
-			Fix:    "use WaitQueue, or enable rabbitmq_delayed_message_exchange where it exists", Err: config.Err,
+			Fix:    "use WaitQueue, or enable rabbitmq_delayed_message_exchange (RabbitMQ 4.2 and earlier)", Err: config.Err,
 		}
 	}
 	if err != nil {

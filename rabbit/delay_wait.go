@@ -9,22 +9,17 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// WaitQueue lets a message wait in a queue of its own on the server, named after the
-// consumed queue with ".retry" behind it, whose messages come back to the
-// consumed queue when their time is over. It is a quorum queue, whatever the consumed queue
-// is, because only that moves its messages safely. The retry is a copy: it
-// goes to the end of the consumed queue and carries the count of attempts.
+// WaitQueue delays messages in a queue named "<queue>.retry", which returns them to the end of the
+// consumed queue with their attempt count. It is always a quorum queue, because only those
+// dead-letter at least once.
 //
-// A queue lets go of messages from its head alone: a message that waits long holds up
-// those behind it that wait less, so that they come late. If that matters use
-// PerDelay.
+// Messages expire only at the head of a queue, so a long delay holds up shorter ones behind it.
+// PerDelay avoids that.
 type WaitQueue struct {
-	// PerDelay gives each delay a wait queue of its own, such as
-	// "orders.retry.5000" for 5 s, so that no delay waits for another.
-	// It needs DeclareTopology, because the queues are declared as delays come up.
-	// They stay on the server. To bound their number a delay is
-	// rounded up to two digits: 1.23 s waits 1.3 s. It is for delays of a
-	// few different lengths, not for those that are spread at random.
+	// PerDelay uses one wait queue per delay, such as "orders.retry.5000" for 5 s. It requires
+	// DeclareTopology, because each queue is declared on first use. The queues stay on the server,
+	// so delays are rounded up to two significant digits: 1.23 s waits 1.3 s. Use it for a few
+	// distinct delays, without jitter.
 	PerDelay bool
 }
 
@@ -37,7 +32,7 @@ func (WaitQueue) place() (settle.DelayPlace, time.Duration) {
 
 func (w WaitQueue) check(s *settings) error {
 	if w.PerDelay && !s.declare {
-		return s.refuse("Delay", "the wait queues of PerDelay are declared when a delay first comes up",
+		return s.refuse("Delay", "PerDelay declares a wait queue when a delay is first used",
 			"set DeclareTopology, or use WaitQueue{} and declare its one queue yourself")
 	}
 	suffix, waits := strings.CutPrefix(s.reg.DeadLetter, s.queue+waitSuffix)
@@ -48,7 +43,7 @@ func (w WaitQueue) check(s *settings) error {
 		waits = waits && suffix == ""
 	}
 	if waits {
-		return s.refuse("DeadLetter", strconv.Quote(s.reg.DeadLetter)+" is where messages wait, and they come back from there", "name another queue")
+		return s.refuse("DeadLetter", strconv.Quote(s.reg.DeadLetter)+" is a wait queue, whose messages return to the consumed queue", "name another queue")
 	}
 	return nil
 }

@@ -47,11 +47,9 @@ const (
 	settled         // the frame that settles it was written
 )
 
-// As sets *target to the amqp.Delivery when target is a pointer to one. Its
-// Exchange and RoutingKey are those of this delivery: on a retry that was
-// published as a copy they are the copy's, and the headers x-settle-exchange and
-// x-settle-routing-key have those of the first. Its Ack, Nack and Reject return an error and do
-// nothing: the outcome settles it.
+// As sets *target if target is an *amqp.Delivery. On a republished message, Exchange and RoutingKey
+// are those of the copy; the headers x-settle-exchange and x-settle-routing-key have the original
+// values. Ack, Nack and Reject return an error, because the handler's outcome settles the message.
 func (d *delivery) As(target any) bool {
 	t, ok := target.(*amqp.Delivery)
 	if !ok {
@@ -68,7 +66,7 @@ type byOutcome struct{}
 type byOutcomeError struct{}
 
 func (byOutcomeError) Error() string {
-	return "rabbit: the outcome that the handler returns settles this delivery; it was not settled by hand"
+	return "rabbit: Ack, Nack and Reject are disabled; return an outcome from the handler"
 }
 
 func (byOutcome) Ack(uint64, bool) error        { return byOutcomeError{} }

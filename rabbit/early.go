@@ -24,7 +24,7 @@ const earlier = 50 * time.Millisecond
 // earlyPause is the least time between two rounds, so that nothing turns in a tight loop.
 const earlyPause = 50 * time.Millisecond
 
-var errEarly = errors.New("rabbit: a message came back before its delay was over, and waits again: a policy of the server with message-ttl cuts the waits of its wait queue short; leave wait queues out of it")
+var errEarly = errors.New("rabbit: a message came back before its delay was over and waits again; exclude wait queues from policies that set message-ttl")
 
 // due notes on a copy that it waits for d.
 func (o *outgoing) due(d time.Duration) {

@@ -17,6 +17,7 @@ import (
 // Policies of the server on wait queues: one that deletes a queue which nobody uses takes nothing along, and one that cuts
 // waits short brings no message to a handler early. Each message comes again once, with its count.
 func TestPoliciesOnWaitQueues(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		a.ctl("eval", fmt.Sprintf(`[rabbit_policy:set(<<%q>>, Name, Pattern, [{Key, N}], 0, <<"all">>, <<"test">>) ||

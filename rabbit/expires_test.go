@@ -47,6 +47,7 @@ func TestWhereAMessageExpires(t *testing.T) {
 
 // A message that the server removes goes to the dead letter of a queue with a cap. There it does not expire, nor where it is sent back to.
 func TestWhatExpiresOnTheServerIsADeadLetter(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		queue := unique(t, server, "q")

@@ -123,7 +123,7 @@ func (o *opening) lookAtQueue(ctx context.Context) error {
 }
 
 func (s *settings) streamError() error {
-	return s.refuse("Queue", "it is a stream: nothing that is settled ever leaves it, and a retry would be gone", "consume a quorum or a classic queue, or read the stream with a client for streams")
+	return s.refuse("Queue", "it is a stream, which neither removes acknowledged messages nor redelivers rejected ones", "consume a quorum or classic queue, or use a stream client")
 }
 
 // isStream asks without the right to configure the queue: a stream refuses basic.get, by ending the connection.
@@ -178,7 +178,7 @@ func (o *opening) lookAtCopies(ctx context.Context) error {
 		refused.Source = o.name()
 		if out[i].by != nil {
 			refused.Setting = o.copiedFor()
-			refused.Reason = "it needs copies, and " + config.Reason
+			refused.Reason = "it requires republishing messages, and " + config.Reason
 		}
 		return &refused
 	}
@@ -238,13 +238,13 @@ func (s *settings) otherKind(server version) error {
 	case quorum == s.quorum:
 		return nil
 	case quorum:
-		told := "rabbit: this is a quorum queue: the server counts its failures, and Delivery.Attempt has them"
+		told := "rabbit: this is a quorum queue: the server counts failures, and Delivery.Attempt includes them"
 		if server.atLeast(4, 0) {
 			told += "; " + s.serversLimit()
 		}
 		return errors.New(told + "; use rabbit.QuorumQueue")
 	default:
-		return errors.New("rabbit: this is a classic queue: nobody counts its retries and crashes, and Delivery.Attempt stays 1; use rabbit.ClassicQueue, which counts by copies")
+		return errors.New("rabbit: this is a classic queue: the server counts no retries or crashes, so Delivery.Attempt stays 1; use rabbit.ClassicQueue")
 	}
 }
 
@@ -252,15 +252,15 @@ func (s *settings) otherKind(server version) error {
 // elsewhere.
 func (s *settings) serversLimit() string {
 	f := s.memory.facts.Load()
-	where := "is dropped, or follows a dead-letter exchange that a policy gives the queue"
+	where := "is dropped (or dead-lettered, if a policy sets a dead-letter exchange)"
 	if f != nil && f.deadLetter != nil {
-		where = "leaves by the queue's dead-letter exchange"
+		where = "goes to the queue's dead-letter exchange"
 	}
 	switch {
 	case f == nil || !f.limited:
 		return "unless it was declared with another x-delivery-limit, a message " + where + " after 20 failures"
 	case f.limit == noLimit:
-		return "it was declared without x-delivery-limit, so unless a policy has one a message " + where + " after the server's default of 20 failures"
+		return "it has no x-delivery-limit, so unless a policy sets one, a message " + where + " after the server's default of 20 failures"
 	case f.limit < 0:
 		return "it has no delivery limit"
 	default:

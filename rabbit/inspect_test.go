@@ -17,6 +17,7 @@ import (
 // What copies need and the user may not do stops the start, by an error that names the right. A source that makes no
 // copies needs none.
 func TestARightThatCopiesNeed(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
@@ -41,7 +42,7 @@ func TestARightThatCopiesNeed(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				config := refused(t, c.source, c.options)
 				assert.Equal(t, c.setting, config.Setting)
-				assert.Contains(t, config.Fix, fmt.Sprintf("give user %q the right to write to \"amq.default\"", a.user))
+				assert.Contains(t, config.Fix, fmt.Sprintf("grant user %q permission to write to \"amq.default\"", a.user))
 			})
 		}
 		s := serve(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{}, acks)
@@ -55,6 +56,7 @@ func TestARightThatCopiesNeed(t *testing.T) {
 // A stream is refused: nothing that is settled leaves it. If the user has no right that would show what the queue is, its
 // first delivery shows it, and no handler gets one.
 func TestAStreamIsRefused(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
@@ -95,6 +97,7 @@ func TestAStreamIsRefused(t *testing.T) {
 
 // A header that looks like a stream's stops no queue, also one that answers no question because it has a single active consumer.
 func TestAHeaderOfAStreamOnAQueue(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
@@ -113,6 +116,7 @@ func TestAHeaderOfAStreamOnAQueue(t *testing.T) {
 
 // A queue that goes with its last consumer, or with a restart, is consumed, and told.
 func TestAQueueThatDoesNotLastIsTold(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit310) // a newer one may have no queues that are not durable
 	b, _ := testBroker(t, url, nil)
 	for says, c := range map[string]struct{ durable, autoDelete bool }{"auto-delete": {true, true}, "not durable": {false, false}} {
@@ -129,6 +133,7 @@ func TestAQueueThatDoesNotLastIsTold(t *testing.T) {
 // A quorum queue behind ClassicQueue is told, at the start or, if the user has no right that would show it, with the first
 // delivery that does. Its count is read in any case.
 func TestAnotherTypeOfQueue(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
@@ -170,6 +175,7 @@ func TestAnotherTypeOfQueue(t *testing.T) {
 
 // A queue that is made anew as one of another type, while it is consumed, is told as it would be at the start.
 func TestAQueueThatBecomesAnotherIsTold(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -189,6 +195,7 @@ func TestAQueueThatBecomesAnotherIsTold(t *testing.T) {
 
 // What the server has is told by the refusals of declarations that can never be carried out.
 func TestAskingWhatAQueueIs(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		for name, c := range map[string]struct {

@@ -58,6 +58,7 @@ func (a *account) guest() string {
 // fails for good; those beside it arrive, or are said to be unconfirmed, and none that is answered
 // with nil is missing.
 func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		server := serverOf(t)
 		modern := dialServer(t, url).version.atLeast(4, 0)
@@ -80,7 +81,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 			"another's name":       {spoil: func(o *outgoing) { o.msg.UserId = "other" }, reason: "user_id property set to '...'"},
 			"no reply queue":       {spoil: func(o *outgoing) { o.msg.ReplyTo = directReplyTo }, reason: "fast reply consumer does not exist"},
 			"no such exchange":     {spoil: func(o *outgoing) { o.exchange = "missing" }, setUp: true, reason: `no exchange "missing"`},
-			"a forbidden exchange": {spoil: func(o *outgoing) { o.exchange = "amq.fanout" }, setUp: true, reason: `right to write to "amq.fanout"`},
+			"a forbidden exchange": {spoil: func(o *outgoing) { o.exchange = "amq.fanout" }, setUp: true, reason: `permission to write to "amq.fanout"`},
 			"an internal exchange": {spoil: func(o *outgoing) { o.exchange = "internal" }, setUp: true, reason: "declare it without Internal"},
 			"a stream's header that ends the connection": {
 				spoil: func(o *outgoing) { o.msg.Headers = amqp.Table{"x-stream-filter-value": int32(3)} }, stream: true, skip: !modern, reason: "the server (541)",
@@ -161,6 +162,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 
 // What has been refused for its size is not sent again, so that no channel ends for it.
 func TestALearntSizeIsNotSent(t *testing.T) {
+	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	raw := rawChannel(t, a.guest())
 	_, err := raw.QueueDeclare("q", true, false, false, false, nil)
@@ -187,6 +189,7 @@ func TestALearntSizeIsNotSent(t *testing.T) {
 // A right that every message would need is no fault of one message: it is said as what it is,
 // with the right, and once it is given messages go out.
 func TestARightToWriteThatIsMissing(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		server := serverOf(t)
 		a := newAccount(t, server)
@@ -199,7 +202,7 @@ func TestARightToWriteThatIsMissing(t *testing.T) {
 		for _, err := range settle.PublishErrors(p.Publish(within(t), make([]settle.Message, 20)...), 20) {
 			var config *settle.ConfigError
 			if assert.ErrorAs(t, err, &config) {
-				assert.Contains(t, config.Fix, fmt.Sprintf("give user %q the right to write to \"amq.default\"", a.user))
+				assert.Contains(t, config.Fix, fmt.Sprintf("grant user %q permission to write to \"amq.default\"", a.user))
 			}
 			assert.False(t, settle.IsPermanent(err))
 		}

@@ -32,7 +32,7 @@ func keepPause(server version) time.Duration {
 // the queue, until it is safe where it goes; the server may try that again after 3 min only.
 const keepEmpty = 4 * time.Minute
 
-var errNotKept = errors.New("rabbit: the user has no right to read the wait queue, so it cannot be kept from expiring: if a policy of the server with expires is on it, what waits there can be lost")
+var errNotKept = errors.New("rabbit: no permission to read the wait queue, so a policy that sets expires can delete it with its messages; grant the read permission")
 
 // noteWait takes note that messages wait in a queue, or did a moment ago.
 func (m *memory) noteWait(queue string) {

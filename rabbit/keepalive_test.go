@@ -11,6 +11,7 @@ import (
 
 // A wait queue that is used from time to time does not expire, nor lose what waits in it.
 func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
+	t.Parallel()
 	const expires = time.Second
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)

@@ -39,21 +39,21 @@ func (o *opening) lookAtDeadLetter(ctx context.Context) error {
 	if ends := f.ends(); ends != "" {
 		o.warn("the dead-letter queue %q %s", name, ends)
 	}
-	when, fix := "", "declare it without"
+	when, fix := "", "declare it without x-message-ttl"
 	if by := f.drops(); f.ttl {
-		when = "after a while (x-message-ttl)"
+		when = "when they expire (x-message-ttl)"
 	} else if by != "" {
 		when, fix = "when it is full ("+by+")", "declare it with x-overflow reject-publish"
 	}
 	switch to := f.deadLetter; {
 	case when == "":
 	case to == nil:
-		o.warn("the dead-letter queue %q drops dead letters %s, without a word; %s", name, when, fix)
+		o.warn("the dead-letter queue %q silently drops dead letters %s; %s", name, when, fix)
 	case to.Exchange != "":
-		o.warn("the dead-letter queue %q passes dead letters on to exchange %q %s: if they come back to this queue from there, a failing message turns for ever; %s", name, to.Exchange, when, fix)
+		o.warn("the dead-letter queue %q forwards dead letters to exchange %q %s: if they come back to this queue, a failing message loops indefinitely; %s", name, to.Exchange, when, fix)
 	case to.Key == o.queue:
-		return o.refuse("DeadLetter", fmt.Sprintf("queue %q sends dead letters back to this queue %s, so that a failing message would turn for ever", name, when),
-			"name a queue that keeps them; for a retry after a while there is settle.RetryAfter")
+		return o.refuse("DeadLetter", fmt.Sprintf("queue %q returns dead letters to this queue %s, so a failing message would loop indefinitely", name, when),
+			"name a queue that keeps dead letters; use settle.RetryAfter for delayed retries")
 	}
 	return nil
 }
@@ -76,15 +76,15 @@ func (o *opening) lookAtWaitQueue(ctx context.Context) error {
 	const fix = `declare it with x-dead-letter-exchange "" and x-dead-letter-routing-key %q`
 	switch back := f.deadLetter; {
 	case back == nil:
-		o.warn("the wait queue %q is declared without x-dead-letter-exchange: unless a policy gives it one that leads back to this queue, each message that waits there is lost; "+fix, name, o.queue)
+		o.warn("the wait queue %q has no x-dead-letter-exchange: unless a policy routes it to this queue, every delayed message is lost; "+fix, name, o.queue)
 	case back.Exchange != "":
 		if err := o.at.hasExchange(ctx, o.name(), back.Exchange); isCode(err, amqp.NotFound) {
 			return routeError(o.name(), "Delay", err)
 		}
 	case back.Key != o.queue:
-		return o.refuse("Delay", "what waits in queue "+strconv.Quote(name)+" does not come back to this queue (x-dead-letter-routing-key)", fmt.Sprintf(fix, o.queue))
+		return o.refuse("Delay", "a message in wait queue "+strconv.Quote(name)+" does not come back to this queue (x-dead-letter-routing-key)", fmt.Sprintf(fix, o.queue))
 	case !back.AtLeastOnce:
-		o.warn("the wait queue %q is declared without x-dead-letter-strategy at-least-once: a message can be lost on its way back; declare it as a quorum queue with that and x-overflow reject-publish", name)
+		o.warn("the wait queue %q lacks x-dead-letter-strategy at-least-once, so a delayed message can be lost; declare it as a quorum queue with that strategy and x-overflow reject-publish", name)
 	}
 	return nil
 }

@@ -31,6 +31,7 @@ func started(t testing.TB, source settle.Source, limit int, dead string) (told s
 // What somebody else declared so that messages are lost or turn for ever is told at the start, by the argument that does it, or refused where
 // that is certain. Q stands for the consumed queue.
 func TestArgumentsThatLoseMessages(t *testing.T) {
+	t.Parallel()
 	const queue, dead, wait = "", ".dead", waitSuffix
 	back := amqp.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "Q"}
 	with := func(args, more amqp.Table) amqp.Table {
@@ -53,8 +54,8 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 		"a queue that drops":                     {queue, bound, "x-max-length", ""},
 		"a queue that refuses":                   {queue, with(bound, refusing), "", ""},
 		"a queue that expires":                   {queue, expires, "x-expires", ""},
-		"letters that come back":                 {dead, with(back, ttl), "for ever", "DeadLetter"},
-		"letters that come back when it is full": {dead, with(back, bound), "for ever", "DeadLetter"},
+		"letters that come back":                 {dead, with(back, ttl), "loop indefinitely", "DeadLetter"},
+		"letters that come back when it is full": {dead, with(back, bound), "loop indefinitely", "DeadLetter"},
 		"letters that a person sends back":       {dead, back, "", ""},
 		"letters that may come back":             {dead, with(ttl, amqp.Table{"x-dead-letter-exchange": "amq.topic"}), "if they come back", ""},
 		"letters that go elsewhere":              {dead, with(ttl, amqp.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "archive"}), "", ""},
@@ -116,6 +117,7 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 
 // With DeclareTopology a dead-letter queue that was there before is looked at as well. Of what the source declares itself it tells nothing, but of a bound that drops work.
 func TestWhatIsDeclaredIsNotTold(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		for kind, source := range map[string]func(queue string, with Queue) settle.Source{
@@ -146,7 +148,7 @@ func TestWhatIsDeclaredIsNotTold(t *testing.T) {
 					amqp.Table{"x-message-ttl": int64(600_000), "x-dead-letter-exchange": "", "x-dead-letter-routing-key": turning})
 				require.NoError(t, err)
 				_, err = started(t, source(turning, Queue{}), 3, dead)
-				assert.ErrorContains(t, err, "for ever")
+				assert.ErrorContains(t, err, "loop indefinitely")
 			})
 		}
 	})

@@ -148,8 +148,8 @@ func (o *opening) refused(setting string, err error) error {
 	named.MayPass = named.MayPass || absent && o.memory.seen.Load()
 	if arg, how, ok := inequivalent(err); ok && arg == limitArgument && o.capped() {
 		named.Setting = "MaxAttempts"
-		named.Reason = fmt.Sprintf("MaxAttempts %d asks for an x-delivery-limit of %d, one less, and the server has the queue with another (%s)", o.reg.MaxAttempts, o.reg.MaxAttempts-1, how)
-		named.Fix = "set MaxAttempts to one more than the limit that the queue has; or drain the queue, delete it once it is empty, and start again; or use a queue of another name"
+		named.Reason = fmt.Sprintf("MaxAttempts %d needs x-delivery-limit %d, but the queue exists with another limit (%s)", o.reg.MaxAttempts, o.reg.MaxAttempts-1, how)
+		named.Fix = "set MaxAttempts to the queue's limit plus one; or drain and delete the queue; or use another queue name"
 	}
 	if absent && !o.declare {
 		named.Fix = "declare it, or set DeclareTopology"
@@ -186,7 +186,7 @@ func (o *opening) weakened(queue *Queue) {
 		return
 	}
 	if !o.declare {
-		o.reg.Logger.Info("rabbit: the queues are there; without DeclareTopology some of their arguments are unchecked")
+		o.reg.Logger.Info("rabbit: queues exist; some arguments are unchecked without DeclareTopology")
 	} else if queue.Overflow == DropHead && (queue.MaxLength > 0 || queue.MaxBytes > 0) {
 		tell("rabbit: " + dropsWork + "; set Overflow: rabbit.RejectPublish in Settings")
 	}
@@ -194,21 +194,21 @@ func (o *opening) weakened(queue *Queue) {
 		tell(text)
 	}
 	if o.reg.MaxAttempts > 0 && o.reg.DeadLetter == "" {
-		tell("rabbit: MaxAttempts without DeadLetter: a message at its cap follows the queue's own dead-letter exchange if it has one, else it is dropped")
+		tell("rabbit: MaxAttempts is set without DeadLetter: a message at the attempt limit is dropped, unless the queue has a dead-letter exchange")
 	}
 	if o.single() && o.isQuorum() && !o.at.ch.server.atLeast(4, 3) {
 		tell(errHandoverCounts.Error())
 	}
 	if o.place() == settle.NoDelay {
-		tell("rabbit: NoDelay: what is to be retried after a while is retried at once")
+		tell("rabbit: NoDelay is set: RetryAfter retries immediately")
 	}
 	if most := o.timeout(); o.reg.Timeout > most && o.timesOut(o.at.ch.server) {
-		tell(fmt.Sprintf("rabbit: a handler may take %v (Timeout), and the server takes a delivery back after %v (ConsumerTimeout), with all others of the session: a message that needs so long comes again and again, and its attempts may not count; make Timeout shorter, or raise the server's consumer_timeout and set ConsumerTimeout to it", o.reg.Timeout, most))
+		tell(fmt.Sprintf("rabbit: Timeout (%v) exceeds ConsumerTimeout (%v): the server ends the session of a handler that runs that long, and may redeliver its message indefinitely; lower Timeout, or raise both consumer_timeout on the server and ConsumerTimeout", o.reg.Timeout, most))
 	}
 }
 
 // dropsWork is what the bound of a queue means for those who consume it.
-const dropsWork = "the queue has a maximum length and drops its oldest message when it is full, also one that is retried or given back just then"
+const dropsWork = "the queue has a maximum length and drops its oldest message when full, including retried and released messages"
 
 // weakQueue tells what is not safe about a queue that was declared elsewhere.
 func (o *opening) weakQueue(f *facts, tell func(string)) {
@@ -216,11 +216,11 @@ func (o *opening) weakQueue(f *facts, tell func(string)) {
 		tell("rabbit: the queue " + ends)
 	}
 	if by := f.drops(); by != "" {
-		tell("rabbit: " + dropsWork + "; declare it with x-overflow reject-publish beside " + by)
+		tell("rabbit: " + dropsWork + "; declare it with x-overflow reject-publish in addition to " + by)
 	}
 	if other := o.otherKind(o.at.ch.server); other != nil {
 		tell(other.Error())
 	} else if o.isQuorum() && o.at.ch.server.atLeast(4, 0) && !(f.limited && (f.deadLetter != nil || f.limit != noLimit)) {
-		tell("rabbit: a quorum queue that was declared elsewhere: " + o.serversLimit() + "; set DeclareTopology, or declare it with a limit of -1 or a dead-letter exchange")
+		tell("rabbit: the quorum queue was declared elsewhere: " + o.serversLimit() + "; set DeclareTopology, or declare it with x-delivery-limit -1 or a dead-letter exchange")
 	}
 }

@@ -49,11 +49,11 @@ type facts struct {
 func (f *facts) ends() string {
 	switch {
 	case f.autoDelete:
-		return "is declared auto-delete: the server deletes it, with all that is in it, whenever its last consumer ends, as at a deploy, a Pause or a lost connection; declare it without"
+		return "is auto-delete: the server deletes it with its messages at each deploy, pause or lost connection of its last consumer; declare it without auto-delete"
 	case f.transient:
-		return "is not durable: it is gone, with all that is in it, when its server restarts; declare it durable"
+		return "is not durable: it is lost with its messages when the server restarts; declare it durable"
 	case f.expires:
-		return "is declared with x-expires: the server deletes it, with all that is in it, once nobody has consumed it for that long; declare it without"
+		return "has x-expires: the server deletes it with its messages when it has no consumer for that long; declare it without x-expires"
 	}
 	return ""
 }

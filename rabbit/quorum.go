@@ -10,53 +10,56 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// QuorumQueue is a quorum queue as a source of deliveries: pass a pointer to one to
-// [settle.Runtime.Handle]. The zero value of each field but Broker and Queue means the
-// default that stands beside it. Do not change or copy it once it is registered.
+// QuorumQueue consumes a quorum queue. Pass a pointer to [settle.Runtime.Handle]. Broker and Queue
+// are required. Do not modify or copy it after it is registered.
 //
-// The server counts the failures of a message: every basic.reject with requeue,
-// which is what a retry is, and every crash of its consumer. Options.MaxAttempts becomes the
-// queue's delivery limit, so it needs DeclareTopology. A dead letter is a copy to Options.DeadLetter, the name of a queue,
-// confirmed before the original is acknowledged. What crashes take past the limit the server moves there, at least once.
+// The server counts each retry and each consumer crash as a failure. Options.MaxAttempts becomes
+// the queue's delivery limit and therefore requires DeclareTopology. Options.DeadLetter names a
+// queue; a dead letter is published there and confirmed before the original is acknowledged. If
+// crashes exceed the limit, the server moves the message there itself, at least once.
 //
-// Before 4.3 the server counts every return to the queue. A stop republishes prefetched messages there.
+// Before RabbitMQ 4.3 the server also counts the return of a message that no handler has started. A
+// stop or pause therefore republishes prefetched messages to the end of the queue. With a single
+// active consumer they keep their order instead, and spend one attempt.
 type QuorumQueue struct {
-	// Broker is needed.
+	// Broker is the connection to the server. It is required.
 	Broker *Broker
-	// Queue is the name of the queue to consume. Needed.
+	// Queue is the name of the queue to consume, at most 238 bytes. It is required.
 	Queue string
-	// DeclareTopology declares the queue at each start, with the delivery limit
-	// that the cap needs or without any, and with it the dead-letter queue and what Delay needs; a
-	// dead-letter queue that exists is taken as it is. Default:
-	// the queues are checked at each start, and one that is missing stops the
-	// start. A queue that has no limit of its own drops a message after the server's default of 20 failures, from 4.0 on.
+	// DeclareTopology declares the durable queue, its dead-letter queue and the objects that Delay
+	// needs at each start. An existing dead-letter queue is used as it is. By default nothing is
+	// declared, and a missing queue fails the start.
+	//
+	// The declared queue has a delivery limit only if MaxAttempts is set. From RabbitMQ 4.0 on, a
+	// queue declared elsewhere without a limit drops a message after 20 failures.
 	DeclareTopology bool
-	// Settings are further settings of the queue for DeclareTopology: its time to live, its
-	// bounds, a single active consumer and more. Its name and kind, and with a
-	// cap its limit and dead letter, follow from the rest.
+	// Settings are further queue arguments for DeclareTopology, such as a TTL, a maximum length or
+	// a single active consumer. Leave Name and Kind unset. With MaxAttempts, MaxDeliveries and
+	// DeadLetter are derived from the options.
+	//
+	// Without DeclareTopology only SingleActiveConsumer may be set, to describe the existing queue.
+	// Before RabbitMQ 4.3 an ordered handover needs that if the user lacks the configure
+	// permission.
 	Settings Queue
-	// Bindings lead messages to the queue, for DeclareTopology. Their exchanges must
-	// exist; their Queue is this one.
+	// Bindings are declared with DeclareTopology. Their exchanges must exist. Leave their Queue
+	// empty.
 	Bindings []Binding
-	// Delay says where a message waits that is to be retried after a while.
-	// Default: in this process, unacknowledged.
+	// Delay selects where a RetryAfter waits. By default it waits unacknowledged in this process.
 	Delay Delay
-	// DelayedRetry lets the server keep back every message that failed. Default: it comes again at once.
+	// DelayedRetry makes the server delay every failed message. By default it is redelivered
+	// immediately.
 	DelayedRetry DelayedRetry
-	// MaxHeld is how many deliveries may wait in this process beside those in
-	// work: as many more the server hands out. Default: Options.Prefetch. With
-	// a Delay there are none.
+	// MaxHeld is how many deliveries may wait for a RetryAfter in this process. It is added to the
+	// server's prefetch. The default is Options.Prefetch. It cannot be combined with Delay.
 	MaxHeld int
-	// AckEach acknowledges each delivery by a frame of its own. Default: those that are
-	// ready together and have nothing unsettled before them share one (basic.ack
-	// with multiple), which is faster.
+	// AckEach sends one ack frame per delivery. By default consecutive deliveries share one
+	// basic.ack with the multiple flag, which is faster.
 	AckEach bool
-	// ConsumerTimeout is the server's consumer_timeout, after which it takes back
-	// a delivery that is not settled. A delay that would reach it is not waited out
-	// in this process, and Options.Timeout belongs below it. Default 30 min, as the server's.
+	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
+	// reach it becomes an immediate retry. Keep Options.Timeout below it. The default is 30
+	// minutes, or x-consumer-timeout from Settings.
 	ConsumerTimeout time.Duration
-	// CountHeader is the header for the attempts so far that a copy carries.
-	// Default: the constant [CountHeader].
+	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
 
 	memory memory
@@ -85,8 +88,8 @@ func (q *QuorumQueue) Open(ctx context.Context, r settle.Registration) (settle.C
 	return open(ctx, q.settings(r))
 }
 
-// Topology returns what the queue declares at its start with these options: the queue itself, its bindings, its dead letter and where
-// messages wait. A producer that may be the first to start makes it so by [Broker.Declare]; the order does not matter then.
+// Topology returns the queues, exchanges and bindings that the source declares with these options.
+// A producer that may start before the consumer passes it to [Broker.Declare].
 func (q *QuorumQueue) Topology(o settle.Options) (Topology, error) {
 	s := q.settings(forOptions(o))
 	return s.declares()
@@ -100,12 +103,12 @@ func (q *QuorumQueue) settings(r settle.Registration) settings {
 	}
 }
 
-// DelayedRetry paces retries on the server, from RabbitMQ 4.3 on: a message
-// that failed comes again after Min times its failures so far, and at most Max. It needs
-// DeclareTopology. A settle.RetryAfter waits out its own delay first. The zero value is no pace.
+// DelayedRetry is a linear backoff on the server: a failed message is redelivered after Min times
+// its number of failures, up to Max. It requires RabbitMQ 4.3 and DeclareTopology. It adds to the
+// delay of a settle.RetryAfter. The zero value disables it.
 type DelayedRetry struct {
 	Min time.Duration // at least 1 ms
-	Max time.Duration // 0: Min
+	Max time.Duration // defaults to Min
 }
 
 func (p DelayedRetry) set() bool { return p != DelayedRetry{} }
@@ -115,9 +118,9 @@ func (p DelayedRetry) check(s *settings) error {
 	case !p.set():
 		return nil
 	case p.Min < time.Millisecond || p.Max != 0 && p.Max < p.Min || max(p.Min, p.Max) > longestServerDelay:
-		return s.refuse("DelayedRetry", fmt.Sprintf("Min %v and Max %v make no pace", p.Min, p.Max), "use a Min of 1 ms at least, and a Max not below it")
+		return s.refuse("DelayedRetry", fmt.Sprintf("Min %v and Max %v are not a valid range", p.Min, p.Max), "use 1 ms <= Min <= Max <= 49 days")
 	case !s.declare:
-		return s.refuse("DelayedRetry", "it is put on the queue when that is declared", "set DeclareTopology")
+		return s.refuse("DelayedRetry", "it is a queue argument, which only a declaration can set", "set DeclareTopology")
 	}
 	return nil
 }
@@ -128,7 +131,7 @@ func (p DelayedRetry) supported(s *settings, server version) error {
 	if !p.set() || server.atLeast(4, 3) {
 		return nil
 	}
-	return s.refuse("DelayedRetry", "the server "+server.String()+" has none", "use RabbitMQ 4.3 or later, or settle.RetryAfter")
+	return s.refuse("DelayedRetry", "the server "+server.String()+" does not support it", "use RabbitMQ 4.3 or later, or settle.RetryAfter")
 }
 
 func (p DelayedRetry) put(q *Queue) {

@@ -64,6 +64,7 @@ func TestRefusedBeforeTheServer(t *testing.T) {
 
 // A queue that is missing stops the start; so does one that copies would need.
 func TestMissingQueues(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		there, _ := rawQueue(t, url, nil)
@@ -92,6 +93,7 @@ func TestMissingQueues(t *testing.T) {
 
 // A queue with other arguments is refused by an error that names the argument.
 func TestOtherArguments(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		version := dialServer(t, url).version
@@ -148,6 +150,7 @@ func TestOtherArguments(t *testing.T) {
 // the connection. The plugin is not to be had here: what it does with a
 // delayed message is tested against a fake exchange in TestDelayedExchange.
 func TestNoDelayPlugin(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		other, _ := rawQueue(t, url, nil)
@@ -166,6 +169,7 @@ func TestNoDelayPlugin(t *testing.T) {
 // DelayedRetry needs a server that has it; an older one would take its
 // arguments and ignore them.
 func TestDelayedRetryNeedsTheServer(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit310)
 	b, _ := testBroker(t, url, nil)
 	config := refused(t, &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, DelayedRetry: DelayedRetry{Min: time.Second}}, settle.Options{})
@@ -175,6 +179,7 @@ func TestDelayedRetryNeedsTheServer(t *testing.T) {
 
 // Open leaves nothing behind when its context ends, and says so promptly.
 func TestOpenEndsWithItsContext(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	ctx, cancel := context.WithCancel(context.Background())

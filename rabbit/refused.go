@@ -52,9 +52,9 @@ func (c *consumer) uncopied(ctx context.Context, s *settling, i int, o *outgoing
 			reason = fmt.Sprintf("the server's frame_max of %d bytes", o.on.conn.frameMax)
 		}
 	case errors.Is(err, errNack):
-		reason, never = fmt.Sprintf("queue %q, which takes no more messages (nack)", o.key), false
+		reason, never = fmt.Sprintf("queue %q, which is full (nack)", o.key), false
 	case errors.Is(err, settle.ErrUnroutable):
-		reason, never = fmt.Sprintf("queue %q, which is not there", o.key), false
+		reason, never = fmt.Sprintf("queue %q, which does not exist", o.key), false
 		c.queues.forget(o.key)
 	case errors.As(err, &undeclared):
 		reason, never = undeclared.Reason, false
@@ -99,7 +99,7 @@ func (c *consumer) uncopied(ctx context.Context, s *settling, i int, o *outgoing
 		s.batch[i].Err = refused
 		return
 	}
-	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: %s: its copy is %w", told, &settle.RefusedError{Reason: reason})})
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: %s: its copy was %w", told, &settle.RefusedError{Reason: reason})})
 }
 
 // leads reports whether the queue's own dead-letter route leads somewhere, as far as can be asked: to an exchange or a queue
@@ -136,11 +136,11 @@ func plain(err error) error {
 func (p *policy) otherwise(v settle.Verdict, t *trouble, never, long bool) (frame, string) {
 	switch {
 	case v.Action == settle.ActionDeadLetter && (p.route == routeSafe && (never || long) || p.route == routeOwn && never):
-		return frameReject, "a dead letter leaves by the queue's own dead-letter route, without its cause, and nothing tells when it arrives"
+		return frameReject, "a message was dead-lettered through the queue's dead-letter exchange, unconfirmed and without its cause"
 	case v.Action == settle.ActionRetry && v.Delay == 0 && (p.quorum.Load() && never || t.nacks >= maxRefused):
 		// A full queue refuses our copies while we keep its messages: were all that we may have such
 		// retries, nobody would ever make room.
-		return frameRequeue, "a retry goes back to the queue as it is, without the count that its copy would have"
+		return frameRequeue, "a retry was requeued without counting its attempt"
 	case long:
 		return frameRelease, ""
 	}

@@ -27,7 +27,7 @@ func (c *consumer) copy(ctx context.Context, s *settling) {
 			c.notify(settle.Notice{Kind: settle.NoticeBlocked, Err: settle.ErrBlocked})
 		}
 		for _, i := range s.copied {
-			c.keep(s, i, fmt.Errorf("rabbit: %w, so no copy can be made", settle.ErrBlocked))
+			c.keep(s, i, fmt.Errorf("rabbit: cannot republish the message: %w", settle.ErrBlocked))
 		}
 		return
 	}
@@ -45,7 +45,7 @@ func (c *consumer) copy(ctx context.Context, s *settling) {
 			c.safe(s, i, key)
 			continue
 		case open:
-			c.keep(s, i, fmt.Errorf("rabbit: %w: the copy is sent, and the server has not answered yet", settle.ErrUnconfirmed))
+			c.keep(s, i, fmt.Errorf("rabbit: %w: still waiting for the confirm of the republished message", settle.ErrUnconfirmed))
 			continue
 		}
 		v := d.asked(s.batch[i].Verdict)
@@ -114,11 +114,11 @@ func (c *consumer) copyLeaner(ctx context.Context, v settle.Verdict, d *delivery
 		}
 		errs := c.publisher.publish(ctx, []outgoing{o})
 		if errs == nil || errs[0] == nil {
-			told := "without some of the headers that a copy has"
+			told := "without some of settle's headers"
 			if v.Action == settle.ActionRetry && o.key == c.policy.deadLetter {
-				told = "to the dead letter, as its count cannot be carried"
+				told = "to the dead-letter queue, because its attempt count does not fit in the frame"
 			}
-			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: a message is copied %s: %w", told, why)})
+			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: a message was republished %s: %w", told, why)})
 			return nil
 		}
 		if !settle.IsPermanent(errs[0]) {

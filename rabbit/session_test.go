@@ -22,6 +22,7 @@ import (
 // A delivery received before a reconnect never settles one that came after it,
 // though the server numbers them alike.
 func TestStaleDelivery(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			line := faults.Proxy(t, url)
@@ -59,6 +60,7 @@ func TestStaleDelivery(t *testing.T) {
 // Why the client's own recovery stays off: with it the same scenario loses a
 // message in silence. If this test fails, a newer client does better.
 func TestTheClientsOwnRecoverySettlesAnother(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
 	queue, ch := rawQueue(t, url, nil)
@@ -106,6 +108,7 @@ func (c *captured) Open(ctx context.Context, r settle.Registration) (settle.Cons
 // A channel that the server closes, as for a tag that does not exist, is
 // replaced, and the work goes on.
 func TestChannelKilledByABadTag(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -131,6 +134,7 @@ func TestChannelKilledByABadTag(t *testing.T) {
 // A queue that is deleted ends the session, floods nobody, and is consumed again when it is there again:
 // at once if the source declares it, else when somebody does, which the registration asks for.
 func TestDeletedQueue(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, declare := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -167,6 +171,7 @@ func TestDeletedQueue(t *testing.T) {
 // session: on 4.3 by a basic.cancel. The message comes again, which costs it no
 // attempt, and work goes on.
 func TestConsumerTimeout(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue := unique(t, url, "q")
@@ -199,6 +204,7 @@ func TestConsumerTimeout(t *testing.T) {
 
 // The start warns of a handler that may take longer than the server lets a delivery be, and of no other.
 func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	there, _ := rawQueue(t, url, nil)
@@ -234,6 +240,7 @@ func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
 
 // Messages that wait for their turn behind slow handlers reach the consumer timeout once at most: then the server hands out no more than the workers can take.
 func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue, ch := unique(t, url, "q"), rawChannel(t, url)
@@ -264,8 +271,8 @@ func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
 // What a handler has not started goes back at the end without costing an
 // attempt, though the server has handed it out.
 func TestStopGivesBack(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
-		version := dialServer(t, url).version
 		b, _ := testBroker(t, url, nil)
 		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
 		source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}
@@ -297,17 +304,14 @@ func TestStopGivesBack(t *testing.T) {
 		s.ended(9)
 		s.stop()
 		for _, n := range seen.attempts() {
-			if version.atLeast(4, 0) {
-				assert.Equal(t, 1, n)
-			} else {
-				assert.GreaterOrEqual(t, n, 2, "every return counts before 4.0")
-			}
+			assert.Equal(t, 1, n)
 		}
 	})
 }
 
 // A broker that was closed is refused for good.
 func TestOpenOnAClosedBroker(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, url, nil)
 	b, _ := testBroker(t, url, nil)
@@ -321,6 +325,7 @@ func TestOpenOnAClosedBroker(t *testing.T) {
 // Stop gives back at once what the server handed out and nobody received,
 // while a delivery in work is still to settle.
 func TestStopGivesBackTheUnreceived(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
@@ -340,6 +345,7 @@ func TestStopGivesBackTheUnreceived(t *testing.T) {
 
 // Acks that are written just before a session closes all count, also more than the server has had time to note in the queue.
 func TestAcksBeforeTheEndCount(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const n = 200
 		b, _ := testBroker(t, url, nil)

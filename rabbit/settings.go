@@ -270,35 +270,35 @@ func (s *settings) check() (*Queue, error) {
 func (s *settings) checkEach() error {
 	switch {
 	case s.broker == nil:
-		return s.refuse("Broker", "it is nil", "set it to what rabbit.New returned")
+		return s.refuse("Broker", "it is nil", "set it to the result of rabbit.New")
 	case s.queue == "":
 		return s.refuse("Queue", "it is empty", "set it to the name of the queue to consume")
 	case len(s.queue) > maxName:
-		return s.refuse("Queue", fmt.Sprintf("a name of %d bytes is too long: wait queues are named after the queue, and the protocol takes %d bytes", len(s.queue), maxShort),
-			fmt.Sprintf("use %d at most", maxName))
+		return s.refuse("Queue", fmt.Sprintf("a name of %d bytes is too long: wait queues add a suffix, and AMQP allows %d bytes", len(s.queue), maxShort),
+			fmt.Sprintf("use at most %d bytes", maxName))
 	case s.maxHeld < 0:
 		return s.refuse("MaxHeld", fmt.Sprintf("%d is negative", s.maxHeld), "use zero for the prefetch, or a positive value")
 	case s.maxHeld > 0 && !s.inProcess():
-		return s.refuse("MaxHeld", "with a Delay nothing is held in this process", "leave one of the two out")
+		return s.refuse("MaxHeld", "it has no effect with a Delay, which holds no messages in this process", "remove MaxHeld or Delay")
 	case s.consumerTimeout < 0:
 		return s.refuse("ConsumerTimeout", fmt.Sprintf("%v is negative", s.consumerTimeout), "use zero for 30 min, or a positive value")
 	case s.prefetch() > math.MaxUint16:
-		return s.refuse("Prefetch", fmt.Sprintf("%d deliveries in this process (Prefetch and MaxHeld) are more than the protocol's 65535", s.prefetch()), "lower one of them")
+		return s.refuse("Prefetch", fmt.Sprintf("Prefetch and MaxHeld add up to %d, and AMQP allows 65535", s.prefetch()), "lower one of them")
 	case stale(s.countHeader):
-		return s.refuse("CountHeader", strconv.Quote(s.countHeader)+" is the server's own or is taken off each copy", "choose another name")
+		return s.refuse("CountHeader", strconv.Quote(s.countHeader)+" is reserved by the server or removed from republished messages", "choose another name")
 	case s.reg.DeadLetter == s.queue:
-		return s.refuse("DeadLetter", "it is the queue that is consumed, so that its dead letters would come back for ever", "name another queue")
+		return s.refuse("DeadLetter", "it is the consumed queue, so dead letters would be redelivered indefinitely", "name another queue")
 	case s.capped() && !s.declare:
-		return s.refuse("MaxAttempts", "a quorum queue keeps the cap by its delivery limit, which is put on it when it is declared",
-			"set DeclareTopology, or leave MaxAttempts out and give the queue its limit where you declare it")
+		return s.refuse("MaxAttempts", "on a quorum queue it becomes the delivery limit, which only a declaration can set",
+			"set DeclareTopology, or remove MaxAttempts and set x-delivery-limit where the queue is declared")
 	case !s.declare && !reflect.DeepEqual(s.with, Queue{SingleActiveConsumer: s.with.SingleActiveConsumer}):
-		return s.refuse("Settings", "they are for declaring the queue", "set DeclareTopology, or leave them out")
+		return s.refuse("Settings", "they apply only when the queue is declared", "set DeclareTopology, or remove them")
 	case !s.declare && len(s.bindings) > 0:
-		return s.refuse("Bindings", "they are for declaring the queue", "set DeclareTopology, or leave them out")
+		return s.refuse("Bindings", "they apply only when the queue is declared", "set DeclareTopology, or remove them")
 	}
 	for _, b := range s.bindings {
 		if b.ToExchange != "" || b.Queue != "" && b.Queue != s.queue {
-			return s.refuse("Bindings", fmt.Sprintf("the binding %v does not lead to this queue", &b), "leave its Queue and ToExchange empty")
+			return s.refuse("Bindings", fmt.Sprintf("the binding %v has another destination than this queue", &b), "leave its Queue and ToExchange empty")
 		}
 	}
 	return nil
@@ -310,7 +310,7 @@ const maxName = maxShort - len(".retry.4294967295")
 // declared is the queue as DeclareTopology declares it.
 func (s *settings) declared() (*Queue, error) {
 	taken := func(field, by string) (*Queue, error) {
-		return nil, s.refuse("Settings."+field, "it follows from "+by, "leave it out")
+		return nil, s.refuse("Settings."+field, "it is derived from "+by, "leave it out")
 	}
 	q := s.with
 	switch {
@@ -321,7 +321,7 @@ func (s *settings) declared() (*Queue, error) {
 	case s.capped() && q.MaxDeliveries != 0:
 		return taken("MaxDeliveries", "Options.MaxAttempts")
 	case s.capped() && s.reg.DeadLetter != "" && q.DeadLetter != nil:
-		return taken("DeadLetter", "Options.DeadLetter, where the server moves a message at its cap")
+		return taken("DeadLetter", "Options.DeadLetter, which becomes the dead-letter route of the queue")
 	}
 	q.Name, q.Kind = s.queue, Quorum
 	if !s.quorum {

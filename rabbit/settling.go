@@ -139,10 +139,10 @@ func (c *consumer) frames(s *settling) {
 func (c *consumer) claim(from *settle.Delivery) (*delivery, error) {
 	d, ok := from.Native.(*delivery)
 	if !ok || d.owner != c {
-		return nil, fmt.Errorf("rabbit: %w: it came from another", settle.ErrSessionLost)
+		return nil, fmt.Errorf("rabbit: %w: the delivery belongs to another session", settle.ErrSessionLost)
 	}
 	if !c.open.claim(d) {
-		return nil, fmt.Errorf("rabbit: %w: it is settled already", settle.ErrLeaseLost)
+		return nil, fmt.Errorf("rabbit: %w: the delivery is already settled", settle.ErrLeaseLost)
 	}
 	return d, nil
 }
@@ -170,7 +170,7 @@ func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) er
 	case frameRelease:
 		err = c.ch.Nack(tag, false, true)
 	default:
-		return settle.Permanent(fmt.Errorf("rabbit: there is no %v", v.Action))
+		return settle.Permanent(fmt.Errorf("rabbit: unsupported action: %v", v.Action))
 	}
 	if err != nil {
 		return writeError(err)
@@ -180,7 +180,7 @@ func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) er
 	return nil
 }
 
-var errNoDeadLetter = errors.New("rabbit: a message is dead-lettered and there is no DeadLetter: it follows the queue's own dead-letter exchange if it has one, else it is dropped")
+var errNoDeadLetter = errors.New("rabbit: a message was dead-lettered without Options.DeadLetter: it is dropped, unless the queue has a dead-letter exchange")
 
 // writeError is what became of a frame that could not be written: the channel
 // or its connection is gone, so the server has or will have the delivery again.

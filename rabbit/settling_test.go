@@ -35,6 +35,7 @@ func (b *brittle) Write(p []byte) (int, error) {
 // Settle reports success for frames that were written, and for no others,
 // whether they go out one by one or together.
 func TestSettleReportsWhatWasWritten(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, n := range []int{1, 3} {
 		var broken atomic.Bool
@@ -65,6 +66,7 @@ func TestSettleReportsWhatWasWritten(t *testing.T) {
 
 // An observer that takes its time over a notice holds up nobody else's writes.
 func TestSlowObserverHoldsUpNoOther(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue, ch := rawQueue(t, url, nil)
@@ -100,6 +102,7 @@ func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 // A dead-letter queue that somebody deleted and declared again otherwise is
 // taken as it is, as at the start.
 func TestRecreatedDeadLetterQueueIsTakenAsItIs(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -123,6 +126,7 @@ func TestRecreatedDeadLetterQueueIsTakenAsItIs(t *testing.T) {
 // A count of failures that a publisher put on a message counts neither on its
 // first delivery nor after a release, and the server's own counts from then on.
 func TestPublishedDeliveryCountIsNoCount(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -149,6 +153,7 @@ func TestPublishedDeliveryCountIsNoCount(t *testing.T) {
 // A full queue that refuses the copies of retries does not stand still: after
 // some tries the originals go back as they are, and work goes on.
 func TestFullQueueGoesOn(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -174,7 +179,7 @@ func TestFullQueueGoesOn(t *testing.T) {
 			}
 			return s.noticed(settle.NoticeWeakened) > 0
 		}, "a retry went back as it is")
-		assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, "takes no more messages")
+		assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, "which is full")
 		down.Store(false)
 		eventually(t, func() bool { return ended(s) >= accepted }, "everything is handled")
 		s.stop()
@@ -197,6 +202,7 @@ func ended(s *service) (n int) {
 // A quorum queue keeps every message on disk; so its dead letters are
 // persistent, wherever they go.
 func TestDeadLettersOfQuorumQueuesArePersistent(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -215,6 +221,7 @@ func TestDeadLettersOfQuorumQueuesArePersistent(t *testing.T) {
 // A counted copy that expires in its queue and lands in another that is
 // consumed too begins at the first attempt there.
 func TestCountIsForOneQueue(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -246,6 +253,7 @@ func TestCountIsForOneQueue(t *testing.T) {
 // Whatever the verdicts, a settled delivery is none of the session's any more:
 // else no ack could be grouped past it.
 func TestSettledDeliveriesLeave(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue, dead := unique(t, url, "q"), unique(t, url, "dead")
@@ -277,6 +285,7 @@ func TestSettledDeliveriesLeave(t *testing.T) {
 
 // What the server has sent and the client library has dropped is nobody's, and no ack with multiple settles it.
 func TestADeliveryThatNobodySawGoesBack(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)

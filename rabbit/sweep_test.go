@@ -53,7 +53,7 @@ func TestNoSettlementHurtsItsNeighbours(t *testing.T) {
 				_, err := ch.QueueDeclare("dead", true, false, false, false, nil)
 				require.NoError(t, err)
 			},
-			reason: `queue "dead", which is not there`,
+			reason: `queue "dead", which does not exist`,
 		},
 		"headers that fill the frame": {
 			spoil:  func(m *amqp.Publishing) { m.Headers = amqp.Table{"h": strings.Repeat("x", 131_025)} },

@@ -132,6 +132,7 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 // A dead-letter queue that is full stops nobody: what waits for it leaves its place to others, however small the
 // prefetch, and arrives once there is room. Only then it is called dead-lettered.
 func TestAFullDeadLetterQueueStopsNobody(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 60, 60
 		for name, source := range map[string]func(*Broker, string) settle.Source{
@@ -170,7 +171,7 @@ func TestAFullDeadLetterQueueStopsNobody(t *testing.T) {
 				publishTo(t, ch, queue, msgs...)
 				eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == good }, "the good ones are done")
 				assert.Empty(t, s.byID(settle.ActionDeadLetter), "none has arrived")
-				assert.Contains(t, s.notice(settle.NoticeRefused).Err.Error(), fmt.Sprintf("queue %q, which takes no more messages", dead))
+				assert.Contains(t, s.notice(settle.NoticeRefused).Err.Error(), fmt.Sprintf("queue %q, which is full", dead))
 				got := make(map[string]int)
 				for len(got) < bad+1 { // taking one makes room for the next
 					got[drain(t, ch, dead, 1)[0].MessageId]++
@@ -192,6 +193,7 @@ func TestAFullDeadLetterQueueStopsNobody(t *testing.T) {
 // While a handler works on a message of a queue with a single active consumer no other process gets one, also if refused dead letters take up the place of the
 // others.
 func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 9, 6
 		for _, kind := range []QueueKind{Classic, Quorum} {
@@ -244,6 +246,7 @@ func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
 
 // Nor does one that is gone when messages of a quorum queue reach their cap: none is called done before it has arrived.
 func TestADeadLetterQueueThatIsGoneAtTheCap(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 5, 20
 		b, _ := testBroker(t, url, nil)
@@ -294,6 +297,7 @@ func TestADeadLetterQueueThatIsGoneAtTheCap(t *testing.T) {
 // No delivery stays refused until the server takes it back, which would end the session for all: it is given back in time, and
 // a dead letter of a quorum queue with a cap is the server's to move then, as it is when the session ends.
 func TestARefusedDeliveryGoesInTime(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		for name, source := range map[string]func(string) settle.Source{
@@ -345,6 +349,7 @@ func ids(deliveries []*settle.Delivery) (all []string) {
 
 // A wait queue that the user may not declare holds up nobody: what should wait there is parked, and retried when its delay is over.
 func TestAWaitQueueThatMayNotBeDeclared(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		a.rights("^q$", ".*", ".*")

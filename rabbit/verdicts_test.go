@@ -42,6 +42,7 @@ func publishTo(t testing.TB, ch *amqp.Channel, queue string, msgs ...amqp.Publis
 
 // The server counts the failures. After MaxAttempts deliveries the message is a dead letter that says why.
 func TestQuorumCapIsTheServers(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, limit := range []int{1, 5} {
 			b, _ := testBroker(t, url, nil)
@@ -69,6 +70,7 @@ func TestQuorumCapIsTheServers(t *testing.T) {
 // Without a cap DeclareTopology gives the queue no limit; a queue that was
 // declared elsewhere has the server's own from 4.0 on, of which we warn.
 func TestNoCapNoLimit(t *testing.T) {
+	t.Parallel()
 	const most = 60
 	eachServer(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
@@ -117,6 +119,7 @@ func TestNoCapNoLimit(t *testing.T) {
 
 // A release is no failure: from 4.0 on the server does not count it.
 func TestReleaseIsNotCounted(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
 		b, _ := testBroker(t, url, nil)
@@ -125,21 +128,16 @@ func TestReleaseIsNotCounted(t *testing.T) {
 		require.NoError(t, err)
 		ch := rawChannel(t, url)
 		publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m")})
-		releases := 3
-		if version.atLeast(4, 0) {
-			releases = 50 // far over the limit
-		}
-		for i := range releases {
+		for i := range 50 { // far over the limit
 			d := receive(t, c, 1)[0]
 			acquired, told := d.Headers["x-acquired-count"]
-			if version.atLeast(4, 0) {
-				assert.Equal(t, 1, d.Attempt)
+			assert.Equal(t, 1, d.Attempt)
+			if version.atLeast(4, 3) {
 				assert.Equal(t, i > 0, told)
 				if told {
 					assert.EqualValues(t, i, acquired)
 				}
 			} else {
-				assert.Equal(t, i+1, d.Attempt, "every return counts before 4.0")
 				assert.False(t, told)
 			}
 			require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionRelease}))
@@ -151,6 +149,7 @@ func TestReleaseIsNotCounted(t *testing.T) {
 // A crash of the consumer is one failure of everything it had; the same session
 // that ends in good order costs nothing.
 func TestCrashIsOneFailure(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
 		ch := rawChannel(t, url)
@@ -187,6 +186,7 @@ func TestCrashIsOneFailure(t *testing.T) {
 // The server paces the retries of a queue with DelayedRetry: min times the
 // failures so far, and at most max.
 func TestDelayedRetryPaces(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue := unique(t, url, "q")
@@ -213,6 +213,7 @@ func TestDelayedRetryPaces(t *testing.T) {
 
 // A dead letter before the limit is a copy with the reason, and the original is gone.
 func TestDeadLetterIsACopy(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -244,6 +245,7 @@ func TestDeadLetterIsACopy(t *testing.T) {
 // A drop follows the queue's own dead-letter exchange. So does a dead letter
 // that has nowhere to go, of which we warn once.
 func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
@@ -272,6 +274,7 @@ func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
 
 // A classic queue counts nothing, and without a cap nobody does.
 func TestClassicRetryWithoutCapIsUncounted(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue := unique(t, url, "q")
@@ -293,6 +296,7 @@ func TestClassicRetryWithoutCapIsUncounted(t *testing.T) {
 // The counter is read from an integer of any AMQP type that a client wrote; any
 // other type counts as none and is logged, and the message is handled all the same.
 func TestCounterOfAnyType(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -335,6 +339,7 @@ func TestCounterOfAnyType(t *testing.T) {
 // counted for the other queue does not count here. What the server counted does, from
 // 4.0 on and from one quorum queue to another: past the cap such a message has one attempt, its last.
 func TestDeadLettersAreHandledAnew(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
@@ -376,6 +381,7 @@ func TestDeadLettersAreHandledAnew(t *testing.T) {
 // A message that another quorum queue gave up may come with more failures than its new queue allows. The server would drop it when it comes back, for
 // whatever reason: so it does not get lost by a retry, nor by a release, nor where no handler has seen it yet.
 func TestAMessageThatComesWithItsFailuresIsNotLost(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		dead, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(2)})

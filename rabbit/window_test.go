@@ -30,6 +30,7 @@ func publishN(t testing.TB, b *Broker, source *QuorumQueue, o settle.Options, n 
 
 // A crash costs an attempt of what the handlers had, and of nothing behind it.
 func TestACrashCostsNoAttemptOfWhatNoHandlerHad(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
 	b, _ := testBroker(t, line.URL(), nil)
@@ -63,6 +64,7 @@ func TestACrashCostsNoAttemptOfWhatNoHandlerHad(t *testing.T) {
 
 // Deliveries that wait in the process for their time keep nobody waiting, and quick handlers get as much as they can take.
 func TestTheWindowWidens(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for name, c := range map[string]struct {
 		n       int
@@ -90,6 +92,7 @@ func TestTheWindowWidens(t *testing.T) {
 
 // The server hands out as much as may be in work and held, and no more.
 func TestPrefetchIsBounded(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, c := range []struct {
 		source func(b *Broker, queue string) settle.Source

@@ -153,7 +153,7 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 	case c.over:
 		return 0, fmt.Errorf("%s: %w", c.queue.Name(), settle.ErrSessionLost)
 	case c.stopped:
-		return 0, fmt.Errorf("%s: intake has ended: %w", c.queue.Name(), settle.ErrSessionLost)
+		return 0, fmt.Errorf("%s: the consumer was stopped: %w", c.queue.Name(), settle.ErrSessionLost)
 	}
 	n := 0
 	for n < len(buf) {
@@ -200,7 +200,7 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 			continue
 		}
 		if s.Verdict.Action < settle.ActionAck || s.Verdict.Action > settle.ActionRelease {
-			s.Err = settle.Permanent(fmt.Errorf("%s: there is no %v", q.Name(), s.Verdict.Action))
+			s.Err = settle.Permanent(fmt.Errorf("%s: unsupported action: %v", q.Name(), s.Verdict.Action))
 			continue
 		}
 		d.session = nil

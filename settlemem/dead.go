@@ -133,7 +133,7 @@ func (q *Queue) leave() {
 	q.gone()
 }
 
-// Depth implements [settle.DepthSource]. It reports every field except Unsettled.
+// Depth implements [settle.DepthSource] with exact values.
 func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	if err := ctx.Err(); err != nil {
 		return settle.Depth{}, err

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Queue is a queue of a [Broker]: a settle.Source and a settle.Publisher.
+// Queue is a queue of a [Broker]. It implements [settle.Source] and [settle.Publisher].
 type Queue struct {
 	broker   *Broker
 	name     string
@@ -57,21 +57,25 @@ func (q *Queue) Place() settle.Place { return settle.Place{Broker: "memory", Que
 
 const sourcePrefix = "settlemem: queue "
 
-// Imitate has the queue refuse the settings that source refuses without asking its server, so that a test does not pass with Options that
-// fail at the start in production. It returns the queue. Call it before the queue is opened:
+// Imitate makes the queue validate options with source's Check, so that a test fails on options
+// that production would reject. It contacts no server and returns q. Call it before the queue is
+// opened:
 //
-//	orders := broker.Queue("orders").Imitate(&rabbit.QuorumQueue{Broker: unused, Queue: "orders", DeclareTopology: true})
+//	orders := broker.Queue("orders").Imitate(&rabbit.QuorumQueue{
+//		Broker: unused, Queue: "orders", DeclareTopology: true,
+//	})
 func (q *Queue) Imitate(source settle.Source) *Queue {
 	q.imitated = source
 	return q
 }
 
-// Check refuses a dead letter that is the queue itself, and what the source that is imitated refuses.
+// Check implements [settle.Source]. It rejects a DeadLetter that names the queue itself, and any
+// options that the imitated source rejects.
 func (q *Queue) Check(r settle.Registration) error {
 	if r.DeadLetter == q.name {
 		return &settle.ConfigError{
 			Source: q.Name(), Setting: "DeadLetter",
-			Reason: "it is the queue itself, so a dead letter would be delivered again",
+			Reason: "it is the consumed queue, so dead letters would be redelivered",
 			Fix:    "name another queue",
 		}
 	}
@@ -95,7 +99,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consume
 		return nil, err
 	}
 	if r.MaxAttempts > 0 && r.DeadLetter == "" {
-		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("MaxAttempts is %d and DeadLetter is empty: a message that reaches the cap is dropped", r.MaxAttempts)})
+		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("MaxAttempts is %d and DeadLetter is empty: a message at the attempt limit is dropped", r.MaxAttempts)})
 	}
 	c := &consumer{queue: q, registration: r}
 	c.unsettled.next, c.unsettled.prev = &c.unsettled, &c.unsettled

@@ -1,19 +1,25 @@
-// Package settlemem is a message broker in memory: for tests of services that
-// use settle, and the reference for what the contract of package settle asks.
+// Package settlemem is an in-memory broker for unit tests of services that use settle. It supports
+// retries, delays, priorities, unique keys and dead letters, and passes the same contract tests as
+// the real backends.
 //
 //	var broker settlemem.Broker
 //	emails := broker.Queue("emails")
+//
+//	var rt settle.Runtime
 //	rt.Handle(emails, handler, settle.Options{MaxAttempts: 3, DeadLetter: "emails.dead"})
-//	...
+//	go rt.Run(ctx)
+//
 //	emails.Publish(ctx, settle.Message{Body: body})
-//	emails.WaitEmpty(ctx)                       // all settled
+//	emails.WaitEmpty(ctx) // every message is settled
 //	dead := broker.Queue("emails.dead").Messages()
 //
-// It uses package time alone, so that under testing/synctest delays pass at
-// once. Nothing is written anywhere: what it holds ends with the process.
+// Under [testing/synctest], delays take no real time. Nothing is persisted.
 //
-// The broker counts attempts when it delivers, so a lost session spends one; a
-// released delivery gets its attempt back.
+// To test failures, set the Fail hooks of [Broker] or call [Broker.Sever]. [Queue.Imitate]
+// validates options as a production source would.
+//
+// The broker counts an attempt at delivery. A lost session therefore spends an attempt, and a
+// release refunds it.
 package settlemem
 
 import (
@@ -28,43 +34,40 @@ import (
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
-// Broker is a set of queues that dead letters can move between. The zero value is ready for use. The fields
-// are set before its first queue is opened. Its methods may be called by several goroutines at once.
+// Broker is a set of in-memory queues. The zero value is ready to use. Set its fields before the
+// first queue is opened. Its methods are safe for concurrent use.
 type Broker struct {
-	// Delay says who waits out a RetryAfter. The zero value is the process, as
-	// on RabbitMQ; settle.DelayBySource is what a queue table does.
+	// Delay selects where a RetryAfter waits. The default is in the process, as on RabbitMQ.
+	// settle.DelayBySource behaves like a queue table.
 	Delay settle.DelayPlace
-	// LongestDelay is the delay that is too long. Default 0: none is.
+	// LongestDelay is the shortest delay that is too long to keep. Zero means no limit.
 	LongestDelay time.Duration
 
-	// FailOpen, FailReceive and FailSettle have the server refuse, or be away. Each, if
-	// set, is asked before a consumer opens a queue, before a delivery is handed out, and
-	// before one is settled. Nil lets it go on. An error says what it says in the contract
-	// of package settle:
+	// FailOpen, FailReceive and FailSettle inject failures. They are called before a queue is
+	// opened, a message is delivered and a delivery is settled. A nil result lets the operation
+	// proceed. Errors mean the same as for a [settle.Consumer]:
 	//
-	//   - a *settle.RefusedError refuses this message alone. One that is not handed out is
-	//     stepped over; one whose settlement is refused stays with its consumer, or is put
-	//     off where it lies (PutOff);
-	//   - a *settle.ConfigError refuses the queue as it is set up;
-	//   - any other says that the server is away. Sever ends the sessions that are open.
+	//   - A *settle.RefusedError rejects one message. A rejected delivery is skipped. After a
+	//     rejected settlement the consumer keeps the message, or with PutOff the broker defers it.
+	//   - A *settle.ConfigError rejects the queue's configuration.
+	//   - Any other error means that the server is unavailable. Use Sever to end open sessions.
 	//
-	// What was stepped over or put off comes again by itself, after pauses that grow from
-	// 50 ms to a minute. The functions may answer otherwise each time, must be safe for
-	// concurrent use, and may call the broker.
+	// Skipped and deferred messages are redelivered with a backoff from 50 ms to one minute. The
+	// functions must be safe for concurrent use and may call the broker.
 	FailOpen    func(queue string) error
 	FailReceive func(d *settle.Delivery) error
 	FailSettle  func(d *settle.Delivery, v settle.Verdict) error
-	// FailPublish, if set, is asked before a message is published to a queue, or sent back to it from the dead letters.
+	// FailPublish, if set, is called before a message is published or redriven. An error fails it.
 	FailPublish func(queue string, m settle.Message) error
 
-	// Middleware is passed by all that is published, the first outermost.
+	// Middleware wraps every publish. The first is outermost.
 	Middleware []settle.PublishMiddleware
 
 	mu     sync.Mutex // guards queues
 	queues map[string]*Queue
 }
 
-// Queue returns the queue of that name, made at the first call.
+// Queue returns the named queue, creating it on first use.
 func (b *Broker) Queue(name string) *Queue {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -79,8 +82,8 @@ func (b *Broker) Queue(name string) *Queue {
 	return q
 }
 
-// Sever breaks every open session, as a lost connection does: its unsettled deliveries are in
-// their queue again, one attempt older, and settle with settle.ErrSessionLost.
+// Sever simulates a lost connection for every open session. Unsettled messages are requeued with an
+// attempt spent, and their settlements fail with settle.ErrSessionLost.
 func (b *Broker) Sever() {
 	b.mu.Lock()
 	queues := make([]*Queue, 0, len(b.queues))
@@ -93,8 +96,8 @@ func (b *Broker) Sever() {
 	}
 }
 
-// Publish puts messages into the queue. Message.To may name another queue of the broker.
-// Body and Headers are not copied: the caller must not write to them afterwards.
+// Publish enqueues messages. Message.To may name another queue of the broker. Headers have the same
+// limits as on real backends. Body and Headers are not copied, so do not modify them afterwards.
 func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 	if through := q.broker.Middleware; len(through) > 0 {
 		return settle.PublishThrough(ctx, through, q.Place(), msgs, q.publish)
@@ -146,21 +149,21 @@ func (q *Queue) refuses(m *settle.Message) error {
 	return nil
 }
 
-// PublishAttempt puts one message into the queue whose next delivery has the
-// given attempt, as if it had failed before.
+// PublishAttempt enqueues a message whose next delivery has the given attempt, as if it had failed
+// before.
 func (q *Queue) PublishAttempt(attempt int, m settle.Message) {
 	q.add(&message{Message: m, attempts: attempt - 1, published: time.Now()}, 0)
 }
 
-// Len returns how many messages the queue has: ready, delayed or unsettled.
+// Len returns the number of ready, delayed and unsettled messages.
 func (q *Queue) Len() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.size
 }
 
-// WaitEmpty waits until the queue has no message left: none ready, none delayed and
-// none unsettled. It returns ctx's error, with the count that is left, when ctx ends first.
+// WaitEmpty blocks until Len is zero. If ctx ends first, it returns an error that wraps ctx.Err()
+// and states how many messages remain.
 func (q *Queue) WaitEmpty(ctx context.Context) error {
 	for {
 		q.mu.Lock()
@@ -182,9 +185,8 @@ func (q *Queue) WaitEmpty(ctx context.Context) error {
 	}
 }
 
-// Messages returns the messages that are ready, in the order they would be
-// delivered, and leaves them there. A dead letter has the headers of the
-// settle.HeaderDead constants.
+// Messages returns the ready messages in delivery order, without removing them. Dead letters carry
+// [settle.HeaderDeadCause] and the related headers.
 func (q *Queue) Messages() []settle.Message {
 	q.mu.Lock()
 	defer q.mu.Unlock()

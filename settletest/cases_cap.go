@@ -91,7 +91,7 @@ func (c *trial) failing(workers, limit int) {
 		}
 		return settle.Ack()
 	})})
-	c.await(func() bool { return c.journal.allEnded(all) }, "not every failing message has ended at the cap of %d", limit)
+	c.await(func() bool { return c.journal.allEnded(all) }, "not every failing message has ended at the attempt limit of %d", limit)
 	s.stop()
 	c.times(1, "fine")
 	c.times(limit, bad...)
@@ -165,7 +165,7 @@ func caseCapNowhere(c *trial) {
 			return c.journal.ended("m00") > 0
 		}
 	}
-	c.await(ended, "the source has neither refused the registration nor ended the message at the cap")
+	c.await(ended, "the source has neither rejected the registration nor ended the message at the attempt limit")
 	select {
 	case <-s.done:
 		c.isConfigError(s.err)

@@ -114,16 +114,16 @@ func caseDeadList(c *trial) {
 	for i, l := range page {
 		one, err := deadletter.Get(ctx, q, l.ID)
 		if err != nil || nameOf(one.Message.Body) != all[i] {
-			c.halt("the letter %q of message %q cannot be got: %v", l.ID, all[i], err)
+			c.halt("the dead letter %q of message %q cannot be read: %v", l.ID, all[i], err)
 		}
 		if l.Attempts > 1 || l.Source != "" && l.Source != c.queue.Source.Name() {
-			c.fail("the letter of %q has %d attempts and came from %q, and should have 1 and come from %q", all[i], l.Attempts, l.Source, c.queue.Source.Name())
+			c.fail("the dead letter of %q has %d attempts and came from %q, and should have 1 and come from %q", all[i], l.Attempts, l.Source, c.queue.Source.Name())
 		}
 		if l.Cause != "" && l.Cause != causeOf(all[i]).Error() {
-			c.fail("the letter of %q has the cause %q, and should have %q", all[i], l.Cause, causeOf(all[i]))
+			c.fail("the dead letter of %q has the cause %q, and should have %q", all[i], l.Cause, causeOf(all[i]))
 		}
 		if !l.At.IsZero() && time.Since(l.At).Abs() > time.Hour {
-			c.fail("the letter of %q died at %v, and it is %v", all[i], l.At, time.Now())
+			c.fail("the dead letter of %q was dead-lettered at %v, and it is %v", all[i], l.At, time.Now())
 		}
 	}
 	if _, err := deadletter.Get(ctx, q, "none"); !errors.Is(err, deadletter.ErrNotFound) {
@@ -145,7 +145,7 @@ func caseDeadFilter(c *trial) {
 		c.Helper()
 		r, err := by(ctx, q, f, deadletter.Options{})
 		if err != nil || r.Done != want || r.Refused != 0 {
-			c.halt("%d letters went and %d were refused, with the error %v, and %d should go", r.Done, r.Refused, err, want)
+			c.halt("%d dead letters were processed and %d rejected, with the error %v, and %d should go", r.Done, r.Refused, err, want)
 		}
 		c.lieAnyhow(q, left...)
 	}
@@ -184,26 +184,26 @@ func caseDeadSendBack(c *trial) {
 	c.await(func() bool {
 		r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		if err != nil || r.Refused > 0 {
-			c.halt("the letter was not sent back: %v, %v", r.Refusals, err)
+			c.halt("the dead letter was not redriven: %v, %v", r.Refusals, err)
 		}
 		return r.Done > 0
-	}, "the letter does not show")
-	c.await(func() bool { return c.journal.ended("m00") == 2 }, "the message did not come again after it was sent back")
+	}, "the dead letter is not listed")
+	c.await(func() bool { return c.journal.ended("m00") == 2 }, "the message was not redelivered after it was redriven")
 	s.stop()
 	c.times(3, "m00")
 	last := c.journal.callsOf("m00")[2].delivery
 	if last.Attempt > 1 {
-		c.fail("the message that was sent back has attempt %d, and should have 1", last.Attempt)
+		c.fail("the redriven message has attempt %d, and should have 1", last.Attempt)
 	}
 	if first := c.journal.callsOf("m00")[0].delivery; last.ID != first.ID || last.Key != first.Key {
 		c.fail("the message came with the ID %q and the key %q, and again with %q and %q", first.ID, first.Key, last.ID, last.Key)
 	}
 	if m.Headers != nil {
-		c.sameLabels("the message that was sent back", last)
+		c.sameLabels("the redriven message", last)
 	}
 	for _, name := range []string{settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt, "x-death"} {
 		if _, there := last.Headers[name]; there {
-			c.fail("the message that was sent back still has the header %q", name)
+			c.fail("the redriven message still has the header %q", name)
 		}
 	}
 	c.lie(q, deadletter.Query{})
@@ -224,11 +224,11 @@ func caseDeadAgain(c *trial) {
 		}
 	}})
 	if err != nil || r.Done != len(all) || r.Refused > 0 {
-		c.halt("%d letters were sent back and %d refused, with the error %v, and %d lay there", r.Done, r.Refused, err, len(all))
+		c.halt("%d letters were redriven and %d rejected, with the error %v, and %d were queued", r.Done, r.Refused, err, len(all))
 	}
 	c.await(func() bool {
 		return c.journal.count() >= 2*len(all) && len(c.listed(q, deadletter.Query{})) == len(all)
-	}, "not every message died again")
+	}, "not every message was dead-lettered again")
 	s.stop()
 	c.times(2, all...)
 }
@@ -257,7 +257,7 @@ func caseDeadStopped(c *trial) {
 		defer cancel()
 		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		return err == nil && c.journal.count() >= 2*len(all) && !slices.ContainsFunc(all, func(name string) bool { return c.journal.ended(name) < 2 })
-	}, "not every message came again")
+	}, "not every message was redelivered")
 	s.stop()
 	for _, name := range all {
 		if n := c.journal.handled(name) - 1; n > 4 {
@@ -293,7 +293,7 @@ func caseDeadRefused(c *trial) {
 		return deadletter.ActionSendBack
 	})
 	if err != nil || len(gone) != 4 || len(stay) != 2 {
-		c.halt("the walk returned %v; %q went and %q stay, and the server refuses 2 of 6", err, gone, stay)
+		c.halt("the walk returned %v; %q went and %q stay, and the server rejects 2 of 6", err, gone, stay)
 	}
 	c.lie(q, deadletter.Query{}, "m01", "m04")
 	if c.queue.Remaining != nil {
@@ -326,7 +326,7 @@ func caseDepth(c *trial) {
 				}
 				return fmt.Sprint(*n)
 			}
-			c.halt("%s are ready, %s delayed, %s in work, %s unsettled and %s dead, and there are %d, 0, %d, %d and %d",
+			c.halt("%s are ready, %s delayed, %s in flight, %s unsettled and %s dead, and there are %d, 0, %d, %d and %d",
 				text(seen.Ready), text(seen.Delayed), text(seen.InWork), text(seen.Unsettled), text(seen.Dead), ready, work, ready+work, dead)
 		}
 		if seen.Age != nil && (*seen.Age < 0 || *seen.Age > time.Hour || ready == 0 && *seen.Age != 0) {
@@ -346,7 +346,7 @@ func caseDepth(c *trial) {
 	c.publish("m00", "m01")
 	c.await(func() bool { return c.journal.allEnded(names(2)) }, "not every message was dead-lettered")
 	c.publish("waits") // a queue in partitions keeps no order
-	c.await(func() bool { return c.journal.working() == 1 && c.journal.handled("waits") == 1 }, "the last handler is not under way")
+	c.await(func() bool { return c.journal.working() == 1 && c.journal.handled("waits") == 1 }, "the last handler is not running")
 	has(0, 1, 2)
 	wait.open()
 	c.await(func() bool { return c.journal.ended("waits") == 1 }, "the last message was not dead-lettered")
@@ -354,6 +354,6 @@ func caseDepth(c *trial) {
 	c.publish("m03", "m04")
 	has(2, 0, 3)
 	if seen.Ready == nil && seen.InWork == nil && seen.Unsettled == nil && seen.Dead == nil {
-		c.fail("the source tells nothing at all")
+		c.fail("the source reports no value")
 	}
 }

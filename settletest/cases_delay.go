@@ -50,7 +50,7 @@ func (c *trial) notEarly(name string, delay time.Duration) {
 	for i := 1; i < len(calls); i++ {
 		waited := calls[i].began.Sub(calls[i-1].ended)
 		if waited < delay-clockSlack {
-			c.fail("message %q came again after %v, and %v was asked", name, waited, delay)
+			c.fail("message %q was redelivered after %v, and %v was asked", name, waited, delay)
 		}
 		latest = max(latest, waited-delay)
 	}
@@ -96,7 +96,7 @@ func caseDelayTooLong(c *trial) {
 	}
 	asked.Store(int64(delay))
 	c.publish("m00")
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message did not come again at once after a delay of %v", delay)
+	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not redelivered immediately after a delay of %v", delay)
 	s.stop()
 	c.times(2, "m00")
 	notices := c.journal.noticesOf(settle.NoticeDelayTooLong)
@@ -137,7 +137,7 @@ func (c *trial) nearHold(workers int, delay time.Duration) (inTime bool) {
 	if inTime = c.journal.handled("m00") == 1; inTime {
 		c.remains(1)
 		s = c.serve(setup{options: c.options(workers), handler: handler})
-		c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay did not come again after the drain")
+		c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay was not redelivered after the drain")
 		s.stop()
 	}
 	c.times(2, "m00")
@@ -178,7 +178,7 @@ func (c *trial) farHold(workers int) {
 		return // it waits in the broker, longer than the case does
 	}
 	s = c.serve(setup{options: c.options(workers), handler: handler})
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay did not come again after the drain")
+	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message that waited for its delay was not redelivered after the drain")
 	s.stop()
 	if !c.fixture.gap(RuleAttempt) { // it has failed, if its wait was cut short
 		c.attempts("m00", 1, 2)

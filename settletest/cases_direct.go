@@ -80,7 +80,7 @@ func caseReceiveNone(c *trial) {
 	ctx, cancel := c.soon()
 	defer cancel()
 	result := s.receiveAside(ctx, 1)
-	c.await(func() bool { return len(c.journal.noticesOf(settle.NoticeReceiving)) > 0 }, "the queue is empty, and no NoticeReceiving tells that the server has answered")
+	c.await(func() bool { return len(c.journal.noticesOf(settle.NoticeReceiving)) > 0 }, "the queue is empty, and no NoticeReceiving reports that the server has answered")
 	cancel()
 	s.returned(result, "the end of its context")
 	s.end()
@@ -154,7 +154,7 @@ func caseSettleEach(c *trial) {
 	}
 	slices.Sort(again)
 	if want := []string{"m01", "m02", "m04"}; !slices.Equal(again, want) {
-		c.fail("%q came again, and %q should have", again, want)
+		c.fail("%q were redelivered, and %q should have been", again, want)
 	}
 	s.end()
 	if c.spec.DeadLetter {
@@ -260,7 +260,7 @@ func caseStop(c *trial) {
 		c.fail("Receive brought %q after Stop", nameOf(got[0].Body))
 	}
 	if err := s.insist(verdict(d, settle.ActionAck))[0].Err; err != nil {
-		c.fail("a delivery in work did not settle after Stop: %v", err)
+		c.fail("a delivery in flight did not settle after Stop: %v", err)
 	}
 	s.close()
 	c.remains(len(all) - 1)
@@ -291,7 +291,7 @@ func caseClose(c *trial) {
 		s.settle(verdict(d, settle.ActionAck))
 	}
 	if slices.Contains(arrived, nameOf(got[0].Body)) {
-		c.fail("%q was acknowledged before Close and came again", nameOf(got[0].Body))
+		c.fail("%q was acknowledged before Close and was redelivered", nameOf(got[0].Body))
 	}
 	s.end()
 	c.remains(0)

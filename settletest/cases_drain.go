@@ -28,7 +28,7 @@ func caseDrainInFlight(c *trial) {
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 2 }, "two handlers are not under way")
+	c.await(func() bool { return c.journal.working() == 2 }, "two handlers are not running")
 	s.drain()
 	wait.open()
 	s.stop()
@@ -48,7 +48,7 @@ func caseDrainInFlight(c *trial) {
 	}
 	c.remains(1)
 	s = c.serve(setup{options: options, handler: ack})
-	c.await(func() bool { return c.journal.ended("bad") > 0 }, "the message whose handler failed in the drain did not come again")
+	c.await(func() bool { return c.journal.ended("bad") > 0 }, "the message whose handler failed in the drain was not redelivered")
 	s.stop()
 	c.times(1, "good")
 	c.failedOnceInDrain("bad")
@@ -125,17 +125,17 @@ func (c *trial) unstarted(batch int) []string {
 	if most <= batch {
 		c.Logf("the source takes no more than its workers can use: nothing is unstarted here")
 	}
-	c.await(func() bool { return c.journal.unsettled() >= most && c.journal.working() > 0 }, "%d deliveries are not in work", most)
+	c.await(func() bool { return c.journal.unsettled() >= most && c.journal.working() > 0 }, "%d deliveries are not in flight", most)
 	s.drain()
 	wait.open()
 	s.stop()
 	begun := c.journal.count()
 	if begun > batch {
-		c.halt("handlers began with %d messages, and only what was under way when the drain began should have. %s", begun, c.journal)
+		c.halt("handlers began with %d messages, and only those running when the drain began should have. %s", begun, c.journal)
 	}
 	c.remains(len(all) - begun)
 	s = c.serve(with)
-	c.await(func() bool { return c.journal.allEnded(all) }, "what no handler had started did not come again after the drain")
+	c.await(func() bool { return c.journal.allEnded(all) }, "prefetched messages were not redelivered after the drain")
 	s.stop()
 	c.remains(0)
 	return all
@@ -175,7 +175,7 @@ func (c *trial) overstay() {
 		wait.pass()
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 2 }, "two handlers are not under way")
+	c.await(func() bool { return c.journal.working() == 2 }, "two handlers are not running")
 	s.cancel()
 	err := s.wait()
 	var drain *settle.DrainError
@@ -192,7 +192,7 @@ func (c *trial) overstay() {
 	c.await(func() bool { return c.journal.working() == 0 }, "the handler did not return")
 	c.remains(2)
 	s = c.serve(setup{options: options, handler: ack})
-	c.await(func() bool { return c.journal.allEnded([]string{"stays", "obeys"}) }, "what was unfinished at the drain deadline did not come again")
+	c.await(func() bool { return c.journal.allEnded([]string{"stays", "obeys"}) }, "messages unfinished at the drain deadline were not redelivered")
 	s.stop()
 	c.times(2, "stays", "obeys")
 	c.remains(0)
@@ -212,7 +212,7 @@ func (c *trial) overstayBatch() {
 		return settle.Ack()
 	})
 	s := c.serve(setup{options: c.options(1), drain: 50 * time.Millisecond, batch: handler})
-	c.await(func() bool { return c.journal.working() > 0 }, "the handler is not under way")
+	c.await(func() bool { return c.journal.working() > 0 }, "the handler is not running")
 	s.cancel()
 	err := s.wait()
 	stay := c.journal.working()
@@ -225,7 +225,7 @@ func (c *trial) overstayBatch() {
 	c.await(func() bool { return c.journal.working() == 0 }, "the handler did not return")
 	c.remains(len(all))
 	s = c.serve(setup{options: c.options(1), batch: handler})
-	c.await(func() bool { return c.journal.allEnded(all) }, "what was unfinished at the drain deadline did not come again")
+	c.await(func() bool { return c.journal.allEnded(all) }, "messages unfinished at the drain deadline were not redelivered")
 	s.stop()
 	c.remains(0)
 }

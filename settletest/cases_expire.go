@@ -103,12 +103,12 @@ func (c *trial) expiredLetter() {
 	c.await(func() bool {
 		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		if err != nil {
-			c.halt("the letter was not sent back: %v", err)
+			c.halt("the dead letter was not redriven: %v", err)
 		}
 		return c.journal.handled(name) == 2
-	}, "a dead letter whose message would have expired did not come again after it was sent back")
+	}, "a dead letter whose message would have expired was not redelivered after it was redriven")
 	s.stop()
 	if last := c.journal.callsOf(name)[1].delivery; !last.Expires.IsZero() {
-		c.fail("what was sent back expires at %v, and should never", last.Expires)
+		c.fail("a redriven message expires at %v, and should never", last.Expires)
 	}
 }

@@ -23,12 +23,12 @@ func caseWorkers(c *trial, workers int) {
 		wait.pass()
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() >= workers }, "not %s run side by side", plural(workers, "handler"))
+	c.await(func() bool { return c.journal.working() >= workers }, "not %s run concurrently", plural(workers, "handler"))
 	wait.open()
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged")
 	s.stop()
 	if peak := read(c.journal, func(j *journal) int { return j.peak }); peak != workers {
-		c.fail("%s ran at once", plural(peak, "handler"))
+		c.fail("%s ran concurrently", plural(peak, "handler"))
 	}
 	c.times(1, all...)
 }
@@ -48,7 +48,7 @@ func casePrefetch(c *trial) {
 	if t := s.traits(); t.Prefetch > 0 {
 		most = min(most, t.Prefetch)
 	}
-	c.await(func() bool { return c.journal.unsettled() >= most }, "%d deliveries are not in work", most)
+	c.await(func() bool { return c.journal.unsettled() >= most }, "%d deliveries are not in flight", most)
 	wait.open()
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged")
 	s.stop()
@@ -127,7 +127,7 @@ func caseLanes(c *trial) {
 			case now.began.Before(before.began):
 				c.fail("message %q arrived before %q and was handled after it", before.name, now.name)
 			case now.began.Before(before.ended):
-				c.fail("messages %q and %q of one lane were with handlers at once", before.name, now.name)
+				c.fail("messages %q and %q of one lane were with handlers concurrently", before.name, now.name)
 			}
 		}
 	}

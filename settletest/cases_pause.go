@@ -53,16 +53,16 @@ func (c *trial) pauseShares() settle.Traits {
 	if t.Prefetch > 0 {
 		most = min(most, t.Prefetch)
 	}
-	c.await(func() bool { return c.journal.unsettled() >= most && c.journal.working() > 0 }, "%d deliveries are not in work", most)
+	c.await(func() bool { return c.journal.unsettled() >= most && c.journal.working() > 0 }, "%d deliveries are not in flight", most)
 	reached := s.pause()
 	wait.open()
 	reached()
 	begun := c.journal.count()
 	if begun > 1 {
-		c.halt("handlers began with %d messages, and only the one under way when the pause began should have. %s", begun, c.journal)
+		c.halt("handlers began with %d messages, and only the one running when the pause began should have. %s", begun, c.journal)
 	}
 	other := c.serve(setup{options: c.options(1), handler: ack})
-	c.await(func() bool { return c.journal.allEnded(all) }, "another consumer did not get what the paused one had not handled")
+	c.await(func() bool { return c.journal.allEnded(all) }, "another consumer did not get the messages that the paused one had not handled")
 	other.stop()
 	c.publish("later")
 	s.subscription().Resume()
@@ -91,14 +91,14 @@ func (c *trial) pauseOvertaken() {
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not under way")
+	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not running")
 	s.pause()
 	s.subscription().Resume()
 	others := names(10)
 	c.publish(others...)
 	c.await(func() bool { return c.journal.allEnded(others) }, "the others did not come while a handler from before the pause ran")
 	wait.open()
-	c.await(func() bool { return c.journal.ended("long") > 0 }, "what the handler from before the pause said was not made true")
+	c.await(func() bool { return c.journal.ended("long") > 0 }, "the outcome of the handler from before the pause was not applied")
 	s.stop()
 	c.times(1, append(others, "long")...)
 	c.remains(0)
@@ -120,7 +120,7 @@ func casePauseSever(c *trial) {
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not under way")
+	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not running")
 	reached := s.pause()
 	c.sever()
 	c.publish("m01")

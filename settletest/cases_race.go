@@ -99,7 +99,7 @@ func (c *trial) exactly(fates map[string]fate) {
 		slices.SortFunc(calls, func(a, b call) int { return a.began.Compare(b.began) })
 		for i := 1; i < len(calls); i++ {
 			if calls[i].began.Before(calls[i-1].ended) {
-				c.halt("message %q was with two handlers at once", name)
+				c.halt("message %q was with two handlers concurrently", name)
 			}
 		}
 	}
@@ -150,7 +150,7 @@ func caseTwoConsumers(c *trial) {
 		c.awaitEnded(all, len(all), "not every message has ended; the first consumer has stopped")
 		second.stop()
 		if name := seen.echo.Load(); name != nil && c.fixture.Echoes && echoes < maxEchoes {
-			c.Logf("one retry of message %q came to both consumers; the case begins anew%s", *name, c.journal.storyOf(*name))
+			c.Logf("one retry of message %q came to both consumers; the case starts over%s", *name, c.journal.storyOf(*name))
 			continue
 		}
 		c.exactly(fates)

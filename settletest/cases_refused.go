@@ -37,7 +37,7 @@ func (c *trial) change(field string, change func(context.Context) (func(context.
 		ctx, cancel := c.soon()
 		defer cancel()
 		if err := undo(ctx); err != nil {
-			c.Fatalf("settletest: what Queue.%s returned failed: %v", field, err)
+			c.Fatalf("settletest: the function that Queue.%s returned failed: %v", field, err)
 		}
 	}
 }
@@ -102,18 +102,18 @@ func (c *trial) refused(workers int, spec Spec, action settle.Action, odd func(*
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return seen.allEnded(others) }, "the server refuses the %s of %q alone, and not every other message was acknowledged", what, oddName)
-	c.await(func() bool { return len(seen.noticesOf(settle.NoticeRefused)) > 0 }, "the server refuses the %s of %q, and no NoticeRefused tells of it", what, oddName)
+	c.await(func() bool { return seen.allEnded(others) }, "the server rejects the %s of %q alone, and not every other message was acknowledged", what, oddName)
+	c.await(func() bool { return len(seen.noticesOf(settle.NoticeRefused)) > 0 }, "the server rejects the %s of %q, and no NoticeRefused reports it", what, oddName)
 	time.Sleep(c.fixture.Delay) // in which it may not turn
 	if seen.ended(oddName) > 0 {
-		c.halt("the server refuses the %s of %q, and yet it was settled. %s", what, oddName, seen)
+		c.halt("the server rejects the %s of %q, and yet it was settled. %s", what, oddName, seen)
 	}
 	took := time.Since(began)
 	if n := seen.handled(oddName); n > 5+int(took/(25*time.Millisecond)) {
-		c.halt("the server refuses the %s of %q, and it was handled %s in %v", what, oddName, plural(n, "time"), took)
+		c.halt("the server rejects the %s of %q, and it was handled %s in %v", what, oddName, plural(n, "time"), took)
 	}
 	end()
-	c.await(func() bool { return seen.ended(oddName) > 0 }, "the server takes the %s of %q again, and it does not end", what, oddName)
+	c.await(func() bool { return seen.ended(oddName) > 0 }, "the server accepts the %s of %q again, and it does not end", what, oddName)
 	s.stop()
 	c.named(oddName)
 	c.times(1, others...)
@@ -131,9 +131,9 @@ func (c *trial) named(name string) {
 		}
 		switch {
 		case n.Delivery != nil && nameOf(n.Delivery.Body) != name:
-			c.fail("a NoticeRefused names the message %q, and the server refuses %q alone", nameOf(n.Delivery.Body), name)
+			c.fail("a NoticeRefused names the message %q, and the server rejects %q alone", nameOf(n.Delivery.Body), name)
 		case n.Delivery == nil && n.ID != id:
-			c.fail("a NoticeRefused names the ID %q, and the message that the server refuses has %q", n.ID, id)
+			c.fail("a NoticeRefused names the ID %q, and the message that the server rejects has %q", n.ID, id)
 		}
 	}
 }
@@ -177,11 +177,11 @@ func (c *trial) refusedSettle(action settle.Action) {
 		switch {
 		case !slices.Contains(odd, name):
 			if done.Err != nil {
-				c.fail("the server refuses the %v of %q alone, and that of %q returned %v", action, odd, name, done.Err)
+				c.fail("the server rejects the %v of %q alone, and that of %q returned %v", action, odd, name, done.Err)
 			}
 			continue
 		case !errors.As(done.Err, &r):
-			c.halt("the server refuses the %v of %q, and Settle returned %v, which is no RefusedError", action, name, done.Err)
+			c.halt("the server rejects the %v of %q, and Settle returned %v, which is no RefusedError", action, name, done.Err)
 		case r.PutOff:
 			putOff++
 		default:
@@ -190,13 +190,13 @@ func (c *trial) refusedSettle(action settle.Action) {
 		reasons = append(reasons, r.Reason)
 	}
 	if reasons[0] == "" || reasons[0] != reasons[1] {
-		c.fail("two messages are refused for the same reason, and the Reasons are %q", reasons)
+		c.fail("two messages are rejected for the same reason, and the Reasons are %q", reasons)
 	}
 	for _, end := range ends {
 		end()
 	}
 	for _, one := range again {
-		c.await(func() bool { return s.outcome(one.Delivery, action) == nil }, "the server takes the %v of %q again, and it does not settle", action, nameOf(one.Delivery.Body))
+		c.await(func() bool { return s.outcome(one.Delivery, action) == nil }, "the server accepts the %v of %q again, and it does not settle", action, nameOf(one.Delivery.Body))
 	}
 	s.end()
 	if action == settle.ActionRetry {
@@ -266,15 +266,15 @@ func caseSetUp(c *trial) {
 		}
 	}
 	if !c.within(is(settle.StateRefused)) {
-		c.halt("the server refuses the source as it is set up, and its state is %v with the error %v", status.State, status.Err)
+		c.halt("the server rejects the source's configuration, and its state is %v with the error %v", status.State, status.Err)
 	}
 	var config *settle.ConfigError
 	if !errors.As(status.Err, &config) || config.Fix == "" {
-		c.fail("the state is refused, and its error names no remedy: %v", status.Err)
+		c.fail("the state is refused, and its error names no fix: %v", status.Err)
 	}
 	restore()
 	c.publish(all[5:]...)
-	c.await(func() bool { return c.journal.allEnded(all) }, "the server takes the source again, and work does not go on")
+	c.await(func() bool { return c.journal.allEnded(all) }, "the server accepts the source again, and it does not resume")
 	if !c.within(is(settle.StateOpen)) {
 		c.fail("work goes on, and the state is %v", status.State)
 	}

@@ -47,7 +47,7 @@ func (c *trial) severedHandler(workers int) {
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not under way")
+	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not running")
 	c.sever()
 	c.publish(all[1:]...)
 	wait.open()
@@ -58,7 +58,7 @@ func (c *trial) severedHandler(workers int) {
 		c.fail("the delivery that was lost settled with the error %v. %s", first.Err, c.journal)
 	}
 	if n := c.journal.handled(all[0]); n < 2 {
-		c.fail("the message whose delivery was lost did not come again")
+		c.fail("the message whose delivery was lost was not redelivered")
 	}
 	c.remains(0)
 }
@@ -86,7 +86,7 @@ func (c *trial) severedSettle() {
 	s = c.session()
 	d = s.receive(1)[0]
 	if err := s.insist(verdict(d, settle.ActionAck))[0].Err; err != nil {
-		c.fail("the message that came again was not settled: %v", err)
+		c.fail("the redelivered message was not settled: %v", err)
 	}
 	s.end()
 	c.remains(0)
@@ -115,13 +115,13 @@ func (c *trial) severedContext(prefetch int) {
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not under way")
+	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not running")
 	c.sever()
 	got := <-ended
 	if !errors.Is(got.err, context.Canceled) || !isLost(got.cause) {
 		c.halt("the error of the handler's context is %v and its cause %v", got.err, got.cause)
 	}
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message did not come again")
+	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not redelivered")
 	s.stop()
 }
 

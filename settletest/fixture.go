@@ -1,11 +1,24 @@
-// Package settletest is the contract of package settle as a test suite. Who
-// writes a [settle.Source] describes it with a [Fixture] and calls [Run] from a
-// test; every rule that the source breaks fails in a subtest of its own, with
-// the rule in words.
+// Package settletest is the contract test suite for implementations of [settle.Source]. To unit
+// test a service that uses settle, see package settlemem instead.
+//
+// Describe the backend with a [Fixture] and call [Run]. Each [Rule] runs as a subtest on a new
+// queue:
 //
 //	func TestContract(t *testing.T) {
-//		settletest.Run(t, settletest.Fixture{New: newQueue})
+//		settletest.Run(t, settletest.Fixture{
+//			New: func(t testing.TB, spec settletest.Spec) *settletest.Queue {
+//				q := createQueue(t, spec)
+//				return &settletest.Queue{Source: q, Publish: q.Publish, DeadLetter: q.DeadLetter}
+//			},
+//			Gaps: map[settletest.Rule]string{
+//				settletest.RuleSever: "the broker cannot drop a connection on request",
+//			},
+//		})
 //	}
+//
+// A failure states the broken rule and the events that the suite observed. A rule that needs an
+// optional field of [Queue] fails until the field is set or the rule is listed in Fixture.Gaps. A
+// source that promises order across consumers should also set Fixture.Ordered.
 package settletest
 
 import (
@@ -16,18 +29,17 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Fixture is one broker in one configuration, as the suite needs it. Only New
-// must be set; what else a broker cannot offer is left out and named in Gaps.
+// Fixture describes one configuration of a backend. Only New is required. List the rules that the
+// backend cannot support in Gaps.
 type Fixture struct {
-	// New makes a fresh, empty queue for one case. It registers with t.Cleanup
-	// what removes the queue again and closes all that New opened, idle HTTP
-	// connections included: after the case no goroutine may be there that was
-	// not before New. It ends the case with t.Fatal when it cannot make a queue.
+	// New creates an empty queue for one test, or calls t.Fatal. It must register a t.Cleanup that
+	// removes the queue and closes everything it opened, including idle HTTP connections, because
+	// the suite checks for leaked goroutines.
 	New func(t testing.TB, spec Spec) *Queue
 
-	// Refused returns a source and options with a MaxAttempts that it cannot
-	// keep, such as a table without an attempt column. Its Open must answer with
-	// a [*settle.ConfigError]. Nil needs a gap at [RuleRefuse].
+	// Refused returns a source and options with a MaxAttempts that the source cannot enforce, such
+	// as a table without an attempt column. Its Open must return a [*settle.ConfigError]. If
+	// Refused is nil, list [RuleRefuse] in Gaps.
 	Refused func(t testing.TB) (settle.Source, settle.Options)
 
 	// Ordered opts in to [RuleHandover]. It has one function for each configuration that promises
@@ -40,27 +52,24 @@ type Fixture struct {
 	// ordered queue changes its consumer. [RuleHandover] then checks order and overlap only.
 	HandoverCounts bool
 
-	// Gaps says what this broker cannot do: rule by rule, the reason. Such a
-	// rule is not run; each is listed in the output of the suite. A rule that
-	// does not exist, and a gap without a reason, fail.
+	// Gaps maps each unsupported rule to the reason. These rules are skipped and listed in the
+	// output. An unknown rule or an empty reason fails the suite.
 	Gaps map[Rule]string
 
-	// Echoes says that the broker now and then sends one retry to two consumers, which no source can prevent. If
-	// that happens in the case of [RuleTwoConsumers], the case logs it and begins anew, twice at most.
+	// Echoes declares that the broker occasionally delivers one retry to two consumers.
+	// [RuleTwoConsumers] then logs the duplicate and starts over, at most twice.
 	Echoes bool
 
-	// Deadline is how long the suite waits for a thing that must happen, such as
-	// a message that must come again. It bounds failures; a case that passes never
-	// waits for it. It should be far above what the broker needs. Default 15 s.
+	// Deadline is how long the suite waits for an expected event, such as a redelivery. Only
+	// failing tests wait this long, so choose it generously. The default is 15 s.
 	Deadline time.Duration
 
-	// Delay is what the cases ask of RetryAfter. It should be well above the
-	// precision of the broker's clock. Default 250 ms.
+	// Delay is the delay that tests pass to RetryAfter. It should be well above the precision of
+	// the broker's clock. The default is 250 ms.
 	Delay time.Duration
 
-	// Parallel says that other tests run beside the suite, such as the suite of
-	// another fixture. Then only those goroutines count as left behind that the case
-	// has started, or one of its goroutines. One that [time.AfterFunc] starts is not seen:
+	// Parallel declares that other tests run alongside the suite. The leak check then considers
+	// only goroutines that descend from the test. It misses those started by [time.AfterFunc], so
 	// run one fixture without Parallel.
 	Parallel bool
 
@@ -75,81 +84,81 @@ type Fixture struct {
 	Serial []Rule
 }
 
-// Spec is what one case needs of its queue.
+// Spec describes the queue that one test needs.
 type Spec struct {
-	// MaxAttempts is the cap that the case registers with. 0: none.
+	// MaxAttempts is the attempt limit that the test uses. Zero means none.
 	MaxAttempts int
-	// DeadLetter asks for a dead letter. It comes with a cap, but for two
-	// cases: [RuleCapNowhere] has a cap alone, which the source may refuse at
-	// Open; and if RuleCap is a gap, the cases of dead letters go without one.
+	// DeadLetter requests a dead-letter queue. It normally accompanies MaxAttempts.
+	// [RuleCapNowhere] sets only MaxAttempts, which Open may reject. If [RuleCap] is a gap,
+	// dead-letter tests set only DeadLetter.
 	DeadLetter bool
-	// Delay is the longest delay the case asks for. 0: none.
+	// Delay is the longest delay that the test uses. Zero means none.
 	Delay time.Duration
-	// Batch is the BatchSize of a case that uses HandleBatch; else 1.
+	// Batch is the BatchSize of a test that uses HandleBatch, and otherwise 1.
 	Batch int
 }
 
-// Queue is what New made: a queue, the source that consumes it, and what the
-// suite does to it from outside. Publish, Remaining and DeadLetters may be called
-// while a consumer is open.
+// Queue is a test queue: the source that consumes it and the operations that the suite performs
+// from outside. Publish, Remaining and DeadLetters may be called while a consumer is open.
 type Queue struct {
 	// Source consumes the queue. The suite may open it again after it closed.
 	Source settle.Source
-	// DeadLetter is the value for Options.DeadLetter; empty if Spec asked for none.
+	// DeadLetter is the value for Options.DeadLetter, or empty if Spec requested none.
 	DeadLetter string
 
-	// Publish puts messages into the queue, in order, as a [settle.Publisher]
-	// does, also before Source was first opened and after Sever. The suite sets
-	// Body alone, and tells messages apart by it: a short JSON string, but for
-	// the case of [RuleBodies]. In the cases of [RuleHeaders], [RuleDeadLetterHeaders] and [RuleDeadSendBack] it sets
-	// Headers, text values only, and CorrelationID, Type and ContentType; in that of [RuleExpires], Expires.
+	// Publish enqueues messages in order, like a [settle.Publisher]. It must work before Source is
+	// first opened and after Sever.
+	//
+	// The suite identifies messages by Body, a short JSON string except in [RuleBodies].
+	// [RuleHeaders], [RuleDeadLetterHeaders] and [RuleDeadSendBack] also set text Headers,
+	// CorrelationID, Type and ContentType. [RuleExpires] sets Expires, and [RuleHandover] sets Key.
 	Publish func(ctx context.Context, msgs ...settle.Message) error
 
-	// Remaining counts what is still in the queue: waiting, delayed, or with a
-	// consumer and unsettled. It must be exact once no consumer is open; the
-	// suite asks again while it may lag. Nil, if the broker cannot tell: the
-	// suite then sends a last message through the queue and looks at what comes before it.
+	// Remaining counts ready, delayed and unsettled messages. It may lag, but must become exact
+	// once no consumer is open. If it is nil, the suite publishes a final message and checks that
+	// no other arrives before it.
 	Remaining func(ctx context.Context) (int, error)
 
-	// DeadLetters returns every dead letter of this queue so far, in any order;
-	// a fixture that has to take them out keeps them. Nil needs gaps at the
-	// rules that read dead letters.
+	// DeadLetters returns all dead letters of this queue so far, in any order, including those that
+	// an earlier call removed. If it is nil, list the rules that read dead letters in Gaps.
 	DeadLetters func(ctx context.Context) ([]DeadLetter, error)
 
-	// Sever takes what is in work away from the consumer, as a broken connection
-	// or an ended lease does, and returns when that is done. The broker delivers
-	// it again. Nil needs gaps at the rules of severed sessions.
+	// Sever takes the deliveries in flight away from the consumer, like a broken connection or an
+	// expired lease, and returns when that is done. If it is nil, list the rules for lost sessions
+	// in Gaps.
 	Sever func(ctx context.Context) error
 
-	// PublishAttempt publishes a message whose next delivery has the given
-	// Attempt, 2 or more. Nil needs a gap at [RulePastCap].
+	// PublishAttempt publishes a message whose next delivery has the given attempt, 2 or more. If
+	// it is nil, list [RulePastCap] in Gaps.
 	PublishAttempt func(ctx context.Context, attempt int, m settle.Message) error
 
-	// Refuse has the server refuse one thing for the message with that body, which is in
-	// the queue: to settle it by action, whatever way the source takes, or, if action is
-	// 0, to hand it out. No other message is touched. It returns what ends that. It is called
-	// before a consumer is open, and may be for several messages. Examples are a trigger on
-	// the row and a dead-letter queue that is full. What nothing can refuse needs a gap:
-	// [RuleRefusedAck], [RuleRefusedRetry], [RuleRefusedDeadLetter], [RuleRefusedReceive]; and
-	// if none of the first three can, [RuleRefusedSettle].
+	// Refuse makes the server reject one action for the queued message with this body, for example
+	// with a trigger or a full dead-letter queue. Action 0 rejects its delivery. Other messages
+	// must be unaffected. The returned function ends the rejection. Refuse is called before a
+	// consumer opens, possibly for several messages.
+	//
+	// List actions that cannot be rejected in Gaps: [RuleRefusedAck], [RuleRefusedRetry],
+	// [RuleRefusedDeadLetter] and [RuleRefusedReceive]. If the first three are all gaps, so is
+	// [RuleRefusedSettle].
 	Refuse func(ctx context.Context, action settle.Action, body []byte) (end func(context.Context) error, err error)
 
-	// Revoke has the server refuse the source as it is set up, while a consumer is open: a
-	// right is taken away, or the table has another name. If a consumer would not notice,
-	// Revoke severs it. It returns what makes it right again. Nil needs a gap at [RuleSetUp].
+	// Revoke breaks the source's configuration while a consumer is open, for example by revoking a
+	// permission or renaming the table. If the consumer would not notice, Revoke also severs it.
+	// The returned function restores the configuration. If Revoke is nil, list [RuleSetUp] in Gaps.
 	Revoke func(ctx context.Context) (restore func(context.Context) error, err error)
 
-	// Nowhere is a place that dead letters cannot be sent to, such as a queue that does not exist: the server refuses
-	// each that goes there, and no other. Empty needs a gap at [RuleDeadRefused], if Source shows its dead letters: the rules of
-	// dead letters and of depth hold for sources that implement deadletter.Source and settle.DepthSource.
+	// Nowhere names a destination to which the server rejects every redrive, such as a missing
+	// queue. If it is empty and Source implements deadletter.Source, list [RuleDeadRefused] in
+	// Gaps. The dead-letter browsing and depth rules apply only to sources that implement
+	// deadletter.Source and settle.DepthSource.
 	Nowhere string
 
-	// Second consumes the same queue and shares nothing with Source, as another
-	// process would. Nil needs a gap at [RuleTwoConsumers].
+	// Second consumes the same queue and shares nothing with Source, like another process. If it is
+	// nil, list [RuleTwoConsumers] in Gaps.
 	Second settle.Source
 }
 
-// DeadLetter is one message as it was found at its dead letter.
+// DeadLetter is a message found in the dead-letter queue.
 type DeadLetter struct {
 	Body    []byte
 	Headers settle.Headers

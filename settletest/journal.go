@@ -225,11 +225,11 @@ const (
 func (j *journal) String() string {
 	return read(j, func(j *journal) string {
 		var b strings.Builder
-		fmt.Fprintf(&b, "So far %d calls of handlers, %d of them under way, and %d settlements", len(j.calls), j.running, len(j.settled))
+		fmt.Fprintf(&b, "So far %d calls of handlers, %d of them running, and %d settlements", len(j.calls), j.running, len(j.settled))
 		for _, k := range j.calls[max(0, len(j.calls)-maxShown):] {
 			fmt.Fprintf(&b, "\n\t\thandled %q attempt %d", k.name, k.delivery.Attempt)
 			if k.ended.IsZero() {
-				b.WriteString(" (under way)")
+				b.WriteString(" (running)")
 			}
 		}
 		for _, s := range j.settled[max(0, len(j.settled)-maxShown):] {

@@ -74,7 +74,7 @@ var mutants = []struct {
 	{RuleAttempt, "retries are not counted", "with the attempts [1 1 1 1 1]", neverCounts},
 	{RuleAttempt, "the first attempt is 0", "and the first is 1", countsFromZero},
 	{RuleFinal, "the attempt is one too high", "delivery 2 has Final true", countsFromTwo},
-	{RuleCap, "retries are not counted", "at the cap of 3", neverCounts},
+	{RuleCap, "retries are not counted", "at the attempt limit of 3", neverCounts},
 	{RuleCap, "the attempt is one too high", "handled 2 times, and should be 3 times", countsFromTwo},
 	{RuleCap, "dead letters are lost", "the dead letters are []", losesDeadLetters},
 	{RuleCapOne, "the first delivery is not counted", "handled 2 times, and should be 1 time", countsFromZero},
@@ -95,14 +95,14 @@ var mutants = []struct {
 	{RuleDelay, "what the broker delays is not counted", "with the attempts [1 1 1]", mutant{delay: settle.DelayBySource, arrive: neverCounts.arrive}},
 	{RuleDelay, "what the broker delays is lost", "after two delays", mutant{delay: settle.DelayBySource, verdict: losesRetries.verdict}},
 	{RuleDelayCap, "dead letters are lost", "the dead letters are []", losesDeadLetters},
-	{RuleDelayTooLong, "what cannot be delayed is lost", "did not come again at once", mutant{delay: settle.NoDelay, verdict: losesRetries.verdict}},
-	{RuleDelayTooLong, "what is delayed too long is lost", "did not come again at once", mutant{longest: time.Hour, verdict: losesRetries.verdict}},
+	{RuleDelayTooLong, "what cannot be delayed is lost", "was not redelivered immediately", mutant{delay: settle.NoDelay, verdict: losesRetries.verdict}},
+	{RuleDelayTooLong, "what is delayed too long is lost", "was not redelivered immediately", mutant{longest: time.Hour, verdict: losesRetries.verdict}},
 	{RuleExpires, "a retry forgets when the message expires", "and should be 1 time", mutant{arrive: func(_ *mutated, d *settle.Delivery) {
 		if d.Attempt > 1 {
 			d.Expires = time.Time{}
 		}
 	}}},
-	{RuleExpires, "what is sent back expires", "did not come again", mutant{arrive: func(_ *mutated, d *settle.Delivery) {
+	{RuleExpires, "what is redriven expires", "was not redelivered", mutant{arrive: func(_ *mutated, d *settle.Delivery) {
 		if d.Expires.IsZero() && d.Attempt == 1 && strings.HasPrefix(nameOf(d.Body), "for ") {
 			d.Expires = time.Now()
 		}
@@ -121,11 +121,11 @@ var mutants = []struct {
 	{RuleOneSettlement, "an ack makes a second copy", "", copiesOneAck},
 	{RuleOneSettlement, "retries are lost", "messages have ended", losesRetries},
 	{RuleTwoConsumers, "an ack makes a second copy", "", copiesOneAck},
-	{RuleWorkers, "one delivery at a time", "not 8 handlers run side by side", oneByOne},
-	{RulePrefetch, "one delivery at a time", "5 deliveries are not in work", oneByOne},
+	{RuleWorkers, "one delivery at a time", "not 8 handlers run concurrently", oneByOne},
+	{RulePrefetch, "one delivery at a time", "5 deliveries are not in flight", oneByOne},
 	{RuleSlowHandler, "one delivery at a time", "the others do not go on", oneByOne},
 	{RuleLanes, "one delivery at a time", "the other lanes do not go on", oneByOne},
-	{RuleDrainInFlight, "Stop gives back what is in work", "was not settled", mutant{stop: func(m *mutated, ctx context.Context) error {
+	{RuleDrainInFlight, "Stop gives back what is in flight", "was not settled", mutant{stop: func(m *mutated, ctx context.Context) error {
 		return m.Consumer.Close(ctx)
 	}}},
 	{RuleDrainUnstarted, "what is released is lost", "0 messages are in the queue, and 9 should be", losesReleases},
@@ -134,7 +134,7 @@ var mutants = []struct {
 		s.Verdict.Delay /= 2
 	}}},
 	{RuleDrainOverstay, "what is released is lost", "0 messages are in the queue, and 2 should be", losesReleases},
-	{RulePause, "what is released is lost", "another consumer did not get what the paused one had not handled", losesReleases},
+	{RulePause, "what is released is lost", "another consumer did not get the messages that the paused one had not handled", losesReleases},
 	{RulePause, "there is one session at a time", "the others did not come while a handler from before the pause ran", mutant{
 		open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 			if m.unsettled.Load() > 0 {
@@ -168,7 +168,7 @@ var mutants = []struct {
 		return n
 	})},
 	{RuleReopen, "there is no second session", "after the session was lost 1 time", noSecondSession},
-	{RuleRefusedAck, "a refusal is told as an outage", "no NoticeRefused tells of it", onRefusal(func(_ *mutated, s *settle.Settlement) {
+	{RuleRefusedAck, "a refusal is told as an outage", "no NoticeRefused reports it", onRefusal(func(_ *mutated, s *settle.Settlement) {
 		s.Err = errors.New("busy")
 	})},
 	{RuleRefusedAck, "a refusal is told as a lost lease", "and yet it was settled", onRefusal(func(m *mutated, s *settle.Settlement) {
@@ -187,7 +187,7 @@ var mutants = []struct {
 		}
 		return m.Consumer.Receive(ctx, buf[:1])
 	}}},
-	{RuleRefusedReceive, "it is not told", "no NoticeRefused tells of it", hears(func(*mutated, settle.Notice) {})},
+	{RuleRefusedReceive, "it is not told", "no NoticeRefused reports it", hears(func(*mutated, settle.Notice) {})},
 	{RuleRefusedSettle, "one refusal is that of the whole call", "and that of", mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		m.Consumer.Settle(ctx, batch)
 		for _, one := range batch {
@@ -215,7 +215,7 @@ var mutants = []struct {
 		}
 		return c, nil
 	}}},
-	{RuleSetUp, "there is no second session", "work does not go on", mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	{RuleSetUp, "there is no second session", "it does not resume", mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 		if m.sessions.Load() > 0 {
 			return nil, &settle.ConfigError{Source: m.Name(), Reason: "no", Fix: "none"}
 		}
@@ -269,7 +269,7 @@ var mutants = []struct {
 	{RuleRelease, "releases are ignored", "Receive brought 0 of 1 message", ignores(settle.ActionRelease)},
 	{RuleReleaseFree, "releases count", "has attempt 2 after it was released", countsReleases},
 	{RuleStop, "Stop is ignored", "after Stop", mutant{stop: func(*mutated, context.Context) error { return nil }}},
-	{RuleStop, "Stop gives back what is in work", "did not settle after Stop", mutant{stop: func(m *mutated, ctx context.Context) error {
+	{RuleStop, "Stop gives back what is in flight", "did not settle after Stop", mutant{stop: func(m *mutated, ctx context.Context) error {
 		return errors.Join(m.Consumer.Stop(ctx), m.Consumer.Close(ctx))
 	}}},
 	{RuleClose, "Close keeps what is unsettled", "Receive brought 1 of 3 messages", mutant{close: func(*mutated, context.Context) error { return nil }}},
@@ -301,7 +301,7 @@ var mutants = []struct {
 		}
 		return nil
 	}}},
-	{RuleDeadStopped, "the originals go first", "not every message came again", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+	{RuleDeadStopped, "the originals go first", "not every message was redelivered", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 		return q.Walk(context.WithoutCancel(ctx), query, func(l *deadletter.Letter) deadletter.Action {
 			a := visit(l)
 			if ctx.Err() != nil {
@@ -316,7 +316,7 @@ var mutants = []struct {
 		}
 		return a
 	})}},
-	{RuleDeadRefused, "one that is refused ends the walk", "the server refuses 2 of 6", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+	{RuleDeadRefused, "one that is refused ends the walk", "the server rejects 2 of 6", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		tell := query.Tell
@@ -328,8 +328,8 @@ var mutants = []struct {
 		}
 		return q.Walk(ctx, other, visit)
 	}}},
-	{RuleDepth, "what is unknown is told as 0", "0 in work", mutant{depth: func(d *settle.Depth) { d.InWork = new(0) }}},
-	{RuleDepth, "it tells nothing", "tells nothing at all", mutant{depth: func(d *settle.Depth) { *d = settle.Depth{} }}},
+	{RuleDepth, "what is unknown is told as 0", "0 in flight", mutant{depth: func(d *settle.Depth) { d.InWork = new(0) }}},
+	{RuleDepth, "it tells nothing", "reports no value", mutant{depth: func(d *settle.Depth) { *d = settle.Depth{} }}},
 	{RuleGoroutines, "Open leaves a goroutine", "are still there", mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 		go func() { <-m.after.Done() }()
 		return m.openReal(ctx, r)

@@ -14,9 +14,9 @@ const (
 	defaultDelay    = 250 * time.Millisecond
 )
 
-// Run holds the fixture's source to every rule, each in a subtest with the
-// rule's name. It looks for goroutines that stay behind, so nothing else of
-// the test binary may run beside it, unless [Fixture.Parallel] says so.
+// Run tests the fixture's source against every rule, each in a subtest named after the rule. It
+// checks for leaked goroutines, so no other test may run concurrently unless [Fixture.Parallel] is
+// set.
 func Run(t *testing.T, f Fixture) {
 	t.Helper()
 	run(t, f, func(name string, fn func(testing.TB)) {

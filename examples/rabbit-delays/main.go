@@ -1,6 +1,5 @@
-// Command rabbit-delays retries messages after a delay that the server waits
-// out, in a queue beside the consumed one: the wait outlives this process, and holds up no
-// other message.
+// Command rabbit-delays retries messages after a delay. They wait in a queue on the server, so the
+// delay survives a restart and blocks no other message.
 //
 //	go run ./examples/rabbit-delays
 package main
@@ -27,7 +26,7 @@ var errBusy = errors.New("the line is busy")
 func main() { rabbitserver.Main("rabbit-delays", run) }
 
 func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
-	// The example's queues go by themselves some time after it has ended.
+	// The server deletes this queue a minute after the example exits.
 	queue := rabbit.Queue{Name: reminders, Kind: rabbit.Classic, Expires: time.Minute}
 	if err := broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{queue}}); err != nil {
 		return err

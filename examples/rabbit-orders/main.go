@@ -1,6 +1,5 @@
-// Command rabbit-orders works on orders from a quorum queue. An order that
-// fails is tried three times; what cannot be worked on goes to the dead letters, where
-// it can be seen why.
+// Command rabbit-orders consumes orders from a quorum queue. A failing order gets three attempts,
+// then moves to a dead-letter queue, where a second consumer prints the cause.
 //
 //	go run ./examples/rabbit-orders
 package main
@@ -31,7 +30,7 @@ type order struct {
 func main() { rabbitserver.Main("rabbit-orders", run) }
 
 func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
-	// The example's queues go by themselves a minute after it has ended.
+	// The server deletes the example's queues a minute after it exits.
 	shortLived := rabbit.Queue{Name: deadOrders, Expires: time.Minute}
 	if err := broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{shortLived}}); err != nil {
 		return err
@@ -39,7 +38,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	ended := make(chan struct{})
 
 	rt := &settle.Runtime{}
-	// The cap becomes the delivery limit of the queue, so the queue must be declared by its consumer.
+	// MaxAttempts becomes the queue's delivery limit, so the consumer must declare the queue.
 	rt.Handle(&rabbit.QuorumQueue{Broker: broker, Queue: orders, DeclareTopology: true, Settings: rabbit.Queue{Expires: time.Minute}},
 		settle.JSON(func(_ context.Context, o order, d *settle.Delivery) settle.Outcome {
 			outcome := work(o, d.Attempt)
@@ -98,7 +97,7 @@ var (
 	errUnknown = errors.New("there is no such item")
 )
 
-// work is what a service does for its living.
+// work stands in for the business logic.
 func work(o order, attempt int) settle.Outcome {
 	switch {
 	case o.Item == "unicorn":
@@ -110,8 +109,8 @@ func work(o order, attempt int) settle.Outcome {
 	}
 }
 
-// why reads the cause that the library wrote into a dead letter; one that the
-// server moved at the queue's limit has the server's own record.
+// why returns the cause of a dead letter. If the server moved it at the delivery limit, only the
+// server's x-death record exists.
 func why(d *settle.Delivery) string {
 	if cause := d.Headers.Get(settle.HeaderDeadCause); cause != "" {
 		return cause
@@ -119,5 +118,5 @@ func why(d *settle.Delivery) string {
 	for _, death := range rabbit.Deaths(d) {
 		return fmt.Sprintf("%s in %s", death.Reason, death.Queue)
 	}
-	return "nobody wrote it down"
+	return "unknown"
 }

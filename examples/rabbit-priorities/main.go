@@ -1,5 +1,5 @@
-// Command rabbit-priorities lets urgent messages overtake others in a classic
-// queue, and catches what no binding wants in an alternate exchange.
+// Command rabbit-priorities delivers urgent messages first from a classic priority queue, and
+// collects unroutable messages with an alternate exchange.
 //
 //	go run ./examples/rabbit-priorities
 package main
@@ -18,7 +18,7 @@ import (
 const (
 	alerts   = "settle-example.alerts"
 	rest     = "settle-example.alerts.rest"
-	minute   = time.Minute // the example's queues go by themselves that long after it has ended
+	minute   = time.Minute // the server deletes unused example queues after this time
 	expected = 4
 )
 
@@ -43,7 +43,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 		return err
 	}
 
-	// Nothing that is published here is unroutable, so the publisher does not ask to be told.
+	// The alternate exchange takes every key, so the publisher needs no returns.
 	publisher := &rabbit.Publisher{Broker: broker, Exchange: alerts, DropUnroutable: true}
 	err = publisher.Publish(ctx,
 		settle.Message{To: "alert", ID: "disk is getting full", Priority: 1},
@@ -62,7 +62,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 			fmt.Fprintf(out, "%s: %s\n", queue, d.ID)
 			ended <- struct{}{}
 			return settle.Ack()
-		}, settle.Options{Prefetch: 1}) // what is prefetched cannot be overtaken
+		}, settle.Options{Prefetch: 1}) // prefetched messages cannot be overtaken
 	}
 	handle(alerts)
 	handle(rest)

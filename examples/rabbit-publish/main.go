@@ -1,5 +1,5 @@
-// Command rabbit-publish sends with confirms: Publish returns when the server
-// has every message safe, and says which it has not.
+// Command rabbit-publish publishes with confirms. Publish returns when the server has confirmed
+// every message, or reports which ones failed.
 //
 //	go run ./examples/rabbit-publish
 package main
@@ -26,19 +26,19 @@ func main() { rabbitserver.Main("rabbit-publish", run) }
 func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	err := broker.Declare(ctx, rabbit.Topology{
 		Exchanges: []rabbit.Exchange{{Name: events, Kind: rabbit.Topic}},
-		// The example's queue goes by itself a minute after it has ended.
+		// The server deletes the queue a minute after the example exits.
 		Queues:   []rabbit.Queue{{Name: paid, Expires: time.Minute}},
 		Bindings: []rabbit.Binding{{Exchange: events, Queue: paid, Key: "*.paid"}},
 	})
 	if err != nil {
 		return err
 	}
-	// Without a deadline Publish would wait for a server that is down or blocked as long as that lasts.
+	// Without a deadline, Publish waits indefinitely for a server that is down or blocked.
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	publisher := &rabbit.Publisher{Broker: broker, Exchange: events}
 
-	// Many in one call go out without waiting between them.
+	// The messages of one call are pipelined.
 	batch := make([]settle.Message, 1000)
 	for i := range batch {
 		batch[i] = settle.Message{To: "invoice.paid", Body: fmt.Append(nil, i)}
@@ -46,16 +46,16 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	if err := publisher.Publish(ctx, batch...); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "%d messages are safe\n", len(batch))
+	fmt.Fprintf(out, "%d messages confirmed\n", len(batch))
 
-	// Nothing is bound for the second: it comes back, and the others are safe.
+	// No binding matches the second message: it is returned, and the others are confirmed.
 	three := []settle.Message{
 		{ID: "first", To: "order.paid"}, {ID: "second", To: "order.cancelled"}, {ID: "third", To: "order.paid"},
 	}
 	for i, err := range settle.PublishErrors(publisher.Publish(ctx, three...), len(three)) {
 		switch {
 		case err == nil:
-			fmt.Fprintf(out, "%s is safe\n", three[i].ID)
+			fmt.Fprintf(out, "%s confirmed\n", three[i].ID)
 		case errors.Is(err, settle.ErrUnroutable):
 			fmt.Fprintf(out, "%s reached no queue\n", three[i].ID)
 		default:
@@ -63,11 +63,11 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 		}
 	}
 
-	// Where that is meant, say so.
+	// DropUnroutable is for messages that may have no subscriber.
 	optional := &rabbit.Publisher{Broker: broker, Exchange: events, DropUnroutable: true}
 	if err := optional.Publish(ctx, settle.Message{ID: "fourth", To: "order.cancelled"}); err != nil {
 		return err
 	}
-	fmt.Fprintln(out, "fourth may be dropped, and was")
+	fmt.Fprintln(out, "fourth dropped without an error")
 	return nil
 }

@@ -9,10 +9,10 @@ import (
 )
 
 func TestRun(t *testing.T) {
-	assert.Equal(t, `1000 messages are safe
-first is safe
+	assert.Equal(t, `1000 messages confirmed
+first confirmed
 second reached no queue
-third is safe
-fourth may be dropped, and was
+third confirmed
+fourth dropped without an error
 `, exampletest.Rabbit(t, run))
 }

@@ -1,5 +1,5 @@
-// Command rabbit-request asks for prices and answers: requests go through a
-// queue, replies straight to the one who asked.
+// Command rabbit-request shows request/reply. Requests go through a queue, and replies go directly
+// to the requester.
 //
 //	go run ./examples/rabbit-request
 package main
@@ -21,7 +21,7 @@ const prices = "settle-example.prices"
 func main() { rabbitserver.Main("rabbit-request", run) }
 
 func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
-	// The example's queue goes by itself a minute after it has ended.
+	// The server deletes the queue a minute after the example exits.
 	queue := rabbit.Queue{Name: prices, Kind: rabbit.Classic, Expires: time.Minute}
 	if err := broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{queue}}); err != nil {
 		return err
@@ -43,8 +43,8 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	go func() { ended <- rt.Run(running) }()
 
 	requester := &rabbit.Requester{Broker: broker, RoutingKey: prices}
-	ask := func(patience time.Duration, request settle.Message) (string, error) {
-		ctx, cancel := context.WithTimeout(ctx, patience)
+	ask := func(timeout time.Duration, request settle.Message) (string, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		reply, err := requester.Request(ctx, request)
 		return string(reply.Body), err
@@ -60,7 +60,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 		fmt.Fprintln(out, "unicorns: no reply in time")
 	}
 	if _, err := ask(5*time.Second, settle.Message{To: "settle-example.no-such-queue"}); errors.Is(err, settle.ErrUnroutable) {
-		fmt.Fprintln(out, "a queue that does not exist: told at once")
+		fmt.Fprintln(out, "a queue that does not exist: fails immediately")
 	}
 	stop()
 	return <-ended

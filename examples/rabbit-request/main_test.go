@@ -12,6 +12,6 @@ func TestRun(t *testing.T) {
 	assert.Equal(t, `apples: 3.20
 pears: 4.10
 unicorns: no reply in time
-a queue that does not exist: told at once
+a queue that does not exist: fails immediately
 `, exampletest.Rabbit(t, run))
 }
