@@ -134,14 +134,10 @@ func TestPublishedDeliveryCountIsNoCount(t *testing.T) {
 		c, err := (&QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(5, dead))
 		require.NoError(t, err)
 		publishTo(t, ch, queue, amqp.Publishing{Headers: amqp.Table{"x-delivery-count": int64(7), "x-acquired-count": int64(9)}})
-		released := 1
-		if !dialServer(t, url).version.atLeast(4, 0) {
-			released = 2 // every return counts before 4.0
-		}
 		for _, step := range []struct {
 			attempt int
 			then    settle.Action
-		}{{1, settle.ActionRelease}, {released, settle.ActionRetry}, {released + 1, settle.ActionAck}} {
+		}{{1, settle.ActionRelease}, {1, settle.ActionRetry}, {2, settle.ActionAck}} {
 			d := receive(t, c, 1)[0]
 			assert.Equal(t, step.attempt, d.Attempt)
 			require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: step.then}))

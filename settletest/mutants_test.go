@@ -292,7 +292,7 @@ var mutants = []struct {
 		l.Message.Headers[settle.HeaderDeadCause] = l.Cause
 		return a
 	})}},
-	{RuleDeadAgain, "it goes on while there are letters", "and 30 lay there", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+	{RuleDeadAgain, "it goes on while there are letters", "and 30 were queued", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 		for range 3 {
 			if err := q.Walk(ctx, query, visit); err != nil || query.Done == nil {
 				return err
