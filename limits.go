@@ -183,7 +183,7 @@ func (b *breaker) saw(q *intake, one, failed bool, cause error) error {
 		return nil
 	}
 	b.rests++
-	b.why = fmt.Errorf("settle: circuit breaker open after %d consecutive failures; next trial in %v", b.failures, b.rest())
+	b.why = fmt.Errorf("settle: circuit breaker open after %d failed deliveries; next trial in %v", b.failures, b.rest())
 	if cause != nil {
 		b.why = fmt.Errorf("%w; last error: %w", b.why, cause)
 	}
