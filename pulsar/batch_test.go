@@ -16,6 +16,7 @@ import (
 // One message of a batch that fails for good is dead-lettered, and the rest of
 // the batch is not.
 func TestOneOfABatchIsDeadLettered(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -44,6 +45,7 @@ func TestOneOfABatchIsDeadLettered(t *testing.T) {
 // What is acknowledged of a batch does not come back with the rest after the
 // session, if the broker keeps account of single messages as this one does.
 func TestPartOfABatchIsAcknowledged(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -70,6 +72,7 @@ func TestPartOfABatchIsAcknowledged(t *testing.T) {
 // the answer of that. What was refused is tried again id by id: with a set on which
 // none is left the library would acknowledge the batch aside, whoever has it by then.
 func TestPartOfABatchIsAcknowledgedTogether(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -123,6 +126,7 @@ func (f *countingAcks) AckIDList(ids []client.MessageID) error {
 
 // While nobody is connected the broker takes on another type, and says nothing.
 func TestTypeChangesInSilence(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -134,6 +138,7 @@ func TestTypeChangesInSilence(t *testing.T) {
 // A topic that is deleted under a service ends its session; when the topic is
 // there again work goes on.
 func TestTopicDeletedUnderAService(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -153,6 +158,7 @@ func TestTopicDeletedUnderAService(t *testing.T) {
 // What is left of a batch that comes again takes as much of the library's room as there are messages in it: with
 // more on the way than it has room for, all sessions on the connection would stand still, their acknowledgements too.
 func TestTheRestOfABatchLeavesRoomForOthers(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, other := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	b := v.broker()

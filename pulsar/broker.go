@@ -14,12 +14,14 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/auth"
+	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/settlemq/settle"
@@ -81,15 +83,16 @@ const system = "pulsar"
 type Broker struct {
 	config   Config
 	hosts    []string
-	provider auth.Provider
+	provider *credentials
+	tls      *tls.Config // nil: the URL is not pulsar+ssl
 	logger   *slog.Logger
 
 	clientLog *clientLog // what the consuming clients say
 	schemas   schemas
 	keyKinds  keyKinds
 
-	maxMessage atomic.Int64  // how large a message may be, body, properties and all; as the broker says
-	major      atomic.Uint64 // the first number of the broker's version; 0: it does not say
+	inspected sync.Once     // checkConsumer has run
+	major     atomic.Uint64 // the first number of the broker's version; 0: it does not say
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -111,7 +114,7 @@ type Broker struct {
 // cannot be kept, a bad URL among them. Close the broker when all that uses it
 // has ended.
 func New(config Config) (*Broker, error) {
-	hosts, err := config.check()
+	hosts, secure, err := config.check()
 	if err != nil {
 		return nil, err
 	}
@@ -120,23 +123,28 @@ func New(config Config) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{
-		config: config, hosts: hosts, provider: provider, logger: config.Logger, first: anyHost(hosts), links: make([]*link, len(hosts)),
+		config: config, hosts: hosts, provider: &credentials{Provider: provider}, logger: config.Logger, first: anyHost(hosts), links: make([]*link, len(hosts)),
 		sessions: make(map[*consumer]struct{}), senders: make(map[string]*sender), pubs: make(map[*Publisher]struct{}),
 	}
-	b.provider = &initOnce{Provider: provider}
-	b.maxMessage.Store(defaultMostMessage)
+	if secure {
+		b.tls = b.tlsConfig()
+	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.clientLog = newClientLog(b.logger)
+	b.clientLog.redact = b.provider.redact
 	if b.links[b.first], err = b.link(hosts[b.first]); err != nil { // what the library refuses is known now
 		return nil, err
 	}
+	b.warnUnusedCertificate()
+	build, _ := debug.ReadBuildInfo()
+	checkLibrary(b.logger, build, crypto.NewMessageMetadataSupplier(nil))
 	return b, nil
 }
 
-// check fills in the defaults and returns the hosts of the URL.
-func (config *Config) check() ([]string, error) {
-	refuse := func(setting, reason, fix string) ([]string, error) {
-		return nil, &settle.ConfigError{Source: "pulsar: broker", Setting: setting, Reason: reason, Fix: fix}
+// check fills in the defaults and returns the hosts of the URL, and whether they use TLS.
+func (config *Config) check() (hosts []string, secure bool, err error) {
+	refuse := func(setting, reason, fix string) ([]string, bool, error) {
+		return nil, false, &settle.ConfigError{Source: "pulsar: broker", Setting: setting, Reason: reason, Fix: fix}
 	}
 	hosts, secure, reason := parseURL(config.URL)
 	if reason != "" {
@@ -180,7 +188,7 @@ func (config *Config) check() ([]string, error) {
 		config.Logger = slog.Default()
 	}
 	config.Logger = panics.Logger(config.Logger)
-	return hosts, nil
+	return hosts, secure, nil
 }
 
 // auth returns what says who we are.
@@ -209,29 +217,20 @@ func (config *Config) auth() (auth.Provider, error) {
 	return p, nil
 }
 
-// initOnce has what says who we are made ready once, and not for each client: later it may
-// fail, and that says nothing of the settings.
-type initOnce struct {
-	auth.Provider
-	once sync.Once
-	err  error
-}
-
-func (p *initOnce) Init() error {
-	p.once.Do(func() { p.err = p.Provider.Init() })
-	return p.err
-}
-
 // client makes a client, which does not dial yet. Its metrics have a registry
 // of their own: two clients in the process's own would be in each other's way.
-func (b *Broker) client(url string, words *clientLog) (client.Client, error) {
+func (b *Broker) client(host string, words *clientLog) (client.Client, error) {
+	url := "pulsar://" + host
+	if b.tls != nil {
+		url = "pulsar+ssl://" + host
+	}
 	c, err := client.NewClient(client.ClientOptions{
 		URL:               url,
 		ConnectionTimeout: b.config.ConnectTimeout,
 		OperationTimeout:  b.config.OperationTimeout,
 		KeepAliveInterval: b.config.KeepAlive,
 		Authentication:    b.provider,
-		TLSConfig:         b.config.TLS,
+		TLSConfig:         b.tls,
 		ListenerName:      b.config.Listener,
 		Logger:            words,
 		MetricsRegisterer: prometheus.NewRegistry(),

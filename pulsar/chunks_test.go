@@ -21,6 +21,7 @@ import (
 // A message in several chunks is one message, also when it fails and when it is
 // dead-lettered.
 func TestChunkedMessage(t *testing.T) {
+	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -52,6 +53,7 @@ func TestChunkedMessage(t *testing.T) {
 // A message in chunks is settled also if the subscription has several
 // topics, which the client library itself does not do.
 func TestChunkedMessageAmongTopics(t *testing.T) {
+	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	one, two := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
@@ -71,6 +73,7 @@ func TestChunkedMessageAmongTopics(t *testing.T) {
 
 // A message in chunks may fail for longer than ChunkWait: no chunk of it is lost.
 func TestChunkedMessageFailsForLong(t *testing.T) {
+	t.Parallel()
 	services.TestAll(t)
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -100,9 +103,8 @@ func TestChunksOnASmallBroker(t *testing.T) {
 		properties int
 		refused    bool
 	}{"small": {2 << 20, 100, false}, "usual": {5 << 20, 100, false}, "usual, large properties": {5 << 20, 2 << 20, true}, "large": {10 << 20, 2 << 20, false}} {
-		b := new(Broker)
-		b.maxMessage.Store(c.most)
-		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true, EnableChunking: true})
+		s := newSender(new(Broker), client.ProducerOptions{Topic: "t", DisableBatching: true, EnableChunking: true})
+		s.limit.Store(c.most)
 		m := &client.ProducerMessage{Payload: make([]byte, 12<<20), Properties: map[string]string{"p": strings.Repeat("p", c.properties)}}
 		assert.Equal(t, c.refused, s.refusal(m) != nil, name)
 	}
@@ -110,6 +112,7 @@ func TestChunksOnASmallBroker(t *testing.T) {
 
 // Chunks that found no room do not keep what room they had.
 func TestChunksGiveTheirRoomBack(t *testing.T) {
+	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -133,6 +136,7 @@ func TestChunksGiveTheirRoomBack(t *testing.T) {
 
 // Several messages in chunks that do not fit into the window together go one after the other.
 func TestChunksDoNotWaitForEachOther(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	p := &Publisher{Broker: v.broker(), Topic: topic, Chunks: true}
@@ -150,6 +154,7 @@ func TestChunksDoNotWaitForEachOther(t *testing.T) {
 
 // Any number of messages may come in chunks at the same time.
 func TestManyMessagesInChunksAtOnce(t *testing.T) {
+	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

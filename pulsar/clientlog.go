@@ -36,8 +36,9 @@ type clientLog struct {
 	// refused is told when the library says that the broker has refused a
 	// message; nil: nobody is.
 	refused func(error)
-	host    string // of the connection that the lines are about
-	cause   string // the error that they are about
+	redact  func(string) string // removes the secret from a reply to a handshake; nil: there is none
+	host    string              // of the connection that the lines are about
+	cause   string              // the error that they are about
 }
 
 // heard is what is known from the log: consumers by their names, and why connections failed.
@@ -169,6 +170,9 @@ func (l *clientLog) Warn(args ...any) {
 }
 
 func (l *clientLog) Warnf(format string, args ...any) {
+	if format == notTaken && len(args) == 1 && l.redact != nil {
+		args = []any{l.redact(fmt.Sprint(args[0]))}
+	}
 	l.sayf("warn", format, args)
 	if l.refused != nil && format == refusedSend && len(args) == 2 {
 		err := fmt.Errorf(serverError+"%v: %v", args...)

@@ -32,11 +32,8 @@ type consumer struct {
 	copier     *copier
 	batches    batches
 
-	// natives are the library's consumers, one for each topic. Its own consumer
-	// of several topics acknowledges no message in chunks, and says that it did.
-	natives  []client.Consumer
-	parts    []int // how many partitions each topic had when it was opened
-	messages chan client.ConsumerMessage
+	seniority int // its priority level on Failover
+	messages  chan client.ConsumerMessage
 
 	// The receiver's own.
 	origins map[string]*origin // by topic
@@ -57,6 +54,12 @@ type consumer struct {
 	mu     sync.Mutex     // guards what follows
 	closed bool           // no more acknowledgements begin
 	acking sync.WaitGroup // those under way
+	// natives are the library's consumers, one for each topic. Its own consumer
+	// of several topics acknowledges no message in chunks, and says that it did.
+	// A pattern appends to the three slices until closed is set.
+	natives []client.Consumer
+	topics  []string
+	parts   []int // how many partitions each topic had when it was opened
 }
 
 func newConsumer(set *settings, at *link, name string) *consumer {
@@ -111,6 +114,13 @@ func (c *consumer) end(err error) (lived bool) {
 		c.redelivery.end()
 	})
 	return lived
+}
+
+// subscribedTopics returns the topics of the session and the number of partitions that each had.
+func (c *consumer) subscribedTopics() (topics []string, parts []int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.topics, c.parts
 }
 
 // isStopping reports whether Stop was called.

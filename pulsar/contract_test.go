@@ -26,34 +26,35 @@ type profile struct {
 	// watched says that somebody else stays subscribed, without taking messages:
 	// then the broker keeps its counts over the end of a session.
 	watched bool
+	single  bool // Subscription.SingleActive
 }
 
 const subscriptionName = "settle"
 
 func (p profile) source(b *Broker, topic string) *Subscription {
-	return &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: p.kind, CountedCopies: p.copies}
+	return &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: p.kind, CountedCopies: p.copies, SingleActive: p.single}
 }
 
 func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
-	v := serverOf(t, s)
-	line := faults.ProxyAt(t, v.proxy, v.url)
+	services.URL(t, s) // skips the whole suite if there is no server
 	return settletest.Fixture{
 		New: func(t testing.TB, spec settletest.Spec) *settletest.Queue {
-			return p.queue(t, serverOf(t, s), line, spec)
+			return p.queue(t, serverOf(t, s), spec)
 		},
 		Refused: func(t testing.TB) (settle.Source, settle.Options) {
 			v := serverOf(t, s)
 			return p.source(v.broker(), newName()), settle.Options{MaxAttempts: 3}
 		},
-		Gaps:     p.gaps(),
-		Echoes:   p.kind == Shared, // see echoes.go
-		Deadline: services.Patience(15 * time.Second),
+		Gaps:        p.gaps(),
+		Concurrency: 6,
+		Echoes:      p.kind == Shared, // see echoes.go
+		Deadline:    services.Patience(15 * time.Second),
 	}
 }
 
-func (p profile) queue(t testing.TB, v *server, line *faults.Line, spec settletest.Spec) *settletest.Queue {
+func (p profile) queue(t testing.TB, v *server, spec settletest.Spec) *settletest.Queue {
 	topic := v.topic(p.partitions, subscriptionName)
-	broken := v.broker(func(c *Config) { c.URL, c.Listener = line.URL(), "proxied" })
+	broken, line := v.proxied()
 	direct := v.broker()
 	if p.watched {
 		v.watch(topic, p.partitions)
@@ -183,9 +184,6 @@ func (p profile) gaps() map[settletest.Rule]string {
 		settletest.RuleReceiveNone:    "a Receive that fails ends its session",
 		settletest.RuleRefusedSettle:  "the broker refuses dead letters by policies of their topic, which are for all of them",
 	}
-	if p.kind.counts() {
-		gaps[settletest.RuleReleaseFree] = "the broker takes a message back as a failed one, but for the end of a session; the runtime releases only then"
-	}
 	if p.kind.counts() && !p.copies && (!p.watched || p.batch > 1) {
 		gaps[settletest.RuleAttempt] = "the broker's count begins anew when the last consumer goes, as in the cases of a drain"
 		if p.batch > 1 {
@@ -218,11 +216,30 @@ func (p profile) gaps() map[settletest.Rule]string {
 
 // The gate runs one profile of each type that spreads messages.
 func TestContractShared(t *testing.T) {
-	settletest.Run(t, profile{watched: true}.fixture(t, services.Pulsar))
+	f := profile{watched: true}.fixture(t, services.Pulsar)
+	f.Serial = []settletest.Rule{settletest.RuleStop, settletest.RuleDeadLetter} // with the strict check for goroutines
+	settletest.Run(t, f)
 }
 
 func TestContractKeyShared(t *testing.T) {
-	settletest.Run(t, profile{kind: KeyShared, copies: true}.fixture(t, services.Pulsar))
+	t.Parallel()
+	f := profile{kind: KeyShared, copies: true}.fixture(t, services.Pulsar)
+	f.Ordered = ordered(services.Pulsar)
+	settletest.Run(t, f)
+}
+
+// ordered returns the configurations that keep their order when one consumer replaces another. A second
+// Exclusive consumer cannot open before the first has gone: see TestExclusive_HandoverKeepsOrder.
+func ordered(s services.Service) map[string]func(testing.TB, settletest.Spec) *settletest.Queue {
+	all := make(map[string]func(testing.TB, settletest.Spec) *settletest.Queue)
+	for name, p := range map[string]profile{
+		"KeyShared":                          {kind: KeyShared},
+		"Failover":                           {kind: Failover, copies: true},
+		"Failover, partitions, SingleActive": {kind: Failover, copies: true, partitions: 2, single: true},
+	} {
+		all[name] = func(t testing.TB, spec settletest.Spec) *settletest.Queue { return p.queue(t, serverOf(t, s), spec) }
+	}
+	return all
 }
 
 // Each type, with batched and unbatched publishers, on a topic of one partition
@@ -243,11 +260,14 @@ func TestContractAll(t *testing.T) {
 	}
 	for _, s := range servers {
 		t.Run(string(s), func(t *testing.T) {
-			t.Parallel() // the profiles of one server share the place of its proxy
+			t.Parallel()
 			for _, p := range profiles[s] {
 				t.Run(fmt.Sprintf("%v, batch %d, partitions %d, copies %v", p.kind, p.batch, p.partitions, p.copies), func(t *testing.T) {
 					f := p.fixture(t, s)
 					f.Parallel = true
+					if p.kind == KeyShared && p.batch == 0 {
+						f.Ordered = ordered(s)
+					}
 					settletest.Run(t, f)
 				})
 			}

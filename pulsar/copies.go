@@ -4,6 +4,7 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 
@@ -35,8 +36,11 @@ const (
 	PropertyOriginID  = "ORIGIN_MESSAGE_ID"
 )
 
+// internalPrefix starts the names of properties that never leave this process.
+const internalPrefix = "\x00settle-"
+
 // turnProperty is on a message of a Failover subscription from its arrival until Receive has it: see work.turns.
-const turnProperty = "\x00settle-turn"
+const turnProperty = internalPrefix + "turn"
 
 // clean returns a message that carries d on: its body, keys, event time and
 // properties, with where it comes from, and room for more properties.
@@ -128,12 +132,13 @@ func forgetDeath(properties map[string]string) {
 // deadCopy is the copy for the dead-letter topic. It carries no count: whoever
 // consumes that topic, or the topic it is sent back to, begins at the first attempt.
 func deadCopy(d *delivery, source string, cause error) *client.ProducerMessage {
-	p := clean(d, 6)
+	p := clean(d, 7)
 	forgetDeath(p.Properties)
 	if d.isBare() {
 		return p
 	}
 	p.Properties[settle.HeaderDeadSource] = source
+	p.Properties[settle.HeaderDeadAt] = strconv.FormatInt(time.Now().UnixMilli(), 10)
 	p.Properties[settle.HeaderDeadAttempt] = strconv.Itoa(d.Attempt)
 	if cause != nil {
 		p.Properties[settle.HeaderDeadCause] = reason.Text(cause)

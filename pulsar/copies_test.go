@@ -49,7 +49,8 @@ func TestDeadCopyTellsWhyAndBeginsAnew(t *testing.T) {
 	m.properties = retryCopy(deliveryOf(m, 4)).Properties
 	p := deadCopy(deliveryOf(m, 5), "pulsar: here", errors.New("no such account"))
 	assert.Equal(t, map[string]string{
-		"tenant": "a", PropertyRealTopic: ordersTopic, PropertyOriginID: "3:7:0", PropertyPublished: "1700000000123",
+		settle.HeaderDeadAt: p.Properties[settle.HeaderDeadAt], // see TestDeadLetters_TimeSurvivesCountedRetry
+		"tenant":            "a", PropertyRealTopic: ordersTopic, PropertyOriginID: "3:7:0", PropertyPublished: "1700000000123",
 		settle.HeaderDeadSource: "pulsar: here", settle.HeaderDeadAttempt: "5", settle.HeaderDeadCause: "no such account",
 	}, p.Properties, "without the count, so that it begins at the first attempt wherever it is sent back to")
 
@@ -57,7 +58,7 @@ func TestDeadCopyTellsWhyAndBeginsAnew(t *testing.T) {
 	m.properties[settle.HeaderDeadAt] = "1700000000123"
 	again := deadCopy(deliveryOf(m, 1), "pulsar: there", nil).Properties
 	assert.NotContains(t, again, settle.HeaderDeadCause, "an older cause is not this one's")
-	assert.NotContains(t, again, settle.HeaderDeadAt, "nor is an older time")
+	assert.NotEqual(t, "1700000000123", again[settle.HeaderDeadAt], "nor is an older time")
 }
 
 func TestCopyOfAnEmptyBodyCanBeReceived(t *testing.T) {

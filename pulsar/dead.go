@@ -17,11 +17,13 @@ import (
 // DeadLetters returns the dead letters that a subscription keeps on a topic, for package deadletter. Name the subscription as
 // Subscription.DeadLetterSubscription does, whose default is the name of the one that the letters come from.
 func (b *Broker) DeadLetters(topic, subscription string) deadletter.Queue {
-	return &deadLetters{broker: b, topic: topic, subscription: subscription}
+	return deadletter.Guard(&deadLetters{broker: b, topic: topic, subscription: subscription}, topic)
 }
 
 // DeadLetters implements [deadletter.Source]: name is that of a topic.
-func (s *Subscription) DeadLetters(name string) deadletter.Queue { return s.deadLetters(name) }
+func (s *Subscription) DeadLetters(name string) deadletter.Queue {
+	return deadletter.Guard(s.deadLetters(name), name)
+}
 
 func (s *Subscription) deadLetters(name string) *deadLetters {
 	return &deadLetters{broker: s.Broker, topic: name, subscription: s.keeper()}
@@ -55,6 +57,7 @@ func read(d *delivery) *deadletter.Letter {
 	}
 	l := deadletter.Read(settle.Message{
 		ID: d.ID, Key: d.Key, Headers: headers, Body: d.Body, CorrelationID: d.CorrelationID, Type: d.Type, ContentType: d.ContentType,
+		ContentEncoding: d.ContentEncoding, ReplyTo: d.ReplyTo,
 	})
 	if properties[PropertyID] == "" && properties[PropertyOriginID] != "" {
 		l.Message.ID = properties[PropertyOriginID]
@@ -62,7 +65,10 @@ func read(d *delivery) *deadletter.Letter {
 	if l.At.IsZero() {
 		l.At = d.Published // of the copy
 	}
-	if name, reason := fullName(properties[PropertyRealTopic]); reason == "" {
+	// Other clients mark a dead letter only with its origin. A counted retry and a redriven message name
+	// their origin too, but are live.
+	if name, reason := fullName(properties[PropertyRealTopic]); reason == "" && !(l.Live && d.from.mark.on(properties)) {
+		l.Live = false
 		if l.To = name; l.Source == "" { // another client's, which names the partition whatever was consumed
 			l.To = wholeTopic(name)
 		}

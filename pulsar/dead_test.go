@@ -92,6 +92,7 @@ func (g *graveyard) sendBack(f deadletter.Filter) int {
 
 // A letter goes to the subscription that it came from, and to no other of the topic; if that is gone, to all.
 func TestSentBackToOneSubscription(t *testing.T) {
+	t.Parallel()
 	g := newGraveyard(t, 0, "a", "b")
 	other := &Subscription{Broker: g.broker(), Topic: g.topic, SubscriptionName: "other"}
 	g.serve(other, settle.Ack(), []string{"a", "b"})
@@ -112,6 +113,7 @@ func TestSentBackToOneSubscription(t *testing.T) {
 
 // Dead letters of a subscription that is on one partition alone go back to that partition.
 func TestSentBackToOnePartition(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	part := v.topic(4, "") + "-partition-3"
 	g := &graveyard{server: v, topic: part, dead: v.topic(0, subscriptionName), source: &Subscription{Broker: v.broker(), Topic: part, SubscriptionName: subscriptionName}}
@@ -125,6 +127,7 @@ func TestSentBackToOnePartition(t *testing.T) {
 
 // Who dies in another client's hands is a letter as any other.
 func TestDeadLettersOfAnotherClient(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, "dlq")
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, "a", "b", "c")
@@ -173,6 +176,7 @@ func TestDeadLettersOfAnotherClient(t *testing.T) {
 
 // Of a topic in partitions each letter is shown once, whatever the pages.
 func TestDeadLettersInPartitions(t *testing.T) {
+	t.Parallel()
 	names := numbered(40)
 	g := newGraveyard(t, 3, names...)
 	for _, size := range []int{3, 7, 100} {
@@ -194,6 +198,7 @@ func TestDeadLettersInPartitions(t *testing.T) {
 
 // Of letters that were published as one some go, and the others stay: each is shown once, now and later.
 func TestDeadLettersThatWerePublishedAsOne(t *testing.T) {
+	t.Parallel()
 	g := newGraveyard(t, 0)
 	names := numbered(10)
 	other := newJournal()
@@ -228,6 +233,7 @@ func TestDeadLettersThatWerePublishedAsOne(t *testing.T) {
 
 // The broker hands a consumer so many unacknowledged messages and no more. All letters are shown nevertheless.
 func TestMoreDeadLettersThanAConsumerMayHold(t *testing.T) {
+	t.Parallel()
 	names := numbered(300)
 	g := newGraveyard(t, 0, names...)
 	g.policy(g.dead, "maxUnackedMessagesOnConsumer", 100)
@@ -247,6 +253,7 @@ func TestMoreDeadLettersThanAConsumerMayHold(t *testing.T) {
 
 // Several who look at once see all letters each.
 func TestDeadLettersSeenByMany(t *testing.T) {
+	t.Parallel()
 	names := numbered(30)
 	g := newGraveyard(t, 0, names...)
 	var looking sync.WaitGroup
@@ -262,6 +269,7 @@ func TestDeadLettersSeenByMany(t *testing.T) {
 
 // What cannot be looked at is refused with the reason, and nothing is made.
 func TestNoDeadLettersToLookAt(t *testing.T) {
+	t.Parallel()
 	g := newGraveyard(t, 0)
 	list := func(topic, subscription string) error {
 		_, _, err := deadletter.List(soon(t), g.source.Broker.DeadLetters(topic, subscription), deadletter.Query{})
@@ -294,6 +302,7 @@ func TestNoDeadLettersToLookAt(t *testing.T) {
 
 // All that a message has goes back with it.
 func TestSentBackWhole(t *testing.T) {
+	t.Parallel()
 	g := newGraveyard(t, 0)
 	ofBytes := base64.StdEncoding.EncodeToString([]byte{0, 0xff, 3})
 	event := time.UnixMilli(1_600_000_000_000)
@@ -343,6 +352,7 @@ func TestSentBackWhole(t *testing.T) {
 
 // However long the broker takes to say how many letters there are, those that it says are left are waited for.
 func TestLettersFromADistance(t *testing.T) {
+	t.Parallel()
 	b := distant(t, stallTime/2, framed(commandOf(commandStatsAnswer, withNumber(nil, statsBacklog, 3))), framed(commandOf(commandLastAnswer, nil)), subscribed)
 	dead := &deadLetters{broker: b, topic: "dead", subscription: "billing"}
 	for name, chunked := range map[string]bool{"alone": false, "in chunks": true} {

@@ -28,6 +28,7 @@ type partWalk struct {
 	*deadWalk
 	part  int
 	topic string
+	kind  Type     // by which the letters are consumed
 	left  int      // entries when it began
 	last  entryID  // of the topic, then
 	final letterID // the last of p.ids
@@ -65,13 +66,17 @@ type arrival struct {
 
 // walkPart walks over one partition.
 func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) (err error) {
-	now, err := w.broker.standing(ctx, topic, w.subscription, ofShared)
+	var now standing
+	kind, err := withAllowedType(deadLetterTypes, func(t Type) (err error) {
+		now, err = w.broker.standing(ctx, topic, w.subscription, t)
+		return err
+	})
 	if err != nil || now.left == 0 {
 		return err
 	}
 	receiving, stop := context.WithCancel(ctx)
 	p := &partWalk{
-		deadWalk: w, part: part, topic: topic, left: now.left, last: now.last, stop: stop, arrived: make(chan arrival),
+		deadWalk: w, part: part, topic: topic, kind: kind, left: now.left, last: now.last, stop: stop, arrived: make(chan arrival),
 		open: make(map[entryID]int), batches: make(map[entryID]*letterBatch), results: make(chan []*parting, groupsAtOnce),
 	}
 	for _, id := range w.ids {
@@ -88,13 +93,15 @@ func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) (err er
 
 // join opens a session, and has what it receives arrive.
 func (p *partWalk) join(ctx, receiving context.Context) error {
-	ahead := lettersAhead
-	if p.query.Limit > 0 && p.query.After == "" && p.ids == nil {
-		ahead = min(p.query.Limit, ahead)
+	// A listing fetches one letter at a time, because their sizes are unknown until they arrive. A
+	// redrive or a delete needs the throughput of a prefetch.
+	ahead, buffered := 1, 0
+	if p.query.Done != nil {
+		ahead, buffered = lettersAhead, lettersAhead
 	}
-	source := &Subscription{Broker: p.broker, Topic: p.topic, SubscriptionName: p.subscription}
+	source := &Subscription{Broker: p.broker, Topic: p.topic, SubscriptionName: p.subscription, Type: p.kind, ReceiverQueue: ahead}
 	session, err := source.Open(ctx, settle.Registration{
-		Workers: 1, Batch: 1, Prefetch: ahead, Logger: p.broker.logger, Notify: p.notify,
+		Workers: 1, Batch: 1, Prefetch: buffered, Logger: p.broker.logger, Notify: p.notify,
 	})
 	if err != nil {
 		return err
@@ -189,8 +196,7 @@ func (p *partWalk) fail(err error) {
 func (p *partWalk) await(ctx, receiving context.Context) {
 	p.finish(ctx, p.latest)
 	quiet := time.Since(p.heard) // before the broker is asked: what comes meanwhile is not looked at
-	now, err := p.broker.standing(ctx, p.topic, p.subscription, ofShared)
-	rest := now.left - len(p.open) - int(p.unread.Load())
+	rest, err := p.unseen(ctx)
 	switch {
 	case err != nil:
 		p.fail(err)
@@ -201,12 +207,23 @@ func (p *partWalk) await(ctx, receiving context.Context) {
 	case quiet > othersTime:
 		p.done = true
 		p.broker.logger.Warn("pulsar: some dead letters were not looked at: others consume the subscription, or the broker hands out no more", "source", p.Name(), "entries", rest)
-	case quiet > stallTime && !p.tried:
+	case quiet > stallTime && !p.tried && p.kind == Shared:
 		// The broker hands a consumer so many unacknowledged messages and no more (maxUnackedMessagesPerConsumer).
 		heard := p.heard
 		p.fail(p.join(ctx, receiving))
 		p.heard, p.tried = heard, true
 	}
+}
+
+// unseen returns how many entries of the subscription have not arrived. Only Shared admits the second
+// consumer that asks the broker; other types rely on the count from the start of the walk.
+func (p *partWalk) unseen(ctx context.Context) (int, error) {
+	unread := int(p.unread.Load())
+	if p.kind != Shared {
+		return p.left - p.came - unread, nil
+	}
+	now, err := p.broker.standing(ctx, p.topic, p.subscription, Shared)
+	return now.left - len(p.open) - unread, err
 }
 
 // take looks at letters.

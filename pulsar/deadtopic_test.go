@@ -18,6 +18,7 @@ import (
 // A dead-letter topic that takes nothing any more, whatever the reason: all others are handled, the dead letters are
 // kept, one notice names the reason, and they arrive when it is gone.
 func TestADeadLetterTopicThatRefuses(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		spoil func(t *testing.T, v *server, dead string) (cure func())
 		says  string
@@ -98,7 +99,7 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 			assert.Contains(t, why.Reason, c.says)
 			assert.Contains(t, why.Reason, dead)
 			cure()
-			awaitFor(t, time.Minute, "the dead letters do not arrive", func() bool {
+			await(t, "the dead letters do not arrive", func() bool {
 				for _, name := range bad {
 					if j.settlements(name) != 1 {
 						return false

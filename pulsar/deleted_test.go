@@ -21,6 +21,7 @@ import (
 // A topic that is deleted by force under its consumer: that is said, once, and that what was in it is gone. It is
 // made again, and work goes on.
 func TestADeletedTopicIsSaid(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		service    services.Service
 		partitions int
@@ -40,7 +41,7 @@ func TestADeletedTopicIsSaid(t *testing.T) {
 			v.remove(topic, partitions)
 			await(t, "it does not go on", func() bool { return j.noticed(settle.NoticeOpened) > opened })
 			publish(t, &Publisher{Broker: b, Topic: topic}, "after")
-			awaitFor(t, time.Minute, "work does not go on", func() bool { return j.ackedOf([]string{"after"}) == 1 })
+			await(t, "work does not go on", func() bool { return j.ackedOf([]string{"after"}) == 1 })
 			r.stop()
 			said := 0
 			for _, n := range j.noticesOf(settle.NoticeWeakened) {
@@ -77,6 +78,7 @@ func TestALookAtATopicWaitsUntilTheBrokerIsReady(t *testing.T) {
 
 // A subscription that is deleted under its consumer is made anew, and that is said, with where it begins.
 func TestADeletedSubscriptionIsSaid(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		service    services.Service
 		partitions int
@@ -114,6 +116,7 @@ func TestADeletedSubscriptionIsSaid(t *testing.T) {
 // The subscription that keeps the dead letters has no consumer, and the broker, or somebody, may delete it. It is made again, and
 // that is told.
 func TestDeadLettersAreKeptAgain(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, "")
 	b := v.broker()
@@ -135,6 +138,7 @@ func TestDeadLettersAreKeptAgain(t *testing.T) {
 // A topic that the broker does not make by itself: the service waits for it, says what is missing, and
 // goes on when somebody has made it.
 func TestADeletedTopicIsWaitedFor(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
 	topic := space + "/orders"
@@ -158,6 +162,7 @@ func TestADeletedTopicIsWaitedFor(t *testing.T) {
 
 // A topic that is unloaded was not deleted, and nobody says so.
 func TestAnUnloadedTopicWasNotDeleted(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	j := newJournal()

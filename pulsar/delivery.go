@@ -117,11 +117,12 @@ func (d *delivery) read(m client.Message, attempt int) {
 	d.ID = identity(m, properties, d.from.mark)
 	d.Key = cmp.Or(m.Key(), m.OrderingKey())
 	d.Body = m.Payload()
-	d.Headers = headers(properties)
+	d.Headers = userHeaders(properties)
 	d.Attempt = attempt
 	d.Published = published(m, properties, d.from.mark)
 	d.Expires = expires(properties, d.from.mark)
 	d.CorrelationID, d.Type, d.ContentType = properties[settle.HeaderCorrelationID], properties[settle.HeaderType], properties[settle.HeaderContentType]
+	d.ContentEncoding, d.ReplyTo = properties[settle.HeaderContentEncoding], properties[settle.HeaderReplyTo]
 	d.Native = d
 }
 
@@ -147,10 +148,10 @@ func expires(properties map[string]string, mine mark) time.Time {
 	return lifetime.Read(properties[settle.HeaderExpires])
 }
 
-// headers are the properties without those that speak of this delivery alone: a
+// userHeaders are the properties without those that speak of this delivery alone: a
 // handler that publishes another message with the same headers must not pass
 // them on.
-func headers(properties map[string]string) settle.Headers {
+func userHeaders(properties map[string]string) settle.Headers {
 	var all settle.Headers
 	for name, value := range properties {
 		if isField(name) || ours(name) {
@@ -167,7 +168,7 @@ func headers(properties map[string]string) settle.Headers {
 // isField reports whether a property carries a field of a message.
 func isField(name string) bool {
 	switch name {
-	case PropertyID, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderExpires:
+	case PropertyID, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, settle.HeaderExpires:
 		return true
 	}
 	return false

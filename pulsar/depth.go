@@ -19,8 +19,15 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	if err := set.check(); err != nil {
 		return d, err
 	}
-	if kind, asks := map[Type]uint64{Shared: ofShared, Failover: ofFailover}[s.Type]; asks {
-		left, err := s.Broker.left(ctx, s.SubscriptionName, kind, set.topics...)
+	if (s.Type == Shared || s.Type == Failover) && !s.Broadcast {
+		if set.pattern != nil {
+			set.deadLetter, _ = fullName(deadLetter)
+			var err error
+			if set.topics, err = set.matchingTopics(ctx); err != nil {
+				return d, set.openError("TopicPattern", err)
+			}
+		}
+		left, err := s.Broker.left(ctx, s.SubscriptionName, []Type{s.Type}, set.topics...)
 		switch {
 		case err != nil:
 			return d, set.openError("", err)
@@ -36,7 +43,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	dead := s.deadLetters(deadLetter)
 	topic, err := dead.check()
 	if err == nil {
-		d.Dead, err = s.Broker.left(ctx, dead.subscription, ofShared, topic)
+		d.Dead, err = s.Broker.left(ctx, dead.subscription, deadLetterTypes, topic)
 	}
 	if err != nil {
 		return d, dead.walkError(err)
@@ -45,7 +52,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 }
 
 // left is how many entries a subscription has not acknowledged on topics; nil if there is none of that name and type.
-func (b *Broker) left(ctx context.Context, subscription string, kind uint64, topics ...string) (*int, error) {
+func (b *Broker) left(ctx context.Context, subscription string, types []Type, topics ...string) (*int, error) {
 	sum := 0
 	for _, topic := range topics {
 		stored, err := b.subscribed(ctx, topic, subscription)
@@ -60,7 +67,11 @@ func (b *Broker) left(ctx context.Context, subscription string, kind uint64, top
 			return nil, err
 		}
 		for _, part := range parts {
-			now, err := b.standing(ctx, part, subscription, kind)
+			var now standing
+			_, err := withAllowedType(types, func(t Type) (err error) {
+				now, err = b.standing(ctx, part, subscription, t)
+				return err
+			})
 			switch {
 			case said(err, wordConsumerBusy, ""), said(err, wordNotAllowed, ""):
 				return nil, nil

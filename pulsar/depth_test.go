@@ -13,6 +13,7 @@ import (
 
 // Who asks how much there is takes nothing from those who consume it.
 func TestDepthDisturbsNobody(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []Type{Shared, Failover} {
 		for _, s := range []services.Service{services.Pulsar, services.Pulsar30} {
 			t.Run(kind.String()+" "+string(s), func(t *testing.T) {
@@ -37,7 +38,7 @@ func TestDepthDisturbsNobody(t *testing.T) {
 				}
 				full, _ := fullName(topic)
 				part := full + partitionMark + "0"
-				l, err := source.Broker.lookOn(soon(t), part, subscriptionName, map[Type]uint64{Shared: ofShared, Failover: ofFailover}[kind])
+				l, err := source.Broker.lookOn(soon(t), part, subscriptionName, kind)
 				require.NoError(t, err)
 				defer l.close()
 				if kind == Failover { // it would be another's from now on

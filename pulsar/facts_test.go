@@ -21,6 +21,7 @@ import (
 // What becomes of the count of a message when the session that has it ends, in each way
 // that one may end: with nobody else there the broker forgets it; a counted copy has it.
 func TestWhatResetsTheCount(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
 		end             func(v *server, topic string, line *faults.Line)
@@ -73,6 +74,7 @@ func sever(_ *server, _ string, line *faults.Line) { line.Sever() }
 // What waits for its delay here when the connection breaks comes to another
 // consumer at once, and the broken session has cost no attempt.
 func TestHoldOfABrokenSession(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b, line := v.proxied()
@@ -98,6 +100,7 @@ func TestHoldOfABrokenSession(t *testing.T) {
 
 // While one message of a KeyShared subscription waits here, a consumer that joins has work on 4.0. On 3.0 it has none, which is told at the start.
 func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		on    services.Service
 		stuck bool
@@ -151,6 +154,7 @@ func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
 // Another attempt of one message takes from no other: each of thirty dead messages
 // has had exactly as many as the cap.
 func TestCapIsExact(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared} {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -185,6 +189,7 @@ func TestCapIsExact(t *testing.T) {
 
 // A service whose broker is away stops as soon as any other, and leaves nothing behind.
 func TestStopWhileTheBrokerIsAway(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, goAway := range map[string]func(*faults.Line){
 		"refused": func(l *faults.Line) { l.Refuse(); l.Sever() },
@@ -193,8 +198,8 @@ func TestStopWhileTheBrokerIsAway(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
-			line := faults.ProxyAt(t, v.proxy, v.url)
-			b, err := New(Config{URL: line.URL(), Listener: "proxied", Token: v.token, OperationTimeout: 2 * time.Second, KeepAlive: time.Second, Logger: quiet})
+			line := faults.Proxy(t, v.url)
+			b, err := New(Config{URL: line.URL(), Token: v.token, OperationTimeout: 2 * time.Second, KeepAlive: time.Second, Logger: quiet})
 			require.NoError(t, err)
 			publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(100)...)
 			j := newJournal()
@@ -220,6 +225,7 @@ func TestStopWhileTheBrokerIsAway(t *testing.T) {
 // A delay at publishing is for Shared and KeyShared alone: to others the message
 // comes at once.
 func TestDelayIsNotForExclusive(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Exclusive, Failover} {
 		topic := v.topic(0, subscriptionName)
@@ -234,6 +240,7 @@ func TestDelayIsNotForExclusive(t *testing.T) {
 // A dead-letter topic without a subscription keeps nothing once it is unloaded:
 // why one is made, and what NoDeadLetterSubscription leaves to its user.
 func TestUnkeptDeadLetterIsGone(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	options := settle.Options{MaxAttempts: 1, DeadLetter: topic + "-dead"}
@@ -248,7 +255,7 @@ func TestUnkeptDeadLetterIsGone(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, dead, 1)
 	v.unload(options.DeadLetter)
-	awaitFor(t, time.Minute, "the broker keeps it", func() bool {
+	await(t, "the broker keeps it", func() bool {
 		_, _ = v.call(http.MethodPost, path(options.DeadLetter)+"/trim", nil) // it does so by itself, some time
 		left, err := v.all(options.DeadLetter)
 		return err == nil && len(left) == 0
@@ -257,6 +264,7 @@ func TestUnkeptDeadLetterIsGone(t *testing.T) {
 
 // Held messages count as unacknowledged with the broker, which has a limit of its own.
 func TestHeldMessagesAreUnacknowledged(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(20)...)
@@ -272,6 +280,7 @@ func TestHeldMessagesAreUnacknowledged(t *testing.T) {
 
 // A paused consumer keeps nothing from the others, neither what the library has fetched ahead nor what waits for a RetryAfter.
 func TestAPausedConsumerKeepsNothingBack(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	all := numbered(50)

@@ -1,8 +1,10 @@
 package pulsar
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
@@ -18,6 +20,18 @@ import (
 // wordWait is how long the broker has to tell that a topic is ours. It takes a second, by its
 // activeConsumerFailoverDelayTimeMillis, and may send messages meanwhile.
 const wordWait = 5 * time.Second
+
+// seniorityTick is the resolution of seniority. The value wraps every 6.8 years, which costs one takeover.
+const seniorityTick = 100 * time.Millisecond
+
+// seniority returns a priority level that ranks a consumer behind all that subscribed earlier. At equal
+// levels the broker picks the active consumer by a hash of the names, so a new process could take a topic
+// over while the old one still runs handlers. It waits for the next tick, so that a later call cannot tie.
+func seniority(ctx context.Context) int {
+	next := time.Now().Truncate(seniorityTick).Add(seniorityTick)
+	pause(ctx, time.Until(next))
+	return int(next.UnixNano() / int64(seniorityTick) % math.MaxInt32) // below the level of lookOn
+}
 
 var errUntold = errors.New("the broker sends messages of a topic that it has said is another consumer's")
 

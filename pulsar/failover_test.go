@@ -15,6 +15,7 @@ import (
 // On Failover another consumer may take a topic over while messages are in work
 // here: those are the other's then.
 func TestFailoverTakesOver(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(2, subscriptionName)
 	b := v.broker()
@@ -47,6 +48,7 @@ func TestFailoverTakesOver(t *testing.T) {
 // What was fetched ahead of a topic that another consumer took over is void, also once the topic is back: the other has
 // handled it, or the broker sends it again.
 func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName) // in a partition the first name has it
 	all := numbered(100)
@@ -77,6 +79,7 @@ func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
 // The broker's last word is that the topic is another's, and it is ours: nothing is left lying. The broker errs so only
 // in a race of some milliseconds, so the test says the word for it.
 func TestATopicIsOursAgainstTheBrokersWord(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(2, subscriptionName)
 	b := v.broker()
@@ -98,6 +101,7 @@ func TestATopicIsOursAgainstTheBrokersWord(t *testing.T) {
 
 // To ask again for a topic that is another's disturbs neither of the two.
 func TestAskingAgainTakesNothingFromAnother(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName)
 	b := v.broker()

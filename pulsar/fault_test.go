@@ -93,7 +93,7 @@ func TestSevered(t *testing.T) {
 				b, line := w.proxied()
 				r := w.serve(w.source(b))
 				for cut := range 20 {
-					awaitFor(t, time.Minute, "no progress", func() bool { return w.done() >= (cut+1)*len(w.names)/25 })
+					await(t, "no progress", func() bool { return w.done() >= (cut+1)*len(w.names)/25 })
 					line.Sever()
 				}
 				w.finish()
@@ -116,12 +116,12 @@ func TestBrokerKilled(t *testing.T) {
 			t.Cleanup(func() { services.Restart(t, s) })
 			w := newWorkload(t, s, many, 0, batch)
 			r := w.serve(w.source(w.broker()))
-			awaitFor(t, time.Minute, "no progress", func() bool { return w.done() >= len(w.names)/4 })
+			await(t, "no progress", func() bool { return w.done() >= len(w.names)/4 })
 			services.Kill(t, s)
 			services.Start(t, s)
 			up := time.Now()
 			at := w.done()
-			awaitFor(t, time.Minute, "no progress after the restart", func() bool { return w.done() > at })
+			await(t, "no progress after the restart", func() bool { return w.done() > at })
 			t.Logf("at work again %v after the broker was up", time.Since(up).Round(time.Millisecond))
 			w.finish()
 			r.stop()
@@ -141,9 +141,9 @@ func TestAnotherConsumerComesAndGoes(t *testing.T) {
 				}
 				r := w.serve(sub("b"))
 				for round := range 10 {
-					awaitFor(t, time.Minute, "no progress", func() bool { return w.done() >= round*len(w.names)/12 })
+					await(t, "no progress", func() bool { return w.done() >= round*len(w.names)/12 })
 					other := w.serve(sub([]string{"a", "c"}[round%2]))
-					awaitFor(t, time.Minute, "no progress", func() bool { return w.done() >= (2*round+1)*len(w.names)/24 })
+					await(t, "no progress", func() bool { return w.done() >= (2*round+1)*len(w.names)/24 })
 					other.stop()
 				}
 				w.finish()
@@ -277,7 +277,7 @@ func TestDeadLetterTopicBreaks(t *testing.T) {
 
 		// The topic comes back.
 		v.remove(dead, 0)
-		awaitFor(t, time.Minute, "the dead letters were not written in the end", func() bool {
+		await(t, "the dead letters were not written in the end", func() bool {
 			for _, name := range bad {
 				if j.settlements(name) != 1 {
 					return false
@@ -319,6 +319,7 @@ func (l *logLines) count(part string) int {
 
 // Key_Shared with messages that wait for their delay does not stall.
 func TestKeySharedWithDelays(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -345,7 +346,7 @@ func TestKeySharedWithDelays(t *testing.T) {
 		}, settle.Options{Workers: 4})
 	}
 	one, two := serve(b), serve(v.broker())
-	awaitFor(t, time.Minute, "it stalls", func() bool { return j.ackedOf(all) == len(all) })
+	await(t, "it stalls", func() bool { return j.ackedOf(all) == len(all) })
 	one.stop()
 	two.stop()
 }
@@ -353,6 +354,7 @@ func TestKeySharedWithDelays(t *testing.T) {
 // A raw consumer's view of the fact that a subscription of ours keeps nothing
 // acknowledged: what is confirmed is gone for everybody.
 func TestConfirmedIsGone(t *testing.T) {
+	t.Parallel()
 	w := newWorkload(t, services.Pulsar, 500, 0, 0)
 	r := w.serve(w.source(w.broker()))
 	w.finish()

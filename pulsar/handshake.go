@@ -9,7 +9,6 @@ import (
 	"io"
 	"math"
 	"net"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,50 +23,6 @@ import (
 // not resolve, a certificate that is not trusted and a token that is wrong; and it
 // takes no context. The first frame of the protocol and its answer tell these
 // apart at once.
-
-const (
-	plainPort  = "6650"
-	securePort = "6651"
-)
-
-// parseURL returns the addresses in a service URL, and whether they speak TLS.
-// reason says why it is none.
-func parseURL(given string) (hosts []string, secure bool, reason string) {
-	if given == "" {
-		return nil, false, "it is empty"
-	}
-	scheme, rest, ok := strings.Cut(given, "://")
-	port := plainPort
-	switch strings.ToLower(scheme) {
-	case "pulsar":
-	case "pulsar+ssl":
-		secure, port = true, securePort
-	default:
-		if !ok {
-			return nil, false, "it has no scheme"
-		}
-		return nil, false, fmt.Sprintf("its scheme %q is not that of the Pulsar protocol", scheme)
-	}
-	rest = strings.TrimSuffix(rest, "/")
-	if strings.Contains(rest, "@") {
-		return nil, false, "it carries a user or a password, which the protocol has no place for" // not shown
-	}
-	for _, host := range strings.Split(rest, ",") {
-		u, err := url.Parse("pulsar://" + host)
-		if err != nil || u.Hostname() == "" || u.Path != "" || u.RawQuery != "" || u.Fragment != "" {
-			return nil, false, fmt.Sprintf("%q in it is not a host and port", host)
-		}
-		at := port
-		if given := u.Port(); given != "" {
-			if n, err := strconv.ParseUint(given, 10, 16); err != nil || n == 0 {
-				return nil, false, fmt.Sprintf("%q in it is not a port", given)
-			}
-			at = given
-		}
-		hosts = append(hosts, net.JoinHostPort(u.Hostname(), at))
-	}
-	return hosts, secure, ""
-}
 
 // refusal is a broker's answer to a handshake that it does not accept: the
 // connection works, and we may not have it.
@@ -110,6 +65,7 @@ type line struct {
 	net.Conn
 	end   func() bool // ends what closes it with its context
 	knows uint64      // the broker's feature flags: those of welcome
+	limit int64       // the largest message that the peer accepts; 0: not announced
 }
 
 func (l *line) close() {
@@ -143,18 +99,15 @@ func (b *Broker) dialUp(ctx context.Context, host, proxyTo string) (_ *line, err
 	}
 	said, err := accepted(answer)
 	if refused := (*refusal)(nil); errors.As(err, &refused) {
-		refused.nameless = b.provider.Name() == ""
+		refused.nameless, refused.message = b.provider.Name() == "", b.provider.redact(refused.message)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if said.limit > 0 {
-		b.maxMessage.Store(int64(said.limit))
-	}
 	if said.major > 0 {
 		b.major.Store(said.major)
 	}
-	l.knows = said.knows
+	l.knows, l.limit = said.knows, int64(said.limit)
 	return l, nil
 }
 
@@ -167,30 +120,20 @@ func cutShort(ctx context.Context, err error) error {
 }
 
 func (b *Broker) dial(ctx context.Context, host string) (net.Conn, error) {
-	if !strings.HasPrefix(strings.ToLower(b.config.URL), "pulsar+ssl:") {
-		return new(net.Dialer).DialContext(ctx, "tcp", host)
-	}
-	config := b.config.TLS
-	if config == nil {
-		config = new(tls.Config)
-		if cert, err := b.provider.GetTLSCertificate(); err != nil {
-			return nil, err
-		} else if cert != nil {
-			config.Certificates = []tls.Certificate{*cert}
-		}
-	}
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", host)
-	if err != nil {
-		return nil, err
+	if err != nil || b.tls == nil {
+		return conn, err
 	}
-	if config = config.Clone(); config.ServerName == "" {
+	config := b.tls.Clone()
+	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(host)
 	}
 	secure := tls.Client(conn, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		var untrusted *tls.CertificateVerificationError
-		if errors.As(err, &untrusted) || ctx.Err() != nil {
+		var unloaded *credentialsError
+		if errors.As(err, &untrusted) || errors.As(err, &unloaded) || ctx.Err() != nil {
 			return nil, fmt.Errorf("the TLS handshake failed: %w", err)
 		}
 		return nil, fmt.Errorf("the TLS handshake failed: %w; is this the port for TLS (6651)? pulsar:// is without", err)

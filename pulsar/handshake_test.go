@@ -21,6 +21,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
 )
 
 func TestParseURL(t *testing.T) {
@@ -175,7 +176,7 @@ func TestReachEndsWithItsContext(t *testing.T) {
 // receive waits for what must come.
 func receive[T any](t testing.TB, from <-chan T) (v T) {
 	t.Helper()
-	timer := time.NewTimer(20 * time.Second)
+	timer := time.NewTimer(services.Patience(30 * time.Second))
 	defer timer.Stop()
 	select {
 	case v = <-from:

@@ -31,6 +31,7 @@ import (
 // A handler may publish another message with the headers of the one it has. On
 // the other topic that is a message like any other: seen, and at its first attempt.
 func TestHeadersCanBePassedOn(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	first, second := v.topic(0, "billing"), v.topic(0, "shipping")
 	b := v.broker()
@@ -78,6 +79,7 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 // What is published with the headers of a dead letter is another message: it has an ID of its own, and goes back to its own topic
 // should it die.
 func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	orders, refunds := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	dead := v.topic(0, subscriptionName)
@@ -103,6 +105,7 @@ func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
 // The counted copy of a message of one partition, if that alone is consumed,
 // stays on it.
 func TestCountedCopyStaysOnItsPartition(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, "")
 	part := "persistent://public/default/" + topic + "-partition-2"
@@ -121,6 +124,7 @@ func TestCountedCopyStaysOnItsPartition(t *testing.T) {
 // A dead-letter topic that cannot be written holds up nothing else, also when the session
 // ends meanwhile and another is opened.
 func TestSessionOpensBesideABrokenDeadLetterTopic(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	j := newJournal()
@@ -167,6 +171,7 @@ func (noProducer) Close() {}
 // A dead letter is written whatever its message's properties leave room for, and
 // others are not held up.
 func TestDeadLetterOfLargeProperties(t *testing.T) {
+	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	const most = 5 << 20
@@ -196,6 +201,7 @@ func TestDeadLetterOfLargeProperties(t *testing.T) {
 
 // If a counted copy is too large for the broker, the message comes again without.
 func TestCountedCopyThatIsTooLarge(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -212,6 +218,7 @@ func TestCountedCopyThatIsTooLarge(t *testing.T) {
 // An encrypted message stays where it is, which is told, and the others flow:
 // left to itself the library asks for it again and again until no message comes at all.
 func TestEncryptedMessage(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
@@ -271,6 +278,7 @@ func TestMuteHostIsPassedBy(t *testing.T) {
 // A message that is too large for its batch is said so, and the others of the
 // same flush are published.
 func TestOneOfABatchIsTooLarge(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	p := &Publisher{Broker: v.broker(), Topic: topic, Batch: 100, BatchByKey: true, BatchDelay: 50 * time.Millisecond}
@@ -293,6 +301,7 @@ func TestOneOfABatchIsTooLarge(t *testing.T) {
 
 // One that is as large as a message may be does not fit into a batch, and is published all the same, with the others.
 func TestOneOfABatchIsAsLargeAsItMayBe(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	p := &Publisher{Broker: v.broker(), Topic: v.topic(0, ""), Batch: 100, BatchByKey: true, BatchDelay: 50 * time.Millisecond}
 	var msgs []settle.Message
@@ -307,6 +316,7 @@ func TestOneOfABatchIsAsLargeAsItMayBe(t *testing.T) {
 // If a copy is confirmed and the original's acknowledgement is refused for a
 // while, the next try sends no second copy.
 func TestCopyIsSentOnce(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -357,6 +367,7 @@ func (f *refusingAcks) AckIDList(ids []client.MessageID) (err error) {
 // A dead-letter topic has its subscription whoever makes the topic: another
 // registration of the same Subscription, or the producer after somebody deleted the topic.
 func TestEachDeadLetterTopicIsKept(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}
@@ -392,6 +403,7 @@ func TestBrokerThatWasNotMade(t *testing.T) {
 
 // A topic that gets more partitions ends the session, and the next has them all.
 func TestTopicGetsMorePartitions(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName)
 	b := v.broker()

@@ -151,10 +151,9 @@ func (b *Broker) doubt(l *link) {
 
 // link makes the clients for a host. They do not dial.
 func (b *Broker) link(host string) (*link, error) {
-	scheme, _, _ := strings.Cut(b.config.URL, "://")
 	l := &link{host: host}
 	var err error
-	if l.consuming, err = b.client(scheme+"://"+host, b.clientLog); err != nil {
+	if l.consuming, err = b.client(host, b.clientLog); err != nil {
 		return nil, err
 	}
 	if l.producing, err = b.sending(host, b.refused); err != nil {
@@ -166,10 +165,9 @@ func (b *Broker) link(host string) (*link, error) {
 
 // sending makes a client for a host to produce with, and has refused told when the broker refuses a message of it.
 func (b *Broker) sending(host string, refused func(error)) (client.Client, error) {
-	scheme, _, _ := strings.Cut(b.config.URL, "://")
-	words := newClientLog(b.logger)
-	words.heard, words.refused = b.clientLog.heard, refused
-	return b.client(scheme+"://"+host, words)
+	words := *b.clientLog
+	words.refused = refused
+	return b.client(host, &words)
 }
 
 // unreachedError says of each host why it cannot be reached.

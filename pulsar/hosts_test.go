@@ -19,6 +19,7 @@ import (
 // Of two hosts one is down, in either order: the other is found, by consumers and by
 // publishers, and found again after a session was lost.
 func TestOneLivingHostIsEnough(t *testing.T) {
+	t.Parallel()
 	for name, order := range map[string]func(dead, living string) string{
 		"the first is down":  func(dead, living string) string { return "pulsar://" + dead + "," + living },
 		"the second is down": func(dead, living string) string { return "pulsar://" + living + "," + dead },
@@ -37,7 +38,7 @@ func TestOneLivingHostIsEnough(t *testing.T) {
 			opened := j.noticed(settle.NoticeOpened)
 			v.unload(topic)
 			publish(t, p, all[20:]...)
-			awaitFor(t, time.Minute, "nothing is handled after the loss", func() bool { return j.ackedOf(all) == len(all) && j.noticed(settle.NoticeOpened) > opened })
+			await(t, "nothing is handled after the loss", func() bool { return j.ackedOf(all) == len(all) && j.noticed(settle.NoticeOpened) > opened })
 			r.stop()
 		})
 	}
@@ -46,6 +47,7 @@ func TestOneLivingHostIsEnough(t *testing.T) {
 // The host in use goes and the other comes, and the other way round: consumers and publishers
 // follow, nothing is lost.
 func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	one, two := faults.Proxy(t, v.url), faults.Proxy(t, v.url)
@@ -63,7 +65,7 @@ func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
 		change.down.Refuse()
 		change.down.Sever()
 		publish(t, p, all[20*(i+1):20*(i+2)]...)
-		awaitFor(t, time.Minute, "the other host is not found", func() bool { return j.ackedOf(all) == 20*(i+2) && j.noticed(settle.NoticeOpened) > opened })
+		await(t, "the other host is not found", func() bool { return j.ackedOf(all) == 20*(i+2) && j.noticed(settle.NoticeOpened) > opened })
 	}
 	r.stop()
 	v.settledAll(topic)

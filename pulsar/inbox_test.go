@@ -19,6 +19,7 @@ import (
 // With package inbox a message of Pulsar has its effect in a database once: one that was published twice under one id, and one that
 // has no id of its publisher's and is retried by a copy.
 func TestAMessageHasOneEffect(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	b := v.broker()
 	topic := v.topic(0, subscriptionName)

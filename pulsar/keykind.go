@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net/url"
-	"strings"
 	"sync"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
@@ -183,19 +182,24 @@ func lookName() string { return "settle-look-" + rand.Text() }
 func (b *Broker) subscribeAt(ctx context.Context, topic, name string, ledger, entry int64) (*line, error) {
 	s := withNumber(nil, subscribeDurable, 0)
 	s = withText(s, subscribeFrom, string(withNumber(withNumber(nil, 1, uint64(ledger)), 2, uint64(entry))))
-	return b.join(ctx, topic, name, 0, s)
+	var l *line
+	_, err := withAllowedType(probeTypes, func(t Type) (err error) {
+		l, err = b.join(ctx, topic, name, t, s)
+		return err
+	})
+	return l, err
 }
 
 // join subscribes on a connection of its own. No message comes before a CommandFlow. A topic that is not there is
 // not made.
-func (b *Broker) join(ctx context.Context, topic, name string, kind uint64, more []byte) (*line, error) {
+func (b *Broker) join(ctx context.Context, topic, name string, t Type, more []byte) (*line, error) {
 	l, err := b.lineTo(ctx, topic)
 	if err != nil {
 		return nil, err
 	}
 	s := withText(more, subscribeTopic, topic)
 	s = withText(s, subscribeName, name)
-	s = withNumber(s, subscribeType, kind)
+	s = withNumber(s, subscribeType, uint64(t.native()))
 	s = withNumber(s, subscribeConsumer, 1)
 	s = withNumber(s, subscribeRequest, 1)
 	s = withNumber(s, subscribeCreation, 0)
@@ -245,7 +249,7 @@ func (b *Broker) lineTo(ctx context.Context, topic string) (*line, error) {
 			return nil, err
 		}
 		where := f.plain
-		if strings.HasPrefix(strings.ToLower(b.config.URL), "pulsar+ssl:") {
+		if b.tls != nil {
 			where = f.secure
 		}
 		u, err := url.Parse(where)

@@ -34,6 +34,7 @@ func (v *server) publishKey(topic, key string, ofBytes bool) {
 // A copy of a message with a key of bytes has a key of bytes, and that of one with a key of text, though it may look like
 // base64, one of text.
 func TestCopiesKeepTheKindOfAKey(t *testing.T) {
+	t.Parallel()
 	for _, s := range []services.Service{services.Pulsar, services.Pulsar30} {
 		t.Run(string(s), func(t *testing.T) {
 			v := serverOf(t, s)
@@ -78,6 +79,7 @@ func TestCopiesKeepTheKindOfAKey(t *testing.T) {
 
 // The key of a message is known in the end, also if each settlement waits for less than the broker takes to show it.
 func TestAKeyIsLookedAtFromADistance(t *testing.T) {
+	t.Parallel()
 	m := &message{topic: ordersTopic, id: at(3, 7), key: "order123", properties: map[string]string{PropertyOriginID: "1:1:0"}}
 	command := commandOf(commandMessage, withText(nil, messageAt, string(withNumber(withNumber(nil, 1, 3), 2, 7))))
 	metadata := withNumber(nil, metaKeyOfBytes, 1)

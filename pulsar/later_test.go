@@ -17,6 +17,7 @@ import (
 // What is refused after a session was open is told as what it is, with the remedy; and once that is done the
 // next attempt opens.
 func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
+	t.Parallel()
 	var release func()
 	for name, c := range map[string]struct {
 		take, give func(v *server, topic string)
@@ -75,12 +76,13 @@ func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
 // A token that the broker takes no more, as when it is past its time: the service says what to look at, tries on, and
 // works again with one that is good.
 func TestATokenThatIsRefusedForAWhile(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	line := faults.ProxyAt(t, v.proxy, v.url)
+	line := faults.Proxy(t, v.url)
 	var old atomic.Bool
 	b := v.broker(func(c *Config) {
-		c.URL, c.Listener, c.Token = line.URL(), "proxied", ""
+		c.URL, c.Token = line.URL(), ""
 		c.TokenSource = func() (string, error) {
 			if old.Load() {
 				return "old", nil
@@ -103,6 +105,7 @@ func TestATokenThatIsRefusedForAWhile(t *testing.T) {
 // A topic that is terminated under a subscription with counted copies takes no copies any more: its messages
 // come again as without, counted while the session lives, and reach the cap.
 func TestRetriesOnATerminatedTopic(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	b := v.broker()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"reflect"
 	"strings"
-	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -218,9 +217,11 @@ func inChunks(id client.MessageID) bool { return id.BatchIdx() < 0 }
 var fieldsToPermits = []string{"consumer", "availablePermits", "permits"}
 
 // permitsOf is that number; nil should there be none.
-func permitsOf(id client.MessageID) permits {
-	at := reflect.ValueOf(id)
-	for _, name := range fieldsToPermits {
+func permitsOf(id client.MessageID) permits { return permitsAt(reflect.ValueOf(id), fieldsToPermits) }
+
+// permitsAt follows a path of fields to that number.
+func permitsAt(at reflect.Value, path []string) permits {
+	for _, name := range path {
 		if at = fieldOf(at, name); !at.IsValid() {
 			return nil
 		}
@@ -229,15 +230,14 @@ func permitsOf(id client.MessageID) permits {
 	return found
 }
 
+// fieldQueue holds the prefetched messages in the consumer of one partition.
+const fieldQueue = "queueCh"
+
 // dropFetched empties the queues of a closed consumer, one for each partition.
 func dropFetched(native client.Consumer) {
-	parts, ok := variable(fieldOf(reflect.ValueOf(native), "consumers")).(*atomic.Value)
-	if !ok {
-		return
-	}
-	all := reflect.ValueOf(parts.Load())
+	all := partitionConsumers(native)
 	for i := 0; all.Kind() == reflect.Slice && i < all.Len(); i++ {
-		queue := reflect.Indirect(reflect.ValueOf(variable(fieldOf(all.Index(i), "queueCh"))))
+		queue := reflect.Indirect(reflect.ValueOf(variable(fieldOf(all.Index(i), fieldQueue))))
 		for more := queue.Kind() == reflect.Chan; more; {
 			_, more = queue.TryRecv()
 		}
@@ -283,8 +283,8 @@ var saidAway = []string{"imed out", "imeout", "onnection refused", "ConnectExcep
 const (
 	// labelProperty and bytesProperty stand in the properties of a message until then: the version, in hex,
 	// and that the key is one of bytes.
-	labelProperty = "\x00settle-schema-version"
-	bytesProperty = "\x00settle-key-of-bytes"
+	labelProperty = internalPrefix + "schema-version"
+	bytesProperty = internalPrefix + "key-of-bytes"
 
 	fieldMetadata   protoreflect.Name = "messageMetadata" // in the struct
 	fieldProperties protoreflect.Name = "properties"      // in the protocol's MessageMetadata

@@ -28,6 +28,7 @@ func (v *server) policy(topic, name string, value any) {
 // What a limit of the topic keeps out at the start may come in later: it is said which limit
 // that is, and tried again.
 func TestALimitAtTheStartMayPass(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		policy  string
 		holding func(t *testing.T, v *server, topic string) (release func())
@@ -76,6 +77,7 @@ func holdProducer(t *testing.T, v *server, topic string) func() {
 // A publisher that a limit keeps out is told which, and may try again: the messages are
 // not at fault.
 func TestALimitOfProducersIsNoFaultOfAMessage(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	v.policy(topic, "maxProducers", 1)

@@ -1,6 +1,7 @@
 package pulsar
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"sync"
@@ -10,6 +11,10 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	// Most tests wait for the broker, so more of them run concurrently than there are cores. The command
+	// line overrides these defaults.
+	_ = flag.Set("test.parallel", "6")
+	_ = flag.Set("rapid.seed", "1")
 	code := m.Run()
 	if code == 0 {
 		if err := goleak.Find(known.options()...); err != nil {

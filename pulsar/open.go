@@ -6,12 +6,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 	"github.com/apache/pulsar-client-go/pulsar/crypto"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/settlemq/settle"
 )
@@ -25,8 +27,15 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 	if err != nil {
 		return nil, s.openError("", err)
 	}
+	if s.pattern != nil {
+		if err := s.resolvePattern(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if s.seen() {
-		s.tellDeleted(ctx)
+		if s.pattern == nil && !s.Broadcast {
+			s.tellDeleted(ctx)
+		}
 		for _, topic := range s.topics {
 			s.Broker.schemas.forget(topic)
 		}
@@ -39,6 +48,11 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 		c, err := s.session(ctx, at)
 		if err == nil {
 			s.tellWaits()
+			if !s.seen() {
+				s.warnLiteralPatterns()
+			} else if s.Broadcast {
+				s.warn(errBroadcastGap)
+			}
 			s.opened.Store(s.deadLetter, true)
 			s.missed.Clear()
 			return c, nil
@@ -59,6 +73,8 @@ const (
 	typeTries = 4
 	typePause = 250 * time.Millisecond
 )
+
+var errBroadcastGap = errors.New("pulsar: broadcast subscription reopened; messages that were unacknowledged, or published while it was closed, are not delivered")
 
 // tellWaits tells, once, where a message that waits keeps others from consumers.
 func (s *settings) tellWaits() {
@@ -81,25 +97,61 @@ func (s *settings) session(ctx context.Context, at *link) (*consumer, error) {
 		closeAll(c.natives)
 		return nil, err
 	}
+	if len(c.natives) > 0 {
+		s.Broker.inspected.Do(func() { checkConsumer(s.Broker.logger, c.natives[0]) })
+	}
 	s.Broker.call(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
+	if s.pattern != nil {
+		s.Broker.call(c.discoverTopics)
+	}
 	return c, nil
 }
 
 // subscribe subscribes to every topic, or returns the error of one.
 func (c *consumer) subscribe(ctx context.Context) error {
-	c.natives, c.parts = make([]client.Consumer, len(c.set.topics)), make([]int, len(c.set.topics))
-	errs := make([]error, len(c.set.topics))
-	var opening sync.WaitGroup
-	for i, topic := range c.set.topics {
-		opening.Go(func() {
-			c.natives[i], errs[i] = c.set.subscribe(ctx, c.at, c.options(topic), func() (err error) {
-				c.parts[i], err = c.set.partitions(c.at, topic) // before: what comes in between is noticed later
-				return err
-			})
+	s := c.set
+	from := client.SubscriptionPositionEarliest
+	// A topic that first matches the pattern when a session reopens was created after the start.
+	if s.Broadcast || s.FromNow && (s.pattern == nil || !s.seen()) {
+		from = client.SubscriptionPositionLatest
+	}
+	if s.Type == Failover {
+		c.seniority = seniority(ctx)
+	}
+	c.topics = slices.Clone(s.topics)
+	c.natives, c.parts = make([]client.Consumer, len(c.topics)), make([]int, len(c.topics))
+	errs := make([]error, len(c.topics))
+	var opening errgroup.Group
+	opening.SetLimit(maxSubscribing)
+	for i, topic := range c.topics {
+		opening.Go(func() error {
+			c.natives[i], c.parts[i], errs[i] = c.subscribeTo(ctx, c.at, topic, from)
+			return nil
 		})
 	}
-	opening.Wait()
+	_ = opening.Wait() // the errors are in errs
 	return errors.Join(errs...)
+}
+
+// maxSubscribing is how many topics a session subscribes to concurrently.
+const maxSubscribing = 32
+
+// subscribeTo subscribes to one topic. It also returns the number of partitions, which is read first
+// so that watchPartitions notices a change in between.
+func (c *consumer) subscribeTo(ctx context.Context, at *link, topic string, from client.SubscriptionInitialPosition) (client.Consumer, int, error) {
+	var parts int
+	native, err := c.set.subscribe(ctx, at, func() (options client.ConsumerOptions, err error) {
+		parts, err = c.set.partitions(at, topic)
+		options = c.options(topic, from)
+		if c.set.SingleActive || parts == 0 && partitionOf(topic) < 0 {
+			options.PriorityLevel = c.seniority
+		}
+		return options, err
+	})
+	if err != nil {
+		return nil, 0, err
+	}
+	return native, parts, nil
 }
 
 // closeAll closes the library's consumers side by side; nil is none.
@@ -154,7 +206,11 @@ func (s *settings) readyCopies(ctx context.Context, at *link) error {
 	if s.NoDeadLetterSubscription {
 		return nil
 	}
-	native, err := s.subscribe(ctx, at, keeping(s.deadLetter, s.keeper()), func() error { return nil })
+	var native client.Consumer
+	_, err = withAllowedType(deadLetterTypes, func(t Type) (err error) {
+		native, err = s.subscribe(ctx, at, func() (client.ConsumerOptions, error) { return keeping(s.deadLetter, s.keeper(), t), nil })
+		return err
+	})
 	switch {
 	case err == nil:
 		s.Broker.start(native.Close)
@@ -171,25 +227,26 @@ func (s *Subscription) keeper() string { return cmp.Or(s.DeadLetterSubscription,
 // keeping is how a subscription is made on a dead-letter topic. Whoever reads
 // the dead letters may do so by one of another type; it is there then, and busy, and
 // that is all that is wanted.
-func keeping(topic, keeper string) client.ConsumerOptions {
+func keeping(topic, keeper string, t Type) client.ConsumerOptions {
 	none := uint(0)
 	return client.ConsumerOptions{
-		Topic: topic, SubscriptionName: keeper, Type: client.Shared,
+		Topic: topic, SubscriptionName: keeper, Type: t.native(),
 		SubscriptionInitialPosition: client.SubscriptionPositionEarliest, ReceiverQueueSize: 1, MaxReconnectToBroker: &none,
 	}
 }
 
 // options are those of the library for one topic of this session.
-func (c *consumer) options(topic string) client.ConsumerOptions {
+func (c *consumer) options(topic string, from client.SubscriptionInitialPosition) client.ConsumerOptions {
 	s := c.set
 	none, exact := uint(0), int64(0)
-	from := client.SubscriptionPositionEarliest
-	if s.FromNow {
-		from = client.SubscriptionPositionLatest
+	name, mode := s.SubscriptionName, client.Durable
+	if s.Broadcast {
+		name, mode = name+"-"+c.name, client.NonDurable
 	}
 	return client.ConsumerOptions{
 		Topic:                          topic,
-		SubscriptionName:               s.SubscriptionName,
+		SubscriptionName:               name,
+		SubscriptionMode:               mode,
 		Type:                           s.Type.native(),
 		SubscriptionInitialPosition:    from,
 		Name:                           c.name,
@@ -212,16 +269,16 @@ func (c *consumer) options(topic string) client.ConsumerOptions {
 	}
 }
 
-// subscribe is the library's Subscribe, which takes no context: it runs aside, after first,
+// subscribe is the library's Subscribe, which takes no context: it runs aside, as does prepare,
 // and what comes too late is closed.
-func (s *settings) subscribe(ctx context.Context, at *link, options client.ConsumerOptions, first func() error) (client.Consumer, error) {
+func (s *settings) subscribe(ctx context.Context, at *link, prepare func() (client.ConsumerOptions, error)) (client.Consumer, error) {
 	type result struct {
 		native client.Consumer
 		err    error
 	}
 	results := make(chan result)
 	started := s.Broker.call(func() {
-		err := first()
+		options, err := prepare()
 		var native client.Consumer
 		if err == nil {
 			native, err = at.consuming.Subscribe(options)

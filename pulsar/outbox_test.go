@@ -22,6 +22,7 @@ import (
 // The relay of package outbox with Pulsar as its broker: one record of twenty that is refused is set aside with its
 // reason, and the others arrive once, or twice if the refusal cost their producer.
 func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(true, true)
 	topic := func(v *server, name string) string {
@@ -72,12 +73,12 @@ func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
 			go func() { relayed <- (&outbox.Relay{Box: box, Publisher: &Publisher{Broker: b}}).Run(ctx) }()
 			defer func() { cancel(); assert.NoError(t, receive(t, relayed)) }()
 			want := outbox.Counts{Waiting: 19, SetAside: 1}
-			awaitFor(t, time.Minute, "not one record is set aside, and no other", func() bool {
+			await(t, "not one record is set aside, and no other", func() bool {
 				counts, err := box.Count(t.Context())
 				return err == nil && counts == want
 			})
 			others := slices.Delete(names, 9, 10)
-			awaitFor(t, time.Minute, "others are lost", func() bool { return got.ackedOf(others) == len(others) })
+			await(t, "others are lost", func() bool { return got.ackedOf(others) == len(others) })
 			for _, name := range others {
 				assert.LessOrEqual(t, len(got.attemptsOf(name)), 2, name)
 			}

@@ -47,14 +47,15 @@ func (c *consumer) watchPartitions(first, every time.Duration) {
 		case <-c.lost:
 			return
 		}
-		for i, topic := range c.set.topics {
+		topics, parts := c.subscribedTopics()
+		for i, topic := range topics {
 			n, err := c.set.partitions(at, topic)
 			switch {
 			case err != nil: // its host may be gone while the session lives, on other brokers
 				if other, err := c.broker.reach(c.broker.ctx); err == nil {
 					at = other
 				}
-			case n != c.parts[i] && !c.isLost():
+			case n != parts[i] && !c.isLost():
 				c.lose(errPartitions)
 				return
 			}

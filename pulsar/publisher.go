@@ -15,6 +15,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
@@ -312,6 +313,8 @@ func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) 
 		{settle.HeaderCorrelationID, m.CorrelationID},
 		{settle.HeaderType, m.Type},
 		{settle.HeaderContentType, m.ContentType},
+		{settle.HeaderContentEncoding, m.ContentEncoding},
+		{settle.HeaderReplyTo, m.ReplyTo},
 		{settle.HeaderExpires, expires},
 	} {
 		if f.value == "" {
@@ -346,22 +349,25 @@ func (m *Message) expires(now time.Time) (string, error) {
 
 // textOf makes properties of headers: text and bytes as they are, numbers and
 // truth values as Go writes them.
-func textOf(headers settle.Headers) (map[string]string, error) {
-	if len(headers) == 0 {
+func textOf(all settle.Headers) (map[string]string, error) {
+	if len(all) == 0 {
 		return nil, nil
 	}
-	properties := make(map[string]string, len(headers))
-	for name, value := range headers {
+	if err := headers.Check(all); err != nil {
+		return nil, fmt.Errorf("pulsar: %w", err)
+	}
+	properties := make(map[string]string, len(all))
+	for name, value := range all {
 		switch name {
 		case settle.HeaderExpires, PropertyRealTopic, PropertyOriginID, PropertyPublished: // of another message, whose headers were passed on
 			continue
 		}
-		if ours(name) {
+		if ours(name) || strings.HasPrefix(name, internalPrefix) {
 			return nil, fmt.Errorf("pulsar: the header %q is for copies that this package makes: leave it out", name)
 		}
 		switch value.(type) {
 		case string, []byte, bool, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64, float32, float64:
-			properties[name] = headers.Get(name)
+			properties[name] = all.Get(name)
 		default:
 			return nil, fmt.Errorf("pulsar: the header %q is a %s, and properties are text: convert it", name, strings.TrimPrefix(fmt.Sprintf("%T", value), "*"))
 		}

@@ -28,6 +28,7 @@ func soon(t testing.TB) context.Context {
 }
 
 func TestPublishCarriesEverything(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
 		t.Run(name, func(t *testing.T) {
@@ -64,6 +65,7 @@ func TestPublishCarriesEverything(t *testing.T) {
 
 // A delayed message comes when it is due and not before, to Shared; in steps of the broker's tick.
 func TestPublishDelayed(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -91,6 +93,7 @@ func TestPublishDelayed(t *testing.T) {
 // Each message that cannot be carried is named, with an error that will come
 // again; the others are published.
 func TestPublishNamesWhatFailed(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	p := &Publisher{Broker: v.broker(), Topic: topic}
@@ -118,6 +121,7 @@ func TestPublishNamesWhatFailed(t *testing.T) {
 
 // Errors tell what may pass from what will not.
 func TestPublishErrors(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 
 	t.Run("a terminated topic", func(t *testing.T) {
@@ -130,7 +134,7 @@ func TestPublishErrors(t *testing.T) {
 		// The library does not tell the first; it does the next at the latest.
 		err := p.Publish(ctx, settle.Message{Body: []byte("first")})
 		require.Error(t, err)
-		awaitFor(t, time.Minute, "it is not said that the topic is terminated", func() bool {
+		await(t, "it is not said that the topic is terminated", func() bool {
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
 			err := p.Publish(ctx, settle.Message{Body: []byte("next")})
@@ -168,7 +172,7 @@ func TestPublishErrors(t *testing.T) {
 		v.do(http.MethodPost, "namespaces/"+namespace+"/backlogQuota", map[string]any{"limitSize": 1000, "policy": "producer_exception"})
 		v.unload(topic) // new producers are checked at once, old ones once a minute
 		var err error
-		awaitFor(t, time.Minute, "the quota does not block", func() bool {
+		await(t, "the quota does not block", func() bool {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
 			err = p.Publish(ctx, settle.Message{Body: []byte("more")})
@@ -196,6 +200,7 @@ func TestPublishErrors(t *testing.T) {
 // A broken connection costs a publisher nothing but time: every message
 // arrives, some perhaps twice.
 func TestPublishOverABreak(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	b, line := v.proxied()
@@ -235,6 +240,7 @@ func TestPublishOverABreak(t *testing.T) {
 // What is not confirmed by the deadline is said so, promptly, and bounded: a
 // publisher does not take in more than its window.
 func TestPublishOnAMuteNetwork(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	b, line := v.proxied()
@@ -276,6 +282,7 @@ func TestAnswerComesBeforeTheDeadline(t *testing.T) {
 // What a producer has not confirmed when it is given up is answered at once,
 // though closing it waits for a broker that says nothing.
 func TestGivenUpSendsAreAnsweredAtOnce(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	b, line := v.proxied(func(c *Config) { c.OperationTimeout, c.KeepAlive = time.Minute, time.Minute })
@@ -298,6 +305,7 @@ func TestGivenUpSendsAreAnsweredAtOnce(t *testing.T) {
 // Keys pick the partition, so that the messages of one key stay in order: the
 // same partition as the client library by itself would.
 func TestPublishByKey(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
 		t.Run(name, func(t *testing.T) {
@@ -341,6 +349,7 @@ func TestPublishByKey(t *testing.T) {
 
 // Messages without a key go to every partition in turn, whoever publishes them.
 func TestPublishInTurn(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, subscriptionName)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
@@ -359,6 +368,7 @@ func TestPublishInTurn(t *testing.T) {
 
 // What a middleware of the broker makes of a message is published, with what only Pulsar has.
 func TestPublishMiddleware(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar).in(t)
 	topic := v.topic(0, "")
 	b := v.broker()

@@ -163,10 +163,10 @@ func (r *redelivery) end() {
 }
 
 // giveBack has the messages of deliveries come again whose tokens are spent. A
-// failure counts as an attempt.
+// failure counts as an attempt. A release is never nacked, because the broker counts every nack.
 func (c *consumer) giveBack(all []*delivery, failed bool) {
 	for _, d := range all {
-		if id := d.native.ID(); c.set.Type.counts() && alone(id) {
+		if id := d.native.ID(); failed && c.set.Type.counts() && alone(id) {
 			c.nacks.add(id)
 			d.from.native.NackID(id)
 			continue

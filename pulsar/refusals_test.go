@@ -128,6 +128,12 @@ func TestRefusedBeforeTheBroker(t *testing.T) {
 		"a topic twice":         {func(s *Subscription) { s.Topic, s.Topics = "", []string{"x", "public/default/x"} }, settle.Options{}, "Topics"},
 		"no such name":          {func(s *Subscription) { s.Topic = "a/b" }, settle.Options{}, "Topic"},
 		"a topic that forgets":  {func(s *Subscription) { s.Topic = "non-persistent://public/default/x" }, settle.Options{}, "Topic"},
+		"pattern and topic":     {func(s *Subscription) { s.TopicPattern = "x.*" }, settle.Options{}, "TopicPattern"},
+		"invalid pattern":       {func(s *Subscription) { s.Topic, s.TopicPattern = "", "*-orders" }, settle.Options{}, "TopicPattern"},
+		"interval alone":        {func(s *Subscription) { s.DiscoveryInterval = time.Second }, settle.Options{}, "DiscoveryInterval"},
+		"negative interval":     {func(s *Subscription) { s.Topic, s.TopicPattern, s.DiscoveryInterval = "", "x.*", -1 }, settle.Options{}, "DiscoveryInterval"},
+		"single active Shared":  {func(s *Subscription) { s.SingleActive = true }, settle.Options{}, "SingleActive"},
+		"broadcast copies":      {func(s *Subscription) { s.Broadcast, s.CountedCopies = true, true }, settle.Options{}, "CountedCopies"},
 		"no such type":          {func(s *Subscription) { s.Type = 9 }, settle.Options{}, "Type"},
 		"a nack that panics":    {func(s *Subscription) { s.RetryDelay = 2 }, settle.Options{}, "RetryDelay"},
 		"a nack that spins":     {func(s *Subscription) { s.RetryDelay = 5 * time.Microsecond }, settle.Options{}, "RetryDelay"},
@@ -174,6 +180,7 @@ func TestABatchFillsWithinAckTimeout(t *testing.T) {
 // What the broker will not have, whatever is tried, is refused with what to do
 // about it, and at once.
 func TestRefusedByTheBroker(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	capped := settle.Options{MaxAttempts: 3, DeadLetter: topic + "-dead"}
@@ -236,6 +243,7 @@ func TestRefusedByTheBroker(t *testing.T) {
 
 // Another consumer on an Exclusive subscription may go: it is waited for.
 func TestExclusiveWaitsForItsTurn(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	other, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: subscriptionName, Type: client.Exclusive})
@@ -267,11 +275,12 @@ func TestStartWithoutBroker(t *testing.T) {
 // A network that swallows everything holds Open up to its deadline and no
 // longer; what the library does meanwhile is cleaned up.
 func TestOpenEndsOnAMuteNetwork(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	line := faults.ProxyAt(t, v.proxy, v.url)
+	line := faults.Proxy(t, v.url)
 	b := v.broker(func(c *Config) {
-		c.URL, c.Listener, c.OperationTimeout, c.KeepAlive = line.URL(), "proxied", time.Second, time.Second
+		c.URL, c.OperationTimeout, c.KeepAlive = line.URL(), time.Second, time.Second
 	})
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	require.NoError(t, runOnce(t, s, settle.Options{}, time.Minute), "while the network is good")
@@ -290,10 +299,11 @@ func TestOpenEndsOnAMuteNetwork(t *testing.T) {
 // A subscription that opens late, because nobody waits for it any more, is
 // closed again: on Exclusive it would keep everybody out.
 func TestLateSubscriptionIsClosed(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	line := faults.ProxyAt(t, v.proxy, v.url)
-	b := v.broker(func(c *Config) { c.URL, c.Listener = line.URL(), "proxied" })
+	line := faults.Proxy(t, v.url)
+	b := v.broker(func(c *Config) { c.URL = line.URL() })
 	s := &settings{Subscription: &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: Exclusive}}
 	s.reg = settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}}
 	require.NoError(t, s.check())
@@ -303,7 +313,9 @@ func TestLateSubscriptionIsClosed(t *testing.T) {
 	line.Delay(100 * time.Millisecond)
 	ctx, cancel := context.WithTimeout(context.Background(), 150*time.Millisecond)
 	defer cancel()
-	_, err = s.subscribe(ctx, at, late.options(s.topics[0]), func() error { return nil })
+	_, err = s.subscribe(ctx, at, func() (client.ConsumerOptions, error) {
+		return late.options(s.topics[0], client.SubscriptionPositionEarliest), nil
+	})
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	seen := false
 	await(t, "the late consumer did not come and go", func() bool {

@@ -34,6 +34,7 @@ func (v *server) limit(topic string, most int) {
 // A message that the topic's own policy refuses is said so, and keeps no other
 // from being published, now or later.
 func TestTopicRefusesOneMessage(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	v.limit(topic, 1000)
@@ -58,6 +59,7 @@ func TestTopicRefusesOneMessage(t *testing.T) {
 // On a topic in partitions the partition that refused it goes on too, while others
 // are written to all the time.
 func TestPartitionRefusesOneMessage(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, "")
 	v.limit(topic, 1000)
@@ -82,6 +84,7 @@ func TestPartitionRefusesOneMessage(t *testing.T) {
 // A dead letter that the topic's own policy refuses stays unsettled and is told, and
 // the others are written.
 func TestTopicRefusesOneDeadLetter(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	v.limit(dead, 2000)
@@ -113,6 +116,7 @@ func TestTopicRefusesOneDeadLetter(t *testing.T) {
 // Many dead letters that their topic refuses, each by itself, keep neither the acknowledgements of others waiting nor the dead
 // letters that it takes.
 func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	v.limit(dead, 2000)
@@ -148,6 +152,7 @@ func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
 
 // A message whose dead letter is refused is with no handler: AckTimeout does not take it away, and its handler does not run again.
 func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	v.limit(dead, 1000)
@@ -189,7 +194,6 @@ func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 			i.ctx, i.cancel = context.WithCancel(t.Context())
 			s.now = i
 		}
-		b.maxMessage.Store(defaultMostMessage)
 		elsewhere := errors.New(serverError + wordNotAllowed + ": " + saidMessageSize)
 		for at := range 10 {
 			time.AfterFunc(time.Duration(at)*100*time.Millisecond, func() { b.refused(elsewhere) })
@@ -204,7 +208,6 @@ func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 func TestNobodyWaitsInTheLibrary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &Broker{clientLog: newClientLog(quiet)}
-		b.maxMessage.Store(defaultMostMessage)
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true, MaxPendingMessages: 10})
 		var under, most atomic.Int32
 		i := &incarnation{producer: slowProducer{after: time.Second, under: &under, most: &most}, open: make(map[*sends]struct{}), room: semaphore.NewWeighted(s.window())}

@@ -73,6 +73,7 @@ func (v *server) publishOrders(topic string, schema client.Schema, names ...stri
 // Dead letters have the schema of their original, each its own version, whether the namespace enforces that or
 // not; a consumer with the schema is taken before the first of them.
 func TestDeadLettersKeepTheirSchema(t *testing.T) {
+	t.Parallel()
 	for kind, schemaOf := range schemaKinds {
 		for _, enforced := range []bool{false, true} {
 			t.Run(kind+map[bool]string{true: ", enforced"}[enforced], func(t *testing.T) {
@@ -129,6 +130,7 @@ func (j *journal) acks() (all []string) {
 
 // A counted copy has the schema version of its original, with enforcement and without.
 func TestCountedCopiesKeepTheirSchema(t *testing.T) {
+	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
 			v := serverOf(t, services.Pulsar)
@@ -161,6 +163,7 @@ func TestCountedCopiesKeepTheirSchema(t *testing.T) {
 // A dead-letter topic that takes no such schema: with enforcement the start is refused and names it; without, there is a
 // warning, and dead letters go without their schema.
 func TestADeadLetterTopicOfAnotherSchema(t *testing.T) {
+	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
 			v := serverOf(t, services.Pulsar)
@@ -196,6 +199,7 @@ func TestADeadLetterTopicOfAnotherSchema(t *testing.T) {
 // If a topic's schemas are enforced, a publisher without one is told which setting helps,
 // and with it messages carry their version.
 func TestPublisherWithASchema(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.namespace(true, true) + "/orders"
 	v.do(http.MethodPut, path(topic), nil)
@@ -229,6 +233,7 @@ func (j *journal) noticesOf(kind settle.NoticeKind) (all []settle.Notice) {
 
 // What a copy needs to know of a broker far away comes later than a settlement waits for it, and the copy goes all the same.
 func TestCopiesOnADistantBroker(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 	b, line := v.proxied()
@@ -247,6 +252,7 @@ func TestCopiesOnADistantBroker(t *testing.T) {
 
 // A dead-letter topic that was deleted and made again has no schemas until it gets those of its letters anew.
 func TestSchemasAreMadeAgainWithTheirTopic(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
 	topic, dead := space+"/orders", space+"/dead"

@@ -38,6 +38,7 @@ type sender struct {
 	seeding bool          // it is there to make a schema, and sends nothing
 	// enforced is true if the topic takes messages with a schema alone.
 	enforced atomic.Bool
+	limit    atomic.Int64                 // the largest message that the topic's broker accepts, with its properties
 	large    atomic.Pointer[largeMessage] // nil: none was refused for its size
 
 	mu     sync.Mutex // guards what follows
@@ -79,6 +80,7 @@ func newSender(b *Broker, options client.ProducerOptions) *sender {
 	none := uint(0)
 	options.SendTimeout, options.MaxReconnectToBroker = -1, &none
 	s := &sender{broker: b, options: options}
+	s.limit.Store(defaultMostMessage)
 	if options.DisableBatching {
 		s.options.MessageRouter = s.route
 	}
@@ -160,7 +162,10 @@ func (s *sender) make(done chan struct{}) {
 	if err == nil {
 		// After the producer: if a topic is terminated, and empty, the broker tells its consumers so, and the library
 		// closes the connection at that, with every session on it.
-		if err = s.keep(at); err != nil {
+		if err = s.keep(at); err == nil && !s.seeding {
+			err = s.learnLimit()
+		}
+		if err != nil {
 			made.producer.Close()
 		}
 	}
@@ -183,6 +188,20 @@ func (s *sender) make(done chan struct{}) {
 	if late {
 		s.shut(made)
 	}
+}
+
+// learnLimit asks the topic's broker for its message size limit. The host in the URL cannot answer
+// this: it may be a proxy, which announces no limit or its own.
+func (s *sender) learnLimit() error {
+	ctx, cancel := context.WithTimeout(s.broker.ctx, s.broker.config.OperationTimeout)
+	defer cancel()
+	l, err := s.broker.lineTo(ctx, s.topic())
+	if err != nil {
+		return err
+	}
+	l.close()
+	s.limit.Store(cmp.Or(l.limit, defaultMostMessage))
+	return nil
 }
 
 // create has the library make a producer. Copies have their originals' schemas, one by one; a
@@ -229,7 +248,11 @@ func (s *sender) keep(at *link) error {
 	keepers := slices.Collect(maps.Keys(s.keepers))
 	s.mu.Unlock()
 	for _, keeper := range keepers {
-		native, err := at.consuming.Subscribe(keeping(s.topic(), keeper))
+		var native client.Consumer
+		_, err := withAllowedType(deadLetterTypes, func(t Type) (err error) {
+			native, err = at.consuming.Subscribe(keeping(s.topic(), keeper, t))
+			return err
+		})
 		switch {
 		case err == nil:
 			native.Close()

@@ -160,7 +160,7 @@ func (s *sender) units(m *client.ProducerMessage) int64 {
 	if !s.options.EnableChunking {
 		return 1
 	}
-	chunk := max(min(maxChunk, int(s.broker.maxMessage.Load())-metaSize(m)), 1)
+	chunk := max(min(maxChunk, int(s.limit.Load())-metaSize(m)), 1)
 	return min(int64(len(m.Payload)/chunk)+1, s.window())
 }
 
@@ -239,7 +239,7 @@ func (s *sender) refusal(m *client.ProducerMessage) error {
 	if err := s.asLarge(m); err != nil {
 		return err
 	}
-	most := int(s.broker.maxMessage.Load())
+	most := int(s.limit.Load())
 	meta := metaSize(m)
 	switch alone := len(m.Payload)+meta <= most; {
 	case alone && (s.options.DisableBatching || len(m.Payload)+2*meta <= most):

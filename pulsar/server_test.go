@@ -28,19 +28,18 @@ type server struct {
 	url   string
 	admin string
 	token string
-	proxy string // where the listener "proxied" leads
 	raw   client.Client
 }
 
 // serverOf is the broker of a service.
 func serverOf(t testing.TB, s services.Service) *server {
 	t.Helper()
-	v := &server{t: t, url: services.URL(t, s), admin: services.PulsarAdmin(t, s), proxy: services.PulsarProxy(t, s)}
+	v := &server{t: t, url: services.URL(t, s), admin: services.PulsarAdmin(t, s)}
 	if s == services.Pulsar {
 		v.token = services.PulsarToken(t)
 	}
 	options := client.ClientOptions{
-		URL: v.url, Logger: log.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(), OperationTimeout: 10 * time.Second,
+		URL: v.url, Logger: log.DefaultNopLogger(), MetricsRegisterer: prometheus.NewRegistry(), OperationTimeout: services.Patience(10 * time.Second),
 	}
 	if v.token != "" {
 		options.Authentication = client.NewAuthenticationToken(v.token)
@@ -70,7 +69,7 @@ func (v *server) broker(change ...func(*Config)) *Broker {
 	b, err := New(config)
 	require.NoError(v.t, err)
 	v.t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), services.Patience(30*time.Second))
 		defer cancel()
 		require.NoError(v.t, b.Close(ctx))
 	})
@@ -87,7 +86,7 @@ func (v *server) call(method, path string, body any) ([]byte, error) {
 		}
 		content = bytes.NewReader(text)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(30*time.Second))
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, method, v.admin+"/admin/v2/"+path, content)
 	if err != nil {
@@ -240,7 +239,7 @@ func (v *server) all(topic string) ([]client.Message, error) {
 	defer reader.Close()
 	var all []client.Message
 	for reader.HasNext() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), services.Patience(10*time.Second))
 		m, err := reader.Next(ctx)
 		cancel()
 		if err != nil {

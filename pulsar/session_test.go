@@ -60,16 +60,18 @@ func settleAs(c *consumer, d *settle.Delivery, action settle.Action) error {
 	return batch[0].Err
 }
 
-// proxied is a broker value behind a line that can be cut.
+// proxied is a broker value behind a line that can be cut. A standalone broker on a loopback address
+// has clients reach every topic through the URL that they were given.
 func (v *server) proxied(change ...func(*Config)) (*Broker, *faults.Line) {
-	line := faults.ProxyAt(v.t, v.proxy, v.url)
-	return v.broker(append(change, func(c *Config) { c.URL, c.Listener = line.URL(), "proxied" })...), line
+	line := faults.Proxy(v.t, v.url)
+	return v.broker(append(change, func(c *Config) { c.URL = line.URL() })...), line
 }
 
 // After a connection broke the message is somebody else's. The client library,
 // left to itself, connects again and sends the old acknowledgement there, which settles the other's
 // copy: here it fails and settles nothing.
 func TestStaleSettlementSettlesNothing(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b, line := v.proxied()
@@ -104,6 +106,7 @@ func TestStaleSettlementSettlesNothing(t *testing.T) {
 
 // A delivery is settled once, whatever the order.
 func TestDoubleSettlement(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -128,6 +131,7 @@ func TestDoubleSettlement(t *testing.T) {
 // When the broker gives a message out again while it is in work, as it does on
 // Exclusive after a nack, the newer delivery owns it and the older is told.
 func TestBrokerGivesOutAgain(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -150,6 +154,7 @@ func TestBrokerGivesOutAgain(t *testing.T) {
 // A topic that is unloaded is noticed at once, also while the answer to an
 // acknowledgement is waited for, which the broker does not give then.
 func TestUnloadIsNoticedAtOnce(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker(func(c *Config) { c.OperationTimeout = 10 * time.Second })
@@ -186,6 +191,7 @@ func TestUnloadIsNoticedAtOnce(t *testing.T) {
 // A hold waits here, unacknowledged: the message comes neither early nor to
 // another consumer, and comes to one at once when this process goes.
 func TestHoldOfThreeSeconds(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -276,6 +282,7 @@ func heap() uint64 {
 // What nobody waits for is acknowledged too before the session closes: the
 // library never answers an acknowledgement that its close overtakes.
 func TestCloseJoinsAcknowledgements(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(160)...)
@@ -293,6 +300,7 @@ func TestCloseJoinsAcknowledgements(t *testing.T) {
 // A broker value that is closed under a running service is told by an error that says so, which ends
 // the service if it is to fail fast, and nothing hangs.
 func TestCloseUnderARunningService(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -316,6 +324,7 @@ func TestCloseUnderARunningService(t *testing.T) {
 // What the service has in mid-ack when it stops is joined: no round hangs and
 // nothing stays behind.
 func TestStopInMidAck(t *testing.T) {
+	t.Parallel()
 	rounds := 5
 	if testing.Short() {
 		rounds = 1
@@ -360,6 +369,7 @@ func stopInMidAck(t *testing.T, rounds int) {
 // A message that the broker sends twice reaches one handler, whether the first is in work or acknowledged by then. No broker can be made to do that: the
 // test puts the message where the library would.
 func TestAnEchoReachesNoHandler(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b, j := v.broker(), newJournal()

@@ -27,9 +27,6 @@ const (
 	lastConsumer = 1
 	lastRequest  = 2
 	lastAt       = 1
-
-	ofShared   = 1 // types of subscriptions
-	ofFailover = 2
 )
 
 // standing is how a subscription stands on a topic that has no partitions, or on one of them.
@@ -39,7 +36,7 @@ type standing struct {
 }
 
 // standing asks for it. If there is no such subscription one is made, from the topic's beginning on.
-func (b *Broker) standing(ctx context.Context, topic, subscription string, kind uint64) (s standing, err error) {
+func (b *Broker) standing(ctx context.Context, topic, subscription string, kind Type) (s standing, err error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()
 	l, err := b.lookOn(ctx, topic, subscription, kind)
@@ -77,7 +74,7 @@ func (b *Broker) standing(ctx context.Context, topic, subscription string, kind 
 }
 
 // lookOn makes us a consumer of the lowest priority: on Failover it takes the topic from nobody.
-func (b *Broker) lookOn(ctx context.Context, topic, subscription string, kind uint64) (*line, error) {
+func (b *Broker) lookOn(ctx context.Context, topic, subscription string, kind Type) (*line, error) {
 	more := withNumber(withNumber(nil, subscribePriority, math.MaxInt32), subscribeInitial, 1)
 	return b.join(ctx, topic, subscription, kind, more)
 }

@@ -84,6 +84,15 @@ type Subscription struct {
 	Topic string
 	// Topics are several topics in place of one.
 	Topics []string
+	// TopicPattern consumes every topic whose name matches a regular expression, including topics
+	// created later. Write "orders-.*" for public/default, or "tenant/namespace/orders-.*" with an
+	// optional "persistent://" prefix. The expression uses the syntax of package regexp and must match
+	// the whole name, without a partition suffix. The subscription's dead-letter topic and Pulsar's
+	// system topics never match. The role needs the consume permission on the namespace.
+	TopicPattern string
+	// DiscoveryInterval is how often TopicPattern is checked for new topics. A new topic is consumed
+	// from its oldest message. The default is 10 s and the minimum is 100 ms.
+	DiscoveryInterval time.Duration
 	// SubscriptionName is needed.
 	SubscriptionName string
 	// Type is its type. Default Shared. All its consumers must have the same.
@@ -91,6 +100,16 @@ type Subscription struct {
 	// FromNow lets a subscription that is made here begin with what is published
 	// from then on. Default: it begins with the oldest message that the topic has.
 	FromNow bool
+	// Broadcast delivers every message to every instance of the service. Each session gets its own
+	// non-durable subscription, named SubscriptionName plus a random suffix, which the broker deletes
+	// when the session ends. It receives only messages published while it is connected: a stop, a
+	// pause or a lost connection discards its backlog. It cannot be combined with CountedCopies.
+	Broadcast bool
+	// SingleActive keeps all partitions of a Failover subscription on the consumer that subscribed
+	// first, so handlers in two processes never overlap during a rolling deploy. By default the broker
+	// spreads partitions over the consumers and moves them whenever one joins or leaves. A
+	// non-partitioned topic always stays with the first consumer.
+	SingleActive bool
 
 	// AckTimeout takes a message away from its handler and gives it back when the handler
 	// has not ended so long after the message arrived; that is a failed attempt. What waits for a RetryAfter, or for the broker to
@@ -157,6 +176,9 @@ func (s *Subscription) Place() settle.Place {
 const subscriptionPrefix = "pulsar: subscription "
 
 func (s *Subscription) given() []string {
+	if s.TopicPattern != "" {
+		return []string{s.TopicPattern}
+	}
 	if s.Topic != "" {
 		return append([]string{s.Topic}, s.Topics...)
 	}
@@ -181,8 +203,9 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 type settings struct {
 	*Subscription
 	reg        settle.Registration
-	topics     []string // full names
-	deadLetter string   // full name; empty: none
+	topics     []string      // full names; with a pattern, those that matched when the session opened
+	pattern    *topicPattern // nil: none
+	deadLetter string        // full name; empty: none
 }
 
 // seen reports whether the registration has had a session.
@@ -207,8 +230,19 @@ func (s *settings) check() error {
 		return s.refuse("Type", s.Type.String()+" is none", "use Shared, KeyShared, Exclusive or Failover")
 	case s.Topic != "" && len(s.Topics) > 0:
 		return s.refuse("Topics", "Topic is set too", "leave one of the two out")
+	case s.TopicPattern != "" && (s.Topic != "" || len(s.Topics) > 0):
+		return s.refuse("TopicPattern", "Topic or Topics is also set", "set only one of Topic, Topics and TopicPattern")
 	case len(s.given()) == 0:
-		return s.refuse("Topic", "it is empty", "set it to the topic to consume")
+		return s.refuse("Topic", "it is empty", "set Topic, Topics or TopicPattern")
+	case s.DiscoveryInterval != 0 && s.TopicPattern == "":
+		return s.refuse("DiscoveryInterval", "it has no effect without TopicPattern", "set TopicPattern, or remove DiscoveryInterval")
+	case s.DiscoveryInterval != 0 && s.DiscoveryInterval < minDiscoveryInterval:
+		return s.refuse("DiscoveryInterval", fmt.Sprintf("%v is too short", s.DiscoveryInterval),
+			fmt.Sprintf("use at least %v, or zero for %v", minDiscoveryInterval, defaultDiscoveryInterval))
+	case s.SingleActive && s.Type != Failover:
+		return s.refuse("SingleActive", "it has no effect on a "+s.Type.String()+" subscription", "set Type to Failover, or remove SingleActive")
+	case s.Broadcast && s.CountedCopies:
+		return s.refuse("CountedCopies", "with Broadcast, every instance would receive each retry", "remove CountedCopies")
 	}
 	if err := s.checkTopics(); err != nil {
 		return err
@@ -253,6 +287,13 @@ func (s *settings) check() error {
 }
 
 func (s *settings) checkTopics() error {
+	if s.TopicPattern != "" {
+		var reason string
+		if s.pattern, reason = parsePattern(s.TopicPattern); reason != "" {
+			return s.refuse("TopicPattern", fmt.Sprintf("invalid pattern %q: %s", s.TopicPattern, reason), `use the form "tenant/namespace/orders-.*"`)
+		}
+		return nil
+	}
 	for _, topic := range s.given() {
 		name, reason := fullName(topic)
 		if reason != "" {

@@ -17,7 +17,7 @@ func fullName(topic string) (name, reason string) {
 	scheme, rest, ok := strings.Cut(topic, "://")
 	switch {
 	case !ok && !strings.Contains(topic, "/"):
-		rest = "public/default/" + topic
+		rest = defaultNamespace + "/" + topic
 	case !ok:
 		rest = topic
 	case scheme == "non-persistent":

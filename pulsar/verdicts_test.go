@@ -19,6 +19,7 @@ import (
 // The failures of a message are counted one by one, whatever else was published
 // with it; what was not to fail is handled once; nothing comes too early.
 func TestRetriesAreCountedExactly(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
 		kind  Type
@@ -70,6 +71,7 @@ func (v *server) settledAll(topic string) {
 // A retry on Exclusive and Failover brings back that message and no other, and
 // what waits out a delay is not disturbed.
 func TestRetryDisturbsNoOther(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
 		kind  Type
@@ -127,6 +129,7 @@ func TestRetryDisturbsNoOther(t *testing.T) {
 // The broker's count goes back when the last consumer goes, and stays while
 // another is there.
 func TestCountNeedsSomebodySubscribed(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, watched := range map[string]bool{"alone": false, "with another": true} {
 		t.Run(name, func(t *testing.T) {
@@ -162,6 +165,7 @@ func TestCountNeedsSomebodySubscribed(t *testing.T) {
 
 // A counted copy keeps its count over the restart of the last consumer.
 func TestCountedCopiesKeepTheCount(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -201,6 +205,7 @@ func TestCountedCopiesKeepTheCount(t *testing.T) {
 
 // A counted copy is for its own subscription: another of this package skips it.
 func TestCountedCopiesAreForOneSubscription(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	v.do(http.MethodPut, path(topic)+"/subscription/other", map[string]any{"ledgerId": -1, "entryId": -1, "partitionIndex": -1})
@@ -224,6 +229,7 @@ func TestCountedCopiesAreForOneSubscription(t *testing.T) {
 // A dead letter tells all there is to know, and a topic without anybody
 // subscribed keeps it: through an unload, after which it would be gone.
 func TestDeadLetterIsKept(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -268,6 +274,7 @@ func TestDeadLetterIsKept(t *testing.T) {
 
 // Whoever reads the dead letters does so by a subscription of their own type.
 func TestDeadLetterSubscriptionOfAnotherType(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	reader, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic + "-dead", SubscriptionName: subscriptionName, Type: client.Exclusive})
@@ -281,6 +288,7 @@ func TestDeadLetterSubscriptionOfAnotherType(t *testing.T) {
 // One service may read its own dead letters by a subscription of any type: that
 // which keeps them is made at the same time, and is of another for a moment.
 func TestDeadLettersOfTheSameService(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for range 5 {
 		topic := v.topic(0, subscriptionName)
@@ -308,6 +316,7 @@ const ackTimeout = 4 * time.Second
 // AckTimeout takes a message away from a handler that hangs; what the handler says afterwards
 // settles nothing; and the next delivery is the next attempt.
 func TestAckTimeout(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
 		kind   Type
@@ -354,6 +363,7 @@ func TestAckTimeout(t *testing.T) {
 
 // A wait longer than AckTimeout is kept: no handler has the message meanwhile.
 func TestAWaitOutlivesAckTimeout(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -379,6 +389,7 @@ func TestAWaitOutlivesAckTimeout(t *testing.T) {
 // With an AckTimeout nothing waits here for a worker: a message that no handler
 // has seen is not taken away for being late.
 func TestAckTimeoutTakesNothingUnseen(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
@@ -399,6 +410,7 @@ func TestAckTimeoutTakesNothingUnseen(t *testing.T) {
 
 // Each partition of a topic is consumed, and several topics at once.
 func TestSeveralTopics(t *testing.T) {
+	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	one, two := v.topic(3, subscriptionName), v.topic(0, subscriptionName)
 	b := v.broker()

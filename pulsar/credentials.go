@@ -1,0 +1,93 @@
+package pulsar
+
+import (
+	"bytes"
+	"crypto/tls"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/apache/pulsar-client-go/pulsar/auth"
+)
+
+// credentials is the authentication provider that all clients of a Broker share.
+type credentials struct {
+	auth.Provider
+	once sync.Once
+	err  error
+	last atomic.Pointer[string] // the secret that was last sent to a broker
+}
+
+// Init initializes the provider for the first client only. A later failure would be an outage, not
+// a configuration error.
+func (c *credentials) Init() error {
+	c.once.Do(func() { c.err = c.Provider.Init() })
+	return c.err
+}
+
+// GetData returns the secret for a handshake and remembers it for redact.
+func (c *credentials) GetData() ([]byte, error) {
+	data, err := c.Provider.GetData()
+	if err == nil {
+		c.last.Store(new(strings.TrimSpace(string(data))))
+	}
+	return data, err
+}
+
+// minSecret is the length from which a secret is redacted. A shorter one would match ordinary words.
+const minSecret = 6
+
+// redact removes the secret from a broker's reply: authentication plugins can quote it.
+func (c *credentials) redact(text string) string {
+	if secret := c.last.Load(); secret != nil && len(*secret) >= minSecret {
+		return strings.ReplaceAll(text, *secret, "[redacted]")
+	}
+	return text
+}
+
+// certificate returns the provider's client certificate, or an empty one if it has none.
+func (c *credentials) certificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+	cert, err := c.GetTLSCertificate()
+	switch {
+	case err != nil:
+		return nil, &credentialsError{err}
+	case cert == nil:
+		return new(tls.Certificate), nil
+	}
+	return cert, nil
+}
+
+// tlsConfig returns Config.TLS with the client certificate of Config.Authentication. The client
+// library ignores that certificate whenever it is given a tls.Config. The certificate is loaded at
+// each handshake, so it can be rotated.
+func (b *Broker) tlsConfig() *tls.Config {
+	config := b.config.TLS.Clone()
+	if config == nil {
+		config = new(tls.Config)
+	}
+	if len(config.Certificates) == 0 && config.GetClientCertificate == nil {
+		config.GetClientCertificate = b.provider.certificate
+	}
+	return config
+}
+
+// warnUnusedCertificate logs a warning if the certificate of Config.Authentication is never sent.
+func (b *Broker) warnUnusedCertificate() {
+	cert, err := b.provider.GetTLSCertificate()
+	if err != nil || cert == nil || len(cert.Certificate) == 0 {
+		return
+	}
+	const message = "pulsar: client certificate of Config.Authentication is not sent"
+	if b.tls == nil {
+		b.logger.Warn(message, "hint", "use a pulsar+ssl:// URL")
+		return
+	}
+	for _, own := range b.tls.Certificates {
+		if len(own.Certificate) > 0 && bytes.Equal(own.Certificate[0], cert.Certificate[0]) {
+			return
+		}
+	}
+	if own := b.config.TLS; own != nil && (len(own.Certificates) > 0 || own.GetClientCertificate != nil) {
+		b.logger.Warn(message, "hint", "Config.TLS has its own client certificate; set only one of the two")
+	}
+}

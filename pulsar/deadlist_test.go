@@ -1,0 +1,94 @@
+package pulsar
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
+)
+
+func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
+	t.Parallel()
+	for kind, allowed := range map[Type][]string{Shared: {"Shared", "Key_Shared"}, KeyShared: {"Key_Shared"}, Failover: {"Failover"}, Exclusive: {"Exclusive"}} {
+		t.Run(kind.String(), func(t *testing.T) {
+			t.Parallel()
+			v := serverOf(t, services.Pulsar)
+			space := v.namespace(false, true)
+			v.do(http.MethodPost, "namespaces/"+space+"/subscriptionTypesEnabled", allowed)
+			g := &graveyard{server: v, topic: space + "/orders", dead: space + "/failed"}
+			g.source = &Subscription{Broker: v.broker(), Topic: g.topic, SubscriptionName: subscriptionName, Type: kind, CountedCopies: true}
+			g.letters = g.source.DeadLetters(g.dead)
+			names := numbered(3)
+			for _, name := range names { // a key that looks like base64 is inspected by a subscription, too
+				require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic}).Publish(soon(t), settle.Message{Key: "abcd", Body: []byte(name)}))
+			}
+			g.serve(g.source, settle.DeadLetter(errFault), names)
+			depth, err := g.source.Depth(soon(t), g.dead)
+			require.NoError(t, err)
+			assert.Equal(t, new(3), depth.Dead)
+			assert.ElementsMatch(t, names, bodies(g.list(deadletter.Query{Limit: 2})))
+			assert.Equal(t, 3, g.sendBack(deadletter.Filter{}))
+			g.serve(g.source, settle.Ack(), names)
+		})
+	}
+}
+
+// The test measures the heap, so it does not run in parallel with others.
+func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
+	const count, size = 16, 2 << 20
+	g := newGraveyard(t, 0)
+	p := &Publisher{Broker: g.broker(), Topic: g.dead}
+	for range count {
+		require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, size), Headers: settle.Headers{settle.HeaderDeadSource: "test"}}))
+	}
+	before, visited := int64(heap()), 0
+	err := g.letters.Walk(soon(t), deadletter.Query{Preview: 100}, func(l *deadletter.Letter) deadletter.Action {
+		visited++
+		assert.Equal(t, size, l.Size)
+		s, err := g.stats(g.dead, 0)
+		require.NoError(t, err)
+		assert.LessOrEqual(t, s.Subscriptions[subscriptionName].UnackedMessages, visited+2, "the broker has sent too far ahead")
+		assert.Less(t, int64(heap())-before, int64(count*size/2))
+		return deadletter.ActionKeep
+	})
+	require.NoError(t, err)
+	assert.Equal(t, count, visited)
+}
+
+func TestDeadLetters_LiveTopicIsRejected(t *testing.T) {
+	t.Parallel()
+	g := newGraveyard(t, 0, "redriven")
+	require.Equal(t, 1, g.sendBack(deadletter.Filter{}))
+	fresh, retried := g.server.topic(0, subscriptionName), g.server.topic(0, subscriptionName)
+	for _, topic := range []string{fresh, retried} {
+		publish(t, &Publisher{Broker: g.source.Broker, Topic: topic}, "m")
+	}
+	c := open(t, &Subscription{Broker: g.source.Broker, Topic: retried, SubscriptionName: subscriptionName, CountedCopies: true}, newJournal())
+	require.NoError(t, settleAs(c, take(t, c, 1)[0], settle.ActionRetry))
+	shut(t, c)
+	for _, topic := range []string{g.topic, fresh, retried} {
+		queue := g.source.Broker.DeadLetters(topic, subscriptionName)
+		_, err := deadletter.Delete(soon(t), queue, deadletter.Filter{}, deadletter.Options{})
+		var live *deadletter.LiveQueueError
+		require.ErrorAs(t, err, &live)
+		letters, _, err := deadletter.List(soon(t), queue, deadletter.Query{Filter: deadletter.Filter{AllowLive: true}})
+		require.NoError(t, err)
+		assert.Len(t, letters, 1)
+	}
+}
+
+// A consumer of the dead-letter topic retries with a copy, whose Published is that of the original.
+func TestDeadLetters_TimeSurvivesCountedRetry(t *testing.T) {
+	m := orders() // published in 2023
+	before := time.Now().Truncate(time.Millisecond)
+	m.properties = deadCopy(deliveryOf(m, 1), "pulsar: here", errFault).Properties
+	assert.WithinRange(t, read(deliveryOf(m, 1)).At, before, time.Now())
+	m.properties = retryCopy(deliveryOf(m, 1)).Properties
+	assert.WithinRange(t, read(deliveryOf(m, 2)).At, before, time.Now())
+}

@@ -1,0 +1,97 @@
+package pulsar
+
+import (
+	"crypto/tls"
+	"encoding/binary"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// front stands before a real broker and behaves like a Pulsar proxy: it terminates TLS, logs in with
+// its own token, sends every lookup back through itself, and announces the broker's message size
+// limit only on connections that name a broker.
+type front struct {
+	to    *server
+	tls   *tls.Config // nil: plain TCP
+	limit uint64      // announced on connections that name no broker
+}
+
+// listen serves until the test ends and returns the URL.
+func (f front) listen(t *testing.T) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	scheme := "pulsar://"
+	if f.tls != nil {
+		listener, scheme = tls.NewListener(listener, f.tls), "pulsar+ssl://"
+	}
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			serving.Go(func() { f.serve(conn) })
+		}
+	})
+	t.Cleanup(func() {
+		listener.Close()
+		serving.Wait()
+	})
+	return scheme + listener.Addr().String()
+}
+
+func (f front) serve(down net.Conn) {
+	defer down.Close()
+	up, err := net.Dial("tcp", strings.TrimPrefix(f.to.url, "pulsar://"))
+	if err != nil {
+		return
+	}
+	defer up.Close()
+	var namesBroker atomic.Bool
+	var relaying sync.WaitGroup
+	// In protobuf the last value of a field wins, so appending replaces it.
+	relaying.Go(func() {
+		relay(up, down, func(kind uint64, content []byte) []byte {
+			if kind != commandConnect {
+				return content
+			}
+			_ = fields(content, func(n protowire.Number, _ uint64, _ []byte) { namesBroker.CompareAndSwap(false, n == connectProxyTo) })
+			return withText(withText(content, connectAuthName, "token"), connectAuthData, f.to.token)
+		})
+	})
+	relay(down, up, func(kind uint64, content []byte) []byte {
+		switch {
+		case kind == commandConnected && !namesBroker.Load():
+			return withNumber(content, connectedLimit, f.limit)
+		case kind == commandLookUpAnswer:
+			return withNumber(withText(content, foundTLS, strings.Replace(f.to.url, "pulsar", "pulsar+ssl", 1)), foundProxied, 1)
+		}
+		return content
+	})
+	relaying.Wait()
+}
+
+// relay copies frames, with the fields of each command passed through edit, and closes both ends.
+func relay(to io.WriteCloser, from io.ReadCloser, edit func(kind uint64, content []byte) []byte) {
+	defer to.Close()
+	defer from.Close()
+	for {
+		kind, content, payload, err := readCommand(from)
+		if err != nil {
+			return
+		}
+		frame := append(toFrame(commandOf(kind, edit(kind, content[:len(content):len(content)]))), payload...)
+		binary.BigEndian.PutUint32(frame, uint32(len(frame)-4))
+		if _, err := to.Write(frame); err != nil {
+			return
+		}
+	}
+}
