@@ -174,7 +174,7 @@ func (c *consumer) ackAside(all acks) {
 	}
 	c.acking.Go(func() {
 		if err := all.send(); err != nil {
-			c.logger.Debug("pulsar: a message that is for no handler was not acknowledged and comes again", "error", err)
+			c.logger.Debug("pulsar: ack of a skipped message failed; it will be redelivered", "error", err)
 		}
 	})
 }
@@ -210,5 +210,5 @@ func (c *consumer) ackRefused(err error) error {
 	if f := classify(err, toConsume); f.kind != isAway {
 		return &settle.RefusedError{Reason: fmt.Sprintf("subscription %q: %s", c.set.SubscriptionName, cmp.Or(f.word, f.reason)), Err: err}
 	}
-	return fmt.Errorf("pulsar: the broker does not acknowledge now: %w", err)
+	return fmt.Errorf("pulsar: ack failed temporarily: %w", err)
 }

@@ -45,8 +45,8 @@ const (
 )
 
 const (
-	missingRight = "the role has no right to %s"
-	grantFix     = "grant it the right %q on the topic"
+	missingRight = "the role lacks the %s permission"
+	grantFix     = "grant the role %q on the topic or its namespace"
 )
 
 // needs is an error of what wants another right than that which its caller asks for.
@@ -59,32 +59,32 @@ func (e *needs) Error() string { return e.err.Error() }
 func (e *needs) Unwrap() error { return e.err }
 
 var rules = []rule{
-	{wordAuthentication, "", finding{kind: isSetUp, reason: "the broker does not accept who we say we are", fix: "look at Config.Token, or at what TokenSource or Authentication gives: it may be wrong, or past its time"}},
+	{wordAuthentication, "", finding{kind: isSetUp, reason: "authentication failed", fix: "check Config.Token, TokenSource or Authentication: the credentials may be wrong or expired"}},
 	{wordAuthorization, "", finding{kind: isSetUp, reason: missingRight, fix: grantFix}},
 	{wordNotAllowed, saidPermission, finding{kind: isSetUp, reason: missingRight, fix: grantFix}},
-	{wordNotAllowed, saidType, finding{kind: isSetUp, reason: "the topic does not allow subscriptions of this type", fix: "use another Type, or allow it (subscriptionTypesEnabled of the namespace or the topic)"}},
-	{wordNotAllowed, saidUnstored, finding{kind: isSetUp, mayPass: true, reason: "somebody reads the topic under the name of the subscription, by one that is not stored", fix: "use another SubscriptionName, or stop the reader"}},
-	{wordConsumerBusy, saidOtherType, finding{kind: isSetUp, reason: "consumers of another type are on the subscription", fix: "use their type, or another SubscriptionName"}},
-	{wordConsumerBusy, saidConsumersTopic, finding{kind: isSetUp, mayPass: true, reason: "the topic has as many consumers as it may", fix: "raise maxConsumersPerTopic of the namespace or the topic, or run fewer consumers"}},
-	{wordConsumerBusy, saidConsumersSub, finding{kind: isSetUp, mayPass: true, reason: "the subscription has as many consumers as it may", fix: "raise maxConsumersPerSubscription of the namespace or the topic, or run fewer consumers"}},
-	{wordConsumerBusy, "", finding{kind: isSetUp, mayPass: true, reason: "another consumer has the subscription", fix: "stop it, or use Failover or Shared on both"}},
-	{wordProducerBusy, saidProducers, finding{kind: isSetUp, mayPass: true, reason: "the topic has as many producers as it may", fix: "raise maxProducersPerTopic of the namespace or the topic, or run fewer producers"}},
-	{wordProducerBusy, "", finding{kind: isSetUp, mayPass: true, reason: "the broker has a producer of that name", fix: "it goes when the broker sees that its connection is gone"}},
-	{"", saidSubscriptions, finding{kind: isSetUp, mayPass: true, reason: "the topic has as many subscriptions as it may", fix: "raise maxSubscriptionsPerTopic of the namespace or the topic, or delete one"}},
-	{"", saidTopics, finding{kind: isSetUp, mayPass: true, reason: "the namespace has as many topics as it may", fix: "raise maxTopicsPerNamespace, or delete a topic"}},
+	{wordNotAllowed, saidType, finding{kind: isSetUp, reason: "the subscription type is not allowed on the topic", fix: "use another Type, or add it to subscriptionTypesEnabled of the namespace or topic"}},
+	{wordNotAllowed, saidUnstored, finding{kind: isSetUp, mayPass: true, reason: "a non-durable subscription with the same name exists", fix: "use another SubscriptionName, or stop the reader"}},
+	{wordConsumerBusy, saidOtherType, finding{kind: isSetUp, reason: "the subscription has consumers of another type", fix: "use the same Type, or another SubscriptionName"}},
+	{wordConsumerBusy, saidConsumersTopic, finding{kind: isSetUp, mayPass: true, reason: "the topic has reached its consumer limit", fix: "raise maxConsumersPerTopic of the namespace or topic, or run fewer consumers"}},
+	{wordConsumerBusy, saidConsumersSub, finding{kind: isSetUp, mayPass: true, reason: "the subscription has reached its consumer limit", fix: "raise maxConsumersPerSubscription of the namespace or topic, or run fewer consumers"}},
+	{wordConsumerBusy, "", finding{kind: isSetUp, mayPass: true, reason: "another consumer holds the exclusive subscription", fix: "stop that consumer, or use Failover or Shared for both"}},
+	{wordProducerBusy, saidProducers, finding{kind: isSetUp, mayPass: true, reason: "the topic has reached its producer limit", fix: "raise maxProducersPerTopic of the namespace or topic, or run fewer producers"}},
+	{wordProducerBusy, "", finding{kind: isSetUp, mayPass: true, reason: "a producer with the same name is connected", fix: "wait until the broker detects that its connection is closed"}},
+	{"", saidSubscriptions, finding{kind: isSetUp, mayPass: true, reason: "the topic has reached its subscription limit", fix: "raise maxSubscriptionsPerTopic of the namespace or topic, or delete a subscription"}},
+	{"", saidTopics, finding{kind: isSetUp, mayPass: true, reason: "the namespace has reached its topic limit", fix: "raise maxTopicsPerNamespace, or delete a topic"}},
 	{wordTooManyRequests, "", finding{reason: "the broker has too many requests"}},
-	{wordTopicNotFound, "", finding{kind: isSetUp, reason: "the topic, its namespace or its tenant does not exist", fix: "make it, or look at its name"}},
-	{wordNoSubscription, "", finding{kind: isSetUp, reason: "the subscription does not exist, and the broker makes none", fix: "make it, or set the broker's allowAutoSubscriptionCreation"}},
-	{wordInvalidTopic, "", finding{kind: isSetUp, reason: "the broker does not accept the name of the topic", fix: "look at what it says"}},
-	{wordTerminated, "", finding{kind: isSetUp, reason: "the topic is terminated: nothing can be written to it any more", fix: "name another topic"}},
-	{wordSchema, "", finding{kind: isSetUp, reason: "the topic has a schema that does not fit", fix: "for a publisher set Schema; for copies have the topic's schemas take that of the consumed one, or end schemaValidationEnforced of its namespace"}},
-	{wordVersion, "", finding{kind: isSetUp, reason: "the broker is too old for it, or wants what this package does not do, such as encryption", fix: "look at what it says"}},
-	{"", saidNotPartitioned, finding{kind: isSetUp, reason: "the topic is not of the kind that its name says", fix: "look at its name"}},
-	{"", saidPartitioned, finding{kind: isSetUp, reason: "the topic is not of the kind that its name says", fix: "look at its name"}},
+	{wordTopicNotFound, "", finding{kind: isSetUp, reason: "the topic, namespace or tenant does not exist", fix: "create it, or correct the name"}},
+	{wordNoSubscription, "", finding{kind: isSetUp, reason: "the subscription does not exist and automatic creation is disabled", fix: "create it, or enable allowAutoSubscriptionCreation"}},
+	{wordInvalidTopic, "", finding{kind: isSetUp, reason: "the broker rejected the topic name", fix: "correct the name"}},
+	{wordTerminated, "", finding{kind: isSetUp, reason: "the topic is terminated and accepts no more messages", fix: "use another topic"}},
+	{wordSchema, "", finding{kind: isSetUp, reason: "the topic's schema is incompatible", fix: "set Publisher.Schema; for dead letters, allow the consumed topic's schema or disable schemaValidationEnforced"}},
+	{wordVersion, "", finding{kind: isSetUp, reason: "the broker is too old or requires an unsupported feature, such as encryption", fix: "upgrade the broker, or remove the requirement"}},
+	{"", saidNotPartitioned, finding{kind: isSetUp, reason: "the name does not match the topic's partitioning", fix: "check the -partition-N suffix of the name"}},
+	{"", saidPartitioned, finding{kind: isSetUp, reason: "the name does not match the topic's partitioning", fix: "check the -partition-N suffix of the name"}},
 	{wordQuotaError, "", blockedByQuota},
 	{wordQuotaException, "", blockedByQuota},
-	{wordNotAllowed, saidMessageSize, finding{kind: isRefused, reason: "its largest message (maxMessageSize)", fix: "raise it, or publish less at once"}},
-	{wordNotAllowed, saidDelivery, finding{kind: isRefused, reason: "its longest delay (delayed delivery policy)", fix: "raise it, or use a shorter delay"}},
+	{wordNotAllowed, saidMessageSize, finding{kind: isRefused, reason: "message size limit exceeded (maxMessageSize)", fix: "raise the limit, or publish smaller messages"}},
+	{wordNotAllowed, saidDelivery, finding{kind: isRefused, reason: "delay limit exceeded (delayed delivery policy)", fix: "raise the limit, or use a shorter delay"}},
 	{wordNotReady, "", finding{}},
 	{wordMetadata, "", finding{}},
 	{wordPersistence, "", finding{}},
@@ -95,7 +95,7 @@ var rules = []rule{
 
 // A quota that is used up is refused if a copy is to go: consumers of that topic have to
 // take something first, which may be days from now.
-var blockedByQuota = finding{kind: isSetUp, mayPass: true, blocked: true, reason: "the backlog quota of the topic is used up", fix: "have its consumers take what waits there, or raise the quota"}
+var blockedByQuota = finding{kind: isSetUp, mayPass: true, blocked: true, reason: "the topic's backlog quota is exceeded", fix: "consume the backlog, or raise the quota"}
 
 // classify says what an error means. What the broker says in words that are not in
 // the table is refused. right is what was asked for.
@@ -106,17 +106,17 @@ func classify(err error, right string) finding {
 	case err == nil:
 		return finding{}
 	case errors.As(err, &denied) && denied.credentials() && denied.nameless:
-		return finding{kind: isSetUp, word: wordAuthentication, reason: "the broker wants to know who we are", fix: "set Config.Token, which is empty, or TokenSource or Authentication"}
+		return finding{kind: isSetUp, word: wordAuthentication, reason: "the broker requires authentication", fix: "set Config.Token, TokenSource or Authentication"}
 	case errors.As(err, &denied) && denied.passing():
-		return finding{kind: isSetUp, word: wordAuthentication, mayPass: true, reason: "the broker cannot ask who we are: what it asks is away", fix: "look at what the broker says"}
+		return finding{kind: isSetUp, word: wordAuthentication, mayPass: true, reason: "the broker's authentication service is unavailable", fix: "check the broker's log"}
 	case errors.As(err, &denied) && denied.credentials():
 		f := rules[0].is
 		f.word = wordAuthentication
 		return f
 	case errors.As(err, &unsaid):
-		return finding{kind: isSetUp, word: wordAuthentication, mayPass: true, reason: "what says who we are cannot be had", fix: "look at what TokenSource or Authentication does"}
+		return finding{kind: isSetUp, word: wordAuthentication, mayPass: true, reason: "the credentials could not be loaded", fix: "check Config.TokenSource or Config.Authentication"}
 	case ofMessage(err):
-		return finding{kind: isRefused, reason: "the largest message that the broker takes", fix: "publish less at once, or set Publisher.Chunks"}
+		return finding{kind: isRefused, reason: "message size limit of the broker exceeded", fix: "publish smaller messages, or set Publisher.Chunks"}
 	}
 	var other *needs
 	if errors.As(err, &other) {
@@ -137,7 +137,7 @@ func classify(err error, right string) finding {
 		unknown = finding{kind: isRefused, word: a.word}
 	}
 	if unknown.word == "" && ofSchema(err) {
-		return finding{kind: isRefused, word: wordSchema, reason: "its schemas", fix: "have the topic's schemas take that of the message"}
+		return finding{kind: isRefused, word: wordSchema, reason: "incompatible schema", fix: "allow the message's schema on the topic"}
 	}
 	return unknown
 }
@@ -150,7 +150,7 @@ func (f finding) config(source, setting string, err error) error {
 		return nil
 	case isRefused:
 		f.mayPass = true
-		f.reason, f.fix = cmp.Or(f.reason, "the broker refuses it"), cmp.Or(f.fix, "look at what it says")
+		f.reason, f.fix = cmp.Or(f.reason, "the broker rejected the request"), cmp.Or(f.fix, "check the broker's error and log")
 	}
 	return &settle.ConfigError{Source: source, Setting: setting, Reason: f.reason, Fix: f.fix, Err: err, MayPass: f.mayPass}
 }

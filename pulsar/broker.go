@@ -1,9 +1,3 @@
-// Package pulsar settles deliveries on Apache Pulsar and publishes to it.
-//
-// A [Broker] is a cluster as this process sees it. A [Subscription] is a
-// settle.Source on it, a [Publisher] a settle.Publisher. docs/pulsar.md says
-// what each outcome becomes on each type of subscription, what resets the
-// count of attempts, and what a crash brings back.
 package pulsar
 
 import (
@@ -36,50 +30,50 @@ const (
 	closeGrace              = 5 * time.Second
 )
 
-// Config says where a cluster is and how to connect to it. The zero value of
-// each field but URL means the default that stands beside it.
+// Config holds the connection settings for a cluster. Only URL is required.
 type Config struct {
-	// URL is where the cluster is: "pulsar://host:6650", or
-	// "pulsar+ssl://host:6651" for TLS. More hosts follow after commas: one that answers is enough. Needed.
+	// URL is the service URL: "pulsar://host:6650", or "pulsar+ssl://host:6651" for TLS. Separate
+	// several hosts with commas; one reachable host is enough. Credentials, paths and query
+	// parameters are rejected.
 	URL string
-	// Token is the token that says who we are. Default: none.
+	// Token is the authentication token. Set at most one of Token, TokenSource and Authentication.
 	Token string
-	// TokenSource is asked for a token at each new connection and whenever the
-	// broker wants a fresh one, in place of Token. It may be called by several goroutines at once.
+	// TokenSource returns the token for each new connection, and again whenever the broker asks for
+	// a refresh. Use it to rotate credentials. It must be safe for concurrent use.
 	TokenSource func() (string, error)
-	// Authentication is any other way of the client library to say who we are,
-	// in place of Token. Default: none.
+	// Authentication is any other authentication provider of the client library, such as OAuth 2 or
+	// a TLS client certificate.
 	Authentication client.Authentication
-	// TLS is used for pulsar+ssl URLs. Default: the system's certificate
-	// authorities, and the name of the host verified.
+	// TLS configures connections to a pulsar+ssl URL. By default the host name is verified against
+	// the system's certificate authorities. If TLS has no client certificate, the one from
+	// Authentication is sent.
 	TLS *tls.Config
-	// Listener is the name of the advertised listener to use, if the brokers have several.
+	// Listener selects an advertised listener, if the brokers have several.
 	Listener string
-	// Name is shown by the broker's tools beside each connection. Default: the
-	// program's name.
+	// Name identifies the connections in the broker's statistics. The default is the program name.
 	Name string
-	// ConnectTimeout bounds one attempt to connect. Default 10 s.
+	// ConnectTimeout limits one connection attempt. The default is 10 s.
 	ConnectTimeout time.Duration
-	// OperationTimeout bounds one request to the broker: an acknowledgement
-	// that has no answer for so long ends the session. Default 10 s.
+	// OperationTimeout limits one request to the broker. If an ack is not confirmed in this time,
+	// the subscription reconnects. The default is 10 s.
 	OperationTimeout time.Duration
-	// KeepAlive is how often an idle connection shows that it lives; one that
-	// was silent for twice as long is taken for dead. Default 10 s; at least 1 s.
+	// KeepAlive is the interval between pings. A connection that is silent for twice this time is
+	// closed. The default is 10 s and the minimum is 1 s.
 	KeepAlive time.Duration
-	// Middleware is passed by all that is published on the broker by its users, the first outermost. Default: none.
+	// Middleware wraps every Publish and Send call on this broker. The first element is the
+	// outermost. Retries, dead letters and redrives bypass it.
 	Middleware []settle.PublishMiddleware
-	// Logger takes what a person may have to act on; never a body, never a
-	// token. What the client library says goes there at debug level. Default slog.Default().
+	// Logger receives warnings and errors, and the client library's log at debug level. Bodies and
+	// tokens are never logged. The default is [slog.Default].
 	Logger *slog.Logger
 }
 
 // system is the broker's kind in a settle.Place.
 const system = "pulsar"
 
-// Broker is a Pulsar cluster as this process sees it; New makes one. It has connections for consuming
-// and others for producing, so that a topic which cannot be written disturbs no
-// subscription. Subscriptions and publishers share it. Its methods may be called by
-// several goroutines at once.
+// Broker holds the connections to a Pulsar cluster, shared by its subscriptions and publishers.
+// Create one with [New]. Consumers and producers use separate connections, so a blocked topic does
+// not stall subscriptions. A Broker is safe for concurrent use.
 type Broker struct {
 	config   Config
 	hosts    []string
@@ -109,10 +103,9 @@ type Broker struct {
 	turns    map[string]chan struct{} // of walks over dead letters, by place; full while one is under way
 }
 
-// New returns a broker and does not dial: subscriptions and publishers do, when
-// they first need it. It returns a [*settle.ConfigError] for settings that
-// cannot be kept, a bad URL among them. Close the broker when all that uses it
-// has ended.
+// New returns a broker without connecting; subscriptions and publishers connect on first use. It
+// returns a [*settle.ConfigError] for invalid settings, including an invalid URL. Call
+// [Broker.Close] when the broker is no longer needed.
 func New(config Config) (*Broker, error) {
 	hosts, secure, err := config.check()
 	if err != nil {
@@ -148,10 +141,10 @@ func (config *Config) check() (hosts []string, secure bool, err error) {
 	}
 	hosts, secure, reason := parseURL(config.URL)
 	if reason != "" {
-		return refuse("URL", reason, `write it as "pulsar://host:6650", or as "pulsar+ssl://host:6651" for TLS`)
+		return refuse("URL", reason, `use "pulsar://host:6650", or "pulsar+ssl://host:6651" for TLS`)
 	}
 	if config.TLS != nil && !secure {
-		return refuse("TLS", "the URL says that the connection is not encrypted", `write the URL as "pulsar+ssl://host:6651"`)
+		return refuse("TLS", "it has no effect with an unencrypted pulsar:// URL", `use a URL like "pulsar+ssl://host:6651"`)
 	}
 	given := 0
 	for _, set := range []bool{config.Token != "", config.TokenSource != nil, config.Authentication != nil} {
@@ -160,7 +153,7 @@ func (config *Config) check() (hosts []string, secure bool, err error) {
 		}
 	}
 	if given > 1 {
-		return refuse("Authentication", "more than one of Token, TokenSource and Authentication is set", "leave all but one out")
+		return refuse("Authentication", "more than one of Token, TokenSource and Authentication is set", "set only one of them")
 	}
 	for _, d := range []struct {
 		name     string
@@ -179,7 +172,7 @@ func (config *Config) check() (hosts []string, secure bool, err error) {
 		}
 	}
 	if config.KeepAlive < time.Second {
-		return refuse("KeepAlive", fmt.Sprintf("%v is so short that a busy broker is taken for dead", config.KeepAlive), "use 1 s at least, or zero for 10 s")
+		return refuse("KeepAlive", fmt.Sprintf("%v is too short: a busy broker would be disconnected", config.KeepAlive), "use at least 1s, or zero for 10s")
 	}
 	if config.Name == "" {
 		config.Name = filepath.Base(os.Args[0])
@@ -210,8 +203,8 @@ func (config *Config) auth() (auth.Provider, error) {
 	p, ok := config.Authentication.(auth.Provider)
 	if !ok {
 		return nil, &settle.ConfigError{
-			Source: "pulsar: broker", Setting: "Authentication", Reason: fmt.Sprintf("%T is none of the client library's", config.Authentication),
-			Fix: "use what one of its NewAuthentication functions returns",
+			Source: "pulsar: broker", Setting: "Authentication", Reason: fmt.Sprintf("%T is not an authentication provider of pulsar-client-go", config.Authentication),
+			Fix: "use one of its NewAuthentication functions",
 		}
 	}
 	return p, nil
@@ -238,17 +231,18 @@ func (b *Broker) client(host string, words *clientLog) (client.Client, error) {
 		MemoryLimitBytes:  -1, // it would be one for all producers, and one topic that cannot be written would use it up
 	})
 	if err != nil {
-		return nil, &settle.ConfigError{Source: "pulsar: broker", Reason: "the client library refuses the settings", Fix: "see what it says", Err: err}
+		return nil, &settle.ConfigError{Source: "pulsar: broker", Reason: "the client library rejected the settings", Fix: "correct the setting that its error names", Err: err}
 	}
 	return c, nil
 }
 
-// Close ends every session that is still open, answers what is not confirmed
-// with an error and closes the connections. It waits until nothing of the broker
-// is left, or until ctx ends, and returns 5 s after OperationTimeout, or twice KeepAlive if that is
-// longer, at the latest: so long it may take until a broker that does not answer is given up. One that answers slowly, as after its start, can take longer: the
-// client library cannot be stopped while it subscribes or makes a producer. Close then returns an error, the closing goes on, and another Close waits for it again.
-// Every later use of the broker fails.
+// Close closes all consumers, producers and connections, and fails publishes that are not yet
+// confirmed. Any later use of the broker returns an error.
+//
+// Close blocks until everything is closed or ctx ends. It gives up 5 s after the longer of
+// OperationTimeout and twice KeepAlive. A slow broker can exceed that, because the client library
+// cannot cancel a pending subscribe or producer creation. Close then returns an error while closing
+// continues in the background, and can be called again to wait for it.
 func (b *Broker) Close(ctx context.Context) error {
 	b.mu.Lock()
 	first := !b.closed
@@ -269,7 +263,7 @@ func (b *Broker) Close(ctx context.Context) error {
 	case <-gone:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("pulsar: broker: not everything ended in time: %w", context.Cause(ctx))
+		return fmt.Errorf("pulsar: broker: close timed out: %w", context.Cause(ctx))
 	}
 }
 
@@ -380,6 +374,6 @@ var errClosed = errors.New("the broker is closed")
 func closedError() error {
 	return &settle.ConfigError{
 		Source: "pulsar: broker", Reason: "it was used after Close", Err: errClosed,
-		Fix: "close the broker after Run has returned and publishers have ended",
+		Fix: "close the broker only after Run and all Publish calls have returned",
 	}
 }

@@ -84,7 +84,7 @@ func (l *clientLog) explain(err error, since time.Time) error {
 	if len(why) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: %s; is that the address at which this process reaches the broker (advertisedAddress)?", err, strings.Join(why, "; "))
+	return fmt.Errorf("%w: %s; check that the broker's advertisedAddress is reachable from this process", err, strings.Join(why, "; "))
 }
 
 func newClientLog(to *slog.Logger) *clientLog {
@@ -187,7 +187,8 @@ func (l *clientLog) Warnf(format string, args ...any) {
 
 func (l *clientLog) Error(args ...any) {
 	if len(args) == 1 && args[0] == discarded {
-		l.to.Error("pulsar: the client library threw a message away that it cannot read")
+		l.to.Error("pulsar: client library discarded an unreadable message",
+			"hint", "it is corrupt, or unbatched with no body and no properties; have its producer set a body or a property")
 		return
 	}
 	l.say("error", args)

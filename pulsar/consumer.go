@@ -85,15 +85,15 @@ const maxAhead = 512
 
 // Reasons why a session is over.
 var (
-	errCutOff        = errors.New("the connection is gone, or the broker closed the consumer, as it does when a topic is unloaded")
-	errSessionClosed = errors.New("it was closed")
-	errNoAnswer      = errors.New("the broker did not answer an acknowledgement")
+	errCutOff        = errors.New("connection lost, or consumer closed by the broker (for example, when a topic is unloaded)")
+	errSessionClosed = errors.New("consumer closed")
+	errNoAnswer      = errors.New("the broker did not confirm an ack")
 )
 
 // errEncrypted is about a message that stays unacknowledged.
 var errEncrypted = &settle.RefusedError{
-	Reason: "its encryption",
-	Err:    errors.New("it cannot be read here, nor copied; publish without encryption, or consume the topic with the client library"),
+	Reason: "encrypted message",
+	Err:    errors.New("end-to-end encryption is not supported; publish without it, or consume the topic with the client library"),
 }
 
 // lose ends the session, once, and tells: nothing of it settles any more. It
@@ -220,7 +220,7 @@ func (c *consumer) hand(buf []*settle.Delivery) int {
 		buf[i] = &d.Delivery
 	}
 	clear(c.arrived)
-	c.takenAway(taken, "the broker delivered the message again")
+	c.takenAway(taken, "the broker redelivered the message")
 	return len(in)
 }
 
@@ -249,7 +249,7 @@ func (c *consumer) arrive(m client.ConsumerMessage) {
 		}
 		if odd != "" {
 			c.odd.Do(func() {
-				c.logger.Warn("pulsar: a message's count of attempts is not a whole number and counts as none",
+				c.logger.Warn("pulsar: invalid attempt count in message property; treated as zero",
 					"property", PropertyAttempts, "value", odd, "id", messageID(m.ID()))
 			})
 		}
@@ -277,7 +277,7 @@ func (c *consumer) origin(m client.ConsumerMessage) *origin {
 // expired gives back deliveries that are unsettled for AckTimeout.
 func (c *consumer) expired(taken []*delivery) {
 	c.giveBack(taken, true)
-	c.takenAway(taken, fmt.Sprintf("it was unsettled for %v (AckTimeout)", c.set.AckTimeout))
+	c.takenAway(taken, fmt.Sprintf("not settled within AckTimeout (%v)", c.set.AckTimeout))
 }
 
 // takenAway tells of deliveries that are not the session's any more.
@@ -311,7 +311,7 @@ func (c *consumer) Close(ctx context.Context) error {
 	case <-c.gone:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("pulsar: the consumer did not close in time: %w", context.Cause(ctx))
+		return fmt.Errorf("pulsar: consumer close timed out: %w", context.Cause(ctx))
 	}
 }
 

@@ -258,7 +258,7 @@ func (k *copier) one(patience context.Context, to *sender, d *delivery, v settle
 // smaller by what a copy tells. The next one tells nothing but what it must. If that is refused too, so is the settlement.
 func (k *copier) refusedOne(to *sender, d *delivery, err error) error {
 	if !d.rare.bare {
-		return fmt.Errorf("pulsar: a copy was refused, and the next one has no properties of ours: %w", err)
+		return fmt.Errorf("pulsar: copy rejected; retrying without settle's properties: %w", err)
 	}
 	return classify(err, toProduce).refusedBy(to.topic(), err)
 }
@@ -271,7 +271,7 @@ func (k *copier) retryUncounted(s *settling, i int, err error) {
 	k.c.work.mu.Unlock()
 	k.c.giveBack([]*delivery{d}, true)
 	k.uncounted.Do(func() {
-		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("a retry comes again without a copy, so that its count does not outlive the session: %w", err)})
+		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the message is retried without one, so its attempt count may reset: %w", err)})
 	})
 }
 
@@ -299,7 +299,7 @@ func (k *copier) letter(ctx context.Context, to *sender, d *delivery, v settle.V
 	}
 	if err != nil {
 		k.unseen.Do(func() {
-			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("a copy's key is taken for text, as it could not be looked at: %w", err)})
+			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: cannot check whether a key is binary; the copy keeps it as text: %w", err)})
 		})
 	}
 	if ofBytes {
@@ -343,7 +343,7 @@ func (k *copier) label(ctx context.Context, to *sender, d *delivery) ([]byte, er
 		return label, err
 	}
 	k.unlabeled.Do(func() {
-		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("dead letters go without their schema, which their topic does not take: %w", err)})
+		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: dead-letter topic rejected the schema; dead letters are published without it: %w", err)})
 	})
 	return nil, nil
 }

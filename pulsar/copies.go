@@ -15,23 +15,23 @@ import (
 // This file makes the message that a counted retry or a dead letter publishes
 // before the original is acknowledged, and reads what such a message carries.
 
-// Properties of messages, beside the user's own and those of settle.HeaderDead....
+// Names of the message properties that this package sets. Dead letters also carry
+// [settle.HeaderDeadCause] and its related headers.
 const (
-	// PropertyID carries settle.Message.ID, which the protocol has no field for.
+	// PropertyID carries [settle.Message].ID, for which Pulsar has no field.
 	PropertyID = "x-settle-id"
-	// PropertyAttempts is on a counted copy: how many attempts there were before it.
+	// PropertyAttempts is the number of attempts made before a counted copy was published.
 	PropertyAttempts = "x-settle-attempts"
-	// PropertyFor is on a counted copy, and on what else is for one subscription alone: its name, an @,
-	// and the topic. On another topic it means nothing.
+	// PropertyFor addresses a counted copy or a redriven message to one subscription, in the form
+	// "subscription@topic". It is ignored on any other topic.
 	PropertyFor = "x-settle-for"
-	// PropertyKey is on a copy whose key is one of bytes, as "bytes". If a key only looks so a dead letter says "text".
+	// PropertyKey is "bytes" on a copy with a binary key, and "text" on a dead letter whose text
+	// key looks like base64.
 	PropertyKey = "x-settle-key"
-	// PropertyPublished is on every copy: when the message was first
-	// published, in milliseconds since 1970.
+	// PropertyPublished is the original publish time of a copy, in Unix milliseconds.
 	PropertyPublished = "x-settle-published"
-	// PropertyRealTopic and PropertyOriginID are on every copy: the topic that
-	// the message was first published to, and its id there. They are those of
-	// the client libraries' own dead letters.
+	// PropertyRealTopic and PropertyOriginID are the original topic and message ID of a copy. Other
+	// Pulsar clients use the same names on their dead letters.
 	PropertyRealTopic = "REAL_TOPIC"
 	PropertyOriginID  = "ORIGIN_MESSAGE_ID"
 )

@@ -14,13 +14,14 @@ import (
 // This file reads a message of a dead-letter topic as a letter, and makes the copy that goes back. Other clients' dead letters
 // are read too: they say where they come from, and nothing else.
 
-// DeadLetters returns the dead letters that a subscription keeps on a topic, for package deadletter. Name the subscription as
-// Subscription.DeadLetterSubscription does, whose default is the name of the one that the letters come from.
+// DeadLetters returns the dead-letter queue (DLQ) on a topic, for use with package deadletter. The
+// dead letters are the unacknowledged messages of the named subscription. That is
+// [Subscription].DeadLetterSubscription, which defaults to the name of the original subscription.
 func (b *Broker) DeadLetters(topic, subscription string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, topic: topic, subscription: subscription}, topic)
 }
 
-// DeadLetters implements [deadletter.Source]: name is that of a topic.
+// DeadLetters returns the dead-letter queue on the named topic. It implements [deadletter.Source].
 func (s *Subscription) DeadLetters(name string) deadletter.Queue {
 	return deadletter.Guard(s.deadLetters(name), name)
 }

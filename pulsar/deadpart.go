@@ -128,7 +128,7 @@ func (p *partWalk) join(ctx, receiving context.Context) error {
 func (p *partWalk) notify(n settle.Notice) {
 	if n.Kind == settle.NoticeRefused {
 		p.unread.Add(1)
-		p.broker.logger.Warn("pulsar: a dead letter cannot be looked at", "source", p.Name(), "id", n.ID, "error", n.Err)
+		p.broker.logger.Warn("pulsar: unreadable dead letter skipped", "source", p.Name(), "id", n.ID, "error", n.Err)
 	}
 }
 
@@ -203,10 +203,11 @@ func (p *partWalk) await(ctx, receiving context.Context) {
 	case rest <= 0, p.chunked && quiet > stallTime:
 		p.done = true
 	case quiet > othersTime && len(p.open) > manyLetters:
-		p.fail(fmt.Errorf("%d letters were looked at that stay, and the broker hands out no others, of which it has %d: its limit of unacknowledged messages is reached (maxUnackedMessagesPerSubscription); send back or delete some first", len(p.open), rest))
+		p.fail(fmt.Errorf("maxUnackedMessagesPerSubscription reached after %d dead letters, with %d unread; redrive or delete some first", len(p.open), rest))
 	case quiet > othersTime:
 		p.done = true
-		p.broker.logger.Warn("pulsar: some dead letters were not looked at: others consume the subscription, or the broker hands out no more", "source", p.Name(), "entries", rest)
+		p.broker.logger.Warn("pulsar: some dead letters were not read", "source", p.Name(), "entries", rest,
+			"hint", "another consumer holds them, or the broker's unacked message limit is reached")
 	case quiet > stallTime && !p.tried && p.kind == Shared:
 		// The broker hands a consumer so many unacknowledged messages and no more (maxUnackedMessagesPerConsumer).
 		heard := p.heard

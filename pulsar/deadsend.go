@@ -39,9 +39,9 @@ func (p *partWalk) sendBack(ctx context.Context, d *delivery, l *deadletter.Lett
 	to, reason := fullName(l.To)
 	switch {
 	case l.To == "":
-		reason = "the message does not say which topic it came from: say where it is to go"
+		reason = "the original topic is unknown; set Options.To"
 	case reason != "":
-		reason = fmt.Sprintf("it cannot go to the topic %q: %s", l.To, reason)
+		reason = fmt.Sprintf("invalid destination topic %q: %s", l.To, reason)
 	}
 	if reason != "" {
 		p.stay(d)
@@ -123,7 +123,7 @@ func (p *partWalk) tell(ctx context.Context, group []*parting) {
 		}
 		if c.letter == nil {
 			if c.err != nil {
-				p.broker.logger.Warn("pulsar: dead letters that were published as one with others may be shown again though they have gone", "source", p.Name(), "error", c.err)
+				p.broker.logger.Warn("pulsar: batch of dead letters only partly removed; removed ones may be listed again", "source", p.Name(), "error", c.err)
 			}
 			continue
 		}

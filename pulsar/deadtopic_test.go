@@ -35,12 +35,12 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 			v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"consume"})
 			v.unload(dead)
 			return func() { v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"consume", "produce"}) }
-		}, "no right to produce"},
+		}, "lacks the produce permission"},
 		"no right to consume": {func(_ *testing.T, v *server, dead string) func() {
 			v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"produce"})
 			v.unload(dead)
 			return func() { v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"consume", "produce"}) }
-		}, "no right to consume"},
+		}, "lacks the consume permission"},
 		"producers": {func(t *testing.T, v *server, dead string) func() {
 			v.policy(dead, "maxProducers", 1)
 			var release func()
@@ -53,7 +53,7 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 				return err == nil
 			})
 			return release
-		}, "as many producers as it may"},
+		}, "producer limit"},
 		"full": {func(t *testing.T, v *server, dead string) func() {
 			publish(t, &Publisher{Broker: v.broker(), Topic: dead}, "more than ten bytes")
 			v.do(http.MethodPost, path(dead)+"/backlogQuota?backlogQuotaType=destination_storage", map[string]any{"limitSize": 10, "limitTime": -1, "policy": "producer_exception"})

@@ -30,11 +30,11 @@ type deadWalk struct {
 func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	w := &deadWalk{deadLetters: q, query: &query, visit: visit, alone: make(map[mark]bool)}
 	if query.Newest {
-		return fmt.Errorf("%s: Pulsar shows the oldest first: %w", q.Name(), errors.ErrUnsupported)
+		return fmt.Errorf("%s: Pulsar can only list oldest first: %w", q.Name(), errors.ErrUnsupported)
 	}
 	ok := true
 	if w.after, ok = parseLetterID(query.After); !ok && query.After != "" {
-		return fmt.Errorf("%s: letter %q: %w", q.Name(), query.After, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: dead letter %q: %w", q.Name(), query.After, deadletter.ErrNotFound)
 	}
 	for _, text := range query.IDs {
 		if id, ok := parseLetterID(text); ok {
@@ -59,7 +59,7 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	defer context.AfterFunc(q.broker.ctx, func() { cancel(closedError()) })()
 	done, err := q.broker.turn(ctx, topic+"\n"+q.subscription)
 	if err != nil {
-		return fmt.Errorf("%s: another look at its dead letters is under way in this process: %w", q.Name(), err)
+		return fmt.Errorf("%s: waiting for another dead-letter operation in this process: %w", q.Name(), err)
 	}
 	defer done()
 	parts, err := q.parts(ctx, topic)
@@ -82,11 +82,11 @@ func (q *deadLetters) check() (string, error) {
 	topic, reason := fullName(q.topic)
 	switch {
 	case q.broker == nil || q.broker.clientLog == nil:
-		return refuse("Broker", "it is nil", "set it to what pulsar.New returned")
+		return refuse("Broker", "it is nil", "set it to the result of pulsar.New")
 	case reason != "":
-		return refuse("DeadLetter", fmt.Sprintf("%q is not a topic that can keep dead letters: %s", q.topic, reason), `write it as "persistent://tenant/namespace/name"`)
+		return refuse("DeadLetter", fmt.Sprintf("invalid topic %q: %s", q.topic, reason), `use the form "persistent://tenant/namespace/name"`)
 	case q.subscription == "":
-		return refuse("DeadLetterSubscription", "it is empty", "name the subscription that keeps the letters")
+		return refuse("DeadLetterSubscription", "it is empty", "name the subscription that retains the dead letters")
 	}
 	return topic, nil
 }
@@ -99,8 +99,8 @@ func (q *deadLetters) parts(ctx context.Context, topic string) ([]string, error)
 	}
 	if !stored {
 		return nil, &settle.ConfigError{
-			Source: q.Name(), Setting: "DeadLetterSubscription", Reason: "there is no such subscription, so that it keeps no dead letters",
-			Fix: "name the one that does, or make it: a service that dead-letters to the topic does so at its start",
+			Source: q.Name(), Setting: "DeadLetterSubscription", Reason: "there is no such subscription on the topic",
+			Fix: "name the subscription that retains the dead letters; a service that dead-letters to the topic creates it at start",
 		}
 	}
 	return q.broker.parts(ctx, topic)
@@ -115,8 +115,8 @@ func (q *deadLetters) walkError(err error) error {
 	case otherType(err):
 		return &settle.ConfigError{
 			Source: q.Name(), Setting: "DeadLetterSubscription", MayPass: true, Err: err,
-			Reason: "somebody consumes the dead letters by a subscription of another type, and they are looked at by type Shared",
-			Fix:    "stop that consumer while you look, or have it use Shared",
+			Reason: "the dead-letter subscription has a consumer of another type",
+			Fix:    "stop that consumer for now, or change it to Shared",
 		}
 	}
 	if config := classify(err, toConsume).config(q.Name(), "", err); config != nil {

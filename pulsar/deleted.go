@@ -27,15 +27,15 @@ func (s *settings) tellDeleted(ctx context.Context) {
 			}
 			return err
 		})
-		what := "the topic %q was deleted, and what was in it is gone; the subscription begins anew if it is made again"
+		what := "topic %q was deleted with its messages; the subscription restarts when the topic is recreated"
 		switch {
 		case err != nil, there && stored:
 			continue
 		case !there:
 		case s.FromNow:
-			what = "on topic %q the subscription was deleted, or the topic was and has been made again; it begins anew with what is published from now on, and what was not handled before is not delivered"
+			what = "the subscription on topic %q was deleted, or the topic was recreated; its backlog is lost and it receives messages published from now on"
 		default:
-			what = "on topic %q the subscription was deleted, or the topic was and has been made again; it begins anew with the oldest message there, handled before or not"
+			what = "the subscription on topic %q was deleted, or the topic was recreated; it restarts from the oldest message, which may be a duplicate"
 		}
 		if _, told := s.missed.LoadOrStore(topic, true); !told {
 			s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: "+what, s.Name(), topic)})
@@ -74,10 +74,10 @@ func (c *consumer) keepLetters(at *link) {
 	}
 	switch {
 	case err != nil:
-		c.logger.Debug("pulsar: the subscription that keeps the dead letters was not looked at", "topic", s.deadLetter, "error", err)
+		c.logger.Debug("pulsar: dead-letter subscription check failed", "topic", s.deadLetter, "error", err)
 	case !there:
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
-			"%s: on the dead-letter topic %q the subscription %q was deleted, and dead letters may be gone with it; it was made again", s.Name(), s.deadLetter, s.keeper())})
+			"%s: dead-letter topic %q: subscription %q was deleted and has been recreated; dead letters may be lost", s.Name(), s.deadLetter, s.keeper())})
 	}
 }
 

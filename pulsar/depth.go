@@ -9,10 +9,15 @@ import (
 
 var _ settle.DepthSource = (*Subscription)(nil)
 
-// Depth implements [settle.DepthSource]. The protocol tells how much a subscription has that is not acknowledged, and not
-// how much of it is ready, delayed or in work: those are known if it has nothing. On KeyShared and Exclusive it
-// tells nothing, as who asks would disturb the consumers. Dead letters are known while nobody consumes them by another
-// type than Shared. Messages that were published as one count as one.
+// Depth returns the backlog of the subscription and of the dead-letter topic, if one is named. It
+// implements [settle.DepthSource].
+//
+// Pulsar reports only the total of unacknowledged entries, which Depth returns as Unsettled. The
+// other counts are set only when that total is zero. A producer batch counts as one entry.
+//
+// The backlog is unknown for Broadcast, and for KeyShared and Exclusive subscriptions, where asking
+// would disturb the consumers. Dead is unknown while a consumer of another type than Shared is
+// connected to the dead-letter subscription.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	var d settle.Depth
 	set := &settings{Subscription: s}

@@ -33,7 +33,7 @@ func seniority(ctx context.Context) int {
 	return int(next.UnixNano() / int64(seniorityTick) % math.MaxInt32) // below the level of lookOn
 }
 
-var errUntold = errors.New("the broker sends messages of a topic that it has said is another consumer's")
+var errUntold = errors.New("the broker delivers messages to an inactive Failover consumer")
 
 // BecameActive and BecameInactive implement the library's ConsumerEventListener.
 func (c *consumer) BecameActive(_ client.Consumer, topic string, _ int32) { c.work.regain(topic) }
@@ -43,7 +43,7 @@ func (c *consumer) BecameActive(_ client.Consumer, topic string, _ int32) { c.wo
 func (c *consumer) BecameInactive(native client.Consumer, topic string, partition int32) {
 	taken := c.work.forfeit(topic)
 	c.redelivery.forfeit(topic)
-	c.takenAway(taken, "another consumer of the Failover subscription has the topic now")
+	c.takenAway(taken, "another Failover consumer became active")
 	c.unlessTold(topic, func() { c.askAgain(native, partition) })
 }
 

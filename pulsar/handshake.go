@@ -32,7 +32,7 @@ type refusal struct {
 	nameless bool // we did not say who we are
 }
 
-func (r *refusal) Error() string { return "the broker refuses the connection: " + r.message }
+func (r *refusal) Error() string { return "the broker rejected the connection: " + r.message }
 
 // credentials reports whether what says who we are was refused.
 func (r *refusal) credentials() bool {
@@ -48,7 +48,7 @@ func (r *refusal) passing() bool {
 // credentialsError says that what Config has for it did not say who we are.
 type credentialsError struct{ err error }
 
-func (e *credentialsError) Error() string { return "the credentials cannot be had: " + e.err.Error() }
+func (e *credentialsError) Error() string { return "load credentials: " + e.err.Error() }
 func (e *credentialsError) Unwrap() error { return e.err }
 
 // greet makes the handshake with one host.
@@ -95,7 +95,7 @@ func (b *Broker) dialUp(ctx context.Context, host, proxyTo string) (_ *line, err
 	}
 	answer, err := readFrame(conn)
 	if err != nil {
-		return nil, cutShort(ctx, fmt.Errorf("no answer to the handshake: %w", err))
+		return nil, cutShort(ctx, fmt.Errorf("no handshake response: %w", err))
 	}
 	said, err := accepted(answer)
 	if refused := (*refusal)(nil); errors.As(err, &refused) {
@@ -114,7 +114,7 @@ func (b *Broker) dialUp(ctx context.Context, host, proxyTo string) (_ *line, err
 // cutShort prefers the end of ctx to the error that it caused.
 func cutShort(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return fmt.Errorf("no answer to the handshake: %w", context.Cause(ctx))
+		return fmt.Errorf("no handshake response: %w", context.Cause(ctx))
 	}
 	return err
 }
@@ -134,9 +134,9 @@ func (b *Broker) dial(ctx context.Context, host string) (net.Conn, error) {
 		var untrusted *tls.CertificateVerificationError
 		var unloaded *credentialsError
 		if errors.As(err, &untrusted) || errors.As(err, &unloaded) || ctx.Err() != nil {
-			return nil, fmt.Errorf("the TLS handshake failed: %w", err)
+			return nil, fmt.Errorf("TLS handshake failed: %w", err)
 		}
-		return nil, fmt.Errorf("the TLS handshake failed: %w; is this the port for TLS (6651)? pulsar:// is without", err)
+		return nil, fmt.Errorf("TLS handshake failed: %w; check that this is the TLS port (usually 6651), or use pulsar://", err)
 	}
 	return secure, nil
 }
@@ -214,7 +214,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 	}
 	frame, command := binary.BigEndian.Uint32(sizes[:4]), binary.BigEndian.Uint32(sizes[4:])
 	if command > maxAnswer || frame < 4 || frame-4 < command {
-		return nil, errors.New("what answers does not speak the Pulsar protocol")
+		return nil, errors.New("the server does not speak the Pulsar protocol")
 	}
 	buf := make([]byte, command)
 	_, err := io.ReadFull(r, buf)
@@ -266,7 +266,7 @@ func accepted(command []byte) (said welcome, err error) {
 	case kind == commandChallenge:
 		return said, nil
 	case kind != commandError:
-		return said, fmt.Errorf("the broker answered the handshake with command %d", kind)
+		return said, fmt.Errorf("unexpected handshake response: command %d", kind)
 	}
 	refused := new(refusal)
 	err = fields(body, func(n protowire.Number, v uint64, b []byte) {
@@ -293,7 +293,7 @@ func majorOf(server string) uint64 {
 // fields calls f for each varint and each length-delimited field of a message.
 func fields(message []byte, f func(n protowire.Number, v uint64, b []byte)) error {
 	bad := func(n int) error {
-		return fmt.Errorf("what answers does not speak the Pulsar protocol: %w", protowire.ParseError(n))
+		return fmt.Errorf("the server does not speak the Pulsar protocol: %w", protowire.ParseError(n))
 	}
 	for len(message) > 0 {
 		number, kind, n := protowire.ConsumeTag(message)

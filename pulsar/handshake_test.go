@@ -259,7 +259,7 @@ func TestReachByTLS(t *testing.T) {
 		}
 	}()
 	plain := brokerAt(t, func(c *Config) { c.URL = "pulsar+ssl://" + closing.Addr().String() }, "")
-	assert.ErrorContains(t, plain.reached(context.Background()), "is this the port for TLS")
+	assert.ErrorContains(t, plain.reached(context.Background()), "check that this is the TLS port")
 }
 
 // certificate makes one for 127.0.0.1 that signs itself.

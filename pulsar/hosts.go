@@ -85,7 +85,7 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 				}
 				for i, err := range errs {
 					if err == nil {
-						errs[i] = fmt.Errorf("no answer in time: %w", context.Cause(ctx))
+						errs[i] = fmt.Errorf("connect timed out: %w", context.Cause(ctx))
 					}
 				}
 				return nil, b.unreached(errs)

@@ -88,7 +88,7 @@ func TestAnErrorNamesEachHost(t *testing.T) {
 	} {
 		require.Error(t, err, what)
 		assert.ErrorContains(t, err, one+": dial tcp", what)
-		assert.ErrorContains(t, err, two+": no answer to the handshake: what answers does not speak the Pulsar protocol", what)
+		assert.ErrorContains(t, err, two+": no handshake response: the server does not speak the Pulsar protocol", what)
 	}
 }
 

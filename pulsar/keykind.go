@@ -113,7 +113,7 @@ func (b *Broker) keyOfBytes(ctx context.Context, m client.Message) (bool, error)
 	}
 	is, err := b.peek(ctx, m.Topic(), m.ID())
 	if err != nil {
-		return false, fmt.Errorf("pulsar: the key of a message on topic %q: %w", m.Topic(), err)
+		return false, fmt.Errorf("pulsar: inspect message key on topic %q: %w", m.Topic(), err)
 	}
 	if passedOn {
 		return is, nil
@@ -150,7 +150,7 @@ func (b *Broker) peek(ctx context.Context, topic string, id client.MessageID) (b
 			return false, serverErrorOf(content)
 		case kind == commandMessage:
 			if at := placeIn(content, messageAt); at != entryOf(id) {
-				return false, fmt.Errorf("the broker gives entry %d:%d in place of %s", at.ledger, at.entry, messageID(id))
+				return false, fmt.Errorf("the broker returned entry %d:%d instead of %s", at.ledger, at.entry, messageID(id))
 			}
 			return flagOf(payload, id.BatchIdx())
 		}
@@ -255,7 +255,7 @@ func (b *Broker) lineTo(ctx context.Context, topic string) (*line, error) {
 		u, err := url.Parse(where)
 		if err != nil || u.Host == "" {
 			l.close()
-			return nil, fmt.Errorf("the broker of the topic is at %q, which is no address", where)
+			return nil, fmt.Errorf("topic lookup returned the invalid broker address %q", where)
 		}
 		to, through := u.Host, ""
 		if f.proxied {
@@ -273,7 +273,7 @@ func (b *Broker) lineTo(ctx context.Context, topic string) (*line, error) {
 			return b.dialUp(ctx, host, proxyTo)
 		}
 	}
-	return nil, errors.New("the brokers send us from one to another for the topic")
+	return nil, errors.New("topic lookup: too many redirects")
 }
 
 // found is the answer to a look-up.

@@ -28,7 +28,7 @@ func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
 			func(v *server, topic string) {
 				v.do(http.MethodPost, path(topic)+"/permissions/guest", []string{"consume"})
 			},
-			`grant it the right "consume" on the topic`,
+			`grant the role "consume" on the topic`,
 		},
 		"the limit of consumers": {
 			func(v *server, topic string) {

@@ -79,8 +79,8 @@ var errBroadcastGap = errors.New("pulsar: broadcast subscription reopened; messa
 // tellWaits tells, once, where a message that waits keeps others from consumers.
 func (s *settings) tellWaits() {
 	if major := s.Broker.major.Load(); s.Type == KeyShared && !s.seen() && major > 0 && major < 4 {
-		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New("pulsar: before 4.0 the broker gives a consumer that joins a KeyShared subscription nothing newer than that until all before it is acknowledged: " +
-			"a message that waits for a long RetryAfter, or is refused, keeps new processes without work; use Pulsar 4.0 or later, or keep waits short")})
+		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New("pulsar: before Pulsar 4.0, a new KeyShared consumer receives nothing until all earlier messages are acknowledged, " +
+			"so one long RetryAfter or parked message stalls new instances; upgrade to 4.0, or keep delays short")})
 	}
 }
 
@@ -298,7 +298,7 @@ func (s *settings) subscribe(ctx context.Context, at *link, prepare func() (clie
 	case r := <-results:
 		return r.native, r.err
 	case <-ctx.Done():
-		return nil, fmt.Errorf("the broker did not answer in time: %w", context.Cause(ctx))
+		return nil, fmt.Errorf("subscribe timed out: %w", context.Cause(ctx))
 	}
 }
 

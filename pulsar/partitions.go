@@ -18,7 +18,7 @@ const (
 	partitionsFirst = 5 * time.Second
 )
 
-var errPartitions = errors.New("the topic has another number of partitions now")
+var errPartitions = errors.New("the topic's partition count changed")
 
 // partitions is how many a topic has; 0: it is no topic in partitions.
 func (s *settings) partitions(at *link, topic string) (int, error) {

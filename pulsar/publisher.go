@@ -19,43 +19,48 @@ import (
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
-// Publisher publishes and returns when the broker has confirmed. It has a
-// producer for each topic it has sent to, made when it is first needed and kept until
-// Broker.Close: it is not for topics by the thousand. Set its fields before its first use, and do not copy
-// it after. It implements [settle.Publisher].
+// Publisher publishes messages and waits for the broker to confirm them. It implements
+// [settle.Publisher] and is safe for concurrent use. Set its fields before the first use, and do
+// not copy it afterwards. It keeps one producer per topic until [Broker.Close], so it is not suited
+// to thousands of topics.
 //
-// The parts of a [settle.Message]: ID travels in the property [PropertyID], and CorrelationID, Type and ContentType in those of
-// settle.HeaderCorrelationID and its like; To is the
-// topic; Key is the message key, which also picks the partition; Headers are the
-// properties, as text; Delay is kept by the broker, for subscriptions of type Shared and KeyShared
-// alone, and in steps of its tick, 1 s unless changed: one that is shorter is none. An empty Body is published as a null value, because
-// the client library cannot receive an empty one: on a compacted topic that deletes the
-// key. Priority is refused: Pulsar has none.
-// [Publisher.Send] takes what else Pulsar has.
+// The fields of [settle.Message] map to Pulsar as follows:
+//
+//   - To is the topic. Key is the message key, which also selects the partition.
+//   - Headers become string properties. Values must be strings, byte slices, numbers or booleans.
+//   - ID, CorrelationID, Type, ContentType, ContentEncoding, ReplyTo and Expires become properties
+//     such as [PropertyID] and [settle.HeaderType].
+//   - Delay applies only to Shared and KeyShared subscriptions. The broker ignores a delay shorter
+//     than its tick, 1 s by default.
+//   - An empty Body is published as a null value, because the client library can discard an empty
+//     payload. On a compacted topic, a null value deletes the key.
+//   - Priority and Unique are rejected.
+//
+// Use [Publisher.Send] for the fields that only Pulsar has.
 type Publisher struct {
-	// Broker is needed.
+	// Broker is required.
 	Broker *Broker
-	// Topic is where messages go whose To is empty. One of the two is needed.
+	// Topic is the destination of messages whose To is empty.
 	Topic string
-	// Batch is how many messages the client library publishes as one entry, at
-	// most. That is several times faster, and the broker then delivers and gives
-	// back those messages together: see docs/pulsar.md. Default 0: each alone.
+	// Batch is the maximum number of messages stored as one entry. Batching raises throughput, but
+	// the broker delivers and redelivers a batch as a unit. The default, 0, disables batching.
 	Batch int
-	// BatchDelay is how long a batch waits to fill. Default 1 ms.
+	// BatchDelay is how long a batch waits to fill. The default is 1 ms.
 	BatchDelay time.Duration
-	// BatchByKey makes a batch for each key: for KeyShared.
+	// BatchByKey builds a separate batch for each key. Set it if the topic has KeyShared
+	// subscriptions.
 	BatchByKey bool
-	// Chunks publishes a message that is larger than the broker takes, 5 MiB
-	// unless changed, as several. Not with Batch. Default: such a message is refused.
+	// Chunks splits messages that exceed the broker's size limit, 5 MiB by default. Without it they
+	// are rejected. It cannot be combined with Batch.
 	Chunks bool
-	// Schema is the schema of what is published, if the topic has one or gets one so: messages carry its
-	// version. Bodies are sent as they are: encode them by it. Default: none, which a topic with
-	// schemaValidationEnforced refuses.
+	// Schema is registered on the topic, and messages carry its version. Bodies are sent unchanged,
+	// so the caller must encode them. A topic with schemaValidationEnforced requires it.
 	Schema client.Schema
-	// Compression is the client library's. Default: none.
+	// Compression is the compression algorithm. The default is none.
 	Compression client.CompressionType
-	// Window is how many messages, or chunks, to one topic may be unconfirmed at once;
-	// Publish waits beyond that. It bounds no bytes. Default 1000; with Chunks at least 32.
+	// Window is the maximum number of unconfirmed messages or chunks per topic. Publish blocks
+	// while the window is full. It does not limit bytes. The default is 1000; with Chunks the
+	// minimum is 32.
 	Window int
 
 	once sync.Once
@@ -71,30 +76,31 @@ var _ settle.Publisher = (*Publisher)(nil)
 // minChunkWindow is room for one message of 128 MiB.
 const minChunkWindow = 32
 
-// Message is a message with what only Pulsar has.
+// Message extends [settle.Message] with the fields that only Pulsar has.
 type Message struct {
 	settle.Message
-	// OrderingKey decides on KeyShared which consumer gets the message, in
-	// place of Key.
+	// OrderingKey replaces Key for choosing the partition and the KeyShared consumer.
 	OrderingKey string
-	// EventTime is when what the message tells of happened. Zero: not said.
+	// EventTime is when the event described by the message occurred. It is optional.
 	EventTime time.Time
-	// DeliverAt keeps the message from consumers until then, as Delay does.
-	// Not with Delay. Zero: at once.
+	// DeliverAt delays the message until the given time. It cannot be combined with Delay.
 	DeliverAt time.Time
 }
 
-// Publish sends the messages in order, without waiting between them, and
-// returns when each is confirmed, or when ctx ends. When the connection is broken
-// it waits for another and sends again what had no answer, so give ctx a deadline; a message may then arrive
-// twice. If the first message to a topic finds no broker it returns that
-// error at once.
+// Publish sends the messages in order and blocks until all are confirmed or ctx ends. If the
+// connection breaks, it reconnects and resends unconfirmed messages, which can create duplicates.
+// It keeps trying until ctx ends, so give ctx a deadline. The first publish to a topic fails
+// immediately if no broker is reachable.
 //
-// Errors, in a [*settle.PublishError] unless all failed alike: settle.ErrBlocked while the
-// topic's backlog quota is used up; permanent ones for a message that is
-// malformed or larger than the broker takes, and for a topic that does not exist, is
-// terminated or may not be written. A [*settle.ConfigError] says that no
-// message can be sent with these settings.
+// Failed messages are listed in a [*settle.PublishError], each with one of these errors:
+//
+//   - [settle.ErrBlocked] while the topic's backlog quota is exceeded.
+//   - [settle.ErrUnconfirmed] if the message may or may not have arrived.
+//   - A permanent error if the message is invalid or too large, or if the topic is missing,
+//     terminated or not writable.
+//   - A [*settle.ConfigError] if no message can be sent, for example because the token has expired.
+//
+// Invalid Publisher settings are returned directly as a [*settle.ConfigError].
 func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	out := make([]Message, len(msgs))
 	for i, m := range msgs {
@@ -103,7 +109,8 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return p.Send(ctx, out...)
 }
 
-// Send is Publish for messages with what only Pulsar has.
+// Send is like [Publisher.Publish], for messages with an ordering key, an event time or a delivery
+// time.
 func (p *Publisher) Send(ctx context.Context, msgs ...Message) error {
 	if err := p.init(); err != nil {
 		return err
@@ -199,28 +206,28 @@ func (p *Publisher) init() error {
 		}
 		switch {
 		case p.Broker == nil || p.Broker.clientLog == nil:
-			refuse("Broker", "it is nil", "set it to what pulsar.New returned")
+			refuse("Broker", "it is nil", "set it to the result of pulsar.New")
 			return
 		case p.Batch < 0:
-			refuse("Batch", fmt.Sprintf("%d is negative", p.Batch), "use zero for none, or a positive value")
+			refuse("Batch", fmt.Sprintf("%d is negative", p.Batch), "use a positive value, or zero for no batching")
 		case p.BatchDelay < 0:
 			refuse("BatchDelay", fmt.Sprintf("%v is negative", p.BatchDelay), "use zero for 1 ms, or a positive value")
 		case p.Window < 0:
 			refuse("Window", fmt.Sprintf("%d is negative", p.Window), "use zero for 1000, or a positive value")
 		case p.Window > maxRoom:
-			refuse("Window", fmt.Sprintf("the client library sets memory aside for each of %d", p.Window), fmt.Sprintf("use %d at most", maxRoom))
+			refuse("Window", fmt.Sprintf("%d is too large: the client library preallocates that many slots", p.Window), fmt.Sprintf("use at most %d", maxRoom))
 		case p.Batch > maxRoom:
-			refuse("Batch", fmt.Sprintf("%d messages are no batch", p.Batch), fmt.Sprintf("use %d at most", maxRoom))
+			refuse("Batch", fmt.Sprintf("%d is too large", p.Batch), fmt.Sprintf("use at most %d", maxRoom))
 		case p.Batch <= 1 && p.BatchDelay > 0:
-			refuse("BatchDelay", "there is no Batch that would wait", "set Batch, or leave it out")
+			refuse("BatchDelay", "it has no effect without Batch", "set Batch above 1, or remove BatchDelay")
 		case p.Batch <= 1 && p.BatchByKey:
-			refuse("BatchByKey", "there is no Batch", "set Batch, or leave it out")
+			refuse("BatchByKey", "it has no effect without Batch", "set Batch above 1, or remove BatchByKey")
 		case p.Chunks && p.Window > 0 && p.Window < minChunkWindow:
-			refuse("Window", fmt.Sprintf("a message may be more chunks than %d, and would never find room", p.Window), fmt.Sprintf("use zero for 1000, or %d at least", minChunkWindow))
+			refuse("Window", fmt.Sprintf("%d is too small to hold all chunks of a large message", p.Window), fmt.Sprintf("use at least %d, or zero for 1000", minChunkWindow))
 		case p.Compression < client.NoCompression || p.Compression > client.SNAPPY:
-			refuse("Compression", fmt.Sprintf("%d is none of the client library's", p.Compression), "use one of its constants, or leave it out")
+			refuse("Compression", fmt.Sprintf("unknown compression type %d", p.Compression), "use a CompressionType constant of the client library")
 		case p.Batch > 1 && p.Chunks:
-			refuse("Chunks", "the client library cannot do both chunks and batches", "leave Chunks or Batch out")
+			refuse("Chunks", "chunking cannot be combined with batching", "remove Chunks or Batch")
 		}
 		p.senders = make(map[string]*sender)
 		if p.err == nil && !p.Broker.publishes(p) {
@@ -288,17 +295,17 @@ func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) 
 	topic, reason := fullName(cmp.Or(m.To, p.Topic))
 	switch {
 	case reason != "" && m.To == "" && p.Topic == "":
-		return nil, "", errors.New("pulsar: the message has no To and the publisher no Topic, so there is nowhere to send it to")
+		return nil, "", errors.New("pulsar: no destination topic; set Message.To or Publisher.Topic")
 	case reason != "":
-		return nil, "", fmt.Errorf("pulsar: %q is not a topic that can be written: %s", cmp.Or(m.To, p.Topic), reason)
+		return nil, "", fmt.Errorf("pulsar: invalid topic %q: %s", cmp.Or(m.To, p.Topic), reason)
 	case m.Unique.Key != "":
-		return nil, "", fmt.Errorf("pulsar: the message has the Unique key %q, and Pulsar cannot tell whether another has it: publish it through an outbox, or leave the key out", m.Unique.Key)
+		return nil, "", fmt.Errorf("pulsar: Message.Unique (key %q) is not supported; publish through an outbox, or remove the key", m.Unique.Key)
 	case m.Priority != 0:
-		return nil, "", fmt.Errorf("pulsar: the priority is %d, and Pulsar has no priorities: leave it out", m.Priority)
+		return nil, "", fmt.Errorf("pulsar: Message.Priority (%d) is not supported; remove it", m.Priority)
 	case m.Delay < 0:
-		return nil, "", fmt.Errorf("pulsar: the delay %v is negative", m.Delay)
+		return nil, "", fmt.Errorf("pulsar: Message.Delay %v is negative", m.Delay)
 	case m.Delay > 0 && !m.DeliverAt.IsZero():
-		return nil, "", errors.New("pulsar: the message has both a Delay and a DeliverAt: leave one of them out")
+		return nil, "", errors.New("pulsar: both Delay and DeliverAt are set; remove one")
 	}
 	expires, err := m.expires(time.Now())
 	if err != nil {
@@ -363,13 +370,13 @@ func textOf(all settle.Headers) (map[string]string, error) {
 			continue
 		}
 		if ours(name) || strings.HasPrefix(name, internalPrefix) {
-			return nil, fmt.Errorf("pulsar: the header %q is for copies that this package makes: leave it out", name)
+			return nil, fmt.Errorf("pulsar: header %q is reserved; remove it", name)
 		}
 		switch value.(type) {
 		case string, []byte, bool, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64, float32, float64:
 			properties[name] = all.Get(name)
 		default:
-			return nil, fmt.Errorf("pulsar: the header %q is a %s, and properties are text: convert it", name, strings.TrimPrefix(fmt.Sprintf("%T", value), "*"))
+			return nil, fmt.Errorf("pulsar: header %q has the unsupported type %s; Pulsar properties are strings, so convert it", name, strings.TrimPrefix(fmt.Sprintf("%T", value), "*"))
 		}
 	}
 	return properties, nil

@@ -146,7 +146,7 @@ func TestPublishErrors(t *testing.T) {
 		b := v.in(t).broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })
 		err := (&Publisher{Broker: b, Topic: topic}).Publish(soon(t), settle.Message{})
 		assert.True(t, settle.IsPermanent(err))
-		assert.ErrorContains(t, err, `grant it the right "produce" on the topic`)
+		assert.ErrorContains(t, err, `grant the role "produce" on the topic`)
 	})
 	t.Run("a wrong token", func(t *testing.T) {
 		b := v.in(t).broker(func(c *Config) { c.Token = "wrong" })

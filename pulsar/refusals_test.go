@@ -189,11 +189,11 @@ func TestRefusedByTheBroker(t *testing.T) {
 	t.Run("a wrong token", func(t *testing.T) {
 		b := v.broker(func(c *Config) { c.Token = "not-a-token" })
 		config := refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
-		assert.Contains(t, config.Fix, "look at Config.Token")
+		assert.Contains(t, config.Fix, "check Config.Token")
 		assert.NotContains(t, config.Error(), "not-a-token")
 		b = v.broker(func(c *Config) { c.Token = "" })
 		config = refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
-		assert.Contains(t, config.Fix, "set Config.Token, which is empty")
+		assert.Contains(t, config.Fix, "set Config.Token")
 	})
 	t.Run("no rights", func(t *testing.T) {
 		b := v.broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })
@@ -352,14 +352,14 @@ func TestPublisherRefused(t *testing.T) {
 	p := &Publisher{Broker: b}
 	later := time.Now().Add(time.Hour)
 	for reason, m := range map[string]Message{
-		"no To":               {},
-		"not a topic":         {Message: settle.Message{To: "a/b"}},
-		"no priorities":       {Message: settle.Message{To: "t", Priority: 1}},
-		"cannot tell whether": {Message: settle.Message{To: "t", Unique: settle.Unique{Key: "k"}}},
-		"negative":            {Message: settle.Message{To: "t", Delay: -1}},
-		"both":                {Message: settle.Message{To: "t", Delay: 1}, DeliverAt: later},
-		`the header "x" is a`: {Message: settle.Message{To: "t", Headers: settle.Headers{"x": []string{"a"}}}},
-		"for copies":          {Message: settle.Message{To: "t", Headers: settle.Headers{PropertyFor: "billing"}}},
+		"no destination":                      {},
+		"invalid topic":                       {Message: settle.Message{To: "a/b"}},
+		"Priority":                            {Message: settle.Message{To: "t", Priority: 1}},
+		"Unique":                              {Message: settle.Message{To: "t", Unique: settle.Unique{Key: "k"}}},
+		"negative":                            {Message: settle.Message{To: "t", Delay: -1}},
+		"both":                                {Message: settle.Message{To: "t", Delay: 1}, DeliverAt: later},
+		`header "x" has the unsupported type`: {Message: settle.Message{To: "t", Headers: settle.Headers{"x": []string{"a"}}}},
+		"is reserved":                         {Message: settle.Message{To: "t", Headers: settle.Headers{PropertyFor: "billing"}}},
 	} {
 		err := p.Send(context.Background(), m)
 		require.ErrorContains(t, err, reason)

@@ -34,7 +34,7 @@ type refusedError struct {
 	alone  bool  // it is this message that was refused
 }
 
-func (e *refusedError) Error() string { return "the broker refuses it: " + e.answer.Error() }
+func (e *refusedError) Error() string { return "rejected by the broker: " + e.answer.Error() }
 func (e *refusedError) Unwrap() error { return e.answer }
 
 // wasRefused reports whether a message is among those of which one was refused.
@@ -92,7 +92,7 @@ func (s *sender) convict(i *incarnation, answer error) {
 }
 
 // errNoTurn says that others were sent alone for all the time that there was.
-var errNoTurn = errors.New("no turn in time")
+var errNoTurn = errors.New("timed out waiting to resend the message alone")
 
 // one sends a message of which it is not known whether it was refused, with no
 // other beside it, and waits for the answer until ctx ends; for its turn until patience ends.

@@ -111,7 +111,7 @@ func readCommand(r io.Reader) (kind uint64, content, payload []byte, err error) 
 	}
 	frame, command := binary.BigEndian.Uint32(sizes[:4]), binary.BigEndian.Uint32(sizes[4:])
 	if frame > maxFrame || frame < 4 || frame-4 < command {
-		return 0, nil, nil, errors.New("what answers does not speak the Pulsar protocol")
+		return 0, nil, nil, errors.New("the server does not speak the Pulsar protocol")
 	}
 	buf := make([]byte, frame-4)
 	if _, err := io.ReadFull(r, buf); err != nil {
@@ -244,6 +244,6 @@ func answerTo[T any](ctx context.Context, b *Broker, at **question[T], ask func(
 		}
 		return q.value, q.err
 	case <-ctx.Done():
-		return none, fmt.Errorf("pulsar: the broker has not answered yet what a copy needs: %w", context.Cause(ctx))
+		return none, fmt.Errorf("pulsar: waiting for the schema or key type of a copy: %w", context.Cause(ctx))
 	}
 }

@@ -26,7 +26,7 @@ type copiedSchema struct {
 	version []byte // on that topic
 }
 
-var errEncoded = errors.New("pulsar: bodies of copies are encoded already")
+var errEncoded = errors.New("pulsar: the body of a copy is already encoded")
 
 func (s *copiedSchema) Encode(any) ([]byte, error)        { return nil, errEncoded }
 func (s *copiedSchema) Decode([]byte, any) error          { return errEncoded }
@@ -95,7 +95,7 @@ func (b *Broker) schema(ctx context.Context, topic string, version []byte) (*cop
 	}
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("pulsar: the schema of topic %q: %w", topic, err)
+		return nil, fmt.Errorf("pulsar: get schema of topic %q: %w", topic, err)
 	case found == nil || len(version) == 0:
 		return found, nil
 	}
@@ -248,7 +248,7 @@ func (s *settings) seedSchemas(ctx context.Context) (misfit, err error) {
 		switch {
 		case err == nil:
 		case said(err, wordSchema, ""):
-			misfit = fmt.Errorf("the schema of topic %q: %w", topic, err)
+			misfit = fmt.Errorf("schema of topic %q: %w", topic, err)
 		default:
 			return nil, s.openError("DeadLetter", err)
 		}
@@ -259,13 +259,13 @@ func (s *settings) seedSchemas(ctx context.Context) (misfit, err error) {
 // tellMisfit says that dead letters do not fit the schemas of their topic: refused if that
 // takes nothing else, else a warning, as they go without.
 func (s *settings) tellMisfit(misfit error, enforced bool) error {
-	const fix = "let its namespace take it (schemaCompatibilityStrategy, isAllowAutoUpdateSchema), end schemaValidationEnforced there, or name another topic"
+	const fix = "allow the schema in its namespace (schemaCompatibilityStrategy, isAllowAutoUpdateSchema), disable schemaValidationEnforced, or use another topic"
 	if enforced {
 		return &settle.ConfigError{
 			Source: s.Name(), Setting: "DeadLetter", Err: misfit, Fix: fix,
-			Reason: "the topic takes messages with a fitting schema alone (schemaValidationEnforced), and what is consumed here has another",
+			Reason: "the dead-letter topic has schemaValidationEnforced and rejects the schema of the consumed topic",
 		}
 	}
-	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("pulsar: dead letters go without their schema, as the topic %q does not take it: %w; %s", s.deadLetter, misfit, fix)})
+	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("pulsar: dead-letter topic %q rejected the schema; dead letters are published without it: %w; %s", s.deadLetter, misfit, fix)})
 	return nil
 }

@@ -56,7 +56,7 @@ type sender struct {
 }
 
 // errUnsent is the answer of what was handed to a producer that has gone.
-var errUnsent = errors.New("the connection is gone, or the broker closed the producer, before it was confirmed")
+var errUnsent = errors.New("connection lost, or producer closed by the broker, before the confirmation")
 
 // incarnation is one producer of the library.
 type incarnation struct {
@@ -123,7 +123,7 @@ func (s *sender) ready(ctx context.Context) (*incarnation, error) {
 	select {
 	case <-making:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("pulsar: topic %q: no producer in time: %w", s.topic(), context.Cause(ctx))
+		return nil, fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), context.Cause(ctx))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,9 +177,9 @@ func (s *sender) make(done chan struct{}) {
 	late := err == nil && (s.closed || made.cut)
 	switch {
 	case err != nil:
-		s.err = fmt.Errorf("pulsar: topic %q: no producer: %w", s.topic(), blockedOr(err))
+		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), blockedOr(err))
 	case late:
-		s.err = fmt.Errorf("pulsar: topic %q: no producer: %w", s.topic(), errUnsent)
+		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), errUnsent)
 	default:
 		s.now, s.made = made, true
 	}
@@ -257,7 +257,7 @@ func (s *sender) keep(at *link) error {
 		case err == nil:
 			native.Close()
 		case !busy(err):
-			return fmt.Errorf("its subscription %q: %w", keeper, &needs{toConsume, err})
+			return fmt.Errorf("create subscription %q: %w", keeper, &needs{toConsume, err})
 		}
 	}
 	return nil

@@ -167,7 +167,7 @@ func (s *sender) units(m *client.ProducerMessage) int64 {
 // orEnd is the cause of ctx's end if that is what err tells.
 func orEnd(ctx context.Context, err error) error {
 	if ctx.Err() != nil && (errors.Is(err, client.ErrContextExpired) || errors.Is(err, ctx.Err())) {
-		return fmt.Errorf("no room to send in time: %w", context.Cause(ctx))
+		return fmt.Errorf("send window is full: %w", context.Cause(ctx))
 	}
 	return err
 }
@@ -251,7 +251,7 @@ func (s *sender) refusal(m *client.ProducerMessage) error {
 	default:
 		return nil // the library knows
 	}
-	return s.sendError(fmt.Errorf("%w: its properties and keys have %d bytes, its body %d, and the broker takes %d", client.ErrMessageTooLarge, meta, len(m.Payload), most))
+	return s.sendError(fmt.Errorf("%w: %d bytes of properties and keys plus %d bytes of body; the broker's limit is %d", client.ErrMessageTooLarge, meta, len(m.Payload), most))
 }
 
 // sizeOf is how large a message is, as metaSize has it.
@@ -282,7 +282,7 @@ func ofOne(err error) bool {
 
 // unconfirmed is the error of a send whose answer did not come.
 func (s *sender) unconfirmed(ctx context.Context) error {
-	return fmt.Errorf("pulsar: topic %q: no answer in time: %w: %w", s.topic(), settle.ErrUnconfirmed, context.Cause(ctx))
+	return fmt.Errorf("pulsar: topic %q: publish timed out: %w: %w", s.topic(), settle.ErrUnconfirmed, context.Cause(ctx))
 }
 
 // sendError says what became of a send, as publishers and sources tell it.

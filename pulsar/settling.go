@@ -13,7 +13,7 @@ import (
 // for the whole group, what failed is given back, and what needs a copy waits for that first.
 
 // errNoDeadLetter is told once a session.
-var errNoDeadLetter = errors.New("a message is dead-lettered and there is no DeadLetter: it is dropped")
+var errNoDeadLetter = errors.New("pulsar: message dropped: no dead-letter topic; set Options.DeadLetter and Options.MaxAttempts")
 
 // settling is the work of one Settle call.
 type settling struct {
@@ -79,7 +79,7 @@ func (c *consumer) claim(s *settling) {
 		b := &s.batch[i]
 		d, ok := b.Delivery.Native.(*delivery)
 		if !ok || d.from.owner != c {
-			b.Err = fmt.Errorf("pulsar: %w: it came from another", settle.ErrSessionLost)
+			b.Err = fmt.Errorf("pulsar: %w: the delivery belongs to another session", settle.ErrSessionLost)
 			continue
 		}
 		if b.Err = c.work.claim(d); b.Err != nil {
@@ -105,7 +105,7 @@ func (c *consumer) claim(s *settling) {
 			}
 		default:
 			c.work.putBack(d)
-			b.Err = settle.Permanent(fmt.Errorf("pulsar: there is no %v", v.Action))
+			b.Err = settle.Permanent(fmt.Errorf("pulsar: unsupported action: %v", v.Action))
 		}
 	}
 	c.work.mu.Unlock()

@@ -15,25 +15,26 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Type is the type of a subscription.
+// Type is a Pulsar subscription type.
 type Type uint8
 
-// The types of subscriptions.
+// The subscription types.
 const (
-	// Shared spreads the messages over all consumers, in no order. The broker
-	// counts the failures of each message while anybody is subscribed.
+	// Shared distributes messages over all consumers, in no particular order. The broker counts
+	// attempts while at least one consumer is connected.
 	Shared Type = iota
-	// KeyShared is Shared, but the messages of one key go to one consumer, in
-	// order but for retries.
+	// KeyShared is like Shared, but delivers all messages with the same key to one consumer, in
+	// order. A retried message loses its position.
 	KeyShared
-	// Exclusive has one consumer; another is refused. A retry has the broker send again all that is
-	// unsettled, and nothing counts.
+	// Exclusive allows one consumer and rejects others. Messages arrive in order, except for
+	// retries. Attempts are counted only with CountedCopies.
 	Exclusive
-	// Failover has one consumer at a time for each partition, and others that take over. It retries as
-	// Exclusive does.
+	// Failover has one active consumer per topic or partition, and others on standby. Order and
+	// attempts are as for Exclusive. See also [Subscription].SingleActive.
 	Failover
 )
 
+// String returns the name of the constant, such as "KeyShared".
 func (t Type) String() string {
 	switch t {
 	case Shared:
@@ -69,20 +70,20 @@ const (
 	maxRoom           = 1_000_000
 )
 
-// Subscription is a subscription on one or more topics: a [settle.Source]. Set its
-// fields before it is first used and do not copy it after. A subscription that does not
-// exist is made.
+// Subscription is a [settle.Source] that consumes one or more topics. The subscription is created
+// on the broker if it does not exist. Set the fields before the first use, and do not copy it
+// afterwards.
 //
-// Options.DeadLetter is the topic that dead letters go to; it comes with
-// Options.MaxAttempts or not at all. A message is then handled MaxAttempts times. On Exclusive and
-// Failover that needs CountedCopies.
+// Options.DeadLetter names the dead-letter topic, and must be set together with
+// Options.MaxAttempts. Exclusive and Failover subscriptions also need CountedCopies for that.
 type Subscription struct {
-	// Broker is needed.
+	// Broker is required.
 	Broker *Broker
-	// Topic is what to consume: a name in public/default, "tenant/namespace/name", or with
-	// "persistent://" before that; partitioned or not. Needed, or Topics.
+	// Topic is the topic to consume, partitioned or not. Write "name" for public/default, or
+	// "tenant/namespace/name" with an optional "persistent://" prefix. Set exactly one of Topic,
+	// Topics and TopicPattern.
 	Topic string
-	// Topics are several topics in place of one.
+	// Topics lists several topics to consume.
 	Topics []string
 	// TopicPattern consumes every topic whose name matches a regular expression, including topics
 	// created later. Write "orders-.*" for public/default, or "tenant/namespace/orders-.*" with an
@@ -93,12 +94,12 @@ type Subscription struct {
 	// DiscoveryInterval is how often TopicPattern is checked for new topics. A new topic is consumed
 	// from its oldest message. The default is 10 s and the minimum is 100 ms.
 	DiscoveryInterval time.Duration
-	// SubscriptionName is needed.
+	// SubscriptionName is the name of the subscription on the broker. It is required.
 	SubscriptionName string
-	// Type is its type. Default Shared. All its consumers must have the same.
+	// Type is the subscription type, which all its consumers must share. The default is Shared.
 	Type Type
-	// FromNow lets a subscription that is made here begin with what is published
-	// from then on. Default: it begins with the oldest message that the topic has.
+	// FromNow starts a new subscription at the end of the topic. By default it starts with the
+	// oldest retained message. It has no effect on an existing subscription.
 	FromNow bool
 	// Broadcast delivers every message to every instance of the service. Each session gets its own
 	// non-durable subscription, named SubscriptionName plus a random suffix, which the broker deletes
@@ -111,47 +112,51 @@ type Subscription struct {
 	// non-partitioned topic always stays with the first consumer.
 	SingleActive bool
 
-	// AckTimeout takes a message away from its handler and gives it back when the handler
-	// has not ended so long after the message arrived; that is a failed attempt. What waits for a RetryAfter, or for the broker to
-	// take its settlement, is with no handler, and waits as long as it should. With it no message waits for a worker here, whatever
-	// Options.Prefetch; one that waits for its lane or for its batch to fill does, and its time runs. Default 0: a message is ours as
-	// long as the session lives. At least 1 s, and more than Options.BatchWait and Options.Timeout together.
+	// AckTimeout redelivers a message whose handler has not finished this long after the message
+	// arrived, and counts a failed attempt. It is similar to a visibility timeout. Time spent
+	// waiting for a lane or for a batch to fill counts. Time spent in a RetryAfter delay or waiting
+	// for the broker does not. Setting it limits the prefetch to the number of messages that the
+	// workers can run.
+	//
+	// The default, 0, means no timeout. Otherwise it must be at least 1 s, and more than
+	// Options.BatchWait plus Options.Timeout.
 	AckTimeout time.Duration
-	// RetryDelay is the least time between a failure and the next delivery. Default
-	// 30 ms; at least 10 ms and at most 1 s. It is up to a third longer. The client library
-	// looks that often, for each partition: dozens of partitions want a longer one.
+	// RetryDelay is the minimum time between a failure and the redelivery, which can be up to a
+	// third later. The default is 30 ms and the range is 10 ms to 1 s. The client library polls
+	// three times per delay for each partition, so raise it for dozens of partitions.
 	RetryDelay time.Duration
-	// CountedCopies makes each retry a copy on the same topic that carries the number of
-	// attempts, and acknowledges the original when the copy is confirmed. So the count
-	// outlives the last consumer's restart, and a cap can be kept on Exclusive
-	// and Failover. A copy goes to the end of the topic, under a new id. Other
-	// subscriptions of the topic get it too: those of this package skip it, others see a duplicate. Not for a topic that is
-	// compacted or read as a table: the copy becomes the latest value of its key.
+	// CountedCopies makes attempt counts durable. Each retry publishes a copy that carries the
+	// count to the end of the same topic, then acknowledges the original. The count survives
+	// restarts, and MaxAttempts works on Exclusive and Failover.
+	//
+	// Other subscriptions of the topic receive the copies too. This package skips them, but other
+	// clients see duplicates. Do not use it on a compacted topic or with a TableView, where the
+	// copy would become the latest value of its key.
 	CountedCopies bool
 
-	// DeadLetterSubscription is the name of the subscription that is made on
-	// the dead-letter topic, without which the topic would not keep what it is
-	// sent. Default: SubscriptionName.
+	// DeadLetterSubscription names the subscription that is created on the dead-letter topic, so
+	// that the topic retains its messages. The default is SubscriptionName.
 	DeadLetterSubscription string
-	// NoDeadLetterSubscription leaves it to you that the dead-letter topic keeps
-	// its messages, by a subscription or by retention.
+	// NoDeadLetterSubscription skips creating that subscription. The dead-letter topic then needs
+	// another subscription or a retention policy, or dead letters are lost.
 	NoDeadLetterSubscription bool
 
-	// MaxHeld is how many messages wait for their delay in this process before
-	// they take the place of new ones. Default 10,000; the broker's own limit
-	// is its maxUnackedMessagesPerConsumer, 50,000 unless changed.
+	// MaxHeld is how many messages can wait for a RetryAfter delay in this process before they
+	// start to use up the prefetch. The default is 10,000. Keep it below the broker's
+	// maxUnackedMessagesPerConsumer, 50,000 by default.
 	MaxHeld int
-	// ReceiverQueue is how many messages the client library fetches ahead from each
-	// partition, beside Options.Prefetch. Other consumers do not get those.
-	// Default: Options.Prefetch, and no more than 1000.
+	// ReceiverQueue is how many messages the client library prefetches from each partition, in
+	// addition to Options.Prefetch. Other consumers cannot receive those messages. The default is
+	// Options.Prefetch, up to 1000.
 	ReceiverQueue int
-	// ChunkWait is how long the library waits for the rest of a message that is
-	// published in chunks before it acknowledges, and so drops, the chunks it
-	// has. A chunked message costs it a small goroutine for that long.
-	// Default 1 h.
+	// ChunkWait is how long the client library waits for the missing chunks of a message before it
+	// acknowledges and discards the chunks it has. Each chunked message keeps a goroutine alive for
+	// this long. The default is 1 h.
 	ChunkWait time.Duration
-	// ConsumerName is how the name in the broker's statistics begins; on
-	// Failover the consumer whose name sorts first is preferred. It ends at random. Default: no beginning.
+	// ConsumerName is the prefix of the consumer's name in the broker's statistics; a random suffix
+	// is appended. On partitioned topics, a Failover subscription assigns partitions to consumers
+	// in name order. It does not choose the active consumer on non-partitioned topics or with
+	// SingleActive.
 	ConsumerName string
 
 	// opened has the dead-letter topics of registrations that have had a session,
@@ -163,12 +168,12 @@ type Subscription struct {
 
 var _ settle.Source = (*Subscription)(nil)
 
-// Name returns the subscription's name as logs and errors show it.
+// Name returns the name of the source in logs and errors.
 func (s *Subscription) Name() string {
 	return fmt.Sprintf(subscriptionPrefix+"%q on %q", s.SubscriptionName, strings.Join(s.given(), ", "))
 }
 
-// Place implements [settle.Source].
+// Place returns the topics and the subscription name, for metric labels.
 func (s *Subscription) Place() settle.Place {
 	return settle.Place{Broker: system, Queue: strings.Join(s.given(), ","), Subscription: s.SubscriptionName}
 }
@@ -185,12 +190,13 @@ func (s *Subscription) given() []string {
 	return s.Topics
 }
 
-// Check implements [settle.Source].
+// Check validates the settings without connecting. It implements [settle.Source].
 func (s *Subscription) Check(r settle.Registration) error {
 	return (&settings{Subscription: s, reg: r}).check()
 }
 
-// Open implements [settle.Source].
+// Open subscribes and returns the consumer. It implements [settle.Source] and is called by the
+// runtime.
 func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	set := &settings{Subscription: s, reg: r}
 	if err := set.check(); err != nil {
@@ -223,13 +229,13 @@ func (s *settings) refuse(setting, reason, fix string) error {
 func (s *settings) check() error {
 	switch {
 	case s.Broker == nil || s.Broker.clientLog == nil:
-		return s.refuse("Broker", "it is nil", "set it to what pulsar.New returned")
+		return s.refuse("Broker", "it is nil", "set it to the result of pulsar.New")
 	case s.SubscriptionName == "":
 		return s.refuse("SubscriptionName", "it is empty", "set it to the name of the subscription")
 	case s.Type > Failover:
-		return s.refuse("Type", s.Type.String()+" is none", "use Shared, KeyShared, Exclusive or Failover")
+		return s.refuse("Type", s.Type.String()+" is not a subscription type", "use Shared, KeyShared, Exclusive or Failover")
 	case s.Topic != "" && len(s.Topics) > 0:
-		return s.refuse("Topics", "Topic is set too", "leave one of the two out")
+		return s.refuse("Topics", "Topic is also set", "set only one of Topic, Topics and TopicPattern")
 	case s.TopicPattern != "" && (s.Topic != "" || len(s.Topics) > 0):
 		return s.refuse("TopicPattern", "Topic or Topics is also set", "set only one of Topic, Topics and TopicPattern")
 	case len(s.given()) == 0:
@@ -263,24 +269,24 @@ func (s *settings) check() error {
 	}
 	switch {
 	case s.ReceiverQueue > maxRoom:
-		return s.refuse("ReceiverQueue", fmt.Sprintf("the client library sets memory aside for each of %d", s.ReceiverQueue), fmt.Sprintf("use %d at most", maxRoom))
+		return s.refuse("ReceiverQueue", fmt.Sprintf("%d is too large: the client library preallocates that many slots", s.ReceiverQueue), fmt.Sprintf("use at most %d", maxRoom))
 	case s.RetryDelay > 0 && s.RetryDelay < minRetryDelay:
-		return s.refuse("RetryDelay", fmt.Sprintf("the client library looks every third of it, so %v keeps a processor busy, and a few nanoseconds make it panic", s.RetryDelay),
-			fmt.Sprintf("use %v at least, or zero for %v", minRetryDelay, defaultRetryDelay))
+		return s.refuse("RetryDelay", fmt.Sprintf("%v is too short: the client library polls three times per delay and would keep a CPU busy", s.RetryDelay),
+			fmt.Sprintf("use at least %v, or zero for %v", minRetryDelay, defaultRetryDelay))
 	case s.RetryDelay > maxRetryDelay:
-		return s.refuse("RetryDelay", fmt.Sprintf("each stop waits for it, so %v is too long", s.RetryDelay),
-			fmt.Sprintf("use %v at most, and have handlers return RetryAfter for longer waits", maxRetryDelay))
+		return s.refuse("RetryDelay", fmt.Sprintf("%v is too long: every shutdown waits for it", s.RetryDelay),
+			fmt.Sprintf("use at most %v, and return RetryAfter from the handler for longer delays", maxRetryDelay))
 	case s.AckTimeout > 0 && s.AckTimeout < minAckTimeout:
-		return s.refuse("AckTimeout", fmt.Sprintf("%v is so short that messages are taken away before they can be handled", s.AckTimeout),
-			fmt.Sprintf("use %v at least, or zero for none", minAckTimeout))
+		return s.refuse("AckTimeout", fmt.Sprintf("%v is too short: messages would time out before they are handled", s.AckTimeout),
+			fmt.Sprintf("use at least %v, or zero for none", minAckTimeout))
 	case s.AckTimeout > 0 && s.AckTimeout <= 2*s.retryDelay():
-		return s.refuse("AckTimeout", fmt.Sprintf("it is %v and RetryDelay %v, so that a message is taken away again before it has come back", s.AckTimeout, s.retryDelay()),
+		return s.refuse("AckTimeout", fmt.Sprintf("%v is too short for RetryDelay %v: a message would time out again before it is redelivered", s.AckTimeout, s.retryDelay()),
 			"make AckTimeout more than twice RetryDelay")
 	case s.AckTimeout > 0 && s.reg.Timeout >= s.AckTimeout:
-		return s.refuse("Timeout", fmt.Sprintf("it is %v and AckTimeout %v, so that a message is taken away before its handler's time is over", s.reg.Timeout, s.AckTimeout),
+		return s.refuse("Timeout", fmt.Sprintf("%v is not below AckTimeout %v: a message would be redelivered while its handler still runs", s.reg.Timeout, s.AckTimeout),
 			"make Timeout shorter than AckTimeout")
 	case s.AckTimeout > 0 && s.reg.BatchWait >= s.AckTimeout-s.reg.Timeout:
-		return s.refuse("BatchWait", fmt.Sprintf("a batch waits %v to fill, its handler may take %v more and AckTimeout is %v, so that messages are taken away before the handler has ended", s.reg.BatchWait, s.reg.Timeout, s.AckTimeout),
+		return s.refuse("BatchWait", fmt.Sprintf("%v plus Timeout %v is not below AckTimeout %v: a batch would be redelivered while its handler still runs", s.reg.BatchWait, s.reg.Timeout, s.AckTimeout),
 			"make BatchWait and Timeout together shorter than AckTimeout")
 	}
 	return s.checkCap()
@@ -297,10 +303,10 @@ func (s *settings) checkTopics() error {
 	for _, topic := range s.given() {
 		name, reason := fullName(topic)
 		if reason != "" {
-			return s.refuse("Topic", fmt.Sprintf("%q is not a topic that can be consumed: %s", topic, reason), `write it as "persistent://tenant/namespace/name"`)
+			return s.refuse("Topic", fmt.Sprintf("invalid topic %q: %s", topic, reason), `use the form "persistent://tenant/namespace/name"`)
 		}
 		if slices.Contains(s.topics, name) {
-			return s.refuse("Topics", fmt.Sprintf("%q is among them twice", topic), "leave one of them out")
+			return s.refuse("Topics", fmt.Sprintf("%q is listed twice", topic), "remove the duplicate")
 		}
 		s.topics = append(s.topics, name)
 	}
@@ -312,22 +318,22 @@ func (s *settings) checkCap() error {
 	attempts, dead := s.reg.MaxAttempts, s.reg.DeadLetter
 	switch {
 	case attempts > 0 && dead == "":
-		return s.refuse("DeadLetter", fmt.Sprintf("MaxAttempts is %d and there is no topic for what has reached it", attempts), "name a dead-letter topic, or leave MaxAttempts out")
+		return s.refuse("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", attempts), "set DeadLetter, or remove MaxAttempts")
 	case attempts == 0 && dead != "":
-		return s.refuse("MaxAttempts", "there is a dead-letter topic and no cap that would send messages there", "set MaxAttempts, or leave DeadLetter out")
+		return s.refuse("MaxAttempts", "DeadLetter is set without an attempt limit", "set MaxAttempts, or remove DeadLetter")
 	case attempts > 0 && !s.countsAttempts():
-		return s.refuse("MaxAttempts", "on a subscription of type "+s.Type.String()+" the broker counts no redeliveries",
-			"set CountedCopies, use Shared or KeyShared, or leave MaxAttempts out")
+		return s.refuse("MaxAttempts", "the broker does not count redeliveries on "+s.Type.String()+" subscriptions",
+			"set CountedCopies, use Shared or KeyShared, or remove MaxAttempts")
 	case dead == "":
 		return nil
 	}
 	name, reason := fullName(dead)
 	if reason != "" {
-		return s.refuse("DeadLetter", strconv.Quote(dead)+" is not a topic that can keep dead letters: "+reason, `write it as "persistent://tenant/namespace/name"`)
+		return s.refuse("DeadLetter", "invalid topic "+strconv.Quote(dead)+": "+reason, `use the form "persistent://tenant/namespace/name"`)
 	}
 	for _, topic := range s.topics {
 		if wholeTopic(topic) == wholeTopic(name) {
-			return s.refuse("DeadLetter", "it is a topic that is consumed here, so that its dead letters would come back for ever", "name another topic")
+			return s.refuse("DeadLetter", "the subscription consumes this topic, so dead letters would loop indefinitely", "use another topic")
 		}
 	}
 	s.deadLetter = name

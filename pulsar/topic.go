@@ -21,26 +21,26 @@ func fullName(topic string) (name, reason string) {
 	case !ok:
 		rest = topic
 	case scheme == "non-persistent":
-		return "", "a non-persistent topic keeps nothing, so its messages can be lost"
+		return "", "non-persistent topics can lose messages and are not supported"
 	case scheme+"://" != persistent:
-		return "", strconv.Quote(scheme) + " is not the scheme of a topic"
+		return "", strconv.Quote(scheme) + " is not a topic scheme"
 	}
 	parts := strings.Split(rest, "/")
 	switch {
 	case len(parts) < 3:
-		return "", `it is neither a name nor "tenant/namespace/name"`
+		return "", `it is neither "name" nor "tenant/namespace/name"`
 	case len(parts) > 3:
-		return "", "it has more than three parts, as names had that told the cluster"
+		return "", "it has more than three parts; legacy names with a cluster are not supported"
 	case strings.HasPrefix(parts[2], partitionMark):
-		return "", "it is a partition of nothing"
+		return "", "the name before the partition suffix is empty"
 	}
 	for _, part := range parts {
 		if part == "" {
-			return "", "a part of it is empty"
+			return "", "the tenant, namespace or name is empty"
 		}
 	}
 	if i := strings.LastIndex(rest, partitionMark); i >= 0 && partitionOf(rest) < 0 {
-		return "", "it ends like the name of a partition, and is none"
+		return "", `"-partition-" is not followed by a partition number`
 	}
 	return persistent + rest, ""
 }

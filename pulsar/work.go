@@ -76,7 +76,7 @@ func (w *work) admit(arrived []*delivery) (in, taken, done []*delivery) {
 // settlement takes. The caller holds mu.
 func (w *work) claim(d *delivery) error {
 	if d.state != inWork {
-		return fmt.Errorf("pulsar: %w: it is settled already, or was taken away", settle.ErrLeaseLost)
+		return fmt.Errorf("pulsar: %w: the delivery is already settled or was revoked", settle.ErrLeaseLost)
 	}
 	d.state = inHand
 	w.unwatch(d)
