@@ -69,6 +69,7 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 		}, "backlog quota"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 			v.do(http.MethodPost, path(topic)+"/permissions/guest", []string{"consume"})

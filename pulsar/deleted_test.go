@@ -91,6 +91,7 @@ func TestADeletedSubscriptionIsSaid(t *testing.T) {
 		"in partitions, on 3.0": {services.Pulsar30, 2, false, "the oldest message"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, c.service)
 			topic := v.topic(c.partitions, subscriptionName)
 			b := v.broker()

@@ -17,6 +17,7 @@ func TestDepthDisturbsNobody(t *testing.T) {
 	for _, kind := range []Type{Shared, Failover} {
 		for _, s := range []services.Service{services.Pulsar, services.Pulsar30} {
 			t.Run(kind.String()+" "+string(s), func(t *testing.T) {
+				t.Parallel()
 				v := serverOf(t, s)
 				topic, j := v.topic(1, subscriptionName), newJournal() // of partitions Failover gives the first to the first by name
 				source := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind, ConsumerName: "us"}

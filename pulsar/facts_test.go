@@ -36,6 +36,7 @@ func TestWhatResetsTheCount(t *testing.T) {
 		"connection, copies":  {sever, false, true, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			if c.watched {
@@ -106,6 +107,7 @@ func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
 		stuck bool
 	}{{services.Pulsar, false}, {services.Pulsar30, true}} {
 		t.Run(string(c.on), func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, c.on)
 			topic := v.topic(0, subscriptionName)
 			b := v.broker()
@@ -158,6 +160,7 @@ func TestCapIsExact(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared} {
 		t.Run(kind.String(), func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			all := numbered(30)
@@ -196,6 +199,7 @@ func TestStopWhileTheBrokerIsAway(t *testing.T) {
 		"mute":    (*faults.Line).Blackhole,
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			line := faults.Proxy(t, v.url)

@@ -181,6 +181,7 @@ func TestDeadLetterOfLargeProperties(t *testing.T) {
 		"all in properties": {most - 320, 10},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			options := settle.Options{MaxAttempts: 2, DeadLetter: topic + "-dead"}

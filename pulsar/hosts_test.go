@@ -25,6 +25,7 @@ func TestOneLivingHostIsEnough(t *testing.T) {
 		"the second is down": func(dead, living string) string { return "pulsar://" + living + "," + dead },
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(2, subscriptionName)
 			b := v.broker(func(c *Config) { c.URL = order(unused(t), v.url[len("pulsar://"):]) })
@@ -175,4 +176,21 @@ func TestADoubtfulHostIsNotAskedFirst(t *testing.T) {
 	next, err := b.reach(context.Background())
 	require.NoError(t, err)
 	assert.NotEqual(t, first.host, next.host)
+}
+
+func TestServer_IsFirstHostOfURL(t *testing.T) {
+	var seen settle.Server
+	b := brokerAt(t, func(c *Config) {
+		c.Middleware = []settle.PublishMiddleware{func(settle.PublishFunc) settle.PublishFunc {
+			return func(ctx context.Context, _ settle.Place, _ []settle.Message) error {
+				seen = settle.ServerFrom(ctx)
+				return nil
+			}
+		}}
+	}, "[::1],127.0.0.1:1")
+	want := settle.Server{Address: "::1", Port: 6650}
+	assert.Equal(t, want, (&Subscription{Broker: b}).Server())
+	assert.Zero(t, new(Subscription).Server())
+	require.NoError(t, (&Publisher{Broker: b, Topic: "orders"}).Publish(t.Context(), settle.Message{}))
+	assert.Equal(t, want, seen)
 }

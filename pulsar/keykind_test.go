@@ -37,6 +37,7 @@ func TestCopiesKeepTheKindOfAKey(t *testing.T) {
 	t.Parallel()
 	for _, s := range []services.Service{services.Pulsar, services.Pulsar30} {
 		t.Run(string(s), func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, s)
 			topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 			kinds := map[string]bool{base64.StdEncoding.EncodeToString([]byte{0, 0xff, 3}): true, "order123": false, "an order": false}

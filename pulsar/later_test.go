@@ -40,6 +40,7 @@ func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(0, subscriptionName)
 			v.do(http.MethodPost, path(topic)+"/permissions/guest", []string{"consume"})

@@ -39,6 +39,7 @@ func TestALimitAtTheStartMayPass(t *testing.T) {
 		"producers": {"maxProducers", holdProducer, func(topic string) settle.Options { return settle.Options{MaxAttempts: 3, DeadLetter: topic} }, "maxProducersPerTopic"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			limited, other := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 			v.policy(limited, c.policy, 1)

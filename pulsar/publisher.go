@@ -124,6 +124,7 @@ func (p *Publisher) Send(ctx context.Context, msgs ...Message) error {
 		plain[i] = msgs[i].Message
 	}
 	to := settle.Place{Broker: system, Queue: p.Topic}
+	ctx = settle.WithServer(ctx, p.Broker.server())
 	return settle.PublishThrough(ctx, through, to, plain, func(ctx context.Context, _ settle.Place, plain []settle.Message) error {
 		passed := slices.Clone(msgs)
 		for i := range passed {

@@ -32,6 +32,7 @@ func TestPublishCarriesEverything(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic, elsewhere := v.topic(0, ""), v.topic(0, "")
 			p := &Publisher{Broker: v.broker(), Topic: topic, Batch: batch}
@@ -309,6 +310,7 @@ func TestPublishByKey(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(4, subscriptionName)
 			producer, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, DisableBatching: true, SendTimeout: -1})

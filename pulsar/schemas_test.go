@@ -77,6 +77,7 @@ func TestDeadLettersKeepTheirSchema(t *testing.T) {
 	for kind, schemaOf := range schemaKinds {
 		for _, enforced := range []bool{false, true} {
 			t.Run(kind+map[bool]string{true: ", enforced"}[enforced], func(t *testing.T) {
+				t.Parallel()
 				v := serverOf(t, services.Pulsar)
 				space := v.namespace(enforced, true)
 				topic, dead := space+"/orders", space+"/dead"
@@ -133,6 +134,7 @@ func TestCountedCopiesKeepTheirSchema(t *testing.T) {
 	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.namespace(enforced, true) + "/orders"
 			v.do(http.MethodPut, path(topic), nil)
@@ -166,6 +168,7 @@ func TestADeadLetterTopicOfAnotherSchema(t *testing.T) {
 	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
+			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic, dead := v.topic(0, subscriptionName), v.namespace(enforced, true)+"/dead"
 			v.do(http.MethodPut, path(dead), nil)

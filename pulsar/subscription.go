@@ -166,7 +166,7 @@ type Subscription struct {
 	missed sync.Map
 }
 
-var _ settle.Source = (*Subscription)(nil)
+var _ settle.ServerSource = (*Subscription)(nil)
 
 // Name returns the name of the source in logs and errors.
 func (s *Subscription) Name() string {
@@ -177,6 +177,10 @@ func (s *Subscription) Name() string {
 func (s *Subscription) Place() settle.Place {
 	return settle.Place{Broker: system, Queue: strings.Join(s.given(), ","), Subscription: s.SubscriptionName}
 }
+
+// Server returns the first host of the broker's URL, for telemetry. It implements
+// [settle.ServerSource].
+func (s *Subscription) Server() settle.Server { return s.Broker.server() }
 
 const subscriptionPrefix = "pulsar: subscription "
 

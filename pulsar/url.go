@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/settlemq/settle"
 )
 
 const (
@@ -65,6 +67,16 @@ func parseURL(given string) (hosts []string, secure bool, reason string) {
 		hosts = append(hosts, net.JoinHostPort(u.Hostname(), at))
 	}
 	return hosts, secure, ""
+}
+
+// server returns the first host of the URL, or the zero Server if b did not come from New.
+func (b *Broker) server() settle.Server {
+	if b == nil || len(b.hosts) == 0 {
+		return settle.Server{}
+	}
+	host, port, _ := net.SplitHostPort(b.hosts[0]) // parseURL has checked it
+	n, _ := strconv.Atoi(port)
+	return settle.Server{Address: host, Port: n}
 }
 
 // isHostName reports whether name is an IP address or can be a DNS name.

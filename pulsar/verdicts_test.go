@@ -28,6 +28,7 @@ func TestRetriesAreCountedExactly(t *testing.T) {
 		"shared": {Shared, 0}, "shared, batches": {Shared, 20}, "key shared": {KeyShared, 0}, "key shared, batches": {KeyShared, 20},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			b := v.broker()
@@ -80,6 +81,7 @@ func TestRetryDisturbsNoOther(t *testing.T) {
 		"exclusive": {Exclusive, 0}, "exclusive, batches": {Exclusive, 50}, "failover": {Failover, 0}, "shared, batches": {Shared, 50},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			b := v.broker()
@@ -133,6 +135,7 @@ func TestCountNeedsSomebodySubscribed(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for name, watched := range map[string]bool{"alone": false, "with another": true} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			if watched {
@@ -169,6 +172,7 @@ func TestCountedCopiesKeepTheCount(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
 		t.Run(kind.String(), func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			b := v.broker()
@@ -326,6 +330,7 @@ func TestAckTimeout(t *testing.T) {
 		"shared": {Shared, false, 0}, "shared, batches": {Shared, false, 5}, "exclusive, copies": {Exclusive, true, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			b := v.broker()

@@ -1,5 +1,5 @@
-// Command pulsar-delays publishes reminders that the broker keeps until they
-// are due: the wait is the broker's, and outlives every process.
+// Command pulsar-delays publishes delayed messages. The broker holds each reminder until it is due,
+// so the delay survives a restart of the service.
 //
 //	go run ./examples/pulsar-delays
 package main
@@ -25,7 +25,7 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	came := make(chan string)
 	began := time.Now()
 	rt := &settle.Runtime{}
-	// Delays are kept for Shared and KeyShared, and those of less than a second not at all.
+	// Delays apply only to Shared and KeyShared subscriptions, in steps of one second.
 	rt.Handle(&pulsar.Subscription{Broker: broker, Topic: reminders, SubscriptionName: "calling"},
 		func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			fmt.Fprintf(out, "after %v: remind %s\n", time.Since(began).Round(100*time.Millisecond), d.ID)
@@ -39,12 +39,12 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	go func() { running <- rt.Run(ctx) }()
 
 	publisher := &pulsar.Publisher{Broker: broker, Topic: reminders}
-	// send publishes and waits until all of it has come.
+	// send publishes and waits until every message is delivered.
 	send := func(msgs ...pulsar.Message) error {
 		if err := publisher.Send(ctx, msgs...); err != nil {
 			return err
 		}
-		open := make(map[string]bool) // by ID: a message may come twice
+		open := make(map[string]bool) // by ID: a message may be delivered twice
 		for _, m := range msgs {
 			open[m.ID] = true
 		}
@@ -58,13 +58,13 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 		}
 		return nil
 	}
-	// Once the first has come the subscription is open: what is due while nobody is there comes late.
+	// The first delivery shows that the subscription is open, so the others arrive on time.
 	if err := send(pulsar.Message{Message: settle.Message{ID: "Abe, now"}}); err != nil {
 		return err
 	}
 	err := send(
 		pulsar.Message{Message: settle.Message{ID: "Cid, in four seconds", Delay: 4 * time.Second}},
-		pulsar.Message{Message: settle.Message{ID: "Bea, at a time of the day"}, DeliverAt: time.Now().Add(2 * time.Second)},
+		pulsar.Message{Message: settle.Message{ID: "Bea, at a fixed time"}, DeliverAt: time.Now().Add(2 * time.Second)},
 	)
 	if err != nil {
 		return err

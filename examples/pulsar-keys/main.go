@@ -1,6 +1,6 @@
-// Command pulsar-keys follows parcels through a KeyShared subscription. Two
-// registrations share the work, as two processes would; the events of a parcel go to one of
-// them, and a lane there handles them one at a time and in order.
+// Command pulsar-keys tracks parcels through a KeyShared subscription. Two consumers share the
+// work, as two processes would. All events of a parcel go to one consumer, where a lane handles
+// them one at a time and in order.
 //
 //	go run ./examples/pulsar-keys
 package main
@@ -49,7 +49,7 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 			msgs = append(msgs, settle.Message{Key: parcel, Body: []byte(step)})
 		}
 	}
-	// BatchByKey keeps the messages of different keys out of one entry, which goes to one consumer as a whole.
+	// A batch goes to one consumer, so BatchByKey keeps different keys in different batches.
 	publisher := &pulsar.Publisher{Broker: broker, Topic: events, Batch: 10, BatchByKey: true}
 	if err := publisher.Publish(ctx, msgs...); err != nil {
 		return err
@@ -69,12 +69,12 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	return nil
 }
 
-// journeys are the steps of each parcel as they came.
+// journeys records the steps of each parcel in the order of delivery.
 type journeys struct {
 	out  io.Writer
-	done chan struct{} // closed when all have come
+	done chan struct{} // closed when every step is recorded
 
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards the fields below
 	steps map[string][]string
 	came  int
 }
@@ -84,7 +84,7 @@ func (j *journeys) note(clerk, parcel, step string) {
 	defer j.mu.Unlock()
 	fmt.Fprintf(j.out, "%s: the %s is %s\n", clerk, parcel, step)
 	if slices.Contains(j.steps[parcel], step) {
-		return // a message may come twice
+		return // a message may be delivered twice
 	}
 	j.steps[parcel] = append(j.steps[parcel], step)
 	if j.came++; j.came == len(parcels)*len(steps) {

@@ -1,6 +1,6 @@
-// Command pulsar-retries charges payments from a Shared subscription. A payment
-// that fails is tried again after a backoff, which waits in this process while the message stays unacknowledged; what
-// cannot be charged ends in a topic of dead letters, where it can be seen why.
+// Command pulsar-retries charges payments from a Shared subscription. A failed payment is retried
+// with exponential backoff, and stays unacknowledged in this process while it waits. A payment that
+// cannot be charged moves to a dead-letter topic, with the cause.
 //
 //	go run ./examples/pulsar-retries
 package main
@@ -33,7 +33,7 @@ func main() { pulsarserver.Main("pulsar-retries", run) }
 func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	publisher := &pulsar.Publisher{Broker: broker, Topic: payments}
 	var msgs []settle.Message
-	open := make(map[string]bool) // by ID: a message may come twice
+	open := make(map[string]bool) // by ID: a message may be delivered twice
 	for _, body := range []string{
 		`{"ID":1,"Card":"good"}`, `{"ID":2,"Card":"slow"}`, `{"ID":3,"Card":"broken"}`, `{"ID":4,"Card":"stolen"}`, `not json`,
 	} {
@@ -92,10 +92,10 @@ var (
 	errStolen   = errors.New("the card is stolen")
 )
 
-// backoff is short, so that the example is.
+// backoff is short, to keep the example quick.
 var backoff = settle.Backoff{Base: 200 * time.Millisecond, Max: time.Second}
 
-// charge is what a service does for its living.
+// charge stands in for the business logic.
 func charge(p payment, attempt int) settle.Outcome {
 	switch {
 	case p.Card == "stolen":
@@ -107,7 +107,7 @@ func charge(p payment, attempt int) settle.Outcome {
 	}
 }
 
-// said is an outcome in words, without the delay, which is random.
+// said describes an outcome without its delay, which is random.
 func said(o settle.Outcome) string {
 	if o.Cause() == nil {
 		return "charged"
