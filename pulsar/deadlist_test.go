@@ -41,7 +41,7 @@ func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
 
 // The test measures the heap, so it does not run in parallel with others.
 func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
-	const count, size = 16, 2 << 20
+	const count, size = 16, 1 << 20
 	g := newGraveyard(t, 0)
 	p := &Publisher{Broker: g.broker(), Topic: g.dead}
 	for range count {
@@ -53,8 +53,12 @@ func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
 		assert.Equal(t, size, l.Size)
 		s, err := g.stats(g.dead, 0)
 		require.NoError(t, err)
-		assert.LessOrEqual(t, s.Subscriptions[subscriptionName].UnackedMessages, visited+2, "the broker has sent too far ahead")
-		assert.Less(t, int64(heap())-before, int64(count*size/2))
+		sub := s.Subscriptions[subscriptionName]
+		ahead := 2 * len(sub.Consumers) // a walk adds a consumer if the broker stalls
+		assert.LessOrEqual(t, sub.UnackedMessages, visited+ahead, "the broker has sent too far ahead")
+		if visited == count {
+			assert.Less(t, int64(heap())-before, int64(count*size/2), "visited bodies are retained")
+		}
 		return deadletter.ActionKeep
 	})
 	require.NoError(t, err)

@@ -46,6 +46,7 @@ type partWalk struct {
 	later   int             // messages that died since it began
 	done    bool            // nothing more of it is to be looked at
 	heard   time.Time       // when the last letter came
+	slowest time.Duration   // the longest wait for a letter that then came
 	tried   bool            // another session was opened since
 
 	batches map[entryID]*letterBatch // those of which something is to come, or under way
@@ -196,23 +197,27 @@ func (p *partWalk) fail(err error) {
 func (p *partWalk) await(ctx, receiving context.Context) {
 	p.finish(ctx, p.latest)
 	quiet := time.Since(p.heard) // before the broker is asked: what comes meanwhile is not looked at
+	// Large letters and a busy broker make every wait longer, so the limits grow with the waits so far.
+	slack := min(4*p.slowest, p.broker.config.OperationTimeout)
+	stalled, abandoned := quiet > stallTime+slack, quiet > othersTime+slack
+	// A second session breaks the order of the letters, so with few of them it is the last resort.
+	limited := stalled && len(p.open) >= lettersAhead || abandoned
 	rest, err := p.unseen(ctx)
 	switch {
 	case err != nil:
 		p.fail(err)
-	case rest <= 0, p.chunked && quiet > stallTime:
+	case rest <= 0, p.chunked && abandoned:
 		p.done = true
-	case quiet > othersTime && len(p.open) > manyLetters:
+	case limited && !p.tried && p.kind == Shared:
+		// The broker hands a consumer so many unacknowledged messages and no more (maxUnackedMessagesPerConsumer).
+		p.fail(p.join(ctx, receiving))
+		p.tried = true
+	case abandoned && len(p.open) > manyLetters:
 		p.fail(fmt.Errorf("maxUnackedMessagesPerSubscription reached after %d dead letters, with %d unread; redrive or delete some first", len(p.open), rest))
-	case quiet > othersTime:
+	case abandoned:
 		p.done = true
 		p.broker.logger.Warn("pulsar: some dead letters were not read", "source", p.Name(), "entries", rest,
 			"hint", "another consumer holds them, or the broker's unacked message limit is reached")
-	case quiet > stallTime && !p.tried && p.kind == Shared:
-		// The broker hands a consumer so many unacknowledged messages and no more (maxUnackedMessagesPerConsumer).
-		heard := p.heard
-		p.fail(p.join(ctx, receiving))
-		p.heard, p.tried = heard, true
 	}
 }
 
@@ -230,7 +235,11 @@ func (p *partWalk) unseen(ctx context.Context) (int, error) {
 // take looks at letters.
 func (p *partWalk) take(ctx context.Context, a arrival) {
 	if len(a.letters) > 0 {
-		p.heard, p.tried = time.Now(), false
+		if !p.tried {
+			p.slowest = max(p.slowest, time.Since(p.heard))
+		}
+		p.tried = false
+		defer func() { p.heard = time.Now() }() // the time in visit is no wait for the broker
 	}
 	for _, letter := range a.letters {
 		d := letter.Native.(*delivery)

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 	"github.com/stretchr/testify/assert"

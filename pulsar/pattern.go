@@ -37,6 +37,7 @@ const (
 // Topics returns the full names of the persistent topics in a namespace, sorted. The namespace is
 // "tenant/namespace"; an empty string means "public/default". A partitioned topic is listed once,
 // and Pulsar's system topics are omitted. The role needs the consume permission on the namespace.
+// The broker may report a missing namespace as an empty one.
 func (b *Broker) Topics(ctx context.Context, namespace string) ([]string, error) {
 	namespace = cmp.Or(namespace, defaultNamespace)
 	if !namespaceName.MatchString(namespace) {
@@ -127,7 +128,7 @@ func (s *settings) resolvePattern(ctx context.Context) error {
 		})
 	}
 	if len(topics) == 0 {
-		s.warn(fmt.Errorf("pulsar: TopicPattern %q matches no topic yet; it is a regular expression that must match the whole topic name", s.TopicPattern))
+		s.warn(fmt.Errorf("pulsar: TopicPattern %q matches no topic yet; check the namespace, and that the regular expression matches the whole topic name", s.TopicPattern))
 	}
 	s.topics = topics
 	return nil

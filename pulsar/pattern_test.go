@@ -111,8 +111,8 @@ func TestTopicPattern_StartsWithoutTopics(t *testing.T) {
 	config := refused(t, &Subscription{Broker: guest, TopicPattern: space + "/.*", SubscriptionName: subscriptionName}, settle.Options{})
 	assert.Equal(t, "TopicPattern", config.Setting)
 	assert.Contains(t, config.Fix, `"consume"`)
-	_, err := b.Topics(soon(t), "public/"+newName())
-	assert.Error(t, err, "the namespace does not exist")
+	_, err := b.Topics(soon(t), "public")
+	assert.ErrorContains(t, err, "invalid namespace")
 }
 
 func TestTopic_WarnsAboutPatternOrList(t *testing.T) {
