@@ -200,6 +200,7 @@ func TestDeadLettersInPartitions(t *testing.T) {
 func TestDeadLettersThatWerePublishedAsOne(t *testing.T) {
 	t.Parallel()
 	g := newGraveyard(t, 0)
+	g.letters = g.source.deadLetters(g.dead) // without the guard: these messages have no dead-letter properties
 	names := numbered(10)
 	other := newJournal()
 	run(t, other, &Subscription{Broker: g.broker(), Topic: g.dead, SubscriptionName: "other"}, ack, settle.Options{})

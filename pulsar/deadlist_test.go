@@ -96,3 +96,26 @@ func TestDeadLetters_TimeSurvivesCountedRetry(t *testing.T) {
 	m.properties = retryCopy(deliveryOf(m, 1)).Properties
 	assert.WithinRange(t, read(deliveryOf(m, 2)).At, before, time.Now())
 }
+
+// A long listing starts over with a prefetch. It still visits each letter once, in order.
+func TestDeadLetters_LongListKeepsOrder(t *testing.T) {
+	t.Parallel()
+	g := newGraveyard(t, 0)
+	names, p := numbered(sampleLetters+100), &Publisher{Broker: g.broker(), Topic: g.dead}
+	publish(t, p, names...)
+	var got []string
+	err := g.source.deadLetters(g.dead).Walk(soon(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
+		if got = append(got, string(l.Message.Body)); len(got) == 1 {
+			publish(t, p, "dead-lettered during the walk")
+		}
+		if len(got) == sampleLetters+1 {
+			await(t, "there is no prefetch", func() bool {
+				s, err := g.stats(g.dead, 0)
+				return err == nil && s.Subscriptions[subscriptionName].UnackedMessages > len(got)+10
+			})
+		}
+		return deadletter.ActionKeep
+	})
+	require.NoError(t, err)
+	assert.Equal(t, names, got)
+}

@@ -1,6 +1,7 @@
 package pulsar
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,13 @@ const (
 	manyLetters  = 40_000                 // that stay: the broker may hand out no more, beside what others have
 )
 
+// A listing starts by fetching one letter at a time, because sizes are unknown until letters arrive.
+// That costs a round trip each, so it starts over with a prefetch once this many were all small.
+const (
+	sampleLetters = 128 // more than a default page
+	smallLetter   = 64 << 10
+)
+
 // partWalk is the walk over one partition.
 type partWalk struct {
 	*deadWalk
@@ -32,6 +40,11 @@ type partWalk struct {
 	left  int      // entries when it began
 	last  entryID  // of the topic, then
 	final letterID // the last of p.ids
+
+	prefetch bool      // it fetches lettersAhead at a time, not one
+	largest  int       // of the bodies so far
+	skipTo   *letterID // the last letter of the sample, which was visited before; nil: none
+	sampled  *letterID // where it ended in order to start over with a prefetch; nil: it did not
 
 	sessions  []settle.Consumer
 	receiving sync.WaitGroup
@@ -66,22 +79,31 @@ type arrival struct {
 }
 
 // walkPart walks over one partition.
-func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) (err error) {
+func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) error {
+	first := &partWalk{deadWalk: w, part: part, topic: topic, prefetch: w.query.Done != nil} // a redrive or a delete
+	if err := first.walk(ctx, nil); err != nil || first.sampled == nil {
+		return err
+	}
+	rest := &partWalk{deadWalk: w, part: part, topic: topic, prefetch: true, skipTo: first.sampled}
+	return rest.walk(ctx, &first.last)
+}
+
+// walk makes one pass, up to the given entry or, if that is nil, the current end of the topic.
+func (p *partWalk) walk(ctx context.Context, last *entryID) (err error) {
 	var now standing
-	kind, err := withAllowedType(deadLetterTypes, func(t Type) (err error) {
-		now, err = w.broker.standing(ctx, topic, w.subscription, t)
+	p.kind, err = withAllowedType(deadLetterTypes, func(t Type) (err error) {
+		now, err = p.broker.standing(ctx, p.topic, p.subscription, t)
 		return err
 	})
 	if err != nil || now.left == 0 {
 		return err
 	}
 	receiving, stop := context.WithCancel(ctx)
-	p := &partWalk{
-		deadWalk: w, part: part, topic: topic, kind: kind, left: now.left, last: now.last, stop: stop, arrived: make(chan arrival),
-		open: make(map[entryID]int), batches: make(map[entryID]*letterBatch), results: make(chan []*parting, groupsAtOnce),
-	}
-	for _, id := range w.ids {
-		if id.part == part {
+	p.left, p.last, p.stop = now.left, *cmp.Or(last, &now.last), stop
+	p.open, p.batches = make(map[entryID]int), make(map[entryID]*letterBatch)
+	p.arrived, p.results = make(chan arrival), make(chan []*parting, groupsAtOnce)
+	for _, id := range p.ids {
+		if id.part == p.part {
 			p.final = id
 		}
 	}
@@ -94,10 +116,8 @@ func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) (err er
 
 // join opens a session, and has what it receives arrive.
 func (p *partWalk) join(ctx, receiving context.Context) error {
-	// A listing fetches one letter at a time, because their sizes are unknown until they arrive. A
-	// redrive or a delete needs the throughput of a prefetch.
 	ahead, buffered := 1, 0
-	if p.query.Done != nil {
+	if p.prefetch {
 		ahead, buffered = lettersAhead, lettersAhead
 	}
 	source := &Subscription{Broker: p.broker, Topic: p.topic, SubscriptionName: p.subscription, Type: p.kind, ReceiverQueue: ahead}
@@ -157,7 +177,7 @@ func (p *partWalk) run(ctx, receiving context.Context) error {
 		select {
 		case a := <-p.arrived:
 			p.take(ctx, a)
-			idle = firstIdle
+			idle = p.usualWait()
 			timer.Reset(idle)
 		case group := <-p.results:
 			p.tell(ctx, group)
@@ -165,7 +185,7 @@ func (p *partWalk) run(ctx, receiving context.Context) error {
 			select {
 			case a := <-p.arrived: // it came as the time was over
 				p.take(ctx, a)
-				idle = firstIdle
+				idle = p.usualWait()
 			default:
 				p.send(ctx)
 				if p.under == 0 {
@@ -186,6 +206,10 @@ func (p *partWalk) run(ctx, receiving context.Context) error {
 	}
 	return p.err
 }
+
+// usualWait is how long the next letter may take before the broker is asked whether there are more.
+// That question costs several round trips, so it must not follow every letter of a distant broker.
+func (p *partWalk) usualWait() time.Duration { return min(firstIdle+2*p.slowest, longestIdle) }
 
 func (p *partWalk) fail(err error) {
 	if p.err == nil {
@@ -264,6 +288,7 @@ func (p *partWalk) look(ctx context.Context, d *delivery) {
 	}
 	p.open[at.entry]++
 	p.chunked = p.chunked || inChunks(id)
+	p.largest = max(p.largest, len(d.Body))
 	switch {
 	case p.done:
 		p.stay(d)
@@ -271,7 +296,7 @@ func (p *partWalk) look(ctx context.Context, d *delivery) {
 		p.later++
 		p.done = p.later > 3*lettersAhead*(len(p.sessions)-1) // several are not in step
 		p.stay(d)
-	case p.query.After != "" && !p.after.before(at):
+	case p.query.After != "" && !p.after.before(at), p.skipTo != nil && !p.skipTo.before(at):
 		p.stay(d)
 	default:
 		p.show(ctx, d, at)
@@ -282,6 +307,9 @@ func (p *partWalk) look(ctx context.Context, d *delivery) {
 	}
 	if len(p.sessions) == 1 { // else await sees that we have all
 		p.done = p.done || p.ids != nil && !at.before(p.final) || whole && at.entry == p.last && (p.came >= p.left || p.chunked)
+		if !p.done && !p.prefetch && whole && p.came >= sampleLetters && p.largest <= smallLetter {
+			p.done, p.sampled = true, new(at)
+		}
 	}
 }
 
