@@ -20,6 +20,7 @@ import (
 
 // What somebody marked or deleted by other means is not sent, and leaves nothing behind.
 func TestWhatOthersMarkOrDeleteIsNotSent(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		db.record(t, box, texts(3, "m")...)
@@ -42,6 +43,7 @@ func TestWhatOthersMarkOrDeleteIsNotSent(t *testing.T) {
 
 // Rows that were in the user's table before are taken up by a row in the side table.
 func TestRowsThatWereThereBeforeAreTakenUp(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		db.exec(t, "INSERT INTO outbox (id, name, payload) VALUES ('1', 'orders', 'old')")
@@ -80,6 +82,7 @@ func TestAConfirmThatCannotBeMarkedIsNotForgotten(t *testing.T) {
 
 // A relay that stops while the database does not take the mark leaves the record to be sent again.
 func TestAConfirmThatIsNeverMarkedIsSentAgain(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inSQLite)
 	db, box, log := standard(t, s)
 	allow := db.unmarkable(t)
@@ -98,6 +101,7 @@ func TestAConfirmThatIsNeverMarkedIsSentAgain(t *testing.T) {
 
 // A database that is down at first is waited for, for so long; what settings it has wrong is told at once.
 func TestADatabaseThatIsDownAtFirst(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	db.record(t, box, text("m"))
@@ -122,6 +126,7 @@ func TestADatabaseThatIsDownAtFirst(t *testing.T) {
 
 // While the database is away handlers are called, and their outcomes stand.
 func TestAConsumerWhoseDatabaseIsAway(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inPostgres)
 	proxy := faults.Proxy(t, s.url)
 	db, log := store{s.kind, proxy.URL()}.open(t), new(events)
@@ -150,6 +155,7 @@ func (db *database) as(t testing.TB, s store, rights string) store {
 
 // A process that starts makes nothing that is there: it needs no right for that, and waits for no transaction that has recorded something.
 func TestAStartDisturbsNobody(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	theirs := db.as(t, s, "SELECT, INSERT, UPDATE, DELETE").open(t)
@@ -166,6 +172,7 @@ func TestAStartDisturbsNobody(t *testing.T) {
 
 // A relay that lacks a right on the table of records is refused, and sends nothing.
 func TestARelayThatLacksARightIsRefused(t *testing.T) {
+	t.Parallel()
 	for right, r := range map[string]outbox.Relay{"SELECT": {}, "UPDATE": {Done: outbox.OnConfirm}, "DELETE": {Keep: time.Hour}} {
 		t.Run(right, func(t *testing.T) {
 			s := newStore(t, inPostgres)
@@ -188,6 +195,7 @@ func TestARelayThatLacksARightIsRefused(t *testing.T) {
 
 // A mark that the table of records takes from nobody is kept in the side table, as that of a single record is.
 func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ refuse, allow string }{
 		"a right":            {"REVOKE UPDATE ON outbox FROM %s", "SELECT '%s'"},
 		"a replica identity": {"ALTER TABLE outbox REPLICA IDENTITY NOTHING; CREATE PUBLICATION %s FOR TABLE outbox", "DROP PUBLICATION %s"},
@@ -223,6 +231,7 @@ func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
 
 // A record that row level security hides from the relay's user looks as if it was deleted: it is set aside, and sent once the user sees it.
 func TestARecordThatIsHiddenIsNotLost(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	other := db.as(t, s, "ALL")

@@ -66,6 +66,7 @@ func (db *database) lasts(r sqltest.Raise) bool {
 // The relay marks what the broker has confirmed. If the database refuses the mark of one record it is named, and kept in the side table: the record is
 // done, the next of its key goes out, and the purge takes it.
 func TestARefusedMarkOfTheRelayIsKeptBeside(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range s.open(t).raises() {
 			t.Run(raise.Name, func(t *testing.T) {
@@ -101,6 +102,7 @@ func TestARefusedMarkOfTheRelayIsKeptBeside(t *testing.T) {
 
 // A mark that fails for a reason that passes, such as a lock, is made in the record itself once that has passed.
 func TestAMarkOfTheRelayWaitsForALock(t *testing.T) {
+	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
 	allow := db.refuse(t, "outbox", "UPDATE", "OLD.name = 'odd'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
 	p := &script{}
@@ -119,6 +121,7 @@ func TestAMarkOfTheRelayWaitsForALock(t *testing.T) {
 
 // The end of a record that has expired, which stands in the side table where consumers mark the others, is written later as well.
 func TestARefusedEndOfAnExpiredRecordIsWrittenLater(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		allow := db.refuse(t, "outbox_relay", "UPDATE", "NEW.state = 'expired'", db.raises()[0])
@@ -134,6 +137,7 @@ func TestARefusedEndOfAnExpiredRecordIsWrittenLater(t *testing.T) {
 
 // A consumer's mark that the database refuses is kept in the side table: the record is done, its copies do not reach the handler, and the purge takes it.
 func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range s.open(t).raises() {
 			t.Run(raise.Name, func(t *testing.T) {
@@ -160,6 +164,7 @@ func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
 // A consumer's mark that has waited for a lock in the side table is made in the record itself once that is free.
 // A trigger stands for the lock, so that it ends at just that moment.
 func TestAMarkOfAConsumerOutlastsALockInTheSideTable(t *testing.T) {
+	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
 	d := sentOne(t, db, box)
 	db.refuse(t, "outbox_relay", "DELETE", "OLD.state <> 'done'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
@@ -172,6 +177,7 @@ func TestAMarkOfAConsumerOutlastsALockInTheSideTable(t *testing.T) {
 
 // In a transaction of the handler's own a mark that was swallowed is an error, and not that of a copy which was faster.
 func TestASwallowedMarkIsNoCopy(t *testing.T) {
+	t.Parallel()
 	for kind, raise := range map[string]sqltest.Raise{inSQLite: {Do: "RAISE(IGNORE)"}, inPostgres: {Do: "RETURN NULL"}} {
 		t.Run(kind, func(t *testing.T) {
 			db, box, _ := standard(t, newStore(t, kind))
@@ -189,6 +195,7 @@ func TestASwallowedMarkIsNoCopy(t *testing.T) {
 
 // If the database refuses to write down what became of one record, or to give it to the relay, the others go on, and that one is done once it can be.
 func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	for name, when := range map[string]string{
 		"sent":  "UPDATE OLD.msg_key = 'odd' AND NEW.locked_until IS NULL",
 		"claim": "UPDATE OLD.msg_key = 'odd' AND NEW.next_send > OLD.next_send",
@@ -232,6 +239,7 @@ func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
 
 // A record that another table refers to stays, and the purge deletes all others.
 func TestThePurgePassesWhatCannotBeDeleted(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		confirmed(t, db, box, 600)
@@ -244,6 +252,7 @@ func TestThePurgePassesWhatCannotBeDeleted(t *testing.T) {
 
 // However many old records the database does not delete, with an error or without one, the purge comes to those behind them, and to an end.
 func TestThePurgeGoesOnBehindWhatStays(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range []sqltest.Raise{sqltest.Raises(s.open(t).Database())[0], {Name: "swallowed", Do: map[string]string{inSQLite: "RAISE(IGNORE)", inPostgres: "RETURN NULL"}[s.kind]}} {
 			if raise.Do == "" {
@@ -265,6 +274,7 @@ func TestThePurgeGoesOnBehindWhatStays(t *testing.T) {
 
 // A table that a crash of the server empties is told of, and one that others do not see is refused.
 func TestATableThatLosesRecordsIsToldOf(t *testing.T) {
+	t.Parallel()
 	for _, table := range []string{"outbox", "outbox_relay"} {
 		s := newStore(t, inPostgres)
 		db, _, quiet := standard(t, s)
@@ -280,6 +290,7 @@ func TestATableThatLosesRecordsIsToldOf(t *testing.T) {
 
 // A message that a trigger keeps out of one of the tables in silence does not count as recorded, and the others are sent.
 func TestAMessageThatIsKeptOut(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []string{inPostgres, inSQLite} {
 		for _, ids := range []string{"text", "counted"} {
 			for _, c := range []struct{ table, column string }{{"outbox", "name"}, {"outbox_relay", "msg_key"}} {
@@ -328,6 +339,7 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 
 // A record that a trigger writes itself is a record like any other.
 func TestARecordThatATriggerWrites(t *testing.T) {
+	t.Parallel()
 	for kind, write := range map[string]string{
 		inPostgres: "IF pg_trigger_depth() > 1 THEN RETURN NEW; END IF; INSERT INTO outbox SELECT NEW.*;",
 		inSQLite:   "INSERT INTO outbox (id, name, payload, headers, msg_key) VALUES (NEW.id, NEW.name, NEW.payload, NEW.headers, NEW.msg_key);",

@@ -17,6 +17,7 @@ import (
 
 // What was set aside is listed with its reason, sent back once the reason is gone, or deleted.
 func TestDeadLettersOfAnOutbox(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		db.record(t, box, texts(6, "m")...)
 		var mended atomic.Bool
@@ -67,6 +68,7 @@ func TestDeadLettersOfAnOutbox(t *testing.T) {
 
 // Who asks for a record by its id, or for those of some time, has no other read.
 func TestDeadLettersThatAreNotMeantAreNotRead(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		db.record(t, box, texts(500, "m")...)
@@ -92,6 +94,7 @@ func TestDeadLettersThatAreNotMeantAreNotRead(t *testing.T) {
 
 // The ids of a table of the user's own may be compared by other rules than those of the side table.
 func TestDeadLettersOfATableWithAnotherCollation(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []string{inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			db, log := newStore(t, kind).open(t), new(events)
@@ -110,6 +113,7 @@ func TestDeadLettersOfATableWithAnotherCollation(t *testing.T) {
 }
 
 func TestDeadLetters_HaveTheirTimeAndReadPreviews(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		body := bytes.Repeat([]byte("\x00\xffbody.."), 1<<15)

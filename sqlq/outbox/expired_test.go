@@ -16,6 +16,7 @@ import (
 // A record that has expired was not processed. The broker may have a copy of it as a dead letter: if somebody sends that back it is handled,
 // and marked then.
 func TestACopyOfAnExpiredRecordIsHandled(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		db.record(t, box, settle.Message{To: "orders", Body: []byte("30 CHF"), Expires: time.Millisecond})
 		time.Sleep(5 * time.Millisecond) // its time passes
@@ -39,6 +40,7 @@ func TestACopyOfAnExpiredRecordIsHandled(t *testing.T) {
 
 // What has expired is purged as what was processed is.
 func TestExpiredRecordsArePurged(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		db.record(t, box, settle.Message{To: "orders", Expires: time.Millisecond})
 		time.Sleep(5 * time.Millisecond) // its time passes

@@ -26,6 +26,7 @@ func confirmed(t *testing.T, db *database, box *outbox.Box, n int) {
 
 // Purge deletes what was marked long enough ago, all of it, and nothing else.
 func TestPurgeDeletesWhatIsMarkedAndOld(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		confirmed(t, db, box, 503)
 		db.record(t, box, texts(5, "waits")...)
@@ -50,6 +51,7 @@ func TestPurgeDeletesWhatIsMarkedAndOld(t *testing.T) {
 
 // Who may read and delete may purge, also where row level security lets nobody update.
 func TestAPurgeNeedsNoRightToUpdate(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	confirmed(t, db, box, 510)
@@ -62,6 +64,7 @@ func TestAPurgeNeedsNoRightToUpdate(t *testing.T) {
 
 // A relay that keeps marked records for a while deletes them afterwards, what was set aside and then marked too.
 func TestTheRelayPurgesWhatIsOld(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		db.record(t, box, texts(20, "m")...)
 		p := &script{answer: func(m settle.Message) error {
@@ -94,6 +97,7 @@ func TestTheRelayPurgesWhatIsOld(t *testing.T) {
 // What is done costs nothing more: however many such records are kept, all that claims, sends,
 // marks and purges finds its rows by indexes.
 func TestNothingReadsWhatIsDone(t *testing.T) {
+	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	const done = 30000
@@ -126,6 +130,7 @@ func TestNothingReadsWhatIsDone(t *testing.T) {
 
 // What metrics show of an outbox: what the relay has to send and since when, and what it gave up.
 func TestDepthOfAnOutbox(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		assert.Equal(t, settle.Place{Broker: db.Database().Dialect.Name(), Queue: nameOf(box)}, box.Place())
 		later := text("later")
@@ -186,6 +191,7 @@ func (f *found) Close() error {
 
 // What is sent again while it is about to be deleted stays, whoever deletes it.
 func TestWhatIsSentAgainMeanwhileIsNotDeleted(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
 		id := d.Headers.Get(outbox.DefaultHeader)

@@ -34,6 +34,7 @@ func (nothing) Next() bool { return false }
 
 // A record that a node of the database does not show yet is sent once it does. One that was deleted leaves nothing behind.
 func TestARecordThatIsNotThereYetIsSent(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		db.record(t, box, texts(3, "m")...)

@@ -53,6 +53,7 @@ func eachTable(t *testing.T, test func(t *testing.T, db *database, box *outbox.B
 
 // What a handler is done with is sent no more. Only an ack keeps copies from the handler: what failed or was dropped has been sent back by somebody.
 func TestWhatAHandlersOutcomeMarks(t *testing.T) {
+	t.Parallel()
 	const (
 		goesOn = iota // the relay sends it again
 		ended         // it does not
@@ -114,6 +115,7 @@ func TestWhatAHandlersOutcomeMarks(t *testing.T) {
 
 // A dead letter is sent back at the broker, or by way of its record: then a new copy is sent. Who does both has it handled once.
 func TestADeadLetterIsSentBack(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		d := sentOne(t, db, box)
 		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errBroken) })(context.Background(), d)
@@ -138,6 +140,7 @@ func TestADeadLetterIsSentBack(t *testing.T) {
 
 // In a transaction of the handler's own it is the same: the record of a dead letter has no mark.
 func TestADeadLetterThatIsSentBackIsNewToMarkIn(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		for _, o := range []settle.Outcome{settle.DeadLetter(errBroken), settle.Drop(errBroken)} {
 			d := sentOne(t, db, box)
@@ -156,6 +159,7 @@ func TestADeadLetterThatIsSentBackIsNewToMarkIn(t *testing.T) {
 
 // A failure that is none, because the handler was cut off, marks nothing: the message comes again. One that ran out of its own time is the last.
 func TestAHandlerThatIsCutOffMarksNothing(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		for cause, marks := range map[error]bool{
 			settle.ErrDraining: false, settle.ErrLeaseLost: false, settle.ErrSessionLost: false, context.Canceled: false,
@@ -180,6 +184,7 @@ func TestAHandlerThatIsCutOffMarksNothing(t *testing.T) {
 // Of two transactions with copies of one record one is the first, whatever the isolation: the second waits, and finds the mark
 // or fails.
 func TestTwoTransactionsAreNotBothTheFirst(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []string{inPostgres, inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			db, box, _ := standard(t, newStore(t, kind))
@@ -219,6 +224,7 @@ func TestTwoTransactionsAreNotBothTheFirst(t *testing.T) {
 
 // A delivery that carries no id, or none that can be one of the table's, is the handler's.
 func TestForeignDeliveriesAreHandled(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		for _, headers := range []settle.Headers{nil, {outbox.DefaultHeader: "no number"}, {outbox.DefaultHeader: "4711"}} {
 			calls := 0
@@ -241,6 +247,7 @@ func TestForeignDeliveriesAreHandled(t *testing.T) {
 
 // A mark that fails keeps the outcome, and is told.
 func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
 		columns := map[string]string{nameOf(box) + "_relay": "state"}
@@ -273,6 +280,7 @@ func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
 
 // A handler's context that has ended does not keep the mark from being written.
 func TestTheMarkOutlivesTheHandlersContext(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -283,6 +291,7 @@ func TestTheMarkOutlivesTheHandlersContext(t *testing.T) {
 
 // In a handler's own transaction the mark is there if that commits, and says whether it is the first.
 func TestTheMarkInATransactionGoesWithIt(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		d := sentOne(t, db, box)
 		mark := func(commit bool) bool {
@@ -308,6 +317,7 @@ func TestTheMarkInATransactionGoesWithIt(t *testing.T) {
 // A consumer that is faster than the relay's own settlement changes nothing, and a record marked
 // while it waits is not sent again.
 func TestAMarkBeforeTheRelayKnowsEndsTheRecord(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
 		p := &script{answer: func(m settle.Message) error {
@@ -325,6 +335,7 @@ func TestAMarkBeforeTheRelayKnowsEndsTheRecord(t *testing.T) {
 
 // What an older relay sent carries the id in the header's former name: it is marked all the same, but if an outbox has a name of its own.
 func TestTheFormerHeaderIsRead(t *testing.T) {
+	t.Parallel()
 	const former = "x-ruststream-outbox-id"
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		d := sentOne(t, db, box)

@@ -25,6 +25,7 @@ var errRight = settle.Permanent(&settle.RefusedError{Reason: "a right"})
 // The only record there is is set aside if it is refused a few times; the next ones, while nothing else is taken, may all have the
 // same trouble, and are tried on until another is taken.
 func TestALoneRefusalIsBelievedOnce(t *testing.T) {
+	t.Parallel()
 	db, box, log := standard(t, newStore(t, inSQLite))
 	p := &script{answer: func(m settle.Message) error {
 		if string(m.Body) == "good" {
@@ -45,6 +46,7 @@ func TestALoneRefusalIsBelievedOnce(t *testing.T) {
 
 // A destination that never answers counts against its record as soon as others are taken, whether or not they are sent with it.
 func TestADestinationThatNeverAnswersIsSetAside(t *testing.T) {
+	t.Parallel()
 	db, box, log := standard(t, newStore(t, inSQLite))
 	p := &script{answer: func(m settle.Message) error {
 		if string(m.Body) == "good" {
@@ -126,6 +128,7 @@ func TestNoAnswerStopsTheOthersOrTheirOrder(t *testing.T) {
 
 // Nothing that a database answers ends a relay that has begun, though the table that its next session finds cannot serve.
 func TestARelayOutlivesItsTable(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		p := &script{}
@@ -148,6 +151,7 @@ func TestARelayOutlivesItsTable(t *testing.T) {
 
 // A session that has a record in work does not end when its table goes. The relay says what is wrong all the same.
 func TestARelayWithARecordInWorkTellsOfItsTable(t *testing.T) {
+	t.Parallel()
 	onStores(t, []string{inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		var offered atomic.Bool

@@ -27,6 +27,7 @@ func (c careless) Publish(ctx context.Context, msgs ...settle.Message) error {
 
 // A relay outlives what panics in the user's code. What panics for one record keeps no other back.
 func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
+	t.Parallel()
 	db, log := newStore(t, inSQLite).open(t), new(events)
 	told := func(outbox.Event) { panic("no metrics") }
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: told, Logger: slog.New(slog.NewTextHandler(log, nil))})
@@ -61,6 +62,7 @@ func (m miscounting) Publish(ctx context.Context, msgs ...settle.Message) error 
 
 // What the broker has is sent, whatever panics behind it.
 func TestAPanicBehindTheBrokerHasNothingSentAgain(t *testing.T) {
+	t.Parallel()
 	db, log := newStore(t, inSQLite).open(t), new(events)
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, box.CreateTable(t.Context()))
@@ -83,6 +85,7 @@ func (v vain) Publish(ctx context.Context, msgs ...settle.Message) error {
 
 // A publisher that panics with every record sends none for ever.
 func TestAPublisherThatPanicsWithAll(t *testing.T) {
+	t.Parallel()
 	db := newStore(t, inSQLite).open(t)
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, box.CreateTable(t.Context()))

@@ -258,6 +258,7 @@ func TestTheBrokerIsDownAtFirst(t *testing.T) {
 
 // The connection is cut again and again while the relay sends.
 func TestTheConnectionIsCut(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		records := s.some(600)
 		l := newLine(t, s)
@@ -275,6 +276,7 @@ func TestTheConnectionIsCut(t *testing.T) {
 
 // A message that no queue takes is set aside with the server's reason; a queue that is full holds up only its own keys.
 func TestWhatTheServerRefuses(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		l := newLine(t, s)
 		b := newBroker(t, l.server)

@@ -125,6 +125,7 @@ func (p byExchange) Publish(ctx context.Context, msgs ...settle.Message) error {
 }
 
 func TestWhatTheServerRefusesForGood(t *testing.T) {
+	t.Parallel()
 	v := newVhost(t)
 	t.Run("one of twenty", func(t *testing.T) { oneRefusedRecordIsSetAsideAlone(t, v) })
 	t.Run("all", func(t *testing.T) { whatAllAreRefusedForIsNobodysFault(t, v) })
@@ -233,6 +234,7 @@ func whatAllAreRefusedForIsNobodysFault(t *testing.T, v *vhost) {
 
 // What is refused, or gets no answer, stands in nobody's way, though it is more than a relay has in hand.
 func TestACrowdThatIsNotTakenIsPassed(t *testing.T) {
+	t.Parallel()
 	for name, answer := range map[string]error{
 		"refused": settle.Permanent(&settle.RefusedError{Reason: "a right"}), "unroutable": settle.ErrUnroutable, "full": errors.New("nack"),
 		"settings": &settle.ConfigError{Source: "x", Reason: "no topic"}, "blocked": settle.ErrBlocked, "late": context.DeadlineExceeded,

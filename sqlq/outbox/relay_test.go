@@ -25,6 +25,7 @@ import (
 
 // What is recorded in a transaction is sent as it was given once that commits, and never if it does not.
 func TestWhatIsCommittedIsSentAndNothingElse(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		tx, err := db.begin(context.Background())
@@ -56,6 +57,7 @@ func TestWhatIsCommittedIsSentAndNothingElse(t *testing.T) {
 
 // What is left of a message's time goes with it. One whose time is over before it was sent is done, and told.
 func TestARecordExpires(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		db.record(t, box, settle.Message{To: "orders", Body: []byte("old"), Expires: time.Millisecond}, settle.Message{To: "orders", Body: []byte("fresh"), Expires: time.Hour})
@@ -72,6 +74,7 @@ func TestARecordExpires(t *testing.T) {
 
 // The publisher is for those without a transaction: it records all messages or none.
 func TestThePublisherRecordsBeforeAnythingIsSent(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		_, box, _ := standard(t, s)
 		require.NoError(t, box.Publisher().Publish(context.Background(), texts(3, "m")...))
@@ -130,6 +133,7 @@ func TestTheRelayIsWokenByWhatIsRecordedHere(t *testing.T) {
 
 // While consumers are down the copies stay few: each pause is twice the one before it, up to the longest.
 func TestAConsumerThatIsDownIsNoStorm(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		const records, first, most = 20, 50 * time.Millisecond, 400 * time.Millisecond
 		db, box, log := standard(t, s)
@@ -160,6 +164,7 @@ func TestAConsumerThatIsDownIsNoStorm(t *testing.T) {
 // What the publisher refuses for good is set aside with the reason at once, and
 // the others go on, those of its key among them.
 func TestWhatIsRefusedForGoodIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		p := &script{answer: func(m settle.Message) error {
@@ -207,6 +212,7 @@ func TestWhatIsRefusedForGoodIsInNobodysWay(t *testing.T) {
 
 // A message that the broker refuses for now keeps its place: its key waits for it, other keys do not. At the cap it is set aside.
 func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		for key := range 3 {
@@ -251,6 +257,7 @@ func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
 
 // A message that alone is not taken in time, or has nowhere to go, is refused like any other: the broker, which takes the rest, is not away.
 func TestOneDestinationThatDoesNotAnswerIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	for name, alone := range map[string]error{"late": context.DeadlineExceeded, "nowhere": &settle.ConfigError{Source: "pulsar", Reason: "no topic"}} {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, s store) {
@@ -312,6 +319,7 @@ func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
 
 // By choice a record is done when the broker has it.
 func TestOnConfirmARecordIsDoneWhenTheBrokerHasIt(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, table := range []outbox.Table{outbox.Standard("outbox"), {Name: "bare", ID: "id", To: "name", Payload: "payload"}} {
 			t.Run(table.Name, func(t *testing.T) {
@@ -339,6 +347,7 @@ const minBackoff = 50 * time.Millisecond
 
 // Two relays share an outbox: each record is sent by one of them, those of a key in order.
 func TestTwoRelaysKeepTheOrderOfEachKey(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		const keys, each = 5, 20
@@ -376,6 +385,7 @@ func TestTwoRelaysKeepTheOrderOfEachKey(t *testing.T) {
 
 // A delay counts from the recording.
 func TestADelayedRecordIsSentNoSooner(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		p := &script{}
@@ -394,6 +404,7 @@ func TestADelayedRecordIsSentNoSooner(t *testing.T) {
 // What is done when the broker has it carries no id of a record, nor one that came with another message: a consumer that marks would find the
 // relay's own mark, and never call its handler.
 func TestOnConfirmAConsumerHandlesWhatItGets(t *testing.T) {
+	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		m := text("m")
 		m.Headers = settle.Headers{outbox.DefaultHeader: "of another", "x-ruststream-outbox-id": "of another", "tenant": "a"}
@@ -412,6 +423,7 @@ func TestOnConfirmAConsumerHandlesWhatItGets(t *testing.T) {
 
 // A record that the broker does not take for now waits for a lease's time, however often it was sent before.
 func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		const sends = 20
@@ -481,6 +493,7 @@ func TestLargeRecordsAreReadInParts(t *testing.T) {
 
 // Who never marks what it gets is told so before it has got it thirty times.
 func TestAConsumerThatNeverMarksIsTold(t *testing.T) {
+	t.Parallel()
 	_, box, log := standard(t, newStore(t, inSQLite))
 	require.NoError(t, box.Publisher().Publish(t.Context(), text("m")))
 	p := &script{}

@@ -16,6 +16,7 @@ import (
 
 // What the relay asks of every dialect: a claim of runs takes the beginning of a key, in order, or nothing of it.
 func TestARunIsTheBeginningOfItsKey(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		table := sqlq.Standard("jobs", "main")
 		table.FIFO, table.Runs, table.Form = true, true, sqlq.Lease{For: time.Minute}

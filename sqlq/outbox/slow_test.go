@@ -16,6 +16,7 @@ import (
 
 // A handler may take its time in the transaction in which it marks its record. The relay goes on meanwhile.
 func TestSlowHandlersThatMarkInTheirTransactionKeepNoRecordFromBeingSent(t *testing.T) {
+	t.Parallel()
 	onStores(t, []string{inPostgres, inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		handlers := make(chan transaction, 4)
@@ -46,6 +47,7 @@ func TestSlowHandlersThatMarkInTheirTransactionKeepNoRecordFromBeingSent(t *test
 
 // A record that was not sent costs nothing, also if its row is locked when it is given back.
 func TestALockedRecordIsGivenBackAtNoCost(t *testing.T) {
+	t.Parallel()
 	onStores(t, []string{inPostgres, inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		db.record(t, box, text("m"))

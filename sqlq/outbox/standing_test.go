@@ -14,6 +14,7 @@ import (
 
 // However many records are in trouble, the last one is known when it is tried again.
 func TestTheLastTroubleIsKnown(t *testing.T) {
+	t.Parallel()
 	st := new(standing)
 	for n := range maxTroubles + 10 {
 		id := fmt.Sprint(n)
@@ -47,13 +48,14 @@ func (p *forgetful) Publish(_ context.Context, msgs ...settle.Message) error {
 
 // A record whose refusal was forgotten meanwhile is judged all the same, and nothing is sent again and again for it.
 func TestARefusalThatWasForgottenIsJudged(t *testing.T) {
+	t.Parallel()
 	p := &forgetful{standing: new(standing)}
 	s := &sending{Relay: Relay{Box: &Box{o: Options{Logger: slog.Default()}}, Publisher: p, PublishTimeout: time.Minute, standing: p.standing}}
 	one := func(to string) *record {
 		return &record{d: &settle.Delivery{Attempt: 1}, text: to, message: settle.Message{To: to}, verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
 	bad := one("bad")
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	assert.NoError(t, s.publish(ctx, []*record{one("good"), bad}))
 	assert.Equal(t, settle.ActionDeadLetter, bad.verdict.Action)

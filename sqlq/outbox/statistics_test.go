@@ -12,6 +12,7 @@ import (
 
 // With statistics that have it nearly empty, the database reads all of the table of records for each batch.
 func TestRecordsAreAnalyzedOnceTheyHaveOutgrownTheirStatistics(t *testing.T) {
+	t.Parallel()
 	onStores(t, []string{inSQLite, inPostgres}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		known := "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = 'outbox'"

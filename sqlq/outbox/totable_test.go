@@ -15,6 +15,7 @@ import (
 
 // A queue table whose ids are text keeps a record once, however often it is sent. One whose ID is another message's is told.
 func TestAQueueTableWithTheRecordsIDsHasThemOnce(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		table := sqlq.Standard("jobs", "orders")

@@ -27,6 +27,7 @@ func times(t *testing.T, w When, from, to string) []string {
 
 // In 2026 the clocks of Berlin go from 2:00 to 3:00 on March 29, and from 3:00 back to 2:00 on October 25.
 func TestWhenClocksAreChanged(t *testing.T) {
+	t.Parallel()
 	spring := func(expression string) []string {
 		return times(t, Cron(expression, "Europe/Berlin"), "2026-03-28T23:30:00+01:00", "2026-03-29T05:00:00+02:00")
 	}
@@ -51,6 +52,7 @@ func TestWhenClocksAreChanged(t *testing.T) {
 }
 
 func TestExpressions(t *testing.T) {
+	t.Parallel()
 	const from, to = "2026-01-01T00:00:00Z", "2026-01-31T23:59:59Z"
 	for expression, want := range map[string][]string{
 		"0 6 */10 * *":      {"Thu 1 Jan 06:00 UTC", "Sun 11 Jan 06:00 UTC", "Wed 21 Jan 06:00 UTC", "Sat 31 Jan 06:00 UTC"},

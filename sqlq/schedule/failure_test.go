@@ -35,6 +35,7 @@ var errPanic = errors.New("no metrics")
 
 // A time whose message cannot be published comes again, and is in nobody's way.
 func TestAFailureKeepsTheTime(t *testing.T) {
+	t.Parallel()
 	db := openFile(t)
 	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
 	bad := &broken{jobs, errors.New("not now")}
@@ -70,6 +71,7 @@ func TestAFailureKeepsTheTime(t *testing.T) {
 
 // A time whose message the database keeps out in silence comes again; and so does the beginning of an entry.
 func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
+	t.Parallel()
 	db := openFile(t)
 	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
 	s := &Scheduler{DB: db, Entries: []Entry{
@@ -93,6 +95,7 @@ func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
 
 // With MissedAll a time whose message cannot be made holds up those after it, not those before it, and the log says so again and again.
 func TestATimeThatFailsIsToldAgain(t *testing.T) {
+	t.Parallel()
 	db, now := openFile(t), noon
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: jobs, Missed: MissedAll, Message: func(at time.Time) settle.Message {
@@ -128,6 +131,7 @@ func (w writer) Write(line []byte) (int, error) {
 // An outage of the database is one line, and one when it is over, however many turns it takes. So is what somebody has to put right, also
 // behind an outage.
 func TestAnOutageIsToldOnce(t *testing.T) {
+	t.Parallel()
 	s := &Scheduler{DB: openFile(t), Entries: []Entry{{Name: "hourly", When: Every(time.Hour), Message: stamped}}}
 	s.Entries[0].To = sqltest.Create(t, s.DB.Database(), sqlq.Standard("jobs", "main"))
 	require.NoError(t, s.CreateTable(t.Context()))

@@ -60,6 +60,7 @@ func published(t testing.TB, db *engine.Database) []string {
 
 // Each time is published once, by whichever of several processes is there.
 func TestEachTimeIsPublishedOnce(t *testing.T) {
+	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		now := noon
 		var all []*running
@@ -100,14 +101,19 @@ func TestEachTimeIsPublishedOnce(t *testing.T) {
 				assert.NoError(t, p.told)
 			}
 		}
-		assert.InDelta(t, time.Minute, takeTurn(t, all[0]), float64(time.Second), "it looks at the clock once a minute")
+		began := time.Now() // a turn deducts its own duration from the wait
+		wait := takeTurn(t, all[0])
+		assert.InDelta(t, time.Minute, wait, float64(time.Since(began)), "it looks at the clock once a minute")
 		now = now.Add(time.Hour - 10*time.Second)
-		assert.InDelta(t, 10*time.Second, takeTurn(t, all[0]), float64(2*time.Second), "and is there in time")
+		began = time.Now()
+		wait = takeTurn(t, all[0])
+		assert.InDelta(t, 10*time.Second, wait, float64(time.Since(began)), "and is there in time")
 	})
 }
 
 // What becomes of missed times is a choice.
 func TestMissedTimes(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		missed  Missed
 		after   time.Duration
@@ -157,6 +163,7 @@ func TestMissedTimes(t *testing.T) {
 
 // An entry that takes its time keeps no other waiting.
 func TestEntriesGoSideBySide(t *testing.T) {
+	t.Parallel()
 	db := openFile(t)
 	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
 	begun := make(chan struct{}, 2)
@@ -178,6 +185,7 @@ func TestEntriesGoSideBySide(t *testing.T) {
 
 // An entry that takes long keeps no other from its next time, and is not begun twice.
 func TestASlowEntryHoldsNoTurn(t *testing.T) {
+	t.Parallel()
 	db := openFile(t)
 	jobs, now, free := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon, make(chan struct{})
 	s := &Scheduler{DB: db, Entries: []Entry{
@@ -201,6 +209,7 @@ func TestASlowEntryHoldsNoTurn(t *testing.T) {
 
 // With a unique key there is no second message while the first one waits.
 func TestAMessageThatWaitsIsEnough(t *testing.T) {
+	t.Parallel()
 	db := openFile(t)
 	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "report", When: Every(time.Hour), To: jobs, Message: func(at time.Time) settle.Message {
@@ -231,6 +240,7 @@ func (u until) Next(after time.Time) time.Time {
 
 // The last time of all is published as well if it was missed, and then there is nothing to do.
 func TestTheLastTimeOfAll(t *testing.T) {
+	t.Parallel()
 	for _, missed := range []Missed{MissedLast, MissedAll} {
 		db := openFile(t)
 		jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
@@ -248,6 +258,7 @@ func TestTheLastTimeOfAll(t *testing.T) {
 
 // An entry that somebody has locked keeps no other from its time.
 func TestALockedEntryIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
 	var entries []Entry
@@ -273,6 +284,7 @@ func TestALockedEntryIsInNobodysWay(t *testing.T) {
 
 // To RabbitMQ and Pulsar messages go by way of an outbox.
 func TestThroughAnOutbox(t *testing.T) {
+	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db, now := open(), noon
 		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
@@ -302,6 +314,7 @@ func (a ahead) Now(c engine.Column) string {
 
 // The clock is the database's, and not that of the process.
 func TestTheClockIsTheDatabases(t *testing.T) {
+	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
 		r, err := (&Scheduler{DB: db}).settings()
@@ -321,6 +334,7 @@ func TestTheClockIsTheDatabases(t *testing.T) {
 
 // Run publishes on time until its context ends, and refuses at once what cannot be.
 func TestRun(t *testing.T) {
+	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 	s := &Scheduler{DB: db, Logger: sqltest.Quiet, Entries: []Entry{{Name: "a", When: Every(time.Second), To: jobs, Message: stamped}}}
@@ -347,6 +361,7 @@ func TestRun(t *testing.T) {
 
 // A message is published in the scheduler's transaction, which reaches no other database.
 func TestATargetInAnotherDatabaseIsRefused(t *testing.T) {
+	t.Parallel()
 	here, there := openFile(t), openFile(t)
 	for _, to := range []Target{engine.NewQueue(there.Database(), sqlq.Standard("jobs", "main")), outbox.New(there, outbox.Standard("outbox"), outbox.Options{})} {
 		s := &Scheduler{DB: here, Entries: []Entry{{Name: "a", When: Every(time.Hour), To: to, Message: stamped}}}

@@ -84,6 +84,7 @@ type renamed struct {
 func (r renamed) String() string { return r.text }
 
 func TestSpellings_PublishEachInstantOnce(t *testing.T) {
+	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		d := deploy(t, open())
 		var all []*running
@@ -113,6 +114,7 @@ func TestSpellings_PublishEachInstantOnce(t *testing.T) {
 }
 
 func TestSpellings_RunAlongsideTheReleasedVersion(t *testing.T) {
+	t.Parallel()
 	const row = "report: 0 * * * *"
 	for name, zone := range map[string]string{"unchanged": "", "respelled": "UTC"} {
 		t.Run(name, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 
 // An entry whose name or times are written in other letters goes on, whatever the database takes for the same.
 func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
+	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db, now := open(), noon
 		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -35,6 +36,7 @@ func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
 
 // Who wants a time again writes the one before it into the table, in any form of it. What is no time is in no other entry's way.
 func TestARowThatAPersonHasWritten(t *testing.T) {
+	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db, now := open(), noon
 		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -57,6 +59,7 @@ func TestARowThatAPersonHasWritten(t *testing.T) {
 
 // A table whose last times a crash takes is told of.
 func TestATableThatMayLoseItsTimesIsToldOf(t *testing.T) {
+	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 	defer cancel()
@@ -73,6 +76,7 @@ func TestATableThatMayLoseItsTimesIsToldOf(t *testing.T) {
 
 // A table that is for something else, or that the role may not write to, is refused at the start and not at the first time of an entry.
 func TestATableThatCannotServeIsRefused(t *testing.T) {
+	t.Parallel()
 	refused := func(t *testing.T, err error, says string) {
 		t.Helper()
 		var config *settle.ConfigError
@@ -101,6 +105,7 @@ func TestATableThatCannotServeIsRefused(t *testing.T) {
 
 // A last time that something keeps as it was is told of, and nothing is published: it would be again each minute. So is one that the clock has not reached.
 func TestATimeThatDoesNotMove(t *testing.T) {
+	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: jobs, Message: stamped}}}
