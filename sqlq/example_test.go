@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// A reminder is found by its key, put off, and cancelled.
+// A reminder is found by its unique key, rescheduled and cancelled.
 func ExampleQueue_cancel() {
 	dir, err := os.MkdirTemp("", "")
 	if err != nil {
@@ -40,17 +40,17 @@ func ExampleQueue_cancel() {
 
 	m, err := reminders.GetUnique(ctx, "ann")
 	fmt.Printf("%s, %v, %v\n", m.Message.Body, m.State, err)
-	fmt.Println("put off:", reminders.Reschedule(ctx, m.ID, 24*time.Hour))
+	fmt.Println("rescheduled:", reminders.Reschedule(ctx, m.ID, 24*time.Hour))
 	fmt.Println("cancelled:", reminders.Cancel(ctx, m.ID))
-	fmt.Println("once more:", errors.Is(reminders.Cancel(ctx, m.ID), sqlq.ErrNotFound))
+	fmt.Println("already gone:", errors.Is(reminders.Cancel(ctx, m.ID), sqlq.ErrNotFound))
 	// Output:
 	// pay the rent, delayed, <nil>
-	// put off: <nil>
+	// rescheduled: <nil>
 	// cancelled: <nil>
-	// once more: true
+	// already gone: true
 }
 
-// Invoices that are done move to a table of their own, with the reason that the handler gives.
+// A custom outcome moves finished invoices to an archive table, with a reason from the handler.
 func ExampleTable_events() {
 	folder, err := os.MkdirTemp("", "settle")
 	if err != nil {
@@ -82,7 +82,7 @@ func ExampleTable_events() {
 
 	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(invoices, func(context.Context, *settle.Delivery) settle.Outcome {
-		done() // there is one
+		done() // the only message
 		return settle.Event("archived", settle.Args{"reason": "paid"})
 	}, settle.Options{})
 	if err := rt.Run(ctx); err != nil {

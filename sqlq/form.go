@@ -2,27 +2,29 @@ package sqlq
 
 import "time"
 
-// Form is how a row is held while it is in work: [Lease], [AdvisoryLock] or [RowLock].
+// Form selects how a consumer holds a row while its handler runs: [Lease], [AdvisoryLock] or
+// [RowLock].
 type Form interface{ form() }
 
-// Lease holds a row by a time in its LockedUntil column. The claim is committed,
-// so no transaction stays open while a handler runs, and a lease is renewed at half of its life as
-// long as the delivery is in work. After a crash the row comes back when its lease ends.
+// Lease holds a row with a visibility timeout in its LockedUntil column. The claim is committed, so
+// no transaction or connection is held while the handler runs. The lease is renewed at half its
+// life. After a crash, the row is redelivered when the lease ends and has spent an attempt.
 type Lease struct {
-	// For is how long a claim holds. Default 30 s; at least 100 ms.
+	// For is the lease duration. The default is 30 s and the minimum 100 ms.
 	For time.Duration
 }
 
-// AdvisoryLock holds a row by a lock with a name, which is gone as soon as its
-// holder is. Rows whose locks have the same name go one at a time.
+// AdvisoryLock holds a row with a named database lock, which ends with its connection. Rows with
+// the same lock name run one at a time, in no particular order. A crash spends an attempt.
 type AdvisoryLock struct {
-	// Key is the lock's name: text with columns in braces, such as "jobs-{id}"
-	// or "customer-{customer_id}". It must name at least one column.
+	// Key is the lock name, with columns in braces, such as "jobs-{id}" or
+	// "customer-{customer_id}". It must contain at least one column.
 	Key string
 }
 
-// RowLock holds a row by the database's own lock on it, in a transaction that
-// lasts as long as the delivery is in work. SQLite has no row locks.
+// RowLock holds a row with the database's row lock, in a transaction that stays open while the
+// handler runs. A crash frees the row without spending an attempt, so a message that kills the
+// process is redelivered indefinitely. SQLite does not support it.
 type RowLock struct{}
 
 func (Lease) form()        {}

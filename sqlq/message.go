@@ -8,27 +8,27 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file is what a program says and hears about single messages of a queue.
-
 var (
-	// ErrNotFound says that a queue has no such message any more: it was handled, cancelled or became a dead letter before, or never was there.
-	ErrNotFound = errors.New("sqlq: the queue has no such message")
+	// ErrNotFound reports that the queue has no such message. It may have been handled, cancelled
+	// or dead-lettered.
+	ErrNotFound = errors.New("sqlq: message not found")
 
-	// ErrInWork says that a message was left as it is, because its handler is at work on it. [Queue] says of each call when that is.
-	ErrInWork = errors.New("sqlq: the message is in work")
+	// ErrInWork reports that a message is in flight, and was therefore left unchanged.
+	ErrInWork = errors.New("sqlq: message is in flight")
 )
 
-// State is how a message stands.
+// State is the state of a message in its table.
 type State uint8
 
-// The states. That a message is in work only a [Lease] writes down: with the other forms it is StateReady meanwhile.
+// The states of a message. Only a [Lease] records that a message is in flight; with the other forms
+// it stays StateReady.
 const (
-	StateReady     State = iota + 1 // due: the next free worker takes it
-	StateDelayed                    // it waits for its time
-	StateInWork                     // a handler has it
-	StateProcessed                  // acknowledged, dropped or cancelled, and kept in a table with a ProcessedAt column
-	StateDead                       // a dead letter
-	StateElsewhere                  // in another group of the table: [Info].Group says which. Dead letters go to one
+	StateReady     State = iota + 1 // due and waiting for a worker
+	StateDelayed                    // not yet due
+	StateInWork                     // in flight
+	StateProcessed                  // acked, dropped or cancelled, and retained
+	StateDead                       // dead-lettered
+	StateElsewhere                  // in another group, such as a dead-letter group
 )
 
 var stateWords = [...]string{
@@ -42,37 +42,41 @@ func (s State) String() string {
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// Info is one message as it lies in its table. What the table has no column for is zero.
+// Info is a message as stored in its table. Fields without a column are zero.
 type Info struct {
-	// ID is the row's id as text, bytes in hexadecimal: what Get, Cancel and their like take.
+	// ID is the row id as text, with bytes in hexadecimal. Get, Cancel, Reschedule and SetPriority
+	// take it. It is not Message.ID.
 	ID    string
 	State State
 	// Group is the value of the Group column.
 	Group string
-	// Attempts is how often it was delivered, as far as the table tells: a [RowLock] counts a delivery when it has failed.
+	// Attempts is the number of deliveries so far. A [RowLock] counts a delivery only once it has
+	// failed.
 	Attempts int
-	// Due is when it is or was due.
+	// Due is when the message is or was due. For a dead letter it is the time of dead-lettering.
 	Due time.Time
-	// Held is until when the lease of a message in work lasts, if it is not renewed.
+	// Held is when the lease of an in-flight message ends unless it is renewed.
 	Held time.Time
-	// Published is when its row was inserted; Processed, when it has ended.
+	// Published is when the row was inserted, and Processed when it finished.
 	Published, Processed time.Time
-	// Cause is why its last attempt failed, or why it has ended.
+	// Cause is the error of the last attempt, or the reason why the message finished.
 	Cause string
-	// Message has its ID, Key, Headers, Body and Priority.
+	// Message is the stored message, including its ID, Key, Headers, Body and Priority.
 	Message settle.Message
 }
 
-// Selection says which messages of a queue are listed.
+// Selection selects and pages the messages that [Queue.List] returns.
 type Selection struct {
-	// State is that of the messages. Zero: all that are in the queue or, if it keeps them, have been. StateInWork needs a [Lease].
+	// State selects messages in one state. Zero selects all of the queue's rows, including
+	// processed ones. StateInWork requires a [Lease].
 	State State
-	// DeadLetter is where those in StateDead lie, as [settle.Options].DeadLetter has it.
+	// DeadLetter is the [settle.Options].DeadLetter to list. Set it exactly when State is
+	// StateDead.
 	DeadLetter string
-	// After is what the call for the page before returned as next. Empty: the first page.
+	// After is the next value that the previous call returned. Leave it empty for the first page.
 	After string
 	// Newest lists the highest ids first.
 	Newest bool
-	// Limit is how many messages a page has at most. Default 100; at most 1,000.
+	// Limit is the page size. The default is 100 and the maximum 1,000.
 	Limit int
 }

@@ -10,35 +10,36 @@ import (
 	"strings"
 )
 
-// Migration is a step of a table from the version before it.
+// Migration is one versioned step of a table's schema.
 type Migration struct {
-	// Version is its number, the same for every table of the kind and in every release.
+	// Version is the step's number. It is the same for every table of its kind and in every
+	// release.
 	Version int
-	// Name says what it brings, such as jobs_created_at.
+	// Name describes the step, such as jobs_created_at.
 	Name string
-	// Up are the statements that make the step, and Down those that take it back.
+	// Up applies the step, and Down reverts it.
 	Up, Down []string
-	// Alone says that its one statement cannot run in a transaction.
+	// Alone reports that the step's single statement cannot run in a transaction.
 	Alone bool
 }
 
-// Migrations are the steps in which a table came to be what this release makes of it. Each can be made while services run, of
-// this release and of older ones.
+// Migrations are the steps that build a table's current schema. Each step can be applied while
+// services of this release and older ones are running.
 type Migrations []Migration
 
-// Tool is a program, or library, that runs migrations out of files.
+// Tool selects the file format of a migration tool.
 type Tool int
 
-// The tools. Atlas reads the files of either.
+// The supported formats. Atlas reads both.
 const (
 	GolangMigrate Tool = iota // 000001_jobs.up.sql and 000001_jobs.down.sql
 	Goose                     // 00001_jobs.sql
 )
 
-// File is one of a tool's.
+// File is a migration file.
 type File struct{ Name, Text string }
 
-// Files returns the files of a migration.
+// Files returns the migration's files in the tool's format.
 func (m *Migration) Files(t Tool) []File {
 	name := plainName(m.Name)
 	if t == Goose {
@@ -58,8 +59,9 @@ func (m *Migration) Files(t Tool) []File {
 	}
 }
 
-// FS returns the files of all migrations, in one folder, for tools that take a file system. Its versions are these tables' own: have the tool
-// note them in a table of their own, and not where it notes the migrations of your service.
+// FS returns the files of all migrations in one directory, for tools that read an [fs.FS]. Their
+// version numbers are independent of your application's, so give the tool a separate version table
+// for them.
 func (m Migrations) FS(t Tool) fs.FS {
 	var archive bytes.Buffer
 	w := zip.NewWriter(&archive) // which the standard library reads as a file system
@@ -74,12 +76,12 @@ func (m Migrations) FS(t Tool) fs.FS {
 	return files
 }
 
-// After returns those with a higher version: what a table lacks that has this one.
+// After returns the migrations that a table at the given version still needs.
 func (m Migrations) After(version int) Migrations {
 	return slices.DeleteFunc(slices.Clone(m), func(s Migration) bool { return s.Version <= version })
 }
 
-// SQL is the text of several statements.
+// SQL joins statements into a script.
 func SQL(statements []string) string {
 	if len(statements) == 0 {
 		return ""

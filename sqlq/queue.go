@@ -7,79 +7,92 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Queue is one queue in a table, of whatever database. It may be used by several
-// goroutines at once. The packages of databases add PublishTx and HandleTx, which take their
-// driver's own transactions.
+// Queue is one queue in a table, on any database. It is safe for concurrent use. The database
+// packages add PublishTx and HandleTx, which use their driver's transaction type.
 type Queue interface {
 	settle.Source
 	settle.Publisher
 
-	// Table returns the table that the queue was made with.
+	// Table returns the description that the queue was created with.
 	Table() Table
-	// CreateTable makes the table and its indexes if they are missing. It does
-	// not change a table that exists: one without a column that a role names, or of
-	// a type that cannot have the role, is refused before anything is made.
+	// CreateTable creates the table and its indexes if they are missing. It does not alter an
+	// existing table, and fails if that table lacks a usable column for a role.
 	CreateTable(ctx context.Context) error
-	// Schema returns the SQL that CreateTable runs, for those who migrate by other means.
+	// Schema returns the SQL that CreateTable runs.
 	Schema() string
-	// Migrations are the steps in which the table came to be what CreateTable makes, for those who migrate by a tool.
+	// Migrations returns the table's schema as versioned steps for a migration tool.
 	Migrations() Migrations
-	// Diff returns the SQL that gives a table that is there what it lacks of what this release recommends for its roles: columns, indexes, and types
-	// with more room. It is empty if there is nothing, and makes the table if that is missing. It changes nothing itself.
+	// Diff returns the SQL that brings an existing table up to the recommended schema: missing
+	// columns, missing indexes and wider types. It is empty if nothing is missing, and creates the
+	// table if there is none. Diff itself changes nothing.
 	Diff(ctx context.Context) (string, error)
-	// SQL returns every statement that a consumer of the queue with these options
-	// runs, and that Publish runs, for those who want to read or explain them: each under
-	// a comment with its name and its parameters in the order of their placeholders. It reads the table's columns.
+	// SQL returns every statement that Publish and a consumer with these options run. A comment
+	// above each gives its name and its parameters in placeholder order. SQL reads the table's
+	// columns.
 	SQL(ctx context.Context, o settle.Options) (string, error)
-	// Wake has the consumers of this queue in this process look for rows now, such as those that were inserted by other means. What was published
-	// in a transaction of yours they find without it, within some milliseconds.
+	// Wake makes this process's consumers of the queue poll now. Call it after inserting rows with
+	// plain SQL. Published messages do not need it.
 	Wake()
-	// Len returns how many rows the queue has: due, delayed and in work; not those
-	// that are processed. It counts them, which takes a while if there are many.
+	// Len returns the number of due, delayed and in-flight rows. It counts them all, which is slow
+	// on a large queue.
 	Len(ctx context.Context) (int, error)
 
-	// Get returns the message with the id, which is that of its row ([Info].ID), or [ErrNotFound]. One that lies in another
-	// group of the table is found as well, in StateElsewhere.
+	// Get returns the message with the given row id, or [ErrNotFound]. The row id is [Info].ID or
+	// [Receipt].ID, not Message.ID. A row in another group of the table is returned with
+	// StateElsewhere.
 	Get(ctx context.Context, id string) (Info, error)
-	// GetUnique returns the message that has the unique key ([settle.Unique]) now, or [ErrNotFound]. A key that was published with a For
-	// does not lead to its message.
+	// GetUnique returns the message that currently holds the unique key ([settle.Unique]), or
+	// [ErrNotFound]. It does not find keys published with Unique.For.
 	GetUnique(ctx context.Context, key string) (Info, error)
-	// List returns a page of messages in the order of their ids, and what leads to the next one; next is empty after the last. It walks the index of ids
-	// and looks at 10,000 rows of the table at most, whosever they are: a page may have few messages, or none, and a next all the same.
+	// List returns a page of messages in row id order, and the value of Selection.After for the
+	// next page. next is empty after the last page. One call scans at most 10,000 rows of the
+	// table, so a page can be short or empty and still have a next.
 	List(ctx context.Context, s Selection) (page []Info, next string, err error)
-	// Cancel ends a message: it is gone, or processed if the table keeps such rows, and its unique key is free. Nil: it will not be
-	// handled, or what its handler says does not count any more: the message ends as a drop, with [settle.ErrCancelled], and nothing comes back.
-	// Otherwise it is as it was, and the error says why: [ErrNotFound] if it had ended before.
+	// Cancel removes the message with the given row id from the queue and frees its unique key. The
+	// row is deleted, or marked processed if the table keeps such rows. After a nil result the
+	// message is not delivered again, and a running handler's outcome is replaced by a drop with
+	// [settle.ErrCancelled]. After an error the message is unchanged; [ErrNotFound] means that it
+	// had already finished.
 	//
-	// The context of a handler that has it ends with [settle.ErrCancelled]: at once in this process, elsewhere when the lease is renewed, at the
-	// half of its life, or with an [AdvisoryLock] within about two seconds. (Not that of a batch, which is the other messages' as well.) What it wrote in a transaction of [Lease] or [AdvisoryLock] is undone.
+	// A running handler's context is cancelled with [settle.ErrCancelled], except in a batch. That
+	// happens immediately in this process. In other processes it takes up to half a [Lease], or
+	// about two seconds with an [AdvisoryLock]. Writes in a HandleTx transaction are rolled back.
 	//
-	// With a [RowLock], and in a FIFO queue, a message ends with its handler's work alone. Cancel then has the handler's context end, within about two seconds wherever it
-	// is, and waits for it for ten seconds: nil if the handler has failed because of that; [ErrNotFound] if it has come to its own end; [ErrInWork] if it goes on, and the
-	// message is as it was. A table needs the columns Group, RetryAfter and Unique for that; without them it is ErrInWork at once.
+	// With a [RowLock] or in a FIFO queue, Cancel cancels the handler's context within about two
+	// seconds and waits up to ten seconds for the handler. It returns nil if the handler then
+	// fails, [ErrNotFound] if it finishes anyway, and [ErrInWork] if it keeps running. This needs
+	// the Group, RetryAfter and Unique columns; without them, Cancel returns ErrInWork immediately.
 	Cancel(ctx context.Context, id string) error
-	// Reschedule makes a message due after the given time from now, by the database's clock; 0: now. It returns [ErrInWork] if it is in
-	// work, and [ErrNotFound] if it is not there. A message that would expire before is left as it is, with an error. With an [AdvisoryLock], which writes nothing down, the new time is that of the next delivery of a message in
-	// work, if there is one.
+	// Reschedule makes the message with the given row id due after the given duration, by the
+	// database's clock. It returns [ErrInWork] if the message is in flight, [ErrNotFound] if it is
+	// gone, and an error if it would expire first.
+	//
+	// An [AdvisoryLock] does not record that a row is in flight. The new time then applies to the
+	// row's next delivery.
 	Reschedule(ctx context.Context, id string, after time.Duration) error
-	// SetPriority changes the priority of a message. Its errors are those of Reschedule.
+	// SetPriority changes the priority of the message with the given row id. It returns the same
+	// errors as Reschedule.
 	SetPriority(ctx context.Context, id string, priority int) error
 
-	// Purge deletes the rows of this queue that were processed longer ago than the
-	// given time, a few hundred in a transaction, and returns how many that were. It
-	// needs a ProcessedAt column.
+	// Purge deletes this queue's rows that were processed more than olderThan ago, in transactions
+	// of a few hundred rows, and returns their number. It requires a ProcessedAt column.
 	Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 }
 
-// Row is what [settle.Delivery.As] finds in a delivery from a table.
+// Row describes the table row of a delivery. Pass a *Row to [settle.Delivery.As].
 type Row struct {
-	ID         any // as the driver returned it: int64, uint64 beyond that, string or []byte
-	Table      string
-	Group      string    // GroupValue
-	Priority   int64     // 0 if the table has none
-	RetryAfter time.Time // when the row was due; zero if the table has no such column, or a NULL
+	// ID is the row id as the driver returned it: int64, uint64 if too large for that, string or
+	// []byte.
+	ID    any
+	Table string
+	// Group is the queue's GroupValue.
+	Group string
+	// Priority is 0 if the table has no such column.
+	Priority int64
+	// RetryAfter is when the row was due. It is zero if the column is missing or NULL.
+	RetryAfter time.Time
 }
 
-// MessageIDHeader is the header that carries Message.ID if the table makes
-// ids of its own. A delivery that has it has it as its ID.
+// MessageIDHeader is the header that stores Message.ID if the table generates its own ids.
+// Delivery.ID is then the value of this header.
 const MessageIDHeader = "message-id"

@@ -1,38 +1,47 @@
-// Package sqlq makes a queue of a table in a SQL database: the user's own
-// table, whose columns are told their roles, or the one that CreateTable makes.
+// Package sqlq describes job queues that are stored in SQL tables. The packages postgres, mysql
+// (also for MariaDB) and sqlite open a database and return queues for these descriptions.
 //
-// This page is what a program names. The packages below it open a database:
-// postgres, mysql (with MariaDB) and sqlite. A program reads like this:
+// # A first queue
+//
+// [Standard] describes the recommended table. One table can hold many queues, called groups:
 //
 //	db, err := sqlite.Open("app.db", sqlite.Options{})
 //	emails := db.Queue(sqlq.Standard("jobs", "emails"))
 //	err = emails.CreateTable(ctx)
-//	err = emails.Publish(ctx, settle.Message{Body: body})
+//
+// A [Queue] is both a [settle.Publisher] and a [settle.Source]:
+//
+//	err = emails.Publish(ctx, settle.Message{Body: body, Delay: time.Minute})
 //	rt.Handle(emails, handler, settle.Options{MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
-// Which type does what:
+// Delivery is at-least-once. The database packages add PublishTx, which enqueues in your
+// transaction, and HandleTx, which commits a handler's writes together with its ack.
 //
-//   - [Table] names the table, what each column is for, and how a row is held
-//     while it is in work: [Lease], [AdvisoryLock] or [RowLock].
-//   - [Queue] is what each queue can do: a [settle.Source] and a
-//     [settle.Publisher].
-//   - [Statements] puts SQL of your own in the place of what a queue runs.
-//   - [Row] is what [settle.Delivery.As] finds.
+// # Claims
 //
-// Package engine is for those who bring another database.
+// A consumer claims a row before it runs the handler. By default the claim is a [Lease], a
+// visibility timeout that is renewed while the handler runs. [RowLock] and [AdvisoryLock] use
+// database locks instead. An ack deletes the row, unless the table has a ProcessedAt column.
 //
-// # What a row's columns mean
+// # Existing tables
 //
-// Attempt holds the number of the row's next delivery: 1 when it is inserted. A
-// claim adds one, so a crash spends an attempt of each row that was claimed.
-// RetryAfter is when the row is due. LockedUntil is until when a claim holds.
-// ProcessedAt, if there is one, keeps a row that was acknowledged or dropped;
-// without one the row is deleted.
+// A [Table] maps any table's columns to roles. Only an id and a payload are required, and each
+// further column enables a feature:
+//
+//	tasks := db.Queue(sqlq.Table{
+//		Name: "tasks", ID: "task_id", Payload: "body",
+//		Attempt: "tries", RetryAfter: "run_at", LockedUntil: "busy_till",
+//	})
+//
+// [Statements] replaces the built-in SQL, and [Migrations] exports the schema to a migration tool.
 //
 // # Dead letters
 //
-// Options.DeadLetter is a value for the Group column if the table has one: the row
-// stays in its table and changes its group. If the table has none, and always
-// with the prefix "table:", it is the name of another table with the same columns: the row
-// moves there in one transaction. A dead row keeps its id and its attempt.
+// If the table has a Group column, Options.DeadLetter names a group, and a dead letter stays in the
+// table under that group. Otherwise, or with the prefix "table:", it names another table with the
+// same columns, and the row moves there in one transaction. Package deadletter lists and redrives
+// these rows.
+//
+// The packages outbox, inbox and schedule build on the same databases. Package engine is for
+// implementing another database.
 package sqlq

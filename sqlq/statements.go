@@ -1,42 +1,50 @@
 package sqlq
 
-// Statements are SQL of your own in the place of what the queue would run, event
-// by event. An empty one leaves the library's. They run where it would:
-// claims in the claim's transaction, the statements of one settlement in one
-// transaction, in their order.
+// Statements replaces the queue's built-in SQL, operation by operation. An empty field keeps the
+// built-in SQL. The statements of one settlement run in order, in one transaction.
 //
-// They name their parameters:
+// Statements use named parameters:
 //
-//	:id          the row's id
-//	:attempt     what the Attempt column holds while the delivery is in work:
-//	             one more than Delivery.Attempt
-//	:token       what LockedUntil holds for this claim
-//	:next_token  what a renewal writes there
+//	:id          the row id
+//	:attempt     the Attempt column while the delivery is in flight: Delivery.Attempt + 1,
+//	             or Delivery.Attempt under a RowLock
+//	:token       the LockedUntil value of this claim
+//	:next_token  the LockedUntil value that a renewal writes
 //	:now         the process's clock, in microseconds since 1970
 //	:delay       the delay of a retry, in microseconds
-//	:lease       how long a claim holds, in microseconds
-//	:limit       how many rows a claim may take
+//	:lease       the lease duration, in microseconds
+//	:limit       the maximum number of rows to claim
 //	:group       GroupValue
 //	:dead        Options.DeadLetter, without "table:"
-//	:cause       the text of the cause; NULL without one
+//	:cause       the text of the cause, or NULL
 //
-// The first statement of a settlement must touch the row only as long as this
-// claim has it, and so must name :id and what the table has of :attempt and
-// :token. If it touches no row nothing is settled: the lease counts as lost, or, if
-// the row is still there as the claim left it, the settlement as refused.
+// The first statement of a settlement is its fence: it must change the row only while this claim
+// holds it. It must therefore use :id, and :attempt and :token if the table and form have them. If
+// it changes no row, nothing is settled. The lease then counts as lost, or the settlement as
+// rejected if the row is still claimed.
 type Statements struct {
-	// Claim takes up to :limit rows and returns ID, Payload and then what the
-	// table has of Attempt (as it is after the claim), LockedUntil, RetryAfter
-	// in whole microseconds, Priority, Headers, Key, CreatedAt and ExpiresAt
-	// in whole microseconds since 1970: in this order. Lease only.
+	// Claim leases up to :limit rows. It requires the [Lease] form. It returns these columns in
+	// order, omitting roles that the table lacks: ID, Payload, Attempt (after the claim),
+	// LockedUntil, RetryAfter, Priority, Headers, Key, CreatedAt and ExpiresAt. RetryAfter,
+	// CreatedAt and ExpiresAt are microseconds since 1970, or NULL.
+	//
+	// Claim may omit both CreatedAt and ExpiresAt, in which case expiry is not enforced. Any other
+	// number of columns fails at start, when Claim runs once with a :limit of 0 and is rolled back.
 	Claim string
-	// Renew holds a row for longer: it writes :next_token if it finds :token.
+	// Renew extends a lease by replacing :token with :next_token. It requires the [Lease] form.
 	Renew string
 
-	Ack        []string
-	Drop       []string
-	Retry      []string // at once
-	RetryAfter []string // after :delay
+	// Ack finishes a message that succeeded.
+	Ack []string
+	// Drop discards a message.
+	Drop []string
+	// Retry makes the row available again immediately.
+	Retry []string
+	// RetryAfter makes the row available again after :delay.
+	RetryAfter []string
+	// DeadLetter moves the row to :dead. It should set the RetryAfter column to the current time,
+	// which is reported as the time of dead-lettering.
 	DeadLetter []string
-	Release    []string // given back as if it had not been claimed
+	// Release undoes the claim, including the attempt that it counted.
+	Release []string
 }

@@ -1,93 +1,98 @@
 package sqlq
 
-// Table names a table, what its columns are for, and how the rows of one queue
-// in it are claimed. ID and Payload are required; an empty name means that the table has no
-// column for that. Names are taken as they are and quoted: they may hold anything.
+// Table describes one queue: its table, the role of each column, and how rows are claimed. Name, ID
+// and Payload are required. An empty column name means that the table has no such column. Names are
+// quoted, so they may contain any character.
 type Table struct {
-	// Schema is the schema, database or attached database that the table is in.
-	// Empty: where the connection looks first.
+	// Schema is the table's schema, database or attached database. If it is empty, the connection's
+	// default applies.
 	Schema string
-	// Name is the table's.
+	// Name is the name of the table.
 	Name string
 
-	// ID is the column that tells rows apart: a primary key or a unique column.
+	// ID is the primary key or a unique column.
 	ID string
-	// IDType is the type of the ID column that CreateTable makes, in the words of the
-	// database, such as "uuid". Empty: an integer that the database counts up.
+	// IDType is the SQL type of the ID column that CreateTable creates, such as "uuid". The default
+	// is an auto-incrementing integer.
 	IDType string
-	// Payload is the message's body. A NULL is an empty body.
+	// Payload holds the message body. NULL is an empty body.
 	Payload string
-	// NoPayload says that the rows have no payload: Payload is empty, and so are the bodies of messages.
+	// NoPayload declares a table without bodies. Payload must then be empty.
 	NoPayload bool
-	// Group tells the queues of one table apart; GroupValue is this queue's
-	// value in it. Both or neither.
+	// Group is the column that separates the queues of one table, and GroupValue is this queue's
+	// value in it. Set both or neither.
 	Group, GroupValue string
-	// Attempt is the number of the row's next delivery, 1 for a new row; what is
-	// not a positive number counts as 1. Without it no cap can be kept and
-	// deliveries have Attempt 0.
+	// Attempt holds the number of the row's next delivery, starting at 1. NULL and values below 1
+	// count as 1. Without it, MaxAttempts is unavailable and deliveries have Attempt 0.
 	Attempt string
-	// RetryAfter is when the row is due; NULL means since ever. Without it a
-	// row cannot be delayed: a RetryAfter is a Retry, with a warning.
+	// RetryAfter holds when the row is due; NULL means immediately. In a dead letter it holds the
+	// time of dead-lettering. Without it, messages cannot be delayed, and a delayed retry runs
+	// immediately with a warning.
 	RetryAfter string
-	// LockedUntil is until when a claim holds. [Lease] needs it; the other forms leave rows alone that a
-	// lease still holds, so that the form can be changed while the old version runs.
+	// LockedUntil holds the end of the lease. [Lease] requires it. The other forms skip rows that
+	// are still leased, so the form can change in a rolling deploy.
 	LockedUntil string
-	// ProcessedAt is when the row was acknowledged or dropped; such rows stay
-	// until [Queue.Purge]. Without it they are deleted at once.
+	// ProcessedAt holds when the row was acked or dropped. Such rows are kept until [Queue.Purge].
+	// Without it, they are deleted immediately.
 	ProcessedAt string
-	// Priority goes before age: higher first, NULL last.
+	// Priority orders claims before the due time: highest first, NULL last.
 	Priority string
 	// Headers holds the message's headers as a JSON object.
 	Headers string
 	// Key holds the message's ordering key.
 	Key string
-	// Cause takes the text of what made the last attempt fail, cut at 2,000
-	// bytes: with each retry, drop and dead letter.
+	// Cause receives the error text of each retry, drop and dead letter, cut at 2,000 bytes.
 	Cause string
-	// Unique holds the key of a message that has one ([settle.Unique]), and NULL for all others. It needs a unique index of its own, over
-	// Group and this column. A table that has no such column yet works without it, and refuses messages with a key.
+	// Unique holds the message's unique key ([settle.Unique]), or NULL. It needs a unique index
+	// over Group and this column. If the column does not exist yet, the queue works but rejects
+	// messages with a unique key.
 	Unique string
-	// CreatedAt is when the row was inserted, which a default of the column fills in: deliveries have it as Published. A
-	// table that has no such column yet works without it, and the start says so.
+	// CreatedAt holds the insert time, which becomes Delivery.Published. If the column does not
+	// exist yet, the queue works and warns at start.
 	CreatedAt string
-	// ExpiresAt is when the message is of no more use, and NULL for all others ([settle.Message].Expires): no handler gets it from then on. A
-	// dead letter has NULL there too. A table that has no such column yet works without it, and refuses messages that expire.
+	// ExpiresAt holds when the message expires ([settle.Message].Expires), or NULL. No handler
+	// receives an expired message, and dead letters do not expire. If the column does not exist
+	// yet, the queue works but rejects messages that expire.
 	ExpiresAt string
 
-	// FIFO hands out the rows of one key in order and one at a time, over all
-	// processes: while one is in work the others wait; one that is retried stays the first; a
-	// delayed one goes behind what is due before it. Rows whose key is NULL are free of that.
-	// Without a Key column the whole queue is one such line. It needs [Lease],
-	// excludes Priority, and RetryAfter, if there is one, must be NOT NULL.
+	// FIFO delivers the rows of each key in order and one at a time, across all processes. An
+	// immediate retry stays first; a delayed row goes behind rows that are due earlier. Rows with a
+	// NULL key are unordered. Without a Key column, the whole queue is one sequence.
+	//
+	// FIFO requires [Lease] and excludes Priority. RetryAfter, if set, must be NOT NULL.
 	FIFO bool
-	// Runs lets one claim of a FIFO queue with a Key column take several rows of a key, in their order: the others
-	// of the key wait until all of these are settled. It is for those who keep the order within what they received.
+	// Runs lets one claim of a FIFO queue take several consecutive rows of a key. The key's other
+	// rows wait until all of these are settled. The consumer must keep the order of the rows it
+	// receives.
 	Runs bool
 
-	// Form says how a row is held while it is in work. Default Lease{}.
+	// Form selects how a claimed row is held. The default is Lease{}.
 	Form Form
-	// Statements are SQL of your own in the place of the library's.
+	// Statements replaces parts of the built-in SQL.
 	Statements Statements
-	// Events are ends of a message beside the library's, by name: SQL that runs in the place of an ack's if a handler returns
-	// [settle.Event] with the name. In it :id is the row's id, and any other :name an argument that the handler gives.
+	// Events defines custom outcomes by name. If a handler returns [settle.Event], that event's SQL
+	// runs instead of the ack. :id is the row id, and every other parameter is an argument from the
+	// handler.
 	//
 	//	Events: map[string][]string{"archived": {
 	//		"INSERT INTO archive (id, payload, reason) SELECT id, payload, :reason FROM jobs WHERE id = :id",
 	//		"DELETE FROM jobs WHERE id = :id",
 	//	}}
 	//
-	// The statements run in their order and in one transaction: with HandleTx in the handler's. They run only if the row is still the
-	// delivery's, and nobody else gets it meanwhile, so they need no fence. If the first touches no row the settlement is refused.
+	// The statements run in order in one transaction, with HandleTx in the handler's. They run only
+	// while the delivery holds the row, so they need no fence.
 	//
-	// The message is done then, and its SQL has to see to that: delete the row, or have it leave the queue by its group or by ProcessedAt.
-	// A row that it leaves in the queue comes again: at the end of its lease, else at once.
+	// The SQL must remove the row from the queue, by deleting it, changing its group or setting
+	// ProcessedAt. Otherwise, or if the first statement changes no row, the settlement is rejected.
 	Events map[string][]string
 }
 
-// Standard returns the table this package recommends, under the given name:
-// with id, payload, attempt, retry_after, locked_until, headers, msg_key, cause, unique_key,
-// created_at and expires_at; and, if group is not empty, a column queue that holds it. It fits every [Form]. Add to it what else you
-// want, such as Priority or ProcessedAt, before you make a queue of it.
+// Standard returns the recommended table under the given name. Its columns are id, payload,
+// attempt, retry_after, locked_until, headers, msg_key, cause, unique_key, created_at and
+// expires_at. If group is not empty, a column named queue holds it.
+//
+// The table supports every [Form]. Set further fields, such as Priority or ProcessedAt, before you
+// create the queue.
 func Standard(name, group string) Table {
 	t := Table{
 		Name: name, ID: "id", Payload: "payload", Attempt: "attempt", RetryAfter: "retry_after",

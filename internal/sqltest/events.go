@@ -134,11 +134,11 @@ func EventsAtStart(t *testing.T, db *engine.Database) {
 		says string
 	}{
 		{"archived", nil, "no SQL"},
-		{"archived", []string{"DELETE FROM jobs"}, "does not name :id"},
-		{"archived", []string{"DELETE FORM jobs WHERE id = :id"}, "does not take it"},
-		{"archived", []string{remove, "UPDATE jobs SET nope = 1"}, "does not take it"},
+		{"archived", []string{"DELETE FROM jobs"}, "does not use :id"},
+		{"archived", []string{"DELETE FORM jobs WHERE id = :id"}, "rejected by the database"},
+		{"archived", []string{remove, "UPDATE jobs SET nope = 1"}, "rejected by the database"},
 		{"archived?", []string{remove}, "no name"},
-		{"Dead_Letter", []string{remove}, "the library has"},
+		{"Dead_Letter", []string{remove}, "reserved"},
 	} {
 		table.Events = map[string][]string{c.name: c.sql}
 		e := Refusal(t, engine.NewQueue(db, table), settle.Registration{})

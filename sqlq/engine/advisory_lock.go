@@ -184,7 +184,7 @@ func (f *advisoryLock) claimLocked(ctx context.Context, pin *pinned, ids []any) 
 
 // errGivenBack says that a claim was refused, and that its connection has none of the locks any more. If it may be the session that the
 // server refuses, such as one that takes no writes, the connection is ended instead.
-var errGivenBack = errors.New("the locks are given back")
+var errGivenBack = errors.New("advisory locks released")
 
 // unlockOthers gives back the locks of rows that were not there any more.
 func (f *advisoryLock) unlockOthers(ctx context.Context, pin *pinned, rows []*row, ids, locks []any) error {
@@ -209,7 +209,7 @@ func (f *advisoryLock) unlockOthers(ctx context.Context, pin *pinned, rows []*ro
 }
 
 // errNotLocked says that the connection did not have a lock that it took.
-var errNotLocked = errors.New("an advisory lock was not there any more: something between this process and the server hands one connection to several, or somebody else gave the lock back")
+var errNotLocked = errors.New("advisory lock no longer held: a connection pooler shares this session, or other code released the lock")
 
 // maxUnlocks is how many locks one statement gives back.
 const maxUnlocks = 8

@@ -74,7 +74,7 @@ func (f *advisoryLock) settleOn(ctx context.Context, pin *pinned, todo []*job) {
 // settleTogether settles rows in one transaction on the connection that has their locks, which it gives back.
 func (f *advisoryLock) settleTogether(ctx context.Context, pin *pinned, todo []*job) error {
 	if pin.dead != nil {
-		return fmt.Errorf("its lock is gone: %w", pin.dead)
+		return fmt.Errorf("advisory lock lost: %w", pin.dead)
 	}
 	unlocked := 0
 	err := f.commit(ctx, pin, todo, &unlocked)
@@ -97,7 +97,7 @@ func (f *advisoryLock) unlocked(pin *pinned, all bool, err error) {
 		return
 	}
 	err = errors.Join(errNotLocked, err)
-	f.s.reg.Logger.Warn("an advisory lock could not be given back; its connection is closed", "error", err)
+	f.s.reg.Logger.Warn("advisory unlock failed; closing the connection", "error", err)
 	f.lose(pin, err)
 }
 
@@ -225,13 +225,13 @@ func (f *advisoryLock) settleDead(ctx context.Context, pin *pinned, todo []*job)
 	mark.String = pin.conn.Name()
 	mark.Valid = mark.String != ""
 	if known, err := f.ended(ctx, mark); err != nil || known == nil && mark.Valid && s.texts.committed != nil && f.mayLast(ctx, todo[0].row) {
-		s.fail(todo, fmt.Errorf("whether its transaction committed is not known yet: %w", errors.Join(pin.dead, err)))
+		s.fail(todo, fmt.Errorf("commit outcome not yet known: %w", errors.Join(pin.dead, err)))
 		return
 	}
 	for _, j := range todo {
 		switch gone, err := s.vanished(ctx, j.row); {
 		case err != nil:
-			s.fail([]*job{j}, fmt.Errorf("whether its transaction committed is not known yet: %w", errors.Join(pin.dead, err)))
+			s.fail([]*job{j}, fmt.Errorf("commit outcome not yet known: %w", errors.Join(pin.dead, err)))
 		case gone:
 			j.s.Err = nil
 		default:

@@ -9,8 +9,9 @@ import (
 // This file finds the rows at fault if a database does not take what is asked of several. What a
 // user's trigger raises for one row may have any code, so that what becomes of its neighbours says more than the code.
 
-// Answered reports whether err is an answer of the database to a statement, which may be about one of
-// its rows whatever its code says: no lost connection, and no server that starts or stops.
+// Answered reports whether err is the database's response to a statement, and so may concern one of
+// its rows whatever the error code. It is false for a lost connection and for a server that is
+// starting or stopping.
 func (db *Database) Answered(err error) bool {
 	if settle.IsRefused(err) {
 		return true
@@ -22,7 +23,7 @@ func (db *Database) Answered(err error) bool {
 // answer is [Dialect.Answer], also for what was ended because it waited.
 func (db *Database) answer(err error) (Answer, string) {
 	if errors.Is(err, ErrWaited) {
-		return Away, "a lock that somebody else has, or a trigger that takes long"
+		return Away, "a lock held by another session, or a slow trigger"
 	}
 	return db.Dialect.Answer(err)
 }
@@ -31,8 +32,9 @@ func (db *Database) answer(err error) (Answer, string) {
 // the whole database: then they are.
 const maxAlike = 32
 
-// Apart does something with n rows, and if the database does not take that with ever smaller parts of them, so that only
-// those that it refuses are left out. try does it for the rows from one number up to another, or for none of them. It returns how it ended for each.
+// Apart runs an operation on n rows. If the database rejects it, Apart bisects the rows until only
+// the rejected ones fail. try must apply the operation to all rows in [from, to) or to none. Apart
+// returns the result for each row.
 func (db *Database) Apart(n int, try func(from, to int) error) []error {
 	if err := try(0, n); err != nil {
 		return db.apart(n, err, try)

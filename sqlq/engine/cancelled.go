@@ -24,7 +24,7 @@ func (s *core) parted(ctx context.Context, r *row) error {
 	if !known && !again {
 		gone, err := s.vanished(ctx, r)
 		if err != nil {
-			return fmt.Errorf("%s: row %s: what became of it is not known: %w", s.source, idText(r.id), err)
+			return fmt.Errorf("%s: row %s: checking whether it still exists: %w", s.source, idText(r.id), err)
 		}
 		known = gone && s.holder.ours(r)
 	}

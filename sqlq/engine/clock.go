@@ -24,8 +24,9 @@ func timed(ctx context.Context, most time.Duration) context.Context {
 	return context.WithValue(ctx, clockKey{}, most)
 }
 
-// Connected says that a call of a session has its connection, whose [Conn.Cancel] is given: how long it may take counts from here until over, as who
-// waits for a connection waits for no row. A [DB] that takes one for a Batch says so.
+// Connected starts the time limit of the call under ctx, now that it has a connection, and
+// registers that connection's [Conn.Cancel]. Call over when the call ends. A [DB] uses it in Batch,
+// so that waiting for the pool does not count as waiting for a row lock.
 func Connected(ctx context.Context, cancel func(context.Context)) (over func()) {
 	most, ok := ctx.Value(clockKey{}).(time.Duration)
 	if !ok {

@@ -14,19 +14,22 @@ import (
 // This file finds out whether a table's conditions refuse rows as a session leaves them. The database itself computes them,
 // over values that no table has: a probe that was inserted and undone would run triggers and wait for locks.
 
-// Check is a condition that a table has of its rows.
+// Check is a CHECK constraint of a table.
 type Check struct {
-	Name      string
-	Condition string   // as the database takes it
-	Columns   []string // that it is about
+	Name string
+	// Condition is the constraint's expression in the database's SQL.
+	Condition string
+	// Columns are the columns that the expression uses.
+	Columns []string
 }
 
 // maxLooked bounds the rows that conditions are tried with.
 const maxLooked = 100
 
-// Meets refuses a table with conditions that no row of the queue can meet once it is claimed or settled, and tells of those
-// that rows which wait now do not meet. If dead is true the table is the dead one. A condition that cannot be
-// computed outside of its table is passed over, and so are the rows that wait if no index leads to them.
+// Meets rejects a table with a constraint that no claimed or settled row can satisfy, and returns
+// warnings for constraints that waiting rows would violate. If dead is true, the constraints are
+// those of the dead-letter table. Waiting rows are sampled only if indexed is true. A constraint
+// that cannot be evaluated outside its table is skipped.
 func (l *Layout) Meets(ctx context.Context, db Execer, source string, all []Check, dead, indexed bool) (weak []error, err error) {
 	states, written := l.States(), l.Writes()
 	if dead {
@@ -83,7 +86,7 @@ func (l *Layout) known(column string) bool {
 // settled are the roles of the columns whose values a [State] knows.
 var settled = []Role{RoleGroup, RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause}
 
-// Value is the column of the role in a state, in the words of the database.
+// Value returns the SQL expression for the role's column in state s.
 func (l *Layout) Value(r Role, s State) string {
 	c := l.Column(r)
 	switch {
@@ -103,8 +106,8 @@ func (l *Layout) Value(r Role, s State) string {
 	return "NULL"
 }
 
-// Refused has the database compute a condition of rows in all that the queue's come to, or of one in the dead table if dead is true, and returns the first that
-// does not meet it.
+// Refused evaluates condition for each state that a row passes through, or for a row of the
+// dead-letter table if dead is true. It returns the first state that violates the condition.
 func (l *Layout) Refused(ctx context.Context, db Execer, condition string, dead bool) (s State, refused bool, err error) {
 	states := l.States()
 	if dead {
@@ -195,7 +198,8 @@ func firstOfEach(states []State) []State {
 	return out
 }
 
-// Grouped refuses a group, the queue's or that of dead letters, that the column does not keep, or takes for the other.
+// Grouped rejects a queue group or dead-letter group that the Group column cannot store, or that
+// its collation does not distinguish from the other.
 func (l *Layout) Grouped(ctx context.Context, db Execer, source string) error {
 	if !l.Has(RoleGroup) {
 		return nil
@@ -209,7 +213,7 @@ func (l *Layout) Grouped(ctx context.Context, db Execer, source string) error {
 			continue
 		}
 		if err := l.Misfit(RoleGroup, value); err != nil {
-			return l.Unfit(source, dead, "does not keep", err)
+			return l.Unfit(source, dead, "cannot store", err)
 		}
 	}
 	if l.Use.Dead == "" {
@@ -224,7 +228,8 @@ func (l *Layout) Grouped(ctx context.Context, db Execer, source string) error {
 	return err
 }
 
-// Named refuses a group that another table does not have where the Group column refers to it. What the user may not read there is left out.
+// Named rejects a group that is missing from the table and column that the Group column references.
+// It skips the check if the user may not read that table.
 func (l *Layout) Named(ctx context.Context, db Execer, source, table, column string) error {
 	for i, value := range []string{l.GroupValue, l.Use.Dead} {
 		if value == "" {
@@ -240,8 +245,8 @@ func (l *Layout) Named(ctx context.Context, db Execer, source, table, column str
 			return err
 		case n == 0:
 			return &settle.ConfigError{
-				Source: source, Setting: [...]string{"GroupValue", "DeadLetter"}[i], Fix: "add it there, or name another group",
-				Reason: fmt.Sprintf("column %q refers to column %s of table %s, which does not have %q", l.Group, column, table, value),
+				Source: source, Setting: [...]string{"GroupValue", "DeadLetter"}[i], Fix: "insert the value there, or use another group",
+				Reason: fmt.Sprintf("column %q references column %s of table %s, which does not contain %q", l.Group, column, table, value),
 			}
 		}
 	}

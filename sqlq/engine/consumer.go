@@ -153,7 +153,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (sight, error) {
 		began := time.Now()
 		next, later, err := s.due(ctx, slept)
 		if err != nil {
-			return nothing, s.broken(ctx, "looking for the next row", err)
+			return nothing, s.broken(ctx, "polling for the next due row", err)
 		}
 		if next <= 0 && !tried { // if it cannot be had, the next look comes a Poll later
 			if slept && !s.sleeper.expects(s.queue.db.Poll) {
@@ -338,7 +338,7 @@ func (s *consumer) giveBack(ctx context.Context) error {
 		s.holder.freed(r)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: giving back %d rows: %w", s.source, len(left), err)
+		return fmt.Errorf("%s: releasing %d rows: %w", s.source, len(left), err)
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func (at *graveyard) change(ctx context.Context, todo []*burial, query *deadlett
 		case err != nil:
 			query.Tell(b.letter, db.Dialect.Explain(at.Name(), err))
 		case !b.gone:
-			query.Tell(b.letter, fmt.Errorf("%s: letter %q: somebody else is at work on it, or has sent it: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound))
+			query.Tell(b.letter, fmt.Errorf("%s: dead letter %q is in flight or already redriven: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound))
 		default:
 			query.Tell(b.letter, nil)
 			if b.action == deadletter.ActionSendBack {
@@ -167,12 +167,12 @@ func (at *graveyard) misfit(b *burial) error {
 	case b.action != deadletter.ActionSendBack:
 		return nil
 	case !at.home.Has(RoleGroup) && to != at.home.Name:
-		return fmt.Errorf("%s: letter %q cannot go to %q: the table has no Group column, so that it has one queue, %q", at.Name(), b.letter.ID, to, at.home.Name)
+		return fmt.Errorf("%s: cannot redrive dead letter %q to %q: the table has no Group column, so its only queue is %q", at.Name(), b.letter.ID, to, at.home.Name)
 	case !at.home.Has(RoleGroup):
 		return nil
 	}
 	if err := at.home.Misfit(RoleGroup, to); err != nil || to == "" {
-		return errors.Join(fmt.Errorf("%s: letter %q cannot go to %q", at.Name(), b.letter.ID, to), err)
+		return errors.Join(fmt.Errorf("%s: cannot redrive dead letter %q to %q", at.Name(), b.letter.ID, to), err)
 	}
 	return nil
 }

@@ -93,7 +93,7 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 			}
 			if held > maxHeld {
 				if err := at.change(ctx, todo, &query); err != nil {
-					return at.failed("changing", err)
+					return at.failed("redriving or deleting", err)
 				}
 				todo, held = nil, 0
 			}
@@ -103,7 +103,7 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 			}
 		}
 		if err := at.change(ctx, todo, &query); err != nil {
-			return at.failed("changing", err)
+			return at.failed("redriving or deleting", err)
 		}
 	}
 	return nil
@@ -146,7 +146,7 @@ func (d *deadLetters) open(ctx context.Context) (*graveyard, error) {
 	name, isTable := d.q.dead(d.at)
 	switch {
 	case name == "":
-		return nil, refuse(d.q.name, "DeadLetter", "it is empty, so that there are no dead letters", "name the group or the table that Options.DeadLetter has")
+		return nil, refuse(d.q.name, "DeadLetter", "must not be empty", "pass the group or table named in Options.DeadLetter")
 	case isTable:
 		t.Name = name
 		if at.l, err = load(ctx, db.DB, db.Dialect, t, d.Name()); err != nil {
@@ -259,7 +259,7 @@ func (at *graveyard) after(ctx context.Context, id, than string) (string, error)
 		}
 	}
 	if found == 0 {
-		return "", fmt.Errorf("letter %q: %w", id, deadletter.ErrNotFound)
+		return "", fmt.Errorf("id %q: %w", id, deadletter.ErrNotFound)
 	}
 	behind := fmt.Sprintf("t.%s %s %s", l.Q(RoleID), than, l.In(RoleID, ":id"))
 	if len(at.order) == 1 {

@@ -13,9 +13,12 @@ const maxDepth = 100_000
 
 var _ settle.DepthSource = (*Queue)(nil)
 
-// Depth implements [settle.DepthSource]. It counts up to 100,000 rows of each kind: that number stands for as many or more. Rows in work are looked for among
-// as many of the first that are due, of each priority. Whether a row is in work only a Lease writes down; for the other forms Ready, InWork and Age are not known.
-// Age is how long the next row has been due; with Priority the longest of the next rows of each.
+// Depth implements [settle.DepthSource]. Each count stops at 100,000. In-flight rows are counted
+// among the first 100,000 due rows of each priority. Age is the longest time that the next row of
+// any priority has been due.
+//
+// Only a [sqlq.Lease] records which rows are in flight. With the other forms, Ready, InWork and Age
+// are nil.
 func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	if q.invalid != nil {
 		return settle.Depth{}, q.invalid

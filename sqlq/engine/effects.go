@@ -13,15 +13,15 @@ import (
 // This file says what a session does to the rows of a table, for the checks that look
 // at start whether the database lets it do that.
 
-// Deletes reports whether a settlement deletes rows: an acknowledged one if there is no
-// ProcessedAt column, or a dead letter that moves to its table.
+// Deletes reports whether settlements delete rows: acks if there is no ProcessedAt column, or dead
+// letters that move to another table.
 func (l *Layout) Deletes() bool {
 	s := &l.Statements
 	gone := !l.Has(RoleProcessedAt) && (len(s.Ack) == 0 || len(s.Drop) == 0)
 	return gone || l.dead != nil && len(s.DeadLetter) == 0
 }
 
-// Writes are the roles of the columns that claims and settlements change.
+// Writes returns the roles of the columns that claims and settlements update.
 func (l *Layout) Writes() []Role {
 	var all []Role
 	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause} {
@@ -44,7 +44,7 @@ func (l *Layout) Writes() []Role {
 // HoldsTx reports whether a transaction is open while a handler runs.
 func (l *Layout) HoldsTx() bool { return l.Use.Transactional || l.Locked() }
 
-// HoldsConn reports whether a connection is kept while a handler runs.
+// HoldsConn reports whether a connection is held while a handler runs.
 func (l *Layout) HoldsConn() bool {
 	_, advisory := l.Form.(sqlq.AdvisoryLock)
 	return advisory || l.HoldsTx()
@@ -53,21 +53,24 @@ func (l *Layout) HoldsConn() bool {
 // deadLetter is what leaves a [State] for good.
 const deadLetter = "a dead letter"
 
-// State is a row of the queue as a claim or a settlement leaves it, as far as that is known
-// of all rows.
+// State describes the column values that a claim or a settlement leaves in any row.
 type State struct {
-	What      string // leaves it, such as "a claim"
-	Group     string
-	Attempt   int64
-	Locked    bool // LockedUntil is a time to come; else NULL
-	Processed bool // ProcessedAt is now; else NULL
-	Cause     bool // there is one
+	// What names the operation, such as "a claim".
+	What    string
+	Group   string
+	Attempt int64
+	// Locked means that LockedUntil is in the future, not NULL.
+	Locked bool
+	// Processed means that ProcessedAt is the current time, not NULL.
+	Processed bool
+	// Cause means that a cause is stored.
+	Cause bool
 }
 
 // maxProbed bounds how many attempts are tried, each in a question of its own.
 const maxProbed = 50
 
-// States are those that the rows of the queue come to.
+// States returns the states that the queue's rows pass through.
 func (l *Layout) States() []State {
 	s := &l.Statements
 	most := int64(max(l.Use.MaxAttempts, 2))
@@ -91,20 +94,21 @@ func (l *Layout) States() []State {
 	return all
 }
 
-// Collides tells of a unique index that refuses a dead letter if another is there already; dead says that it is the
-// dead table's.
+// Collides returns a warning if a unique index could reject a second dead letter with the same
+// values. dead means that the index belongs to the dead-letter table.
 func (l *Layout) Collides(source, index string, columns []string, dead bool) []error {
 	group := slices.Index(columns, l.Group)
 	if slices.Contains(columns, l.ID) || l.Has(RoleUnique) && slices.Contains(columns, l.Unique) || !dead && (l.Use.Dead == "" || l.Group == "" || group < 0 || len(l.Statements.DeadLetter) > 0) {
 		return nil
 	}
 	if dead {
-		return []error{fmt.Errorf("%s: unique index %q of table %q (%s) refuses a dead letter where another has the same there already: drop it, or add the column %q to it", source, index, l.dead.name, strings.Join(columns, ", "), l.ID)}
+		return []error{fmt.Errorf("%s: unique index %q of table %q (%s) rejects a second dead letter with the same values; drop the index or add column %q to it", source, index, l.dead.name, strings.Join(columns, ", "), l.ID)}
 	}
-	return []error{fmt.Errorf("%s: unique index %q (%s) refuses a dead letter where another of the group %q has the same already: add the column %q to it, or have dead letters move to a table (table:NAME)", source, index, strings.Join(columns, ", "), l.Use.Dead, l.ID)}
+	return []error{fmt.Errorf("%s: unique index %q (%s) rejects a second dead letter with the same values in group %q; add column %q to it, or use a dead-letter table (table:NAME)", source, index, strings.Join(columns, ", "), l.Use.Dead, l.ID)}
 }
 
-// Unfit is what is refused of a column that does not keep the value of a group as it is.
+// Unfit returns the error for a Group column that cannot store the queue's group, or the
+// dead-letter group if dead is true.
 func (l *Layout) Unfit(source string, dead bool, why string, err error) error {
 	setting, value := "GroupValue", l.GroupValue
 	if dead {
@@ -112,20 +116,21 @@ func (l *Layout) Unfit(source string, dead bool, why string, err error) error {
 	}
 	c := l.Column(RoleGroup)
 	return &settle.ConfigError{
-		Source: source, Setting: setting, Reason: fmt.Sprintf("column %q of the type %s %s %q", c.Name, firstOf(c.Exact, c.Type), why, value),
-		Fix: "add the value to the column's type, make the column longer, or name another group", Err: err,
+		Source: source, Setting: setting, Reason: fmt.Sprintf("column %q of type %s %s %q", c.Name, firstOf(c.Exact, c.Type), why, value),
+		Fix: "add the value to the column's type, widen the column, or use another group", Err: err,
 	}
 }
 
-// SameGroup is what is refused of a dead letter's group that the column takes for the queue's own.
+// SameGroup returns the error for a Group column that treats the dead-letter group as equal to the
+// queue's group.
 func (l *Layout) SameGroup(source string) error {
 	return &settle.ConfigError{
-		Source: source, Setting: "DeadLetter", Reason: fmt.Sprintf("column %q takes %q for the same as %q, so that a dead letter would come again", l.Group, l.Use.Dead, l.GroupValue),
-		Fix: "name a group that differs in more than case or trailing spaces, or give the column a collation that tells them apart",
+		Source: source, Setting: "DeadLetter", Reason: fmt.Sprintf("column %q treats %q as equal to %q, so dead letters would be redelivered", l.Group, l.Use.Dead, l.GroupValue),
+		Fix: "use a group that differs in more than case or trailing spaces, or a collation that distinguishes them",
 	}
 }
 
-// Violates is what is refused of a table whose constraint no row can meet after what is done to it.
+// Violates returns the error for a constraint that no row in state s can satisfy.
 func (l *Layout) Violates(source, constraint, definition string, s State) error {
 	setting := "Name"
 	if s.What == deadLetter {
@@ -136,48 +141,50 @@ func (l *Layout) Violates(source, constraint, definition string, s State) error 
 		row += fmt.Sprintf(" and group %q", s.Group)
 	}
 	return &settle.ConfigError{
-		Source: source, Setting: setting, Reason: fmt.Sprintf("%s, %s, refuses a row as %s leaves it, with %s", constraint, definition, s.What, row),
-		Fix: "let it take such rows; the column Attempt holds the number of the next delivery, one more than MaxAttempts at the end",
+		Source: source, Setting: setting, Reason: fmt.Sprintf("%s, %s, rejects the row written by %s, with %s", constraint, definition, s.What, row),
+		Fix: "relax the constraint; the Attempt column holds the number of the next delivery and reaches MaxAttempts + 1",
 	}
 }
 
-// Violated is what is told of a constraint that rows which wait cannot meet.
+// Violated returns the warning for a constraint that n waiting rows would violate in state s.
 func (l *Layout) Violated(source, constraint, definition string, n int, s State) error {
-	return fmt.Errorf("%s: %s, %s, refuses %d of the rows that wait now as %s leaves them: such a row is stepped over and stays; mend the rows or the constraint", source, constraint, definition, n, s.What)
+	return fmt.Errorf("%s: %s, %s, would reject %d waiting rows when written by %s; they will be skipped until you fix the rows or the constraint", source, constraint, definition, n, s.What)
 }
 
-// Referred is what is told of other tables that refer to rows which are deleted.
+// Referred returns the warning for foreign keys that block the deletion of queue rows.
 func (l *Layout) Referred(source string, who []string) error {
-	return fmt.Errorf("%s: a row that another table refers to cannot be deleted, so that its ack is refused (%s); name a ProcessedAt column, so that rows stay, or declare the foreign key ON DELETE CASCADE or SET NULL", source, strings.Join(who, "; "))
+	return fmt.Errorf("%s: acks of rows referenced by another table will be rejected (%s); set a ProcessedAt column to keep the rows, or declare the foreign key ON DELETE CASCADE or SET NULL", source, strings.Join(who, "; "))
 }
 
-// Triggered is what is told of a trigger that may keep the database from doing what it is asked.
+// Triggered returns the warning for a trigger that may reject or suppress a change.
 func (l *Layout) Triggered(source, trigger, may string) error {
-	way := "see that it lets every change of this queue pass"
+	way := "make sure it allows every change by this queue"
 	if l.Deletes() && !l.Has(RoleProcessedAt) {
-		way += ", or name a ProcessedAt column, so that an acknowledged row is not deleted"
+		way += ", or set a ProcessedAt column so that acks do not delete rows"
 	}
-	return fmt.Errorf("%s: trigger %s %s: such a row is not settled, and comes again; %s", source, trigger, may, way)
+	return fmt.Errorf("%s: trigger %s %s: affected rows are not settled and are redelivered; %s", source, trigger, may, way)
 }
 
-// Swallows is what is told of something that may keep messages out of the table in silence.
+// Swallows returns the warning for a trigger, rule or clause that may silently discard inserts.
 func (l *Layout) Swallows(source, what string) error {
-	return fmt.Errorf("%s: %s: such a message is not published, and its publisher has an error, unless what keeps it out writes rows itself; see that it lets those of this queue pass", source, what)
+	return fmt.Errorf("%s: %s: publishing an affected message fails, unless the trigger or rule writes the row itself; make sure it allows this queue's inserts", source, what)
 }
 
-// Cut is a setting of the server that ends the transaction which a handler has open.
+// Cut is a server setting that ends a handler's open transaction after some time.
 type Cut struct {
 	Setting string
 	After   time.Duration
-	What    string // becomes of whom, such as "a handler that takes longer"
-	Fix     string
+	// What describes the effect, such as "a handler that takes longer".
+	What string
+	Fix  string
 }
 
-// Cuts is what is told of those that a handler with the timeout may come to feel; 0: it has none.
+// Cuts returns a warning for each setting that can end a handler's transaction before its timeout.
+// A zero timeout means none.
 func Cuts(all []Cut, source string, timeout time.Duration) (weak []error) {
 	for _, c := range all {
 		if timeout == 0 || timeout >= c.After {
-			weak = append(weak, fmt.Errorf("%s: %s is %v, and %s: its message comes again, and may end as a dead letter that no handler refused; %s, or set Options.Timeout below it",
+			weak = append(weak, fmt.Errorf("%s: %s is %v, and %s: its message is redelivered and may be dead-lettered although no handler failed; %s, or set Options.Timeout below it",
 				source, c.Setting, c.After, c.What, c.Fix))
 		}
 	}

@@ -1,9 +1,18 @@
-// Package engine runs queues in the tables of SQL databases. Users of one need nothing of it: package
-// [github.com/settlemq/settle/sqlq] and the packages of the databases have what a program names.
+// Package engine implements queues on SQL tables. Applications do not need it: they use
+// [github.com/settlemq/settle/sqlq] and one of the packages postgres, mysql and sqlite.
 //
-// It is for packages that bring another database, and for those that keep tables of their own beside a queue's, such as
-// outbox. A database is a [Dialect], which has the text of the statements; a [DB], which runs them on a driver; and a
-// [Server] if it has room for several writers. [NewQueue] makes a queue of these. CONTRIBUTING.md goes through it step by step.
+// The engine is for authors of another database package, and for packages such as outbox that keep
+// their own tables next to a queue. A database package supplies:
+//
+//   - a [Dialect], which writes the SQL, or a [Server] if the database supports concurrent writers;
+//   - a [DB], which runs statements on a driver. [SQL] implements it for database/sql.
+//
+// It puts both into a [Database] and creates queues from that:
+//
+//	db := &engine.Database{Dialect: dialect, DB: pool, Durable: pool}
+//	jobs := engine.NewQueue(db, sqlq.Standard("jobs", "emails"))
+//
+// [Database] lists the remaining fields. CONTRIBUTING.md describes the steps for a new database.
 package engine
 
 import (

@@ -22,13 +22,13 @@ func (t *Table) checkEvents(source string) error {
 		reason, fix := "", ""
 		switch texts := t.Events[name]; {
 		case name == "" || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '_' && r != '-' }):
-			reason, fix = "it is no name that logs and metrics can show", "use letters, digits, _ and -"
+			reason, fix = "invalid name for logs and metrics", "use letters, digits, _ and -"
 		case librarysOwn(name):
-			reason, fix = "the library has an outcome of that name, and logs and metrics would show them as one", "use another name, or Table.Statements to change what the library does"
+			reason, fix = "the name is reserved for a built-in outcome", "use another name, or override the built-in SQL with Table.Statements"
 		case len(texts) == 0:
-			reason, fix = "it has no SQL", "say what becomes of the row"
+			reason, fix = "has no statements", "add SQL that removes the row from the queue"
 		case !slices.Contains(namesIn(texts[0]), "id"):
-			reason, fix = "its first statement does not name :id, so it is not about the message", "add WHERE "+firstOf(t.ID, "id")+" = :id"
+			reason, fix = "the first statement does not use :id", "add WHERE "+firstOf(t.ID, "id")+" = :id"
 		}
 		if reason != "" {
 			return refuse(source, eventSetting(name), reason, fix)
@@ -97,7 +97,7 @@ func (t *Table) eventChecks() map[string]func(settle.Args) error {
 func checkArgs(want []string, args settle.Args) error {
 	for _, name := range slices.Sorted(maps.Keys(args)) {
 		if !slices.Contains(want, name) {
-			return fmt.Errorf("its SQL names no :%s, but %s", name, firstOf(strings.Join(prefixed(want), ", "), "none beside :id"))
+			return fmt.Errorf("unknown argument :%s; the event's parameters are: %s", name, firstOf(strings.Join(prefixed(want), ", "), "none except :id"))
 		}
 		if _, err := driver.DefaultParameterConverter.ConvertValue(args[name]); err != nil {
 			return fmt.Errorf("argument %q: %w", name, err)
@@ -105,15 +105,15 @@ func checkArgs(want []string, args settle.Args) error {
 	}
 	for _, name := range want {
 		if _, given := args[name]; !given {
-			return fmt.Errorf("its SQL names :%s, which the handler gives no value", name)
+			return fmt.Errorf("missing argument :%s", name)
 		}
 	}
 	return nil
 }
 
 var (
-	errNothing = errors.New("the first statement of the event touched no row")
-	errStays   = errors.New("the event leaves the message in its queue, where it would come again: delete the row, or have it leave by another group or by ProcessedAt")
+	errNothing = errors.New("the event's first statement changed no row")
+	errStays   = errors.New("the event leaves the message in its queue, so it would be redelivered; delete the row, change its group or set ProcessedAt")
 )
 
 // applyOwn makes an event of the user's true of a row, and finds out whether the row was still the delivery's.

@@ -14,12 +14,13 @@ import (
 // at one with FOR UPDATE, or a handler that writes to its own row in another transaction. A statement about
 // many rows would wait for that one, and all others with it until their leases are over.
 
-// ErrForeign says that a row on lease could not be written to. It may pass.
-var ErrForeign = errors.New("somebody else has the row locked, or what goes with it")
+// ErrForeign reports that a leased row could not be written because another session has locked it
+// or a related row. A retry may succeed.
+var ErrForeign = errors.New("row or a related row is locked by another session")
 
-// ErrWaited says that a statement was ended because it took long, most likely to wait for a lock on something else than a row
-// of the queue: one that refers to it, or what a trigger writes to. Others may go without that row.
-var ErrWaited = errors.New("it waited too long, for a lock of somebody else's or for a database that is slow")
+// ErrWaited reports that a statement was cancelled because it took too long. It most likely waited
+// for a lock on a referencing row, or on a row that a trigger writes. Other rows may still succeed.
+var ErrWaited = errors.New("statement timed out waiting for a lock or a slow database")
 
 // briefly does something that may wait for a lock of somebody else's, and ends it when there is still time to go on without that.
 func (s *settler) briefly(ctx context.Context, most time.Duration, do func(context.Context) error) error {

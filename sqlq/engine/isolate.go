@@ -332,8 +332,8 @@ func (s *claims) stepOver(ctx context.Context, id any, why error, mustWrite bool
 
 // errKept says that a row stayed as it was where a claim wrote to it.
 var errKept = &settle.RefusedError{
-	Reason: "a trigger, a rule or row level security that lets no update of the row pass",
-	Err:    errors.New("the database reported no error, and changed nothing"),
+	Reason: "a trigger, rule or row level security policy that suppresses updates of the row",
+	Err:    errors.New("the statement succeeded but changed nothing"),
 }
 
 // marked returns those of claimed rows that the claim has written to, as unmarked has it. Of a row that a trigger has left as it was, by returning OLD, the

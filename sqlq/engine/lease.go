@@ -23,7 +23,7 @@ func (f leaseForm) check(t *Table, source string) error {
 	case f.For < 0 || f.For > 0 && f.For < minLease:
 		return refuse(source, "Lease.For", fmt.Sprintf("%v is too short", f.For), fmt.Sprintf("use at least %v, or zero for %v", minLease, defaultLease))
 	case t.LockedUntil == "":
-		return refuse(source, "LockedUntil", "the Lease form needs it", "name the column, or use another form")
+		return refuse(source, "LockedUntil", "required by the Lease form", "set the column name, or use another form")
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *look, 
 			return err
 		}
 		if len(rows) > n { // so it is not committed
-			return fmt.Errorf("the claim returned %d rows where :limit was %d", len(rows), n)
+			return fmt.Errorf("Statements.Claim returned %d rows, but :limit was %d", len(rows), n)
 		}
 		return nil
 	})
@@ -299,7 +299,7 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 		}
 		cause := lostRow(s.source, rows[i].id)
 		if late[i] != nil {
-			cause = fmt.Errorf("%w: its lease ended and could not be renewed: %w", cause, late[i])
+			cause = fmt.Errorf("%w: lease expired after failed renewals: %w", cause, late[i])
 		}
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeLeaseLost, Delivery: &rows[i].Delivery, Err: cause})
 	}
@@ -328,14 +328,14 @@ func (l *lease) tellLate(ctx context.Context, rows []*row, late []error, others 
 	case len(away) == 0:
 		l.inTime()
 	case ctx.Err() == nil && l.late.Begins():
-		s.reg.Logger.Warn("leases could not be renewed; trying again", "rows", len(away), "error", errors.Join(slices.Compact(away)...))
+		s.reg.Logger.Warn("lease renewal failed; retrying", "rows", len(away), "error", errors.Join(slices.Compact(away)...))
 	}
 }
 
 // inTime tells that an outage is over, if there was one: all leases are renewed, or none has to be any more.
 func (l *lease) inTime() {
 	if after := l.late.Ends(); after > 0 {
-		l.s.reg.Logger.Info("no lease waits to be renewed any more", "after", after)
+		l.s.reg.Logger.Info("lease renewal recovered", "after", after)
 	}
 }
 

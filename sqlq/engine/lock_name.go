@@ -36,18 +36,18 @@ func parseKey(pattern string) ([]keyPart, error) {
 		}
 		end := strings.IndexByte(rest[open:], '}')
 		if end < 0 {
-			return nil, fmt.Errorf("%q has a brace that does not close", pattern)
+			return nil, fmt.Errorf("%q has an unclosed brace", pattern)
 		}
 		name := rest[open+1 : open+end]
 		if name == "" {
-			return nil, fmt.Errorf("%q has braces without a column", pattern)
+			return nil, fmt.Errorf("%q has empty braces", pattern)
 		}
 		parts = append(parts, keyPart{text: name, column: true})
 		columns++
 		rest = rest[open+end+1:]
 	}
 	if columns == 0 {
-		return nil, fmt.Errorf("%q names no column, so that one row would be in work at a time in all of the table", pattern)
+		return nil, fmt.Errorf("%q names no column, so the whole table would run one row at a time", pattern)
 	}
 	return parts, nil
 }

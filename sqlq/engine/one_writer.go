@@ -19,7 +19,7 @@ type runner interface {
 	close() error
 }
 
-// Run runs work in a transaction, maybe more than once.
+// Run runs work in a transaction. It may call work more than once.
 type Run func(ctx context.Context, work func(Execer) error) error
 
 // pooled runs each unit in a transaction of its own on any connection.
@@ -200,7 +200,7 @@ func (w *writer) transact(ctx context.Context, work func(Execer) error) error {
 	if w.conn == nil {
 		conn, err := w.db.Conn(ctx)
 		if err != nil {
-			return fmt.Errorf("taking a connection: %w", err)
+			return fmt.Errorf("acquiring a connection: %w", err)
 		}
 		w.conn = conn
 	}
@@ -220,4 +220,4 @@ func (w *writer) close() error {
 }
 
 // errStopped is what Receive returns once intake has ended.
-var errStopped = errors.New("sqlq: intake has ended")
+var errStopped = errors.New("sqlq: consumer stopped")

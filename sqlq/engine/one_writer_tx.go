@@ -183,7 +183,7 @@ func (s *handlerTxs) busy() bool {
 }
 
 // errInTx says that a settlement has to wait for a handler of the same session.
-var errInTx = errors.New("another delivery of this session has its transaction open, and the database has one writer")
+var errInTx = errors.New("another handler's transaction is open, and the database allows one writer")
 
 // settleTxs settles the deliveries of a batch that have a transaction: an ack
 // commits it with the settlement in it, anything else rolls it back. It returns
@@ -206,7 +206,7 @@ func (s *handlerTxs) settleTxs(ctx context.Context, jobs []job) []job {
 		case tx.abandon(ctx):
 			rest = append(rest, *j)
 		default:
-			j.s.Err = fmt.Errorf("%s: row %s: its handler still uses the transaction", s.source, idText(j.row.id))
+			j.s.Err = fmt.Errorf("%s: row %s: the handler is still using its transaction", s.source, idText(j.row.id))
 		}
 	}
 	if len(rest) > 0 && s.busy() {
@@ -296,7 +296,7 @@ func (s *handlerTxs) commitTx(ctx context.Context, j *job, tx *openTx) {
 	_ = tx.rollback()
 	switch {
 	case tx.ended(err):
-		s.reg.Logger.Warn("a handler ended its transaction itself, so its writes and its settlement were not one", "id", r.ID)
+		s.reg.Logger.Warn("handler ended its own transaction", "id", r.ID, "hint", "its writes and the ack were not atomic; do not call Commit or Rollback in HandleTx")
 		s.settleBehind(ctx, j)
 	case refused:
 		j.s.Err = s.putOffBy(ctx, s.behind, r, s.about(j, err))

@@ -246,7 +246,7 @@ func compile(d Dialect, text string) (*statement, error) {
 	sql, err := replaceNames(text, func(name string) (string, error) {
 		p := slices.Index(paramNames[:], name)
 		if p < 0 {
-			return "", fmt.Errorf("it names :%s, which is none of %s", name, strings.Join(prefixed(paramNames[:]), ", "))
+			return "", fmt.Errorf("unknown parameter :%s; valid parameters are %s", name, strings.Join(prefixed(paramNames[:]), ", "))
 		}
 		at := slices.Index(s.params, param(p))
 		if at < 0 || !numbered {
@@ -262,8 +262,8 @@ func compile(d Dialect, text string) (*statement, error) {
 	return s, nil
 }
 
-// Compile turns the names in a dialect's text into placeholders and returns
-// arguments of no meaning for them, to have the database explain it.
+// Compile replaces the named parameters in text with the dialect's placeholders. It returns zero
+// values as arguments, for use with EXPLAIN.
 func Compile(d Dialect, text string) (string, []any, error) {
 	s, err := compile(d, text)
 	if err != nil {

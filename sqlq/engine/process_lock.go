@@ -29,7 +29,7 @@ func (processLockForm) open(ctx context.Context, s *session) (holder, error) {
 	q := s.queue
 	alone, err := s.shared.Exclude(ctx, q.db.DB, q.key.schema, q.key.table)
 	if err != nil {
-		return nil, refuseBecause(q.name, "AdvisoryLock", "the locks are kept in this process, and the table cannot be kept from others", "stop the other process, or use Lease, which several processes share", err)
+		return nil, refuseBecause(q.name, "AdvisoryLock", "the locks are local to this process, which cannot get exclusive use of the table", "stop the other process, or use Lease, which supports several processes", err)
 	}
 	s.atEnd = append(s.atEnd, alone)
 	a := &processLock{s: s}
@@ -98,7 +98,7 @@ func (a *processLock) candidates(ex Execer, n int, in scope) (ids []any, names [
 	s := a.s
 	held, err := json.Marshal(s.shared.locks.of(s.queue.key.schema, s.queue.key.table))
 	if err != nil {
-		return nil, nil, fmt.Errorf("the names of the locks held: %w", err)
+		return nil, nil, fmt.Errorf("encoding the held lock names: %w", err)
 	}
 	vs := s.values()
 	vs.limit, vs.held, vs.among = int64(n+moreCandidates), string(held), in.ids

@@ -163,5 +163,6 @@ func (r *round) look(ctx context.Context, vs *values) ([]any, error) {
 
 type repeatedKey struct{}
 
-// Repeated reports whether a call under ctx is made again if it fails. A [DB] need not try its connection first.
+// Repeated reports whether the engine retries the call under ctx if it fails. A [DB] may then skip
+// checking the connection first.
 func Repeated(ctx context.Context) bool { return ctx.Value(repeatedKey{}) != nil }

@@ -222,14 +222,14 @@ func sortRows(rows []*row) {
 
 // unreadable is the error of a row with a value that the driver cannot read as its role has it.
 func (s *core) unreadable(rows Rows, roles []Role, into []any, err error) error {
-	reason := "a value that cannot be read"
+	reason := "an unreadable value"
 	for i, r := range roles[:min(len(roles), len(into))] {
 		dest := make([]any, len(into))
 		for n := range dest {
 			dest[n] = new(any)
 		}
 		if dest[i] = into[i]; rows.Scan(dest...) != nil {
-			reason = fmt.Sprintf("column %q, whose value cannot be read", s.layout.Columns()[r])
+			reason = fmt.Sprintf("an unreadable value in column %q", s.layout.Columns()[r])
 			break
 		}
 	}

@@ -40,7 +40,7 @@ func (rowLockForm) rules(_ *Table, r settle.Registration) rules {
 func (rowLockForm) open(ctx context.Context, s *session) (holder, error) {
 	server, ok := s.queue.db.Dialect.(Server)
 	if !ok {
-		return nil, refuse(s.source, "Form", "RowLock is not made for this database", "use Lease")
+		return nil, refuse(s.source, "Form", "this database does not support RowLock", "use Lease")
 	}
 	if err := s.detectSuppression(ctx); err != nil {
 		return nil, err
@@ -236,7 +236,7 @@ func (f *rowLock) commit(ctx context.Context, pin *pinned, todo []*job) (open bo
 }
 
 // errCounted says that an acknowledgement could not be made true: what the handler wrote is undone, and the attempt counted.
-var errCounted = errors.New("the handler's transaction is rolled back, and the message comes again")
+var errCounted = errors.New("handler transaction rolled back; the message will be redelivered")
 
 // countUndone takes back what a handler wrote and counts its attempt, in its own transaction, so that nobody
 // has the row meanwhile.

@@ -88,7 +88,7 @@ func (f *rowLock) committed(ctx context.Context, pin *pinned, todo []*job) (bool
 	case known == nil && err == nil && reused && !f.mayLast(ctx, todo[0].row):
 		return s.vanished(ctx, todo[0].row)
 	case known == nil:
-		return false, fmt.Errorf("whether its transaction committed is not known yet: %w", errors.Join(pin.dead, err))
+		return false, fmt.Errorf("commit outcome not yet known: %w", errors.Join(pin.dead, err))
 	case *known == over:
 		return s.vanished(ctx, todo[0].row)
 	}
@@ -122,7 +122,7 @@ func (f *rowLock) counted(ctx context.Context, j *job, why error) error {
 		err = f.yielded(ctx, r)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: counting the attempt of row %s, which is not held any more: %w", s.source, idText(r.id), errors.Join(why, err))
+		return fmt.Errorf("%s: counting the attempt of row %s after losing its lock: %w", s.source, idText(r.id), errors.Join(why, err))
 	}
 	return lostLock(s.source, r, why)
 }

@@ -39,7 +39,7 @@ func (s *consumer) endures(ctx context.Context, cause error) bool {
 		switch {
 		case next == nil && l.serves(s.layout):
 			if gone {
-				s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: the index that claims went by is gone, and they go by what else there is: %w", s.source, cause)})
+				s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: the claim index was dropped; claims now use the remaining indexes: %w", s.source, cause)})
 			}
 			s.claims.goBy(l, t)
 			return true

@@ -306,7 +306,7 @@ func (s *settler) step(st *statement, e *entries, touched func(int)) Step {
 				return err
 			}
 			if n < 0 || n >= e.len() {
-				return errors.New("the statement returned the number of no row")
+				return errors.New("statement returned an out-of-range row number")
 			}
 			touched(n)
 		}

@@ -123,7 +123,7 @@ func (s *settler) untouched(ctx context.Context, ex Execer, j *job) {
 	there, err := s.still(ctx, ex, j.row)
 	switch {
 	case err != nil:
-		s.fail([]*job{j}, fmt.Errorf("whether the row is still the delivery's is not known: %w", err))
+		s.fail([]*job{j}, fmt.Errorf("checking whether the row is still claimed: %w", err))
 	case there && s.texts.remains[s.event(j)]: // a pool of the caller's may count as touched only what has changed
 	case there:
 		j.s.Err = s.swallowed(j)
@@ -132,7 +132,7 @@ func (s *settler) untouched(ctx context.Context, ex Execer, j *job) {
 	}
 }
 
-var errSwallowed = errors.New("the statement changed nothing, and the row is there as it was")
+var errSwallowed = errors.New("the statement succeeded but left the row unchanged")
 
 // swallowed is the error of a row that is still ours and was not changed.
 func (s *settler) swallowed(j *job) error {
@@ -142,7 +142,7 @@ func (s *settler) swallowed(j *job) error {
 
 // swallower names what keeps statements from changing rows, in silence.
 func (l *Layout) swallower() string {
-	return fmt.Sprintf("a trigger, rule or policy of table %q that keeps rows as they are", l.Name)
+	return fmt.Sprintf("a trigger, rule or policy of table %q that suppresses changes", l.Name)
 }
 
 // still reports whether a row is as its claim, or a renewal, left it.
@@ -183,7 +183,7 @@ func (s *settler) putOffRefusedBy(ctx context.Context, run Run, todo []*job) {
 }
 
 // errSpoiled says whose fault it is that nothing can be committed.
-var errSpoiled = errors.New("a statement of the handler's failed, or it rolled back, and with that its transaction is over; what may fail goes into a savepoint of its own")
+var errSpoiled = errors.New("handler transaction aborted by a failed statement or a rollback; wrap statements that may fail in a savepoint")
 
 // ackTx makes an ack true in the transaction of its handler and commits that. After an error open says that the transaction is not over, and
 // refused that the settlement is at fault and not what the handler did. deferred has what the commit would look at looked at before, so that the
@@ -252,9 +252,9 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by Run) {
 	})
 	switch {
 	case err != nil:
-		j.s.Err = fmt.Errorf("%s: row %s: whether its transaction committed is not known yet: %w", s.source, idText(r.id), errors.Join(cause, err))
+		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, idText(r.id), errors.Join(cause, err))
 	case touched:
-		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: its transaction did not commit, so the handler's writes are undone and the message comes again: %w",
+		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
 			s.source, idText(r.id), errors.Join(cause, errUndone)))
 	case s.holder.ours(r):
 		j.s.Err = nil
@@ -263,7 +263,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by Run) {
 	}
 }
 
-var errUndone = errors.New("the transaction is rolled back")
+var errUndone = errors.New("transaction rolled back")
 
 // errUntouched says that a handler's transaction was rolled back because its row was not there any more.
-var errUntouched = errors.New("the row was not there any more when it was to be settled; a handler leaves its own row alone, Ack removes it")
+var errUntouched = errors.New("row missing at settlement; a handler must not change or delete its own row, Ack removes it")

@@ -116,7 +116,7 @@ func (b *builder) make(setting, text string) *statement {
 // notLeased refuses statements of the user's that are a lease's.
 func (b *builder) notLeased() {
 	if own := &b.l.Statements; b.err == nil && (own.Claim != "" || own.Renew != "") {
-		b.err = refuse(b.source, "Statements", fmt.Sprintf("Claim and Renew are a lease's, and the form is %s", nameOf(b.l.Form)), "leave them out")
+		b.err = refuse(b.source, "Statements", fmt.Sprintf("Claim and Renew require Lease, but the form is %s", nameOf(b.l.Form)), "remove them, or use Lease")
 	}
 }
 
@@ -185,14 +185,14 @@ func build(l *Layout, f form, batch int, source string) (*texts, error) {
 	return t, b.err
 }
 
-// Locked reports whether rows are held by the database's own locks, so that a
-// claim writes nothing and the settlement counts the attempt.
+// Locked reports whether the form is [sqlq.RowLock]. A claim then writes nothing, and the
+// settlement counts the attempt.
 func (l *Layout) Locked() bool {
 	_, ok := l.Form.(sqlq.RowLock)
 	return ok
 }
 
-// FencedOne is [Layout.Fenced] for the one row that :id, :attempt and :token tell.
+// FencedOne is [Layout.Fenced] for the single row identified by :id, :attempt and :token.
 func (l *Layout) FencedOne() string {
 	return l.Fenced("", func(r Role, name string) string { return l.In(r, ":"+name) })
 }
@@ -382,7 +382,7 @@ func (t *texts) checkOwn(ctx context.Context, db Execer, l *Layout, source strin
 		if fenced {
 			for _, r := range l.Fence() {
 				if name := fenceNames[r]; !s.names(param(slices.Index(paramNames[:], name))) {
-					return refuse(source, setting, fmt.Sprintf("its first statement does not name :%s, so it would settle rows that are another's by now", name), "add it to the WHERE")
+					return refuse(source, setting, fmt.Sprintf("the first statement does not use :%s, so it could settle a row that another consumer has claimed", name), "add it to the WHERE clause")
 				}
 			}
 		}
@@ -417,7 +417,7 @@ func (l *Layout) takes(ctx context.Context, db Execer, source, setting, sql stri
 	if a, _ := l.d.Answer(err); a == Away { // it says nothing about the statement
 		return l.d.Explain(source, err)
 	}
-	e := refuse(source, setting, "the database does not take it", "correct the statement")
+	e := refuse(source, setting, "rejected by the database", "correct the statement")
 	e.Err = err
 	return e
 }

@@ -19,8 +19,8 @@ type statistics struct {
 	told    []*Layout // the tables of which it has told that they could not be renewed; of who looks
 }
 
-// ReadsBeside says that the rows which are claimed are looked up in another table, by their ids. Consumers look after the statistics of that one
-// too. Call it before Open.
+// ReadsBeside declares that claimed rows are looked up by id in another table, so that consumers
+// keep that table's statistics fresh too. Call it before Open.
 func (q *Queue) ReadsBeside(l *Layout) { q.beside = append(q.beside, l) }
 
 // analyzeAfter is how many rows are claimed between two looks, at least: an idle queue has none.
@@ -44,16 +44,18 @@ func (s *consumer) analyze(ctx context.Context) {
 					s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: %w", s.source, err)})
 				}
 			case err != nil:
-				s.reg.Logger.Debug("the statistics of the table could not be looked at or renewed", "table", l.Name, "error", err)
+				s.reg.Logger.Debug("table statistics refresh failed", "table", l.Name, "error", err)
 			}
 		}
 	})
 }
 
-// ErrStaleStatistics is wrapped by the error of a [Dialect.Analyze] that could not renew them.
-var ErrStaleStatistics = errors.New("the table has grown, and the database's statistics have it nearly empty")
+// ErrStaleStatistics is wrapped by the error of a [Dialect.Analyze] that could not refresh outdated
+// statistics.
+var ErrStaleStatistics = errors.New("stale table statistics: the table has grown, but the planner considers it nearly empty")
 
-// HasRows reports whether the table has so many rows, of all its queues. It reads no more than those.
+// HasRows reports whether the table has at least many rows, across all its queues. It reads no more
+// than that.
 func (l *Layout) HasRows(ctx context.Context, db Execer, many int) (bool, error) {
 	newest := fmt.Sprintf("SELECT 1 AS a FROM %s ORDER BY %s DESC", l.Ref(), l.Q(RoleID)) // what is left of rows that are gone lies at the other end
 	var n int

@@ -10,10 +10,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// SQL returns every statement that a consumer of the queue with these options
-// runs, and that Publish runs, for those who want to read or explain them: one
-// after the other, each under a comment with its name and its parameters in the order
-// of their placeholders. It reads the table's columns.
+// SQL returns every statement that Publish and a consumer with these options run. A comment above
+// each gives its name and its parameters in placeholder order. SQL reads the table's columns.
 func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 	if q.invalid != nil {
 		return "", q.invalid

@@ -105,7 +105,7 @@ func (s *consumer) waitForAcks(ctx context.Context) error {
 		if none := s.claims.probe(ctx); s.queue.db.Answered(none) { // nor is any claimed
 			return s.broken(ctx, "claiming rows", none)
 		}
-		err = refuseBecause(s.source, "database", "no message can be acknowledged, so that none is claimed", "give back what the error names", s.queue.db.Dialect.Explain(s.source, err))
+		err = refuseBecause(s.source, "database", "every ack is rejected, so no rows are claimed", "restore the privilege or object that the error names", s.queue.db.Dialect.Explain(s.source, err))
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: err})
 		select {
 		case <-s.stopped:
@@ -186,8 +186,8 @@ func (s *consumer) trial(ctx context.Context, most int) (int, error) {
 			return 1, nil
 		}
 		_, reason := s.queue.db.answer(why)
-		config := refuse(s.source, "database", fmt.Sprintf("%d messages, one after the other, could not be acknowledged because of %s, so that handlers get one at a time", maxAlike, reason),
-			"mend that, or give it the right that it lacks")
+		config := refuse(s.source, "database", fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", maxAlike, reason),
+			"fix that cause or grant the missing privilege")
 		config.Err = innermost(why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: config})
 		select {

@@ -102,7 +102,7 @@ func (w *work) begin(ctx context.Context, sess *core, batch []settle.Settlement)
 		s := &batch[i]
 		r, ok := s.Delivery.Native.(*row)
 		if !ok || r.sess != sess {
-			s.Err = fmt.Errorf("%s: the delivery is of another session: %w", sess.source, settle.ErrLeaseLost)
+			s.Err = fmt.Errorf("%s: delivery belongs to another session: %w", sess.source, settle.ErrLeaseLost)
 			continue
 		}
 		s.Err = nil
@@ -118,7 +118,7 @@ func (w *work) begin(ctx context.Context, sess *core, batch []settle.Settlement)
 			r.state = rowSettling
 			jobs = append(jobs, job{s: s, row: r})
 		case r.state == rowSettling:
-			s.Err = fmt.Errorf("%s: row %s is in settlement already", sess.source, idText(r.id))
+			s.Err = fmt.Errorf("%s: row %s is already being settled", sess.source, idText(r.id))
 		case r.state == rowLost:
 			r.state = rowDone
 			lost = append(lost, r)
@@ -150,7 +150,7 @@ func (w *work) wait(ctx context.Context) error {
 	case <-done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("sqlq: waiting for the renewal of a lease: %w", context.Cause(ctx))
+		return fmt.Errorf("sqlq: waiting for a lease renewal: %w", context.Cause(ctx))
 	}
 }
 

@@ -322,7 +322,7 @@ func TestAnAckOfAFailedTransaction(t *testing.T) {
 	empty(t, q)
 	assert.Zero(t, db.count(t, "inbox"))
 	require.Equal(t, 1, broker.Queue("dead").Len())
-	assert.Contains(t, broker.Queue("dead").Messages()[0].Headers.Get(settle.HeaderDeadCause), "a statement of the handler's failed")
+	assert.Contains(t, broker.Queue("dead").Messages()[0].Headers.Get(settle.HeaderDeadCause), "handler transaction aborted")
 }
 
 // A handler's Timeout ends its context, and what it wrote is undone.

@@ -74,7 +74,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		}, "Statements.Ack", ":token"},
 		{"a statement that is no SQL", "", func(t *sqlq.Table) {
 			t.Statements.Retry = []string{"UPDATE own SET nope = 1 WHERE id = :id AND try = :attempt AND until = :token"}
-		}, "Statements.Retry", "does not take it"},
+		}, "Statements.Retry", "rejected by the database"},
 	} {
 		eachServer(t, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {

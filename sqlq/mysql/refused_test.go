@@ -38,7 +38,7 @@ func TestRefusedClaims(t *testing.T) {
 		{Name: "a trigger that raises", Make: raising(counts, signal), Cure: []string{cured}, Reason: "1644", IDs: []int64{3}},
 		{Name: "a trigger that raises for any update", Make: raising("true", signal), Cure: []string{cured}, Reason: "1644", IDs: []int64{3}},
 		{Name: "a trigger that raises as a lock wait does", Make: raising(counts, signal+", MYSQL_ERRNO = 1205"), Cure: []string{cured}, Reason: "1205", IDs: []int64{3}},
-		{Name: "a trigger that takes long", Make: raising(counts, "SET @slept = SLEEP(60)"), Cure: []string{cured}, Reason: "takes long", IDs: []int64{3}},
+		{Name: "a trigger that takes long", Make: raising(counts, "SET @slept = SLEEP(60)"), Cure: []string{cured}, Reason: "slow trigger", IDs: []int64{3}},
 		{
 			Name: "a generated column that overflows",
 			Make: []string{"ALTER TABLE jobs ADD weight int DEFAULT 1, ADD worth smallint GENERATED ALWAYS AS (weight * attempt) STORED", "UPDATE jobs SET weight = 20000 WHERE id IN (1, 2, 50)"},

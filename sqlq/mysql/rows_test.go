@@ -156,7 +156,7 @@ func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 		var id int
 		require.NoError(t, tx.QueryRowContext(t.Context(), "SELECT id FROM jobs WHERE id = ? FOR UPDATE", ds[1].ID).Scan(&id))
 		errs := sqltest.SettleOnce(c, ack, ds...)
-		require.ErrorContains(t, errs[1], "somebody else has the row locked")
+		require.ErrorContains(t, errs[1], "locked by another session")
 		for i, d := range ds { // a statement that was cut off may still be at its end
 			if i != 1 && errs[i] != nil {
 				require.NoError(t, sqltest.Settle(c, d, ack), "after %v", errs[i])

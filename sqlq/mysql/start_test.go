@@ -35,18 +35,18 @@ var startCases = []struct {
 	says    string // a part of the warning, or of the refusal; empty: nothing is told
 	refused string // the setting; empty: a warning
 }{
-	{"an enum without the dead group", "ALTER TABLE own MODIFY grp ENUM ('main', 'it''s')" + groupIndex, grouped, "main.dead", `does not keep "main.dead"`, "DeadLetter"},
-	{"an enum without the group", "ALTER TABLE own MODIFY grp ENUM ('other')" + groupIndex, grouped, "other", `does not keep "main"`, "GroupValue"},
-	{"a table of groups without the dead group", "CREATE TABLE names (name VARCHAR(20) PRIMARY KEY) SELECT 'main' AS name; ALTER TABLE own MODIFY grp VARCHAR(20), ADD FOREIGN KEY (grp) REFERENCES names (name)" + groupIndex, grouped, "main.dead", "which does not have \"main.dead\"", "DeadLetter"},
+	{"an enum without the dead group", "ALTER TABLE own MODIFY grp ENUM ('main', 'it''s')" + groupIndex, grouped, "main.dead", `cannot store "main.dead"`, "DeadLetter"},
+	{"an enum without the group", "ALTER TABLE own MODIFY grp ENUM ('other')" + groupIndex, grouped, "other", `cannot store "main"`, "GroupValue"},
+	{"a table of groups without the dead group", "CREATE TABLE names (name VARCHAR(20) PRIMARY KEY) SELECT 'main' AS name; ALTER TABLE own MODIFY grp VARCHAR(20), ADD FOREIGN KEY (grp) REFERENCES names (name)" + groupIndex, grouped, "main.dead", "which does not contain \"main.dead\"", "DeadLetter"},
 	{"an enum with both", "ALTER TABLE own MODIFY grp ENUM ('main', 'it''s')" + groupIndex, grouped, "it's", "", ""},
-	{"a group that is too short", "ALTER TABLE own MODIFY grp VARCHAR(6)" + groupIndex, grouped, "main.dead", `varchar(6) does not keep "main.dead"`, "DeadLetter"},
-	{"a character set that lacks the dead group", "ALTER TABLE own MODIFY grp VARCHAR(20) CHARACTER SET latin1" + groupIndex, grouped, "мертвый", `does not keep "мертвый"`, "DeadLetter"},
-	{"a collation that takes the dead group for the queue's", "ALTER TABLE own MODIFY grp VARCHAR(20) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci" + groupIndex, grouped, "Máin", "for the same as", "DeadLetter"},
+	{"a group that is too short", "ALTER TABLE own MODIFY grp VARCHAR(6)" + groupIndex, grouped, "main.dead", `varchar(6) cannot store "main.dead"`, "DeadLetter"},
+	{"a character set that lacks the dead group", "ALTER TABLE own MODIFY grp VARCHAR(20) CHARACTER SET latin1" + groupIndex, grouped, "мертвый", `cannot store "мертвый"`, "DeadLetter"},
+	{"a collation that takes the dead group for the queue's", "ALTER TABLE own MODIFY grp VARCHAR(20) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci" + groupIndex, grouped, "Máin", "as equal to", "DeadLetter"},
 	{"a constraint that refuses the dead group", "ALTER TABLE own ADD CONSTRAINT known CHECK (grp IN ('main', 'si`de', 'it''s'))" + groupIndex, grouped, "main.dead", `constraint "known"`, "DeadLetter"},
 	{"a constraint on attempts below the cap", "ALTER TABLE own ADD CONSTRAINT few CHECK (try < 4)", nil, "dead", `with attempt 4`, "Name"},
 	{"a constraint on attempts above the cap", "ALTER TABLE own ADD CHECK (try < 5)", nil, "dead", "", ""},
 	{"a constraint of a column", "ALTER TABLE own MODIFY try INT CHECK (try < 3)", nil, "", `with attempt 3`, "Name"},
-	{"a constraint that one row that waits cannot meet", "ALTER TABLE own ADD CONSTRAINT spent CHECK (try <= prio); INSERT INTO own (body, try, prio) VALUES ('a', 1, 5), ('b', 3, 3)", nil, "", `refuses 1 of the rows`, ""},
+	{"a constraint that one row that waits cannot meet", "ALTER TABLE own ADD CONSTRAINT spent CHECK (try <= prio); INSERT INTO own (body, try, prio) VALUES ('a', 1, 5), ('b', 3, 3)", nil, "", `would reject 1 waiting rows`, ""},
 	{"a constraint that rows meet", "ALTER TABLE own ADD CHECK (try <= prio); INSERT INTO own (body, try, prio) VALUES ('a', 1, 5)", nil, "", "", ""},
 	{"a constraint of the dead table", "ALTER TABLE dead ADD CONSTRAINT few CHECK (try < 3)", nil, "dead", `constraint "few" of table "dead"`, "DeadLetter"},
 

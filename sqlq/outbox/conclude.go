@@ -42,9 +42,9 @@ func (s *sending) settleAll(ctx context.Context, records []*record) {
 		case len(records) == 0:
 			return
 		case len(left) > 0:
-			s.Box.voice.tell(slog.LevelWarn, "what became of records cannot be written; trying again", len(left), left[0].text, err)
+			s.Box.voice.tell(slog.LevelWarn, "saving send results failed; retrying", len(left), left[0].text, err)
 		default:
-			s.Box.voice.tell(slog.LevelError, "the database refuses what became of more records than are kept in memory: the relay waits", len(records), records[0].text, err)
+			s.Box.voice.tell(slog.LevelError, "too many unsaved send results; relay paused", len(records), records[0].text, err)
 		}
 		if !s.wait(ctx, try) {
 			return // their leases end
@@ -77,7 +77,7 @@ func (s *sending) settle(ctx context.Context, records []*record) (refused, left 
 		case r.locked: // as a rule by its handler, see [Box.MarkIn]
 			refused, failed = append(refused, r), err
 		case refusal != nil, s.Box.db.Refuses(err):
-			s.Box.voice.tell(slog.LevelError, "the database refuses what became of a record: it is tried again", 1, r.text, err)
+			s.Box.voice.tell(slog.LevelError, "database rejected a send result; retrying", 1, r.text, err)
 			refused, failed = append(refused, r), err
 		default:
 			left, failed = append(left, r), err
@@ -103,7 +103,7 @@ func (s *sending) confirm(ctx context.Context, records []*record) []*record {
 		if len(todo) == 0 {
 			break
 		}
-		s.Box.voice.tell(slog.LevelWarn, "records that the broker confirmed cannot be marked; trying again", len(todo), todo[0].text, cmp.Or(err, todo[0].refusal))
+		s.Box.voice.tell(slog.LevelWarn, "marking failed; retrying", len(todo), todo[0].text, cmp.Or(err, todo[0].refusal))
 		if !s.wait(ctx, try) {
 			break
 		}
@@ -130,7 +130,7 @@ func (s *sending) markAnywhere(ctx context.Context, records []*record, try int) 
 }
 
 // errSwallowed says that the database reported no error, and that nothing has changed.
-var errSwallowed = &settle.RefusedError{Reason: "something that swallows the change: a trigger, a rule or a policy of the table"}
+var errSwallowed = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that suppresses the change"}
 
 // mark marks records, and returns those whose mark the database refuses. Its error is about the others
 // that are not marked.
@@ -197,9 +197,9 @@ func (s *sending) markBeside(ctx context.Context, records []*record) (left []*re
 		}
 	}
 	for _, r := range records {
-		what := "the database refuses the mark of records that the broker has: it is kept in the side table"
+		what := "mark rejected; stored in the relay table instead"
 		if !r.marked {
-			what = "the database refuses the mark of a record that the broker has, so that it cannot be marked; trying again"
+			what = "marking failed: mark rejected; retrying"
 			left = append(left, r)
 		}
 		s.Box.voice.tell(slog.LevelError, what, 1, r.text, s.Box.refusal(r.refusal))

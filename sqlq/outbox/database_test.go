@@ -72,7 +72,7 @@ func TestAConfirmThatCannotBeMarkedIsNotForgotten(t *testing.T) {
 	db.record(t, box, texts(5, "m")...)
 	p := &script{}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond, Lease: time.Second})
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), "cannot be marked") }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
 	time.Sleep(1500 * time.Millisecond) // longer than a lease: they are renewed
 	awaitCounts(t, box, outbox.Counts{Waiting: 5})
 	allow()
@@ -90,7 +90,7 @@ func TestAConfirmThatIsNeverMarkedIsSentAgain(t *testing.T) {
 	p := &script{}
 	r := &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond}
 	stop := start(t, r)
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), "cannot be marked") }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
 	stop()
 	awaitCounts(t, box, outbox.Counts{Waiting: 1})
 	allow()
@@ -243,7 +243,7 @@ func TestARecordThatIsHiddenIsNotLost(t *testing.T) {
 	start(t, &outbox.Relay{Box: outbox.New(theirs, outbox.Standard("outbox"), log.options()), Publisher: p, Done: outbox.OnConfirm})
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	assert.Equal(t, []string{"seen"}, bodies(p.copies()))
-	assert.Contains(t, log.log(), "keeps less than it should")
+	assert.Contains(t, log.log(), "guarantee weakened")
 	aside, err := box.SetAside(t.Context(), 1)
 	require.NoError(t, err)
 	assert.Contains(t, aside[0].Reason, "row level security")

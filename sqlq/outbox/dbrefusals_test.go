@@ -86,7 +86,7 @@ func TestARefusedMarkOfTheRelayIsKeptBeside(t *testing.T) {
 				db.record(t, box, msgs...)
 				p.await(t, 23)
 				awaitCounts(t, box, outbox.Counts{})
-				require.Eventually(t, func() bool { return strings.Contains(log.log(), "refuses the mark") }, sqltest.Deadline, time.Millisecond)
+				require.Eventually(t, func() bool { return strings.Contains(log.log(), "mark rejected") }, sqltest.Deadline, time.Millisecond)
 				_, named, _ := strings.Cut(log.log(), " record=")
 				assert.Equal(t, "odd", sqltest.One[string](t, db.Database(), "SELECT name FROM outbox WHERE id = '"+named[:32]+"'"))
 				assert.Equal(t, 4, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox WHERE processed_at IS NULL"))
@@ -111,7 +111,7 @@ func TestAMarkOfTheRelayWaitsForALock(t *testing.T) {
 	msgs[2].To = "odd"
 	db.record(t, box, msgs...)
 	db.record(t, box, settle.Message{To: "odd", Body: []byte("alone")})
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), "cannot be marked") }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
 	awaitCounts(t, box, outbox.Counts{Waiting: 2})
 	allow()
 	awaitCounts(t, box, outbox.Counts{})
@@ -128,7 +128,7 @@ func TestARefusedEndOfAnExpiredRecordIsWrittenLater(t *testing.T) {
 		db.record(t, box, settle.Message{To: "orders", Expires: time.Millisecond})
 		time.Sleep(5 * time.Millisecond) // its time passes
 		start(t, &outbox.Relay{Box: box, Publisher: &script{}, Pause: time.Millisecond})
-		require.Eventually(t, func() bool { return strings.Contains(log.log(), "refuses the mark") }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return strings.Contains(log.log(), "mark rejected") }, sqltest.Deadline, time.Millisecond)
 		allow()
 		awaitCounts(t, box, outbox.Counts{})
 		assert.Equal(t, "expired", sqltest.One[string](t, db.Database(), "SELECT state FROM outbox_relay"))
@@ -151,7 +151,7 @@ func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
 				assert.Equal(t, 1, calls)
 				awaitCounts(t, box, outbox.Counts{})
 				assert.Empty(t, log.of(outbox.EventMarkFailed))
-				assert.Equal(t, 1, strings.Count(log.log(), "refuses the mark"), log.log())
+				assert.Equal(t, 1, strings.Count(log.log(), "mark rejected"), log.log())
 				allow()
 				n, err := box.Purge(context.Background(), 0)
 				require.NoError(t, err)
@@ -172,7 +172,7 @@ func TestAMarkOfAConsumerOutlastsALockInTheSideTable(t *testing.T) {
 	assert.Equal(t, settle.Ack(), handler(context.Background(), d))
 	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox WHERE processed_at IS NULL"))
 	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox_relay"))
-	assert.NotContains(t, log.log(), "refuses the mark")
+	assert.NotContains(t, log.log(), "mark rejected")
 }
 
 // In a transaction of the handler's own a mark that was swallowed is an error, and not that of a copy which was faster.
@@ -215,7 +215,7 @@ func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
 						db.record(t, box, msgs...)
 						// An answer that may be about the server is known to be about the row by what goes well after it: so more comes until it is told.
 						rounds := 0
-						for end := time.Now().Add(sqltest.Deadline); rounds < 3 || !strings.Contains(log.log(), "the database refuses"); rounds++ {
+						for end := time.Now().Add(sqltest.Deadline); rounds < 3 || !strings.Contains(log.log(), "database rejected"); rounds++ {
 							require.True(t, time.Now().Before(end), "the refusal is told")
 							p.await(t, 19*(rounds+1))
 							db.record(t, box, texts(19, fmt.Sprint("later", rounds, "-"))...)

@@ -13,9 +13,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// DeadLetters returns the records that were set aside and those whose consumer dead-lettered them, for package deadletter. A letter's ID
-// is the record's. One that is sent back is sent by the relay as if it were new, as [Box.SendAgain] has it: to where the record says, and
-// nowhere else. Deleting one deletes the record.
+// DeadLetters returns the records that the relay or a consumer dead-lettered, for use with package
+// deadletter. A dead letter's ID is the record's id. A redrive works like [Box.SendAgain] and
+// cannot change the destination. Deleting a dead letter deletes the record.
 func (b *Box) DeadLetters() deadletter.Queue { return deadletter.Guard(deadLetters{b}, "") }
 
 type deadLetters struct{ *Box }
@@ -88,7 +88,7 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 
 func (d deadLetters) sendBack(ctx context.Context, l *deadletter.Letter, to string) error {
 	if l.To != to {
-		return settle.Permanent(fmt.Errorf("%s: record %s goes to %q, and cannot be sent to %q: record a new one for that", d.Box.name, l.ID, to, l.To))
+		return settle.Permanent(fmt.Errorf("%s: record %s has the destination %q and cannot be redriven to %q; record a new message instead", d.Box.name, l.ID, to, l.To))
 	}
 	n, err := d.SendAgain(ctx, l.ID)
 	return d.changed(n, err, l.ID)

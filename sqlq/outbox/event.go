@@ -4,20 +4,20 @@ import (
 	"fmt"
 )
 
-// EventKind is what an [Event] tells.
+// EventKind is the kind of an [Event].
 type EventKind uint8
 
 // The kinds of event.
 const (
-	EventSent       EventKind = iota + 1 // the broker confirmed a record, for the Sends-th time
-	EventParked                          // the broker took others and not this one; it is tried again, Err says why
-	EventSetAside                        // a record is sent no more; Err is the reason
-	EventHeld                            // the broker takes nothing, or records cannot be read; up to Records wait; Err says why
-	EventMarked                          // a record is done; Err says why its mark is in the side table alone
-	EventMarkFailed                      // the mark of a record failed with Err; the handler's outcome stands
-	EventSkipped                         // a delivery of a record that is done was acknowledged without its handler
-	EventPurged                          // Records that were done are deleted
-	EventExpired                         // the message of a record has expired: it is done, and not sent any more
+	EventSent       EventKind = iota + 1 // the broker confirmed send number Sends of a record
+	EventParked                          // a record failed with Err while others succeeded; it is retried
+	EventSetAside                        // a record was dead-lettered because of Err
+	EventHeld                            // up to Records records wait because nothing can be read or sent
+	EventMarked                          // a record was marked; if Err is set, only in the relay table
+	EventMarkFailed                      // marking failed with Err; the handler's outcome is unchanged
+	EventSkipped                         // a copy of a marked record was acked without its handler
+	EventPurged                          // Records finished records were deleted
+	EventExpired                         // a record expired and is no longer sent
 )
 
 var eventWords = [...]string{
@@ -32,13 +32,13 @@ func (k EventKind) String() string {
 	return fmt.Sprintf("event %d", uint8(k))
 }
 
-// Event is something that happened to a record, or to several.
+// Event reports a change to one or more records to Options.Observe.
 type Event struct {
 	Kind    EventKind
 	Box     string // the outbox's Name
 	Record  string // the record's id, if the event is about one
-	Sends   int    // how often it was sent, as far as is known
-	Records int    // if the event is about several
+	Sends   int    // the number of sends, if known
+	Records int    // the number of records, if the event is about several
 	Err     error
 }
 

@@ -14,13 +14,13 @@ import (
 // This file is for the person who looks after an outbox: what waits, what is
 // set aside and why, and what is deleted.
 
-// Counts are how many records an outbox has that are not done.
+// Counts holds the number of unfinished records in an outbox.
 type Counts struct {
-	Waiting  int // to be sent, or sent and not marked
-	SetAside int
+	Waiting  int // unsent, or sent and not yet marked
+	SetAside int // dead-lettered by the relay
 }
 
-// Place returns the table of records as a place: the one that metrics name.
+// Place returns the backend and table name that identify the outbox in metrics.
 func (b *Box) Place() settle.Place {
 	if b.db == nil {
 		return settle.Place{}
@@ -28,8 +28,10 @@ func (b *Box) Place() settle.Place {
 	return settle.Place{Broker: b.db.Dialect.Name(), Queue: b.table.Name}
 }
 
-// Depth returns how much an outbox has that is not done, counted up to 100,000 of each kind. Ready records are to be sent now, those in work are with a relay, delayed
-// ones wait for their mark, for another try or for their Delay, and dead ones were set aside. Age is how long the next record has been due: it grows if no relay keeps up.
+// Depth returns the backlog, with each count capped at 100,000. Ready records are due to be sent,
+// and in-flight ones are leased to a relay. Delayed records wait for their mark, a retry or their
+// Delay. Dead ones were set aside. Age is how long the next record has been due; it grows if the
+// relays fall behind.
 func (b *Box) Depth(ctx context.Context) (settle.Depth, error) {
 	if _, err := b.open(ctx, b.db.DB); err != nil {
 		return settle.Depth{}, err
@@ -37,7 +39,7 @@ func (b *Box) Depth(ctx context.Context) (settle.Depth, error) {
 	return engine.NewQueue(b.db, b.sideTable("", defaultLease)).Depth(ctx, stateAside)
 }
 
-// Count counts the records that are not done. It reads them all.
+// Count returns the exact number of unfinished records. It scans them all.
 func (b *Box) Count(ctx context.Context) (Counts, error) {
 	var c Counts
 	t, err := b.open(ctx, b.db.DB)
@@ -64,15 +66,15 @@ func (b *Box) Count(ctx context.Context) (Counts, error) {
 	return c, b.explain("counting records", err)
 }
 
-// Aside is a record that was set aside.
+// Aside is a record that the relay dead-lettered.
 type Aside struct {
 	ID     string
 	Key    string
-	Sends  int    // how often it was sent or tried before
-	Reason string // why it is sent no more
+	Sends  int    // the number of earlier sends and failed tries
+	Reason string // why it was dead-lettered
 }
 
-// SetAside returns up to limit records that were set aside, in the order they were due.
+// SetAside returns up to limit records that the relay dead-lettered, oldest first.
 func (b *Box) SetAside(ctx context.Context, limit int) ([]Aside, error) {
 	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
@@ -95,13 +97,15 @@ func (b *Box) SetAside(ctx context.Context, limit int) ([]Aside, error) {
 		all = append(all, a)
 		return nil
 	})
-	return all, b.explain("reading what is set aside", err)
+	return all, b.explain("listing dead-lettered records", err)
 }
 
-// SendAgain has records that were set aside sent as if they were new: those with
-// the given ids, or all of them if there are none. It returns how many those are. They go behind what waits, and do not expire any more.
+// SendAgain redrives the dead-lettered records with the given ids, or all that the relay set aside
+// if there are no ids. It returns their number. The records start again behind the current backlog,
+// and no longer expire.
 //
-// With ids it also takes records that ended as dead letters. Such a record may as well be sent back at the broker: of the two copies one is handled.
+// With ids, it also accepts records that a consumer dead-lettered. If such a message is redriven at
+// the broker too, only one of the copies is handled.
 func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error) {
 	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
@@ -110,7 +114,7 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	values := make([]any, len(ids))
 	for i, id := range ids {
 		if values[i], err = t.side.Column(engine.RoleID).ParseID(id); err != nil {
-			return 0, fmt.Errorf("%s: %q is no id of this table: %w", b.name, id, err)
+			return 0, fmt.Errorf("%s: invalid record id %q: %w", b.name, id, err)
 		}
 	}
 	side, args := t.side, engine.Args{}
@@ -132,7 +136,7 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	if err == nil && n > 0 {
 		b.Wake()
 	}
-	return n, b.explain("sending records again", err)
+	return n, b.explain("redriving records", err)
 }
 
 // unmarkDead clears the processed mark that early releases set on dead letters. The relay would
@@ -171,15 +175,17 @@ func (b *Box) exec(ctx context.Context, text string, args engine.Args) (n int64,
 // purgeRows is how many records one transaction of Purge deletes.
 const purgeRows = 500
 
-// Purge deletes the records that were marked, or ended without a mark, longer ago than the given time, a few hundred in a
-// transaction, and returns how many those were. An index on the column of the mark keeps it quick; CreateTable makes one.
+// Purge deletes the records that finished more than olderThan ago, in transactions of a few
+// hundred, and returns their number. That includes records that expired or that a consumer dropped
+// or dead-lettered, but not those set aside. It needs an index on ProcessedAt, which CreateTable
+// creates for a new table.
 func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
 	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
 		return 0, err
 	}
 	if olderThan < 0 {
-		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "say how old the marks must be")
+		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the records to delete")
 	}
 	var ends []ended
 	for _, end := range []string{":done", ":dropped", ":dead", ":expired"} {

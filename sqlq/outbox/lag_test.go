@@ -45,7 +45,7 @@ func TestARecordThatIsNotThereYetIsSent(t *testing.T) {
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 		awaitCounts(t, box, outbox.Counts{})
 		assert.ElementsMatch(t, []string{"m0", "m2"}, bodies(p.copies()))
-		assert.Contains(t, log.log(), "cannot be read yet")
+		assert.Contains(t, log.log(), "not visible yet")
 		require.Greater(t, lag.reads.Load(), int32(3))
 		assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox_relay"))
 	})

@@ -15,31 +15,26 @@ import (
 // markTimeout bounds the look at a mark and the writing of one: a handler's outcome does not wait longer for it.
 const markTimeout = 10 * time.Second
 
-// Middleware writes down how the deliveries of records end, before they are settled. An ack marks the record; a drop and a dead
-// letter end it without a mark: it is sent no more. Retry and retry_after leave it, unless the
-// attempt was the last (see [settle.Delivery.Final]): that ends as a dead letter. What a handler
-// returns because its runtime stops, or because its lease or session is lost, is no failure and ends nothing. A message that was
-// cancelled while its handler ran is marked.
+// Middleware returns consumer middleware that records each delivery's result in the outbox before
+// the delivery is settled.
 //
-// A delivery whose record is marked already does not reach the handler: it is acknowledged. That of a dead letter, or of what was dropped, does:
-// somebody has sent it back. A delivery without an id goes to the handler as it is.
+//   - An ack, or the cancellation of the message, marks the record.
+//   - A drop, a dead letter or a failed last attempt ([settle.Delivery.Final]) stops further sends
+//     without a mark, so a redriven copy is handled.
+//   - A retry changes nothing. Neither does a failure caused by a shutdown or a lost lease or
+//     session.
 //
-// A mark that fails changes nothing in the outcome; it is logged and observed, and the
-// record is sent once more later. While the database does not answer, handlers are called: a second time rather than not at all.
+// A copy of a marked record is acked without calling the handler. A delivery without a record id
+// passes through. If the database is unavailable, the handler is called. A failed mark is logged
+// and does not change the outcome; the record is sent again later.
 //
-// It has to be the outermost: the first in [settle.Runtime.Middleware], if there are any, as those are around all of Options.Middleware. What is around it
-// and changes an outcome does so when the mark is made: if a transaction that is committed there fails, its message comes again, finds the mark and is
-// acknowledged without its handler. Use [Box.MarkIn] in such a transaction.
+// Follow these rules, or a message may be acked without being handled:
 //
-// A handler that publishes with the headers of its delivery takes [DefaultHeader] out: the message would count as another copy of the same record, and the
-// next consumer that marks would acknowledge it unseen.
-//
-// One consumer marks: a record has one mark. If an event goes to several queues, their consumers would
-// keep it from each other; all but one do without the middleware, or each queue gets a record of its own. And it is for consumers of
-// what this outbox's relay sends, and of nothing else that carries ids in the same header.
-//
-// A handler that has a transaction of its delivery (see sqlite.HandleTx) marks in that, by [Box.MarkIn]: the mark must
-// not be there if the transaction does not commit.
+//   - Install the middleware outermost: first in [settle.Runtime.Middleware], if you use that.
+//   - Use it in one consumer per record, and only for messages from this outbox.
+//   - Delete [DefaultHeader] before you publish with a delivery's headers.
+//   - With HandleTx, or a transaction that commits outside the middleware, use [Box.MarkIn]
+//     instead.
 func (b *Box) Middleware() settle.Middleware {
 	return func(next settle.Handler) settle.Handler {
 		return func(ctx context.Context, d *settle.Delivery) (o settle.Outcome) {
@@ -68,7 +63,7 @@ func (b *Box) Middleware() settle.Middleware {
 			o = next(ctx, d).At(d)
 			returned = true
 			if o.Action() == settle.ActionEvent {
-				o = settle.Retry(fmt.Errorf("%w: %s: a second delivery would find the mark and be acknowledged without it; use HandleTx and MarkIn", settle.ErrNoEvent, b.name))
+				o = settle.Retry(fmt.Errorf("%w: %s: the middleware marks before the event's SQL runs, so a redelivery would skip the event; use HandleTx and MarkIn", settle.ErrNoEvent, b.name))
 			}
 			return o
 		}
@@ -92,7 +87,7 @@ func (b *Box) isDone(ctx context.Context, id string) bool {
 	defer cancel()
 	done, _, err := b.lookUp(look, id)
 	if err != nil && ctx.Err() == nil {
-		b.voice.tell(slog.LevelWarn, "whether records are done cannot be found out; their handlers are called", 1, id, err)
+		b.voice.tell(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
 	}
 	return done
 }
@@ -119,7 +114,7 @@ func (b *Box) recordOf(ctx context.Context, ex engine.Execer, id string) (*table
 	}
 	value, err := t.records.Column(engine.RoleID).ParseID(id)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%s: header %q holds %q, which is no id of this table: %w", b.name, b.o.Header, id, err)
+		return nil, nil, fmt.Errorf("%s: header %q has the invalid record id %q: %w", b.name, b.o.Header, id, err)
 	}
 	return t, value, nil
 }
@@ -131,11 +126,11 @@ func (b *Box) markAfter(ctx context.Context, id string, end ending, cause error)
 	beside, err := b.markNow(ctx, id, end, cause)
 	switch {
 	case err != nil:
-		b.voice.tell(levelOf(err), "records that were processed cannot be marked, so they are sent once more later", 1, id, err)
+		b.voice.tell(levelOf(err), "marking failed; the record will be resent", 1, id, err)
 		b.tell(Event{Kind: EventMarkFailed, Record: id, Err: err})
 		return
 	case beside != nil:
-		b.voice.tell(slog.LevelError, "the database refuses the mark of records that were processed: it is kept in the side table", 1, id, beside)
+		b.voice.tell(slog.LevelError, "mark rejected; stored in the relay table instead", 1, id, beside)
 	}
 	b.tell(Event{Kind: EventMarked, Record: id, Err: beside})
 }
@@ -156,7 +151,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		case err != nil:
 			return nil, err
 		case !found:
-			return nil, fmt.Errorf("%s: there is no record %q: it was purged, or header %q is another outbox's", b.name, id, b.o.Header)
+			return nil, fmt.Errorf("%s: record %q not found: it was purged, or another outbox uses header %q", b.name, id, b.o.Header)
 		case done: // a copy was faster
 			return nil, nil
 		}
@@ -192,11 +187,12 @@ func (b *Box) end(ctx context.Context, texts []string, id any, cause error) (tou
 	return touched, err
 }
 
-// MarkIn marks the record of a delivery as processed in the handler's own transaction, so that the mark and what
-// the handler wrote are committed together, or neither is. It returns false if the record was marked
-// before: then the handler has nothing to do but to acknowledge. A delivery without an id, or of a record that is
-// not there any more, is new to it. It waits for a transaction that has just marked the record, at any level of isolation. Call it
-// first in the transaction.
+// MarkIn marks the record of d in the handler's transaction, so that the mark and the handler's
+// writes commit together. Call it first in the transaction.
+//
+// It returns false if the record is already marked; the handler should then just ack. It returns
+// true for a delivery without a record id, or whose record was deleted. At every isolation level,
+// it waits for another transaction that has just marked the record.
 func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) (first bool, err error) {
 	id := b.idOf(d)
 	if id == "" {

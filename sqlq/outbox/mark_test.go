@@ -234,7 +234,7 @@ func TestForeignDeliveriesAreHandled(t *testing.T) {
 			assert.Equal(t, 1, calls)
 			first, err := box.MarkIn(context.Background(), db.Database().DB, &settle.Delivery{Headers: headers})
 			if headers.Get(outbox.DefaultHeader) == "no number" && nameOf(box) == "counted" {
-				assert.ErrorContains(t, err, "no id of this table")
+				assert.ErrorContains(t, err, "invalid record id")
 			} else {
 				assert.NoError(t, err)
 				assert.True(t, first)
@@ -267,7 +267,7 @@ func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
 		require.Len(t, failed, 1)
 		assert.Error(t, failed[0].Err)
 		assert.Equal(t, d.Headers.Get(outbox.DefaultHeader), failed[0].Record)
-		assert.Contains(t, log.log(), "cannot be marked")
+		assert.Contains(t, log.log(), "marking failed")
 
 		handled = false // and if the mark cannot be read the handler is called
 		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { handled = true; return settle.Retry(nil) })(context.Background(), d)
@@ -367,6 +367,6 @@ func TestTheLookAtAMarkLeavesTheHandlerItsTime(t *testing.T) {
 		return settle.Retry(nil)
 	})(ctx, d)
 	assert.Greater(t, left, time.Second)
-	assert.Contains(t, log.log(), "cannot be found out")
+	assert.Contains(t, log.log(), "mark lookup failed")
 	require.NoError(t, tx.rollback())
 }

@@ -84,7 +84,7 @@ func (o *offer) call(ctx context.Context, records ...*record) []error {
 	}
 	if slices.Contains(errs, nil) {
 		if away := o.standing.took(); away > 0 {
-			o.Box.o.Logger.Info("outbox: records are sent again", "outbox", o.Box.name, "away", away)
+			o.Box.o.Logger.Info("outbox: publishing recovered", "outbox", o.Box.name, "away", away)
 		}
 	}
 	return errs
@@ -101,7 +101,7 @@ func (o *offer) offer(ctx context.Context, msgs []settle.Message) []error {
 	var each *settle.PublishError
 	known := errors.As(err, &each)
 	if known && a == panicked {
-		o.Box.voice.tell(slog.LevelError, "the publisher panicked when the broker had answered: what that took is sent", len(msgs), "", err)
+		o.Box.voice.tell(slog.LevelError, "publisher panicked after the broker's confirm", len(msgs), "", err)
 	}
 	if known || len(msgs) == 1 || a != impossible && a != panicked {
 		return errs
@@ -259,7 +259,7 @@ func (o *offer) putOff(r *record, err error) {
 // setAside gives its verdict to a record that is sent no more.
 func (s *sending) setAside(r *record, sends int, reason error) {
 	if errors.Is(reason, settle.ErrUnroutable) {
-		reason = fmt.Errorf("%w; declare what takes it, then call SendAgain", reason)
+		reason = fmt.Errorf("%w; declare the destination, then call SendAgain", reason)
 	}
 	r.verdict = settle.Verdict{Action: settle.ActionDeadLetter, Cause: reason}
 	s.standing.forget(r.text)

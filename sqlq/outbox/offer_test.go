@@ -39,7 +39,7 @@ func TestALoneRefusalIsBelievedOnce(t *testing.T) {
 	db.record(t, box, text("second"))
 	require.Eventually(t, func() bool { return log.count(outbox.EventHeld) > 3 }, sqltest.Deadline, time.Millisecond)
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 1})
-	assert.Contains(t, log.log(), "all that is sent is refused")
+	assert.Contains(t, log.log(), "broker rejects every record")
 	db.record(t, box, text("good"))
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 2})
 }
@@ -137,9 +137,9 @@ func TestARelayOutlivesItsTable(t *testing.T) {
 		p.await(t, 1)
 		db.exec(t, "ALTER TABLE outbox_relay RENAME TO elsewhere")
 		db.exec(t, "CREATE TABLE outbox_relay (id varchar(32))") // without the index that MySQL's claims name: that ends the session
-		told := "trying again"
+		told := "retrying"
 		if s.kind == inMySQL || s.kind == inMariaDB {
-			told = "cannot go on until this is put right"
+			told = "relay blocked by a configuration error"
 		}
 		require.Eventually(t, func() bool { return strings.Contains(log.log(), told) }, sqltest.Deadline, time.Millisecond)
 		db.exec(t, "DROP TABLE outbox_relay")
@@ -167,7 +167,7 @@ func TestARelayWithARecordInWorkTellsOfItsTable(t *testing.T) {
 		require.Eventually(t, offered.Load, sqltest.Deadline, time.Millisecond)
 		db.exec(t, "ALTER TABLE outbox_relay RENAME TO elsewhere")
 		letGo()
-		require.Eventually(t, func() bool { return strings.Contains(log.log(), "cannot go on until this is put right") }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return strings.Contains(log.log(), "relay blocked by a configuration error") }, sqltest.Deadline, time.Millisecond)
 		db.exec(t, "ALTER TABLE elsewhere RENAME TO outbox_relay")
 		db.record(t, box, text("after"))
 		assert.Equal(t, []string{"before", "after"}, bodies(p.await(t, 2)))

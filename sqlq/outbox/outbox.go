@@ -1,39 +1,52 @@
-// Package outbox keeps what a service publishes in the service's own database
-// until a consumer has processed it: a message is recorded in the transaction of what it tells about, sent
-// by a relay, and marked by its consumer. Whatever crashes in between, it is sent again.
+// Package outbox implements the transactional outbox pattern. A service records a message in the
+// same database transaction as its own changes, and a relay sends it to a broker afterwards. A
+// crash at any point loses nothing.
 //
-//	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{}) // db of postgres.Open, sqlite.Open, ...
+// # Recording
+//
+// A [Box] lives in a PostgreSQL, MySQL, MariaDB or SQLite database. The message is committed with
+// the transaction, or not at all:
+//
+//	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
 //	err := box.CreateTable(ctx)
 //
-//	// The service: the order and its event are committed together, or neither is.
 //	err = box.Record(ctx, postgres.Tx(tx), settle.Message{To: "orders", Key: customer, Body: body})
 //	err = tx.Commit(ctx)
 //
-//	// The same process or another: sends what is recorded.
+// # Relaying
+//
+// Run one or more [Relay] values, in this process or another:
+//
 //	relay := &outbox.Relay{Box: box, Publisher: &rabbit.Publisher{Broker: broker}}
 //	err = relay.Run(ctx)
 //
-//	// The consumer: marks what is processed.
+// # Marking
+//
+// By default the relay resends a record until a consumer marks it as processed, with
+// [Box.Middleware] or [Box.MarkIn]:
+//
 //	rt.Handle(queue, handler, settle.Options{Middleware: []settle.Middleware{box.Middleware()}})
 //
-// # What is promised
+// If the consumer cannot reach this database, set Relay.Done to [OnConfirm]. A record is then done
+// once the broker confirms it.
 //
-// A record whose transaction is committed is sent until it is done, or set
-// aside with a reason after a cap. It is done when a consumer has marked it or, by choice
-// (see [OnConfirm]), when the broker has confirmed it. It may be sent more than once, under
-// the same id; a consumer with [Box.Middleware] does not handle again what is marked. Two copies that are in work
-// at the same time are both handled. A record has one mark, so one consumer marks it.
+// # Guarantees
 //
-// Records of one key are sent in the order they were recorded, one at a time,
-// over all relays. One that is sent again, or was set aside, does not hold up those behind it.
+// Delivery is at-least-once. Every copy of a record has the same id, and the middleware skips
+// copies of a marked record. It does not separate two copies that are in flight together; MarkIn
+// does. A record has one mark, so only one consumer may mark it.
 //
-// # Two tables
+// Records with the same key are sent in the order they were recorded, one at a time, across all
+// relays. A record that is resent or dead-lettered does not hold up later ones.
 //
-// What a record is stands in a table of the user's own, or the one that CreateTable
-// makes. What has become of it so far stands in a second one beside that, under the
-// same id: when it is due, how often it was sent, who has it now, why it was set
-// aside. The relay's work does
-// not grow with the records that are done and kept.
+// A record that cannot be sent, or is never marked, is dead-lettered. This package calls that "set
+// aside"; see [Box.SetAside], [Box.SendAgain] and [Box.DeadLetters].
+//
+// # Tables
+//
+// The records table holds the messages, and can be an existing table. A second table, [Table].Side,
+// holds the relay's state for unfinished records, so retained records do not slow the relay.
+// Relay.Keep or [Box.Purge] deletes old records.
 package outbox
 
 import (
@@ -52,66 +65,65 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// DefaultHeader is the header that a record's id travels in.
+// DefaultHeader is the default message header for a record's id.
 const DefaultHeader = "x-settle-outbox-id"
 
 // formerHeader is what DefaultHeader was before: it is read if that is not there, so that
 // consumers mark what an older relay has sent.
 const formerHeader = "x-ruststream-outbox-id"
 
-// DB is an opened database, such as a *postgres.DB or a *sqlite.DB.
+// DB is an open database, such as a *postgres.DB or a *sqlite.DB.
 type DB interface{ Database() *engine.Database }
 
-// Table names the table of records and what its columns are for. Schema, Headers, Key,
-// ProcessedAt and Side may be empty. Names are taken as they are and quoted.
+// Table describes the records table. Name, ID, To and Payload are required. Names are quoted, so
+// they may contain any character.
 type Table struct {
-	// Schema is the schema, database or attached database that both tables are in.
-	// Empty: where the connection looks first.
+	// Schema is the schema, database or attached database of both tables. If it is empty, the
+	// connection's default applies.
 	Schema string
-	// Name is the table's.
+	// Name is the name of the records table.
 	Name string
 
-	// ID is a primary key or a unique column. Record gives it a value: text of 32 characters, a UUID, or 16
-	// bytes. An integer is counted by the database; then give the outbox an [Options.Header] of its own, because
-	// the numbers of two outboxes are the same.
+	// ID is the primary key or a unique column. Record generates 32 characters of text, a UUID or
+	// 16 bytes for it. An integer id must be generated by the database, and needs a separate
+	// [Options.Header] because it is not unique across outboxes.
 	ID string
-	// To is where the record goes, see [settle.Message.To]. Text.
+	// To is a text column for the destination, [settle.Message.To].
 	To string
-	// Payload is the message's body.
+	// Payload holds the message body.
 	Payload string
-	// Headers holds the message's headers as a JSON object. Without it they are kept in the side table.
+	// Headers holds the message headers as a JSON object. Without it, the relay table stores them.
 	Headers string
-	// Key takes a copy of the message's ordering key, for those who look at the table.
+	// Key receives a copy of the message's ordering key, for information only.
 	Key string
-	// ProcessedAt is when the record was marked; NULL until then. Without it the mark is kept in the
-	// side table.
+	// ProcessedAt holds when the record was marked, and is NULL until then. Without it, the relay
+	// table stores the mark.
 	ProcessedAt string
 
-	// Side is the name of the table for the rest, which CreateTable makes. Empty: Name with "_relay" after it.
+	// Side is the name of the relay table, which CreateTable creates. The default is Name +
+	// "_relay".
 	Side string
 }
 
-// Standard returns the table that this package recommends, under the given
-// name: with id, name, payload, headers, msg_key and processed_at.
+// Standard returns the recommended table under the given name. Its columns are id, name, payload,
+// headers, msg_key and processed_at.
 func Standard(name string) Table {
 	return Table{Name: name, ID: "id", To: "name", Payload: "payload", Headers: "headers", Key: "msg_key", ProcessedAt: "processed_at"}
 }
 
-// Options are the settings that all who use an outbox have in common. The zero
-// value of each means the default that stands beside it.
+// Options configures a [Box]. The zero value is ready to use.
 type Options struct {
-	// Header is the header that a record's id travels in. Default
-	// [DefaultHeader]. Outboxes whose ids are integers need a header each: their ids tell
-	// the records of one table apart, not those of two.
+	// Header is the message header for a record's id. The default is [DefaultHeader]. All users of
+	// an outbox must agree on it, and each outbox with integer ids needs its own.
 	Header string
-	// Logger takes what a person should know. Default slog.Default().
+	// Logger receives warnings and errors. The default is slog.Default().
 	Logger *slog.Logger
-	// Observe is told what happens to records. It is called by several goroutines at once and must be
-	// quick. Nil: nobody is.
+	// Observe, if set, receives an [Event] for each change to a record. It is called concurrently
+	// and must return quickly.
 	Observe func(Event)
 }
 
-// Box is an outbox in a database. It may be used by several goroutines at once.
+// Box is an outbox in a database. It is safe for concurrent use.
 type Box struct {
 	db      *engine.Database
 	table   Table
@@ -126,8 +138,8 @@ type Box struct {
 	tables *tables    // nil: not read yet
 }
 
-// New returns the outbox in a table. It does no I/O: what is wrong with the
-// table is the error of the first call that needs it.
+// New returns the outbox in table t. It does no I/O; the first call that uses the table reports an
+// invalid configuration.
 func New(db DB, t Table, o Options) *Box {
 	if t.Side == "" && t.Name != "" {
 		t.Side = t.Name + "_relay"
@@ -142,7 +154,7 @@ func New(db DB, t Table, o Options) *Box {
 	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), voice: voice{log: o.Logger}}
 	b.watcher.Name, b.watcher.Logger = "outbox: Options.Observe", o.Logger
 	if db == nil {
-		b.invalid = b.refuse("db", "it is nil", "pass the database you opened")
+		b.invalid = b.refuse("db", "must not be nil", "pass the database you opened")
 		return b
 	}
 	b.db = db.Database()
@@ -153,14 +165,14 @@ func New(db DB, t Table, o Options) *Box {
 	return b
 }
 
-// Database returns the database that the outbox was made of.
+// Database returns the outbox's database.
 func (b *Box) Database() *engine.Database { return b.db }
 
-// Name is what errors and logs call the outbox.
+// Name identifies the outbox in errors and logs.
 func (b *Box) Name() string { return b.name }
 
-// Wake has the relays of this process look for records now. Without it they find what a transaction has recorded within some milliseconds of its
-// commit, and what other processes have recorded within the database's Poll.
+// Wake makes this process's relays poll now. Without it, they find this process's records within
+// milliseconds of the commit, and other records at the next poll.
 func (b *Box) Wake() {
 	if b.invalid == nil {
 		b.waker.Wake()
@@ -200,26 +212,26 @@ func (b *Box) check() error {
 	} {
 		switch other, ok := taken[c.name]; {
 		case c.name == "" && c.needed:
-			return b.refuse(c.role, "it is empty", "name the column")
+			return b.refuse(c.role, "must not be empty", "set the column name")
 		case c.name == "":
 		case strings.ContainsRune(c.name, 0):
-			return b.refuse(c.role, "the name holds a NUL byte", "take it out")
+			return b.refuse(c.role, "name contains a NUL byte", "remove it")
 		case ok:
-			return b.refuse(c.role, fmt.Sprintf("column %q has the role %s already", c.name, other), "give each role a column of its own")
+			return b.refuse(c.role, fmt.Sprintf("column %q already has the role %s", c.name, other), "use a separate column for each role")
 		default:
 			taken[c.name] = c.role
 		}
 	}
 	switch {
 	case t.Name == "":
-		return b.refuse("Name", "it is empty", "name the table")
+		return b.refuse("Name", "must not be empty", "set the table name")
 	case strings.ContainsRune(t.Schema+t.Name+t.Side, 0):
-		return b.refuse("Name", "a name holds a NUL byte", "take it out")
+		return b.refuse("Name", "a name contains a NUL byte", "remove it")
 	case strings.EqualFold(t.Side, t.Name):
-		return b.refuse("Side", "it is the table of records itself", "give the side table a name of its own")
+		return b.refuse("Side", "same name as the records table", "use a different name for the relay table")
 	case slices.ContainsFunc([]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, priorityHeader},
 		func(taken string) bool { return strings.EqualFold(b.o.Header, taken) }):
-		return b.refuse("Header", fmt.Sprintf("%q carries something else already", b.o.Header), "use another name")
+		return b.refuse("Header", fmt.Sprintf("header %q is reserved", b.o.Header), "use another name")
 	}
 	return nil
 }

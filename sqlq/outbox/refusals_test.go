@@ -142,7 +142,7 @@ func oneRefusedRecordIsSetAsideAlone(t *testing.T, v *vhost) {
 	}{
 		"too large":       {topic, func(m *settle.Message) { m.Body = make([]byte, 17<<20) }, "max_message_size of 16777216 bytes (406)"},
 		"a forbidden key": {topic, func(m *settle.Message) { m.To = "bad" }, "the topic permissions of user"},
-		"malformed":       {topic, func(m *settle.Message) { m.Priority = 1000 }, "the priority 1000"},
+		"malformed":       {topic, func(m *settle.Message) { m.Priority = 1000 }, "priority 1000"},
 		"no queue":        {&rabbit.Publisher{Broker: v.publishing}, func(m *settle.Message) { m.To = "bad" }, "could not be routed"},
 		"no exchange": {
 			byExchange{topic, &rabbit.Publisher{Broker: v.publishing, Exchange: "elsewhere"}},
@@ -186,8 +186,8 @@ func oneRefusedRecordIsSetAsideAlone(t *testing.T, v *vhost) {
 				for _, a := range all {
 					assert.Contains(t, a.Reason, c.reason)
 				}
-				assert.NotContains(t, log.log(), "is away")
-				assert.Equal(t, 1, strings.Count(log.log(), "are set aside"), "a reason is told once: %s", log.log())
+				assert.NotContains(t, log.log(), "broker unavailable")
+				assert.Equal(t, 1, strings.Count(log.log(), "records dead-lettered"), "a reason is told once: %s", log.log())
 			})
 		})
 	}
@@ -199,7 +199,7 @@ func whatAllAreRefusedForIsNobodysFault(t *testing.T, v *vhost) {
 		change, take, give []string
 		remedy             string
 	}{
-		"the exchange": {[]string{"set_permissions", "-p", v.name, v.name}, []string{"^$", "^$", ".*"}, []string{".*", ".*", ".*"}, "the right to write"},
+		"the exchange": {[]string{"set_permissions", "-p", v.name, v.name}, []string{"^$", "^$", ".*"}, []string{".*", ".*", ".*"}, "permission to write"},
 		"every key":    {[]string{"set_topic_permissions", "-p", v.name, v.name, "amq.topic"}, []string{"^$", ".*"}, []string{"^good", ".*"}, "topic permissions of user"},
 	} {
 		t.Run(name, func(t *testing.T) {

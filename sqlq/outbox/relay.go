@@ -13,49 +13,55 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Done says when a record is done.
+// Done selects when a record is finished.
 type Done uint8
 
 const (
-	// OnMark: when a consumer has marked it, see [Box.Middleware]. Until then it is sent again after a pause.
+	// OnMark finishes a record when a consumer marks it; see [Box.Middleware]. Until then it is
+	// resent after each pause.
 	OnMark Done = iota
-	// OnConfirm: when the broker has confirmed it, for consumers that do not reach this database. The message has no header with the record's id.
+	// OnConfirm finishes a record when the broker confirms it. Use it if consumers cannot reach
+	// this database. Messages then have no record id header.
 	OnConfirm
 )
 
-// Relay sends what is recorded. Several may run on one outbox, in one process or
-// in many: each record is leased to one of them. Set its fields before Run; the zero value of
-// each means the default that stands beside it.
+// Relay sends the records of an outbox. Several relays may share an outbox, in one process or many;
+// each record is leased to one of them. Set the fields before calling Run. Box and Publisher are
+// required.
 type Relay struct {
 	Box *Box
-	// Publisher sends. It must return only when the broker has the messages, as the publishers of
-	// this library do.
+	// Publisher sends the records. It must return only after the broker has confirmed them, as this
+	// library's publishers do.
 	Publisher settle.Publisher
-	// Done says when a record is done. Default OnMark.
+	// Done selects when a record is finished. The default is OnMark.
 	Done Done
 
-	// Pause is how long a record that was sent waits for its mark before it is sent again. It doubles each
-	// time, up to MaxPause. Default 30 s.
+	// Pause is how long a sent record waits for its mark before it is resent. It doubles with each
+	// send, up to MaxPause. The default is 30 s.
 	Pause time.Duration
-	// MaxPause is the longest pause. Default 1 h.
+	// MaxPause caps Pause. The default is 1 h.
 	MaxPause time.Duration
-	// MaxSends is the cap: a record that was sent as often and is still not marked when its
-	// pause is over is set aside. Default 30: with the default pauses, after a day.
+	// MaxSends is the number of sends after which an unmarked record is dead-lettered. The default
+	// is 30, which takes about a day with the default pauses.
 	MaxSends int
 
-	// Batch is how many records are claimed at a time, four batches at once, on SQLite one. Default 256, at most 512. Of each up to 16 MB of bodies are in
-	// memory, or one that is larger.
+	// Batch is the number of records per claim. The default is 256 and the maximum 512. A relay
+	// works on four batches concurrently, or one on SQLite. Each holds up to 16 MB of bodies in
+	// memory, or one larger body.
 	Batch int
-	// Lease is how long records stay with a relay that has died. Default 30 s; at least 100 ms.
+	// Lease is how long a crashed relay keeps its records. The default is 30 s and the minimum 100
+	// ms.
 	Lease time.Duration
-	// PublishTimeout bounds the sending of a batch. Default 15 s.
+	// PublishTimeout limits one call of the publisher. The default is 15 s.
 	PublishTimeout time.Duration
-	// MaxBackoff is the longest wait after the broker took nothing. Default 10 s.
+	// MaxBackoff is the longest wait between tries while the broker or the database is unavailable.
+	// The default is 10 s.
 	MaxBackoff time.Duration
-	// Keep is how long records stay after they were marked, before the relay deletes them. It must be longer
-	// than the broker may keep a copy: what is deleted is not known as done. Default 0: they stay for ever, or until [Box.Purge].
+	// Keep is the retention of finished records. It must exceed the time that a copy can stay in
+	// the broker, because a copy of a deleted record is handled again. Zero keeps records until
+	// [Box.Purge].
 	Keep time.Duration
-	// StartTimeout is how long Run tries to reach a database that is down. Default 30 s.
+	// StartTimeout is how long Run waits for the database at start. The default is 30 s.
 	StartTimeout time.Duration
 
 	standing *standing // of one Run
@@ -90,18 +96,18 @@ func (r Relay) settings() (Relay, error) {
 	}
 	switch {
 	case r.Box == nil:
-		return refuse("Box", "it is nil", "set it to what outbox.New returned")
+		return refuse("Box", "must not be nil", "set it to the result of outbox.New")
 	case r.Publisher == nil:
-		return refuse("Publisher", "it is nil", "set it to a publisher of the broker")
+		return refuse("Publisher", "must not be nil", "set it to the broker's publisher")
 	case r.Done > OnConfirm:
-		return refuse("Done", fmt.Sprintf("%d is none of this package's", r.Done), "use OnMark or OnConfirm")
+		return refuse("Done", fmt.Sprintf("unknown value %d", r.Done), "use OnMark or OnConfirm")
 	case r.Batch > maxBatch:
-		return refuse("Batch", fmt.Sprintf("%d is more than a claim takes", r.Batch), fmt.Sprintf("use %d at most", maxBatch))
+		return refuse("Batch", fmt.Sprintf("%d is too large", r.Batch), fmt.Sprintf("use at most %d", maxBatch))
 	case r.Lease > 0 && r.Lease < 100*time.Millisecond:
 		return refuse("Lease", fmt.Sprintf("%v is too short", r.Lease), "use at least 100ms")
 	}
 	if p, ours := r.Publisher.(publisher); ours && p.b.db == r.Box.db && p.b.table == r.Box.table {
-		return refuse("Publisher", "it is the outbox's own, which records what it is given", "set it to a publisher of the broker")
+		return refuse("Publisher", "is the outbox's own publisher, which would record every message again", "set it to the broker's publisher")
 	}
 	for _, s := range []struct {
 		name  string
@@ -136,7 +142,7 @@ func (r Relay) settings() (Relay, error) {
 		}
 	}
 	if r.MaxPause < r.Pause {
-		return refuse("MaxPause", fmt.Sprintf("%v is shorter than the first pause of %v", r.MaxPause, r.Pause), "raise it, or lower Pause")
+		return refuse("MaxPause", fmt.Sprintf("%v is shorter than Pause (%v)", r.MaxPause, r.Pause), "raise it, or lower Pause")
 	}
 	return r, r.Box.invalid
 }
@@ -150,9 +156,9 @@ func (r *Relay) pause(sends int) time.Duration {
 	return min(p, r.MaxPause)
 }
 
-// Run sends until ctx ends, and returns nil then: what is under way ends first. It returns an error if
-// it cannot begin: a [*settle.ConfigError] at once, unless that may pass, and any other after StartTimeout. Once it
-// has begun nothing that a broker or a database answers ends it.
+// Run sends records until ctx ends, gives running publishes a few seconds to finish, and returns
+// nil. It returns an error only if it cannot start: a permanent [*settle.ConfigError] immediately,
+// and any other error after StartTimeout. Later errors are logged and retried.
 func (r *Relay) Run(ctx context.Context) error {
 	own, err := r.settings()
 	if err != nil {
@@ -174,7 +180,7 @@ func (r *Relay) Run(ctx context.Context) error {
 		case final:
 			own.tellSetUp(err)
 		default:
-			own.Box.voice.tell(slog.LevelWarn, "the relay cannot begin; trying again", 1, "", err)
+			own.Box.voice.tell(slog.LevelWarn, "relay start failed; retrying", 1, "", err)
 		}
 		if !own.wait(ctx, try) {
 			return nil
@@ -185,7 +191,7 @@ func (r *Relay) Run(ctx context.Context) error {
 
 // tellSetUp tells that the database refuses the relay as it is set up.
 func (r *Relay) tellSetUp(err error) {
-	r.Box.voice.tell(slog.LevelError, "the relay cannot go on until this is put right; trying again", 1, "", err)
+	r.Box.voice.tell(slog.LevelError, "relay blocked by a configuration error; retrying", 1, "", err)
 }
 
 // wait waits out a backoff. It returns false when ctx has ended.
@@ -226,7 +232,7 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 	case err != nil:
 		return nil, err
 	case why != nil:
-		b.voice.tell(slog.LevelWarn, "a table keeps less than it should", 1, "", why)
+		b.voice.tell(slog.LevelWarn, "guarantee weakened", 1, "", why)
 	}
 	s := &sending{Relay: *r, t: t, lost: make(chan struct{}), shelf: shelf{more: make(chan struct{}, 1)}}
 	if err := s.able(ctx); err != nil {
@@ -256,7 +262,7 @@ func (s *sending) able(ctx context.Context) error {
 	try := func(text func(which string) string) error {
 		args := engine.Args{}
 		_, err := b.exec(ctx, text(b.among(t.records, "", idsOf(none), args)), args)
-		if err = b.explain("trying what the relay does to the records", err); setUp(err) {
+		if err = b.explain("checking the relay's privileges", err); setUp(err) {
 			return err
 		}
 		return nil
@@ -291,11 +297,11 @@ func parking(l *engine.Layout, d engine.Dialect, alone bool) string {
 func (s *sending) notify(n settle.Notice) {
 	switch n.Kind {
 	case settle.NoticeWeakened:
-		s.Box.o.Logger.Warn("outbox: the table keeps less than it should", "outbox", s.Box.name, "error", n.Err)
+		s.Box.o.Logger.Warn("outbox: guarantee weakened", "outbox", s.Box.name, "error", n.Err)
 	case settle.NoticeRefused:
-		s.Box.voice.tell(slog.LevelError, "the database refuses to give a record to the relay, so that it waits; trying again", 1, n.ID, n.Err)
+		s.Box.voice.tell(slog.LevelError, "database rejected the claim of a record; retrying", 1, n.ID, n.Err)
 	case settle.NoticeParkedFull:
-		s.Box.voice.tell(slog.LevelError, "the database refuses to give the relay more records than it can step over", 1, "", n.Err)
+		s.Box.voice.tell(slog.LevelError, "too many unclaimable records to skip", 1, "", n.Err)
 	case settle.NoticeFailed: // the session lives on for the records that it has in work
 		s.tellSetUp(n.Err)
 	case settle.NoticeLost:
@@ -332,7 +338,7 @@ func (s *sending) run(ctx context.Context) {
 	ending, done := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer done()
 	if err := errors.Join(s.c.Stop(ending), s.c.Close(ending)); err != nil {
-		s.Box.o.Logger.Warn("outbox: the relay's session did not end well", "outbox", s.Box.name, "error", err)
+		s.Box.o.Logger.Warn("outbox: closing the relay's session failed", "outbox", s.Box.name, "error", err)
 	}
 }
 
@@ -369,7 +375,7 @@ func (s *sending) lane(ctx context.Context) {
 			return
 		default:
 			claims++
-			s.Box.voice.tell(slog.LevelWarn, "no records can be claimed; trying again", 1, "", err)
+			s.Box.voice.tell(slog.LevelWarn, "claiming records failed; retrying", 1, "", err)
 			s.wait(ctx, claims)
 		}
 	}
@@ -386,10 +392,10 @@ func (s *sending) claim(ctx context.Context, buf []*settle.Delivery) (int, error
 func (s *sending) complain(held error) {
 	s.standing.complained()
 	if setUp(held) {
-		s.Box.voice.tell(slog.LevelError, "nothing can be sent until this is put right; trying again", 1, "", held)
+		s.Box.voice.tell(slog.LevelError, "publishing blocked by a configuration error; retrying", 1, "", held)
 		return
 	}
-	s.Box.voice.tell(slog.LevelWarn, "the broker is away; trying again", 1, "", held)
+	s.Box.voice.tell(slog.LevelWarn, "broker unavailable; retrying", 1, "", held)
 }
 
 // purge deletes old marked records now and then.
@@ -398,7 +404,7 @@ func (s *sending) purge(ctx context.Context) {
 	defer ticker.Stop()
 	for {
 		if _, err := s.Box.Purge(ctx, s.Keep); err != nil && ctx.Err() == nil {
-			s.Box.voice.tell(slog.LevelWarn, "marked records cannot be purged; trying again", 1, "", err)
+			s.Box.voice.tell(slog.LevelWarn, "purge failed; retrying", 1, "", err)
 		}
 		select {
 		case <-ticker.C:

@@ -157,7 +157,7 @@ func TestAConsumerThatIsDownIsNoStorm(t *testing.T) {
 		aside := log.of(outbox.EventSetAside)
 		require.Len(t, aside, records)
 		assert.Equal(t, 5, aside[0].Sends)
-		assert.ErrorContains(t, aside[0].Err, "5 times to send, and nobody marked it")
+		assert.ErrorContains(t, aside[0].Err, "not marked after 5 sends")
 	})
 }
 
@@ -193,7 +193,7 @@ func TestWhatIsRefusedForGoodIsInNobodysWay(t *testing.T) {
 		assert.Equal(t, "one", aside[0].Key)
 		assert.Contains(t, aside[1].Reason, "could not be routed")
 		assert.Len(t, log.of(outbox.EventSetAside), 2)
-		assert.Contains(t, log.log(), "set aside")
+		assert.Contains(t, log.log(), "records dead-lettered")
 
 		// Once its cause is gone a person sends it again.
 		p.mu.Lock()
@@ -250,7 +250,7 @@ func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
 		assert.Len(t, log.of(outbox.EventParked), 5)
 		aside, err := box.SetAside(context.Background(), 1)
 		require.NoError(t, err)
-		assert.Equal(t, "it was tried 3 times; the last time: the queue is full", aside[0].Reason)
+		assert.Equal(t, "failed after 3 tries; last error: the queue is full", aside[0].Reason)
 		assert.Equal(t, 3, aside[0].Sends)
 	})
 }
@@ -499,6 +499,6 @@ func TestAConsumerThatNeverMarksIsTold(t *testing.T) {
 	p := &script{}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Pause: time.Millisecond})
 	p.await(t, 2)
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), "no consumer has marked them") }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(log.log(), "resending unmarked records") }, sqltest.Deadline, time.Millisecond)
 	assert.Contains(t, log.log(), "OnConfirm")
 }

@@ -30,7 +30,11 @@ func (s *sending) report(records []*record) {
 		t.n++
 	}
 	for _, t := range all {
-		s.Box.voice.tell(t.level, t.what, t.n, t.first.text, t.first.verdict.Cause)
+		var attrs []slog.Attr
+		if t.first.verdict.Action == settle.ActionDeadLetter {
+			attrs = append(attrs, slog.String("hint", "fix the cause, then redrive them with Box.SendAgain"))
+		}
+		s.Box.voice.tell(t.level, t.what, t.n, t.first.text, t.first.verdict.Cause, attrs...)
 		if t.first.verdict.Action == putOff {
 			s.Box.tell(Event{Kind: EventHeld, Records: t.n, Err: t.first.verdict.Cause})
 		}
@@ -42,17 +46,17 @@ func (s *sending) troubled(r *record) (slog.Level, string) {
 	v := r.verdict
 	switch {
 	case v.Action == settle.ActionDeadLetter:
-		return slog.LevelError, "records are set aside: they are sent no more until SendAgain"
+		return slog.LevelError, "records dead-lettered"
 	case v.Action == settle.ActionRetry && answerOf(v.Cause) == panicked:
-		return slog.LevelError, "the publisher panics with these; trying again later"
+		return slog.LevelError, "publisher panicked; retrying later"
 	case v.Action == settle.ActionRetry && v.Delay <= 0:
-		return slog.LevelWarn, "the broker takes others and not these; trying again later"
+		return slog.LevelWarn, "broker did not accept some records; retrying later"
 	case v.Action == putOff && answerOf(v.Cause) == refused && !setUp(v.Cause) && !s.standing.all():
 		return 0, "" // the next tries tell
 	case v.Action == putOff && answerOf(v.Cause) == refused:
-		return slog.LevelError, "all that is sent is refused, so that nothing is set aside: put this right; trying again"
+		return slog.LevelError, "broker rejects every record; retrying"
 	case v.Action == putOff && answerOf(v.Cause) == notNow:
-		return slog.LevelWarn, "the broker takes none of these now; trying again"
+		return slog.LevelWarn, "broker is not accepting records; retrying"
 	}
 	return 0, "" // what is to be told of a broker that is away stands elsewhere
 }

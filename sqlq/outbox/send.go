@@ -87,7 +87,7 @@ func together(records []*record) int {
 
 // unreadable gives records back that cannot be read now.
 func (s *sending) unreadable(ctx context.Context, records []*record, err error) {
-	s.Box.voice.tell(levelOf(err), "records cannot be read; trying again", len(records), records[0].text, err)
+	s.Box.voice.tell(levelOf(err), "reading records failed; retrying", len(records), records[0].text, err)
 	s.conclude(ctx, records)
 }
 
@@ -166,7 +166,7 @@ func (s *sending) readAll(ctx context.Context, records []*record, whole bool) er
 	return nil
 }
 
-var errLags = errors.New("the database answers from a node that lags behind: have the relay read where it writes")
+var errLags = errors.New("the read went to a lagging replica; route the relay's reads to the primary")
 
 // dropOrphans deletes what the side table has of records that were deleted. Whether they were is for a write to find out: a read may have
 // been sent to a node of the database that does not have them yet.
@@ -186,11 +186,11 @@ func (s *sending) dropOrphans(ctx context.Context, missing []*record) error {
 	for i, r := range missing {
 		switch err := errs[i]; {
 		case err != nil && !db.Answered(err):
-			return s.Box.explain("deleting what is left of deleted records", err)
+			return s.Box.explain("deleting orphaned relay rows", err)
 		case err != nil:
 			r.found, r.broken = true, s.Box.refusal(err)
 		case !r.deleted:
-			s.Box.voice.tell(slog.LevelWarn, "records are there that cannot be read yet; trying again", 1, r.text, errLags)
+			s.Box.voice.tell(slog.LevelWarn, "record not visible yet; retrying", 1, r.text, errLags)
 		}
 	}
 	return nil
@@ -228,7 +228,7 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 		}
 		r := byID[engine.IDText(id)]
 		if r == nil {
-			return fmt.Errorf("the row %s was not asked for", engine.IDText(id))
+			return fmt.Errorf("unexpected row %s", engine.IDText(id))
 		}
 		r.found, r.marked, r.size = true, marked > 0, length
 		r.message = settle.Message{
@@ -237,12 +237,12 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 		}
 		if text, unreadable := r.d.Headers[sqlq.HeaderUnreadable].(string); unreadable { // in the side table
 			if _, err := engine.DecodeHeaders([]byte(text)); err != nil {
-				r.broken = fmt.Errorf("its headers: %w", err)
+				r.broken = fmt.Errorf("invalid headers: %w", err)
 			}
 		}
 		if len(headers) > 0 {
 			if r.message.Headers, r.broken = engine.DecodeHeaders(headers); r.broken != nil {
-				r.broken = fmt.Errorf("its headers: %w", r.broken)
+				r.broken = fmt.Errorf("invalid headers: %w", r.broken)
 			}
 		}
 		s.address(r)
@@ -282,10 +282,10 @@ func (s *sending) decide(ctx context.Context, r *record) bool {
 	case r.expired():
 		r.verdict = settle.Verdict{Action: settle.ActionAck}
 		s.standing.forget(r.text)
-		s.Box.o.Logger.Info("outbox: a record has expired and is not sent any more", "outbox", s.Box.name, "record", r.text, "sends", sends)
+		s.Box.o.Logger.Info("outbox: record expired", "outbox", s.Box.name, "record", r.text, "sends", sends)
 		s.Box.tell(Event{Kind: EventExpired, Record: r.text, Sends: sends})
 	case r.broken != nil:
-		s.setAside(r, sends, fmt.Errorf("it cannot be read: %w", r.broken))
+		s.setAside(r, sends, fmt.Errorf("unreadable record: %w", r.broken))
 	case sends >= s.MaxSends:
 		s.setAside(r, sends, s.tooMany(ctx, r, sends))
 	default:
@@ -306,8 +306,8 @@ func (s *sending) remind(ctx context.Context, records []*record) {
 		}
 	}
 	if len(again) > 0 && s.refusalOf(ctx, again[0]) == "" {
-		s.Box.voice.tell(slog.LevelWarn, "records are sent again, as no consumer has marked them", len(again), again[0].text,
-			fmt.Errorf("if their consumer is not down it needs Middleware or MarkIn of this outbox, or the relay Done: OnConfirm; else each arrives up to %d times", s.MaxSends))
+		s.Box.voice.tell(slog.LevelWarn, "resending unmarked records", len(again), again[0].text,
+			fmt.Errorf("no consumer marked them, so each is sent up to %d times; if the consumer is running, add Box.Middleware or Box.MarkIn to it, or set Relay.Done to OnConfirm", s.MaxSends))
 	}
 }
 
@@ -315,9 +315,9 @@ func (s *sending) remind(ctx context.Context, records []*record) {
 // there was one.
 func (s *sending) tooMany(ctx context.Context, r *record, sends int) error {
 	if refusal := s.refusalOf(ctx, r); refusal != "" {
-		return fmt.Errorf("it was tried %d times; the last time: %s", sends, refusal)
+		return fmt.Errorf("failed after %d tries; last error: %s", sends, refusal)
 	}
-	return fmt.Errorf("a relay had it %d times to send, and nobody marked it", sends)
+	return fmt.Errorf("not marked after %d sends", sends)
 }
 
 // refusalOf returns why a record was not taken the last time; empty if it was, or if that cannot be read.

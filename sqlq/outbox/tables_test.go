@@ -116,7 +116,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		"no table":         {"", outbox.Standard("outbox"), "Name", "no such table"},
 		"no column":        {columns, outbox.Standard("outbox"), "ProcessedAt", `no column "processed_at"`},
 		"not unique":       {"id text, name text, payload text", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "ID", "not unique"},
-		"no text":          {"id varchar(64) PRIMARY KEY NOT NULL, name integer, payload text", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "To", "takes text"},
+		"no text":          {"id varchar(64) PRIMARY KEY NOT NULL, name integer, payload text", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "To", "text"},
 		"a mark always":    {columns + ", processed_at bigint NOT NULL DEFAULT 0", outbox.Standard("outbox"), "ProcessedAt", ""},
 		"a column to fill": {columns + ", tenant text NOT NULL", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "Name", `"tenant" is NOT NULL`},
 		"a key always":     {"id varchar(64) PRIMARY KEY NOT NULL, name text, payload text, msg_key text NOT NULL", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload", Key: "msg_key"}, "Key", "NOT NULL"},

@@ -33,7 +33,7 @@ const (
 )
 
 // tell tells that n records met with something, one of which is given, for a reason that err has.
-func (v *voice) tell(level slog.Level, what string, n int, one string, err error) {
+func (v *voice) tell(level slog.Level, what string, n int, one string, err error, more ...slog.Attr) {
 	now := time.Now()
 	key := what + "\n" + reasonOf(err)
 	v.mu.Lock()
@@ -69,7 +69,7 @@ func (v *voice) tell(level slog.Level, what string, n int, one string, err error
 	if errors.As(err, &p) {
 		attrs = append(attrs, slog.String("stack", string(p.Stack)))
 	}
-	v.log.LogAttrs(context.Background(), level, "outbox: "+what, attrs...)
+	v.log.LogAttrs(context.Background(), level, "outbox: "+what, append(attrs, more...)...)
 }
 
 // levelOf is how loud an error is told after which the same is tried again: somebody has to do something about a setting or a right.

@@ -183,35 +183,35 @@ func (dialect) TakesID(c engine.Column) bool { return c.Kind == engine.KindText 
 
 // Unusable implements engine.Dialect.
 func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
-	has := fmt.Sprintf("has the type %s", c.Type)
+	has := fmt.Sprintf("has type %s", c.Type)
 	k := c.Kind
 	switch r {
 	case engine.RoleAttempt, engine.RolePriority:
 		if k != engine.KindInteger {
-			return has + ", and the queue counts in it", "use smallint, integer or bigint"
+			return has + ", but must be an integer", "use smallint, integer or bigint"
 		}
 	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
 		if k != engine.KindTime {
-			return has + ", and holds a time", "use timestamptz, or timestamp"
+			return has + ", but must be a timestamp", "use timestamptz, or timestamp"
 		}
 	case engine.RolePayload:
 		if k != engine.KindBytes && k != engine.KindText && k != engine.KindJSON {
-			return has + ", which is no payload", "use bytea, text, json or jsonb"
+			return has + ", which cannot store a payload", "use bytea, text, json or jsonb"
 		}
 	case engine.RoleHeaders:
 		if k != engine.KindText && k != engine.KindJSON {
-			return has + ", and holds a JSON object", "use jsonb, json or text"
+			return has + ", but must store a JSON object", "use jsonb, json or text"
 		}
 	case engine.RoleCause:
 		if k != engine.KindText {
-			return has + ", and takes text", "use text"
+			return has + ", but must store text", "use text"
 		}
 	case engine.RoleID:
 		if strings.HasSuffix(c.Type, "[]") {
-			return has + ", which cannot be put into a list", "use a type that is no array"
+			return has + ", but must not be an array", "use bigint, uuid or text"
 		}
 		if k == engine.KindJSON || k == engine.KindTime || c.Type == "real" || c.Type == "double precision" {
-			return has + ", which does not tell rows apart exactly", "use bigint, uuid or text"
+			return has + ", which cannot identify rows exactly", "use bigint, uuid or text"
 		}
 	}
 	return "", ""

@@ -54,7 +54,7 @@ func TestARowThatSomebodyElseHasLockedWaitsAlone(t *testing.T) {
 	db, c, ds, _, foreign := inWork(t, 8, time.Minute)
 	for i, err := range sqltest.SettleOnce(c, ack, ds...) {
 		if i == 2 {
-			require.ErrorContains(t, err, "somebody else")
+			require.ErrorContains(t, err, "another session")
 			require.False(t, errors.Is(err, settle.ErrLeaseLost) || settle.IsPermanent(err), "%v", err)
 			continue
 		}
@@ -229,7 +229,7 @@ func TestASlowSettlementIsNoLostLease(t *testing.T) {
 	s, c, ds, lost := slowly(t, time.Minute)
 	s.next.Store(true)
 	for _, err := range sqltest.SettleOnce(c, ack, ds...) {
-		require.ErrorContains(t, err, "somebody else")
+		require.ErrorContains(t, err, "another session")
 	}
 	require.NoError(t, (<-s.commits)())
 	for _, err := range sqltest.SettleAll(c, ack, ds...) {

@@ -67,9 +67,9 @@ func TestAnOutageIsToldOnce(t *testing.T) {
 	log.waitFor(t, "receiving recovered")
 	close(end)
 	sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-	log.waitFor(t, "no lease waits")
+	log.waitFor(t, "lease renewal recovered")
 	require.NoError(t, stop())
-	for _, text := range []string{"receive failed", "receiving recovered", "leases could not be renewed", "no lease waits"} {
+	for _, text := range []string{"receive failed", "receiving recovered", "lease renewal failed", "lease renewal recovered"} {
 		assert.Equal(t, 1, log.with(text), text)
 	}
 	if t.Failed() {

@@ -38,7 +38,7 @@ func TestRefusedClaims(t *testing.T) {
 		{Name: "a trigger that raises", Make: raising(counts, "RAISE EXCEPTION 'no'"), Cure: []string{cured}, Reason: "function odd", IDs: []int64{3}},
 		{Name: "a trigger that raises for any update", Make: raising("true", "RAISE EXCEPTION 'no'"), Cure: []string{cured}, Reason: "function odd", IDs: []int64{3}},
 		{Name: "a trigger that raises as a deadlock does", Make: raising(counts, "RAISE EXCEPTION 'no' USING ERRCODE = '40P01'"), Cure: []string{cured}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that takes long", Make: raising(counts, "PERFORM pg_sleep(60)"), Cure: []string{cured}, Reason: "takes long", IDs: []int64{3}},
+		{Name: "a trigger that takes long", Make: raising(counts, "PERFORM pg_sleep(60)"), Cure: []string{cured}, Reason: "slow trigger", IDs: []int64{3}},
 		{Name: "a trigger that lets nothing pass", Make: raising("true", "RETURN NULL"), Cure: []string{cured}, Reason: "trigger", IDs: []int64{3}},
 		{Name: "a trigger that leaves the row as it was", Make: raising("true", "RETURN OLD"), Cure: []string{cured}, Reason: "trigger", IDs: []int64{3}},
 		{

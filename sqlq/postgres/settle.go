@@ -81,7 +81,7 @@ func (dialect) LockFree(l *engine.Layout, renewal bool) string {
 }
 
 // notKept is what the server is made to say, as a number that is none, if the dead table has not taken all that are moved there.
-const notKept = "a trigger, rule or policy of the dead table keeps dead letters out"
+const notKept = "a trigger, rule or policy of the dead-letter table suppressed the insert"
 
 // bury moves rows to the dead table in one statement, all or none.
 func bury(l *engine.Layout, from, where string) string {

@@ -42,12 +42,12 @@ func analyze(ctx context.Context, tx engine.Execer, l *engine.Layout) error {
 		return err
 	}
 	if !allowed {
-		return fmt.Errorf("%w: claims and settlements may be slow until autovacuum comes; let the consumer analyze it: GRANT MAINTAIN ON %s, or before version 17 make its user the owner",
+		return fmt.Errorf("%w: claims and settlements may be slow until autovacuum runs; let the consumer run ANALYZE with GRANT MAINTAIN ON %s, or before PostgreSQL 17 make its user the owner",
 			engine.ErrStaleStatistics, l.Ref())
 	}
 	_, err = tx.Exec(ctx, "ANALYZE (SKIP_LOCKED) "+l.Ref()) // it keeps no reader or writer of rows waiting
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("%w, and it takes a consumer too long to renew them; run: ANALYZE %s", engine.ErrStaleStatistics, l.Ref())
+		return fmt.Errorf("%w, and the consumer's ANALYZE timed out; run: ANALYZE %s", engine.ErrStaleStatistics, l.Ref())
 	}
 	return err
 }

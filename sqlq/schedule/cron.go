@@ -10,21 +10,27 @@ import (
 	"github.com/netresearch/go-cron"
 )
 
-// Cron returns the times of an expression with five fields: minute, hour, day of the month, month, day of the week, such as "30 6 * * mon-fri". A
-// field is a star, or numbers and names with ranges (1-5), lists (1,3) and steps (*/10). If both days are named, either will do. L is the last
-// day of the month, 15W the working day nearest to the 15th, fri#2 the second Friday and fri#L the last. @hourly, @daily, @weekly, @monthly
-// and @yearly stand for the usual.
+// Cron returns the instants of a cron expression with five fields: minute, hour, day of month,
+// month and day of week, as in "30 6 * * mon-fri". [Scheduler.Run] reports an invalid expression or
+// zone.
 //
-// zone names where the clock hangs, such as "Europe/Berlin"; empty: UTC. When that clock is changed: if hours are named, each time comes once a day. One
-// that is skipped comes at the moment of the change, and one that comes twice counts the first time. With a star for the hour the
-// times go by the hours that there are: one that is skipped has none, and one that comes twice has them twice.
+// A field is a star, or numbers and names with ranges (1-5), lists (1,3) and steps (*/10). L is the
+// last day of the month, 15W the weekday nearest to the 15th, fri#2 the second Friday and fri#L the
+// last. @hourly, @daily, @weekly, @monthly and @yearly are also accepted.
 //
-// What is wrong with either is the error of [Scheduler.Run].
+// If either day field starts with a star, both must match: "0 0 */2 * mon" runs on Mondays with an
+// odd date. Otherwise one match is enough. A step restarts with its field, so "*/90 * * * *" runs
+// hourly; use [Every] for intervals.
+//
+// zone is an IANA time zone such as "Europe/Berlin"; empty means UTC. If the expression lists
+// hours, each time occurs once a day across daylight saving changes: a skipped time runs at the
+// change, and a repeated time runs at its first occurrence. If it matches every hour, it follows
+// elapsed time instead.
 func Cron(expression, zone string) When {
 	c := &clock{text: strings.TrimSpace(expression + " " + zone)}
 	c.loc, c.err = time.LoadLocation(zone)
 	if c.err != nil {
-		c.err = fmt.Errorf("%w: name a time zone such as Europe/Berlin, and have the system know them, or import time/tzdata", c.err)
+		c.err = fmt.Errorf("%w: use an IANA time zone such as Europe/Berlin, and install tzdata or import time/tzdata", c.err)
 		return c
 	}
 	parsed, err := parser.Parse(strings.ToLower(strings.TrimSpace(expression)))
@@ -33,9 +39,9 @@ func Cron(expression, zone string) When {
 	case err != nil:
 		c.err = err
 	case !ok:
-		c.err = errors.New("it names no time of a clock: use Every for intervals")
+		c.err = errors.New("@every is not supported: use Every for intervals")
 	case times.Next(time.Unix(0, 0).UTC()).IsZero():
-		c.err = errors.New("no such day ever comes")
+		c.err = errors.New("no such day exists")
 	default:
 		c.times, c.hourly = times, times.Hour&allHours == allHours
 		c.oddStep = oddStep(expression)

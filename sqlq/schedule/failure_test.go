@@ -142,7 +142,7 @@ func TestAnOutageIsToldOnce(t *testing.T) {
 	var log strings.Builder
 	r.Logger = slog.New(slog.NewTextHandler(writer(func(line string) {
 		log.WriteString(line)
-		if strings.Contains(line, "read again") {
+		if strings.Contains(line, "database recovered") {
 			cancel()
 		}
 	}), nil))
@@ -155,5 +155,5 @@ func TestAnOutageIsToldOnce(t *testing.T) {
 	require.NoError(t, r.run(ctx))
 	assert.Equal(t, 1, strings.Count(log.String(), "nobody answers"), log.String())
 	assert.Equal(t, 1, strings.Count(log.String(), "no right"), log.String())
-	assert.Equal(t, 1, strings.Count(log.String(), "can be read again"), log.String())
+	assert.Equal(t, 1, strings.Count(log.String(), "database recovered"), log.String())
 }

@@ -94,7 +94,7 @@ func (r *running) run(ctx context.Context) error {
 			started, try = true, 0
 			refused.told = nil
 			if after := unread.Ends(); after > 0 {
-				r.Logger.InfoContext(ctx, "schedule: the last times can be read again", "after", after)
+				r.Logger.InfoContext(ctx, "schedule: database recovered", "after", after)
 			}
 		case !started && (errors.As(err, &config) && !config.MayPass || time.Since(began) >= r.StartTimeout):
 			return err
@@ -102,10 +102,10 @@ func (r *running) run(ctx context.Context) error {
 			switch first := unread.Begins(); {
 			case errors.As(err, &config):
 				if refused.news(err) {
-					r.Logger.ErrorContext(ctx, "schedule: nothing is published until this is put right; trying again", "error", err)
+					r.Logger.ErrorContext(ctx, "schedule: blocked by a configuration error; retrying", "error", err)
 				}
 			case first:
-				r.Logger.WarnContext(ctx, "schedule: the last times cannot be read; trying again", "error", err)
+				r.Logger.WarnContext(ctx, "schedule: reading the table failed; retrying", "error", err)
 			}
 			wait = backoff.Delay(try)
 		}
@@ -131,7 +131,7 @@ func (r *running) warnAtStart(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if reason, fix, _, err := r.db.Dialect.Unsafe(ctx, r.db.DB, r.TableSchema, r.Table); err == nil && reason != "" {
-		r.Logger.WarnContext(ctx, "schedule: the last times may be lost", "reason", reason, "fix", fix)
+		r.Logger.WarnContext(ctx, "schedule: table is not durable", "reason", reason, "hint", fix)
 	}
 }
 
@@ -179,7 +179,7 @@ func (r *running) turnOf(ctx context.Context, p *plan, known map[string]stamp, n
 	})
 	if err != nil {
 		if ctx.Err() == nil && p.news(err) {
-			r.Logger.ErrorContext(ctx, "schedule: a message cannot be published; trying again", "entry", p.Name, "error", err)
+			r.Logger.ErrorContext(ctx, "schedule: publish failed; retrying", "entry", p.Name, "error", err)
 		}
 		p.failed++
 		return backoff.Delay(p.failed)
@@ -199,7 +199,7 @@ func (r *running) read(ctx context.Context) (now time.Time, known map[string]sta
 		return now, nil, r.explain("reading the clock", err)
 	}
 	known, err = r.last(ctx)
-	return now, known, r.explain("reading the last times", err)
+	return now, known, r.explain("reading the table", err)
 }
 
 // advance publishes the messages of an entry that are due, if nobody else does, and returns when to look at it again; zero: there is no next time.
@@ -216,7 +216,7 @@ func (r *running) advance(ctx context.Context, p *plan, rows map[string]stamp, n
 	slots, until := due(p.When, p.Missed, last, now)
 	if until.IsZero() {
 		if last.Sub(now) > onTime {
-			return next, fmt.Errorf("schedule: its last_at is %q, which the database's clock has not reached: nothing is published until then; if that clock was wrong write an earlier time there, or delete the row to have the entry begin anew", string(known))
+			return next, fmt.Errorf("schedule: last_at %q is in the future, so nothing is published until then; if the database's clock was wrong, write an earlier time or delete the row", string(known))
 		}
 		return p.When.Next(last), nil
 	}

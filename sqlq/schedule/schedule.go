@@ -1,5 +1,6 @@
-// Package schedule publishes messages at set times: each time once, however many processes run it, whatever their clocks
-// say, and without one that leads the others.
+// Package schedule enqueues periodic jobs on a cron schedule or at fixed intervals. Each instant is
+// published once per entry name, however many processes run the scheduler. There is no leader
+// election.
 //
 //	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{{
 //		Name: "invoices",
@@ -10,9 +11,14 @@
 //		},
 //	}}}
 //	err := scheduler.CreateTable(ctx)
-//	err = scheduler.Run(ctx) // beside Runtime.Run, until ctx ends
+//	err = scheduler.Run(ctx) // alongside Runtime.Run, until ctx ends
 //
-// A table has the last time of each entry. Who moves it on publishes, in the same transaction: both are committed, or neither is.
+// A table stores the last instant of each entry. A scheduler advances that instant and publishes
+// the message in one transaction, so a crash neither skips nor repeats a run. The database's clock
+// decides what is due.
+//
+// [Cron] and [Every] define the instants. [Missed] selects what happens to instants that passed
+// while no scheduler was running.
 package schedule
 
 import (
@@ -30,41 +36,45 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// DB is what postgres.Open, mysql.Open and sqlite.Open return.
+// DB is a database returned by postgres.Open, mysql.Open or sqlite.Open.
 type DB interface{ Database() *engine.Database }
 
-// Target takes messages in a transaction of its database: the queues of postgres, mysql and sqlite, and [outbox.Box].
-//
-// [outbox.Box]: https://pkg.go.dev/github.com/settlemq/settle/sqlq/outbox#Box
+// Target publishes messages in a transaction of its database. The queues of postgres, mysql and
+// sqlite implement it, and so does [github.com/settlemq/settle/sqlq/outbox.Box].
 type Target interface {
 	PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error
 	Wake()
 }
 
-// Entry is a message that is published again and again.
+// Entry is one periodic job.
 type Entry struct {
-	// Name tells entries apart, in all processes. With other times an entry is a new one: it begins when it is first run.
+	// Name identifies the entry across processes and releases. It is case-insensitive.
 	Name string
-	// When says at which times: [Cron], [Every] or your own.
+	// When defines the instants: [Cron], [Every] or a custom implementation. A new entry, or one
+	// whose instants have changed, starts when it first runs and has no backlog.
 	When When
-	// To is where the message goes. It must be of the scheduler's DB, whose transaction it is published in.
+	// To receives the messages. It must belong to the scheduler's DB.
 	To Target
-	// Message makes the message of a time. It may be called while that of another entry is. With a Unique key there is none while the last one waits or is in work.
+	// Message builds the message for an instant. It may run concurrently with other entries, and
+	// more than once per instant. Give the message a Unique key to skip instants while the previous
+	// job is waiting or running.
 	Message func(at time.Time) settle.Message
-	// Missed says what becomes of times at which nobody ran.
+	// Missed selects what happens to instants that were missed. The default is MissedLast.
 	Missed Missed
 }
 
-// Scheduler publishes the messages of its entries. Its fields are set before it runs; any number of processes may run the same entries.
+// Scheduler publishes the messages of its entries. Set its fields before calling Run. Any number of
+// processes may run the same entries.
 type Scheduler struct {
 	DB      DB
 	Entries []Entry
-	// Table is the one with the last time of each entry. Default "schedules". Each service has its own: two whose entries have the same Name and When
-	// would take each other's times.
+	// Table stores the last instant of each entry. The default is "schedules". Give each service
+	// its own table, because entries with the same Name share their instants.
 	Table string
-	// TableSchema is the schema, or database, that it is in. Empty: where the connection looks first.
+	// TableSchema is the table's schema or database. If it is empty, the connection's default
+	// applies.
 	TableSchema string
-	// StartTimeout is how long Run tries to reach the database. Default 30 s.
+	// StartTimeout is how long Run waits for the database at start. The default is 30 s.
 	StartTimeout time.Duration
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
@@ -88,7 +98,7 @@ func (s *Scheduler) settings() (*running, error) {
 	}
 	switch {
 	case s.DB == nil || s.DB.Database() == nil:
-		return refuse("DB", "it is nil", "set it to what postgres.Open, mysql.Open or sqlite.Open returned")
+		return refuse("DB", "must not be nil", "set it to the result of postgres.Open, mysql.Open or sqlite.Open")
 	case s.StartTimeout < 0:
 		return refuse("StartTimeout", fmt.Sprintf("%v is negative", s.StartTimeout), "use zero for the default, or a positive value")
 	}
@@ -107,27 +117,27 @@ func (s *Scheduler) settings() (*running, error) {
 		at := fmt.Sprintf("Entries[%d]", i)
 		switch {
 		case e.Name == "":
-			return refuse(at+".Name", "it is empty", "name the entry")
+			return refuse(at+".Name", "must not be empty", "name the entry")
 		case seen[strings.ToLower(e.Name)]:
-			return refuse(at+".Name", fmt.Sprintf("another entry is called %q", e.Name), "give each a name of its own, that differs in more than case")
+			return refuse(at+".Name", fmt.Sprintf("duplicate entry name %q", e.Name), "use names that differ in more than case")
 		case e.When == nil:
-			return refuse(at+".When", "it is nil", "use Cron or Every")
+			return refuse(at+".When", "must not be nil", "use Cron or Every")
 		case e.To == nil:
-			return refuse(at+".To", "it is nil", "set it to a queue or an outbox")
+			return refuse(at+".To", "must not be nil", "set it to a queue or an outbox")
 		case e.Message == nil:
-			return refuse(at+".Message", "it is nil", "set it to what makes the message of a time")
+			return refuse(at+".Message", "must not be nil", "set it to a function that builds the message")
 		case e.Missed < MissedLast || e.Missed > MissedNone:
-			return refuse(at+".Missed", fmt.Sprintf("%d is none of this package's", e.Missed), "use MissedLast, MissedAll or MissedNone")
+			return refuse(at+".Missed", fmt.Sprintf("unknown value %d", e.Missed), "use MissedLast, MissedAll or MissedNone")
 		}
 		if to, ok := e.To.(DB); ok && to.Database() != r.db {
-			return refuse(at+".To", "it belongs to another database than the scheduler's DB", "make both of the same one, or use a scheduler for each")
+			return refuse(at+".To", "belongs to a different database than Scheduler.DB", "use the same DB value, or one scheduler per database")
 		}
 		if err := wrong(e.When); err != nil {
-			return refuse(at+".When", fmt.Sprintf("%q: %v", e.When, err), "correct it")
+			return refuse(at+".When", fmt.Sprintf("%q: %v", e.When, err), "correct the expression, time zone or interval")
 		}
 		p := &plan{Entry: *e, id: idOf(e)}
 		if len([]rune(p.id)) > maxName || strings.ContainsRune(p.id, 0) {
-			return refuse(at+".Name", fmt.Sprintf("with its times it is longer than %d characters, or holds a NUL byte", maxName), "shorten it")
+			return refuse(at+".Name", fmt.Sprintf("together with When it exceeds %d characters, or contains a NUL byte", maxName), "shorten the name")
 		}
 		seen[strings.ToLower(e.Name)] = true
 		r.plans = append(r.plans, p)
@@ -147,8 +157,9 @@ func escape(text string) string {
 	return ascii[1 : len(ascii)-1]
 }
 
-// Run publishes until ctx ends, and returns nil then. It returns an error if it cannot begin: a [*settle.ConfigError] at once, any other
-// after StartTimeout. Once it has begun nothing that the database answers ends it.
+// Run publishes until ctx ends and then returns nil. It returns an error only if it cannot start: a
+// [*settle.ConfigError] immediately, and any other error after StartTimeout. Later errors are
+// logged and retried.
 func (s *Scheduler) Run(ctx context.Context) error {
 	r, err := s.settings()
 	if err != nil {
@@ -157,7 +168,8 @@ func (s *Scheduler) Run(ctx context.Context) error {
 	return r.run(ctx)
 }
 
-// Schema returns the SQL that makes the table if it is missing, for those who migrate by other means.
+// Schema returns the SQL that CreateTable runs. It is empty if the scheduler's settings are
+// invalid.
 func (s *Scheduler) Schema() string {
 	r, err := s.settings()
 	if err != nil {
@@ -166,7 +178,7 @@ func (s *Scheduler) Schema() string {
 	return r.create() + ";\n"
 }
 
-// Migrations are the steps in which the table came to be what CreateTable makes, for those who migrate by a tool: one, so far.
+// Migrations returns the table's schema as versioned steps for a migration tool.
 func (s *Scheduler) Migrations() sqlq.Migrations {
 	r, err := s.settings()
 	if err != nil {
@@ -175,7 +187,8 @@ func (s *Scheduler) Migrations() sqlq.Migrations {
 	return sqlq.Migrations{{Version: 1, Name: r.Table, Up: []string{r.create()}, Down: []string{"DROP TABLE " + r.ref()}}}
 }
 
-// CreateTable makes the table if it is missing. One that is there takes no right to create any, and is refused if it is for something else.
+// CreateTable creates the table if it is missing. If it exists, CreateTable needs no CREATE
+// privilege and only checks its columns.
 func (s *Scheduler) CreateTable(ctx context.Context) error {
 	r, err := s.settings()
 	if err != nil {

@@ -344,7 +344,7 @@ func TestRun(t *testing.T) {
 		require.ErrorAs(t, s.Run(t.Context()), &config)
 		assert.ErrorContains(t, config, says)
 	}
-	refused("make it with CreateTable")
+	refused("create it with CreateTable")
 	require.NoError(t, s.CreateTable(t.Context()))
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
@@ -354,7 +354,7 @@ func TestRun(t *testing.T) {
 	require.NoError(t, <-ended)
 
 	s.Entries = append(s.Entries, Entry{Name: "A", When: Every(time.Second), To: jobs, Message: stamped})
-	refused(`another entry is called "A"`)
+	refused(`duplicate entry name "A"`)
 	s.Entries[1] = Entry{Name: "b", When: Cron("61 * * * *", ""), To: jobs, Message: stamped}
 	refused("above maximum (59)")
 }

@@ -188,3 +188,20 @@ func TestCron_WarnsOfStepsThatAreNoInterval(t *testing.T) {
 		assert.Equal(t, warns, strings.Contains(log.String(), "schedule.Every"), "%s: %s", expression, &log)
 	}
 }
+
+// A transaction's search path must not redirect the scheduler to another schema's table.
+func TestScheduler_StaysBoundToItsTable(t *testing.T) {
+	t.Parallel()
+	url := sqltest.Home(t, sqltest.Postgres)
+	tenant := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
+	first := sqltest.One[string](t, tenant.Database(), "SELECT current_schema()::text")
+	d := deploy(t, open(t, sqltest.Postgres, url))
+	d.db = open(t, sqltest.Postgres, strings.Replace(url, "search_path=", "search_path="+first+",", 1))
+	d.jobs = engine.NewQueue(d.db.Database(), d.jobs.Table())
+	r := d.release("report", Every(time.Hour), MissedLast)
+	require.NoError(t, r.try(t.Context()))
+	d.turns(0, r)
+	require.NoError(t, (&Scheduler{DB: tenant}).CreateTable(t.Context())) // it is now first on the path
+	d.turns(time.Hour, r)
+	d.assertPublished("13:00")
+}

@@ -39,7 +39,7 @@ type stamp string
 func (s stamp) time() (time.Time, error) {
 	at, err := time.Parse(time.RFC3339Nano, string(s))
 	if err != nil {
-		err = fmt.Errorf("schedule: its last_at is %q: write it like %q, or delete the row to have the entry begin anew", string(s), text(time.Unix(0, 0)))
+		err = fmt.Errorf("schedule: invalid last_at %q: use the format %q, or delete the row to restart the entry", string(s), text(time.Unix(0, 0)))
 	}
 	return at, err
 }
@@ -69,11 +69,11 @@ func (r *running) look(ctx context.Context, ex engine.Execer) error {
 		return nil // whoever uses the table hears of it
 	}
 	if len(there) == 0 {
-		return &settle.ConfigError{Source: r.name, Setting: "Table", Reason: "there is no such table", Fix: "make it with CreateTable or with the SQL of Schema, or correct the name"}
+		return &settle.ConfigError{Source: r.name, Setting: "Table", Reason: "table does not exist", Fix: "create it with CreateTable or the SQL from Schema, or correct the name"}
 	}
 	for _, name := range []string{"entry", "last_at"} {
 		if !slices.ContainsFunc(there, func(c engine.Column) bool { return strings.EqualFold(c.Name, name) }) {
-			return &settle.ConfigError{Source: r.name, Setting: "Table", Reason: fmt.Sprintf("the table has no column %q: it is for something else", name), Fix: "set Table to another name"}
+			return &settle.ConfigError{Source: r.name, Setting: "Table", Reason: fmt.Sprintf("not a schedule table: no column %q", name), Fix: "set Table to another name"}
 		}
 	}
 	return nil
@@ -83,10 +83,15 @@ func (r *running) look(ctx context.Context, ex engine.Execer) error {
 func (r *running) try(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.patience)
 	defer cancel()
+	schema, err := r.db.SchemaOf(ctx, r.db.DB, r.TableSchema, r.Table)
+	if err != nil {
+		return r.explain("locating the table", err)
+	}
+	r.TableSchema = schema // whatever search path a pooled connection has later
 	if err := r.look(ctx, r.db.DB); err != nil {
 		return err
 	}
-	err := r.explain("trying the table", r.db.Transact(ctx, r.db.DB, func(ex engine.Execer) error {
+	err = r.explain("checking the table", r.db.Transact(ctx, r.db.DB, func(ex engine.Execer) error {
 		_, err := r.set(ctx, ex, "", "", time.Unix(0, 0)) // which no entry is
 		return err
 	}))
@@ -129,7 +134,7 @@ func (r *running) move(ctx context.Context, ex engine.Execer, c change) (bool, e
 	}
 	is, err := r.lock(ctx, ex, c.id)
 	if err == nil && is == c.from { // or it would be published again and again, or never
-		err = errors.New("last_at stays as it was, without an error: a trigger, rule or policy of the table keeps it so; have it let the UPDATE through")
+		err = errors.New("last_at is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
 	}
 	return n > 0 && err == nil, err
 }

@@ -117,7 +117,7 @@ func TestATimeThatDoesNotMove(t *testing.T) {
 		sqltest.Exec(t, db.Database(), "CREATE OR REPLACE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN "+returned+"; END'")
 		sqltest.Exec(t, db.Database(), "CREATE OR REPLACE TRIGGER keep BEFORE UPDATE ON schedules FOR EACH ROW EXECUTE FUNCTION keep()")
 		takeTurn(t, r)
-		require.ErrorContains(t, r.plans[0].told, "last_at stays as it was", returned)
+		require.ErrorContains(t, r.plans[0].told, "last_at is unchanged", returned)
 		assert.Empty(t, published(t, db.Database()))
 	}
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER keep ON schedules")
@@ -126,5 +126,5 @@ func TestATimeThatDoesNotMove(t *testing.T) {
 	assert.Len(t, published(t, db.Database()), 1)
 	now = now.Add(-time.Hour)
 	takeTurn(t, r)
-	assert.ErrorContains(t, r.plans[0].told, "the database's clock has not reached")
+	assert.ErrorContains(t, r.plans[0].told, "is in the future")
 }

@@ -5,16 +5,19 @@ import (
 	"time"
 )
 
-// When says at which times a message is published.
+// When defines the instants at which an entry is published.
 type When interface {
-	// Next returns the first time after the given one; zero if there is none any more. It must be the same in all
-	// processes, whenever they ask.
+	// Next returns the first instant after the given time, or zero if there are no more. The result
+	// must be the same in every process, whenever it is called.
 	Next(after time.Time) time.Time
-	// String is the same for the same times, in 200 characters at most.
+	// String describes the instants in at most 200 characters, and should not contain ": ". It is
+	// stored in the table. If the string of a custom When changes, the entry restarts without a
+	// backlog.
 	String() string
 }
 
-// Every returns the times that are whole multiples of d since 1970, in UTC: with an hour, each full hour. d is a second at least.
+// Every returns the instants that are multiples of d since 1970 UTC. Every(time.Hour) runs on the
+// hour. d must be at least one second.
 func Every(d time.Duration) When { return every(d) }
 
 type every time.Duration
@@ -35,20 +38,21 @@ func wrong(w When) error {
 		return w.err
 	case every:
 		if time.Duration(w) < time.Second {
-			return errors.New("it is shorter than a second")
+			return errors.New("interval is shorter than a second")
 		}
 	}
 	return nil
 }
 
-// Missed says what becomes of times at which nothing was published, because no process ran or the database was away.
+// Missed selects what happens to instants that passed while no scheduler was running or the
+// database was unavailable.
 type Missed int
 
-// What becomes of missed times.
+// The policies for missed instants.
 const (
-	MissedLast Missed = iota // the last of them is published, once somebody runs
-	MissedAll                // all are published, in their order
-	MissedNone               // none is that is more than a minute ago
+	MissedLast Missed = iota // publish the latest missed instant
+	MissedAll                // publish every missed instant, in order
+	MissedNone               // skip instants older than a minute
 )
 
 // onTime is how late a time may be and is not missed.

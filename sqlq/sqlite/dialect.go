@@ -118,7 +118,7 @@ func (dialect) Narrows(from, to engine.Column) string {
 		return whole(t) || t != "" && !textual(t) && !strings.Contains(t, "BLOB")
 	}
 	if counts(to) && !counts(from) || textual(to.Type) && counts(from) {
-		return fmt.Sprintf("has the type %q, and the queue's %q", to.Type, from.Type)
+		return fmt.Sprintf("has type %q, but the queue's column has type %q", to.Type, from.Type)
 	}
 	return ""
 }
@@ -127,22 +127,22 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	switch r {
 	case engine.RoleAttempt, engine.RolePriority:
 		if !whole(c.Type) {
-			return fmt.Sprintf("is declared as %q, and the queue counts in it", c.Type), "declare it INTEGER"
+			return fmt.Sprintf("is declared as %q, but must be an integer", c.Type), "declare it INTEGER"
 		}
 	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
 		if !whole(c.Type) {
-			return fmt.Sprintf("is declared as %q, and times are whole microseconds since 1970", c.Type), "declare it INTEGER, and convert what is in it"
+			return fmt.Sprintf("is declared as %q, but times are stored as integer microseconds since 1970", c.Type), "declare it INTEGER and convert its values"
 		}
 	case engine.RoleGroup, engine.RoleHeaders, engine.RoleCause:
 		if whole(c.Type) {
-			return fmt.Sprintf("is declared as %q, and takes text", c.Type), "declare it TEXT"
+			return fmt.Sprintf("is declared as %q, but must store text", c.Type), "declare it TEXT"
 		}
 	case engine.RoleID:
 		if strings.Contains(strings.ToUpper(c.Type), "REAL") || strings.Contains(strings.ToUpper(c.Type), "FLOA") || strings.Contains(strings.ToUpper(c.Type), "DOUB") {
-			return fmt.Sprintf("is declared as %q, which does not tell rows apart exactly", c.Type), "use INTEGER, TEXT or BLOB"
+			return fmt.Sprintf("is declared as %q, which cannot identify rows exactly", c.Type), "use INTEGER, TEXT or BLOB"
 		}
 		if slices.Contains([]string{"DATE", "DATETIME", "TIMESTAMP"}, strings.ToUpper(c.Type)) {
-			return fmt.Sprintf("is declared as %q, whose values the driver does not write as it has read them", c.Type), "use INTEGER, TEXT or BLOB"
+			return fmt.Sprintf("is declared as %q, whose values the driver does not round-trip exactly", c.Type), "use INTEGER, TEXT or BLOB"
 		}
 	}
 	return "", ""

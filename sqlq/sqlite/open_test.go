@@ -57,7 +57,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		{"row locks", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.RowLock{} }, "Form", "no row locks"},
 		{"a lock pattern without a column", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "jobs"} }, "AdvisoryLock.Key", "names no column"},
 		{"a lock pattern that does not close", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{id"} }, "AdvisoryLock.Key", "close"},
-		{"a lock pattern with empty braces", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{}"} }, "AdvisoryLock.Key", "without a column"},
+		{"a lock pattern with empty braces", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{}"} }, "AdvisoryLock.Key", "empty braces"},
 		{"a lock pattern with another column", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{nope}"} }, "AdvisoryLock.Key", `"nope"`},
 		{"FIFO without a lease", func(t *sqlq.Table) { t.FIFO, t.LockedUntil, t.Form = true, "", sqlq.AdvisoryLock{Key: "{id}"} }, "FIFO", "Lease"},
 		{"FIFO with priorities", func(t *sqlq.Table) { t.FIFO, t.Priority = true, "prio" }, "FIFO", "Priority"},
@@ -68,7 +68,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		}, "Statements.Ack", ":token"},
 		{"a statement that is no SQL", func(t *sqlq.Table) {
 			t.Statements.Retry = []string{"UPDATE own SET nope = 1 WHERE id = :id AND try = :attempt AND lock = :token"}
-		}, "Statements.Retry", "does not take it"},
+		}, "Statements.Retry", "rejected by the database"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := openFile(t, Options{})

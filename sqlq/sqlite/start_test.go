@@ -48,11 +48,11 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 			nil, "", "audit", "database",
 		},
 		{"a trigger with a function of another program", [3]string{}, "CREATE TRIGGER log AFTER UPDATE ON own BEGIN SELECT theirs(OLD.id); END", nil, "", "theirs", "database"},
-		{"a collation that takes the dead group for the queue's", [3]string{1: " COLLATE NOCASE"}, "", grouped, "MAIN", "for the same as", "DeadLetter"},
+		{"a collation that takes the dead group for the queue's", [3]string{1: " COLLATE NOCASE"}, "", grouped, "MAIN", "as equal to", "DeadLetter"},
 		{"a constraint that refuses the dead group", [3]string{1: " CONSTRAINT known CHECK (grp IN ('main', ')'))"}, "", grouped, "main.dead", `constraint "known"`, "DeadLetter"},
 		{"a constraint without a name", [3]string{0: " check(try < 4)"}, "", nil, "table:dead", "with attempt 4", "Name"},
 		{"a constraint on attempts above the cap", [3]string{0: " CHECK (try < 5)"}, "", nil, "table:dead", "", ""},
-		{"a constraint that one row that waits cannot meet", [3]string{2: ", /* ' */ CONSTRAINT \"spent\" CHECK (`try` <= [prio])"}, "INSERT INTO own (body, try, prio) VALUES ('a', 1, 5), ('b', 3, 3)", nil, "", `constraint "spent", CHECK (` + "`try` <= [prio]), refuses 1 of the rows", ""},
+		{"a constraint that one row that waits cannot meet", [3]string{2: ", /* ' */ CONSTRAINT \"spent\" CHECK (`try` <= [prio])"}, "INSERT INTO own (body, try, prio) VALUES ('a', 1, 5), ('b', 3, 3)", nil, "", `constraint "spent", CHECK (` + "`try` <= [prio]), would reject 1 waiting rows", ""},
 		{"a constraint that rows meet", [3]string{2: ", CHECK (try <= prio)"}, "INSERT INTO own (body, try, prio) VALUES ('a', 1, 5)", nil, "", "", ""},
 		{"a constraint of the dead table", [3]string{}, "DROP TABLE dead; CREATE TABLE dead (id INTEGER PRIMARY KEY, body TEXT, try INT CHECK (try < 3), due INT, until INT, prio INT, grp TEXT, k TEXT, done INT)", nil, "table:dead", `of table "dead"`, "DeadLetter"},
 
@@ -64,7 +64,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 		{"a trigger that does no harm", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = old.try WHERE id = old.id; END", nil, "", "", ""},
 		{"a trigger that refuses dead letters", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON dead BEGIN SELECT RAISE(FAIL, 'no'); END", nil, "table:dead", `trigger "keep" of table dead`, ""},
 
-		{"a trigger that keeps messages out", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(IGNORE); END", nil, "", "such a message is not published", ""},
+		{"a trigger that keeps messages out", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(IGNORE); END", nil, "", "publishing an affected message fails", ""},
 		{"a trigger that refuses messages, which their publishers see", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
 		{"a message that takes another's place", [3]string{2: ", UNIQUE (k) ON CONFLICT REPLACE"}, "", nil, "", "the first is deleted", ""},
 
@@ -98,11 +98,11 @@ func TestSettingsOfACallersPool(t *testing.T) {
 		{"journal_mode(MEMORY)", "", "MEMORY", ""},
 		{"journal_mode(OFF)", "", "OFF", "journal_mode"},
 		{"journal_mode(WAL)&_pragma=foreign_keys(1)", "CREATE TABLE refers (job INT REFERENCES jobs ON DELETE CASCADE)", "", ""},
-		{"journal_mode(WAL)&_pragma=foreign_keys(1)", "CREATE TABLE refers (job INT REFERENCES jobs)", "cannot be deleted", ""},
+		{"journal_mode(WAL)&_pragma=foreign_keys(1)", "CREATE TABLE refers (job INT REFERENCES jobs)", "referenced by another table", ""},
 		{"journal_mode(WAL)&_pragma=foreign_keys(1)", "CREATE TABLE refers (job INT NOT NULL REFERENCES jobs ON DELETE SET NULL)", `column "job" of table "refers"`, ""},
 		{"journal_mode(WAL)&_pragma=foreign_keys(1)", "CREATE TABLE runs (id INTEGER PRIMARY KEY, job INT REFERENCES jobs ON DELETE CASCADE); CREATE TABLE logs (run INT REFERENCES runs)", `column "run" of table "logs"`, ""},
-		{"journal_mode(WAL)&_pragma=foreign_keys(1)", fmt.Sprintf(named, "names (name)"), `which does not have "main"`, "GroupValue"},
-		{"journal_mode(WAL)&_pragma=foreign_keys(1)", fmt.Sprintf(named, "names"), `which does not have "main"`, "GroupValue"},
+		{"journal_mode(WAL)&_pragma=foreign_keys(1)", fmt.Sprintf(named, "names (name)"), `which does not contain "main"`, "GroupValue"},
+		{"journal_mode(WAL)&_pragma=foreign_keys(1)", fmt.Sprintf(named, "names"), `which does not contain "main"`, "GroupValue"},
 	} {
 		t.Run(c.pragma+c.more, func(t *testing.T) {
 			pool, err := sql.Open("sqlite", "file:"+filepath.Join(t.TempDir(), "q.db")+"?_txlock=immediate&_pragma="+c.pragma)

@@ -160,7 +160,7 @@ func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 	ran := make(chan error, 1)
 	go func() { ran <- rt.Run(ctx) }()
 	err = <-results
-	require.ErrorContains(t, err, "comes again")
+	require.ErrorContains(t, err, "will be redelivered")
 	require.True(t, settle.IsPermanent(err), "the runtime must not ask for this ack once more: %v", err)
 	require.NoError(t, <-results)
 	cancel()
@@ -229,7 +229,7 @@ func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
 		}
 	}
 	again := sqltest.Receive(t, c, 1)[0]
-	require.ErrorContains(t, sqltest.Settle(c, late, retry), "has its transaction open")
+	require.ErrorContains(t, sqltest.Settle(c, late, retry), "transaction is open")
 	require.NoError(t, sqltest.Settle(c, again, ack))
 	require.ErrorIs(t, sqltest.Settle(c, late, retry), settle.ErrLeaseLost)
 }
