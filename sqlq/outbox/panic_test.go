@@ -41,7 +41,7 @@ func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
 	require.NoError(t, err)
 	assert.Contains(t, aside[0].Reason, "panicked")
 	assert.Len(t, p.copies(), 2)
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), "Options.Observe panicked") }, sqltest.Deadline, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(log.log(), `callback="outbox: Options.Observe"`) }, sqltest.Deadline, time.Millisecond)
 	assert.Equal(t, 1, strings.Count(log.log(), "Options.Observe panicked"))
 }
 

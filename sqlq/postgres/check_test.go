@@ -46,7 +46,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		{"an id that is not unique", "", func(t *sqlq.Table) { t.ID = "again" }, "ID", "not unique"},
 		{"an id that is unique in part", "CREATE UNIQUE INDEX ON own (again) WHERE again > 0", func(t *sqlq.Table) { t.ID = "again" }, "ID", "not unique"},
 		{"an id that is a fraction", "CREATE UNIQUE INDEX ON own (score)", func(t *sqlq.Table) { t.ID = "score" }, "ID", "exactly"},
-		{"an id that is a list", "ALTER TABLE own ADD list int[] UNIQUE", func(t *sqlq.Table) { t.ID = "list" }, "ID", "a list"},
+		{"an id that is a list", "ALTER TABLE own ADD list int[] UNIQUE", func(t *sqlq.Table) { t.ID = "list" }, "ID", "an array"},
 		{"an attempt that is text", "", func(t *sqlq.Table) { t.Attempt = "key" }, "Attempt", "type text"},
 		{"a generated attempt", "", func(t *sqlq.Table) { t.Attempt = "gen" }, "Attempt", "generated"},
 		{"a time that is a date", "", func(t *sqlq.Table) { t.RetryAfter = "day" }, "RetryAfter", "type date"},
@@ -64,11 +64,11 @@ func TestTablesThatAreRefused(t *testing.T) {
 		}, "Statements.Ack", ":token"},
 		{"a statement that is no SQL", "", func(t *sqlq.Table) {
 			t.Statements.Retry = []string{"UPDATE own SET nope = 1 WHERE id = :id AND try = :attempt AND lock = :token"}
-		}, "Statements.Retry", "does not take it"},
+		}, "Statements.Retry", "rejected by the database"},
 		{"a claim with row locks", "", func(t *sqlq.Table) {
 			t.LockedUntil, t.Form = "", sqlq.RowLock{}
 			t.Statements.Claim = "SELECT 1"
-		}, "Statements", "a lease's"},
+		}, "Statements", "require Lease"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := fresh(t, Options{})

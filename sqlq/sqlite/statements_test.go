@@ -97,9 +97,7 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own WHERE lock IS NULL"))
 
 	table.Statements.Claim = "UPDATE own SET lock = :now + :lease RETURNING id, body"
-	c = sqltest.Open(t, db.Queue(table), settle.Registration{})
-	_, err = c.Receive(t.Context(), make([]*settle.Delivery, 9))
-	require.ErrorContains(t, err, "reading a claimed row")
+	require.ErrorContains(t, sqltest.Refusal(t, db.Queue(table), settle.Registration{}), "returns 2 columns, expected 5")
 	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own WHERE lock IS NULL"))
 }
 
