@@ -3,6 +3,9 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"regexp"
 	"slices"
 	"time"
 
@@ -15,6 +18,7 @@ import (
 // cause is the letters that died of the same.
 type cause struct {
 	Cause   string     `json:"cause"`
+	ID      string     `json:"cause_id"`
 	Letters int        `json:"letters"`
 	From    string     `json:"from,omitempty"` // where the first came from
 	First   *time.Time `json:"first,omitempty"`
@@ -22,14 +26,23 @@ type cause struct {
 	One     string     `json:"letter"` // one of them: the last that was seen
 }
 
+// causeID names the row of `settle dead list` that a cause belongs to. The text of a row cannot: it is
+// abridged, and may be part of another cause.
+func causeID(cause string) string {
+	sum := sha256.Sum256([]byte(reason.Of(cause)))
+	return hex.EncodeToString(sum[:5])
+}
+
+var causeIDForm = regexp.MustCompile(`^[0-9a-f]{10}$`)
+
 // causes groups letters by cause, the most frequent first. step is called after each letter.
 func causes(ctx context.Context, c *choice, step func()) ([]*cause, error) {
 	byCause := make(map[string]*cause)
-	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter}, func(l *deadletter.Letter) deadletter.Action {
+	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
 		text := reason.Of(l.Cause)
 		g := byCause[text]
 		if g == nil {
-			g = &cause{Cause: l.Cause, From: l.To}
+			g = &cause{Cause: l.Cause, ID: causeID(l.Cause), From: l.To}
 			byCause[text] = g
 		}
 		if g.Cause != l.Cause {
@@ -67,7 +80,7 @@ func (s *shell) printCauses(all []*cause) {
 	}
 	rows := make([]table.Row, len(all))
 	for i, g := range all {
-		rows[i] = table.Row{g.Letters, cmp.Or(pattern(g.Cause), "(none was written down)"), line(g.From, narrow), at(g.First), at(g.Last), line(g.One, narrow)}
+		rows[i] = table.Row{g.Letters, cmp.Or(pattern(g.Cause), "(none recorded)"), g.ID, line(g.From, narrow), at(g.First), at(g.Last), line(g.One, narrow)}
 	}
-	s.print(table.Row{"letters", "cause", "from", "first died", "last died", "one of them"}, rows)
+	s.print(table.Row{"count", "cause", "cause id", "from", "first failed", "last failed", "example"}, rows)
 }

@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v3"
 
@@ -27,15 +29,71 @@ func choose(ctx context.Context, at server, cmd *cli.Command, place string, ids 
 	if c.filter.Until, err = moment("until", cmd.String("until")); err != nil {
 		return nil, err
 	}
-	if c.queue, err = at.dead(ctx, place, c.filter.From); err != nil {
+	if c.queue, err = deadQueue(ctx, at, cmd, place); err != nil {
 		return nil, err
 	}
-	cause := cmd.String("cause")
+	cause, id := cmd.String("cause"), strings.ToLower(cmd.String("cause-id"))
+	if id != "" && !causeIDForm.MatchString(id) {
+		return nil, misused("invalid -cause-id %q; copy it from the CAUSE ID column of settle dead list", id)
+	}
 	c.filter.Cause = reason.Part(cause)
-	if strings.Contains(cause, reason.Gap) {
-		c.filter.Only = func(l *deadletter.Letter) bool { return fits(l.Cause, cause) }
+	if id != "" || strings.Contains(cause, reason.Gap) {
+		c.filter.Only = func(l *deadletter.Letter) bool {
+			return fits(l.Cause, cause) && (id == "" || causeID(l.Cause) == id)
+		}
 	}
 	narrowed := c.filter.From != "" && at.mixes(place)
-	c.all = ids == nil && !narrowed && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
+	c.all = ids == nil && !narrowed && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
 	return c, nil
+}
+
+// flags repeats the selection for another command. Relative times become absolute, so that it selects
+// the same messages later.
+func (c *choice) flags(cmd *cli.Command) (flags string) {
+	if cause := cmd.String("cause"); cause != "" {
+		flags += " -cause " + quoted(cause)
+	}
+	if since := c.filter.Since; !since.IsZero() {
+		flags += " -since " + since.UTC().Format(time.RFC3339Nano)
+	}
+	if until := c.filter.Until; !until.IsZero() {
+		flags += " -until " + until.UTC().Format(time.RFC3339Nano)
+	}
+	return flags
+}
+
+// fits reports whether a cause has the parts of a pattern in their order, with anything in the gaps between.
+func fits(cause, pattern string) bool {
+	for part := range strings.SplitSeq(pattern, reason.Gap) {
+		_, after, found := strings.Cut(cause, part)
+		if !found {
+			return false
+		}
+		cause = after
+	}
+	return true
+}
+
+// deadQueue returns the dead-letter queue that a command names.
+func deadQueue(ctx context.Context, at server, cmd *cli.Command, name string) (deadletter.Queue, error) {
+	q, err := at.dead(ctx, name, cmd.String("from"))
+	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live")}, err
+}
+
+// checkedQueue applies -allow-live, and explains a live queue in the command's terms.
+type checkedQueue struct {
+	deadletter.Queue
+	name      string
+	allowLive bool
+}
+
+// Walk implements [deadletter.Queue].
+func (q *checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+	query.AllowLive = q.allowLive
+	err := q.Queue.Walk(ctx, query, visit)
+	if live, ok := errors.AsType[*deadletter.LiveQueueError](err); ok {
+		suggestion := strings.TrimSuffix(q.name, ".retry") + deadSuffix
+		return misused("%q is a live queue, not a dead-letter queue: %s; did you mean %q? Add -allow-live to treat its messages as dead letters", q.name, live.Reason, suggestion)
+	}
+	return err
 }

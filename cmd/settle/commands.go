@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/internal/records"
 )
 
 // defaultTable is the one in the project's own pages.
@@ -13,25 +15,30 @@ const defaultTable = "jobs"
 
 // commands is what can be typed. What a command does stands in the file of its name.
 func (s *shell) commands() *cli.Command {
+	redrive := s.command("send-back", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changes(),
+		&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead"}))
+	redrive.Aliases = []string{"redrive"}
 	return &cli.Command{
 		Name:  "settle",
-		Usage: "show what queues have, and send back what died in them",
-		Description: "Give the server's URL once: export SETTLE_URL=amqp://user:password@host:5672/\n" +
-			"Then, at night: settle dead list orders.dead",
+		Usage: "inspect queues, publish messages and redrive dead letters",
+		Description: "Set the server once:   export SETTLE_URL=amqp://user:password@host:5672/\n" +
+			"List dead letters:     settle dead list orders.dead\n" +
+			"Redrive some of them:  settle dead redrive -cause timeout orders.dead",
 		Version: version(),
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "url", Sources: cli.EnvVars("SETTLE_URL"), HideDefault: true,
-				Usage: "the server's `URL`: amqp://, amqps://, pulsar://, pulsar+ssl://, postgres://, mysql:// or sqlite:PATH",
+				Usage: "server `URL`: " + urlForms,
 			},
-			&cli.StringFlag{Name: "token", Sources: cli.EnvVars("SETTLE_TOKEN"), HideDefault: true, Usage: "Pulsar: the `TOKEN` that says who you are"},
-			&cli.StringFlag{Name: "subscription", Usage: "Pulsar: the `NAME` of the subscription that is meant"},
-			&cli.StringFlag{Name: "table", Value: defaultTable, Sources: cli.EnvVars("SETTLE_TABLE"), Usage: "databases: the `TABLE` that the queues are in, or SCHEMA.TABLE"},
+			&cli.StringFlag{Name: "token", Sources: cli.EnvVars("SETTLE_TOKEN"), HideDefault: true, Usage: "Pulsar: authentication `TOKEN`"},
+			&cli.StringFlag{Name: "subscription", Usage: "Pulsar: subscription `NAME`"},
+			&cli.StringFlag{Name: "table", Value: defaultTable, Sources: cli.EnvVars("SETTLE_TABLE"), Usage: "databases: queue `TABLE`, or SCHEMA.TABLE"},
 			&cli.StringMapFlag{
 				Name:  "column",
-				Usage: "databases: a column by its `FIELD=NAME` of sqlq.Table, such as Payload=body, if sqlq.Standard names it otherwise; may be repeated",
+				Usage: "databases: custom column name as `FIELD=NAME`, such as Payload=body (fields of sqlq.Table; repeatable)",
 			},
-			&cli.BoolFlag{Name: "json", Usage: "write JSON, one value a line, for programs"},
+			&cli.BoolFlag{Name: "json", Usage: "print JSON, one value per line"},
+			&cli.BoolFlag{Name: "allow-unknown", Usage: "accept a queue name that the server does not know, such as a new or empty queue"},
 		},
 		HideHelpCommand:       true, // a queue may have that name
 		EnableShellCompletion: true,
@@ -41,37 +48,42 @@ func (s *shell) commands() *cli.Command {
 		Action:                group,
 		OnUsageError:          typedWrong,
 		Commands: []*cli.Command{
-			s.command("dead", "look at dead letters, send them back, delete them", "", group, nil,
-				s.command("list", "what died, and of what: grouped by cause, or letter by letter", "PLACE", s.deadList, append(which(),
-					&cli.BoolFlag{Name: "each", Usage: "a line a letter, in pages"},
-					&cli.BoolFlag{Name: "newest", Usage: "with -each: the last that died first"},
-					&cli.IntFlag{Name: "limit", Value: 20, Usage: "with -each: `HOW MANY`; 0: all"},
-					&cli.StringFlag{Name: "after", Usage: "with -each: the page that follows the letter `ID`"})),
-				s.command("show", "one letter with its headers and body", "PLACE ID", s.deadShow, []cli.Flag{from()}),
-				s.command("send-back", "send letters back to where they came from", "PLACE [ID...]", s.deadSendBack, append(which(),
-					&cli.BoolFlag{Name: "all", Usage: "all that are there"},
-					&cli.StringFlag{Name: "to", Usage: "send them to another `QUEUE` instead"})),
-				s.command("delete", "delete letters for good; it asks first", "PLACE [ID...]", s.deadDelete, append(which(),
-					&cli.BoolFlag{Name: "all", Usage: "all that are there"},
-					&cli.BoolFlag{Name: "yes", Usage: "do not ask"}))),
-			s.command("depth", "how much queues have, and how old the next message is", "QUEUE...", s.depth, []cli.Flag{
-				&cli.StringFlag{Name: "dead", Usage: "count the dead letters at `PLACE` as well"},
+			s.command("dead", "list, redrive and delete the messages of a dead-letter queue (DLQ)", "", group, nil,
+				s.command("list", "list dead letters, grouped by cause or one per row", "DLQ", s.deadList, append(which(),
+					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages"},
+					&cli.BoolFlag{Name: "newest", Usage: "with -each: list the newest first"},
+					&cli.IntFlag{Name: "limit", Value: 20, Usage: "with -each: list at most `N`; 0 lists all"},
+					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"})),
+				s.command("show", "print one dead letter with its headers and body", "DLQ ID", s.deadShow, []cli.Flag{
+					from(), allowLive(),
+					&cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
+				}),
+				redrive,
+				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changes(),
+					&cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation"}))),
+			s.command("depth", "print the message counts of queues and the age of the next message", "QUEUE...", s.depth, []cli.Flag{
+				&cli.StringFlag{Name: "dead", Usage: "count the dead letters in `DLQ` (default: QUEUE.dead)"},
 			}),
-			s.command("tail", "look at messages without taking them", "QUEUE", s.tail, []cli.Flag{
-				&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 10, Usage: "`HOW MANY`"},
-				&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "go on with those that come, until you interrupt it"},
+			s.command("tail", "print messages without consuming them", "QUEUE", s.tail, []cli.Flag{
+				&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 10, Usage: "print at most `N` messages"},
+				&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new messages until interrupted"},
 			}),
-			s.command("publish", "publish a message for each line of a file, or of what is piped in", "QUEUE [FILE]", s.publish, []cli.Flag{
-				&cli.BoolFlag{Name: "messages", Usage: "a line is not a body but a message in JSON, as -json prints it elsewhere"},
-				&cli.StringMapFlag{Name: "header", Usage: "put the header `NAME=VALUE` on each; may be repeated"},
-				&cli.StringFlag{Name: "key", Usage: "give each the ordering `KEY`"},
-				&cli.DurationFlag{Name: "delay", Usage: "have them wait for so `LONG` first, such as 30s"},
-				&cli.IntFlag{Name: "skip", Usage: "leave out the first `LINES`, which an earlier call has published"},
+			s.command("publish", "publish (enqueue) messages from a file or standard input", "QUEUE [FILE]", s.publish, []cli.Flag{
+				&cli.StringFlag{Name: "format", Value: string(records.Auto), Usage: records.Usage},
+				&cli.BoolFlag{Name: "messages", Usage: "read whole messages in JSON, as -json prints them, instead of bodies"},
+				&cli.StringMapFlag{Name: "header", Usage: "set the header `NAME=VALUE` on every message (repeatable)"},
+				&cli.StringFlag{Name: "key", Usage: "set the ordering `KEY` of every message"},
+				&cli.StringFlag{Name: "type", Usage: "set the `TYPE` of every message, such as order.created"},
+				&cli.StringFlag{Name: "id", Usage: "set the message `ID`; {.field} inserts a field of a JSON body"},
+				&cli.StringFlag{Name: "unique", Usage: "databases: skip a message if one with this `KEY` is pending; {.field} inserts a field of a JSON body"},
+				&cli.DurationFlag{Name: "delay", Usage: "delay delivery by `DURATION`, such as 30s"},
+				&cli.IntFlag{Name: "skip", Usage: "skip the first `N` lines (messages, with -format json) to resume an earlier run"},
+				&cli.BoolFlag{Name: "dry-run", Usage: "validate the input and show the first messages; publish nothing"},
 			}),
-			s.command("init", "print the SQL that makes the table of queues, for a migration tool", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
-				&cli.BoolFlag{Name: "down", Usage: "print what takes it away again"},
-				&cli.StringFlag{Name: "outbox", Usage: "the tables of the outbox `NAME` instead, as far as the database lacks them"},
-				&cli.StringFlag{Name: "dir", Usage: "write both to the next two numbered files of `FOLDER`, such as 000007_jobs.up.sql"},
+			s.command("init", "print the SQL that creates the queue table, for a migration tool", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
+				&cli.BoolFlag{Name: "down", Usage: "print the SQL that drops it"},
+				&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
+				&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs.up.sql"},
 			}),
 		},
 	}
@@ -91,8 +103,11 @@ func typedWrong(_ context.Context, cmd *cli.Command, err error, _ bool) error {
 
 // group is what a command does that only has others below it.
 func group(_ context.Context, cmd *cli.Command) error {
+	if err := misplacedURL(cmd.Args().First()); err != nil {
+		return err
+	}
 	if unknown := cmd.Args().First(); unknown != "" {
-		return misused("there is no command %q; see %s -help", unknown, cmd.FullName())
+		return misused("unknown command %q; see %s -help", unknown, cmd.FullName())
 	}
 	return cli.ShowSubcommandHelp(cmd)
 }
@@ -100,15 +115,28 @@ func group(_ context.Context, cmd *cli.Command) error {
 // which are the flags that say which letters are meant.
 func which() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "cause", Usage: "those whose cause has this `TEXT` in it; … in it stands for anything"},
+		&cli.StringFlag{Name: "cause", Usage: "select causes that contain `TEXT`; … matches anything"},
+		&cli.StringFlag{Name: "cause-id", Usage: "select exactly the row of settle dead list that has this `ID`"},
 		from(),
-		&cli.StringFlag{Name: "since", Usage: "those that died at this `TIME` or later: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
-		&cli.StringFlag{Name: "until", Usage: "those that died before this `TIME`"},
+		&cli.StringFlag{Name: "since", Usage: "select those dead-lettered at or after `TIME`: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
+		&cli.StringFlag{Name: "until", Usage: "select those dead-lettered before `TIME`"},
+		allowLive(),
 	}
 }
 
+// changes are the flags of the commands that change dead letters.
+func changes() []cli.Flag {
+	return append(which(),
+		&cli.BoolFlag{Name: "all", Usage: "select all dead letters"},
+		&cli.BoolFlag{Name: "dry-run", Usage: "count the selected dead letters; change nothing"})
+}
+
 func from() cli.Flag {
-	return &cli.StringFlag{Name: "from", Usage: "those that came from `QUEUE`; in a group of a queue table, which does not say that: where they go back to"}
+	return &cli.StringFlag{Name: "from", Usage: "select those that came from `QUEUE`; in a group of a queue table, name their original queue"}
+}
+
+func allowLive() cli.Flag {
+	return &cli.BoolFlag{Name: "allow-live", Usage: "treat the messages of a live queue as dead letters"}
 }
 
 // moment reads a time, or how long ago it was.
@@ -116,12 +144,13 @@ func moment(flag, text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
-	if ago, err := time.ParseDuration(text); err == nil {
+	// A negative age would be in the future, and -until would select everything.
+	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
 		return time.Now().Add(-ago), nil
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return at, misused("-%s %q is no time: write 2026-12-17T03:00:00Z, or 2h for two hours ago", flag, text)
+		return at, misused("invalid -%s %q; write 2026-12-17T03:00:00Z, or 2h for two hours ago", flag, text)
 	}
 	return at, nil
 }

@@ -1,8 +1,7 @@
 package main
 
 import (
-	"bufio"
-	"cmp"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,16 +13,19 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/display"
 )
 
 // deadList is `settle dead list`.
 func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "PLACE")
-	if err != nil {
+	args, err := arguments(cmd, "DLQ")
+	switch {
+	case err != nil:
 		return err
-	}
-	if !cmd.Bool("each") && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")) {
-		return misused("-newest, -limit and -after are about single letters: add -each")
+	case !cmd.Bool("each") && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")):
+		return misused("-newest, -limit and -after need -each")
+	case cmd.Int("limit") < 0:
+		return misused("-limit must not be negative; 0 lists all")
 	}
 	at, err := s.open(cmd)
 	if err != nil {
@@ -34,34 +36,61 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
+	var listed int
 	if cmd.Bool("each") {
-		return s.deadLetters(ctx, cmd, c)
+		listed, err = s.listEach(ctx, cmd, c)
+	} else {
+		listed, err = s.listCauses(ctx, cmd, c, args[0], s.total(ctx, at, args[0], c))
 	}
-	step, end := s.progress("looking at letters", s.total(ctx, at, args[0], c))
+	if err != nil || listed > 0 {
+		return err
+	}
+	if err := s.checkDeadName(ctx, cmd, at, args[0]); err != nil {
+		return err
+	}
+	if !cmd.Bool("json") {
+		s.say("%s: no dead letters", c.queue.Name())
+	}
+	return nil
+}
+
+// checkDeadName reports a misspelled dead-letter queue, after nothing was found in it.
+func (s *shell) checkDeadName(ctx context.Context, cmd *cli.Command, at server, place string) error {
+	if strings.HasPrefix(place, outboxPrefix) || strings.HasPrefix(place, tablePrefix) {
+		return nil
+	}
+	return s.checkName(ctx, cmd, at, place, acceptUnknown)
+}
+
+// listCauses prints a row for each cause, and commands that act on the first row.
+func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *choice, place string, total int) (rows int, err error) {
+	step, end := s.progress("reading", total)
 	all, err := causes(ctx, c, step)
 	end()
-	switch {
-	case err != nil:
-		return err
-	case cmd.Bool("json"):
+	if err != nil || len(all) == 0 {
+		return 0, err
+	}
+	if cmd.Bool("json") {
 		for _, g := range all {
 			err = errors.Join(err, s.printJSON(g))
 		}
-		return err
-	case len(all) == 0:
-		s.say("%s: no dead letters", c.queue.Name())
-		return nil
+		return len(all), err
 	}
 	s.printCauses(all)
-	again, place := "settle"+repeated(cmd)+" dead", quoted(args[0])
+	again, target := "settle"+repeated(cmd)+" dead", ""
 	if from := cmd.String("from"); from != "" {
-		place = "-from " + quoted(from) + " " + place
+		target += " -from " + quoted(from)
 	}
-	s.say("\none of them, with its body:   %s show %s %s", again, place, quoted(all[0].One))
-	if all[0].Cause != "" {
-		s.say("all of a cause, back to work: %s send-back -cause %s %s", again, quoted(pattern(all[0].Cause)), place)
+	if cmd.Bool("allow-live") {
+		target += " -allow-live"
 	}
-	return nil
+	if strings.HasPrefix(place, "-") || strings.HasPrefix(all[0].One, "-") {
+		target += " --"
+	}
+	target += " " + quoted(place)
+	s.say("\nshow the example:      %s show%s %s", again, target, quoted(all[0].One))
+	s.say("redrive the first row: %s redrive -cause-id %s%s%s", again, all[0].ID, c.flags(cmd), target)
+	return len(all), nil
 }
 
 // total is how many letters there are to look at, for a bar; 0 if that is not known, or nobody sees it.
@@ -76,62 +105,88 @@ func (s *shell) total(ctx context.Context, at server, place string, c *choice) i
 	return *d.Ready
 }
 
-// deadLetters prints letters, one a line: a page, or all.
-func (s *shell) deadLetters(ctx context.Context, cmd *cli.Command, c *choice) (err error) {
+// listEach prints a row for each dead letter: a page, or all.
+func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *choice) (listed int, err error) {
 	query := deadletter.Query{Filter: c.filter, After: cmd.String("after"), Newest: cmd.Bool("newest"), Limit: cmd.Int("limit")}
-	var rows []table.Row
-	show := func(l *deadletter.Letter) {
-		if cmd.Bool("json") {
-			err = errors.Join(err, s.printJSON(letterOf(l)))
-			return
-		}
-		rows = append(rows, table.Row{line(l.ID, narrow), clock(l.At), l.Attempts, pattern(l.Cause), preview(l.Message.Body)})
+	if cmd.Bool("json") {
+		return s.export(ctx, c.queue, query, letterOf)
 	}
+	query.Preview = previewBytes
+	var letters []*deadletter.Letter
 	next := ""
 	if query.Limit > 0 {
-		var letters []*deadletter.Letter
 		letters, next, err = deadletter.List(ctx, c.queue, query)
-		for _, l := range letters {
-			show(l)
-		}
 	} else {
-		walked := c.queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
-			if show(l); err != nil { // nobody reads any more
-				return deadletter.ActionStop
-			}
-			return deadletter.ActionKeep
-		})
-		err = errors.Join(walked, err)
+		letters, err = look(ctx, c.queue, query)
 	}
-	switch {
-	case err != nil || cmd.Bool("json"):
-		return err
-	case len(rows) == 0:
-		s.say("%s: no dead letters", c.queue.Name())
-		return nil
+	if err != nil || len(letters) == 0 {
+		return 0, err
 	}
-	s.print(table.Row{"letter", "died", "attempts", "cause", "body"}, rows)
+	rows := make([]table.Row, len(letters))
+	for i, l := range letters {
+		rows[i] = table.Row{line(l.ID, narrow), clock(l.At), l.Attempts, pattern(l.Cause), preview(l.Message.Body, l.Size)}
+	}
+	s.print(table.Row{"id", "failed at", "attempts", "cause", "body"}, rows)
 	if next != "" {
-		s.say("\nthere are more: the same with -after %s", quoted(next))
+		s.say("\nfor the next page, add -after %s", quoted(next))
+	}
+	return len(rows), nil
+}
+
+// export prints messages as JSON with their whole bodies, holding one body at a time.
+func (s *shell) export(ctx context.Context, q deadletter.Queue, query deadletter.Query, encode func(*deadletter.Letter) *letter) (n int, err error) {
+	walked := q.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
+		if n, err = n+1, s.printJSON(encode(l)); err != nil { // nobody reads any more
+			return deadletter.ActionStop
+		}
+		return deadletter.ActionKeep
+	})
+	if !query.Newest || query.Limit == 0 || !errors.Is(walked, errors.ErrUnsupported) {
+		return n, errors.Join(walked, err)
+	}
+	query.Preview = display.Limit
+	page, _, err := deadletter.List(ctx, q, query)
+	if err != nil {
+		return 0, err
+	}
+	return len(page), s.exportListed(ctx, q, page, encode)
+}
+
+// exportListed is export for messages that were listed with previews.
+func (s *shell) exportListed(ctx context.Context, q deadletter.Queue, listed []*deadletter.Letter, encode func(*deadletter.Letter) *letter) error {
+	for _, l := range listed {
+		if len(l.Message.Body) < l.Size {
+			var err error
+			if l, err = deadletter.Get(ctx, q, l.ID); errors.Is(err, deadletter.ErrNotFound) {
+				continue // taken since it was listed
+			} else if err != nil {
+				return err
+			}
+		}
+		if err := s.printJSON(encode(l)); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
 // deadShow is `settle dead show`.
 func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "PLACE", "ID")
-	if err == nil && len(args) < 2 {
-		err = misused("say which letter: %s; settle dead list has their IDs", usage(cmd))
-	}
-	if err != nil {
+	args, err := arguments(cmd, "DLQ", "ID")
+	switch {
+	case err != nil:
 		return err
+	case len(args) < 2:
+		return misused("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
+	case cmd.Bool("raw") && cmd.Bool("json"):
+		return misused("-raw and -json cannot be combined")
 	}
 	at, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
 	defer at.close()
-	queue, err := at.dead(ctx, args[0], cmd.String("from"))
+	queue, err := deadQueue(ctx, at, cmd, args[0])
 	if err != nil {
 		return err
 	}
@@ -141,142 +196,43 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	case cmd.Bool("json"):
 		return s.printJSON(letterOf(l))
+	case cmd.Bool("raw"):
+		_, err = s.out.Write(l.Message.Body)
+		return err
 	}
-	s.show(l)
-	return nil
+	return s.show(l)
 }
 
-// show prints all of a letter.
-func (s *shell) show(l *deadletter.Letter) {
+// show prints a dead letter for a person. Its fields and its body are each cut at display.Limit.
+func (s *shell) show(l *deadletter.Letter) error {
+	var fields bytes.Buffer
+	add := func(name, value string) {
+		if value != "" && fields.Len() <= display.Limit {
+			fmt.Fprintf(&fields, "%-16s %s\n", name, line(value, display.Limit))
+		}
+	}
 	m := &l.Message
-	for _, field := range []struct{ name, value string }{
-		{"letter", l.ID},
-		{"cause", l.Cause},
-		{"died", clock(l.At)},
-		{"attempts", strings.TrimPrefix(fmt.Sprint(l.Attempts), "0")},
-		{"from", l.Source},
-		{"goes to", l.To},
-		{"id", m.ID},
-		{"key", m.Key},
-		{"type", m.Type},
-		{"correlation", m.CorrelationID},
-		{"content type", m.ContentType},
-		{"priority", strings.TrimPrefix(fmt.Sprint(m.Priority), "0")},
-	} {
-		if field.value != "" {
-			fmt.Fprintf(s.out, "%-12s %s\n", field.name, line(field.value, len(field.value)+1))
-		}
-	}
+	add("id", l.ID)
+	add("cause", l.Cause)
+	add("failed at", clock(l.At))
+	add("attempts", strings.TrimPrefix(fmt.Sprint(l.Attempts), "0"))
+	add("source", l.Source)
+	add("redrives to", l.To)
+	add("message id", m.ID)
+	add("key", m.Key)
+	add("type", m.Type)
+	add("correlation id", m.CorrelationID)
+	add("reply to", m.ReplyTo)
+	add("content type", m.ContentType)
+	add("content encoding", m.ContentEncoding)
+	add("priority", strings.TrimPrefix(fmt.Sprint(m.Priority), "0"))
 	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
-		fmt.Fprintf(s.out, "%-12s %s: %s\n", "header", line(name, len(name)+1), line(fmt.Sprint(m.Headers[name]), 2000))
+		add("header", fmt.Sprintf("%s: %v", name, m.Headers[name]))
 	}
-	fmt.Fprintf(s.out, "\n%s\n", page(m.Body))
-}
-
-// change is what `settle dead send-back` and `settle dead delete` do with the letters that are meant.
-type change struct {
-	doing, done string
-	asks        bool
-	do          func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)
-}
-
-func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
-	return s.change(ctx, cmd, change{doing: "sending back", done: "sent back", do: deadletter.SendBack})
-}
-
-func (s *shell) deadDelete(ctx context.Context, cmd *cli.Command) error {
-	return s.change(ctx, cmd, change{doing: "deleting", done: "deleted", asks: !cmd.Bool("yes"), do: deadletter.Delete})
-}
-
-func (s *shell) change(ctx context.Context, cmd *cli.Command, to change) error {
-	args, err := arguments(cmd, "PLACE", "ID...")
-	if err != nil {
-		return err
+	if fields.Len() > display.Limit {
+		fields.Truncate(len(display.Cut(fields.Bytes(), display.Limit)))
+		fields.WriteString("\n(truncated; -json prints every field)\n")
 	}
-	at, err := s.open(cmd)
-	if err != nil {
-		return err
-	}
-	defer at.close()
-	var ids []string
-	if len(args) > 1 {
-		ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
-	}
-	c, err := choose(ctx, at, cmd, args[0], ids)
-	switch {
-	case err != nil:
-		return err
-	case c.all && !cmd.Bool("all") && cmd.String("from") != "":
-		return misused("%s: -from leaves none out here, it says where they go back to: say which letters are meant by their IDs, -cause, -since or -until, or add -all", c.queue.Name())
-	case c.all != cmd.Bool("all"):
-		return misused("say which letters are meant: their IDs, -cause, -from, -since or -until; or -all, and nothing of these")
-	}
-	total := cmp.Or(len(ids), s.total(ctx, at, args[0], c))
-	if to.asks {
-		if total, err = s.ask(ctx, c, total); err != nil {
-			return err
-		}
-	}
-	step, end := s.progress(to.doing, total)
-	r, err := to.do(ctx, c.queue, c.filter, deadletter.Options{To: cmd.String("to"), Progress: func(deadletter.Result) { step() }})
-	end()
-	if err != nil && r.Done+r.Refused == 0 {
-		return err
-	}
-	return cmp.Or(err, s.tell(cmd, c.queue.Name(), to.done, r, len(ids))) // what ended early does not know what became of the rest
-}
-
-// ask asks whether letters are to be deleted, and leaves those in c that were there to be counted: not what died meanwhile. It returns
-// how many these are.
-func (s *shell) ask(ctx context.Context, c *choice, total int) (int, error) {
-	if !s.asks {
-		return 0, misused("delete asks first, and nobody is there to answer: add -yes")
-	}
-	counted := make(map[string]bool)
-	step, end := s.progress("looking at letters", total)
-	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter}, func(l *deadletter.Letter) deadletter.Action {
-		counted[l.ID] = true
-		step()
-		return deadletter.ActionKeep
-	})
-	end()
-	c.filter.Only = func(l *deadletter.Letter) bool { return counted[l.ID] }
-	if err != nil || len(counted) == 0 {
-		return 0, err
-	}
-	fmt.Fprintf(s.errs, "%s: delete %s for good? [y/N] ", c.queue.Name(), count(len(counted), "letter", "letters"))
-	answer, _ := bufio.NewReader(s.in).ReadString('\n')
-	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
-		return 0, errors.New("nothing was deleted")
-	}
-	return len(counted), nil
-}
-
-// tell says what became of letters. Its error says what stays as it was.
-func (s *shell) tell(cmd *cli.Command, place, done string, r deadletter.Result, asked int) error {
-	if cmd.Bool("json") {
-		type refusal struct {
-			ID  string `json:"letter"`
-			Why string `json:"why"`
-		}
-		refusals := make([]refusal, len(r.Refusals))
-		for i, refused := range r.Refusals {
-			refusals[i] = refusal{refused.ID, refused.Err.Error()}
-		}
-		if err := s.printJSON(map[string]any{"done": r.Done, "refused": r.Refused, "refusals": refusals}); err != nil {
-			return err
-		}
-	} else {
-		fmt.Fprintf(s.out, "%s %s\n", count(r.Done, "letter", "letters"), done)
-		for _, refused := range r.Refusals {
-			s.say("letter %s stays: %v", refused.ID, refused.Err)
-		}
-	}
-	switch gone := asked - r.Done - r.Refused; {
-	case r.Refused > 0:
-		return partError(fmt.Sprintf("%s: %s where they were", place, count(r.Refused, "letter stays", "letters stay")))
-	case gone > 0:
-		return fmt.Errorf("%s: %d of the %d: %w", place, gone, asked, deadletter.ErrNotFound)
-	}
-	return nil
+	_, err := fmt.Fprintf(s.out, "%s\n%s\n", &fields, page(m.Body))
+	return err
 }

@@ -83,7 +83,7 @@ func TestChangesSayWhichLettersAreMeant(t *testing.T) {
 		args := append([]string{"dead"}, change...)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "orders.dead")...).code)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "-all", "-cause", "other", "orders.dead")...).code)
-		assert.Equal(t, "0 letters", must(t, append(args, "-cause", "other", "orders.dead")...)[:9])
+		assert.Equal(t, "0 dead letters", must(t, append(args, "-cause", "other", "orders.dead")...)[:14])
 		assert.Equal(t, exitNotThere, call(t, "", append(args, "orders.dead", "4711")...).code)
 	}
 	assert.Len(t, read[letter](t, must(t, "dead", "list", "-json", "-each", "orders.dead")), 1)
@@ -96,8 +96,8 @@ func TestAPlaceWithAnotherName(t *testing.T) {
 	a := call(t, "", "dead", "send-back", "-all", "failed")
 	assert.Equal(t, exitPart, a.code)
 	assert.Contains(t, a.errs, "add -from QUEUE")
-	assert.Equal(t, "1 letter sent back\n", must(t, "dead", "send-back", "-to", "elsewhere", "failed", "1"))
-	assert.Equal(t, "1 letter sent back\n", must(t, "dead", "send-back", "-all", "-from", "orders", "failed"))
+	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-to", "elsewhere", "-allow-unknown", "failed", "1"))
+	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-all", "-from", "orders", "failed"))
 	for _, queue := range []string{"elsewhere", "orders"} {
 		assert.Len(t, read[letter](t, must(t, "tail", "-json", queue)), 1, queue)
 	}
@@ -116,7 +116,7 @@ func TestFromIsNoChoiceInAGroup(t *testing.T) {
 	assert.Equal(t, exitUsage, a.code)
 	assert.Contains(t, a.errs, "add -all")
 	assert.Len(t, read[letter](t, must(t, "dead", "list", "-each", "-json", "failed")), 1)
-	assert.Equal(t, "1 letter deleted\n", must(t, "dead", "delete", "-yes", "-from", "orders", "table:jobs_dead"), "a row of another table keeps its group")
+	assert.Equal(t, "1 dead letter deleted\n", must(t, "dead", "delete", "-yes", "-from", "orders", "table:jobs_dead"), "a row of another table keeps its group")
 }
 
 func TestATableWithNamesOfItsOwn(t *testing.T) {
@@ -139,7 +139,7 @@ func TestATableWithNamesOfItsOwn(t *testing.T) {
 	assert.Contains(t, a.errs, "-column ID=")
 	named := []string{"-column", "ID=nr", "-column", "Payload=body", "-column", "Cause=why"}
 	assert.Equal(t, "timeout", read[cause](t, must(t, append(named, "dead", "list", "-json", "mail_dead")...))[0].Cause)
-	assert.Equal(t, "1 letter sent back\n", must(t, append(named, "dead", "send-back", "-all", "mail_dead")...))
+	assert.Equal(t, "1 dead letter redriven\n", must(t, append(named, "dead", "send-back", "-all", "mail_dead")...))
 	assert.Len(t, read[letter](t, must(t, append(named, "tail", "-json", "mail")...)), 1)
 }
 
@@ -174,7 +174,7 @@ func TestAPatternMeansNoOthers(t *testing.T) {
 		return deadletter.ActionKeep
 	}))
 	assert.Equal(t, 2, shown)
-	assert.Equal(t, "3 letters sent back\n", must(t, "dead", "send-back", "-cause", pattern, "orders.dead"))
+	assert.Equal(t, "3 dead letters redriven\n", must(t, "dead", "send-back", "-cause", pattern, "orders.dead"))
 }
 
 // A call that ended early does not know what became of the letters that it had not reached: they are not told as gone.
@@ -185,14 +185,14 @@ func TestACallThatEndsEarlySaysOnlyThat(t *testing.T) {
 		s := &shell{out: &out, errs: io.Discard}
 		all := s.commands()
 		all.Command("dead").Command("send-back").Action = func(ctx context.Context, cmd *cli.Command) error {
-			return s.change(ctx, cmd, change{done: "sent back", do: func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error) {
+			return s.change(ctx, cmd, change{done: "redriven", do: func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error) {
 				return deadletter.Result{Done: 2, Refused: refused}, errors.New("the server is away")
 			}})
 		}
 		err := all.Run(t.Context(), []string{"settle", "dead", "send-back", "orders.dead", "1", "2", "3", "4"})
 		assert.EqualError(t, err, "the server is away")
 		assert.Equal(t, exitFailed, code(t.Context(), err))
-		assert.Equal(t, "2 letters sent back\n", out.String())
+		assert.Equal(t, "2 dead letters redriven\n", out.String())
 	}
 }
 
@@ -200,15 +200,15 @@ func TestACallThatEndsEarlySaysOnlyThat(t *testing.T) {
 func TestWhatToTypeNextLeadsToTheSameLetters(t *testing.T) {
 	file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout")
 	next := func(flags ...string) string { return call(t, "", append(flags, "dead", "list", "orders.dead")...).errs }
-	assert.Contains(t, next(), ": settle dead send-back")
-	assert.Contains(t, next("-url", "sqlite:app.db", "-table", "jobs"), ": settle dead send-back")
-	assert.Contains(t, call(t, "", "dead", "list", "-from", "orders", "orders.dead").errs, "send-back -cause timeout -from orders orders.dead")
+	assert.Contains(t, next(), ": settle dead redrive")
+	assert.Contains(t, next("-url", "sqlite:app.db", "-table", "jobs"), ": settle dead redrive")
+	assert.Contains(t, call(t, "", "dead", "list", "-from", "orders", "orders.dead").errs, "redrive -cause-id "+causeID("timeout")+" -from orders orders.dead")
 
 	t.Setenv("SETTLE_URL", "amqp://elsewhere/")
 	t.Setenv("SETTLE_TABLE", "other")
 	t.Setenv("SETTLE_TOKEN", "")
 	typed := next("-url", "sqlite:app.db", "-table", "jobs", "-token", "secret")
-	assert.Contains(t, typed, ": settle -url URL -token TOKEN -table jobs dead send-back")
+	assert.Contains(t, typed, ": settle -url URL -token TOKEN -table jobs dead redrive")
 	assert.NotContains(t, typed, "secret")
 }
 
@@ -219,7 +219,6 @@ func TestACauseOfSeveralLinesIsFound(t *testing.T) {
 	a := call(t, "", "dead", "list", "orders.dead")
 	shown := "query failed:…no…such table…x"
 	assert.Contains(t, a.out, shown)
-	assert.Contains(t, a.errs, "-cause '"+shown+"'")
-	assert.Equal(t, "2 letters sent back\n", must(t, "dead", "send-back", "-cause", shown, "orders.dead"))
+	assert.Equal(t, "2 dead letters redriven\n", must(t, "dead", "send-back", "-cause", shown, "orders.dead"))
 	assert.Equal(t, exitUsage, call(t, "", "dead", "send-back", "-cause", "…", "orders.dead").code, "that is all there are")
 }

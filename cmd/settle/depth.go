@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,7 +19,7 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	if cmd.String("dead") != "" && len(queues) > 1 {
-		return misused("-dead is the place of one queue's dead letters: ask for %q alone", queues[0])
+		return misused("-dead applies to one queue; pass only %q", queues[0])
 	}
 	at, err := s.open(cmd)
 	if err != nil {
@@ -30,6 +31,16 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 		d, err := measure(ctx, at, queue, cmd.String("dead"))
 		if err != nil {
 			return err
+		}
+		if isEmpty(d) {
+			if err := s.checkName(ctx, cmd, at, queue, warnUnknown); err != nil {
+				return err
+			}
+		}
+		if dead := cmd.String("dead"); dead != "" && isEmpty(settle.Depth{Dead: d.Dead}) {
+			if err := s.checkDeadName(ctx, cmd, at, dead); err != nil {
+				return err
+			}
 		}
 		age := "-"
 		var seconds *float64
@@ -49,7 +60,7 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 		rows[i] = table.Row{line(queue, wide), number(d.Ready), number(d.Delayed), number(d.InWork), sum, number(d.Dead), age}
 	}
 	if !cmd.Bool("json") {
-		s.print(table.Row{"queue", "ready", "delayed", "in work", "unsettled", "dead", "age of next"}, rows)
+		s.print(table.Row{"queue", "ready", "delayed", "running", "unsettled", "dead", "age of next"}, rows)
 	}
 	return nil
 }
@@ -70,6 +81,11 @@ func measure(ctx context.Context, at server, queue, dead string) (settle.Depth, 
 		d.Dead = nil
 	}
 	return d, nil
+}
+
+// isEmpty reports whether a depth counts no message.
+func isEmpty(d settle.Depth) bool {
+	return !slices.ContainsFunc([]*int{d.Ready, d.Delayed, d.InWork, d.Unsettled, d.Dead}, func(n *int) bool { return n != nil && *n > 0 })
 }
 
 // since writes how long something took, to the minute once it is long.

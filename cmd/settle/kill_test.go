@@ -28,6 +28,7 @@ func TestMain(m *testing.M) {
 // Sending back is killed twice in the middle, by kill -9, and called once more: a row is in one place at any time, so that each
 // message is there once. Package rabbit and package pulsar have the same for their copies.
 func TestSendingBackIsKilled(t *testing.T) {
+	t.Parallel()
 	n := 5_000
 	if services.All() {
 		n = 100_000

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"strings"
@@ -11,33 +12,36 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/headers"
 )
 
-// letter is a message as programs get it, and as `settle publish -json` reads it: what was listed so can be published again.
+// letter is a message as programs get it, and as `settle publish -messages` reads it: what was listed so can be published again.
 type letter struct {
-	ID            string         `json:"letter,omitempty"`
-	Cause         string         `json:"cause,omitempty"`
-	Attempts      int            `json:"attempts,omitempty"`
-	From          string         `json:"from,omitempty"`
-	Died          *time.Time     `json:"died,omitempty"`
-	Due           *time.Time     `json:"due,omitempty"` // of one that lives
-	MessageID     string         `json:"id,omitempty"`
-	Key           string         `json:"key,omitempty"`
-	Priority      int            `json:"priority,omitempty"`
-	CorrelationID string         `json:"correlation_id,omitempty"`
-	Type          string         `json:"type,omitempty"`
-	ContentType   string         `json:"content_type,omitempty"`
-	Headers       settle.Headers `json:"headers,omitempty"`
-	Body          *string        `json:"body,omitempty"`
-	Bytes         []byte         `json:"body_base64,omitempty"` // in the place of Body if that is no text
+	ID              string         `json:"letter,omitempty"`
+	Cause           string         `json:"cause,omitempty"`
+	Attempts        int            `json:"attempts,omitempty"`
+	From            string         `json:"from,omitempty"`
+	Died            *time.Time     `json:"died,omitempty"`
+	Due             *time.Time     `json:"due,omitempty"` // of one that lives
+	MessageID       string         `json:"id,omitempty"`
+	Key             string         `json:"key,omitempty"`
+	Priority        int            `json:"priority,omitempty"`
+	CorrelationID   string         `json:"correlation_id,omitempty"`
+	ReplyTo         string         `json:"reply_to,omitempty"`
+	Type            string         `json:"type,omitempty"`
+	ContentType     string         `json:"content_type,omitempty"`
+	ContentEncoding string         `json:"content_encoding,omitempty"`
+	Headers         settle.Headers `json:"headers,omitempty"`
+	Body            *string        `json:"body,omitempty"`
+	Bytes           []byte         `json:"body_base64,omitempty"` // in the place of Body if that is no text
 }
 
 func letterOf(l *deadletter.Letter) *letter {
 	m := &l.Message
 	out := &letter{
 		ID: l.ID, Cause: l.Cause, Attempts: l.Attempts, From: l.To,
-		MessageID: m.ID, Key: m.Key, Priority: m.Priority, CorrelationID: m.CorrelationID, Type: m.Type, ContentType: m.ContentType, Headers: m.Headers,
+		MessageID: m.ID, Key: m.Key, Priority: m.Priority, CorrelationID: m.CorrelationID, ReplyTo: m.ReplyTo,
+		Type: m.Type, ContentType: m.ContentType, ContentEncoding: m.ContentEncoding, Headers: m.Headers,
 	}
 	if !l.At.IsZero() {
 		at := l.At.UTC()
@@ -51,53 +55,102 @@ func letterOf(l *deadletter.Letter) *letter {
 	return out
 }
 
-// messageOf reads a message of one line. What it does not have is as in like. Whole numbers among the headers stay whole.
+// inputLetter is a letter with the fields that only `settle publish -messages` has.
+type inputLetter struct {
+	letter
+	Body   json.RawMessage `json:"body"` // a string, or JSON that is the body
+	Delay  string          `json:"delay"`
+	Unique string          `json:"unique"`
+}
+
+const inputFields = "body, body_base64, id, key, type, headers, priority, delay, unique, correlation_id, reply_to, content_type and content_encoding"
+
+// messageOf reads a message in JSON. Fields that it lacks are taken from like.
 func messageOf(text []byte, like settle.Message) (settle.Message, error) {
-	var l letter
-	d := json.NewDecoder(bytes.NewReader(text))
-	d.UseNumber()
-	if err := d.Decode(&l); err != nil {
-		return settle.Message{}, fmt.Errorf("it is no message in JSON, such as {\"id\":\"7\",\"headers\":{},\"body\":\"text\"}: %w", err)
-	}
-	for name, value := range l.Headers {
-		if n, ok := value.(json.Number); ok {
-			if whole, err := n.Int64(); err == nil {
-				l.Headers[name] = whole
-			} else if l.Headers[name], err = n.Float64(); err != nil {
-				return settle.Message{}, fmt.Errorf("header %q: %w", name, err)
-			}
-		}
+	l, err := decodeLetter(text)
+	if err != nil {
+		return like, fmt.Errorf("invalid JSON message: %w", err)
 	}
 	m := settle.Message{
-		ID: l.MessageID, Key: cmp.Or(l.Key, like.Key), Priority: l.Priority, CorrelationID: l.CorrelationID, Type: l.Type, ContentType: l.ContentType,
-		Headers: like.Headers.Clone(), Delay: like.Delay, Body: l.Bytes,
+		ID: l.MessageID, Key: cmp.Or(l.Key, like.Key), Priority: l.Priority, CorrelationID: l.CorrelationID, ReplyTo: l.ReplyTo,
+		Type: cmp.Or(l.Type, like.Type), ContentType: l.ContentType, ContentEncoding: l.ContentEncoding,
+		Headers: like.Headers.Clone(), Delay: like.Delay, Unique: settle.Unique{Key: l.Unique}, Body: l.Bytes,
+	}
+	if l.Delay != "" {
+		if m.Delay, err = time.ParseDuration(l.Delay); err != nil || m.Delay < 0 {
+			return m, fmt.Errorf(`invalid "delay" %q; write a duration such as "5m"`, line(l.Delay, narrow))
+		}
 	}
 	if m.Headers == nil {
 		m.Headers = l.Headers
 	} else {
 		maps.Copy(m.Headers, l.Headers)
 	}
+	if err := headers.Check(m.Headers); err != nil {
+		return m, err
+	}
+	if _, err := parseNumbers(map[string]any(m.Headers)); err != nil {
+		return m, fmt.Errorf("headers: %w", err)
+	}
 	if l.Body != nil {
-		m.Body = []byte(*l.Body)
+		m.Body = l.Body
+		if body := ""; json.Unmarshal(l.Body, &body) == nil {
+			m.Body = []byte(body)
+		}
 	}
 	return m, nil
 }
 
-// indent gives JSON a line a value.
-func indent(body []byte) ([]byte, error) {
-	var b bytes.Buffer
-	err := json.Indent(&b, body, "", "  ")
-	return b.Bytes(), err
+func decodeLetter(text []byte) (*inputLetter, error) {
+	const notMessages = "remove -messages if each line is a body"
+	var bodies struct {
+		Body  *json.RawMessage `json:"body"`
+		Bytes *json.RawMessage `json:"body_base64"`
+	}
+	switch err := json.Unmarshal(text, &bodies); {
+	case err != nil:
+		return nil, errors.New(`not an object such as {"id":"7","body":"text"}; ` + notMessages)
+	case bodies.Body == nil && bodies.Bytes == nil:
+		return nil, errors.New(`missing "body"; ` + notMessages)
+	case bodies.Body != nil && bodies.Bytes != nil:
+		return nil, errors.New(`both "body" and "body_base64" are set`)
+	}
+	var l inputLetter
+	d := json.NewDecoder(bytes.NewReader(text))
+	d.UseNumber()
+	d.DisallowUnknownFields()
+	err := d.Decode(&l)
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		return nil, fmt.Errorf("%q cannot be a JSON %s", strings.TrimPrefix(wrong.Field, "letter."), wrong.Value)
+	} else if err != nil {
+		return nil, fmt.Errorf("%s; the fields are %s", strings.TrimPrefix(err.Error(), "json: "), inputFields)
+	}
+	if bodies.Body == nil { // null
+		l.Body = nil
+	}
+	return &l, nil
 }
 
-// fits reports whether a cause has the parts of a pattern in their order, with anything in the gaps between.
-func fits(cause, pattern string) bool {
-	for part := range strings.SplitSeq(pattern, reason.Gap) {
-		_, after, found := strings.Cut(cause, part)
-		if !found {
-			return false
+// parseNumbers replaces each json.Number in a header value by an int64 if it is whole, else by a float64.
+func parseNumbers(value any) (_ any, err error) {
+	switch v := value.(type) {
+	case json.Number:
+		if whole, err := v.Int64(); err == nil {
+			return whole, nil
 		}
-		cause = after
+		return v.Float64()
+	case map[string]any:
+		for name := range v {
+			if v[name], err = parseNumbers(v[name]); err != nil {
+				return nil, fmt.Errorf("%q: %w", name, err)
+			}
+		}
+	case []any:
+		for i := range v {
+			if v[i], err = parseNumbers(v[i]); err != nil {
+				return nil, err
+			}
+		}
 	}
-	return true
+	return value, nil
 }

@@ -1,16 +1,17 @@
-// Command settle shows what queues have, and sends back what died in them.
+// Command settle inspects queues, publishes messages, and lists, redrives and deletes dead letters,
+// on RabbitMQ, Pulsar, PostgreSQL, MySQL, MariaDB and SQLite.
 //
 //	export SETTLE_URL=amqp://user:password@localhost:5672/
-//	settle dead list orders.dead                        # what died, and of what
-//	settle dead send-back -cause timeout orders.dead    # once that is mended
+//	settle dead list orders.dead                      # dead letters, grouped by cause
+//	settle dead redrive -cause timeout orders.dead    # after the cause is fixed
 //
-// docs/command-line.md has every command, with its output. Exit codes:
+// docs/command-line.md describes every command. The exit codes are:
 //
-//	0    all was done
-//	1    the server is away, refuses, or ended it early; what the output counts is done
-//	2    it cannot be done as it was asked for: the message says what to write instead
-//	3    done in part: some messages stay where they are, each with its reason
-//	4    a message that was asked for is not there
+//	0    success
+//	1    the server is unavailable or returned an error; the printed counts are accurate
+//	2    invalid arguments, configuration or input; the error names the fix
+//	3    partial success; each failed message is listed with its reason
+//	4    a requested message was not found
 //	130  interrupted
 package main
 
@@ -60,7 +61,7 @@ func main() {
 func (s *shell) run(ctx context.Context, args []string) int {
 	err := s.commands().Run(ctx, args)
 	if err != nil {
-		fmt.Fprintln(s.errs, "settle:", err)
+		s.say("settle: %s", redact(err.Error(), args[1:]))
 	}
 	return code(ctx, err)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"strings"
 	"testing"
@@ -28,7 +29,7 @@ func call(t testing.TB, in string, args ...string) answer {
 	ctx, cancel := context.WithTimeout(t.Context(), deadline)
 	defer cancel()
 	var out, errs bytes.Buffer
-	s := &shell{in: strings.NewReader(in), out: &out, errs: &errs}
+	s := &shell{in: io.MultiReader(strings.NewReader(in)), out: &out, errs: &errs} // like a pipe, the input cannot seek
 	code := s.run(ctx, append([]string{"settle"}, args...))
 	return answer{out.String(), errs.String(), code}
 }

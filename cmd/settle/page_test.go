@@ -4,7 +4,6 @@ import (
 	"context"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -94,9 +93,7 @@ func typed(t *testing.T, screen io.Writer, command string) {
 		_, _ = screen.Write(text)
 		return
 	}
-	words, err := exec.CommandContext(t.Context(), "sh", "-c", "printf '%s\\0' "+command).Output()
-	require.NoError(t, err)
-	args := strings.Split(strings.TrimSuffix(string(words), "\x00"), "\x00")
+	args := shellWords(t, command)
 	require.Equal(t, "settle", args[0], command)
 	if args[1] == "depth" {
 		later(t)

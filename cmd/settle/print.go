@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -12,6 +13,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
 
+	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
 )
 
@@ -23,6 +25,9 @@ const (
 	narrow = 40
 	wide   = 80
 )
+
+// previewBytes is how much of a body a list reads: enough for a wide column.
+const previewBytes = utf8.UTFMax * wide
 
 // print writes rows under a header, and nothing around them, so that grep and awk work on it. A column that has nothing is left out.
 func (s *shell) print(header table.Row, rows []table.Row) {
@@ -47,7 +52,27 @@ func (s *shell) printJSON(value any) error {
 }
 
 // say tells the person what is no output.
-func (s *shell) say(format string, args ...any) { fmt.Fprintf(s.errs, format+"\n", args...) }
+func (s *shell) say(format string, args ...any) {
+	fmt.Fprintln(s.errs, printable(bounded(fmt.Sprintf(format, args...))))
+}
+
+// bounded cuts a text at the limit of anything printed.
+func bounded(t string) string {
+	if len(t) <= display.Limit {
+		return t
+	}
+	return display.Cut(t, display.Limit) + " (truncated)"
+}
+
+// printable replaces the characters that a terminal would interpret.
+func printable(t string) string {
+	return strings.Map(func(r rune) rune {
+		if r == '\n' || r == '\t' || unicode.IsGraphic(r) {
+			return r
+		}
+		return '\uFFFD'
+	}, t)
+}
 
 // line makes one line of text, no longer than so many characters.
 func line(t string, most int) string {
@@ -56,7 +81,7 @@ func line(t string, most int) string {
 			return r
 		}
 		return ' '
-	}, strings.ToValidUTF8(t, "\uFFFD"))
+	}, strings.ToValidUTF8(display.Cut(t, display.Limit), "\uFFFD"))
 	return text.Snip(strings.Join(strings.Fields(clean), " "), most, reason.Gap)
 }
 
@@ -71,28 +96,30 @@ func pattern(cause string) string {
 // page makes text of a body of several lines; of one that is JSON, with a line a value.
 func page(body []byte) string {
 	if !isText(body) {
-		return fmt.Sprintf("(%d bytes that are no text; -json has them in base64)", len(body))
+		return fmt.Sprintf("(%d bytes of binary data; -raw prints them)", len(body))
 	}
-	if indented, err := indent(body); err == nil {
+	if indented, ok := display.Indent(body); ok {
 		body = indented
 	}
-	return strings.Map(func(r rune) rune {
-		if r == '\n' || r == '\t' || unicode.IsPrint(r) {
-			return r
-		}
-		return '\uFFFD'
-	}, string(body))
-}
-
-// preview is how a body begins.
-func preview(body []byte) string {
-	if !isText(body) {
-		return fmt.Sprintf("(%d bytes)", len(body))
+	shown := printable(string(display.Cut(body, display.Limit)))
+	if len(body) > display.Limit || len(shown) > display.Limit {
+		return fmt.Sprintf("%s\n(truncated; -raw prints the whole body)", display.Cut(shown, display.Limit))
 	}
-	return line(string(body[:min(len(body), 4*wide)]), wide)
+	return shown
 }
 
-func isText(body []byte) bool { return utf8.Valid(body) && !strings.ContainsRune(string(body), 0) }
+// preview shows how a body of size bytes begins. The slice may hold only its start.
+func preview(body []byte, size int) string {
+	if size > previewBytes {
+		body = display.Cut(body, previewBytes-utf8.UTFMax) // the end may be part of a character
+	}
+	if !isText(body) {
+		return fmt.Sprintf("(%d bytes)", size)
+	}
+	return line(string(body), wide)
+}
+
+func isText(body []byte) bool { return utf8.Valid(body) && bytes.IndexByte(body, 0) < 0 }
 
 // clock writes a time so that it can be found in a log, and given to -since.
 func clock(t time.Time) string {

@@ -1,88 +1,147 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 
+	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/records"
 )
 
 const (
-	together = 200     // messages that are published at once
-	pile     = 4 << 20 // bytes of bodies that are enough for that too
+	together   = 200     // messages that are published at once
+	pile       = 4 << 20 // bytes of bodies that are enough for that too
+	sampleRows = 10      // messages that a dry run shows
+	maxListed  = 100     // rejected lines that are printed as text
 )
 
-// publish is `settle publish`: a message a line. An empty line is none.
+// publish is `settle publish`.
 func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 	args, err := arguments(cmd, "QUEUE", "FILE")
 	if err != nil {
 		return err
 	}
-	in := s.in
+	in, err := newInput(cmd)
+	if err != nil {
+		return err
+	}
+	r := s.in
 	if len(args) == 2 && args[1] != "-" {
 		f, err := os.Open(args[1])
 		if err != nil {
 			return misused("%w", err)
 		}
 		defer f.Close()
-		in = f
+		r = f
 	}
-	at, err := s.open(cmd)
-	if err != nil {
-		return err
-	}
-	defer at.close()
-	to, err := at.publisher(ctx, args[0])
-	if err != nil {
-		return err
-	}
-	p := &publishing{to: to, skip: cmd.Int("skip"), encoded: cmd.Bool("messages")}
-	p.like = settle.Message{Key: cmd.String("key"), Delay: cmd.Duration("delay")}
-	for name, value := range cmd.StringMap("header") {
-		if p.like.Headers == nil {
-			p.like.Headers = make(settle.Headers)
+	p := &publishing{in: in}
+	if !cmd.Bool("dry-run") || cmd.String("url") != "" { // a dry run can check a file without a server
+		at, err := s.open(cmd)
+		if err != nil {
+			return err
 		}
-		p.like.Headers[name] = value
+		defer at.close()
+		if _, isTable := at.(*tables); !isTable && cmd.String("unique") != "" {
+			return misused("-unique needs a SQL queue table; brokers have no unique keys")
+		}
+		if p.to, err = at.publisher(ctx, args[0]); err != nil {
+			return err
+		}
+		if err := s.checkName(ctx, cmd, at, args[0], acceptUnknown); err != nil {
+			return err
+		}
+	}
+	if cmd.Bool("dry-run") {
+		return s.publishDryRun(cmd, in, r)
+	}
+	r, whole, err := in.validate(ctx, r)
+	if err != nil {
+		return s.invalidInput(cmd, err)
+	}
+	if !whole {
+		s.say("the pipe is still open: publishing now, and validating the rest as it arrives")
 	}
 	step, end := s.progress("publishing", 0)
 	p.step = step
-	err = p.read(ctx, in)
+	err = p.read(ctx, r)
 	end()
+	return s.reportPublished(cmd, p, err)
+}
+
+// invalidInput reports an input that failed before anything was published.
+func (s *shell) invalidInput(cmd *cli.Command, err error) error {
+	invalid, ok := errors.AsType[*records.Error](err)
+	if !ok {
+		return fmt.Errorf("nothing was published: %w", err)
+	}
 	if cmd.Bool("json") {
-		err = errors.Join(err, s.printJSON(map[string]any{"published": p.done, "refused": p.refused}))
+		_ = s.printJSON(map[string]any{"published": 0, "duplicates": 0, "refused": []refusedLine{{invalid.Line, bounded(invalid.Reason)}}})
+	}
+	return misused("nothing was published: %w", err)
+}
+
+func (s *shell) reportPublished(cmd *cli.Command, p *publishing, err error) error {
+	if cmd.Bool("json") {
+		err = errors.Join(err, s.printJSON(map[string]any{"published": p.done, "duplicates": p.duplicates, "refused": p.refused}))
 	} else {
-		fmt.Fprintf(s.out, "%s published\n", count(p.done, "message", "messages"))
-		for _, r := range p.refused {
-			s.say("line %d is not: %s", r.Line, r.Why)
+		fmt.Fprintf(s.out, "%s published", count(p.done, "message", "messages"))
+		if p.duplicates > 0 {
+			fmt.Fprintf(s.out, ", %s skipped", count(p.duplicates, "duplicate", "duplicates"))
+		}
+		fmt.Fprintln(s.out)
+		for _, r := range p.refused[:min(len(p.refused), maxListed)] {
+			s.say("line %d: rejected: %s", r.Line, r.Why)
 		}
 	}
-	if err == nil && len(p.refused) > 0 {
-		err = partError(count(len(p.refused), "line is", "lines are") + " not published")
+	if err == nil && p.done+p.duplicates+len(p.refused) == 0 {
+		s.say("warning: the input has no messages")
 	}
+	if err == nil && len(p.refused) > 0 {
+		err = partError(count(len(p.refused), "message was", "messages were") + " not published")
+	}
+	return err
+}
+
+// publishDryRun validates the input, and shows its first messages.
+func (s *shell) publishDryRun(cmd *cli.Command, in *input, r io.Reader) error {
+	var rows []table.Row
+	n := 0
+	for m, err := range in.messages(r) {
+		if err != nil {
+			return s.invalidInput(cmd, err)
+		}
+		if n++; n <= sampleRows {
+			rows = append(rows, table.Row{m.line, line(m.ID, narrow), line(m.Type, narrow), line(m.Unique.Key, narrow), preview(m.Body, len(m.Body))})
+		}
+	}
+	if cmd.Bool("json") {
+		return s.printJSON(map[string]any{"published": 0, "dry_run": true, "matched": n})
+	}
+	if n > 0 {
+		s.print(table.Row{"line", "id", "type", "unique", "body"}, rows)
+	}
+	_, err := fmt.Fprintf(s.out, "dry run: %s would be published\n", count(n, "message", "messages"))
 	return err
 }
 
 // publishing is one call's work.
 type publishing struct {
-	to      settle.Publisher
-	like    settle.Message // what each message has
-	encoded bool           // a line is a message in JSON, not a body
-	skip    int
-	step    func()
+	to   settle.Publisher
+	in   *input
+	step func()
 
-	line    int // read last
-	batch   []settle.Message
-	lines   []int // of the messages in batch
-	bytes   int
-	done    int
-	refused []refusedLine
+	batch      []inputMessage
+	bytes      int
+	position   int // of the last message that was read
+	done       int
+	duplicates int
+	refused    []refusedLine
 }
 
 // refusedLine is one that will not be taken however often it is sent.
@@ -91,66 +150,56 @@ type refusedLine struct {
 	Why  string `json:"why"`
 }
 
-// read publishes the lines of in.
-func (p *publishing) read(ctx context.Context, in io.Reader) error {
-	for r := bufio.NewReader(in); ; {
-		text, err := r.ReadBytes('\n')
-		if err != nil && !errors.Is(err, io.EOF) {
-			return errors.Join(err, p.send(ctx))
-		}
-		p.line++
-		p.add(bytes.TrimRight(text, "\r\n"))
-		if err != nil || len(p.batch) == together || p.bytes >= pile {
-			if failed := p.send(ctx); failed != nil || err != nil {
+// read publishes the messages of r.
+func (p *publishing) read(ctx context.Context, r io.Reader) error {
+	p.position = p.in.skip
+	for m, err := range p.in.messages(r) {
+		if err != nil {
+			if failed := p.send(ctx); failed != nil {
 				return failed
+			}
+			return fmt.Errorf("%w; then resume with -skip %d", err, p.position)
+		}
+		p.batch, p.bytes, p.position = append(p.batch, m), p.bytes+len(m.Body), m.position
+		if len(p.batch) == together || p.bytes >= pile {
+			if err := p.send(ctx); err != nil {
+				return err
 			}
 		}
 	}
+	return p.send(ctx)
 }
 
-// add puts the message of a line into the batch.
-func (p *publishing) add(text []byte) {
-	if p.line <= p.skip || len(text) == 0 {
-		return
-	}
-	m := p.like
-	m.Body = text
-	if p.encoded {
-		var err error
-		if m, err = messageOf(text, p.like); err != nil {
-			p.refused = append(p.refused, refusedLine{p.line, err.Error()})
-			return
-		}
-	}
-	p.batch, p.lines, p.bytes = append(p.batch, m), append(p.lines, p.line), p.bytes+len(m.Body)
-}
-
-// send publishes the batch. Its error says with which line to go on.
+// send publishes the batch. Its error says where to resume.
 func (p *publishing) send(ctx context.Context) error {
 	if len(p.batch) == 0 {
 		return nil
 	}
+	messages := make([]settle.Message, len(p.batch))
+	for i, m := range p.batch {
+		messages[i] = m.Message
+	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	err := p.to.Publish(ctx, p.batch...)
-	var some *settle.PublishError
-	if err != nil && !errors.As(err, &some) {
-		return fmt.Errorf("%w; once that is mended, go on with -skip %d", err, p.lines[0]-1)
+	err := p.to.Publish(ctx, messages...)
+	if _, some := errors.AsType[*settle.PublishError](err); err != nil && !some {
+		return fmt.Errorf("%w; fix that and resume with -skip %d", err, p.batch[0].position-1)
 	}
-	p.done += len(p.batch)
-	if some != nil {
-		p.done -= len(some.Failed)
-		for _, f := range some.Failed {
-			line := p.lines[f.Index]
-			if !settle.IsPermanent(f.Err) {
-				return fmt.Errorf("line %d: %w; once that is mended, go on with -skip %d: a few messages may then come twice", line, f.Err, line-1)
-			}
-			p.refused = append(p.refused, refusedLine{line, f.Err.Error()})
+	var failed error
+	for i, err := range settle.PublishErrors(err, len(messages)) {
+		switch m := p.batch[i]; {
+		case err == nil:
+			p.done++
+		case settle.IsPermanent(err):
+			p.refused = append(p.refused, refusedLine{m.line, bounded(err.Error())})
+		case errors.Is(err, settle.ErrDuplicate):
+			p.duplicates++
+		case failed == nil:
+			failed = fmt.Errorf("line %d: %w; fix that and resume with -skip %d (a few messages may be published twice)", m.line, err, m.position-1)
 		}
-	}
-	for range p.batch {
 		p.step()
 	}
-	p.batch, p.lines, p.bytes = p.batch[:0], p.lines[:0], 0
-	return nil
+	clear(p.batch)
+	p.batch, p.bytes = p.batch[:0], 0
+	return failed
 }

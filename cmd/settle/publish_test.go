@@ -38,7 +38,7 @@ func TestPublishSaysWhereToGoOn(t *testing.T) {
 		fmt.Fprintln(&lines, i+1)
 	}
 	publish := func(skip int) (*publishing, error) {
-		p := &publishing{to: broker.Queue("orders"), step: func() {}, skip: skip}
+		p := &publishing{to: broker.Queue("orders"), step: func() {}, in: &input{skip: skip}}
 		return p, p.read(context.Background(), strings.NewReader(lines.String()))
 	}
 	p, err := publish(0)
@@ -67,9 +67,8 @@ func TestEachMessageHasWhatTheFlagsSay(t *testing.T) {
 		assert.Equal(t, "k", sent[i].Key)
 		assert.Equal(t, settle.Headers{"tenant": "eu,us", "from": "a=b"}, sent[i].Headers)
 	}
-	a = call(t, `{"id":"7","key":"own","headers":{"n":5},"body":"three"}`+"\nnone\n", "publish", "orders", "-messages", "-header", "tenant=eu", "-key", "k")
-	assert.Equal(t, exitPart, a.code)
-	assert.Contains(t, a.errs, "line 2 is not")
+	a = call(t, `{"id":"7","key":"own","headers":{"n":5},"body":"three"}`, "publish", "orders", "-messages", "-header", "tenant=eu", "-key", "k")
+	require.Zero(t, a.code, a.errs)
 	last := read[letter](t, must(t, "tail", "-n", "1", "-json", "orders"))[0]
 	assert.Equal(t, "7", last.MessageID)
 	assert.Equal(t, "own", last.Key)

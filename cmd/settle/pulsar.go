@@ -3,6 +3,9 @@ package main
 import (
 	"context"
 	"log/slog"
+	"path"
+	"regexp"
+	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
@@ -26,7 +29,7 @@ func openPulsar(url, token, subscription string, logger *slog.Logger) (server, e
 // named refuses to go on without the subscription.
 func (p *pulsarServer) named(topic string) error {
 	if p.subscription == "" {
-		return misused("pulsar: topic %q: what is left of it depends on who consumes it: add -subscription NAME", topic)
+		return misused("pulsar: topic %q: each subscription has its own backlog; add -subscription NAME", topic)
 	}
 	return nil
 }
@@ -39,6 +42,19 @@ func (p *pulsarServer) mixes(string) bool { return true }
 
 func (p *pulsarServer) messages(_ context.Context, topic string) (deadletter.Queue, error) {
 	return p.DeadLetters(topic, p.subscription), p.named(topic)
+}
+
+// partitionSuffix ends the name of one partition of a topic.
+var partitionSuffix = regexp.MustCompile(`-partition-\d+$`)
+
+// queueNames implements [lister] for the namespace of like.
+func (p *pulsarServer) queueNames(ctx context.Context, like string) ([]string, error) {
+	prefix, _ := path.Split(like)
+	topics, err := p.Topics(ctx, strings.TrimSuffix(strings.TrimPrefix(prefix, "persistent://"), "/"))
+	for i, topic := range topics {
+		topics[i] = prefix + path.Base(topic) + partitionSuffix.FindString(like)
+	}
+	return topics, err
 }
 
 func (p *pulsarServer) depth(ctx context.Context, topic, dead string) (settle.Depth, error) {

@@ -40,15 +40,16 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 }
 
 // addresses are what lets a database be opened that nobody connects to, by its kind.
-var addresses = map[string]string{"postgres": "//localhost/app", "postgresql": "//localhost/app", "mysql": "/app", "mariadb": "/app", "sqlite": os.DevNull}
+var addresses = map[string]string{kindPostgres: "postgres://localhost/app", kindMySQL: "/app", kindSQLite: os.DevNull}
 
 func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
-	kind := cmd.Args().First()
-	if kind == "" {
-		kind, _, _ = strings.Cut(cmd.String("url"), ":")
+	url := cmd.String("url")
+	if cmd.NArg() > 0 {
+		url = cmd.Args().First() + "://"
 	}
+	kind, _, _ := parseURL(url) // the address is not needed
 	if addresses[kind] == "" || cmd.NArg() > 1 {
-		return "", "", misused("say which database the SQL is for: settle init postgres, mysql or sqlite")
+		return "", "", misused("name the database: settle init postgres, mysql or sqlite")
 	}
 	t, err := namedTable(name, cmd.StringMap("column"))
 	if err != nil {
@@ -70,7 +71,7 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 	defer at.close()
 	t, ok := at.(*tables)
 	if !ok || cmd.NArg() > 0 {
-		return "", "", misused("the tables of an outbox depend on what the database has: give its -url, postgres://, mysql:// or sqlite:PATH, and no other name")
+		return "", "", misused("-outbox reads the existing tables; set -url to the database (postgres://, mysql:// or sqlite:PATH) and pass no argument")
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -93,7 +94,7 @@ var numbered = regexp.MustCompile(`^([0-9]+)_`)
 func (s *shell) migration(dir, name, up, down string) error {
 	files, err := os.ReadDir(dir)
 	if err != nil {
-		return misused("%w: -dir is the folder of your migrations", err)
+		return misused("%w; -dir must be the migrations directory", err)
 	}
 	last, width := 0, 6
 	for _, f := range files {
@@ -107,7 +108,7 @@ func (s *shell) migration(dir, name, up, down string) error {
 	if stamp := "20060102150405"; width == len(stamp) {
 		now := time.Now().UTC().Format(stamp)
 		if now < number {
-			return misused("the last migration of %s is %d, later than now: number this one yourself: settle init, and settle init -down", dir, last)
+			return misused("the last migration in %s (%d) is dated in the future; write the files yourself with settle init and settle init -down", dir, last)
 		}
 		number = now
 	}

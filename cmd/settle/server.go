@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"os"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/panics"
 )
 
 // patience is how long a server may take to answer a question, such as how much a queue has.
@@ -26,7 +28,7 @@ type server interface {
 	dead(ctx context.Context, place, from string) (deadletter.Queue, error)
 	// mixes reports whether the letters at a place can be of several queues and say of which, so that from leaves some out.
 	mixes(place string) bool
-	// messages returns the messages of a queue, to be looked at as dead letters are.
+	// messages returns the messages of a live queue. Walk needs Filter.AllowLive.
 	messages(ctx context.Context, queue string) (deadletter.Queue, error)
 	depth(ctx context.Context, queue, dead string) (settle.Depth, error)
 	publisher(ctx context.Context, queue string) (settle.Publisher, error)
@@ -35,32 +37,60 @@ type server interface {
 
 // open returns the server that -url leads to. It does not ask it anything.
 func (s *shell) open(cmd *cli.Command) (server, error) {
-	url := cmd.String("url")
-	scheme, rest, _ := strings.Cut(url, ":")
-	// What goes wrong is the command's own error: of the warnings on the way to it nobody needs a second copy.
-	logger := slog.New(slog.NewTextHandler(s.errs, &slog.HandlerOptions{Level: slog.LevelError}))
-	switch scheme {
-	case "":
-		return nil, misused("say where the queues are: export SETTLE_URL=amqp://user:password@host:5672/ (or pulsar://, postgres://, mysql://, sqlite:PATH), or give -url")
-	case "amqp", "amqps":
-		return openRabbit(url, logger)
-	case "pulsar", "pulsar+ssl":
-		return openPulsar(url, cmd.String("token"), cmd.String("subscription"), logger)
-	case "postgres", "postgresql", "mysql", "mariadb", "sqlite":
-		return openTables(scheme, rest, cmd.String("table"), cmd.StringMap("column"))
+	kind, address, err := parseURL(cmd.String("url"))
+	if err != nil {
+		return nil, err
 	}
-	return nil, misused("there is no server of the kind %q: -url begins with amqp, amqps, pulsar, pulsar+ssl, postgres, mysql or sqlite", scheme)
+	if err := misplacedURL(cmd.String("table"), cmd.String("subscription"), cmd.String("from"), cmd.String("to"), cmd.String("dead")); err != nil {
+		return nil, err
+	}
+	s.warnIgnored(cmd, kind)
+	return connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column")}, s.errs)
+}
+
+// settings are the flags that a kind of server needs in addition to its address.
+type settings struct {
+	token, subscription, table string
+	columns                    map[string]string
+}
+
+// connect returns the server that parseURL named. It dials only when the server is used.
+func connect(kind, address string, with settings, logs io.Writer) (server, error) {
+	// What goes wrong is the command's own error: of the warnings on the way to it nobody needs a second copy.
+	logger := panics.Logger(slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: slog.LevelError})))
+	switch kind {
+	case kindRabbit:
+		return openRabbit(address, logger)
+	case kindPulsar:
+		return openPulsar(address, with.token, with.subscription, logger)
+	}
+	return openTables(kind, address, with.table, with.columns)
+}
+
+// warnIgnored names the flags that do not apply to a kind of server. The environment is exempt,
+// because it may be set for another server.
+func (s *shell) warnIgnored(cmd *cli.Command, kind string) {
+	if kind != kindPulsar && (cmd.String("token") != os.Getenv("SETTLE_TOKEN") || cmd.IsSet("subscription")) {
+		s.say("warning: -token and -subscription apply only to Pulsar and are ignored")
+	}
+	isBroker := kind == kindRabbit || kind == kindPulsar
+	if isBroker && (cmd.String("table") != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) || cmd.IsSet("column")) {
+		s.say("warning: -table and -column apply only to databases and are ignored")
+	}
 }
 
 // arguments returns what was typed beside the flags: at least the first of names, and no more than all of them.
 func arguments(cmd *cli.Command, names ...string) ([]string, error) {
 	args := cmd.Args().Slice()
+	if err := misplacedURL(args...); err != nil {
+		return nil, err
+	}
 	many := strings.HasSuffix(names[len(names)-1], "...")
 	switch {
 	case len(args) == 0 || args[0] == "":
-		return nil, misused("%s needs a %s: %s", cmd.FullName(), strings.TrimSuffix(names[0], "..."), usage(cmd))
+		return nil, misused("missing %s; usage: %s", strings.TrimSuffix(names[0], "..."), usage(cmd))
 	case len(args) > len(names) && !many:
-		return nil, misused("%q is one too many: %s", args[len(names)], usage(cmd))
+		return nil, misused("unexpected argument %q; usage: %s", args[len(names)], usage(cmd))
 	}
 	return args, nil
 }

@@ -37,9 +37,13 @@ func unused() string { return fmt.Sprintf("cli_%d_%d", os.Getpid(), names.Add(1)
 func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
 	eachDatabase(t, test)
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit310} {
-		t.Run(string(s), func(t *testing.T) { onRabbit(t, services.URL(t, s), test) })
+		t.Run(string(s), func(t *testing.T) {
+			t.Parallel()
+			onRabbit(t, services.URL(t, s), test)
+		})
 	}
 	t.Run("pulsar", func(t *testing.T) {
+		t.Parallel()
 		onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), services.PulsarAdmin(t, services.Pulsar), test)
 	})
 }
@@ -47,12 +51,14 @@ func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue stri
 // eachDatabase is eachServer for those that have tables.
 func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
 	t.Run("sqlite", func(t *testing.T) {
+		t.Parallel()
 		file := filepath.Join(t.TempDir(), "app.db")
 		require.NoError(t, os.WriteFile(file, nil, 0o600))
 		onTable(t, "sqlite:"+file, test)
 	})
 	for _, s := range []services.Service{services.Postgres, services.MySQL, services.MariaDB} {
 		t.Run(string(s), func(t *testing.T) {
+			t.Parallel()
 			url := services.URL(t, s)
 			if s != services.Postgres {
 				url = "mysql:" + url
@@ -63,8 +69,9 @@ func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue st
 }
 
 func onTable(t *testing.T, url string, test func(*testing.T, []string, string, source)) {
-	scheme, rest, _ := strings.Cut(url, ":")
-	db, end, err := database(scheme, rest)
+	kind, address, err := parseURL(url)
+	require.NoError(t, err)
+	db, end, err := database(kind, address)
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, end()) }()
 	table := unused()
@@ -142,6 +149,7 @@ func read[T any](t *testing.T, out string) (all []T) {
 
 // The person on call: what died of what, one letter, back with those that can work again, away with the rest.
 func TestANightOnEveryServer(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix
 		settle := func(args ...string) string { return must(t, append(flags[:len(flags):len(flags)], args...)...) }
@@ -167,7 +175,7 @@ func TestANightOnEveryServer(t *testing.T) {
 		require.Len(t, rest, 1)
 		assert.NotContains(t, first.out, rest[0].Cause)
 
-		assert.Equal(t, "2 letters sent back\n", settle("dead", "send-back", "-cause", "order …: timeout", dead))
+		assert.Equal(t, "2 dead letters redriven\n", settle("dead", "send-back", "-cause", "order …: timeout", dead))
 		depth := read[map[string]any](t, settle("depth", "-json", queue))[0]
 		ready := depth["ready"]
 		if ready == nil { // the server tells the sum alone
@@ -181,19 +189,20 @@ func TestANightOnEveryServer(t *testing.T) {
 		}
 		assert.ElementsMatch(t, []string{"!order 10031: timeout", "!order 10033: timeout"}, bodies)
 
-		assert.Equal(t, "1 letter deleted\n", settle("dead", "delete", "-yes", dead, one.ID))
+		assert.Equal(t, "1 dead letter deleted\n", settle("dead", "delete", "-yes", dead, one.ID))
 		assert.Empty(t, settle("dead", "list", dead))
 	})
 }
 
 // What was listed can be published again as it was, which is how one keeps a copy of what one deletes.
 func TestACopyComesBackOnEveryServer(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix
 		bury(t, q, dead, "a reason", "\xff\x00")
 		args := func(args ...string) []string { return append(flags[:len(flags):len(flags)], args...) }
 		copies := must(t, args("dead", "list", "-each", "-limit", "0", "-json", dead)...)
-		assert.Equal(t, "2 letters deleted\n", must(t, args("dead", "delete", "-all", "-yes", dead)...))
+		assert.Equal(t, "2 dead letters deleted\n", must(t, args("dead", "delete", "-all", "-yes", dead)...))
 		a := call(t, copies, args("publish", "-messages", queue)...)
 		require.Zero(t, a.code, a.errs)
 		assert.Equal(t, "2 messages published\n", a.out)

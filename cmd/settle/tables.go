@@ -36,12 +36,12 @@ const tablePrefix = "table:"
 // deadSuffix is what dead letters are called by, behind the name of their queue, wherever this project names them.
 const deadSuffix = ".dead"
 
-func openTables(scheme, rest, table string, named map[string]string) (server, error) {
+func openTables(kind, address, table string, named map[string]string) (server, error) {
 	t, err := namedTable(table, named)
 	if err != nil {
 		return nil, err
 	}
-	db, end, err := database(scheme, rest)
+	db, end, err := database(kind, address)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func namedTable(name string, named map[string]string) (sqlq.Table, error) {
 	all := roles(&t)
 	for role, column := range named {
 		if all[role] == nil {
-			return t, misused("-column %s=%s: there is no role %q; there are %s", role, column, role, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+			return t, misused("-column %s=%s: unknown field %q; the fields are %s", role, column, role, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 		}
 		*all[role] = column
 	}
@@ -83,7 +83,7 @@ func (t *tables) read(ctx context.Context) error {
 	case err != nil:
 		return t.db.Dialect.Explain(source, fmt.Errorf("reading its columns: %w", err))
 	case len(columns) == 0:
-		return &settle.ConfigError{Source: source, Reason: "there is no such table", Fix: "name it with -table, or make it: settle init"}
+		return &settle.ConfigError{Source: source, Reason: "table not found", Fix: "name it with -table, or create it with the SQL from settle init"}
 	}
 	t.table.Priority, t.table.ProcessedAt = cmp.Or(t.table.Priority, "priority"), cmp.Or(t.table.ProcessedAt, "processed_at")
 	all := roles(&t.table)
@@ -94,9 +94,12 @@ func (t *tables) read(ctx context.Context) error {
 			continue
 		}
 		if role == "ID" || role == "Payload" {
-			return &settle.ConfigError{Source: source, Setting: role, Reason: fmt.Sprintf("there is no column %q", *column), Fix: "name the one that there is: -column " + role + "=NAME"}
+			return &settle.ConfigError{Source: source, Setting: role, Reason: fmt.Sprintf("column %q not found", *column), Fix: "name the column with -column " + role + "=NAME"}
 		}
 		*column = ""
+	}
+	if t.table.LockedUntil == "" {
+		t.table.Form = sqlq.AdvisoryLock{} // a lease needs that column, and the command claims nothing
 	}
 	t.found = true
 	return nil
@@ -111,7 +114,7 @@ func (t *tables) queue(ctx context.Context, name string) (*engine.Queue, error) 
 	table.GroupValue = name
 	if table.Group == "" {
 		if table.GroupValue = ""; name != table.Name {
-			return nil, misused("the table %q has no Group column, so that it is one queue, which has its name: %q is none; -column Group=NAME names the column if there is one", table.Name, name)
+			return nil, misused("unknown queue %q: table %q has no Group column, so it holds one queue with the name of the table; if it has one, add -column Group=NAME", name, table.Name)
 		}
 	}
 	return engine.NewQueue(t.db, table), nil
@@ -131,14 +134,14 @@ func (t *tables) dead(ctx context.Context, place, from string) (deadletter.Queue
 		home = before
 	}
 	if home == "" && strings.HasPrefix(place, tablePrefix) {
-		return nil, misused("another table has the dead letters of several queues: add -from QUEUE")
+		return nil, misused("a dead-letter table can hold several queues; add -from QUEUE")
 	}
-	q, err := t.queue(ctx, cmp.Or(home, place))
+	q, err := t.queue(ctx, cmp.Or(home, unknownOrigin))
 	if err != nil {
 		return nil, err
 	}
 	if home == "" {
-		return &homeless{q.DeadLetters(place)}, nil
+		return &homeless{q.DeadLetters(place), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, place)}, nil
 	}
 	return q.DeadLetters(place), nil
 }
@@ -168,6 +171,22 @@ func (t *tables) messages(ctx context.Context, queue string) (deadletter.Queue, 
 	return q.DeadLetters(queue), nil
 }
 
+// queueNames implements [lister]. Listing may scan the table, so it first looks for a row of like.
+func (t *tables) queueNames(ctx context.Context, like string) ([]string, error) {
+	if t.table.Group == "" {
+		return nil, nil
+	}
+	q, err := t.queue(ctx, like)
+	if err != nil {
+		return nil, err
+	}
+	rows, err := look(ctx, q.DeadLetters(like), deadletter.Query{Filter: deadletter.Filter{AllowLive: true}, Limit: 1, Preview: 1})
+	if err == nil && len(rows) > 0 {
+		return []string{like}, nil
+	}
+	return q.QueueNames(ctx)
+}
+
 func (t *tables) depth(ctx context.Context, queue, dead string) (settle.Depth, error) {
 	q, err := t.queue(ctx, queue)
 	if err != nil {
@@ -183,7 +202,16 @@ func (t *tables) publisher(ctx context.Context, queue string) (settle.Publisher,
 func (t *tables) close() { _ = t.end() }
 
 // homeless are dead letters of which nobody knows where they came from: a row that changed its group does not say.
-type homeless struct{ deadletter.Queue }
+type homeless struct {
+	deadletter.Queue
+	name string
+}
+
+// unknownOrigin stands in for the queue of homeless dead letters. Nothing is written to it.
+const unknownOrigin = "(unknown)"
+
+// Name implements [deadletter.Queue].
+func (h *homeless) Name() string { return h.name }
 
 // Walk implements [deadletter.Queue].
 func (h *homeless) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
@@ -191,7 +219,7 @@ func (h *homeless) Walk(ctx context.Context, query deadletter.Query, visit func(
 		l.Source, l.To = "", ""
 		action := visit(l)
 		if action == deadletter.ActionSendBack && l.To == "" {
-			query.Tell(l, errors.New("the table does not say which queue it came from: add -from QUEUE"))
+			query.Tell(l, errors.New("original queue unknown; add -from QUEUE"))
 			return deadletter.ActionKeep
 		}
 		return action

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	lookAgain = time.Second // between two looks of -follow
-	lookBack  = 100         // messages that such a look has
+	lookAgain   = time.Second // between two looks of -follow
+	lookBack    = 100         // messages that such a look has
+	tailPreview = 16 << 10    // bytes of a body that a look reads; -json reads larger ones again
 )
 
 // tail is `settle tail`: the last messages of a queue, or the next ones if the broker shows no others.
@@ -25,31 +26,52 @@ func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
 	}
 	limit := cmd.Int("limit")
 	if limit < 1 {
-		return misused("-limit %d shows nothing: take 1 at least", limit)
+		return misused("invalid -limit %d; it must be at least 1", limit)
 	}
 	at, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
 	defer at.close()
-	queue, err := at.messages(ctx, args[0])
+	messages, err := at.messages(ctx, args[0])
 	if err != nil {
 		return err
 	}
-	if cmd.Bool("follow") {
+	queue := &checkedQueue{Queue: messages, allowLive: true}
+	last, err := look(ctx, queue, deadletter.Query{Newest: true, Limit: limit, Preview: tailPreview})
+	switch unsupported := errors.Is(err, errors.ErrUnsupported); {
+	case unsupported && cmd.Bool("follow"):
+		return misused("%w; remove -follow to see the next messages", err)
+	case unsupported:
+		return s.head(ctx, cmd, queue, limit)
+	case err == nil && len(last) == 0:
+		err = s.checkName(ctx, cmd, at, args[0], warnUnknown)
+	}
+	switch {
+	case err != nil:
+		return err
+	case cmd.Bool("follow"):
 		return s.follow(ctx, cmd, queue, limit)
 	}
-	last, err := look(ctx, queue, deadletter.Query{Newest: true, Limit: limit})
-	if errors.Is(err, errors.ErrUnsupported) {
-		if last, err = look(ctx, queue, deadletter.Query{Limit: limit}); len(last) > 0 {
-			s.say("%s: these are the next messages: the broker does not show the last ones", queue.Name())
-			slices.Reverse(last)
+	slices.Reverse(last)
+	return s.printMessages(ctx, cmd, queue, last)
+}
+
+// head prints the next messages of a broker that cannot show the last ones.
+func (s *shell) head(ctx context.Context, cmd *cli.Command, queue deadletter.Queue, limit int) (err error) {
+	var n int
+	if cmd.Bool("json") {
+		n, err = s.export(ctx, queue, deadletter.Query{Limit: limit}, liveLetterOf)
+	} else {
+		var next []*deadletter.Letter
+		if next, err = look(ctx, queue, deadletter.Query{Limit: limit, Preview: previewBytes}); err == nil {
+			n, err = len(next), s.printMessages(ctx, cmd, queue, next)
 		}
 	}
-	if err != nil {
-		return err
+	if n > 0 {
+		s.say("%s: these are the next messages; the broker cannot show the newest", queue.Name())
 	}
-	return s.printMessages(cmd, last)
+	return err
 }
 
 // look returns what a queue shows.
@@ -66,12 +88,10 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 	var seen map[string]bool
 	known := func(l *deadletter.Letter) bool { return seen[l.ID] }
 	for {
-		last, err := look(ctx, queue, deadletter.Query{Newest: true, Limit: max(limit, lookBack)})
+		last, err := look(ctx, queue, deadletter.Query{Newest: true, Limit: max(limit, lookBack), Preview: tailPreview})
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, errors.ErrUnsupported):
-			return misused("%w; leave out -follow: the next messages are shown then", err)
 		case err != nil:
 			return err
 		}
@@ -85,7 +105,8 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 				}
 			}
 		}
-		if err := s.printMessages(cmd, fresh); err != nil {
+		slices.Reverse(fresh)
+		if err := s.printMessages(ctx, cmd, queue, fresh); err != nil && ctx.Err() == nil {
 			return err
 		}
 		seen = make(map[string]bool, len(last))
@@ -100,22 +121,24 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 	}
 }
 
-// printMessages prints messages, the newest of which is the first, as tail does: the newest last.
-func (s *shell) printMessages(cmd *cli.Command, newest []*deadletter.Letter) error {
+// printMessages prints live messages that were listed with previews.
+func (s *shell) printMessages(ctx context.Context, cmd *cli.Command, queue deadletter.Queue, messages []*deadletter.Letter) error {
+	if cmd.Bool("json") {
+		return s.exportListed(ctx, queue, messages, liveLetterOf)
+	}
 	var rows []table.Row
-	for _, l := range slices.Backward(newest) {
-		if cmd.Bool("json") {
-			m := letterOf(l)
-			m.Due, m.Died = m.Died, nil
-			if err := s.printJSON(m); err != nil {
-				return err
-			}
-			continue
-		}
-		rows = append(rows, table.Row{line(l.ID, narrow), clock(l.At), l.Attempts, line(l.Cause, narrow), preview(l.Message.Body)})
+	for _, l := range messages {
+		rows = append(rows, table.Row{line(l.ID, narrow), clock(l.At), l.Attempts, line(l.Cause, narrow), preview(l.Message.Body, l.Size)})
 	}
 	if len(rows) > 0 {
-		s.print(table.Row{"message", "due", "attempts", "failed of", "body"}, rows)
+		s.print(table.Row{"id", "due", "attempts", "last error", "body"}, rows)
 	}
 	return nil
+}
+
+// liveLetterOf is letterOf for a message whose time is when it is due.
+func liveLetterOf(l *deadletter.Letter) *letter {
+	m := letterOf(l)
+	m.Due, m.Died = m.Died, nil
+	return m
 }

@@ -1,0 +1,131 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v3"
+)
+
+// This file catches mistyped queue names on backends where any name works. A table cannot tell an
+// empty queue from one that does not exist, so an unknown name is not always an error.
+
+// lister is a server on which a queue needs no declaration.
+type lister interface {
+	// queueNames returns the existing queues, spelled as like is. Nil means that it cannot list them.
+	queueNames(ctx context.Context, like string) ([]string, error)
+}
+
+// strictness says what happens to an unknown name that does not look like a typo. A typo is always
+// an error.
+type strictness int
+
+const (
+	acceptUnknown strictness = iota
+	warnUnknown
+	rejectUnknown
+)
+
+// maxSuggestions is how many known names an error lists.
+const maxSuggestions = 3
+
+// checkName reports a queue name that the server does not know, unless -allow-unknown is set.
+func (s *shell) checkName(ctx context.Context, cmd *cli.Command, at server, name string, strict strictness) error {
+	l, ok := at.(lister)
+	if !ok || cmd.Bool("allow-unknown") {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	names, err := l.queueNames(ctx, name)
+	if err != nil {
+		s.say("warning: cannot check that queue %q exists: %v", name, err)
+	}
+	if names == nil {
+		return nil
+	}
+	// A queue and its dead-letter queue vouch for each other.
+	queue, isDead := strings.CutSuffix(name, deadSuffix)
+	for _, known := range names {
+		if strings.TrimSuffix(known, deadSuffix) == queue {
+			return nil
+		}
+	}
+	var candidates []string
+	for _, known := range names {
+		base := strings.TrimSuffix(known, deadSuffix)
+		if isDead {
+			known = base + deadSuffix
+		}
+		candidates = append(candidates, known)
+		if !isDead {
+			candidates = append(candidates, base)
+		}
+	}
+	candidates = closest(name, candidates)
+	closestNames := ""
+	if len(candidates) > 0 {
+		closestNames = " (closest: " + line(strings.Join(candidates[:min(len(candidates), maxSuggestions)], ", "), 3*wide) + ")"
+	}
+	switch {
+	case strict == rejectUnknown || slices.ContainsFunc(candidates, func(known string) bool { return isTypo(name, known) }):
+		return misused("unknown queue %q%s; if it is new or empty, add -allow-unknown", name, closestNames)
+	case strict == warnUnknown:
+		s.say("warning: queue %q is empty or unknown%s", name, closestNames)
+	}
+	return nil
+}
+
+// closest returns the distinct names, the most similar to name first.
+func closest(name string, names []string) []string {
+	distances := make(map[string]int, len(names))
+	for _, known := range names {
+		distances[known] = distance(name, known)
+	}
+	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(distances[a], distances[b]), cmp.Compare(a, b)) })
+	return slices.Compact(names)
+}
+
+// variant matches what tells sibling queues apart: a number, or a short word as in "emails-eu".
+var variant = regexp.MustCompile(`\d+|\b\pL\pL?\b`)
+
+// isTypo reports whether name is probably a misspelling of known.
+func isTypo(name, known string) bool {
+	if strings.EqualFold(name, known) {
+		return true
+	}
+	stem := func(s string) string { return variant.ReplaceAllString(strings.ReplaceAll(s, "_", "-"), "") }
+	if name != strings.ReplaceAll(known, "_", "-") && name != strings.ReplaceAll(known, "-", "_") && stem(name) == stem(known) {
+		return false
+	}
+	length := len(strings.TrimSuffix(name[strings.LastIndexByte(name, '/')+1:], deadSuffix))
+	return distance(name, known) <= 1+min(length/12, 1)
+}
+
+// distance counts the insertions, deletions, substitutions and adjacent swaps that turn x into y,
+// ignoring case.
+func distance(x, y string) int {
+	a, b := []rune(strings.ToLower(x)), []rune(strings.ToLower(y))
+	older, previous, current := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
+	for j := range previous {
+		previous[j] = j
+	}
+	for i := range a {
+		current[0] = i + 1
+		for j := range b {
+			best := previous[j]
+			if a[i] != b[j] {
+				best = min(best, previous[j+1], current[j]) + 1
+			}
+			if i > 0 && j > 0 && a[i] == b[j-1] && a[i-1] == b[j] {
+				best = min(best, older[j-1]+1)
+			}
+			current[j+1] = best
+		}
+		older, previous, current = previous, current, older
+	}
+	return previous[len(b)]
+}
