@@ -74,7 +74,7 @@ func goList(dir string, args ...string) (map[string]string, error) {
 // snapshot type-checks the files of a snapshot on demand.
 type snapshot struct {
 	fset         *token.FileSet
-	files        map[string]*ast.File
+	files        map[string][]*ast.File
 	packages     map[string]*types.Package
 	dependencies types.Importer
 }
@@ -85,7 +85,7 @@ func readSnapshot(dir string, dependencies types.Importer) (map[string]*types.Pa
 	if len(names) == 0 {
 		return nil, fmt.Errorf("no snapshot in %s", dir)
 	}
-	s := &snapshot{token.NewFileSet(), map[string]*ast.File{}, map[string]*types.Package{}, dependencies}
+	s := &snapshot{token.NewFileSet(), map[string][]*ast.File{}, map[string]*types.Package{}, dependencies}
 	for _, name := range names {
 		file, err := parser.ParseFile(s.fset, name, nil, parser.ParseComments)
 		if err != nil {
@@ -95,7 +95,8 @@ func readSnapshot(dir string, dependencies types.Importer) (map[string]*types.Pa
 		if _, err := fmt.Sscanf(file.Doc.Text(), header, &path); err != nil {
 			return nil, fmt.Errorf("%s: invalid header: %w", name, err)
 		}
-		s.files[path] = file
+		s.files[path] = append(s.files[path], file)
+		s.followMoves(path, file)
 	}
 	for path := range s.files {
 		if _, err := s.Import(path); err != nil {
@@ -110,8 +111,8 @@ func (s *snapshot) Import(path string) (*types.Package, error) {
 		return s.dependencies.Import(path)
 	}
 	if s.packages[path] == nil {
-		config := types.Config{Importer: s, IgnoreFuncBodies: true}
-		pkg, err := config.Check(path, s.fset, []*ast.File{s.files[path]}, nil)
+		config := types.Config{Importer: s, IgnoreFuncBodies: true, DisableUnusedImportCheck: true}
+		pkg, err := config.Check(path, s.fset, s.files[path], nil)
 		if err != nil {
 			return nil, err
 		}

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"go/types"
 	"maps"
 	"os"
 	"slices"
@@ -50,17 +49,14 @@ func run(source, dir string, write bool) error {
 	}
 	var problems []string
 	for _, path := range slices.Sorted(maps.Keys(released)) {
-		if !public(path) {
-			continue
-		}
-		i := slices.IndexFunc(current.packages, func(p *types.Package) bool { return p.Path() == path })
-		if i < 0 {
+		pkg, err := current.importer.Import(path)
+		if err != nil {
 			problems = append(problems, path+": package removed")
 			continue
 		}
-		for _, change := range apidiff.Changes(released[path], current.packages[i]).Changes {
+		for _, change := range apidiff.Changes(released[path], pkg).Changes {
 			// A fresh snapshot that differs at all has left something out.
-			if !change.Compatible || write {
+			if !change.Compatible || write && public(path) {
 				problems = append(problems, path+": "+change.Message)
 			}
 		}

@@ -30,12 +30,16 @@ func New[T any](o Options, v T) *hidden { return nil }
 func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {
 	source, snapshot := t.TempDir(), t.TempDir()
 	write := func(name, text string) {
+		if err := os.MkdirAll(filepath.Dir(filepath.Join(source, name)), 0o755); err != nil {
+			t.Fatal(err)
+		}
 		if err := os.WriteFile(filepath.Join(source, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
 	write("go.mod", "module example.com/owner/lib\n\ngo 1.26.0\n")
 	write("lib.go", library)
+	write("other/other.go", "package other; const Other = 1")
 	if err := run(source, snapshot, true); err != nil {
 		t.Fatal(err)
 	}
@@ -54,6 +58,18 @@ func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {
 		err := run(source, snapshot, false)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q to %q: got %v, want %q", c.old, c.new, err, c.want)
+		}
+	}
+
+	// A type may move if it leaves an alias. Its definition is still compared.
+	write("lib.go", strings.NewReplacer(
+		"package lib", `package lib; import "example.com/owner/lib/internal/moved"`,
+		"interface{ Open() error }", "= moved.Source",
+	).Replace(library))
+	for methods, compatible := range map[string]bool{"Open() error": true, "Open() bool": false} {
+		write("internal/moved/moved.go", "package moved; type Source interface{"+methods+"}")
+		if err := run(source, snapshot, false); (err == nil) != compatible {
+			t.Errorf("moved with %s: got %v", methods, err)
 		}
 	}
 }
