@@ -19,7 +19,7 @@ const fixForm = "use the form user:password@tcp(host:3306)/database?name=value"
 
 var (
 	urlScheme  = regexp.MustCompile(`(?i)^[\s"']*((jdbc:)?(mysql[2x]?|mariadb|postgres(ql)?)(\+\w+)?://)`)
-	loginParam = regexp.MustCompile(`(?i)[?&](user|password|pwd)=`)
+	loginParam = regexp.MustCompile(`(?i)(^|[?&;\s])(user|password|pwd)=`)
 	// address matches what stands between the password and the database name.
 	address = regexp.MustCompile(`(?s)^(|tcp|unix|[^:=;()\s]*\(.*\))$`)
 	// addressAfterAt matches an address that the driver would read as part of the database name or
