@@ -64,7 +64,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		{"a time that is a date", "", func(t *sqlq.Table) { t.RetryAfter = "day" }, "RetryAfter", "date"},
 		{"a time that changes by itself", "", func(t *sqlq.Table) { t.RetryAfter = "stamp" }, "RetryAfter", "ON UPDATE"},
 		{"a lock that is NOT NULL", "", func(t *sqlq.Table) { t.LockedUntil = "strict" }, "LockedUntil", "NOT NULL"},
-		{"a payload that is no payload", "", func(t *sqlq.Table) { t.Payload = "doc" }, "Payload", "no payload"},
+		{"a payload that is no payload", "", func(t *sqlq.Table) { t.Payload = "doc" }, "Payload", "cannot store a payload"},
 		{"headers that are a number", "", func(t *sqlq.Table) { t.Headers = "prio" }, "Headers", "int"},
 		{"a lock's name of another column", "", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{nope}"} }, "AdvisoryLock.Key", `"nope"`},
 		{"FIFO with a RetryAfter that may be NULL", "", func(t *sqlq.Table) { t.FIFO = true }, "RetryAfter", "NULL"},

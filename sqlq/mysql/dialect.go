@@ -221,26 +221,26 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	switch r {
 	case engine.RoleAttempt, engine.RolePriority:
 		if k != engine.KindInteger {
-			return has + ", and the queue counts in it", "use smallint, int or bigint"
+			return has + ", but must be an integer", "use smallint, int or bigint"
 		}
 	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
 		if k != engine.KindTime {
-			return has + ", and holds a time", "use datetime(6)"
+			return has + ", but must be a timestamp", "use datetime(6)"
 		}
 		if strings.Contains(c.Type, onUpdate) {
 			return "changes automatically on every update", "declare it without ON UPDATE CURRENT_TIMESTAMP"
 		}
 	case engine.RolePayload:
 		if k != engine.KindBytes && k != engine.KindText && k != engine.KindJSON {
-			return has + ", which is no payload", "use longblob, longtext or json"
+			return has + ", which cannot store a payload", "use longblob, longtext or json"
 		}
 	case engine.RoleHeaders:
 		if k != engine.KindText && k != engine.KindJSON {
-			return has + ", and holds a JSON object", "use json or text"
+			return has + ", but must store a JSON object", "use json or text"
 		}
 	case engine.RoleCause:
 		if k != engine.KindText {
-			return has + ", and takes text", "use text"
+			return has + ", but must store text", "use text"
 		}
 	case engine.RoleID:
 		if k != engine.KindInteger && k != engine.KindText && k != engine.KindBytes && k != engine.KindUUID {

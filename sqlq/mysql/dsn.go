@@ -25,7 +25,8 @@ var (
 	// addressAfterAt matches an address that the driver would read as part of the database name or
 	// of a parameter.
 	addressAfterAt = regexp.MustCompile(`@[\w-]*\(`)
-	singleAt       = regexp.MustCompile(`(^|[^@])@([^@]|$)`)
+	// systemVariable matches the start of a variable in a parameter value, as in sql_mode=@@sql_mode.
+	systemVariable = regexp.MustCompile(`(\w=|\w\(|',)@@`)
 )
 
 // parseDSN parses a DSN of the driver. It rejects a DSN that the driver would misread or partly
@@ -74,7 +75,7 @@ func checkStructure(dsn string) (params string, err error) {
 	head, tail := dsn[:slash], dsn[slash+1:]
 	at := head[strings.LastIndexByte(head, '@')+1:]
 	switch explicit := strings.HasSuffix(at, ")"); {
-	case addressAfterAt.MatchString(tail), !explicit && singleAt.MatchString(tail): // the slash is in the password
+	case addressAfterAt.MatchString(tail), !explicit && strings.Contains(systemVariable.ReplaceAllString(tail, ""), "@"): // the slash is in the password
 		return "", dsnError(noSlash, fixForm)
 	case strings.Contains(at, ")/") && strings.Contains(at, "?"):
 		return "", dsnError("a parameter value contains an unescaped slash", "write it as %2F, as in loc=Europe%2FBerlin")
