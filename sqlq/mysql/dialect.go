@@ -244,7 +244,7 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 		}
 	case engine.RoleID:
 		if k != engine.KindInteger && k != engine.KindText && k != engine.KindBytes && k != engine.KindUUID {
-			return has + ", which does not tell rows apart exactly", "use bigint, binary(16), uuid or varchar"
+			return has + ", which cannot identify rows exactly", "use bigint, binary(16), uuid or varchar"
 		}
 	}
 	return "", ""

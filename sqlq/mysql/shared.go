@@ -50,7 +50,9 @@ func (c *conn) beginShared(ctx context.Context, first []engine.Step) (engine.Tx,
 		c.bad.Store(true)
 		return nil, err
 	}
-	err = sequence(ctx, t.native, nil, first)
+	if err = sequence(ctx, t.native, nil, first); isReadOnly(err) {
+		c.retire()
+	}
 	if err == nil && c.id == 0 {
 		err = t.native.QueryRowContext(ctx, "SELECT CAST(CONNECTION_ID() AS SIGNED)").Scan(&c.id)
 	}

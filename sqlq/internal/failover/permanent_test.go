@@ -36,7 +36,11 @@ func TestPublishError_PermanentOnlyIfAboutTheRow(t *testing.T) {
 			m := settle.Message{To: "main", Key: "odd"}
 			for code, permanent := range codes {
 				for _, table := range []string{"jobs", "outbox"} {
-					sqltest.RefuseInserts(t, db, table, "msg_key", sqltest.Raise{Do: raise(code)})
+					if kind.isPostgres() {
+						sqltest.RefuseInserts(t, db, table, "msg_key", sqltest.Raise{Do: raise(code)})
+					} else { // with a binary log, only an administrator may create a trigger
+						s.exec(t, fmt.Sprintf("CREATE TRIGGER NAME.odd_%s AFTER INSERT ON NAME.%[1]s FOR EACH ROW %s", table, raise(code)))
+					}
 				}
 				for path, err := range map[string]error{
 					"Publish":          q.Publish(t.Context(), m),
