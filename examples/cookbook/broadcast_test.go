@@ -8,12 +8,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/rabbit"
 )
 
 func TestBroadcast_ReachesEveryInstance(t *testing.T) {
-	broker, err := rabbit.New(rabbit.Config{URLs: []string{services.URL(t, services.Rabbit)}}) // your amqp:// URL
+	broker, err := rabbit.New(rabbit.Config{URLs: []string{amqpURL(t)}}) // your amqp:// URL
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
 	evicted := make(chan string, 2)

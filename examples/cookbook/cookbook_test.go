@@ -10,12 +10,17 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 var update = flag.Bool("update", false, "write the programs into the page")
 
 // TestMain has the programs make their databases in a folder that is deleted.
 func TestMain(m *testing.M) { os.Exit(inFolder(m)) }
+
+// amqpURL keeps the internal import out of the recipes, which readers copy.
+func amqpURL(t *testing.T) string { return services.URL(t, services.Rabbit) }
 
 var here string
 

@@ -11,12 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/rabbit"
 )
 
 func TestCredentials_ReadFromAMountedSecret(t *testing.T) {
-	server, err := url.Parse(services.URL(t, services.Rabbit)) // your amqp:// URL
+	server, err := url.Parse(amqpURL(t)) // your amqp:// URL
 	require.NoError(t, err)
 	secret := filepath.Join(t.TempDir(), "login") // a "user:password" file that Kubernetes or Vault replaces
 	require.NoError(t, os.WriteFile(secret, []byte(server.User.String()), 0o600))

@@ -10,12 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/rabbit"
 )
 
 func TestMessage_CompressedWithReplyTo(t *testing.T) {
-	broker, err := rabbit.New(rabbit.Config{URLs: []string{services.URL(t, services.Rabbit)}}) // your amqp:// URL
+	broker, err := rabbit.New(rabbit.Config{URLs: []string{amqpURL(t)}}) // your amqp:// URL
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
 	got, rt := make(chan string, 1), &settle.Runtime{}
