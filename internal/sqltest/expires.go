@@ -20,7 +20,7 @@ func Expires(t *testing.T, db *engine.Database, columnType string) {
 	before.ExpiresAt = ""
 	old := Create(t, db, before)
 	late := settle.Message{Expires: time.Hour}
-	require.ErrorContains(t, old.Publish(t.Context(), late), "name it")
+	require.ErrorContains(t, old.Publish(t.Context(), late), "set Table.ExpiresAt")
 
 	q := Create(t, db, standard)
 	err := q.Publish(t.Context(), late, settle.Message{})

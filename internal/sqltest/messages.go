@@ -189,7 +189,7 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.ErrorContains(t, q.Reschedule(t.Context(), x.ID, -1), "negative")
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("e"), Expires: time.Hour}))
 	e := found(t, q, "e")
-	assert.True(t, settle.IsPermanent(q.Reschedule(t.Context(), e.ID, 2*time.Hour)), "it expires before")
+	assert.True(t, settle.IsPermanent(q.Reschedule(t.Context(), e.ID, 2*time.Hour)), "expire before")
 	assert.Equal(t, e.Due, found(t, q, "e").Due)
 	require.NoError(t, q.Reschedule(t.Context(), e.ID, time.Minute))
 	table.Priority, table.RetryAfter = "", ""

@@ -186,7 +186,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		}
 		refused(`no column "unique_key"`)
 		Exec(t, db, "ALTER TABLE jobs ADD COLUMN unique_key varchar(255)")
-		refused("no unique index is over")
+		refused("no unique index on exactly")
 		Exec(t, db, "CREATE UNIQUE INDEX mine ON jobs (unique_key, queue)")
 		assert.True(t, once(t, q, key), "by the same queue")
 		assert.False(t, once(t, q, key))

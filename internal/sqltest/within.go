@@ -122,7 +122,7 @@ func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 		there++ // the others have a key that is taken
 		assert.Equal(t, there, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main'"), name)
 		for _, m := range odd {
-			assert.ErrorContains(t, publish(m), "keeps messages out", "%s, alone", name)
+			assert.ErrorContains(t, publish(m), "discards inserts", "%s, alone", name)
 		}
 	}
 	for _, m := range odd[1:] {

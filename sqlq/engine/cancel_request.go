@@ -86,7 +86,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 		return err
 	})
 	if err != nil {
-		return errors.Join(busy, m.failed("asking for the end of message "+id, err))
+		return errors.Join(busy, m.failed("requesting cancellation of message "+id, err))
 	}
 	if shared, err := q.db.Shared(ctx); err == nil {
 		shared.hub.requested(q.key)
@@ -254,7 +254,7 @@ func (s *core) accept(ctx context.Context, batch []settle.Settlement) (back []*s
 func (s *core) gaveBack(back []*settle.Settlement) {
 	for _, one := range back {
 		if one.Err == nil {
-			one.Err = fmt.Errorf("%s: row %s: who cancelled it has not waited for that: %w", s.source, idText(one.Delivery.Native.(*row).id), settle.ErrLeaseLost)
+			one.Err = fmt.Errorf("%s: row %s: the cancel request was withdrawn: %w", s.source, idText(one.Delivery.Native.(*row).id), settle.ErrLeaseLost)
 		}
 	}
 }

@@ -11,11 +11,12 @@ import (
 
 // This file is what a table that is there lacks of the one that is recommended for its roles.
 
-// Rewrites goes before a statement for which the server writes the whole table.
+// Rewrites is the SQL comment that precedes a statement which rewrites the whole table.
 const Rewrites = "-- writes the whole table anew, which nobody can change meanwhile\n"
 
-// Diff returns the SQL that gives the table what it lacks of what this release recommends for its roles: columns, indexes, and types with more
-// room. It is empty if there is nothing, and makes the table if that is missing. It changes nothing itself.
+// Diff returns the SQL that brings the table up to date: missing columns, missing indexes and wider
+// types. It returns "" if the table is up to date, and the SQL that creates it if it is missing.
+// Diff changes nothing.
 func (q *Queue) Diff(ctx context.Context) (string, error) {
 	var all []string
 	err := q.call(ctx, "comparing the table", func() (err error) {
@@ -25,7 +26,7 @@ func (q *Queue) Diff(ctx context.Context) (string, error) {
 	return sqlq.SQL(all), err
 }
 
-// Lacks returns the statements that [Queue.Diff] is about, for any table. source is for errors.
+// Lacks returns the statements of [Queue.Diff] for any table. source names the caller in errors.
 func (db *Database) Lacks(ctx context.Context, table sqlq.Table, source string) ([]string, error) {
 	d, t := db.Dialect, &Table{Table: table}
 	columns, err := d.Found(ctx, db.DB, t.Schema, t.Name)
@@ -58,9 +59,9 @@ func (db *Database) Lacks(ctx context.Context, table sqlq.Table, source string) 
 	return append(all, indexes...), err
 }
 
-// Made reports whether CreateTable has nothing left to make of a table: it is there, and so is each index that is made by a statement of its own. Such
-// a statement does nothing then, but PostgreSQL asks for the owner's rights first, and for a lock that waits for all who write to the table and keeps
-// the next ones waiting.
+// Made reports whether a table and its indexes exist, so that CreateTable can skip its statements.
+// Even a CREATE INDEX IF NOT EXISTS that does nothing needs the owner's privileges on PostgreSQL,
+// and takes a lock that blocks writers.
 func (db *Database) Made(ctx context.Context, t *Table) (made bool, err error) {
 	err = db.repeat(ctx, func() (err error) {
 		made, err = db.made(ctx, *t)

@@ -15,8 +15,9 @@ import (
 // This file is for packages that keep tables of their own beside a queue's, such
 // as outbox: their columns by roles, their statements by named parameters, their transactions.
 
-// Layout reads the columns of a table, on ex, and checks that they can have their roles. The
-// table's Form and what belongs to the claims of a queue may be empty. source is for errors.
+// Layout reads a table's columns on ex, validates their roles, and binds the table to its schema;
+// see [Database.SchemaOf]. The table's Form and claim settings may be empty. source names the
+// caller in errors.
 func (db *Database) Layout(ctx context.Context, ex Execer, t sqlq.Table, source string) (*Layout, error) {
 	return load(ctx, ex, db.Dialect, Table{Table: t, db: db}, source)
 }
@@ -26,8 +27,8 @@ func (db *Database) Layout(ctx context.Context, ex Execer, t sqlq.Table, source 
 // Deprecated: [Database.Layout] binds the table to its schema.
 func (db *Database) Locate(context.Context, *Layout) error { return nil }
 
-// Transact runs work in a transaction of its own on one of the database's pools,
-// DB or Durable, and commits it. work keeps nothing of the transaction.
+// Transact runs work in a new transaction on the pool on, which is DB or Durable, and commits it.
+// work must not retain its argument.
 func (db *Database) Transact(ctx context.Context, on DB, work func(Execer) error) error {
 	shared, err := db.Shared(ctx)
 	if err != nil {
@@ -36,8 +37,8 @@ func (db *Database) Transact(ctx context.Context, on DB, work func(Execer) error
 	return inTx(ctx, on, shared.Gate, work)
 }
 
-// Batch runs steps in a transaction of their own, in as few round trips as there can be. They
-// are made when it runs.
+// Batch runs steps in a new transaction, in as few round trips as possible. It calls steps again
+// for each retry.
 func (db *Database) Batch(ctx context.Context, on DB, steps func() []Step) error {
 	if db.OneWriter {
 		return db.Transact(ctx, on, func(ex Execer) error { return ex.Batch(db.bound(ctx), steps()) })
@@ -48,9 +49,10 @@ func (db *Database) Batch(ctx context.Context, on DB, steps func() []Step) error
 // lentPatience bounds the end of a transaction of [Lend]: a server that does not answer must not keep a worker for ever.
 const lentPatience = 15 * time.Second
 
-// Lend begins a transaction for a handler whose message is not of a queue in this database, on a pool of a database with room
-// for several writers. The steps run before the handler has it. It ends by Commit or Rollback, whatever becomes of ctx.
-// ended reports whether an error says that the handler ended it itself.
+// Lend begins a transaction for a handler whose message comes from another source, on a database
+// with concurrent writers. The steps in first run before the handler. The caller must call Commit
+// or Rollback, which work even after ctx has ended. ended reports whether an error means that the
+// handler ended the transaction itself.
 func Lend[T any](ctx context.Context, on DB, ended func(error) bool, first ...Step) (HandlerTx[T], error) {
 	conn, err := on.Conn(ctx)
 	if err != nil {
@@ -89,7 +91,8 @@ func Lend[T any](ctx context.Context, on DB, ended func(error) bool, first ...St
 	}, nil
 }
 
-// LendOne is [Lend] for a database with one writer: begin opens the transaction, which keeps the other writers of this process waiting until it ends.
+// LendOne is like [Lend] for a database with one writer. begin opens the transaction, which blocks
+// the other writers of this process until it ends.
 func LendOne[T any](ctx context.Context, db *Database, begin func(context.Context) (HandlerTx[T], error), first ...Step) (HandlerTx[T], error) {
 	shared, err := db.Shared(ctx)
 	if err != nil {
@@ -120,8 +123,8 @@ func LendOne[T any](ctx context.Context, db *Database, begin func(context.Contex
 	return tx, nil
 }
 
-// Noting returns a context for a handler with a transaction, and what to call once that is committed: then the consumers of what the
-// handler has published in it look at once.
+// Noting returns a context for a handler that has a transaction, and a function to call after the
+// commit. That function wakes the consumers of every queue that the handler published to.
 func (db *Database) Noting(ctx context.Context) (handler context.Context, committed func()) {
 	h := &handlerContext{Context: ctx}
 	return h, func() {
@@ -131,11 +134,11 @@ func (db *Database) Noting(ctx context.Context) (handler context.Context, commit
 	}
 }
 
-// Args are the values of the parameters that a text names.
+// Args maps the names of a statement's parameters to their values.
 type Args map[string]any
 
-// Bind turns the names in text, such as :id, into the dialect's placeholders, and
-// returns their values as the driver takes them. Names in quotes, in comments and after another colon are left alone.
+// Bind replaces named parameters such as :id with the dialect's placeholders, and returns the
+// arguments in order. It ignores names in quotes, in comments and after a double colon.
 func Bind(d Dialect, text string, args Args) (string, []any, error) {
 	var values []any
 	at := make(map[string]int, len(args))
@@ -145,7 +148,7 @@ func Bind(d Dialect, text string, args Args) (string, []any, error) {
 		if !seen || !numbered {
 			value, ok := args[name]
 			if !ok {
-				return "", fmt.Errorf("sqlq: the statement names :%s, which has no value", name)
+				return "", fmt.Errorf("sqlq: missing value for parameter :%s", name)
 			}
 			values = append(values, value)
 			n = len(values)
@@ -156,28 +159,30 @@ func Bind(d Dialect, text string, args Args) (string, []any, error) {
 	return sql, values, err
 }
 
-// NewRowID is what stands for a new row's id in the text of a [Follower].
+// NewRowID stands for the new row's id in the second statement of [Dialect.Follow].
 const NewRowID = "settle_new_id"
 
-// EncodeHeaders makes the JSON object that a Headers column takes, with the message's ID, CorrelationID, Type and ContentType under
-// [sqlq.MessageIDHeader] and its like; nil if there is nothing to keep. It
-// refuses what JSON cannot carry.
+// EncodeHeaders returns the JSON object for a Headers column, or nil if there is nothing to store.
+// The object includes the message's ID, CorrelationID, Type, ContentType, ContentEncoding and
+// ReplyTo. EncodeHeaders rejects values that JSON cannot represent and headers that exceed the
+// limits of [settle.Message].
 func EncodeHeaders(m *settle.Message) (any, error) { return encodeHeaders(m) }
 
-// Unpack puts what EncodeHeaders had among the headers of m, which must be its own, back in its place.
+// Unpack moves the fields that [EncodeHeaders] stored as headers back into m. It modifies
+// m.Headers.
 func Unpack(m *settle.Message) { unpack(m) }
 
-// DecodeHeaders reads such an object: whole numbers become int64, others float64.
+// DecodeHeaders parses a Headers column. Integers become int64, and other numbers float64.
 func DecodeHeaders(text []byte) (settle.Headers, error) { return decodeHeaders(text) }
 
-// NewID makes an id for a table whose ids are text: 32 hexadecimal digits. Those of one
-// process sort in the order they were made, those of several by the clock.
+// NewID returns a new text id of 32 hexadecimal digits. Ids from one process sort in creation
+// order; ids from several processes sort by their clocks.
 func NewID() string { return newID() }
 
-// IDText is a row's id, as the driver returned it, as text: bytes in hexadecimal.
+// IDText formats a row id that the driver returned. Bytes become hexadecimal.
 func IDText(id any) string { return idText(id) }
 
-// CauseText is the text of an error as a Cause column takes it; nil for none.
+// CauseText returns the text of err for a Cause column, or nil if err is nil.
 func CauseText(err error) any {
 	if err == nil {
 		return nil

@@ -46,7 +46,7 @@ func encodeHeaders(m *settle.Message) (any, error) {
 		if t, ok := v.([]byte); ok {
 			v = string(t)
 			if !utf8.Valid(t) {
-				return nil, fmt.Errorf("header %q holds bytes that are not text, which JSON cannot carry", name)
+				return nil, fmt.Errorf("header %q holds bytes that are not valid UTF-8; encode them, for example in base64", name)
 			}
 		}
 		if err := carried(v); err != nil {
@@ -70,7 +70,7 @@ func encodeHeaders(m *settle.Message) (any, error) {
 	enc := json.NewEncoder(&out)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(plain); err != nil {
-		return nil, fmt.Errorf("the headers cannot be written as JSON: %w", err)
+		return nil, fmt.Errorf("encoding headers as JSON: %w", err)
 	}
 	return strings.TrimSuffix(out.String(), "\n"), nil
 }
@@ -118,7 +118,7 @@ func decodeHeaders(text []byte) (settle.Headers, error) {
 		return nil, err
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("there is more than one JSON value")
+		return nil, errors.New("unexpected data after the JSON object")
 	}
 	for name, v := range h {
 		h[name] = number(v)

@@ -52,7 +52,7 @@ func (l *Layout) parseID(text string) (any, error) {
 	return id, l.Misfit(RoleID, id)
 }
 
-// ParseIDs reads ids that somebody names, without those that no row can have.
+// ParseIDs parses row ids and skips those that the ID column cannot hold.
 func (l *Layout) ParseIDs(texts []string) (ids []any) {
 	for _, text := range texts {
 		if id, err := l.parseID(text); err == nil {

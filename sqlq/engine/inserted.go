@@ -25,7 +25,7 @@ func (q *Queue) tell(ctx context.Context, ex Execer, in *inserts, rows []outgoin
 		case o.found == OnceDone:
 			o.acknowledge()
 		case o.found == OnceTaken:
-			o.fail(settle.Permanent(fmt.Errorf("%s: another row has its ID, or another value that must be unique", q.name)))
+			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
 		case o.found == OnceThere || !in.lacks || !lost():
 			o.acknowledge()
 			if o.tell {
@@ -53,11 +53,12 @@ func (o *outgoing) noted(s Step, lacks bool) Step {
 	return s
 }
 
-// Counts reports whether an INSERT that does not fail may touch no row.
+// Counts reports whether a successful INSERT may affect no row, so that the caller must check the
+// row count.
 func (l *Layout) Counts() bool { return l.d.Missing(l) != "" }
 
-// Lacks reports whether a row is lost whose INSERT did not fail and touched none. It is false where that does not happen, and where a trigger or rule may
-// have put the row elsewhere.
+// Lacks reports whether a successful INSERT that affected no row has lost its message. It returns
+// false if that cannot happen, or if a trigger or rule may have written the row elsewhere.
 func (l *Layout) Lacks(ctx context.Context, ex Execer) (bool, error) {
 	if !l.Counts() {
 		return false, nil
@@ -65,9 +66,9 @@ func (l *Layout) Lacks(ctx context.Context, ex Execer) (bool, error) {
 	return queryOne(ctx, ex, l.d.Missing(l), nil, new(int))
 }
 
-// KeptOut is the error of a message whose row is not in the table, though nothing failed.
+// KeptOut returns the error for a message whose INSERT succeeded but stored no row.
 func KeptOut(table string) error {
-	return &settle.RefusedError{Reason: fmt.Sprintf("a trigger, rule or conflict clause of table %q that keeps messages out", table), Err: errKeptOut}
+	return &settle.RefusedError{Reason: fmt.Sprintf("a trigger, rule or conflict clause of table %q that discards inserts", table), Err: errKeptOut}
 }
 
-var errKeptOut = errors.New("the INSERT reported no error, and there is no row")
+var errKeptOut = errors.New("the INSERT succeeded but stored no row")

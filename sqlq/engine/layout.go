@@ -15,33 +15,33 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Column is one column as it was found in the database.
+// Column describes a column as the database reports it.
 type Column struct {
 	Name     string
-	Type     string // as it was declared
+	Type     string // the declared type
 	NotNull  bool
-	Unique   bool // alone, by a primary key or unique index
-	Default  bool // the database fills it in
+	Unique   bool // has a primary key or unique index of its own
+	Default  bool // has a default value
 	ReadOnly bool // generated: it cannot be inserted
-	Digits   int  // of the fraction of a second that a time column keeps
+	Digits   int  // fractional-second digits of a time column
 	Kind     Kind // how its values are handled
 
-	// What follows a dialect fills in if it has a use for it.
+	// The remaining fields are optional; a dialect sets those that it uses.
 
 	Collation string // of a text column
-	Index     string // the unique index that it has to itself
-	Length    int    // of a text column, in characters; 0: no bound, or not known
-	Bytes     int    // of a text or bytes, in its own character set; 0: no bound, or not known
-	Charset   string // of a text column, in the database's words, such as utf8mb4 or LATIN1; empty: not known
-	Exact     string // the type with all that bounds it, as a cast takes it; empty: not known
+	Index     string // the name of its single-column unique index
+	Length    int    // maximum characters; 0 if unlimited or unknown
+	Bytes     int    // maximum bytes, in its character set; 0 if unlimited or unknown
+	Charset   string // such as utf8mb4 or LATIN1; empty if unknown
+	Exact     string // the type with its modifiers, as a cast takes it; empty if unknown
 
-	Min, Max int64 // of a column of whole numbers; both 0: whatever an int64 holds
+	Min, Max int64 // the range of an integer column; both 0 for the range of int64
 
-	AsText bool // bytes that are an ID come and go as text: \x and their hexadecimal digits
+	AsText bool // a binary ID is passed as text: \x and hexadecimal digits
 
-	Labels []string // all values that a column of an enumerated type takes
+	Labels []string // the values of an enum column
 
-	Parted bool // its table lies in partitions
+	Parted bool // the table is partitioned
 }
 
 // Kind is how the values of a column are handled.
@@ -58,7 +58,7 @@ const (
 	KindUUID
 )
 
-// ParseID reads an id of the column as [IDText] wrote it.
+// ParseID parses an id of the column from the text that [IDText] returns.
 func (c Column) ParseID(text string) (any, error) {
 	switch c.Kind {
 	case KindInteger:
@@ -87,19 +87,20 @@ func (c Column) NewID() (any, error) {
 	return c.ParseID(id)
 }
 
-// Use is what a session asks of a table beyond what the table says.
+// Use describes how a consumer uses a table.
 type Use struct {
-	Dead          string        // the group that dead letters get; empty: they go elsewhere or nowhere
-	MaxAttempts   int           // 0: no cap
-	Timeout       time.Duration // of a handler; 0: none
+	Dead          string        // the dead-letter group; empty for a dead-letter table or none
+	MaxAttempts   int           // 0 for no limit
+	Timeout       time.Duration // the handler timeout; 0 for none
 	Transactional bool          // handlers have transactions
 	Builtin       bool          // Table.Statements come from this library and always change their row
 }
 
-// Layout is a [Table] with its columns as they were found. Dialects build their SQL from it.
+// Layout is a [Table] with the columns that the database reported. Dialects build their SQL from
+// it.
 type Layout struct {
 	Table
-	Index  IndexNames // what [Dialect.Index] found
+	Index  IndexNames // the result of [Dialect.Index]
 	Use    Use
 	d      Dialect
 	found  map[string]Column
@@ -113,7 +114,8 @@ type Layout struct {
 // readAgain is how long it may take until a publisher sees that a column has more room than it had.
 const readAgain = time.Second
 
-// Old reports whether the table may have changed since it was read. Who refuses a message by the layout reads it again before, if it is.
+// Old reports whether the layout was read more than a second ago. Reload an old layout before
+// rejecting a message because of it.
 func (l *Layout) Old() bool { return time.Since(l.read) >= readAgain }
 
 // Column returns the column of the role; its Name is empty if there is none.
@@ -121,7 +123,7 @@ func (l *Layout) Column(r Role) Column {
 	return l.found[l.Columns()[r]]
 }
 
-// Names are those of all columns, sorted.
+// Names returns the sorted names of all columns.
 func (l *Layout) Names() []string { return slices.Sorted(maps.Keys(l.found)) }
 
 // Has reports whether the table has a column for the role.
@@ -130,10 +132,10 @@ func (l *Layout) Has(r Role) bool { return *l.names()[r] != "" }
 // Q returns the quoted name of the role's column.
 func (l *Layout) Q(r Role) string { return l.d.Quote(l.Columns()[r]) }
 
-// Ref returns the quoted name of the table.
+// Ref returns the quoted name of the table, with its schema if that is known.
 func (l *Layout) Ref() string { return QuotedName(l.d, l.Place(), l.Name) }
 
-// QuotedName is the name of a table as statements have it.
+// QuotedName returns the quoted name of a table, qualified unless schema is empty.
 func QuotedName(d Dialect, schema, name string) string {
 	if schema == "" {
 		return d.Quote(name)
@@ -141,21 +143,23 @@ func QuotedName(d Dialect, schema, name string) string {
 	return d.Quote(schema) + "." + d.Quote(name)
 }
 
-// Mine returns the condition that a row is of this queue and not processed. The
-// alias stands before each column; empty for none.
+// Mine returns the condition that a row belongs to this queue and is not processed. alias qualifies
+// the columns and may be empty.
 func (l *Layout) Mine(alias string) string { return l.mine(alias, "%s") }
 
-// InRound returns the layout as [Dialect.Stirring] has it: its queue is the one that an expression names, and it is Early.
+// InRound returns the layout for [Dialect.Stirring]: the expression group names the queue, and
+// [Layout.Early] is true.
 func (l *Layout) InRound(group string) *Layout {
 	round := *l
 	round.group = group
 	return &round
 }
 
-// Early reports whether a row counts as due :delay microseconds before its time, see [Layout.InRound].
+// Early reports whether a row counts as due :delay microseconds early. See [Layout.InRound].
 func (l *Layout) Early() bool { return l.group != "" }
 
-// Among returns the condition that a row has one of the ids in the list :among, see [Dialect.List]. The alias stands before the column; empty for none.
+// Among returns the condition that a row's id is in the list :among; see [Dialect.List]. alias
+// qualifies the column and may be empty.
 func (l *Layout) Among(alias string) string {
 	if alias != "" {
 		alias += "."
@@ -199,14 +203,13 @@ func (l *Layout) mine(alias, group string) string {
 // this package scans it.
 var claimed = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt}
 
-// Fields returns what a claim returns of each row. The alias stands before each column;
-// empty for none.
+// Fields returns the select list of a claim. alias qualifies the columns and may be empty.
 func (l *Layout) Fields(alias string) string { return strings.Join(l.FieldList(alias), ", ") }
 
-// FieldList is Fields, one by one.
+// FieldList returns the items of [Layout.Fields].
 func (l *Layout) FieldList(alias string) []string { return l.FieldsWith(alias, nil) }
 
-// FieldsWith is FieldList with expressions in the place of some columns.
+// FieldsWith is like [Layout.FieldList], but replaces some columns with expressions.
 func (l *Layout) FieldsWith(alias string, instead map[Role]string) []string {
 	var all []string
 	for _, r := range claimed {
@@ -217,7 +220,7 @@ func (l *Layout) FieldsWith(alias string, instead map[Role]string) []string {
 	return all
 }
 
-// Out returns the role's column as a claim returns it.
+// Out returns the expression by which a claim reads the role's column.
 func (l *Layout) Out(r Role, alias string) string {
 	ref := l.Q(r)
 	if alias != "" {
@@ -226,7 +229,7 @@ func (l *Layout) Out(r Role, alias string) string {
 	return l.d.Out(r, l.Column(r), ref)
 }
 
-// In returns a parameter as the role's column takes it.
+// In returns the expression that converts a parameter to the type of the role's column.
 func (l *Layout) In(r Role, param string) string {
 	value := l.d.In(r, l.Column(r), param)
 	if d, ok := l.d.(payloadGuard); ok && r == RolePayload {
@@ -241,8 +244,8 @@ type payloadGuard interface {
 	GuardPayload(l *Layout, value string) string
 }
 
-// Fence returns the roles of the columns that say that a delivery still has its
-// row: all of them are as its claim left them. A row that is locked is its delivery's anyway.
+// Fence returns the roles of the columns that prove that a delivery still owns its row: they must
+// have the values that its claim left. A row lock needs only the id.
 func (l *Layout) Fence() []Role {
 	fence := []Role{RoleID}
 	if l.Has(RoleAttempt) && !l.Locked() {
@@ -254,9 +257,12 @@ func (l *Layout) Fence() []Role {
 	return fence
 }
 
-// Fenced is the condition that a row is still its delivery's. prefix stands before the names of columns, and value returns what
-// a column is compared with, for its role and the name of the parameter. Only the id can be looked for by an index: one on the others has the same
-// for all rows of a claim, and the planner of PostgreSQL takes it for the better one if it was empty when the table was analysed.
+// Fenced returns the condition that a delivery still owns its row. prefix qualifies the columns,
+// and value returns the expression to compare a column with, given its role and parameter name.
+//
+// Only the id is written so that an index can serve it. The other columns are equal for all rows of
+// a claim, and PostgreSQL would prefer an index on them if the table was empty when it was
+// analyzed.
 func (l *Layout) Fenced(prefix string, value func(r Role, name string) string) string {
 	var all []string
 	for _, r := range l.Fence() {
@@ -280,8 +286,8 @@ func (l *Layout) unended(prefix string) string {
 	return " AND " + prefix + l.Q(RoleProcessedAt) + " IS NULL"
 }
 
-// Dead returns the table that dead letters move to and the columns that both
-// tables have and that can be inserted; empty if there is none.
+// Dead returns the quoted name of the dead-letter table and the insertable columns that both tables
+// have. The name is empty if there is no such table.
 func (l *Layout) Dead() (table string, columns []Column) {
 	if l.dead == nil {
 		return "", nil
@@ -289,7 +295,7 @@ func (l *Layout) Dead() (table string, columns []Column) {
 	return l.dead.ref, l.dead.columns
 }
 
-// DeadName is the name of the dead table, in the schema of the queue's; empty if there is none.
+// DeadName returns the unquoted name of the dead-letter table, or "" if there is none.
 func (l *Layout) DeadName() string {
 	if l.dead == nil {
 		return ""
@@ -314,7 +320,7 @@ func load(ctx context.Context, db Execer, d Dialect, t Table, source string) (*L
 		return nil, d.Explain(source, fmt.Errorf("reading the table's columns: %w", err))
 	}
 	if len(columns) == 0 {
-		return nil, refuse(source, "Name", "there is no such table", "make it with CreateTable or with the SQL of Schema, or correct the name")
+		return nil, refuse(source, "Name", "there is no such table", "create it with CreateTable or the SQL from Schema, or correct the name")
 	}
 	t.home = home
 	l := &Layout{Table: t, d: d, read: time.Now(), found: byName(columns)}
@@ -369,17 +375,17 @@ func (l *Layout) nameless() string {
 func (l *Layout) unusable(r Role, c Column) (reason, fix string) {
 	switch {
 	case r == RoleID && !c.Unique:
-		return "is not unique", "make it the primary key, or give it a unique index of its own"
+		return "is not unique", "make it the primary key, or create a unique index on this column alone"
 	case (r == RoleLockedUntil || r == RoleProcessedAt) && c.NotNull:
-		return "is NOT NULL, and NULL is what a row has that nobody holds or has processed", "let it be NULL"
+		return "is NOT NULL, but must be NULL while a row waits", "make it nullable"
 	case r == RoleUnique && c.NotNull:
-		return "is NOT NULL, and NULL is what a row has whose message has no key", "let it be NULL"
+		return "is NOT NULL, but must be NULL for a message without a unique key", "make it nullable"
 	case r == RoleExpiresAt && c.NotNull:
-		return "is NOT NULL, and NULL is what a row has whose message does not expire", "let it be NULL"
+		return "is NOT NULL, but must be NULL for a message that does not expire", "make it nullable"
 	case r == RoleRetryAfter && l.FIFO && !c.NotNull:
-		return "may be NULL, which leaves the order of a FIFO queue open", "declare it NOT NULL"
+		return "is nullable, which leaves FIFO order undefined", "declare it NOT NULL"
 	case c.ReadOnly && r != RoleID && r != RolePayload && r != RoleKey && r != RoleCreatedAt:
-		return "is generated, and the queue writes it", "use a plain column"
+		return "is generated, but the queue must write it", "use a plain column"
 	}
 	return l.d.Unusable(r, c)
 }
@@ -391,7 +397,7 @@ func (l *Layout) withDead(ctx context.Context, db Execer, name, source string) (
 		return nil, l.d.Explain(source, fmt.Errorf("reading the columns of table %q: %w", name, err))
 	}
 	if len(columns) == 0 {
-		return nil, refuse(source, "DeadLetter", fmt.Sprintf("there is no table %q", name), "make it with the same columns, or correct the name")
+		return nil, refuse(source, "DeadLetter", fmt.Sprintf("there is no table %q", name), "create it with the same columns, or correct the name")
 	}
 	dead := &deadTable{name: name, ref: QuotedName(l.d, home, name)}
 	for _, c := range columns {
@@ -404,7 +410,7 @@ func (l *Layout) withDead(ctx context.Context, db Execer, name, source string) (
 			continue
 		}
 		if slices.ContainsFunc(columns, func(c Column) bool { return c.Name == column }) {
-			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is generated there, and has the role %v", column, name, Role(i)), "use a plain column")
+			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is generated, but has the role %v", column, name, Role(i)), "use a plain column")
 		}
 		return nil, refuse(source, "DeadLetter", fmt.Sprintf("table %q has no column %q, which has the role %v", name, column, Role(i)), "give it the same columns")
 	}
@@ -412,22 +418,22 @@ func (l *Layout) withDead(ctx context.Context, db Execer, name, source string) (
 		_, copied := l.found[c.Name]
 		switch {
 		case c.Name == l.LockedUntil && c.NotNull:
-			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is NOT NULL, and nobody holds a dead letter", c.Name, name), "let it be NULL")
+			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is NOT NULL, but a dead letter has no lease", c.Name, name), "make it nullable")
 		case !copied && c.NotNull && !c.Default && !c.ReadOnly:
-			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is NOT NULL, and the queue's table has none that fills it", c.Name, name), "give it a default, or let it be NULL")
+			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is NOT NULL, but the queue's table has no such column", c.Name, name), "give it a default, or make it nullable")
 		case copied && c.NotNull && !l.found[c.Name].NotNull && c.Name != l.Payload && c.Name != l.ID:
-			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is NOT NULL, and in the queue's table it may be NULL", c.Name, name), "let it be NULL in both, or in neither")
+			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q is NOT NULL, but nullable in the queue's table", c.Name, name), "make it nullable in both tables, or in neither")
 		}
 	}
 	for _, to := range dead.columns {
 		if why := l.narrows(l.found[to.Name], to); why != "" {
-			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q %s, so that a dead letter is refused or changed", to.Name, name, why),
-				fmt.Sprintf("give it the type that the queue's has, %s", firstOf(l.found[to.Name].Exact, l.found[to.Name].Type)))
+			return nil, refuse(source, "DeadLetter", fmt.Sprintf("column %q of table %q %s, so a dead letter could be rejected or altered", to.Name, name, why),
+				fmt.Sprintf("use the type of the queue's column, %s", firstOf(l.found[to.Name].Exact, l.found[to.Name].Type)))
 		}
 	}
 	for column, c := range l.found {
 		if !c.ReadOnly && !l.leaves(column) && !slices.ContainsFunc(columns, func(d Column) bool { return d.Name == column }) {
-			return nil, refuse(source, "DeadLetter", fmt.Sprintf("table %q has no column %q, so that what is in it would be lost with each dead letter", name, column), "add the column")
+			return nil, refuse(source, "DeadLetter", fmt.Sprintf("table %q has no column %q, so dead letters would lose its values", name, column), "add the column")
 		}
 	}
 	with := *l
@@ -467,7 +473,8 @@ func columnNames(columns []Column) string {
 	return strings.Join(names, ", ")
 }
 
-// CompileFor is Compile for a statement that is run: it gets the layout's group and the time.
+// CompileFor is like [Compile], but returns usable arguments: the layout's group and the current
+// time.
 func CompileFor(d Dialect, l *Layout, text string) (string, []any, error) {
 	s, err := compile(d, text)
 	if err != nil {
@@ -484,7 +491,7 @@ func (l *Layout) narrows(from, to Column) string {
 	case to.Name == l.Cause: // it is cut to what fits
 		return ""
 	case to.Length > 0 && from.Charset != "" && (from.Length == 0 || from.Length > to.Length):
-		return fmt.Sprintf("has room for %d characters, and the queue's for more", to.Length)
+		return fmt.Sprintf("holds %d characters, fewer than the queue's column", to.Length)
 	}
 	return l.d.Narrows(from, to)
 }

@@ -14,7 +14,8 @@ import (
 // This file cancels single messages and changes them. The row is locked first, so that a settlement comes before that or finds the
 // row changed; and without waiting long, since a row lock lasts as long as a handler works.
 
-// Cancel implements [sqlq.Queue].
+// Cancel implements [sqlq.Queue]. id is the row id, not [settle.Message].ID; see [Queue.Enqueue]
+// and [Queue.FindByMessageID].
 func (q *Queue) Cancel(ctx context.Context, id string) error {
 	err := q.cancelNow(ctx, id)
 	if errors.Is(err, sqlq.ErrInWork) {
@@ -28,9 +29,10 @@ func (q *Queue) cancelNow(ctx context.Context, id string) error {
 	return q.alter(ctx, q.cancel(id), func(s *Shared, row any) { s.hub.cancelled(q.key, row) })
 }
 
-// CancelIn is [Queue.Cancel] in the caller's own transaction. The message is cancelled once that commits; a handler that has it then, in whatever
-// process, finds out as if another process had cancelled it. It waits for no handler. The error may be that of a message, [sqlq.ErrNotFound] or [sqlq.ErrInWork]: then nothing was
-// changed, and the transaction lives on.
+// CancelIn is like [Queue.Cancel], but runs in the caller's transaction and takes effect when that
+// commits. A running handler learns of it as if another process had cancelled the message. CancelIn
+// never waits for a handler. After [sqlq.ErrNotFound] or [sqlq.ErrInWork], nothing has changed and
+// the transaction remains usable.
 func (q *Queue) CancelIn(ctx context.Context, tx Execer, id string) error {
 	_, err := q.alterIn(ctx, tx, q.cancel(id))
 	return err
@@ -41,7 +43,8 @@ func (q *Queue) Reschedule(ctx context.Context, id string, after time.Duration) 
 	return q.alter(ctx, q.reschedule(id, after), func(s *Shared, _ any) { s.wake(q.key, max(0, after)) })
 }
 
-// RescheduleIn is [Queue.Reschedule] in the caller's own transaction; see [Queue.CancelIn] for errors. Consumers see it as they see what [Queue.PublishIn] puts there.
+// RescheduleIn is like [Queue.Reschedule], but runs in the caller's transaction. See
+// [Queue.CancelIn] for its errors, and [Queue.PublishIn] for when consumers notice the change.
 func (q *Queue) RescheduleIn(ctx context.Context, tx Execer, id string, after time.Duration) error {
 	if _, err := q.alterIn(ctx, tx, q.reschedule(id, after)); err != nil {
 		return err
@@ -57,7 +60,8 @@ func (q *Queue) SetPriority(ctx context.Context, id string, priority int) error 
 	return q.alter(ctx, q.prioritize(id, priority), func(*Shared, any) {})
 }
 
-// SetPriorityIn is [Queue.SetPriority] in the caller's own transaction; see [Queue.CancelIn] for errors.
+// SetPriorityIn is like [Queue.SetPriority], but runs in the caller's transaction. See
+// [Queue.CancelIn] for its errors.
 func (q *Queue) SetPriorityIn(ctx context.Context, tx Execer, id string, priority int) error {
 	_, err := q.alterIn(ctx, tx, q.prioritize(id, priority))
 	return err
@@ -163,9 +167,9 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 		refused: func(m *messages) error {
 			switch {
 			case m.later == nil:
-				return refuse(q.name, "RetryAfter", "the table has no such column, so that a message is always due", "add the column and name it")
+				return refuse(q.name, "RetryAfter", "the table has no such column, so messages cannot be delayed", "add the column and set Table.RetryAfter")
 			case after < 0:
-				return refuse(q.name, "after", fmt.Sprintf("%v is negative", after), "use zero to have the message due now")
+				return refuse(q.name, "after", fmt.Sprintf("%v is negative", after), "use zero to make the message due now")
 			}
 			return nil
 		},
@@ -176,7 +180,7 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 				case err != nil:
 					return 0, err
 				case over:
-					return 0, settle.Permanent(errors.New("it expires before it would be due, so that no handler would ever get it"))
+					return 0, settle.Permanent(errors.New("the message would expire before it is due"))
 				}
 			}
 			return m.later.exec(ctx, ex, vs)
@@ -189,10 +193,10 @@ func (q *Queue) prioritize(id string, priority int) *alteration {
 		id: id, doing: "changing the priority of", busy: inWork,
 		refused: func(m *messages) error {
 			if m.priority == nil {
-				return refuse(q.name, "Priority", "the table has no such column", "add the column and name it")
+				return refuse(q.name, "Priority", "the table has no such column", "add the column and set Table.Priority")
 			}
 			if err := m.l.Misfit(RolePriority, int64(priority)); err != nil {
-				return refuse(q.name, "priority", fmt.Sprintf("%d cannot be kept: %v", priority, err), "use another")
+				return refuse(q.name, "priority", fmt.Sprintf("cannot store %d: %v", priority, err), "use a priority in that range")
 			}
 			return nil
 		},

@@ -16,12 +16,13 @@ import (
 
 // This file shows single messages of a queue. How they are cancelled and changed stands in message_changes.go.
 
-// Get implements [sqlq.Queue].
+// Get implements [sqlq.Queue]. id is the row id, not [settle.Message].ID; see [Queue.Enqueue] and
+// [Queue.FindByMessageID].
 func (q *Queue) Get(ctx context.Context, id string) (sqlq.Info, error) {
 	return q.GetIn(ctx, q.db.DB, id)
 }
 
-// GetIn is [Queue.Get] in the caller's own transaction.
+// GetIn is like [Queue.Get], but reads in the caller's transaction.
 func (q *Queue) GetIn(ctx context.Context, tx Execer, id string) (sqlq.Info, error) {
 	return q.find(ctx, tx, "message "+id, func(m *messages) (*statement, *values, error) {
 		key, err := m.key(id)
@@ -34,12 +35,12 @@ func (q *Queue) GetUnique(ctx context.Context, key string) (sqlq.Info, error) {
 	return q.GetUniqueIn(ctx, q.db.DB, key)
 }
 
-// GetUniqueIn is [Queue.GetUnique] in the caller's own transaction.
+// GetUniqueIn is like [Queue.GetUnique], but reads in the caller's transaction.
 func (q *Queue) GetUniqueIn(ctx context.Context, tx Execer, key string) (sqlq.Info, error) {
 	return q.find(ctx, tx, fmt.Sprintf("unique key %q", key), func(m *messages) (*statement, *values, error) {
 		switch {
 		case m.byUnique == nil:
-			return nil, nil, refuse(q.name, "Unique", "the table has no such column", "add the column and name it, or find the message by its id")
+			return nil, nil, refuse(q.name, "Unique", "the table has no such column", "add the column and set Table.Unique, or use Get")
 		case m.l.Misfit(RoleUnique, key) != nil:
 			return nil, nil, sqlq.ErrNotFound
 		}
@@ -78,17 +79,17 @@ func (q *Queue) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, n
 	return q.ListIn(ctx, q.db.DB, s)
 }
 
-// ListIn is [Queue.List] in the caller's own transaction.
+// ListIn is like [Queue.List], but reads in the caller's transaction.
 func (q *Queue) ListIn(ctx context.Context, tx Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
 	switch {
 	case s.Limit < 0 || s.Limit > listMost:
-		return nil, "", refuse(q.name, "Limit", fmt.Sprintf("%d is no number of messages from 1 to %d", s.Limit, listMost), fmt.Sprintf("use one of these, or 0 for %d", listLimit))
+		return nil, "", refuse(q.name, "Limit", fmt.Sprintf("%d is not between 1 and %d", s.Limit, listMost), fmt.Sprintf("use a value in that range, or 0 for %d", listLimit))
 	case s.State > sqlq.StateDead:
-		return nil, "", refuse(q.name, "State", fmt.Sprintf("messages in the state %q are not this queue's", s.State), "use another, or the queue that they are in")
+		return nil, "", refuse(q.name, "State", fmt.Sprintf("messages in state %q do not belong to this queue", s.State), "use another state, or list the queue that has them")
 	case s.State == sqlq.StateInWork && q.table.lease() == 0:
-		return nil, "", refuse(q.name, "State", "only a Lease writes down which messages are in work", "list those in StateReady, which has them too")
+		return nil, "", refuse(q.name, "State", "only a Lease records which messages are running", "list StateReady, which includes them")
 	case (s.State == sqlq.StateDead) != (s.DeadLetter != ""):
-		return nil, "", refuse(q.name, "DeadLetter", "it says where the messages in StateDead lie", "set both, or neither")
+		return nil, "", refuse(q.name, "DeadLetter", "it must be set exactly when State is StateDead", "set both, or neither")
 	case s.Limit == 0:
 		s.Limit = listLimit
 	}
@@ -119,7 +120,7 @@ func (q *Queue) messages(ctx context.Context, ex Execer, deadLetter string) (*me
 	case q.invalid != nil:
 		return nil, q.invalid
 	case ex == nil:
-		return nil, fmt.Errorf("%s: the transaction is nil; the method without In does without one", q.name)
+		return nil, fmt.Errorf("%s: the transaction is nil; pass one, or use the method without the In suffix", q.name)
 	}
 	q.mu.Lock()
 	known := q.single
@@ -315,7 +316,7 @@ func (m *messages) step(ctx context.Context, ex Execer, s sqlq.Selection, n int)
 	where, vs := "", values{}
 	if s.After != "" {
 		if vs.id, err = m.key(s.After); err != nil {
-			return nil, "", refuse(m.q.name, "After", fmt.Sprintf("%q is no id of the table", s.After), "use what the page before returned as next")
+			return nil, "", refuse(m.q.name, "After", fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
 		}
 		where = fmt.Sprintf(" WHERE t.%s %s %s", id, than, l.In(RoleID, ":id"))
 	}

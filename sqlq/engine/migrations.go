@@ -19,12 +19,13 @@ var later = []struct {
 	version int    // of the migration that adds the column; its index has the next one, as some databases make it by itself
 	without string // what a queue cannot do whose table has no such column
 }{
-	{RoleCreatedAt, 2, "nobody knows how old a message is"},
-	{RoleUnique, 3, "messages with a unique key are refused"},
-	{RoleExpiresAt, 5, "messages that expire are refused"},
+	{RoleCreatedAt, 2, "message age is unknown"},
+	{RoleUnique, 3, "messages with a unique key are rejected"},
+	{RoleExpiresAt, 5, "messages with Expires are rejected"},
 }
 
-// Migrations are the steps in which the table came to be what this release makes of it, for those who migrate by a tool.
+// Migrations returns the numbered schema migrations that create the table, for use with a migration
+// tool.
 func (q *Queue) Migrations() sqlq.Migrations {
 	if q.invalid != nil {
 		return nil
@@ -41,7 +42,7 @@ func (q *Queue) Migrations() sqlq.Migrations {
 	return all
 }
 
-// First is the migration that makes the table as it was before the columns of some roles came.
+// First returns the migration that creates the table without the columns of the roles in before.
 func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
 	first := *t
 	for _, r := range before {
@@ -50,8 +51,8 @@ func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
 	return sqlq.Migration{Version: version, Name: t.Name, Up: d.Create(&first), Down: []string{"DROP TABLE " + QuotedName(d, t.Schema, t.Name)}}
 }
 
-// Addition are the migrations that add the column of a role and then, under the next version, the index that it brings. A table without the
-// role has none.
+// Addition returns the migration that adds a role's column, followed by one for each index that the
+// column needs. It returns nil if the table has no column for the role.
 func (t *Table) Addition(d Dialect, version int, r Role) sqlq.Migrations {
 	column := t.Columns()[r]
 	if column == "" {
@@ -97,21 +98,21 @@ func (q *Queue) outdated(ctx context.Context, l *Layout) (weak []error, err erro
 		switch {
 		case name == "":
 		case !l.Has(came.role):
-			weak = append(weak, fmt.Errorf("%s: the table has no column %q, so that %s: migration %d adds it; run: %s",
+			weak = append(weak, fmt.Errorf("%s: the table has no column %q, so %s: migration %d adds it; run: %s",
 				q.name, name, came.without, came.version, strings.Join(d.AddColumn(&q.table, came.role), "; ")))
 		case came.role == RoleUnique:
 			kept, err := d.KeepsApart(ctx, q.db.DB, l)
 			if err != nil {
-				return nil, d.Explain(q.name, fmt.Errorf("looking for the index of unique keys: %w", err))
+				return nil, d.Explain(q.name, fmt.Errorf("checking the unique key index: %w", err))
 			}
 			add, _ := d.AddIndex(l, l.KeyIndex())
 			switch {
 			case kept:
 			case add == "":
-				weak = append(weak, fmt.Errorf("%s: no unique index is over %s alone, so that %s: a table in partitions cannot have one; leave Table.Unique out",
+				weak = append(weak, fmt.Errorf("%s: the table has no unique index on exactly %s, so %s: a partitioned table cannot have one; remove Table.Unique",
 					q.name, strings.Join(l.KeyColumns(), " and "), came.without))
 			default:
-				weak = append(weak, fmt.Errorf("%s: no unique index is over %s alone, so that %s: migration %d makes it; run: %s",
+				weak = append(weak, fmt.Errorf("%s: the table has no unique index on exactly %s, so %s: migration %d creates it; run: %s",
 					q.name, strings.Join(l.KeyColumns(), " and "), came.without, came.version+1, add))
 			}
 		}

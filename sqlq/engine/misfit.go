@@ -16,8 +16,8 @@ import (
 // is written: an error of the database would spoil the transaction of the caller, and a session of the caller's
 // may cut off what is too long and say nothing.
 
-// Misfit returns what is wrong with a value that a message brings for the column of the role, a text, a number or
-// bytes; nil if nothing shows that the column refuses or changes it.
+// Misfit returns an error if the role's column would reject or alter value, which is a string, an
+// int64 or a []byte. A nil result does not guarantee that the database accepts the value.
 func (l *Layout) Misfit(r Role, value any) error {
 	if value == nil || !l.Has(r) {
 		return nil
@@ -26,18 +26,18 @@ func (l *Layout) Misfit(r Role, value any) error {
 	switch v := value.(type) {
 	case []byte:
 		if c.Bytes > 0 && len(v) > c.Bytes {
-			why = fmt.Sprintf("has room for %d bytes, and it has %d", c.Bytes, len(v))
+			why = fmt.Sprintf("holds at most %d bytes, but the value has %d", c.Bytes, len(v))
 		}
 	case int64:
 		if least, most := c.bounds(); v < least || v > most {
-			why = fmt.Sprintf("has the type %s, and holds %d to %d", firstOf(c.Exact, c.Type), least, most)
+			why = fmt.Sprintf("has the type %s, which holds %d to %d", firstOf(c.Exact, c.Type), least, most)
 		}
 	case string:
 		switch r {
 		case RolePayload:
 		case RoleHeaders:
 			if err := badEscape(v); err != nil {
-				why = "takes text, and it " + err.Error()
+				why = "takes text, but the value " + err.Error()
 			}
 		default:
 			why = noText(v)
@@ -56,40 +56,40 @@ func (l *Layout) Misfit(r Role, value any) error {
 func noText(s string) string {
 	switch {
 	case strings.IndexByte(s, 0) >= 0:
-		return "takes text, and it " + errNUL.Error()
+		return "takes text, but the value " + errNUL.Error()
 	case !utf8.ValidString(s):
-		return "takes text, and it is not valid UTF-8"
+		return "takes text, but the value is not valid UTF-8"
 	}
 	return ""
 }
 
-// Misfit says why a text column is too small for a text, or lacks one of its characters; empty: neither is known. width is
-// that of [Dialect] for the column.
+// Misfit returns why text is too long for the column or has a character that it cannot encode, or
+// "". width is [Dialect.Width] for the column.
 func (c Column) Misfit(text string, width func(rune) int) string {
 	if c.Length > 0 && len(text) > c.Length {
 		if n := utf8.RuneCountInString(text); n > c.Length {
-			return fmt.Sprintf("has room for %d characters, and it has %d", c.Length, n)
+			return fmt.Sprintf("holds at most %d characters, but the value has %d", c.Length, n)
 		}
 	}
 	bytes := 0
 	for _, r := range text {
 		w := width(r)
 		if w == 0 && r >= utf8.RuneSelf {
-			return fmt.Sprintf("has the character set %s, which lacks its %q", c.Charset, r)
+			return fmt.Sprintf("has the character set %s, which cannot encode %q", c.Charset, r)
 		}
 		bytes += w
 	}
 	if c.Bytes > 0 && bytes > c.Bytes {
-		return fmt.Sprintf("has room for %d bytes, and it has %d", c.Bytes, bytes)
+		return fmt.Sprintf("holds at most %d bytes, but the value has %d", c.Bytes, bytes)
 	}
 	return ""
 }
 
-// MisfitNumber says why a column of whole numbers does not take a text.
+// MisfitNumber returns why an integer column rejects text, or "".
 func (c Column) MisfitNumber(text string) string {
 	least, most := c.bounds()
 	if n, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64); err != nil || n < least || n > most {
-		return fmt.Sprintf("has the type %s, and it is no number from %d to %d", firstOf(c.Exact, c.Type), least, most)
+		return fmt.Sprintf("has the type %s, but the value is not a number from %d to %d", firstOf(c.Exact, c.Type), least, most)
 	}
 	return ""
 }
@@ -103,22 +103,23 @@ func (c Column) bounds() (least, greatest int64) {
 }
 
 var (
-	errNUL  = errors.New("holds a NUL byte, which not every database keeps")
-	errHalf = errors.New("holds half of a surrogate pair, which is no character")
-	errHuge = errors.New("holds a number that is too large")
+	errNUL  = errors.New("contains a NUL byte, which not every database can store")
+	errHalf = errors.New("contains an unpaired UTF-16 surrogate")
+	errHuge = errors.New("contains a number that is too large")
 )
 
-// MisfitJSON says why a column of JSON does not take a text. Numbers have so many digits before their point at most.
+// MisfitJSON returns why a JSON column rejects text, or "". digits is the most digits that a number
+// may have before its decimal point.
 func MisfitJSON(text string, digits int) string {
 	if !json.Valid([]byte(text)) {
-		return "takes JSON, and it is none"
+		return "takes JSON, but the value is not valid JSON"
 	}
 	err := badEscape(text)
 	if err == nil && longNumber.MatchString(text) {
 		err = hugeNumber(text, digits)
 	}
 	if err != nil {
-		return "takes JSON, and it " + err.Error()
+		return "takes JSON, but the value " + err.Error()
 	}
 	return ""
 }
@@ -181,7 +182,7 @@ func carried(v any) error {
 	switch t := v.(type) {
 	case string:
 		if !utf8.ValidString(t) {
-			return errors.New("is not valid UTF-8, which JSON cannot carry")
+			return errors.New("is not valid UTF-8, which JSON requires")
 		}
 	case []string:
 		for _, e := range t {

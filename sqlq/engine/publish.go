@@ -27,16 +27,19 @@ type inserts struct {
 	returning func() (*returning, error) // built for the first Enqueue
 }
 
-// Publish implements [settle.Publisher]: it inserts the messages in one
-// transaction and returns when that is committed, on the disk. Consumers in this
-// process see them at once. Message.To is a group, if the table has a Group column; empty means this
-// queue's. A message that the table cannot carry, such as a Delay without a
-// RetryAfter column, or that a trigger or rule keeps out in silence, is refused with a permanent error; the others go. Priority
-// is kept if the table has it. Message.ID is the row's id if that is text, else a header. If the queue has a row with this id, the
-// error of a message without a Unique key is a [settle.ErrDuplicate] as well.
+// Publish implements [settle.Publisher]. It inserts the messages in one transaction and returns
+// once that is durable. Consumers in this process see the messages immediately. Use [Queue.Enqueue]
+// to get the row ids.
 //
-// Body, Headers and Key are kept as they are: a payload column of a text type
-// takes text.
+// Message.To names another group of the table; empty means this queue. Message.ID becomes the row
+// id if the ID column is text, and a header otherwise. Priority is ignored if the table has no such
+// column.
+//
+// A message that the table cannot store, such as one with a Delay in a table without RetryAfter,
+// fails with a permanent error; the other messages are published. If a message without a Unique key
+// has the id of an existing row of the queue, its error also matches [settle.ErrDuplicate].
+//
+// If an open transaction has published the same Unique key, Publish waits for it until ctx ends.
 func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return q.publish(ctx, q.db.DB, msgs, nil, q.commitRows)
 }
@@ -109,20 +112,27 @@ func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *values) bool {
 	return err == nil && found
 }
 
-// PublishIn is [Queue.Publish] in the caller's own transaction: the messages are
-// there once that commits, as durable as it is. The commit of a handler's transaction wakes consumers. For that of
-// another one those in this process look a few times, after 1 ms and then after twice the time each; [Queue.Wake] has them look at once.
+// PublishIn is like [Queue.Publish], but inserts the messages in the caller's transaction. They
+// become visible when it commits, and are as durable as it is. Each database package has a
+// PublishTx method for its driver's transaction type.
 //
-// A message that the table cannot keep, or that the database refuses (a constraint, a trigger, an ID that is taken), has a permanent error; the
-// others are there, and the transaction goes on as if that one had never been published. After any other error roll back. The packages of
-// databases have a method for their own type of transaction.
+// If a message is a duplicate of a waiting message, that message cannot start until the transaction
+// ends.
+//
+// A message that the table cannot store, or that a constraint or trigger rejects, fails with a
+// permanent error. The other messages are inserted, and the transaction remains usable. After any
+// other error, roll back.
+//
+// The commit of a handler's transaction wakes consumers. For other transactions, consumers in this
+// process poll a few times with exponential backoff from 1 ms; call [Queue.Wake] after the commit
+// to avoid that delay.
 func (q *Queue) PublishIn(ctx context.Context, tx Execer, msgs ...settle.Message) error {
 	return q.publishIn(ctx, tx, msgs, nil)
 }
 
 func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message, receipts []sqlq.Receipt) error {
 	if tx == nil {
-		return fmt.Errorf("%s: publishing in a transaction needs the one that the messages belong to, and it is nil; Publish has one of its own", q.name)
+		return fmt.Errorf("%s: the transaction is nil; pass one, or use Publish", q.name)
 	}
 	return q.publish(ctx, tx, msgs, receipts, func(ctx context.Context, in *inserts, rows []outgoing) error {
 		if err := in.peek(ctx, tx, rows); err != nil {
@@ -286,10 +296,10 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	}
 	in := &inserts{layout: l, returning: sync.OnceValues(l.returning)}
 	if in.lacks, err = l.Lacks(ctx, db); err != nil {
-		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("reading what may keep messages out of the table: %w", err))
+		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
 	if in.fragility, err = l.d.Fragility(ctx, db, l); err != nil {
-		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("reading what the table may refuse: %w", err))
+		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))
 	}
 	for i, withID := range []bool{false, true} {
 		if in.plain[i][0], err = compile(q.db.Dialect, l.insertion(withID, false).Row()); err != nil {
@@ -375,13 +385,13 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 	v := values{group: q.table.GroupValue, priority: int64(m.Priority)}
 	if m.To != "" && m.To != v.group {
 		if !l.Has(RoleGroup) {
-			return v, fmt.Errorf("it goes to %q, and the table has no Group column", m.To)
+			return v, fmt.Errorf("To is %q, but the table has no Group column", m.To)
 		}
 		v.group = m.To
 	}
 	if m.Delay > 0 {
 		if !l.Has(RoleRetryAfter) {
-			return v, errors.New("it has a Delay, and the table has no RetryAfter column")
+			return v, errors.New("Delay is set, but the table has no RetryAfter column")
 		}
 		v.delay = micros(m.Delay)
 	}
@@ -391,18 +401,18 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 	if m.Expires > 0 {
 		switch {
 		case q.table.ExpiresAt == "":
-			return v, errors.New("it has an Expires, and the table has no ExpiresAt column: name it")
+			return v, errors.New("Expires is set, but the table has no ExpiresAt column; set Table.ExpiresAt")
 		case !l.Has(RoleExpiresAt):
-			return v, fmt.Errorf("it has an Expires, and the table has no column %q: run what Diff returns", q.table.ExpiresAt)
+			return v, fmt.Errorf("Expires is set, but the table has no column %q; run the SQL that Diff returns", q.table.ExpiresAt)
 		}
 		v.expires = micros(m.Expires)
 	}
 	if m.Key != "" {
 		if !l.Has(RoleKey) {
-			return v, errors.New("it has a Key, and the table has no Key column")
+			return v, errors.New("Key is set, but the table has no Key column")
 		}
 		if l.Column(RoleKey).ReadOnly {
-			return v, errors.New("it has a Key, and the table computes that by itself")
+			return v, errors.New("Key is set, but the Key column is generated")
 		}
 		v.key = m.Key
 	} else {
@@ -428,12 +438,12 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 	case err != nil:
 		return v, err
 	case v.headers != nil && !l.Has(RoleHeaders):
-		return v, errors.New("it has Headers, an ID, a CorrelationID, a Type, a ContentEncoding or a ReplyTo, and the table has no Headers column")
+		return v, errors.New("Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
 	case v.headers == nil && l.Column(RoleHeaders).NotNull:
 		v.headers = "{}"
 	}
 	if len(m.Body) > 0 && l.Column(RolePayload).ReadOnly {
-		return v, errors.New("it has a Body, and the table computes that by itself")
+		return v, errors.New("Body is set, but the Payload column is generated")
 	}
 	v.payload = l.d.Body(l.Column(RolePayload), m.Body)
 	for _, part := range [...]struct {
@@ -444,7 +454,7 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 		{"To", RoleGroup, v.group}, {"Key", RoleKey, v.key}, {"ID", RoleID, v.id}, {"Headers", RoleHeaders, v.headers}, {"Priority", RolePriority, v.priority}, {"Body", RolePayload, v.payload},
 	} {
 		if err := l.Misfit(part.role, part.value); err != nil {
-			return v, fmt.Errorf("its %s cannot be kept: %w", part.what, err)
+			return v, fmt.Errorf("cannot store %s: %w", part.what, err)
 		}
 	}
 	return v, nil

@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Queue is one queue in a table. It is a [settle.Source] and a
-// [settle.Publisher], and may be used by several goroutines at once.
+// Queue is one queue in a SQL table. It implements [sqlq.Queue] and [sqlq.Enqueuer], and is safe
+// for concurrent use.
 type Queue struct {
 	db      *Database
 	table   Table
@@ -30,8 +30,8 @@ type Queue struct {
 
 var _ sqlq.Queue = (*Queue)(nil)
 
-// NewQueue returns the queue of a table. It does no I/O: what is wrong with the
-// table is the error of the first call that needs it.
+// NewQueue returns the queue that table describes. It does no I/O. An invalid table is reported by
+// the first call that uses it.
 func NewQueue(db *Database, table sqlq.Table) *Queue {
 	t := Table{Table: table, home: db.Home, db: db}
 	if t.Form == nil {
@@ -44,7 +44,7 @@ func NewQueue(db *Database, table sqlq.Table) *Queue {
 	return &Queue{db: db, table: t, name: name, key: t.queueKey(db.Dialect), invalid: t.check(db.Dialect, name)}
 }
 
-// Database returns the database that the queue was made of.
+// Database returns the database that the queue was created with.
 func (q *Queue) Database() *Database { return q.db }
 
 // Name implements [settle.Source].
@@ -59,7 +59,7 @@ func (q *Queue) Place() settle.Place {
 	return p
 }
 
-// Table returns the table the queue was made with.
+// Table returns the table description that the queue was created with.
 func (q *Queue) Table() sqlq.Table { return q.table.Table }
 
 // Check implements [settle.Source].
@@ -70,8 +70,8 @@ func (q *Queue) Check(r settle.Registration) error {
 	return q.checkCap(r)
 }
 
-// Open implements [settle.Source]. It checks the table and what the
-// registration asks for before it claims anything.
+// Open implements [settle.Source]. It validates the table and the registration before it claims any
+// row.
 func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	return q.open(ctx, r, nil)
 }
@@ -158,8 +158,8 @@ func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (
 		return out, nil
 	}
 	if other := shared.hub.buriesThere(q.key, c.grave); other != "" {
-		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: its dead letters lie at %q with those of %s, and do not say where they came from: "+
-			"sent back, all go to the queue that is asked; give each queue a place of its own for them", q.name, r.DeadLetter, other)})
+		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: dead-letter queue %q is shared with %s, and rows do not record their source queue: "+
+			"a redrive moves all of them to one queue; give each queue its own DeadLetter", q.name, r.DeadLetter, other)})
 	}
 	return out, nil
 }
@@ -176,7 +176,7 @@ func (q *Queue) check(ctx context.Context, l *Layout, f form, r settle.Registrat
 		return nil, nil, err
 	}
 	if name := l.nameless(); name != "" && !l.Has(RoleGroup) {
-		weak = append(weak, fmt.Errorf("%s: column %q must have a value and no role names it: if it tells queues apart, this consumer takes the rows of all of them; set Group and GroupValue then", q.name, name))
+		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.name, name))
 	}
 	old, err := q.outdated(ctx, l)
 	return t, append(weak, old...), err
@@ -186,9 +186,9 @@ func (q *Queue) check(ctx context.Context, l *Layout, f form, r settle.Registrat
 func (q *Queue) reserve(deliveries int) (giveBack func() error, err error) {
 	switch {
 	case q.db.OneWriter:
-		return q.db.Room.Reserve(q.name, "SetMaxOpenConns", "a consumer keeps a connection", "", 1)
+		return q.db.Room.Reserve(q.name, "SetMaxOpenConns", "a consumer holds a connection", "", 1)
 	case deliveries > 0:
-		return q.db.Room.Reserve(q.name, "Workers", fmt.Sprintf("each of %d deliveries in work keeps a connection", deliveries), ", lower Workers, or use Lease without a transaction", deliveries)
+		return q.db.Room.Reserve(q.name, "Workers", fmt.Sprintf("each of %d running deliveries holds a connection", deliveries), ", lower Workers, or use Lease without a transaction", deliveries)
 	}
 	return func() error { return nil }, nil
 }
@@ -208,20 +208,20 @@ func (q *Queue) checkCap(r settle.Registration) error {
 	t := &q.table
 	switch {
 	case r.MaxAttempts > 0 && t.Attempt == "":
-		return refuse(q.name, "MaxAttempts", "the table has no Attempt column to count in", "name the column, or leave out MaxAttempts and DeadLetter")
+		return refuse(q.name, "MaxAttempts", "the table has no Attempt column to count attempts in", "set Table.Attempt, or remove MaxAttempts and DeadLetter")
 	case r.MaxAttempts > 0 && r.DeadLetter == "":
-		return refuse(q.name, "DeadLetter", "MaxAttempts is set and there is nowhere for a message to go that reaches it", "set both MaxAttempts and DeadLetter, or neither")
+		return refuse(q.name, "DeadLetter", "MaxAttempts is set without a dead-letter queue", "set both MaxAttempts and DeadLetter, or neither")
 	case r.MaxAttempts == 0 && r.DeadLetter != "":
-		return refuse(q.name, "MaxAttempts", "DeadLetter is set, and without a cap a message that fails never gets there", "set both MaxAttempts and DeadLetter, or neither")
+		return refuse(q.name, "MaxAttempts", "DeadLetter is set without an attempt limit, so a failing message never reaches it", "set both MaxAttempts and DeadLetter, or neither")
 	case r.DeadLetter == "":
 		return nil
 	}
 	name, isTable := q.dead(r.DeadLetter)
 	switch {
 	case name == "" || strings.ContainsRune(name, 0):
-		return refuse(q.name, "DeadLetter", fmt.Sprintf("%q names nothing", r.DeadLetter), "name a group, or a table as table:NAME")
+		return refuse(q.name, "DeadLetter", fmt.Sprintf("%q is not a valid name", r.DeadLetter), "use a group name, or table:NAME for a table")
 	case isTable && strings.EqualFold(name, t.Name), !isTable && name == t.GroupValue:
-		return refuse(q.name, "DeadLetter", "it is the queue itself, so that a dead letter would come again", "name another group or table")
+		return refuse(q.name, "DeadLetter", "it is the queue itself, so dead letters would be redelivered", "use another group or table")
 	}
 	return nil
 }
@@ -286,8 +286,8 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 // is on its way.
 const sideBySide = 2
 
-// Schema returns the SQL that makes the table and its indexes if they are
-// missing, for those who migrate by other means.
+// Schema returns the SQL that creates the table and its indexes if they are missing. It does no
+// I/O.
 func (q *Queue) Schema() string {
 	if q.invalid != nil {
 		return ""
@@ -295,9 +295,9 @@ func (q *Queue) Schema() string {
 	return sqlq.SQL(q.db.Dialect.Create(&q.table))
 }
 
-// CreateTable makes the table and its indexes if they are missing. It does
-// not change a table that exists: one without a column that a role names, or of
-// a type that cannot have the role, is refused before anything is made. Where nothing is missing it reads alone.
+// CreateTable creates the table and its indexes if they are missing. It never alters the columns of
+// an existing table, and returns a [*settle.ConfigError] if a required column is missing or has an
+// unsuitable type. If nothing is missing it only reads, and needs no CREATE privilege.
 func (q *Queue) CreateTable(ctx context.Context) error {
 	return q.call(ctx, "creating the table", func() error {
 		if made, err := q.db.Made(ctx, &q.table); err != nil {
@@ -344,8 +344,8 @@ func (q *Queue) fitting(ctx context.Context, ex Execer) (*Table, error) {
 		return nil, err
 	}
 	if name := l.nameless(); name != "" {
-		return nil, refuse(q.name, "Group", fmt.Sprintf("the table is there already, and this queue could put no row into it: column %q must have a value and no role names it", name),
-			"set Group and GroupValue if it tells queues apart; else give it a default")
+		return nil, refuse(q.name, "Group", fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
+			"set Group and GroupValue if it holds a queue name; otherwise give it a default")
 	}
 	table.Unique = l.Unique // no index on a column that is not there
 	return &table, nil
@@ -362,8 +362,9 @@ func (q *Queue) call(ctx context.Context, doing string, do func() error) error {
 	return nil
 }
 
-// Wake has the consumers of this queue in this process look for rows now, and those elsewhere if the database can carry that. It is for rows that
-// were inserted by other means; what a transaction has published they find soon after its commit by themselves.
+// Wake makes this queue's consumers in this process poll now, and notifies other processes if the
+// database supports that. Call it after inserting rows with custom SQL. Publishing wakes consumers
+// automatically.
 func (q *Queue) Wake() {
 	shared, err := q.db.Shared(context.Background())
 	if err == nil {
@@ -371,12 +372,12 @@ func (q *Queue) Wake() {
 	}
 }
 
-// WakeOnCommit is for who puts rows into the queue in a transaction by other means than PublishIn: it has them looked for, as that does. The steps
-// it returns go into the transaction.
+// WakeOnCommit makes consumers poll soon after a transaction that inserts rows with custom SQL
+// commits. Run the returned steps in that transaction.
 func (q *Queue) WakeOnCommit(ctx context.Context) []Step { return q.db.uncommitted(ctx, q.key, 0) }
 
-// Len returns how many rows the queue has: due, delayed and in work; not those
-// that are processed. It counts them, which takes a while if there are many.
+// Len returns the number of ready, delayed and running messages. Processed rows are not counted. It
+// counts every row, which is slow for a large backlog; see [Queue.Depth].
 func (q *Queue) Len(ctx context.Context) (int, error) {
 	if q.invalid != nil {
 		return 0, q.invalid
@@ -399,17 +400,16 @@ func (q *Queue) Len(ctx context.Context) (int, error) {
 // purgeRows is how many rows one transaction of Purge deletes.
 const purgeRows = 500
 
-// Purge deletes the rows of this queue that were processed longer ago than the
-// given time, a few hundred in a transaction, and returns how many that were. It
-// needs a ProcessedAt column.
+// Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction,
+// and returns their number. The table must have a ProcessedAt column.
 func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
 	switch {
 	case q.invalid != nil:
 		return 0, q.invalid
 	case q.table.ProcessedAt == "":
-		return 0, refuse(q.name, "ProcessedAt", "the table has no such column, so that processed rows are deleted at once", "do not call Purge")
+		return 0, refuse(q.name, "ProcessedAt", "the table has no such column, so processed rows are already deleted", "do not call Purge, or set Table.ProcessedAt")
 	case olderThan < 0:
-		return 0, refuse(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "say how old the rows must be")
+		return 0, refuse(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
 	l, err := load(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
 	if err != nil {

@@ -9,22 +9,22 @@ import (
 
 // This file inserts rows in a transaction of the caller's, which outlives that the database refuses one of them.
 
-// Fragility is what an INSERT that fails costs its transaction.
+// Fragility describes what a failed INSERT does to its transaction.
 type Fragility uint8
 
-// The kinds, from the one that needs no savepoint to the one that always does.
+// The levels, from the one that never needs a savepoint to the one that always does.
 const (
-	Sturdy  Fragility = iota // what that statement did, and no more
-	Brittle                  // all of it; but nothing in the table refuses a row, unless one of its values is taken, or too long for an index
-	Fragile                  // all of it, or less than what the statement did; and the table may refuse any row
+	Sturdy  Fragility = iota // only the statement is undone
+	Brittle                  // the transaction aborts, but only duplicate or oversized index values fail
+	Fragile                  // the transaction aborts or keeps partial effects, and any row may fail
 )
 
 // longTexts is how many bytes of texts together go into any index.
 const longTexts = 2000
 
-// Within runs steps, which insert rows, in a transaction of the caller's and in as few round trips as there can be. With a savepoint it does all of them
-// or, after an error, none, and the transaction goes on as it was before. If an error costs more than the step that failed,
-// it says that the transaction is over, and [Database.Refuses] is false.
+// Within runs steps that insert rows in the caller's transaction, in as few round trips as
+// possible. With a savepoint, an error undoes all steps and leaves the transaction usable. If an
+// error has aborted the transaction, the error says so and [Database.Refuses] returns false for it.
 func (db *Database) Within(ctx context.Context, tx Execer, steps []Step, f Fragility, savepoint bool) (err error) {
 	defer func() { db.observe(err) }()
 	ctx = db.bound(ctx)
@@ -62,15 +62,15 @@ func (db *Database) behind(ctx context.Context, tx Execer, steps []Step) error {
 		return err
 	}
 	if stopped := ctx.Err(); stopped != nil && !errors.Is(err, stopped) { // that is why there was no way back
-		err = fmt.Errorf("%w, after this: %w", stopped, err)
+		err = fmt.Errorf("%w, after: %w", stopped, err)
 	}
 	return ended(err)
 }
 
 // errOver says that a transaction is not there any more, whatever ended it: no other row goes in it.
-var errOver = errors.New("the transaction is over")
+var errOver = errors.New("the transaction is aborted")
 
-func ended(why error) error { return fmt.Errorf("%w: roll back, and begin again: %w", errOver, why) }
+func ended(why error) error { return fmt.Errorf("%w: roll back and retry: %w", errOver, why) }
 
 // insertWithin inserts rows in the caller's transaction and returns those that are there. What the database refuses has its error. The steps besides
 // go with them.

@@ -9,34 +9,36 @@ import (
 // This file is what the recommended tables of all databases have in common: which
 // columns, and which indexes their queries need. A dialect says how that is written.
 
-// Index is one that the queries of a table need.
+// Index describes an index that a table's queries need.
 type Index struct {
-	Suffix string // of its name, behind the table's
-	What   string // needs it
-	// Columns are in the order of the index, Priority the highest first.
+	Suffix string // follows the table's name in the index name
+	What   string // the operations that need it, for messages
+	// Columns are in index order. Priority is descending.
 	Columns []Role
-	// Unique says that no two rows have the same in it.
+	// Unique makes it a unique index.
 	Unique bool
-	// Only says which rows it holds, if a database has partial indexes: those that meet each condition.
+	// Only limits a partial index to the rows that meet every condition, if the database supports
+	// that.
 	Only []Condition
 }
 
-// IndexNames say which of a table's indexes do what those of [Table.Indexes] are for. Empty: none does, or none is needed.
+// IndexNames names the existing indexes that serve as those of [Table.Indexes]. A name is empty if
+// the index is missing or not needed.
 type IndexNames struct {
-	Claim string // has the rows in the order of claims
-	Line  string // has the rows of each key in that order
-	Held  string // has the rows of each key by the end of their lease
+	Claim string // orders rows for claims
+	Line  string // orders the rows of each key
+	Held  string // orders the rows of each key by lease expiry
 
 	GroupsDescend bool // Claim has the groups in descending order
 }
 
-// Condition is that a column is NULL, or that it is not.
+// Condition is an IS NULL or IS NOT NULL test of a column.
 type Condition struct {
 	Role Role
 	Null bool
 }
 
-// Indexes are those that serve the table's queries: that of claims first, if one is needed.
+// Indexes returns the indexes that the table's queries need. The claim index, if needed, is first.
 func (t *Table) Indexes() []Index {
 	has := t.Columns()
 	var all []Index
@@ -50,7 +52,7 @@ func (t *Table) Indexes() []Index {
 		all = append(all, i)
 	}
 	if t.ID == "" { // it is no queue: its rows are known by Group and Key, and go by their age
-		add("age", "Purge", nil, RoleGroup, RoleCreatedAt)
+		add("age", "purges", nil, RoleGroup, RoleCreatedAt)
 		return all
 	}
 	var waiting []Condition
@@ -65,17 +67,17 @@ func (t *Table) Indexes() []Index {
 		if t.Key != "" { // rows without a key are in no line, and half as dear to claim if neither has them
 			keyed := Condition{RoleKey, false}
 			held = append(held, keyed)
-			add("line", "the first row of a key", append(slices.Clone(waiting), keyed), RoleGroup, RoleKey, RoleRetryAfter, RoleID)
+			add("line", "lookups of a key's first row", append(slices.Clone(waiting), keyed), RoleGroup, RoleKey, RoleRetryAfter, RoleID)
 		}
-		add("held", "the rows in work", held, RoleGroup, RoleKey, RoleLockedUntil)
+		add("held", "lookups of running rows", held, RoleGroup, RoleKey, RoleLockedUntil)
 	}
 	if t.ProcessedAt != "" {
-		add("processed", "Purge", []Condition{{RoleProcessedAt, false}}, RoleGroup, RoleProcessedAt)
+		add("processed", "purges", []Condition{{RoleProcessedAt, false}}, RoleGroup, RoleProcessedAt)
 	}
 	return all
 }
 
-// KeyIndex is the one that keeps rows with the same key apart; nil if the table has no column for keys.
+// KeyIndex returns the index that enforces unique keys, or nil if the table has no Unique column.
 func (t *Table) KeyIndex() *Index {
 	if t.Unique == "" {
 		return nil
@@ -87,8 +89,8 @@ func (t *Table) KeyIndex() *Index {
 	return i
 }
 
-// SQL is the statement that makes the index name on the table on if it is
-// missing. column writes a role's column.
+// SQL returns the CREATE INDEX IF NOT EXISTS statement for the index name on the table on. column
+// returns the SQL for a role's column.
 func (i *Index) SQL(name, on string, column func(Role) string) string {
 	var columns []string
 	for _, r := range i.Columns {
@@ -109,7 +111,7 @@ func (i *Index) SQL(name, on string, column func(Role) string) string {
 	return text
 }
 
-// SQL is the condition on a column.
+// SQL returns the condition on the given column.
 func (c Condition) SQL(column string) string {
 	if c.Null {
 		return column + " IS NULL"
@@ -117,7 +119,8 @@ func (c Condition) SQL(column string) string {
 	return column + " IS NOT NULL"
 }
 
-// Alike are the conditions of the indexes that serve as this one does: its own, and those without the one on the key, which saves writes alone.
+// Alike returns the sets of conditions that an equivalent index may have: its own, and its own
+// without the condition on Key, which only saves writes.
 func (i *Index) Alike() [][]Condition {
 	all := [][]Condition{i.Only}
 	if n := slices.Index(i.Only, Condition{RoleKey, false}); n >= 0 {
@@ -126,23 +129,25 @@ func (i *Index) Alike() [][]Condition {
 	return all
 }
 
-// Missing is what is told of a table without the index; sql makes it.
+// Missing returns the warning for a table that lacks the index. sql is the statement that creates
+// it.
 func (i *Index) Missing(source, sql string) error {
-	return &missingIndex{fmt.Errorf("%s: no index serves %s, so each costs more the more rows there are; run: %s", source, i.What, sql), i.Suffix}
+	return &missingIndex{fmt.Errorf("%s: no index serves %s, so they slow down as the table grows; run: %s", source, i.What, sql), i.Suffix}
 }
 
-// Definition is what a role's column is declared as.
+// Definition is the SQL declaration of a role's column.
 type Definition struct {
 	Role Role
 	As   string
 }
 
-// DefinitionOf is what the column of a role is declared as.
+// DefinitionOf returns the declaration of a role's column.
 func DefinitionOf(definitions []Definition, r Role) string {
 	return definitions[slices.IndexFunc(definitions, func(d Definition) bool { return d.Role == r })].As
 }
 
-// AddColumnSQL is the statement that adds the column of a role. The rows that are there are this queue's, if it is the one that tells queues apart.
+// AddColumnSQL returns the statement that adds a role's column. A new Group column assigns the
+// existing rows to this queue.
 func (t *Table) AddColumnSQL(d Dialect, r Role, as string) string {
 	if r == RoleGroup {
 		as += " DEFAULT " + strings.TrimSpace(d.Literal(t.GroupValue))
@@ -150,9 +155,9 @@ func (t *Table) AddColumnSQL(d Dialect, r Role, as string) string {
 	return fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", QuotedName(d, t.Schema, t.Name), d.Quote(t.Columns()[r]), as)
 }
 
-// CreateSQL is the statement that makes the table if it is missing, with the
-// columns of the roles it has, in the given order. IDType goes before what is said of the ID. Without an ID, Group and Key are
-// the primary key.
+// CreateSQL returns the CREATE TABLE IF NOT EXISTS statement, with the table's columns in the order
+// of definitions. IDType overrides the definition of the ID column. Without an ID column, Group and
+// Key are the primary key.
 func (t *Table) CreateSQL(d Dialect, definitions []Definition) string {
 	columns := t.Columns()
 	var lines []string

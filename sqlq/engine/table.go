@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Table is the user's table with what follows from it.
+// Table is a [sqlq.Table] with the schema that it was found in.
 type Table struct {
 	sqlq.Table
 	home string // the schema that it is in, if it names none and that is known
@@ -17,7 +17,7 @@ type Table struct {
 	db *Database // binds the name to a schema; nil: it is looked up as written
 }
 
-// Place is the schema that the table is in; empty: where its name leads.
+// Place returns the schema that the table is in, or "" if its name is not bound to one.
 func (t *Table) Place() string { return cmp.Or(t.Schema, t.home) }
 
 // nameOf is a form's name as a program writes it.
@@ -28,10 +28,10 @@ const (
 	minLease     = 100 * time.Millisecond
 )
 
-// Role is what a column of a table is for.
+// Role is the purpose of a column.
 type Role uint8
 
-// The roles. The column of a new one comes to tables that are there by a migration: see later in migrations.go.
+// The roles. A new role needs a migration for existing tables; see later in migrations.go.
 const (
 	RoleID Role = iota
 	RolePayload
@@ -69,7 +69,7 @@ func (t *Table) names() [roleCount]*string {
 	}
 }
 
-// Columns returns the column of each role, empty if the table has none.
+// Columns returns the column name for each role. The name is empty if the table has no such column.
 func (t *Table) Columns() (all [roleCount]string) {
 	for r, name := range t.names() {
 		all[r] = *name
@@ -97,11 +97,11 @@ func (t *Table) lease() time.Duration {
 func (t *Table) check(d Dialect, source string) error {
 	columns := t.Columns()
 	if t.Name == "" {
-		return refuse(source, "Name", "it is empty", "name the table")
+		return refuse(source, "Name", "it is empty", "set the table name")
 	}
 	for _, s := range []string{t.Schema, t.Name, t.GroupValue} {
 		if strings.ContainsRune(s, 0) {
-			return refuse(source, "Name", "a name holds a NUL byte", "take it out")
+			return refuse(source, "Name", "a name contains a NUL byte", "remove it")
 		}
 	}
 	taken := make(map[string]Role, len(columns))
@@ -109,42 +109,42 @@ func (t *Table) check(d Dialect, source string) error {
 		role := Role(i)
 		if name == "" {
 			if role == RoleID || role == RolePayload && !t.NoPayload {
-				return refuse(source, role.String(), "it is empty", "name the column")
+				return refuse(source, role.String(), "it is empty", "set the column name")
 			}
 			continue
 		}
 		if strings.ContainsRune(name, 0) {
-			return refuse(source, role.String(), "the name holds a NUL byte", "take it out")
+			return refuse(source, role.String(), "the name contains a NUL byte", "remove it")
 		}
 		if other, ok := taken[name]; ok {
-			return refuse(source, role.String(), fmt.Sprintf("column %q has the role %v already", name, other), "give each role a column of its own")
+			return refuse(source, role.String(), fmt.Sprintf("column %q already has the role %v", name, other), "use a separate column for each role")
 		}
 		taken[name] = role
 	}
 	switch {
 	case t.NoPayload && t.Payload != "":
-		return refuse(source, "NoPayload", fmt.Sprintf("column %q has the role Payload", t.Payload), "leave one of them out")
+		return refuse(source, "NoPayload", fmt.Sprintf("column %q has the role Payload", t.Payload), "set only one of them")
 	case t.Group != "" && t.GroupValue == "":
-		return refuse(source, "GroupValue", "the table has a Group column and this queue no value in it", "set GroupValue")
+		return refuse(source, "GroupValue", "Group is set without GroupValue", "set GroupValue")
 	case t.Group == "" && t.GroupValue != "":
-		return refuse(source, "Group", "GroupValue is set and no column takes it", "name the Group column")
+		return refuse(source, "Group", "GroupValue is set without Group", "set Group to the column that holds the queue name")
 	}
 	f := formOf(t.Form, d, false)
 	if f == nil {
-		return refuse(source, "Form", fmt.Sprintf("%T is none of package sqlq's", t.Form), "use Lease{}, AdvisoryLock{} or RowLock{}")
+		return refuse(source, "Form", fmt.Sprintf("%T is not a form of package sqlq", t.Form), "use Lease{}, AdvisoryLock{} or RowLock{}")
 	}
 	if err := f.check(t, source); err != nil {
 		return err
 	}
 	if t.Runs && (!t.FIFO || t.Key == "") {
-		return refuse(source, "Runs", "it is about the keys of a FIFO queue", "set FIFO and name the Key column, or leave Runs out")
+		return refuse(source, "Runs", "it requires a FIFO queue with a Key column", "set FIFO and Key, or remove Runs")
 	}
 	if t.FIFO {
 		switch {
 		case t.lease() == 0:
-			return refuse(source, "FIFO", "it needs the Lease form", `use Lease, or AdvisoryLock{Key: "{key}"}, which works on one row a key at a time, in no order`)
+			return refuse(source, "FIFO", "it needs the Lease form", `use Lease, or AdvisoryLock{Key: "{key}"}, which runs one message per key at a time, in no order`)
 		case t.Priority != "":
-			return refuse(source, "FIFO", "Priority changes the order that FIFO keeps", "leave one of them out")
+			return refuse(source, "FIFO", "Priority conflicts with FIFO order", "set only one of them")
 		}
 	}
 	return t.checkEvents(source)

@@ -15,7 +15,7 @@ import (
 // however many do at once. A key that is held for a time has a row of its own, in a group that nobody consumes: what becomes of the
 // message does not matter to it. Consumers delete such rows once their time is over.
 
-// Insertion is an INSERT of one row, in parts.
+// Insertion builds an INSERT of one row.
 type Insertion struct {
 	Into    string // the table
 	Columns []string
@@ -27,33 +27,36 @@ func (i *Insertion) Add(column, value string) {
 	i.Columns, i.Values = append(i.Columns, column), append(i.Values, value)
 }
 
-// Head is the statement up to where its rows come from.
+// Head returns the statement up to and including the column list.
 func (i *Insertion) Head() string {
 	return fmt.Sprintf("INSERT INTO %s (%s)", i.Into, strings.Join(i.Columns, ", "))
 }
 
-// Row is the statement that inserts the values.
+// Row returns the statement in its INSERT ... VALUES form.
 func (i *Insertion) Row() string { return i.Head() + " VALUES (" + strings.Join(i.Values, ", ") + ")" }
 
-// Select is the statement that inserts the values if there is a row in what the condition, which may begin with a FROM, finds.
+// Select returns the statement in its INSERT ... SELECT form. from is the rest of the SELECT, such
+// as a FROM or WHERE clause.
 func (i *Insertion) Select(from string) string {
 	return strings.TrimSuffix(i.Head()+" SELECT "+strings.Join(i.Values, ", ")+" "+from, " ")
 }
 
-// What the last statement of [Dialect.Once] returns. No row: it has seen neither a message with the key nor its own row, and is to run again.
+// The results of the last statement of [Dialect.Once]. If it returns no row, it has seen neither
+// its own row nor another with the key, and must run again.
 const (
-	OnceThere   = 0 // a message with the key is there
-	OnceDone    = 1 // the row is inserted
-	OnceTaken   = 2 // another value of the row that must be unique is another's
-	OnceKeptOut = 3 // the database has kept the row out, in silence
+	OnceThere   = 0 // a message with the key exists
+	OnceDone    = 1 // the row was inserted
+	OnceTaken   = 2 // another unique value of the row conflicts
+	OnceKeptOut = 3 // the database silently discarded the row
 
 	onceUnseen = -1
 )
 
-// MaxOnce is how often it runs. Then it was no other publisher, whose message had come and gone, but something that keeps the row out.
+// MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts
+// as discarded.
 const MaxOnce = 5
 
-// KeyColumns are the quoted columns that the unique index of keys is over.
+// KeyColumns returns the quoted columns of the unique key index.
 func (l *Layout) KeyColumns() []string {
 	if l.Has(RoleGroup) {
 		return []string{l.Q(RoleGroup), l.Q(RoleUnique)}
@@ -122,11 +125,12 @@ func (l *Layout) hold() *Insertion {
 	return row
 }
 
-// HoldGroup is where the rows lie that hold keys of a group's messages.
+// HoldGroup returns the group whose rows hold the timed keys (Unique.For) of a group's messages.
 func HoldGroup(group string) string { return group + "/unique" }
 
-// Once returns the statements of [Dialect.Once] for a row that gets the key :unique in the group :group; or, if timed, for one whose key is held
-// by a row :hold_id in :hold_group, see [HoldGroup], for :hold_for microseconds.
+// Once returns the statements of [Dialect.Once] for a row with the key :unique in the group :group.
+// They may also name :absent, which is 0 unless [KeyGuards].Peek has returned 1. If timed is true,
+// a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
 func (l *Layout) Once(row *Insertion, timed bool) []string { return l.onceTexts(l.d.Once, row, timed) }
 
 func (l *Layout) onceTexts(once onceFunc, row *Insertion, timed bool) []string {
@@ -138,15 +142,15 @@ func (l *Layout) onceTexts(once onceFunc, row *Insertion, timed bool) []string {
 	return once(l, &with, nil)
 }
 
-// CheckUnique returns what is wrong with the Unique of a message, whatever table it goes to.
+// CheckUnique validates the Unique field of a message, independently of any table.
 func CheckUnique(m *settle.Message) error {
 	switch u := &m.Unique; {
 	case u.Key == "" && u.For != 0:
-		return errors.New("it has a Unique.For without a Key")
+		return errors.New("Unique.For is set without Unique.Key")
 	case u.For < 0:
-		return fmt.Errorf("its Unique.For, %v, is negative", u.For)
+		return fmt.Errorf("Unique.For %v is negative", u.For)
 	case u.Key != "" && u.For == 0 && m.Expires > 0:
-		return errors.New("it has an Expires and a Unique key without a For: if it expired before a consumer came, it would keep out those that follow, and nobody would handle any: set Unique.For, such as to Expires")
+		return errors.New("Expires and Unique.Key are set without Unique.For, so an expired message would block its successors; set Unique.For, for example to Expires")
 	}
 	return nil
 }
@@ -161,20 +165,20 @@ func (in *inserts) key(v *values, m *settle.Message) error {
 	case u.Key == "":
 		return nil
 	case in.once == nil:
-		return fmt.Errorf("it has a Unique key, and %w", in.keyless)
+		return fmt.Errorf("Unique.Key is set, but %w", in.keyless)
 	case u.For > 0 && in.once.timed[0] == nil:
-		return errors.New("its Unique has a For, and the table has no Group and RetryAfter columns, which the row that holds the key needs")
+		return errors.New("Unique.For is set, but the table lacks the Group or RetryAfter column needed to hold the key")
 	}
 	v.unique = &unique{key: u.Key}
 	if err := l.Misfit(RoleUnique, u.Key); err != nil {
-		return fmt.Errorf("its Unique.Key cannot be kept: %w", err)
+		return fmt.Errorf("cannot store Unique.Key: %w", err)
 	}
 	if u.For == 0 {
 		return nil
 	}
 	v.unique.holdFor, v.unique.group, v.unique.id = micros(u.For), HoldGroup(v.group), newID()
 	if err := l.Misfit(RoleGroup, v.unique.group); err != nil {
-		return fmt.Errorf("its Unique.For needs a row with the group %q, which cannot be kept: %w", v.unique.group, err)
+		return fmt.Errorf("cannot store the group %q that Unique.For needs: %w", v.unique.group, err)
 	}
 	return nil
 }
@@ -191,20 +195,20 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 	l := with.layout
 	switch {
 	case q.table.Unique == "":
-		with.keyless = errors.New("the table has no Unique column: name it")
+		with.keyless = errors.New("the table has no Unique column; set Table.Unique")
 	case !l.Has(RoleUnique):
-		with.keyless = fmt.Errorf("the table has no column %q: run what Diff returns", q.table.Unique)
+		with.keyless = fmt.Errorf("the table has no column %q; run the SQL that Diff returns", q.table.Unique)
 	default:
 		kept, err := l.d.KeepsApart(ctx, db, l)
 		if err != nil {
-			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("looking for the index of unique keys: %w", err))
+			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the unique key index: %w", err))
 		}
 		if !kept {
-			with.keyless = fmt.Errorf("no unique index is over %s alone: run what Diff returns", strings.Join(l.KeyColumns(), " and "))
+			with.keyless = fmt.Errorf("the table has no unique index on exactly %s; run the SQL that Diff returns", strings.Join(l.KeyColumns(), " and "))
 			return with, nil
 		}
 		if reason, err := l.d.Keyless(ctx, db, l); err != nil {
-			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("looking for what refuses unique keys: %w", err))
+			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking support for unique keys: %w", err))
 		} else if reason != "" {
 			with.keyless = errors.New(reason)
 			return with, nil
@@ -242,7 +246,8 @@ func (o *outgoing) keyed(in *inserts, all []Step) []Step {
 	return all
 }
 
-// ReadOnce reads what the last statement of [Dialect.Once] returns; a number below zero says that it is to run again.
+// ReadOnce reads the result of the last statement of [Dialect.Once]. A negative result means that
+// the statements must run again.
 func ReadOnce(rows Rows) (found int, err error) {
 	found = onceUnseen
 	for rows.Next() && err == nil {

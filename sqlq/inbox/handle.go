@@ -14,8 +14,8 @@ import (
 
 // This file takes a delivery from its mark to the commit.
 
-// Handler processes a delivery in a transaction that has its mark. It neither commits nor rolls back, and runs nothing that
-// commits by itself, such as CREATE TABLE in MySQL.
+// Handler processes a delivery in the transaction that holds its mark. It must not commit or roll
+// back, or run a statement that commits implicitly, such as CREATE TABLE on MySQL.
 type Handler[T any] func(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome
 
 const (
@@ -162,7 +162,7 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 	o = w.call(noting, tx.Native, d).At(d)
 	returned = true
 	if o.Action() == settle.ActionEvent {
-		o = settle.Retry(fmt.Errorf("%w: %s: a second delivery would find the mark and be acknowledged without it; use HandleTx of the database's package", settle.ErrNoEvent, w.name))
+		o = settle.Retry(fmt.Errorf("%w: %s: a redelivery would be acknowledged without running the event; use HandleTx of the database package", settle.ErrNoEvent, w.name))
 	}
 
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), endPatience)
@@ -174,7 +174,7 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 			w.purgeSome(end, m.t)
 			return o, over
 		}
-		o = settle.Retry(w.explain("committing what the handler wrote", err))
+		o = settle.Retry(w.explain("committing the handler's transaction", err))
 		switch a, _ := w.db.Dialect.Answer(err); {
 		case engine.IsUnsure(err), w.passes(err):
 			return o, again
@@ -191,7 +191,7 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 	case err != nil && tx.Ended(err):
 		return w.ended(end, m, o, err), over
 	case o.Action() == settle.ActionAck:
-		return settle.Retry(w.explain("committing what the handler wrote", err)), over
+		return settle.Retry(w.explain("committing the handler's transaction", err)), over
 	}
 	return o, over
 }
@@ -224,18 +224,18 @@ func (w *work[T]) ended(ctx context.Context, m mark, o settle.Outcome, why error
 	if err == nil && !there { // or it was read from a replica that is behind
 		there, _ = w.there(ctx, w.db.DB, m, true)
 	}
-	why = fmt.Errorf("%s: the handler ended its transaction itself: %w", w.name, errors.Join(why, err))
+	why = fmt.Errorf("%s: the handler ended its own transaction: %w", w.name, errors.Join(why, err))
 	switch a := o.Action(); {
 	case a == settle.ActionDrop, !there && a != settle.ActionAck:
 		return o
 	case !there:
 		return settle.Retry(why)
 	case a == settle.ActionAck:
-		w.waiting.log.Warn("inbox: a handler ended its transaction itself: return settle.Ack() to commit", "error", why)
+		w.waiting.log.Warn("inbox: handler ended its own transaction", "hint", "return settle.Ack() to commit", "error", why)
 		return o
 	}
 	// It would be acknowledged next time, without the rest of its work.
-	return settle.DeadLetter(fmt.Errorf("%w; what it had committed stays, and the message's mark with it, which keeps it from being handled again: see what is missing; the handler said %v", why, o))
+	return settle.DeadLetter(fmt.Errorf("%w; its partial work and the message's mark are committed, so a redrive would be skipped: complete the work manually; the handler returned %v", why, o))
 }
 
 // sleep waits for so long, or until ctx ends.

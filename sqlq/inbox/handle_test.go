@@ -166,7 +166,7 @@ func TestAMessageWithoutAnID(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		for _, c := range []struct{ id, says string }{
 			{"", "the message has no id"},
-			{long.String(), "the message's id cannot be kept: column \"id\""},
+			{long.String(), "cannot store the message id: column \"id\""},
 			{"a\x00b", "NUL byte"},
 		} {
 			if db.kind == sqltest.SQLite && len(c.id) > 1000 {
@@ -205,7 +205,7 @@ func TestAnIDThatIsTakenForAnother(t *testing.T) {
 		if db.kind == sqltest.SQLite || db.kind == sqltest.Postgres {
 			assert.Empty(t, dead)
 		} else if assert.Len(t, dead, 1) {
-			assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), `"a " of consumer "billing" is taken for "a"`)
+			assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), `"a " of consumer "billing" compares equal to "a"`)
 		}
 	})
 }

@@ -1,5 +1,9 @@
-// Package inbox gives the messages of any source one effect in a database: a message's id is written in the transaction
-// that its handler writes in, and a message whose id is there is acknowledged without its handler.
+// Package inbox implements the idempotent consumer (inbox) pattern: it deduplicates messages from
+// any source in a SQL database.
+//
+// Brokers deliver at least once. An inbox stores each message's id, called its mark, in the
+// transaction that the handler writes in. A message whose id is already stored is acknowledged
+// without running the handler.
 //
 //	db, err := postgres.Open(dsn, postgres.Options{}) // or mysql.Open, sqlite.Open
 //	box := inbox.New(db, inbox.Options{Consumer: "billing"})
@@ -13,16 +17,21 @@
 //		return settle.Ack()
 //	}, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"})
 //
-// # What is promised
+// # Guarantees
 //
-// What a handler writes in its transaction is committed once for each id, however often the message is delivered, to
-// however many processes, and wherever one is killed. The message is acknowledged when it is committed, and is delivered again
-// until then. What a handler does elsewhere, such as a call to another service, is done once or more.
+// The handler's writes in tx are committed once per id, across redeliveries, processes and crashes.
+// The message is acknowledged after the commit. Effects outside the transaction, such as a call to
+// another service, happen at least once.
 //
-// With package outbox a handler publishes in the same transaction: what it consumes, writes and publishes is one.
+// To publish as part of the same transaction, record the new message with package outbox.
 //
-// Which messages are the same is for their ids to say: see [Options].ID. A message without an id is refused: a retry that is
-// counted, and a dead letter at the cap.
+// # Message ids
+//
+// The id is Delivery.ID unless [Options] selects a header or a function. A message without an id
+// counts as a failed attempt, and is dead-lettered at the attempt limit.
+//
+// Ids are kept indefinitely unless Options.Keep is set. To deduplicate in a transaction that you
+// manage yourself, use [Box.MarkIn].
 package inbox
 
 import (
@@ -39,41 +48,45 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// DB is an opened database, such as a *postgres.DB. T is what its driver calls a transaction: pgx.Tx, or *sql.Tx.
+// DB is an open database, such as a *postgres.DB. T is its driver's transaction type: pgx.Tx or
+// *sql.Tx.
 type DB[T any] interface {
 	Database() *engine.Database
-	// HandlerTx begins a transaction for a handler, and runs steps in it first.
+	// HandlerTx begins a transaction for a handler and runs the given steps in it.
 	HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[T], error)
-	// HandlerRoom is that of the pool which HandlerTx takes its connections from; nil: it can have any number.
+	// HandlerRoom returns the capacity of the pool that HandlerTx uses, or nil if it is unlimited.
 	HandlerRoom() *engine.Room
 }
 
-// Options are the settings of an inbox. The zero value of each but Consumer means the default that stands beside it.
+// Options configures an inbox. Only Consumer is required.
 type Options struct {
-	// Consumer is the name under which messages are known as handled. Each kind of handler has its own: two that share one
-	// keep messages from each other. The processes that run the same handler share it. It stays the same for ever.
+	// Consumer is the name under which message ids are stored. All processes that run the same
+	// handler must use the same name, and different handlers different names. Do not change it:
+	// under a new name, every message counts as new.
 	Consumer string
-	// Table is the table's name. Default "inbox". Several consumers may share it.
+	// Table is the name of the table. Several consumers may share it. The default is "inbox".
 	Table string
-	// Schema is the schema, database or attached database that the table is in. Default: where the connection looks first. Set it if you
-	// call [Box.MarkIn] in transactions that look elsewhere, by a search_path or USE.
+	// Schema is the schema, database or attached database of the table. By default the inbox uses
+	// the table that the pool finds, whatever search_path or USE a transaction sets later.
 	Schema string
-	// Header is a header that carries the message's id. Default: Delivery.ID, which is the publisher's
-	// [settle.Message].ID.
+	// Header names a header that holds the message id. By default the id is Delivery.ID, which is
+	// the publisher's [settle.Message].ID.
 	Header string
-	// ID finds the message's id by other means, such as its body. It must be the same for each delivery of a message, and for no
-	// other message. An empty one is none. Default nil.
+	// ID computes the message id, for example from the body. It must return the same id for every
+	// delivery of a message, and different ids for different messages. It excludes Header.
 	ID func(*settle.Delivery) string
-	// Keep is how long ids are kept: older ones are deleted, a few hundred at a time, while messages are handled. A message that
-	// comes again after that is handled again. Default 0: for ever.
+	// Keep is the retention period of ids. A message that is redelivered after its id was deleted
+	// is handled again. A subscription of [Box.Handle] deletes older ids when it starts, at least
+	// once a minute, and after every 250 messages. Zero keeps ids indefinitely.
 	Keep time.Duration
-	// Skipped is told of each delivery that is acknowledged without its handler. Default nil.
+	// Skipped, if not nil, is called for each duplicate that is acknowledged without running the
+	// handler.
 	Skipped func(*settle.Delivery)
-	// Logger takes what a person should know. Default slog.Default().
+	// Logger receives warnings and errors. The default is slog.Default().
 	Logger *slog.Logger
 }
 
-// Box is an inbox in a database. It may be used by several goroutines at once.
+// Box is an inbox in a database. It is safe for concurrent use.
 type Box[T any] struct {
 	native  DB[T]
 	db      *engine.Database
@@ -88,8 +101,8 @@ type Box[T any] struct {
 	table *table     // nil: not read yet
 }
 
-// New returns the inbox of a consumer. It does no I/O: what is wrong with the options or the table is the error of the first
-// call that needs them, or of Run.
+// New returns the inbox of one consumer. It does no I/O. Invalid options and an unsuitable table
+// are reported by Run, or by the first call that needs them.
 func New[T any](db DB[T], o Options) *Box[T] {
 	if o.Table == "" {
 		o.Table = "inbox"
@@ -101,7 +114,7 @@ func New[T any](db DB[T], o Options) *Box[T] {
 	b := &Box[T]{native: db, o: o, name: fmt.Sprintf("inbox %q", o.Table)}
 	b.watcher.Name, b.watcher.Logger = "inbox: Options.Skipped", o.Logger
 	if db == nil {
-		b.invalid = b.refuse("db", "it is nil", "pass the database you opened")
+		b.invalid = b.refuse("db", "it is nil", "pass an open database")
 		return b
 	}
 	b.db = db.Database()
@@ -114,20 +127,20 @@ func New[T any](db DB[T], o Options) *Box[T] {
 	return b
 }
 
-// Name is what errors and logs call the inbox.
+// Name returns the name of the inbox in errors and logs.
 func (b *Box[T]) Name() string { return b.name }
 
 // check returns the first reason why no database could serve the options.
 func (b *Box[T]) check() error {
 	switch {
 	case b.o.Consumer == "":
-		return b.refuse("Consumer", "it is empty", `name what the handler does, such as "billing"`)
+		return b.refuse("Consumer", "it is empty", `set a stable name for the handler, such as "billing"`)
 	case strings.ContainsRune(b.o.Schema+b.o.Table, 0):
-		return b.refuse("Table", "the name holds a NUL byte", "take it out")
+		return b.refuse("Table", "the name contains a NUL byte", "remove it")
 	case b.o.ID != nil && b.o.Header != "":
-		return b.refuse("ID", "Header is set as well", "leave one of them out")
+		return b.refuse("ID", "Header is also set", "set only one of them")
 	case b.o.Keep < 0:
-		return b.refuse("Keep", fmt.Sprintf("%v is negative", b.o.Keep), "use zero to keep ids for ever, or a positive value")
+		return b.refuse("Keep", fmt.Sprintf("%v is negative", b.o.Keep), "use zero to keep ids indefinitely, or a positive value")
 	}
 	return nil
 }

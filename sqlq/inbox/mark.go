@@ -25,18 +25,18 @@ func (t *table) mark(d engine.Dialect, consumer, id string) (engine.Step, error)
 
 // markOf returns the mark that a delivery's message gets, or why there can be none.
 func (b *Box[T]) markOf(t *table, d *settle.Delivery) (mark, error) {
-	id, from := d.ID, "have its publisher set Message.ID, or set Header or ID of the inbox's Options"
+	id, from := d.ID, "set Message.ID when publishing, or set the inbox's Options.Header or Options.ID"
 	switch {
 	case b.o.ID != nil:
-		id, from = b.o.ID(d), "Options.ID returned none"
+		id, from = b.o.ID(d), "Options.ID returned an empty string"
 	case b.o.Header != "":
-		id, from = d.Headers.Get(b.o.Header), fmt.Sprintf("header %q is not there", b.o.Header)
+		id, from = d.Headers.Get(b.o.Header), fmt.Sprintf("header %q is missing", b.o.Header)
 	}
 	if id == "" {
-		return mark{}, fmt.Errorf("%s: the message has no id, so that nobody could tell whether it was handled before: %s", b.name, from)
+		return mark{}, fmt.Errorf("%s: the message has no id, so it cannot be deduplicated: %s", b.name, from)
 	}
 	if err := t.Misfit(engine.RoleKey, id); err != nil {
-		return mark{}, fmt.Errorf("%s: the message's id cannot be kept: %w", b.name, err)
+		return mark{}, fmt.Errorf("%s: cannot store the message id: %w", b.name, err)
 	}
 	return mark{t, id}, nil
 }
@@ -71,23 +71,26 @@ func (b *Box[T]) there(ctx context.Context, ex engine.Execer, m mark, latest boo
 	err = errors.Join(err, rows.Err(), rows.Close())
 	if err == nil && found && (consumer != b.o.Consumer || id != m.id) {
 		err = &settle.RefusedError{
-			Reason: fmt.Sprintf("column %q or %q, whose collation takes one message for another", consumerColumn, idColumn),
-			Err:    fmt.Errorf("%q of consumer %q is taken for %q of %q", m.id, b.o.Consumer, id, consumer),
+			Reason: fmt.Sprintf("column %q or %q, whose collation treats different ids as equal", consumerColumn, idColumn),
+			Err:    fmt.Errorf("id %q of consumer %q compares equal to %q of %q", m.id, b.o.Consumer, id, consumer),
 		}
 	}
 	return found && err == nil, err
 }
 
 // errSwallowed says that no mark was written and that there is none.
-var errSwallowed = &settle.RefusedError{Reason: "something that swallows the mark: a trigger, rule or policy of the table"}
+var errSwallowed = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that discards the mark"}
 
-// MarkIn writes the mark of a delivery's message in a transaction of your own, such as postgres.Tx(tx), for a handler that [Box.Handle]
-// does not suit: one of a batch, or with another driver. It returns false if the message was handled before: then there is nothing to do
-// but to acknowledge. It waits for a transaction that has just marked it. Call it first in the transaction, acknowledge once that is committed and on the
-// disk, and roll back on an error.
+// MarkIn marks a delivery's message as handled in the caller's transaction, such as
+// postgres.Tx(tx). Use it where [Box.Handle] does not fit, for example in a batch handler. It
+// returns false if the message was already handled; just acknowledge it then. If another open
+// transaction has marked the message, MarkIn waits for it.
+//
+// Call MarkIn first in the transaction, roll back on an error, and acknowledge only after a durable
+// commit. MarkIn does not apply Options.Keep; call [Box.Purge] periodically.
 func (b *Box[T]) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) (first bool, err error) {
 	if tx == nil {
-		return false, fmt.Errorf("%s: MarkIn needs the transaction that the handler writes in, such as postgres.Tx(tx)", b.name)
+		return false, fmt.Errorf("%s: MarkIn needs a transaction, such as postgres.Tx(tx), but got nil", b.name)
 	}
 	t, err := b.find(ctx, tx)
 	if err != nil {

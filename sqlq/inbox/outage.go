@@ -37,10 +37,10 @@ func (w *waiting) tell(err error) {
 	}
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
-		w.log.Error("inbox: messages wait until this is put right", "error", err)
+		w.log.Error("inbox: configuration error; messages wait", "error", err)
 		return
 	}
-	w.log.Warn("inbox: messages wait for the database", "error", err)
+	w.log.Warn("inbox: database unavailable; messages wait", "error", err)
 }
 
 // state has the runtime know that messages of a registration wait, for its Status.
@@ -90,6 +90,6 @@ func (s *state) tell(n settle.Notice) {
 // over is called whenever the database has taken a mark.
 func (w *waiting) over() {
 	if after := w.outage.Ends(); after > 0 {
-		w.log.Info("inbox: the database takes messages again", "after", after.Round(time.Millisecond))
+		w.log.Info("inbox: database recovered", "after", after.Round(time.Millisecond))
 	}
 }

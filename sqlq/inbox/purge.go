@@ -83,15 +83,15 @@ func (b *Box[T]) purgeFailed(err error) {
 	}
 }
 
-// Purge deletes the marks of this consumer that are older than the given time, a few hundred in a transaction, and returns how many
-// those were. A message that comes again after that is handled again.
+// Purge deletes this consumer's ids that are older than olderThan, about 500 per transaction, and
+// returns their number. A message that is redelivered afterwards is handled again.
 func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64, err error) {
 	t, err := b.open(ctx)
 	if err != nil {
 		return 0, err
 	}
 	if olderThan < 0 {
-		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "say how old the marks must be")
+		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the ids to delete")
 	}
 	for {
 		n, err := b.purge(ctx, t, olderThan)

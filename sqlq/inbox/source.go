@@ -15,18 +15,22 @@ import (
 
 // This file is the registration: the inbox is looked at before the source is opened.
 
-// Handle registers a handler that writes in a transaction of the inbox's database, on a source of any kind. An Ack commits what it
-// wrote together with the mark of the message, and only then is the message acknowledged. All else undoes what it wrote.
-// A message that is marked is acknowledged without its handler. Run refuses a table that cannot keep that.
+// Handle subscribes a handler to a source, with deduplication. Ack commits the handler's writes
+// together with the message's mark, and the message is acknowledged after that. Any other outcome
+// rolls back. A message that is already marked is acknowledged without running the handler. Run
+// fails if the table cannot guarantee this.
 //
-// Of several deliveries of one message at once, in whatever processes, one goes to its handler and the others wait for its end.
+// If a message is delivered to several workers or processes concurrently, one runs the handler and
+// the others wait for its result.
 //
-// While the database is away messages wait for it, in their workers, and spend no attempt; Options.Timeout begins with the handler.
-// If the database ends a transaction by itself, after a deadlock, the handler is called again for the same delivery.
+// While the database is unavailable, messages wait in their workers and spend no attempt.
+// Options.Timeout starts with the handler. After a deadlock or serialization failure, the handler
+// runs again for the same delivery.
 //
-// Each worker takes a connection of the pool for transactions of your own. In SQLite, which has one writer, handlers go one at a time, and Timeout must be set: all else that
-// writes waits for them, also what a handler publishes by another way than its transaction. Who has the queue in the
-// same database needs no inbox: see HandleTx in the database's package.
+// Each worker holds a connection of the application's pool. SQLite has one writer, so handlers run
+// one at a time, block all other writes, and need Options.Timeout.
+//
+// A queue in the same database needs no inbox: use HandleTx of the database package.
 func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handler[T], o settle.Options) *settle.Subscription {
 	if v := reflect.ValueOf(source); handler == nil || !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return rt.Handle(source, nil, o) // Run says which
@@ -117,7 +121,7 @@ func (s *guarded) Server() settle.Server {
 func (s *guarded) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	source, ok := s.Source.(settle.DepthSource)
 	if !ok {
-		return settle.Depth{}, fmt.Errorf("%s: it does not tell its depth: %w", s.Name(), errors.ErrUnsupported)
+		return settle.Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", s.Name(), errors.ErrUnsupported)
 	}
 	return source.Depth(ctx, deadLetter)
 }
@@ -128,9 +132,9 @@ func (b *Box[T]) reserve(r settle.Registration) (leave func() error, err error) 
 		return nil, b.invalid
 	}
 	if b.db.OneWriter && r.Timeout == 0 {
-		return nil, b.refuse("Timeout", "a handler with a transaction keeps every other writer waiting, and one that hangs would for ever", "set it")
+		return nil, b.refuse("Timeout", "it is not set, and a handler that hangs would block every other writer indefinitely", "set Options.Timeout")
 	}
-	return b.native.HandlerRoom().Reserve(b.name, "Workers", fmt.Sprintf("each of %d handlers keeps a connection", r.Workers), ", or lower Workers", r.Workers)
+	return b.native.HandlerRoom().Reserve(b.name, "Workers", fmt.Sprintf("each of %d handlers holds a connection", r.Workers), ", or lower Workers", r.Workers)
 }
 
 // ready returns why the table cannot serve, and tells of what is weaker than it should be.

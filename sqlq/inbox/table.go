@@ -113,7 +113,7 @@ func (b *Box[T]) read(ctx context.Context, ex engine.Execer) (*table, error) {
 		return nil, err
 	}
 	if !l.Has(engine.RoleCreatedAt) {
-		return nil, b.refuse("Table", fmt.Sprintf("the table has no column %q", atColumn), "make it with CreateTable or with the SQL of Schema")
+		return nil, b.refuse("Table", fmt.Sprintf("the table has no column %q", atColumn), "create it with CreateTable or the SQL from Schema")
 	}
 	if err := l.Misfit(engine.RoleGroup, b.o.Consumer); err != nil {
 		return nil, b.refuse("Consumer", err.Error(), "use another name")
@@ -126,14 +126,14 @@ func (b *Box[T]) read(ctx context.Context, ex engine.Execer) (*table, error) {
 	reason, fix, refused, err := d.Unsafe(ctx, ex, l.Place(), b.o.Table)
 	switch {
 	case err != nil:
-		return nil, b.explain("reading how the table is kept", err)
+		return nil, b.explain("checking the table's durability", err)
 	case refused:
 		return nil, b.refuse("Table", reason, fix)
 	case reason != "":
 		t.weak = append(t.weak, fmt.Errorf("%s: %s; %s", b.name, reason, fix))
 	}
 	t.cuts, err = d.Cuts(ctx, ex)
-	return t, b.explain("reading what ends a transaction", err)
+	return t, b.explain("checking transaction timeouts", err)
 }
 
 // errTried ends the transaction of a trial.
@@ -147,18 +147,18 @@ func (b *Box[T]) try(ctx context.Context, t *table) error {
 		other += "-2"
 	}
 	var wrong error
-	const fix = "make the table anew with CreateTable or with the SQL of Schema"
+	const fix = "recreate the table with CreateTable or the SQL from Schema"
 	err := b.db.Transact(ctx, b.db.DB, func(ex engine.Execer) error {
 		for _, one := range []struct {
 			consumer, id string
 			touches      int64
 			reason       string // if it touches another number of rows; empty: then the table is for certain consumers, and there is no more to try
 		}{
-			{b.o.Consumer, id, 1, "it does not keep what is written: a trigger, rule or policy takes it away"},
-			{b.o.Consumer, id, 0, fmt.Sprintf("it takes one message twice: no unique index has the columns %q and %q, and no other", consumerColumn, idColumn)},
-			{b.o.Consumer, strings.ToUpper(id), 1, fmt.Sprintf("column %q does not tell capitals from small letters, so that one message would be taken for another", idColumn)},
+			{b.o.Consumer, id, 1, "a trigger, rule or policy discards inserts"},
+			{b.o.Consumer, id, 0, fmt.Sprintf("it accepts the same message twice: there is no unique index on exactly %q and %q", consumerColumn, idColumn)},
+			{b.o.Consumer, strings.ToUpper(id), 1, fmt.Sprintf("column %q is case-insensitive, so different messages would count as duplicates", idColumn)},
 			{other, free, 1, ""},
-			{other, id, 1, fmt.Sprintf("a message that one consumer has handled would be kept from all others: a unique index has %q alone", idColumn)},
+			{other, id, 1, fmt.Sprintf("a unique index on %q alone makes other consumers skip a message that one has handled", idColumn)},
 		} {
 			s, err := t.mark(b.db.Dialect, one.consumer, one.id)
 			if err != nil {
@@ -181,15 +181,15 @@ func (b *Box[T]) try(ctx context.Context, t *table) error {
 	case errors.Is(err, errTried):
 		return wrong
 	case b.db.Refuses(err):
-		e := b.refuse("Table", "it takes no mark", fix)
+		e := b.refuse("Table", "it rejects a test insert", fix)
 		e.Err = err
 		return e
 	default:
-		return b.explain("trying the table", err)
+		return b.explain("testing the table", err)
 	}
 }
 
-// Schema returns the SQL that makes the table and its index if they are missing, for those who migrate by other means.
+// Schema returns the SQL that creates the table and its index if they are missing. It does no I/O.
 func (b *Box[T]) Schema() string {
 	if b.invalid != nil {
 		return ""
@@ -197,7 +197,8 @@ func (b *Box[T]) Schema() string {
 	return sqlq.SQL(b.db.Dialect.Create(&engine.Table{Table: b.form()}))
 }
 
-// Migrations are the steps in which the table came to be what CreateTable makes, for those who migrate by a tool: one, so far.
+// Migrations returns the numbered schema migrations that create the table, for use with a migration
+// tool.
 func (b *Box[T]) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
@@ -206,7 +207,8 @@ func (b *Box[T]) Migrations() sqlq.Migrations {
 	return sqlq.Migrations{table.First(b.db.Dialect, 1)}
 }
 
-// CreateTable makes the table if it is missing. It changes none that exists, and refuses one that cannot serve.
+// CreateTable creates the table if it is missing. It never alters an existing table, and returns a
+// [*settle.ConfigError] if that is unsuitable.
 func (b *Box[T]) CreateTable(ctx context.Context) error {
 	if b.invalid != nil {
 		return b.invalid

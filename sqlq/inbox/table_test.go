@@ -39,15 +39,15 @@ func TestWhatIsRefusedAtTheStart(t *testing.T) {
 		}{
 			"no table":          {says: "there is no such table"},
 			"no time":           {make: consumer + "id varchar(100) NOT NULL, PRIMARY KEY (consumer, id))", says: `no column "handled_at"`},
-			"no key":            {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ")", says: "it takes "},
-			"an id alone":       {make: consumer + "id " + exact + " NOT NULL UNIQUE, handled_at " + at + ", PRIMARY KEY (consumer, id))", says: "make the table anew"},
-			"folded":            {make: consumer + "id " + folds + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", says: "capitals", only: func(kind string) bool { return kind != sqltest.Postgres }},
+			"no key":            {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ")", says: "recreate the table"},
+			"an id alone":       {make: consumer + "id " + exact + " NOT NULL UNIQUE, handled_at " + at + ", PRIMARY KEY (consumer, id))", says: "recreate the table"},
+			"folded":            {make: consumer + "id " + folds + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", says: "case-insensitive", only: func(kind string) bool { return kind != sqltest.Postgres }},
 			"a good one":        {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))"},
 			"for billing alone": {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id), CHECK (consumer = 'billing'))"},
 			"no consumer":       {o: inbox.Options{Table: "inbox"}, says: "Consumer: it is empty"},
-			"two ways":          {o: inbox.Options{Consumer: "c", Header: "h", ID: func(*settle.Delivery) string { return "" }}, says: "Header is set as well"},
-			"too many":          {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", workers: 15, says: "each of 15 handlers keeps a connection", only: func(kind string) bool { return kind != sqltest.SQLite }},
-			"no timeout":        {endless: true, says: "a handler with a transaction keeps every other writer waiting", only: func(kind string) bool { return kind == sqltest.SQLite }},
+			"two ways":          {o: inbox.Options{Consumer: "c", Header: "h", ID: func(*settle.Delivery) string { return "" }}, says: "Header is also set"},
+			"too many":          {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", workers: 15, says: "each of 15 handlers holds a connection", only: func(kind string) bool { return kind != sqltest.SQLite }},
+			"no timeout":        {endless: true, says: "would block every other writer", only: func(kind string) bool { return kind == sqltest.SQLite }},
 			"negative age":      {o: inbox.Options{Consumer: "c", Keep: -1}, says: "is negative"},
 		} {
 			if c.only != nil && !c.only(db.kind) {

@@ -184,9 +184,9 @@ func TestAHandlerThatEndsItsTransaction(t *testing.T) {
 			dead    string // the cause
 		}{
 			{ends: "COMMIT", outcome: settle.Ack(), effects: 1},
-			{ends: "COMMIT", outcome: settle.Retry(errOops), effects: 1, dead: "what it had committed stays"},
-			{ends: "COMMIT", outcome: settle.DeadLetter(errOops), effects: 1, dead: "what it had committed stays"},
-			{ends: "ROLLBACK", outcome: settle.Ack(), dead: "the handler ended its transaction itself"},
+			{ends: "COMMIT", outcome: settle.Retry(errOops), effects: 1, dead: "its partial work and the message's mark are committed"},
+			{ends: "COMMIT", outcome: settle.DeadLetter(errOops), effects: 1, dead: "its partial work and the message's mark are committed"},
+			{ends: "ROLLBACK", outcome: settle.Ack(), dead: "the handler ended its own transaction"},
 			{ends: "ROLLBACK", outcome: settle.Retry(errOops), dead: "oops"},
 		} {
 			var broker settlemem.Broker

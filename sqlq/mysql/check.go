@@ -55,36 +55,36 @@ func (d dialect) Explain(source string, err error) error {
 	}
 	switch number(err) {
 	case erDatabaseDenied, erCommandDenied, erColumnDenied:
-		return refusal("database", "the user may not do this", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable")
+		return refusal("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable")
 	case erAccessDenied, erNoPassword, erHostDenied, erHostBlocked, erPasswordExpired, erPasswordIsOld, erAccountLocked, erAccountIsLocked,
 		erAccountBlocked, erUserIsBlocked:
-		return refusal("database", "the server does not let the user in", "correct user and password, or the host that the user may come from, or unlock the account")
+		return refusal("database", "authentication failed", "correct the user and password, allow the client's host, or unlock the account")
 	case erNotEncrypted:
-		return refusal("database", "the server takes encrypted connections alone", "add tls=true to the DSN")
+		return refusal("database", "the server requires encrypted connections", "add tls=true to the DSN")
 	case erOtherServer:
-		return refusal("database", "the proxy would send statements of one connection to several servers", "give it a rule that sends all that this user asks to the primary")
+		return refusal("database", "the proxy routes statements of one connection to several servers", "add a rule that routes all of this user's statements to the primary")
 	case erUnknownDatabase:
 		return refusal("database", "there is no such database", "correct the name in the DSN")
 	case erNoDatabase:
 		return noDatabase(source, err)
 	case erReadOnlyTx:
-		return refusal("transaction_read_only", "it is on, so that nothing can be claimed or settled", "take it back for this user")
+		return refusal("transaction_read_only", "it is on, so nothing can be claimed or settled", "turn it off for this user")
 	case erStatementBinlog:
-		return refusal("binlog_format", "it is STATEMENT, which InnoDB refuses at READ COMMITTED", "set it to ROW or MIXED")
+		return refusal("binlog_format", "it is STATEMENT, which InnoDB does not support at READ COMMITTED", "set it to ROW or MIXED")
 	case erLockWaitTimeout:
-		return fmt.Errorf("%s: somebody else keeps a row or a gap between rows locked; end that transaction, or use READ COMMITTED in it: %w", source, err)
+		return fmt.Errorf("%s: another transaction holds a row or gap lock; end it, or run it at READ COMMITTED: %w", source, err)
 	case erReadOnly, erReadOnlyMode:
-		return fmt.Errorf("%s: the server takes no writes now; connect to the primary, or take back read_only: %w", source, err)
+		return fmt.Errorf("%s: the server is read-only; connect to the primary, or turn off read_only: %w", source, err)
 	case erTooManyConns, erUserLimit, erUserConnections:
 		return &settle.ConfigError{
-			Source: source, Setting: "database", Reason: "a limit of connections is reached: the server's or the user's", Err: err, MayPass: true,
+			Source: source, Setting: "database", Reason: "the connection limit of the server or user is reached", Err: err, MayPass: true,
 			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns",
 		}
 	}
 	if answer, reason := d.Answer(err); answer == engine.SetUp && reason == "" { // it was no answer to a statement
 		return &settle.ConfigError{
-			Source: source, Setting: "database", Reason: "no connection comes about as the server, the user and the DSN are set up", Err: err, MayPass: true,
-			Fix: "see what the error says: of TLS, of the way the user logs in, or of a parameter",
+			Source: source, Setting: "database", Reason: "cannot connect with these settings", Err: err, MayPass: true,
+			Fix: "check the TLS settings, the user's authentication method and the DSN parameters",
 		}
 	}
 	return fmt.Errorf("%s: %w", source, err)
@@ -169,7 +169,7 @@ func (k *look) counts(ctx context.Context) error {
 	if wrapped, ok := k.c.(*conn); ok && wrapped.link == nil && !k.l.Use.Builtin && (ownCounts(&k.l.Statements) || len(k.l.Events) > 0) {
 		err := foundRows(ctx, k.c, k.source)
 		if denied(err) {
-			k.note("whether clientFoundRows is on cannot be found out, as the user may not create temporary tables; without it statements of your own which write what is there already look as if their row was lost")
+			k.note("cannot check clientFoundRows, because the user may not create temporary tables; without it, a custom statement that leaves its row unchanged looks like a lost lease")
 			return nil
 		}
 		return err
@@ -197,7 +197,7 @@ func foundRows(ctx context.Context, c engine.Conn, source string) error {
 		return err
 	}
 	return &settle.ConfigError{
-		Source: source, Setting: "clientFoundRows", Reason: "it is off, so that statements of your own (Table.Statements, Table.Events) which write what is there already look as if their row was lost",
+		Source: source, Setting: "clientFoundRows", Reason: "it is off, so a custom statement (Table.Statements, Table.Events) that leaves its row unchanged looks like a lost lease",
 		Fix: "add clientFoundRows=true to the DSN of the pool, or use Open",
 	}
 }

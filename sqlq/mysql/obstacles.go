@@ -63,7 +63,7 @@ func (k *look) triggers(ctx context.Context) error {
 			may := ""
 			for _, r := range k.l.Writes() {
 				if c := k.l.Columns()[r]; event == "UPDATE" && sets(text, c) {
-					may = fmt.Sprintf("writes column %q, which is the queue's", c)
+					may = fmt.Sprintf("writes the queue's column %q", c)
 				}
 			}
 			if raises.MatchString(text) {

@@ -135,7 +135,7 @@ func indexName(table, suffix string) string {
 func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string) ([]engine.Column, error) {
 	for _, name := range []string{schema, table} {
 		if utf8.RuneCountInString(name) > maxName {
-			return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("%q is longer than the %d characters that a name may have", name, maxName), Fix: "use the name that the table has"}
+			return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("%q exceeds the name limit of %d characters", name, maxName), Fix: "use the table's actual name"}
 		}
 	}
 	in := any(nil)
@@ -180,7 +180,7 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	}
 	switch {
 	case relation != "BASE TABLE" && relation != "SYSTEM VERSIONED": // which is a table of MariaDB's that keeps its history
-		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "name the table below it"}
+		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "use the underlying table"}
 	case !strings.EqualFold(storage, "InnoDB"):
 		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("the table's engine is %s, which has no transactions and no row locks", storage), Fix: "run: ALTER TABLE " + quote(table) + " ENGINE=InnoDB"}
 	}
@@ -264,7 +264,7 @@ func hasDatabase(ctx context.Context, db engine.Execer, schema string) error {
 
 // noDatabase is what is wrong with a DSN that ends with a slash.
 func noDatabase(source string, err error) error {
-	return &settle.ConfigError{Source: source, Setting: "database", Reason: "the DSN names none", Fix: "write it behind the slash, or set Table.Schema", Err: err}
+	return &settle.ConfigError{Source: source, Setting: "database", Reason: "the DSN names no database", Fix: "add its name after the slash, or set Table.Schema", Err: err}
 }
 
 // foundIndex is an index of a table as the server tells it.
@@ -288,7 +288,7 @@ func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]f
 	}
 	named, ok := rows.(interface{ Columns() ([]string, error) })
 	if !ok {
-		return nil, errors.Join(errors.New("mysql: the names of a result's columns are not told"), rows.Close())
+		return nil, errors.Join(errors.New("mysql: the driver does not report column names"), rows.Close())
 	}
 	names, err := named.Columns()
 	if err != nil {

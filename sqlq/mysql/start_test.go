@@ -52,7 +52,7 @@ var startCases = []struct {
 
 	{"a trigger that raises", "CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW BEGIN IF OLD.prio > 3 THEN SIGNAL SQLSTATE '45000'; END IF; END", nil, "", `trigger "stop" of table own may raise an error`, ""},
 	{"a trigger that raises for rows which stay anyway", "CREATE INDEX d ON own (done, due, id); CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW SIGNAL SQLSTATE '45000'", kept, "", "", ""},
-	{"a trigger that writes a column of the queue's", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW SET NEW.`try` = OLD.try", nil, "", `writes column "try"`, ""},
+	{"a trigger that writes a column of the queue's", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW SET NEW.`try` = OLD.try", nil, "", `writes the queue's column "try"`, ""},
 	{"a trigger that refuses dead letters", "CREATE TRIGGER stop BEFORE INSERT ON dead FOR EACH ROW SIGNAL SQLSTATE '45000'", nil, "dead", `trigger "stop" of table dead`, ""},
 	{"a trigger that does no harm", "CREATE TRIGGER fine BEFORE UPDATE ON own FOR EACH ROW SET NEW.score = 1", nil, "", "", ""},
 
@@ -65,7 +65,7 @@ var startCases = []struct {
 	{"a unique index of the dead table", "CREATE UNIQUE INDEX once ON dead (k)", nil, "dead", `unique index "once" of table "dead"`, ""},
 	{"a unique index that nothing changes", "CREATE UNIQUE INDEX once ON own (k)", nil, "dead", "", ""},
 
-	{"a dead table with a shorter column", "ALTER TABLE dead MODIFY k VARCHAR(10)", nil, "dead", `column "k" of table "dead" has room for 10 characters`, "DeadLetter"},
+	{"a dead table with a shorter column", "ALTER TABLE dead MODIFY k VARCHAR(10)", nil, "dead", `column "k" of table "dead" holds 10 characters`, "DeadLetter"},
 	{"a dead table with a shorter payload", "ALTER TABLE dead MODIFY body TEXT", nil, "dead", `column "body" of table "dead"`, "DeadLetter"},
 	{"a dead table with a smaller number", "ALTER TABLE dead MODIFY prio SMALLINT", nil, "dead", `column "prio" of table "dead" has the type smallint`, "DeadLetter"},
 	{"a dead table without a sign", "ALTER TABLE dead MODIFY prio INT UNSIGNED", nil, "dead", `column "prio" of table "dead" has the type int`, "DeadLetter"},

@@ -39,18 +39,18 @@ func (dialect) Misfit(c engine.Column, text string) string {
 		return c.MisfitNumber(text)
 	case engine.KindText:
 		if !utf8.ValidString(text) {
-			return "takes text, and it is not valid UTF-8"
+			return "takes text, but the value is not valid UTF-8"
 		}
 		return c.Misfit(text, func(r rune) int { return dialect{}.Width(c, r) })
 	case engine.KindJSON:
 		return engine.MisfitJSON(text, maxDigits)
 	case engine.KindUUID:
 		if !isUUID.MatchString(text) {
-			return "takes a uuid, and it is none"
+			return "takes a uuid, but the value is not one"
 		}
 	case engine.KindBytes:
 		if c.Bytes > 0 && len(text) > c.Bytes {
-			return fmt.Sprintf("has room for %d bytes, and it has %d", c.Bytes, len(text))
+			return fmt.Sprintf("holds at most %d bytes, but the value has %d", c.Bytes, len(text))
 		}
 	}
 	if len(c.Labels) > 0 && !slices.ContainsFunc(c.Labels, func(l string) bool { return strings.EqualFold(l, text) }) {
@@ -72,10 +72,10 @@ func (dialect) Narrows(from, to engine.Column) string {
 	case from.Exact == to.Exact && from.Charset == to.Charset:
 		return ""
 	case to.Bytes > 0 && (from.Bytes == 0 || from.Bytes > to.Bytes) && from.Charset == to.Charset && (k == engine.KindText || k == engine.KindBytes):
-		return fmt.Sprintf("has room for %d bytes, and the queue's for more", to.Bytes)
+		return fmt.Sprintf("holds %d bytes, fewer than the queue's column", to.Bytes)
 	case k == engine.KindText && into == engine.KindText:
 		if to.Charset != from.Charset && !strings.HasPrefix(to.Charset, utf8mb4) {
-			return fmt.Sprintf("has the character set %s, and the queue's %s", to.Charset, from.Charset)
+			return fmt.Sprintf("has the character set %s, but the queue's column has %s", to.Charset, from.Charset)
 		}
 		return ""
 	case k == engine.KindInteger && into == engine.KindInteger:

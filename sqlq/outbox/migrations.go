@@ -8,8 +8,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Migrations are the steps in which the tables came to be what CreateTable makes where there is neither, for those who migrate by a tool. The
-// side table of records in a table of your own is made by CreateTable, or by what Diff returns.
+// Migrations returns the numbered schema migrations that create both tables, for use with a
+// migration tool. For an existing custom outbox table, create the side table with [Box.CreateTable]
+// or [Box.Diff] instead.
 func (b *Box) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
@@ -23,8 +24,8 @@ func (b *Box) Migrations() sqlq.Migrations {
 	)
 }
 
-// Diff returns the SQL that gives the tables what they lack of what this release makes: a table, and what came later to the side table. It is
-// empty if there is nothing. It changes nothing itself.
+// Diff returns the SQL that brings the tables up to date: missing tables, and missing columns and
+// indexes of the side table. It returns "" if they are up to date. Diff changes nothing.
 func (b *Box) Diff(ctx context.Context) (string, error) {
 	if b.invalid != nil {
 		return "", b.invalid

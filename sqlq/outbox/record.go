@@ -15,20 +15,20 @@ import (
 // priorityHeader keeps Message.Priority until the record is sent.
 const priorityHeader = "x-settle-priority"
 
-// Record writes messages in the caller's own transaction, such as
-// postgres.Tx(tx) or sqlite.Tx(tx): they are there once that commits, as durable as its settings
-// make it, and are sent from then on. A message's Delay and Expires count from now: what has
-// expired is not sent any more. The rest of it is kept with it; if it has no ID, the record's id is sent as one.
+// Record writes messages to the outbox in the caller's transaction, such as postgres.Tx(tx) or
+// sqlite.Tx(tx). A relay sends them after the commit. Delay and Expires count from now, and an
+// expired message is not sent. A message without an ID is sent with its record's id.
 //
-// If the tables cannot keep a message, or the database refuses it (a constraint, a trigger), the error is marked by [settle.Permanent] and names it:
-// none of the messages is there, and the transaction goes on as if Record had not been called. After any other error roll back:
-// one says that a trigger has kept a message out in silence.
+// If the tables cannot store a message, or a constraint or trigger rejects it, the error is marked
+// with [settle.Permanent] and names the message. No message is recorded then, and the transaction
+// remains usable. A duplicate with Unique.Tell returns [settle.ErrDuplicate] and does not affect
+// the other messages. After any other error, roll back.
 func (b *Box) Record(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error {
 	if b.invalid != nil || len(msgs) == 0 {
 		return b.invalid
 	}
 	if tx == nil {
-		return fmt.Errorf("%s: Record needs the transaction that the messages belong to, such as postgres.Tx(tx)", b.name)
+		return fmt.Errorf("%s: Record needs a transaction, such as postgres.Tx(tx), but got nil", b.name)
 	}
 	return b.db.Through(ctx, b.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error { return b.record(ctx, tx, msgs, 1) })
 }
@@ -65,7 +65,7 @@ func (b *Box) record(ctx context.Context, tx engine.Execer, msgs []settle.Messag
 	return b.taken(all, len(msgs), func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })
 }
 
-// PublishIn is [Box.Record], by the name that queues have for it.
+// PublishIn is [Box.Record] under the name that queues use.
 func (b *Box) PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error {
 	return b.Record(ctx, tx, msgs...)
 }
@@ -83,10 +83,12 @@ func (b *Box) recorded(err error, of []int) error {
 	return b.explain(doing, err)
 }
 
-// Publisher returns a publisher for callers without a transaction, which takes the place of the one that
-// the relay sends with: Publish records the messages in a transaction of its own, on the disk, all or none of them
-// (but for one that a trigger keeps out in silence, which the error names), and has the relays of this process send them at once. They go by way of a relay, and not straight
-// to the broker, because those that were recorded before them go first.
+// Publisher returns a publisher for callers without a transaction. Its Publish records the messages
+// in one durable transaction and wakes this process's relays. Either all messages are recorded or
+// none, except that a message which a trigger silently discards fails alone.
+//
+// Use it instead of the broker's publisher to keep these messages in order with those recorded
+// earlier.
 func (b *Box) Publisher() settle.Publisher { return publisher{b} }
 
 type publisher struct{ b *Box }
@@ -210,7 +212,7 @@ func (b *Box) stepOf(t *tables, a *asked, n int) (engine.Step, error) {
 func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 	if t.expiring == nil {
 		b.forget() // it may be there the next time
-		return nil, fmt.Errorf("it has an Expires, and table %q has no column %q: run what Diff returns", t.side.Name, expiresColumn)
+		return nil, fmt.Errorf("Expires is set, but table %q has no column %q; run the SQL that Diff returns", t.side.Name, expiresColumn)
 	}
 	return t.expiring, lifetime.Check(m)
 }
@@ -267,7 +269,7 @@ func (t *tables) keep(args engine.Args) error {
 			err = t.side.Misfit(part.role, args[part.name])
 		}
 		if err != nil {
-			return fmt.Errorf("its %s cannot be kept: %w", part.what, err)
+			return fmt.Errorf("cannot store %s: %w", part.what, err)
 		}
 	}
 	return nil

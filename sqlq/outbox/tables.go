@@ -131,7 +131,7 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	id := t.records.Column(engine.RoleID)
 	t.counted = id.Default && id.Kind == engine.KindInteger
 	if id.Kind == engine.KindInteger && !t.counted {
-		return nil, b.refuse("ID", fmt.Sprintf("column %q is an integer that the database does not count up", id.Name), "let the database make its values, or use text")
+		return nil, b.refuse("ID", fmt.Sprintf("column %q is an integer without auto-increment", id.Name), "let the database generate its values, or use text")
 	}
 	if reason, fix := misfitting(id); reason != "" {
 		return nil, b.refuse("ID", fmt.Sprintf("column %q %s", id.Name, reason), fix)
@@ -139,19 +139,19 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	filled := []string{b.table.ID, b.table.To, b.table.Payload, b.table.Key, b.table.Headers}
 	for _, c := range all {
 		if c.NotNull && !c.Default && !c.ReadOnly && !slices.Contains(filled, c.Name) {
-			return nil, b.refuse("Name", fmt.Sprintf("column %q is NOT NULL, and no record fills it", c.Name), "give it a default, or let it be NULL")
+			return nil, b.refuse("Name", fmt.Sprintf("column %q is NOT NULL, but Record does not write it", c.Name), "give it a default, or make it nullable")
 		}
 	}
 	for _, r := range []engine.Role{engine.RoleKey, engine.RoleHeaders} {
 		if t.records.Has(r) && t.records.Column(r).NotNull {
-			return nil, b.refuse(r.String(), fmt.Sprintf("column %q is NOT NULL, and not every message has one", t.records.Column(r).Name), "let it be NULL")
+			return nil, b.refuse(r.String(), fmt.Sprintf("column %q is NOT NULL, but the value is optional", t.records.Column(r).Name), "make it nullable")
 		}
 	}
 	if t.side, err = b.db.Layout(ctx, ex, b.sideTable("", 0), b.name); err != nil {
 		return nil, inTheirs(err, b.table.Side)
 	}
 	if sideID := t.side.Column(engine.RoleID); (sideID.Kind == engine.KindInteger) != (id.Kind == engine.KindInteger) {
-		return nil, b.refuse("Side", fmt.Sprintf("the ids of table %q are of the type %s, and those of the records %s", b.table.Side, sideID.Type, id.Type), "make it anew with CreateTable")
+		return nil, b.refuse("Side", fmt.Sprintf("the ids of table %q have the type %s, but the record ids have %s", b.table.Side, sideID.Type, id.Type), "drop it and call CreateTable")
 	}
 	if err := b.kept(ctx, ex, t); err != nil {
 		return nil, err
@@ -159,7 +159,7 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	for _, l := range []*engine.Layout{t.records, t.side} {
 		f, err := b.db.Dialect.Fragility(ctx, ex, l)
 		if err != nil {
-			return nil, b.explain("reading what the tables may refuse", err)
+			return nil, b.explain("checking the tables' constraints", err)
 		}
 		t.fragility = max(t.fragility, f)
 	}
@@ -171,7 +171,7 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 		t.expiring = texts
 	}
 	if err := t.keys(ctx, ex, b.db.Dialect, record, side); err != nil {
-		return nil, b.explain("looking for the index of unique keys", err)
+		return nil, b.explain("checking the unique key index", err)
 	}
 	t.marks(b.db.Dialect)
 	return t, nil
@@ -186,9 +186,9 @@ func misfitting(id engine.Column) (reason, fix string) {
 	}
 	switch need := len(engine.NewID()); {
 	case id.Length > 0 && id.Length < need:
-		return fmt.Sprintf("has room for %d characters, and an id has %d", id.Length, need), "make it longer"
+		return fmt.Sprintf("holds at most %d characters, but an id has %d", id.Length, need), "make it longer"
 	case slices.Contains([]string{"numeric", "decimal", "real", "float", "double"}, kind):
-		return fmt.Sprintf("has the type %s, and an id is a text or a whole number that the database counts", kind), "use text, a UUID or bigint"
+		return fmt.Sprintf("has the type %s, but an id must be text or an auto-increment integer", kind), "use text, a UUID or bigint"
 	}
 	return "", ""
 }
@@ -199,11 +199,11 @@ func (b *Box) kept(ctx context.Context, ex engine.Execer, t *tables) error {
 		reason, fix, refused, err := b.db.Dialect.Unsafe(ctx, ex, l.Place(), l.Name)
 		switch {
 		case err != nil:
-			return b.explain("reading how the tables are kept", err)
+			return b.explain("checking the tables' durability", err)
 		case refused:
 			return b.refuse("Name", reason, fix)
 		case reason != "":
-			b.voice.tell(slog.LevelWarn, "a table keeps less than it should", 1, "", fmt.Errorf("%s; %s", reason, fix))
+			b.voice.tell(slog.LevelWarn, "guarantee weakened", 1, "", fmt.Errorf("%s; %s", reason, fix))
 		}
 	}
 	return nil
@@ -217,7 +217,7 @@ func (b *Box) hidden(ctx context.Context) (why, err error) {
 	}
 	reason, fix, err := b.db.Dialect.Hides(ctx, b.db.DB, schema, b.table.Name)
 	if err != nil || reason == "" {
-		return nil, b.explain("reading who sees the records", err)
+		return nil, b.explain("checking row level security", err)
 	}
 	return fmt.Errorf("%s; %s", reason, fix), nil
 }
@@ -242,7 +242,7 @@ func inTheirs(err error, side string) error {
 		return err
 	}
 	config.Setting, config.Reason = "Side", fmt.Sprintf("table %q: %s", side, config.Reason)
-	config.Fix = "make it with CreateTable or with the SQL of Schema"
+	config.Fix = "create it with CreateTable or the SQL from Schema"
 	return config
 }
 
@@ -414,8 +414,8 @@ func (b *Box) schema(ctx context.Context, ex engine.Execer) ([]string, error) {
 	return append(all, more...), err
 }
 
-// Schema returns the SQL that makes the tables and indexes that are missing, for those who migrate
-// by other means. It reads what is there.
+// Schema returns the SQL that creates the missing tables and indexes. It reads the existing tables
+// and changes nothing.
 func (b *Box) Schema(ctx context.Context) (string, error) {
 	if b.invalid != nil {
 		return "", b.invalid
@@ -436,8 +436,9 @@ func (b *Box) made(ctx context.Context) (bool, error) {
 	return len(records) > 0, err
 }
 
-// CreateTable makes the table of records, if it is missing, and the side
-// table with its indexes. It changes no table that exists, and refuses one that cannot serve. Where nothing is missing it reads alone.
+// CreateTable creates the outbox table, the side table and their indexes if they are missing. It
+// never alters the columns of an existing table, and returns a [*settle.ConfigError] if one is
+// unsuitable. If nothing is missing it only reads.
 func (b *Box) CreateTable(ctx context.Context) error {
 	if b.invalid != nil {
 		return b.invalid

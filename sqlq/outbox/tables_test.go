@@ -120,7 +120,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		"a mark always":    {columns + ", processed_at bigint NOT NULL DEFAULT 0", outbox.Standard("outbox"), "ProcessedAt", ""},
 		"a column to fill": {columns + ", tenant text NOT NULL", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "Name", `"tenant" is NOT NULL`},
 		"a key always":     {"id varchar(64) PRIMARY KEY NOT NULL, name text, payload text, msg_key text NOT NULL", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload", Key: "msg_key"}, "Key", "NOT NULL"},
-		"ids by nobody":    {"id bigint PRIMARY KEY NOT NULL, name text, payload text", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "ID", "does not count up"},
+		"ids by nobody":    {"id bigint PRIMARY KEY NOT NULL, name text, payload text", outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "ID", "without auto-increment"},
 		"no side table":    {columns, outbox.Table{Name: "outbox", ID: "id", To: "name", Payload: "payload"}, "Side", `"outbox_relay": there is no such table`},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -207,16 +207,16 @@ func TestBadMessagesAreRefusedWhole(t *testing.T) {
 		tx, err := db.begin(context.Background())
 		require.NoError(t, err)
 		for name, m := range map[string]settle.Message{
-			"JSON":     {To: "orders", Headers: settle.Headers{"f": func() {}}},
-			"not text": {To: "orders", Headers: settle.Headers{"b": []byte{0xff}}},
-			"NUL byte": {To: "or\x00ders"},
+			"JSON":            {To: "orders", Headers: settle.Headers{"f": func() {}}},
+			"not valid UTF-8": {To: "orders", Headers: settle.Headers{"b": []byte{0xff}}},
+			"NUL byte":        {To: "or\x00ders"},
 		} {
 			err := box.Record(context.Background(), tx, text("good"), m)
 			require.ErrorContains(t, err, "message 1", name)
 			assert.ErrorContains(t, err, name)
 			assert.True(t, settle.IsPermanent(err), name)
 		}
-		assert.ErrorContains(t, box.Record(context.Background(), nil, text("m")), "needs the transaction")
+		assert.ErrorContains(t, box.Record(context.Background(), nil, text("m")), "needs a transaction")
 		require.NoError(t, box.Record(context.Background(), tx))
 		require.NoError(t, box.Record(context.Background(), tx, text("good")))
 		require.NoError(t, tx.commit())

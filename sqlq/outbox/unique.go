@@ -24,10 +24,10 @@ type keyed struct {
 func (t *tables) keys(ctx context.Context, ex engine.Execer, d engine.Dialect, record, side *engine.Insertion) error {
 	switch {
 	case t.counted:
-		t.keyless = errors.New("the database makes the ids of the records, which come too late for that: use a table whose ids are text")
+		t.keyless = errors.New("unique keys do not work with database-generated record ids; use a table whose ids are text")
 		return nil
 	case !t.side.Has(engine.RoleUnique):
-		t.keyless = fmt.Errorf("table %q has no column %q: add it, and a unique index over %s and it", t.side.Name, uniqueColumn, t.side.Group)
+		t.keyless = fmt.Errorf("table %q has no column %q; add it, with a unique index on %s and that column", t.side.Name, uniqueColumn, t.side.Group)
 		return nil
 	}
 	apart, err := d.KeepsApart(ctx, ex, t.side)
@@ -35,7 +35,7 @@ func (t *tables) keys(ctx context.Context, ex engine.Execer, d engine.Dialect, r
 		return err
 	}
 	if !apart {
-		t.keyless = fmt.Errorf("table %q has no unique index over %s and %s: make it", t.side.Name, t.side.Group, uniqueColumn)
+		t.keyless = fmt.Errorf("table %q has no unique index on %s and %s; run the SQL that Diff returns", t.side.Name, t.side.Group, uniqueColumn)
 		return nil
 	}
 	reason, err := d.Keyless(ctx, ex, t.side)
@@ -76,7 +76,7 @@ func (b *Box) keptOut(ctx context.Context, ex engine.Execer, t *tables, a *asked
 	if a.found == engine.OnceDone && a.unkept && !lost { // a trigger may have put the record there itself
 		lost = true
 		if err := b.query(ctx, ex, t.there, a.args, func(engine.Rows) error { lost = false; return nil }); err != nil {
-			return b.explain("looking for a record", err)
+			return b.explain("looking up a record", err)
 		}
 	}
 	if !lost {
@@ -111,11 +111,11 @@ func (b *Box) key(t *tables, m *settle.Message, args engine.Args) ([]string, err
 	u := &m.Unique
 	if t.keyed == nil {
 		b.forget() // it may be there the next time
-		return nil, fmt.Errorf("it has a Unique key, and %w", t.keyless)
+		return nil, fmt.Errorf("Unique.Key is set, but %w", t.keyless)
 	}
 	key := fmt.Sprintf("%q %s", m.To, u.Key) // of one destination
 	if err := t.side.Misfit(engine.RoleUnique, key); err != nil {
-		return nil, fmt.Errorf("its Unique.Key cannot be kept, with its destination: %w", err)
+		return nil, fmt.Errorf("cannot store Unique.Key together with its destination: %w", err)
 	}
 	args["group"], args["unique"], args["absent"] = stateWaiting, key, int64(0)
 	if u.For == 0 {
@@ -185,7 +185,7 @@ func (b *Box) taken(all []*asked, total int, again func(int) error) error {
 				continue
 			}
 		case a.found == engine.OnceTaken:
-			err = settle.Permanent(fmt.Errorf("%s: key %q: the database takes it for another one that is there, such as one without the space at its end", b.name, a.Key))
+			err = settle.Permanent(fmt.Errorf("%s: key %q: the column's collation makes it equal to an existing key, for example by ignoring trailing spaces", b.name, a.Key))
 		case a.found != engine.OnceDone && a.Tell:
 			err = fmt.Errorf("%s: key %q: %w", b.name, a.Key, settle.ErrDuplicate)
 		default:

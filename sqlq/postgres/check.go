@@ -32,31 +32,31 @@ func (dialect) Explain(source string, err error) error {
 		}
 		return config
 	case errors.As(err, &other):
-		return &settle.ConfigError{Source: source, Setting: "Name", Reason: other.Error() + ", whose rows cannot be locked and deleted", Fix: "name the table below it"}
+		return &settle.ConfigError{Source: source, Setting: "Name", Reason: other.Error() + ", whose rows cannot be locked and deleted", Fix: "use the underlying table"}
 	}
 	var e *pgconn.PgError
 	switch c := code(err); {
 	case c == closed && errors.As(err, &e) && over(e):
 		return &settle.ConfigError{
-			Source: source, Setting: "database", Reason: "it takes no connections", Err: err, MayPass: true,
+			Source: source, Setting: "database", Reason: "it does not accept connections", Err: err, MayPass: true,
 			Fix: "ALTER DATABASE ... ALLOW_CONNECTIONS true, or correct the name",
 		}
 	case c == noRight:
-		return refusal("database", "the user may not do this", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; where CreateTable has something to make, have the owner of the schema and its tables call it")
+		return refusal("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call CreateTable as the owner of the schema and its tables")
 	case c == readOnly:
-		return fmt.Errorf("%s: the database takes no writes now; connect to the primary, or take back default_transaction_read_only: %w", source, err)
+		return fmt.Errorf("%s: the database is read-only; connect to the primary, or turn off default_transaction_read_only: %w", source, err)
 	case c == "3D000":
 		return refusal("database", "there is no such database", "correct the name")
 	case strings.HasPrefix(c, "28"):
-		return refusal("database", "the server does not let the user in", "correct user and password, or pg_hba.conf")
+		return refusal("database", "authentication failed", "correct the user and password, or pg_hba.conf")
 	case c == alreadyPrepared, c == neverPrepared:
 		return &settle.ConfigError{
-			Source: source, Setting: "dsn", Reason: "a pooler hands connections of the server from one client to another, and their prepared statements with them", Err: err, MayPass: true,
-			Fix: "set max_prepared_statements in pgbouncer.ini, for which PgBouncer has to be 1.21 or newer, or add default_query_exec_mode=exec to the DSN",
+			Source: source, Setting: "dsn", Reason: "a connection pooler shares server connections between clients, which breaks prepared statements", Err: err, MayPass: true,
+			Fix: "set max_prepared_statements in pgbouncer.ini (PgBouncer 1.21 or newer), or add default_query_exec_mode=exec to the DSN",
 		}
 	case c == tooMany:
 		return &settle.ConfigError{
-			Source: source, Setting: "database", Reason: "a limit of connections is reached: the server's, the database's or the user's", Err: err, MayPass: true,
+			Source: source, Setting: "database", Reason: "the connection limit of the server, database or user is reached", Err: err, MayPass: true,
 			Fix: "raise max_connections or the CONNECTION LIMIT, or lower the pools' MaxConns",
 		}
 	default:
@@ -172,8 +172,8 @@ func (p *pool) refuseSharing(ctx context.Context, c *pgx.Conn, source string) er
 	case others == mine || now != mine:
 		return &settle.ConfigError{
 			Source: source, Setting: "AdvisoryLock",
-			Reason: "a pooler hands connections of the server from one client to another after each transaction, and the locks stay with them",
-			Fix:    "connect to the server itself, or set pool_mode = session, or use Lease or RowLock",
+			Reason: "a connection pooler in transaction mode passes session locks on to other clients",
+			Fix:    "connect to the server directly, set pool_mode = session, or use Lease or RowLock",
 		}
 	}
 	return nil

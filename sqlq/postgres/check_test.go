@@ -160,7 +160,7 @@ func TestADatabaseThatTakesNoWrites(t *testing.T) {
 	e := sqltest.Refusal(t, readOnly, settle.Registration{})
 	assert.Equal(t, "default_transaction_read_only", e.Setting)
 	err := readOnly.Publish(t.Context(), settle.Message{Body: []byte("b")})
-	require.ErrorContains(t, err, "takes no writes now")
+	require.ErrorContains(t, err, "is read-only")
 	assert.False(t, settle.IsPermanent(err))
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"))
 }

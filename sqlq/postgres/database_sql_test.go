@@ -90,7 +90,7 @@ func TestPublishInATransactionOfDatabaseSQL(t *testing.T) {
 		assert.Equal(t, "k", d.Key)
 		assert.Equal(t, settle.Headers{"n": int64(1)}, d.Headers)
 	}
-	require.ErrorContains(t, h.open(t, Options{}).Queue(sqlq.Standard("jobs", "main")).PublishSQLTx(t.Context(), nil, settle.Message{}), "it is nil")
+	require.ErrorContains(t, h.open(t, Options{}).Queue(sqlq.Standard("jobs", "main")).PublishSQLTx(t.Context(), nil, settle.Message{}), "is nil")
 }
 
 // Once the DB is closed, a pool that the user keeps open lends no transaction, and says so.

@@ -42,9 +42,9 @@ func (d dialect) Unsafe(ctx context.Context, db engine.Execer, schema, table str
 	}
 	switch kind {
 	case "u":
-		return fmt.Sprintf("table %s is UNLOGGED, so that a crash of the server empties it", ref), fmt.Sprintf("run: ALTER TABLE %s SET LOGGED", ref), false, err
+		return fmt.Sprintf("table %s is UNLOGGED, so a server crash empties it", ref), fmt.Sprintf("run: ALTER TABLE %s SET LOGGED", ref), false, err
 	case "t":
-		return fmt.Sprintf("table %s is temporary, and other connections do not see it", ref), "make it anew without TEMPORARY", true, err
+		return fmt.Sprintf("table %s is temporary, so other connections cannot see it", ref), "recreate it without TEMPORARY", true, err
 	}
 	return "", "", false, err
 }
@@ -145,21 +145,21 @@ func (k *look) rules(ctx context.Context) error {
 	for _, r := range found {
 		what := fmt.Sprintf("rule %q ON %s of table %s", r.Name, r.Event, r.Table)
 		if r.Publishes && !r.Instead {
-			k.note("%s does something as well, and PostgreSQL takes no message with a unique key in such a table; use a trigger instead", what)
+			k.note("%s is a DO ALSO rule, so messages with a unique key are rejected; use a trigger instead", what)
 			continue
 		}
 		if r.Publishes {
-			k.weak = append(k.weak, k.l.Swallows(k.source, what+" does something else instead"))
+			k.weak = append(k.weak, k.l.Swallows(k.source, what+" is a DO INSTEAD rule"))
 			continue
 		}
 		if r.Instead {
 			fix := "drop the rule"
 			if r.Event == "DELETE" {
-				fix += ", or name a ProcessedAt column, so that an acknowledged row is not deleted"
+				fix += ", or set a ProcessedAt column so that acknowledged rows are not deleted"
 			}
-			return k.refuse("Name", what+" does something else instead, so that nothing is settled", fix)
+			return k.refuse("Name", what+" is a DO INSTEAD rule, so messages cannot be settled", fix)
 		}
-		k.note("%s does something as well, which PostgreSQL does not allow in the statements that settle many rows; use a trigger instead", what)
+		k.note("%s is a DO ALSO rule, which PostgreSQL does not allow in batched settlements; use a trigger instead", what)
 	}
 	return nil
 }
@@ -190,18 +190,18 @@ func (k *look) triggers(ctx context.Context) error {
 			continue
 		case t.Language != "plpgsql":
 			if t.Before && t.Row {
-				may = fmt.Sprintf("runs before rows are changed or deleted, and the server does not show what its function, in %s, does", t.Language)
+				may = fmt.Sprintf("runs before updates or deletes, and its %s function cannot be inspected", t.Language)
 			}
 		case t.Before && t.Row && returnsNull.MatchString(t.Source), t.Before && t.Row && t.Deletes && k.l.Deletes() && returnsNew.MatchString(t.Source) && !returnsOld.MatchString(t.Source):
-			may = "may return NULL, which keeps the row as it is"
+			may = "may return NULL, which leaves the row unchanged"
 		case t.Before && t.Row && t.Updates && returnsOld.MatchString(t.Source) && !(t.Deletes && asksWhat.MatchString(t.Source)): // OLD is what a deletion returns
-			may = "may return OLD, which keeps the row as it is"
+			may = "may return OLD, which leaves the row unchanged"
 		case raises.MatchString(t.Source):
 			may = "may raise an exception"
 		}
 		for _, r := range k.l.Writes() {
 			if c := k.l.Columns()[r]; may == "" && t.Before && t.Row && t.Updates && t.Language == "plpgsql" && sets(t.Source, c) {
-				may = fmt.Sprintf("writes column %q, which is the queue's", c)
+				may = fmt.Sprintf("writes the queue's column %q", c)
 			}
 		}
 		if may != "" {
@@ -265,8 +265,8 @@ func (k *look) identity(ctx context.Context) error {
 		}
 		if answer.Code == "55000" || answer.Code == "42P10" { // not in the state for it; a publication that asks for columns
 			return &settle.ConfigError{
-				Source: k.source, Setting: "Name", Reason: fmt.Sprintf("its changes are published, and the server refuses them: %s (%s)", answer.Message, firstLine(answer.Detail, answer.Hint)),
-				Fix: fmt.Sprintf("give it a primary key that the publication has, or run: ALTER TABLE %s REPLICA IDENTITY FULL", k.l.Ref()), Err: err,
+				Source: k.source, Setting: "Name", Reason: fmt.Sprintf("the table is in a publication, and the server rejects changes to it: %s (%s)", answer.Message, firstLine(answer.Detail, answer.Hint)),
+				Fix: fmt.Sprintf("add a primary key that the publication includes, or run: ALTER TABLE %s REPLICA IDENTITY FULL", k.l.Ref()), Err: err,
 			}
 		}
 	}
@@ -279,5 +279,5 @@ func firstLine(all ...string) string {
 			return s
 		}
 	}
-	return "no more is known"
+	return "no detail"
 }

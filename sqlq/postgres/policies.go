@@ -43,7 +43,7 @@ func (d dialect) Hides(ctx context.Context, db engine.Execer, schema, table stri
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || !active {
 		return "", "", err
 	}
-	return fmt.Sprintf("row level security of table %s applies to the user, and may hide rows from it", ref), "add a policy that shows it all of them, or give it BYPASSRLS", nil
+	return fmt.Sprintf("row level security of table %s applies to the user and may hide rows", ref), "add a policy that shows the user all rows, or grant BYPASSRLS", nil
 }
 
 // policies refuses a table on which no policy lets the user do what a session does, and tells of the others.
@@ -89,18 +89,18 @@ func (k *look) policed(ctx context.Context, table string, needs []string) ([]pol
 		if slices.ContainsFunc(apply, func(p policy) bool { return p.Permissive && (p.Command == need || p.Command == "*") }) {
 			continue
 		}
-		what := map[string]string{"r": "the queue looks empty", "w": "nothing can be claimed", "d": "an acknowledged row stays, and comes again", "a": "no dead letter can be kept"}[need]
-		fix := fmt.Sprintf("add a policy FOR %s TO this user, or give it BYPASSRLS", word[need])
+		what := map[string]string{"r": "the queue looks empty", "w": "nothing can be claimed", "d": "acknowledged rows are redelivered", "a": "dead letters cannot be stored"}[need]
+		fix := fmt.Sprintf("add a policy FOR %s TO this user, or grant BYPASSRLS", word[need])
 		if need == "d" {
-			fix += ", or name a ProcessedAt column, so that an acknowledged row is not deleted"
+			fix += ", or set a ProcessedAt column so that acknowledged rows are not deleted"
 		}
-		return nil, k.refuse("database", fmt.Sprintf("row level security of table %s applies to the user and no policy lets it %s, so that %s", table, word[need], what), fix)
+		return nil, k.refuse("database", fmt.Sprintf("row level security of table %s applies to the user and no policy allows %s, so %s", table, word[need], what), fix)
 	}
 	names := make([]string, len(apply))
 	for i, p := range apply {
 		names[i] = fmt.Sprintf("%q", p.Name)
 	}
-	k.note("row level security of table %s applies to the user: rows that a policy (%s) hides are never handled, in silence; see that they are meant for others, or give the user BYPASSRLS", table, strings.Join(names, ", "))
+	k.note("row level security of table %s applies to the user: rows that a policy (%s) hides are never handled; check that they belong to other consumers, or grant BYPASSRLS", table, strings.Join(names, ", "))
 	if apply == nil {
 		apply = []policy{}
 	}
@@ -118,28 +118,28 @@ func (k *look) readable(ctx context.Context, apply []policy) error {
 			if err := k.c.QueryRow(ctx, "SELECT nullif(current_setting($1::text, true), '')", found[1]).Scan(&value); err != nil {
 				return err
 			}
-			what := fmt.Sprintf("policy %q reads the setting %s of the session", p.Name, found[1])
+			what := fmt.Sprintf("policy %q reads the session setting %s", p.Name, found[1])
 			fix := fmt.Sprintf("set it for the user (ALTER ROLE ... SET %s = ...) or in the DSN (options=-c %s=...)", found[1], found[1])
 			if value != nil {
-				k.note("%s, which is %q in this one: other rows are hidden; %s", what, *value, fix)
+				k.note("%s, which is %q in this session: other rows are hidden; %s", what, *value, fix)
 				continue
 			}
 			var one int
 			err := k.c.QueryRow(ctx, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
 			if code(err) != "" {
-				return k.refuse("database", fmt.Sprintf("%s, which sessions do not have, so that every claim fails (%v)", what, err), fix)
+				return k.refuse("database", fmt.Sprintf("%s, which is not defined, so every claim fails (%v)", what, err), fix)
 			}
 			if err != nil {
 				return err
 			}
-			k.note("%s, which is not set, so that rows are hidden: %s", what, fix)
+			k.note("%s, which is not set, so rows are hidden: %s", what, fix)
 		}
 	}
 	// A function that a policy calls may ask for more than its text shows.
 	var one int
 	err := k.c.QueryRow(ctx, fmt.Sprintf("SELECT count(*) FROM (SELECT 1 FROM %s LIMIT 1) AS s", k.l.Ref())).Scan(&one)
 	if code(err) != "" {
-		return k.refuse("database", fmt.Sprintf("row level security of table %s fails for the user, and with it every claim (%v)", k.l.Ref(), err), "set what its policies ask for, for the user (ALTER ROLE ... SET ...) or in the DSN, or give the user BYPASSRLS")
+		return k.refuse("database", fmt.Sprintf("row level security of table %s fails for the user, so every claim fails (%v)", k.l.Ref(), err), "define the settings that its policies read, with ALTER ROLE ... SET or in the DSN, or grant BYPASSRLS")
 	}
 	return err
 }

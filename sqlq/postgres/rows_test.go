@@ -227,7 +227,7 @@ func TestARuleThatRefusesUniqueKeys(t *testing.T) {
 		require.Len(t, refused.Failed, 1)
 		assert.Equal(t, 1, refused.Failed[0].Index)
 		assert.True(t, settle.IsPermanent(refused.Failed[0].Err))
-		assert.ErrorContains(t, refused.Failed[0].Err, `a rule such as "log" ON INSERT`)
+		assert.ErrorContains(t, refused.Failed[0].Err, `rule "log" ON INSERT`)
 	}
 	assert.Equal(t, 3+4, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), ""), `rule "log" ON INSERT of table jobs`)
@@ -277,7 +277,7 @@ func TestWhatATableInPartitionsLacks(t *testing.T) {
 	q := db.Queue(sqlq.Standard("jobs", "main"))
 	var told []string
 	sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) { told = append(told, n.Err.Error()) }})
-	assert.Contains(t, strings.Join(told, "\n"), "leave Table.Unique out")
+	assert.Contains(t, strings.Join(told, "\n"), "remove Table.Unique")
 	assert.NotContains(t, strings.Join(told, "\n"), "CONCURRENTLY")
 	lacks, err := q.Diff(t.Context())
 	require.NoError(t, err)
@@ -296,7 +296,7 @@ func TestAKeyThatTheTableComputes(t *testing.T) {
 	q := db.Queue(sqlq.Table{Name: "orders", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "lock", Key: "customer", FIFO: true})
 	sqltest.Publish(t, q, `{"customer": "7"}`)
 	err := q.Publish(t.Context(), settle.Message{Body: []byte(`{}`), Key: "8"})
-	require.ErrorContains(t, err, "the table computes that by itself")
+	require.ErrorContains(t, err, "is generated")
 	c := sqltest.Open(t, q, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
 	require.Equal(t, "7", d.Key)

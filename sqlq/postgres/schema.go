@@ -149,7 +149,7 @@ const maxIndexed = 2600
 func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table string) ([]engine.Column, error) {
 	for _, name := range []string{schema, table} {
 		if len(name) > maxName {
-			return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("%q is longer than the %d bytes that PostgreSQL keeps of a name", name, maxName), Fix: "use the name that the table has"}
+			return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("%q exceeds PostgreSQL's name limit of %d bytes", name, maxName), Fix: "use the table's actual name"}
 		}
 	}
 	ref := engine.QuotedName(d, schema, table)

@@ -42,13 +42,13 @@ const (
 )
 
 var startCases = []startCase{
-	{"an enum without the dead group", "CREATE TYPE q AS ENUM ('main'); ALTER TABLE own ALTER grp TYPE q USING 'main'::q" + groupIndex, grouped, "main.dead", `of the type q does not take "main.dead"`, "DeadLetter"},
-	{"an enum without the group", "CREATE TYPE q AS ENUM ('other'); ALTER TABLE own ALTER grp TYPE q USING 'other'::q" + groupIndex, grouped, "other", `does not take "main"`, "GroupValue"},
+	{"an enum without the dead group", "CREATE TYPE q AS ENUM ('main'); ALTER TABLE own ALTER grp TYPE q USING 'main'::q" + groupIndex, grouped, "main.dead", `of the type q does not accept "main.dead"`, "DeadLetter"},
+	{"an enum without the group", "CREATE TYPE q AS ENUM ('other'); ALTER TABLE own ALTER grp TYPE q USING 'other'::q" + groupIndex, grouped, "other", `does not accept "main"`, "GroupValue"},
 	{"a table of groups without the dead group", "CREATE TABLE names (name text PRIMARY KEY); INSERT INTO names VALUES ('main'); ALTER TABLE own ADD FOREIGN KEY (grp) REFERENCES names" + groupIndex, grouped, "main.dead", `which does not contain "main.dead"`, "DeadLetter"},
 	{"a table of groups with both", "CREATE TABLE names (name text PRIMARY KEY); INSERT INTO names VALUES ('main'), ('main.dead'); ALTER TABLE own ADD FOREIGN KEY (grp) REFERENCES names" + groupIndex, grouped, "main.dead", "", ""},
 	{"an enum with both", "CREATE TYPE q AS ENUM ('main', 'main.dead'); ALTER TABLE own ALTER grp TYPE q USING 'main'::q" + groupIndex, grouped, "main.dead", "", ""},
 	{"a group that is too short", "ALTER TABLE own ALTER grp TYPE varchar(6)" + groupIndex, grouped, "main.dead", `character varying(6) cannot store "main.dead"`, "DeadLetter"},
-	{"a domain that refuses the dead group", "CREATE DOMAIN q AS text CHECK (VALUE IN ('main')); ALTER TABLE own ALTER grp TYPE q" + groupIndex, grouped, "main.dead", `does not take "main.dead"`, "DeadLetter"},
+	{"a domain that refuses the dead group", "CREATE DOMAIN q AS text CHECK (VALUE IN ('main')); ALTER TABLE own ALTER grp TYPE q" + groupIndex, grouped, "main.dead", `does not accept "main.dead"`, "DeadLetter"},
 	{"a collation that takes the dead group for the queue's", "CREATE COLLATION folds (provider = icu, locale = 'und-u-ks-level2', deterministic = false); ALTER TABLE own ALTER grp TYPE text COLLATE folds" + groupIndex, grouped, "MAIN", "as equal to", "DeadLetter"},
 	{"a constraint that refuses the dead group", "ALTER TABLE own ADD CONSTRAINT known CHECK (grp IN ('main', 'side'))" + groupIndex, grouped, "main.dead", `constraint "known"`, "DeadLetter"},
 	{"a constraint on attempts below the cap", "ALTER TABLE own ADD CONSTRAINT few CHECK (try < 4)", nil, "table:dead", `with attempt 4`, "Name"},
@@ -73,8 +73,8 @@ var startCases = []startCase{
 	{"a trigger that puts messages elsewhere", "CREATE TABLE other (body text);" + fmt.Sprintf(refusingTrigger, "INSERT INTO other VALUES (NEW.body); RETURN NULL;", "INSERT"), nil, "", "unless the trigger or rule writes the row itself", ""},
 	{"a trigger that refuses messages, which their publishers see", fmt.Sprintf(refusingTrigger, "IF NEW.prio > 3 THEN RAISE EXCEPTION 'no'; END IF; RETURN NEW;", "INSERT"), nil, "", "", ""},
 	{"a trigger that puts messages into a table that inherits", "CREATE TABLE own_1 () INHERITS (own);" + fmt.Sprintf(refusingTrigger, "INSERT INTO own_1 SELECT NEW.*; RETURN NULL;", "INSERT"), nil, "", "", ""},
-	{"a rule that keeps messages out", "CREATE RULE out AS ON INSERT TO own WHERE NEW.prio > 3 DO INSTEAD NOTHING", nil, "", `rule "out" ON INSERT of table own does something else instead`, ""},
-	{"a trigger that writes a column of the queue's", fmt.Sprintf(refusingTrigger, "NEW.try := 1; RETURN NEW;", "UPDATE"), nil, "", `writes column "try"`, ""},
+	{"a rule that keeps messages out", "CREATE RULE out AS ON INSERT TO own WHERE NEW.prio > 3 DO INSTEAD NOTHING", nil, "", `rule "out" ON INSERT of table own is a DO INSTEAD rule`, ""},
+	{"a trigger that writes a column of the queue's", fmt.Sprintf(refusingTrigger, "NEW.try := 1; RETURN NEW;", "UPDATE"), nil, "", `writes the queue's column "try"`, ""},
 	{"a trigger that does no harm", fmt.Sprintf(refusingTrigger, "NEW.score := 1; RETURN NEW;", "UPDATE"), nil, "", "", ""},
 	{"a rule that deletes nothing", "CREATE RULE keep AS ON DELETE TO own DO INSTEAD NOTHING", nil, "", `rule "keep" ON DELETE`, "Name"},
 	{"a rule that deletes nothing of what stays anyway", "CREATE INDEX ON own (due, id) WHERE done IS NULL; CREATE RULE keep AS ON DELETE TO own DO INSTEAD NOTHING", kept, "", "", ""},
@@ -92,10 +92,10 @@ var startCases = []startCase{
 		CREATE UNLOGGED TABLE own_0 PARTITION OF own FOR VALUES WITH (MODULUS 1, REMAINDER 0); CREATE INDEX ON own (due, id)`, nil, "", "is UNLOGGED", ""},
 	{"an unlogged dead table", "ALTER TABLE dead SET UNLOGGED", nil, "table:dead", `"dead" is UNLOGGED`, ""},
 	{"a published table without an identity", "ALTER TABLE own DROP CONSTRAINT own_pkey; ALTER TABLE own ADD UNIQUE (id); CREATE PUBLICATION %[1]s FOR TABLE own", nil, "", "does not have a replica identity", "Name"},
-	{"a publication of some rows", "CREATE PUBLICATION %[1]s FOR TABLE own WHERE (prio > 3)", nil, "", "its changes are published", "Name"},
+	{"a publication of some rows", "CREATE PUBLICATION %[1]s FOR TABLE own WHERE (prio > 3)", nil, "", "is in a publication", "Name"},
 	{"a published table with an identity", "CREATE PUBLICATION %[1]s FOR TABLE own", nil, "", "", ""},
 
-	{"a dead table with a shorter column", "ALTER TABLE dead ALTER body TYPE varchar(10)", nil, "table:dead", `column "body" of table "dead" has room for 10 characters`, "DeadLetter"},
+	{"a dead table with a shorter column", "ALTER TABLE dead ALTER body TYPE varchar(10)", nil, "table:dead", `column "body" of table "dead" holds 10 characters`, "DeadLetter"},
 	{"a dead table with a smaller number", "ALTER TABLE dead ALTER prio TYPE smallint", nil, "table:dead", `column "prio" of table "dead" has the type smallint`, "DeadLetter"},
 	{"a dead table with another type", "ALTER TABLE dead ALTER stamp TYPE timestamptz", nil, "table:dead", `column "stamp" of table "dead" has the type timestamp with time zone`, "DeadLetter"},
 	{"a dead table with wider columns", "ALTER TABLE dead ALTER prio TYPE bigint; ALTER TABLE own ALTER key TYPE varchar(5); ALTER TABLE own ALTER grp TYPE varchar(5); ALTER TABLE dead ALTER grp TYPE varchar(9)", nil, "table:dead", "", ""},
@@ -142,10 +142,10 @@ func TestRowLevelSecurityIsToldAtStart(t *testing.T) {
 	const see = "CREATE POLICY see ON jobs FOR SELECT USING (true); CREATE POLICY change ON jobs FOR UPDATE USING (true);"
 	const every = "CREATE POLICY every ON jobs USING (true);"
 	for _, c := range []struct{ name, policies, says, refused string }{
-		{"no policy at all", "", "no policy lets it SELECT", "database"},
-		{"none for a change", "CREATE POLICY see ON jobs FOR SELECT USING (true)", "no policy lets it UPDATE", "database"},
-		{"none for a deletion", see, "no policy lets it DELETE", "database"},
-		{"one for somebody else", "CREATE POLICY other ON jobs TO settle USING (true)", "no policy lets it SELECT", "database"},
+		{"no policy at all", "", "no policy allows SELECT", "database"},
+		{"none for a change", "CREATE POLICY see ON jobs FOR SELECT USING (true)", "no policy allows UPDATE", "database"},
+		{"none for a deletion", see, "no policy allows DELETE", "database"},
+		{"one for somebody else", "CREATE POLICY other ON jobs TO settle USING (true)", "no policy allows SELECT", "database"},
 		{"one that needs a setting that must be there", "CREATE POLICY tenant ON jobs USING (queue = current_setting('app.queue'))", "app.queue", "database"},
 		{"one whose function needs a setting", `CREATE FUNCTION tenant() RETURNS text LANGUAGE plpgsql AS $$ BEGIN RETURN current_setting('app.tenant'); END $$;
 			INSERT INTO jobs (queue, payload) VALUES ('main', 'x'); CREATE POLICY tenant ON jobs USING (queue = tenant())`, "app.tenant", "database"},
@@ -190,10 +190,10 @@ func TestAPolicyThatReadsASettingIsTold(t *testing.T) {
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY, ADD tenant text; CREATE POLICY tenant ON jobs USING (tenant = current_setting('app.tenant', true))")
 	told := sqltest.Weakened(t, openURL(t, address, Options{}).Queue(q.Table()), settle.Options{})
 	require.Len(t, told, 2, "an index is not missing")
-	assert.Contains(t, told[1], "app.tenant of the session, which is not set")
+	assert.Contains(t, told[1], "app.tenant, which is not set")
 	told = sqltest.Weakened(t, openURL(t, with(address, "app.tenant", "seven"), Options{}).Queue(q.Table()), settle.Options{})
 	require.Len(t, told, 2)
-	assert.Contains(t, told[1], `which is "seven" in this one`)
+	assert.Contains(t, told[1], `which is "seven" in this session`)
 }
 
 // Timeouts that end what a handler's delivery needs are told in each form that needs it, unless the handler's own is shorter.

@@ -17,7 +17,7 @@ func onKey(l *engine.Layout) string {
 }
 
 // keptOut is what the server is made to say, as a number that is none, if a key would be held and its message is not there.
-const keptOut = "a trigger, rule or policy of the table keeps messages out"
+const keptOut = "a trigger, rule or policy that discards inserts"
 
 // Once implements engine.Dialect, in one statement. It looks first: ON CONFLICT waits for a transaction that is deleting the row, as that of
 // a handler may for long. What it does not see is a row that was committed since it began.
@@ -95,7 +95,7 @@ func (dialect) Keyless(ctx context.Context, db engine.Execer, l *engine.Layout) 
 	if rows.Next() {
 		var rule, event string
 		err = rows.Scan(&rule, &event)
-		reason = fmt.Sprintf("PostgreSQL takes none in a table with a rule such as %q ON %s: use a trigger instead", rule, event)
+		reason = fmt.Sprintf("PostgreSQL does not support ON CONFLICT in a table with rule %q ON %s; use a trigger instead", rule, event)
 	}
 	return reason, errors.Join(err, rows.Err(), rows.Close())
 }

@@ -29,7 +29,7 @@ func about(err error) bool {
 // Misfit implements engine.Dialect. What only the server can say, such as a domain's constraint, is left to it.
 func (dialect) Misfit(c engine.Column, text string) string {
 	if strings.IndexByte(text, 0) >= 0 || !utf8.ValidString(text) {
-		return "takes text, and it is none: it holds a NUL byte, or is not valid UTF-8"
+		return "takes text, but the value contains a NUL byte or is not valid UTF-8"
 	}
 	switch k := c.Kind; {
 	case len(c.Labels) > 0 && !slices.Contains(c.Labels, text):
@@ -37,15 +37,15 @@ func (dialect) Misfit(c engine.Column, text string) string {
 	case k == engine.KindInteger:
 		return c.MisfitNumber(text)
 	case k == engine.KindUUID && !isUUID.MatchString(text):
-		return "takes a uuid, and it is none"
+		return "takes a uuid, but the value is not one"
 	case c.Type == "jsonb":
 		return engine.MisfitJSON(text, maxDigits)
 	case k == engine.KindJSON && !json.Valid([]byte(text)):
-		return "takes JSON, and it is none"
+		return "takes JSON, but the value is not valid JSON"
 	case c.Charset == "":
 		return ""
 	case c.Bytes > 0 && len(text) > c.Bytes && pressed(text) > c.Bytes:
-		return fmt.Sprintf("is in an index, which has room for %d bytes, and it has %d", c.Bytes, len(text))
+		return fmt.Sprintf("is in an index that holds at most %d bytes, but the value has %d", c.Bytes, len(text))
 	}
 	c.Bytes = 0
 	return c.Misfit(text, func(r rune) int { return dialect{}.Width(c, r) })
@@ -95,7 +95,7 @@ func (k *look) groups(ctx context.Context) error {
 		err := k.c.QueryRow(ctx, fmt.Sprintf("SELECT CAST(CAST(CAST($1 AS text) AS %s) AS text)", c.Exact), value).Scan(&kept)
 		switch {
 		case about(err):
-			return l.Unfit(k.source, i == 1, "does not take", err)
+			return l.Unfit(k.source, i == 1, "does not accept", err)
 		case err != nil:
 			return err
 		case c.Charset != "" && strings.TrimRight(kept, " ") != strings.TrimRight(value, " "):

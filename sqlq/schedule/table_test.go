@@ -99,7 +99,7 @@ func TestATableThatCannotServeIsRefused(t *testing.T) {
 		t.Cleanup(func() { sqltest.Exec(t, db.Database(), fmt.Sprintf("DROP OWNED BY %[1]s; DROP ROLE %[1]s", role)) })
 		s := &Scheduler{DB: open(t, sqltest.Postgres, url+"&role="+role), Logger: sqltest.Quiet}
 		require.NoError(t, s.CreateTable(t.Context()), "what is there takes no right to create it")
-		refused(t, s.Run(t.Context()), "the user may not do this")
+		refused(t, s.Run(t.Context()), "permission denied")
 	})
 }
 

@@ -29,17 +29,17 @@ func (d dialect) Explain(source string, err error) error {
 	}
 	switch code(err) {
 	case codeReadOnly:
-		return refusal("it cannot be written to", "let the process write to the file and to its directory, and mount it writable")
+		return refusal("it is read-only", "give the process write access to the file and its directory, and mount the volume writable")
 	case codeCantOpen:
-		return refusal("the file cannot be opened", "see that its directory is there, that it is no directory itself, and that the process may write to both")
+		return refusal("the file cannot be opened", "check that the path is not a directory, that its directory exists, and that both are writable")
 	case codeNotADB:
-		return refusal("the file is no SQLite database", "correct the path")
+		return refusal("the file is not a SQLite database", "correct the path")
 	case codeCorrupt:
 		return refusal("the file is damaged", "restore it from a backup, or recover it with the sqlite3 shell")
 	case codeFull:
-		return fmt.Errorf("%s: the disk is full, or the database may not grow; make room: %w", source, err)
+		return fmt.Errorf("%s: the disk is full, or the database has reached its size limit; free some space: %w", source, err)
 	case codeBusy, codeLocked:
-		return fmt.Errorf("%s: another connection keeps the database locked; end its transaction, or raise BusyTimeout: %w", source, err)
+		return fmt.Errorf("%s: the database is locked by another connection; end its transaction, or raise BusyTimeout: %w", source, err)
 	default:
 		return fmt.Errorf("%s: %w", source, err)
 	}
@@ -74,7 +74,7 @@ func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, 
 	if err := errors.Join(err, tx.Rollback(ctx)); err != nil {
 		if absent.MatchString(err.Error()) {
 			return nil, &settle.ConfigError{
-				Source: source, Setting: "database", Reason: "no row of the table can be changed or deleted: one of its triggers names what is not there", Fix: "make what the error names, or drop the trigger", Err: err,
+				Source: source, Setting: "database", Reason: "rows cannot be updated or deleted: a trigger refers to a missing object", Fix: "create the object that the error names, or drop the trigger", Err: err,
 			}
 		}
 		return nil, d.Explain(source, err)
@@ -121,7 +121,7 @@ func (k *look) groups(ctx context.Context) error {
 func (k *look) times(ctx context.Context) error {
 	texts, err := k.d.textTimes(ctx, k.c, k.l)
 	for _, column := range texts {
-		k.note("column %q has text in rows that wait, which is later than any time, so that they never come; write microseconds since 1970 there", column)
+		k.note("column %q contains text in waiting rows, so they never become due; store microseconds since 1970", column)
 	}
 	return err
 }

@@ -198,7 +198,7 @@ func TestARenewalThatFindsTheRowGoneTellsTheHandler(t *testing.T) {
 	}
 }
 
-// While the database cannot be written to, leases end. Their handlers are told
+// While the database read-only, leases end. Their handlers are told
 // when that is so, and what nobody took meanwhile settles all the same.
 func TestALeaseThatCannotBeRenewedIsTold(t *testing.T) {
 	db := openFile(t, Options{BusyTimeout: 50 * time.Millisecond})

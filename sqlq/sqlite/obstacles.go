@@ -66,7 +66,7 @@ func (k *look) kept(ctx context.Context) error {
 	case err != nil:
 		return err
 	case found > 0 && (k.l.Schema == "" || strings.EqualFold(k.l.Schema, "temp")):
-		return refuse("Name", "the table is temporary, and other connections do not see it", "make it anew without TEMPORARY")
+		return refuse("Name", "the table is temporary, so other connections cannot see it", "recreate it without TEMPORARY")
 	}
 	if err := k.each(ctx, []any{&file}, func() {}, "SELECT coalesce(file, '') FROM pragma_database_list WHERE name = ? COLLATE NOCASE", k.schema()); err != nil {
 		return err
@@ -77,13 +77,13 @@ func (k *look) kept(ctx context.Context) error {
 	}
 	switch mode = strings.ToLower(mode); {
 	case file == "":
-		k.note("the database is in memory, and all messages end with the process; use a file")
+		k.note("the database is in memory, so all messages are lost when the process exits; use a file")
 	case mode == "off":
-		return refuse("journal_mode", "it is OFF, so that nothing can be undone", "set PRAGMA journal_mode = WAL")
+		return refuse("journal_mode", "it is OFF, so transactions cannot roll back", "set PRAGMA journal_mode = WAL")
 	case mode == "memory":
-		k.note("the journal mode is MEMORY, so that a crash of the process can damage the database; set PRAGMA journal_mode = WAL")
+		k.note("the journal mode is MEMORY, so a process crash can damage the database; set PRAGMA journal_mode = WAL")
 	case mode != "wal":
-		k.note("the journal mode is %q, where readers and the writer keep each other waiting; set PRAGMA journal_mode = WAL", mode)
+		k.note("the journal mode is %q, so readers and the writer block each other; set PRAGMA journal_mode = WAL", mode)
 	}
 	sync, err := text(ctx, k.c, "PRAGMA synchronous")
 	if sync == "0" {
@@ -127,12 +127,12 @@ func (k *look) triggers(ctx context.Context) error {
 		may := ""
 		for _, c := range written {
 			if ours && what == "update" && regexp.MustCompile(`(?is)\bupdate\b[^;]*\b`+regexp.QuoteMeta(k.l.Name)+`\b[^;]*\bset\b[^;]*\b`+regexp.QuoteMeta(c)+`\b["\x60\]]?\s*=`).MatchString(made[strings.Index(made, event[0])+len(event[0]):]) {
-				may = fmt.Sprintf("writes column %q, which is the queue's", c)
+				may = fmt.Sprintf("writes the queue's column %q", c)
 			}
 		}
 		switch {
 		case ignores.MatchString(made):
-			may = "may ignore the change (RAISE(IGNORE)), which keeps the row as it is"
+			may = "may ignore the change (RAISE(IGNORE)), which leaves the row unchanged"
 		case raises.MatchString(made):
 			may = "may raise an error"
 		}
@@ -164,7 +164,7 @@ func (k *look) references(ctx context.Context) error {
 	switch {
 	case len(who) == 0:
 	case enforced == "0":
-		k.note("foreign keys are not enforced on this connection, so that an acknowledged row is deleted under those that refer to it (%s), and ON DELETE does nothing; name a ProcessedAt column, so that rows stay, or open the database yourself with PRAGMA foreign_keys = ON and use Wrap", strings.Join(who, "; "))
+		k.note("foreign keys are not enforced on this connection, so deleting an acknowledged row leaves dangling references (%s) and ON DELETE does nothing; set a ProcessedAt column to keep the rows, or open the database yourself with PRAGMA foreign_keys = ON and use Wrap", strings.Join(who, "; "))
 	default:
 		k.weak = append(k.weak, k.l.Referred(k.source, who))
 	}
@@ -201,7 +201,7 @@ func (k *look) constraints(ctx context.Context) error {
 			return err
 		}
 		if clause := replaces.FindString(made); clause != "" {
-			k.note("table %q has a constraint with %s: of two messages that collide by it the first is deleted, in silence; leave the clause out, so that the second is refused", table, clause)
+			k.note("table %q has a constraint with %s: a conflicting insert silently deletes the earlier message; remove the clause so that the insert is rejected", table, clause)
 		}
 		all := checks(made)
 		for i := range all {

@@ -104,7 +104,7 @@ func TestCapsThatAreRefused(t *testing.T) {
 		{"the queue itself, in another case", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "OWN"}, "DeadLetter", "itself"},
 		{"the queue itself, as a group", func(t *sqlq.Table) { t.Group, t.GroupValue = "grp", "main" }, settle.Registration{MaxAttempts: 3, DeadLetter: "main"}, "DeadLetter", "itself"},
 		{"the table itself, beside groups", func(t *sqlq.Table) { t.Group, t.GroupValue = "grp", "main" }, settle.Registration{MaxAttempts: 3, DeadLetter: "table:own"}, "DeadLetter", "itself"},
-		{"nothing", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "table:"}, "DeadLetter", "names nothing"},
+		{"nothing", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "table:"}, "DeadLetter", "not a valid name"},
 		{"no such table", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "nope"}, "DeadLetter", "no table"},
 		{"a table without a role's column", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "poor"}, "DeadLetter", `"lock"`},
 	} {
@@ -146,7 +146,7 @@ func TestFilesThatAreWrong(t *testing.T) {
 	for _, c := range []struct{ path, says string }{
 		{filepath.Join(dir, "no", "such", "dir.db"), "cannot be opened"},
 		{dir, "cannot be opened"},
-		{noDB, "no SQLite database"},
+		{noDB, "not a SQLite database"},
 	} {
 		db := openPath(t, c.path, Options{})
 		q := db.Queue(leased(time.Minute))
@@ -168,8 +168,8 @@ func TestAReadOnlyDatabaseIsRefused(t *testing.T) {
 	db, err := Wrap(pool, Options{})
 	require.NoError(t, err)
 	read := db.Queue(leased(time.Minute))
-	assert.ErrorContains(t, sqltest.Refusal(t, read, settle.Registration{}), "cannot be written to")
-	assert.ErrorContains(t, read.Publish(t.Context(), settle.Message{}), "cannot be written to")
+	assert.ErrorContains(t, sqltest.Refusal(t, read, settle.Registration{}), "read-only")
+	assert.ErrorContains(t, read.Publish(t.Context(), settle.Message{}), "read-only")
 	assert.Equal(t, 1, sqltest.One[int](t, &q.db.db, "SELECT attempt FROM jobs"))
 }
 
@@ -212,7 +212,7 @@ func TestAFullDiskLosesNothing(t *testing.T) {
 			continue
 		}
 		require.ErrorContains(t, err, "full")
-		require.ErrorContains(t, err, "make room")
+		require.ErrorContains(t, err, "free some space")
 		require.False(t, settle.IsPermanent(err), "there may be room later")
 		break
 	}
@@ -343,8 +343,8 @@ func TestAForgottenGroupIsTold(t *testing.T) {
 	var config *settle.ConfigError
 	require.ErrorAs(t, q.CreateTable(t.Context()), &config)
 	assert.Equal(t, "Group", config.Setting)
-	assert.Contains(t, config.Reason, `column "queue" must have a value`)
-	const told = `column "queue" must have a value and no role names it`
+	assert.Contains(t, config.Reason, `required column "queue"`)
+	const told = `required column "queue" has no role`
 	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), "\n"), told)
 	assert.Empty(t, sqltest.Weakened(t, db.Queue(sqlq.Standard("jobs", "emails")), settle.Options{}))
 }

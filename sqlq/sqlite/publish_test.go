@@ -87,7 +87,7 @@ func TestPublishTxIsTheCallersTransaction(t *testing.T) {
 
 func TestPublishTxWithoutATransactionSaysSo(t *testing.T) {
 	q := newQueue(t, openFile(t, Options{}), leased(time.Minute))
-	assert.ErrorContains(t, q.PublishTx(t.Context(), nil, settle.Message{}), "it is nil; Publish has one of its own")
+	assert.ErrorContains(t, q.PublishTx(t.Context(), nil, settle.Message{}), "the transaction is nil")
 }
 
 // What a table cannot carry is refused for good, message by message; the others go.

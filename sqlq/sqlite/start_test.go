@@ -60,13 +60,13 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 		{"a trigger that keeps rows which stay anyway", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", kept, "", "", ""},
 		{"a trigger that raises", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF try, k ON own WHEN new.prio > 3 BEGIN SELECT raise (abort, 'no'); END", nil, "", "may raise an error", ""},
 		{"a trigger that raises for other columns", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF prio, k ON own BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
-		{"a trigger that undoes changes", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = 1, try = old.try WHERE id = old.id; END", nil, "", `writes column "try"`, ""},
+		{"a trigger that undoes changes", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = 1, try = old.try WHERE id = old.id; END", nil, "", `writes the queue's column "try"`, ""},
 		{"a trigger that does no harm", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = old.try WHERE id = old.id; END", nil, "", "", ""},
 		{"a trigger that refuses dead letters", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON dead BEGIN SELECT RAISE(FAIL, 'no'); END", nil, "table:dead", `trigger "keep" of table dead`, ""},
 
 		{"a trigger that keeps messages out", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(IGNORE); END", nil, "", "publishing an affected message fails", ""},
 		{"a trigger that refuses messages, which their publishers see", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
-		{"a message that takes another's place", [3]string{2: ", UNIQUE (k) ON CONFLICT REPLACE"}, "", nil, "", "the first is deleted", ""},
+		{"a message that takes another's place", [3]string{2: ", UNIQUE (k) ON CONFLICT REPLACE"}, "", nil, "", "deletes the earlier message", ""},
 
 		{"a foreign key to the table", [3]string{}, "CREATE TABLE refers (job INT REFERENCES own)", nil, "", `column "job" of table "refers"`, ""},
 		{"a foreign key to rows that stay", [3]string{}, "CREATE TABLE refers (job INT REFERENCES own)", kept, "", "", ""},
