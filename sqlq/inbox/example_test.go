@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// An order that comes from RabbitMQ is invoiced once, and told about once.
+// Each order from RabbitMQ is invoiced once, and its event is recorded in the same transaction.
 func ExampleBox_Handle() {
 	ctx := context.Background()
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{"amqp://localhost:5672/"}})
@@ -24,7 +24,7 @@ func ExampleBox_Handle() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	out := outbox.New(db, outbox.Standard("outbox"), outbox.Options{}) // whose relay runs somewhere
+	out := outbox.New(db, outbox.Standard("outbox"), outbox.Options{}) // its relay runs elsewhere
 	box := inbox.New(db, inbox.Options{Consumer: "billing"})
 	if err := box.CreateTable(ctx); err != nil {
 		log.Fatal(err)

@@ -26,6 +26,7 @@ var errOops = errors.New("oops")
 
 // An ack keeps the mark and what the handler wrote, and all else nothing.
 func TestWhatEachOutcomeKeeps(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		for name, c := range map[string]struct {
 			outcome        func(*settle.Delivery) settle.Outcome
@@ -70,6 +71,7 @@ func TestWhatEachOutcomeKeeps(t *testing.T) {
 
 // Who is told of skipped messages has no say in them.
 func TestSkippedThatPanicsChangesNothing(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Skipped = func(*settle.Delivery) { panic("no metrics") }
@@ -85,6 +87,7 @@ func TestSkippedThatPanicsChangesNothing(t *testing.T) {
 
 // It is the same with pools of the user's own.
 func TestAWrappedDatabase(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		wrapped, err := wrap(db.way, db.url)
 		require.NoError(t, err)
@@ -105,6 +108,7 @@ func TestAWrappedDatabase(t *testing.T) {
 
 // Of two deliveries of a message at once the second waits: it is acknowledged without its handler if the first commits, and has it if not.
 func TestOfTwoAtOnceOneIsHandled(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		for _, commits := range []bool{true, false} {
 			b := db.make(t, billing())
@@ -142,6 +146,7 @@ func TestOfTwoAtOnceOneIsHandled(t *testing.T) {
 
 // Each consumer handles a message once; they do not keep it from each other.
 func TestConsumersShareATable(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		var broker settlemem.Broker
 		for _, consumer := range []string{"billing", "Billing", "shipping"} {
@@ -159,6 +164,7 @@ func TestConsumersShareATable(t *testing.T) {
 
 // What has no id that can be kept is a failure that is counted, and a dead letter that says so.
 func TestAMessageWithoutAnID(t *testing.T) {
+	t.Parallel()
 	var long strings.Builder
 	for range 200 {
 		long.WriteString(engine.NewID())
@@ -192,6 +198,7 @@ func TestAMessageWithoutAnID(t *testing.T) {
 
 // MySQL takes a text for the same with a space behind it. A message is not lost by that.
 func TestAnIDThatIsTakenForAnother(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.make(t, billing())
 		var broker settlemem.Broker
@@ -212,6 +219,7 @@ func TestAnIDThatIsTakenForAnother(t *testing.T) {
 
 // A message is acknowledged once its effect is on the disk, whatever the settings of the session.
 func TestACommitWaitsForTheDisk(t *testing.T) {
+	t.Parallel()
 	for kind, look := range map[string]struct{ setting, want string }{
 		sqltest.SQLite: {"PRAGMA synchronous", "2"}, sqltest.Postgres: {"SHOW synchronous_commit", "on"},
 	} {
@@ -245,6 +253,7 @@ func TestACommitWaitsForTheDisk(t *testing.T) {
 
 // An id comes from the message, a header or a function.
 func TestWhereIDsComeFrom(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		header, function := billing(), billing()
 		header.Header, header.Consumer = "event", "by header"
@@ -270,6 +279,7 @@ func TestWhereIDsComeFrom(t *testing.T) {
 
 // If the database ends a transaction for a deadlock the handler is called again, and no attempt is spent.
 func TestADeadlockSpendsNoAttempt(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		if db.kind == sqltest.SQLite {
 			t.Skip("it has one writer, and no deadlocks")
@@ -308,6 +318,7 @@ func TestADeadlockSpendsNoAttempt(t *testing.T) {
 
 // What a handler passed over has undone its transaction: the message is not taken for done.
 func TestAnAckOfAFailedTransaction(t *testing.T) {
+	t.Parallel()
 	db, err := open(sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.close()) })
@@ -349,6 +360,7 @@ func TestTimeout(t *testing.T) {
 
 // A mark would have a second delivery acknowledged without the event, so an event of a queue table is a failure that says what to use.
 func TestAnEventOfAQueueTable(t *testing.T) {
+	t.Parallel()
 	db, err := sqlite.Open(sqltest.Home(t, sqltest.SQLite), sqlite.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })

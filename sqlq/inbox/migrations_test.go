@@ -7,6 +7,7 @@ import (
 )
 
 func TestMigrations(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		box := db.inbox(billing())
 		made := sqltest.Made{Tables: []string{"inbox"}, Migrations: box.Migrations(), Create: func() error { return box.CreateTable(t.Context()) }}

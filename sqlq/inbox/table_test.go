@@ -19,6 +19,7 @@ import (
 
 // Run refuses a table that would take one message for another, or one twice, and says what to do.
 func TestWhatIsRefusedAtTheStart(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		at := map[string]string{sqltest.SQLite: "INTEGER", sqltest.Postgres: "timestamptz"}[db.kind]
 		folds := "varchar(100) COLLATE NOCASE"
@@ -85,6 +86,7 @@ func TestWhatIsRefusedAtTheStart(t *testing.T) {
 
 // A server that ends a handler's transaction after a while is told of, unless the handler's own time is over before.
 func TestWhatEndsATransactionIsToldAtTheStart(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		setting := map[string]string{sqltest.Postgres: "idle_in_transaction_session_timeout=5s", sqltest.MySQL: "wait_timeout=5", sqltest.MariaDB: "idle_transaction_timeout=5"}[db.kind]
 		if setting == "" {
@@ -113,6 +115,7 @@ func TestWhatEndsATransactionIsToldAtTheStart(t *testing.T) {
 
 // Handlers of all registrations together leave room in the pool for what they ask outside of their transactions.
 func TestRegistrationsShareThePool(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		if db.kind == sqltest.SQLite {
 			return // handlers go one at a time
@@ -133,6 +136,7 @@ func TestRegistrationsShareThePool(t *testing.T) {
 
 // Schema is the SQL that CreateTable runs; both leave alone what is there.
 func TestSchema(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.inbox(billing())
 		for range 2 {
@@ -174,6 +178,7 @@ func (db *database) mark(t testing.TB, b box, ids ...string) (firsts int) {
 
 // Purge deletes the old marks of its consumer, however many, and no others.
 func TestPurge(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		other := billing()
 		other.Consumer = "shipping"
@@ -196,6 +201,7 @@ func TestPurge(t *testing.T) {
 
 // With Keep the handlers delete old marks as they go.
 func TestKeep(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Keep = time.Hour
@@ -214,6 +220,7 @@ func TestKeep(t *testing.T) {
 }
 
 func TestKeep_PurgesInShortLivedProcess(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Keep = time.Hour
@@ -230,6 +237,7 @@ func TestKeep_PurgesInShortLivedProcess(t *testing.T) {
 }
 
 func TestKeep_PurgesWhileIdle(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Keep = 200 * time.Millisecond
@@ -245,6 +253,7 @@ func TestKeep_PurgesWhileIdle(t *testing.T) {
 
 // In a transaction of the caller's the mark goes with it, and of two the second waits for the first.
 func TestMarkIn(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		db.make(t, billing())
 		b := db.inbox(billing()) // as in another process: it sees the table for the first time in the transaction
@@ -274,5 +283,23 @@ func TestMarkIn(t *testing.T) {
 			return err
 		}))
 		assert.Zero(t, <-done)
+	})
+}
+
+func TestMarkIn_StaysBoundToItsTable(t *testing.T) {
+	t.Parallel()
+	everyKind(t, func(t *testing.T, db *database) {
+		db.make(t, billing())
+		enter := sqltest.Shadow(t, db.Database, "inbox")
+		other, err := open(db.way, db.url) // the transaction leaves its settings on a connection
+		require.NoError(t, err)
+		defer func() { require.NoError(t, other.close()) }()
+		require.NoError(t, other.inbox(billing()).CreateTable(t.Context()))
+		require.NoError(t, other.Transact(t.Context(), other.DB, func(tx engine.Execer) error {
+			enter(tx)
+			_, err := other.inbox(billing()).MarkIn(t.Context(), tx, &settle.Delivery{ID: "m"})
+			return err
+		}))
+		assert.Equal(t, 1, db.count(t, "inbox"))
 	})
 }

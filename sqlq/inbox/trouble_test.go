@@ -46,6 +46,7 @@ func everyServer(t *testing.T, test func(t *testing.T, direct, db *database, lin
 
 // A commit whose answer is lost is found out about by the mark: the handler is not called again, and no attempt is spent.
 func TestTheAnswerOfACommitIsLost(t *testing.T) {
+	t.Parallel()
 	everyServer(t, func(t *testing.T, direct, db *database, line *faults.Line) {
 		b := db.make(t, billing())
 		var broker settlemem.Broker
@@ -70,6 +71,7 @@ func TestTheAnswerOfACommitIsLost(t *testing.T) {
 
 // While the database is away messages wait for it, longer than a handler may take, and spend no attempt.
 func TestTheDatabaseIsAway(t *testing.T) {
+	t.Parallel()
 	everyServer(t, func(t *testing.T, _, db *database, line *faults.Line) {
 		b := db.make(t, billing())
 		var broker settlemem.Broker
@@ -91,6 +93,7 @@ func TestTheDatabaseIsAway(t *testing.T) {
 
 // A server that lets nobody in refuses no message: they wait until it does, and spend no attempt.
 func TestTheServerLetsNobodyIn(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
@@ -175,6 +178,7 @@ func closing(t *testing.T, admin *database) (url string, shut, unlock func()) {
 
 // A handler that ends its transaction itself loses no message and has no effect twice.
 func TestAHandlerThatEndsItsTransaction(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.make(t, billing())
 		for _, c := range []struct {
@@ -214,6 +218,7 @@ func TestAHandlerThatEndsItsTransaction(t *testing.T) {
 
 // A table that goes while handlers run is waited for.
 func TestTheTableGoes(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.make(t, billing())
 		var broker settlemem.Broker
@@ -257,6 +262,7 @@ func (noRoom) Code() int     { return 13 }
 
 // While the disk is full messages wait, and spend no attempt.
 func TestTheDiskIsFull(t *testing.T) {
+	t.Parallel()
 	url := sqltest.Home(t, sqltest.SQLite)
 	on, err := sqlite.Open(url, sqlite.Options{})
 	require.NoError(t, err)
@@ -290,6 +296,7 @@ func (none) Next() bool { return false }
 
 // A message that was handled is acknowledged without its handler also where a replica does not have its mark yet.
 func TestAReplicaThatIsBehind(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.make(t, billing())
 		db.DB = stale{db.DB}
@@ -304,6 +311,7 @@ func TestAReplicaThatIsBehind(t *testing.T) {
 
 // A handler that has its connection look elsewhere for tables, which the pool gets back like that, has all marks go to the one table.
 func TestAHandlerThatSetsASearchPath(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.make(t, billing())
 		home, err := db.Dialect.Home(t.Context(), db.DB, "inbox")
@@ -338,6 +346,7 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 
 // A message whose handler goes on after its Timeout has failed when Run ends: given back, it would hang in each process that follows.
 func TestAHandlerThatHangsCounts(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		if db.way != sqltest.SQLite && db.way != sqltest.Postgres {
 			return // it is about the runtime
@@ -368,6 +377,7 @@ func TestAHandlerThatHangsCounts(t *testing.T) {
 
 // While messages wait for the inbox's database the state of their registration says so, whatever its source does meanwhile.
 func TestTheStateSaysThatMessagesWait(t *testing.T) {
+	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b, q := db.make(t, billing()), new(settlemem.Broker).Queue("orders")
 		var sub *settle.Subscription

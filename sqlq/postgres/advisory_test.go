@@ -21,6 +21,7 @@ func byAccount(t *testing.T, db *DB) *Queue {
 }
 
 func TestAnAdvisoryLockIsOfTheName(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := byAccount(t, db)
 	for _, key := range []string{"7", "7", "8"} {
@@ -46,6 +47,7 @@ func TestAnAdvisoryLockIsOfTheName(t *testing.T) {
 
 // TestALockOfColumnsWithCollationsOfTheirOwn: its name is made of bytes.
 func TestALockOfColumnsWithCollationsOfTheirOwn(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, `CREATE TABLE own (id bigserial PRIMARY KEY, body text, a text COLLATE "C", b text COLLATE "POSIX")`)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, a, b) VALUES ('x', 'a', 'b')")
@@ -56,6 +58,7 @@ func TestALockOfColumnsWithCollationsOfTheirOwn(t *testing.T) {
 
 // TestALockIsGivenBackWithItsRow: no lock stays behind in the pool, whatever the verdict.
 func TestALockIsGivenBackWithItsRow(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
 	const locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND pid IN (SELECT pid FROM pg_stat_activity WHERE application_name = current_schema())"
@@ -73,6 +76,7 @@ func TestALockIsGivenBackWithItsRow(t *testing.T) {
 
 // TestACandidateThatWasSettledMeanwhile: the row is read again once it is locked.
 func TestARowIsCountedOnceItIsLocked(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
 	sqltest.Publish(t, q, "a")
@@ -90,6 +94,7 @@ func TestARowIsCountedOnceItIsLocked(t *testing.T) {
 
 // TestALockThatIsNotThereAnyMore: somebody gave it back behind our back, so the connection cannot be trusted.
 func TestALockThatIsNotThereAnyMore(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
 	sqltest.Publish(t, q, "a", "b")
@@ -124,6 +129,7 @@ func cutAdvisory(t *testing.T, db *DB) {
 
 // TestOneAccountAtATime is the promise with two processes and eight workers each.
 func TestOneAccountAtATime(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
 	q := byAccount(t, db)
@@ -157,6 +163,7 @@ func TestOneAccountAtATime(t *testing.T) {
 
 // TestALongLineOfOneAccountDoesNotHideOthers.
 func TestALongLineOfOneAccountDoesNotHideOthers(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
 	q := byAccount(t, db)

@@ -13,6 +13,7 @@ import (
 
 // What a trigger's own statement fails with means what it does elsewhere; what it raises is about the row, whatever its code.
 func TestAnswersFromATrigger(t *testing.T) {
+	t.Parallel()
 	const in = "PL/pgSQL function count_jobs() line 3 at "
 	for _, c := range []struct {
 		code, where, routine string
@@ -40,6 +41,7 @@ func TestAnswersFromATrigger(t *testing.T) {
 
 // An answer that ends a connection, or lets none come about, is about no row, whatever its code and whoever sends it.
 func TestAnswersThatEndAConnection(t *testing.T) {
+	t.Parallel()
 	for code, want := range map[string]engine.Answer{
 		"28P01": engine.SetUp, "28000": engine.SetUp, "3D000": engine.SetUp, "42501": engine.SetUp, // a login, a database, CONNECT
 		"53300": engine.SetUp, "55000": engine.SetUp, // a limit; a database that is closed
@@ -62,6 +64,7 @@ func TestAnswersThatEndAConnection(t *testing.T) {
 
 // Behind a pooler that does not follow prepared statements no message is at fault, and the error says what to set.
 func TestAPoolerWithoutPreparedStatements(t *testing.T) {
+	t.Parallel()
 	for _, code := range []string{"42P05", "26000"} {
 		err := &pgconn.PgError{Code: code, Severity: "ERROR"}
 		var config *settle.ConfigError
@@ -74,6 +77,7 @@ func TestAPoolerWithoutPreparedStatements(t *testing.T) {
 
 // What the server does not support it never will for this table, but for a plan that is out of date, which is made anew.
 func TestWhatTheServerDoesNotSupport(t *testing.T) {
+	t.Parallel()
 	for routine, want := range map[string]engine.Answer{"RevalidateCachedQuery": engine.Away, "RewriteQuery": engine.SetUp, "CheckSelectLocking": engine.SetUp} {
 		answer, _ := dialect{}.Answer(&pgconn.PgError{Code: "0A000", Severity: "ERROR", Routine: routine})
 		assert.Equal(t, want, answer, routine)

@@ -29,6 +29,7 @@ func ownTable() sqlq.Table {
 
 // What a table cannot have is refused at Open, with the setting and what to do.
 func TestTablesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		before  string // SQL
@@ -86,6 +87,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 }
 
 func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		small := openURL(t, db.Pool().Config().ConnString(), Options{MaxConns: 8})
 		q = small.Queue(q.Table())
@@ -102,6 +104,7 @@ func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 
 // A pool of the caller's that its handlers may use up is told of: leases need it too.
 func TestAPoolThatHandlersMayUseUpIsTold(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	table := sqlq.Standard("jobs", "main")
 	newQueue(t, db, table)
@@ -123,6 +126,7 @@ func TestAPoolThatHandlersMayUseUpIsTold(t *testing.T) {
 
 // Privileges that are missing are told at the start, each with the table.
 func TestPrivilegesThatAreMissing(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	sqltest.Exec(t, &db.db, ownDDL)
@@ -152,6 +156,7 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 
 // A database that takes no writes is refused if that is a setting, and waited for if it may pass.
 func TestADatabaseThatTakesNoWrites(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -167,6 +172,7 @@ func TestADatabaseThatTakesNoWrites(t *testing.T) {
 
 // A connection whose session takes no writes, as after a failover, is not used again.
 func TestASessionThatTakesNoWritesIsGivenUp(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, with(db.Pool().Config().ConnString(), "pool_max_conns", "3"), Options{MaxConns: 3})
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
@@ -187,6 +193,7 @@ func TestASessionThatTakesNoWritesIsGivenUp(t *testing.T) {
 
 // What comes to be read-only under a running consumer loses nothing, and goes on when it can.
 func TestADatabaseThatBecomesReadOnly(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "b")
 		schema := sqltest.One[string](t, &db.db, "SELECT current_schema()::text")
@@ -214,6 +221,7 @@ func TestADatabaseThatBecomesReadOnly(t *testing.T) {
 }
 
 func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
+	t.Parallel()
 	var config *settle.ConfigError
 	for _, o := range []Options{{Poll: -1}, {MaxConns: -1}, {NotifyEvery: -1}} {
 		_, err := Open("postgres://x", o)
@@ -234,6 +242,7 @@ func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
 
 // Who cannot come in is told so at once; who reaches nobody tries again.
 func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
+	t.Parallel()
 	url := services.URL(t, services.Postgres)
 	for _, c := range []struct {
 		url   string
@@ -255,6 +264,7 @@ func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
 
 // What is weaker than it should be is said once, at the start, with what to do.
 func TestWhatIsWeakenedIsTold(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name     string
 		settings []string
@@ -325,6 +335,7 @@ func seeCommits(t *testing.T, db *DB, table string) {
 
 // Publishing waits for the disk also if the session's commits do not, and is read committed whatever the role's transactions are.
 func TestPublishIsDurable(t *testing.T) {
+	t.Parallel()
 	for session, commits := range map[string]string{"off": "on", "on": "on", "local": "local"} {
 		t.Run(session, func(t *testing.T) {
 			h := newHome(t, services.Postgres)
@@ -340,6 +351,7 @@ func TestPublishIsDurable(t *testing.T) {
 
 // What a handler sets for its session stays when its connection publishes for others.
 func TestPublishIsDurableWhateverHandlersSet(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := openURL(t, h.url, Options{MaxConns: 3})
 	q, other := newQueue(t, db, sqlq.Standard("jobs", "main")), newQueue(t, db, sqlq.Standard("others", "main"))

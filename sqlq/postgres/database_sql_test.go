@@ -42,6 +42,7 @@ func onceSQL(t *testing.T, want string, first func(context.Context, *sql.Tx) err
 
 // What a handler has rolled back is not committed by its Ack: its message comes again.
 func TestAHandlerThatRollsBackAndAcknowledges(t *testing.T) {
+	t.Parallel()
 	onceSQL(t, "a/2", func(_ context.Context, tx *sql.Tx) error {
 		assert.ErrorContains(t, tx.Rollback(), "return settle.Ack()")
 		return nil
@@ -50,6 +51,7 @@ func TestAHandlerThatRollsBackAndAcknowledges(t *testing.T) {
 
 // Rows and statements that a handler leaves open are in nobody's way.
 func TestAHandlerThatLeavesRowsOpen(t *testing.T) {
+	t.Parallel()
 	onceSQL(t, "a/1", func(ctx context.Context, tx *sql.Tx) error {
 		statement, err := tx.PrepareContext(ctx, "SELECT generate_series(1, $1)")
 		if err != nil {
@@ -65,6 +67,7 @@ func TestAHandlerThatLeavesRowsOpen(t *testing.T) {
 
 // What is published in a transaction of database/sql is there once that commits, and not before, wherever the transaction is from.
 func TestPublishInATransactionOfDatabaseSQL(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	theirs, err := sql.Open("pgx", h.url)
 	require.NoError(t, err)
@@ -95,6 +98,7 @@ func TestPublishInATransactionOfDatabaseSQL(t *testing.T) {
 
 // Once the DB is closed, a pool that the user keeps open lends no transaction, and says so.
 func TestAClosedDBLendsNothing(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	pool, err := pgxpool.New(t.Context(), h.url)
 	require.NoError(t, err)

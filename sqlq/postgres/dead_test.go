@@ -23,10 +23,11 @@ func plainTable(f sqlq.Form) sqlq.Table {
 // One dead table takes the dead letters of two, also those that have the same ids, several in
 // one settlement: what is taken there gets a new one.
 func TestADeadTableOfTwo(t *testing.T) {
+	t.Parallel()
 	for _, id := range []string{"bigint", "uuid", "text"} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%s %T", id, f), func(t *testing.T) {
-				beside(t, f)
+				t.Parallel()
 				db := fresh(t, Options{})
 				for _, name := range []string{"jobs", "others", "dead"} {
 					sqltest.Exec(t, &db.db, "CREATE TABLE "+name+" "+fmt.Sprintf(deadDDL, id)+")")
@@ -62,6 +63,7 @@ func TestADeadTableOfTwo(t *testing.T) {
 
 // What moves to another table and is not taken there stays where it is, and takes no other with it.
 func TestALetterIsNeverInNoTable(t *testing.T) {
+	t.Parallel()
 	const left = "SELECT concat((SELECT string_agg(payload, ',' ORDER BY payload) FROM jobs), ' ', (SELECT string_agg(payload, ',' ORDER BY payload) FROM dead))"
 	begin := func(t *testing.T, into string) *DB {
 		db := fresh(t, Options{})
@@ -73,7 +75,7 @@ func TestALetterIsNeverInNoTable(t *testing.T) {
 	}
 	for _, f := range forms() {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			db := begin(t, "dead")
 			sqltest.Exec(t, &db.db, "INSERT INTO jobs (payload) VALUES ('a'), ('odd'), ('b')")
 			c := sqltest.Open(t, db.Queue(plainTable(f)), settle.Registration{Workers: 1, Batch: 3, MaxAttempts: 1, DeadLetter: "dead"})
@@ -103,6 +105,7 @@ func TestALetterIsNeverInNoTable(t *testing.T) {
 
 // Of letters that are sent back together, one that something keeps where it is does not count as sent.
 func TestALetterThatIsKeptIsNotSentBack(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, msg_key) VALUES ('main.dead', 'a', 'a'), ('main.dead', 'b', 'odd'), ('main.dead', 'c', 'c')")
@@ -116,6 +119,7 @@ func TestALetterThatIsKeptIsNotSentBack(t *testing.T) {
 
 // A dead letter keeps what the user's own columns hold, and generated ones make theirs anew.
 func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
+	t.Parallel()
 	for _, f := range forms() {
 		db := fresh(t, Options{})
 		for _, name := range []string{"jobs", "dead"} {
@@ -130,6 +134,7 @@ func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 
 // A dead table that would refuse dead letters, or lose what is in them, is refused at the start.
 func TestDeadTablesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	jobs := fmt.Sprintf(deadDDL, "bigint")
 	for _, c := range []struct{ name, jobs, dead, says string }{
 		{"a lock that is NOT NULL", jobs + ")", strings.Replace(jobs, "locked_until timestamptz", "locked_until timestamptz NOT NULL", 1) + ")", "NOT NULL"},
@@ -152,6 +157,7 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 
 // A dead letter is found by its id, whatever the type of that.
 func TestADeadLetterIsFoundByItsID(t *testing.T) {
+	t.Parallel()
 	for _, id := range []string{"bigint", "uuid", "text", "bytea"} {
 		t.Run(id, func(t *testing.T) {
 			db := fresh(t, Options{})
@@ -181,6 +187,7 @@ func TestADeadLetterIsFoundByItsID(t *testing.T) {
 
 // Letters come back to a table that makes all ids by itself, also if theirs is taken, and no message gets the id that they get.
 func TestLettersComeBackToATableThatMakesItsIDs(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE jobs "+fmt.Sprintf(deadDDL, "bigint GENERATED ALWAYS AS IDENTITY")+")")
 	sqltest.Exec(t, &db.db, "CREATE TABLE dead (LIKE jobs INCLUDING ALL)")

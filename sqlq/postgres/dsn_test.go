@@ -22,6 +22,7 @@ func quoteValue(s string) string {
 }
 
 func TestDSN_NeverLeaksThePassword(t *testing.T) {
+	t.Parallel()
 	// Unescaped, such a password is a shorter password followed by a valid setting.
 	isTwoSettings := regexp.MustCompile(`(?s)[ &'].*=`)
 	sqltest.Passwords(t, func(t *rapid.T, password string) {
@@ -62,6 +63,7 @@ func TestDSN_NeverLeaksThePassword(t *testing.T) {
 }
 
 func TestDSN_RejectedWithItsCause(t *testing.T) {
+	t.Parallel()
 	for dsn, cause := range map[string]string{
 		"postgres://app:a@b@db.test/app":             "%40",
 		"postgres://app:a/b@db.test/app":             "%2F",
@@ -99,6 +101,7 @@ func TestDSN_KeywordFormConnects(t *testing.T) {
 }
 
 func TestServer_IsTheFirstHostOfTheDSN(t *testing.T) {
+	t.Parallel()
 	for dsn, want := range map[string]settle.Server{
 		"postgres://a.test:6432,b.test/app": {Address: "a.test", Port: 6432},
 		"host=/run/postgresql port=5432":    {Address: "/run/postgresql/.s.PGSQL.5432"},

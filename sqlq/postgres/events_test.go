@@ -15,13 +15,14 @@ import (
 )
 
 func TestEvents(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{}} {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			sqltest.Events(t, &fresh(t, Options{}).db, f, nil)
 		})
 		t.Run(sqltest.FormName(f)+", a transaction", func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			db := fresh(t, Options{})
 			sqltest.Events(t, &db.db, f, func(rt *settle.Runtime, table sqlq.Table, h sqltest.TxHandler) *settle.Subscription {
 				return HandleTx(rt, db.Queue(table), func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, Tx(tx), d) },
@@ -29,7 +30,7 @@ func TestEvents(t *testing.T) {
 			})
 		})
 		t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			sqltest.EventsOfOthers(t, &fresh(t, Options{}).db, f)
 		})
 	}
@@ -37,6 +38,7 @@ func TestEvents(t *testing.T) {
 
 // An argument is the same in a column of text and in one of its own type.
 func TestArgumentsSuitAnyColumn(t *testing.T) {
+	t.Parallel()
 	db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
 	table.Events = map[string][]string{"noted": {"UPDATE jobs SET queue = 'done', cause = :text, retry_after = :time WHERE id = :id"}}
 	q, at := newQueue(t, db, table), time.Date(2026, 2, 3, 4, 5, 6, 7000, time.FixedZone("", 3600))
@@ -47,4 +49,7 @@ func TestArgumentsSuitAnyColumn(t *testing.T) {
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE CAST(cause AS timestamptz) = retry_after AND retry_after = '2026-02-03 03:05:06.000007Z'"))
 }
 
-func TestEventsAtStart(t *testing.T) { sqltest.EventsAtStart(t, &fresh(t, Options{}).db) }
+func TestEventsAtStart(t *testing.T) {
+	t.Parallel()
+	sqltest.EventsAtStart(t, &fresh(t, Options{}).db)
+}

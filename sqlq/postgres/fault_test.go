@@ -54,6 +54,7 @@ func through(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
 }
 
 func TestConnectionsAreSevered(t *testing.T) {
+	t.Parallel()
 	cuts := many(2, 8)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := through(t, db, q)
@@ -67,6 +68,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 }
 
 func TestTheNetworkIsPartedForAWhile(t *testing.T) {
+	t.Parallel()
 	services.TestAll(t)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := through(t, db, q)
@@ -87,6 +89,7 @@ func TestTheNetworkIsPartedForAWhile(t *testing.T) {
 }
 
 func TestBackendsAreTerminated(t *testing.T) {
+	t.Parallel()
 	cuts := many(2, 8)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		victim := "victim_" + sqltest.One[string](t, &db.db, "SELECT current_schema()")
@@ -120,6 +123,7 @@ func TestStatementsTimeOut(t *testing.T) {
 
 // If sessions are SERIALIZABLE by default, ours are not, and others' are in nobody's way.
 func TestOthersAreSerializable(t *testing.T) {
+	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, with(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{}).Queue(q.Table())
 		work(t, db, theirs, 400, func(done func() int) {
@@ -139,6 +143,7 @@ func TestOthersAreSerializable(t *testing.T) {
 
 // Deadlocks with transactions of others', that lock rows in another order, are tried again.
 func TestDeadlocksWithOthers(t *testing.T) {
+	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, with(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
 		work(t, db, theirs, 400, func(done func() int) {
@@ -181,6 +186,7 @@ func TestTheServerIsRestarted(t *testing.T) {
 
 // The address moves to another place, as a failover behind a proxy does, and back.
 func TestTheAddressMoves(t *testing.T) {
+	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := through(t, db, q)
 		work(t, db, theirs, 400, func(done func() int) {

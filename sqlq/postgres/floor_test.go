@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -90,7 +91,7 @@ func TestRowsDueSinceEverAreTaken(t *testing.T) {
 	for range 100 {
 		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
 	}
-	assert.Less(t, time.Since(started), 25*time.Second, "claims go on from the last and do not wait for a look at all rows each")
+	assert.Less(t, time.Since(started), services.Patience(25*time.Second), "claims go on from the last and do not wait for a look at all rows each")
 }
 
 // A row of a priority higher than all before goes first while others are in work.
@@ -118,7 +119,7 @@ func TestEachRowAPriorityOfItsOwn(t *testing.T) {
 	for taken := 0; taken < rows; {
 		started := time.Now()
 		all := sqltest.Receive(t, c, 8)
-		assert.Less(t, time.Since(started), 10*time.Second)
+		assert.Less(t, time.Since(started), services.Patience(10*time.Second))
 		for _, err := range sqltest.SettleAll(c, ack, all...) {
 			require.NoError(t, err)
 		}

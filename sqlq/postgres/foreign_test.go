@@ -51,6 +51,7 @@ func inWorkOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c settle.Consum
 
 // A row that somebody else has locked keeps no other from being settled, and is settled once it is free.
 func TestARowThatSomebodyElseHasLockedWaitsAlone(t *testing.T) {
+	t.Parallel()
 	db, c, ds, _, foreign := inWork(t, 8, time.Minute)
 	for i, err := range sqltest.SettleOnce(c, ack, ds...) {
 		if i == 2 {
@@ -93,6 +94,7 @@ func settleWithin(c settle.Consumer, within time.Duration, ds ...*settle.Deliver
 
 // An ack that has to wait for a lock on something else than its row keeps no other from being settled.
 func TestAnAckThatWaitsForALockWaitsAlone(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3", "4", "5", "6", "7", "8")
 		c := sqltest.Open(t, q, settle.Registration{Workers: 8, Batch: 8})
@@ -121,6 +123,7 @@ func TestAnAckThatWaitsForALockWaitsAlone(t *testing.T) {
 
 // Nor does it cost an attempt if it was to commit what a handler wrote, which is undone.
 func TestAnAckThatWaitsForALockCostsNoAttempt(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3")
 		sqltest.Exec(t, &db.db, "DELETE FROM jobs WHERE id < 3")

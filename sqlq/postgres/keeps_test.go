@@ -19,6 +19,7 @@ import (
 
 // What the columns would refuse is refused before anything is written, so that the caller's transaction lives on.
 func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
+	t.Parallel()
 	long := strings.Repeat("é", 21)
 	var random strings.Builder // nothing of it comes twice
 	for n := range 500 {
@@ -66,6 +67,7 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 
 // A message that a trigger keeps out in silence is not published.
 func TestAMessageThatIsKeptOut(t *testing.T) {
+	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		t.Run(kind, func(t *testing.T) {
 			db := fresh(t, Options{})
@@ -76,12 +78,14 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 
 // A message that a trigger puts elsewhere is published.
 func TestAMessageThatATriggerPutsElsewhere(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.PutElsewhere(t, &db.db, beginPGX(db))
 }
 
 // What is committed has no error because of another message of the same call, which is tried once more and finds the database away.
 func TestACommittedMessageHasNoErrorOfAnother(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "learnt"}}))
@@ -110,6 +114,7 @@ func (f *fading) Batch(ctx context.Context, steps []engine.Step) error {
 
 // What only the server can refuse costs the caller's transaction that message alone.
 func TestATransactionOutlivesWhatTheServerRefuses(t *testing.T) {
+	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		for name, rule := range sqltest.Within {
 			t.Run(kind+", "+name, func(t *testing.T) {

@@ -38,6 +38,9 @@ var homes atomic.Int64
 func newHome(t testing.TB, service services.Service) home {
 	t.Helper()
 	server := services.URL(t, service)
+	if service == services.Postgres {
+		server = borrowDatabase(t, server)
+	}
 	h := home{schema: fmt.Sprintf("settle_%d_%d", os.Getpid(), homes.Add(1))}
 	h.url = with(with(server, "search_path", h.schema), "application_name", h.schema)
 	admin := func(sql string) {
@@ -105,19 +108,11 @@ func forms() []sqlq.Form {
 	return []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}}
 }
 
-// beside runs a test of a form beside others, unless it takes advisory locks: those are of the
-// database, by names that all tests have.
-func beside(t *testing.T, f sqlq.Form) {
-	if _, advisory := f.(sqlq.AdvisoryLock); !advisory {
-		t.Parallel()
-	}
-}
-
 // eachForm runs a test on the recommended table in each form.
 func eachForm(t *testing.T, change func(*sqlq.Table), test func(t *testing.T, db *DB, q *Queue)) {
 	for _, f := range forms() {
 		t.Run(strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq."), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			inForm(t, f, change, test)
 		})
 	}

@@ -17,11 +17,13 @@ import (
 )
 
 func TestSingleMessages(t *testing.T) {
+	t.Parallel()
 	sqltest.Messages(t, func(t testing.TB) *engine.Database { return fresh(t, Options{MaxConns: 30}).Database() }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
 }
 
 // What a handler writes in its transaction is undone if its message was cancelled, whatever the handler says.
 func TestCancelledTransaction(t *testing.T) {
+	t.Parallel()
 	for _, form := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{}} {
 		db := fresh(t, Options{})
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text)")
@@ -47,6 +49,7 @@ func TestCancelledTransaction(t *testing.T) {
 
 // Cancelling what a row lock holds ends the handler of that message and no other, however its id is written.
 func TestCancellingFindsTheMessageByItsID(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		id     string // how the column is declared
 		ids    [2]string
@@ -89,6 +92,7 @@ func TestCancellingFindsTheMessageByItsID(t *testing.T) {
 
 // Where the column of groups has no room for requests, none is made and nobody looks for any: each would be an error in the server's log.
 func TestNoRequestsToCancelWhereTheirGroupDoesNotFit(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TYPE queues AS ENUM ('main', 'other')")
 	q := db.Queue(sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))

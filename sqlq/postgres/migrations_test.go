@@ -13,17 +13,24 @@ import (
 
 func database(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }
 
-func TestMigrations(t *testing.T) { sqltest.Migrations(t, database) }
+func TestMigrations(t *testing.T) {
+	t.Parallel()
+	sqltest.Migrations(t, database)
+}
 
-func TestUpgradeUnderLoad(t *testing.T) { sqltest.Upgrade(t, database) }
+func TestUpgradeUnderLoad(t *testing.T) {
+	sqltest.Upgrade(t, database)
+}
 
 func TestDiff(t *testing.T) {
+	t.Parallel()
 	sqltest.Diff(t, database,
 		"ALTER TABLE jobs ALTER COLUMN id TYPE integer", "ALTER TABLE jobs ALTER COLUMN unique_key TYPE varchar(20)", "ALTER TABLE jobs ALTER COLUMN created_at TYPE timestamptz(3)")
 }
 
 // An index that could not be finished has its name, and serves nobody.
 func TestDiffReplacesAnInvalidIndex(t *testing.T) {
+	t.Parallel()
 	db := database(t)
 	q := engine.NewQueue(db, sqlq.Standard("jobs", "main"))
 	var index string

@@ -16,6 +16,7 @@ import (
 )
 
 func TestOrderIsOfTimeThenID(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "b", "c")
 		sqltest.Exec(t, &db.db, `INSERT INTO jobs (queue, payload, retry_after) VALUES ('main', 'a', '-infinity'), ('main', 'never', 'infinity'), ('main', 'old', '1962-01-01'), ('other', 'x', now())`)
@@ -26,6 +27,7 @@ func TestOrderIsOfTimeThenID(t *testing.T) {
 }
 
 func TestPriorityGoesBeforeAge(t *testing.T) {
+	t.Parallel()
 	eachForm(t, func(table *sqlq.Table) { table.Priority = "priority" }, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, `INSERT INTO jobs (queue, payload, priority, retry_after) SELECT 'main', 'delayed', 9, now() + interval '1 day' FROM generate_series(1, 50)`)
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("low")}, settle.Message{Body: []byte("mid"), Priority: 5}, settle.Message{Body: []byte("high"), Priority: 9}, settle.Message{Body: []byte("mid2"), Priority: 5}))
@@ -40,6 +42,7 @@ func TestPriorityGoesBeforeAge(t *testing.T) {
 
 // TestOwnColumnsThatMayBeNull claims rows without a time or a priority, in a table with such columns.
 func TestOwnColumnsThatMayBeNull(t *testing.T) {
+	t.Parallel()
 	for _, priority := range []string{"", "level"} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%T %s", f, priority), func(t *testing.T) {
@@ -67,6 +70,7 @@ func fifoQueue(t *testing.T, db *DB, key string) *Queue {
 }
 
 func TestFIFOKeepsOneRowOfAKeyInWork(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := fifoQueue(t, db, "msg_key")
 	for _, m := range []string{"a1", "a2", "b1", "a3", "b2"} {
@@ -96,6 +100,7 @@ func TestFIFOKeepsOneRowOfAKeyInWork(t *testing.T) {
 }
 
 func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := fifoQueue(t, db, "")
 	sqltest.Publish(t, q, "1", "2", "3")
@@ -109,6 +114,7 @@ func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
 
 // TestFIFOFindsKeysBehindABusyOne has more due rows of one key that is in work than a claim looks at first.
 func TestFIFOFindsKeysBehindABusyOne(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	q := fifoQueue(t, db, "msg_key")
 	sqltest.Exec(t, &db.db, `INSERT INTO jobs (queue, msg_key, payload, retry_after) SELECT 'main', 'busy', 'busy', now() - interval '1 hour' FROM generate_series(1, 500)`)
@@ -121,6 +127,7 @@ func TestFIFOFindsKeysBehindABusyOne(t *testing.T) {
 // TestFIFOOverProcesses claims from two consumers at once, with rows that are
 // inserted out of order meanwhile: no key has two rows in work at any time.
 func TestFIFOOverProcesses(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
 	q := fifoQueue(t, db, "msg_key")
@@ -163,4 +170,7 @@ func TestFIFOOverProcesses(t *testing.T) {
 }
 
 // A claim that takes several rows of a key takes them without a gap.
-func TestRunsKeepTheirOrder(t *testing.T) { sqltest.Runs(t, fresh(t, Options{}).Database()) }
+func TestRunsKeepTheirOrder(t *testing.T) {
+	t.Parallel()
+	sqltest.Runs(t, fresh(t, Options{}).Database())
+}

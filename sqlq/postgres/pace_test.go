@@ -13,6 +13,7 @@ import (
 
 // A message that is retried for ever on a table that cannot put it off keeps no connection, and nobody waiting.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
+	t.Parallel()
 	plain := func(q *Queue) func(*settle.Runtime, func(*settle.Delivery) settle.Outcome) {
 		return func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
 			rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Workers: 1})
@@ -43,6 +44,7 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 
 // So is one that a claim of the user's own finds, which knows nothing of what this process puts off.
 func TestRetriesArePacedWithAClaimOfTheUsers(t *testing.T) {
+	t.Parallel()
 	table := sqltest.Untimed(sqlq.Lease{})
 	table.Headers, table.Key, table.CreatedAt, table.ExpiresAt = "", "", "", ""
 	table.Statements.Claim = `UPDATE jobs SET attempt = attempt + 1, locked_until = now() + CAST(:lease AS bigint) * interval '1 microsecond' WHERE id IN (

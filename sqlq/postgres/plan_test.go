@@ -122,7 +122,7 @@ func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%s %T", name, f), func(t *testing.T) {
-				beside(t, f)
+				t.Parallel()
 				if _, lease := f.(sqlq.Lease); name == "FIFO" && !lease {
 					return // as it is for leases alone
 				}

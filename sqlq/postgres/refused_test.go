@@ -28,6 +28,7 @@ const (
 
 // What keeps one row from being claimed keeps no other: the row is named, and comes when that is mended.
 func TestRefusedClaims(t *testing.T) {
+	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
 		{
 			Name: "a CHECK on the attempt",
@@ -75,7 +76,7 @@ func TestRefusedClaims(t *testing.T) {
 		t.Run(o.Name, func(t *testing.T) {
 			for _, f := range sqltest.Writing {
 				t.Run(sqltest.FormName(f), func(t *testing.T) {
-					beside(t, f)
+					t.Parallel()
 					inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) { o.Stands(t, &db.db, q.Queue, 4) })
 				})
 			}
@@ -85,6 +86,7 @@ func TestRefusedClaims(t *testing.T) {
 
 // A row that claims get nothing of is named, also if there is always another behind it.
 func TestASwallowedClaimIsNamedWhateverElseThereIs(t *testing.T) {
+	t.Parallel()
 	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		w, stop := sqltest.ServeAcked(t, q.Queue, 2)
 		sqltest.Publish(t, q, "1", "2")
@@ -105,9 +107,10 @@ func TestASwallowedClaimIsNamedWhateverElseThereIs(t *testing.T) {
 
 // TestSweepOfClaims: whatever code a trigger raises for a row, it is that row's.
 func TestSweepOfClaims(t *testing.T) {
+	t.Parallel()
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
 		})
 	}
@@ -115,6 +118,7 @@ func TestSweepOfClaims(t *testing.T) {
 
 // TestALineWaitsBehindWhatIsRefused: its order is kept, and other lines go on.
 func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
+	t.Parallel()
 	for name, odd := range map[string][]string{
 		"its time can be written": raising(counts, "RAISE EXCEPTION 'no'"),
 		"nothing can be":          raising("true", "RAISE EXCEPTION 'no'"),
@@ -130,6 +134,7 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 
 // A payload that the server cannot compute is that row's, also for row locks, whose claims write nothing.
 func TestRowsThatCannotBeRead(t *testing.T) {
+	t.Parallel()
 	o := sqltest.Obstacle{
 		Make:   []string{"UPDATE jobs SET weight = 0 WHERE id IN (1, 7, 8, 100)"},
 		Cure:   []string{"UPDATE jobs SET weight = 1"},
@@ -137,7 +142,7 @@ func TestRowsThatCannotBeRead(t *testing.T) {
 	}
 	for _, f := range append(sqltest.Writing, sqlq.RowLock{}) {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 				sqltest.Exec(t, &db.db, "ALTER TABLE jobs ADD weight int DEFAULT 1, ADD body text GENERATED ALWAYS AS (CAST(1 / weight AS text)) VIRTUAL, ALTER payload SET DEFAULT ''")
 				table := q.Table()
@@ -151,10 +156,11 @@ func TestRowsThatCannotBeRead(t *testing.T) {
 
 // TestRefusedClaimsWithTransactions: as for other handlers.
 func TestRefusedClaimsWithTransactions(t *testing.T) {
+	t.Parallel()
 	o := sqltest.Obstacle{Make: raising(counts, "RAISE EXCEPTION 'no'"), Cure: []string{cured}}
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 				o.StandsBeforeTx(t, &db.db, q.Queue, func(rt *settle.Runtime, told func(*settle.Delivery)) {
 					HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome {

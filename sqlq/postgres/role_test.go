@@ -26,6 +26,7 @@ func roleless(t testing.TB, db *DB) string {
 
 // A handler may go on as a role that has no business with the queue: what it did counts, and the next claim is the session's own again.
 func TestAHandlerThatTakesAnotherRole(t *testing.T) {
+	t.Parallel()
 	events := func(table *sqlq.Table) {
 		table.Events = map[string][]string{"gone": {"DELETE FROM jobs WHERE id = :id"}}
 	}
@@ -50,6 +51,7 @@ func TestAHandlerThatTakesAnotherRole(t *testing.T) {
 
 // The role that a session has by a hook of the caller's pool it has after a handler as well.
 func TestARoleOfTheCallersPoolStays(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "main"))

@@ -39,6 +39,7 @@ func endBesideBad(t *testing.T, db *DB, c settle.Consumer, v settle.Verdict, ds 
 
 // Whatever a table has that refuses the ack of one row, the others of its batch are nobody else's meanwhile.
 func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
+	t.Parallel()
 	const (
 		refuse = `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 			IF OLD.payload = 'bad' AND (TG_OP = 'DELETE' OR to_jsonb(NEW) ->> 'processed_at' IS NOT NULL) THEN RAISE EXCEPTION 'not this one'; END IF;
@@ -118,6 +119,7 @@ func TestATableThatBeginsToRefuseAcks(t *testing.T) {
 
 // If nothing in a table refuses an ack, a batch is settled by the transaction that locked it, and not by a part of it. The two would make a multixact.
 func TestABatchOnAPlainTableMakesNoMultixact(t *testing.T) {
+	t.Parallel()
 	for name, change := range map[string]func(*sqlq.Table){"deleted": nil, "kept": processed} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -35,6 +35,7 @@ func cut(t *testing.T, db *DB) {
 }
 
 func TestARowLockWritesNothingUntilItIsSettled(t *testing.T) {
+	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Publish(t, q, "a", "b", "c", "d", "e")
 	c := sqltest.Open(t, q, settle.Registration{Workers: 5})
@@ -58,6 +59,7 @@ func TestARowLockWritesNothingUntilItIsSettled(t *testing.T) {
 }
 
 func TestARowThatIsLockedLetsOthersReferToIt(t *testing.T) {
+	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE results (job bigint REFERENCES jobs)")
 	sqltest.Publish(t, q, "a")
@@ -70,6 +72,7 @@ func TestARowThatIsLockedLetsOthersReferToIt(t *testing.T) {
 
 // TestALostConnectionCountsTheAttempt: what the transaction could not count is counted afterwards.
 func TestALostConnectionCountsTheAttempt(t *testing.T) {
+	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Publish(t, q, "a")
 	c := sqltest.Open(t, q, settle.Registration{Workers: 2})
@@ -91,6 +94,7 @@ func TestALostConnectionCountsTheAttempt(t *testing.T) {
 // TestAttemptsLostWhileOthersHaveTheRow: what cannot be counted because somebody has the row
 // locked again is counted by him, or by the next.
 func TestAttemptsLostWhileOthersHaveTheRow(t *testing.T) {
+	t.Parallel()
 	const attempts = "SELECT coalesce(string_agg(concat_ws(' ', queue, attempt), ','), '') FROM jobs"
 	for _, c := range []struct {
 		name    string
@@ -127,6 +131,7 @@ func TestAttemptsLostWhileOthersHaveTheRow(t *testing.T) {
 
 // TestAHandlerThatCostsItsConnectionEnds: it comes to its cap, however many workers take the row at once.
 func TestAHandlerThatCostsItsConnectionEnds(t *testing.T) {
+	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Publish(t, q, "poison")
 	var calls atomic.Int64
@@ -141,6 +146,7 @@ func TestAHandlerThatCostsItsConnectionEnds(t *testing.T) {
 
 // TestALockIsLostWhereNothingIsCounted: the row comes again while the handler that has lost it is still at work.
 func TestALockIsLostWhereNothingIsCounted(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{})
 	table.Attempt = ""
@@ -173,6 +179,7 @@ func refuseBad(t *testing.T, db *DB) (allow func()) {
 // TestARefusedSettlement: a lease keeps its row until the database settles it. A lock goes, and the row comes again later, as
 // it was, to whoever has room for it. The others of its claim are settled at once.
 func TestARefusedSettlement(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "bad", "c")
 		allow := refuseBad(t, db)
@@ -220,6 +227,7 @@ func (s standby) Query(ctx context.Context, sql string, args ...any) (engine.Row
 
 // TestACommitThatIsNotAnswered: what the server says of the transaction is what counts. One that was a standby then may never have had it.
 func TestACommitThatIsNotAnswered(t *testing.T) {
+	t.Parallel()
 	for name, fails := range map[string]struct{ arrives, over bool }{"arrives": {arrives: true}, "is lost": {}, "is lost in a failover": {over: true}} {
 		t.Run(name, func(t *testing.T) {
 			h := newHome(t, "postgres")

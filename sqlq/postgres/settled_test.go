@@ -23,11 +23,12 @@ func ways(db *DB) []sqltest.Raise {
 
 // What is refused its settlement is in nobody's way, whatever the code. If it would keep a connection or a lock it is put off, and handled again.
 func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
 		for _, s := range sqltest.SettlingsIn(f) {
 			t.Run(fmt.Sprintf("%s %s", strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq."), s.Name), func(t *testing.T) {
-				beside(t, f)
+				t.Parallel()
 				inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 					sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, !lease, ways(db)...)
 				})
@@ -36,7 +37,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 				if s.Name != sqltest.OnAck.Name {
 					services.TestAll(t)
 				}
-				beside(t, f)
+				t.Parallel()
 				inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 					register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
 						HandleTx(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
@@ -50,6 +51,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 
 // Nor is a row that another table refers to.
 func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
 		sqltest.AroundReferred(t, &db.db, q.Queue, nil, settle.Options{Workers: 8}, !lease)
@@ -66,6 +68,7 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 
 // A row that a trigger leaves as it was is not claimed, so that no handler with a transaction has it either.
 func TestARowThatStaysAsItWasGetsNoTransaction(t *testing.T) {
+	t.Parallel()
 	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, make([]string, sqltest.Every)...)
 		sqltest.Refuse(t, &db.db, sqltest.OnClaim, sqltest.Raise{Name: "OLD", Do: "RETURN OLD"})

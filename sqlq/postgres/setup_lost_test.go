@@ -22,6 +22,7 @@ var brief = sqlq.Lease{For: 2 * time.Second}
 
 // What a role loses while its consumer runs costs nothing but time: work goes on once it has that back.
 func TestARoleThatLosesWhatItNeeds(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"its password":    {"ALTER ROLE %s PASSWORD 'another'", "ALTER ROLE %s PASSWORD 'settle'"},
 		"a valid one":     {"ALTER ROLE %s VALID UNTIL '2020-01-01'", "ALTER ROLE %s VALID UNTIL 'infinity'"},
@@ -51,6 +52,7 @@ func TestARoleThatLosesWhatItNeeds(t *testing.T) {
 
 // Handlers lose nothing of what they have in hand while claims are refused.
 func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+	t.Parallel()
 	rights := [2]string{"REVOKE ALL ON jobs FROM %s", "GRANT ALL ON jobs TO %s"}
 	for name, c := range map[string]struct {
 		form       sqlq.Form
@@ -90,6 +92,7 @@ func limited(t *testing.T, f sqlq.Form, most int) (db *DB, q *Queue, limit func(
 
 // A limit that leaves a consumer no connection is told by its state, with the remedy.
 func TestALimitOfConnectionsIsInTheState(t *testing.T) {
+	t.Parallel()
 	_, q, limit := limited(t, sqlq.Lease{}, -1)
 	var sub *settle.Subscription
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
@@ -107,6 +110,7 @@ func TestALimitOfConnectionsIsInTheState(t *testing.T) {
 
 // A limit that leaves a consumer fewer connections than it has workers costs it nothing but those workers.
 func TestALimitBelowTheWorkers(t *testing.T) {
+	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -157,6 +161,7 @@ func TestALimitRefusesNoAck(t *testing.T) {
 
 // A right that only acknowledgements need stops the consumer, and not the handlers' work from counting.
 func TestARoleThatMayClaimAndNotAcknowledge(t *testing.T) {
+	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{For: 2 * time.Second}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -173,6 +178,7 @@ func TestARoleThatMayClaimAndNotAcknowledge(t *testing.T) {
 
 // Row level security that is switched on under a consumer hides its rows in silence. That is told, and work goes on once they are seen again.
 func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
+	t.Parallel()
 	const on, off = "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY", "ALTER TABLE jobs DISABLE ROW LEVEL SECURITY"
 	open := func(t *testing.T, change func(*sqlq.Table)) (db *DB, q, theirs *Queue) {
 		t.Parallel()
@@ -232,6 +238,7 @@ func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
 
 // An archive that is gone, and that a trigger writes to, stops the consumer like a right that it lacks, though an acknowledgement of no row goes.
 func TestATriggerThatRefusesEveryAck(t *testing.T) {
+	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // under a lease no handler runs again for that
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -294,6 +301,7 @@ func TestAServerThatIsAwayIsSeenInTheState(t *testing.T) {
 
 // A dead table that is dropped keeps its dead letters waiting, and nothing else.
 func TestADeadTableThatIsGoneIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	for _, form := range forms() {
 		t.Run(fmt.Sprintf("%T", form), func(t *testing.T) {
 			t.Parallel()

@@ -10,6 +10,7 @@ import (
 
 // What sessions and tables are set to elsewhere changes nothing for a queue.
 func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ setting, value, ddl string }{
 		"old strings":          {"standard_conforming_strings", "off", ""},
 		"bytes as escapes":     {"bytea_output", "escape", ""},

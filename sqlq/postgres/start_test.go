@@ -104,6 +104,7 @@ var startCases = []startCase{
 
 // What the server shows at start of what it will refuse or swallow is refused or told, with the thing and the way out.
 func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
+	t.Parallel()
 	for _, service := range []services.Service{services.Postgres, services.Postgres15} {
 		t.Run(string(service), func(t *testing.T) {
 			for _, c := range startCases {
@@ -129,6 +130,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 
 // A constraint that the server has and does not enforce refuses nothing.
 func TestAConstraintThatIsNotEnforcedRefusesNothing(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, ownDDL+groupIndex+`; CREATE TABLE names (name text PRIMARY KEY); CREATE TABLE refers (job bigint REFERENCES own NOT ENFORCED);
 		ALTER TABLE own ADD CHECK (grp = 'main') NOT ENFORCED, ADD FOREIGN KEY (grp) REFERENCES names NOT ENFORCED`)
@@ -139,6 +141,7 @@ func TestAConstraintThatIsNotEnforcedRefusesNothing(t *testing.T) {
 
 // A user whom row level security applies to is told so; what no policy allows is refused.
 func TestRowLevelSecurityIsToldAtStart(t *testing.T) {
+	t.Parallel()
 	const see = "CREATE POLICY see ON jobs FOR SELECT USING (true); CREATE POLICY change ON jobs FOR UPDATE USING (true);"
 	const every = "CREATE POLICY every ON jobs USING (true);"
 	for _, c := range []struct{ name, policies, says, refused string }{
@@ -169,6 +172,7 @@ func TestRowLevelSecurityIsToldAtStart(t *testing.T) {
 
 // A policy of the dead table that takes no dead letter of the queue's is refused.
 func TestRowLevelSecurityOfTheDeadTable(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -183,6 +187,7 @@ func TestRowLevelSecurityOfTheDeadTable(t *testing.T) {
 
 // A setting that a policy reads is named, and whether sessions have it.
 func TestAPolicyThatReadsASettingIsTold(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -198,6 +203,7 @@ func TestAPolicyThatReadsASettingIsTold(t *testing.T) {
 
 // Timeouts that end what a handler's delivery needs are told in each form that needs it, unless the handler's own is shorter.
 func TestTimeoutsOfTheServerAreToldAtStart(t *testing.T) {
+	t.Parallel()
 	lease, row, advisory := forms()[0], forms()[1], forms()[2]
 	for _, c := range []struct {
 		name, value   string
@@ -244,6 +250,7 @@ func TestTimeoutsOfTheServerAreToldAtStart(t *testing.T) {
 
 // A zone that is at UTC today and not in half a year is told of as one that is off today.
 func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
+	t.Parallel()
 	for zone, told := range map[string]int{"Europe/London": 1, "Africa/Abidjan": 0, "Antarctica/Troll": 1, "UTC": 0} {
 		h := newHome(t, services.Postgres)
 		db := openURL(t, with(h.url, "timezone", zone), Options{})
@@ -274,6 +281,7 @@ func encoded(t *testing.T, encoding string) *DB {
 
 // A character that the encoding lacks costs its message, and not the transaction that it is published in.
 func TestACharacterThatTheDatabaseLacks(t *testing.T) {
+	t.Parallel()
 	for encoding, m := range map[string]settle.Message{
 		"LATIN1": {Headers: settle.Headers{"name": "Łódź"}},
 		"EUC_JP": {Key: "😀"},
@@ -293,6 +301,7 @@ func TestACharacterThatTheDatabaseLacks(t *testing.T) {
 
 // A database in another encoding than the driver speaks works, whatever the DSN says.
 func TestADatabaseInAnotherEncoding(t *testing.T) {
+	t.Parallel()
 	for _, encoding := range []string{"LATIN1", "SQL_ASCII", "WIN1252"} {
 		t.Run(encoding, func(t *testing.T) {
 			db := encoded(t, encoding)
@@ -313,6 +322,7 @@ func TestADatabaseInAnotherEncoding(t *testing.T) {
 
 // A pool of the caller's that would damage text publishes none, nor does an ASCII one to a server that keeps bytes as they are.
 func TestAPoolThatDamagesTextPublishesNothing(t *testing.T) {
+	t.Parallel()
 	for encoding, damages := range map[string]bool{"LATIN1": true, "SQL_ASCII": false} {
 		t.Run(encoding, func(t *testing.T) {
 			db := encoded(t, encoding)
@@ -337,6 +347,7 @@ func TestAPoolThatDamagesTextPublishesNothing(t *testing.T) {
 
 // The index that serves claims is found also if the server would do without it.
 func TestAnIndexIsFoundOnATableThatWasNeverAnalysed(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name   string
 		change func(*sqlq.Table)
@@ -361,6 +372,7 @@ func TestAnIndexIsFoundOnATableThatWasNeverAnalysed(t *testing.T) {
 
 // A limit of connections may pass; who is not let in is told what to do.
 func TestALimitOfConnectionsMayPass(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -378,6 +390,7 @@ func TestALimitOfConnectionsMayPass(t *testing.T) {
 
 // A grant of columns alone is enough if it is of all that are needed; what is missing is named.
 func TestPrivilegesOnColumns(t *testing.T) {
+	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))

@@ -65,6 +65,7 @@ func openOwn(t *testing.T) *DB {
 // The user's own statements run in the place of the library's, with their
 // parameters, in one transaction, and are fenced by their first.
 func TestStatementsOfTheUsers(t *testing.T) {
+	t.Parallel()
 	why := errors.New("why")
 	for _, c := range []struct {
 		name    string
@@ -82,7 +83,7 @@ func TestStatementsOfTheUsers(t *testing.T) {
 	} {
 		for _, f := range forms() {
 			t.Run(fmt.Sprintf("%s %T", c.name, f), func(t *testing.T) {
-				beside(t, f)
+				t.Parallel()
 				db := openOwn(t)
 				consumer := sqltest.Open(t, db.Queue(ownStatements(f)), settle.Registration{MaxAttempts: 5, DeadLetter: "table:grave"})
 				d := sqltest.Receive(t, consumer, 1)[0]
@@ -102,6 +103,7 @@ func TestStatementsOfTheUsers(t *testing.T) {
 }
 
 func TestALostLeaseUndoesTheUsersStatements(t *testing.T) {
+	t.Parallel()
 	db := openOwn(t)
 	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: time.Minute})), settle.Registration{})
 	d := sqltest.Receive(t, consumer, 1)[0]
@@ -122,6 +124,7 @@ func TestALeaseIsRenewedByTheUsersStatement(t *testing.T) {
 
 // A claim that returns more than it was asked for, or not what it has to, claims nothing.
 func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
+	t.Parallel()
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due) VALUES ('y', now())")
 	const claim = "UPDATE own SET lock = now() + CAST(:lease AS bigint) * interval '1 microsecond' RETURNING "
@@ -136,6 +139,7 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 
 // A row that the database refuses to the user's claim keeps no other: those before it come, then it is put off and named.
 func TestAClaimOfTheUsersThatIsRefused(t *testing.T) {
+	t.Parallel()
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due, try) SELECT 'y', now() + i * interval '1 microsecond', 1 FROM generate_series(1, 19) AS i")
 	sqltest.Exec(t, &db.db, "ALTER TABLE own ADD CONSTRAINT own_odd CHECK (id <> 6 OR try < 2)")
@@ -157,6 +161,7 @@ func TestAClaimOfTheUsersThatIsRefused(t *testing.T) {
 
 // The user's statements run in the transaction of the handler if it has one.
 func TestStatementsOfTheUsersInATransaction(t *testing.T) {
+	t.Parallel()
 	for _, f := range forms() {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
 			db := openOwn(t)
@@ -177,6 +182,7 @@ func TestStatementsOfTheUsersInATransaction(t *testing.T) {
 
 // A claim of the user's that finds a row again and again, as a trigger leaves it as it was, is not made all the time.
 func TestAClaimOfTheUsersRestsWhereItChangesNothing(t *testing.T) {
+	t.Parallel()
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN OLD; END'")
 	sqltest.Exec(t, &db.db, "CREATE TRIGGER odd BEFORE UPDATE ON own FOR EACH ROW EXECUTE FUNCTION odd()")

@@ -48,10 +48,11 @@ func waitsInVain(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
 // A table that is locked for longer than a settlement waits costs no delivery its row: nobody else gets it, no attempt is spent, and the acknowledgement
 // goes when the lock is gone.
 func TestATableThatStaysLockedCostsNoRow(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		for _, n := range []int{1, 5} {
 			t.Run(fmt.Sprintf("%T %d", f, n), func(t *testing.T) {
-				beside(t, f)
+				t.Parallel()
 				inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 					for i := range n {
 						sqltest.Publish(t, q, fmt.Sprint(i))
@@ -87,9 +88,10 @@ func TestATableThatStaysLockedCostsNoRow(t *testing.T) {
 // What a handler wrote in its transaction is undone if the acknowledgement cannot wait any longer. Its message comes again once the table takes that it is put
 // off, and not before, at no cost in attempts.
 func TestATableThatStaysLockedCostsNoAttempt(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
-			beside(t, f)
+			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 				withLedger(t, db)
 				sqltest.Publish(t, q, "a")
@@ -116,6 +118,7 @@ func TestATableThatStaysLockedCostsNoAttempt(t *testing.T) {
 
 // Who has the table locked may then want the rows of deliveries, as a migration does that builds an index and changes all rows. It gets them.
 func TestAMigrationThatWantsTheRowsGetsThem(t *testing.T) {
+	t.Parallel()
 	db, q := rowLock(t, Options{})
 	theirs := openURL(t, with(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
 	sqltest.Publish(t, q, "a")

@@ -48,6 +48,7 @@ const entries = "SELECT coalesce(string_agg(entry, ' ' ORDER BY entry), '') FROM
 
 // An ack commits what its handler wrote together with the settlement; everything else undoes it, and still settles.
 func TestTransactionalOutcomes(t *testing.T) {
+	t.Parallel()
 	boom := errors.New("boom")
 	first := func(o settle.Outcome) func(*settle.Delivery) settle.Outcome {
 		return func(d *settle.Delivery) settle.Outcome {
@@ -123,6 +124,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 
 // The outcome ends the transaction, and nobody else.
 func TestAHandlerDoesNotEndItsTransaction(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		kept := make(chan pgx.Tx, 1)
@@ -145,6 +147,7 @@ func TestAHandlerDoesNotEndItsTransaction(t *testing.T) {
 
 // A handler's timeout cancels its query and leaves the transaction to be settled.
 func TestATimeoutCancelsTheQueryOnly(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		var backend atomic.Int64
@@ -169,6 +172,7 @@ func TestATimeoutCancelsTheQueryOnly(t *testing.T) {
 
 // Consumers look at once for what a handler has published in its transaction: it cannot call Wake after the commit.
 func TestWhatAHandlerPublishesIsLookedForAtItsCommit(t *testing.T) {
+	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		for _, form := range forms() {
 			t.Run(fmt.Sprintf("%T", form), func(t *testing.T) {
@@ -203,6 +207,7 @@ func TestWhatAHandlerPublishesIsLookedForAtItsCommit(t *testing.T) {
 
 // Who has lost the row by the time the handler returns has written nothing.
 func TestAHandlerThatHasLostItsRowIsUndone(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		settled := make(chan error, 10)
@@ -279,6 +284,7 @@ func TestALeaseIsRenewedDuringATransaction(t *testing.T) {
 // At the drain deadline a handler that goes on loses its transaction, and with it
 // what it wrote; the row comes again at no cost in attempts.
 func TestADrainTakesTheTransactionAway(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		started, goOn, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
@@ -316,6 +322,7 @@ func isHeld(q *Queue) string {
 
 // Publishing in the handler's transaction is part of it.
 func TestPublishInTheHandlersTransaction(t *testing.T) {
+	t.Parallel()
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
@@ -335,6 +342,7 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 
 // A delivery past its cap has no handler, and its transaction does not stay open.
 func TestPastTheCapWithTransactions(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a", "b")
 		sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = 9 WHERE payload = 'a'")
@@ -348,6 +356,7 @@ func TestPastTheCapWithTransactions(t *testing.T) {
 
 // What a handler reads is READ COMMITTED, whatever the database's default.
 func TestTransactionsAreReadCommitted(t *testing.T) {
+	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		h := newHome(t, "postgres")
 		db := openURL(t, with(h.url, "default_transaction_isolation", "serializable"), Options{})
@@ -370,6 +379,7 @@ func TestTransactionsAreReadCommitted(t *testing.T) {
 }
 
 func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
+	t.Parallel()
 	db := fresh(t, Options{MaxConns: 6})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{}))
 	source, _ := engine.Transactional(q.Queue, engine.TxRules{}, nil, write(ackIt))
@@ -431,6 +441,7 @@ func TestALostLeaseGivesItsConnectionBack(t *testing.T) {
 
 // Whatever search path a handler sets, its own message is acknowledged, and no row of another table of that name.
 func TestAHandlerThatSetsASearchPath(t *testing.T) {
+	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		other := sqltest.One[string](t, &db.db, "SELECT current_schema() || '_other'")
 		sqltest.Exec(t, &db.db, "CREATE SCHEMA "+other)
@@ -452,6 +463,7 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 }
 
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
+	t.Parallel()
 	for kind, transactional := range map[string]func(*Queue, txHandler) (settle.Source, settle.Handler){
 		"pgx": func(q *Queue, h txHandler) (settle.Source, settle.Handler) {
 			return engine.Transactional(q.Queue, engine.TxRules{}, nil, h)

@@ -22,6 +22,7 @@ import (
 // A handler that ends the transaction by SQL has its message again: what it wrote and its
 // settlement were not one.
 func TestAHandlerThatEndsItsTransactionBySQL(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
@@ -41,6 +42,7 @@ func TestAHandlerThatEndsItsTransactionBySQL(t *testing.T) {
 // On a pool of the caller's a timeout may cost the connection; the attempt counts all the
 // same. A delivery whose lock is gone with that cannot be buried: the next one is, past the cap.
 func TestATimeoutThatCostsTheConnectionCounts(t *testing.T) {
+	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		h := newHome(t, "postgres")
 		pool, err := pgxpool.New(t.Context(), with(h.url, "pool_max_conns", "8"))
@@ -76,6 +78,7 @@ func TestATimeoutThatCostsTheConnectionCounts(t *testing.T) {
 // A handler whose statement fails has its attempt counted by the settlement, on whatever
 // connection, so that it is called as often as its cap says.
 func TestAStatementThatFailsIsCountedOnce(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		const rows = 20
 		sqltest.Publish(t, q, make([]string, rows)...)
@@ -108,6 +111,7 @@ func TestAStatementThatFailsIsCountedOnce(t *testing.T) {
 
 // A handler that acknowledges although a statement of its failed comes to its end as well.
 func TestAnAckBehindAFailedStatementIsCountedOnce(t *testing.T) {
+	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		const rows = 10
 		sqltest.Publish(t, q, make([]string, rows)...)
@@ -126,6 +130,7 @@ func TestAnAckBehindAFailedStatementIsCountedOnce(t *testing.T) {
 // A handler that takes its own row away and acknowledges it has settled nothing. What it wrote
 // is undone, and it comes to its end as any that fails: under a lease, once that ends.
 func TestAHandlerThatDeletesItsOwnRowEnds(t *testing.T) {
+	t.Parallel()
 	eachTx(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue, handle register) {
 		withLedger(t, db)
 		sqltest.Publish(t, q, "a")
@@ -146,6 +151,7 @@ func TestAHandlerThatDeletesItsOwnRowEnds(t *testing.T) {
 
 // A handler that never returns keeps neither its connection nor the end of the database.
 func TestAHandlerThatNeverReturnsKeepsNothing(t *testing.T) {
+	t.Parallel()
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
 		theirs, err := Open(db.Pool().Config().ConnString(), Options{})
 		require.NoError(t, err)

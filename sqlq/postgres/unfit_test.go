@@ -24,6 +24,7 @@ var errLong = errors.New(strings.Repeat("Łódź 😀 ", 60))
 
 // A cause never keeps a verdict from being made: it is cut in characters to what the column takes, and left out where that does not show.
 func TestACauseThatDoesNotFit(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, before, column string
 		length               int // in characters; 0: there is none
@@ -48,6 +49,7 @@ func TestACauseThatDoesNotFit(t *testing.T) {
 
 // In a database of another encoding, what that lacks is replaced, and what counts bytes is cut to bytes.
 func TestACauseInAnotherEncoding(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ encoding, cause string }{
 		{"LATIN1", "?ód? ? ?ód"}, {"LATIN2", "Łódź ? Łód"}, {"SQL_ASCII", "Łódź "},
 	} {
@@ -82,6 +84,7 @@ func TestACauseInAnotherEncoding(t *testing.T) {
 
 // A foreign key to the row that is looked at by the commit refuses the ack, and not what the handler did: the message is no dead letter, and comes again.
 func TestAnAckThatTheCommitRefuses(t *testing.T) {
+	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 			sqltest.Exec(t, &db.db, "CREATE TABLE results (job bigint REFERENCES jobs DEFERRABLE INITIALLY DEFERRED)")
@@ -145,6 +148,7 @@ func TestARefusedRenewal(t *testing.T) {
 
 // A row that cannot be given back at the end of a session does not keep the others.
 func TestARefusedGivingBack(t *testing.T) {
+	t.Parallel()
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, make([]string, 10)...)
 		sqltest.Refuse(t, &db.db, sqltest.Moment{Event: "UPDATE", When: "NEW.locked_until IS NULL"}, sqltest.Raises(&db.db)[0])
@@ -180,8 +184,9 @@ func TestALostLockCountsBeforeItsHandlerEnds(t *testing.T) {
 
 // A handler whose transaction the server ends is called as often as its cap says, and the dead letter has the reason.
 func TestATransactionThatTheServerEndsCounts(t *testing.T) {
+	t.Parallel()
 	ends := func(t *testing.T, f sqlq.Form, setting, reason string, register func(*settle.Runtime, *Queue, settle.Handler, settle.Options)) {
-		beside(t, f)
+		t.Parallel()
 		h := newHome(t, services.Postgres)
 		db := openURL(t, with(h.url, setting, "300"), Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))

@@ -16,6 +16,7 @@ import (
 
 // A claim that has to wait for a lock on something else than its rows keeps no other row waiting.
 func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
+	t.Parallel()
 	odd := append(raising(counts, "UPDATE customers SET seen = seen + 1"), "CREATE TABLE customers (seen int)", "INSERT INTO customers VALUES (0)")
 	for _, c := range []struct {
 		name string
@@ -64,6 +65,7 @@ func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 
 // A claim whose commit is answered late has its rows all the same: they are not left to nobody, an attempt older.
 func TestAClaimThatIsAnsweredLateHasItsRows(t *testing.T) {
+	t.Parallel()
 	for _, whose := range []string{"ours", "the caller's"} {
 		t.Run(whose, func(t *testing.T) {
 			t.Parallel()

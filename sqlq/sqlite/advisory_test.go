@@ -19,6 +19,7 @@ func advisory(key string) sqlq.Table {
 }
 
 func TestVerdictsOnALockedRow(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		verdict settle.Verdict
@@ -50,6 +51,7 @@ func TestVerdictsOnALockedRow(t *testing.T) {
 
 // Rows whose locks have the same name go one at a time, in order; others beside them.
 func TestRowsOfOneLockGoOneAtATime(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("customer-{msg_key}"))
 	publishKeyed(t, q, "a-1", "a-2", "b-1", "a-3", "b-2")
@@ -66,6 +68,7 @@ func TestRowsOfOneLockGoOneAtATime(t *testing.T) {
 
 // A lock with more rows than a claim looks at must not hide the others.
 func TestALockWithManyRowsDoesNotHideOthers(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{msg_key}"))
 	many := make([]settle.Message, 300)
@@ -81,6 +84,7 @@ func TestALockWithManyRowsDoesNotHideOthers(t *testing.T) {
 
 // A NULL in the pattern counts as empty, so such rows share a lock; other parts tell them apart.
 func TestALockOverNULL(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{msg_key}/{id}"))
 	sqltest.Publish(t, q, "a", "b")
@@ -90,6 +94,7 @@ func TestALockOverNULL(t *testing.T) {
 // A row that is settled by somebody who knows nothing of locks is lost to its
 // delivery, and its lock is free.
 func TestALockedRowThatChangesIsLost(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{id}"))
 	sqltest.Publish(t, q, "a")
@@ -102,6 +107,7 @@ func TestALockedRowThatChangesIsLost(t *testing.T) {
 
 // A settlement that is refused gives the lock back, so that others of its name have their turn, and the row comes again later, as it was.
 func TestARefusedSettlementGivesItsLockBack(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("one-{msg_key}"))
 	sqltest.Publish(t, q, "bad", "good")
@@ -119,6 +125,7 @@ func TestARefusedSettlementGivesItsLockBack(t *testing.T) {
 
 // A claim that fails keeps no lock: the row that it is refused for comes when it can, and the other at once.
 func TestAFailedClaimKeepsNoLock(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{id}"))
 	sqltest.Publish(t, q, "a", "b")
@@ -133,6 +140,7 @@ func TestAFailedClaimKeepsNoLock(t *testing.T) {
 
 // The lock on the table goes with the last session that needs it.
 func TestTheTablesLockIsGivenBack(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{id}"))
 	for range 2 {
@@ -149,6 +157,7 @@ func TestTheTablesLockIsGivenBack(t *testing.T) {
 }
 
 func TestWhatAnAdvisoryLockRefuses(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	table := advisory("{id}")
 	table.Statements.Claim = "SELECT 1"

@@ -16,6 +16,7 @@ import (
 // After a rest another message is tried than the one it began with, so that one bad message does not stand for all. Where a queue keeps the order
 // of a key the same one is tried: none behind it may go first.
 func TestABreakerTriesAnotherMessage(t *testing.T) {
+	t.Parallel()
 	fifo := sqlq.Standard("jobs", "main")
 	fifo.FIFO, fifo.Priority = true, ""
 	for _, c := range []struct {

@@ -24,6 +24,7 @@ func plainTable() sqlq.Table {
 // A table without AUTOINCREMENT uses the ids of deleted rows again. Its dead table takes
 // each dead letter all the same: one whose id is taken there gets a new one.
 func TestADeadTableTakesIDsThatAreUsedAgain(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE jobs "+deadDDL+")")
 	sqltest.Exec(t, &db.db, "CREATE TABLE dead "+deadDDL+")")
@@ -41,6 +42,7 @@ func TestADeadTableTakesIDsThatAreUsedAgain(t *testing.T) {
 // A dead table that would refuse dead letters, or lose what is in them, is
 // refused at the start.
 func TestDeadTablesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ name, jobs, dead, says string }{
 		{"a lock that is NOT NULL", deadDDL + ")", "(id INTEGER PRIMARY KEY, payload TEXT, attempt INTEGER, locked_until INTEGER NOT NULL, retry_after INTEGER)", "NOT NULL"},
 		{"a column that nobody fills in", deadDDL + ")", deadDDL + ", why TEXT NOT NULL)", `"why"`},
@@ -59,6 +61,7 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 
 // A dead letter keeps what the user's own columns hold.
 func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	for _, name := range []string{"jobs", "dead"} {
 		sqltest.Exec(t, &db.db, "CREATE TABLE "+name+" "+deadDDL+", amount INTEGER, twice INTEGER GENERATED ALWAYS AS (amount * 2))")
@@ -71,6 +74,7 @@ func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 
 // What moves to another table and is not taken there, or does not go from here, stays where it is, and takes no other with it.
 func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
+	t.Parallel()
 	const left = "SELECT (SELECT group_concat(payload ORDER BY payload) FROM jobs) || ' ' || (SELECT group_concat(payload ORDER BY payload) FROM dead)"
 	ignore := func(t *testing.T, db *DB, event, table, row string) {
 		sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TRIGGER odd BEFORE %s ON %s WHEN %s.payload = 'odd' BEGIN SELECT RAISE(IGNORE); END", event, table, row))
@@ -107,6 +111,7 @@ func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
 
 // Queues with one group of dead letters would send each other's back to themselves. A dead table keeps them apart.
 func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	emails, payments := newQueue(t, db, sqlq.Standard("jobs", "emails")), db.Queue(sqlq.Standard("jobs", "payments"))
 	newQueue(t, db, sqlq.Standard("graves", "any"))
@@ -167,6 +172,7 @@ func TestTheNewestLettersAreNotedInSteps(t *testing.T) {
 
 // Advisory locks are those of the table, under whatever name it is called.
 func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
+	t.Parallel()
 	for _, other := range []sqlq.Table{{Name: "JOBS"}, {Schema: "main", Name: "jobs"}, {Schema: "MAIN", Name: "Jobs"}} {
 		t.Run(other.Schema+"."+other.Name, func(t *testing.T) {
 			db := openFile(t, Options{Poll: time.Hour})
@@ -189,6 +195,7 @@ func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 // Text is later than any time in SQLite, so a row with text for a time never
 // comes. That is told at the start.
 func TestTimesThatAreTextAreTold(t *testing.T) {
+	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
 		for _, column := range []string{"retry_after", "locked_until"} {
 			t.Run(column+" "+priority, func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 )
 
 func TestEvents(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{}} {
 		t.Run(sqltest.FormName(f), func(t *testing.T) { sqltest.Events(t, &openFile(t, Options{}).db, f, nil) })
 		t.Run(sqltest.FormName(f)+", a transaction", func(t *testing.T) {
@@ -25,4 +26,7 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-func TestEventsAtStart(t *testing.T) { sqltest.EventsAtStart(t, &openFile(t, Options{}).db) }
+func TestEventsAtStart(t *testing.T) {
+	t.Parallel()
+	sqltest.EventsAtStart(t, &openFile(t, Options{}).db)
+}

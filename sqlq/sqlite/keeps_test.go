@@ -13,6 +13,7 @@ import (
 
 // What is no text is refused before anything is written, as on every database.
 func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	table := sqlq.Standard("jobs", "main")
 	table.IDType = "TEXT"
@@ -37,18 +38,21 @@ func begins(db *DB) sqltest.Begin {
 
 // A message that a trigger keeps out in silence is not published.
 func TestAMessageThatIsKeptOut(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.KeptOut(t, &db.db, begins(db))
 }
 
 // A message that a trigger puts elsewhere is published.
 func TestAMessageThatATriggerPutsElsewhere(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.PutElsewhere(t, &db.db, begins(db))
 }
 
 // What only the database can refuse costs the caller's transaction that message alone.
 func TestATransactionOutlivesWhatTheDatabaseRefuses(t *testing.T) {
+	t.Parallel()
 	for name, rule := range sqltest.Within {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})

@@ -24,6 +24,7 @@ func leased(d time.Duration) sqlq.Table {
 }
 
 func TestClaimCountsTheAttemptAndTakesTheLease(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a")
@@ -37,6 +38,7 @@ func TestClaimCountsTheAttemptAndTakesTheLease(t *testing.T) {
 }
 
 func TestVerdictsOnALeasedRow(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		verdict settle.Verdict
@@ -83,6 +85,7 @@ func TestADelayedRetryIsDueThatMuchLater(t *testing.T) {
 // A settlement whose lease was taken over settles nothing, and does not stand in the
 // way of the others in its batch.
 func TestALostLeaseIsLostForItsRowAlone(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a", "b", "c")
@@ -104,6 +107,7 @@ func TestALostLeaseIsLostForItsRowAlone(t *testing.T) {
 // Each part of the fence counts: the row that comes back with the same id, with
 // the same attempt or with the same token is not the delivery's. Who deletes the row has cancelled its message.
 func TestTheFence(t *testing.T) {
+	t.Parallel()
 	for change, is := range map[string]error{
 		"UPDATE jobs SET attempt = attempt + 1":           settle.ErrLeaseLost,
 		"UPDATE jobs SET locked_until = locked_until - 1": settle.ErrLeaseLost,
@@ -129,6 +133,7 @@ func TestTheFence(t *testing.T) {
 
 // A lease that ended and that nobody took is still good: the message need not come twice.
 func TestALeaseThatEndedUntakenStillSettles(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a")
@@ -145,6 +150,7 @@ func TestALeaseThatEndedUntakenStillSettles(t *testing.T) {
 }
 
 func TestAnEndedLeaseComesAgainAsTheNextAttempt(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{Poll: time.Hour}) // the end of the lease must wake the consumer, not the poll
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a")
@@ -257,6 +263,7 @@ func TestRenewalAndSettlementKeepOutOfEachOthersWay(t *testing.T) {
 }
 
 func TestClaimsComeInOrderAndNoMoreThanAsked(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	var want []string
@@ -276,6 +283,7 @@ func TestClaimsComeInOrderAndNoMoreThanAsked(t *testing.T) {
 }
 
 func TestCloseGivesBackWhatWasNeverSettled(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Hour))
 	sqltest.Publish(t, q, "a")

@@ -9,5 +9,6 @@ import (
 )
 
 func TestSingleMessages(t *testing.T) {
+	t.Parallel()
 	sqltest.Messages(t, func(t testing.TB) *engine.Database { return openFile(t, Options{}).Database() }, sqlq.Lease{}, sqlq.AdvisoryLock{})
 }

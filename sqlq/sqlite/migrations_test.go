@@ -9,10 +9,16 @@ import (
 
 func database(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }
 
-func TestMigrations(t *testing.T) { sqltest.Migrations(t, database) }
+func TestMigrations(t *testing.T) {
+	t.Parallel()
+	sqltest.Migrations(t, database)
+}
 
 func TestUpgradeUnderLoad(t *testing.T) {
 	sqltest.Upgrade(t, database)
 }
 
-func TestDiff(t *testing.T) { sqltest.Diff(t, database) }
+func TestDiff(t *testing.T) {
+	t.Parallel()
+	sqltest.Diff(t, database)
+}

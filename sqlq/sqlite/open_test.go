@@ -27,6 +27,7 @@ func ownTable() sqlq.Table {
 
 // What a table cannot have is refused at Open, with the setting and what to do.
 func TestTablesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		change  func(*sqlq.Table)
@@ -89,6 +90,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 }
 
 func TestCapsThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		change  func(*sqlq.Table)
@@ -124,6 +126,7 @@ func TestCapsThatAreRefused(t *testing.T) {
 }
 
 func TestPathsAndOptionsThatAreRefused(t *testing.T) {
+	t.Parallel()
 	for _, path := range []string{"", ":memory:", "file:x.db?mode=memory", "a.db\x00b"} {
 		_, err := Open(path, Options{})
 		var config *settle.ConfigError
@@ -140,6 +143,7 @@ func TestPathsAndOptionsThatAreRefused(t *testing.T) {
 // What is wrong with the file comes back from the first call that needs it, and
 // from Open of the queue, with what to do.
 func TestFilesThatAreWrong(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	noDB := filepath.Join(dir, "text.db")
 	require.NoError(t, os.WriteFile(noDB, []byte(strings.Repeat("this is no database. ", 500)), 0o600))
@@ -159,6 +163,7 @@ func TestFilesThatAreWrong(t *testing.T) {
 }
 
 func TestAReadOnlyDatabaseIsRefused(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	q := newQueue(t, openPath(t, path, Options{}), leased(time.Minute))
 	sqltest.Publish(t, q, "a")
@@ -176,6 +181,7 @@ func TestAReadOnlyDatabaseIsRefused(t *testing.T) {
 // A database that another process keeps locked is an error that may pass: the
 // runtime tries again until its StartTimeout.
 func TestALockedDatabaseIsAnErrorThatMayPass(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{BusyTimeout: 50 * time.Millisecond})
 	q := newQueue(t, db, leased(time.Minute))
@@ -239,6 +245,7 @@ func TestAFullDiskLosesNothing(t *testing.T) {
 
 // While a reader stays the WAL takes all that is written. Afterwards the disk gets its room back.
 func TestTheWALIsCutBack(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	size := func() int64 {
@@ -264,6 +271,7 @@ func TestTheWALIsCutBack(t *testing.T) {
 }
 
 func TestWrap(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	pool, err := sql.Open("sqlite", path) // no pragma, no _txlock
 	require.NoError(t, err)
@@ -300,6 +308,7 @@ func TestWrap(t *testing.T) {
 // index on names that are no columns would be one on text constants, and wrong
 // once the columns come.
 func TestCreateTableRefusesATableWithoutItsColumns(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	db, err := Open(path, Options{})
 	require.NoError(t, err)
@@ -318,6 +327,7 @@ func TestCreateTableRefusesATableWithoutItsColumns(t *testing.T) {
 }
 
 func TestHandleTxWithoutItsQueueOrHandler(t *testing.T) {
+	t.Parallel()
 	handler := func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome { return settle.Ack() }
 	db, err := Open(filepath.Join(t.TempDir(), "q.db"), Options{})
 	require.NoError(t, err)
@@ -337,6 +347,7 @@ func TestHandleTxWithoutItsQueueOrHandler(t *testing.T) {
 
 // Who forgets the group of a table that has several queues would take the rows of all of them.
 func TestAForgottenGroupIsTold(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "emails"))
 	q := db.Queue(sqlq.Standard("jobs", ""))
@@ -350,6 +361,7 @@ func TestAForgottenGroupIsTold(t *testing.T) {
 }
 
 func TestCreateTableAndSchema(t *testing.T) {
+	t.Parallel()
 	for _, p := range plans() {
 		if p.DDL != "" {
 			continue
@@ -384,6 +396,7 @@ func group(p sqltest.Golden, s string) string {
 
 // Several processes may make one file at the same time.
 func TestOneFileMadeByManyAtOnce(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	errs := make(chan error, 8)
 	for range cap(errs) {
@@ -396,6 +409,7 @@ func TestOneFileMadeByManyAtOnce(t *testing.T) {
 }
 
 func TestPathsHoldAnything(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	for i, name := range []string{"a b.db", "q?mode=ro.db", "100%.db", "a#b&c=d.db", "é;'\".db"} {
 		path := filepath.Join(dir, name)
@@ -431,6 +445,7 @@ func TestARelativePathStaysWhereItWas(t *testing.T) {
 
 // An attached database is a schema.
 func TestATableInAnAttachedDatabase(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	pool, err := sql.Open("sqlite", dsn(filepath.Join(dir, "main.db"), time.Second, "NORMAL")+"&_pragma="+
 		"foreign_keys(0)%3BATTACH+'"+filepath.Join(dir, "side.db")+"'+AS+side")

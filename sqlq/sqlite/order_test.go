@@ -31,6 +31,7 @@ func drainAll(t testing.TB, db *DB, c settle.Consumer, n int, left string) []str
 }
 
 func TestPriorityGoesBeforeAge(t *testing.T) {
+	t.Parallel()
 	table := leased(time.Minute)
 	table.Priority = "priority"
 	db := openFile(t, Options{})
@@ -45,6 +46,7 @@ func TestPriorityGoesBeforeAge(t *testing.T) {
 // A table of the user's, whose RetryAfter and Priority may be NULL: the first is
 // due since ever, the second is the lowest.
 func TestNullsAreDueAndLast(t *testing.T) {
+	t.Parallel()
 	for _, priority := range []string{"", "p"} {
 		t.Run("priority="+priority, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -72,6 +74,7 @@ func TestNullsAreDueAndLast(t *testing.T) {
 
 // A million rows of a high priority that are not due must not hide the one that is.
 func TestDelayedRowsOfAHighPriorityDoNotHideOthers(t *testing.T) {
+	t.Parallel()
 	table := leased(time.Minute)
 	table.Priority = "priority"
 	db := openFile(t, Options{Poll: time.Hour})
@@ -103,6 +106,7 @@ func publishKeyed(t testing.TB, q *Queue, messages ...string) {
 }
 
 func TestFIFOHasOneRowOfAKeyInWork(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, fifo(true))
 	publishKeyed(t, q, "a-1", "a-2", "b-1", "a-3", "b-2", "-1", "-2")
@@ -122,6 +126,7 @@ func TestFIFOHasOneRowOfAKeyInWork(t *testing.T) {
 }
 
 func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, fifo(false))
 	sqltest.Publish(t, q, "1", "2", "3")
@@ -138,6 +143,7 @@ func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
 
 // A key with more rows than a claim looks at must not hide the others.
 func TestAFIFOKeyWithALongLineDoesNotHideOthers(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, fifo(true))
 	long := make([]settle.Message, 500)
@@ -154,6 +160,7 @@ func TestAFIFOKeyWithALongLineDoesNotHideOthers(t *testing.T) {
 
 // An ended lease in a FIFO line: its row comes again, and only then the next.
 func TestFIFOWaitsForTheEndOfALease(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{Poll: 20 * time.Millisecond})
 	q := newQueue(t, db, fifo(true))
 	publishKeyed(t, q, "a-1", "a-2")

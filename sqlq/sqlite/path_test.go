@@ -32,6 +32,7 @@ func TestOpen_RejectsParametersUnlessTheFileExists(t *testing.T) {
 }
 
 func TestOpen_NeverLeaksThePassword(t *testing.T) {
+	t.Parallel()
 	sqltest.Passwords(t, func(t *rapid.T, password string) {
 		for _, form := range []string{
 			"app.db?_auth&_auth_pass=PW", "app.db?_pragma=key(PW)", "file:app.db?_key=PW", ":memory:?_key=PW", "sqlite:app.db?key=PW",

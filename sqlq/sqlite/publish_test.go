@@ -20,6 +20,7 @@ import (
 )
 
 func TestPublishKeepsTheWholeMessage(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
 	table.Priority = "priority"
@@ -52,6 +53,7 @@ func TestADelayedMessageIsNotDueBefore(t *testing.T) {
 }
 
 func TestPublishInAnotherGroup(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{Poll: time.Hour})
 	q := newQueue(t, db, leased(time.Minute))
 	other := leased(time.Minute)
@@ -65,6 +67,7 @@ func TestPublishInAnotherGroup(t *testing.T) {
 }
 
 func TestPublishTxIsTheCallersTransaction(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{Poll: time.Hour})
 	q := newQueue(t, db, leased(time.Minute))
 	c := sqltest.Open(t, q, settle.Registration{})
@@ -86,12 +89,14 @@ func TestPublishTxIsTheCallersTransaction(t *testing.T) {
 }
 
 func TestPublishTxWithoutATransactionSaysSo(t *testing.T) {
+	t.Parallel()
 	q := newQueue(t, openFile(t, Options{}), leased(time.Minute))
 	assert.ErrorContains(t, q.PublishTx(t.Context(), nil, settle.Message{}), "the transaction is nil")
 }
 
 // What a table cannot carry is refused for good, message by message; the others go.
 func TestPublishRefusesWhatTheTableCannotCarry(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqlq.Table{Name: "bare", ID: "id", Payload: "payload", LockedUntil: "locked_until"})
 	msgs := []settle.Message{
@@ -127,6 +132,7 @@ func TestPublishRefusesWhatTheTableCannotCarry(t *testing.T) {
 // A message that the database refuses, such as one whose id is taken, does not
 // keep the others from going.
 func TestPublishGoesOnWithoutWhatTheDatabaseRefuses(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE own (id TEXT PRIMARY KEY, body TEXT CHECK (body <> 'no'), lock INTEGER)")
 	q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", LockedUntil: "lock"})
@@ -151,6 +157,7 @@ func (hooked) Batch(_ context.Context, steps []engine.Step) error {
 
 // A commit that is refused is about no message of its own.
 func TestPublishWhenTheCommitIsRefused(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	db.db.Durable, db.db.OneWriter = hooked{db.db.Durable}, false
@@ -174,6 +181,7 @@ func TestIDsThatAreMadeSortByTime(t *testing.T) {
 
 // What Publish commits is on the disk: its connections have synchronous=FULL.
 func TestPublishIsDurable(t *testing.T) {
+	t.Parallel()
 	full, normal := "2", "1"
 	for _, durable := range []bool{false, true} {
 		db := openFile(t, Options{Durable: durable})
@@ -206,6 +214,7 @@ func pragma(t testing.TB, pool *sql.DB, name string) string {
 }
 
 func TestPurgeDeletesWhatWasProcessedLongAgo(t *testing.T) {
+	t.Parallel()
 	table := leased(time.Minute)
 	table.ProcessedAt = "processed_at"
 	db := openFile(t, Options{})
@@ -232,6 +241,7 @@ func TestPurgeDeletesWhatWasProcessedLongAgo(t *testing.T) {
 }
 
 func TestProcessedRowsStayAndAreNotHandedOut(t *testing.T) {
+	t.Parallel()
 	table := leased(time.Minute)
 	table.ProcessedAt = "processed_at"
 	db := openFile(t, Options{})
@@ -255,6 +265,7 @@ func TestProcessedRowsStayAndAreNotHandedOut(t *testing.T) {
 }
 
 func TestACauseIsCutAndCleaned(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a")
@@ -267,6 +278,7 @@ func TestACauseIsCutAndCleaned(t *testing.T) {
 }
 
 func TestPublishOfNothingAndAfterTheEnd(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	require.NoError(t, q.Publish(t.Context()))
@@ -278,6 +290,7 @@ func TestPublishOfNothingAndAfterTheEnd(t *testing.T) {
 
 // All that is published passes the database's middleware.
 func TestPublishMiddleware(t *testing.T) {
+	t.Parallel()
 	var log publishlog.Log
 	db := openFile(t, Options{Middleware: log.Middleware()})
 	table := leased(time.Minute)

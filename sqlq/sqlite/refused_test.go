@@ -23,6 +23,7 @@ const (
 
 // What keeps one row from being claimed keeps no other: the row is named, and comes when that is mended.
 func TestRefusedClaims(t *testing.T) {
+	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
 		{
 			Name: "a CHECK on the attempt",
@@ -57,6 +58,7 @@ func TestRefusedClaims(t *testing.T) {
 
 // TestSweepOfClaims: however a trigger raises for a row, it is that row's.
 func TestSweepOfClaims(t *testing.T) {
+	t.Parallel()
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -67,6 +69,7 @@ func TestSweepOfClaims(t *testing.T) {
 
 // TestALineWaitsBehindWhatIsRefused: its order is kept, and other lines go on.
 func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
+	t.Parallel()
 	for name, odd := range map[string][]string{
 		"its time can be written": raising(counts, "ABORT, 'no'"),
 		"nothing can be":          raising("true", "ABORT, 'no'"),
@@ -84,6 +87,7 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 
 // TestRefusedClaimsWithTransactions: as for other handlers, also if it shows when the transaction begins.
 func TestRefusedClaimsWithTransactions(t *testing.T) {
+	t.Parallel()
 	for name, when := range map[string]string{"claim": counts, "begin": "NEW.locked_until = OLD.locked_until"} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -116,6 +120,7 @@ func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 
 // A trigger that cannot run any more keeps every message from being acknowledged: none is claimed until it can.
 func TestATriggerThatLosesItsTable(t *testing.T) {
+	t.Parallel()
 	const audit = "CREATE TABLE audit (id)"
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 // What may stand in a table of the user's. Every row is delivered and can be settled, or is left alone;
 // none keeps the others from going on.
 func TestOddRows(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		columns string
@@ -77,6 +78,7 @@ func TestOddRows(t *testing.T) {
 // SQLite lets a text primary key be NULL. Such a row cannot be settled; it must
 // not stand before the others either.
 func TestRowsWithoutAnIDAreLeftAlone(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE own (id TEXT PRIMARY KEY, body TEXT, lock INTEGER)")
 	sqltest.Exec(t, &db.db, "INSERT INTO own VALUES (NULL, 'bad', NULL), (NULL, 'bad', NULL), ('x', 'good', NULL)")
@@ -90,6 +92,7 @@ func TestRowsWithoutAnIDAreLeftAlone(t *testing.T) {
 }
 
 func TestIDsOfEveryType(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		ddl  string
 		id   any
@@ -118,6 +121,7 @@ func TestIDsOfEveryType(t *testing.T) {
 }
 
 func TestAsFindsTheRow(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
 	table.Priority = "priority"
@@ -136,6 +140,7 @@ func TestAsFindsTheRow(t *testing.T) {
 
 // Names are quoted and group values are data, whatever they hold.
 func TestNamesHoldAnything(t *testing.T) {
+	t.Parallel()
 	const evil = `x"; DROP TABLE "victim"; --' [:id] ?1 $1 %s`
 	table := sqlq.Table{
 		Name: evil, ID: evil + "1", Payload: evil + "2", Group: evil + "3", GroupValue: evil, Attempt: evil + "4", RetryAfter: evil + "5",
@@ -176,12 +181,17 @@ func TestTheRecommendedTable(t *testing.T) {
 }
 
 func TestUniqueKeys(t *testing.T) {
+	t.Parallel()
 	sqltest.Unique(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
 
 // What is in a column that both tables got while a consumer runs goes with a dead letter.
 func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
+	t.Parallel()
 	sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
 
-func TestExpires(t *testing.T) { sqltest.Expires(t, &openFile(t, Options{}).db, "INTEGER") }
+func TestExpires(t *testing.T) {
+	t.Parallel()
+	sqltest.Expires(t, &openFile(t, Options{}).db, "INTEGER")
+}

@@ -18,6 +18,7 @@ import (
 
 // What is refused its settlement is in nobody's way, however a trigger refuses it.
 func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
 		for _, s := range sqltest.SettlingsIn(f) {
@@ -52,6 +53,7 @@ func withForeignKeys(t *testing.T) *DB {
 
 // Nor is a row that another table refers to.
 func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
+	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
@@ -74,6 +76,7 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 
 // Nor is what the database refuses when it commits, with all that was settled together.
 func TestACommitThatIsRefusedForOneRow(t *testing.T) {
+	t.Parallel()
 	db := withForeignKeys(t)
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	sqltest.Exec(t, &db.db, "CREATE TABLE notes (job INTEGER REFERENCES jobs DEFERRABLE INITIALLY DEFERRED)")

@@ -16,6 +16,7 @@ import (
 
 // Handlers lose nothing of what they have in hand while claims are refused.
 func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -26,6 +27,7 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 
 // A session that gets no more rows is over once it has settled those that it has, and not before; and it can be ended at any time.
 func TestASessionWhoseClaimsAreRefused(t *testing.T) {
+	t.Parallel()
 	for name, stops := range map[string]bool{"works on": false, "is ended": true} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{Poll: 10 * time.Millisecond})

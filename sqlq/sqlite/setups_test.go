@@ -10,6 +10,7 @@ import (
 
 // What tables are made of elsewhere changes nothing for a queue.
 func TestTablesThatPeopleHave(t *testing.T) {
+	t.Parallel()
 	const columns = `(id INTEGER PRIMARY KEY, queue TEXT NOT NULL, attempt INTEGER NOT NULL DEFAULT 1, priority INTEGER NOT NULL DEFAULT 0, retry_after INTEGER NOT NULL DEFAULT 0,
 		locked_until INTEGER, created_at INTEGER NOT NULL DEFAULT 0, msg_key TEXT, unique_key TEXT, headers TEXT, cause TEXT, payload TEXT NOT NULL)`
 	for name, ddl := range map[string]string{

@@ -9,6 +9,7 @@ import (
 
 // Each first connection to a new file puts it into WAL mode. Whoever loses that race tries again.
 func TestSeveralBeginOnANewFileAtOnce(t *testing.T) {
+	t.Parallel()
 	for i := 0; i < 100 && !t.Failed(); i++ {
 		db := openFile(t, Options{})
 		var all sync.WaitGroup

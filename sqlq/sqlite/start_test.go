@@ -25,6 +25,7 @@ func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
 
 // What the database shows at start of what it will refuse, swallow or undo is refused or told, with the thing and the way out.
 func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		columns [3]string // more of the columns try and grp, and behind the last
@@ -91,6 +92,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 
 // How a pool of the caller's keeps what is written, and whether it enforces foreign keys, is told.
 func TestSettingsOfACallersPool(t *testing.T) {
+	t.Parallel()
 	const named = `DROP TABLE jobs; CREATE TABLE names (name TEXT PRIMARY KEY); CREATE TABLE jobs (id INTEGER PRIMARY KEY, queue TEXT NOT NULL REFERENCES %s,
 		attempt INTEGER, retry_after INTEGER NOT NULL, locked_until INTEGER, created_at INTEGER, msg_key TEXT, unique_key TEXT, headers TEXT, cause TEXT, payload TEXT)`
 	for _, c := range []struct{ pragma, more, says, refused string }{
@@ -121,6 +123,7 @@ func TestSettingsOfACallersPool(t *testing.T) {
 
 // The index that serves claims is found also if the database would do without it.
 func TestAnIndexIsFoundOnATableThatWasAnalysedWhenItWasSmall(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name   string
 		change func(*sqlq.Table)

@@ -86,6 +86,7 @@ func TestStatementsOfTheUsers(t *testing.T) {
 
 // A claim that returns more than it was asked for claims nothing.
 func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, ownDDL)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body) VALUES ('x'), ('y')")
@@ -104,6 +105,7 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 // A settlement that the database refuses does not keep those beside it from
 // going through, and can be asked for again.
 func TestASettlementThatFailsIsAloneInThat(t *testing.T) {
+	t.Parallel()
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
 	q := newQueue(t, db, table)

@@ -47,6 +47,7 @@ const entries = "SELECT coalesce(group_concat(entry), '') FROM ledger"
 // An ack commits what its handler wrote together with the settlement; everything
 // else undoes it, and still settles.
 func TestTransactionalOutcomes(t *testing.T) {
+	t.Parallel()
 	boom := errors.New("boom")
 	for _, c := range []struct {
 		name    string
@@ -136,6 +137,7 @@ func (f observerFunc) Noticed(settle.Notice)                                    
 // A commit that fails undoes what the handler wrote, so the message must come
 // again: it is not acknowledged by a second try.
 func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
+	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
 	sqltest.Exec(t, &db.db, "CREATE TABLE parent (id INTEGER PRIMARY KEY)")
 	sqltest.Exec(t, &db.db, "CREATE TABLE child (id INTEGER REFERENCES parent DEFERRABLE INITIALLY DEFERRED)")
@@ -171,6 +173,7 @@ func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 
 // A handler that ends the transaction itself is settled as it said, on its own.
 func TestAHandlerThatEndsItsTransactionItself(t *testing.T) {
+	t.Parallel()
 	for _, end := range []string{"commit", "rollback"} {
 		t.Run(end, func(t *testing.T) {
 			db, q := ledger(t, Options{}, time.Minute)
@@ -192,6 +195,7 @@ func TestAHandlerThatEndsItsTransactionItself(t *testing.T) {
 }
 
 func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
+	t.Parallel()
 	_, q := ledger(t, Options{}, time.Second)
 	for _, c := range []struct {
 		r       settle.Registration
@@ -217,6 +221,7 @@ func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
 // A settlement behind a transaction that is over, while another handler has its own, does not
 // wait for that, which the runtime could then never settle: it says so and is asked again.
 func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
+	t.Parallel()
 	_, q := ledger(t, Options{}, 300*time.Millisecond)
 	sqltest.Publish(t, q, "a")
 	lost := make(chan settle.Notice, 10)
@@ -236,6 +241,7 @@ func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
 
 // What is refused in a handler's transaction is put off, and its neighbour comes at once. What the handler wrote is undone.
 func TestARefusedSettlementInATransaction(t *testing.T) {
+	t.Parallel()
 	for _, verdict := range []settle.Verdict{ack, retry} {
 		db, q := ledger(t, Options{}, time.Minute)
 		sqltest.Exec(t, &db.db, "CREATE TRIGGER del BEFORE DELETE ON jobs WHEN OLD.payload = 'bad' BEGIN SELECT RAISE(ABORT, 'no'); END")
@@ -253,6 +259,7 @@ func TestARefusedSettlementInATransaction(t *testing.T) {
 // At the drain deadline a handler that goes on loses its transaction, and with it
 // what it wrote; the row comes again at no cost.
 func TestADrainTakesTheTransactionAway(t *testing.T) {
+	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
 	sqltest.Publish(t, q, "a")
 	started, goOn, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
@@ -281,6 +288,7 @@ func TestADrainTakesTheTransactionAway(t *testing.T) {
 
 // Publishing in the handler's transaction is part of it.
 func TestPublishInTheHandlersTransaction(t *testing.T) {
+	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
 	sqltest.Publish(t, q, "a")
 	stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
@@ -299,6 +307,7 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 
 // A past cap delivery has no handler, and its transaction does not stay open.
 func TestPastTheCapWithTransactions(t *testing.T) {
+	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
 	sqltest.Publish(t, q, "a", "b")
 	sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = 9 WHERE payload = 'a'")
@@ -312,6 +321,7 @@ func TestPastTheCapWithTransactions(t *testing.T) {
 // A wrapped database whose transactions begin as readers: the handler's takes the right to
 // write before it reads anything, so that it cannot fail by that later.
 func TestTransactionsOfAWrappedDatabase(t *testing.T) {
+	t.Parallel()
 	inner := openFile(t, Options{BusyTimeout: 20 * time.Millisecond})
 	newQueue(t, inner, leased(time.Minute))
 	pool, err := sql.Open("sqlite", "file:"+sqltest.One[string](t, &inner.db, "SELECT file FROM pragma_database_list")+"?_pragma=busy_timeout(1000)")
@@ -329,6 +339,7 @@ func TestTransactionsOfAWrappedDatabase(t *testing.T) {
 }
 
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
+	t.Parallel()
 	db, q := ledger(t, Options{}, time.Hour)
 	sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 		return transactional(q, write(then))
