@@ -1,7 +1,6 @@
 package inbox_test
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -316,8 +315,8 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 		b := db.make(t, billing())
 		home, err := db.Dialect.Home(t.Context(), db.DB, "inbox")
 		require.NoError(t, err)
-		if home = cmp.Or(home, db.Home); home == "" {
-			t.Skip("it finds a table by its name alone")
+		if db.kind == sqltest.SQLite {
+			t.Skip("SQLite has no search path")
 		}
 		other, set := home+"_other", "USE "
 		if db.kind == sqltest.Postgres {

@@ -144,7 +144,7 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 	e = sqltest.Refusal(t, q, r)
 	assert.Equal(t, "database", e.Setting)
 	for _, says := range []string{`SELECT on "own"`, `UPDATE on "own"`, `DELETE on "own"`, `INSERT on "dead"`, `SELECT on "dead"`} {
-		assert.ErrorContains(t, e, says)
+		assert.ErrorContains(t, e, strings.Replace(says, " on ", ` on "`+role+`".`, 1))
 	}
 	sqltest.Exec(t, &db.db, "GRANT SELECT, UPDATE, DELETE ON own TO "+role+"; GRANT INSERT, SELECT (id) ON dead TO "+role)
 	sqltest.Open(t, q, r)
