@@ -99,7 +99,7 @@ func (k *look) groups(ctx context.Context) error {
 		case err != nil:
 			return err
 		case c.Charset != "" && strings.TrimRight(kept, " ") != strings.TrimRight(value, " "):
-			return l.Unfit(k.source, i == 1, "does not keep", nil)
+			return l.Unfit(k.source, i == 1, "cannot store", nil)
 		}
 	}
 	type parent struct{ Table, Column string }
