@@ -99,7 +99,7 @@ func (t *tables) read(ctx context.Context) error {
 		*column = ""
 	}
 	if t.table.LockedUntil == "" {
-		t.table.Form = sqlq.AdvisoryLock{} // a lease needs that column, and the command claims nothing
+		t.table.Form = sqlq.AdvisoryLock{Key: "{" + t.table.ID + "}"} // a lease needs that column, and the command claims nothing
 	}
 	t.found = true
 	return nil
