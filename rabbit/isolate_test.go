@@ -26,6 +26,9 @@ type account struct {
 // newAccount makes a user who may do everything in a vhost of its own; guest may too.
 func newAccount(t testing.TB, server services.Service) *account {
 	t.Helper()
+	if server == services.Rabbit310 {
+		services.TestAll(t) // rabbitmqctl is slow, and the same tests run on the newest server
+	}
 	url := services.URL(t, server)
 	name := fmt.Sprintf("settle-test.%d", time.Now().UnixNano())
 	a := &account{t: t, server: server, vhost: name, user: name}

@@ -207,9 +207,10 @@ func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	there, _ := rawQueue(t, url, nil)
+	classic, _ := rawQueue(t, url, nil)
+	there, _ := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum"})
 	said := func(consumerTimeout time.Duration) settle.Source {
-		return &ClassicQueue{Broker: b, Queue: there, ConsumerTimeout: consumerTimeout}
+		return &QuorumQueue{Broker: b, Queue: there, ConsumerTimeout: consumerTimeout}
 	}
 	declared := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 60_000}}}
 	for name, c := range map[string]struct {
@@ -220,6 +221,7 @@ func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
 		"no Timeout":             {said(0), 0, false},
 		"as long as the default": {said(0), 30 * time.Minute, false},
 		"longer":                 {said(0), time.Hour, true},
+		"a classic queue on 4.3": {&ClassicQueue{Broker: b, Queue: classic}, time.Hour, false},
 		"a server that waits":    {said(2 * time.Hour), time.Hour, false},
 		"one that does not":      {said(time.Minute), 2 * time.Minute, true},
 		"a queue that does not":  {declared, 2 * time.Minute, true},

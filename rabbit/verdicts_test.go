@@ -173,11 +173,7 @@ func TestCrashIsOneFailure(t *testing.T) {
 		require.NoError(t, c.Close(within(t)))
 		c, _ = open()
 		d = receive(t, c, 1)[0]
-		if dialServer(t, url).version.atLeast(4, 0) {
-			assert.Equal(t, 2, d.Attempt, "Close gives back what it has by nack")
-		} else {
-			assert.Equal(t, 3, d.Attempt)
-		}
+		assert.Equal(t, 2, d.Attempt, "Close spends no attempt")
 		require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionAck}))
 		require.NoError(t, c.Close(within(t)))
 	})

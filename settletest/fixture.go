@@ -54,6 +54,8 @@ type Fixture struct {
 
 	// Gaps maps each unsupported rule to the reason. These rules are skipped and listed in the
 	// output. An unknown rule or an empty reason fails the suite.
+	//
+	// For a source that counts attempts, a gap at [RuleReleaseFree] implies one at [RuleRestarts].
 	Gaps map[Rule]string
 
 	// Echoes declares that the broker occasionally delivers one retry to two consumers.

@@ -339,6 +339,7 @@ var mutants = []struct {
 // changed changes what becomes of each letter that is looked at.
 func changed(change func(*deadletter.Letter, deadletter.Action) deadletter.Action) walk {
 	return func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+		query.Preview = 0 // a preview is a copy
 		return q.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action { return change(l, visit(l)) })
 	}
 }

@@ -327,3 +327,17 @@ func TestEchoesAreBorneWithTwice(t *testing.T) {
 		assert.Equal(t, c.broken, r.Failed(), "%+v: %s", c, r.failures())
 	}
 }
+
+func TestGaps_CountedReleasesImplyRestarts(t *testing.T) {
+	f := countsReleases.fixture(t, patient)
+	f.Gaps = map[Rule]string{RuleReleaseFree: "every return counts"}
+	all := recordRun(t, f, RuleRestarts)
+	require.Len(t, all[RuleRestarts].skips, 1)
+	assert.Contains(t, all[""].logs[0], `gap "restarts"`)
+	assert.Len(t, f.Gaps, 1)
+
+	f.Gaps[RuleAttempt], f.Gaps[RuleCap] = "nothing counts", "nothing counts"
+	r := recordRun(t, f, RuleRestarts)[RuleRestarts]
+	assert.Empty(t, r.skips)
+	assert.False(t, r.Failed(), r.failures())
+}

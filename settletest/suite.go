@@ -2,6 +2,7 @@ package settletest
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -97,6 +98,12 @@ func (f *Fixture) ready(t testing.TB) bool {
 		case strings.TrimSpace(reason) == "":
 			refuse("Fixture.Gaps has the rule %q without a reason: say why the broker cannot keep it", r)
 		}
+	}
+	// A source that counts releases cannot restart for free. One that counts nothing can.
+	countsNothing := f.gap(RuleAttempt) && f.gap(RuleCap)
+	if f.gap(RuleReleaseFree) && !countsNothing && !f.gap(RuleRestarts) {
+		f.Gaps = maps.Clone(f.Gaps)
+		f.Gaps[RuleRestarts] = f.Gaps[RuleReleaseFree]
 	}
 	return ok
 }
