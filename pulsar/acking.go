@@ -12,6 +12,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // This file is how acknowledgements go to the broker, and what its answers mean.
@@ -77,7 +78,7 @@ func (a acks) groups() (groups []ackGroup) {
 			}
 		}
 		g := &groups[at]
-		if last := len(g.ids) - 1; last >= 0 && !one.again && sameBatch(g.ids[last], one.id) && dropFromBatch(g.ids[last]) {
+		if last := len(g.ids) - 1; last >= 0 && !one.again && sameBatch(g.ids[last], one.id) && clientlib.MarkAcked(g.ids[last]) {
 			g.ids[last] = one.id
 			continue
 		}
@@ -191,10 +192,10 @@ func (c *consumer) ackErrors(err error) ackErrors {
 	}
 	for id, err := range failed {
 		switch {
-		case answered(err):
+		case clientlib.IsAckResponse(err):
 			failed[id] = c.ackRefused(err)
 			continue
-		case cutOff(err):
+		case clientlib.IsConnectionClosed(err):
 			delete(failed, id)
 			c.lose(errCutOff)
 			continue

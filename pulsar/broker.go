@@ -8,18 +8,17 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/auth"
-	"github.com/apache/pulsar-client-go/pulsar/crypto"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 const (
@@ -81,11 +80,11 @@ type Broker struct {
 	tls      *tls.Config // nil: the URL is not pulsar+ssl
 	logger   *slog.Logger
 
-	clientLog *clientLog // what the consuming clients say
+	clientLog *clientlib.Logger // what the consuming clients say
 	schemas   schemas
 	keyKinds  keyKinds
 
-	inspected sync.Once     // checkConsumer has run
+	inspected sync.Once     // clientlib.CheckConsumer has run
 	major     atomic.Uint64 // the first number of the broker's version; 0: it does not say
 
 	ctx    context.Context // ends with Close
@@ -123,14 +122,12 @@ func New(config Config) (*Broker, error) {
 		b.tls = b.tlsConfig()
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
-	b.clientLog = newClientLog(b.logger)
-	b.clientLog.redact = b.provider.redact
+	b.clientLog = clientlib.NewLogger(b.logger, b.provider.redact)
 	if b.links[b.first], err = b.link(hosts[b.first]); err != nil { // what the library refuses is known now
 		return nil, err
 	}
 	b.warnUnusedCertificate()
-	build, _ := debug.ReadBuildInfo()
-	checkLibrary(b.logger, build, crypto.NewMessageMetadataSupplier(nil))
+	clientlib.CheckBuild(b.logger)
 	return b, nil
 }
 
@@ -212,7 +209,7 @@ func (config *Config) auth() (auth.Provider, error) {
 
 // client makes a client, which does not dial yet. Its metrics have a registry
 // of their own: two clients in the process's own would be in each other's way.
-func (b *Broker) client(host string, words *clientLog) (client.Client, error) {
+func (b *Broker) client(host string, words *clientlib.Logger) (client.Client, error) {
 	url := "pulsar://" + host
 	if b.tls != nil {
 		url = "pulsar+ssl://" + host

@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // A message in several chunks is one message, also when it fails and when it is
@@ -183,13 +184,13 @@ func TestManyMessagesInChunksAtOnce(t *testing.T) {
 
 // halves has what is sent be the first halves of messages, and then the second halves.
 type halves struct {
-	metadataWriter
+	clientlib.MetadataWriter
 	of   []string
 	sent int
 }
 
 func (h *halves) Encrypt(_ []string, _ crypto.KeyReader, of crypto.MessageMetadataSupplier, payload []byte) ([]byte, error) {
-	m := metadataOf(of)
+	m := clientlib.Metadata(of)
 	all := m.Descriptor().Fields()
 	name := h.of[h.sent%len(h.of)]
 	m.Set(all.ByName("uuid"), protoreflect.ValueOfString(name))

@@ -12,6 +12,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // consumer is one session: one consumer of the client library, on the connections it was
@@ -30,7 +31,7 @@ type consumer struct {
 	nacks      nacks
 	redelivery *redelivery
 	copier     *copier
-	batches    batches
+	permits    clientlib.PermitCorrector
 
 	seniority int // its priority level on Failover
 	messages  chan client.ConsumerMessage
@@ -146,13 +147,13 @@ func (c *consumer) isLost() bool {
 // not to (MaxReconnectToBroker); this is how we know.
 func (c *consumer) reconnect() backoff.Policy {
 	c.lose(errCutOff)
-	return noBackoff{}
+	return clientlib.NoBackoff{}
 }
 
 // BeforeConsume, OnAcknowledge and OnNegativeAcksSend implement the library's
 // ConsumerInterceptor.
 func (c *consumer) BeforeConsume(m client.ConsumerMessage) {
-	c.batches.arrived(m.Topic(), m.ID())
+	c.permits.Received(m.Topic(), m.ID())
 	if c.set.Type == Failover { // the message may wait for long before Receive sees it
 		m.Properties()[turnProperty] = strconv.Itoa(int(c.fetched(m.Topic())))
 	}
@@ -330,7 +331,7 @@ func (c *consumer) shut(live bool) {
 		c.work.firing.Wait()
 		closeAll(c.natives)
 		c.empty()
-		c.broker.clientLog.forget(c)
+		c.broker.clientLog.UnwatchConsumer(c.name)
 		c.broker.forget(c)
 		close(c.gone)
 	})
@@ -341,7 +342,7 @@ func (c *consumer) shut(live bool) {
 // as ChunkWait if it has had a message in chunks.
 func (c *consumer) empty() {
 	for _, native := range c.natives {
-		dropFetched(native)
+		clientlib.DropPrefetched(native)
 	}
 	for more := true; more; {
 		select {

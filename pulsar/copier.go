@@ -11,6 +11,8 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 const (
@@ -291,7 +293,7 @@ func (k *copier) letter(ctx context.Context, to *sender, d *delivery, v settle.V
 		return nil, err
 	}
 	if len(label) > 0 {
-		m.Properties[labelProperty] = hex.EncodeToString(label)
+		m.Properties[clientlib.SchemaVersionProperty] = hex.EncodeToString(label)
 	}
 	ofBytes, err := k.keyOfBytes(ctx, d)
 	if err != nil && classify(err, toConsume).kind == isAway {
@@ -303,7 +305,7 @@ func (k *copier) letter(ctx context.Context, to *sender, d *delivery, v settle.V
 		})
 	}
 	if ofBytes {
-		m.Properties[bytesProperty] = ""
+		m.Properties[clientlib.BinaryKeyProperty] = ""
 		m.Properties[PropertyKey] = keyBytes
 	} else if v.Action == settle.ActionDeadLetter && maybeBytes(m.Key) && !d.isBare() {
 		m.Properties[PropertyKey] = keyText // who sends it back need not look
@@ -339,7 +341,7 @@ func (k *copier) label(ctx context.Context, to *sender, d *delivery) ([]byte, er
 	label, err := answerTo(ctx, k.c.broker, &d.rare.label, func(ctx context.Context) ([]byte, error) {
 		return k.c.broker.relabel(ctx, d, to.topic())
 	})
-	if err == nil || !said(err, wordSchema, "") || to.enforced.Load() {
+	if err == nil || !said(err, wire.IncompatibleSchema, "") || to.enforced.Load() {
 		return label, err
 	}
 	k.unlabeled.Do(func() {

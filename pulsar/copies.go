@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // This file makes the message that a counted retry or a dead letter publishes
@@ -36,11 +37,8 @@ const (
 	PropertyOriginID  = "ORIGIN_MESSAGE_ID"
 )
 
-// internalPrefix starts the names of properties that never leave this process.
-const internalPrefix = "\x00settle-"
-
 // turnProperty is on a message of a Failover subscription from its arrival until Receive has it: see work.turns.
-const turnProperty = internalPrefix + "turn"
+const turnProperty = clientlib.InternalPrefix + "turn"
 
 // clean returns a message that carries d on: its body, keys, event time and
 // properties, with where it comes from, and room for more properties.

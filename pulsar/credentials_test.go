@@ -109,7 +109,7 @@ func TestListener_SelectsAdvertisedListener(t *testing.T) {
 	line := faults.Proxy(t, v.url)
 	publish(t, &Publisher{Broker: v.broker(func(c *Config) { c.URL, c.Listener = line.URL(), "proxied" }), Topic: topic}, "m")
 	full, _ := fullName(topic)
-	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).lineTo(soon(t), full)
+	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(soon(t), full)
 	assert.ErrorContains(t, err, "missing")
 }
 
@@ -143,8 +143,7 @@ func TestToken_NeverReachesErrorOrLog(t *testing.T) {
 		token := word + rapid.StringMatching(`[ -~]{0,20}\n?`).Draw(r, "rest")
 		reply := "invalid token " + token
 		var log logText
-		config := Config{Token: token, Logger: log.logger(), URL: "pulsar://" + mockServer(t,
-			framed(commandOf(commandError, withText(withNumber(nil, errorCode, authenticationError), errorMessage, reply))))}
+		config := Config{Token: token, Logger: log.logger(), URL: "pulsar://" + mockServer(t, errorFrame(authenticationError, reply))}
 		if rapid.Bool().Draw(r, "from a callback") {
 			config.Token, config.TokenSource = "", func() (string, error) { return token, nil }
 		}
@@ -153,7 +152,7 @@ func TestToken_NeverReachesErrorOrLog(t *testing.T) {
 		defer func() { require.NoError(r, b.Close(context.Background())) }()
 		err = (&Publisher{Broker: b, Topic: "orders"}).Publish(soon(t), settle.Message{})
 		require.ErrorContains(r, err, "invalid token [redacted]")
-		b.clientLog.Warnf(notTaken, reply) // as the client library logs it
+		b.clientLog.Warnf("Failed to establish connection with broker: '%s'", reply) // as the client library logs it
 		require.Contains(r, log.String(), "invalid token [redacted]")
 		require.NotContains(r, err.Error()+log.String(), word)
 	})

@@ -354,7 +354,7 @@ func TestSentBackWhole(t *testing.T) {
 // However long the broker takes to say how many letters there are, those that it says are left are waited for.
 func TestLettersFromADistance(t *testing.T) {
 	t.Parallel()
-	b := distant(t, stallTime/2, framed(commandOf(commandStatsAnswer, withNumber(nil, statsBacklog, 3))), framed(commandOf(commandLastAnswer, nil)), subscribed)
+	b := distant(t, stallTime/2, frame(commandStatsAnswer, withNumber(nil, statsBacklog, 3)), frame(commandLastAnswer, nil), subscribed)
 	dead := &deadLetters{broker: b, topic: "dead", subscription: "billing"}
 	for name, chunked := range map[string]bool{"alone": false, "in chunks": true} {
 		p := &partWalk{deadWalk: &deadWalk{deadLetters: dead}, topic: "dead", chunked: chunked, heard: time.Now()}

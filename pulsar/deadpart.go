@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // This file looks at the letters of one partition, or of a topic that has none.
@@ -90,9 +91,9 @@ func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) error {
 
 // walk makes one pass, up to the given entry or, if that is nil, the current end of the topic.
 func (p *partWalk) walk(ctx context.Context, last *entryID) (err error) {
-	var now standing
+	var now backlog
 	p.kind, err = withAllowedType(deadLetterTypes, func(t Type) (err error) {
-		now, err = p.broker.standing(ctx, p.topic, p.subscription, t)
+		now, err = p.broker.backlog(ctx, p.topic, p.subscription, t)
 		return err
 	})
 	if err != nil || now.left == 0 {
@@ -252,7 +253,7 @@ func (p *partWalk) unseen(ctx context.Context) (int, error) {
 	if p.kind != Shared {
 		return p.left - p.came - unread, nil
 	}
-	now, err := p.broker.standing(ctx, p.topic, p.subscription, Shared)
+	now, err := p.broker.backlog(ctx, p.topic, p.subscription, Shared)
 	return now.left - len(p.open) - unread, err
 }
 
@@ -287,7 +288,7 @@ func (p *partWalk) look(ctx context.Context, d *delivery) {
 		p.came++
 	}
 	p.open[at.entry]++
-	p.chunked = p.chunked || inChunks(id)
+	p.chunked = p.chunked || clientlib.IsChunked(id)
 	p.largest = max(p.largest, len(d.Body))
 	switch {
 	case p.done:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // This file makes true what a walk has decided: a letter is acknowledged when its copy is confirmed. Groups of them are under
@@ -197,7 +198,7 @@ func (p *partWalk) message(ctx context.Context, c *parting) (*client.ProducerMes
 		return nil, err
 	}
 	if len(label) > 0 {
-		m.Properties[labelProperty] = hex.EncodeToString(label)
+		m.Properties[clientlib.SchemaVersionProperty] = hex.EncodeToString(label)
 	}
 	if !maybeBytes(m.Key) {
 		return m, nil
@@ -214,7 +215,7 @@ func (p *partWalk) message(ctx context.Context, c *parting) (*client.ProducerMes
 	}
 	m.Properties[PropertyKey] = kind
 	if kind == keyBytes {
-		m.Properties[bytesProperty] = ""
+		m.Properties[clientlib.BinaryKeyProperty] = ""
 	}
 	return m, nil
 }

@@ -3,10 +3,10 @@ package pulsar
 import (
 	"context"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file tells of what was deleted under a session: its topic, or its subscription. The broker
@@ -22,7 +22,7 @@ func (s *settings) tellDeleted(ctx context.Context) {
 			if there, err = s.Broker.exists(ctx, topic); there {
 				stored, err = s.Broker.subscribed(ctx, topic, s.SubscriptionName)
 			}
-			if said(err, wordTopicNotFound, "") { // its partitions go before itself
+			if said(err, wire.TopicNotFound, "") { // its partitions go before itself
 				there, err = false, nil
 			}
 			return err
@@ -79,23 +79,4 @@ func (c *consumer) keepLetters(at *link) {
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
 			"%s: dead-letter topic %q: subscription %q was deleted and has been recreated; dead letters may be lost", s.Name(), s.deadLetter, s.keeper())})
 	}
-}
-
-// subscribed reports whether a topic has a subscription of that name, and makes none that lasts: one that is not
-// stored is refused if there is one that is. Of a topic in partitions the first is asked.
-func (b *Broker) subscribed(ctx context.Context, topic, name string) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
-	defer cancel()
-	l, err := b.subscribeAt(ctx, topic, name, math.MaxInt64, math.MaxInt64)
-	if said(err, wordTopicNotFound, "") {
-		l, err = b.subscribeAt(ctx, topic+partitionMark+"0", name, math.MaxInt64, math.MaxInt64)
-	}
-	switch {
-	case said(err, wordNotAllowed, saidStored):
-		return true, nil
-	case err != nil:
-		return false, err
-	}
-	defer l.close()
-	return false, l.quit(ctx) // it has to be gone before we subscribe
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // A topic that is deleted by force under its consumer: that is said, once, and that what was in it is gone. It is
@@ -59,8 +60,8 @@ func TestADeletedTopicIsSaid(t *testing.T) {
 
 // While it deletes a topic the broker is not ready for it. That moment is too short to be met at will, so its answers stand here as 3.0.2 gave them.
 func TestALookAtATopicWaitsUntilTheBrokerIsReady(t *testing.T) {
-	notReady := errors.New(serverError + wordNotReady + ": Topic is temporarily unavailable")
-	gone := errors.New(serverError + wordTopicNotFound + ": Topic does not exist")
+	notReady := &wire.ServerError{Code: wire.ServiceNotReady, Message: "Topic is temporarily unavailable"}
+	gone := &wire.ServerError{Code: wire.TopicNotFound, Message: "Topic does not exist"}
 	last := func(answers ...error) error {
 		return whenReady(context.Background(), time.Minute, func() (err error) {
 			if err = answers[0]; len(answers) > 1 {

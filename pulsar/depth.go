@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 var _ settle.DepthSource = (*Subscription)(nil)
@@ -61,7 +62,7 @@ func (b *Broker) left(ctx context.Context, subscription string, types []Type, to
 	sum := 0
 	for _, topic := range topics {
 		stored, err := b.subscribed(ctx, topic, subscription)
-		if said(err, wordTopicNotFound, "") || err == nil && !stored {
+		if said(err, wire.TopicNotFound, "") || err == nil && !stored {
 			return nil, nil
 		}
 		if err != nil {
@@ -72,13 +73,13 @@ func (b *Broker) left(ctx context.Context, subscription string, types []Type, to
 			return nil, err
 		}
 		for _, part := range parts {
-			var now standing
+			var now backlog
 			_, err := withAllowedType(types, func(t Type) (err error) {
-				now, err = b.standing(ctx, part, subscription, t)
+				now, err = b.backlog(ctx, part, subscription, t)
 				return err
 			})
 			switch {
-			case said(err, wordConsumerBusy, ""), said(err, wordNotAllowed, ""):
+			case said(err, wire.ConsumerBusy, ""), said(err, wire.NotAllowed, ""):
 				return nil, nil
 			case err != nil:
 				return nil, err

@@ -39,9 +39,9 @@ func TestDepthDisturbsNobody(t *testing.T) {
 				}
 				full, _ := fullName(topic)
 				part := full + partitionMark + "0"
-				l, err := source.Broker.lookOn(soon(t), part, subscriptionName, kind)
+				l, err := source.Broker.join(soon(t), part, subscriptionName, kind, nil)
 				require.NoError(t, err)
-				defer l.close()
+				defer l.Close()
 				if kind == Failover { // it would be another's from now on
 					require.Contains(t, v.statsText(part, 0), `"activeConsumerName":"us-`)
 				}

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // Headers either arrive as their text or are rejected permanently.
@@ -38,7 +39,7 @@ func TestPublisher_HeadersArriveOrAreRejected(t *testing.T) {
 				sent[fmt.Sprint("h", i)] = i
 			}
 		case 8:
-			sent[rapid.SampledFrom([]string{PropertyFor, PropertyAttempts, labelProperty}).Draw(r, "reserved")] = "1"
+			sent[rapid.SampledFrom([]string{PropertyFor, PropertyAttempts, clientlib.SchemaVersionProperty}).Draw(r, "reserved")] = "1"
 		default:
 			valid = true
 		}
@@ -64,8 +65,15 @@ func TestPublisher_EmptyMessageIsDelivered(t *testing.T) {
 	topic, b := v.topic(0, subscriptionName), v.broker()
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, newJournal())
 	for _, p := range []*Publisher{
-		{}, {Chunks: true}, {Batch: 2}, {Batch: 2, BatchByKey: true}, {Batch: 2, Compression: client.LZ4},
-		{Compression: client.LZ4}, {Compression: client.ZLib}, {Compression: client.ZSTD}, {Compression: client.SNAPPY},
+		{},
+		{Chunks: true},
+		{Batch: 2},
+		{Batch: 2, BatchByKey: true},
+		{Batch: 2, Compression: client.LZ4},
+		{Compression: client.LZ4},
+		{Compression: client.ZLib},
+		{Compression: client.ZSTD},
+		{Compression: client.SNAPPY},
 		{Schema: client.NewStringSchema(nil)},
 	} {
 		p.Broker, p.Topic = b, topic

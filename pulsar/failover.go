@@ -30,7 +30,7 @@ const seniorityTick = 100 * time.Millisecond
 func seniority(ctx context.Context) int {
 	next := time.Now().Truncate(seniorityTick).Add(seniorityTick)
 	pause(ctx, time.Until(next))
-	return int(next.UnixNano() / int64(seniorityTick) % math.MaxInt32) // below the level of lookOn
+	return int(next.UnixNano() / int64(seniorityTick) % math.MaxInt32) // below the level of a probe
 }
 
 var errUntold = errors.New("the broker delivers messages to an inactive Failover consumer")

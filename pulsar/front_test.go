@@ -2,16 +2,17 @@ package pulsar
 
 import (
 	"crypto/tls"
-	"encoding/binary"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // front stands before a real broker and behaves like a Pulsar proxy: it terminates TLS, logs in with
@@ -63,7 +64,8 @@ func (f front) serve(down net.Conn) {
 			if kind != commandConnect {
 				return content
 			}
-			_ = fields(content, func(n protowire.Number, _ uint64, _ []byte) { namesBroker.CompareAndSwap(false, n == connectProxyTo) })
+			fields, _ := wire.Decode(content)
+			namesBroker.Store(fields.Has(connectProxyTo))
 			return withText(withText(content, connectAuthName, "token"), connectAuthData, f.to.token)
 		})
 	})
@@ -84,13 +86,12 @@ func relay(to io.WriteCloser, from io.ReadCloser, edit func(kind uint64, content
 	defer to.Close()
 	defer from.Close()
 	for {
-		kind, content, payload, err := readCommand(from)
+		f, err := wire.ReadFrame(from)
 		if err != nil {
 			return
 		}
-		frame := append(toFrame(commandOf(kind, edit(kind, content[:len(content):len(content)]))), payload...)
-		binary.BigEndian.PutUint32(frame, uint32(len(frame)-4))
-		if _, err := to.Write(frame); err != nil {
+		f.Body = edit(f.Type, slices.Clip(f.Body))
+		if _, err := to.Write(f.Encode()); err != nil {
 			return
 		}
 	}

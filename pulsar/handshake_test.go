@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/binary"
 	"errors"
 	"math/big"
 	"net"
@@ -17,11 +16,11 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 func TestParseURL(t *testing.T) {
@@ -50,31 +49,6 @@ func TestParseURL(t *testing.T) {
 	}
 }
 
-// field appends one field of a message.
-func field(to []byte, n protowire.Number, value any) []byte {
-	switch v := value.(type) {
-	case int:
-		return protowire.AppendVarint(protowire.AppendTag(to, n, protowire.VarintType), uint64(v))
-	case string:
-		return protowire.AppendString(protowire.AppendTag(to, n, protowire.BytesType), v)
-	case []byte:
-		return protowire.AppendBytes(protowire.AppendTag(to, n, protowire.BytesType), v)
-	}
-	panic("no such field")
-}
-
-func framed(command []byte) []byte {
-	frame := binary.BigEndian.AppendUint32(nil, uint32(len(command)+4))
-	frame = binary.BigEndian.AppendUint32(frame, uint32(len(command)))
-	return append(frame, command...)
-}
-
-var (
-	connected = framed(field(field(nil, commandType, commandConnected), commandConnected, field(nil, 1, "Pulsar Server4.0.7")))
-	refusing  = framed(field(field(nil, commandType, commandError), commandError,
-		field(field(field(nil, 1, 0), errorCode, authenticationError), errorMessage, "Failed to authentication token")))
-)
-
 // mockServer answers each connection with the same bytes; nil: it never does. It stands in for brokers
 // that a real one cannot be made to be.
 func mockServer(t *testing.T, answer []byte) string {
@@ -90,7 +64,7 @@ func mockServer(t *testing.T, answer []byte) string {
 				return
 			}
 			defer conn.Close()
-			if _, err := readFrame(conn); err == nil && answer != nil {
+			if _, err := wire.ReadFrame(conn); err == nil && answer != nil {
 				_, _ = conn.Write(answer)
 			}
 		}
@@ -102,14 +76,12 @@ func mockServer(t *testing.T, answer []byte) string {
 	return listener.Addr().String()
 }
 
-var subscribed = framed(commandOf(commandSuccess, nil))
-
 // distant is a broker value whose server is behind a proxy, and so far away that each byte comes later by delay. It lets us subscribe, and then gives
 // the answers.
 func distant(t *testing.T, delay time.Duration, answers ...[]byte) *Broker {
 	t.Helper()
 	found := withNumber(withNumber(withText(nil, foundURL, "pulsar://behind:6650"), foundState, foundThere), foundProxied, 1)
-	line := faults.Proxy(t, mockServer(t, slices.Concat(connected, framed(commandOf(commandLookUpAnswer, found)), subscribed, slices.Concat(answers...))))
+	line := faults.Proxy(t, mockServer(t, slices.Concat(connected, frame(commandLookUpAnswer, found), subscribed, slices.Concat(answers...))))
 	line.Delay(delay)
 	return brokerAt(t, nil, line.Addr())
 }
@@ -150,7 +122,7 @@ func TestReach(t *testing.T) {
 
 	assert.ErrorContains(t, brokerAt(t, nil, none).reached(ctx), "refused")
 	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))).reached(ctx), "does not speak the Pulsar protocol")
-	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, framed(field(nil, commandType, 18)))).reached(ctx), "command 18")
+	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, frame(18, nil))).reached(ctx), "command 18")
 
 	b := brokerAt(t, nil, good)
 	require.NoError(t, b.Close(ctx))
@@ -210,13 +182,6 @@ func TestReachAsksForTheToken(t *testing.T) {
 	assert.ErrorContains(t, b.reached(context.Background()), "the vault is sealed")
 }
 
-func FuzzAccepted(f *testing.F) {
-	f.Add(connected[8:])
-	f.Add(refusing[8:])
-	f.Add([]byte{0x08})
-	f.Fuzz(func(t *testing.T, command []byte) { _, _ = accepted(command) })
-}
-
 // A certificate that is not trusted is told from a broker that is down.
 func TestReachByTLS(t *testing.T) {
 	cert, roots := certificate(t)
@@ -230,7 +195,7 @@ func TestReachByTLS(t *testing.T) {
 			if err != nil {
 				return
 			}
-			if _, err := readFrame(conn); err == nil {
+			if _, err := wire.ReadFrame(conn); err == nil {
 				_, _ = conn.Write(connected)
 			}
 			conn.Close()

@@ -265,8 +265,7 @@ func (publicKey) PrivateKey(string, map[string]string) (*crypto.EncryptionKeyInf
 // A first host that takes connections and says nothing does not keep us from
 // the second.
 func TestMuteHostIsPassedBy(t *testing.T) {
-	starting := framed(field(field(nil, commandType, commandError), commandError,
-		field(field(field(nil, 1, 0), errorCode, 6), errorMessage, "not ready"))) // ServiceNotReady: another may be
+	starting := errorFrame(serviceNotReady, "not ready") // another may be
 	assert.NoError(t, brokerAt(t, nil, mockServer(t, starting)+","+mockServer(t, connected)).reached(context.Background()))
 	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, starting)).reached(context.Background()), "not ready")
 

@@ -165,9 +165,11 @@ func (b *Broker) link(host string) (*link, error) {
 
 // sending makes a client for a host to produce with, and has refused told when the broker refuses a message of it.
 func (b *Broker) sending(host string, refused func(error)) (client.Client, error) {
-	words := *b.clientLog
-	words.refused = refused
-	return b.client(host, &words)
+	return b.client(host, b.clientLog.WithSendErrors(func(err error) {
+		if classify(err, toProduce).kind != isAway { // otherwise the library reconnects, and everything is resent
+			refused(err)
+		}
+	}))
 }
 
 // unreachedError says of each host why it cannot be reached.

@@ -8,11 +8,11 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // Of two hosts one is down, in either order: the other is found, by consumers and by
@@ -107,39 +107,26 @@ func TestAnErrorNamesTheAdvertisedAddress(t *testing.T) {
 // advertising is a broker that says of every topic that another has it.
 func advertising(t *testing.T, other string) string {
 	t.Helper()
-	const lookUp, lookUpAnswer = 23, 24
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	var serving sync.WaitGroup
 	serve := func(conn net.Conn) {
 		defer conn.Close()
 		for {
-			command, err := readFrame(conn)
+			command, err := wire.ReadFrame(conn)
 			if err != nil {
 				return
 			}
-			var kind, request uint64
-			_ = fields(command, func(n protowire.Number, v uint64, b []byte) {
-				if n == commandType {
-					kind = v
-				} else {
-					_ = fields(b, func(n protowire.Number, v uint64, _ []byte) {
-						if n == 2 {
-							request = v
-						}
-					})
-				}
-			})
+			fields, _ := wire.Decode(command.Body)
+			request := fields.Varint(2)
 			var answer []byte
-			switch kind {
+			switch command.Type {
 			case commandConnect:
 				answer = connected
 			case commandMetadata:
-				body := field(field(field(nil, 1, 0), 2, int(request)), 3, 0)
-				answer = framed(field(field(nil, commandType, commandMetadataAnswer), commandMetadataAnswer, body))
-			case lookUp:
-				body := field(field(field(nil, 1, "pulsar://"+other), 3, 1), 4, int(request))
-				answer = framed(field(field(nil, commandType, lookUpAnswer), lookUpAnswer, body))
+				answer = frame(commandMetadataAnswer, withNumber(withNumber(withNumber(nil, 1, 0), 2, request), 3, 0))
+			case commandLookUp:
+				answer = frame(commandLookUpAnswer, withNumber(withNumber(withText(nil, foundURL, "pulsar://"+other), foundState, foundThere), 4, request))
 			}
 			if _, err := conn.Write(answer); err != nil {
 				return

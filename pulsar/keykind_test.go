@@ -13,19 +13,21 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // publishKey publishes a message with a key, of bytes or of text, as clients of other languages do.
 func (v *server) publishKey(topic, key string, ofBytes bool) {
 	v.t.Helper()
 	producer, err := v.raw.CreateProducer(client.ProducerOptions{
-		Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: &client.ProducerEncryptionInfo{MessageCrypto: new(metadataWriter)},
+		Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: &client.ProducerEncryptionInfo{MessageCrypto: new(clientlib.MetadataWriter)},
 	})
 	require.NoError(v.t, err)
 	defer producer.Close()
 	properties := map[string]string{"kept": "yes"}
 	if ofBytes {
-		properties[bytesProperty] = ""
+		properties[clientlib.BinaryKeyProperty] = ""
 	}
 	_, err = producer.Send(soon(v.t), &client.ProducerMessage{Payload: []byte(key), Key: key, Properties: properties})
 	require.NoError(v.t, err)
@@ -70,7 +72,7 @@ func TestCopiesKeepTheKindOfAKey(t *testing.T) {
 					require.NoError(t, err)
 					assert.Equal(t, kinds[string(m.Payload())], is, "%s on %s", m.Payload(), where)
 					assert.Equal(t, string(m.Payload()), m.Key())
-					assert.NotContains(t, m.Properties(), bytesProperty)
+					assert.NotContains(t, m.Properties(), clientlib.BinaryKeyProperty)
 					assert.Equal(t, "yes", m.Properties()["kept"])
 				}
 			}
@@ -82,11 +84,11 @@ func TestCopiesKeepTheKindOfAKey(t *testing.T) {
 func TestAKeyIsLookedAtFromADistance(t *testing.T) {
 	t.Parallel()
 	m := &message{topic: ordersTopic, id: at(3, 7), key: "order123", properties: map[string]string{PropertyOriginID: "1:1:0"}}
-	command := commandOf(commandMessage, withText(nil, messageAt, string(withNumber(withNumber(nil, 1, 3), 2, 7))))
 	metadata := withNumber(nil, metaKeyOfBytes, 1)
-	shown := binary.BigEndian.AppendUint32(nil, uint32(4+len(command)+4+len(metadata)))
-	shown = append(binary.BigEndian.AppendUint32(shown, uint32(len(command))), command...)
-	shown = append(binary.BigEndian.AppendUint32(shown, uint32(len(metadata))), metadata...)
+	shown := wire.Frame{
+		Type: commandMessage, Body: withText(nil, messageAt, string(withNumber(withNumber(nil, 1, 3), 2, 7))),
+		Payload: append(binary.BigEndian.AppendUint32(nil, uint32(len(metadata))), metadata...),
+	}.Encode()
 	k := newCopier(&consumer{broker: distant(t, 100*time.Millisecond, shown)})
 	d := deliveryOf(m, 1)
 	d.rare = new(rare)
@@ -105,32 +107,4 @@ func TestMaybeBytes(t *testing.T) {
 	for key, want := range map[string]bool{"": false, "AP8D": true, "order123": true, "an order": false, "AP8": false, "AP8=": true, "AP9=": false, "é123": false} {
 		assert.Equal(t, want, maybeBytes(key), key)
 	}
-}
-
-// If messages were published together each has the flag for itself.
-func TestFlagOfOneOfABatch(t *testing.T) {
-	sized := func(b []byte) []byte { return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...) }
-	one := func(flag int, body string) []byte {
-		return append(sized(field(field(nil, oneSize, len(body)), oneKeyOfBytes, flag)), body...)
-	}
-	entry := sized(field(nil, metaBatch, 2))
-	entry = append(append(entry, one(0, "first")...), one(1, "second")...)
-	for index, want := range []bool{false, true} {
-		is, err := flagOf(entry, int32(index))
-		require.NoError(t, err)
-		assert.Equal(t, want, is)
-	}
-	_, err := flagOf(entry, 2)
-	assert.Error(t, err)
-	_, err = flagOf(entry[:7], 0)
-	assert.Error(t, err)
-	with := append(binary.BigEndian.AppendUint16(nil, magicChecksum), 1, 2, 3, 4)
-	is, err := flagOf(append(with, sized(field(nil, metaKeyOfBytes, 1))...), 0)
-	require.NoError(t, err)
-	assert.True(t, is)
-}
-
-func FuzzFlagOf(f *testing.F) {
-	f.Add([]byte{0, 0, 0, 2, metaBatch << 3, 2, 0, 0, 0, 0}, int32(1))
-	f.Fuzz(func(_ *testing.T, entry []byte, index int32) { _, _ = flagOf(entry, index) })
 }

@@ -16,6 +16,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file opens a session: it reaches the broker, makes what copies need, and
@@ -58,12 +60,12 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 			return c, nil
 		}
 		if classify(err, toConsume).kind == isAway {
-			err = s.Broker.clientLog.explain(err, began)
+			err = s.Broker.clientLog.Explain(err, began)
 			s.Broker.doubt(at)
 		}
 		// Another registration's dead-letter subscription is of type Shared for the moment that it takes to make it, and
 		// one that looks whether ours was deleted has its name.
-		if !otherType(err) && !said(err, wordNotAllowed, saidUnstored) || tries == typeTries || !pause(ctx, typePause) {
+		if !otherType(err) && !said(err, wire.NotAllowed, saidUnstored) || tries == typeTries || !pause(ctx, typePause) {
 			return nil, s.openError("", err)
 		}
 	}
@@ -87,18 +89,18 @@ func (s *settings) tellWaits() {
 // session subscribes, once.
 func (s *settings) session(ctx context.Context, at *link) (*consumer, error) {
 	c := newConsumer(s, at, s.consumerName())
-	s.Broker.clientLog.listen(c)
+	s.Broker.clientLog.WatchConsumer(c.name, func() { c.lose(errCutOff) })
 	err := c.subscribe(ctx)
 	if err == nil && !s.Broker.open(c) {
 		err = closedError()
 	}
 	if err != nil {
-		s.Broker.clientLog.forget(c)
+		s.Broker.clientLog.UnwatchConsumer(c.name)
 		closeAll(c.natives)
 		return nil, err
 	}
 	if len(c.natives) > 0 {
-		s.Broker.inspected.Do(func() { checkConsumer(s.Broker.logger, c.natives[0]) })
+		s.Broker.inspected.Do(func() { clientlib.CheckConsumer(s.Broker.logger, c.natives[0]) })
 	}
 	s.Broker.call(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
 	if s.pattern != nil {
@@ -264,7 +266,7 @@ func (c *consumer) options(topic string, from client.SubscriptionInitialPosition
 		MaxReconnectToBroker: &none,
 		BackOffPolicyFunc:    func() backoff.Policy { return c.reconnect() },
 		Interceptors:         client.ConsumerInterceptors{c},
-		AutoDiscoveryPeriod:  never, // of partitions
+		AutoDiscoveryPeriod:  clientlib.Never, // of partitions
 		EventListener:        c,
 	}
 }

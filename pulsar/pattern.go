@@ -10,9 +10,9 @@ import (
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file implements Subscription.TopicPattern. The client library's pattern consumer is not used:
@@ -24,16 +24,6 @@ const (
 	minDiscoveryInterval     = 100 * time.Millisecond
 )
 
-// Protocol numbers of CommandGetTopicsOfNamespace and its response.
-const (
-	commandTopics       = 32
-	commandTopicsAnswer = 33
-
-	topicsRequest   = 1
-	topicsNamespace = 2
-	topicsName      = 2
-)
-
 // Topics returns the full names of the persistent topics in a namespace, sorted. The namespace is
 // "tenant/namespace"; an empty string means "public/default". A partitioned topic is listed once,
 // and Pulsar's system topics are omitted. The role needs the consume permission on the namespace.
@@ -43,18 +33,13 @@ func (b *Broker) Topics(ctx context.Context, namespace string) ([]string, error)
 	if !namespaceName.MatchString(namespace) {
 		return nil, fmt.Errorf(`pulsar: invalid namespace %q: use the form "tenant/namespace"`, namespace)
 	}
-	request := withText(withNumber(nil, topicsRequest, 1), topicsNamespace, namespace)
-	answer, err := b.ask(ctx, commandTopics, commandTopicsAnswer, request, false)
-	var topics []string
-	if err == nil {
-		err = fields(answer, func(n protowire.Number, _ uint64, name []byte) {
-			if n == topicsName && !isSystemTopic(string(name)) {
-				topics = append(topics, wholeTopic(string(name)))
-			}
-		})
-	}
+	topics, err := query(ctx, b, func(conn *wire.Conn) ([]string, error) { return conn.Topics(namespace) })
 	if err != nil {
 		return nil, fmt.Errorf("pulsar: list topics of namespace %q: %w", namespace, err)
+	}
+	topics = slices.DeleteFunc(topics, isSystemTopic)
+	for i := range topics {
+		topics[i] = wholeTopic(topics[i])
 	}
 	slices.Sort(topics)
 	return slices.Compact(topics), nil

@@ -17,6 +17,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // Publisher publishes messages and waits for the broker to confirm them. It implements
@@ -191,7 +193,7 @@ func publishError(topic string, err error) error {
 		return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, err)
 	case f.blocked:
 		return err
-	case f.kind == isSetUp && (f.mayPass || f.word == wordAuthentication): // it would be the same for every message
+	case f.kind == isSetUp && (f.mayPass || f.word == wire.AuthenticationError): // it would be the same for every message
 		return f.config(fmt.Sprintf("pulsar: publisher to %q", topic), "", err)
 	case f.kind != isAway:
 		return settle.Permanent(f.refusedBy(topic, err))
@@ -370,7 +372,7 @@ func textOf(all settle.Headers) (map[string]string, error) {
 		case settle.HeaderExpires, PropertyRealTopic, PropertyOriginID, PropertyPublished: // of another message, whose headers were passed on
 			continue
 		}
-		if ours(name) || strings.HasPrefix(name, internalPrefix) {
+		if ours(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {
 			return nil, fmt.Errorf("pulsar: header %q is reserved; remove it", name)
 		}
 		switch value.(type) {

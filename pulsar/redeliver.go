@@ -5,6 +5,8 @@ import (
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
+
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // This file has messages come again.
@@ -182,4 +184,4 @@ func (c *consumer) giveBack(all []*delivery, failed bool) {
 }
 
 // alone reports whether a message is one entry, and all of it.
-func alone(id client.MessageID) bool { return id.BatchSize() <= 1 && !inChunks(id) }
+func alone(id client.MessageID) bool { return id.BatchSize() <= 1 && !clientlib.IsChunked(id) }

@@ -11,6 +11,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file is about messages that the broker refuses one by one: by the policy of
@@ -113,7 +114,7 @@ func (s *sender) one(ctx, patience context.Context, m *client.ProducerMessage) e
 		return s.unconfirmed(ctx)
 	}
 	_, err := sent.answer(0)
-	if said(err, wordNotAllowed, saidMessageSize) && s.options.CompressionType == client.NoCompression {
+	if said(err, wire.NotAllowed, saidMessageSize) && s.options.CompressionType == client.NoCompression {
 		s.large.Store(&largeMessage{size: sizeOf(m), until: time.Now().Add(largeFor), err: err})
 	}
 	return err

@@ -20,6 +20,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // limit sets a topic's largest message, in bytes.
@@ -184,7 +186,7 @@ func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
 // it, however long its own answer takes.
 func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &Broker{clientLog: newClientLog(quiet)}
+		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		b.ctx, b.cancel = context.WithCancel(t.Context())
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true})
 		b.senders = map[string]*sender{"t": s}
@@ -194,7 +196,7 @@ func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 			i.ctx, i.cancel = context.WithCancel(t.Context())
 			s.now = i
 		}
-		elsewhere := errors.New(serverError + wordNotAllowed + ": " + saidMessageSize)
+		elsewhere := &wire.ServerError{Code: wire.NotAllowed, Message: saidMessageSize}
 		for at := range 10 {
 			time.AfterFunc(time.Duration(at)*100*time.Millisecond, func() { b.refused(elsewhere) })
 		}
@@ -207,7 +209,7 @@ func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 // The library is never handed more than it has room for: who waits there may block its connection.
 func TestNobodyWaitsInTheLibrary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := &Broker{clientLog: newClientLog(quiet)}
+		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true, MaxPendingMessages: 10})
 		var under, most atomic.Int32
 		i := &incarnation{producer: slowProducer{after: time.Second, under: &under, most: &most}, open: make(map[*sends]struct{}), room: semaphore.NewWeighted(s.window())}

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file has copies keep the schema of their original. A message carries the version that its
@@ -83,20 +83,17 @@ func (b *Broker) schema(ctx context.Context, topic string, version []byte) (*cop
 	if known != nil {
 		return known, nil
 	}
-	body := withNumber(nil, schemaRequest, 1)
-	body = withText(body, schemaTopic, at.topic)
-	if len(version) > 0 {
-		body = withText(body, schemaVersionAsked, at.version)
-	}
-	answer, err := b.ask(ctx, commandGetSchema, commandSchemaAnswer, body, false)
-	var found *copiedSchema
-	if err == nil {
-		found, err = readSchema(answer)
-	}
+	stored, err := query(ctx, b, func(conn *wire.Conn) (*wire.Schema, error) { return conn.Schema(at.topic, version) })
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("pulsar: get schema of topic %q: %w", topic, err)
-	case found == nil || len(version) == 0:
+	case stored == nil:
+		return nil, nil
+	}
+	found := &copiedSchema{version: stored.Version, info: client.SchemaInfo{
+		Name: stored.Name, Schema: stored.Definition, Type: client.SchemaType(stored.Type), Properties: stored.Properties,
+	}}
+	if len(version) == 0 {
 		return found, nil
 	}
 	found.version = version
@@ -132,7 +129,7 @@ func (b *Broker) label(ctx context.Context, topic string, schema client.Schema) 
 	switch {
 	case err == nil:
 		found.version, err = b.find(ctx, topic, info)
-	case said(err, wordSchema, ""):
+	case said(err, wire.IncompatibleSchema, ""):
 		found.misfit, found.until = err, time.Now().Add(misfitFor)
 	}
 	if found.version != nil || found.misfit != nil {
@@ -182,56 +179,6 @@ func (b *Broker) find(ctx context.Context, topic string, info *client.SchemaInfo
 	return nil, err
 }
 
-// readSchema reads the answer to the question for a schema; nil if there is none.
-func readSchema(answer []byte) (*copiedSchema, error) {
-	var code uint64
-	var message, content, version []byte
-	if err := fields(answer, func(n protowire.Number, v uint64, b []byte) {
-		switch n {
-		case schemaAnswerCode:
-			code = v
-		case schemaAnswerMessage:
-			message = b
-		case schemaAnswerSchema:
-			content = b
-		case schemaAnswerVersion:
-			version = b
-		}
-	}); err != nil {
-		return nil, err
-	}
-	switch {
-	case code == topicNotFound:
-		return nil, nil
-	case code != 0 || message != nil:
-		return nil, errorOf(code, message)
-	}
-	s := &copiedSchema{version: version}
-	var inner error
-	err := fields(content, func(n protowire.Number, v uint64, b []byte) {
-		switch n {
-		case schemaName:
-			s.info.Name = string(b)
-		case schemaData:
-			s.info.Schema = string(b)
-		case schemaType:
-			s.info.Type = client.SchemaType(v)
-		case schemaProperty:
-			var pair [3]string
-			inner = errors.Join(inner, fields(b, func(n protowire.Number, _ uint64, b []byte) {
-				if n == 1 || n == 2 {
-					pair[n] = string(b)
-				}
-			}))
-			if s.info.Properties == nil {
-				s.info.Properties = make(map[string]string)
-			}
-			s.info.Properties[pair[1]] = pair[2]
-		}
-	})
-	return s, errors.Join(err, inner)
-}
-
 // seedSchemas has the dead-letter topic take the schemas of what is consumed, so that whoever
 // consumes it with a schema is taken before the first dead letter. What does not fit
 // is returned as misfit.
@@ -247,7 +194,7 @@ func (s *settings) seedSchemas(ctx context.Context) (misfit, err error) {
 		_, err = s.Broker.label(ctx, s.deadLetter, schema)
 		switch {
 		case err == nil:
-		case said(err, wordSchema, ""):
+		case said(err, wire.IncompatibleSchema, ""):
 			misfit = fmt.Errorf("schema of topic %q: %w", topic, err)
 		default:
 			return nil, s.openError("DeadLetter", err)

@@ -14,6 +14,9 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 	"golang.org/x/sync/semaphore"
+
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // maxChunk is how large a chunk of a message is, in bytes. The library makes them as large as the broker's limit, 5 MiB;
@@ -141,7 +144,7 @@ func (s *sender) make(done chan struct{}) {
 	options := s.options
 	options.BackOffPolicyFunc = func() backoff.Policy { // if the library would connect again
 		s.cutOff(made)
-		return noBackoff{}
+		return clientlib.NoBackoff{}
 	}
 	at, err := s.broker.reach(s.broker.ctx)
 	if err == nil {
@@ -155,7 +158,7 @@ func (s *sender) make(done chan struct{}) {
 			made.producer, err = s.create(from, options)
 		}
 		if err != nil && classify(err, toProduce).kind == isAway {
-			err = s.broker.clientLog.explain(err, began)
+			err = s.broker.clientLog.Explain(err, began)
 			s.broker.doubt(at)
 		}
 	}
@@ -195,37 +198,37 @@ func (s *sender) make(done chan struct{}) {
 func (s *sender) learnLimit() error {
 	ctx, cancel := context.WithTimeout(s.broker.ctx, s.broker.config.OperationTimeout)
 	defer cancel()
-	l, err := s.broker.lineTo(ctx, s.topic())
+	conn, err := s.broker.connectToOwner(ctx, s.topic())
 	if err != nil {
 		return err
 	}
-	l.close()
-	s.limit.Store(cmp.Or(l.limit, defaultMostMessage))
+	conn.Close()
+	s.limit.Store(cmp.Or(conn.Server.MaxMessageSize, defaultMostMessage))
 	return nil
 }
 
 // create has the library make a producer. Copies have their originals' schemas, one by one; a
 // topic that wants one of the producer itself (schemaValidationEnforced) gets its own latest.
 func (s *sender) create(from client.Client, options client.ProducerOptions) (client.Producer, error) {
-	writer := new(metadataWriter)
+	writer := new(clientlib.MetadataWriter)
 	if !s.seeding && (s.copying || options.Schema != nil) {
 		options.Encryption = &client.ProducerEncryptionInfo{MessageCrypto: writer}
 		if options.Schema != nil {
 			var err error
-			if writer.standard, err = s.broker.label(s.broker.ctx, s.topic(), options.Schema); err != nil {
+			if writer.DefaultVersion, err = s.broker.label(s.broker.ctx, s.topic(), options.Schema); err != nil {
 				return nil, err
 			}
 		}
 	}
 	producer, err := from.CreateProducer(options)
-	if err == nil || !s.copying || !said(err, wordSchema, "") {
+	if err == nil || !s.copying || !said(err, wire.IncompatibleSchema, "") {
 		return producer, err
 	}
 	schema, failed := s.broker.schema(s.broker.ctx, s.topic(), nil)
 	if failed != nil || schema == nil {
 		return nil, errors.Join(err, failed)
 	}
-	options.Schema, writer.standard = schema, schema.version
+	options.Schema, writer.DefaultVersion = schema, schema.version
 	if producer, err = from.CreateProducer(options); err == nil {
 		s.enforced.Store(true)
 	}

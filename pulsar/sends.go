@@ -9,9 +9,10 @@ import (
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
-	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
+	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file hands messages to a sender's producer, waits for their answers and
@@ -261,7 +262,7 @@ func sizeOf(m *client.ProducerMessage) int { return len(m.Payload) + metaSize(m)
 func metaSize(m *client.ProducerMessage) int {
 	size := 256 + len(m.Key) + len(m.OrderingKey)
 	for name, value := range m.Properties {
-		size += 1 + protowire.SizeBytes(2+protowire.SizeBytes(len(name))+protowire.SizeBytes(len(value)))
+		size += wire.PropertySize(name, value)
 	}
 	return size
 }
@@ -277,7 +278,7 @@ func ofOne(err error) bool {
 	if errors.As(err, &denied) {
 		return denied.alone && classify(err, toProduce).kind == isRefused
 	}
-	return ofMessage(err) || ofSchema(err)
+	return clientlib.IsInvalidMessage(err) || clientlib.IsSchemaRejection(err)
 }
 
 // unconfirmed is the error of a send whose answer did not come.

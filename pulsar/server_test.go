@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
 // server is the test's own view of a real broker, past the code under test: its
@@ -194,7 +195,7 @@ func (v *server) statsText(name string, partitions int) string {
 // publishAsOne publishes messages of those names as one batch. A Publisher's clock could cut it in two.
 func (v *server) publishAsOne(topic string, names []string) {
 	v.t.Helper()
-	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, BatchingMaxPublishDelay: never, SendTimeout: -1})
+	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, BatchingMaxPublishDelay: clientlib.Never, SendTimeout: -1})
 	require.NoError(v.t, err)
 	defer p.Close()
 	answers := make(chan error, len(names))

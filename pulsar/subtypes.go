@@ -1,5 +1,7 @@
 package pulsar
 
+import "github.com/settlemq/settle/pulsar/internal/wire"
+
 // A namespace or topic can restrict subscription types (subscriptionTypesEnabled). Subscriptions
 // that this package makes for its own purposes use the first of these types that is allowed.
 var (
@@ -14,7 +16,7 @@ var (
 // It returns the last type tried and its result.
 func withAllowedType(types []Type, subscribe func(Type) error) (t Type, err error) {
 	for _, t = range types {
-		if err = subscribe(t); !said(err, wordNotAllowed, saidType) {
+		if err = subscribe(t); !said(err, wire.NotAllowed, saidType) {
 			break
 		}
 	}

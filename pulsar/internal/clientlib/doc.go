@@ -1,0 +1,34 @@
+// Package clientlib holds every workaround that depends on the internals of pulsar-client-go: all
+// use of unsafe and reflection, and all matching of its error and log texts. Each workaround names
+// the gap that it covers and when it can be deleted. If an internal is not found, the workaround does
+// nothing, and [CheckBuild] or [CheckConsumer] logs a warning.
+//
+// The package may import the standard library, the client library, protobuf and package wire.
+//
+// # Upgrading the client library
+//
+// TestLibrary_MatchesSource fails until pinnedVersion names the new version, and reports texts that
+// its source no longer has. Read the workarounds against the new source and run
+// make test-all BACKEND=pulsar. Package pulsar also relies on the following behaviour:
+//
+//   - BackOffPolicyFunc is called when a connection or topic is lost, even if MaxReconnectToBroker
+//     is 0 (consumer.go, sender.go; TestUnloadIsNoticedAtOnce, TestPublishOverABreak).
+//   - The multi-topic consumer does not ack chunked messages (consumer.go;
+//     TestChunkedMessageAmongTopics).
+//   - OnNegativeAcksSend is called once nacks are sent (redeliver.go; without it, closing is slower).
+//   - A nack with any ID is sent to the partition that the ID names (failover.go;
+//     TestATopicIsOursAgainstTheBrokersWord).
+//   - An ack that races with Close never returns (consumer.go; TestCloseJoinsAcknowledgements).
+//   - Chunks whose context ended keep their slots in the send window (sends.go;
+//     TestChunksGiveTheirRoomBack).
+//   - One oversized message fails its whole batch (sends.go; TestOneOfABatchIsTooLarge).
+//   - An empty payload is discarded as corrupt, but a null value is delivered (copies.go;
+//     TestPublisher_EmptyMessageIsDelivered).
+//   - By default an encrypted message is redelivered indefinitely (open.go; TestEncryptedMessage).
+//   - A client rotates through all hosts of a URL, including dead ones (hosts.go;
+//     TestOneLivingHostIsEnough).
+//   - Closing a client before its producers and consumers can hang (broker.go;
+//     TestCloseUnderARunningService).
+//   - Beyond 100 incomplete chunked messages the oldest is dropped, unless MaxPendingChunkedMessage
+//     is negative (open.go; TestManyMessagesInChunksAtOnce).
+package clientlib

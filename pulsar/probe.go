@@ -1,0 +1,202 @@
+package pulsar
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/url"
+
+	"github.com/settlemq/settle/pulsar/internal/wire"
+)
+
+// This file inspects topics and subscriptions over short-lived connections of package wire.
+
+// maxRedirects limits how many brokers one lookup asks.
+const maxRedirects = 20
+
+// query runs a request that any broker can answer.
+func query[T any](ctx context.Context, b *Broker, request func(*wire.Conn) (T, error)) (none T, err error) {
+	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
+	defer cancel()
+	at, err := b.reach(ctx)
+	if err != nil {
+		return none, err
+	}
+	conn, err := b.connect(ctx, at.host, "")
+	if err != nil {
+		return none, fmt.Errorf("%s: %w", at.host, err)
+	}
+	defer conn.Close()
+	return request(conn)
+}
+
+// connectToOwner connects to the broker that serves a topic.
+func (b *Broker) connectToOwner(ctx context.Context, topic string) (*wire.Conn, error) {
+	at, err := b.reach(ctx)
+	if err != nil {
+		return nil, err
+	}
+	host, proxyTo, authoritative := at.host, "", false
+	for range maxRedirects {
+		conn, err := b.connect(ctx, host, proxyTo)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", host, err)
+		}
+		owner, err := conn.Lookup(topic, b.config.Listener, authoritative)
+		var nextHost, nextProxyTo string
+		if err == nil {
+			nextHost, nextProxyTo, err = b.routeTo(owner, at.host)
+		}
+		if err == nil && !owner.Redirect && nextHost == host && nextProxyTo == proxyTo {
+			return conn, nil
+		}
+		conn.Close()
+		if err != nil {
+			return nil, err
+		}
+		host, proxyTo, authoritative = nextHost, nextProxyTo, owner.Authoritative
+		if !owner.Redirect {
+			return b.connect(ctx, host, proxyTo)
+		}
+	}
+	return nil, errors.New("topic lookup: too many redirects")
+}
+
+// routeTo returns the host to dial for a lookup result, and the broker behind it if it is a proxy.
+func (b *Broker) routeTo(owner wire.Owner, serviceHost string) (host, proxyTo string, err error) {
+	address := owner.URL
+	if b.tls != nil {
+		address = owner.TLSURL
+	}
+	u, err := url.Parse(address)
+	switch {
+	case err != nil || u.Host == "":
+		return "", "", fmt.Errorf("topic lookup returned the invalid broker address %q", address)
+	case owner.Proxied && u.Host != serviceHost:
+		return serviceHost, u.Host, nil
+	}
+	return u.Host, "", nil
+}
+
+// join subscribes on a new connection, without receiving messages or creating the topic. See
+// wire.Subscription for nonDurableFrom.
+func (b *Broker) join(ctx context.Context, topic, name string, t Type, nonDurableFrom *wire.Position) (*wire.Conn, error) {
+	conn, err := b.connectToOwner(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	if err := conn.Subscribe(wire.Subscription{Topic: topic, Name: name, Type: int(t.native()), NonDurableFrom: nonDurableFrom}); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// joinNonDurable opens a non-durable subscription of any type that the topic allows.
+func (b *Broker) joinNonDurable(ctx context.Context, topic, name string, from wire.Position) (conn *wire.Conn, err error) {
+	_, err = withAllowedType(probeTypes, func(t Type) (err error) {
+		conn, err = b.join(ctx, topic, name, t, &from)
+		return err
+	})
+	return conn, err
+}
+
+// probeName returns a unique name for a non-durable subscription.
+func probeName() string { return "settle-look-" + rand.Text() }
+
+// exists reports whether a topic exists, without creating it.
+func (b *Broker) exists(ctx context.Context, topic string) (bool, error) {
+	asked, err := query(ctx, b, func(conn *wire.Conn) (bool, error) {
+		if !conn.Server.SafePartitions {
+			return false, nil
+		}
+		_, err := conn.Partitions(topic)
+		return true, err
+	})
+	switch {
+	case said(err, wire.TopicNotFound, ""):
+		return false, nil
+	case err == nil && !asked:
+		return b.subscribable(ctx, topic)
+	}
+	return err == nil, err
+}
+
+// subscribable is like exists, but works by subscribing to the topic or its first partition. Older
+// brokers need it, because they create a topic when asked for its partition count.
+func (b *Broker) subscribable(ctx context.Context, topic string) (bool, error) {
+	for _, name := range []string{topic, topic + partitionMark + "0"} {
+		conn, err := b.joinNonDurable(ctx, name, probeName(), wire.Latest)
+		switch {
+		case err == nil:
+			conn.Close()
+			return true, nil
+		case said(err, wire.NotAllowed, ""), said(err, wire.ConsumerBusy, ""): // only an existing topic says this
+			return true, nil
+		case !said(err, wire.TopicNotFound, ""):
+			return false, err
+		}
+	}
+	return false, nil
+}
+
+// subscribed reports whether a topic, or its first partition, has a durable subscription with the given
+// name. It creates none: the broker rejects a non-durable subscription if a durable one has its name.
+func (b *Broker) subscribed(ctx context.Context, topic, name string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
+	defer cancel()
+	conn, err := b.joinNonDurable(ctx, topic, name, wire.Latest)
+	if said(err, wire.TopicNotFound, "") {
+		conn, err = b.joinNonDurable(ctx, topic+partitionMark+"0", name, wire.Latest)
+	}
+	switch {
+	case said(err, wire.NotAllowed, saidStored):
+		return true, nil
+	case err != nil:
+		return false, err
+	}
+	defer conn.Close()
+	return false, conn.CloseConsumer() // the name must be free before the caller subscribes
+}
+
+// parts returns the names of a topic's partitions, or the topic itself if it has none. The topic must
+// exist.
+func (b *Broker) parts(ctx context.Context, topic string) ([]string, error) {
+	n, err := query(ctx, b, func(conn *wire.Conn) (int, error) { return conn.Partitions(topic) })
+	if err != nil || n == 0 {
+		return []string{topic}, err
+	}
+	all := make([]string, n)
+	for i := range all {
+		all[i] = fmt.Sprint(topic, partitionMark, i)
+	}
+	return all, nil
+}
+
+// backlog is the state of a subscription on one partition or non-partitioned topic.
+type backlog struct {
+	left int     // unacknowledged entries, including those that consumers hold
+	last entryID // the topic's last entry
+}
+
+// backlog joins a subscription briefly, because the broker reports the backlog only to consumers. A
+// missing subscription is created at the oldest entry.
+func (b *Broker) backlog(ctx context.Context, topic, subscription string, t Type) (backlog, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
+	defer cancel()
+	conn, err := b.join(ctx, topic, subscription, t, nil)
+	if err != nil {
+		return backlog{}, err
+	}
+	defer conn.Close()
+	left, err := conn.Backlog()
+	if err != nil {
+		return backlog{}, err
+	}
+	last, err := conn.LastPosition()
+	if err != nil {
+		return backlog{}, err
+	}
+	return backlog{left, entryID{last.Ledger, last.Entry}}, conn.CloseConsumer()
+}
