@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // model is a broker that keeps to source.go and holds the runtime to it. As its
@@ -228,7 +230,7 @@ func (s *modelSession) Settle(ctx context.Context, batch []Settlement) {
 	}
 	s.mu.Unlock()
 	if wait > 0 {
-		sleep(ctx, wait)
+		ctxtime.Sleep(ctx, wait)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -261,7 +262,7 @@ func (r *chaosRound) decide(ctx context.Context, d *Delivery) Outcome {
 	case how < 0.3:
 		time.Sleep(wait) // whatever becomes of ctx
 	case how < 0.65:
-		sleep(ctx, wait)
+		ctxtime.Sleep(ctx, wait)
 		if ctx.Err() != nil {
 			return Retry(context.Cause(ctx))
 		}

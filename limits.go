@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // This file is what keeps a subscription from doing too much: its rate, and its rest after many failures.
@@ -194,7 +196,7 @@ func (b *breaker) saw(q *intake, one, failed bool, cause error) error {
 
 // rest is how long one lasts.
 func (b *breaker) rest() time.Duration {
-	return cmp.Or(b.Pause, defaultRest) * time.Duration(min(1<<min(b.rests-1, 10), longestRest))
+	return cmp.Or(b.Pause, defaultRest) * backoff.Double(1, longestRest, b.rests-1)
 }
 
 // try ends a rest: one delivery goes. If its handler hangs another goes after as long as the rest was.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file is how a subscription gets a session, at the start and after each loss.
@@ -52,7 +54,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 		} else {
 			sub.comes(StateLost, nil, err)
 		}
-		sleep(ctx, sub.notOpened(err, failures, starting))
+		ctxtime.Sleep(ctx, sub.notOpened(err, failures, starting))
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("opening: %w", err)
 		}
@@ -71,7 +73,7 @@ func (sub *Subscription) reopen(ctx context.Context, turned <-chan struct{}, sho
 	opening, cancel := endingWith(ctx, turned)
 	defer cancel()
 	if short > 0 { // what is lost as soon as it opens will be so again
-		sleep(opening, pause(reopenBackoff, maxBackoff, short))
+		ctxtime.Sleep(opening, pause(reopenBackoff, maxBackoff, short))
 	}
 	s, err := sub.open(opening, false)
 	if opening.Err() != nil {

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // recall is what a process remembers of messages that come again: how often each was retried
@@ -111,7 +113,7 @@ func pace(turns int) time.Duration {
 	if turns <= freeTurns {
 		return 0
 	}
-	return Backoff{Base: firstPace, Max: maxPace}.bound(turns - freeTurns)
+	return backoff.Double(firstPace, maxPace, turns-freeTurns-1)
 }
 
 // paced slows down a retry at once that no cap will end: there is none, or the attempts of the message do not count up to it, because something keeps

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file is how deliveries come in: the receivers of a session, and the way
@@ -46,7 +48,7 @@ func (s *session) receive(ctx context.Context) {
 			}
 			failures++
 			s.sub.notify(Notice{Kind: NoticeReceiveFailed, Err: err}, s.ails(err))
-			sleep(ctx, pause(receiveBackoff, maxBackoff, failures))
+			ctxtime.Sleep(ctx, pause(receiveBackoff, maxBackoff, failures))
 		}
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"math/rand/v2"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // This file is what becomes of deliveries whose settlement the server refuses: they are
@@ -20,7 +23,7 @@ const (
 
 // parkPause is the wait before a refused settlement is tried again: 50 ms, doubling to minutes.
 func parkPause(tries int) time.Duration {
-	bound := Backoff{Base: settleBackoff, Max: maxParkPause}.bound(tries)
+	bound := backoff.Double(settleBackoff, maxParkPause, tries-1)
 	return bound/2 + rand.N(bound/2+1)
 }
 
@@ -88,38 +91,15 @@ func (s *session) giveUp(d *Delivery) {
 // refusals are the reasons for which a server refuses messages of a subscription, and when
 // each was told last.
 type refusals struct {
-	mu       sync.Mutex // guards what follows
-	byReason map[string]*refusal
-	counted  map[uint64]bool // messages, by what they are known by: one may be refused again and again
-}
+	byReason throttle.Keyed
 
-type refusal struct {
-	count int
-	told  time.Time
+	mu      sync.Mutex      // guards counted
+	counted map[uint64]bool // messages, by what they are known by: one may be refused again and again
 }
 
 // add counts a refusal and reports whether it is time to tell of its reason.
 func (r *refusals) add(reason string, n int) (count int, tell bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	one := r.byReason[reason]
-	if one == nil && len(r.byReason) >= maxReasons {
-		reason = unknownReason
-		one = r.byReason[reason]
-	}
-	if one == nil {
-		if r.byReason == nil {
-			r.byReason = make(map[string]*refusal)
-		}
-		one = &refusal{}
-		r.byReason[reason] = one
-	}
-	one.count = max(one.count+n, 1) // a message that was refused for another reason before counts here too
-	if !one.told.IsZero() && time.Since(one.told) < tellingPause {
-		return one.count, false
-	}
-	one.told = time.Now()
-	return one.count, true
+	return r.byReason.Add(reason, n, throttle.Limits{Interval: tellingPause, MaxKeys: maxReasons, Overflow: unknownReason})
 }
 
 // refused tells of messages that the server refuses: each reason at once, and again once a minute at most.

@@ -271,13 +271,3 @@ func returned(calls *sync.WaitGroup, most time.Duration) bool {
 func pause(base, most time.Duration, n int) time.Duration {
 	return Backoff{Base: base, Max: most, Min: base / 2}.Delay(n)
 }
-
-// sleep waits for d or for the end of ctx.
-func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	}
-}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -191,7 +192,7 @@ func (p *partWalk) run(ctx, receiving context.Context) error {
 				p.send(ctx)
 				if p.under == 0 {
 					p.await(ctx, receiving)
-					idle = min(2*idle, longestIdle)
+					idle = backoff.Next(idle, longestIdle)
 				}
 			}
 			timer.Reset(idle)

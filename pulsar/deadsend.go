@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -145,9 +146,8 @@ func (p *partWalk) tell(ctx context.Context, group []*parting) {
 
 // settle publishes copies, topic beside topic, and acknowledges the letters whose copies are confirmed.
 func (p *partWalk) settle(ctx context.Context, group []*parting) {
-	sending, cancel := context.WithTimeout(context.WithoutCancel(ctx), copyGiveUp)
+	sending, cancel := ctxtime.Detach(ctx, copyGiveUp, cancelGrace)
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(cancelGrace, cancel) })()
 	byTopic := make(map[string][]*parting)
 	for _, c := range group {
 		if c.to != "" {

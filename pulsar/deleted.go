@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -51,7 +52,7 @@ const readyPause = 100 * time.Millisecond
 func whenReady(ctx context.Context, most time.Duration, ask func() error) error {
 	for began := time.Now(); ; {
 		err := ask()
-		if f := classify(err, toConsume); f.kind != isAway || f.word == "" || time.Since(began) >= most || !pause(ctx, readyPause) {
+		if f := classify(err, toConsume); f.kind != isAway || f.word == "" || time.Since(began) >= most || !ctxtime.Sleep(ctx, readyPause) {
 			return err
 		}
 	}

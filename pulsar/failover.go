@@ -8,6 +8,8 @@ import (
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file follows whose a topic of a Failover subscription is.
@@ -29,7 +31,7 @@ const seniorityTick = 100 * time.Millisecond
 // over while the old one still runs handlers. It waits for the next tick, so that a later call cannot tie.
 func seniority(ctx context.Context) int {
 	next := time.Now().Truncate(seniorityTick).Add(seniorityTick)
-	pause(ctx, time.Until(next))
+	ctxtime.Sleep(ctx, time.Until(next))
 	return int(next.UnixNano() / int64(seniorityTick) % math.MaxInt32) // below the level of a probe
 }
 

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -65,7 +66,7 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 		}
 		// Another registration's dead-letter subscription is of type Shared for the moment that it takes to make it, and
 		// one that looks whether ours was deleted has its name.
-		if !otherType(err) && !said(err, wire.NotAllowed, saidUnstored) || tries == typeTries || !pause(ctx, typePause) {
+		if !otherType(err) && !said(err, wire.NotAllowed, saidUnstored) || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
 			return nil, s.openError("", err)
 		}
 	}

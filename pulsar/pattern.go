@@ -12,6 +12,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -159,7 +160,7 @@ func (c *consumer) discoverTopics() {
 		}
 		reported[name] = err != nil
 	}
-	for pause(ctx, cmp.Or(c.set.DiscoveryInterval, defaultDiscoveryInterval)) {
+	for ctxtime.Sleep(ctx, cmp.Or(c.set.DiscoveryInterval, defaultDiscoveryInterval)) {
 		topics, err := c.set.matchingTopics(ctx)
 		report(c.set.TopicPattern, err)
 		known, _ := c.subscribedTopics()

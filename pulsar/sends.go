@@ -11,6 +11,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -206,7 +207,7 @@ func (s *sender) deliver(ctx context.Context, msgs []*client.ProducerMessage) []
 				left++
 			}
 		}
-		if msgs, at = msgs[:left], at[:left]; left == 0 || !pause(ctx, reconnectPause) {
+		if msgs, at = msgs[:left], at[:left]; left == 0 || !ctxtime.Sleep(ctx, reconnectPause) {
 			return errs
 		}
 	}
@@ -219,18 +220,6 @@ func passing(err error) bool {
 	}
 	var config *settle.ConfigError
 	return !errors.As(err, &config) && classify(err, toProduce).kind == isAway
-}
-
-// pause waits, and reports false when ctx ended before.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // refusal is why a message is not handed to the library: if that is too

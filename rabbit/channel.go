@@ -12,6 +12,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // channel is one AMQP channel, with an end that can be waited for. One request
@@ -98,7 +99,7 @@ func (b *Broker) beyondLimit(open int) error {
 		return nil
 	}
 	next := *limit
-	next.kept = min(2*limit.kept, maxLimitKept)
+	next.kept = backoff.Next(limit.kept, maxLimitKept)
 	next.until = time.Now().Add(next.kept)
 	if b.channelLimit.CompareAndSwap(limit, &next) { // else another asks
 		b.start(func() { b.askForRoom(&next) })
@@ -159,7 +160,7 @@ func (b *Broker) limitMet(l *channelLimit) {
 			}
 			l.kept = last.kept
 		case last.over && last.open >= l.open:
-			l.kept = min(2*last.kept, maxLimitKept)
+			l.kept = backoff.Next(last.kept, maxLimitKept)
 		case last.open > l.open && now.Before(last.until.Add(minLimitKept-last.kept)):
 			return // the server still counts those of the connection that it has ended
 		}

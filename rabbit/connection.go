@@ -10,6 +10,9 @@ import (
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // minRedial is the least time from one connection to the next, so that a
@@ -32,9 +35,10 @@ type link struct {
 	ever atomic.Bool // a connection was open once: from then on nothing is final
 
 	// These are dial's own; it never runs twice at once.
-	failures    int       // attempts that failed since the last that did not
-	next        time.Time // no attempt before this
-	since, told time.Time // when the first of them failed, and when it was last told
+	failures int       // attempts that failed since the last that did not
+	next     time.Time // no attempt before this
+	since    time.Time // when the first of them failed
+	warnings throttle.Gate
 }
 
 func newLink(b *Broker, role string) *link {
@@ -70,7 +74,7 @@ func (l *link) late(ctx context.Context) error {
 
 // dial makes one attempt: each node once, beginning at a random one.
 func (l *link) dial(ctx context.Context) (*conn, error) {
-	if !sleepUntil(ctx, l.next) {
+	if !ctxtime.Sleep(ctx, time.Until(l.next)) {
 		return nil, ctx.Err()
 	}
 	c, err := l.tryNodes(ctx)
@@ -91,10 +95,10 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 		l.failed.Store(&err)
 		l.next = time.Now().Add(pause(l.failures))
 		if l.failures == 1 {
-			l.since, l.told = time.Now(), time.Time{}
+			l.since = time.Now()
+			l.warnings.Reset()
 		}
-		if time.Since(l.told) >= maxSilence {
-			l.told = time.Now()
+		if l.warnings.Allow(maxSilence) {
 			l.broker.logger.Warn("rabbit: connection failed, retrying", "connection", l.role, "error", err)
 		}
 	}
@@ -254,21 +258,5 @@ func (c *conn) block(active bool, reason string) {
 	}
 	if old != nil {
 		close(old.over)
-	}
-}
-
-// sleepUntil waits until the given time and reports whether ctx lived that long.
-func sleepUntil(ctx context.Context, at time.Time) bool {
-	wait := time.Until(at)
-	if wait <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -10,7 +10,9 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // Credentials are the login that [Config].Credentials returns. Printing or logging a value does not
@@ -60,14 +62,14 @@ const minRefreshPause = 100 * time.Millisecond
 // that gets the same token from a cache.
 func (c *conn) refreshToken(ctx context.Context, n *node, login Credentials) {
 	logger := c.broker.logger.With("connection", c.role, "node", c.addr)
-	var logged time.Time
+	var warnings throttle.Gate
 	for late := 0; !login.Expires.IsZero(); {
 		wait := max(time.Until(login.Expires)/2, minRefreshPause)
 		if time.Now().After(login.Expires) {
 			late++
 			wait = pause(late)
 		}
-		if !sleepUntil(ctx, time.Now().Add(wait)) {
+		if !ctxtime.Sleep(ctx, wait) {
 			return
 		}
 		asking, cancel := context.WithTimeout(ctx, n.dialTimeout)
@@ -87,8 +89,7 @@ func (c *conn) refreshToken(ctx context.Context, n *node, login Credentials) {
 		}
 		if err == nil {
 			login = next
-		} else if c.broker.ctx.Err() == nil && time.Since(logged) >= maxSilence {
-			logged = time.Now()
+		} else if c.broker.ctx.Err() == nil && warnings.Allow(maxSilence) {
 			logger.Warn("rabbit: token refresh failed", "error", err, "expires", login.Expires,
 				"hint", "make Config.Credentials return a valid token before the current one expires")
 		}

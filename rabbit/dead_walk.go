@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file walks over the dead letters of a queue, by a consumer on a connection of its own. The protocol shows a message only to who takes
@@ -144,12 +145,7 @@ func (w *walk) ready(ctx context.Context) (int, error) {
 
 // unhurried returns a context for requests whose answers come behind all letters that the server has handed out. It outlives ctx by maxBehind.
 func (w *walk) unhurried(ctx context.Context) (context.Context, context.CancelFunc) {
-	asking, cancel := context.WithCancel(w.broker.ctx)
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(maxBehind, cancel) })
-	return asking, func() {
-		stop()
-		cancel()
-	}
+	return ctxtime.Outlive(w.broker.ctx, ctx, maxBehind)
 }
 
 // do makes a request on the channel that has the letters. The end of ctx does not cut it short: that would end the channel, which costs each letter an attempt.

@@ -11,6 +11,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // Declare declares the exchanges, queues and bindings of t, in that order. Objects that already
@@ -42,7 +43,7 @@ func patient(ctx context.Context, do func(context.Context) error) error {
 		if err == nil || !isAway(err) || ctx.Err() != nil {
 			return err
 		}
-		if !sleepUntil(ctx, time.Now().Add(pause(failures))) {
+		if !ctxtime.Sleep(ctx, pause(failures)) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}

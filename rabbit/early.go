@@ -10,6 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file is for messages that come back before their delay is over: a policy of the server with a message-ttl cuts
@@ -93,7 +94,7 @@ func (c *consumer) waitAgain(ctx context.Context) {
 			return // what is left is the server's with the end of the session
 		}
 		rest = c.sendRound(ctx, all)
-		sleepUntil(ctx, time.Now().Add(earlyPause))
+		ctxtime.Sleep(ctx, earlyPause)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file declares the Broker's topology again after a reconnect: the server may be a new one,
@@ -192,7 +193,7 @@ func (c *conn) redeclare(ctx context.Context, due []declaration) {
 			return
 		}
 		wait := settle.Backoff{Base: 200 * time.Millisecond, Min: 100 * time.Millisecond, Max: maxRedeclarePause}.Delay(pass)
-		if !sleepUntil(ctx, time.Now().Add(wait)) {
+		if !ctxtime.Sleep(ctx, wait) {
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // defaultWindow is how many messages a sender has unconfirmed at most.
@@ -173,7 +174,7 @@ func (s *sender) leave(p *pipe, sent []outgoing) {
 // open opens a pipe. If the server takes no messages it would not answer,
 // so open waits for that to be over.
 func (s *sender) open(ctx context.Context) (*pipe, error) {
-	if !sleepUntil(ctx, s.next) {
+	if !ctxtime.Sleep(ctx, time.Until(s.next)) {
 		return nil, ctx.Err()
 	}
 	s.next = time.Now().Add(minRedial)

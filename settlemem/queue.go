@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // Queue is a queue of a [Broker]. It implements [settle.Source] and [settle.Publisher].
@@ -145,7 +146,7 @@ const (
 
 // putOff makes a message ready later, because the server refuses something for it. The caller holds mu.
 func (q *Queue) putOff(m *message) {
-	pause := min(minPause<<min(m.refusals, 16), maxPause)
+	pause := backoff.Double(minPause, maxPause, m.refusals)
 	m.refusals++
 	q.put(m, pause)
 }

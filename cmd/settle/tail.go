@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 const (
@@ -113,10 +114,8 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 		for _, l := range last {
 			seen[l.ID] = true
 		}
-		select {
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, lookAgain) {
 			return nil
-		case <-time.After(lookAgain):
 		}
 	}
 }

@@ -13,3 +13,6 @@ func Double(first, limit time.Duration, n int) time.Duration {
 	}
 	return first << n
 }
+
+// Next returns the delay that follows d: twice as long, but no more than limit.
+func Next(d, limit time.Duration) time.Duration { return Double(d, limit, 1) }

@@ -16,3 +16,8 @@ func TestDouble_GrowsToTheLimit(t *testing.T) {
 	assert.EqualValues(t, math.MaxInt64, Double(time.Hour, math.MaxInt64, 40), "overflow")
 	assert.Zero(t, Double(0, time.Second, 100))
 }
+
+func TestNext_DoublesOnce(t *testing.T) {
+	assert.EqualValues(t, 6, Next(3, 7))
+	assert.EqualValues(t, 7, Next(4, 7))
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // core is what all parts of a session know: the queue, its statements and how they run, and the rows in work.
@@ -51,12 +52,7 @@ func (s *core) patient(ctx context.Context) (context.Context, context.CancelFunc
 	if s.queue.db.OneWriter {
 		return ctx, func() {}
 	}
-	call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(callGrace, cancel) })
-	return call, func() {
-		stop()
-		cancel()
-	}
+	return ctxtime.Detach(ctx, callTimeout, callGrace)
 }
 
 // bound returns the context that a statement runs under. If there is one

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqlexec"
 )
 
@@ -67,7 +69,7 @@ func (s *SQL) Conn(ctx context.Context) (Conn, error) {
 // so that it ends soon after ctx does.
 func (s *SQL) patiently(ctx context.Context, call func() error) error {
 	var started time.Time
-	for pause := time.Millisecond; ; pause = min(2*pause, 20*time.Millisecond) {
+	for pause := time.Millisecond; ; pause = backoff.Next(pause, 20*time.Millisecond) {
 		err := call()
 		if err == nil || s.Busy == nil || !s.Busy(err) {
 			return err
@@ -78,11 +80,7 @@ func (s *SQL) patiently(ctx context.Context, call func() error) error {
 		if time.Since(started) >= s.Patience {
 			return err
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !ctxtime.Sleep(ctx, pause) {
 			return errors.Join(context.Cause(ctx), err)
 		}
 	}

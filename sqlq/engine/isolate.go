@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // claims are the claims of a session, made through its [holder]. Most of this file is about rows that the database refuses to have claimed: a constraint on the attempt, a trigger that raises, a value that
@@ -93,7 +94,7 @@ func (s *claims) usual(ctx context.Context, n int, in scope) ([]*row, error) {
 func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) {
 	most := partTime
 	if !in.alone {
-		most = min(claimTime<<min(s.slow.Load(), 8), callTimeout) // all may be slow, so that no row is at fault
+		most = backoff.Double(claimTime, callTimeout, int(s.slow.Load())) // all may be slow, so that no row is at fault
 	}
 	began := time.Now()
 	rows, err := s.holder.claim(timed(ctx, most), n, in)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file makes unique keys safe against open transactions.
@@ -112,9 +113,7 @@ func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []Step)
 		if err == nil || !retries || unknown(err) || !db.Dialect.Taken(err) {
 			return err
 		}
-		select {
-		case <-time.After(lockWaits.Delay(try)):
-		case <-ctx.Done(): // err is not wrapped: its code must not be taken for a rejection
+		if !ctxtime.Sleep(ctx, lockWaits.Delay(try)) { // err is not wrapped: its code must not be taken for a rejection
 			return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table (%v): %w", err, context.Cause(ctx))
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -315,9 +316,7 @@ func (m *messages) lock(ctx context.Context, ex Execer, vs *values) (row any, st
 		if time.Now().After(until) {
 			return nil, 0, sqlq.ErrInWork
 		}
-		select {
-		case <-time.After(lockPause):
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, lockPause) {
 			return nil, 0, context.Cause(ctx)
 		}
 	}

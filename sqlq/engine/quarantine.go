@@ -4,6 +4,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // quarantine are the rows of one queue that the database refuses something for, as this process knows them: how often each
@@ -14,9 +17,9 @@ type quarantine struct {
 
 	mu   sync.Mutex // guards rows, and what is in them
 	rows map[any]*quarantined
-	told time.Time   // when it was last told that there are too many
-	past map[any]int // how often rows were put off that there was no room for
-	bare time.Time   // when there was last no room for one that only this process keeps from claims
+	told throttle.Gate // reports that there are too many
+	past map[any]int   // how often rows were put off that there was no room for
+	bare time.Time     // when there was last no room for one that only this process keeps from claims
 }
 
 // maxPast is how many rows past has.
@@ -68,7 +71,7 @@ func (o *quarantine) pause(id any) time.Duration {
 	if r := o.rows[mapKey(id)]; r != nil {
 		times = r.times
 	}
-	return min(minPause<<min(times, 16), maxPause)
+	return backoff.Double(minPause, maxPause, times)
 }
 
 // putOff notes that a row was put off for a pause, from the given time on. It is hidden if the database did not take that. Of those
@@ -108,10 +111,7 @@ func (o *quarantine) bound(r *quarantined, most int) (full bool) {
 	if next != nil {
 		o.drop(next)
 	}
-	if full = time.Since(o.told) > maxPause; full {
-		o.told = time.Now()
-	}
-	return full
+	return o.told.Allow(maxPause)
 }
 
 // drop makes room. How often the row was put off is kept, so that its pauses grow. The caller holds mu.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file is for databases that do not do in one statement what others do:
@@ -118,11 +120,7 @@ func (db *Database) repeat(ctx context.Context, work func() error) error {
 		if err == nil || n == most || unknown(err) || !db.Dialect.Again(err) {
 			return err
 		}
-		timer := time.NewTimer(time.Duration(rand.Int64N(int64(n) * int64(repeatPause))))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !ctxtime.Sleep(ctx, time.Duration(rand.Int64N(int64(n)*int64(repeatPause)))) {
 			return err
 		}
 	}

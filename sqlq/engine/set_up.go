@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // This file is about a database that refuses a session as it is set up, whatever the row: a right, a table or an index is gone. With the session all
@@ -30,7 +31,7 @@ func (s *consumer) endures(ctx context.Context, cause error) bool {
 		return true
 	}
 	gone := s.queue.db.Dialect.Stale(cause)
-	for pause := firstSetUpPause; !s.work.empty(); pause = min(2*pause, longestSetUpPause) {
+	for pause := firstSetUpPause; !s.work.empty(); pause = backoff.Next(pause, longestSetUpPause) {
 		l, t, err := s.readAnew(ctx)
 		next := err
 		if err == nil {

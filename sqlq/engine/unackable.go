@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // This file is about a database that lets rows be claimed, and none be acknowledged: a right that only that needs is gone, or a table that a trigger names. Handlers would go on with
@@ -93,7 +94,7 @@ func (s *consumer) blameNoRow(ctx context.Context, jobs []job) {
 
 // waitForAcks waits until acknowledgements are taken, and tells meanwhile why they are not.
 func (s *consumer) waitForAcks(ctx context.Context) error {
-	for pause := firstAckPause; s.ackless.Load(); pause = min(2*pause, longestAckPause) {
+	for pause := firstAckPause; s.ackless.Load(); pause = backoff.Next(pause, longestAckPause) {
 		call, cancel := s.patient(ctx)
 		err := s.tryAcks(call)
 		cancel()
@@ -169,7 +170,7 @@ func (u *unacked) turn() (wait time.Duration, why error) {
 		u.next = time.Now().Add(u.pause)
 	}
 	if wait = time.Until(u.next); wait <= 0 {
-		u.pause = min(2*u.pause, longestAckPause)
+		u.pause = backoff.Next(u.pause, longestAckPause)
 		u.next = time.Now().Add(u.pause)
 	}
 	return max(wait, 0), u.why

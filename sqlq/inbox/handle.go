@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/overtime"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -68,12 +69,12 @@ func (w *work[T]) handle(ctx context.Context, d *settle.Delivery) settle.Outcome
 		case next == over, next == again && run == maxRuns, ctx.Err() != nil:
 			return o
 		case next == again:
-			sleep(ctx, rand.N(time.Duration(run)*runPause))
+			ctxtime.Sleep(ctx, rand.N(time.Duration(run)*runPause))
 			run++
 		case next == later:
 			wait.tell(o.Cause())
 			waited++
-			sleep(ctx, waits.Delay(waited))
+			ctxtime.Sleep(ctx, waits.Delay(waited))
 		}
 	}
 }
@@ -133,7 +134,7 @@ func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx engine.Han
 			w.waiting.tell(why)
 			wait.tell(why)
 		}
-		sleep(ctx, waits.Delay(try))
+		ctxtime.Sleep(ctx, waits.Delay(try))
 	}
 }
 
@@ -236,14 +237,4 @@ func (w *work[T]) ended(ctx context.Context, m mark, o settle.Outcome, why error
 	}
 	// It would be acknowledged next time, without the rest of its work.
 	return settle.DeadLetter(fmt.Errorf("%w; its partial work and the message's mark are committed, so a redrive would be skipped: complete the work manually; the handler returned %v", why, o))
-}
-
-// sleep waits for so long, or until ctx ends.
-func sleep(ctx context.Context, wait time.Duration) {
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
 }

@@ -3,12 +3,12 @@ package inbox
 import (
 	"errors"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // tellEvery is how often the log has a line about a database that stays away.
@@ -18,23 +18,15 @@ const tellEvery = time.Minute
 type waiting struct {
 	log    *slog.Logger
 	outage outage.Memory // that is told
-
-	mu   sync.Mutex // guards last
-	last time.Time  // when it was told
+	gate   throttle.Gate
 }
 
 // tell is called for each message that has to wait.
 func (w *waiting) tell(err error) {
-	w.mu.Lock()
-	quiet := time.Since(w.last) < tellEvery
-	if !quiet {
-		w.last = time.Now()
-		w.outage.Begins()
-	}
-	w.mu.Unlock()
-	if quiet {
+	if !w.gate.Allow(tellEvery) {
 		return
 	}
+	w.outage.Begins()
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		w.log.Error("inbox: configuration error; messages wait", "error", err)

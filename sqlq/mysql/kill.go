@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // killer ends statements and sessions on the server. Closing the socket would neither end a running
@@ -63,9 +65,7 @@ func (k *killer) end(session facts) {
 		if err != nil || left == 0 {
 			return
 		}
-		select {
-		case <-time.After(2 * time.Millisecond):
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, 2*time.Millisecond) {
 			return
 		}
 	}

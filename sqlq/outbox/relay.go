@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -149,11 +151,7 @@ func (r Relay) settings() (Relay, error) {
 
 // pause returns how long a record waits that was sent so often.
 func (r *Relay) pause(sends int) time.Duration {
-	p := r.Pause
-	for ; sends > 1 && p < r.MaxPause; sends-- {
-		p *= 2
-	}
-	return min(p, r.MaxPause)
+	return backoff.Double(r.Pause, r.MaxPause, sends-1)
 }
 
 // Run sends records until ctx ends, gives running publishes a few seconds to finish, and returns
@@ -196,14 +194,7 @@ func (r *Relay) tellSetUp(err error) {
 
 // wait waits out a backoff. It returns false when ctx has ended.
 func (r *Relay) wait(ctx context.Context, try int) bool {
-	timer := time.NewTimer(settle.Backoff{Base: 2 * minWait, Max: r.MaxBackoff, Min: minWait}.Delay(try))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return ctxtime.Sleep(ctx, settle.Backoff{Base: 2 * minWait, Max: r.MaxBackoff, Min: minWait}.Delay(try))
 }
 
 // sending is one session of a relay.
@@ -416,18 +407,5 @@ func (s *sending) purge(ctx context.Context) {
 
 // detached returns a context that ends after the given time, and soon after ctx has ended.
 func detached(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
-	call, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
-	stop := context.AfterFunc(ctx, func() {
-		grace := time.NewTimer(stopGrace)
-		defer grace.Stop()
-		select {
-		case <-grace.C:
-			cancel()
-		case <-call.Done():
-		}
-	})
-	return call, func() {
-		stop()
-		cancel()
-	}
+	return ctxtime.Detach(ctx, limit, stopGrace)
 }

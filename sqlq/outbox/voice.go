@@ -5,10 +5,10 @@ import (
 	"errors"
 	"log/slog"
 	"regexp"
-	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // voice tells the log of what may happen to a thousand records: a reason once, and then once a minute at
@@ -16,15 +16,7 @@ import (
 type voice struct {
 	log  *slog.Logger
 	name string // of the outbox
-
-	mu   sync.Mutex // guards said
-	said map[string]*saying
-}
-
-// saying is one reason of one kind of trouble.
-type saying struct {
-	at    time.Time // when it was told last
-	count int       // of records, so far
+	said throttle.Keyed
 }
 
 const (
@@ -34,28 +26,8 @@ const (
 
 // tell tells that n records met with something, one of which is given, for a reason that err has.
 func (v *voice) tell(level slog.Level, what string, n int, one string, err error, more ...slog.Attr) {
-	now := time.Now()
-	key := what + "\n" + reasonOf(err)
-	v.mu.Lock()
-	s := v.said[key]
-	if s == nil && len(v.said) >= maxSayings {
-		key = what
-		s = v.said[key]
-	}
-	if s == nil {
-		if v.said == nil {
-			v.said = make(map[string]*saying)
-		}
-		s = new(saying)
-		v.said[key] = s
-	}
-	s.count += n
-	count, quiet := s.count, now.Sub(s.at) < tellEvery
-	if !quiet {
-		s.at = now
-	}
-	v.mu.Unlock()
-	if quiet {
+	count, allow := v.said.Add(what+"\n"+reasonOf(err), n, throttle.Limits{Interval: tellEvery, MaxKeys: maxSayings, Overflow: what})
+	if !allow {
 		return
 	}
 	attrs := []slog.Attr{slog.String("outbox", v.name)}

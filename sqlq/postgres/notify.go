@@ -15,6 +15,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -144,7 +146,7 @@ func (b *bell) notify() {
 			return
 		}
 		b.send(b.ctx, callTimeout)
-		pause(b.ctx, b.every)
+		ctxtime.Sleep(b.ctx, b.every)
 	}
 }
 
@@ -176,15 +178,6 @@ const callTimeout = 10 * time.Second
 
 // farewell bounds the last one.
 const farewell = 3 * time.Second
-
-func pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-}
 
 // Hears implements engine.Bell.
 func (b *bell) Hears() bool { return b.hears.Load() && !b.polls }
@@ -235,7 +228,7 @@ const (
 
 // listen keeps a connection that listens, until nobody needs it.
 func (b *bell) listen() {
-	for wait := minReconnect; ; wait = min(2*wait, maxReconnect) {
+	for wait := minReconnect; ; wait = backoff.Next(wait, maxReconnect) {
 		began := time.Now()
 		if done := b.listenOnce(); done {
 			return
@@ -243,7 +236,7 @@ func (b *bell) listen() {
 		if time.Since(began) > maxReconnect {
 			wait = minReconnect
 		}
-		pause(b.ctx, wait)
+		ctxtime.Sleep(b.ctx, wait)
 	}
 }
 

@@ -115,7 +115,7 @@ func TestATimeThatFailsIsToldAgain(t *testing.T) {
 	}
 	assert.Equal(t, []string{"17 13:00:00"}, published(t, db.Database()))
 	assert.Equal(t, 1, strings.Count(log.String(), "no data"))
-	r.plans[0].toldAt = time.Now().Add(-tellEvery)
+	r.plans[0].gate.Reset() // as after tellEvery
 	takeTurn(t, r)
 	assert.Equal(t, 2, strings.Count(log.String(), "no data"))
 }

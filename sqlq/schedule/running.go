@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -41,17 +43,17 @@ type plan struct {
 
 // complaint is what goes on failing.
 type complaint struct {
-	told   error     // the last time; nil: it went well
-	toldAt time.Time // when the log had it last
+	told error // the last time; nil: it went well
+	gate throttle.Gate
 }
 
 // news takes the next failure and reports whether the log is to have it: it is another one, or the last line is old.
 func (c *complaint) news(err error) bool {
-	again := c.told != nil && c.told.Error() == err.Error() && time.Since(c.toldAt) < tellEvery
-	if c.told = err; !again {
-		c.toldAt = time.Now()
+	if c.told == nil || c.told.Error() != err.Error() {
+		c.gate.Reset()
 	}
-	return !again
+	c.told = err
+	return c.gate.Allow(tellEvery)
 }
 
 const (
@@ -109,11 +111,7 @@ func (r *running) run(ctx context.Context) error {
 			}
 			wait = backoff.Delay(try)
 		}
-		timer := time.NewTimer(wait)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !ctxtime.Sleep(ctx, wait) {
 			return nil
 		}
 	}
