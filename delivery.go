@@ -12,7 +12,7 @@ import (
 // they do not change afterwards. A handler may retain a Delivery, but must not modify it or the
 // contents of Body and Headers.
 type Delivery struct {
-	ID      string  // the message id, or the row id in a queue table; may be empty
+	ID      string  // Message.ID or, in a queue table without one, the row id; may be empty
 	Key     string  // the ordering or routing key; may be empty
 	Body    []byte  // the payload
 	Headers Headers // nil when there are none

@@ -14,8 +14,8 @@ import (
 // backend.
 type Message struct {
 	// ID identifies the message in logs and to consumers. It is the message-id on RabbitMQ and a
-	// property on Pulsar. A queue table that generates row ids stores it as a header; there,
-	// Delivery.ID is the row id and not this value.
+	// property on Pulsar. A queue table that generates row ids stores it as a header. There it
+	// differs from the row id that Cancel and Get take.
 	ID string
 	// To is the destination: a routing key, a topic, or a group in a queue table. If it is empty,
 	// the publisher's own destination is used.
