@@ -82,8 +82,15 @@ func (c *conn) refreshToken(ctx context.Context, n *node, login Credentials) {
 			logger.Info("rabbit: new user name applies from the next connection", "user", next.Username)
 			return
 		case next.Password != login.Password:
-			// The server closes the connection if it rejects the token.
-			if err = c.UpdateSecret(next.Password, "token refresh"); err == nil {
+			// The server closes the connection if it rejects the token. During an alarm it does not
+			// read the request at all.
+			expires := login.Expires
+			slow := time.AfterFunc(min(max(time.Until(expires)/2, time.Second), n.dialTimeout), func() {
+				logger.Warn("rabbit: token refresh not answered", "expires", expires, "hint", "check the network and the server's memory and disk alarms")
+			})
+			err = c.UpdateSecret(next.Password, "token refresh")
+			slow.Stop()
+			if err == nil {
 				late = 0
 			}
 		}

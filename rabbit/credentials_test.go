@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -184,4 +185,26 @@ func TestOAuth2_RejectedTokenIsReportedAndReplaced(t *testing.T) {
 	eventually(t, func() bool { return strings.Contains(log.String(), "token refresh failed") }, "the server rejects the new token")
 	require.NoError(t, (&Publisher{Broker: b, DropUnroutable: true}).Publish(within(t), settle.Message{To: "settle-test-nowhere"}))
 	assert.NotContains(t, log.String(), expired[len(expired)-20:])
+}
+
+func TestCredentials_UnansweredRefreshIsLogged(t *testing.T) {
+	t.Parallel()
+	line := faults.Proxy(t, services.URL(t, services.Rabbit))
+	var rotated atomic.Bool
+	b, log := testBroker(t, withoutLogin(t, line.URL()), func(c *Config) {
+		c.Heartbeat = time.Minute
+		c.Credentials = func(context.Context) (Credentials, error) {
+			login := Credentials{Password: "guest", Expires: time.Now().Add(300 * time.Millisecond)}
+			if rotated.Load() {
+				login.Password = "next"
+			}
+			return login, nil
+		}
+	})
+	_, err := b.publishing.get(within(t))
+	require.NoError(t, err)
+	line.Blackhole()
+	defer line.Sever()
+	rotated.Store(true)
+	eventually(t, func() bool { return strings.Contains(log.String(), "token refresh not answered") }, "the delay is logged")
 }

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 )
 
@@ -51,4 +53,21 @@ func (q *deadLetters) CheckLive(ctx context.Context) (reason string, err error) 
 		}
 	}
 	return "", nil
+}
+
+// countConsumers sets w.hasConsumers. It runs before the walk consumes.
+func (w *walk) countConsumers(ctx context.Context) error {
+	return w.do(ctx, func(ch *amqp.Channel) error {
+		q, err := ch.QueueDeclarePassive(w.queue, true, false, false, false, nil)
+		w.hasConsumers = q.Consumers > 0
+		return err
+	})
+}
+
+// onlyExpired reports whether d was never dead-lettered for a reason other than its TTL. In a queue
+// with consumers, such a message has come through a custom delay queue.
+func onlyExpired(d *amqp.Delivery) bool {
+	_, ours := d.Headers[settle.HeaderDeadSource]
+	deaths := Deaths(&settle.Delivery{Headers: settle.Headers(d.Headers)})
+	return !ours && len(deaths) > 0 && !slices.ContainsFunc(deaths, func(d Death) bool { return d.Reason != "expired" })
 }

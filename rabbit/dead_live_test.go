@@ -75,3 +75,25 @@ func TestDeadLetters_TimeIsThatOfTheLatestDeadLettering(t *testing.T) {
 	}}})
 	assert.Zero(t, l.At, "x-death has only the time of the first occurrence")
 }
+
+func TestDeadLetters_QueueBehindACustomDelayQueueIsLive(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b, _ := testBroker(t, url, nil)
+	queue, consuming := rawQueue(t, url, nil)
+	delay, ch := rawQueue(t, url, amqp.Table{"x-message-ttl": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue})
+	publishTo(t, ch, delay, amqp.Publishing{}, amqp.Publishing{})
+	eventually(t, func() bool { return ready(t, ch, queue) == 2 }, "the delay is over")
+	letters, _, err := deadletter.List(within(t), b.DeadLetters(queue), deadletter.Query{})
+	require.NoError(t, err)
+	require.Len(t, letters, 2, "without a consumer they are expired messages in a dead-letter queue")
+
+	require.NoError(t, consuming.Qos(1, 0, false))
+	_, err = consuming.Consume(queue, "", false, false, false, false, nil)
+	require.NoError(t, err)
+	eventually(t, func() bool { return ready(t, ch, queue) == 1 }, "the consumer has one")
+	_, err = deadletter.Delete(within(t), b.DeadLetters(queue), deadletter.Filter{}, deadletter.Options{})
+	var live *deadletter.LiveQueueError
+	require.ErrorAs(t, err, &live)
+	drain(t, ch, queue, 1)
+}

@@ -45,6 +45,8 @@ type walk struct {
 	copies *sender
 	limit  int // of the queue's deliveries; 0: not asked, negative: none
 
+	hasConsumers bool // other than this walk, when it began
+
 	deliveries <-chan amqp.Delivery
 	pending    chan answer // receives the answer to the request in flight; nil: there is none
 	consumers  int         // begun so far
@@ -117,6 +119,9 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		}
 	}()
 	if w.left, err = w.ready(ctx); err == nil && w.left > 0 {
+		err = w.countConsumers(ctx)
+	}
+	if err == nil && w.left > 0 {
 		err = w.run(ctx)
 	}
 	switch {
@@ -414,6 +419,7 @@ func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
 	w.rest = givenBack(d)
 	w.largest = max(w.largest, len(d.Body))
 	l, back := w.read(d)
+	l.Live = l.Live || w.hasConsumers && onlyExpired(d)
 	l.ID = identity(d)
 	if w.alike[l.ID]++; w.alike[l.ID] > 1 {
 		l.ID = fmt.Sprintf("%s-%d", l.ID, w.alike[l.ID])

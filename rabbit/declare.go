@@ -16,7 +16,7 @@ import (
 
 // Declare declares the exchanges, queues and bindings of t, in that order. Objects that already
 // exist with the same settings are unchanged. The Broker declares them again after every reconnect,
-// until it is closed.
+// until it is closed. A queue with Expires is redeclared only for that long.
 //
 // Declare validates t first and declares nothing if it is invalid or would lose messages. The error
 // then joins one [*settle.ConfigError] per problem. An object that exists with different arguments

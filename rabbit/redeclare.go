@@ -40,20 +40,21 @@ type declarationKey struct {
 	until <-chan struct{} // closed when the subscription that declared it has ended; nil: never
 }
 
-func (k declarationKey) ended() bool {
-	select {
-	case <-k.until:
-		return true
-	default:
-		return false
-	}
-}
-
 type declaration struct {
 	declarationKey
 	order  int             // of its first occurrence
 	on     <-chan struct{} // closed when the connection that it was made on is gone
+	lapses time.Time       // when the server may have expired its queue; zero: never
 	repeat func(context.Context, *declarer) error
+}
+
+func (d declaration) ended() bool {
+	select {
+	case <-d.until:
+		return true
+	default:
+		return !d.lapses.IsZero() && time.Now().After(d.lapses)
+	}
 }
 
 // declarations are the exchanges, queues and bindings that a Broker has declared.
@@ -81,9 +82,16 @@ func (s *declarations) add(d declaration) {
 	}
 }
 
-// prune forgets the declarations of subscriptions that have ended. The caller holds mu.
+// lapseOf returns the lapses of a remembered queue.
+func (s *declarations) lapseOf(queue string, until <-chan struct{}) time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.all[declarationKey{queueDeclaration, queue, until}].lapses
+}
+
+// prune forgets the declarations that have ended. The caller holds mu.
 func (s *declarations) prune() {
-	maps.DeleteFunc(s.all, func(k declarationKey, _ declaration) bool { return k.ended() })
+	maps.DeleteFunc(s.all, func(_ declarationKey, d declaration) bool { return d.ended() })
 }
 
 // due returns the declarations to repeat on a new connection. A link's first connection skips
@@ -123,9 +131,9 @@ func (s *settings) remembered(d *declarer) *declarer {
 	return d.remembering(s.reg.Done)
 }
 
-func (d *declarer) remember(kind int, name string, repeat func(context.Context, *declarer) error) {
+func (d *declarer) remember(kind int, name string, lapses time.Time, repeat func(context.Context, *declarer) error) {
 	if d.remembers {
-		d.broker.declared.add(declaration{declarationKey: declarationKey{kind, name, d.until}, on: d.ch.conn.done, repeat: repeat})
+		d.broker.declared.add(declaration{declarationKey: declarationKey{kind, name, d.until}, on: d.ch.conn.done, lapses: lapses, repeat: repeat})
 	}
 }
 
@@ -133,7 +141,7 @@ func (d *declarer) remember(kind int, name string, repeat func(context.Context, 
 
 func (d *declarer) rememberExchange(e Exchange) {
 	e.Arguments = widen(e.Arguments)
-	d.remember(exchangeDeclaration, e.Name, func(ctx context.Context, d *declarer) error { return d.exchange(ctx, &e) })
+	d.remember(exchangeDeclaration, e.Name, time.Time{}, func(ctx context.Context, d *declarer) error { return d.exchange(ctx, &e) })
 }
 
 func (d *declarer) rememberQueue(q Queue) {
@@ -141,13 +149,18 @@ func (d *declarer) rememberQueue(q Queue) {
 	if q.DeadLetter != nil {
 		q.DeadLetter = new(*q.DeadLetter)
 	}
-	d.remember(queueDeclaration, q.Name, func(ctx context.Context, d *declarer) error { return d.queue(ctx, &q) })
+	// A program may declare any number of temporary queues, and must not get them all back.
+	var lapses time.Time
+	if q.Expires > 0 && d.until == nil {
+		lapses = time.Now().Add(q.Expires)
+	}
+	d.remember(queueDeclaration, q.Name, lapses, func(ctx context.Context, d *declarer) error { return d.queue(ctx, &q) })
 }
 
 func (d *declarer) rememberBinding(b Binding) {
 	b.Arguments = widen(b.Arguments)
 	name := fmt.Sprintf("%v %#v", &b, b.Arguments)
-	d.remember(bindingDeclaration, name, func(ctx context.Context, d *declarer) error { return d.binding(ctx, &b) })
+	d.remember(bindingDeclaration, name, d.broker.declared.lapseOf(b.Queue, d.until), func(ctx context.Context, d *declarer) error { return d.binding(ctx, &b) })
 }
 
 // redeclare repeats declarations on a new connection and closes c.usable after the first pass. A

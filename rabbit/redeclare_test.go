@@ -4,6 +4,8 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -128,4 +130,22 @@ func TestRedeclare_RepeatedDeclareIsKeptOnce(t *testing.T) {
 	}
 	assert.Len(t, b.declared.due(true), 2)
 	assert.Empty(t, b.declared.due(false), "a first connection skips what an open one has declared")
+}
+
+func TestRedeclare_ExpiringQueueIsForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := new(Broker)
+		d := (&declarer{broker: b, ch: &channel{conn: new(conn)}}).remembering(nil)
+		for _, q := range []Queue{{Name: "temporary", Expires: time.Minute}, {Name: "permanent"}} {
+			d.rememberQueue(q)
+			d.rememberBinding(Binding{Exchange: "x", Queue: q.Name})
+		}
+		assert.Len(t, b.declared.due(true), 4)
+		<-time.After(2 * time.Minute)
+		due := b.declared.due(true)
+		require.Len(t, due, 2)
+		for _, d := range due {
+			assert.Contains(t, d.name, "permanent")
+		}
+	})
 }
