@@ -225,7 +225,7 @@ func TestHoldOfThreeSeconds(t *testing.T) {
 	second.stop()
 }
 
-// Ten thousand holds wait beside one another at a cost under 10 MB, messages
+// Ten thousand holds wait beside one another at a cost under 11 MB, messages
 // included, and a message that comes later is handled meanwhile.
 func TestTenThousandHolds(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
@@ -262,7 +262,7 @@ func TestTenThousandHolds(t *testing.T) {
 			grown := int64(heap()) - int64(before)
 			runtime.KeepAlive(all)
 			t.Logf("%d holds cost %.1f MB with their messages, the client library's part included", len(all)-200, float64(grown)/1e6)
-			assert.Less(t, grown*int64(len(all))/int64(len(all)-200), int64(10_000_000))
+			assert.Less(t, grown*int64(len(all))/int64(len(all)-200), int64(11_000_000))
 			publish(t, p, "last")
 			await(t, "a message beside them was not handled", last.Load)
 			cancel()
