@@ -49,7 +49,7 @@ hint="If a nested module needs newer code than its pin, merge that code to main 
 forget() { rm -rf "$GOMODCACHE/${root%/*}" "$GOMODCACHE/cache/download/${root%/*}" "$GOMODCACHE/cache/vcs" "$GOBIN" "$scratch/users"; }
 
 install_all() {
-  local dir path user
+  local dir path user pinned
   for dir in $(published); do
     path=$(module_path "$dir") user=$scratch/users/$(tr ./ _ <<<"$dir")
     echo "  $path@$query"
@@ -61,6 +61,10 @@ install_all() {
     mkdir -p "$user"
     step "go mod init" go -C "$user" mod init user
     step "go get $path" go -C "$user" get $(go_packages "$dir" | sed "s/\$/@$query/")
+    # If a pinned version lacks a package, go get silently takes a newer one.
+    while read -r pinned; do
+      step "the pin $pinned of $path" test "$(go -C "$user" list -m "${pinned% *}")" = "$pinned"
+    done < <(pins "$dir/go.mod")
     step "building $path" go -C "$user" list -export $(go_packages "$dir")
   done
 
