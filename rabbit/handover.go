@@ -61,7 +61,7 @@ func (c *consumer) returnInOrder(ctx context.Context) {
 	c.collect(ctx, false)
 	left := c.open.unsettled(anyDelivery)
 	c.lastChance.Store(true)
-	if c.hasWithheld() {
+	if c.hasWithheld() || len(left) == 0 {
 		c.settleAll(ctx, settle.ActionRelease, left)
 		c.returnAll(ctx)
 		return

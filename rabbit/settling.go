@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/settlemq/settle"
@@ -201,9 +202,12 @@ func (c *consumer) acknowledge(s *settling) {
 		s.group = append(s.group, s.delivery(i))
 	}
 	if c.withholding.Load() {
-		c.withheld = append(c.withheld, s.group...)
-		s.acks, s.group = s.acks[:0], s.group[:0]
-		return
+		n := len(s.group)
+		if !c.policy.countsReturns() {
+			n = max(0, 1-len(c.withheld)) // returnInOrder needs only one
+		}
+		c.withheld = append(c.withheld, s.group[:n]...)
+		s.acks, s.group = slices.Delete(s.acks, 0, n), slices.Delete(s.group, 0, n)
 	}
 	var upTo uint64
 	var groupErr error

@@ -171,8 +171,8 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 	var all []*delivery
 	if c.ordered {
 		all = c.strandedInOrder(ctx)
-	} else {
-		all = c.open.unsettled(isRetained)
+	} else if all = c.open.unsettled(isRetained); len(all) == 0 {
+		c.ackWithheld(ctx) // a pause may keep the session open for long
 	}
 	var got []*settle.Delivery
 	for _, d := range all[:min(len(all), c.settings.needed())] {
@@ -209,6 +209,7 @@ func (c *consumer) Close(ctx context.Context) error {
 		} else {
 			c.returnAll(ctx)
 		}
+		c.ackWithheld(ctx) // none are left, unless a request failed
 	}
 	c.closeOnce.Do(func() { close(c.closing) })
 	<-c.watched
