@@ -3,7 +3,6 @@ package main
 import (
 	"flag"
 	"fmt"
-	"io"
 	"net"
 	"net/url"
 	"strings"
@@ -64,6 +63,16 @@ func TestURL_IsRejectedWithItsCause(t *testing.T) {
 	}
 }
 
+func TestURL_IgnoredParameterIsReported(t *testing.T) {
+	t.Parallel()
+	var logs strings.Builder
+	at, err := connect(kindRabbit, "amqp://u:s3cret@127.0.0.1/?hartbeat=5", settings{}, &logs)
+	require.NoError(t, err)
+	at.close()
+	assert.Contains(t, logs.String(), "hartbeat")
+	assert.NotContains(t, logs.String(), "s3cret")
+}
+
 func TestURL_PostgresKeywordFormWorks(t *testing.T) {
 	t.Parallel()
 	address := services.URL(t, services.Postgres)
@@ -101,9 +110,11 @@ func TestURL_UnescapedPasswordNeverReachesAnError(t *testing.T) {
 			kind, address, err := parseURL(fmt.Sprintf(form, password))
 			if err == nil {
 				var at server
-				if at, err = connect(kind, address, settings{table: defaultTable}, io.Discard); err == nil {
+				var logs strings.Builder
+				if at, err = connect(kind, address, settings{table: defaultTable}, &logs); err == nil {
 					at.close()
 				}
+				require.NotContains(t, logs.String(), secretPart, form)
 			}
 			if err != nil {
 				require.NotContains(t, strings.ToLower(err.Error()), strings.ToLower(secretPart), form)

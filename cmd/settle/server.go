@@ -56,8 +56,12 @@ type settings struct {
 
 // connect returns the server that parseURL named. It dials only when the server is used.
 func connect(kind, address string, with settings, logs io.Writer) (server, error) {
-	// What goes wrong is the command's own error: of the warnings on the way to it nobody needs a second copy.
-	logger := panics.Logger(slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: slog.LevelError})))
+	// Warnings about the URL, such as an ignored parameter, are shown. Later ones would only repeat the
+	// command's own error.
+	level := new(slog.LevelVar)
+	level.Set(slog.LevelWarn)
+	defer level.Set(slog.LevelError)
+	logger := panics.Logger(slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: level})))
 	switch kind {
 	case kindRabbit:
 		return openRabbit(address, logger)
