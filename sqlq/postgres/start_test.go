@@ -42,7 +42,7 @@ const (
 )
 
 var startCases = []startCase{
-	{"an enum without the dead group", "CREATE TYPE q AS ENUM ('main'); ALTER TABLE own ALTER grp TYPE q USING 'main'::q" + groupIndex, grouped, "main.dead", `of the type q does not accept "main.dead"`, "DeadLetter"},
+	{"an enum without the dead group", "CREATE TYPE q AS ENUM ('main'); ALTER TABLE own ALTER grp TYPE q USING 'main'::q" + groupIndex, grouped, "main.dead", `of type q does not accept "main.dead"`, "DeadLetter"},
 	{"an enum without the group", "CREATE TYPE q AS ENUM ('other'); ALTER TABLE own ALTER grp TYPE q USING 'other'::q" + groupIndex, grouped, "other", `does not accept "main"`, "GroupValue"},
 	{"a table of groups without the dead group", "CREATE TABLE names (name text PRIMARY KEY); INSERT INTO names VALUES ('main'); ALTER TABLE own ADD FOREIGN KEY (grp) REFERENCES names" + groupIndex, grouped, "main.dead", `which does not contain "main.dead"`, "DeadLetter"},
 	{"a table of groups with both", "CREATE TABLE names (name text PRIMARY KEY); INSERT INTO names VALUES ('main'), ('main.dead'); ALTER TABLE own ADD FOREIGN KEY (grp) REFERENCES names" + groupIndex, grouped, "main.dead", "", ""},
