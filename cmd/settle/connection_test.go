@@ -138,7 +138,11 @@ func TestURL_PasswordNeverReachesTheOutput(t *testing.T) {
 	}()
 	address := listener.Addr().(*net.TCPAddr)
 	generator := passwords(t)
-	for seed := range 10 {
+	seeds := 3
+	if services.All() {
+		seeds = 50
+	}
+	for seed := range seeds {
 		password := generator.Example(seed)
 		user := url.UserPassword("u", password).String()
 		for _, text := range []string{

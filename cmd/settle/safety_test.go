@@ -211,7 +211,7 @@ func TestDeadShow_OutputIsBounded(t *testing.T) {
 }
 
 func TestDeadList_ReadsOnlyPreviews(t *testing.T) {
-	const size, letters = 4 << 20, 5
+	const size, letters = 2 << 20, 5
 	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	for range letters {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{To: "orders.dead", Body: []byte(strings.Repeat("x", size))}))

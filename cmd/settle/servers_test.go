@@ -36,7 +36,11 @@ func unused() string { return fmt.Sprintf("cli_%d_%d", os.Getpid(), names.Add(1)
 // eachServer runs a test on every kind of server. flags lead the command there; queue is the name of the source.
 func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
 	eachDatabase(t, test)
-	for _, s := range []services.Service{services.Rabbit, services.Rabbit310} {
+	rabbits := []services.Service{services.Rabbit}
+	if services.All() { // the command has no code for versions, and package rabbit tests them
+		rabbits = append(rabbits, services.Rabbit310)
+	}
+	for _, s := range rabbits {
 		t.Run(string(s), func(t *testing.T) {
 			t.Parallel()
 			onRabbit(t, services.URL(t, s), test)

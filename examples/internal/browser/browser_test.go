@@ -227,6 +227,9 @@ func TestEverybodyCanUseIt(t *testing.T) {
 	for name, query := range s.views() {
 		for _, scheme := range []string{"light", "dark"} {
 			for _, width := range []int64{360, 1200} {
+				if !services.All() && (scheme == "light") != (width == 360) {
+					continue // each view still gets both schemes and both widths
+				}
 				t.Run(fmt.Sprint(name, " ", scheme, " ", width), func(t *testing.T) {
 					tab := newTab(t)
 					tab.missing = name == "nothing"
