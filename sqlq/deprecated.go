@@ -3,15 +3,15 @@ package sqlq
 import (
 	"database/sql"
 
-	"github.com/settlemq/settle/internal/sqlexec"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // Execer runs SQL on a pool, on one connection or in a transaction.
 //
 // Deprecated: Use [github.com/settlemq/settle/sqlq/engine.Execer], which is the same type.
-type Execer = sqlexec.Execer
+type Execer = driver.Execer
 
 // SQLTx adapts a database/sql transaction for PublishIn and the outbox.
 //
 // Deprecated: Use postgres.SQLTx, mysql.Tx or sqlite.Tx.
-func SQLTx(tx *sql.Tx) Execer { return sqlexec.Tx(tx) }
+func SQLTx(tx *sql.Tx) Execer { return driver.SQLTx(tx) }

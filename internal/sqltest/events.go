@@ -133,11 +133,11 @@ func EventsAtStart(t *testing.T, db *engine.Database) {
 		sql  []string
 		says string
 	}{
-		{"archived", nil, "no SQL"},
+		{"archived", nil, "has no statements"},
 		{"archived", []string{"DELETE FROM jobs"}, "does not use :id"},
 		{"archived", []string{"DELETE FORM jobs WHERE id = :id"}, "rejected by the database"},
 		{"archived", []string{remove, "UPDATE jobs SET nope = 1"}, "rejected by the database"},
-		{"archived?", []string{remove}, "no name"},
+		{"archived?", []string{remove}, "invalid name"},
 		{"Dead_Letter", []string{remove}, "reserved"},
 	} {
 		table.Events = map[string][]string{c.name: c.sql}

@@ -84,7 +84,7 @@ func (m *Made) Steps(t *testing.T, db *engine.Database) {
 		run(t, db, s.Up)
 		before = append(before, shape())
 	}
-	require.Equal(t, newest, shape(), "The migrations make another table than CreateTable. What is new there needs a migration; a column has one by its role in later, in sqlq/engine/migrations.go")
+	require.Equal(t, newest, shape(), "The migrations make another table than CreateTable. What is new there needs a migration; for a column, add its role to addedColumns in sqlq/internal/schema/migrations.go")
 	for n := len(m.Migrations); n >= 0; n-- {
 		if m.Diff != nil {
 			run(t, db, m.diff(t))
@@ -171,7 +171,7 @@ func Held(t *testing.T, dir string, all sqlq.Migrations) {
 			continue
 		}
 		require.NoError(t, err, "a new migration is written by go test with -update")
-		assert.Equal(t, string(held), string(text), "%s: a migration does not change, as somebody has run it: add one. A new column of a queue has it by its role in later, in sqlq/engine/migrations.go", file)
+		assert.Equal(t, string(held), string(text), "%s: a migration does not change, as somebody has run it: add one. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
 	}
 	there, err := filepath.Glob(filepath.Join(dir, "*"))
 	require.NoError(t, err)

@@ -11,10 +11,10 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file shows the dead letters of a queue. How they are sent back and deleted stands in dead_changes.go: each goes back in one
-// transaction, so that it is in one place at any time.
+// This file lists a queue's dead letters. dead_letters_redrive.go redrives and deletes them.
 
 // DeadLetters returns the dead-letter queue that name denotes as a [settle.Options].DeadLetter: a
 // group of this table, or another table ("table:NAME").
@@ -38,16 +38,17 @@ type deadLetters struct {
 func (d *deadLetters) Name() string { return fmt.Sprintf("%s: dead letters %q", d.q.name, d.at) }
 
 const (
-	deadPage = 100    // letters that are read, and changed, together
-	deadStep = 10_000 // ids that are noted together, the newest first
+	deadPage = 100    // dead letters per read and per change
+	deadStep = 10_000 // ids per snapshot when listing newest first
 	// Bodies up to inlineBody bytes are read with their page, larger ones one at a time. Changes are
 	// applied early if their letters hold more than maxHeld bytes.
 	inlineBody = 64 << 10
 	maxHeld    = 16 << 20
 )
 
-// Walk implements [deadletter.Queue]. It notes the ids of what is there first. The newest first it notes them in steps: what is sent back and
-// dies again is newer than those that follow. A row that somebody is at work on is not shown.
+// Walk implements [deadletter.Queue]. It first takes a snapshot of the ids. When listing newest
+// first it does so in steps, which is safe because a redriven message that fails again sorts before
+// the remaining ones. In-flight rows are omitted.
 func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	at, err := d.open(ctx)
 	if err != nil {
@@ -77,7 +78,7 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		if err != nil {
 			return at.failed("reading", err)
 		}
-		var todo []*burial
+		var todo []*deadRow
 		held := 0
 		for _, b := range letters {
 			if min(b.letter.Size, wanted) > inlineBody {
@@ -109,47 +110,49 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	return nil
 }
 
-// graveyard is a table with dead letters, and the statements about them. Those name the place where a letter is to go :dead.
-type graveyard struct {
+// deadStore is a table with dead letters, and its statements. They name the redrive destination
+// :dead.
+type deadStore struct {
 	*deadLetters
-	l      *Layout  // the table they lie in
-	home   *Layout  // the queue's own
-	order  []string // the columns that say which died first
-	moves  bool     // a letter that is sent back goes from one table to another
-	back   []*statement
-	remove *statement
-	// together are the statements that send several back to one place: the first returns the ids of those that it concerns. Nil: there are none.
-	together []*statement
+	l      *Layout  // the table that holds the dead letters
+	home   *Layout  // the queue's table
+	order  []string // the columns that order dead letters by age
+	moves  bool     // a redrive moves the row between tables
+	back   []*schema.Statement
+	remove *schema.Statement
+	// together redrives several dead letters to one destination. Its first statement returns the
+	// affected ids. It is nil if unsupported.
+	together []*schema.Statement
 }
 
-// burial is one dead letter and what becomes of it.
-type burial struct {
+// deadRow is one dead letter and the action to apply to it.
+type deadRow struct {
 	id     any
 	letter *deadletter.Letter
 	action deadletter.Action
-	copied bool // it has a row in the queue's own table
-	gone   bool // and none here
+	copied bool // inserted into the queue's table
+	gone   bool // removed from the dead letters
 }
 
-func (d *deadLetters) open(ctx context.Context) (*graveyard, error) {
+func (d *deadLetters) open(ctx context.Context) (*deadStore, error) {
 	if d.q.invalid != nil {
 		return nil, d.q.invalid
 	}
 	db := d.q.db
 	t := d.q.table
-	t.Form, t.FIFO, t.Runs = nil, false, false // nobody claims them here
-	home, err := load(ctx, db.DB, db.Dialect, t, d.q.name)
+	t.Form, t.FIFO, t.Runs = nil, false, false // dead letters are never claimed
+	home, err := schema.LoadLayout(ctx, db.DB, db.Dialect, t, d.q.name)
 	if err != nil {
 		return nil, err
 	}
-	at := &graveyard{deadLetters: d, home: home}
-	name, isTable := d.q.dead(d.at)
+	at := &deadStore{deadLetters: d, home: home}
+	name, isTable := schema.DeadTarget(&d.q.table, d.at)
 	switch {
 	case name == "":
-		return nil, refuse(d.q.name, "DeadLetter", "must not be empty", "pass the group or table named in Options.DeadLetter")
+		return nil, schema.ConfigError(d.q.name, "DeadLetter", "must not be empty", "pass the group or table named in Options.DeadLetter")
 	case isTable:
 		t.Name = name
-		if at.l, err = load(ctx, db.DB, db.Dialect, t, d.Name()); err != nil {
+		if at.l, err = schema.LoadLayout(ctx, db.DB, db.Dialect, t, d.Name()); err != nil {
 			return nil, err
 		}
 	default:
@@ -164,14 +167,14 @@ func (d *deadLetters) open(ctx context.Context) (*graveyard, error) {
 	return at, at.build(isTable)
 }
 
-// run runs a query about the letters.
-func (at *graveyard) run(ctx context.Context, text string, vs *values, scan func(Rows) error) error {
-	st, err := compile(at.l.d, text)
+// run runs a query on the dead letters.
+func (at *deadStore) run(ctx context.Context, text string, vs *schema.Values, scan func(Rows) error) error {
+	st, err := schema.CompileStatement(schema.DialectOf(at.l), text)
 	if err != nil {
 		return err
 	}
-	vs.group, vs.now = firstOf(vs.group, at.l.GroupValue), time.Now().UnixMicro()
-	rows, err := at.q.db.DB.Query(ctx, st.sql, st.args(vs)...)
+	vs.Group, vs.Now = schema.FirstOf(vs.Group, at.l.GroupValue), time.Now().UnixMicro()
+	rows, err := at.q.db.DB.Query(ctx, st.SQL, st.Args(vs)...)
 	if err != nil {
 		return err
 	}
@@ -181,30 +184,32 @@ func (at *graveyard) run(ctx context.Context, text string, vs *values, scan func
 	return errors.Join(err, rows.Err(), rows.Close())
 }
 
-// ids returns those of the letters that may match, in the order that is asked for: of all, or the first deadStep of the newest.
-func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, error) {
-	l, vs := *at.l, values{}
+// ids returns the ids of the dead letters that may match, in the requested order: all of them, or
+// the newest deadStep.
+func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, error) {
+	l, vs := *at.l, schema.Values{}
 	where := l.Mine("t")
 	if query.IDs != nil {
 		wanted := l.ParseIDs(query.IDs)
 		if len(wanted) == 0 {
 			return nil, nil
 		}
-		l.among, vs.among = l.Among("t"), l.d.List(wanted)
-		where = l.listed()
+		schema.RestrictRows(&l, l.Among("t"))
+		vs.Among = schema.DialectOf(&l).List(wanted)
+		where = schema.ListedRows(&l)
 	}
 	if query.Cause != "" && l.Has(RoleCause) {
 		where += fmt.Sprintf(" AND t.%s LIKE %s ESCAPE '!'", l.Q(RoleCause), l.In(RoleCause, ":cause"))
-		vs.cause = "%" + strings.NewReplacer("!", "!!", "%", "!%", "_", "!_").Replace(query.Cause) + "%"
+		vs.Cause = "%" + strings.NewReplacer("!", "!!", "%", "!%", "_", "!_").Replace(query.Cause) + "%"
 	}
 	if l.Has(RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) {
 		where += fmt.Sprintf(" AND %s BETWEEN :since AND :until", l.Out(RoleRetryAfter, "t"))
-		vs.until = math.MaxInt64 // a time that has no such number bounds nothing here
+		vs.Until = math.MaxInt64 // a time out of range imposes no bound
 		if query.Since.After(time.UnixMicro(0)) && query.Since.Before(time.UnixMicro(math.MaxInt64)) {
-			vs.since = query.Since.UnixMicro()
+			vs.Since = query.Since.UnixMicro()
 		}
 		if !query.Until.IsZero() && query.Until.Before(time.UnixMicro(math.MaxInt64)) {
-			vs.until = query.Until.UnixMicro()
+			vs.Until = query.Until.UnixMicro()
 		}
 	}
 	than, way := ">", ""
@@ -217,14 +222,14 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 			return nil, err
 		}
 		where += " AND " + after
-		vs.id, _ = l.parseID(query.After)
+		vs.ID, _ = schema.ParseID(&l, query.After)
 	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s%s", l.Out(RoleID, "t"), l.Ref(), where, strings.Join(at.order, way+", t."), way)
 	switch {
 	case query.Limit > 0 && query.IDs == nil && query.Cause == "" && query.Only == nil && query.Filter.Match(&deadletter.Letter{}):
-		text = l.d.First(text, query.Limit)
+		text = schema.DialectOf(&l).First(text, query.Limit)
 	case query.Newest:
-		text = l.d.First(text, deadStep)
+		text = schema.DialectOf(&l).First(text, deadStep)
 	}
 	var all []any
 	err := at.run(ctx, text, &vs, func(rows Rows) error {
@@ -236,10 +241,11 @@ func (at *graveyard) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 	return all, err
 }
 
-// behind returns the ids that follow those of a page, before that is changed. If its last letter has gone meanwhile, it begins after the one before.
-func (at *graveyard) behind(ctx context.Context, query deadletter.Query, page []any) ([]any, error) {
+// behind returns the ids that follow a page, before the page is changed. If the page's last row is
+// gone, it continues from the previous one.
+func (at *deadStore) behind(ctx context.Context, query deadletter.Query, page []any) ([]any, error) {
 	for i := len(page) - 1; ; i-- {
-		query.After = idText(page[i])
+		query.After = schema.IDText(page[i])
 		ids, err := at.ids(ctx, &query)
 		if i == 0 || !errors.Is(err, deadletter.ErrNotFound) {
 			return ids, err
@@ -247,13 +253,14 @@ func (at *graveyard) behind(ctx context.Context, query deadletter.Query, page []
 	}
 }
 
-// after is the condition that a row t comes behind the letter of the id :id. The order of that one is read by the database.
-func (at *graveyard) after(ctx context.Context, id, than string) (string, error) {
+// after returns the condition that a row t sorts after the dead letter :id, whose position the
+// database looks up.
+func (at *deadStore) after(ctx context.Context, id, than string) (string, error) {
 	l := at.l
-	key, err := l.parseID(id)
+	key, err := schema.ParseID(l, id)
 	found := 0
 	if err == nil {
-		err = at.run(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s AS t WHERE %s AND t.%s = %s", l.Ref(), l.Mine("t"), l.Q(RoleID), l.In(RoleID, ":id")), &values{id: key}, func(rows Rows) error { return rows.Scan(&found) })
+		err = at.run(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s AS t WHERE %s AND t.%s = %s", l.Ref(), l.Mine("t"), l.Q(RoleID), l.In(RoleID, ":id")), &schema.Values{ID: key}, func(rows Rows) error { return rows.Scan(&found) })
 		if err != nil {
 			return "", err
 		}
@@ -271,7 +278,7 @@ func (at *graveyard) after(ctx context.Context, id, than string) (string, error)
 
 // readLarge reads a letter again with up to limit bytes of its body. It returns nil if the letter is
 // gone, or if the filter excludes it whatever its body.
-func (at *graveyard) readLarge(ctx context.Context, b *burial, filter deadletter.Filter, limit int) (*burial, error) {
+func (at *deadStore) readLarge(ctx context.Context, b *deadRow, filter deadletter.Filter, limit int) (*deadRow, error) {
 	if filter.Only = nil; !filter.Match(b.letter) {
 		return nil, nil
 	}
@@ -282,76 +289,123 @@ func (at *graveyard) readLarge(ctx context.Context, b *burial, filter deadletter
 	return again[0], nil
 }
 
-// PayloadPrefix returns two expressions over a row t: at least the first limit bytes of its payload,
-// and the payload's size in bytes. A text column is cut after limit characters.
-func (l *Layout) PayloadPrefix(limit int) (prefix, size string) {
-	if !l.Has(RolePayload) {
-		return "NULL", "0"
-	}
-	prefix = l.Out(RolePayload, "t")
-	size = fmt.Sprintf("COALESCE(octet_length(%s), 0)", prefix)
-	if limit < 1<<30 {
-		prefix = fmt.Sprintf("substr(%s, 1, %d)", prefix, limit)
-	}
-	return prefix, size
-}
-
 // read returns the letters of some ids, in their order, without those that are not there any more.
 // It reads about limit bytes of each body.
-func (at *graveyard) read(ctx context.Context, ids []any, limit int) ([]*burial, error) {
+func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow, error) {
 	l := *at.l
-	l.among = l.Among("t")
-	scan := newScanner(&l)
+	schema.RestrictRows(&l, l.Among("t"))
+	scan := schema.NewScanner(&l)
 	prefix, length := l.PayloadPrefix(limit)
 	fields := strings.Join(append(l.FieldsWith("t", map[Role]string{RolePayload: prefix}), length), ", ")
 	var size int
 	var cause sql.NullString
-	scan.dest = append(scan.dest, &size)
+	scan.Dest = append(scan.Dest, &size)
 	if l.Has(RoleCause) {
 		fields += ", " + l.Out(RoleCause, "t")
-		scan.dest = append(scan.dest, &cause)
+		scan.Dest = append(scan.Dest, &cause)
 	}
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), l.listed())
-	byID := make(map[any]*burial, len(ids))
-	err := at.run(ctx, text, &values{among: l.d.List(ids)}, func(rows Rows) error {
-		*scan, cause = scanner{dest: scan.dest, roles: scan.roles}, sql.NullString{}
-		if err := rows.Scan(scan.dest...); err != nil {
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), schema.ListedRows(&l))
+	byID := make(map[any]*deadRow, len(ids))
+	err := at.run(ctx, text, &schema.Values{Among: schema.DialectOf(&l).List(ids)}, func(rows Rows) error {
+		*scan, cause = schema.Scanner{Dest: scan.Dest, Roles: scan.Roles}, sql.NullString{}
+		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
 		}
-		byID[mapKey(scan.id)] = &burial{id: scan.id, letter: at.letter(scan, cause.String, size)}
+		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, letter: at.letter(scan, cause.String, size)}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	all := make([]*burial, 0, len(ids))
+	all := make([]*deadRow, 0, len(ids))
 	for _, id := range ids {
-		if b := byID[mapKey(id)]; b != nil {
+		if b := byID[schema.MapKey(id)]; b != nil {
 			all = append(all, b)
 		}
 	}
 	return all, nil
 }
 
-// letter makes a letter of a row.
-func (at *graveyard) letter(scan *scanner, cause string, size int) *deadletter.Letter {
+// letter converts a row to a dead letter.
+func (at *deadStore) letter(scan *schema.Scanner, cause string, size int) *deadletter.Letter {
 	t := &at.home.Table
-	l := &deadletter.Letter{ID: idText(scan.id), Size: size, Cause: cause, Source: at.q.name, To: firstOf(t.GroupValue, t.Name)}
+	l := &deadletter.Letter{ID: schema.IDText(scan.ID), Size: size, Cause: cause, Source: at.q.name, To: schema.FirstOf(t.GroupValue, t.Name)}
 	if at.l.Has(RoleAttempt) {
-		l.Attempts = int(max(scan.attempt-1, 0))
+		l.Attempts = int(max(scan.Attempt-1, 0))
 	}
 	custom := t.Statements.DeadLetter
-	if scan.due > 0 && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter))) {
-		l.At = time.UnixMicro(scan.due)
+	if scan.Due > 0 && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter))) {
+		l.At = time.UnixMicro(scan.Due)
 	}
-	l.Message = scan.message(at.l)
+	l.Message = scan.Message(at.l)
 	return l
 }
 
-func (at *graveyard) failed(doing string, err error) error {
+func (at *deadStore) failed(doing string, err error) error {
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		return err
 	}
 	return at.q.db.Dialect.Explain(at.Name(), fmt.Errorf("%s: %w", doing, err))
+}
+
+var _ deadletter.LiveChecker = (*deadLetters)(nil)
+
+// CheckLive implements [deadletter.LiveChecker]. It looks for a row that dead-lettering cannot have
+// produced. A queue whose only rows are retries that are due is not recognized.
+func (d *deadLetters) CheckLive(ctx context.Context) (reason string, err error) {
+	at, err := d.open(ctx)
+	if err != nil {
+		return "", err
+	}
+	if schema.DeadKey(d.q.table, d.q.db.Dialect, d.at) == d.q.key {
+		return "it is the source queue itself", nil
+	}
+	l := at.l
+	var id any
+	if dead := l.GroupValue + ".dead"; !at.moves && l.Misfit(RoleGroup, dead) == nil {
+		id, err = at.anyRow(ctx, dead, "1 = 1")
+		reason = fmt.Sprintf("it has the dead-letter queue %q", dead)
+	}
+	if signs := liveConditions(l); err == nil && id == nil && len(signs) > 0 {
+		id, err = at.anyRow(ctx, l.GroupValue, strings.Join(signs, " OR "))
+		reason = fmt.Sprintf("row %s is new, delayed or in flight", schema.IDText(id))
+	}
+	switch {
+	case err != nil:
+		return "", at.failed("checking for live messages", err)
+	case id == nil:
+		return "", nil
+	}
+	return reason, nil
+}
+
+// anyRow returns the id of a row t of the group that meets the condition, or nil.
+func (at *deadStore) anyRow(ctx context.Context, group, condition string) (id any, err error) {
+	l := at.l
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s)", l.Out(RoleID, "t"), l.Ref(), l.Mine("t"), condition)
+	err = at.run(ctx, schema.DialectOf(l).First(text, 1), &schema.Values{Group: group}, func(rows Rows) error { return rows.Scan(&id) })
+	return id, err
+}
+
+// liveConditions are conditions on a row t that no dead letter meets. A custom DeadLetter statement
+// may leave any values behind, so there are none then.
+func liveConditions(l *Layout) (signs []string) {
+	if len(l.Statements.DeadLetter) > 0 {
+		return nil
+	}
+	if l.Has(RoleAttempt) {
+		unattempted := fmt.Sprintf("COALESCE(t.%s, 1) <= 1", l.Q(RoleAttempt))
+		if l.Has(RoleCause) {
+			unattempted += fmt.Sprintf(" AND COALESCE(t.%s, '') = ''", l.Q(RoleCause))
+		}
+		signs = append(signs, unattempted)
+	}
+	if l.Has(RoleRetryAfter) { // the column may round the time of dead-lettering up to the next second
+		signs = append(signs, fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), schema.DialectOf(l).Later(l.Column(RoleRetryAfter), "1000000")))
+	}
+	if l.Has(RoleLockedUntil) {
+		signs = append(signs, fmt.Sprintf("t.%s > %s", l.Q(RoleLockedUntil), schema.DialectOf(l).Now(l.Column(RoleLockedUntil))))
+	}
+	return signs
 }

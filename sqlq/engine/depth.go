@@ -6,9 +6,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// maxDepth is how many rows are counted at most.
+// maxDepth is the most rows that are counted.
 const maxDepth = 100_000
 
 var _ settle.DepthSource = (*Queue)(nil)
@@ -25,31 +26,31 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	}
 	t := q.table
 	t.Form = nil
-	l, err := load(ctx, q.db.DB, q.db.Dialect, t, q.name)
+	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, t, q.name)
 	if err != nil {
 		return settle.Depth{}, err
 	}
-	c := &census{db: q.db.DB, l: l}
-	l.Index, c.err = l.d.Index(ctx, c.db, l)
+	c := &depthCounter{db: q.db.DB, l: l}
+	l.Index, c.err = schema.DialectOf(l).Index(ctx, c.db, l)
 	var d settle.Depth
-	due, delayed := c.stretches(ctx)
+	due, delayed := c.ranges(ctx)
 	d.Delayed = c.count(ctx, delayed, "")
-	if q.table.lease() > 0 {
+	if schema.LeaseOf(&q.table) > 0 {
 		free := fmt.Sprintf(" AND (t.%s IS NULL OR %s)", l.Q(RoleLockedUntil), c.toNow(RoleLockedUntil, "<="))
-		d.InWork, d.Ready, d.Age = c.inWork(ctx, due), c.count(ctx, due, free), c.age(ctx, due, free)
+		d.InWork, d.Ready, d.Age = c.inFlight(ctx, due), c.count(ctx, due, free), c.age(ctx, due, free)
 	} else {
-		d.Unsettled = c.count(ctx, []stretch{{}}, "")
+		d.Unsettled = c.count(ctx, []indexRange{{}}, "")
 	}
-	if name, isTable := q.dead(deadLetter); name != "" {
+	if name, isTable := schema.DeadTarget(&q.table, deadLetter); name != "" {
 		if isTable {
-			l.Name, l.Index = name, IndexNames{}
+			l.Index = IndexNames{}
 			if c.err == nil {
-				l.home, c.err = q.db.SchemaOf(ctx, c.db, l.Schema, name)
+				c.err = schema.Rebind(ctx, &l.Table, c.db, name)
 			}
 		} else {
 			l.GroupValue = name
 		}
-		d.Dead = c.count(ctx, []stretch{{}}, "")
+		d.Dead = c.count(ctx, []indexRange{{}}, "")
 	}
 	if c.err != nil {
 		return settle.Depth{}, q.db.Dialect.Explain(q.name, fmt.Errorf("reading the depth: %w", c.err))
@@ -57,57 +58,59 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	return d, nil
 }
 
-// census counts the rows of a queue. After an error it asks no more.
-type census struct {
+// depthCounter counts the rows of a queue. It stops querying after an error.
+type depthCounter struct {
 	db  Execer
 	l   *Layout
 	err error
 }
 
-// stretch is rows t that follow each other in the index of claims, so that a query finds them without a walk over others.
-type stretch struct {
-	where string // each condition behind an AND
-	level any    // what it names as :level
+// indexRange is a contiguous range of rows t in the claim index, which a query reads without
+// scanning other rows.
+type indexRange struct {
+	where string // conditions, each preceded by AND
+	level any    // the value of :level
 }
 
-// stretches returns those that have the rows which are due, in the order of claims, and those that have the others.
-func (c *census) stretches(ctx context.Context) (due, delayed []stretch) {
+// ranges returns the ranges of due rows in claim order, and the ranges of the other rows.
+func (c *depthCounter) ranges(ctx context.Context) (due, delayed []indexRange) {
 	for _, s := range c.levels(ctx) {
 		if !c.l.Has(RoleRetryAfter) {
 			due = append(due, s)
 			continue
 		}
 		if !c.l.Column(RoleRetryAfter).NotNull {
-			due = append(due, stretch{s.where + " AND t." + c.l.Q(RoleRetryAfter) + " IS NULL", s.level})
+			due = append(due, indexRange{s.where + " AND t." + c.l.Q(RoleRetryAfter) + " IS NULL", s.level})
 		}
-		due = append(due, stretch{s.where + " AND " + c.toNow(RoleRetryAfter, "<="), s.level})
-		delayed = append(delayed, stretch{s.where + " AND " + c.toNow(RoleRetryAfter, ">"), s.level})
+		due = append(due, indexRange{s.where + " AND " + c.toNow(RoleRetryAfter, "<="), s.level})
+		delayed = append(delayed, indexRange{s.where + " AND " + c.toNow(RoleRetryAfter, ">"), s.level})
 	}
 	return due, delayed
 }
 
-// levels returns a stretch for each priority, the highest first. If there are many the lower ones share one.
-func (c *census) levels(ctx context.Context) (all []stretch) {
+// levels returns one range per priority, highest first. If there are many, the lowest share one
+// range.
+func (c *depthCounter) levels(ctx context.Context) (all []indexRange) {
 	if !c.l.Has(RolePriority) || c.err != nil {
-		return []stretch{{}}
+		return []indexRange{{}}
 	}
 	var levels []any
-	levels, c.err = c.l.levels(ctx, c.db)
+	levels, c.err = schema.Levels(ctx, c.l, c.db)
 	priority, param := " AND t."+c.l.Q(RolePriority), c.l.In(RolePriority, ":level")
 	for _, level := range levels {
-		all = append(all, stretch{priority + " = " + param, level})
+		all = append(all, indexRange{priority + " = " + param, level})
 	}
-	if len(levels) == maxLevels {
-		all = append(all, stretch{priority + " < " + param, levels[maxLevels-1]})
+	if len(levels) == schema.MaxLevels {
+		all = append(all, indexRange{priority + " < " + param, levels[schema.MaxLevels-1]})
 	}
 	if !c.l.Column(RolePriority).NotNull {
-		all = append(all, stretch{where: priority + " IS NULL"})
+		all = append(all, indexRange{where: priority + " IS NULL"})
 	}
 	return all
 }
 
-// count counts the rows of some stretches that meet a further condition.
-func (c *census) count(ctx context.Context, in []stretch, where string) *int {
+// count counts the rows in the ranges that meet a condition.
+func (c *depthCounter) count(ctx context.Context, in []indexRange, where string) *int {
 	all := 0
 	for i := 0; i < len(in) && all < maxDepth; i++ {
 		n := 0
@@ -117,9 +120,9 @@ func (c *census) count(ctx context.Context, in []stretch, where string) *int {
 	return &all
 }
 
-// inWork counts the rows in work among the first of each stretch, from where claims take them. No index leads to them: to find all
-// it would read the whole backlog.
-func (c *census) inWork(ctx context.Context, due []stretch) *int {
+// inFlight counts the in-flight rows at the start of each range, where claims take them. No index
+// covers them, so an exact count would scan the whole backlog.
+func (c *depthCounter) inFlight(ctx context.Context, due []indexRange) *int {
 	field := fmt.Sprintf("CASE WHEN %s THEN 1 END AS settle_n", c.toNow(RoleLockedUntil, ">"))
 	all := 0
 	for _, s := range due {
@@ -130,8 +133,9 @@ func (c *census) inWork(ctx context.Context, due []stretch) *int {
 	return &all
 }
 
-// age is the longest that the next row of a stretch has been due: since its RetryAfter, but not since before it was inserted. It is nil if the table does not tell.
-func (c *census) age(ctx context.Context, due []stretch, where string) *time.Duration {
+// age returns the longest time that the first row of a range has been due, measured from its
+// RetryAfter or its insertion, whichever is later. It is nil if the table has no such column.
+func (c *depthCounter) age(ctx context.Context, due []indexRange, where string) *time.Duration {
 	l, since := c.l, ""
 	switch created, retry := l.Has(RoleCreatedAt), l.Has(RoleRetryAfter); {
 	case created && retry:
@@ -153,26 +157,27 @@ func (c *census) age(ctx context.Context, due []stretch, where string) *time.Dur
 	return &age
 }
 
-// first is a query for a field of the first n rows t of the queue. rest has further conditions, and may end with an order.
-func (c *census) first(n int, field, rest string) string {
-	return c.l.d.First(fmt.Sprintf("SELECT %s FROM %s WHERE %s%s", field, c.l.d.Walked(c.l), c.l.Mine("t"), rest), n)
+// first returns a query for a field of the queue's first n rows t. rest adds conditions and may end
+// with an ORDER BY.
+func (c *depthCounter) first(n int, field, rest string) string {
+	return schema.DialectOf(c.l).First(fmt.Sprintf("SELECT %s FROM %s WHERE %s%s", field, schema.DialectOf(c.l).Walked(c.l), c.l.Mine("t"), rest), n)
 }
 
-// order is that of claims within a priority.
-func (c *census) order() string {
+// order returns the claim order within a priority.
+func (c *depthCounter) order() string {
 	if !c.l.Has(RoleRetryAfter) {
 		return " ORDER BY t." + c.l.Q(RoleID)
 	}
 	return " ORDER BY t." + c.l.Q(RoleRetryAfter) + ", t." + c.l.Q(RoleID)
 }
 
-// toNow compares a time of a row t with the database's.
-func (c *census) toNow(r Role, than string) string {
-	return fmt.Sprintf("t.%s %s %s", c.l.Q(r), than, c.l.d.Now(c.l.Column(r)))
+// toNow compares a time column of a row t with the database's clock.
+func (c *depthCounter) toNow(r Role, than string) string {
+	return fmt.Sprintf("t.%s %s %s", c.l.Q(r), than, schema.DialectOf(c.l).Now(c.l.Column(r)))
 }
 
-func (c *census) one(ctx context.Context, text string, level any, into ...any) {
+func (c *depthCounter) one(ctx context.Context, text string, level any, into ...any) {
 	if c.err == nil {
-		_, c.err = c.l.one(ctx, c.db, text, level, into...)
+		_, c.err = schema.QueryLevel(ctx, c.l, c.db, text, level, into...)
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file publishes messages and reports their row ids.
@@ -44,51 +45,51 @@ type idReturner interface {
 
 // returning are the statements of [inserts] in the form that returns ids.
 type returning struct {
-	plain [2][2][]*statement
-	once  *onces
+	plain [2][2][]*schema.Statement
+	once  *uniqueInserts
 }
 
-func (l *Layout) returning() (all *returning, err error) {
-	d, ok := l.d.(idReturner)
+func newReturning(l *Layout) (all *returning, err error) {
+	d, ok := schema.DialectOf(l).(idReturner)
 	if !ok {
-		return nil, settle.Permanent(fmt.Errorf("%s cannot return row ids; use Publish: %w", l.d.Name(), errors.ErrUnsupported))
+		return nil, settle.Permanent(fmt.Errorf("%s cannot return row ids; use Publish: %w", schema.DialectOf(l).Name(), errors.ErrUnsupported))
 	}
 	all = &returning{}
 	for i, withID := range []bool{false, true} {
 		for j, expires := range []bool{false, true} {
-			if all.plain[i][j], err = l.compileAll(d.RowReturning(l, l.insertion(withID, expires))); err != nil {
+			if all.plain[i][j], err = schema.CompileAll(l, d.RowReturning(l, newInsertion(l, withID, expires))); err != nil {
 				return nil, err
 			}
 		}
 	}
-	all.once, err = l.onceBy(d.OnceReturning)
+	all.once, err = compileUniqueInserts(l, d.OnceReturning)
 	return all, err
 }
 
-// identify gives a row an id if the database would generate one that it cannot report.
-func (l *Layout) identify(v *values) {
+// identifyRow gives a row an id if the database would generate one that it cannot report.
+func identifyRow(l *Layout, v *schema.Values) {
 	c := l.Column(RoleID)
-	if d, ok := l.d.(idReturner); !ok || v.id != nil || c.ReadOnly || c.Kind == KindInteger || d.ReturnsID(c) {
+	if d, ok := schema.DialectOf(l).(idReturner); !ok || v.ID != nil || c.ReadOnly || c.Kind == KindInteger || d.ReturnsID(c) {
 		return
 	}
 	if id, err := c.NewID(); err == nil && l.Misfit(RoleID, id) == nil {
-		v.id = id
+		v.ID = id
 	}
 }
 
 // returned adds the steps that insert a message and read its id.
 func (o *outgoing) returned(in *inserts, steps []Step) []Step {
 	all, _ := in.returning() // insert has checked the error
-	texts := all.plain[index(o.id != nil)][index(o.expires != nil)]
+	texts := all.plain[index(o.ID != nil)][index(o.Expires != nil)]
 	o.found, o.rowID = OnceDone, nil
 	switch {
-	case o.unique != nil:
-		texts, o.found = all.once.of(o), onceUnseen
+	case o.Unique != nil:
+		texts, o.found = all.once.of(o), schema.OnceUnseen
 	case in.lacks:
 		o.found = OnceKeptOut
 	}
 	for _, st := range texts {
-		steps = append(steps, Step{SQL: st.sql, Args: st.args(&o.values), Rows: o.readID})
+		steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: o.readID})
 	}
 	return steps
 }
@@ -117,9 +118,9 @@ func (o *outgoing) acknowledge() {
 	}
 	*o.receipt = sqlq.Receipt{Duplicate: o.found == OnceThere}
 	switch {
-	case o.found == OnceDone && o.id != nil:
-		o.receipt.ID = idText(o.id)
+	case o.found == OnceDone && o.ID != nil:
+		o.receipt.ID = schema.IDText(o.ID)
 	case o.rowID != nil:
-		o.receipt.ID = idText(o.rowID)
+		o.receipt.ID = schema.IDText(o.rowID)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file finds messages by the ID that their publisher gave them, and the queues of a table.
@@ -50,28 +51,28 @@ func (q *Queue) FindByMessageIDIn(ctx context.Context, tx Execer, id string) ([]
 
 func (m *messages) byMessageID(ctx context.Context, ex Execer, id string) ([]sqlq.Info, error) {
 	l := m.l
-	d, readsHeaders := l.d.(headerReader)
+	d, readsHeaders := schema.DialectOf(l).(headerReader)
 	switch c := l.Column(RoleID); {
-	case id == "" || noText(id) != "":
+	case id == "" || schema.InvalidText(id) != "":
 		return nil, nil
-	case l.d.TakesID(c) && !c.ReadOnly:
+	case schema.DialectOf(l).TakesID(c) && !c.ReadOnly:
 		key, err := m.key(id)
 		if err != nil {
 			return nil, err
 		}
-		return m.read(ctx, ex, m.byID, &values{id: key})
+		return m.read(ctx, ex, m.byID, &schema.Values{ID: key})
 	case !l.Has(RoleHeaders) || !readsHeaders:
-		return nil, refuse(m.q.name, "Headers", "the table stores no Message.ID: it has neither a Headers column nor a text ID column", "add a Headers column, or use Get with the row id")
+		return nil, schema.ConfigError(m.q.name, "Headers", "the table stores no Message.ID: it has neither a Headers column nor a text ID column", "add a Headers column, or use Get with the row id")
 	}
 	where := d.Header(l.Column(RoleHeaders), "t."+l.Q(RoleHeaders), sqlq.MessageIDHeader) + " = :key"
 	if l.Has(RoleGroup) {
 		where += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
 	}
-	st, err := compile(l.d, l.d.First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s", m.fields, l.Ref(), where, l.Q(RoleID)), listMost))
+	st, err := schema.CompileStatement(schema.DialectOf(l), schema.DialectOf(l).First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s", m.fields, l.Ref(), where, l.Q(RoleID)), listMost))
 	if err != nil {
 		return nil, err
 	}
-	return m.read(ctx, ex, st, &values{key: id})
+	return m.read(ctx, ex, st, &schema.Values{Key: id})
 }
 
 // QueueNames returns the sorted names of all queues that have rows in this queue's table,
@@ -90,7 +91,7 @@ func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
 	for err == nil && rows.Next() {
 		var group sql.NullString
 		if err = rows.Scan(&group); group.String != "" {
-			names = append(names, strings.TrimSuffix(strings.TrimSuffix(group.String, HoldGroup("")), requestGroup("")))
+			names = append(names, strings.TrimSuffix(strings.TrimSuffix(group.String, schema.HoldGroup("")), requestGroup("")))
 		}
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil {

@@ -10,10 +10,14 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file cancels single messages and changes them. The row is locked first, so that a settlement comes before that or finds the
-// row changed; and without waiting long, since a row lock lasts as long as a handler works.
+// This file cancels and changes single messages. The row is locked first, so a settlement either
+// precedes the change or sees it. The wait for the lock is short, because a row lock lasts as long
+// as its handler runs.
 
 // Cancel implements [sqlq.Queue]. id is the row id, not [settle.Message].ID; see [Queue.Enqueue]
 // and [Queue.FindByMessageID].
@@ -25,9 +29,9 @@ func (q *Queue) Cancel(ctx context.Context, id string) error {
 	return err
 }
 
-// cancelNow cancels a message without the help of the session that has it.
+// cancelNow cancels a message without involving its consumer.
 func (q *Queue) cancelNow(ctx context.Context, id string) error {
-	return q.alter(ctx, q.cancel(id), func(s *Shared, row any) { s.hub.cancelled(q.key, row) })
+	return q.alter(ctx, q.cancel(id), func(s *Shared, row any) { consume.NotifyCancelled(s, q.key, row) })
 }
 
 // CancelIn is like [Queue.Cancel], but runs in the caller's transaction and takes effect when that
@@ -41,7 +45,7 @@ func (q *Queue) CancelIn(ctx context.Context, tx Execer, id string) error {
 
 // Reschedule implements [sqlq.Queue].
 func (q *Queue) Reschedule(ctx context.Context, id string, after time.Duration) error {
-	return q.alter(ctx, q.reschedule(id, after), func(s *Shared, _ any) { s.wake(q.key, max(0, after)) })
+	return q.alter(ctx, q.reschedule(id, after), func(s *Shared, _ any) { consume.WakeQueue(s, q.key, max(0, after)) })
 }
 
 // RescheduleIn is like [Queue.Reschedule], but runs in the caller's transaction. See
@@ -50,7 +54,7 @@ func (q *Queue) RescheduleIn(ctx context.Context, tx Execer, id string, after ti
 	if _, err := q.alterIn(ctx, tx, q.reschedule(id, after)); err != nil {
 		return err
 	}
-	if besides := q.db.uncommitted(ctx, q.key, max(0, after)); len(besides) > 0 {
+	if besides := consume.WakeOnCommit(ctx, q.db, q.key, max(0, after)); len(besides) > 0 {
 		return tx.Batch(ctx, besides)
 	}
 	return nil
@@ -68,44 +72,45 @@ func (q *Queue) SetPriorityIn(ctx context.Context, tx Execer, id string, priorit
 	return err
 }
 
-// changes are the statements that change one row. All but hold are for a row that is locked.
+// changes holds the statements that change one row. All except hold require the row to be locked.
 type changes struct {
-	hold            *statement
-	cancel          []*statement
-	take, taken     *statement // for a Statements.Drop: it wants a row that is in work, and its fence
-	later, priority *setting   // nil: the table has no column for that
-	ends            *statement // finds a row that expires before :delay is over; nil: none does
+	hold            *schema.Statement
+	cancel          []*schema.Statement
+	take, taken     *schema.Statement // claim the row for Statements.Drop, which needs a fence
+	later, priority *setting          // nil if the table lacks the column
+	ends            *schema.Statement // finds a row that expires within :delay; nil without expiry
 }
 
-// setting gives one column of a row, which is locked, a value.
-type setting struct{ has, write *statement }
+// setting sets one column of a locked row.
+type setting struct{ has, write *schema.Statement }
 
-// exec returns 0 if the row has another value afterwards. It asks first, because a pool of the caller's may count as touched only what has changed.
-func (s *setting) exec(ctx context.Context, ex Execer, vs *values) (n int64, err error) {
-	if _, err = queryOne(ctx, ex, s.has.sql, s.has.args(vs), &n); err != nil || n > 0 {
+// exec returns 0 if the write did not take effect. It reads the value first, because a caller's
+// pool may count only changed rows.
+func (s *setting) exec(ctx context.Context, ex Execer, vs *schema.Values) (n int64, err error) {
+	if _, err = driver.QueryOne(ctx, ex, s.has.SQL, s.has.Args(vs), &n); err != nil || n > 0 {
 		return n, err
 	}
-	return s.write.exec(ctx, ex, vs)
+	return s.write.Exec(ctx, ex, vs)
 }
 
-// prepare makes the statements for a table whose consumers have the form.
+// prepare compiles the statements for a table with the given form.
 func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 	this := fmt.Sprintf("%s = %s", l.Q(RoleID), l.In(RoleID, ":id"))
-	text := func(format string, args ...any) *statement {
-		st, failed := compile(l.d, fmt.Sprintf(format, args...))
+	text := func(format string, args ...any) *schema.Statement {
+		st, failed := schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf(format, args...))
 		err = errors.Join(err, failed)
 		return st
 	}
-	c.hold = text("%s", l.d.NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(RoleID, "t"), l.state(), l.Ref(), this, l.Mine("t"))))
-	end, _ := l.change(eventDrop, one)
+	c.hold = text("%s", schema.DialectOf(l).NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(RoleID, "t"), stateCondition(l), l.Ref(), this, l.Mine("t"))))
+	end, _ := schema.ChangeFor(l, schema.EventDrop, schema.NamedParam)
 	switch own := l.Statements.Drop; {
 	case len(own) > 0:
 		var set []string
 		if l.Has(RoleAttempt) {
-			set = append(set, l.next().Set...)
+			set = append(set, schema.NextAttempt(l).Set...)
 		}
 		if l.Has(RoleLockedUntil) {
-			set = append(set, l.Q(RoleLockedUntil)+" = "+l.d.Later(l.Column(RoleLockedUntil), ":lease"))
+			set = append(set, l.Q(RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(RoleLockedUntil), ":lease"))
 		}
 		if len(set) > 0 {
 			c.take = text("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(set, ", "), this)
@@ -115,8 +120,8 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 			c.cancel = append(c.cancel, text("%s", one))
 		}
 	case len(end.Set) > 0:
-		if _, ok := form.(sqlq.AdvisoryLock); ok { // the attempt is all of the fence
-			end.Set = append(end.Set, l.next().Set...)
+		if _, ok := form.(sqlq.AdvisoryLock); ok { // the attempt is the whole fence
+			end.Set = append(end.Set, schema.NextAttempt(l).Set...)
 		}
 		c.cancel = append(c.cancel, text("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(end.Set, ", "), this))
 	default:
@@ -127,9 +132,9 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 		return &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), this, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, this)}
 	}
 	if l.Has(RoleRetryAfter) {
-		c.later = set(RoleRetryAfter, l.d.Later(l.Column(RoleRetryAfter), ":delay"))
+		c.later = set(RoleRetryAfter, schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay"))
 		if l.Has(RoleExpiresAt) {
-			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND t.%s <= %s", l.Ref(), this, l.Q(RoleExpiresAt), l.d.Later(l.Column(RoleExpiresAt), ":delay"))
+			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND t.%s <= %s", l.Ref(), this, l.Q(RoleExpiresAt), schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":delay"))
 		}
 	}
 	if l.Has(RolePriority) {
@@ -138,46 +143,46 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 	return err
 }
 
-// alteration is what is to become of one message.
+// alteration describes a change to one message.
 type alteration struct {
 	id, doing string
-	refused   func(*messages) error                                                        // what no message can have; nil: nothing
-	busy      func(sqlq.State) bool                                                        // in which states it is left as it is
-	make      func(ctx context.Context, ex Execer, m *messages, vs *values) (int64, error) // changes the row, which is locked
+	refused   func(*messages) error                                                               // validates the change against the table; may be nil
+	busy      func(sqlq.State) bool                                                               // the states in which the change is not allowed
+	make      func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) // changes the locked row
 }
 
 func (q *Queue) cancel(id string) *alteration {
 	return &alteration{
 		id: id, doing: "cancelling",
 		busy: func(s sqlq.State) bool { return s == sqlq.StateInWork && q.table.FIFO },
-		make: func(ctx context.Context, ex Execer, m *messages, vs *values) (int64, error) {
+		make: func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
 			if m.l.Has(RoleCause) {
 				column := m.l.Column(RoleCause)
-				vs.cause = cut(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return m.l.d.Width(column, r) })
+				vs.Cause = schema.TruncateText(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return schema.DialectOf(m.l).Width(column, r) })
 			}
 			return m.end(ctx, ex, vs)
 		},
 	}
 }
 
-func inWork(s sqlq.State) bool { return s == sqlq.StateInWork }
+func inFlightError(s sqlq.State) bool { return s == sqlq.StateInWork }
 
 func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 	return &alteration{
-		id: id, doing: "rescheduling", busy: inWork,
+		id: id, doing: "rescheduling", busy: inFlightError,
 		refused: func(m *messages) error {
 			switch {
 			case m.later == nil:
-				return refuse(q.name, "RetryAfter", "the table has no such column, so messages cannot be delayed", "add the column and set Table.RetryAfter")
+				return schema.ConfigError(q.name, "RetryAfter", "the table has no such column, so messages cannot be delayed", "add the column and set Table.RetryAfter")
 			case after < 0:
-				return refuse(q.name, "after", fmt.Sprintf("%v is negative", after), "use zero to make the message due now")
+				return schema.ConfigError(q.name, "after", fmt.Sprintf("%v is negative", after), "use zero to make the message due now")
 			}
 			return nil
 		},
-		make: func(ctx context.Context, ex Execer, m *messages, vs *values) (int64, error) {
-			vs.delay = micros(after)
+		make: func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
+			vs.Delay = schema.Micros(after)
 			if m.ends != nil {
-				switch over, err := queryOne(ctx, ex, m.ends.sql, m.ends.args(vs), new(int)); {
+				switch over, err := driver.QueryOne(ctx, ex, m.ends.SQL, m.ends.Args(vs), new(int)); {
 				case err != nil:
 					return 0, err
 				case over:
@@ -191,40 +196,40 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 
 func (q *Queue) prioritize(id string, priority int) *alteration {
 	return &alteration{
-		id: id, doing: "changing the priority of", busy: inWork,
+		id: id, doing: "changing the priority of", busy: inFlightError,
 		refused: func(m *messages) error {
 			if m.priority == nil {
-				return refuse(q.name, "Priority", "the table has no such column", "add the column and set Table.Priority")
+				return schema.ConfigError(q.name, "Priority", "the table has no such column", "add the column and set Table.Priority")
 			}
 			if err := m.l.Misfit(RolePriority, int64(priority)); err != nil {
-				return refuse(q.name, "priority", fmt.Sprintf("cannot store %d: %v", priority, err), "use a priority in that range")
+				return schema.ConfigError(q.name, "priority", fmt.Sprintf("cannot store %d: %v", priority, err), "use a priority in that range")
 			}
 			return nil
 		},
-		make: func(ctx context.Context, ex Execer, m *messages, vs *values) (int64, error) {
-			vs.priority = int64(priority)
+		make: func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
+			vs.Priority = int64(priority)
 			return m.priority.exec(ctx, ex, vs)
 		},
 	}
 }
 
-// end makes of a row what a drop does.
-func (m *messages) end(ctx context.Context, ex Execer, vs *values) (n int64, err error) {
+// end applies a drop to a row.
+func (m *messages) end(ctx context.Context, ex Execer, vs *schema.Values) (n int64, err error) {
 	if m.taken != nil {
-		vs.lease = micros(time.Minute)
+		vs.Lease = schema.Micros(time.Minute)
 		if m.take != nil {
-			if _, err := m.take.exec(ctx, ex, vs); err != nil {
+			if _, err := m.take.Exec(ctx, ex, vs); err != nil {
 				return 0, err
 			}
 		}
-		scan := newScanner(m.l)
-		if found, err := queryOne(ctx, ex, m.taken.sql, m.taken.args(vs), scan.dest...); err != nil || !found {
+		scan := schema.NewScanner(m.l)
+		if found, err := driver.QueryOne(ctx, ex, m.taken.SQL, m.taken.Args(vs), scan.Dest...); err != nil || !found {
 			return 0, err
 		}
-		vs.attempt, vs.token = scan.attempt, scan.token
+		vs.Attempt, vs.Token = scan.Attempt, scan.Token
 	}
 	for i, st := range m.cancel {
-		touched, err := st.exec(ctx, ex, vs)
+		touched, err := st.Exec(ctx, ex, vs)
 		if i == 0 {
 			n = touched
 		}
@@ -235,13 +240,13 @@ func (m *messages) end(ctx context.Context, ex Execer, vs *values) (n int64, err
 	return n, nil
 }
 
-// alter makes an alteration in a transaction of its own, and then tells of the row.
+// alter applies an alteration in a new transaction and then notifies consumers.
 func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, row any)) error {
 	if q.invalid != nil {
 		return q.invalid
 	}
 	var row any
-	err := q.db.repeat(ctx, func() error {
+	err := consume.RetryTx(ctx, q.db, func() error {
 		return q.db.Transact(ctx, q.db.Durable, func(ex Execer) (err error) {
 			row, err = q.alterIn(ctx, ex, a)
 			return err
@@ -249,7 +254,7 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 	})
 	switch stopped := ctx.Err(); {
 	case err == nil:
-	case stopped != nil && errors.Is(err, errOver): // which tells of a transaction that the caller does not have
+	case stopped != nil && errors.Is(err, consume.ErrTxAborted): // that error mentions a transaction that the caller does not have
 		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, stopped)
 	case stopped == nil, errors.Is(err, stopped), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
 		return err
@@ -262,7 +267,7 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 	return nil
 }
 
-// alterIn makes an alteration in a transaction and returns the id of the row.
+// alterIn applies an alteration in a transaction and returns the row's id.
 func (q *Queue) alterIn(ctx context.Context, ex Execer, a *alteration) (any, error) {
 	m, err := q.messages(ctx, ex, "")
 	if err != nil {
@@ -277,29 +282,29 @@ func (q *Queue) alterIn(ctx context.Context, ex Execer, a *alteration) (any, err
 	if err != nil {
 		return nil, m.failed("message "+a.id, err)
 	}
-	vs := m.values(values{id: key})
+	vs := m.values(schema.Values{ID: key})
 	row, state, err := m.lock(ctx, ex, vs)
 	if err == nil && a.busy(state) {
 		err = sqlq.ErrInWork
 	}
 	if err == nil {
 		var n int64
-		if n, err = a.make(q.db.bound(ctx), ex, m, vs); err == nil && n == 0 {
-			err = &settle.RefusedError{Reason: m.l.swallower(), Err: errSwallowed}
+		if n, err = a.make(consume.StatementContext(ctx, q.db), ex, m, vs); err == nil && n == 0 {
+			err = &settle.RefusedError{Reason: schema.SuppressorReason(m.l), Err: consume.ErrSuppressed}
 		}
 	}
 	return row, m.failed(a.doing+" message "+a.id, err)
 }
 
 const (
-	lockPatience = time.Second // for who has a row locked
+	lockPatience = time.Second // the longest wait for a locked row
 	lockPause    = 10 * time.Millisecond
 )
 
-// lock locks a row, so that nobody else settles or changes it, and returns its id and how it stands.
-func (m *messages) lock(ctx context.Context, ex Execer, vs *values) (row any, state sqlq.State, err error) {
+// lock locks a row against settlements and changes, and returns its id and state.
+func (m *messages) lock(ctx context.Context, ex Execer, vs *schema.Values) (row any, state sqlq.State, err error) {
 	for until := time.Now().Add(lockPatience); ; {
-		err = m.q.db.Within(ctx, ex, []Step{{SQL: m.hold.sql, Args: m.hold.args(vs), Rows: func(rows Rows) error {
+		err = m.q.db.Within(ctx, ex, []Step{{SQL: m.hold.SQL, Args: m.hold.Args(vs), Rows: func(rows Rows) error {
 			if !rows.Next() {
 				return nil
 			}
@@ -310,7 +315,7 @@ func (m *messages) lock(ctx context.Context, ex Execer, vs *values) (row any, st
 			return nil, 0, sqlq.ErrNotFound
 		case err == nil:
 			return row, state, nil
-		case errors.Is(err, errOver) || !m.l.d.Taken(err):
+		case errors.Is(err, consume.ErrTxAborted) || !schema.DialectOf(m.l).Taken(err):
 			return nil, 0, err
 		}
 		if time.Now().After(until) {

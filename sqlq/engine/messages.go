@@ -12,9 +12,11 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file shows single messages of a queue. How they are cancelled and changed stands in message_changes.go.
+// This file reads single messages and pages of them. message_changes.go cancels and changes them.
 
 // Get implements [sqlq.Queue]. id is the row id, not [settle.Message].ID; see [Queue.Enqueue] and
 // [Queue.FindByMessageID].
@@ -24,9 +26,9 @@ func (q *Queue) Get(ctx context.Context, id string) (sqlq.Info, error) {
 
 // GetIn is like [Queue.Get], but reads in the caller's transaction.
 func (q *Queue) GetIn(ctx context.Context, tx Execer, id string) (sqlq.Info, error) {
-	return q.find(ctx, tx, "message "+id, func(m *messages) (*statement, *values, error) {
+	return q.find(ctx, tx, "message "+id, func(m *messages) (*schema.Statement, *schema.Values, error) {
 		key, err := m.key(id)
-		return m.byID, &values{id: key}, err
+		return m.byID, &schema.Values{ID: key}, err
 	})
 }
 
@@ -37,19 +39,19 @@ func (q *Queue) GetUnique(ctx context.Context, key string) (sqlq.Info, error) {
 
 // GetUniqueIn is like [Queue.GetUnique], but reads in the caller's transaction.
 func (q *Queue) GetUniqueIn(ctx context.Context, tx Execer, key string) (sqlq.Info, error) {
-	return q.find(ctx, tx, fmt.Sprintf("unique key %q", key), func(m *messages) (*statement, *values, error) {
+	return q.find(ctx, tx, fmt.Sprintf("unique key %q", key), func(m *messages) (*schema.Statement, *schema.Values, error) {
 		switch {
 		case m.byUnique == nil:
-			return nil, nil, refuse(q.name, "Unique", "the table has no such column", "add the column and set Table.Unique, or use Get")
+			return nil, nil, schema.ConfigError(q.name, "Unique", "the table has no such column", "add the column and set Table.Unique, or use Get")
 		case m.l.Misfit(RoleUnique, key) != nil:
 			return nil, nil, sqlq.ErrNotFound
 		}
-		return m.byUnique, &values{unique: &unique{key: key}}, nil
+		return m.byUnique, &schema.Values{Unique: &schema.UniqueKey{Key: key}}, nil
 	})
 }
 
 // find returns the one message that a statement finds.
-func (q *Queue) find(ctx context.Context, ex Execer, what string, by func(*messages) (*statement, *values, error)) (info sqlq.Info, err error) {
+func (q *Queue) find(ctx context.Context, ex Execer, what string, by func(*messages) (*schema.Statement, *schema.Values, error)) (info sqlq.Info, err error) {
 	m, err := q.messages(ctx, ex, "")
 	if err != nil {
 		return info, err
@@ -68,10 +70,10 @@ func (q *Queue) find(ctx context.Context, ex Execer, what string, by func(*messa
 }
 
 const (
-	listLimit  = 100    // of a page, if nobody says
-	listMost   = 1000   // of a page
-	listStep   = 1000   // rows that one query looks at
-	listLooked = 10_000 // rows that one call looks at
+	listLimit  = 100    // the default page size
+	listMost   = 1000   // the maximum page size
+	listStep   = 1000   // rows scanned per query
+	listLooked = 10_000 // rows scanned per call
 )
 
 // List implements [sqlq.Queue].
@@ -83,13 +85,13 @@ func (q *Queue) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, n
 func (q *Queue) ListIn(ctx context.Context, tx Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
 	switch {
 	case s.Limit < 0 || s.Limit > listMost:
-		return nil, "", refuse(q.name, "Limit", fmt.Sprintf("%d is not between 1 and %d", s.Limit, listMost), fmt.Sprintf("use a value in that range, or 0 for %d", listLimit))
+		return nil, "", schema.ConfigError(q.name, "Limit", fmt.Sprintf("%d is not between 1 and %d", s.Limit, listMost), fmt.Sprintf("use a value in that range, or 0 for %d", listLimit))
 	case s.State > sqlq.StateDead:
-		return nil, "", refuse(q.name, "State", fmt.Sprintf("messages in state %q do not belong to this queue", s.State), "use another state, or list the queue that has them")
-	case s.State == sqlq.StateInWork && q.table.lease() == 0:
-		return nil, "", refuse(q.name, "State", "only a Lease records which messages are running", "list StateReady, which includes them")
+		return nil, "", schema.ConfigError(q.name, "State", fmt.Sprintf("messages in state %q do not belong to this queue", s.State), "use another state, or list the queue that has them")
+	case s.State == sqlq.StateInWork && schema.LeaseOf(&q.table) == 0:
+		return nil, "", schema.ConfigError(q.name, "State", "only a Lease records which messages are running", "list StateReady, which includes them")
 	case (s.State == sqlq.StateDead) != (s.DeadLetter != ""):
-		return nil, "", refuse(q.name, "DeadLetter", "it must be set exactly when State is StateDead", "set both, or neither")
+		return nil, "", schema.ConfigError(q.name, "DeadLetter", "it must be set exactly when State is StateDead", "set both, or neither")
 	case s.Limit == 0:
 		s.Limit = listLimit
 	}
@@ -101,20 +103,21 @@ func (q *Queue) ListIn(ctx context.Context, tx Execer, s sqlq.Selection) (page [
 	return page, next, m.failed("listing", err)
 }
 
-// messages are the rows of a queue, or of its dead letters, for those who ask about one or a few, and the statements for that.
+// messages holds the statements that look up individual messages or dead letters of a queue.
 type messages struct {
 	q    *Queue
-	l    *Layout // of no form: what lies in LockedUntil is read, whoever wrote it
+	l    *Layout // without a form, so that LockedUntil is read whoever wrote it
 	dead bool
 
 	fields         string
-	byID, byUnique *statement // nil: the table has no column for unique keys
+	byID, byUnique *schema.Statement // byUnique is nil without a unique key column
 
-	changes            // of rows; see message_changes.go
-	requests *requests // nil: the table has no place for them; see cancel_request.go
+	changes            // see message_changes.go
+	requests *requests // nil if the table cannot store them; see cancel.go
 }
 
-// messages reads the table's columns, once for those of the queue itself. It reads them on ex, as [Queue.prepare] does.
+// messages reads the table's columns, and caches them for the queue itself. It reads on ex, like
+// [Queue.prepare].
 func (q *Queue) messages(ctx context.Context, ex Execer, deadLetter string) (*messages, error) {
 	switch {
 	case q.invalid != nil:
@@ -129,13 +132,13 @@ func (q *Queue) messages(ctx context.Context, ex Execer, deadLetter string) (*me
 		return known, nil
 	}
 	t := q.table
-	t.Form, t.FIFO, t.Runs = nil, false, false // nobody claims here
-	if name, isTable := q.dead(deadLetter); deadLetter != "" && isTable {
+	t.Form, t.FIFO, t.Runs = nil, false, false // lookups never claim
+	if name, isTable := schema.DeadTarget(&q.table, deadLetter); deadLetter != "" && isTable {
 		t.Name = name
 	} else if deadLetter != "" {
 		t.GroupValue = name
 	}
-	l, err := load(ctx, ex, q.db.Dialect, t, q.name)
+	l, err := schema.LoadLayout(ctx, ex, q.db.Dialect, t, q.name)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +154,7 @@ func (q *Queue) messages(ctx context.Context, ex Execer, deadLetter string) (*me
 
 func (m *messages) prepare() (err error) {
 	l := m.l
-	m.fields = l.Fields("t") + ", " + l.state()
+	m.fields = l.Fields("t") + ", " + stateCondition(l)
 	for _, r := range []Role{RoleGroup, RoleCause} {
 		if l.Has(r) {
 			m.fields += ", " + l.Out(r, "t")
@@ -159,14 +162,14 @@ func (m *messages) prepare() (err error) {
 	}
 	for _, r := range []Role{RoleProcessedAt, RoleLockedUntil} {
 		if l.Has(r) { // as a number
-			m.fields += ", " + l.d.Out(RoleRetryAfter, l.Column(r), "t."+l.Q(r))
+			m.fields += ", " + schema.DialectOf(l).Out(RoleRetryAfter, l.Column(r), "t."+l.Q(r))
 		}
 	}
-	if m.byID, err = compile(l.d, fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", m.fields, l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))); err != nil {
+	if m.byID, err = schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", m.fields, l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))); err != nil {
 		return err
 	}
 	if l.Has(RoleUnique) {
-		m.byUnique, err = compile(l.d, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND t.%s = %s", m.fields, l.Ref(), l.Mine("t"), l.Q(RoleUnique), l.In(RoleUnique, ":unique")))
+		m.byUnique, err = schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND t.%s = %s", m.fields, l.Ref(), l.Mine("t"), l.Q(RoleUnique), l.In(RoleUnique, ":unique")))
 		if err != nil {
 			return err
 		}
@@ -177,8 +180,8 @@ func (m *messages) prepare() (err error) {
 	return m.changes.prepare(l, m.q.table.Form)
 }
 
-// state is the [sqlq.State] of a row t, as a number.
-func (l *Layout) state() string {
+// stateCondition returns an expression for the [sqlq.State] of a row t, as a number.
+func stateCondition(l *Layout) string {
 	var when []string
 	add := func(r Role, than string, s sqlq.State) {
 		if l.Has(r) {
@@ -189,24 +192,24 @@ func (l *Layout) state() string {
 		when = append(when, fmt.Sprintf("WHEN t.%s <> %s THEN %d", l.Q(RoleGroup), l.In(RoleGroup, ":group"), sqlq.StateElsewhere))
 	}
 	add(RoleProcessedAt, "IS NOT NULL", sqlq.StateProcessed)
-	add(RoleLockedUntil, "> "+l.d.Now(l.Column(RoleLockedUntil)), sqlq.StateInWork)
-	add(RoleRetryAfter, "> "+l.d.Now(l.Column(RoleRetryAfter)), sqlq.StateDelayed)
+	add(RoleLockedUntil, "> "+schema.DialectOf(l).Now(l.Column(RoleLockedUntil)), sqlq.StateInWork)
+	add(RoleRetryAfter, "> "+schema.DialectOf(l).Now(l.Column(RoleRetryAfter)), sqlq.StateDelayed)
 	if len(when) == 0 {
 		return fmt.Sprint(uint8(sqlq.StateReady))
 	}
 	return fmt.Sprintf("CASE %s ELSE %d END", strings.Join(when, " "), sqlq.StateReady)
 }
 
-// key reads an id as its column has it. One that the column cannot hold is no message's.
+// key parses an id for the ID column. An id that the column cannot hold matches no message.
 func (m *messages) key(id string) (any, error) {
-	key, err := m.l.parseID(id)
+	key, err := schema.ParseID(m.l, id)
 	if err != nil || id == "" {
 		return nil, sqlq.ErrNotFound
 	}
 	return key, nil
 }
 
-// failed names the queue, and what was done, in an error.
+// failed adds the queue and operation to an error.
 func (m *messages) failed(what string, err error) error {
 	var config *settle.ConfigError
 	switch {
@@ -221,15 +224,15 @@ func (m *messages) failed(what string, err error) error {
 	return m.q.db.Dialect.Explain(m.q.name, fmt.Errorf("%s: %w", what, err))
 }
 
-// values are those that every statement may name, and some more.
-func (m *messages) values(more values) *values {
-	more.group, more.now = m.l.GroupValue, time.Now().UnixMicro()
+// values returns the common parameters together with the given ones.
+func (m *messages) values(more schema.Values) *schema.Values {
+	more.Group, more.Now = m.l.GroupValue, time.Now().UnixMicro()
 	return &more
 }
 
 // read returns the messages that a statement finds.
-func (m *messages) read(ctx context.Context, ex Execer, st *statement, vs *values) (all []sqlq.Info, err error) {
-	rows, err := ex.Query(m.q.db.bound(ctx), st.sql, st.args(m.values(*vs))...)
+func (m *messages) read(ctx context.Context, ex Execer, st *schema.Statement, vs *schema.Values) (all []sqlq.Info, err error) {
+	rows, err := ex.Query(consume.StatementContext(ctx, m.q.db), st.SQL, st.Args(m.values(*vs))...)
 	if err != nil {
 		return nil, err
 	}
@@ -242,36 +245,36 @@ func (m *messages) read(ctx context.Context, ex Execer, st *statement, vs *value
 	return all, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// info reads a row of the fields.
+// info scans a message's fields from a row.
 func (m *messages) info(rows Rows) (info sqlq.Info, err error) {
-	scan := newScanner(m.l)
+	scan := schema.NewScanner(m.l)
 	var group, cause sql.NullString
 	var processed, held int64
-	scan.dest = append(scan.dest, &info.State)
+	scan.Dest = append(scan.Dest, &info.State)
 	for _, more := range []struct {
 		role Role
 		into any
 	}{{RoleGroup, &group}, {RoleCause, &cause}, {RoleProcessedAt, &processed}, {RoleLockedUntil, &held}} {
 		if m.l.Has(more.role) {
-			scan.dest = append(scan.dest, more.into)
+			scan.Dest = append(scan.Dest, more.into)
 		}
 	}
-	if err := rows.Scan(scan.dest...); err != nil {
+	if err := rows.Scan(scan.Dest...); err != nil {
 		return info, err
 	}
 	if m.dead && info.State < sqlq.StateProcessed {
 		info.State = sqlq.StateDead
 	}
-	info.ID, info.Group, info.Cause, info.Message = idText(scan.id), group.String, cause.String, scan.message(m.l)
-	info.Due, info.Published, info.Processed = timeOf(scan.due), timeOf(scan.created), timeOf(processed)
-	info.Attempts = int(max(0, scan.attempt-1)) // the column has the number of the next
+	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, cause.String, scan.Message(m.l)
+	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
+	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
 	if info.State == sqlq.StateInWork {
 		info.Held = timeOf(held)
 	}
 	return info, nil
 }
 
-// timeOf is a time that a statement returned as a number; zero for one that is none.
+// timeOf converts a numeric timestamp to a time. An invalid value yields the zero time.
 func timeOf(micros int64) time.Time {
 	if micros <= 0 || micros == math.MaxInt64 {
 		return time.Time{}
@@ -279,7 +282,7 @@ func timeOf(micros int64) time.Time {
 	return time.UnixMicro(micros)
 }
 
-// list returns a page. It looks at ids first and reads the messages that are asked for afterwards.
+// list returns a page. It scans ids first and then reads the matching messages.
 func (m *messages) list(ctx context.Context, ex Execer, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
 	for looked := 0; looked < listLooked && len(page) < s.Limit; looked += listStep {
 		ids, last, err := m.step(ctx, ex, s, s.Limit-len(page))
@@ -303,28 +306,29 @@ func (m *messages) list(ctx context.Context, ex Execer, s sqlq.Selection) (page 
 	return page, s.After, nil
 }
 
-// wanted reports whether a message in the state is is listed among those in the state asked.
+// wanted reports whether a message in state is matches the filter asked.
 func wanted(asked, is sqlq.State) bool { return asked == is || asked == 0 && is <= sqlq.StateProcessed }
 
-// step looks at the next rows and returns the ids of up to n messages, and the id to go on behind; that is empty at the end of the table.
+// step scans the next rows and returns up to n ids, and the id to continue after. The latter is
+// empty at the end of the table.
 func (m *messages) step(ctx context.Context, ex Execer, s sqlq.Selection, n int) (ids []any, last string, err error) {
 	l, id := m.l, m.l.Q(RoleID)
 	than, way := ">", ""
 	if s.Newest {
 		than, way = "<", " DESC"
 	}
-	where, vs := "", values{}
+	where, vs := "", schema.Values{}
 	if s.After != "" {
-		if vs.id, err = m.key(s.After); err != nil {
-			return nil, "", refuse(m.q.name, "After", fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
+		if vs.ID, err = m.key(s.After); err != nil {
+			return nil, "", schema.ConfigError(m.q.name, "After", fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
 		}
 		where = fmt.Sprintf(" WHERE t.%s %s %s", id, than, l.In(RoleID, ":id"))
 	}
-	st, err := compile(l.d, l.d.First(fmt.Sprintf("SELECT %s, %s FROM %s AS t%s ORDER BY t.%s%s", l.Out(RoleID, "t"), l.state(), l.Ref(), where, id, way), listStep))
+	st, err := schema.CompileStatement(schema.DialectOf(l), schema.DialectOf(l).First(fmt.Sprintf("SELECT %s, %s FROM %s AS t%s ORDER BY t.%s%s", l.Out(RoleID, "t"), stateCondition(l), l.Ref(), where, id, way), listStep))
 	if err != nil {
 		return nil, "", err
 	}
-	rows, err := ex.Query(m.q.db.bound(ctx), st.sql, st.args(m.values(vs))...)
+	rows, err := ex.Query(consume.StatementContext(ctx, m.q.db), st.SQL, st.Args(m.values(vs))...)
 	if err != nil {
 		return nil, "", err
 	}
@@ -341,7 +345,7 @@ func (m *messages) step(ctx context.Context, ex Execer, s sqlq.Selection, n int)
 		if seen++; wanted(s.State, state) {
 			ids = append(ids, key)
 		}
-		last = idText(key)
+		last = schema.IDText(key)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); seen < listStep && len(ids) < n {
 		last = ""
@@ -349,20 +353,20 @@ func (m *messages) step(ctx context.Context, ex Execer, s sqlq.Selection, n int)
 	return ids, last, err
 }
 
-// some returns the messages of the ids, in their order, without those that are gone.
+// some returns the messages with the ids, in order, omitting those that are gone.
 func (m *messages) some(ctx context.Context, ex Execer, ids []any) ([]sqlq.Info, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
 	l := m.l
 	var all []sqlq.Info
-	st, err := compile(l.d, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", m.fields, l.Ref(), l.Among("t")))
+	st, err := schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", m.fields, l.Ref(), l.Among("t")))
 	if err == nil {
-		all, err = m.read(ctx, ex, st, &values{among: l.d.List(ids)})
+		all, err = m.read(ctx, ex, st, &schema.Values{Among: schema.DialectOf(l).List(ids)})
 	}
 	at := make(map[string]int, len(ids))
 	for i, id := range ids {
-		at[idText(id)] = i
+		at[schema.IDText(id)] = i
 	}
 	slices.SortFunc(all, func(a, b sqlq.Info) int { return at[a.ID] - at[b.ID] })
 	return all, err

@@ -12,17 +12,20 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// inserts are the statements that publish, and what they depend on.
+// inserts holds the statements that publish, and the table properties that they depend on.
 type inserts struct {
 	layout    *Layout
-	plain     [2][2]*statement // without and with a value for the ID column; for messages that do not expire, and for those that do: nil if the table has no column for that
-	once      *onces           // for messages with a key; nil: not looked for yet, or
-	keyless   error            // why there are none
-	fragility Fragility        // of a caller's transaction
-	lacks     bool             // see [Layout.Lacks]
-	guards    guards           // of once
+	plain     [2][2]*schema.Statement // indexed by explicit ID and by expiry; nil without an expiry column
+	once      *uniqueInserts          // for messages with a unique key; nil until needed
+	keyless   error                   // why unique keys are unsupported
+	fragility Fragility               // of a caller's transaction
+	lacks     bool                    // see [Layout.Lacks]
+	guards    guards                  // of once
 
 	returning func() (*returning, error) // built for the first Enqueue
 }
@@ -48,7 +51,7 @@ func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) error {
 	keyed := false
 	for i := range todo {
-		if o := &todo[i]; o.unique != nil {
+		if o := &todo[i]; o.Unique != nil {
 			o.probes, keyed = true, true
 		}
 	}
@@ -63,22 +66,22 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		var bad *StepError
 		switch {
 		case err == nil:
-			again := q.tell(ctx, q.db.DB, in, todo)
+			again := q.reportResults(ctx, q.db.DB, in, todo)
 			if shared, err := q.db.Shared(ctx); err == nil {
-				q.eachQueue(todo, shared.wake)
+				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { consume.WakeQueue(shared, key, after) })
 			}
 			todo = again
 			continue
-		case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit is refused
-			if answer, reason := q.db.answer(err); answer == SetUp && reason != "" {
-				q.forget() // the table may be another than it was
+		case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
+			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
+				q.forget() // the table may have changed
 			}
-			for i := range todo { // not those that an earlier turn has committed
+			for i := range todo { // excludes rows that an earlier pass committed
 				todo[i].fail(err)
 			}
 			return nil
 		}
-		// The database does not take this one; the others go without it.
+		// The database rejects this row. Insert the others without it.
 		i := of[bad.Index]
 		q.reject(ctx, q.db.DB, in, &todo[i], err)
 		todo = append(todo[:i:i], todo[i+1:]...)
@@ -88,9 +91,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 
 // reject fails a message whose row the database has rejected.
 func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing, err error) {
-	if o.named && o.unique == nil && q.has(ctx, ex, in.layout, &o.values) {
+	if o.named && o.Unique == nil && q.has(ctx, ex, in.layout, &o.Values) {
 		if o.receipt != nil {
-			*o.receipt = sqlq.Receipt{ID: idText(o.id), Duplicate: true}
+			*o.receipt = sqlq.Receipt{ID: schema.IDText(o.ID), Duplicate: true}
 		}
 		o.fail(settle.Permanent(fmt.Errorf("%w: Message.ID is taken: %w", settle.ErrDuplicate, err)))
 		return
@@ -98,17 +101,17 @@ func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing,
 	o.fail(q.db.PublishError(err))
 }
 
-// has reports whether the group of a message has a row with its ID.
-func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *values) bool {
+// has reports whether the message's group has a row with its ID.
+func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values) bool {
 	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE t.%s = %s", l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))
 	if l.Has(RoleGroup) {
 		text += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
 	}
-	st, err := compile(l.d, text)
+	st, err := schema.CompileStatement(schema.DialectOf(l), text)
 	if err != nil {
 		return false
 	}
-	found, err := queryOne(q.db.bound(ctx), ex, st.sql, st.args(v), new(int))
+	found, err := driver.QueryOne(consume.StatementContext(ctx, q.db), ex, st.SQL, st.Args(v), new(int))
 	return err == nil && found
 }
 
@@ -137,29 +140,31 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 	return q.publish(ctx, tx, msgs, receipts, func(ctx context.Context, in *inserts, rows []outgoing) error {
 		if err := in.peek(ctx, tx, rows); err != nil {
 			q.forget()
-			return fmt.Errorf("%s: publishing: %w", q.name, ended(err))
+			return fmt.Errorf("%s: publishing: %w", q.name, consume.TxAborted(err))
 		}
 		var besides []Step
-		q.eachQueue(rows, func(l queueKey, after time.Duration) { besides = append(besides, q.db.uncommitted(ctx, l, after)...) })
+		q.eachQueue(rows, func(l schema.QueueKey, after time.Duration) {
+			besides = append(besides, consume.WakeOnCommit(ctx, q.db, l, after)...)
+		})
 		for todo := rows; len(todo) > 0; {
 			there, err := q.insertWithin(ctx, tx, in, todo, besides)
 			if err != nil {
 				return fmt.Errorf("%s: publishing: %w", q.name, err)
 			}
-			todo = q.tell(ctx, tx, in, there)
+			todo = q.reportResults(ctx, tx, in, there)
 		}
 		return nil
 	})
 }
 
-// outgoing is a message on its way into the table.
+// outgoing is a message being inserted.
 type outgoing struct {
-	values
-	err   *error // of its message
-	named bool   // the ID is the caller's
-	tell  bool   // the caller asks whether its key was there
-	found int    // what became of it: OnceDone and so on
-	runs  int    // how often it was inserted
+	schema.Values
+	err   *error // the message's result
+	named bool   // the caller supplied the ID
+	tell  bool   // the caller wants to know about duplicates
+	found int    // the outcome, such as OnceDone
+	runs  int    // number of insert attempts
 
 	probes bool  // see [KeyGuards]
 	pins   int64 // 1: see [KeyGuards]
@@ -170,8 +175,8 @@ type outgoing struct {
 
 func (o *outgoing) fail(err error) { *o.err = err }
 
-// publish sorts out what cannot be carried and sends the rest. An error of send is that of all it
-// was to send; what it takes out of them has its own.
+// publish validates messages and sends the valid ones. An error from send applies to all messages
+// for which send has not set their own.
 func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, receipts []sqlq.Receipt, send sendFunc) error {
 	return q.db.Through(ctx, q.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error {
 		return q.insert(ctx, db, msgs, receipts, send)
@@ -195,7 +200,7 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, re
 	errs := make([]error, len(msgs))
 	rows := in.rows(q, msgs, errs, receipts, nil)
 	if len(rows) < len(msgs) && in.layout.Old() {
-		if in, err = q.prepareAgain(ctx, db, msgs); err != nil { // a column may have more room by now
+		if in, err = q.prepareAgain(ctx, db, msgs); err != nil { // a column may have been widened
 			return err
 		}
 		rows = in.rows(q, msgs, errs, receipts, nil)
@@ -232,7 +237,7 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, re
 
 // rejected reports whether the database has answered that a message is not inserted.
 func (q *Queue) rejected(err error) bool {
-	return err != nil && !errors.Is(err, settle.ErrDuplicate) && !errors.Is(err, errKeptOut) && q.db.Answered(err)
+	return err != nil && !errors.Is(err, settle.ErrDuplicate) && !errors.Is(err, schema.ErrInsertSuppressed) && q.db.Answered(err)
 }
 
 func (in *inserts) send(ctx context.Context, rows []outgoing, send sendFunc) error {
@@ -253,11 +258,11 @@ func (q *Queue) prepareAgain(ctx context.Context, db Execer, msgs []settle.Messa
 	return q.prepareFor(ctx, db, msgs)
 }
 
-// prepareFor is prepare for messages that may need what only some do.
+// prepareFor is like prepare, and also loads the optional features that the messages need.
 func (q *Queue) prepareFor(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
 	in, err := q.prepare(ctx, db)
 	if err == nil && !in.layout.Has(RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
-		q.forget() // the column may be there by now
+		q.forget() // the column may have been added
 		in, err = q.prepare(ctx, db)
 	}
 	if err != nil {
@@ -266,8 +271,8 @@ func (q *Queue) prepareFor(ctx context.Context, db Execer, msgs []settle.Message
 	return q.learnKeys(ctx, db, in, msgs)
 }
 
-// prepare reads the table's columns and builds the statements, once. It reads on db, because
-// a caller in a transaction may have the pool's last connection.
+// prepare reads the table's columns and compiles the statements, once. It reads on db, because a
+// caller in a transaction may hold the pool's last connection.
 func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
 	if q.invalid != nil {
 		return nil, q.invalid
@@ -290,40 +295,40 @@ func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
 
 // readInserts reads the table and builds the statements for messages without a key.
 func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
-	l, err := load(ctx, db, q.db.Dialect, q.table, q.name)
+	l, err := schema.LoadLayout(ctx, db, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return nil, err
 	}
-	in := &inserts{layout: l, returning: sync.OnceValues(l.returning)}
+	in := &inserts{layout: l, returning: sync.OnceValues(func() (*returning, error) { return newReturning(l) })}
 	if in.lacks, err = l.Lacks(ctx, db); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
-	if in.fragility, err = l.d.Fragility(ctx, db, l); err != nil {
+	if in.fragility, err = schema.DialectOf(l).Fragility(ctx, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))
 	}
 	for i, withID := range []bool{false, true} {
-		if in.plain[i][0], err = compile(q.db.Dialect, l.insertion(withID, false).Row()); err != nil {
+		if in.plain[i][0], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, false).Row()); err != nil {
 			return nil, err
 		}
 		if !l.Has(RoleExpiresAt) {
 			continue
 		}
-		if in.plain[i][1], err = compile(q.db.Dialect, l.insertion(withID, true).Row()); err != nil {
+		if in.plain[i][1], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, true).Row()); err != nil {
 			return nil, err
 		}
 	}
 	return in, nil
 }
 
-// forget has the table read again before the next message is published.
+// forget makes the next publish read the table again.
 func (q *Queue) forget() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.inserts, q.single = nil, nil
 }
 
-// insertion inserts the row of a message. expires says that it has a value for the column that says when.
-func (l *Layout) insertion(withID, expires bool) *Insertion {
+// newInsertion returns the insertion of a message's row. expires adds the expiry column.
+func newInsertion(l *Layout, withID, expires bool) *Insertion {
 	row := &Insertion{Into: l.Ref()}
 	add := func(r Role, expr string) {
 		if l.Has(r) && !l.Column(r).ReadOnly {
@@ -336,24 +341,17 @@ func (l *Layout) insertion(withID, expires bool) *Insertion {
 	add(RoleGroup, l.In(RoleGroup, ":group"))
 	add(RoleAttempt, "1")
 	if l.Has(RoleRetryAfter) {
-		add(RoleRetryAfter, l.d.Later(l.Column(RoleRetryAfter), ":delay"))
+		add(RoleRetryAfter, schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay"))
 	}
 	if expires {
-		add(RoleExpiresAt, l.d.Later(l.Column(RoleExpiresAt), ":expires"))
+		add(RoleExpiresAt, schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":expires"))
 	}
 	add(RolePriority, l.In(RolePriority, ":priority"))
 	add(RoleHeaders, l.In(RoleHeaders, ":headers"))
 	add(RoleKey, l.In(RoleKey, ":key"))
 	add(RolePayload, l.In(RolePayload, ":payload"))
-	l.dated(row)
+	schema.AddTimes(l, row)
 	return row
-}
-
-// dated has a row say when it is inserted, if its column does not by itself.
-func (l *Layout) dated(row *Insertion) {
-	if c := l.Column(RoleCreatedAt); l.Has(RoleCreatedAt) && !c.Default && !c.ReadOnly {
-		row.Add(l.Q(RoleCreatedAt), l.d.Now(c))
-	}
 }
 
 // rows makes rows of messages: of all, or of those whose earlier error only selects. Those that the
@@ -369,31 +367,31 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
 		}
-		o := outgoing{values: v, err: &errs[i], named: v.id != nil && msgs[i].ID != "", tell: v.unique != nil && msgs[i].Unique.Tell}
+		o := outgoing{Values: v, err: &errs[i], named: v.ID != nil && msgs[i].ID != "", tell: v.Unique != nil && msgs[i].Unique.Tell}
 		if receipts != nil {
 			o.receipt = &receipts[i]
-			in.layout.identify(&o.values)
+			identifyRow(in.layout, &o.Values)
 		}
 		rows = append(rows, o)
 	}
 	return rows
 }
 
-// row makes of a message what its row takes.
-func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
+// row converts a message to the values of its row.
+func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 	l := in.layout
-	v := values{group: q.table.GroupValue, priority: int64(m.Priority)}
-	if m.To != "" && m.To != v.group {
+	v := schema.Values{Group: q.table.GroupValue, Priority: int64(m.Priority)}
+	if m.To != "" && m.To != v.Group {
 		if !l.Has(RoleGroup) {
 			return v, fmt.Errorf("To is %q, but the table has no Group column", m.To)
 		}
-		v.group = m.To
+		v.Group = m.To
 	}
 	if m.Delay > 0 {
 		if !l.Has(RoleRetryAfter) {
 			return v, errors.New("Delay is set, but the table has no RetryAfter column")
 		}
-		v.delay = micros(m.Delay)
+		v.Delay = schema.Micros(m.Delay)
 	}
 	if err := lifetime.Check(m); err != nil {
 		return v, err
@@ -405,7 +403,7 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 		case !l.Has(RoleExpiresAt):
 			return v, fmt.Errorf("Expires is set, but the table has no column %q; run the SQL that Diff returns", q.table.ExpiresAt)
 		}
-		v.expires = micros(m.Expires)
+		v.Expires = schema.Micros(m.Expires)
 	}
 	if m.Key != "" {
 		if !l.Has(RoleKey) {
@@ -414,44 +412,44 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 		if l.Column(RoleKey).ReadOnly {
 			return v, errors.New("Key is set, but the Key column is generated")
 		}
-		v.key = m.Key
+		v.Key = m.Key
 	} else {
-		v.key = l.Column(RoleKey).none()
+		v.Key = schema.EmptyValue(l.Column(RoleKey))
 	}
 	if err := in.key(&v, m); err != nil {
 		return v, err
 	}
-	kept := *m // what of it goes among the headers
-	if column := l.Column(RoleID); l.d.TakesID(column) && !column.ReadOnly {
+	kept := *m // the fields that are stored in the headers
+	if column := l.Column(RoleID); schema.DialectOf(l).TakesID(column) && !column.ReadOnly {
 		kept.ID = ""
 		if m.ID != "" {
-			v.id = m.ID
+			v.ID = m.ID
 		} else if !column.Default {
-			v.id = newID()
+			v.ID = schema.NewID()
 		}
 	}
 	if !l.Has(RoleHeaders) {
-		kept.ContentType = "" // who reads the table knows what is in it
+		kept.ContentType = "" // implied by the column's type
 	}
 	var err error
-	switch v.headers, err = encodeHeaders(&kept); {
+	switch v.Headers, err = schema.EncodeHeaders(&kept); {
 	case err != nil:
 		return v, err
-	case v.headers != nil && !l.Has(RoleHeaders):
+	case v.Headers != nil && !l.Has(RoleHeaders):
 		return v, errors.New("Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
-	case v.headers == nil && l.Column(RoleHeaders).NotNull:
-		v.headers = "{}"
+	case v.Headers == nil && l.Column(RoleHeaders).NotNull:
+		v.Headers = "{}"
 	}
 	if len(m.Body) > 0 && l.Column(RolePayload).ReadOnly {
 		return v, errors.New("Body is set, but the Payload column is generated")
 	}
-	v.payload = l.d.Body(l.Column(RolePayload), m.Body)
+	v.Payload = schema.DialectOf(l).Body(l.Column(RolePayload), m.Body)
 	for _, part := range [...]struct {
 		what  string
 		role  Role
 		value any
 	}{
-		{"To", RoleGroup, v.group}, {"Key", RoleKey, v.key}, {"ID", RoleID, v.id}, {"Headers", RoleHeaders, v.headers}, {"Priority", RolePriority, v.priority}, {"Body", RolePayload, v.payload},
+		{"To", RoleGroup, v.Group}, {"Key", RoleKey, v.Key}, {"ID", RoleID, v.ID}, {"Headers", RoleHeaders, v.Headers}, {"Priority", RolePriority, v.Priority}, {"Body", RolePayload, v.Payload},
 	} {
 		if err := l.Misfit(part.role, part.value); err != nil {
 			return v, fmt.Errorf("cannot store %s: %w", part.what, err)
@@ -460,14 +458,14 @@ func (in *inserts) row(q *Queue, m *settle.Message) (values, error) {
 	return v, nil
 }
 
-// insertions are the steps that insert rows, in order, and the row that each is of.
+// insertions returns the steps that insert rows, in order, and the row of each step.
 func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
 	steps, of = make([]Step, 0, len(rows)), make([]int, 0, len(rows))
 	for i := range rows {
 		o := &rows[i]
-		o.now = time.Now().UnixMicro()
+		o.Now = time.Now().UnixMicro()
 		switch {
-		case o.probes && o.unique.holdFor > 0:
+		case o.probes && o.Unique.HoldFor > 0:
 			steps = o.guard(steps, in.guards.probeHold)
 		case o.probes:
 			steps = o.guard(steps, in.guards.probe)
@@ -475,11 +473,11 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
 		switch {
 		case o.receipt != nil:
 			steps = o.returned(in, steps)
-		case o.unique != nil:
+		case o.Unique != nil:
 			steps = o.keyed(in, steps)
 		default:
-			st := in.plain[index(o.id != nil)][index(o.expires != nil)]
-			steps = append(steps, o.noted(Step{SQL: st.sql, Args: st.args(&o.values)}, in.lacks))
+			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
+			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
 		}
 		if o.pins == 1 {
 			steps = o.guard(steps, in.guards.pin)
@@ -498,18 +496,108 @@ func index(second bool) int {
 	return 0
 }
 
-// eachQueue names every queue that got a row, and after what time its first is due.
-func (q *Queue) eachQueue(rows []outgoing, wake func(l queueKey, after time.Duration)) {
+// eachQueue visits each queue that got a row, with the delay of its earliest row.
+func (q *Queue) eachQueue(rows []outgoing, wake func(l schema.QueueKey, after time.Duration)) {
 	soonest := make(map[string]time.Duration, 1)
 	for i := range rows {
-		after := time.Duration(rows[i].delay) * time.Microsecond
-		if known, ok := soonest[rows[i].group]; !ok || after < known {
-			soonest[rows[i].group] = after
+		after := time.Duration(rows[i].Delay) * time.Microsecond
+		if known, ok := soonest[rows[i].Group]; !ok || after < known {
+			soonest[rows[i].Group] = after
 		}
 	}
 	for group, after := range soonest {
 		line := q.key
-		line.group = group
+		line.Group = group
 		wake(line, after)
 	}
+}
+
+// insertWithin inserts rows in the caller's transaction and returns those that were inserted.
+// Rejected rows get their own errors. The steps in besides run with the inserts.
+func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows []outgoing, besides []Step) (there []outgoing, err error) {
+	insert := func(from, to int) error {
+		if err != nil {
+			return err
+		}
+		steps, _ := in.insertions(rows[from:to])
+		failed := q.db.Within(ctx, tx, append(steps, besides...), in.fragility, slices.ContainsFunc(rows[from:to], in.risky))
+		if failed != nil && !q.db.Refuses(failed) {
+			err = failed // stop trying
+		}
+		return failed
+	}
+	errs := make([]error, len(rows))
+	if in.fragility == Sturdy { // single statements need no savepoint
+		for i := range rows {
+			errs[i] = insert(i, i+1)
+		}
+	} else {
+		errs = q.db.Apart(len(rows), insert)
+	}
+	if err != nil {
+		q.forget() // the table's constraints may have changed
+		return nil, err
+	}
+	for i, err := range errs {
+		if err == nil {
+			there = append(there, rows[i])
+		} else {
+			q.reject(ctx, tx, in, &rows[i], fmt.Errorf("%s: publishing: %w", q.name, err))
+		}
+	}
+	return there, nil
+}
+
+// risky reports whether a row may be rejected for its values, or needs several statements.
+func (in *inserts) risky(o outgoing) bool {
+	key, _ := o.Key.(string)
+	return o.Unique != nil || in.fragility != Sturdy && (o.named || len(o.Group)+len(key) > longTexts)
+}
+
+// longTexts is the total size of text, in bytes, that fits into any index entry.
+const longTexts = 2000
+
+// An INSERT can succeed without inserting: the unique key may be taken, or a trigger, rule or
+// conflict clause may silently suppress the row.
+
+// reportResults sets the results of messages that were not inserted although nothing failed. It
+// returns those that must be inserted again.
+func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows []outgoing) (again []outgoing) {
+	lost := sync.OnceValue(func() bool { // the table may have changed
+		lacks, err := in.layout.Lacks(ctx, ex)
+		return lacks || err != nil
+	})
+	for i := range rows {
+		o := &rows[i]
+		o.runs++
+		switch {
+		case o.found == OnceDone:
+			o.acknowledge()
+		case o.found == OnceTaken:
+			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
+		case o.found == OnceThere || !in.lacks || !lost():
+			o.acknowledge()
+			if o.tell {
+				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))
+			}
+		case o.found == schema.OnceUnseen && o.runs < MaxOnce:
+			again = append(again, *o)
+		default:
+			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
+		}
+	}
+	return again
+}
+
+// noted makes an INSERT step record in o whether it inserted a row.
+func (o *outgoing) noted(s Step, lacks bool) Step {
+	o.found = OnceDone
+	if lacks {
+		s.Touched = func(n int64) {
+			if n == 0 {
+				o.found = OnceKeptOut
+			}
+		}
+	}
+	return s
 }

@@ -1,16 +1,19 @@
 package engine
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Queue is one queue in a SQL table. It implements [sqlq.Queue] and [sqlq.Enqueuer], and is safe
@@ -19,12 +22,12 @@ type Queue struct {
 	db      *Database
 	table   Table
 	name    string
-	key     queueKey  // what wake-ups and locks know it by
-	invalid error     // what is wrong with the table, told by whatever is called first
-	beside  []*Layout // see [Queue.ReadsBeside]
+	key     schema.QueueKey // identifies the queue for wake-ups and locks
+	invalid error           // the validation error, returned by the first call
+	related []*Layout       // see [Queue.ReadsBeside]
 
-	mu      sync.Mutex // guards what follows
-	inserts *inserts   // nil: not made yet, as is single
+	mu      sync.Mutex // guards the fields below
+	inserts *inserts   // nil until first use, like single
 	single  *messages
 }
 
@@ -33,7 +36,7 @@ var _ sqlq.Queue = (*Queue)(nil)
 // NewQueue returns the queue that table describes. It does no I/O. An invalid table is reported by
 // the first call that uses it.
 func NewQueue(db *Database, table sqlq.Table) *Queue {
-	t := Table{Table: table, home: db.Home, db: db}
+	t := consume.BindTable(db, table)
 	if t.Form == nil {
 		t.Form = sqlq.Lease{}
 	}
@@ -41,7 +44,7 @@ func NewQueue(db *Database, table sqlq.Table) *Queue {
 	if t.GroupValue != "" {
 		name += fmt.Sprintf(", group %q", t.GroupValue)
 	}
-	return &Queue{db: db, table: t, name: name, key: t.queueKey(db.Dialect), invalid: t.check(db.Dialect, name)}
+	return &Queue{db: db, table: t, name: name, key: schema.KeyOf(&t, db.Dialect), invalid: schema.Validate(&t, name)}
 }
 
 // Database returns the database that the queue was created with.
@@ -67,224 +70,17 @@ func (q *Queue) Check(r settle.Registration) error {
 	if q.invalid != nil {
 		return q.invalid
 	}
-	return q.checkCap(r)
+	return q.consumable().CheckAttemptLimit(r)
 }
 
 // Open implements [settle.Source]. It validates the table and the registration before it claims any
 // row.
 func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
-	return q.open(ctx, r, nil)
-}
-
-// open is Open; tx says how handlers get a transaction, if they do.
-func (q *Queue) open(ctx context.Context, r settle.Registration, tx *txSource) (_ settle.Consumer, err error) {
 	if err := q.Check(r); err != nil {
 		return nil, err
 	}
-	transactional := tx != nil
-	f := formOf(q.table.Form, q.db.Dialect, transactional)
-	rules := f.rules(&q.table, r)
-	giveBack, err := q.reserve(rules.connections) // before the first query, which a pool that is used up would keep waiting
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil {
-			_ = giveBack()
-		}
-	}()
-	shared, err := q.db.Shared(ctx)
-	if err != nil {
-		return nil, q.db.Dialect.Explain(q.name, err)
-	}
-	l, err := q.layout(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	l.Use = Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional, Builtin: len(q.beside) > 0}
-	if name, isTable := q.dead(r.DeadLetter); !isTable {
-		l.Use.Dead = name
-	}
-	texts, weak, err := q.check(ctx, l, f, r)
-	if err != nil {
-		return nil, err
-	}
-	hidden, _, err := q.hides(ctx)
-	if err != nil {
-		return nil, q.db.Dialect.Explain(q.name, err)
-	}
-	c := &core{
-		queue: q, source: q.name, reg: r, layout: l, texts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.db.DB, filtered: hidden != "",
-		fixed:      values{group: q.table.GroupValue, lease: micros(l.lease()), dead: deadName(r.DeadLetter)},
-		quarantine: shared.quarantines.queue(q.key), epoch: time.Now(), stopped: make(chan struct{}),
-		movement: movement{turn: make(chan struct{}, 1), last: time.Now()},
-	}
-	if r.DeadLetter != "" {
-		c.grave = q.grave(r.DeadLetter)
-	}
-	if texts.due.names(paramLevels) {
-		c.levels.set(q.db.Dialect, nil)
-	}
-	c.run = pooled{q.db}
-	if q.db.OneWriter {
-		c.run = &writer{db: q.db.DB, gate: shared.Gate}
-	}
-	s := &session{settler: &settler{core: c}, claims: newClaims(c)}
-	if transactional {
-		c.conns = cmp.Or(tx.rules.Conns, c.conns)
-		if tx.begin != nil {
-			s.txs = &handlerTxs{settler: s.settler, begin: tx.begin}
-			if l.lease() > 0 {
-				s.claims.txs = s.txs
-			}
-		}
-	}
-	if c.holder, err = f.open(ctx, s); err != nil {
-		return nil, err
-	}
-	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
-	for _, w := range weak {
-		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
-	}
-	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), enduring: make(chan struct{}, 1)}
-	out.sleeper.of, out.sleeper.looks = c, q.db.Poll
-	if shared.Bell != nil {
-		out.sleeper.looks = max(q.db.Poll, seldom)
-	}
-	out.round = q.db.rounds.join(out)
-	out.sleeper.alone = out.round == nil
-	out.leave = shared.join(q.key, out.sleeper)
-	if r.DeadLetter == "" {
-		return out, nil
-	}
-	if other := shared.hub.buriesThere(q.key, c.grave); other != "" {
-		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: dead-letter queue %q is shared with %s, and rows do not record their source queue: "+
-			"a redrive moves all of them to one queue; give each queue its own DeadLetter", q.name, r.DeadLetter, other)})
-	}
-	return out, nil
+	return q.consumable().Open(ctx, r, nil)
 }
-
-// check makes the statements of a session and has the database look at them and at the table. weak is what is merely weaker than it should be.
-func (q *Queue) check(ctx context.Context, l *Layout, f form, r settle.Registration) (t *texts, weak []error, err error) {
-	if t, err = build(l, f, r.Batch, q.name); err != nil {
-		return nil, nil, err
-	}
-	if err := t.checkOwn(ctx, q.db.DB, l, q.name); err != nil {
-		return nil, nil, err
-	}
-	if weak, err = q.db.Dialect.Check(ctx, q.db.DB, l, q.name); err != nil {
-		return nil, nil, err
-	}
-	if name := l.nameless(); name != "" && !l.Has(RoleGroup) {
-		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.name, name))
-	}
-	old, err := q.outdated(ctx, l)
-	return t, append(weak, old...), err
-}
-
-// reserve takes the connections that a session keeps: those of its deliveries, and the writer's if there is one.
-func (q *Queue) reserve(deliveries int) (giveBack func() error, err error) {
-	switch {
-	case q.db.OneWriter:
-		return q.db.Room.Reserve(q.name, "SetMaxOpenConns", "a consumer holds a connection", "", 1)
-	case deliveries > 0:
-		return q.db.Room.Reserve(q.name, "Workers", fmt.Sprintf("each of %d running deliveries holds a connection", deliveries), ", lower Workers, or use Lease without a transaction", deliveries)
-	}
-	return func() error { return nil }, nil
-}
-
-func refuseBecause(source, setting, reason, fix string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
-		return err
-	}
-	c := refuse(source, setting, reason, fix)
-	c.Err = err
-	return c
-}
-
-// checkCap refuses a cap or a dead letter that cannot be kept.
-func (q *Queue) checkCap(r settle.Registration) error {
-	t := &q.table
-	switch {
-	case r.MaxAttempts > 0 && t.Attempt == "":
-		return refuse(q.name, "MaxAttempts", "the table has no Attempt column to count attempts in", "set Table.Attempt, or remove MaxAttempts and DeadLetter")
-	case r.MaxAttempts > 0 && r.DeadLetter == "":
-		return refuse(q.name, "DeadLetter", "MaxAttempts is set without a dead-letter queue", "set both MaxAttempts and DeadLetter, or neither")
-	case r.MaxAttempts == 0 && r.DeadLetter != "":
-		return refuse(q.name, "MaxAttempts", "DeadLetter is set without an attempt limit, so a failing message never reaches it", "set both MaxAttempts and DeadLetter, or neither")
-	case r.DeadLetter == "":
-		return nil
-	}
-	name, isTable := q.dead(r.DeadLetter)
-	switch {
-	case name == "" || strings.ContainsRune(name, 0):
-		return refuse(q.name, "DeadLetter", fmt.Sprintf("%q is not a valid name", r.DeadLetter), "use a group name, or table:NAME for a table")
-	case isTable && strings.EqualFold(name, t.Name), !isTable && name == t.GroupValue:
-		return refuse(q.name, "DeadLetter", "it is the queue itself, so dead letters would be redelivered", "use another group or table")
-	}
-	return nil
-}
-
-// dead returns the group or the table that a DeadLetter names.
-func (q *Queue) dead(letter string) (name string, isTable bool) {
-	return deadName(letter), q.table.Group == "" || strings.HasPrefix(letter, tablePrefix)
-}
-
-// grave returns the group of a table in which the dead letters lie that a DeadLetter names.
-func (q *Queue) grave(letter string) queueKey {
-	t := q.table
-	if name, isTable := q.dead(letter); isTable {
-		t.Name = name
-	} else {
-		t.GroupValue = name
-	}
-	return t.queueKey(q.db.Dialect)
-}
-
-func deadName(letter string) string { return strings.TrimPrefix(letter, tablePrefix) }
-
-// layout reads the table, and the dead table if the registration names one.
-func (q *Queue) layout(ctx context.Context, r settle.Registration) (*Layout, error) {
-	l, err := load(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
-	if err != nil {
-		return nil, err
-	}
-	if l.Index, err = q.db.Dialect.Index(ctx, q.db.DB, l); err != nil {
-		return nil, q.db.Dialect.Explain(q.name, err)
-	}
-	name, isTable := q.dead(r.DeadLetter)
-	if name == "" || !isTable || len(q.table.Statements.DeadLetter) > 0 {
-		return l, nil
-	}
-	return l.withDead(ctx, q.db.DB, name, q.name)
-}
-
-func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {
-	t := settle.Traits{
-		Prefetch:       r.Workers * r.Batch,
-		Delay:          settle.DelayBySource,
-		Ordered:        q.table.FIFO,
-		AttemptUnknown: q.table.Attempt == "",
-		Events:         q.table.eventChecks(),
-	}
-	if q.table.RetryAfter == "" && len(q.table.Statements.RetryAfter) == 0 {
-		t.Delay = settle.NoDelay
-		t.Paces = (transactional || own.connections > 0) && q.table.Statements.Claim == "" // which would find the row all the same
-	}
-	if q.db.OneWriter {
-		return t
-	}
-	t.Receivers = cmp.Or(own.traits.Receivers, min(r.Workers, sideBySide))
-	t.Settlers = cmp.Or(own.traits.Settlers, min(r.Workers, sideBySide))
-	t.MaxReceive, t.Whole = own.traits.MaxReceive, own.traits.Whole
-	return t
-}
-
-// sideBySide is how many claims, and how many settlements, a session has under
-// way at once if each is of many rows: one at the database while the other
-// is on its way.
-const sideBySide = 2
 
 // Schema returns the SQL that creates the table and its indexes if they are missing. It does no
 // I/O.
@@ -332,26 +128,26 @@ func (q *Queue) create(ctx context.Context, ex Execer) error {
 	return nil
 }
 
-// fitting returns the table as it is made, and refuses one that is there and could not serve.
+// fitting returns the table as it is created, and rejects an existing table that is unusable.
 func (q *Queue) fitting(ctx context.Context, ex Execer) (*Table, error) {
 	table := q.table
 	there, err := q.db.Dialect.Found(ctx, ex, table.Schema, table.Name)
 	if err != nil || len(there) == 0 {
 		return &table, err
 	}
-	l, err := load(ctx, ex, q.db.Dialect, q.table, q.name)
+	l, err := schema.LoadLayout(ctx, ex, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return nil, err
 	}
-	if name := l.nameless(); name != "" {
-		return nil, refuse(q.name, "Group", fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
+	if name := schema.UnmappedColumn(l); name != "" {
+		return nil, schema.ConfigError(q.name, "Group", fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
 			"set Group and GroupValue if it holds a queue name; otherwise give it a default")
 	}
-	table.Unique = l.Unique // no index on a column that is not there
+	table.Unique = l.Unique // skip the index on a missing column
 	return &table, nil
 }
 
-// call does something with the database, and names the queue in what goes wrong.
+// call runs a database operation and adds the queue's name to its error.
 func (q *Queue) call(ctx context.Context, doing string, do func() error) error {
 	if q.invalid != nil {
 		return q.invalid
@@ -368,13 +164,15 @@ func (q *Queue) call(ctx context.Context, doing string, do func() error) error {
 func (q *Queue) Wake() {
 	shared, err := q.db.Shared(context.Background())
 	if err == nil {
-		shared.wake(q.key, 0)
+		consume.WakeQueue(shared, q.key, 0)
 	}
 }
 
 // WakeOnCommit makes consumers poll soon after a transaction that inserts rows with custom SQL
 // commits. Run the returned steps in that transaction.
-func (q *Queue) WakeOnCommit(ctx context.Context) []Step { return q.db.uncommitted(ctx, q.key, 0) }
+func (q *Queue) WakeOnCommit(ctx context.Context) []Step {
+	return consume.WakeOnCommit(ctx, q.db, q.key, 0)
+}
 
 // Len returns the number of ready, delayed and running messages. Processed rows are not counted. It
 // counts every row, which is slow for a large backlog; see [Queue.Depth].
@@ -382,22 +180,22 @@ func (q *Queue) Len(ctx context.Context) (int, error) {
 	if q.invalid != nil {
 		return 0, q.invalid
 	}
-	l, err := load(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
+	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return 0, err
 	}
-	st, err := compile(q.db.Dialect, fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), l.Mine("")))
+	st, err := schema.CompileStatement(q.db.Dialect, fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), l.Mine("")))
 	if err != nil {
 		return 0, err
 	}
 	var n int
-	if _, err := queryOne(ctx, q.db.DB, st.sql, st.args(&values{group: q.table.GroupValue}), &n); err != nil {
+	if _, err := driver.QueryOne(ctx, q.db.DB, st.SQL, st.Args(&schema.Values{Group: q.table.GroupValue}), &n); err != nil {
 		return 0, q.db.Dialect.Explain(q.name, fmt.Errorf("counting rows: %w", err))
 	}
 	return n, nil
 }
 
-// purgeRows is how many rows one transaction of Purge deletes.
+// purgeRows is the number of rows that Purge deletes per transaction.
 const purgeRows = 500
 
 // Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction,
@@ -407,15 +205,15 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case q.invalid != nil:
 		return 0, q.invalid
 	case q.table.ProcessedAt == "":
-		return 0, refuse(q.name, "ProcessedAt", "the table has no such column, so processed rows are already deleted", "do not call Purge, or set Table.ProcessedAt")
+		return 0, schema.ConfigError(q.name, "ProcessedAt", "the table has no such column, so processed rows are already deleted", "do not call Purge, or set Table.ProcessedAt")
 	case olderThan < 0:
-		return 0, refuse(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
+		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
-	l, err := load(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
+	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return 0, err
 	}
-	st, err := compile(q.db.Dialect, q.db.Dialect.Purge(l))
+	st, err := schema.CompileStatement(q.db.Dialect, q.db.Dialect.Purge(l))
 	if err != nil {
 		return 0, err
 	}
@@ -424,8 +222,8 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 		var n int64
 		err := q.call(ctx, "purging processed rows", func() error {
 			return q.db.Transact(ctx, q.db.DB, func(ex Execer) (err error) {
-				vs := values{group: q.table.GroupValue, limit: purgeRows, before: micros(olderThan), now: time.Now().UnixMicro()}
-				n, err = st.exec(q.db.bound(ctx), ex, &vs)
+				vs := schema.Values{Group: q.table.GroupValue, Limit: purgeRows, Before: schema.Micros(olderThan), Now: time.Now().UnixMicro()}
+				n, err = st.Exec(consume.StatementContext(ctx, q.db), ex, &vs)
 				return err
 			})
 		})
@@ -434,4 +232,80 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 			return all, err
 		}
 	}
+}
+
+// consumable returns the consumer's view of the queue.
+func (q *Queue) consumable() *consume.Queue {
+	return &consume.Queue{DB: q.db, Table: q.table, Name: q.name, Key: q.key, Related: q.related, Requests: pendingRequests{q}}
+}
+
+var _ settle.ServerSource = (*Queue)(nil)
+
+// Server implements [settle.ServerSource]. It returns the first configured host of the database.
+func (q *Queue) Server() settle.Server { return q.db.Server }
+
+// ReadsBeside declares that claimed rows are looked up by id in another table, so that consumers
+// keep that table's statistics fresh too. Call it before Open.
+func (q *Queue) ReadsBeside(l *Layout) { q.related = append(q.related, l) }
+
+// SQL returns every statement that Publish and a consumer with these options run. A comment above
+// each gives its name and its parameters in placeholder order. SQL reads the table's columns.
+func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
+	if q.invalid != nil {
+		return "", q.invalid
+	}
+	r := settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: o.DeadLetter, Batch: max(1, o.BatchSize)}
+	if err := q.consumable().CheckAttemptLimit(r); err != nil {
+		return "", err
+	}
+	l, err := q.consumable().LoadLayout(ctx, r)
+	if err != nil {
+		return "", err
+	}
+	t, err := schema.Build(l, r.Batch, q.name)
+	if err != nil {
+		return "", err
+	}
+	in, err := q.prepare(ctx, q.db.DB)
+	if err != nil {
+		return "", err
+	}
+	var out schema.Listing
+	out.Add("publish", in.plain[0][0])
+	out.Add("publish with an id", in.plain[1][0])
+	out.Add("publish what expires", in.plain[0][1])
+	once, err := newUniqueInserts(in.layout)
+	if err != nil {
+		return "", err
+	}
+	if once != nil {
+		out.Add("publish with a key", once.waiting[0]...)
+		out.Add("publish with a key for a time", once.timed[0]...)
+	}
+	out.AddAll(t, r.DeadLetter != "")
+	for _, name := range slices.Sorted(maps.Keys(l.Events)) {
+		fmt.Fprintf(&out, "-- event %s\n%s;\n\n", name, strings.Join(l.Events[name], ";\n"))
+	}
+	return out.String(), nil
+}
+
+// Migrations returns the numbered schema migrations that create the table, for use with a migration
+// tool.
+func (q *Queue) Migrations() sqlq.Migrations {
+	if q.invalid != nil {
+		return nil
+	}
+	return schema.QueueMigrations(&q.table, q.db.Dialect)
+}
+
+// Diff returns the SQL that brings the table up to date: missing columns, missing indexes and wider
+// types. It returns "" if the table is up to date, and the SQL that creates it if it is missing.
+// Diff changes nothing.
+func (q *Queue) Diff(ctx context.Context) (string, error) {
+	var all []string
+	err := q.call(ctx, "comparing the table", func() (err error) {
+		all, err = q.db.Lacks(ctx, q.table.Table, q.name)
+		return err
+	})
+	return sqlq.SQL(all), err
 }

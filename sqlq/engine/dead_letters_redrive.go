@@ -1,0 +1,250 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file redrives and deletes dead letters. A redrive is one transaction, so a message is always
+// in exactly one queue.
+
+// build compiles the statements that change a dead letter. They match a row only while it is still
+// a dead letter and not in flight.
+func (at *deadStore) build(isTable bool) (err error) {
+	l := at.l
+	free := fmt.Sprintf("%s = %s AND %s", l.Q(RoleID), l.In(RoleID, ":id"), l.Mine("")) + at.unheld("")
+	texts := []string{fmt.Sprintf("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), free)}
+	if at.moves = isTable; isTable {
+		into, from := at.copied()
+		texts = []string{
+			schema.TouchSQL(l, free), // prevents a concurrent redrive
+			fmt.Sprintf("INSERT INTO %s (%s)%s SELECT %s FROM %s AS t WHERE %s", at.home.Ref(), strings.Join(into, ", "), schema.DialectOf(l).WithIDs(), strings.Join(from, ", "), l.Ref(), free),
+			fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), free),
+		}
+	}
+	all, err := schema.CompileAll(l, append(texts, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), free)))
+	if err == nil && !isTable {
+		which := l.Among("t") + " AND " + schema.ListedRows(l) + at.unheld("t.")
+		at.together, err = schema.CompileAll(l, []string{
+			schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Ref(), which)),
+			fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), which),
+		})
+	}
+	if err != nil {
+		return at.failed("preparing", err)
+	}
+	last := len(all) - 1
+	at.back, at.remove = all[:last], all[last]
+	return nil
+}
+
+// unheld returns the condition that a row is not in flight. prefix qualifies its columns.
+func (at *deadStore) unheld(prefix string) string {
+	if !at.l.Has(RoleLockedUntil) {
+		return ""
+	}
+	return fmt.Sprintf(" AND (%s IS NULL OR %[1]s <= %s)", prefix+at.l.Q(RoleLockedUntil), schema.DialectOf(at.l).Now(at.l.Column(RoleLockedUntil)))
+}
+
+// renewed returns the value of the role's column after a redrive, or false if it is unchanged.
+func (at *deadStore) renewed(r Role) (expr string, ok bool) {
+	l := at.home
+	switch r {
+	case RoleGroup:
+		return l.In(RoleGroup, ":dead"), true
+	case RoleAttempt:
+		return "1", true
+	case RoleRetryAfter:
+		return schema.DialectOf(l).Now(l.Column(r)), true
+	case RoleCause:
+		return l.Value(r, State{}), true
+	case RoleLockedUntil, RoleProcessedAt, RoleUnique, RoleExpiresAt:
+		return "NULL", true
+	}
+	return "", false
+}
+
+// fresh returns the assignments that reset a row to its first attempt.
+func (at *deadStore) fresh() []string {
+	var all []string
+	for i := range schema.RoleCount {
+		if expr, ok := at.renewed(i); ok && at.home.Has(i) {
+			all = append(all, at.home.Q(i)+" = "+expr)
+		}
+	}
+	return all
+}
+
+// copied returns the queue table's columns that a redrive fills, and their values.
+func (at *deadStore) copied() (into, from []string) {
+	roles := at.home.Columns()
+	for _, name := range slices.Sorted(maps.Keys(schema.ColumnsOf(at.home))) {
+		c := schema.ColumnsOf(at.home)[name]
+		if _, both := schema.ColumnsOf(at.l)[name]; c.ReadOnly || !both {
+			continue
+		}
+		quoted := schema.DialectOf(at.l).Quote(name)
+		expr := quoted
+		if r := slices.Index(roles[:], name); r == int(RoleID) {
+			expr = schema.DialectOf(at.l).DeadID(c, at.home.Ref(), quoted)
+		} else if r >= 0 {
+			if new, ok := at.renewed(Role(r)); ok {
+				expr = new
+			}
+		}
+		into, from = append(into, quoted), append(from, expr)
+	}
+	return into, from
+}
+
+// change redrives or deletes dead letters in a batch, and bisects it if the database rejects it. It
+// returns an error if the database does not respond.
+func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadletter.Query) error {
+	var fit []*deadRow
+	for _, b := range todo {
+		if err := at.misfit(b); err != nil {
+			query.Tell(b.letter, err)
+		} else {
+			fit = append(fit, b)
+		}
+	}
+	if len(fit) == 0 {
+		return nil
+	}
+	db := at.q.db
+	errs := db.Apart(len(fit), func(from, to int) error { return at.apply(ctx, fit[from:to]) })
+	var away error
+	for i, b := range fit {
+		switch err := errs[i]; {
+		case err != nil && !db.Answered(err):
+			away = err
+		case err != nil:
+			query.Tell(b.letter, db.Dialect.Explain(at.Name(), err))
+		case !b.gone:
+			query.Tell(b.letter, fmt.Errorf("%s: dead letter %q is in flight or already redriven: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound))
+		default:
+			query.Tell(b.letter, nil)
+			if b.action == deadletter.ActionSendBack {
+				at.wake(b.letter.To)
+			}
+		}
+	}
+	return away
+}
+
+// apply applies the actions in one transaction.
+func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
+	db := at.q.db
+	if !at.moves {
+		return db.Batch(ctx, db.Durable, func() []Step { return at.steps(todo) })
+	}
+	return db.Commit(ctx, func(ex Execer) error {
+		if err := ex.Batch(consume.StatementContext(ctx, db), at.steps(todo)); err != nil {
+			return err
+		}
+		for _, b := range todo {
+			if b.action == deadletter.ActionSendBack && b.copied != b.gone { // the message would be lost or duplicated
+				keeps := at.home
+				if b.copied {
+					keeps = at.l
+				}
+				return &settle.RefusedError{Reason: schema.SuppressorReason(keeps), Err: consume.ErrSuppressed}
+			}
+		}
+		return nil
+	})
+}
+
+// misfit returns why a dead letter cannot be stored at its destination.
+func (at *deadStore) misfit(b *deadRow) error {
+	to := b.letter.To
+	switch {
+	case b.action != deadletter.ActionSendBack:
+		return nil
+	case !at.home.Has(RoleGroup) && to != at.home.Name:
+		return fmt.Errorf("%s: cannot redrive dead letter %q to %q: the table has no Group column, so its only queue is %q", at.Name(), b.letter.ID, to, at.home.Name)
+	case !at.home.Has(RoleGroup):
+		return nil
+	}
+	if err := at.home.Misfit(RoleGroup, to); err != nil || to == "" {
+		return errors.Join(fmt.Errorf("%s: cannot redrive dead letter %q to %q", at.Name(), b.letter.ID, to), err)
+	}
+	return nil
+}
+
+// steps returns the statements that apply the actions. They set gone.
+func (at *deadStore) steps(todo []*deadRow) []Step {
+	alike := func(b *deadRow) bool {
+		return b.action == deadletter.ActionSendBack && b.letter.To == todo[0].letter.To
+	}
+	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
+		return at.stepsTogether(todo)
+	}
+	var all []Step
+	for _, b := range todo {
+		vs := schema.Values{ID: b.id, Group: at.l.GroupValue, Dead: b.letter.To, Now: time.Now().UnixMicro()}
+		b.copied, b.gone = false, false
+		texts := at.back
+		if b.action == deadletter.ActionDelete {
+			texts = []*schema.Statement{at.remove}
+		}
+		for i, st := range texts {
+			step := Step{SQL: st.SQL, Args: st.Args(&vs)}
+			switch i {
+			case len(texts) - 1:
+				step.Touched = func(n int64) { b.gone = n > 0 }
+			case len(texts) - 2:
+				step.Touched = func(n int64) { b.copied = n > 0 }
+			}
+			all = append(all, step)
+		}
+	}
+	return all
+}
+
+// stepsTogether returns the steps that redrive dead letters to one destination.
+func (at *deadStore) stepsTogether(todo []*deadRow) []Step {
+	ids := make([]any, len(todo))
+	byID := make(map[any]*deadRow, len(todo))
+	for i, b := range todo {
+		b.gone = false
+		ids[i], byID[schema.MapKey(b.id)] = b.id, b
+	}
+	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Group: at.l.GroupValue, Dead: todo[0].letter.To, Now: time.Now().UnixMicro()}
+	here := func(gone bool) Step {
+		return Step{SQL: at.together[0].SQL, Args: at.together[0].Args(&vs), Rows: func(rows Rows) error {
+			for rows.Next() {
+				var id any
+				if err := rows.Scan(&id); err != nil {
+					return err
+				}
+				if b := byID[schema.MapKey(id)]; b != nil {
+					b.gone = gone
+				}
+			}
+			return rows.Err()
+		}}
+	}
+	return []Step{here(true), {SQL: at.together[1].SQL, Args: at.together[1].Args(&vs)}, here(false)} // a row that remains was kept by a trigger or rule
+}
+
+// wake wakes the group's consumers.
+func (at *deadStore) wake(group string) {
+	if shared, err := at.q.db.Shared(context.Background()); err == nil {
+		key := at.q.key
+		if at.home.Has(RoleGroup) {
+			key.Group = group
+		}
+		consume.WakeQueue(shared, key, 0)
+	}
+}

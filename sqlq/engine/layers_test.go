@@ -1,0 +1,50 @@
+package engine_test
+
+import (
+	"go/build"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const module = "github.com/settlemq/settle"
+
+// imports returns the imports of a package below sqlq, without the standard library.
+func imports(t *testing.T, dir string) []string {
+	t.Helper()
+	pkg, err := build.ImportDir("../"+dir, 0)
+	require.NoError(t, err)
+	require.NotEmpty(t, pkg.Imports)
+	return slices.DeleteFunc(pkg.Imports, func(path string) bool {
+		first, _, _ := strings.Cut(path, "/")
+		return !strings.Contains(first, ".")
+	})
+}
+
+func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
+	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
+	for dir, allowed := range map[string][]string{ // "" is the root package
+		"internal/driver":  {},
+		"internal/schema":  {"", "/sqlq", driver},
+		"internal/consume": {"", "/sqlq", driver, schema},
+		"engine":           {"", "/sqlq", "/deadletter", driver, schema, consume},
+	} {
+		for _, path := range imports(t, dir) {
+			if !strings.HasPrefix(path, module+"/internal/") {
+				assert.Contains(t, allowed, strings.TrimPrefix(path, module), "sqlq/%s imports %s", dir, path)
+			}
+		}
+	}
+}
+
+// A database package outside this module must be able to do everything that ours do.
+func TestLayers_AreUsedOnlyThroughTheEngine(t *testing.T) {
+	for _, dir := range []string{"postgres", "mysql", "sqlite", "outbox", "inbox", "schedule"} {
+		for _, path := range imports(t, dir) {
+			assert.NotContains(t, path, module+"/sqlq/internal/", "sqlq/%s must use sqlq/engine", dir)
+		}
+	}
+}

@@ -1,0 +1,172 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// uniqueInserts holds the statements that publish messages with a unique key.
+type uniqueInserts struct {
+	waiting, timed [2][]*schema.Statement // indexed by explicit ID; timed is nil if the table cannot store key holds
+}
+
+// newUniqueInserts compiles the statements for unique keys. It returns nil if the table has no
+// column for them.
+func newUniqueInserts(l *Layout) (*uniqueInserts, error) {
+	return compileUniqueInserts(l, schema.DialectOf(l).Once)
+}
+
+func compileUniqueInserts(l *Layout, once schema.UniqueInsertFunc) (*uniqueInserts, error) {
+	if !l.Has(RoleUnique) {
+		return nil, nil
+	}
+	all := &uniqueInserts{}
+	for i, withID := range []bool{false, true} {
+		var err error
+		if all.waiting[i], err = schema.CompileAll(l, schema.UniqueInsertSQL(l, once, newInsertion(l, withID, true), false)); err != nil {
+			return nil, err
+		}
+		if !schema.SupportsHolds(l) {
+			continue
+		}
+		if all.timed[i], err = schema.CompileAll(l, schema.UniqueInsertSQL(l, once, newInsertion(l, withID, true), true)); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// key copies a message's unique key into its row's values.
+func (in *inserts) key(v *schema.Values, m *settle.Message) error {
+	l, u := in.layout, &m.Unique
+	if err := schema.CheckUnique(m); err != nil {
+		return err
+	}
+	switch {
+	case u.Key == "":
+		return nil
+	case in.once == nil:
+		return fmt.Errorf("Unique.Key is set, but %w", in.keyless)
+	case u.For > 0 && in.once.timed[0] == nil:
+		return errors.New("Unique.For is set, but the table lacks the Group or RetryAfter column needed to hold the key")
+	}
+	v.Unique = &schema.UniqueKey{Key: u.Key}
+	if err := l.Misfit(RoleUnique, u.Key); err != nil {
+		return fmt.Errorf("cannot store Unique.Key: %w", err)
+	}
+	if u.For == 0 {
+		return nil
+	}
+	v.Unique.HoldFor, v.Unique.Group, v.Unique.ID = schema.Micros(u.For), schema.HoldGroup(v.Group), schema.NewID()
+	if err := l.Misfit(RoleGroup, v.Unique.Group); err != nil {
+		return fmt.Errorf("cannot store the group %q that Unique.For needs: %w", v.Unique.Group, err)
+	}
+	return nil
+}
+
+// learnKeys checks whether the table enforces unique keys. A negative result is not cached.
+func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []settle.Message) (*inserts, error) {
+	if in.once != nil || !slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" }) {
+		return in, nil
+	}
+	with, err := q.readInserts(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	l := with.layout
+	switch {
+	case q.table.Unique == "":
+		with.keyless = errors.New("the table has no Unique column; set Table.Unique")
+	case !l.Has(RoleUnique):
+		with.keyless = fmt.Errorf("the table has no column %q; run the SQL that Diff returns", q.table.Unique)
+	default:
+		kept, err := schema.DialectOf(l).KeepsApart(ctx, db, l)
+		if err != nil {
+			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the unique key index: %w", err))
+		}
+		if !kept {
+			with.keyless = fmt.Errorf("the table has no unique index on exactly %s; run the SQL that Diff returns", strings.Join(l.KeyColumns(), " and "))
+			return with, nil
+		}
+		if reason, err := schema.DialectOf(l).Keyless(ctx, db, l); err != nil {
+			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking support for unique keys: %w", err))
+		} else if reason != "" {
+			with.keyless = errors.New(reason)
+			return with, nil
+		}
+		if with.once, err = newUniqueInserts(l); err != nil {
+			return nil, err
+		}
+		if with.guards, err = compileGuards(l); err != nil {
+			return nil, err
+		}
+		q.mu.Lock()
+		q.inserts = with
+		q.mu.Unlock()
+	}
+	return with, nil
+}
+
+// of returns the statements that insert o.
+func (all *uniqueInserts) of(o *outgoing) []*schema.Statement {
+	if o.Unique.HoldFor > 0 {
+		return all.timed[index(o.ID != nil)]
+	}
+	return all.waiting[index(o.ID != nil)]
+}
+
+// keyed adds the steps that insert a message with a unique key.
+func (o *outgoing) keyed(in *inserts, all []Step) []Step {
+	for _, st := range in.once.of(o) {
+		all = append(all, Step{SQL: st.SQL, Args: st.Args(&o.Values)})
+	}
+	all[len(all)-1].Rows = func(rows Rows) (err error) {
+		o.found, err = schema.ReadOnce(rows)
+		return err
+	}
+	return all
+}
+
+// guards are compiled [KeyGuards]; nil where there is none.
+type guards struct{ peek, pin, probe, probeHold *schema.Statement }
+
+func compileGuards(l *Layout) (g guards, err error) {
+	texts := l.KeyGuards()
+	for into, text := range map[**schema.Statement]string{&g.peek: texts.Peek, &g.pin: texts.Pin, &g.probe: texts.Probe, &g.probeHold: texts.ProbeHold} {
+		if text != "" && err == nil {
+			*into, err = schema.CompileStatement(schema.DialectOf(l), text)
+		}
+	}
+	return g, err
+}
+
+// peek runs Peek for the rows that a caller's transaction is about to insert.
+func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
+	var steps []Step
+	for i := range rows {
+		if o, st := &rows[i], in.guards.peek; st != nil && o.Unique != nil && o.Unique.HoldFor == 0 {
+			steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(r Rows) error {
+				return driver.ScanOne(r, &o.Unique.Absent, &o.pins)
+			}})
+		}
+	}
+	if len(steps) == 0 {
+		return nil
+	}
+	return tx.Batch(ctx, steps)
+}
+
+// guard adds a statement of the guards, if there is one.
+func (o *outgoing) guard(steps []Step, st *schema.Statement) []Step {
+	if st == nil {
+		return steps
+	}
+	return append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(Rows) error { return nil }})
+}

@@ -1,0 +1,217 @@
+package consume
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// cursor records how far a session's claims have advanced in claim order. A claim that starts there
+// skips the dead index entries of earlier claims, which the database may retain for older
+// snapshots.
+//
+// Released rows and inserts that commit late can lie behind the cursor. Claims therefore scan from
+// the start periodically, when they find nothing else, and after this session releases a row.
+type cursor struct {
+	mu     sync.Mutex // guards the fields below
+	levels map[int64]position
+	looked time.Time     // time of the last full scan
+	cost   time.Duration // its duration, at most maxCost
+	denied bool          // an empty claim has since been denied a full scan
+	check  time.Time     // when [cursor.checks] last returned true
+	off    bool          // there are too many levels
+	lows   []low         // recent rewinds that a running claim may have missed
+	at     int           // number of rewinds
+}
+
+// low records one rewind of the cursor. A claim that was running at the time did not see that
+// position.
+type low struct {
+	at    int
+	level int64
+	place position
+}
+
+// maxLows bounds the recorded rewinds.
+const maxLows = 1024
+
+// position is a position in claim order within one priority.
+type position struct {
+	due int64
+	id  any
+}
+
+func (p position) before(q position) bool {
+	return cmp.Or(cmp.Compare(p.due, q.due), schema.CompareIDs(p.id, q.id)) < 0
+}
+
+const (
+	fullScanEvery = 500 * time.Millisecond // the interval of full scans while there is work
+	busyShare     = 20                     // full scans take at most 1/busyShare of the time
+	idleShare     = 10                     // likewise after a claim found nothing past the cursor
+	// maxCost caps the recorded cost of a scan. A scan that waited for a lock or connection does
+	// not predict the next.
+	maxCost = 250 * time.Millisecond
+)
+
+// cursorScan is one claim's view of the cursor. The zero value ignores the cursor.
+type cursorScan struct {
+	f     *cursor
+	began time.Time
+	text  *schema.Statement // of the claim
+	from  map[int64]position
+	at    int // the cursor's rewind count at the start
+}
+
+// scan starts a scan for the statement.
+func (f *cursor) scan(st *schema.Statement) cursorScan {
+	if !st.Names(schema.ParamFloorID) && !st.Names(schema.ParamFloors) {
+		return cursorScan{}
+	}
+	l := cursorScan{f: f, began: time.Now(), text: st}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	l.at = f.at
+	if len(f.levels) > 0 && l.began.Sub(f.looked) < max(fullScanEvery, busyShare*f.cost) {
+		l.from = maps.Clone(f.levels)
+	}
+	return l
+}
+
+// bind sets the cursor parameters: :floor and :floor_id, or :floors for tables with priorities.
+// :floors is a JSON list of [level, floor, id], highest level first.
+func (l *cursorScan) bind(vs *schema.Values) {
+	vs.Floor, vs.FloorID, vs.Floors = nil, nil, nil
+	if len(l.from) == 0 {
+		return
+	}
+	if !l.text.Names(schema.ParamFloors) {
+		p := l.from[0]
+		vs.Floor, vs.FloorID = p.due, p.id
+		return
+	}
+	levels := slices.Collect(maps.Keys(l.from))
+	slices.SortFunc(levels, func(a, b int64) int { return cmp.Compare(b, a) })
+	list := make([][3]string, len(levels))
+	for i, level := range levels {
+		p := l.from[level]
+		list[i] = [3]string{strconv.FormatInt(level, 10), strconv.FormatInt(p.due, 10), schema.IDText(p.id)}
+	}
+	text, _ := json.Marshal(list) // strings cannot fail to encode
+	vs.Floors = string(text)
+}
+
+// again reports whether an empty claim should be repeated as a full scan.
+func (l *cursorScan) again() bool {
+	if len(l.from) == 0 {
+		return false
+	}
+	l.f.mu.Lock()
+	defer l.f.mu.Unlock()
+	now := time.Now()
+	if now.Sub(l.f.looked) < idleShare*l.f.cost {
+		l.f.denied = true
+		return false
+	}
+	l.from, l.began, l.at = nil, now, l.f.at
+	return true
+}
+
+// untilFullScan returns the time until an empty claim may run a full scan, or never if none is
+// pending.
+func (f *cursor) untilFullScan() time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.denied {
+		return never
+	}
+	return max(0, idleShare*f.cost-time.Since(f.looked))
+}
+
+// checks reports whether it is time to check all levels for rows that claims cannot take. Such rows
+// cost time even if claims always find others.
+func (f *cursor) checks() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.check) < checkEvery {
+		return false
+	}
+	f.check = time.Now()
+	return true
+}
+
+// found advances the cursor past the claimed rows, which are in claim order.
+func (l *cursorScan) found(rows []*row) {
+	f := l.f
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	all := l.from == nil
+	if all {
+		f.looked, f.denied = time.Now(), false
+		f.cost = min(f.looked.Sub(l.began), maxCost)
+	}
+	if f.off {
+		return
+	}
+	for _, r := range rows {
+		level, at := l.level(r), position{r.due, r.id}
+		if known, ok := f.levels[level]; ok && !all && at.before(known) {
+			continue
+		}
+		if f.levels == nil {
+			f.levels = make(map[int64]position, 1)
+		}
+		f.levels[level] = at
+	}
+	for _, w := range slices.Backward(f.lows) {
+		if w.at <= l.at {
+			break // the claim started after this rewind and all earlier ones
+		}
+		if known, ok := f.levels[w.level]; ok && w.place.before(known) {
+			f.levels[w.level] = w.place
+		}
+	}
+	if len(f.levels) > schema.MaxLevels {
+		f.levels, f.lows, f.off = nil, nil, true
+	}
+}
+
+func (l *cursorScan) level(r *row) int64 {
+	if l.text.Names(schema.ParamFloors) {
+		return r.priority
+	}
+	return 0
+}
+
+// lower rewinds the cursor so that claims see a released row, or the rows that it blocked.
+func (f *cursor) lower(r *row) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.levels) == 0 {
+		return
+	}
+	f.at++
+	if len(f.lows) >= maxLows {
+		f.lows = append(f.lows[:0], f.lows[maxLows/2:]...)
+	}
+	at := position{r.due, r.id}
+	for _, level := range []int64{0, r.priority} {
+		known, ok := f.levels[level]
+		if !ok {
+			continue
+		}
+		f.lows = append(f.lows, low{f.at, level, at})
+		if at.before(known) {
+			f.levels[level] = at
+		}
+	}
+}

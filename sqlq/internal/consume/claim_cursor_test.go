@@ -1,0 +1,105 @@
+package consume
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// floorClaim is the text of a claim that takes notice of a floor.
+func floorClaim(params ...schema.Param) *schema.Statement { return &schema.Statement{Params: params} }
+
+func rowAt(due int64) *row { return &row{due: due, id: due} }
+
+// One look that was held up, by a lock or a pool that was used up, does not keep claims from
+// looking below the floor for long.
+func TestASlowLookIsNotTakenForACostlyOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f cursor
+		st := floorClaim(schema.ParamFloorID)
+		look := f.scan(st)
+		time.Sleep(time.Minute)
+		look.found([]*row{rowAt(10)})
+
+		look = f.scan(st)
+		assert.NotEmpty(t, look.from)
+		assert.False(t, look.again(), "it looked just now")
+		assert.LessOrEqual(t, f.untilFullScan(), idleShare*maxCost, "whoever found nothing knows when to look again")
+		time.Sleep(f.untilFullScan())
+		look = f.scan(st)
+		assert.True(t, look.again())
+		look.found(nil)
+		assert.Equal(t, never, f.untilFullScan(), "a queue that is empty costs no more looks")
+	})
+}
+
+// A claim that found nothing above the floor looks below at once if that is cheap.
+func TestACheapLookIsNotPutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f cursor
+		st := floorClaim(schema.ParamFloorID)
+		look := f.scan(st)
+		look.found([]*row{rowAt(10)})
+		look = f.scan(st)
+		assert.NotEmpty(t, look.from)
+		assert.True(t, look.again())
+		assert.Empty(t, look.from)
+	})
+}
+
+// A row that is set free has claims begin at its place again.
+func TestAFreedRowLowersTheFloor(t *testing.T) {
+	var f cursor
+	st := floorClaim(schema.ParamFloorID)
+	look := f.scan(st)
+	look.found([]*row{rowAt(10), rowAt(20)})
+	f.lower(rowAt(15))
+	look = f.scan(st)
+	var vs schema.Values
+	look.bind(&vs)
+	assert.EqualValues(t, 15, vs.Floor)
+	f.lower(rowAt(30))
+	look = f.scan(st)
+	look.bind(&vs)
+	assert.EqualValues(t, 15, vs.Floor, "it is not raised by that")
+}
+
+// A claim that was under way when a row was set free does not raise the floor above that.
+func TestAFreedRowIsNotPassedOverByAClaimUnderWay(t *testing.T) {
+	var f cursor
+	st := floorClaim(schema.ParamFloorID)
+	look := f.scan(st)
+	look.found([]*row{rowAt(10), rowAt(20)})
+	underWay := f.scan(st)
+	f.lower(rowAt(15))
+	underWay.found([]*row{rowAt(30)})
+	look = f.scan(st)
+	var vs schema.Values
+	look.bind(&vs)
+	assert.EqualValues(t, 15, vs.Floor)
+	look.found([]*row{rowAt(16), rowAt(40)})
+	look = f.scan(st)
+	look.bind(&vs)
+	assert.EqualValues(t, 40, vs.Floor, "one that began since has seen it")
+}
+
+// Floors are kept for a few priorities and not for a table that has a new one in each row.
+func TestManyPrioritiesDoWithoutAFloor(t *testing.T) {
+	var f cursor
+	st := floorClaim(schema.ParamFloors)
+	for i := range int64(schema.MaxLevels) {
+		look := f.scan(st)
+		look.found([]*row{{due: i, id: i, priority: i}})
+	}
+	look := f.scan(st)
+	assert.Len(t, look.from, schema.MaxLevels)
+	look.found([]*row{{due: 1, id: int64(1), priority: 1000}})
+	look = f.scan(st)
+	assert.Empty(t, look.from)
+	look.found([]*row{{due: 1, id: int64(1), priority: 1}})
+	assert.Empty(t, f.levels)
+}

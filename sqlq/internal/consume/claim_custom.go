@@ -1,0 +1,103 @@
+package consume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+var errDryRun = errors.New("dry run")
+
+// checkClaimShape runs a custom claim with a limit of zero, in a transaction that it rolls back. It
+// rejects an unknown shape and warns of the short one.
+func (s *core) checkClaimShape(ctx context.Context) error {
+	q, l, claim := s.queue, s.layout, s.stmts.Claim
+	if l.Statements.Claim == "" {
+		return nil
+	}
+	n, known := 0, false
+	err := q.DB.Transact(ctx, q.DB.DB, func(ex driver.Execer) error {
+		vs := s.values()
+		rows, err := ex.Query(StatementContext(ctx, q.DB), claim.SQL, claim.Args(&vs)...)
+		if err != nil {
+			return err
+		}
+		n, known = schema.ColumnCount(rows)
+		if err := errors.Join(rows.Err(), rows.Close()); err != nil {
+			return err
+		}
+		return errDryRun
+	})
+	full, short := schema.ClaimShapes(l)
+	switch {
+	case !errors.Is(err, errDryRun) && q.DB.Refuses(err): // it ignores :limit and met a bad row, which claims deal with
+		return nil
+	case !errors.Is(err, errDryRun):
+		return q.DB.Dialect.Explain(q.Name, fmt.Errorf("checking Statements.Claim: %w", err))
+	case !known, n == len(full):
+		return nil
+	case n != len(short):
+		want := strconv.Itoa(len(full))
+		if len(short) < len(full) {
+			want += fmt.Sprintf(" (or the first %d)", len(short))
+		}
+		return schema.ConfigError(q.Name, "Statements.Claim", fmt.Sprintf("returns %d columns, expected %s", n, want), "return "+strings.Join(full, ", ")+", in this order")
+	}
+	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: Statements.Claim does not return %s, so deliveries have no Published time and Message.Expires is not enforced; "+
+		"append these columns, in microseconds since 1970", q.Name, strings.Join(full[len(short):], ", "))})
+	return nil
+}
+
+// A custom claim accepts a limit but no list of ids. A bad row is therefore identified by testing
+// whether the statement succeeds without it.
+
+// maxTrials is the most rows that are tested.
+const maxTrials = 64
+
+// claimFewer claims the rows ahead of the bad row after a claim of n rows failed with cause. Once
+// the bad row is first, it is deferred.
+func (s *claims) claimFewer(ctx context.Context, n int, in scope, cause error) ([]*row, error) {
+	for n /= 2; n > 0; n /= 2 {
+		rows, err := s.tryClaim(ctx, n, in)
+		if err == nil || !s.queue.DB.Answered(err) {
+			return rows, err
+		}
+		cause = err
+	}
+	ids, err := s.peek(ctx, in, maxTrials, false)
+	for _, id := range ids {
+		if s.blocks(ctx, id) {
+			s.skipRow(ctx, id, cause, true)
+			return nil, nil
+		}
+	}
+	return nil, errors.Join(cause, err)
+}
+
+// blocks reports whether the custom claim succeeds without the row. The test is rolled back.
+func (s *claims) blocks(ctx context.Context, id any) bool {
+	call, cancel := s.callContext(ctx)
+	defer cancel()
+	errGoes := errors.New("the claim goes without the row")
+	err := s.queue.DB.Transact(call, s.queue.DB.DB, func(ex driver.Execer) error {
+		vs := s.values()
+		vs.ID, vs.Limit, vs.Delay = id, 1, schema.Micros(maxPause)
+		if n, err := s.stmts.DeferUnclaimed.Exec(s.statementContext(call), ex, &vs); err != nil || n == 0 {
+			return cmp.Or[error](err, errClaimSuppressed)
+		}
+		var rows []*row
+		vs.Delay = 0
+		if err := ex.Batch(s.statementContext(call), []driver.Step{s.claimStep(s.stmts.Claim, &vs, &rows, schema.NewScanner(s.layout))}); err != nil {
+			return err
+		}
+		return errGoes
+	})
+	return errors.Is(err, errGoes)
+}

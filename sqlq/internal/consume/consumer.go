@@ -1,0 +1,223 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+// consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
+// form's [holder].
+type consumer struct {
+	*session
+	traits     settle.Traits
+	sleeper    *sleeper
+	leave      func()       // unsubscribes the sleeper from wake-ups
+	poller     *tablePoller // polls while idle; if nil, the consumer polls
+	idleWait   idleWait
+	statistics statistics
+	settled    chan struct{} // signalled when a row leaves flight
+	sawAt      time.Time     // last check that rows are visible; owned by the idle receiver
+	recovering chan struct{} // holds a token while a receiver is in awaitRecovery
+	stopOnce   sync.Once
+}
+
+// Traits implements settle.Consumer.
+func (s *consumer) Traits() settle.Traits { return s.traits }
+
+// Receive implements settle.Consumer.
+func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
+	defer s.idleWait.passOn() // there may be more rows, so another receiver must poll
+	s.analyze(ctx)
+	for seen := pollEmpty; ; {
+		if err := stopError(ctx, s.stopped); err != nil {
+			return 0, err
+		}
+		if err := s.waitForAcks(ctx); err != nil {
+			return 0, err
+		}
+		if s.acksRejected.Load() { // the claim was waiting for a prerequisite
+			continue
+		}
+		most, err := s.claimLimit(ctx, len(buf))
+		if err != nil {
+			return 0, err
+		}
+		s.expire(ctx)
+		s.claims.readLevels(ctx)
+		s.idleWait.unlessPolling(s.sleeper.clear) // the poller may not have seen the wake-up yet
+		rows, err := s.claims.claim(ctx, most)
+		s.statistics.claimed.Add(int64(len(rows)))
+		if seen == pollUnannounced && len(rows) > 0 {
+			s.queue.DB.noteUnannounced(s.shared)
+		}
+		if err == nil && len(rows) == 0 && seen != pollEmpty {
+			rows, err = s.claims.claimSuspects(ctx, most)
+		}
+		if err == nil && s.txs != nil && len(rows) > 0 {
+			err = s.txs.beginTx(ctx, rows[0])
+			if errors.Is(err, settle.ErrCancelled) { // cancelled since the claim
+				continue
+			}
+			if err != nil {
+				rows = nil
+			}
+		}
+		if err != nil {
+			if err = s.receiveError(ctx, "claiming rows", err); err != nil {
+				return 0, err
+			}
+			continue
+		}
+		if len(rows) > 0 {
+			for i, r := range rows {
+				buf[i] = &r.Delivery
+			}
+			return len(rows), nil
+		}
+		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving}) // the database responded with no rows
+		if seen, err = s.idle(ctx, seen != pollEmpty); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// Settle implements settle.Consumer.
+func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
+	back := s.acceptCancelRequests(ctx, batch)
+	jobs, lost := s.inFlight.begin(ctx, s.core, batch)
+	for _, r := range lost {
+		s.holder.freed(r)
+	}
+	s.pace(jobs)
+	s.readColumns(ctx, jobs)
+	if s.txs != nil {
+		s.txs.settle(ctx, jobs)
+	} else {
+		s.holder.settle(ctx, jobs)
+	}
+	s.detectAckOutage(ctx, jobs)
+	s.inFlight.end(jobs)
+	for i := range jobs {
+		if jobs[i].s.Err == nil && !s.paces(&jobs[i]) {
+			s.quarantine.forget(jobs[i].row.id)
+		}
+		if jobs[i].over {
+			s.holder.freed(jobs[i].row)
+			select {
+			case s.settled <- struct{}{}:
+			default:
+			}
+		}
+	}
+	s.wake(jobs)
+	s.reportWithdrawn(back)
+}
+
+// paces reports whether retry delays are kept in this process because the table has no column for
+// them.
+func (s *consumer) paces(j *job) bool {
+	return s.traits.Paces && j.s.Verdict.Action == settle.ActionRetry && j.s.Verdict.Delay > 0
+}
+
+// pace hides such rows from this process's claims before they are released.
+func (s *consumer) pace(jobs []job) {
+	for i := range jobs {
+		if j := &jobs[i]; s.paces(j) && s.quarantine.delay(j.row.id, j.s.Verdict.Delay, s.reg.MaxParked) {
+			s.reg.Notify(settle.Notice{Kind: settle.NoticeParkedFull})
+		}
+	}
+}
+
+// wake notifies idle consumers of rows that settlements released or that handlers published.
+func (s *consumer) wake(jobs []job) {
+	free, dead := never, false
+	for i := range jobs {
+		if err := jobs[i].s.Err; err != nil {
+			if s.rules.unblocks && !s.layout.FIFO && isDeferred(err) { // other rows with the same lock name are now claimable
+				free = 0
+			}
+			continue
+		}
+		switch v := jobs[i].s.Verdict; v.Action {
+		case settle.ActionAck, settle.ActionEvent:
+			if h := jobs[i].row.handler; h != nil {
+				h.committed(s.shared)
+			}
+		case settle.ActionRetry, settle.ActionRelease:
+			s.cursor.lower(jobs[i].row)
+			free = min(free, max(v.Delay, 0))
+		case settle.ActionDeadLetter:
+			dead = true
+		}
+		if s.rules.unblocks { // claims may have passed the next row with this key
+			s.cursor.lower(jobs[i].row)
+			free = 0
+		}
+	}
+	if free != never {
+		s.announce(free)
+	}
+	if dead && s.fixed.Dead != "" && s.layout.DeadName() == "" {
+		key := s.queue.Key
+		key.Group = s.fixed.Dead
+		WakeQueue(s.shared, key, 0)
+	}
+}
+
+// announce wakes consumers for a row that is due after the given time. It prefers this process, and
+// notifies others if this one has stopped receiving.
+func (s *consumer) announce(after time.Duration) {
+	select {
+	case <-s.stopped:
+		WakeQueue(s.shared, s.queue.Key, after)
+	default:
+		s.shared.hub.wake(s.queue.Key, after)
+	}
+}
+
+// Stop implements settle.Consumer. Receive does not prefetch, so there is nothing to release.
+func (s *consumer) Stop(context.Context) error {
+	s.stopOnce.Do(func() { close(s.stopped) })
+	return nil
+}
+
+// Close implements settle.Consumer.
+func (s *consumer) Close(ctx context.Context) error {
+	_ = s.Stop(ctx)
+	s.holder.close()
+	err := s.releaseUnsettled(ctx)
+	s.leave()
+	s.queue.DB.pollers.leave(s)
+	err = errors.Join(err, s.run.close())
+	return errors.Join(err, s.end())
+}
+
+// releaseUnsettled frees the rows that were never settled.
+func (s *consumer) releaseUnsettled(ctx context.Context) error {
+	left := s.inFlight.takeAll()
+	if len(left) == 0 {
+		return nil
+	}
+	for _, r := range left {
+		if r.tx != nil {
+			r.tx.abandon(ctx)
+		}
+	}
+	err := s.holder.abandon(ctx, left)
+	s.announce(0)
+	for _, r := range left {
+		s.holder.freed(r)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: releasing %d rows: %w", s.source, len(left), err)
+	}
+	return nil
+}
+
+// errStopped is returned by Receive after Stop.
+var errStopped = errors.New("sqlq: consumer stopped")

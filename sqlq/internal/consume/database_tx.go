@@ -1,0 +1,140 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Transact runs work in a new transaction on the pool on, which is DB or Durable, and commits it.
+// work must not retain its argument.
+func (db *Database) Transact(ctx context.Context, on driver.DB, work func(driver.Execer) error) error {
+	shared, err := db.Shared(ctx)
+	if err != nil {
+		return err
+	}
+	return driver.InTx(ctx, on, shared.Gate, work)
+}
+
+// Batch runs steps in a new transaction, in as few round trips as possible. It calls steps again
+// for each retry.
+func (db *Database) Batch(ctx context.Context, on driver.DB, steps func() []driver.Step) error {
+	if db.OneWriter {
+		return db.Transact(ctx, on, func(ex driver.Execer) error { return ex.Batch(StatementContext(ctx, db), steps()) })
+	}
+	return RetryTx(ctx, db, func() error { return on.Batch(ctx, steps()) })
+}
+
+// Commit runs work in a new transaction whose commit waits for the disk. It retries after a
+// transient failure, such as a deadlock or the concurrent creation of the same table.
+func (db *Database) Commit(ctx context.Context, work func(driver.Execer) error) error {
+	return RetryTx(ctx, db, func() error { return db.Transact(ctx, db.Durable, work) })
+}
+
+const (
+	maxTxTries = 10
+	// maxTxTriesBisecting applies to a part of a batch that was already retried as a whole. By then
+	// a bad row is the likelier cause.
+	maxTxTriesBisecting = 2
+	txRetryPause        = 5 * time.Millisecond // the maximum pause, which grows by this much per try
+)
+
+// bisectingKey marks the context of such a part.
+type bisectingKey struct{}
+
+// RetryTx runs the transaction work, and repeats it if the database aborts it for a transient
+// reason.
+func RetryTx(ctx context.Context, db *Database, work func() error) error {
+	most := maxTxTries
+	if ctx.Value(bisectingKey{}) != nil {
+		most = maxTxTriesBisecting
+	}
+	for n := 1; ; n++ {
+		err := work()
+		db.observe(err)
+		if err == nil || n == most || driver.IsUnsure(err) || !db.Dialect.Again(err) {
+			return err
+		}
+		if !ctxtime.Sleep(ctx, time.Duration(rand.Int64N(int64(n)*int64(txRetryPause)))) {
+			return err
+		}
+	}
+}
+
+// lockWaits are the pauses of a publisher that waits for another transaction.
+var lockWaits = settle.Backoff{Base: 10 * time.Millisecond, Max: 500 * time.Millisecond, Min: time.Millisecond}
+
+// Insert runs steps that insert messages in a durable transaction of their own. While another
+// transaction holds one of their locks, Insert retries until ctx ends. It holds no connection and
+// no lock between tries. keyed reports that the steps include a Probe of [KeyGuards]; otherwise a
+// lock timeout that the user has configured is returned as an error.
+func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []driver.Step) error {
+	server, ok := db.Dialect.(schema.Server)
+	retries := ok && (keyed || server.EndsWaits())
+	for try := 1; ; try++ {
+		err := db.Batch(ctx, db.Durable, steps)
+		if err == nil || !retries || driver.IsUnsure(err) || !db.Dialect.Taken(err) {
+			return err
+		}
+		if !ctxtime.Sleep(ctx, lockWaits.Delay(try)) { // err is not wrapped: its code must not be taken for a rejection
+			return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table (%v): %w", err, context.Cause(ctx))
+		}
+	}
+}
+
+// Within runs steps that insert rows in the caller's transaction, in as few round trips as
+// possible. With a savepoint, an error undoes all steps and leaves the transaction usable. If an
+// error has aborted the transaction, the error says so and [Database.Refuses] returns false for it.
+func (db *Database) Within(ctx context.Context, tx driver.Execer, steps []driver.Step, f schema.Fragility, savepoint bool) (err error) {
+	defer func() { db.observe(err) }()
+	ctx = StatementContext(ctx, db)
+	if savepoint || f == schema.Fragile {
+		return db.withSavepoint(ctx, tx, steps)
+	}
+	err = tx.Batch(ctx, steps)
+	var at *driver.StepError
+	if err == nil || f == schema.Sturdy && errors.As(err, &at) && at.Index == 0 {
+		return err
+	}
+	return TxAborted(err)
+}
+
+// withSavepoint runs steps inside a savepoint.
+func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps []driver.Step) error {
+	set, back, let := db.Dialect.Savepoint("settle_within")
+	all := append(append(make([]driver.Step, 0, len(steps)+2), driver.Step{SQL: set}), steps...)
+	if let != "" {
+		all = append(all, driver.Step{SQL: let})
+	}
+	err := tx.Batch(ctx, all)
+	if err == nil {
+		return nil
+	}
+	var at *driver.StepError
+	if errors.As(err, &at) {
+		err = &driver.StepError{Index: min(max(at.Index-1, 0), len(steps)-1), Err: at.Err}
+	}
+	_, gone := tx.Exec(ctx, back)
+	if gone == nil && let != "" {
+		_, gone = tx.Exec(ctx, let)
+	}
+	if gone == nil {
+		return err
+	}
+	if stopped := ctx.Err(); stopped != nil && !errors.Is(err, stopped) { // that is why the rollback failed
+		err = fmt.Errorf("%w, after: %w", stopped, err)
+	}
+	return TxAborted(err)
+}
+
+// ErrTxAborted reports that a transaction has ended, so no further row can be settled in it.
+var ErrTxAborted = errors.New("the transaction is aborted")
+
+func TxAborted(why error) error { return fmt.Errorf("%w: roll back and retry: %w", ErrTxAborted, why) }

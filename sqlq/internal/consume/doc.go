@@ -1,0 +1,17 @@
+// Package consume implements settle.Consumer on a queue table. It owns the life of a claimed row,
+// and the per-process state of a [Database] that consumers share with publishers.
+//
+// The files follow the stages of a delivery:
+//
+//   - open.go validates the table and starts a session (session.go, consumer.go).
+//   - poll.go and wake.go wait for rows.
+//   - claim*.go claim rows, and isolate those that the database rejects.
+//   - form*.go hold rows while handlers run, with one implementation per [sqlq.Form]. in_flight.go
+//     tracks the rows, pinned.go their connections, and handler_tx.go their transactions.
+//   - settle*.go apply verdicts. quarantine.go defers rejected rows, and recovery.go handles errors
+//     that affect every row.
+//
+// To add a claim form, start in form.go.
+//
+// The package may import settle, sqlq, driver and schema. It must not import engine.
+package consume

@@ -1,0 +1,170 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// leaseTxForm is the lease form with handler transactions, on a database with concurrent writers.
+type leaseTxForm struct{ leaseForm }
+
+func (leaseTxForm) rules(t *schema.Table, r settle.Registration) rules {
+	return rules{
+		traits:      settle.Traits{Receivers: r.Workers, Settlers: r.Workers, MaxReceive: 1}, // one connection per delivery
+		connections: r.Workers, unblocks: t.FIFO, writes: true,
+	}
+}
+
+func (leaseTxForm) open(_ context.Context, s *session) (holder, error) {
+	return &leaseTx{lease: openLease(s), conns: newPinnedSet(s, s.reg.Workers)}, nil
+}
+
+// leaseTx holds rows by lease and gives each handler a connection with a transaction. The
+// transaction does not touch the row until settlement, so renewal continues. Losing the lease rolls
+// the transaction back.
+type leaseTx struct {
+	*lease
+	conns *pinnedSet
+}
+
+func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
+	pin, err := f.conns.acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	call, cancel := f.s.callContext(ctx)
+	defer cancel()
+	rows, began, err := f.claimRows(call, n, in)
+	if err == nil && len(rows) > 0 {
+		if pin.tx, err = pin.conn.Begin(call, f.s.handlerSettings()...); err != nil {
+			err = errors.Join(err, f.s.releaseClaimed(call, rows))
+		}
+	}
+	if err != nil || len(rows) == 0 {
+		f.conns.release(pin)
+		return nil, err
+	}
+	f.conns.assign(pin, rows, began)
+	f.ensureRenewal()
+	return rows, nil
+}
+
+func (f *leaseTx) settle(ctx context.Context, jobs []job) {
+	var rest []job
+	for _, j := range jobs {
+		if f.settleTx(ctx, &j) {
+			rest = append(rest, j)
+		}
+	}
+	if len(rest) > 0 {
+		f.s.settleTogether(ctx, rest)
+	}
+}
+
+// settleTx ends a delivery's transaction. An ack commits it with the settlement, and any other
+// verdict rolls it back. It reports whether the row still needs a normal settlement.
+func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
+	s, pin := f.s, j.row.pinned
+	if !pin.reclaim() {
+		return true
+	}
+	if err := pin.lock(ctx); err != nil {
+		s.fail([]*job{j}, err)
+		return false
+	}
+	defer pin.unlock()
+	tx := pin.tx
+	if tx == nil {
+		switch {
+		case j.row.undone:
+			s.undo(ctx, j, nil, s.run.run)
+		case j.row.owed != nil:
+			f.deferRow(ctx, j, j.row.owed)
+		default:
+			return true
+		}
+		return false
+	}
+	pin.tx = nil
+	defer f.conns.release(pin)
+	if s.event(j) != schema.EventAck {
+		if err := tx.Rollback(ctx); err != nil {
+			pin.conn.Kill()
+		}
+		return true
+	}
+	open, refused, err := s.ackTx(ctx, tx, j, false)
+	if open {
+		if broken := tx.Rollback(ctx); broken != nil { // the connection failed, not the settlement
+			refused, err = false, errors.Join(err, broken)
+			pin.conn.Kill()
+		}
+	}
+	switch {
+	case err == nil:
+		s.conclude(ctx, []*job{j})
+	case errors.Is(err, errUntouched):
+		if j.s.Err = s.lossReason(ctx, j.row); !errors.Is(j.s.Err, settle.ErrCancelled) {
+			j.s.Err = fmt.Errorf("%w: %w", lostRow(s.source, j.row.id), err)
+		}
+	case refused:
+		f.deferRow(ctx, j, s.wrapError(j, err))
+	default:
+		s.undo(ctx, j, err, s.run.run)
+	}
+	return false
+}
+
+// deferRow defers a row after its ack was rejected and its transaction rolled back. If the server
+// accepts no writes, the row stays in flight and its next settlement defers it.
+func (f *leaseTx) deferRow(ctx context.Context, j *job, why error) {
+	s, r := f.s, j.row
+	r.owed = nil
+	told, failed := s.tryDeferRow(ctx, s.run.run, r, why)
+	if failed != nil {
+		if s.setRejection(j, failed); !settle.IsRefused(j.s.Err) {
+			r.owed = why
+			s.quarantine.forget(r.id)
+			return
+		}
+	}
+	j.s.Err = told
+}
+
+// freed rolls back and returns the connection of a row whose lease was lost. Such a row is never
+// settled.
+func (f *leaseTx) freed(r *row) {
+	f.conns.freed(r)
+	pin := r.pinned
+	if !pin.reclaim() {
+		return // returned when the handler finishes
+	}
+	pin.token <- struct{}{} // held only briefly
+	defer pin.unlock()
+	if tx := pin.tx; tx != nil {
+		pin.tx = nil
+		if tx.Rollback(context.Background()) != nil {
+			pin.conn.Kill()
+		}
+	}
+	f.conns.release(pin)
+}
+
+// close also closes the connections of running handlers. Their rows may already be lost, so nothing
+// else would return those connections.
+func (f *leaseTx) close() {
+	f.conns.close()
+	f.lease.close()
+	f.conns.killAll()
+}
+
+func (f *leaseTx) abandon(ctx context.Context, left []*row) error {
+	f.conns.killAll()
+	return f.lease.abandon(ctx, left)
+}
+
+var _ holder = (*leaseTx)(nil)

@@ -1,0 +1,220 @@
+package consume
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Queue is all that a consumer knows of its queue.
+type Queue struct {
+	DB       *Database
+	Table    schema.Table
+	Name     string           // prefixes errors
+	Key      schema.QueueKey  // identifies the queue in wake-ups and locks
+	Related  []*schema.Layout // other tables whose statistics the consumer keeps fresh
+	Requests cancelRequests
+}
+
+// TxOptions describes how handlers get their transactions.
+type TxOptions struct {
+	conns driver.DB // nil uses the database's pool
+	begin beginner  // nil unless the database has one writer
+}
+
+// hidesRows reports whether row-level security may hide rows of the table. It can be enabled while
+// a session is open, and a hidden row must not be mistaken for one that was cancelled or taken.
+func (q *Queue) hidesRows(ctx context.Context) (reason, fix string, err error) {
+	ctx = StatementContext(ctx, q.DB)
+	schema, err := q.DB.SchemaOf(ctx, q.DB.DB, q.Table.Schema, q.Table.Name)
+	if err != nil {
+		return "", "", err
+	}
+	return q.DB.Dialect.Hides(ctx, q.DB.DB, schema, q.Table.Name)
+}
+
+// Open opens a consumer. tx describes the handlers' transactions, if they have any.
+func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) (_ settle.Consumer, err error) {
+	transactional := tx != nil
+	f := formOf(q.Table.Form, q.DB.Dialect, transactional)
+	rules := f.rules(&q.Table, r)
+	giveBack, err := q.reserve(rules.connections) // before the first query, which an exhausted pool would block
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			_ = giveBack()
+		}
+	}()
+	shared, err := q.DB.Shared(ctx)
+	if err != nil {
+		return nil, q.DB.Dialect.Explain(q.Name, err)
+	}
+	l, err := q.LoadLayout(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	l.Use = schema.Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional, Builtin: len(q.Related) > 0}
+	if name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter); !isTable {
+		l.Use.Dead = name
+	}
+	texts, weak, err := q.check(ctx, l, r)
+	if err != nil {
+		return nil, err
+	}
+	hidden, _, err := q.hidesRows(ctx)
+	if err != nil {
+		return nil, q.DB.Dialect.Explain(q.Name, err)
+	}
+	c := &core{
+		queue: q, source: q.Name, reg: r, layout: l, stmts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.DB.DB, filtered: hidden != "",
+		fixed:      schema.Values{Group: q.Table.GroupValue, Lease: schema.Micros(schema.LeaseOf(&l.Table)), Dead: schema.DeadName(r.DeadLetter)},
+		quarantine: shared.quarantines.queue(q.Key), epoch: time.Now(), stopped: make(chan struct{}),
+		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
+	}
+	if r.DeadLetter != "" {
+		c.deadKey = schema.DeadKey(q.Table, q.DB.Dialect, r.DeadLetter)
+	}
+	if texts.Due.Names(schema.ParamLevels) {
+		c.levels.set(q.DB.Dialect, nil)
+	}
+	c.run = pooled{q.DB}
+	if q.DB.OneWriter {
+		c.run = &writer{db: q.DB.DB, gate: shared.Gate}
+	}
+	s := &session{settler: &settler{core: c}, claims: newClaims(c)}
+	if transactional {
+		c.conns = cmp.Or(tx.conns, c.conns)
+		if tx.begin != nil {
+			s.txs = &handlerTxs{settler: s.settler, begin: tx.begin}
+			if schema.LeaseOf(&l.Table) > 0 {
+				s.claims.txs = s.txs
+			}
+		}
+	}
+	if c.holder, err = f.open(ctx, s); err != nil {
+		return nil, err
+	}
+	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
+	for _, w := range weak {
+		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
+	}
+	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
+	out.sleeper.of, out.sleeper.expectFor = c, q.DB.Poll
+	if shared.Bell != nil {
+		out.sleeper.expectFor = max(q.DB.Poll, notifiedPoll)
+	}
+	out.poller = q.DB.pollers.join(out)
+	out.sleeper.alone = out.poller == nil
+	out.leave = shared.join(q.Key, out.sleeper)
+	if r.DeadLetter == "" {
+		return out, nil
+	}
+	if other := shared.hub.sharesDeadLetters(q.Key, c.deadKey); other != "" {
+		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: dead-letter queue %q is shared with %s, and rows do not record their source queue: "+
+			"a redrive moves all of them to one queue; give each queue its own DeadLetter", q.Name, r.DeadLetter, other)})
+	}
+	return out, nil
+}
+
+// check compiles a session's statements and validates them and the table against the database. weak
+// lists the problems that are only warnings.
+func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registration) (t *schema.Statements, weak []error, err error) {
+	if t, err = schema.Build(l, r.Batch, q.Name); err != nil {
+		return nil, nil, err
+	}
+	if err := t.CheckCustom(ctx, q.DB.DB, l, q.Name); err != nil {
+		return nil, nil, err
+	}
+	if weak, err = q.DB.Dialect.Check(ctx, q.DB.DB, l, q.Name); err != nil {
+		return nil, nil, err
+	}
+	if name := schema.UnmappedColumn(l); name != "" && !l.Has(schema.RoleGroup) {
+		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.Name, name))
+	}
+	old, err := schema.MigrationWarnings(ctx, &q.Table, q.DB.DB, l, q.Name)
+	return t, append(weak, old...), err
+}
+
+// reserve reserves the connections for a session's deliveries, and for its writer if it has one.
+func (q *Queue) reserve(deliveries int) (giveBack func() error, err error) {
+	switch {
+	case q.DB.OneWriter:
+		return q.DB.Room.Reserve(q.Name, "SetMaxOpenConns", "a consumer holds a connection", "", 1)
+	case deliveries > 0:
+		return q.DB.Room.Reserve(q.Name, "Workers", fmt.Sprintf("each of %d running deliveries holds a connection", deliveries), ", lower Workers, or use Lease without a transaction", deliveries)
+	}
+	return func() error { return nil }, nil
+}
+
+// CheckAttemptLimit rejects a MaxAttempts or DeadLetter setting that the table cannot support.
+func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
+	t := &q.Table
+	switch {
+	case r.MaxAttempts > 0 && t.Attempt == "":
+		return schema.ConfigError(q.Name, "MaxAttempts", "the table has no Attempt column to count attempts in", "set Table.Attempt, or remove MaxAttempts and DeadLetter")
+	case r.MaxAttempts > 0 && r.DeadLetter == "":
+		return schema.ConfigError(q.Name, "DeadLetter", "MaxAttempts is set without a dead-letter queue", "set both MaxAttempts and DeadLetter, or neither")
+	case r.MaxAttempts == 0 && r.DeadLetter != "":
+		return schema.ConfigError(q.Name, "MaxAttempts", "DeadLetter is set without an attempt limit, so a failing message never reaches it", "set both MaxAttempts and DeadLetter, or neither")
+	case r.DeadLetter == "":
+		return nil
+	}
+	name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter)
+	switch {
+	case name == "" || strings.ContainsRune(name, 0):
+		return schema.ConfigError(q.Name, "DeadLetter", fmt.Sprintf("%q is not a valid name", r.DeadLetter), "use a group name, or table:NAME for a table")
+	case isTable && strings.EqualFold(name, t.Name), !isTable && name == t.GroupValue:
+		return schema.ConfigError(q.Name, "DeadLetter", "it is the queue itself, so dead letters would be redelivered", "use another group or table")
+	}
+	return nil
+}
+
+// LoadLayout reads the columns of the table, and of the dead-letter table if the registration names
+// one.
+func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.Layout, error) {
+	l, err := schema.LoadLayout(ctx, q.DB.DB, q.DB.Dialect, q.Table, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	if l.Index, err = q.DB.Dialect.Index(ctx, q.DB.DB, l); err != nil {
+		return nil, q.DB.Dialect.Explain(q.Name, err)
+	}
+	name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter)
+	if name == "" || !isTable || len(q.Table.Statements.DeadLetter) > 0 {
+		return l, nil
+	}
+	return schema.WithDeadTable(ctx, l, q.DB.DB, name, q.Name)
+}
+
+func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {
+	t := settle.Traits{
+		Prefetch:       r.Workers * r.Batch,
+		Delay:          settle.DelayBySource,
+		Ordered:        q.Table.FIFO,
+		AttemptUnknown: q.Table.Attempt == "",
+		Events:         schema.EventChecks(&q.Table),
+	}
+	if q.Table.RetryAfter == "" && len(q.Table.Statements.RetryAfter) == 0 {
+		t.Delay = settle.NoDelay
+		t.Paces = (transactional || own.connections > 0) && q.Table.Statements.Claim == "" // other connections would still find the row
+	}
+	if q.DB.OneWriter {
+		return t
+	}
+	t.Receivers = cmp.Or(own.traits.Receivers, min(r.Workers, concurrentCalls))
+	t.Settlers = cmp.Or(own.traits.Settlers, min(r.Workers, concurrentCalls))
+	t.MaxReceive, t.Whole = own.traits.MaxReceive, own.traits.Whole
+	return t
+}
+
+// concurrentCalls is the number of batch claims, and of batch settlements, that a session runs
+// concurrently: one executing while the other is in transit.
+const concurrentCalls = 2

@@ -1,0 +1,385 @@
+package consume
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// pollResult is the reason why a consumer stopped waiting for rows.
+type pollResult uint8
+
+const (
+	pollEmpty       pollResult = iota // no row was seen
+	pollDue                           // a row appeared due
+	pollUnannounced                   // a row appeared due without a notification
+)
+
+// idle waits until a claim may find a row: the next row is due, a wake-up arrives, or a poll finds
+// a row. It only reads while waiting: once per Poll or when the table poller asks, and a few more
+// times after a transaction published. tried reports that the last claim missed a row that appeared
+// due.
+func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
+	looks, err := s.idleWait.enter(ctx, s.stopped)
+	if !looks || err != nil {
+		return pollEmpty, err
+	}
+	defer s.idleWait.leave()
+	if s.poller != nil {
+		s.poller.set(s, true)
+		defer s.poller.set(s, false)
+	}
+	for slept := false; ; slept = true {
+		s.expire(ctx)
+		if s.visibilityCheckDue() {
+			endBlindSessions([]*consumer{s})
+		}
+		began := time.Now()
+		next, later, err := s.due(ctx, slept)
+		if err != nil {
+			return pollEmpty, s.receiveError(ctx, "polling for the next due row", err)
+		}
+		if next <= 0 && !tried { // if it cannot be claimed, the next poll follows after Poll
+			if slept && !s.sleeper.expects(s.queue.DB.Poll) {
+				return pollUnannounced, nil
+			}
+			return pollDue, nil
+		}
+		wait, timely := never, false
+		if s.poller == nil {
+			wait = s.queue.DB.pollInterval(s.shared)
+		}
+		if later < wait {
+			wait, timely = later, true
+		}
+		if blind := s.cursor.untilFullScan(); blind < wait {
+			wait, timely = blind, true
+		}
+		if again := s.quarantine.next(); again < wait {
+			wait, timely = again, true
+		}
+		until := time.Now().Add(wait)
+		if time.Since(began) >= slowPoll {
+			s.claims.readLevels(ctx)
+		}
+		told, err := s.sleeper.sleep(ctx, s.stopped, until)
+		if told || timely && !time.Now().Before(until) || err != nil {
+			return pollEmpty, err
+		}
+		tried = false
+	}
+}
+
+// due returns when the next row is claimable, and when the next delayed row is, or never. With all,
+// it ignores the cursor.
+func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration, err error) {
+	v, in := s.values(), s.claims.scope()
+	v.Among = in.ids
+	look := in.scan(&s.cursor, in.Due)
+	if s.cursor.checks() || all || s.sleeper.expects(s.queue.DB.Poll) {
+		look.from = nil // an expected row may sort before rows that were already claimed
+	}
+	look.bind(&v)
+	var at [2]*int64
+	ctx, cancel := s.callContext(ctx)
+	defer cancel()
+	found, err := driver.QueryOne(ctx, s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
+	if err != nil || !found {
+		return never, never, err
+	}
+	after := func(us *int64) time.Duration {
+		if us == nil {
+			return never
+		}
+		return time.Duration(min(*us, int64(time.Hour/time.Microsecond))) * time.Microsecond
+	}
+	return after(at[0]), after(at[1]), nil
+}
+
+// idleWait is where a session's receivers wait while the queue is empty. One receiver polls for
+// all, so the cost of an idle queue does not depend on their number. A receiver that finds a row
+// wakes the next.
+type idleWait struct {
+	mu      sync.Mutex // guards the fields below
+	polling bool
+	waiting []chan struct{}
+}
+
+// enter makes the caller the poller, or waits until it is woken, and reports which. leave ends
+// polling.
+func (l *idleWait) enter(ctx context.Context, stop <-chan struct{}) (looks bool, err error) {
+	l.mu.Lock()
+	if !l.polling {
+		l.polling = true
+		l.mu.Unlock()
+		return true, nil
+	}
+	turn := make(chan struct{})
+	l.waiting = append(l.waiting, turn)
+	l.mu.Unlock()
+	select {
+	case <-turn:
+		return false, nil
+	case <-ctx.Done():
+		err = ctx.Err()
+	case <-stop:
+		err = errStopped
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i, w := range l.waiting {
+		if w == turn {
+			l.waiting = append(l.waiting[:i], l.waiting[i+1:]...)
+			return false, err
+		}
+	}
+	l.next() // pass on the wake-up that this receiver got
+	return false, err
+}
+
+// unlessPolling calls do unless a receiver is polling. No receiver starts polling during the call.
+func (l *idleWait) unlessPolling(do func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.polling {
+		do()
+	}
+}
+
+func (l *idleWait) leave() {
+	l.mu.Lock()
+	l.polling = false
+	l.mu.Unlock()
+}
+
+// passOn wakes one waiting receiver.
+func (l *idleWait) passOn() {
+	l.mu.Lock()
+	l.next()
+	l.mu.Unlock()
+}
+
+// next wakes the first waiting receiver. The caller holds mu.
+func (l *idleWait) next() {
+	if len(l.waiting) > 0 {
+		close(l.waiting[0])
+		l.waiting = l.waiting[1:]
+	}
+}
+
+const (
+	// notifiedPoll is the poll interval of an empty table while notifications work.
+	notifiedPoll = 5 * time.Second
+	// notifyHorizon is the delay from which a row is not announced, because regular polls find it
+	// in time.
+	notifyHorizon = notifiedPoll + time.Second
+	// fastPollWindow is how long polling stays at Poll after a poll found a row without a
+	// notification.
+	fastPollWindow = time.Minute
+)
+
+// pollInterval returns the time until the next poll of an empty table.
+func (db *Database) pollInterval(shared *Shared) time.Duration {
+	if !shared.listening() || time.Since(time.Unix(0, db.unannounced.Load())) < fastPollWindow {
+		return db.Poll
+	}
+	return max(db.Poll, notifiedPoll)
+}
+
+// noteUnannounced records that a poll found a row without a notification, which shows that some
+// publishers do not notify.
+func (db *Database) noteUnannounced(shared *Shared) {
+	if shared.listening() {
+		db.unannounced.Store(time.Now().UnixNano())
+	}
+}
+
+// tablePollers poll each table on behalf of all its idle queues, with one statement per table and
+// Poll. A queue with a row that is due or nearly due then polls by itself.
+type tablePollers struct {
+	mu     sync.Mutex // guards the fields below; acquired before a tablePoller's
+	tables map[string]*tablePoller
+}
+
+// tablePoller polls for the consumers of one table whose queues fit into one statement.
+type tablePoller struct {
+	db     *Database
+	shared *Shared
+	ask    *schema.Statement
+	stop   context.CancelFunc
+
+	mu        sync.Mutex         // guards the fields below
+	consumers map[*consumer]bool // true if idle
+}
+
+// join polls for c while it is idle, until leave is called. It returns nil if the table does not
+// support polling many queues at once.
+func (r *tablePollers) join(c *consumer) *tablePoller {
+	ask := c.stmts.DueGroups
+	if ask == nil || !utf8.ValidString(c.queue.Table.GroupValue) { // JSON encoding would alter the name
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	one := r.tables[ask.SQL]
+	if one == nil {
+		ctx, cancel := context.WithCancel(context.Background())
+		one = &tablePoller{db: c.queue.DB, shared: c.shared, ask: ask, stop: cancel, consumers: make(map[*consumer]bool)}
+		if r.tables == nil {
+			r.tables = make(map[string]*tablePoller)
+		}
+		r.tables[ask.SQL] = one
+		go one.run(ctx)
+	}
+	one.mu.Lock()
+	one.consumers[c] = false
+	one.mu.Unlock()
+	return one
+}
+
+func (r *tablePollers) leave(c *consumer) {
+	if c.poller == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c.poller.mu.Lock()
+	defer c.poller.mu.Unlock()
+	delete(c.poller.consumers, c)
+	if len(c.poller.consumers) == 0 {
+		c.poller.stop()
+		delete(r.tables, c.poller.ask.SQL)
+	}
+}
+
+// set records whether c is idle.
+func (r *tablePoller) set(c *consumer, idle bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, joined := r.consumers[c]; joined { // a Receive may return after Close
+		r.consumers[c] = idle
+	}
+}
+
+// idle returns the idle consumers.
+func (r *tablePoller) idle() (all []*consumer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for c, idle := range r.consumers {
+		if idle {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+func (r *tablePoller) run(ctx context.Context) {
+	ticker := time.NewTicker(r.db.Poll)
+	defer ticker.Stop()
+	looked, tidied := time.Now(), time.Now()
+	missed := r.shared.missed.next()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+			if time.Since(looked) < r.db.pollInterval(r.shared)-r.db.Poll/2 { // a tick may be slightly early
+				continue
+			}
+		case <-missed:
+			missed = r.shared.missed.next() // subscribe before polling
+		}
+		idle, rest := r.idle(), r.db.pollInterval(r.shared)
+		stirring := r.dueConsumers(idle, rest, func(group string) string { return group })
+		if time.Since(tidied) >= expireAfter*r.db.Poll { // consumers delete expired key holds before they poll
+			tidied = time.Now()
+			holding := slices.DeleteFunc(slices.Clone(idle), func(c *consumer) bool { return c.stmts.Expire == nil })
+			stirring = append(stirring, r.dueConsumers(holding, 0, schema.HoldGroup)...)
+			endBlindSessions(idle)
+		}
+		for _, c := range stirring {
+			c.sleeper.pollNow()
+		}
+		looked = time.Now()
+	}
+}
+
+// dueConsumers returns the consumers with a row that is due before the next poll ends. of maps a
+// consumer's group to the group to check. If the query fails or times out, it returns all
+// consumers, so that each polls and sees the error. If the database does not respond, it returns
+// only one.
+func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func(group string) string) (all []*consumer) {
+	if len(idle) == 0 {
+		return nil
+	}
+	names := make([]string, len(idle))
+	for i, c := range idle {
+		names[i] = of(c.queue.Table.GroupValue)
+	}
+	groups, _ := json.Marshal(names) // strings cannot fail to encode
+	// Stopping the poller does not cancel the query, which could cost a connection.
+	ctx, cancel := context.WithTimeout(context.Background(), PingTimeout)
+	defer cancel()
+	vs := schema.Values{Now: time.Now().UnixMicro(), Delay: schema.Micros(rest + min(rest, time.Second)), Groups: string(groups)}
+	found, err := r.poll(ctx, &vs)
+	switch {
+	case err != nil && ctx.Err() == nil && !r.db.Answered(err):
+		return idle[:1]
+	case err != nil:
+		return idle
+	}
+	for _, n := range found {
+		at, ok := n.(int64)
+		if !ok {
+			return idle
+		}
+		all = append(all, idle[at])
+	}
+	return all
+}
+
+// poll queries the table. With notifications, polls are so rare that the pool would ping before
+// each one, so the poll itself serves as the ping.
+func (r *tablePoller) poll(ctx context.Context, vs *schema.Values) ([]any, error) {
+	if r.shared.listening() {
+		found, err := r.ask.Column(context.WithValue(ctx, driver.RepeatedKey{}, true), r.db.DB, vs)
+		if err == nil || ctx.Err() != nil {
+			return found, err
+		}
+	}
+	return r.ask.Column(ctx, r.db.DB, vs)
+}
+
+const (
+	expireAfter = 120    // in multiples of Poll
+	expireRows  = 10_000 // per statement
+)
+
+// expire periodically deletes the queue's expired key holds. Errors are left to the next run.
+func (s *core) expire(ctx context.Context) {
+	if s.stmts.Expire == nil {
+		return
+	}
+	last, now := s.expired.Load(), int64(time.Since(s.epoch))
+	if now-last < int64(s.queue.DB.Poll)*expireAfter || !s.expired.CompareAndSwap(last, now) {
+		return
+	}
+	ctx, cancel := s.callContext(ctx)
+	defer cancel()
+	vs := s.values()
+	vs.Unique, vs.Limit = &schema.UniqueKey{Group: schema.HoldGroup(s.queue.Table.GroupValue)}, expireRows
+	var n int64
+	err := s.run.run(ctx, func(ex driver.Execer) (err error) {
+		n, err = s.stmts.Expire.Exec(s.statementContext(ctx), ex, &vs)
+		return err
+	})
+	if err == nil && n == expireRows { // there may be more, so the next call continues
+		s.expired.Store(last)
+	}
+}

@@ -1,0 +1,206 @@
+package consume
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// row is one delivery. It embeds the settle.Delivery, so that both take one allocation.
+type row struct {
+	settle.Delivery
+	sess        *core
+	id          any
+	attempt     int64 // the attempt column's value while in flight
+	token       any   // the value of LockedUntil
+	first       any   // the token at claim time; renewals add to it, so rounding does not accumulate
+	due         int64
+	priority    int64
+	processLock string          // the name of its process lock, if any
+	dbLock      any             // its advisory lock in the database, if any
+	pinned      *pinned         // its dedicated connection, or nil
+	asks        int             // settlement retries spent waiting to count its attempt
+	fit         fit             // how much of a cause to store
+	waits       bool            // its last settlement waited for a lock
+	failed      int64           // settler.accepted plus one when it first failed alone, or 0
+	handler     *handlerContext // the handler that has its transaction, or nil
+	accepted    bool            // its cancellation request was accepted
+	gated       bool            // its claim kept the gate for the handler's transaction
+
+	// The following fields are guarded by the inFlight mutex.
+	claimed    time.Duration // when token was written, relative to the session's start
+	firstAt    time.Duration // when first was written
+	next, prev *row          // in renewal order
+	state      rowState
+	unsure     bool   // a settlement may have committed
+	proposed   []any  // further tokens that renewals may have written
+	expired    bool   // the expiry of its lease was reported
+	uncounted  bool   // its attempt is already in Shared.uncounted
+	wanted     bool   // a settlement is waiting for its renewal to end
+	cancelled  bool   // cancelled, and the handler was notified
+	again      bool   // this session claimed the row again for another delivery
+	request    string // the cancellation request that the handler was notified of
+
+	tx     *openTx // the handler's transaction, or nil
+	undone bool    // that transaction did not commit
+	owed   error   // why the row must still be deferred, or nil
+}
+
+type rowState uint8
+
+const (
+	rowIdle     rowState = iota // in flight
+	rowRenewing                 // being renewed
+	rowSettling                 // being settled
+	rowInTx                     // its handler's transaction is open
+	rowLost                     // a renewal found that another consumer has it
+	rowDone                     // settled or abandoned
+)
+
+// tokens returns the values that LockedUntil may hold, usually just one.
+func (r *row) tokens(yield func(any) bool) {
+	if !yield(r.token) {
+		return
+	}
+	for _, token := range r.proposed {
+		if !yield(token) {
+			return
+		}
+	}
+}
+
+// maxProposed bounds the tokens kept from consecutive renewals without a response.
+const maxProposed = 100
+
+// propose records a token that a renewal may have written. The caller holds the inFlight mutex.
+func (r *row) propose(token any) {
+	for known := range r.tokens {
+		if schema.MapKey(known) == schema.MapKey(token) {
+			return
+		}
+	}
+	r.proposed = append(r.proposed, token)
+	if len(r.proposed) > maxProposed {
+		r.proposed = r.proposed[1:]
+	}
+}
+
+// As gives access to the backend-specific view of the row.
+func (r *row) As(target any) bool {
+	t, ok := target.(*sqlq.Row)
+	if !ok {
+		return false
+	}
+	table := &r.sess.layout.Table
+	*t = sqlq.Row{ID: r.id, Table: table.Name, Group: table.GroupValue, Priority: r.priority}
+	if r.due > 0 {
+		t.RetryAfter = time.UnixMicro(r.due)
+	}
+	return true
+}
+
+// collect reads all rows of a claim, in any order.
+func (s *core) collect(into []*row, rows driver.Rows, scan *schema.Scanner) ([]*row, error) {
+	dest := scan.Dest
+	if s.layout.Statements.Claim != "" {
+		dest = scan.CustomClaimDest(rows)
+	}
+	for rows.Next() {
+		*scan = schema.Scanner{Dest: scan.Dest, Roles: scan.Roles}
+		if err := rows.Scan(dest...); err != nil {
+			err = s.unreadable(rows, scan.Roles, dest, err)
+			_ = rows.Close()
+			return into, fmt.Errorf("reading a claimed row: %w", err)
+		}
+		into = append(into, s.newRow(scan))
+	}
+	err := rows.Err()
+	if closed := rows.Close(); err == nil {
+		err = closed
+	}
+	return into, err
+}
+
+func (s *core) newRow(scan *schema.Scanner) *row {
+	r := &row{
+		sess: s, id: scan.ID, attempt: scan.Attempt, token: scan.Token, first: scan.Token,
+		due: scan.Due, priority: scan.Priority.Int64,
+	}
+	r.Native = r
+	r.ID = schema.IDText(scan.ID)
+	r.Key = scan.Key.String
+	r.Body = scan.Payload
+	if scan.Created > 0 && scan.Created < math.MaxInt64 {
+		r.Published = time.UnixMicro(scan.Created)
+	}
+	if scan.Expires > 0 && scan.Expires < math.MaxInt64 {
+		r.Expires = time.UnixMicro(scan.Expires)
+	}
+	if s.layout.Has(schema.RoleAttempt) {
+		r.Attempt = int(scan.Attempt)
+		if !s.layout.Locked() {
+			r.Attempt-- // the claim counted it
+		}
+	}
+	if len(scan.Headers) > 0 {
+		h, err := schema.StoredHeaders(scan.Headers)
+		if err != nil {
+			s.reg.Logger.Error("message has unreadable headers", "id", r.ID, "error", err,
+				"hint", "the Headers column must hold a JSON object; the handler gets its text in the header "+sqlq.HeaderUnreadable)
+		}
+		if id, ok := h[sqlq.MessageIDHeader].(string); ok && id != "" {
+			r.ID = id
+		}
+		r.CorrelationID, r.Type, r.ContentType = schema.TakeHeader(h, settle.HeaderCorrelationID), schema.TakeHeader(h, settle.HeaderType), schema.TakeHeader(h, settle.HeaderContentType)
+		r.ContentEncoding, r.ReplyTo = schema.TakeHeader(h, settle.HeaderContentEncoding), schema.TakeHeader(h, settle.HeaderReplyTo)
+		if len(h) > 0 {
+			r.Headers = h
+		}
+	}
+	return r
+}
+
+// sortRows sorts rows into claim order, which an UPDATE need not preserve in its result.
+func sortRows(rows []*row) {
+	if len(rows) < 2 {
+		return
+	}
+	slices.SortFunc(rows, func(a, b *row) int {
+		return cmp.Or(cmp.Compare(b.priority, a.priority), cmp.Compare(a.due, b.due), schema.CompareIDs(a.id, b.id))
+	})
+}
+
+// unreadable returns the error for a row with a value that cannot be scanned for its role.
+func (s *core) unreadable(rows driver.Rows, roles []schema.Role, into []any, err error) error {
+	reason := "an unreadable value"
+	for i, r := range roles[:min(len(roles), len(into))] {
+		dest := make([]any, len(into))
+		for n := range dest {
+			dest[n] = new(any)
+		}
+		if dest[i] = into[i]; rows.Scan(dest...) != nil {
+			reason = fmt.Sprintf("an unreadable value in column %q", s.layout.Columns()[r])
+			break
+		}
+	}
+	return &settle.RefusedError{Reason: reason, Err: err}
+}
+
+// without returns the ids that belong to none of the rows.
+func without(ids []any, rows []*row) []any {
+	return slices.DeleteFunc(slices.Clone(ids), func(id any) bool {
+		return slices.ContainsFunc(rows, func(r *row) bool { return schema.MapKey(r.id) == schema.MapKey(id) })
+	})
+}
+
+// lostRow returns the error of a delivery whose row another consumer has taken.
+func lostRow(source string, id any) error {
+	return fmt.Errorf("%s: row %v: %w", source, schema.IDText(id), settle.ErrLeaseLost)
+}

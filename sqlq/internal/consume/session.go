@@ -1,0 +1,133 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// core is the state shared by all parts of a session: the queue, its statements and the in-flight
+// rows.
+type core struct {
+	queue         *Queue
+	source        string
+	reg           settle.Registration
+	layout        *schema.Layout
+	stmts         *schema.Statements
+	fixed         schema.Values   // the parameters common to all statements, except the time
+	transactional bool            // handlers have transactions
+	filtered      bool            // rows may be hidden, and a warning was logged
+	rules         rules           // of the form
+	deadKey       schema.QueueKey // the dead-letter queue, or zero
+	holder        holder
+	run           runner
+	conns         driver.DB // supplies the connections of deliveries
+	shared        *Shared
+	inFlight      inFlight
+	cursor        cursor
+	levels        knownLevels
+	quarantine    *quarantine      // of this queue in this process
+	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
+	listener      *cancelListener  // nil if the form needs no cancellation requests
+
+	epoch   time.Time      // the session's start, the origin of relative times
+	expired atomic.Int64   // when expired key holds were last deleted, relative to epoch
+	stopped chan struct{}  // closed by Stop
+	atEnd   []func() error // release the session's database resources; run in reverse
+}
+
+const (
+	callTimeout = 30 * time.Second // for calls that the session initiates
+	callGrace   = 2 * time.Second  // extra time for a call after its context ends
+)
+
+// callContext returns the context for a database call under ctx. The call gets a grace period when
+// ctx ends, because aborting it would lose the connection and any rows already claimed. It also has
+// a timeout.
+func (s *core) callContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if s.queue.DB.OneWriter {
+		return ctx, func() {}
+	}
+	return ctxtime.Detach(ctx, callTimeout, callGrace)
+}
+
+// statementContext returns the context that a statement runs under. On a single-writer database it
+// is never cancelled: the transaction commits or rolls back as a whole, and the database bounds
+// lock waits.
+func (s *core) statementContext(ctx context.Context) context.Context {
+	return StatementContext(ctx, s.queue.DB)
+}
+
+// values returns the current parameters common to all statements.
+func (s *core) values() schema.Values {
+	vs := s.fixed
+	vs.Now, vs.Levels = time.Now().UnixMicro(), s.levels.list.Load()
+	return vs
+}
+
+// valuesOf returns the parameters for a statement about r.
+func (s *core) valuesOf(r *row) schema.Values {
+	vs := s.values()
+	vs.ID, vs.Attempt, vs.Token = r.id, r.attempt, r.token
+	return vs
+}
+
+// end releases the session's database resources.
+func (s *core) end() error {
+	var errs []error
+	for _, giveBack := range slices.Backward(s.atEnd) {
+		errs = append(errs, giveBack())
+	}
+	return errors.Join(errs...)
+}
+
+// handlerSettings returns the steps that restore the default settings for a handler's transaction.
+func (s *core) handlerSettings() []driver.Step {
+	if !s.transactional {
+		return nil
+	}
+	return s.queue.DB.Dialect.HandlerSettings()
+}
+
+// session bundles the parts of an open consumer for its [holder].
+type session struct {
+	*settler
+	claims *claims
+	pins   *pinnedSet  // nil unless rows have dedicated connections
+	txs    *handlerTxs // nil except for handler transactions on a single-writer database
+}
+
+// periodicTask is a database call that one of a session's receivers makes periodically, between
+// claims.
+type periodicTask struct {
+	next atomic.Int64 // the next run, relative to the session's start
+}
+
+// cadence is the interval and timeout of a periodicTask.
+type cadence struct {
+	least, most time.Duration // bounds of the interval, which aims at 1/busyShare of the time
+	limit       time.Duration
+}
+
+// do calls ask if the task is due and no other receiver is running it.
+func (c *periodicTask) do(ctx context.Context, s *core, by cadence, ask func(context.Context)) {
+	next, began := c.next.Load(), time.Since(s.epoch)
+	if int64(began) < next || !c.next.CompareAndSwap(next, math.MaxInt64) {
+		return
+	}
+	ctx, cancel := s.callContext(ctx)
+	defer cancel()
+	ctx, cancel = context.WithTimeout(ctx, by.limit)
+	defer cancel()
+	ask(ctx)
+	ended := time.Since(s.epoch)
+	c.next.Store(int64(ended + min(max(by.least, busyShare*(ended-began)), by.most)))
+}

@@ -1,0 +1,443 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file handles rejected settlements. It finds the bad row, decides whether the row or the
+// server is at fault, and retries with a simpler statement.
+
+// settleFunc settles all the given rows or none of them.
+type settleFunc func([]*job) error
+
+// settleBisecting settles rows whose batch failed with err. It isolates the bad rows and sets their
+// errors.
+func (s *settler) settleBisecting(todo []*job, err error, by settleFunc) {
+	before := s.accepted.Load()
+	errs := s.queue.DB.bisect(len(todo), err, func(from, to int) error {
+		err := by(todo[from:to])
+		if err == nil {
+			s.accepted.Add(1)
+		}
+		return err
+	})
+	for i, err := range errs {
+		if err == nil {
+			continue
+		}
+		if r := todo[i].row; len(todo) > 1 && r.failed == 0 {
+			r.failed = before + 1 // failed in a batch and then alone
+		}
+		s.settleAlone(todo[i], err, by)
+	}
+}
+
+// settleAlone retries a row that was rejected alone, storing less with its verdict. Transient
+// errors, such as a lock wait, do not reduce what is stored.
+func (s *settler) settleAlone(j *job, err error, by settleFunc) {
+	for s.queue.DB.Refuses(err) && s.reduce(j) {
+		if err = by([]*job{j}); err == nil {
+			return
+		}
+	}
+	s.setRejection(j, err)
+}
+
+// reduce simplifies the next try of a settlement: first a shorter cause, then no cause, or a
+// release without a refund. If nothing is left to omit, it undoes the reductions and returns false.
+func (s *settler) reduce(j *job) bool {
+	r := j.row
+	if j.s.Verdict.Action == settle.ActionRelease && r.fit == fitAll {
+		r.fit = fitNone
+		return true
+	}
+	if j.s.Verdict.Cause != nil && r.fit != fitNone && s.stmts.StoresCause(s.event(j)) {
+		r.fit++
+		return true
+	}
+	r.fit = fitAll
+	return false
+}
+
+// setRejection sets the error of a row that failed alone. An error code that usually concerns the
+// whole database is trusted until another write succeeds while this row still fails.
+func (s *settler) setRejection(j *job, err error) {
+	r, passed := j.row, s.accepted.Load()+1
+	answer, reason := Classify(s.queue.DB, err)
+	if a := j.s.Verdict.Action; (a == settle.ActionAck || a == settle.ActionDrop) && s.isSetupError(err) {
+		s.unacked.add(r.id, err) // record early, because claims continue meanwhile
+	}
+	switch {
+	case settle.IsRefused(err):
+		j.s.Err = err
+	case !s.queue.DB.Answered(err):
+		s.fail([]*job{j}, err)
+	case answer == schema.Refused || r.failed != 0 && r.failed < passed:
+		j.s.Err = &settle.RefusedError{Reason: reason, Err: s.wrapError(j, err)}
+	default:
+		s.fail([]*job{j}, err)
+		if answer == schema.SetUp {
+			j.s.Err = s.queue.DB.Dialect.Explain(s.source, s.wrapError(j, err))
+		}
+		r.failed = passed
+	}
+}
+
+// conclude marks touched rows as settled and determines what happened to the others.
+func (s *settler) conclude(ctx context.Context, todo []*job) { s.concludeOn(ctx, s.queue.DB.DB, todo) }
+
+func (s *settler) concludeOn(ctx context.Context, ex driver.Execer, todo []*job) {
+	passed := false
+	for _, j := range todo {
+		j.s.Err = nil
+		switch {
+		case j.touched && j.row.cancelled: // the event needed no write
+			j.s.Err = cancelledRow(s.source, j.row.id)
+		case j.touched:
+			passed = true
+		default:
+			s.explainUntouched(ctx, ex, j)
+		}
+	}
+	if passed {
+		s.accepted.Add(1)
+	}
+}
+
+// explainUntouched determines why a settlement matched no row: another consumer has it, an earlier
+// try committed without a response, or the write was suppressed.
+func (s *settler) explainUntouched(ctx context.Context, ex driver.Execer, j *job) {
+	there, err := s.stillClaimed(ctx, ex, j.row)
+	switch {
+	case err != nil:
+		s.fail([]*job{j}, fmt.Errorf("checking whether the row is still claimed: %w", err))
+	case there && s.stmts.OnlyCause[s.event(j)]: // a caller's pool may count only changed rows
+	case there:
+		j.s.Err = s.suppressedError(j)
+	case !j.row.unsure || !s.holder.ours(j.row) || j.row.cancelled:
+		j.s.Err = s.lossReason(ctx, j.row)
+	}
+}
+
+var ErrSuppressed = errors.New("the statement succeeded but left the row unchanged")
+
+// suppressedError returns the error for a row that is still owned but was not changed.
+func (s *settler) suppressedError(j *job) error {
+	s.verifies.Store(true)
+	return &settle.RefusedError{Reason: schema.SuppressorReason(s.layout), Err: s.wrapError(j, ErrSuppressed)}
+}
+
+// stillClaimed reports whether a row is as its claim or last renewal left it.
+func (s *core) stillClaimed(ctx context.Context, ex driver.Execer, r *row) (bool, error) {
+	return s.matches(ctx, ex, s.stmts.StillClaimed, r)
+}
+
+// matches is like stillClaimed with another statement, which returns a positive number for such a
+// row.
+func (s *core) matches(ctx context.Context, ex driver.Execer, by *schema.Statement, r *row) (bool, error) {
+	vs := s.valuesOf(r)
+	for vs.Token = range r.tokens {
+		var n int
+		if _, err := driver.QueryOne(s.statementContext(ctx), ex, by.SQL, by.Args(&vs), &n); err != nil || n > 0 {
+			return n > 0, err
+		}
+	}
+	return false, nil
+}
+
+// deferRejected defers rows whose settlement was rejected, if retrying would tie up a connection or
+// block other rows.
+func (s *settler) deferRejected(ctx context.Context, todo []*job) {
+	s.deferRejectedWith(ctx, s.run.run, todo)
+}
+
+func (s *settler) deferRejectedWith(ctx context.Context, run driver.Run, todo []*job) {
+	for _, j := range todo {
+		if err := j.s.Err; err != nil && !isDeferred(err) && s.queue.DB.Answered(err) && !isGone(err) {
+			j.s.Err = s.deferRowWith(ctx, run, j.row, err)
+		}
+	}
+}
+
+// errTxFailed attributes a failed commit to the handler.
+var errTxFailed = errors.New("handler transaction aborted by a failed statement or a rollback; wrap statements that may fail in a savepoint")
+
+// ackTx applies an ack in the handler's transaction and commits. After an error, open reports that
+// the transaction is still open, and refused that the settlement is at fault rather than the
+// handler. With deferred, it checks deferred constraints before the commit, so that a violation
+// leaves the transaction open.
+func (s *settler) ackTx(ctx context.Context, tx driver.Tx, j *job, deferred bool, after ...driver.Step) (open, refused bool, err error) {
+	if tx.Spoiled() {
+		return true, false, errTxFailed
+	}
+	if err := s.withDeadlineShare(ctx, func(ctx context.Context) error { return s.applyAll(ctx, tx, []*job{j}) }); err != nil {
+		return true, s.queue.DB.Answered(err), err
+	}
+	if !j.touched {
+		there, err := s.stillClaimed(ctx, tx, j.row)
+		if there {
+			return true, true, s.suppressedError(j)
+		}
+		return true, false, errors.Join(errUntouched, err)
+	}
+	if deferred {
+		if err := s.checkDeferred(ctx, tx); err != nil {
+			return true, s.aboutQueueRow(ctx, err) || s.conflicts(err), err
+		}
+	}
+	if err := tx.Commit(ctx, nil, after); err != nil {
+		return false, s.aboutQueueRow(ctx, err) || s.conflicts(err), err
+	}
+	return false, false, nil
+}
+
+// conflicts reports whether a commit failed because of concurrent transactions, which is not the
+// handler's fault.
+func (s *core) conflicts(err error) bool {
+	return s.queue.DB.Answered(err) && s.queue.DB.Dialect.Again(err)
+}
+
+// checkDeferred checks deferred constraints now instead of at commit.
+func (s *core) checkDeferred(ctx context.Context, tx driver.Tx) error {
+	if d, ok := s.queue.DB.Dialect.(schema.Server); ok && d.Immediate() != "" {
+		return tx.Batch(ctx, []driver.Step{{SQL: d.Immediate()}})
+	}
+	return nil
+}
+
+// aboutQueueRow reports whether a commit was rejected because of the change to the queue row. The
+// handler's writes may also be at fault.
+func (s *core) aboutQueueRow(ctx context.Context, err error) bool {
+	if !s.queue.DB.Answered(err) {
+		return false
+	}
+	ours, unclear := s.queue.DB.Dialect.OfTable(s.statementContext(ctx), s.queue.DB.DB, s.layout, err)
+	return ours && unclear == nil
+}
+
+// undo frees a row whose transaction did not commit. The handler's writes are gone, so the message
+// must be redelivered and can no longer be acked. If the row is missing, the transaction did
+// commit.
+func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) {
+	r := j.row
+	r.undone = true
+	vs := s.valuesOf(r)
+	var touched bool
+	err := by(ctx, func(ex driver.Execer) (err error) {
+		touched, err = s.exec(ctx, ex, schema.EventFree, r, &vs)
+		if err == nil && touched && j.s.Verdict.Event != nil { // a custom event may have ended the message without changing the fence
+			touched, err = s.matches(ctx, ex, s.stmts.StillQueued, r)
+		}
+		return err
+	})
+	switch {
+	case err != nil:
+		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, schema.IDText(r.id), errors.Join(cause, err))
+	case touched:
+		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
+			s.source, schema.IDText(r.id), errors.Join(cause, errUndone)))
+	case s.holder.ours(r):
+		j.s.Err = nil
+	default:
+		j.s.Err = lostRow(s.source, r.id)
+	}
+}
+
+var errUndone = errors.New("transaction rolled back")
+
+// errUntouched reports that a handler's transaction was rolled back because its row no longer
+// exists.
+var errUntouched = errors.New("row missing at settlement; a handler must not change or delete its own row, Ack removes it")
+
+// A change is suppressed if a trigger, rule or row-level security policy leaves the row as it was
+// and the statement still succeeds.
+
+// suppressor is implemented by the dialect of a server that can suppress changes.
+type suppressor interface {
+	// Suppresses reports whether the table has anything that may suppress an UPDATE or DELETE.
+	Suppresses(ctx context.Context, db driver.Execer, l *schema.Layout) (bool, error)
+}
+
+// detectSuppression enables verification if the table may suppress a settlement. The lock forms
+// call it: their commit releases the row, so a suppressed settlement must be found before that.
+func (s *settler) detectSuppression(ctx context.Context) error {
+	d, ok := s.queue.DB.Dialect.(suppressor)
+	if !ok {
+		return nil
+	}
+	may, err := d.Suppresses(ctx, s.queue.DB.DB, s.layout)
+	if err != nil {
+		return s.queue.DB.Dialect.Explain(s.source, err)
+	}
+	s.verifies.Store(may)
+	return nil
+}
+
+// pipelines reports whether the settlements and their commit may be sent together.
+func (s *settler) pipelines(todo []*job) bool { return s.inLists(todo) && !s.verifies.Load() }
+
+// applyVerified is applyAll, but fails if a settlement left its row unchanged.
+func (s *settler) applyVerified(ctx context.Context, tx driver.Execer, todo []*job) error {
+	if err := s.applyAll(ctx, tx, todo); err != nil {
+		return err
+	}
+	for _, j := range todo {
+		if j.touched || s.stmts.OnlyCause[s.event(j)] {
+			continue
+		}
+		switch there, err := s.stillClaimed(ctx, tx, j.row); {
+		case err != nil:
+			return err
+		case there:
+			return s.suppressedError(j)
+		}
+	}
+	return nil
+}
+
+// withLockTimeout runs an operation that may wait for a lock, and cancels it early enough to
+// continue without the locked row.
+func (s *settler) withLockTimeout(ctx context.Context, most time.Duration, do func(context.Context) error) error {
+	if server, ok := s.queue.DB.Dialect.(schema.Server); !ok || server.EndsWaits() {
+		return do(ctx)
+	}
+	brief, cancel := context.WithTimeout(ctx, most)
+	defer cancel()
+	err := do(brief)
+	if err != nil && brief.Err() != nil && ctx.Err() == nil {
+		return fmt.Errorf("%w: %w", ErrWaited, err)
+	}
+	return err
+}
+
+// lockTimeout returns how long a statement about leased rows may wait.
+func (s *settler) lockTimeout() time.Duration {
+	const least, most = 250 * time.Millisecond, time.Second
+	span := schema.LeaseOf(&s.layout.Table)
+	return min(max(span/10, least), span/8, most)
+}
+
+// withDeadlineShare is like withLockTimeout for rows without a lease. Each try gets a third of the
+// remaining time.
+func (s *settler) withDeadlineShare(ctx context.Context, do func(context.Context) error) error {
+	end, ok := ctx.Deadline()
+	if !ok {
+		return do(ctx)
+	}
+	return s.withLockTimeout(ctx, time.Until(end)/3, do)
+}
+
+// cleanupContext returns a context for rollbacks and unlocks, which must run even if the settlement
+// timed out.
+func cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), PingTimeout)
+}
+
+// waited reports whether err means that a statement timed out waiting for a lock.
+func (s *core) waited(err error) bool {
+	d, ok := s.queue.DB.Dialect.(schema.Server)
+	return errors.Is(err, ErrWaited) || ok && d.Waited(err)
+}
+
+// held is the result of a statement that skips locked rows.
+type held struct {
+	mine map[int]bool // the entries that their deliveries still own; true if now locked by us
+}
+
+// lockFreeStep returns the step that locks the rows that are available without waiting.
+func (s *settler) lockFreeStep(st *schema.Statement, e *entries) (driver.Step, *held) {
+	h := &held{mine: make(map[int]bool, e.len())}
+	step := s.step(st, e, nil)
+	step.Rows = func(rows driver.Rows) error {
+		for rows.Next() {
+			var n, locked int
+			if err := rows.Scan(&n, &locked); err != nil {
+				return err
+			}
+			h.mine[n] = locked == 1
+		}
+		return nil
+	}
+	return step, h
+}
+
+// settleUnlocked settles the rows that nobody else has locked, and leaves the others for a retry.
+func (s *settler) settleUnlocked(ctx context.Context, todo []*job) {
+	e := &entries{}
+	for _, j := range todo {
+		j.touched = false
+		e.addRow(j, j.row)
+	}
+	var free, locked []*job
+	err := s.withLockTimeout(ctx, s.lockTimeout(), func(ctx context.Context) error {
+		return s.run.run(ctx, func(ex driver.Execer) error {
+			free, locked = free[:0], locked[:0]
+			step, h := s.lockFreeStep(s.stmts.LockFree, e)
+			if err := ex.Batch(ctx, []driver.Step{step}); err != nil {
+				return err
+			}
+			for n, ours := range h.mine {
+				if ours {
+					e.jobs[n].row.unsure = false // unchanged since the claim, and the cancelled statement can no longer change it
+					free = append(free, e.jobs[n])
+				} else {
+					locked = append(locked, e.jobs[n])
+				}
+			}
+			if s.inLists(free) {
+				return ex.Batch(ctx, s.steps(free))
+			}
+			return s.applyAll(ctx, ex, free)
+		})
+	})
+	if err != nil && len(free) == 0 {
+		s.fail(todo, err)
+		return
+	}
+	for _, j := range locked {
+		j.row.waits = true
+	}
+	s.fail(locked, ErrForeign)
+	switch {
+	case err != nil && s.waited(err):
+		s.settleEach(ctx, free)
+	case err != nil:
+		s.settleBisecting(free, err, s.alone(ctx))
+	}
+	s.conclude(ctx, slices.DeleteFunc(todo, func(j *job) bool {
+		return slices.Contains(locked, j) || err != nil && slices.Contains(free, j)
+	}))
+}
+
+// maxWaits is the number of consecutive lock waits after which the remaining rows are left for a
+// retry, because the whole table may be locked.
+const maxWaits = 3
+
+// settleEach settles rows one by one, so that a row that waits for a lock does not block the
+// others.
+func (s *settler) settleEach(ctx context.Context, todo []*job) {
+	by, waits := s.alone(ctx), 0
+	for i, j := range todo {
+		err := by([]*job{j})
+		if err == nil {
+			continue
+		}
+		s.settleAlone(j, err, by)
+		if !j.row.waits || settle.IsRefused(j.s.Err) { // a trigger may raise the same error
+			continue
+		}
+		j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
+		if waits++; waits == maxWaits {
+			s.fail(todo[i+1:], err)
+			return
+		}
+	}
+}

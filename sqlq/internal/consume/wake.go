@@ -1,0 +1,418 @@
+package consume
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Bell sends and receives notifications about new rows between processes.
+type Bell interface {
+	// Ring announces that a queue has a new row that is due now or soon. It does not block.
+	Ring(schema, table, group string)
+	// Within returns the statements that make the announcement when a transaction commits. It
+	// returns none if an announcement was just made, because listeners then poll several times; see
+	// [Shared.WakeIf].
+	Within(schema, table, group string) []driver.Step
+	// Hears reports whether notifications are being received. Consumers then poll less often.
+	Hears() bool
+	// Listen calls [Shared.WakeIf] for notifications about the table, until stop is called.
+	Listen(schema, table string) (stop func())
+}
+
+// WakeIf makes the consumers of the queues selected by which poll now. If more is true they poll
+// several more times, to find rows of transactions that are about to commit without a notification.
+func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool) {
+	for _, l := range s.hub.queues() {
+		if which(l.Schema, l.Table, l.Group) {
+			if more {
+				s.hub.expect(l)
+			}
+			s.hub.wake(l, 0)
+		}
+	}
+}
+
+// Missed reports that notifications may have been lost. It triggers one poll per table.
+func (s *Shared) Missed() {
+	s.missed.give()
+	s.hub.missed()
+}
+
+// signal is a broadcast to all current waiters.
+type signal struct {
+	mu sync.Mutex    // guards ch
+	ch chan struct{} // nil without waiters
+}
+
+// next returns a channel that is closed at the next broadcast.
+func (s *signal) next() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ch == nil {
+		s.ch = make(chan struct{})
+	}
+	return s.ch
+}
+
+func (s *signal) give() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ch != nil {
+		close(s.ch)
+		s.ch = nil
+	}
+}
+
+func (s *Shared) listening() bool { return s.Bell != nil && s.Bell.Hears() }
+
+// WakeQueue notifies local and remote consumers that the queue has a row that is due after the
+// given time.
+func WakeQueue(s *Shared, l schema.QueueKey, after time.Duration) {
+	s.hub.wake(l, after)
+	if s.Bell != nil && after < notifyHorizon {
+		s.Bell.Ring(l.Schema, l.Table, l.Group)
+	}
+}
+
+// join subscribes to a queue's wake-ups until leave is called.
+func (s *Shared) join(l schema.QueueKey, sleeper *sleeper) (leave func()) {
+	s.hub.join(l, sleeper)
+	if s.Bell == nil {
+		return func() { s.hub.leave(l, sleeper) }
+	}
+	stop := s.Bell.Listen(l.Schema, l.Table)
+	return func() {
+		stop()
+		s.hub.leave(l, sleeper)
+	}
+}
+
+// hub wakes this process's sessions when their queue gets a row, so that they need not wait for a
+// poll.
+type hub struct {
+	mu       sync.Mutex // guards the fields below
+	sleepers map[schema.QueueKey][]*sleeper
+}
+
+func (h *hub) join(l schema.QueueKey, s *sleeper) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.sleepers == nil {
+		h.sleepers = make(map[schema.QueueKey][]*sleeper)
+	}
+	h.sleepers[l] = append(slices.Clone(h.sleepers[l]), s)
+}
+
+func (h *hub) leave(l schema.QueueKey, s *sleeper) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var others []*sleeper
+	for _, o := range h.sleepers[l] {
+		if o != s {
+			others = append(others, o)
+		}
+	}
+	if len(others) == 0 {
+		delete(h.sleepers, l)
+	} else {
+		h.sleepers[l] = others
+	}
+}
+
+// queues returns the queues that have sessions in this process.
+func (h *hub) queues() []schema.QueueKey {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	all := make([]schema.QueueKey, 0, len(h.sleepers))
+	for l := range h.sleepers {
+		all = append(all, l)
+	}
+	return all
+}
+
+// wake announces a row of the queue that is due after the given time.
+func (h *hub) wake(l schema.QueueKey, after time.Duration) {
+	h.mu.Lock()
+	sleepers := h.sleepers[l] // copy-on-write
+	h.mu.Unlock()
+	if len(sleepers) == 0 {
+		return
+	}
+	at := time.Now().Add(after)
+	for _, s := range sleepers {
+		s.wakeAt(at)
+	}
+}
+
+// expect announces a row inserted by a transaction whose commit will not be reported.
+func (h *hub) expect(l schema.QueueKey) {
+	h.mu.Lock()
+	sleepers := h.sleepers[l]
+	h.mu.Unlock()
+	for _, s := range sleepers {
+		s.expect(time.Now())
+	}
+}
+
+// missed makes the sessions without a table poller poll now.
+func (h *hub) missed() {
+	h.mu.Lock()
+	all := slices.Concat(slices.Collect(maps.Values(h.sleepers))...)
+	h.mu.Unlock()
+	for _, s := range all {
+		if s.alone {
+			s.pollNow()
+		}
+	}
+}
+
+// handlerContext is the context of a handler with a transaction. It records the queues that the
+// handler publishes to, so that their consumers are woken after the commit.
+type handlerContext struct {
+	context.Context
+
+	mu  sync.Mutex // guards due
+	due map[schema.QueueKey]time.Duration
+}
+
+type handlerContextKey struct{}
+
+// Value implements context.Context.
+func (c *handlerContext) Value(key any) any {
+	if key == (handlerContextKey{}) {
+		return c
+	}
+	return c.Context.Value(key)
+}
+
+// handlerOf returns the handlerContext that ctx derives from, or nil.
+func handlerOf(ctx context.Context) *handlerContext {
+	c, _ := ctx.Value(handlerContextKey{}).(*handlerContext)
+	return c
+}
+
+// note records that the queue got a row that is due after the given time.
+func (c *handlerContext) note(l schema.QueueKey, after time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known, ok := c.due[l]; ok && known <= after {
+		return
+	}
+	if c.due == nil {
+		c.due = make(map[schema.QueueKey]time.Duration)
+	}
+	c.due[l] = after
+}
+
+// WakeOnCommit announces a row that a transaction inserts, due after the given time. If ctx belongs
+// to a handler, its commit wakes the consumers. Otherwise they poll for the row. It returns extra
+// steps that notify other processes.
+func WakeOnCommit(ctx context.Context, db *Database, l schema.QueueKey, after time.Duration) []driver.Step {
+	if c := handlerOf(ctx); c != nil {
+		c.note(l, after)
+		return nil
+	}
+	// Do not query the database: the caller's transaction may hold the last connection.
+	known, cancel := context.WithCancel(context.Background())
+	cancel()
+	shared, err := db.Shared(known)
+	if err != nil {
+		return nil
+	}
+	if after < db.Poll {
+		shared.hub.expect(l)
+	}
+	if shared.Bell == nil || after >= notifyHorizon {
+		return nil
+	}
+	return shared.Bell.Within(l.Schema, l.Table, l.Group)
+}
+
+// committed wakes the consumers of the recorded queues.
+func (c *handlerContext) committed(s *Shared) {
+	c.mu.Lock()
+	due := c.due
+	c.due = nil
+	c.mu.Unlock()
+	for l, after := range due {
+		WakeQueue(s, l, after)
+	}
+}
+
+// NotifyCancelled notifies the queue's sessions that a message was cancelled.
+func NotifyCancelled(shared *Shared, l schema.QueueKey, id any) {
+	for _, s := range shared.hub.sessions(l) {
+		s.cancelled(id)
+	}
+}
+
+// NotifyCancelRequested notifies the queue's sessions of a cancellation request.
+func NotifyCancelRequested(shared *Shared, l schema.QueueKey) {
+	for _, s := range shared.hub.sessions(l) {
+		s.requested()
+	}
+}
+
+// sessions returns the sessions of the queue.
+func (h *hub) sessions(l schema.QueueKey) (all []*core) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, s := range h.sleepers[l] {
+		if s.of != nil {
+			all = append(all, s.of)
+		}
+	}
+	return all
+}
+
+// sharesDeadLetters returns the name of another queue in this process with the same dead-letter
+// queue, or "".
+func (h *hub) sharesDeadLetters(l, grave schema.QueueKey) string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for other, sleepers := range h.sleepers {
+		for _, s := range sleepers {
+			if other != l && s.of != nil && s.of.deadKey == grave {
+				return s.of.source
+			}
+		}
+	}
+	return ""
+}
+
+// sleeper is a session's wait for rows.
+type sleeper struct {
+	of        *core         // nil if it does not belong to a session
+	expectFor time.Duration // how long it polls for an uncommitted row
+	alone     bool          // it has no table poller
+
+	ring chan struct{} // signalled when at changes
+
+	mu            sync.Mutex // guards the fields below
+	at            time.Time  // when to wake, or zero
+	expected      time.Time  // when a transaction last inserted a row that may still commit, or zero
+	pollRequested bool       // the table poller found a row
+}
+
+func newSleeper() *sleeper { return &sleeper{ring: make(chan struct{}, 1), expectFor: never} }
+
+func (s *sleeper) wakeAt(at time.Time) {
+	s.mu.Lock()
+	sooner := s.at.IsZero() || at.Before(s.at)
+	if sooner {
+		s.at = at
+	}
+	s.mu.Unlock()
+	if sooner {
+		s.wake()
+	}
+}
+
+// pollNow ends the sleep as if it had timed out.
+func (s *sleeper) pollNow() {
+	s.mu.Lock()
+	s.pollRequested = true
+	s.mu.Unlock()
+	s.wake()
+}
+
+// wake makes the sleeper re-read its wake-up time.
+func (s *sleeper) wake() {
+	select {
+	case s.ring <- struct{}{}:
+	default:
+	}
+}
+
+// firstPoll is the delay of the first poll for a row that a transaction inserted.
+const firstPoll = time.Millisecond
+
+// expect makes the sleeper poll repeatedly for a row that a transaction inserted at the given time.
+func (s *sleeper) expect(at time.Time) {
+	s.mu.Lock()
+	s.expected = at
+	s.mu.Unlock()
+	s.wake()
+}
+
+// expects reports whether a late commit may have added a row behind the cursor.
+func (s *sleeper) expects(poll time.Duration) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return time.Since(s.expected) < poll
+}
+
+// next returns when a sleep that began at the given time ends without a wake-up. While a row is
+// expected, the sleep lasts as long as the time since its insertion. A few polls thus find the row
+// within twice its transaction's remaining duration. After expectFor, the table poller takes over.
+func (s *sleeper) next(began, until time.Time) time.Time {
+	from := began
+	if s.expected.After(began) {
+		from = s.expected
+	}
+	since := from.Sub(s.expected)
+	if again := from.Add(max(since, firstPoll)); again.Before(until) && since < s.expectFor {
+		return again
+	}
+	return until
+}
+
+// clear discards past wake-ups, because the session is about to poll.
+func (s *sleeper) clear() {
+	s.mu.Lock()
+	if !s.at.IsZero() && !s.at.After(time.Now()) {
+		s.at = time.Time{}
+	}
+	s.mu.Unlock()
+}
+
+// sleep waits until the given time, an expected row or a wake-up, and reports whether it was woken.
+// It also returns when ctx ends or stop is closed.
+func (s *sleeper) sleep(ctx context.Context, stop <-chan struct{}, until time.Time) (told bool, err error) {
+	began := time.Now()
+	timer := time.NewTimer(time.Until(until))
+	defer timer.Stop()
+	for {
+		s.mu.Lock()
+		until = s.next(began, until) // never extend the sleep, or successive transactions would postpone it indefinitely
+		at, end, stirs := s.at, until, s.pollRequested
+		s.pollRequested = false
+		s.mu.Unlock()
+		if stirs { // possible before every sleep if polls take longer than Poll
+			return false, stopError(ctx, stop)
+		}
+		told = !at.IsZero() && at.Before(end)
+		if told {
+			end = at
+		}
+		timer.Reset(time.Until(end))
+		select {
+		case <-timer.C:
+			return told, nil
+		case <-s.ring:
+		case <-ctx.Done():
+			return false, ctx.Err()
+		case <-stop:
+			return false, errStopped
+		}
+	}
+}
+
+// stopError returns why a receiver must stop, or nil.
+func stopError(ctx context.Context, stop <-chan struct{}) error {
+	select {
+	case <-stop:
+		return errStopped
+	default:
+		return ctx.Err()
+	}
+}
+
+// never is an infinite wait.
+const never = time.Duration(1<<63 - 1)

@@ -1,0 +1,7 @@
+// Package driver runs SQL statements. It defines the interfaces that a database driver implements
+// ([DB], [Conn], [Tx], [Execer]), their adapter for database/sql, statement time limits, and the
+// [Gate] that serializes writers on a single-writer database.
+//
+// It is the lowest layer below sqlq and knows nothing of queues or dialects. It may import only
+// the standard library and the helpers in the module's internal directory.
+package driver

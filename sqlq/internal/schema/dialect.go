@@ -1,0 +1,308 @@
+package schema
+
+import (
+	"context"
+	"time"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// Dialect provides the SQL and the capabilities of one database. SQL that it returns may use named
+// parameters, as [sqlq.Statements] do.
+type Dialect interface {
+	// Name is the prefix of errors and source names, such as "sqlite".
+	Name() string
+	// Quote quotes an identifier.
+	Quote(name string) string
+	// Placeholder returns the n-th parameter of a statement, counting from 1. If all placeholders
+	// are the same, an argument is passed once per use.
+	Placeholder(n int) string
+
+	// Now returns an expression for the database's current time, in the type of c.
+	Now(c Column) string
+	// Later returns an expression for Now plus micros microseconds, rounded up to the precision of
+	// c.
+	Later(c Column, micros string) string
+	// Out returns the expression that a claim selects for column c, referenced as ref. An ID is
+	// int64, text or bytes. RetryAfter is microseconds in claim order, with NULL first. Payload and
+	// Headers are bytes, and Key is text.
+	Out(r Role, c Column, ref string) string
+	// In converts a parameter for comparison with, or assignment to, column c.
+	In(r Role, c Column, param string) string
+	// NextAttempt returns the value of the Attempt column ref after a claim: one more, at least 2
+	// and at most the column's maximum.
+	NextAttempt(c Column, ref string) string
+	// Join concatenates expressions as text, treating NULL as empty.
+	Join(parts []string) string
+	// Literal returns a string literal.
+	Literal(text string) string
+	// Advance adds a duration to a value read from the LockedUntil column c, rounding up to its
+	// precision.
+	Advance(c Column, token any, by time.Duration) any
+
+	// Claim returns the statements that lease rows.
+	Claim(l *Layout) Claim
+	// Due returns a query for two numbers: the microseconds until the next row can be claimed (zero
+	// or less if one can be now), and until the next row that cannot be claimed yet. Each is NULL
+	// if there is no such row. The query reads a bounded number of rows.
+	Due(l *Layout) string
+	// Stirring returns a query for the zero-based positions of the groups in the JSON list :groups
+	// that have a row due within :delay microseconds. False positives are allowed. Its cost must
+	// not grow with the number of delayed rows. It is empty if unsupported.
+	Stirring(l *Layout) string
+	// Peek returns queries for the ids of up to :limit claimable rows, in claim order. With hold,
+	// they lock the rows and skip locked ones. The second query runs if the first finds nothing.
+	Peek(l *Layout, hold bool) []string
+	// Among returns the condition that the column id is in the list :among. It must use the primary
+	// key.
+	Among(l *Layout, id string) string
+	// List encodes values of one type, which may include nil, as one parameter.
+	List(values []any) any
+	// Candidates returns a query for the ID and lock name of up to :limit due rows, in claim order,
+	// excluding the locks in the JSON list :held. lock is the name's expression over a row t. It is
+	// for locks held in the process; a database that holds locks implements [Server].
+	Candidates(l *Layout, lock string) string
+	// ClaimOne returns a statement that counts an attempt on row :id, if it is still due, and
+	// returns its [Layout.Fields].
+	ClaimOne(l *Layout) string
+	// Once returns statements that insert a row unless its unique key is taken; see
+	// [Layout.KeyColumns]. They run in one transaction, and the last returns [OnceDone] or another
+	// result. With a hold, the row has no key and is inserted only if the hold is inserted or
+	// replaces an expired one. The statements fail rather than leave a hold without its row.
+	Once(l *Layout, row, hold *Insertion) []string
+	// KeepsApart reports whether a unique index on the key columns, in any order, covers all rows
+	// that have a key.
+	KeepsApart(ctx context.Context, db driver.Execer, l *Layout) (bool, error)
+	// Keyless returns the reason why unique keys cannot be used despite the index, or "".
+	Keyless(ctx context.Context, db driver.Execer, l *Layout) (reason string, err error)
+	// Expire returns a statement that deletes up to :limit expired rows of :hold_group.
+	Expire(l *Layout) string
+	// Purge returns a statement that deletes up to :limit rows processed more than :before
+	// microseconds ago.
+	Purge(l *Layout) string
+
+	// Found returns the columns of a table, or none if it does not exist.
+	Found(ctx context.Context, db driver.Execer, schema, table string) ([]Column, error)
+	// Unusable returns why a column cannot have a role, and the fix. Both are empty if it can.
+	Unusable(r Role, c Column) (reason, fix string)
+	// Body converts a message body to a parameter for the Payload column.
+	Body(c Column, body []byte) any
+	// TakesID reports whether the ID column can store any Message.ID.
+	TakesID(c Column) bool
+	// Create returns the statements that create the table and its indexes if they are missing.
+	Create(t *Table) []string
+	// AddColumn returns the statements that add the column of a role to a live table. They must
+	// block others only briefly, whatever the table's size.
+	AddColumn(t *Table, r Role) []string
+	// AddIndex returns the statement that adds an index to a live table, and whether it must run
+	// outside a transaction. It is empty if the table cannot have the index.
+	AddIndex(l *Layout, i *Index) (text string, alone bool)
+	// DropIndex returns the statement that drops an index.
+	DropIndex(t *Table, i *Index) string
+	// Indexed reports whether the table has the index, possibly as a prefix of another, and
+	// otherwise whether its name is taken.
+	Indexed(ctx context.Context, db driver.DB, l *Layout, i *Index) (there, taken bool, err error)
+	// Check runs the start-up checks specific to this database. It returns warnings, and a
+	// ConfigError if the queue cannot work. Each names its fix.
+	Check(ctx context.Context, db driver.DB, l *Layout, source string) (weak []error, err error)
+	// Prepare validates a custom statement without running it.
+	Prepare(ctx context.Context, db driver.Execer, sql string, args []any) error
+	// Refuses returns why the database does not support a form, and an alternative. Both are empty
+	// if it does.
+	Refuses(f sqlq.Form) (reason, fix string)
+
+	// [Plain] provides defaults for most of the following methods.
+
+	// OneName returns the canonical name of a table.
+	OneName(schema, table string) (string, string)
+	// WithIDs returns the clause that lets an INSERT override generated ids, or "".
+	WithIDs() string
+	// Home returns the schema in which an unqualified table was found, if that depends on a session
+	// setting. Otherwise it returns "".
+	Home(ctx context.Context, db driver.Execer, table string) (string, error)
+	// Index returns the indexes that claims use, for a database that needs index hints. The result
+	// becomes [Layout.Index].
+	Index(ctx context.Context, db driver.Execer, l *Layout) (IndexNames, error)
+	// Walked returns the table, aliased as t, for a query that must scan the claim index.
+	Walked(l *Layout) string
+	// Analyze is called periodically during claims. It refreshes statistics that understate the
+	// table so much that plans scan all of it. If it lacks a privilege or time, its error wraps
+	// [ErrStaleStatistics] and names the fix. run executes statements as claims do.
+	Analyze(ctx context.Context, l *Layout, run driver.Run) error
+	// HandlerSettings returns the steps that restore default settings in a handler's transaction,
+	// on a connection that is tuned for claims.
+	HandlerSettings() []driver.Step
+	// First limits a query to its first n rows.
+	First(query string, n int) string
+	// Latest makes a single-row query read the latest committed version and lock it.
+	Latest(query string) string
+	// NoWait is like Latest, but the query fails if the row is locked.
+	NoWait(query string) string
+	// Taken reports whether err is that failure of a NoWait query.
+	Taken(err error) bool
+	// Width returns the size in bytes of a character in the column's character set, or 0 if the set
+	// lacks it.
+	Width(c Column, r rune) int
+	// Misfit returns why the column would reject or alter a text, or "".
+	Misfit(c Column, text string) string
+	// Widen returns the statements that enlarge a column to the recommended type for its role, if
+	// it is smaller.
+	Widen(t *Table, r Role, c Column) []string
+	// Narrows describes how values are lost or rejected when copied between two columns, or returns
+	// "".
+	Narrows(from, to Column) string
+	// Unsafe returns why a table is not durable or not visible to other sessions, or "". refused is
+	// true if it cannot be a queue at all.
+	Unsafe(ctx context.Context, db driver.Execer, schema, table string) (reason, fix string, refused bool, err error)
+	// Cuts returns the session timeouts that can end a handler's transaction.
+	Cuts(ctx context.Context, db driver.Execer) ([]Cut, error)
+	// Hides returns why rows of a table may be silently hidden from the user, or "".
+	Hides(ctx context.Context, db driver.Execer, schema, table string) (reason, fix string, err error)
+	// DeadID returns the expression for a row's id in the dead-letter table: id, of the row t, or a
+	// new one if that is taken.
+	DeadID(c Column, table, id string) string
+	// InsertNew makes a single-row INSERT affect no row if key, the quoted columns of a unique
+	// index, is taken. It waits for a transaction that has just written that key.
+	InsertNew(insert string, key ...string) string
+	// Savepoint returns the statements that set, roll back to and release a savepoint. let is empty
+	// if setting the same name again replaces the savepoint.
+	Savepoint(name string) (set, back, let string)
+	// Fragility returns the effect of a failed INSERT into the table on its transaction.
+	Fragility(ctx context.Context, db driver.Execer, l *Layout) (Fragility, error)
+	// Missing returns a query to run after an INSERT succeeds without affecting a row. It returns a
+	// row if the message is lost, and none if a trigger or rule may have stored it. It is empty if
+	// a successful INSERT always stores its row.
+	Missing(l *Layout) string
+	// Follow returns statements that run two inserts on one connection. first inserts one row.
+	// second is an INSERT .. SELECT without FROM, in which [NewRowID] stands for the column id of
+	// that row.
+	Follow(first, id, second string) []string
+
+	// Argument converts a driver.Value passed to an event into a value that the driver accepts
+	// anywhere in a statement.
+	Argument(v any) any
+
+	// Again reports whether the transaction should be retried immediately, as after a deadlock or
+	// at a connection limit.
+	Again(err error) bool
+	// Stale reports whether err means that a consumer's statements name something that no longer
+	// exists and must be rebuilt.
+	Stale(err error) bool
+	// OfTable reports whether a commit error is about this table: its constraint or trigger, or a
+	// foreign key to it.
+	OfTable(ctx context.Context, db driver.Execer, l *Layout, err error) (bool, error)
+
+	// Explain adds the source and a fix to a database error. It returns a ConfigError if a retry
+	// cannot help.
+	Explain(source string, err error) error
+	// Answer classifies an error. The reason names the constraint, column, trigger, limit or
+	// privilege, with the database's code. It contains no row data, so it is equal for rows that
+	// fail alike. It is empty if err cannot be about a row, as with a lost connection.
+	Answer(err error) (a Answer, reason string)
+}
+
+// MaxAttempt is the highest value of an Attempt column. Further attempts are not counted.
+const MaxAttempt = 1<<31 - 1
+
+// Claim holds the statements that lease up to :limit rows for :lease microseconds. They run in one
+// transaction.
+type Claim struct {
+	// Guard, if set, runs first and blocks concurrent claims, as FIFO requires.
+	Guard string
+	// Rows leases rows and returns their updated [Layout.Fields].
+	Rows string
+	// Single and WriteSingle, if set, replace Rows when :limit is 1 on a database with one writer.
+	// Single returns the row with its new values, and WriteSingle writes :token and :attempt to row
+	// :id.
+	Single, WriteSingle string
+	// Second, if set, runs when Rows found nothing in a FIFO table.
+	Second string
+	// Write is for a database without UPDATE .. RETURNING. Rows then only locks rows and returns
+	// their new values, with one token for all. Write stores :token and increments the attempt of
+	// the rows in :ids.
+	Write string
+	// Unguard, if set, releases the guard after the commit, on the same connection. Guard must then
+	// return true or 1 on success.
+	Unguard string
+}
+
+// Change describes a settlement or a lease renewal of many rows. The values for each row are passed
+// as parallel lists. SQL refers to them as the row s, with columns named by [PerRow].
+type Change struct {
+	// Set holds the "column = expression" assignments. If it is empty, the row is deleted.
+	Set []string
+	// Dead moves the row to the dead-letter table.
+	Dead bool
+	// Lists names the lists needed in addition to those of [Layout.Fence]: delay, cause or
+	// next_token. A list's parameter is its name plus "s".
+	Lists []string
+}
+
+// PerRow returns the SQL name of a per-row value in a [Change]: id, attempt, token, delay, cause or
+// next_token.
+func PerRow(name string) string { return "s.settle_" + name }
+
+// Server is the dialect of a database with concurrent writers, row locks and advisory locks.
+type Server interface {
+	Dialect
+
+	// LockRows returns a query that locks up to limit due rows, skipping locked ones, and returns
+	// their [Layout.Fields] in claim order. If Committed is supported, a last text column
+	// identifies the transaction. limit is a parameter or a number.
+	LockRows(l *Layout, limit string) string
+	// Relock returns a query that locks row :id again if its attempt is still :attempt. It returns
+	// the ID and the transaction as LockRows does, or no row if another worker has claimed it.
+	Relock(l *Layout) string
+	// Count returns a statement that increments the attempt of row :id, if it is still :attempt and
+	// the row is not locked.
+	Count(l *Layout) string
+
+	// TryLocks returns a query that scans up to :scan due rows in claim order and takes up to
+	// :limit distinct advisory locks that are free and not in the list :held. It returns each row's
+	// ID and lock. lock is the name's expression over a row t.
+	TryLocks(l *Layout, lock string) string
+	// ClaimMany is ClaimOne for the rows in the list :ids.
+	ClaimMany(l *Layout) string
+	// HeldLocks returns a query for the advisory locks held by any session, in the form of
+	// TryLocks. It is empty if unsupported.
+	HeldLocks() string
+	// Unlock returns an expression that releases the advisory lock in a parameter. It yields true
+	// or 1 if this connection held the lock.
+	Unlock(param string) string
+
+	// Many returns SQL that applies a change to many rows and returns the zero-based positions of
+	// those that passed the fence. If it is empty, rows are settled one by one.
+	Many(l *Layout, c Change) string
+
+	// Committed returns a query for the result of :transaction: 1 if committed, 0 if rolled back, 2
+	// if it ended with an unknown result, or NULL if it may still be open. It is empty if
+	// unsupported.
+	Committed() string
+	// ReusesNames reports whether a transaction name (see [Conn.Name]) can be reused soon after it
+	// ends.
+	ReusesNames() bool
+
+	// Defers reports whether the database has deferred constraints.
+	Defers(ctx context.Context, db driver.Execer) (bool, error)
+	// Immediate returns the statement that checks deferred constraints now, or "" if there are
+	// never any.
+	Immediate() string
+
+	// RefusesAcks reports whether the table could reject the ack of one row and accept that of
+	// another. If in doubt, it returns true.
+	RefusesAcks(ctx context.Context, db driver.Execer, l *Layout) (bool, error)
+
+	// LockFree returns a query that tries to lock rows, identified as in Many, for a settlement or
+	// a renewal without waiting. For each row that passes the fence it returns the position, and 1
+	// if it got the lock or else 0. If it is empty, statements wait for locks.
+	LockFree(l *Layout, renewal bool) string
+	// EndsWaits reports whether lock waits time out by themselves within about a second.
+	EndsWaits() bool
+	// Waited reports whether err means that a statement timed out or was cancelled while waiting.
+	Waited(err error) bool
+	// Pack encodes the parameter :rows, for a database that takes all per-row values in one
+	// parameter. Each row holds id, attempt, token, delay, cause and next_token, with nil for
+	// unknown values.
+	Pack(rows [][]any) any
+}

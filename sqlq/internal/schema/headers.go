@@ -1,0 +1,158 @@
+package schema
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// fieldHeaders names the message fields that are stored in the headers column.
+var fieldHeaders = [...]string{
+	sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType,
+	settle.HeaderContentEncoding, settle.HeaderReplyTo,
+}
+
+// fieldsOf returns those fields in the same order. They are separate from their names so that a
+// retained name does not keep the message alive.
+func fieldsOf(m *settle.Message) [len(fieldHeaders)]*string {
+	return [...]*string{&m.ID, &m.CorrelationID, &m.Type, &m.ContentType, &m.ContentEncoding, &m.ReplyTo}
+}
+
+// EncodeHeaders returns the JSON object for a Headers column, or nil if there is nothing to store.
+// The object includes the message's ID, CorrelationID, Type, ContentType, ContentEncoding and
+// ReplyTo. EncodeHeaders rejects values that JSON cannot represent and headers that exceed the
+// limits of [settle.Message].
+func EncodeHeaders(m *settle.Message) (any, error) {
+	if err := headers.Check(m.Headers); err != nil {
+		return nil, err
+	}
+	fields := fieldsOf(m)
+	n := len(m.Headers)
+	for _, value := range fields {
+		if *value != "" {
+			n++
+		}
+	}
+	if n == 0 {
+		return nil, nil
+	}
+	plain := make(map[string]any, n)
+	for name, v := range m.Headers {
+		if t, ok := v.([]byte); ok {
+			v = string(t)
+			if !utf8.Valid(t) {
+				return nil, fmt.Errorf("header %q holds bytes that are not valid UTF-8; encode them, for example in base64", name)
+			}
+		}
+		if err := carried(v); err != nil {
+			return nil, fmt.Errorf("header %q %w", name, err)
+		}
+		if err := carried(name); err != nil {
+			return nil, fmt.Errorf("the header name %q %w", name, err)
+		}
+		plain[name] = v
+	}
+	for i, value := range fields {
+		if *value == "" {
+			continue
+		}
+		if err := carried(*value); err != nil {
+			return nil, fmt.Errorf("header %q %w", fieldHeaders[i], err)
+		}
+		plain[fieldHeaders[i]] = *value
+	}
+	var out bytes.Buffer
+	enc := json.NewEncoder(&out)
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(plain); err != nil {
+		return nil, fmt.Errorf("encoding headers as JSON: %w", err)
+	}
+	return strings.TrimSuffix(out.String(), "\n"), nil
+}
+
+// Unpack moves the fields that [EncodeHeaders] stored as headers back into m. It modifies
+// m.Headers.
+func Unpack(m *settle.Message) {
+	for i, value := range fieldsOf(m) {
+		if text := TakeHeader(m.Headers, fieldHeaders[i]); text != "" {
+			*value = text
+		}
+	}
+	if len(m.Headers) == 0 {
+		m.Headers = nil
+	}
+}
+
+// TakeHeader removes a string header and returns its value, or "" if it is absent.
+func TakeHeader(h settle.Headers, name string) string {
+	text, ok := h[name].(string)
+	if ok {
+		delete(h, name)
+	}
+	return text
+}
+
+// StoredHeaders reads the Headers column of a queue. If that fails, the headers say so in
+// [sqlq.HeaderUnreadable].
+func StoredHeaders(text []byte) (settle.Headers, error) {
+	h, err := DecodeHeaders(text)
+	if err != nil {
+		h = settle.Headers{sqlq.HeaderUnreadable: string(text)}
+	}
+	return h, err
+}
+
+// DecodeHeaders parses a Headers column. Integers become int64, and other numbers float64.
+func DecodeHeaders(text []byte) (settle.Headers, error) {
+	if string(text) == "[]" { // how PHP and Lua write an empty map
+		return nil, nil
+	}
+	dec := json.NewDecoder(bytes.NewReader(text))
+	dec.UseNumber()
+	var h settle.Headers
+	if err := dec.Decode(&h); err != nil {
+		return nil, err
+	}
+	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
+		return nil, errors.New("unexpected data after the JSON object")
+	}
+	for name, v := range h {
+		h[name] = number(v)
+	}
+	if len(h) == 0 {
+		return nil, nil
+	}
+	return h, nil
+}
+
+// number converts the JSON numbers in v to Go numbers.
+func number(v any) any {
+	switch t := v.(type) {
+	case json.Number:
+		if i, err := t.Int64(); err == nil {
+			return i
+		}
+		if f, err := t.Float64(); err == nil && !math.IsInf(f, 0) {
+			return f
+		}
+		return t.String()
+	case map[string]any:
+		for k, e := range t {
+			t[k] = number(e)
+		}
+	case []any:
+		for i, e := range t {
+			t[i] = number(e)
+		}
+	}
+	return v
+}

@@ -1,0 +1,176 @@
+package schema
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// Table is a [sqlq.Table] with the schema that it was found in.
+type Table struct {
+	sqlq.Table
+	home string // the resolved schema, if the table names none
+
+	db catalog // binds the name to a schema; nil: it is looked up as written
+}
+
+// Place returns the schema that the table is in, or "" if its name is not bound to one.
+func (t *Table) Place() string { return cmp.Or(t.Schema, t.home) }
+
+// nameOf returns the name of a form as it appears in Go code.
+func nameOf(f sqlq.Form) string { return strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq.") }
+
+const (
+	defaultLease = 30 * time.Second
+	minLease     = 100 * time.Millisecond
+)
+
+// Role is the purpose of a column.
+type Role uint8
+
+// The roles. A new role needs an entry in addedColumns, which creates its migration.
+const (
+	RoleID Role = iota
+	RolePayload
+	RoleGroup
+	RoleAttempt
+	RoleRetryAfter
+	RoleLockedUntil
+	RoleProcessedAt
+	RolePriority
+	RoleHeaders
+	RoleKey
+	RoleCause
+	RoleCreatedAt
+	RoleUnique
+	RoleExpiresAt
+	RoleCount
+)
+
+var roleNames = [...]string{
+	"ID", "Payload", "Group", "Attempt", "RetryAfter", "LockedUntil", "ProcessedAt", "Priority", "Headers", "Key", "Cause", "CreatedAt", "Unique", "ExpiresAt",
+}
+
+// String returns the name of the Table field.
+func (r Role) String() string {
+	if int(r) < len(roleNames) {
+		return roleNames[r]
+	}
+	return fmt.Sprintf("role %d", uint8(r))
+}
+
+// names returns the field that holds each role's column name.
+func (t *Table) names() [RoleCount]*string {
+	return [...]*string{
+		&t.ID, &t.Payload, &t.Group, &t.Attempt, &t.RetryAfter, &t.LockedUntil, &t.ProcessedAt, &t.Priority, &t.Headers, &t.Key, &t.Cause, &t.CreatedAt, &t.Unique, &t.ExpiresAt,
+	}
+}
+
+// Columns returns the column name for each role. The name is empty if the table has no such column.
+func (t *Table) Columns() (all [RoleCount]string) {
+	for r, name := range t.names() {
+		all[r] = *name
+	}
+	return all
+}
+
+// drop takes a role's column from the table.
+func (t *Table) drop(r Role) { *t.names()[r] = "" }
+
+// LeaseOf returns the lease duration, or 0 for other forms.
+func LeaseOf(t *Table) time.Duration {
+	l, ok := t.Form.(sqlq.Lease)
+	switch {
+	case !ok:
+		return 0
+	case l.For == 0:
+		return defaultLease
+	default:
+		return l.For
+	}
+}
+
+// Validate checks the settings that are independent of the database, and returns the first error.
+func Validate(t *Table, source string) error {
+	columns := t.Columns()
+	if t.Name == "" {
+		return ConfigError(source, "Name", "it is empty", "set the table name")
+	}
+	for _, s := range []string{t.Schema, t.Name, t.GroupValue} {
+		if strings.ContainsRune(s, 0) {
+			return ConfigError(source, "Name", "a name contains a NUL byte", "remove it")
+		}
+	}
+	taken := make(map[string]Role, len(columns))
+	for i, name := range columns {
+		role := Role(i)
+		if name == "" {
+			if role == RoleID || role == RolePayload && !t.NoPayload {
+				return ConfigError(source, role.String(), "it is empty", "set the column name")
+			}
+			continue
+		}
+		if strings.ContainsRune(name, 0) {
+			return ConfigError(source, role.String(), "the name contains a NUL byte", "remove it")
+		}
+		if other, ok := taken[name]; ok {
+			return ConfigError(source, role.String(), fmt.Sprintf("column %q already has the role %v", name, other), "use a separate column for each role")
+		}
+		taken[name] = role
+	}
+	switch {
+	case t.NoPayload && t.Payload != "":
+		return ConfigError(source, "NoPayload", fmt.Sprintf("column %q has the role Payload", t.Payload), "set only one of them")
+	case t.Group != "" && t.GroupValue == "":
+		return ConfigError(source, "GroupValue", "Group is set without GroupValue", "set GroupValue")
+	case t.Group == "" && t.GroupValue != "":
+		return ConfigError(source, "Group", "GroupValue is set without Group", "set Group to the column that holds the queue name")
+	}
+	if err := t.checkForm(source); err != nil {
+		return err
+	}
+	if t.Runs && (!t.FIFO || t.Key == "") {
+		return ConfigError(source, "Runs", "it requires a FIFO queue with a Key column", "set FIFO and Key, or remove Runs")
+	}
+	if t.FIFO {
+		switch {
+		case LeaseOf(t) == 0:
+			return ConfigError(source, "FIFO", "it needs the Lease form", `use Lease, or AdvisoryLock{Key: "{key}"}, which runs one message per key at a time, in no order`)
+		case t.Priority != "":
+			return ConfigError(source, "FIFO", "Priority conflicts with FIFO order", "set only one of them")
+		}
+	}
+	return t.checkEvents(source)
+}
+
+// QueueKey identifies a queue within a database.
+type QueueKey struct{ Schema, Table, Group string }
+
+// KeyOf returns the canonical key of the table's queue.
+func KeyOf(t *Table, d Dialect) QueueKey {
+	schema, name := d.OneName(t.Schema, t.Name)
+	return QueueKey{schema, name, t.GroupValue}
+}
+
+// tablePrefix marks a DeadLetter value that names a table, even if the queue has groups.
+const tablePrefix = "table:"
+
+func DeadName(letter string) string { return strings.TrimPrefix(letter, tablePrefix) }
+
+// DeadTarget returns the group or table that a DeadLetter value names.
+func DeadTarget(t *Table, letter string) (name string, isTable bool) {
+	return DeadName(letter), t.Group == "" || strings.HasPrefix(letter, tablePrefix)
+}
+
+// DeadKey returns the key of the dead-letter queue that a DeadLetter value names.
+func DeadKey(t Table, d Dialect, letter string) QueueKey {
+	if name, isTable := DeadTarget(&t, letter); isTable {
+		t.Name = name
+	} else {
+		t.GroupValue = name
+	}
+	return KeyOf(&t, d)
+}

@@ -1,0 +1,189 @@
+package schema
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// This file supports unique keys, which at most one message of a queue has at a time. The table's
+// unique index arbitrates between concurrent publishers. A key that is held for a period has its
+// own row in a group that is never consumed, so the hold is independent of the message. Consumers
+// delete expired holds.
+
+// Insertion builds an INSERT of one row.
+type Insertion struct {
+	Into    string // the table
+	Columns []string
+	Values  []string
+}
+
+// Add adds a quoted column and the expression of its value.
+func (i *Insertion) Add(column, value string) {
+	i.Columns, i.Values = append(i.Columns, column), append(i.Values, value)
+}
+
+// Head returns the statement up to and including the column list.
+func (i *Insertion) Head() string {
+	return fmt.Sprintf("INSERT INTO %s (%s)", i.Into, strings.Join(i.Columns, ", "))
+}
+
+// Row returns the statement in its INSERT ... VALUES form.
+func (i *Insertion) Row() string { return i.Head() + " VALUES (" + strings.Join(i.Values, ", ") + ")" }
+
+// Select returns the statement in its INSERT ... SELECT form. from is the rest of the SELECT, such
+// as a FROM or WHERE clause.
+func (i *Insertion) Select(from string) string {
+	return strings.TrimSuffix(i.Head()+" SELECT "+strings.Join(i.Values, ", ")+" "+from, " ")
+}
+
+// The results of the last statement of [Dialect.Once]. If it returns no row, it has seen neither
+// its own row nor another with the key, and must run again.
+const (
+	OnceThere   = 0 // a message with the key exists
+	OnceDone    = 1 // the row was inserted
+	OnceTaken   = 2 // another unique value of the row conflicts
+	OnceKeptOut = 3 // the database silently discarded the row
+
+	OnceUnseen = -1
+)
+
+// MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts
+// as discarded.
+const MaxOnce = 5
+
+// KeyColumns returns the quoted columns of the unique key index.
+func (l *Layout) KeyColumns() []string {
+	if l.Has(RoleGroup) {
+		return []string{l.Q(RoleGroup), l.Q(RoleUnique)}
+	}
+	return []string{l.Q(RoleUnique)}
+}
+
+// SupportsHolds reports whether the table can store rows that hold keys.
+func SupportsHolds(l *Layout) bool {
+	return l.Has(RoleUnique) && l.Has(RoleGroup) && l.Has(RoleRetryAfter)
+}
+
+// HoldRow returns the insertion of a row that holds a key for a period. The row is not a message
+// and has values only for required columns.
+func HoldRow(l *Layout) *Insertion {
+	row := &Insertion{Into: l.Ref()}
+	if !l.Column(RoleID).Default {
+		row.Add(l.Q(RoleID), l.In(RoleID, ":hold_id"))
+	}
+	row.Add(l.Q(RoleGroup), l.In(RoleGroup, ":hold_group"))
+	row.Add(l.Q(RoleRetryAfter), l.d.Later(l.Column(RoleRetryAfter), ":hold_for"))
+	if l.Has(RolePayload) && !l.Column(RolePayload).ReadOnly {
+		row.Add(l.Q(RolePayload), l.In(RolePayload, l.d.Literal("null"))) // also valid JSON
+	}
+	row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
+	AddTimes(l, row)
+	return row
+}
+
+// HoldGroup returns the group whose rows hold the timed keys (Unique.For) of a group's messages.
+func HoldGroup(group string) string { return group + "/unique" }
+
+// Once returns the statements of [Dialect.Once] for a row with the key :unique in the group :group.
+// They may also name :absent, which is 0 unless [KeyGuards].Peek has returned 1. If timed is true,
+// a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
+func (l *Layout) Once(row *Insertion, timed bool) []string {
+	return UniqueInsertSQL(l, l.d.Once, row, timed)
+}
+
+func UniqueInsertSQL(l *Layout, once UniqueInsertFunc, row *Insertion, timed bool) []string {
+	if timed {
+		return once(l, row, HoldRow(l))
+	}
+	with := Insertion{Into: row.Into, Columns: slices.Clone(row.Columns), Values: slices.Clone(row.Values)}
+	with.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
+	return once(l, &with, nil)
+}
+
+// CheckUnique validates the Unique field of a message, independently of any table.
+func CheckUnique(m *settle.Message) error {
+	switch u := &m.Unique; {
+	case u.Key == "" && u.For != 0:
+		return errors.New("Unique.For is set without Unique.Key")
+	case u.For < 0:
+		return fmt.Errorf("Unique.For %v is negative", u.For)
+	case u.Key != "" && u.For == 0 && m.Expires > 0:
+		return errors.New("Expires and Unique.Key are set without Unique.For, so an expired message would block its successors; set Unique.For, for example to Expires")
+	}
+	return nil
+}
+
+// ReadOnce reads the result of the last statement of [Dialect.Once]. A negative result means that
+// the statements must run again.
+func ReadOnce(rows driver.Rows) (found int, err error) {
+	found = OnceUnseen
+	for rows.Next() && err == nil {
+		err = rows.Scan(&found)
+	}
+	return found, err
+}
+
+// AddTimes adds the insertion time to the row for columns without a default.
+func AddTimes(l *Layout, row *Insertion) {
+	if c := l.Column(RoleCreatedAt); l.Has(RoleCreatedAt) && !c.Default && !c.ReadOnly {
+		row.Add(l.Q(RoleCreatedAt), l.d.Now(c))
+	}
+}
+
+// UniqueInsertFunc is [Dialect.Once] or a variant of it.
+type UniqueInsertFunc func(l *Layout, row, hold *Insertion) []string
+
+// KeyGuards are the statements that run around those of [Dialect.Once]. They name the same
+// parameters. All are empty for a database with one writer.
+type KeyGuards struct {
+	// Peek runs before a caller's transaction inserts a key without a hold. It takes no locks and
+	// returns two numbers: the parameter :absent of Once, and 1 if Pin is to run.
+	Peek string
+	// Pin runs after that insert. It takes a shared lock on the waiting message that has the key,
+	// so that no consumer claims it until the transaction ends. It skips a message that is running.
+	Pin string
+	// Probe runs before the insert in a transaction of our own. It makes the transaction fail with
+	// an error that [Dialect.Taken] recognizes, instead of waiting for another that holds the key.
+	// ProbeHold is the same for a key with a hold.
+	Probe, ProbeHold string
+	// Inserted is a FROM clause that has a row if Once has just inserted its own. It is set where a
+	// search for a row that was not inserted would lock a gap.
+	Inserted string
+}
+
+// keyGuarder is a dialect with such statements. waiting is the condition for Pin on a row t.
+type keyGuarder interface {
+	KeyGuards(l *Layout, waiting string) KeyGuards
+}
+
+// KeyGuards returns the guards of a table with a Unique column. Pin is limited to rows t that meet
+// the further conditions.
+func (l *Layout) KeyGuards(conditions ...string) KeyGuards {
+	d, ok := l.d.(keyGuarder)
+	if !ok {
+		return KeyGuards{}
+	}
+	waiting := l.HasKey(":group")
+	if c, ok := l.found[FirstOf(l.LockedUntil, l.leased)]; ok { // a lock would hold up the renewal
+		waiting += fmt.Sprintf(" AND (t.%s IS NULL OR t.%[1]s <= %s)", l.d.Quote(c.Name), l.d.Now(c))
+	}
+	for _, c := range conditions {
+		waiting += " AND " + c
+	}
+	return d.KeyGuards(l, waiting)
+}
+
+// HasKey returns the condition that a row t has the key :unique in the group that the parameter
+// names.
+func (l *Layout) HasKey(group string) string {
+	same := fmt.Sprintf("t.%s = %s", l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
+	if l.Has(RoleGroup) {
+		same += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, group))
+	}
+	return same
+}
