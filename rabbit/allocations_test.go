@@ -45,7 +45,10 @@ func TestReceiveAllocatesOnce(t *testing.T) {
 // client's own loop: the acks that are saved by grouping outweigh our own.
 func TestNoMoreAllocationsThanTheClient(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
-	const n = 5000
+	n := 2000
+	if services.All() {
+		n = 5000
+	}
 	for _, kind := range []string{"classic", "quorum"} {
 		t.Run(kind, func(t *testing.T) {
 			queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": kind})
@@ -68,10 +71,10 @@ func TestNoMoreAllocationsThanTheClient(t *testing.T) {
 				source = &QuorumQueue{Broker: b, Queue: queue}
 			}
 			before = mallocs()
-			ourLoop(t, source, n)
+			ourLoop(t, source, int64(n))
 			ours := mallocs() - before
-			t.Logf("%.2f allocations a message, %.2f of them the client's", float64(ours)/n, float64(client)/n)
-			assert.Less(t, float64(ours), float64(client)+1.3*n)
+			t.Logf("%.2f allocations a message, %.2f of them the client's", float64(ours)/float64(n), float64(client)/float64(n))
+			assert.Less(t, float64(ours), float64(client)+1.3*float64(n))
 		})
 	}
 }

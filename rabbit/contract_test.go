@@ -297,10 +297,18 @@ func (p profile) contract(t *testing.T, server services.Service) {
 	settletest.Run(t, f)
 }
 
-// The classic contract runs before the parallel tests, so that its serial rules see every goroutine.
-func TestContractClassic(t *testing.T) {
-	f := profile{}.fixture(services.URL(t, services.Rabbit), nil)
-	f.Serial = []settletest.Rule{settletest.RuleGoroutines, settletest.RuleSever, settletest.RuleClose}
+func TestContractClassic(t *testing.T) { profile{}.contract(t, services.Rabbit) }
+
+// These rules run before the parallel tests, so that their leak check sees every goroutine.
+func TestContractLeaks(t *testing.T) {
+	gaps := make(map[settletest.Rule]string)
+	for _, r := range settletest.Rules() {
+		if r != settletest.RuleGoroutines && r != settletest.RuleClose && r != settletest.RuleSeverContext {
+			gaps[r] = "TestContractClassic runs it"
+		}
+	}
+	f := profile{}.fixture(services.URL(t, services.Rabbit), gaps)
+	f.Concurrency = 1
 	settletest.Run(t, f)
 }
 

@@ -196,7 +196,7 @@ func TestAQueueThatBecomesAnotherIsTold(t *testing.T) {
 // What the server has is told by the refusals of declarations that can never be carried out.
 func TestAskingWhatAQueueIs(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		for name, c := range map[string]struct {
 			args amqp.Table

@@ -13,7 +13,7 @@ import (
 func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
 	t.Parallel()
 	const expires = time.Second
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
 		remove(t, url, queue+waitSuffix)

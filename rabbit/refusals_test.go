@@ -94,7 +94,7 @@ func TestMissingQueues(t *testing.T) {
 // A queue with other arguments is refused by an error that names the argument.
 func TestOtherArguments(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		version := dialServer(t, url).version
 		dead, _ := rawQueue(t, url, nil)
@@ -151,7 +151,7 @@ func TestOtherArguments(t *testing.T) {
 // delayed message is tested against a fake exchange in TestDelayedExchange.
 func TestNoDelayPlugin(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		other, _ := rawQueue(t, url, nil)
 		s := serve(t, &ClassicQueue{Broker: b, Queue: other}, settle.Options{}, acks)

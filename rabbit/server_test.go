@@ -23,8 +23,18 @@ import (
 // patience is how long a test waits for what has to happen before it fails.
 var patience = services.Patience(20 * time.Second)
 
-// eachServer runs a test against every server version that is supported.
+// eachServer runs a test on the newest server, and in the long suite also on the oldest.
 func eachServer(t *testing.T, test func(t *testing.T, url string)) {
+	eachVersion(t, func(t *testing.T, url string) {
+		if serverOf(t) == services.Rabbit310 {
+			services.TestAll(t)
+		}
+		test(t, url)
+	})
+}
+
+// eachVersion runs a test on the newest and the oldest server. It is for behaviour that differs between them.
+func eachVersion(t *testing.T, test func(t *testing.T, url string)) {
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit310} {
 		t.Run(string(s), func(t *testing.T) { test(t, services.URL(t, s)) })
 	}

@@ -274,7 +274,7 @@ func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
 // attempt, though the server has handed it out.
 func TestStopGivesBack(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
 		source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}
@@ -348,7 +348,7 @@ func TestStopGivesBackTheUnreceived(t *testing.T) {
 // Acks that are written just before a session closes all count, also more than the server has had time to note in the queue.
 func TestAcksBeforeTheEndCount(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		const n = 200
 		b, _ := testBroker(t, url, nil)
 		queue, ch := unique(t, url, "q"), rawChannel(t, url)

@@ -168,8 +168,8 @@ func TestStop_KeepsPrefetchedMessages(t *testing.T) {
 func TestStop_PolicyLimitAndReadOnlyUser(t *testing.T) {
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		a := newAccount(t, server)
-		a.ctl("set_policy", "-p", a.vhost, "limit", ".*", `{"delivery-limit":1}`)
-		a.rights(".*", "^$", ".*")
+		a.ctl("eval", fmt.Sprintf(`ok = rabbit_policy:set(<<%[1]q>>, <<"limit">>, <<".*">>, [{<<"delivery-limit">>, 1}], 0, <<"queues">>, <<"test">>),
+			ok = rabbit_auth_backend_internal:set_permissions(<<%[1]q>>, <<%[1]q>>, <<".*">>, <<"^$">>, <<".*">>, <<"test">>).`, a.vhost))
 		for name, c := range map[string]struct {
 			url    string
 			single bool
@@ -228,7 +228,10 @@ func TestStop_WhileDeliveriesAreInTransit(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, AckEach: true}
 		p := &deploys{t: t, source: source, options: settle.Options{Workers: 4, MaxAttempts: 1}}
-		const total = 2000
+		total := 600
+		if services.All() {
+			total = 2000
+		}
 		publishN(t, b, source, p.options, total)
 		for i := 0; i < 10 && len(p.seen.deliveries()) < total-200; i++ {
 			var handled atomic.Int32

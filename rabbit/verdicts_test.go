@@ -72,7 +72,7 @@ func TestQuorumCapIsTheServers(t *testing.T) {
 func TestNoCapNoLimit(t *testing.T) {
 	t.Parallel()
 	const most = 60
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
 		run := func(declare bool, queue string) (int, *service) {
 			b, _ := testBroker(t, url, nil)
@@ -120,7 +120,7 @@ func TestNoCapNoLimit(t *testing.T) {
 // A release is no failure: from 4.0 on the server does not count it.
 func TestReleaseIsNotCounted(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
 		b, _ := testBroker(t, url, nil)
 		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
@@ -336,7 +336,7 @@ func TestCounterOfAnyType(t *testing.T) {
 // 4.0 on and from one quorum queue to another: past the cap such a message has one attempt, its last.
 func TestDeadLettersAreHandledAnew(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			ch := rawChannel(t, url)
