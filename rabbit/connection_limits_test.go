@@ -61,13 +61,10 @@ func TestALimitOfConnectionsPasses(t *testing.T) {
 		ch := rawChannel(t, a.guest())
 		_, err := ch.QueueDeclare("q", true, false, false, false, nil)
 		require.NoError(t, err)
-		for limit, command := range map[string][]string{
-			"vhost": {"set_vhost_limits", "-p", a.vhost, `{"max-connections":0}`},
-			"user":  {"set_user_limits", a.user, `{"max-connections":0}`},
-		} {
+		for limit, set := range map[string]func(string){"vhost": a.vhostLimits, "user": a.userLimits} {
 			t.Run(limit, func(t *testing.T) {
 				b, _ := testBroker(t, a.url, nil)
-				a.ctl(command...)
+				set(`{"max-connections":0}`)
 				_, err := (&ClassicQueue{Broker: b, Queue: "q"}).Open(within(t), registration(0, ""))
 				var config *settle.ConfigError
 				require.ErrorAs(t, err, &config)
@@ -75,11 +72,7 @@ func TestALimitOfConnectionsPasses(t *testing.T) {
 				assert.Contains(t, config.Error(), "connection limit (0) is reached")
 				published := make(chan error, 1)
 				go func() { published <- (&Publisher{Broker: b, RoutingKey: "q"}).Publish(within(t), settle.Message{}) }()
-				if limit == "vhost" {
-					a.ctl("clear_vhost_limits", "-p", a.vhost)
-				} else {
-					a.ctl("clear_user_limits", a.user, "all")
-				}
+				set(`{"max-connections":-1}`)
 				require.NoError(t, <-published, "a publisher waits for it")
 				c, err := (&ClassicQueue{Broker: b, Queue: "q"}).Open(within(t), registration(0, ""))
 				require.NoError(t, err)
@@ -110,7 +103,7 @@ func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	c, err := b.publishing.get(within(t))
 	require.NoError(t, err)
-	a.ctl("change_password", a.user, "other")
+	a.password("other")
 	c.raw.Close()
 	eventually(t, c.gone, "the connection is lost")
 	ctx, cancel := context.WithCancel(within(t))
@@ -123,7 +116,7 @@ func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
 	require.ErrorIs(t, err, context.Canceled, "it waited")
-	a.ctl("change_password", a.user, "secret")
+	a.password("secret")
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
@@ -136,7 +129,7 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 		_, err := ch.QueueDeclare(q, true, false, false, false, nil)
 		require.NoError(t, err)
 	}
-	a.ctl("set_user_limits", a.user, `{"max-channels":1}`)
+	a.userLimits(`{"max-channels":1}`)
 	b, _ := testBroker(t, a.url, nil)
 	open := func(queue string) (settle.Consumer, error) {
 		return (&ClassicQueue{Broker: b, Queue: queue}).Open(within(t), registration(0, ""))
@@ -174,7 +167,7 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 		_, err = open("two")
 		return assert.ErrorAs(t, err, &config) && b.channelLimit.Load().kept > 2*minLimitKept
 	}, "it was asked twice")
-	a.ctl("set_user_limits", a.user, `{"max-channels":9}`)
+	a.userLimits(`{"max-channels":9}`)
 	var two settle.Consumer
 	eventually(t, func() bool {
 		two, err = open("two")
@@ -189,7 +182,7 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
-	a.ctl("set_user_limits", a.user, `{"max-channels":1,"max-connections":1}`)
+	a.userLimits(`{"max-channels":1,"max-connections":1}`)
 	b, _ := testBroker(t, a.url, nil)
 	_, err := b.consuming.channel(within(t))
 	require.NoError(t, err)
@@ -201,7 +194,7 @@ func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
 		return err == nil
 	}
 	require.False(t, two())
-	a.ctl("set_user_limits", a.user, `{"max-channels":99,"max-connections":1}`)
+	a.userLimits(`{"max-channels":99,"max-connections":1}`)
 	eventually(t, two, "there is room")
 }
 
@@ -226,7 +219,7 @@ func TestALimitOfQueuesPasses(t *testing.T) {
 		ch := rawChannel(t, a.guest())
 		_, err := ch.QueueDeclare("old", true, false, false, false, nil)
 		require.NoError(t, err)
-		a.ctl("set_vhost_limits", "-p", a.vhost, `{"max-queues": 1}`)
+		a.vhostLimits(`{"max-queues": 1}`)
 		b, _ := testBroker(t, a.url, nil)
 		s := serve(t, &QuorumQueue{Broker: b, Queue: "new", DeclareTopology: true}, settle.Options{}, acks)
 		eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "it is refused")

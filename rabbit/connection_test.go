@@ -2,7 +2,6 @@ package rabbit
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"log/slog"
 	"net"
@@ -62,15 +61,12 @@ func TestDialRefused(t *testing.T) {
 
 func TestDialNoPermission(t *testing.T) {
 	t.Parallel()
-	server := services.URL(t, services.Rabbit)
-	user := "settle-stranger-" + rand.Text() // a run that is killed leaves its user
-	services.Ctl(t, services.Rabbit, "add_user", user, "hunter2")
-	t.Cleanup(func() { services.Ctl(t, services.Rabbit, "delete_user", user) })
-	b, _ := testBroker(t, with(t, server, func(u *url.URL) { u.User = url.UserPassword(user, "hunter2") }), nil)
+	a := newAccount(t, services.Rabbit) // it has permissions in its own vhost only
+	b, _ := testBroker(t, with(t, a.url, func(u *url.URL) { u.Path = "/" }), nil)
 	_, err := b.consuming.channel(within(t))
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
-	assert.Contains(t, config.Reason, user+`" may not use vhost "/"`)
+	assert.Contains(t, config.Reason, a.user+`" may not use vhost "/"`)
 }
 
 // A connection that breaks during the handshake is no wrong password, though

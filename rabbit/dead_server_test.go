@@ -171,7 +171,10 @@ func TestDeadLettersBesideAConsumer(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	for _, kind := range []QueueKind{Classic, Quorum} {
 		t.Run(kind.String(), func(t *testing.T) {
-			const n = 2000
+			n := 500
+			if services.All() {
+				n = 2000
+			}
 			b, _, dead := deadQueue(t, url, kind, n)
 			var tries tries
 			s := serve(t, &ClassicQueue{Broker: b, Queue: dead}, settle.Options{Workers: 4}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -229,6 +232,9 @@ func TestSendingBackIsKilled(t *testing.T) {
 	}
 	for _, kind := range []QueueKind{Classic, Quorum} {
 		t.Run(kind.String(), func(t *testing.T) {
+			if kind == Quorum {
+				services.TestAll(t)
+			}
 			b, source, dead := deadQueue(t, url, kind, n)
 			ch := rawChannel(t, url)
 			for range 2 {

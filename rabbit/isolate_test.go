@@ -27,12 +27,11 @@ type account struct {
 func newAccount(t testing.TB, server services.Service) *account {
 	t.Helper()
 	if server == services.Rabbit310 {
-		services.TestAll(t) // rabbitmqctl is slow, and the same tests run on the newest server
+		services.TestAll(t) // the same tests run on the newest server
 	}
 	url := services.URL(t, server)
 	name := fmt.Sprintf("settle-test.%d", time.Now().UnixNano())
 	a := &account{t: t, server: server, vhost: name, user: name}
-	// Each command starts a virtual machine, so as much as can be goes into one.
 	a.ctl("eval", fmt.Sprintf(`rabbit_vhost:add(<<%[1]q>>, <<"test">>), rabbit_auth_backend_internal:add_user(<<%[1]q>>, <<"secret">>, <<"test">>),
 		[ok = rabbit_auth_backend_internal:set_permissions(U, <<%[1]q>>, <<".*">>, <<".*">>, <<".*">>, <<"test">>) || U <- [<<"guest">>, <<%[1]q>>]].`, name))
 	t.Cleanup(func() {
@@ -47,9 +46,36 @@ func (a *account) ctl(arguments ...string) {
 	services.Ctl(a.t, a.server, arguments...)
 }
 
+// call runs an Erlang function on the server that takes the acting user last and returns ok.
+// Unlike other rabbitmqctl commands, eval is cheap.
+func (a *account) call(function string, arguments ...string) {
+	a.t.Helper()
+	var list strings.Builder
+	for _, argument := range arguments {
+		fmt.Fprintf(&list, "<<%q>>, ", argument)
+	}
+	a.ctl("eval", fmt.Sprintf(`ok = %s(%s<<"test">>).`, function, &list))
+}
+
 func (a *account) rights(configure, write, read string) {
 	a.t.Helper()
-	a.ctl("set_permissions", "-p", a.vhost, a.user, configure, write, read)
+	a.call("rabbit_auth_backend_internal:set_permissions", a.user, a.vhost, configure, write, read)
+}
+
+func (a *account) password(password string) {
+	a.t.Helper()
+	a.call("rabbit_auth_backend_internal:change_password", a.user, password)
+}
+
+// userLimits and vhostLimits take a JSON object. A limit of -1 is none.
+func (a *account) userLimits(limits string) {
+	a.t.Helper()
+	a.call("rabbit_auth_backend_internal:set_user_limits", a.user, limits)
+}
+
+func (a *account) vhostLimits(limits string) {
+	a.t.Helper()
+	a.call("rabbit_vhost_limit:parse_set", a.vhost, limits)
 }
 
 // guest is the URL of a user who keeps all rights.

@@ -17,6 +17,7 @@ import (
 // Whatever the server answers to a login after a good start, a source tries on, says what would help, and works again once
 // that is done. So does a publisher.
 func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		if serverOf(t) != services.Rabbit {
 			services.TestAll(t)
@@ -89,13 +90,14 @@ func (s *service) failures() (all []error) {
 
 // A limit of connections that is reached at the start is tried until the start's time is over, and said to be what it is.
 func TestALimitIsTriedAtTheStart(t *testing.T) {
+	t.Parallel()
 	a := newAccount(t, services.Rabbit)
-	a.ctl("set_vhost_limits", "-p", a.vhost, `{"max-connections":0}`)
+	a.vhostLimits(`{"max-connections":0}`)
 	b, log := testBroker(t, a.url, nil)
 	s := serve(t, &QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true}, settle.Options{}, acks)
 	eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "it is told")
 	assert.Contains(t, log.String(), "connection limit reached")
-	a.ctl("clear_vhost_limits", "-p", a.vhost)
+	a.vhostLimits(`{"max-connections":-1}`)
 	s.opened(1)
 	s.stop()
 }

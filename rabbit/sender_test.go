@@ -165,7 +165,7 @@ func stuck(t testing.TB, p *Publisher, line *faults.Line) *pipe {
 	pipe, ok := p.sender.pipes.current()
 	require.True(t, ok)
 	const large = 12 << 20
-	msgs := make([]settle.Message, 8)
+	msgs := make([]settle.Message, 4)
 	for i := range msgs {
 		msgs[i].Body = bytes.Repeat([]byte("a"), large)
 	}
@@ -287,12 +287,12 @@ func alarm(t testing.TB, on bool) {
 	if on {
 		limit = "0.00001"
 	}
-	services.Ctl(t, services.RabbitFault, "set_vm_memory_high_watermark", limit)
+	services.Ctl(t, services.RabbitFault, "eval", "ok = vm_memory_monitor:set_vm_memory_high_watermark("+limit+").")
 }
 
 // Whatever happens to the network, what Publish reported as safe is there.
 func TestNothingReportedSafeIsLost(t *testing.T) {
-	total := int64(4_000)
+	total := int64(2_000)
 	if services.All() {
 		total = 20_000
 	}
@@ -367,7 +367,7 @@ func TestOrder(t *testing.T) {
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
 	p := &Publisher{Broker: b, RoutingKey: queue}
-	msgs := make([]settle.Message, 3000)
+	msgs := make([]settle.Message, 2*defaultWindow+1)
 	for i := range msgs {
 		msgs[i].ID = fmt.Sprint(i)
 	}

@@ -95,7 +95,20 @@ service_kill() { kill_hard node; }
 service_ctl() {
   running node || die "$name is not running"
   as_rabbit
-  enter "$suite" "${as_rabbit[@]}" rabbitmqctl "$@"
+  if [[ $1 == eval && $# -eq 2 && -z ${conda:-} ]]; then
+    evaluate "$2"
+  else
+    enter "$suite" "${as_rabbit[@]}" rabbitmqctl "$@"
+  fi
+}
+
+# evaluate EXPRESSIONS does what rabbitmqctl eval does, without starting a virtual machine, which costs a second of CPU.
+evaluate() {
+  local answer
+  answer=$(enter "$suite" "${as_rabbit[@]}" erl_call -address "127.0.0.1:$((port + 1))" -R -e <<<"$1") || die "$name: eval failed: $answer"
+  [[ $answer == '{ok, '*'}' ]] || die "$name: eval failed: $answer"
+  answer=${answer#'{ok, '}
+  echo "${answer%'}'}"
 }
 
 service_env() { echo "$variable=amqp://guest:guest@127.0.0.1:$port/"; }
