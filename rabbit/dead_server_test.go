@@ -114,7 +114,7 @@ func TestDeadLettersOfOthers(t *testing.T) {
 // Looking costs no attempt from 4.3 on, and leaves the order as it is on every server.
 func TestLookingAtDeadLetters(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
 				const n = 300 // more than one consumer is handed out
@@ -311,7 +311,7 @@ func sendBackUntilKilled() error {
 // A queue with a delivery limit gives up what was given back too often, and looking gives back. No letter is lost by being looked at.
 func TestLookingOftenLosesNoDeadLetter(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, url string) {
+	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		dead, ch := rawDeadQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(3)})
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: dead}).Publish(within(t), settle.Message{ID: "1"}, settle.Message{ID: "2"}, settle.Message{ID: "3"}))

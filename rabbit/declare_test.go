@@ -67,7 +67,7 @@ func TestDeclare(t *testing.T) {
 // the argument: whichever it is.
 func TestDeclareDiffers(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, server string) {
+	eachVersion(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		for arg, change := range map[string]func(*Queue){
 			"x-queue-type":             func(q *Queue) { q.Kind, q.MaxDeliveries = Classic, 0 },
@@ -164,7 +164,7 @@ func TestDeclareMissingEnds(t *testing.T) {
 // 4.0 end the connection on it, so nobody else may be on that one.
 func TestDeclarePluginExchange(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, server string) {
+	eachVersion(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		queue, _ := rawQueue(t, server, nil)
 		p := &Publisher{Broker: b, RoutingKey: queue}
@@ -188,7 +188,7 @@ func TestDeclarePluginExchange(t *testing.T) {
 // have a default of 20; one that was declared by an older server keeps it, with a warning.
 func TestDeclareNoDeliveryLimit(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, server string) {
+	eachVersion(t, func(t *testing.T, server string) {
 		b, log := testBroker(t, server, nil)
 		raw := rawChannel(t, server)
 		fails := func(queue string, times int) {
@@ -220,7 +220,7 @@ func TestDeclareNoDeliveryLimit(t *testing.T) {
 // The limit of deliveries is what it says, and at-least-once dead letters arrive.
 func TestMaxDeliveries(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, server string) {
+	eachVersion(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		dead := declared(t, b, server, Queue{})
 		for _, most := range []int{1, 3} {
@@ -352,7 +352,7 @@ func TestPrioritiesOfQuorumQueues(t *testing.T) {
 // The facts on which refusals rest, on the server itself.
 func TestServerFacts(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, server string) {
+	eachVersion(t, func(t *testing.T, server string) {
 		for _, args := range []amqp.Table{
 			{"x-queue-type": "quorum", "x-max-priority": 5},
 			{"x-queue-type": "quorum", "x-queue-mode": "lazy"},
