@@ -42,7 +42,7 @@ func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
 	assert.Contains(t, aside[0].Reason, "panicked")
 	assert.Len(t, p.copies(), 2)
 	require.Eventually(t, func() bool { return strings.Contains(log.log(), `callback="outbox: Options.Observe"`) }, sqltest.Deadline, time.Millisecond)
-	assert.Equal(t, 1, strings.Count(log.log(), "Options.Observe panicked"))
+	assert.Equal(t, 1, strings.Count(log.log(), "callback panicked"))
 }
 
 // miscounting is a publisher whose middleware panics when the broker has the messages.
