@@ -245,13 +245,7 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 	if q.invalid != nil {
 		return q.invalid
 	}
-	var row any
-	err := consume.RetryTx(ctx, q.db, func() error {
-		return q.db.Transact(ctx, q.db.Durable, func(ex Execer) (err error) {
-			row, err = q.alterIn(ctx, ex, a)
-			return err
-		})
-	})
+	row, err := q.commitAlteration(ctx, a)
 	switch stopped := ctx.Err(); {
 	case err == nil:
 	case stopped != nil && errors.Is(err, consume.ErrTxAborted): // that error mentions a transaction that the caller does not have
@@ -265,6 +259,21 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 		tell(shared, row)
 	}
 	return nil
+}
+
+// commitAlteration commits an alteration and returns the row's id. It retries lock timeouts for up
+// to cancelWait: even with the row locked, the write may wait for another lock, such as that of an
+// index entry which a row-lock claim passed over.
+func (q *Queue) commitAlteration(ctx context.Context, a *alteration) (row any, err error) {
+	for until := time.Now().Add(cancelWait); ; {
+		err = q.db.Commit(ctx, func(ex Execer) (err error) {
+			row, err = q.alterIn(ctx, ex, a)
+			return err
+		})
+		if err == nil || !q.db.Dialect.Taken(err) || time.Now().After(until) || !ctxtime.Sleep(ctx, lockPause) {
+			return row, err
+		}
+	}
 }
 
 // alterIn applies an alteration in a transaction and returns the row's id.
