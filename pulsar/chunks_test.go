@@ -27,7 +27,7 @@ func TestChunkedMessage(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
-	body := strings.Repeat("0123456789abcdef", 12<<20/16)
+	body := strings.Repeat("0123456789abcdef", scaled(6, 12)<<20/16)
 	publish(t, &Publisher{Broker: b, Topic: topic, Chunks: true}, body)
 	j := newJournal()
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: time.Minute}
@@ -147,7 +147,7 @@ func TestChunksDoNotWaitForEachOther(t *testing.T) {
 	require.NoError(t, err)
 	s.options.MaxPendingMessages = 4 // fewer than a Publisher may have: the messages can be smaller
 	var publishing sync.WaitGroup
-	for range 8 {
+	for range scaled(3, 8) {
 		publishing.Go(func() { assert.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, 9<<20)})) })
 	}
 	publishing.Wait()
@@ -159,21 +159,24 @@ func TestManyMessagesInChunksAtOnce(t *testing.T) {
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	all := numbered(150)
+	all := numbered(scaled(110, 150)) // more than the library's default limit of 100
 	producer, err := v.raw.CreateProducer(client.ProducerOptions{
 		Topic: topic, DisableBatching: true, SendTimeout: -1, Encryption: &client.ProducerEncryptionInfo{MessageCrypto: &halves{of: all}},
 	})
 	require.NoError(t, err)
 	defer producer.Close()
+	sent := make(chan error, 2*len(all))
 	for _, first := range []bool{true, false} {
 		for _, name := range all {
 			half := name[:len(name)/2]
 			if !first {
 				half = name[len(name)/2:]
 			}
-			_, err := producer.Send(soon(t), &client.ProducerMessage{Payload: []byte(half)})
-			require.NoError(t, err)
+			producer.SendAsync(soon(t), &client.ProducerMessage{Payload: []byte(half)}, func(_ client.MessageID, _ *client.ProducerMessage, err error) { sent <- err })
 		}
+	}
+	for range cap(sent) {
+		require.NoError(t, receive(t, sent))
 	}
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})

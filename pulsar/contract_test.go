@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -225,6 +227,17 @@ func TestContractKeyShared(t *testing.T) {
 	t.Parallel()
 	f := profile{kind: KeyShared, copies: true}.fixture(t, services.Pulsar)
 	f.Ordered = ordered(services.Pulsar)
+	// TestContractShared runs every rule. Outside the long suite, this profile adds only those that
+	// depend on counted copies. The handover has its own queues, and always runs.
+	newQueue := f.New
+	f.New = func(t testing.TB, spec settletest.Spec) *settletest.Queue {
+		if !slices.ContainsFunc([]settletest.Rule{
+			settletest.RuleRestarts, settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleCap, settletest.RuleDeadSendBack,
+		}, func(r settletest.Rule) bool { return strings.HasSuffix(t.Name(), "/"+string(r)) }) {
+			services.TestAll(t)
+		}
+		return newQueue(t, spec)
+	}
 	settletest.Run(t, f)
 }
 

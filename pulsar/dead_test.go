@@ -177,21 +177,22 @@ func TestDeadLettersOfAnotherClient(t *testing.T) {
 // Of a topic in partitions each letter is shown once, whatever the pages.
 func TestDeadLettersInPartitions(t *testing.T) {
 	t.Parallel()
-	names := numbered(40)
+	names := numbered(scaled(12, 40))
 	g := newGraveyard(t, 3, names...)
-	for _, size := range []int{3, 7, 100} {
+	for _, size := range scaled([]int{5}, []int{3, 7, 100}) {
 		got := bodies(g.list(deadletter.Query{Limit: size}))
 		slices.Sort(got)
 		require.Equal(t, names, got)
 	}
 	all := g.list(deadletter.Query{})
-	one, err := deadletter.Get(soon(t), g.letters, all[30].ID)
+	require.ElementsMatch(t, names, bodies(all))
+	one, err := deadletter.Get(soon(t), g.letters, all[len(all)*3/4].ID)
 	require.NoError(t, err)
-	assert.Equal(t, all[30].Message, one.Message)
+	assert.Equal(t, all[len(all)*3/4].Message, one.Message)
 	depth, err := g.source.Depth(soon(t), g.dead)
 	require.NoError(t, err)
-	assert.Equal(t, 40, *depth.Dead)
-	assert.Equal(t, 40, g.sendBack(deadletter.Filter{}))
+	assert.Equal(t, len(names), *depth.Dead)
+	assert.Equal(t, len(names), g.sendBack(deadletter.Filter{}))
 	assert.Empty(t, g.list(deadletter.Query{}))
 	g.serve(g.source, settle.Ack(), names)
 }
@@ -235,30 +236,30 @@ func TestDeadLettersThatWerePublishedAsOne(t *testing.T) {
 // The broker hands a consumer so many unacknowledged messages and no more. All letters are shown nevertheless.
 func TestMoreDeadLettersThanAConsumerMayHold(t *testing.T) {
 	t.Parallel()
-	names := numbered(300)
+	names := numbered(scaled(120, 300))
 	g := newGraveyard(t, 0, names...)
 	g.policy(g.dead, "maxUnackedMessagesOnConsumer", 100)
-	got := bodies(g.list(deadletter.Query{Limit: 1000}))
+	all := g.list(deadletter.Query{Limit: 1000})
+	got := bodies(all)
 	slices.Sort(got)
 	assert.Equal(t, names, got)
-	all := g.list(deadletter.Query{Limit: 1000})
-	middle, before := all[150].At, 0
+	middle, before := all[len(all)/2].At, 0
 	for _, l := range all {
 		if l.At.Before(middle) {
 			before++
 		}
 	}
 	assert.Equal(t, before, g.sendBack(deadletter.Filter{Until: middle}))
-	assert.Equal(t, 300-before, g.sendBack(deadletter.Filter{}))
+	assert.Equal(t, len(names)-before, g.sendBack(deadletter.Filter{}))
 }
 
 // Several who look at once see all letters each.
 func TestDeadLettersSeenByMany(t *testing.T) {
 	t.Parallel()
-	names := numbered(30)
+	names := numbered(scaled(12, 30))
 	g := newGraveyard(t, 0, names...)
 	var looking sync.WaitGroup
-	for range 8 {
+	for range scaled(3, 8) {
 		looking.Go(func() {
 			letters, _, err := deadletter.List(soon(t), g.letters, deadletter.Query{})
 			assert.NoError(t, err)

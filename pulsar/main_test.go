@@ -15,6 +15,7 @@ func TestMain(m *testing.M) {
 	// line overrides these defaults.
 	_ = flag.Set("test.parallel", "6")
 	_ = flag.Set("rapid.seed", "1")
+	_ = flag.Set("rapid.checks", scaled("40", "100"))
 	code := m.Run()
 	if code == 0 {
 		if err := goleak.Find(known.options()...); err != nil {

@@ -130,15 +130,15 @@ func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
 		}
 		return settle.DeadLetter(errFault)
 	}, settle.Options{Workers: 4, Prefetch: 400, MaxAttempts: 2, DeadLetter: dead})
-	large, small := numbered(200), numbered(200)
+	large, small := numbered(scaled(40, 200)), numbered(scaled(40, 200))
 	for i := range large {
 		large[i] += strings.Repeat("x", 5000)
 	}
 	publish(t, p, slices.Concat(large, small)...)
-	for i := range 20 {
+	for i := range scaled(5, 20) {
 		fine := fmt.Sprint("fine ", i)
 		publish(t, p, fine)
-		awaitFor(t, 3*time.Second, "an acknowledgement waits for dead letters", func() bool { return j.ackedOf([]string{fine}) == 1 })
+		awaitFor(t, services.Patience(3*time.Second), "an acknowledgement waits for dead letters", func() bool { return j.ackedOf([]string{fine}) == 1 })
 	}
 	await(t, "a dead letter that can be written waits for those that cannot", func() bool {
 		for _, name := range small {

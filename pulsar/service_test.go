@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // journal records what a running service did, by the bodies of its messages.
@@ -174,6 +175,14 @@ func inBatches(b *Broker, topic string, size int) *Publisher {
 		p.BatchDelay = 100 * time.Millisecond
 	}
 	return p
+}
+
+// scaled returns the size of a test: quick in make test, full in the long suite.
+func scaled[T any](quick, full T) T {
+	if services.All() {
+		return full
+	}
+	return quick
 }
 
 // numbered are n names.

@@ -158,8 +158,8 @@ func TestUnloadIsNoticedAtOnce(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker(func(c *Config) { c.OperationTimeout = 10 * time.Second })
-	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(3000)...)
-	for round := range 5 {
+	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(scaled(1200, 3000))...)
+	for round := range scaled(2, 5) {
 		j := newJournal()
 		c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, j)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -229,7 +229,7 @@ func TestHoldOfThreeSeconds(t *testing.T) {
 // included, and a message that comes later is handled meanwhile.
 func TestTenThousandHolds(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
-	for name, batch := range map[string]int{"alone": 0, "batches": 100} {
+	for name, batch := range scaled(map[string]int{"batches": 100}, map[string]int{"alone": 0, "batches": 100}) {
 		t.Run(name, func(t *testing.T) {
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
@@ -285,8 +285,9 @@ func TestCloseJoinsAcknowledgements(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(160)...)
-	for range 10 {
+	rounds := scaled(3, 10)
+	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(16*rounds)...)
+	for range rounds {
 		c := open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, newJournal())
 		for _, d := range take(t, c, 16) {
 			native := d.Native.(*delivery)
@@ -341,7 +342,7 @@ func stopInMidAck(t *testing.T, rounds int) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	publisher := &Publisher{Broker: v.broker(), Topic: topic}
-	all := numbered(300)
+	all := numbered(scaled(100, 300))
 	for i := range rounds {
 		publish(t, publisher, all...)
 		b := v.broker()

@@ -294,7 +294,7 @@ func TestDeadLetterSubscriptionOfAnotherType(t *testing.T) {
 func TestDeadLettersOfTheSameService(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	for range 5 {
+	for range scaled(2, 5) {
 		topic := v.topic(0, subscriptionName)
 		deadTopic := v.topic(0, "")
 		b := v.broker()
