@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // secretMark occurs in every word of a generated password, and nowhere else.
@@ -31,8 +33,12 @@ func Passwords(t *testing.T, check func(t *rapid.T, password string)) {
 		}
 		return p + separator.Draw(t, "suffix")
 	})
+	perCheck := 1
+	if services.All() {
+		perCheck = 10
+	}
 	rapid.Check(t, func(t *rapid.T) {
-		for _, p := range rapid.SliceOfN(password, 10, 10).Draw(t, "passwords") {
+		for _, p := range rapid.SliceOfN(password, perCheck, perCheck).Draw(t, "passwords") {
 			check(t, p)
 		}
 	})

@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"database/sql/driver"
 	"io"
@@ -12,6 +13,9 @@ import (
 
 // cancelPatience is how long a statement may take to end once it is killed. Then its connection is closed.
 const cancelPatience = 2 * time.Second
+
+// killAgain is the interval between KILLs of a statement that is still running.
+const killAgain = 200 * time.Millisecond
 
 // lentLink is a link whose statements are ended at the server.
 type lentLink struct {
@@ -42,19 +46,20 @@ func watched[T any](ctx context.Context, l *lentLink, run func(context.Context) 
 	ended, killed := make(chan struct{}), make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(killed)
-		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelPatience)
+		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), cmp.Or(l.killer.cancelPatience, cancelPatience))
 		defer cancel()
-		err := l.killer.killQuery(call, l.facts)
-		select {
-		case <-ended:
-			return
-		default:
-		}
-		if err == nil {
+		// A KILL that overtakes the statement has no effect, so it is repeated.
+		for err := error(nil); err == nil; {
+			if err = l.killer.killQuery(call, l.facts); err == nil {
+				select {
+				case <-ended:
+				case <-time.After(killAgain): // once call has ended, the next KILL fails
+				}
+			}
 			select {
 			case <-ended:
 				return
-			case <-call.Done():
+			default:
 			}
 		}
 		_ = l.wire.Close()

@@ -21,7 +21,7 @@ func forms() map[string]sqlq.Form {
 	}
 }
 
-// TestContract runs the suite on the recommended table, in each form and on each server.
+// TestContract runs the suite on the recommended table, for the forms and servers of inSample.
 func TestContract(t *testing.T) { contract(t, false, both...) }
 
 // TestContract_OtherVersions runs the same on the other supported versions.
@@ -69,7 +69,9 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 			if rare { // else the suite counts every goroutine of the process that is left behind
 				t.Parallel()
 			}
-			broker.Contract(t, slices.DeleteFunc(shapes, func(s sqltest.Shape) bool { return s.Rare != rare }))
+			broker.Contract(t, slices.DeleteFunc(shapes, func(shape sqltest.Shape) bool {
+				return shape.Rare != rare || !inSample("contract", s, shape.Table.Form)
+			}))
 		})
 	}
 }

@@ -20,6 +20,8 @@ import (
 type killer struct {
 	pool    *sql.DB
 	running sync.WaitGroup
+
+	cancelPatience time.Duration // zero: the constant of that name
 }
 
 const (

@@ -7,6 +7,7 @@ import (
 	"net"
 	"reflect"
 	"runtime"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -71,6 +72,7 @@ func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
 // A message that is larger than the server takes is refused alone, and once, whatever the driver would let go.
 func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
 	t.Parallel()
+	services.TestAll(t) // it builds statements of tens of megabytes; TestPublish_RejectsOversizedMessage is its short form
 	h := newHome(t, services.MariaDB)
 	db := h.open(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -88,6 +90,18 @@ func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
 		assert.ErrorIs(t, err, mysqldriver.ErrPktTooLarge, "it is not sent: the server would close the connection, at times without an answer")
 		assert.Equal(t, "1,2", sqltest.One[string](t, &db.db, "SELECT GROUP_CONCAT(LENGTH(payload) ORDER BY id) FROM jobs"))
 	}
+}
+
+func TestPublish_RejectsOversizedMessage(t *testing.T) {
+	t.Parallel()
+	const most = 1 << 16
+	db := openDSN(t, with(newHome(t, services.MariaDB).dsn, "maxAllowedPacket", strconv.Itoa(most)), Options{})
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	body := func(n int) settle.Message { return settle.Message{Body: make([]byte, n)} }
+	err := q.Publish(t.Context(), body(1), body(most), body(2))
+	assert.True(t, settle.IsPermanent(err), "%v", err)
+	assert.ErrorIs(t, err, mysqldriver.ErrPktTooLarge)
+	assert.Equal(t, "1,2", sqltest.One[string](t, &db.db, "SELECT GROUP_CONCAT(LENGTH(payload) ORDER BY id) FROM jobs"))
 }
 
 // A connection of the caller's that its pool has closed does not stay in memory because its id is known.

@@ -41,6 +41,23 @@ func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {
 	}
 }
 
+// inSample reports whether make test runs a form on a server; the long suite runs all pairs. A test
+// runs Lease on both servers and each other form on one. A case of a table-driven test runs each
+// form on one server. parent is the name of the test or case.
+func inSample(parent string, s services.Service, f sqlq.Form) bool {
+	turn := len(parent) // varies the pairs between tests
+	switch f.(type) {
+	case sqlq.RowLock:
+	case sqlq.AdvisoryLock:
+		turn++
+	default:
+		if !strings.Contains(parent, "/") {
+			return true
+		}
+	}
+	return services.All() || s == both[turn%2]
+}
+
 // home is a database that a test has to itself, on one server.
 type home struct{ dsn, name string }
 
@@ -84,6 +101,7 @@ func openDSN(t testing.TB, dsn string, o Options) *DB {
 	t.Helper()
 	db, err := Open(dsn, o)
 	require.NoError(t, err)
+	db.killer.cancelPatience = services.Patience(cancelPatience)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }
@@ -109,8 +127,12 @@ func eachForm(t *testing.T, change func(*sqlq.Table), test func(t *testing.T, db
 
 // eachHome is eachForm for a test that opens the database again.
 func eachHome(t *testing.T, test func(t *testing.T, h home, db *DB, q *Queue), change ...func(*sqlq.Table)) {
+	parent := t.Name()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, f := range forms() {
+			if !inSample(parent, s, f) {
+				continue
+			}
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				table := sqltest.In(sqlq.Standard("jobs", "main"), f)

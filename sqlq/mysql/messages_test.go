@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -38,6 +39,7 @@ func TestSingleMessagesWithHugeIDs(t *testing.T) {
 func TestSingleMessages(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newHome(t, s).open(t, Options{MaxConns: 30}).Database() }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
+		forms := slices.DeleteFunc([]sqlq.Form{sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{}}, func(f sqlq.Form) bool { return !inSample("", s, f) })
+		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newHome(t, s).open(t, Options{MaxConns: 30}).Database() }, forms...)
 	})
 }

@@ -80,8 +80,12 @@ func TestClaimsThatAreAllRefused(t *testing.T) {
 
 // eachWriting runs a test on both servers, in the forms whose claims write to rows.
 func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
+	parent := t.Name()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range sqltest.Writing {
+			if !inSample(parent, s, f) {
+				continue
+			}
 			t.Run(sqltest.FormName(f), func(t *testing.T) {
 				t.Parallel()
 				db := fresh(t, s, Options{})

@@ -174,7 +174,7 @@ func TestTimesAreTheServers(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens() {
 		t.Run(g.Name, func(t *testing.T) {
-			db := fresh(t, services.MySQL, Options{})
+			db := fresh(t, services.MariaDB, Options{})
 			text, err := g.Create(t, &db.db).SQL(t.Context(), g.Options())
 			require.NoError(t, err)
 			assert.NotContains(t, text, " :now")

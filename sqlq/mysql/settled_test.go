@@ -29,6 +29,9 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 			}
 			table := sqltest.In(sqlq.Standard("jobs", "main"), f)
 			for _, s := range sqltest.SettlingsIn(f) {
+				if !inSample("settling/"+s.Name, server, f) {
+					continue
+				}
 				t.Run(name+" "+s.Name, func(t *testing.T) {
 					if s.Name == sqltest.OnRetry.Name {
 						services.TestAll(t)

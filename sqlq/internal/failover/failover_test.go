@@ -38,10 +38,13 @@ func TestFailover_Sample(t *testing.T) {
 		t.Run(string(s.shared), func(t *testing.T) {
 			t.Parallel()
 			t.Run("open", func(t *testing.T) {
-				run(t, newSite(t, s, s.shared, false), 1500*time.Millisecond, readOnlySessions, columnChanged)
+				run(t, newSite(t, s, s.shared, false), 1200*time.Millisecond, readOnlySessions, columnChanged)
 			})
 			t.Run("wrap", func(t *testing.T) {
-				run(t, newSite(t, s, s.shared, true), 1500*time.Millisecond, readOnlySessions)
+				if s.shared == services.MySQL {
+					services.TestAll(t) // MariaDB runs the same code
+				}
+				run(t, newSite(t, s, s.shared, true), 1200*time.Millisecond, readOnlySessions)
 			})
 		})
 	}
