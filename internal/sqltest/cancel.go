@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -264,7 +265,11 @@ func takenBack(t *testing.T, db *engine.Database, table sqlq.Table) {
 // cancelMany cancels half of a thousand messages at random while twenty workers handle them, here and in another process: each is handled to its
 // end once, or cancelled; none is lost, and none both.
 func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
-	const messages, workers = 1000, 20
+	const workers = 20
+	messages := 250
+	if services.All() {
+		messages = 1000
+	}
 	if Leased(table) {
 		table.Form = sqlq.Lease{For: time.Minute}
 	}

@@ -50,6 +50,7 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 	for _, f := range forms {
 		name := fmt.Sprintf("%T", f)[len("sqlq."):]
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			t.Run("shown", func(t *testing.T) { shown(t, fresh(t), In(kept, f)) })
 			t.Run("cancelled while it waits", func(t *testing.T) { cancelWaiting(t, fresh(t), In(standard, f)) })
 			t.Run("cancelled while it waits, and kept", func(t *testing.T) { cancelWaiting(t, fresh(t), In(kept, f)) })
@@ -63,7 +64,7 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 				t.Run("cancelled in work, and kept", func(t *testing.T) { cancelWork(t, fresh(t), In(kept, f), true) })
 			}
 			t.Run("a handler hears of it", func(t *testing.T) { handlerHears(t, fresh(t), In(standard, f)) })
-			t.Run("cancelled by the thousand", func(t *testing.T) { cancelMany(t, fresh(t), In(standard, f)) })
+			t.Run("cancelled in bulk", func(t *testing.T) { cancelMany(t, fresh(t), In(standard, f)) })
 		})
 	}
 	t.Run("pages", func(t *testing.T) { pages(t, fresh(t)) })

@@ -11,6 +11,7 @@ import (
 )
 
 func TestMigrations(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db := s.open(t)
 		box := outbox.New(db, outbox.Standard("outbox"), new(events).options())
@@ -25,6 +26,7 @@ func TestMigrations(t *testing.T) {
 
 // The side table of records in a table of the user's own has ids of the same type, whoever makes it.
 func TestTheDiffOfATableOfYourOwn(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db := s.open(t)
 		db.exec(t, "CREATE TABLE events (id varchar(40) NOT NULL PRIMARY KEY, destination varchar(100) NOT NULL, body text NOT NULL)")

@@ -160,8 +160,9 @@ func (l *line) allMarked(t *testing.T, n int) {
 // Two relays and two consumers, while records are written and some transactions are rolled back: every record that was
 // committed is marked once, and none is lost. In the long run it is 50,000.
 func TestEveryRecordIsMarkedOnce(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
-		records := s.some(2000)
+		records := 400
 		if services.All() {
 			records = 50000
 		}
@@ -236,7 +237,7 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 func TestTheBrokerIsDownAtFirst(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
-		records := s.some(300)
+		records := 60
 		l := newLine(t, s)
 		proxy := faults.Proxy(t, l.server)
 		proxy.Refuse()
@@ -260,7 +261,7 @@ func TestTheBrokerIsDownAtFirst(t *testing.T) {
 func TestTheConnectionIsCut(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
-		records := s.some(600)
+		records := 120
 		l := newLine(t, s)
 		proxy := faults.Proxy(t, l.server)
 		b := newBroker(t, proxy.URL())

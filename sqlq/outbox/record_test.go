@@ -18,6 +18,7 @@ import (
 
 // What the tables would refuse, cut off or change is refused before anything is written, by a permanent error: the caller's transaction lives on.
 func TestATransactionOutlivesWhatCannotBeRecorded(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		types := map[string]string{inSQLite: "text", inPostgres: "jsonb", inMySQL: "json", inMariaDB: "json"}
@@ -57,6 +58,7 @@ func TestATransactionOutlivesWhatCannotBeRecorded(t *testing.T) {
 
 // A column that gets more room has it for those who record already.
 func TestAColumnThatGrows(t *testing.T) {
+	t.Parallel()
 	onStores(t, []string{inPostgres, inMySQL}, func(t *testing.T, s store) {
 		db, _, log := standard(t, s)
 		db.exec(t, "CREATE TABLE narrow (id varchar(32) PRIMARY KEY, name varchar(10), payload varchar(10))")
@@ -69,6 +71,7 @@ func TestAColumnThatGrows(t *testing.T) {
 
 // What is recorded passes the database's middleware, and is sent as that made it.
 func TestPublishMiddleware(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		var log publishlog.Log
@@ -87,6 +90,7 @@ func TestPublishMiddleware(t *testing.T) {
 
 // What only the database can refuse of a message costs the caller's transaction none of its work: no message of the call is there.
 func TestATransactionOutlivesWhatTheDatabaseRefuses(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		sqltest.RefuseInserts(t, db.Database(), "outbox", "msg_key", sqltest.Raises(db.Database())[1])

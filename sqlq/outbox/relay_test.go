@@ -280,6 +280,7 @@ func TestOneDestinationThatDoesNotAnswerIsInNobodysWay(t *testing.T) {
 
 // While the broker is away nothing is counted, nothing loses its place, and the relay asks ever less often.
 func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
+	t.Parallel()
 	for name, away := range map[string]error{
 		"blocked": fmt.Errorf("rabbit: %w", settle.ErrBlocked), "lost": settle.ErrSessionLost, "in time": context.DeadlineExceeded,
 		"settings": &settle.ConfigError{Source: "rabbit", Reason: "no exchange"},
@@ -475,6 +476,7 @@ func (h *heavy) Publish(ctx context.Context, msgs ...settle.Message) error {
 
 // A backlog of large records is read in parts that have room in memory.
 func TestLargeRecordsAreReadInParts(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		db.record(t, box, texts(5, "m")...)

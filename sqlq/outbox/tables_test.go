@@ -44,6 +44,7 @@ func roundTrip(t *testing.T, db *database, box *outbox.Box, log *events) {
 
 // The user's own table serves, whatever its ids are and however little it has.
 func TestTablesOfTheUsersOwn(t *testing.T) {
+	t.Parallel()
 	bare := outbox.Table{Name: "my events", ID: "nr", To: "topic", Payload: "data", Side: "my side"}
 	full := bare
 	full.Headers, full.Key, full.ProcessedAt = "meta", "customer", "done at"
@@ -76,6 +77,7 @@ func TestTablesOfTheUsersOwn(t *testing.T) {
 
 // Records whose ids are text keep the order they were recorded in.
 func TestTextIDsKeepTheOrder(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, log := s.open(t), new(events)
 		db.exec(t, `CREATE TABLE events (id varchar(64) PRIMARY KEY NOT NULL, name text, payload text)`)
@@ -94,6 +96,7 @@ func TestTextIDsKeepTheOrder(t *testing.T) {
 
 // What the tables cannot keep is refused, with what to do about it, by whatever is called first.
 func TestTablesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	with := func(change func(*outbox.Table)) outbox.Table {
 		table := outbox.Standard("outbox")
 		change(&table)
@@ -147,6 +150,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 
 // A column that has no room for the ids of records, or makes numbers of them, is refused before there are any.
 func TestIDsThatDoNotFitAreRefused(t *testing.T) {
+	t.Parallel()
 	for kind, types := range map[string][]string{
 		inPostgres: {"char(26)", "varchar(26)", "numeric(20)", "double precision"},
 		inMySQL:    {"char(26)", "decimal(20)"},
@@ -166,6 +170,7 @@ func TestIDsThatDoNotFitAreRefused(t *testing.T) {
 
 // A side table whose ids are of another kind than the records' is refused.
 func TestASideTableOfOtherIDsIsRefused(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, _, log := standard(t, s)
 		db.exec(t, `CREATE TABLE events (id varchar(64) PRIMARY KEY NOT NULL, name text, payload text)`)
@@ -178,6 +183,7 @@ func TestASideTableOfOtherIDsIsRefused(t *testing.T) {
 
 // A relay that cannot be what it is asked to be says so.
 func TestRelaysThatAreRefused(t *testing.T) {
+	t.Parallel()
 	_, box, _ := standard(t, newStore(t, inSQLite))
 	for setting, r := range map[string]*outbox.Relay{
 		"Box":            {Publisher: &script{}},
@@ -202,6 +208,7 @@ func TestRelaysThatAreRefused(t *testing.T) {
 
 // What no message may hold is refused before anything is written, and leaves the caller's transaction as it was.
 func TestBadMessagesAreRefusedWhole(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		tx, err := db.begin(context.Background())
@@ -226,6 +233,7 @@ func TestBadMessagesAreRefusedWhole(t *testing.T) {
 
 // Schema is what CreateTable runs.
 func TestSchemaMakesTheTables(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, log := s.open(t), new(events)
 		box := outbox.New(db, outbox.Standard("outbox"), log.options())

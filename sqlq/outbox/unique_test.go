@@ -57,6 +57,7 @@ func TestUniqueKeys(t *testing.T) {
 
 // An outbox from before there were keys works, and refuses messages that have one.
 func TestUniqueKeysInAnOldOutbox(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, _, _ := standard(t, s)
 		drop := "DROP INDEX outbox_relay_unique"
@@ -78,6 +79,7 @@ func TestUniqueKeysInAnOldOutbox(t *testing.T) {
 
 // A key that differs from another in a space at its end is a key of its own. Where the database takes them for one, that is told.
 func TestAKeyWithASpaceAtItsEndIsNotLost(t *testing.T) {
+	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		for _, hold := range []time.Duration{0, time.Hour} {

@@ -40,6 +40,12 @@ func TestContract(t *testing.T) {
 		Text:  func(column string) string { return column + "::text" },
 		Sever: sever,
 	}
+	for i, s := range shapes {
+		// make test runs every rule on the other forms, and advisory_test.go covers the locks.
+		if _, advisory := s.Table.Form.(sqlq.AdvisoryLock); advisory {
+			shapes[i].Rare = true
+		}
+	}
 	broker.Contract(t, shapes)
 }
 

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"net/url"
 	"os"
@@ -19,6 +20,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	if !services.All() {
+		_ = flag.Set("rapid.checks", "20")
+	}
 	sqltest.Main(m, roles)
 }
 

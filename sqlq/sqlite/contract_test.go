@@ -29,5 +29,11 @@ func TestContract(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "q.db")
 		return func() *engine.Database { return &openPath(t, path, Options{}).db }
 	}}
+	for i, s := range shapes {
+		// make test runs every rule on the other forms, and advisory_test.go covers the locks.
+		if _, advisory := s.Table.Form.(sqlq.AdvisoryLock); advisory {
+			shapes[i].Rare = true
+		}
+	}
 	broker.Contract(t, shapes)
 }
