@@ -74,10 +74,16 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 			column = r
 		}
 	}
+	// Once does not wait for a committed key, even if a handler has locked it, so Probe skips such a
+	// key. The test is part of the search value, because InnoDB locks before it applies conditions.
+	unseen := fmt.Sprintf("t.%s = IF((SELECT COUNT(*)%s%s) = 0, %s, NULL)", l.Q(engine.RoleUnique), from, l.HasKey(":group"), l.In(engine.RoleUnique, ":unique"))
+	if l.Has(engine.RoleGroup) {
+		unseen += " AND t." + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
+	}
 	return engine.KeyGuards{
 		Peek:      "SELECT COUNT(*) = 0, COUNT(*) > 0" + from + l.HasKey(":group"),
 		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
-		Probe:     "SELECT 1" + from + l.HasKey(":group") + share + " NOWAIT",
+		Probe:     "SELECT 1" + from + unseen + share + " NOWAIT",
 		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
 		Inserted:  inserted,
 	}
