@@ -72,4 +72,19 @@ func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {
 			t.Errorf("moved with %s: got %v", methods, err)
 		}
 	}
+
+	// Types that refer to each other, and generic types, may move to different packages.
+	write("lib.go", "package lib; type Step struct{}; type Runner[T any] interface{ Run(Step) T }")
+	if err := run(source, snapshot, true); err != nil {
+		t.Fatal(err)
+	}
+	const low = `import "example.com/owner/lib/internal/low";`
+	write("lib.go", "package lib;"+low+`import "example.com/owner/lib/internal/moved"; type Step = low.Step; type Runner[T any] = moved.Runner[T]`)
+	write("internal/low/low.go", "package low; type Step struct{}")
+	for methods, compatible := range map[string]bool{"Run(low.Step) T": true, "Run(*low.Step) T": false} {
+		write("internal/moved/moved.go", "package moved;"+low+"type Runner[T any] interface{"+methods+"}")
+		if err := run(source, snapshot, false); (err == nil) != compatible {
+			t.Errorf("split with %s: got %v", methods, err)
+		}
+	}
 }

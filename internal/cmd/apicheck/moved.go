@@ -29,7 +29,8 @@ func (s *snapshot) followMoves(path string, file *ast.File) {
 			continue
 		}
 		s.files[target.Path()] = append(s.files[target.Path()], &ast.File{
-			Name: ast.NewIdent(target.Name()), Decls: append(usedBy(decl, imports), decl),
+			Name:  ast.NewIdent(target.Name()),
+			Decls: slices.Concat(usedBy(decl, imports), siblingImports(decl, current, target), []ast.Decl{decl}),
 		})
 		if spec != nil {
 			local := ast.NewIdent("moved" + name)
@@ -38,11 +39,27 @@ func (s *snapshot) followMoves(path string, file *ast.File) {
 					Name: local, Path: &ast.BasicLit{Kind: token.STRING, Value: strconv.Quote(target.Path())},
 				}}},
 				&ast.GenDecl{Tok: token.TYPE, Specs: []ast.Spec{&ast.TypeSpec{
-					Name: ast.NewIdent(name), Assign: spec.Pos(), Type: &ast.SelectorExpr{X: local, Sel: ast.NewIdent(name)},
+					Name: ast.NewIdent(name), TypeParams: spec.TypeParams, Assign: spec.Pos(), Type: aliasedType(local, spec),
 				}}})
 		}
 	}
 	file.Decls = append(kept, aliases...)
+}
+
+// aliasedType returns the expression for the type of spec in the package pkg, instantiated with its
+// own type parameters.
+func aliasedType(pkg *ast.Ident, spec *ast.TypeSpec) ast.Expr {
+	name := &ast.SelectorExpr{X: pkg, Sel: ast.NewIdent(spec.Name.Name)}
+	if spec.TypeParams == nil {
+		return name
+	}
+	instance := &ast.IndexListExpr{X: name}
+	for _, field := range spec.TypeParams.List {
+		for _, param := range field.Names {
+			instance.Indices = append(instance.Indices, ast.NewIdent(param.Name))
+		}
+	}
+	return instance
 }
 
 // declaredType returns the name of the type that decl declares or is a method of. The spec is nil
@@ -73,6 +90,34 @@ func movedTo(pkg *types.Package, name string) *types.Package {
 		}
 	}
 	return nil
+}
+
+// siblingImports returns dot imports for the types in decl that moved from pkg to another package
+// than target. The snapshot names them without a qualifier.
+func siblingImports(decl ast.Decl, pkg, target *types.Package) []ast.Decl {
+	var imports []ast.Decl
+	seen := map[*types.Package]bool{nil: true, target: true}
+	notTypes := map[*ast.Ident]bool{}
+	for node := range ast.Preorder(decl) {
+		switch n := node.(type) {
+		case *ast.FuncDecl:
+			notTypes[n.Name] = true
+		case *ast.SelectorExpr:
+			notTypes[n.Sel] = true
+		case *ast.Field:
+			for _, name := range n.Names {
+				notTypes[name] = true
+			}
+		case *ast.Ident:
+			if other := movedTo(pkg, n.Name); !notTypes[n] && !seen[other] {
+				seen[other] = true
+				imports = append(imports, &ast.GenDecl{Tok: token.IMPORT, Specs: []ast.Spec{&ast.ImportSpec{
+					Name: ast.NewIdent("."), Path: &ast.BasicLit{Kind: token.STRING, Value: strconv.Quote(other.Path())},
+				}}})
+			}
+		}
+	}
+	return imports
 }
 
 // usedBy returns the import declarations that decl refers to.
