@@ -57,6 +57,7 @@ func TestVerdictsOnALeasedRow(t *testing.T) {
 			consumer := sqltest.Open(t, q, settle.Registration{MaxAttempts: 5, DeadLetter: "main.dead"})
 			d := sqltest.Receive(t, consumer, 1)[0]
 			due := sqltest.One[int64](t, &db.db, "SELECT retry_after FROM jobs")
+			before := time.Now().Truncate(time.Microsecond)
 			require.NoError(t, sqltest.Settle(consumer, d, c.verdict))
 			if c.want == "" {
 				require.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
@@ -64,7 +65,12 @@ func TestVerdictsOnALeasedRow(t *testing.T) {
 			}
 			assert.Equal(t, c.want, sqltest.One[string](t, &db.db,
 				"SELECT queue || ' ' || attempt || ' ' || iif(locked_until IS NULL, 'free', 'held') || ' ' || coalesce(cause, '-') FROM jobs"))
-			assert.Equal(t, due, sqltest.One[int64](t, &db.db, "SELECT retry_after FROM jobs"), "it keeps its place")
+			after := sqltest.One[int64](t, &db.db, "SELECT retry_after FROM jobs")
+			if c.verdict.Action == settle.ActionDeadLetter {
+				assert.WithinRange(t, time.UnixMicro(after), before, time.Now(), "the time of dead-lettering")
+				return
+			}
+			assert.Equal(t, due, after, "it keeps its place")
 		})
 	}
 }
