@@ -8,7 +8,7 @@ rabbit_PKGS = ./rabbit ./examples/rabbit-...
 rabbit_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault
 rabbit_LONG = rabbit-313 rabbit-42 rabbit-cluster
 
-pulsar_PKGS = ./pulsar ./examples/pulsar-...
+pulsar_PKGS = ./pulsar/... ./examples/pulsar-...
 pulsar_SERVICES = pulsar
 pulsar_LONG = pulsar-30 pulsar-fault
 
@@ -29,7 +29,7 @@ mariadb_LONG = mariadb-118 mariadb-fault
 sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 
 # "shared" is every package that belongs to no single backend: the runtime, and the tests that combine backends.
-shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
+shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
 shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar chromium
 shared_LONG = rabbit-cluster prometheus
 
