@@ -15,7 +15,7 @@ import (
 
 // A runtime keeps nothing of the messages that went through it.
 func TestMemoryIsFlat(t *testing.T) {
-	total := 100_000
+	total := 40_000
 	if services.All() {
 		total = 1_000_000
 	}

@@ -138,7 +138,7 @@ func TestWhatIsFullIsToldOnce(t *testing.T) {
 				for i := range 21 {
 					c.incoming <- deliveries("bad" + strconv.Itoa(i))
 				}
-				time.Sleep(time.Hour)
+				time.Sleep(sized(10*time.Minute, time.Hour))
 				assert.Equal(t, 1, len(seen.noticed(kind)))
 			})
 		})
@@ -250,6 +250,7 @@ func TestAWholeGroupIsParkedAsOne(t *testing.T) {
 func TestARetryWithoutACapIsPaced(t *testing.T) {
 	retry := func(context.Context, *Delivery) Outcome { return Retry(errTest) }
 	counts := false
+	most := sized(1000, 5000)
 	turns := func(o Options, traits Traits) (n int) {
 		bubble(t, traits, o, retry, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 			c := f.session(1)
@@ -262,7 +263,7 @@ func TestARetryWithoutACapIsPaced(t *testing.T) {
 					next <- struct{}{}
 				}
 			})
-			for end := time.After(time.Hour); n < 5000; n++ { // a broker that counts nothing
+			for end := time.After(time.Hour); n < most; n++ { // a broker that counts nothing
 				select {
 				case <-next:
 					ds := deliveries("a")
@@ -284,11 +285,11 @@ func TestARetryWithoutACapIsPaced(t *testing.T) {
 			assert.InDelta(t, 3600/10, turns(Options{}, traits), 30)
 		})
 	}
-	assert.Equal(t, 5000, turns(Options{NoPacing: true}, Traits{}))
+	assert.Equal(t, most, turns(Options{NoPacing: true}, Traits{}))
 	capped := Options{MaxAttempts: 10_000, DeadLetter: "dead"}
 	assert.InDelta(t, 3600/10, turns(capped, Traits{}), 30, "no attempt counts, so that the cap is never reached")
 	counts = true
-	assert.Equal(t, 5000, turns(capped, Traits{}), "the cap will end it")
+	assert.Equal(t, most, turns(capped, Traits{}), "the cap will end it")
 }
 
 // What a process remembers is bounded, and forgotten when a message has ended.

@@ -411,7 +411,7 @@ func (o *openedObserver) Noticed(n Notice) {
 
 // Run's context may end at any moment of its start: what opened is closed.
 func TestRunThatEndsAsItOpensClosesWhatItOpened(t *testing.T) {
-	for i := range 2000 {
+	for i := range sized(400, 2000) {
 		f := newFake("queue", Traits{})
 		ctx, cancel := context.WithCancel(t.Context())
 		rt := &Runtime{Logger: discard, Observer: &openedObserver{do: func() {

@@ -75,7 +75,7 @@ func TestABrokerThatCannotSettleIsLoggedOnce(t *testing.T) {
 		for range 100 {
 			c.incoming <- deliveries("a")
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(sized(5*time.Minute, time.Hour))
 		failures := lines.containing("settle failed")
 		assert.Positive(t, failures)
 		assert.LessOrEqual(t, failures, 3)

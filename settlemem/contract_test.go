@@ -15,7 +15,7 @@ import (
 // The broker is held to the contract with both places that wait out a delay,
 // and with a delay that is too long.
 func TestContract(t *testing.T) {
-	for _, c := range []struct {
+	for i, c := range []struct {
 		name   string
 		broker func() *settlemem.Broker
 	}{
@@ -23,7 +23,13 @@ func TestContract(t *testing.T) {
 		{"the broker waits", func() *settlemem.Broker { return &settlemem.Broker{Delay: settle.DelayBySource} }},
 		{"an hour at most", func() *settlemem.Broker { return &settlemem.Broker{LongestDelay: time.Hour} }},
 	} {
-		t.Run(c.name, func(t *testing.T) { settletest.Run(t, fixture(c.broker)) })
+		t.Run(c.name, func(t *testing.T) {
+			f := fixture(c.broker)
+			if i > 0 { // the first runs serially, for the strict leak check
+				f.Concurrency = 8
+			}
+			settletest.Run(t, f)
+		})
 	}
 }
 

@@ -114,6 +114,8 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 		name   string
 		mutant mutant
 		gaps   map[Rule]string
+
+		unordered bool // concurrent receivers cannot promise order
 	}{
 		{
 			name: "a table that claims",
@@ -127,12 +129,14 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 			mutant: mutant{traits: func(_ *mutated, t *settle.Traits) {
 				t.Receivers, t.Settlers, t.MaxReceive, t.MaxSettle = 4, 4, 3, 2
 			}},
+			unordered: true,
 		},
 		{
 			name: "a transaction a batch",
 			mutant: mutant{delay: settle.DelayBySource, traits: func(m *mutated, t *settle.Traits) {
 				t.Whole, t.MaxReceive, t.Receivers, t.Settlers = true, m.registration.Batch, 4, 4
 			}},
+			unordered: true,
 		},
 		{
 			name:   "no delays",
@@ -158,6 +162,9 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 	for i, c := range shapes {
 		fixtures[i] = c.mutant.fixture(t, patient)
 		fixtures[i].Gaps = c.gaps
+		if c.unordered {
+			fixtures[i].Ordered = nil
+		}
 	}
 	for i, result := range record(t, fixtures, func(int) []Rule { return nil }) {
 		t.Run(shapes[i].name, func(t *testing.T) {

@@ -74,7 +74,11 @@ func (s *system) measured(t *testing.T) {
 }
 
 func (s *system) killed(t *testing.T) {
-	const orders, customers, kills = 400, 8, 3
+	const customers = 8
+	orders, kills := 120, 1
+	if services.All() {
+		orders, kills = 400, 3
+	}
 	s.stock(t, "pen", 5*orders)
 	ids := make([]string, orders)
 	for i := range ids {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -129,6 +130,9 @@ func TestReleasedTables_Open(t *testing.T) {
 			for _, mode := range []string{"unchanged", "migrated"} {
 				t.Run(fmt.Sprintf("%s/v%d/%s", kind, version, mode), func(t *testing.T) {
 					t.Parallel()
+					if kind != sqltest.SQLite && (version == 2 || version == 4 || version == 5 && mode == "migrated") {
+						services.TestAll(t) // make test has the oldest and the newest format on each server
+					}
 					f := load(t, kind, version)
 					if mode == "migrated" && !f.migrate(t) {
 						return // the same as "unchanged"
