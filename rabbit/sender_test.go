@@ -292,6 +292,7 @@ func alarm(t testing.TB, on bool) {
 
 // Whatever happens to the network, what Publish reported as safe is there.
 func TestNothingReportedSafeIsLost(t *testing.T) {
+	t.Parallel()
 	total := int64(2_000)
 	if services.All() {
 		total = 20_000
@@ -303,21 +304,13 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 		p := &Publisher{Broker: b, RoutingKey: queue, Window: 64}
 		const callers, each = 8, 25
 		var next atomic.Int64
-		var mu sync.Mutex // guards safe
+		var mu sync.Mutex // guards what follows
 		safe := make(map[string]bool)
-		var publishing, severing sync.WaitGroup
-		stop := make(chan struct{})
-		cuts := 0
-		severing.Go(func() {
-			for {
-				select {
-				case <-stop:
-					return
-				case <-time.After(time.Duration(20+rand.IntN(60)) * time.Millisecond):
-					cuts += line.Sever()
-				}
-			}
-		})
+		// Cuts follow progress. On a timer they could come faster than a busy server confirms.
+		cuts, resent, cutAt := 0, 0, each
+		ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+		defer cancel()
+		var publishing sync.WaitGroup
 		for range callers {
 			publishing.Go(func() {
 				for {
@@ -329,8 +322,8 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 					for i := range msgs {
 						msgs[i] = settle.Message{ID: strconv.FormatInt(first+int64(i), 10), Body: []byte("x")}
 					}
-					for len(msgs) > 0 {
-						errs := settle.PublishErrors(p.Publish(within(t), msgs...), len(msgs))
+					for len(msgs) > 0 && ctx.Err() == nil {
+						errs := settle.PublishErrors(p.Publish(ctx, msgs...), len(msgs))
 						again := msgs[:0]
 						mu.Lock()
 						for i, err := range errs {
@@ -340,6 +333,11 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 								safe[msgs[i].ID] = true
 							}
 						}
+						resent += len(again)
+						if len(safe) >= cutAt {
+							cutAt = len(safe) + 1 + rand.IntN(callers*each)
+							cuts += line.Sever()
+						}
 						mu.Unlock()
 						msgs = again
 					}
@@ -347,16 +345,15 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 			})
 		}
 		publishing.Wait()
-		close(stop)
-		severing.Wait()
-		require.Len(t, safe, int(total))
+		require.Equal(t, int(total), len(safe), "messages confirmed in time")
+		require.Positive(t, cuts)
 
 		n := ready(t, raw, queue)
 		for _, d := range drain(t, raw, queue, n) {
 			delete(safe, d.MessageId)
 		}
 		assert.Empty(t, safe, "reported as safe and not there")
-		t.Logf("%d cuts, %d messages, %d duplicates", cuts, total, int64(n)-total)
+		t.Logf("%d cuts, %d messages, %d sent again, %d duplicates", cuts, total, resent, int64(n)-total)
 	})
 }
 
