@@ -208,7 +208,7 @@ func TestTimesThatAreTextAreTold(t *testing.T) {
 				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, "+column+") VALUES ('main', 'y', datetime('now', '-1 day'))")
 				said := sqltest.Weakened(t, q, settle.Options{})
 				require.Len(t, said, 1)
-				assert.Contains(t, said[0], `"`+column+`" has text`)
+				assert.Contains(t, said[0], `"`+column+`" contains text`)
 				c := sqltest.Open(t, q, settle.Registration{})
 				assert.Equal(t, "x", string(sqltest.Receive(t, c, 1)[0].Body), "it keeps no other row from coming")
 			})
