@@ -301,7 +301,7 @@ func TestWrap(t *testing.T) {
 	defer memory.Close()
 	inMemory, err := Wrap(memory, Options{})
 	require.NoError(t, err)
-	assert.ErrorContains(t, sqltest.Refusal(t, inMemory.Queue(leased(time.Minute)), settle.Registration{}), "in memory")
+	assert.ErrorContains(t, sqltest.Refusal(t, inMemory.Queue(leased(time.Minute)), settle.Registration{}), "in-memory")
 }
 
 // A table that is there without the columns is refused before anything is made: an
