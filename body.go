@@ -21,7 +21,7 @@ const MaxDecompressedSize = 64 << 20
 // mark or with the signature of gzip or zlib, so the first bytes identify the encoding. That also
 // covers producers that omit the content encoding or use it for a character set.
 func unmarshalBody(d *Delivery, v any) error {
-	body, err := decompress(d.Body)
+	body, err := decompress(d.Body, MaxDecompressedSize)
 	if err == nil {
 		body, err = withoutBOM(body)
 	}
@@ -44,8 +44,8 @@ func isUnsupportedCompression(encoding string) bool {
 	return false
 }
 
-// decompress returns body itself unless it is gzip or zlib data.
-func decompress(body []byte) ([]byte, error) {
+// decompress returns body itself unless it is gzip or zlib data. limit is in bytes.
+func decompress(body []byte, limit int) ([]byte, error) {
 	var r io.Reader
 	var err error
 	var encoding string
@@ -62,14 +62,14 @@ func decompress(body []byte) ([]byte, error) {
 		return body, nil
 	}
 	if err == nil {
-		body, err = io.ReadAll(io.LimitReader(r, MaxDecompressedSize+1))
+		body, err = io.ReadAll(io.LimitReader(r, int64(limit)+1))
 	}
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("invalid %s data: %w", encoding, err)
-	case len(body) > MaxDecompressedSize:
+	case len(body) > limit:
 		return nil, fmt.Errorf("the decompressed %s data exceeds %d MiB (MaxDecompressedSize); publish a smaller message, "+
-			"or decode the body in your own Handler", encoding, MaxDecompressedSize>>20)
+			"or decode the body in your own Handler", encoding, limit>>20)
 	}
 	return body, nil
 }

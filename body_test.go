@@ -44,11 +44,19 @@ func TestJSON_DecodesEncodedBodies(t *testing.T) {
 	}
 }
 
+func TestDecompress_StopsAtTheLimit(t *testing.T) {
+	const limit = 1 << 20
+	member := compressed(t, gzip.NewWriter, make([]byte, limit))
+	body, err := decompress(member, limit)
+	require.NoError(t, err)
+	assert.Len(t, body, limit)
+	// Concatenated members decompress as one stream, here of 4 GiB.
+	_, err = decompress(bytes.Repeat(member, 4096), limit)
+	assert.ErrorContains(t, err, "exceeds 1 MiB")
+}
+
 func TestJSON_DeadLettersUndecodableBodies(t *testing.T) {
-	// Concatenated gzip members decompress as one stream.
-	bomb := bytes.Repeat(compressed(t, gzip.NewWriter, make([]byte, 1<<20)), 1024)
 	for want, d := range map[string]*Delivery{
-		"exceeds 64 MiB":          {Body: bomb},
 		"invalid gzip data":       {Body: compressed(t, gzip.NewWriter, []byte(`"text"`))[:15]},
 		"invalid UTF-16":          {Body: []byte{0xff, 0xfe, '1'}},
 		`"zstd" is not supported`: {Body: []byte{0x28, 0xb5, 0x2f, 0xfd}, ContentEncoding: "zstd"},
