@@ -127,7 +127,7 @@ func TestRegistrationsShareThePool(t *testing.T) {
 		empty(t, orders)
 		rt := &settle.Runtime{Logger: sqltest.Quiet}
 		b.handle(rt, broker.Queue("payments"), func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 8})
-		assert.ErrorContains(t, rt.Run(t.Context()), "beside 8 of other")
+		assert.ErrorContains(t, rt.Run(t.Context()), "in addition to 8 for other")
 		require.NoError(t, first())
 		again := serve(t, b, broker.Queue("payments"), db.writer(ack), settle.Options{Workers: 8})
 		require.NoError(t, again(), "the connections are free again")
