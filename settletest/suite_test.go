@@ -15,7 +15,7 @@ func TestRun_ConcurrencyBoundsRulesAndSerialRunsAlone(t *testing.T) {
 		var running, ran []string
 		step := make(chan struct{})
 		f := Fixture{New: func(testing.TB, Spec) *Queue { return nil }, Concurrency: 4, Serial: []Rule{RuleCap}}
-		go run(t, f, func(name string, _ func(testing.TB)) {
+		subtest := func(name string, _ func(testing.TB)) {
 			mu.Lock()
 			running, ran = append(running, name), append(ran, name)
 			mu.Unlock()
@@ -23,17 +23,19 @@ func TestRun_ConcurrencyBoundsRulesAndSerialRunsAlone(t *testing.T) {
 			mu.Lock()
 			running = slices.DeleteFunc(running, func(n string) bool { return n == name })
 			mu.Unlock()
-		})
-		for left := len(Rules()) - 1; left > 0; left-- {
-			synctest.Wait()
-			assert.Len(t, running, min(left, 4))
-			assert.NotContains(t, running, string(RuleCap))
-			step <- struct{}{}
 		}
-		synctest.Wait()
-		assert.Equal(t, []string{string(RuleCap)}, running)
-		step <- struct{}{}
-		synctest.Wait()
+		go func() {
+			for left := len(Rules()) - 1; left > 0; left-- {
+				synctest.Wait()
+				assert.Len(t, running, min(left, 4))
+				assert.NotContains(t, running, string(RuleCap))
+				step <- struct{}{}
+			}
+			synctest.Wait()
+			assert.Equal(t, []string{string(RuleCap)}, running)
+			step <- struct{}{}
+		}()
+		run(t, f, subtest)
 		assert.Len(t, ran, len(Rules()))
 	})
 }

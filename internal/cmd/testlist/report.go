@@ -33,7 +33,7 @@ type report struct {
 	printed                 map[test]*strings.Builder   // output of tests that have not ended
 	packages                map[string]*strings.Builder // what is to be said of packages that have not ended: they run side by side
 	skips                   []skip
-	durations               []duration                  // of top-level tests
+	durations               []duration // of top-level tests
 	passed, failed, skipped int
 	missing                 []skip // those that a service should have been there for
 }
