@@ -17,7 +17,7 @@ import (
 )
 
 // The names of the first release are the engine's.
-var _ func(*sql.Tx) engine.Execer = sqlq.SQLTx //lint:ignore SA1019 it must keep compiling
+var _ func(*sql.Tx) engine.Execer = sqlq.SQLTx
 
 // customClaim returns a standard table whose Statements.Claim returns n columns, the way a user
 // writes it: a NULL time stays NULL.

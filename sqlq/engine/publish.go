@@ -383,13 +383,13 @@ func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 	v := schema.Values{Group: q.table.GroupValue, Priority: int64(m.Priority)}
 	if m.To != "" && m.To != v.Group {
 		if !l.Has(RoleGroup) {
-			return v, fmt.Errorf("To is %q, but the table has no Group column", m.To)
+			return v, fmt.Errorf("Message.To is %q, but the table has no Group column", m.To)
 		}
 		v.Group = m.To
 	}
 	if m.Delay > 0 {
 		if !l.Has(RoleRetryAfter) {
-			return v, errors.New("Delay is set, but the table has no RetryAfter column")
+			return v, errors.New("Message.Delay is set, but the table has no RetryAfter column")
 		}
 		v.Delay = schema.Micros(m.Delay)
 	}
@@ -399,18 +399,18 @@ func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 	if m.Expires > 0 {
 		switch {
 		case q.table.ExpiresAt == "":
-			return v, errors.New("Expires is set, but the table has no ExpiresAt column; set Table.ExpiresAt")
+			return v, errors.New("Message.Expires is set, but the table has no ExpiresAt column; set Table.ExpiresAt")
 		case !l.Has(RoleExpiresAt):
-			return v, fmt.Errorf("Expires is set, but the table has no column %q; run the SQL that Diff returns", q.table.ExpiresAt)
+			return v, fmt.Errorf("Message.Expires is set, but the table has no column %q; run the SQL that Diff returns", q.table.ExpiresAt)
 		}
 		v.Expires = schema.Micros(m.Expires)
 	}
 	if m.Key != "" {
 		if !l.Has(RoleKey) {
-			return v, errors.New("Key is set, but the table has no Key column")
+			return v, errors.New("Message.Key is set, but the table has no Key column")
 		}
 		if l.Column(RoleKey).ReadOnly {
-			return v, errors.New("Key is set, but the Key column is generated")
+			return v, errors.New("Message.Key is set, but the Key column is generated")
 		}
 		v.Key = m.Key
 	} else {
@@ -436,12 +436,12 @@ func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 	case err != nil:
 		return v, err
 	case v.Headers != nil && !l.Has(RoleHeaders):
-		return v, errors.New("Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
+		return v, errors.New("Message.Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
 	case v.Headers == nil && l.Column(RoleHeaders).NotNull:
 		v.Headers = "{}"
 	}
 	if len(m.Body) > 0 && l.Column(RolePayload).ReadOnly {
-		return v, errors.New("Body is set, but the Payload column is generated")
+		return v, errors.New("Message.Body is set, but the Payload column is generated")
 	}
 	v.Payload = schema.DialectOf(l).Body(l.Column(RolePayload), m.Body)
 	for _, part := range [...]struct {

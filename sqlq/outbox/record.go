@@ -212,7 +212,7 @@ func (b *Box) stepOf(t *tables, a *asked, n int) (engine.Step, error) {
 func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 	if t.expiring == nil {
 		b.forget() // it may be there the next time
-		return nil, fmt.Errorf("Expires is set, but table %q has no column %q; run the SQL that Diff returns", t.side.Name, expiresColumn)
+		return nil, fmt.Errorf("Message.Expires is set, but table %q has no column %q; run the SQL that Diff returns", t.side.Name, expiresColumn)
 	}
 	return t.expiring, lifetime.Check(m)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // leaseTxForm is the lease form with handler transactions, on a database with concurrent writers.
-type leaseTxForm struct{ leaseForm }
+type leaseTxForm struct{}
 
 func (leaseTxForm) rules(t *schema.Table, r settle.Registration) rules {
 	return rules{

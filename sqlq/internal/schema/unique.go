@@ -113,7 +113,7 @@ func CheckUnique(m *settle.Message) error {
 	case u.For < 0:
 		return fmt.Errorf("Unique.For %v is negative", u.For)
 	case u.Key != "" && u.For == 0 && m.Expires > 0:
-		return errors.New("Expires and Unique.Key are set without Unique.For, so an expired message would block its successors; set Unique.For, for example to Expires")
+		return errors.New("Message.Expires and Unique.Key are set without Unique.For, so an expired message would block its successors; set Unique.For, for example to Expires")
 	}
 	return nil
 }
