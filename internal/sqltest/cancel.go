@@ -97,6 +97,7 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 	var waits []cancelled
 	for _, v := range verdicts {
 		for i, by := range []*engine.Queue{here, elsewhere} {
+			began := time.Now()
 			one := take(v)
 			require.NoError(t, by.Cancel(t.Context(), one.d.ID))
 			gone(t, q, one.d.ID, settle.Unique{Key: "k"})
@@ -107,7 +108,12 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 			}
 			if !kept { // the settlement finds out by itself
 				assert.ErrorIs(t, Settle(c, one.d, v), settle.ErrCancelled, "%v", v)
-				assert.Empty(t, n.kinds(one.d))
+				// The settlement sends no notice. The consumer's periodic check may have sent one, but
+				// only for a row that was in flight for half a second.
+				if kinds := n.kinds(one.d); len(kinds) > 0 {
+					assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, kinds)
+					assert.GreaterOrEqual(t, time.Since(began), 500*time.Millisecond)
+				}
 				one = take(v)
 				require.NoError(t, by.Cancel(t.Context(), one.d.ID))
 			}
