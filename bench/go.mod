@@ -20,9 +20,9 @@ require (
 	github.com/riverqueue/river/riverdriver/riverpgxv5 v0.51.2
 	github.com/riverqueue/river/rivertype v0.51.2
 	github.com/riverqueue/rivercontrib/otelriver v0.12.0
-	github.com/settlemq/settle v0.0.0-20261229055414-29ffa3e10d32
-	github.com/settlemq/settle/pulsar v0.0.0-20261229055414-29ffa3e10d32
-	github.com/settlemq/settle/settleotel v0.0.0-20261229055414-29ffa3e10d32
+	github.com/settlemq/settle v0.0.0-20261229074659-4e68f8957bcf
+	github.com/settlemq/settle/pulsar v0.0.0-20261229074659-4e68f8957bcf
+	github.com/settlemq/settle/settleotel v0.0.0-20261229074659-4e68f8957bcf
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/sdk v1.48.0
 	go.opentelemetry.io/otel/sdk/metric v1.48.0
