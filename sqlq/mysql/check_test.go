@@ -76,7 +76,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 			t.Statements.Retry = []string{"UPDATE own SET nope = 1 WHERE id = :id AND try = :attempt AND until = :token"}
 		}, "Statements.Retry", "rejected by the database"},
 	} {
-		eachServer(t, func(t *testing.T, s services.Service) {
+		eitherServer(t, c.name, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {
 				db := fresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, ownDDL)

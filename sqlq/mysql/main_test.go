@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -39,6 +40,25 @@ func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {
 			test(t, s)
 		})
 	}
+}
+
+// eitherServer runs a case of a table-driven test on one server, chosen by the case's name. The
+// long suite runs it on both.
+func eitherServer(t *testing.T, name string, test func(t *testing.T, s services.Service)) {
+	for i, s := range both {
+		if services.All() || i == len(name)%2 {
+			t.Run(string(s), func(t *testing.T) {
+				t.Parallel()
+				test(t, s)
+			})
+		}
+	}
+}
+
+// sampleForms returns the forms that a shared suite runs on a server: in make test, each on one.
+func sampleForms(s services.Service) []sqlq.Form {
+	all := []sqlq.Form{sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}}
+	return slices.DeleteFunc(all, func(f sqlq.Form) bool { return !inSample("/", s, f) })
 }
 
 // inSample reports whether make test runs a form on a server; the long suite runs all pairs. A test

@@ -1,7 +1,6 @@
 package mysql
 
 import (
-	"slices"
 	"testing"
 	"time"
 
@@ -39,7 +38,6 @@ func TestSingleMessagesWithHugeIDs(t *testing.T) {
 func TestSingleMessages(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		forms := slices.DeleteFunc([]sqlq.Form{sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{}}, func(f sqlq.Form) bool { return !inSample("", s, f) })
-		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newHome(t, s).open(t, Options{MaxConns: 30}).Database() }, forms...)
+		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newHome(t, s).open(t, Options{MaxConns: 30}).Database() }, sampleForms(s)...)
 	})
 }

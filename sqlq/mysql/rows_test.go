@@ -208,14 +208,14 @@ func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 func TestTheRecommendedTable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Standard(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
+		sqltest.Standard(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 
 func TestUniqueKeys(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Unique(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
+		sqltest.Unique(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 
@@ -223,7 +223,7 @@ func TestUniqueKeys(t *testing.T) {
 func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
+		sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 

@@ -27,7 +27,7 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			eachServer(t, func(t *testing.T, s services.Service) {
+			eitherServer(t, name, func(t *testing.T, s services.Service) {
 				h := newHome(t, s)
 				db := h.open(t, Options{})
 				q := newQueue(t, db, sqlq.Standard("jobs", "main"))

@@ -79,7 +79,7 @@ var startCases = []struct {
 func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 	t.Parallel()
 	for _, c := range startCases {
-		eachServer(t, func(t *testing.T, s services.Service) {
+		eitherServer(t, c.name, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {
 				db := fresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, ownDDL)
