@@ -54,7 +54,8 @@ func TestDeadLetters_LargeBodiesAreReadOneAtATime(t *testing.T) {
 				assert.Equal(t, strconv.Itoa(visited), l.Message.ID)
 				visited, bytes = visited+1, bytes+l.Size
 				if l.Size == size {
-					assert.Never(t, func() bool { return read.Load() >= int64(bytes+size) }, 100*time.Millisecond, 10*time.Millisecond, "the next body is read ahead")
+					limit := int64(bytes + size) // the condition can still run after Never returns
+					assert.Never(t, func() bool { return read.Load() >= limit }, 100*time.Millisecond, 10*time.Millisecond, "the next body is read ahead")
 				}
 				return deadletter.ActionKeep
 			}))
