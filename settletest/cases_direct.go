@@ -65,7 +65,10 @@ func caseReceiveEnds(c *trial) {
 		cancel()
 		take(s.returned(result, "its context ended"))
 	}
-	take(s.receive(len(all) - len(arrived)))
+	// Settle each before the next: a source may limit its unsettled deliveries to the workers.
+	for len(arrived) < len(all) {
+		take(s.receive(1))
+	}
 	slices.Sort(arrived)
 	if !slices.Equal(arrived, all) {
 		c.fail("%q arrived, and %q were published", arrived, all)
