@@ -129,11 +129,13 @@ func (dialect) CheckPath(ctx context.Context, ex engine.Execer, table string) er
 
 // IndexNameTaken reports whether a relation other than an index of t has the name of i.
 func (d dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
+	// The index's table is compared by name, in the statement's snapshot. to_regclass reads the
+	// session's catalog cache, which can lack a table that another session has just created.
 	n, err := count(ctx, ex, `SELECT count(*) FROM pg_class AS x WHERE x.relname = $1::text
 		AND x.relnamespace = coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass($2::text)),
 			(SELECT oid FROM pg_namespace WHERE nspname = coalesce(nullif($3::text, ''), current_schema())))
-		AND NOT EXISTS (SELECT 1 FROM pg_index WHERE indexrelid = x.oid AND indrelid = to_regclass($2::text))`,
-		indexName(t.Name, i.Suffix), engine.QuotedName(d, t.Schema, t.Name), t.Schema)
+		AND NOT EXISTS (SELECT 1 FROM pg_index JOIN pg_class AS own ON own.oid = indrelid WHERE indexrelid = x.oid AND own.relname = $4::text::name)`,
+		indexName(t.Name, i.Suffix), engine.QuotedName(d, t.Schema, t.Name), t.Schema, t.Name)
 	return n > 0, err
 }
 
