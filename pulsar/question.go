@@ -13,7 +13,7 @@ type question[T any] struct {
 }
 
 // answerTo has a question asked, aside, and waits for the answer until ctx ends. Who asks again with the same at finds
-// the same question; one that has failed is asked anew.
+// the same question; one that has failed is asked again.
 func answerTo[T any](ctx context.Context, b *Broker, at **question[T], ask func(context.Context) (T, error)) (none T, err error) {
 	if *at == nil {
 		q := &question[T]{done: make(chan struct{})}

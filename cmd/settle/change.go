@@ -100,8 +100,8 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, at serve
 	return nil
 }
 
-// ask asks whether letters are to be deleted, and leaves those in c that were there to be counted: not what died meanwhile. It returns
-// how many these are.
+// ask confirms a deletion and returns the number of dead letters it covers. It restricts c to those
+// that were counted, so that messages dead-lettered since then are kept.
 func (s *shell) ask(ctx context.Context, c *choice, total int) (int, error) {
 	if !s.asks {
 		// The advice to add -yes must not be given for a live queue.

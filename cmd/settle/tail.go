@@ -15,8 +15,8 @@ import (
 
 const (
 	lookAgain   = time.Second // between two looks of -follow
-	lookBack    = 100         // messages that such a look has
-	tailPreview = 16 << 10    // bytes of a body that a look reads; -json reads larger ones again
+	lookBack    = 100         // messages that such a poll reads
+	tailPreview = 16 << 10    // bytes of a body that a poll reads; -json reads larger ones again
 )
 
 // tail is `settle tail`: the last messages of a queue, or the next ones if the broker shows no others.

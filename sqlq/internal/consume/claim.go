@@ -147,16 +147,16 @@ type scope struct {
 	ids   any           // the :among list, or nil if unused
 	alone bool          // only the listed rows, regardless of their position
 	first []driver.Step // steps that precede the claim in its transaction
-	anew  func() scope
+	fresh func() scope
 }
 
 // now refreshes the scope after a claim waited for a connection or its turn. Rows may have been
 // deferred meanwhile.
 func (in scope) now() scope {
-	if in.anew == nil {
+	if in.fresh == nil {
 		return in
 	}
-	return in.anew()
+	return in.fresh()
 }
 
 // scan starts a cursor scan for the statement. A claim of listed rows does not use the cursor.
@@ -207,10 +207,10 @@ func (s *claims) scope() scope {
 	by := s.variants.Load()
 	if len(aside) > 0 {
 		if t, err := by.around(); err == nil {
-			return scope{Statements: t, ids: s.queue.DB.Dialect.List(aside), anew: s.current}
+			return scope{Statements: t, ids: s.queue.DB.Dialect.List(aside), fresh: s.current}
 		}
 	}
-	return scope{Statements: by.usual, anew: s.current}
+	return scope{Statements: by.usual, fresh: s.current}
 }
 
 // these returns a scope of only the given rows.
