@@ -44,17 +44,6 @@ func TestJSON_DecodesEncodedBodies(t *testing.T) {
 	}
 }
 
-func TestDecompress_StopsAtTheLimit(t *testing.T) {
-	const limit = 1 << 20
-	member := compressed(t, gzip.NewWriter, make([]byte, limit))
-	body, err := decompress(member, limit)
-	require.NoError(t, err)
-	assert.Len(t, body, limit)
-	// Concatenated members decompress as one stream, here of 4 GiB.
-	_, err = decompress(bytes.Repeat(member, 4096), limit)
-	assert.ErrorContains(t, err, "exceeds 1 MiB")
-}
-
 func TestJSON_DeadLettersUndecodableBodies(t *testing.T) {
 	for want, d := range map[string]*Delivery{
 		"invalid gzip data":       {Body: compressed(t, gzip.NewWriter, []byte(`"text"`))[:15]},

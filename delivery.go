@@ -32,6 +32,9 @@ type Delivery struct {
 	Native any
 	// ContentEncoding and ReplyTo are the values that the publisher set, or empty. See [Message].
 	ContentEncoding, ReplyTo string
+	// Snoozes is how often handlers have snoozed the message; see [Snooze]. It is always 0 if the
+	// backend cannot store the count.
+	Snoozes int
 
 	work work
 }

@@ -107,6 +107,9 @@ func (s *session) retire(end time.Time, unstarted func() []*Delivery) {
 			s.sub.logger.Warn("source did not stop cleanly", "error", err)
 		}
 	}
+	if a := s.admission.Load(); a != nil { // after Stop, so that released messages are not redelivered here
+		a.stop()
+	}
 	giveBack(back)
 	s.dropHolds(end)
 	s.endParking()

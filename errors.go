@@ -49,6 +49,14 @@ var (
 	// then context.DeadlineExceeded.
 	ErrTimeout = errors.New("settle: the handler timed out")
 
+	// ErrLimited is the cause of a release when a message was deferred by a shared limit. The
+	// message did not reach a handler and spent no attempt.
+	ErrLimited = errors.New("settle: a shared limit was reached")
+
+	// ErrPermitLost is the cause of a handler's context when its permit for a shared concurrency
+	// limit could not be renewed. If the handler then fails, no attempt is spent.
+	ErrPermitLost = errors.New("settle: concurrency permit lost")
+
 	// ErrUnroutable reports that a published message reached no queue. It is permanent.
 	ErrUnroutable = errors.New("settle: the message could not be routed")
 

@@ -3,17 +3,17 @@ package settle
 import (
 	"context"
 	"fmt"
-	"reflect"
-	"sync"
+
+	"github.com/settlemq/settle/internal/body"
 )
 
 // Handler processes one delivery and returns its outcome. Up to Options.Workers calls run
 // concurrently.
 //
-// The context is cancelled when Options.Timeout passes, when the delivery's lease or session is
-// lost, when the drain deadline passes, and when the handler returns. context.Cause returns the
-// reason. A handler that ignores its context keeps its worker busy, and its outcome still applies
-// unless the delivery was lost or released.
+// The context is cancelled when Options.Timeout passes, when the delivery's lease, permit or
+// session is lost, when the drain deadline passes, and when the handler returns. context.Cause
+// returns the reason. A handler that ignores its context keeps its worker busy, and its outcome
+// still applies unless the delivery was lost or released.
 //
 // A panic or runtime.Goexit in a handler is a [Retry] with a [*PanicError] as its cause.
 type Handler func(ctx context.Context, d *Delivery) Outcome
@@ -23,6 +23,10 @@ type Handler func(ctx context.Context, d *Delivery) Outcome
 // reorders the batch; sort a copy instead. The context is cancelled as for a [Handler], and also
 // when the lease of any delivery is lost.
 type BatchHandler func(ctx context.Context, batch []*Delivery) []Outcome
+
+// MaxDecompressedSize is the largest body, in bytes, that [JSON] decompresses. A message whose
+// decompressed body is larger is dead-lettered.
+const MaxDecompressedSize = body.MaxDecompressedSize
 
 // JSON returns a Handler that decodes the body into a T and calls handle. Unknown fields are
 // ignored. A byte order mark is accepted, and gzip and deflate bodies are decompressed up to
@@ -34,22 +38,13 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 	}
 	h := func(ctx context.Context, d *Delivery) Outcome {
 		var v T
-		if err := unmarshalBody(d, &v); err != nil {
+		if err := body.Unmarshal(d.Body, d.ContentEncoding, &v); err != nil {
 			return DeadLetter(fmt.Errorf("settle: cannot decode the body as JSON into %T: %w", v, err))
 		}
 		return handle(ctx, v, d)
 	}
-	fromJSON.Store(reflect.ValueOf(h).Pointer(), nil)
+	body.MarkDecoder(h)
 	return h
-}
-
-// fromJSON has the code of the functions that [JSON] returned: one for each kind of T.
-var fromJSON sync.Map
-
-// isJSON reports whether a handler is one of those.
-func isJSON(h Handler) bool {
-	_, ok := fromJSON.Load(reflect.ValueOf(h).Pointer())
-	return ok
 }
 
 // FromError returns a Handler that calls handle and converts its error with [Backoff.Outcome].

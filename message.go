@@ -60,13 +60,30 @@ type Unique struct {
 	// Key is the deduplication key, compared within one queue. Empty means no deduplication.
 	Key string
 	// For is how long the key is held after publishing, whatever happens to the message. If it is
-	// zero, the key is held while the message is waiting, running or between retries, and freed
-	// when it completes or is dead-lettered. Keys with and without For do not conflict. A unique
-	// message with Expires must set For.
+	// zero, Scope applies. Keys with and without For do not conflict. A unique message with Expires
+	// must set For.
 	For time.Duration
 	// Tell makes Publish return [ErrDuplicate] for a duplicate.
 	Tell bool
+	// Scope selects how long the message holds the key. It must be the default if For is set.
+	Scope UniqueScope
+	// Replace debounces: a duplicate replaces the message that is waiting with its key, including
+	// the body and the due time. A running message is never replaced; the duplicate becomes a new
+	// message. Replace therefore implies UniqueWhileWaiting, and excludes For and Tell.
+	Replace bool
 }
+
+// UniqueScope selects how long a message holds its unique key.
+type UniqueScope uint8
+
+const (
+	// UniqueUntilDone holds the key while the message is waiting, running or between retries. The key
+	// is freed when the message completes or is dead-lettered. This is the default.
+	UniqueUntilDone UniqueScope = iota
+	// UniqueWhileWaiting holds the key only while the message waits. A duplicate that is published
+	// during a run becomes a new message, so a change that the run has missed is not lost.
+	UniqueWhileWaiting
+)
 
 // Headers that settle adds to a dead letter that it copies. A queue table stores the cause in its
 // Cause column instead. A message that RabbitMQ dead-letters itself, after crashes exceed the
@@ -77,6 +94,9 @@ const (
 	HeaderDeadSource  = "x-settle-source"  // the Name of the original source
 	HeaderDeadAt      = "x-settle-dead-at" // when it was dead-lettered, in Unix milliseconds
 )
+
+// HeaderSnoozes carries Delivery.Snoozes in the copy of a snoozed message on RabbitMQ and Pulsar.
+const HeaderSnoozes = "x-settle-snoozes"
 
 // Headers that carry a field of a [Message] on backends that have no such field: as properties on
 // Pulsar, and in the Headers column of a queue table. A [Delivery] has these values in its own

@@ -77,7 +77,8 @@ const (
 	// NoticeRefused reports that the server rejects messages, at most once per reason and minute.
 	// Err is a *RefusedError, Delivery or ID identifies one message, and Count is the total so far.
 	NoticeRefused
-	// NoticePaused reports a pause by Subscription.Pause or, if Err is set, by Options.Breaker.
+	// NoticePaused reports a pause by Subscription.Pause, by Runtime.Control or, if Err is set, by
+	// Options.Breaker.
 	NoticePaused
 	// NoticeParkedFull reports that Options.MaxParked is reached. Further rejected deliveries count
 	// as held.

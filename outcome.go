@@ -6,8 +6,8 @@ import (
 )
 
 // Outcome is a handler's decision about a delivery. Create one with [Ack], [Drop], [Retry],
-// [RetryAfter], [DeadLetter] or [Event]. The zero Outcome is retried with the cause [ErrNoOutcome],
-// so a forgotten branch in a handler counts toward MaxAttempts.
+// [RetryAfter], [Snooze], [DeadLetter] or [Event]. The zero Outcome is retried with the cause
+// [ErrNoOutcome], so a forgotten branch in a handler counts toward MaxAttempts.
 type Outcome struct {
 	// Four words, which the compiler keeps in registers. With a fifth each return of one goes through memory, at 20 ns.
 	kind  outcomeKind
@@ -25,6 +25,7 @@ const (
 	outcomeRetryAfter
 	outcomeDeadLetter
 	outcomeEvent
+	outcomeSnooze
 	outcomePanic // the runtime's own: the handler panicked or left its goroutine
 )
 
@@ -65,6 +66,8 @@ func (o Outcome) Action() Action {
 		return ActionDeadLetter
 	case outcomeEvent:
 		return ActionEvent
+	case outcomeSnooze:
+		return ActionSnooze
 	default:
 		return ActionRetry
 	}
@@ -101,7 +104,7 @@ func (o Outcome) ends() bool {
 	return o.kind == outcomeAck || o.kind == outcomeDrop || o.kind == outcomeDeadLetter || o.kind == outcomeEvent
 }
 
-// Delay returns the delay of a RetryAfter, and zero for every other outcome.
+// Delay returns the delay of a RetryAfter or a Snooze, and zero for every other outcome.
 func (o Outcome) Delay() time.Duration { return o.delay }
 
 // String returns the name of the outcome, followed by its cause if there is one.
@@ -118,6 +121,8 @@ func (o Outcome) String() string {
 		word = "retry"
 	case outcomeRetryAfter:
 		word = fmt.Sprintf("retry_after(%v)", o.delay)
+	case outcomeSnooze:
+		word = fmt.Sprintf("snooze(%v)", o.delay)
 	case outcomeDeadLetter:
 		word = "dead-letter"
 	case outcomeEvent:

@@ -50,6 +50,8 @@ func (sub *Subscription) Pause(ctx context.Context) error {
 //
 // New messages do not wait for those handlers, except on a queue that allows one active consumer.
 // On Pulsar, the messages that the previous consumer prefetched also wait.
+//
+// Resume does not lift a pause that was set through [Runtime].Control.
 func (sub *Subscription) Resume() {
 	sub.valve.turn(false)
 	sub.try()
@@ -58,7 +60,9 @@ func (sub *Subscription) Resume() {
 // valve is the switch for the deliveries of a subscription. Its zero value is open.
 type valve struct {
 	mu     sync.Mutex    // guards what follows
-	shut   bool          // by the user
+	shut   bool          // local or shared
+	local  bool          // by Subscription.Pause
+	shared bool          // by Runtime.Control
 	turned chan struct{} // closed at the next turn
 	still  chan struct{} // closed once a pause has been reached; made anew at each turn
 	ended  bool          // nothing runs any more, nor will
@@ -72,19 +76,34 @@ func (v *valve) look() (shut bool, turned <-chan struct{}) {
 	return v.shut, v.turned
 }
 
-// asked reports whether the user has shut it.
-func (v *valve) asked() bool {
+// asked reports which pauses are in force.
+func (v *valve) asked() (local, shared bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.shut
+	return v.local, v.shared
 }
 
 // turn shuts or opens the valve and returns a channel that closes once no handler runs for that, and one that closes at the next turn.
 func (v *valve) turn(shut bool) (still, turned <-chan struct{}) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	v.local = shut
+	v.apply()
+	return v.still, v.turned
+}
+
+// turnShared applies or lifts the pause of Runtime.Control.
+func (v *valve) turnShared(shut bool) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.shared = shut
+	v.apply()
+}
+
+// apply shuts the valve if any pause is in force, and otherwise opens it. The caller holds mu.
+func (v *valve) apply() {
 	v.init()
-	if shut != v.shut {
+	if shut := v.local || v.shared; shut != v.shut {
 		v.shut = shut
 		close(v.turned)
 		v.turned = make(chan struct{})
@@ -92,7 +111,6 @@ func (v *valve) turn(shut bool) (still, turned <-chan struct{}) {
 			v.still = make(chan struct{})
 		}
 	}
-	return v.still, v.turned
 }
 
 func (v *valve) init() {

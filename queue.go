@@ -47,7 +47,7 @@ func (r *ring) pop(into []*Delivery) int {
 // lock: a worker says what it has finished and takes the next in one step, and
 // whole groups go in at once, which a channel cannot do.
 //
-// room = limit - inWork - excess is what may still be received.
+// room = bound - inWork is what may still be received.
 type intake struct {
 	mu        sync.Mutex    // guards what follows
 	workers   standby       // those that wait for work, or for it to close
@@ -57,6 +57,7 @@ type intake struct {
 	inWork    int           // reserved by receivers, waiting here, or with a worker
 	reserved  int           // of these, by receivers that wait for deliveries
 	excess    int           // held beyond what may be held
+	throttle  int           // the bound that a shared limit imposes; 0: none
 	still     chan struct{} // closed once nothing is in work; nil: nobody waits for that
 	filling   int           // with workers that wait for their batch to fill
 	receivers int           // receivers waiting on room
@@ -139,7 +140,7 @@ func (q *intake) reserve(most int, of *reservation, over func() bool) int {
 		if over() {
 			return 0
 		}
-		if n := min(most, q.limit-q.inWork-q.excess); n > 0 {
+		if n := min(most, q.bound()-q.inWork); n > 0 {
 			q.inWork += n
 			q.reserved += n
 			of.n += n
@@ -218,7 +219,7 @@ func (q *intake) wakeReceivers() {
 	if q.receivers == 0 {
 		return
 	}
-	room := q.limit - q.inWork - q.excess
+	room := q.bound() - q.inWork
 	if room > 0 && (q.items.n == 0 || 2*room >= q.limit) {
 		q.room.Signal()
 	}
@@ -313,7 +314,7 @@ func (q *intake) fill(into []*Delivery, wait time.Duration, over func() bool) in
 	defer timer.Stop()
 	q.wakeReceivers()
 	q.filling += 1 + n
-	for n < len(into) && !expired && !q.closed && !over() && q.filling+q.inLanes() < q.limit-q.excess {
+	for n < len(into) && !expired && !q.closed && !over() && q.filling+q.inLanes() < q.bound() {
 		q.workers.wait()
 		if q.allowed != allowAll {
 			break

@@ -146,7 +146,7 @@ func (r *refusals) uncounted(n Notice) int {
 func (sub *Subscription) remember(d *Delivery, err error) {
 	v := &d.work.verdict
 	switch {
-	case err == nil && v.Action != ActionRetry && v.Action != ActionRelease:
+	case err == nil && v.Action != ActionRetry && v.Action != ActionRelease && v.Action != ActionSnooze:
 		if sub.reg.MaxAttempts == 0 || d.Attempt > 1 { // else it has not come before, and costs nothing
 			sub.recall.forget(d)
 		}

@@ -31,13 +31,18 @@ func (b Backoff) Delay(attempt int) time.Duration {
 }
 
 // Outcome converts the error of an attempt into an outcome. It returns Ack for nil, DeadLetter for
-// an error marked by [Permanent], and RetryAfter with the attempt's Delay for any other error.
+// an error marked by [Permanent], Snooze for a [*SnoozeError], and RetryAfter with the attempt's
+// Delay for any other error.
 func (b Backoff) Outcome(attempt int, err error) Outcome {
-	switch {
-	case err == nil:
+	if err == nil {
 		return Ack()
+	}
+	var snooze *SnoozeError
+	switch {
 	case IsPermanent(err):
 		return DeadLetter(err)
+	case errors.As(err, &snooze):
+		return Snooze(snooze.Delay)
 	default:
 		return RetryAfter(b.Delay(attempt), err)
 	}
@@ -87,6 +92,8 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 		return decision{verdict: Verdict{Action: ActionDeadLetter, Cause: o.Cause()}}
 	case outcomeEvent:
 		return decision{verdict: Verdict{Action: ActionEvent, Event: o.Event()}}
+	case outcomeSnooze:
+		return postpone(Verdict{Action: ActionSnooze}, o.delay, age, t)
 	}
 
 	// A failure: retry, retry_after, a panic, or nothing decided.

@@ -41,6 +41,8 @@ type session struct {
 	settling   *sessionContext
 	stopSettle context.CancelCauseFunc
 
+	admission atomic.Pointer[admission] // nil without Runtime.Control
+
 	started bool // of the goroutine that serves the session, as is retired
 	retired bool
 
@@ -102,6 +104,9 @@ func newSession(sub *Subscription, c Consumer) *session {
 	s := &session{sub: sub, consumer: c, traits: t, epoch: time.Now(), lost: make(chan struct{}), resolved: make(chan struct{}, 1)}
 	s.ctx, s.cancel = newSessionContext(s.epoch)
 	s.receiving, s.stopIntake = context.WithCancel(context.Background())
+	if sub.gate != nil {
+		s.admitUntil(context.Background())
+	}
 	s.settling, s.stopSettle = newSessionContext(s.epoch)
 	s.stage.init(max(2*t.Prefetch, minStage))
 	s.stage.spare, s.stage.begin = t.Settlers, func() { s.settlers.Go(s.settle) }
@@ -121,6 +126,7 @@ func (s *session) start() {
 	}
 	s.started = true
 	s.sub.begin(s.traits.Prefetch)
+	s.announce()
 	if s.sub.limiter == nil && s.sub.lanes.key == nil { // each would bring as many as may come at once, and in its own time
 		s.spares.off = s.traits.Receivers - 1
 	}

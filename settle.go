@@ -129,9 +129,13 @@ type Runtime struct {
 	// in their Options.
 	Middleware      []Middleware
 	BatchMiddleware []BatchMiddleware
+	// Control applies the pauses and limits that all processes share to every subscription. It may be
+	// nil. See package sqlq/control.
+	Control Control
 
 	mu       sync.Mutex // guards what follows
 	subs     []*Subscription
+	services []*service
 	watching []Observer // by Observe
 	running  bool
 	stopping bool
@@ -195,7 +199,7 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 	defer cancel()
 	rt.init()
 	rt.running, rt.stop = true, cancel
-	subs, observers := rt.subs, rt.watching
+	subs, services, observers := rt.subs, rt.services, rt.watching
 	if rt.Observer != nil {
 		observers = append([]Observer{rt.Observer}, observers...)
 	}
@@ -210,6 +214,9 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 				sub.over(refused[i])
 			}
 		}
+		for _, s := range services {
+			s.end(nil)
+		}
 		rt.clock.stop()
 		rt.mu.Lock()
 		rt.result = err
@@ -217,7 +224,7 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 		close(rt.done)
 	}()
 
-	if err := rt.check(subs); err != nil {
+	if err := rt.check(subs, services); err != nil {
 		return err
 	}
 	if ctx.Err() != nil {
@@ -243,12 +250,15 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 	}
 
 	unfinished := make([]int, len(subs))
-	errs := make([]error, len(subs), len(subs)+1)
+	errs := make([]error, len(subs)+len(services))
 	var running sync.WaitGroup
 	for i, sub := range subs {
 		running.Go(func() {
 			unfinished[i], errs[i] = sub.run(ctx, cancel, sessions[i], rt.clock)
 		})
+	}
+	for i, s := range services {
+		running.Go(func() { errs[len(subs)+i] = s.run(ctx, cancel, rt.clock, logger) })
 	}
 	running.Wait()
 	left := 0
@@ -301,7 +311,7 @@ func (rt *Runtime) init() {
 }
 
 // check returns every reason why the registrations cannot run.
-func (rt *Runtime) check(subs []*Subscription) error {
+func (rt *Runtime) check(subs []*Subscription, services []*service) error {
 	var errs []error
 	refuse := func(source, setting, reason, fix string) {
 		errs = append(errs, &ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix})
@@ -312,8 +322,16 @@ func (rt *Runtime) check(subs []*Subscription) error {
 	if rt.StartTimeout < 0 {
 		refuse("settle: Runtime", "StartTimeout", fmt.Sprintf("%v is negative", rt.StartTimeout), "use zero for 30 s, or a positive value")
 	}
-	if len(subs) == 0 {
+	if len(subs) == 0 && len(services) == 0 {
 		refuse("settle: Runtime", "Handle", "no handler is registered", "call Handle before Run")
+	}
+	if rt.Control != nil && isNil(rt.Control) {
+		refuse("settle: Runtime", "Control", "it is a nil pointer", "set it to the result of control.New, or leave it unset")
+	}
+	for i, s := range services {
+		if isNil(s.Service) {
+			refuse("settle: Runtime", "Add", fmt.Sprintf("service %d is nil", i+1), "remove it")
+		}
 	}
 	for i, sub := range subs {
 		if isNil(sub.source) {
@@ -328,9 +346,9 @@ func (rt *Runtime) check(subs []*Subscription) error {
 	return errors.Join(errs...)
 }
 
-// isNil reports whether there is no source, be it as a nil pointer of some type.
-func isNil(source Source) bool {
-	v := reflect.ValueOf(source)
+// isNil reports whether value is nil or a nil pointer.
+func isNil(value any) bool {
+	v := reflect.ValueOf(value)
 	return !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil()
 }
 
@@ -346,7 +364,9 @@ func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error)
 	var opening sync.WaitGroup
 	for i, sub := range subs {
 		opening.Go(func() {
-			sessions[i], errs[i] = sub.open(starting, true)
+			if errs[i] = sub.join(starting, rt.Control); errs[i] == nil {
+				sessions[i], errs[i] = sub.open(starting, true)
+			}
 			var config *ConfigError
 			if errors.As(errs[i], &config) {
 				cancel() // the others need not try on

@@ -68,7 +68,7 @@ func (s *session) settleAll() {
 		batch = batch[:0]
 		for _, d := range heads[:n] {
 			for ; d != nil; d = d.work.next {
-				batch = append(batch, Settlement{Delivery: d, Verdict: d.work.verdict})
+				batch = append(batch, Settlement{Delivery: d, Verdict: d.work.verdict.forSource(&s.traits)})
 			}
 		}
 		if s.over.Load() {
@@ -100,6 +100,7 @@ func (s *session) finish(batch []Settlement) {
 	refused := false // one of the group is
 	for i := range batch {
 		d, err := batch[i].Delivery, batch[i].Err
+		batch[i].Verdict = d.work.verdict // as it was before forSource
 		last := d.work.next == nil
 		if err != nil && errors.Is(err, ErrCancelled) { // it has ended, if not as its handler said
 			d.work.verdict = Verdict{Action: ActionDrop, Cause: err}

@@ -163,7 +163,7 @@ type Traits struct {
 	// Whole sends the deliveries of one Receive to one worker and to one Settle call, as the rows
 	// of one transaction require.
 	Whole bool
-	// Delay selects where a RetryAfter waits.
+	// Delay selects where a RetryAfter or a Snooze waits.
 	Delay DelayPlace
 	// LongestDelay is the shortest delay that is too long: the message is then retried immediately.
 	// For DelayInProcess it includes the time since the delivery was received. Zero means no limit.
@@ -197,6 +197,16 @@ type Traits struct {
 	// AttemptUnknown means that Delivery.Attempt is always 0. Such a source must reject
 	// MaxAttempts.
 	AttemptUnknown bool
+	// Snoozes means that Settle accepts [ActionSnooze]. Otherwise the runtime holds a snoozed
+	// delivery in memory and then requests ActionRelease.
+	Snoozes bool
+	// Exclude, if set, replaces the set of messages that Receive skips, because their keys have
+	// reached a shared limit. Skipped messages stay in the queue, and other messages overtake them.
+	// When a value leaves the set, a waiting Receive must look for its messages promptly.
+	//
+	// Exclude is an optimization: Receive may still return an excluded message. It must not block, may
+	// be called until Close returns or shortly after, and requires Snoozes.
+	Exclude func([]Exclusion)
 }
 
 // DelayPlace selects where a message waits for a RetryAfter.
@@ -215,7 +225,7 @@ const (
 // Action is the operation that Settle applies to one delivery.
 type Action uint8
 
-// The actions. Every source supports all of them except ActionEvent.
+// The actions. Every source supports all of them except ActionEvent and ActionSnooze.
 const (
 	// ActionAck removes a message that was processed.
 	ActionAck Action = iota + 1
@@ -230,10 +240,15 @@ const (
 	ActionRelease
 	// ActionEvent settles the message with Verdict.Event, one of the custom Traits.Events.
 	ActionEvent
+	// ActionSnooze redelivers the message with the same attempt number, after Verdict.Delay if that
+	// is set. Unless Verdict.Deferred is set, it adds one to Delivery.Snoozes if the source can store
+	// that. Only a session with Traits.Snoozes gets it.
+	ActionSnooze
 )
 
 var actionWords = [...]string{
 	ActionAck: "ack", ActionDrop: "drop", ActionRetry: "retry", ActionDeadLetter: "dead-letter", ActionRelease: "release", ActionEvent: "event",
+	ActionSnooze: "snooze",
 }
 
 // String returns the action's name in logs and metrics, such as "dead-letter".
@@ -247,9 +262,13 @@ func (a Action) String() string {
 // Verdict is a handler's outcome after the runtime has applied the attempt limit and the delay.
 type Verdict struct {
 	Action Action
-	Delay  time.Duration // for ActionRetry if Traits.Delay is DelayBySource
-	Cause  error         // why; may be nil
-	Event  *NamedEvent   // for ActionEvent; else nil
+	// Deferred marks an ActionSnooze that the runtime requests for a message that waits for a shared
+	// limit. It does not count in Delivery.Snoozes. Observers see it as an ActionRelease with the
+	// cause ErrLimited.
+	Deferred bool
+	Delay    time.Duration // for ActionRetry and ActionSnooze if Traits.Delay is DelayBySource
+	Cause    error         // why; may be nil
+	Event    *NamedEvent   // for ActionEvent; else nil
 }
 
 // String returns the name of the verdict's event or action, for logs and metrics.

@@ -15,7 +15,7 @@ type State uint8
 const (
 	StateOpening State = iota + 1 // no session has opened yet
 	StateOpen                     // consuming, or waiting for messages
-	StatePaused                   // by Subscription.Pause or, if Err is set, by Options.Breaker
+	StatePaused                   // by Subscription.Pause, by Runtime.Control or, if Err is set, by Options.Breaker
 	StateLost                     // the server is unavailable; reconnecting
 	StateRefused                  // the server rejects the configuration; retrying; Err names the fix
 	StateEnded                    // drained, or ended by Runtime.FailFast
@@ -44,8 +44,10 @@ type Status struct {
 	InWork     int    // in-flight deliveries: running or waiting for a worker
 	Held       int    // deliveries waiting in memory for a delay or a settlement retry
 	Parked     int    // deliveries whose settlement the server rejects
-	Limited    bool   // Options.Rate is delaying the next delivery
+	Limited    bool   // Options.Rate or a shared limit is delaying the next delivery
 	Counts     Counts // totals since Run started
+	// SharedPause reports that the queue is paused in all processes, through Runtime.Control.
+	SharedPause bool
 }
 
 // Counts holds the number of settled deliveries of a subscription, by verdict.
@@ -55,6 +57,8 @@ type Counts struct {
 	// Events counts settlements by custom [Event] name, including zero counts. It is nil if the
 	// source defines no events.
 	Events map[string]int64
+	// Snooze counts snoozes. They are not included in Retry or Release.
+	Snooze int64
 }
 
 // Subscriptions returns all subscriptions in the order of registration. It is safe for concurrent
@@ -79,34 +83,46 @@ func (rt *Runtime) Status() []Status {
 // unreadyAfter is how long something that worked may be away before Ready says so.
 const unreadyAfter = 30 * time.Second
 
-// Ready is the readiness health check. It returns nil if every subscription is open or paused, and
-// otherwise the joined errors of those that are not. A subscription that was open for at least 5 s
-// has 30 s to recover, so that a server restart does not make every process unready.
+// Ready is the readiness health check. It returns nil if every subscription is open or paused and
+// every [Service] works, and otherwise the joined errors of the others. A subscription that was open
+// for at least 5 s has 30 s to recover, so that a server restart does not make every process
+// unready. So does a service that has worked.
 func (rt *Runtime) Ready() error {
 	var errs []error
 	for _, sub := range rt.Subscriptions() {
 		s := sub.Status()
-		switch {
-		case s.State == StateOpen || s.State == StatePaused:
-		case (s.State == StateLost || s.State == StateRefused) && time.Since(sub.awaySince(s.Since)) < unreadyAfter:
-		case s.Err != nil:
-			errs = append(errs, fmt.Errorf("%s: %v since %s: %w", s.Source, s.State, s.Since.Format(time.RFC3339), s.Err))
-		default:
-			errs = append(errs, fmt.Errorf("%s: %v", s.Source, s.State))
-		}
+		errs = append(errs, s.ready(sub.awaySince(s.Since)))
+	}
+	for _, service := range rt.added() {
+		s, failing := service.health()
+		errs = append(errs, s.ready(failing))
 	}
 	return errors.Join(errs...)
+}
+
+// ready returns why s is not ready, or nil. failing is when the current outage began.
+func (s *Status) ready(failing time.Time) error {
+	switch {
+	case s.State == StateOpen || s.State == StatePaused:
+		return nil
+	case (s.State == StateLost || s.State == StateRefused) && time.Since(failing) < unreadyAfter:
+		return nil
+	case s.Err != nil:
+		return fmt.Errorf("%s: %v since %s: %w", s.Source, s.State, s.Since.Format(time.RFC3339), s.Err)
+	default:
+		return fmt.Errorf("%s: %v", s.Source, s.State)
+	}
 }
 
 // Status returns the current state of the subscription.
 func (sub *Subscription) Status() Status {
 	sub.mu.Lock()
-	now, s := sub.current, sub.session
+	now, s, limits := sub.current, sub.session, sub.gate
 	events := maps.Clone(sub.events)
 	sub.mu.Unlock()
-	now.PauseAsked = sub.valve.asked()
+	now.PauseAsked, now.SharedPause = sub.valve.asked()
 	of := func(a Action) int64 { return sub.counts[a].Load() }
-	now.Counts = Counts{Ack: of(ActionAck), Drop: of(ActionDrop), Retry: of(ActionRetry), DeadLetter: of(ActionDeadLetter), Release: of(ActionRelease), Failed: of(0), Events: events}
+	now.Counts = Counts{Ack: of(ActionAck), Drop: of(ActionDrop), Retry: of(ActionRetry), DeadLetter: of(ActionDeadLetter), Release: of(ActionRelease), Failed: of(0), Events: events, Snooze: of(ActionSnooze)}
 	if now.State != StateEnded {
 		now.InWork = sub.intake.working()
 	}
@@ -118,6 +134,13 @@ func (sub *Subscription) Status() Status {
 		s.keeping.Lock()
 		now.Held, now.Parked = s.kept[keptHeld], s.kept[keptParked]
 		s.keeping.Unlock()
+	}
+	if limits != nil && now.State == StateOpen {
+		shared := limits.Status()
+		now.Limited = now.Limited || shared.Limited
+		if shared.Err != nil {
+			now.State, now.Since, now.Err = stateBy(shared.Err), shared.Since, shared.Err
+		}
 	}
 	return now
 }

@@ -13,6 +13,9 @@ func (sub *Subscription) handleStranded(ctx context.Context, s *session, drain *
 	}
 	starting, cancel := context.WithTimeout(ctx, drain.timeout/2)
 	defer cancel()
+	if sub.gate != nil {
+		defer s.admitUntil(starting)()
+	}
 	for s.waitHandled(starting) && starting.Err() == nil && !s.over.Load() && sub.intake.open() {
 		got := s.traits.Stranded(ctx)
 		if len(got) == 0 {

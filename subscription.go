@@ -9,6 +9,9 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/gate"
 )
 
 // Subscription is a handler registered on a source, with its workers and its current session. Its
@@ -48,11 +51,12 @@ type Subscription struct {
 
 	mu      sync.Mutex // guards what follows
 	logged  map[string]bool
-	current Status           // but for its counts
-	events  map[string]int64 // settlements by events of one's own
-	session *session         // the one that is open; nil: none
-	works   time.Time        // since when it is open or paused; zero: it is not
-	away    time.Time        // since when it was not, the last time; zero: it never worked
+	gate    gate.Gate[*Delivery] // nil without Runtime.Control; set before the first session
+	current Status               // but for its counts
+	events  map[string]int64     // settlements by events of one's own
+	session *session             // the one that is open; nil: none
+	works   time.Time            // since when it is open or paused; zero: it is not
+	away    time.Time            // since when it was not, the last time; zero: it never worked
 }
 
 // newSubscription keeps what a Handle call was given until Run prepares it.
@@ -73,7 +77,7 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, failFast bool) error {
 	sub.logger, sub.failFast = logger.With("source", sub.name), failFast
 	sub.observer = guarded(observing, sub.logger)
-	if sub.options.DeadLetter == "" && isJSON(sub.handler) {
+	if sub.options.DeadLetter == "" && body.IsDecoder(sub.handler) {
 		sub.logger.Warn("no dead-letter queue: messages with invalid JSON will be dropped", "hint", deadLetterHint)
 	}
 	var err error
@@ -155,6 +159,9 @@ func (sub *Subscription) run(ctx context.Context, stop func(), s *session, drain
 // over says that nothing of it runs any more, nor will. why is the error that ended it; nil: none did.
 func (sub *Subscription) over(why error) {
 	sub.breaker.end()
+	if sub.gate != nil {
+		sub.gate.Close()
+	}
 	sub.comes(StateEnded, nil, why)
 	sub.valve.end()
 	close(sub.done)

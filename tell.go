@@ -228,6 +228,9 @@ func (sub *Subscription) notify(n Notice, loud bool) {
 // identify appends what says which message a line is about. One without an ID is told from others by what else it has.
 func (d *Delivery) identify(attrs []slog.Attr) []slog.Attr {
 	attrs = append(attrs, slog.String("id", d.ID), slog.Int("attempt", d.Attempt))
+	if d.Type != "" {
+		attrs = append(attrs, slog.String("type", d.Type))
+	}
 	if d.ID != "" {
 		return attrs
 	}
@@ -292,6 +295,8 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 		hint = "set Options.MaxAttempts, or a poison message may be retried indefinitely"
 	case v.Action == ActionRetry:
 		level, text = slog.LevelDebug, "message retried"
+	case v.Action == ActionSnooze:
+		level, text = slog.LevelDebug, "message snoozed"
 	case v.Action == ActionEvent:
 		level, text = slog.LevelDebug, "message completed by a custom event"
 	default:

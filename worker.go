@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/settlemq/settle/internal/gate"
 )
 
 // worker calls the handler. A subscription has Options.Workers of them for its
@@ -26,6 +28,9 @@ type worker struct {
 	one      bool        // others wait for what becomes of hand, see breaker
 	rest     error       // why a rest begins with hand; nil: none does
 
+	pass   gate.Pass[*Delivery] // nil without Runtime.Control
+	asking []*Delivery          // the buffer of admit
+
 	hand  []*Delivery  // the worker's own; the drain reads it as it takes it away
 	grip  atomic.Int32 // who has hand: gripNone and so on
 	drain sync.Mutex   // held by the drain while it takes hand away
@@ -41,7 +46,8 @@ const (
 // result is what became of one delivery in its handler.
 type result struct {
 	decision
-	took time.Duration
+	took   time.Duration
+	denied bool // it got no permit, and decision is final
 }
 
 // begin is run for the first time.
@@ -101,7 +107,11 @@ func (w *worker) take() bool {
 func (w *worker) each() {
 	for w.handled < len(w.hand) {
 		d, r := w.hand[w.handled], &w.results[w.handled]
+		if w.pass != nil {
+			w.admit(w.handled, w.handled+1)
+		}
 		if w.skip(d, r) {
+			w.releasePermits()
 			w.handled++
 			continue
 		}
@@ -134,6 +144,10 @@ func (w *worker) together() {
 		return // Goexit: all have their result
 	}
 	w.handled = len(w.hand)
+	if w.pass != nil {
+		w.admit(0, len(w.hand))
+		defer w.pass.Release()
+	}
 	batch := make([]*Delivery, 0, len(w.hand))
 	at := make([]int, 0, len(w.hand))
 	for i, d := range w.hand {
@@ -205,6 +219,7 @@ func moved(given, batch []*Delivery) bool {
 // skip reports whether d does not reach the handler, with the result it gets instead.
 func (w *worker) skip(d *Delivery, r *result) bool {
 	switch {
+	case r.denied:
 	case d.work.decided: // on receipt
 		r.verdict = d.work.verdict
 	case !d.Expires.IsZero() && !time.Now().Before(d.Expires):
@@ -241,6 +256,7 @@ func (w *worker) conclude(d *Delivery, r *result, o Outcome, start time.Time) {
 		r.took = time.Since(start)
 	}
 	d.work.lazy.end(nil)
+	w.releasePermits()
 	if o.kind == outcomeAck && w.sub.breaker.After == 0 { // nearly all: there is nothing to decide
 		r.verdict.Action = ActionAck
 		return
@@ -253,8 +269,15 @@ func (w *worker) conclude(d *Delivery, r *result, o Outcome, start time.Time) {
 func (w *worker) decide(d *Delivery, o Outcome) decision {
 	s := d.work.sess
 	if !o.ends() {
-		if why := d.work.lazy.endedBy(); errors.Is(why, ErrCancelled) { // which is no failure
+		why := d.work.lazy.endedBy()
+		if errors.Is(why, ErrCancelled) { // which is no failure
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
+		}
+		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
+			return decide(o, d.Attempt, time.Since(s.epoch)-d.work.received, 0, s.traits)
+		}
+		if errors.Is(why, ErrPermitLost) {
+			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
 		}
 		if w.sub.cut.Load() {
 			return decision{verdict: Verdict{Action: ActionRelease, Cause: o.Cause()}}

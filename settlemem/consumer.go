@@ -52,6 +52,7 @@ func (c *consumer) Traits() settle.Traits {
 		Settlers:     1,
 		Delay:        c.queue.broker.Delay,
 		LongestDelay: c.queue.broker.LongestDelay,
+		Snoozes:      true,
 	}
 }
 
@@ -172,6 +173,7 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		d.CorrelationID, d.Type, d.ContentType = m.CorrelationID, m.Type, m.ContentType
 		d.ContentEncoding, d.ReplyTo = m.ContentEncoding, m.ReplyTo
 		d.Attempt, d.Published, d.Expires, d.Native = m.attempts, m.published, m.expires, d
+		d.Snoozes = m.snoozes
 		d.insertBefore(&c.unsettled)
 		buf[n] = &d.Delivery
 		n++
@@ -199,7 +201,7 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 			s.Err = fmt.Errorf("%s: %w", q.Name(), settle.ErrSessionLost)
 			continue
 		}
-		if s.Verdict.Action < settle.ActionAck || s.Verdict.Action > settle.ActionRelease {
+		if a := s.Verdict.Action; a != settle.ActionSnooze && (a < settle.ActionAck || a > settle.ActionRelease) {
 			s.Err = settle.Permanent(fmt.Errorf("%s: unsupported action: %v", q.Name(), s.Verdict.Action))
 			continue
 		}
@@ -247,6 +249,13 @@ func (c *consumer) settle(d *delivery, v settle.Verdict) *message {
 		d.message.refusals = 0
 		d.message.attempts--
 		q.putBack(d.message)
+	case settle.ActionSnooze:
+		d.message.refusals = 0
+		d.message.attempts--
+		if !v.Deferred {
+			d.message.snoozes++
+		}
+		q.put(d.message, v.Delay)
 	case settle.ActionDeadLetter:
 		q.letGo(d.message)
 		if c.registration.DeadLetter != "" {

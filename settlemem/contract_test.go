@@ -35,6 +35,7 @@ func TestContract(t *testing.T) {
 
 func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 	return settletest.Fixture{
+		CountsSnoozes: true,
 		New: func(_ testing.TB, spec settletest.Spec) *settletest.Queue {
 			broker := newBroker()
 			server := memtest.Serve(broker)

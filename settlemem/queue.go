@@ -37,6 +37,7 @@ type Queue struct {
 type message struct {
 	settle.Message
 	attempts  int // deliveries so far
+	snoozes   int
 	refusals  int // how often it was put off since it was last settled
 	place     int // its place among the ready: it comes back to it when it is given back
 	published time.Time

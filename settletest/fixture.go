@@ -52,10 +52,15 @@ type Fixture struct {
 	// ordered queue changes its consumer. [RuleHandover] then checks order and overlap only.
 	HandoverCounts bool
 
+	// CountsSnoozes declares that the source stores Delivery.Snoozes. Without it, [RuleSnoozeCount]
+	// also accepts a count that is always 0.
+	CountsSnoozes bool
+
 	// Gaps maps each unsupported rule to the reason. These rules are skipped and listed in the
 	// output. An unknown rule or an empty reason fails the suite.
 	//
 	// For a source that counts attempts, a gap at [RuleReleaseFree] implies one at [RuleRestarts].
+	// A gap at [RuleRelease] implies gaps at [RuleSnooze] and [RuleSnoozeRestart].
 	Gaps map[Rule]string
 
 	// Echoes declares that the broker occasionally delivers one retry to two consumers.

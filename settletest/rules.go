@@ -25,6 +25,9 @@ const (
 	RuleDelay             Rule = "delay"
 	RuleDelayCap          Rule = "delay-cap"
 	RuleDelayTooLong      Rule = "delay-too-long"
+	RuleSnooze            Rule = "snooze"
+	RuleSnoozeCount       Rule = "snooze-count"
+	RuleSnoozeRestart     Rule = "snooze-restart"
 	RuleExpires           Rule = "expires"
 	RuleBatch             Rule = "batch"
 	RuleBatchLength       Rule = "batch-length"
@@ -123,6 +126,9 @@ var rules = []struct {
 	{RuleDelay, "a message retried after d is redelivered as its next attempt, and not before d"},
 	{RuleDelayCap, "a delayed retry at the attempt limit dead-letters the message without waiting"},
 	{RuleDelayTooLong, "an unsupported delay is reported as NoticeDelayTooLong, and the message is redelivered immediately"},
+	{RuleSnooze, "a message snoozed for d is redelivered unchanged with the same attempt, not before d, and is never dead-lettered for it"},
+	{RuleSnoozeCount, "a source with Traits.Snoozes counts each snooze in Delivery.Snoozes, keeps the count across retries, and does not count a deferral"},
+	{RuleSnoozeRestart, "a snooze spends no attempt across a restart, and its delay survives wherever that of a RetryAfter does"},
 	{RuleExpires, "an expired message reaches no handler, even as a retry; a dead letter does not expire"},
 	{RuleBatch, "each delivery of a batch gets its own outcome"},
 	{RuleBatchLength, "a batch handler that returns the wrong number of outcomes has failed for the whole batch"},

@@ -105,6 +105,13 @@ func (f *Fixture) ready(t testing.TB) bool {
 		f.Gaps = maps.Clone(f.Gaps)
 		f.Gaps[RuleRestarts] = f.Gaps[RuleReleaseFree]
 	}
+	// A source without ActionSnooze gets a release instead, so older fixtures need no new gap.
+	for _, r := range []Rule{RuleSnooze, RuleSnoozeRestart} {
+		if f.gap(RuleRelease) && !f.gap(r) {
+			f.Gaps = maps.Clone(f.Gaps)
+			f.Gaps[r] = f.Gaps[RuleRelease]
+		}
+	}
 	return ok
 }
 

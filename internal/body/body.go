@@ -1,4 +1,5 @@
-package settle
+// Package body decodes JSON message bodies for settle.JSON and package job.
+package body
 
 import (
 	"bytes"
@@ -13,15 +14,14 @@ import (
 	"unicode/utf16"
 )
 
-// MaxDecompressedSize is the largest body, in bytes, that [JSON] decompresses. A message whose
-// decompressed body is larger is dead-lettered.
+// MaxDecompressedSize is settle.MaxDecompressedSize.
 const MaxDecompressedSize = 64 << 20
 
-// unmarshalBody decodes the body of d as JSON into v. No valid JSON text starts with a byte order
-// mark or with the signature of gzip or zlib, so the first bytes identify the encoding. That also
-// covers producers that omit the content encoding or use it for a character set.
-func unmarshalBody(d *Delivery, v any) error {
-	body, err := decompress(d.Body, MaxDecompressedSize)
+// Unmarshal decodes a body as JSON into v. No valid JSON text starts with a byte order mark or with
+// the signature of gzip or zlib, so the first bytes identify the encoding. That also covers
+// producers that omit the content encoding or use it for a character set.
+func Unmarshal(body []byte, contentEncoding string, v any) error {
+	body, err := decompress(body, MaxDecompressedSize)
 	if err == nil {
 		body, err = withoutBOM(body)
 	}
@@ -29,9 +29,9 @@ func unmarshalBody(d *Delivery, v any) error {
 		return err
 	}
 	err = json.Unmarshal(body, v)
-	if err != nil && !json.Valid(body) && isUnsupportedCompression(d.ContentEncoding) {
+	if err != nil && !json.Valid(body) && isUnsupportedCompression(contentEncoding) {
 		return fmt.Errorf("content encoding %q is not supported; use gzip or deflate, or decode the body in your own Handler: %w",
-			d.ContentEncoding, err)
+			contentEncoding, err)
 	}
 	return err
 }

@@ -1,0 +1,152 @@
+package settle
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/gate"
+)
+
+// Control pauses and limits subscriptions across processes. Set [Runtime].Control to the result of
+// control.New in package sqlq/control, which is the only implementation.
+type Control interface {
+	// Join is called by Run for each subscription.
+	Join(ctx context.Context, m gate.Member[*Delivery]) (gate.Gate[*Delivery], error)
+}
+
+// Exclusion selects messages by the value of one field. See [Traits].Exclude.
+type Exclusion struct {
+	// Header names the header to compare, with [HeaderType] for Message.Type. If it is empty,
+	// Message.Key is compared.
+	Header string
+	// Values are the excluded values, as [Headers.Get] formats them. None of them is empty.
+	Values []string
+}
+
+// ControlName returns the name under which package sqlq/control stores the pause and the limits of
+// this queue. It is Queue, followed by a slash and the Pulsar subscription if there is one.
+func (p Place) ControlName() string {
+	if p.Subscription != "" {
+		return p.Queue + "/" + p.Subscription
+	}
+	return p.Queue
+}
+
+// join connects the subscription to control, retrying until ctx ends. control may be nil.
+func (sub *Subscription) join(ctx context.Context, control Control) error {
+	if control == nil {
+		return nil
+	}
+	member := gate.Member[*Delivery]{
+		Queue: sub.place.ControlName(), Slots: sub.reg.Workers * sub.reg.Batch, Logger: sub.logger,
+		Pause:    sub.valve.turnShared,
+		Throttle: sub.intake.setThrottle,
+		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
+	}
+	for failures := 1; ; failures++ {
+		g, err := control.Join(ctx, member)
+		if err == nil {
+			for _, w := range sub.crew {
+				w.pass = g.Pass()
+			}
+			sub.mu.Lock()
+			defer sub.mu.Unlock()
+			sub.gate = g
+			return nil
+		}
+		if isFinal(err) {
+			return err
+		}
+		sub.comes(StateOpening, nil, err)
+		if !ctxtime.Sleep(ctx, sub.notOpened(err, failures, true)) {
+			return errors.Join(err, ctx.Err())
+		}
+	}
+}
+
+// announce describes a session that is starting to the gate.
+func (s *session) announce() {
+	if s.sub.gate == nil {
+		return
+	}
+	described := gate.Session{Ordered: s.traits.Ordered || s.sub.lanes.key != nil}
+	if exclude := s.traits.Exclude; exclude != nil && s.traits.Snoozes {
+		described.Exclude = func(all []gate.Exclusion) {
+			public := make([]Exclusion, len(all))
+			for i, e := range all {
+				public[i] = Exclusion(e)
+			}
+			exclude(public)
+		}
+	}
+	s.sub.gate.Use(described)
+}
+
+// admission is the context under which the deliveries of a session wait for permits.
+type admission struct {
+	ctx  context.Context
+	stop context.CancelFunc
+}
+
+// admitUntil makes deliveries wait for permits until ctx or the session ends, or stop is called.
+func (s *session) admitUntil(ctx context.Context) (stop func()) {
+	a := new(admission)
+	a.ctx, a.stop = context.WithCancel(s.ctx.Context)
+	s.admission.Store(a)
+	unwatch := context.AfterFunc(ctx, a.stop)
+	return func() {
+		unwatch()
+		a.stop()
+	}
+}
+
+// admit acquires permits for the deliveries in hand[from:to] that a handler should see. It decides
+// the others, so that skip reports them. The caller releases the permits.
+func (w *worker) admit(from, to int) {
+	w.asking = w.asking[:0]
+	at := make([]int, 0, 16)
+	for i := from; i < to; i++ {
+		if !w.skip(w.hand[i], &w.results[i]) {
+			w.asking, at = append(w.asking, w.hand[i]), append(at, i)
+		}
+	}
+	if len(at) == 0 {
+		return
+	}
+	defer clear(w.asking)
+	for n, answer := range w.pass.Acquire(w.asking[0].work.sess.admission.Load().ctx, w.asking) {
+		d, r := w.asking[n], &w.results[at[n]]
+		switch s := d.work.sess; answer.Kind {
+		case gate.Abandoned:
+			r.decision, r.denied = decision{verdict: Verdict{Action: ActionRelease}}, true
+		case gate.Deferred:
+			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
+			r.decision, r.denied = postpone(limited, answer.Delay, time.Since(s.epoch)-d.work.received, s.traits), true
+		}
+	}
+}
+
+// releasePermits returns the permits of the handler call that has ended.
+func (w *worker) releasePermits() {
+	if w.pass != nil {
+		w.pass.Release()
+	}
+}
+
+// setThrottle implements [gate.Member].Throttle.
+func (q *intake) setThrottle(n int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.throttle = n
+	q.changed()
+}
+
+// bound returns the most deliveries that may be in flight. The caller holds mu.
+func (q *intake) bound() int {
+	if q.throttle > 0 {
+		return min(q.limit-q.excess, q.throttle)
+	}
+	return q.limit - q.excess
+}

@@ -1,0 +1,84 @@
+// Package gate is the interface between the runtime and package sqlq/control, which pauses and
+// limits subscriptions across processes. It is internal so that it can change. The type parameter D
+// is always *settle.Delivery, which this package cannot import.
+package gate
+
+import (
+	"context"
+	"log/slog"
+	"time"
+)
+
+// Member describes a subscription to the control that it joins. Its functions do not block.
+type Member[D any] struct {
+	// Queue is the name that pauses and limits are stored under.
+	Queue string
+	// Slots is the most messages that the subscription handles concurrently.
+	Slots  int
+	Logger *slog.Logger
+	// Pause applies or lifts the shared pause.
+	Pause func(paused bool)
+	// Throttle bounds the deliveries in flight, in addition to the prefetch. Zero lifts the bound.
+	Throttle func(n int)
+	// Revoke cancels the context of a handler whose permit has expired.
+	Revoke func(D)
+}
+
+// Session describes the open session of a member.
+type Session struct {
+	// Exclude replaces the set of keys that the source skips. It is nil if the source cannot skip.
+	Exclude func([]Exclusion)
+	// Ordered means that deferring a message would break a promised order.
+	Ordered bool
+}
+
+// Exclusion is settle.Exclusion.
+type Exclusion struct {
+	Header string
+	Values []string
+}
+
+// Gate admits the deliveries of one subscription. It is safe for concurrent use.
+type Gate[D any] interface {
+	// Use announces a new session.
+	Use(Session)
+	// Pass returns the pass of one worker.
+	Pass() Pass[D]
+	Status() Status
+	// Close returns the unused permits.
+	Close()
+}
+
+// Pass holds the permits of one worker. It is not safe for concurrent use.
+type Pass[D any] interface {
+	// Acquire decides on each delivery of batch, waiting for permits if necessary. The result is
+	// valid until the next call. Deliveries that still wait when ctx ends are Abandoned.
+	Acquire(ctx context.Context, batch []D) []Decision
+	// Release returns the permits of the last Acquire.
+	Release()
+}
+
+// Decision is the result for one delivery.
+type Decision struct {
+	Kind  Kind
+	Delay time.Duration // for Deferred; zero keeps the message's position
+}
+
+// Kind is the type of a Decision.
+type Kind uint8
+
+// The kinds of Decision.
+const (
+	Admitted Kind = iota
+	Deferred
+	Abandoned
+)
+
+// Status is the state of a gate.
+type Status struct {
+	// Limited reports that a limit is delaying deliveries.
+	Limited bool
+	// Err is why a limited queue cannot get permits, and Since when that began.
+	Err   error
+	Since time.Time
+}

@@ -1,0 +1,143 @@
+package settle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Service is background work that starts and stops with a [Runtime], such as an outbox relay or a
+// scheduler. Register one with [Runtime.Add].
+type Service interface {
+	// Name identifies the service in errors, logs and health checks.
+	Name() string
+
+	// Serve works until ctx ends, finishes the work in progress and returns nil. It returns an error
+	// only if it cannot start or continue; the runtime then shuts down.
+	//
+	// Serve calls report with nil when it works, and with an error while it does not. report is safe
+	// for concurrent use, does not block, and may be called repeatedly with the same result.
+	Serve(ctx context.Context, report func(error)) error
+}
+
+// Add registers services. Run starts them once all sources are open, and stops them when the drain
+// begins. It waits for them until DrainTimeout and returns their errors. [Runtime.Ready] includes
+// their health. Add panics if Run has been called.
+func (rt *Runtime) Add(services ...Service) {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if rt.running {
+		panic("settle: Add was called after Run")
+	}
+	for _, s := range services {
+		added := &service{Service: s, status: Status{State: StateOpening, Since: time.Now()}}
+		if !isNil(s) {
+			added.status.Source = s.Name()
+		}
+		rt.services = append(rt.services, added)
+	}
+}
+
+// Services returns the status of each service in the order of registration. Only Source, which is
+// the service's name, State, Since and Err are set. It is safe for concurrent use.
+func (rt *Runtime) Services() []Status {
+	var all []Status
+	for _, s := range rt.added() {
+		status, _ := s.health()
+		all = append(all, status)
+	}
+	return all
+}
+
+func (rt *Runtime) added() []*service {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	return slices.Clone(rt.services)
+}
+
+// service is a registered Service and its health.
+type service struct {
+	Service
+
+	mu      sync.Mutex // guards the fields below
+	status  Status
+	failing time.Time // when it last stopped working; zero if it has never worked
+}
+
+// health returns the status, and when the current outage began.
+func (s *service) health() (Status, time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.status, s.failing
+}
+
+// report is the callback of Serve.
+func (s *service) report(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch was := s.status.State; {
+	case was == StateEnded:
+	case err == nil:
+		s.enter(StateOpen, nil)
+	case was == StateOpening:
+		s.status.Err = err
+	default:
+		if was == StateOpen {
+			s.failing = time.Now()
+		}
+		s.enter(stateBy(err), err)
+	}
+}
+
+// enter sets the state. The caller holds mu.
+func (s *service) enter(state State, err error) {
+	if s.status.State != state {
+		s.status.State, s.status.Since = state, time.Now()
+	}
+	s.status.Err = err
+}
+
+// end records that the service will not run again. Only the first call counts.
+func (s *service) end(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.status.State != StateEnded {
+		s.enter(StateEnded, err)
+	}
+}
+
+// run serves until ctx ends, and then waits for the service until the drain deadline. If the
+// service ends early, run calls stop.
+func (s *service) run(ctx context.Context, stop func(), drain *drainClock, logger *slog.Logger) (err error) {
+	name := s.Name()
+	result := make(chan error, 1)
+	go guard(func() { result <- s.Serve(ctx, s.report) }, func(p *PanicError) {
+		result <- fmt.Errorf("%s: panic: %v\n%s", name, p.Value, p.Stack)
+	})
+	defer func() { s.end(err) }()
+	select {
+	case err = <-result:
+		if ctx.Err() == nil {
+			if err == nil {
+				err = fmt.Errorf("%s: Serve returned before its context ended", name)
+			}
+			logger.Error("service failed: shutting down", "service", name, "error", err)
+			stop()
+			return err
+		}
+	case <-ctx.Done():
+		select {
+		case err = <-result:
+		case <-drain.begin().Done():
+			return fmt.Errorf("%s: still running: %w; raise Runtime.DrainTimeout", name, ErrDraining)
+		}
+	}
+	if errors.Is(err, context.Canceled) {
+		return nil
+	}
+	return err
+}
