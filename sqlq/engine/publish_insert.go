@@ -1,0 +1,228 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// commitRows is the [sendFunc] that has a transaction of its own.
+func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) error {
+	keyed := false
+	for i := range todo {
+		if o := &todo[i]; o.Unique != nil {
+			o.probes, keyed = true, true
+		}
+	}
+	for len(todo) > 0 {
+		var of []int
+		err := q.call(ctx, "publishing", func() error {
+			return q.db.Insert(ctx, keyed, func() (steps []Step) {
+				steps, of = in.insertions(todo)
+				return steps
+			})
+		})
+		var bad *StepError
+		switch {
+		case err == nil:
+			again := q.reportResults(ctx, q.db.DB, in, todo)
+			if shared, err := q.db.Shared(ctx); err == nil {
+				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { consume.WakeQueue(shared, key, after) })
+			}
+			todo = again
+			continue
+		case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
+			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
+				q.forget() // the table may have changed
+			}
+			for i := range todo { // excludes rows that an earlier pass committed
+				todo[i].fail(err)
+			}
+			return nil
+		}
+		// The database rejects this row. Insert the others without it.
+		i := of[bad.Index]
+		q.reject(ctx, q.db.DB, in, &todo[i], err)
+		todo = append(todo[:i:i], todo[i+1:]...)
+	}
+	return nil
+}
+
+// reject fails a message whose row the database has rejected.
+func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing, err error) {
+	if o.named && o.Unique == nil && q.has(ctx, ex, in.layout, &o.Values) {
+		if o.receipt != nil {
+			*o.receipt = sqlq.Receipt{ID: schema.IDText(o.ID), Duplicate: true}
+		}
+		o.fail(settle.Permanent(fmt.Errorf("%w: Message.ID is taken: %w", settle.ErrDuplicate, err)))
+		return
+	}
+	o.fail(q.db.PublishError(err))
+}
+
+// has reports whether the message's group has a row with its ID.
+func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values) bool {
+	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE t.%s = %s", l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))
+	if l.Has(RoleGroup) {
+		text += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
+	}
+	st, err := schema.CompileStatement(schema.DialectOf(l), text)
+	if err != nil {
+		return false
+	}
+	found, err := driver.QueryOne(consume.StatementContext(ctx, q.db), ex, st.SQL, st.Args(v), new(int))
+	return err == nil && found
+}
+
+// insertions returns the steps that insert rows, in order, and the row of each step.
+func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
+	steps, of = make([]Step, 0, len(rows)), make([]int, 0, len(rows))
+	for i := range rows {
+		o := &rows[i]
+		o.Now = time.Now().UnixMicro()
+		switch {
+		case o.probes && o.Unique.HoldFor > 0:
+			steps = o.guard(steps, in.guards.probeHold)
+		case o.probes:
+			steps = o.guard(steps, in.guards.probe)
+		}
+		switch {
+		case o.receipt != nil:
+			steps = o.returned(in, steps)
+		case o.Unique != nil:
+			steps = o.keyed(in, steps)
+		default:
+			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
+			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
+		}
+		if o.pins == 1 {
+			steps = o.guard(steps, in.guards.pin)
+		}
+		for len(of) < len(steps) {
+			of = append(of, i)
+		}
+	}
+	return steps, of
+}
+
+func index(second bool) int {
+	if second {
+		return 1
+	}
+	return 0
+}
+
+// eachQueue visits each queue that got a row, with the delay of its earliest row.
+func (q *Queue) eachQueue(rows []outgoing, wake func(l schema.QueueKey, after time.Duration)) {
+	soonest := make(map[string]time.Duration, 1)
+	for i := range rows {
+		after := time.Duration(rows[i].Delay) * time.Microsecond
+		if known, ok := soonest[rows[i].Group]; !ok || after < known {
+			soonest[rows[i].Group] = after
+		}
+	}
+	for group, after := range soonest {
+		line := q.key
+		line.Group = group
+		wake(line, after)
+	}
+}
+
+// insertWithin inserts rows in the caller's transaction and returns those that were inserted.
+// Rejected rows get their own errors. The steps in besides run with the inserts.
+func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows []outgoing, besides []Step) (there []outgoing, err error) {
+	insert := func(from, to int) error {
+		if err != nil {
+			return err
+		}
+		steps, _ := in.insertions(rows[from:to])
+		failed := q.db.Within(ctx, tx, append(steps, besides...), in.fragility, slices.ContainsFunc(rows[from:to], in.risky))
+		if failed != nil && !q.db.Refuses(failed) {
+			err = failed // stop trying
+		}
+		return failed
+	}
+	errs := make([]error, len(rows))
+	if in.fragility == Sturdy { // single statements need no savepoint
+		for i := range rows {
+			errs[i] = insert(i, i+1)
+		}
+	} else {
+		errs = q.db.Apart(len(rows), insert)
+	}
+	if err != nil {
+		q.forget() // the table's constraints may have changed
+		return nil, err
+	}
+	for i, err := range errs {
+		if err == nil {
+			there = append(there, rows[i])
+		} else {
+			q.reject(ctx, tx, in, &rows[i], fmt.Errorf("%s: publishing: %w", q.name, err))
+		}
+	}
+	return there, nil
+}
+
+// risky reports whether a row may be rejected for its values, or needs several statements.
+func (in *inserts) risky(o outgoing) bool {
+	key, _ := o.Key.(string)
+	return o.Unique != nil || in.fragility != Sturdy && (o.named || len(o.Group)+len(key) > longTexts)
+}
+
+// longTexts is the total size of text, in bytes, that fits into any index entry.
+const longTexts = 2000
+
+// An INSERT can succeed without inserting: the unique key may be taken, or a trigger, rule or
+// conflict clause may silently suppress the row.
+
+// reportResults sets the results of messages that were not inserted although nothing failed. It
+// returns those that must be inserted again.
+func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows []outgoing) (again []outgoing) {
+	lost := sync.OnceValue(func() bool { // the table may have changed
+		lacks, err := in.layout.Lacks(ctx, ex)
+		return lacks || err != nil
+	})
+	for i := range rows {
+		o := &rows[i]
+		o.runs++
+		switch {
+		case o.found == OnceDone:
+			o.acknowledge()
+		case o.found == OnceTaken:
+			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
+		case o.found == OnceThere || !in.lacks || !lost():
+			o.acknowledge()
+			if o.tell {
+				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))
+			}
+		case o.found == schema.OnceUnseen && o.runs < MaxOnce:
+			again = append(again, *o)
+		default:
+			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
+		}
+	}
+	return again
+}
+
+// noted makes an INSERT step record in o whether it inserted a row.
+func (o *outgoing) noted(s Step, lacks bool) Step {
+	o.found = OnceDone
+	if lacks {
+		s.Touched = func(n int64) {
+			if n == 0 {
+				o.found = OnceKeptOut
+			}
+		}
+	}
+	return s
+}

@@ -1,0 +1,126 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// inserts holds the statements that publish, and the table properties that they depend on.
+type inserts struct {
+	layout    *Layout
+	plain     [2][2]*schema.Statement // indexed by explicit ID and by expiry; nil without an expiry column
+	once      *uniqueInserts          // for messages with a unique key; nil until needed
+	keyless   error                   // why unique keys are unsupported
+	fragility Fragility               // of a caller's transaction
+	lacks     bool                    // see [Layout.Lacks]
+	guards    guards                  // of once
+
+	returning func() (*returning, error) // built for the first Enqueue
+}
+
+// prepareAgain is prepareFor after the table may have changed.
+func (q *Queue) prepareAgain(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
+	q.forget()
+	return q.prepareFor(ctx, db, msgs)
+}
+
+// prepareFor is like prepare, and also loads the optional features that the messages need.
+func (q *Queue) prepareFor(ctx context.Context, db Execer, msgs []settle.Message) (*inserts, error) {
+	in, err := q.prepare(ctx, db)
+	if err == nil && !in.layout.Has(RoleExpiresAt) && q.table.ExpiresAt != "" && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Expires > 0 }) {
+		q.forget() // the column may have been added
+		in, err = q.prepare(ctx, db)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return q.learnKeys(ctx, db, in, msgs)
+}
+
+// prepare reads the table's columns and compiles the statements, once. It reads on db, because a
+// caller in a transaction may hold the pool's last connection.
+func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
+	if q.invalid != nil {
+		return nil, q.invalid
+	}
+	q.mu.Lock()
+	in := q.inserts
+	q.mu.Unlock()
+	if in != nil {
+		return in, nil
+	}
+	in, err := q.readInserts(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	q.mu.Lock()
+	q.inserts = in
+	q.mu.Unlock()
+	return in, nil
+}
+
+// readInserts reads the table and builds the statements for messages without a key.
+func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
+	l, err := schema.LoadLayout(ctx, db, q.db.Dialect, q.table, q.name)
+	if err != nil {
+		return nil, err
+	}
+	in := &inserts{layout: l, returning: sync.OnceValues(func() (*returning, error) { return newReturning(l) })}
+	if in.lacks, err = l.Lacks(ctx, db); err != nil {
+		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
+	}
+	if in.fragility, err = schema.DialectOf(l).Fragility(ctx, db, l); err != nil {
+		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))
+	}
+	for i, withID := range []bool{false, true} {
+		if in.plain[i][0], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, false).Row()); err != nil {
+			return nil, err
+		}
+		if !l.Has(RoleExpiresAt) {
+			continue
+		}
+		if in.plain[i][1], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, true).Row()); err != nil {
+			return nil, err
+		}
+	}
+	return in, nil
+}
+
+// forget makes the next publish read the table again.
+func (q *Queue) forget() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.inserts, q.single = nil, nil
+}
+
+// newInsertion returns the insertion of a message's row. expires adds the expiry column.
+func newInsertion(l *Layout, withID, expires bool) *Insertion {
+	row := &Insertion{Into: l.Ref()}
+	add := func(r Role, expr string) {
+		if l.Has(r) && !l.Column(r).ReadOnly {
+			row.Add(l.Q(r), expr)
+		}
+	}
+	if withID {
+		add(RoleID, l.In(RoleID, ":id"))
+	}
+	add(RoleGroup, l.In(RoleGroup, ":group"))
+	add(RoleAttempt, "1")
+	if l.Has(RoleRetryAfter) {
+		add(RoleRetryAfter, schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay"))
+	}
+	if expires {
+		add(RoleExpiresAt, schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":expires"))
+	}
+	add(RolePriority, l.In(RolePriority, ":priority"))
+	add(RoleHeaders, l.In(RoleHeaders, ":headers"))
+	add(RoleKey, l.In(RoleKey, ":key"))
+	add(RolePayload, l.In(RolePayload, ":payload"))
+	schema.AddTimes(l, row)
+	return row
+}

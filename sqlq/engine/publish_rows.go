@@ -1,0 +1,133 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// outgoing is a message being inserted.
+type outgoing struct {
+	schema.Values
+	err   *error // the message's result
+	named bool   // the caller supplied the ID
+	tell  bool   // the caller wants to know about duplicates
+	found int    // the outcome, such as OnceDone
+	runs  int    // number of insert attempts
+
+	probes bool  // see [KeyGuards]
+	pins   int64 // 1: see [KeyGuards]
+
+	receipt *sqlq.Receipt // nil: the caller wants none
+	rowID   any           // as the database returned it
+}
+
+func (o *outgoing) fail(err error) { *o.err = err }
+
+// rows makes rows of messages: of all, or of those whose earlier error only selects. Those that the
+// table cannot carry have an error each instead.
+func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts []sqlq.Receipt, only func(error) bool) []outgoing {
+	rows := make([]outgoing, 0, len(msgs))
+	for i := range msgs {
+		if only != nil && !only(errs[i]) {
+			continue
+		}
+		v, err := in.row(q, &msgs[i])
+		if errs[i] = nil; err != nil {
+			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
+			continue
+		}
+		o := outgoing{Values: v, err: &errs[i], named: v.ID != nil && msgs[i].ID != "", tell: v.Unique != nil && msgs[i].Unique.Tell}
+		if receipts != nil {
+			o.receipt = &receipts[i]
+			identifyRow(in.layout, &o.Values)
+		}
+		rows = append(rows, o)
+	}
+	return rows
+}
+
+// row converts a message to the values of its row.
+func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
+	l := in.layout
+	v := schema.Values{Group: q.table.GroupValue, Priority: int64(m.Priority)}
+	if m.To != "" && m.To != v.Group {
+		if !l.Has(RoleGroup) {
+			return v, fmt.Errorf("Message.To is %q, but the table has no Group column", m.To)
+		}
+		v.Group = m.To
+	}
+	if m.Delay > 0 {
+		if !l.Has(RoleRetryAfter) {
+			return v, errors.New("Message.Delay is set, but the table has no RetryAfter column")
+		}
+		v.Delay = schema.Micros(m.Delay)
+	}
+	if err := lifetime.Check(m); err != nil {
+		return v, err
+	}
+	if m.Expires > 0 {
+		switch {
+		case q.table.ExpiresAt == "":
+			return v, errors.New("Message.Expires is set, but the table has no ExpiresAt column; set Table.ExpiresAt")
+		case !l.Has(RoleExpiresAt):
+			return v, fmt.Errorf("Message.Expires is set, but the table has no column %q; run the SQL that Diff returns", q.table.ExpiresAt)
+		}
+		v.Expires = schema.Micros(m.Expires)
+	}
+	if m.Key != "" {
+		if !l.Has(RoleKey) {
+			return v, errors.New("Message.Key is set, but the table has no Key column")
+		}
+		if l.Column(RoleKey).ReadOnly {
+			return v, errors.New("Message.Key is set, but the Key column is generated")
+		}
+		v.Key = m.Key
+	} else {
+		v.Key = schema.EmptyValue(l.Column(RoleKey))
+	}
+	if err := in.key(&v, m); err != nil {
+		return v, err
+	}
+	kept := *m // the fields that are stored in the headers
+	if column := l.Column(RoleID); schema.DialectOf(l).TakesID(column) && !column.ReadOnly {
+		kept.ID = ""
+		if m.ID != "" {
+			v.ID = m.ID
+		} else if !column.Default {
+			v.ID = schema.NewID()
+		}
+	}
+	if !l.Has(RoleHeaders) {
+		kept.ContentType = "" // implied by the column's type
+	}
+	var err error
+	switch v.Headers, err = schema.EncodeHeaders(&kept); {
+	case err != nil:
+		return v, err
+	case v.Headers != nil && !l.Has(RoleHeaders):
+		return v, errors.New("Message.Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
+	case v.Headers == nil && l.Column(RoleHeaders).NotNull:
+		v.Headers = "{}"
+	}
+	if len(m.Body) > 0 && l.Column(RolePayload).ReadOnly {
+		return v, errors.New("Message.Body is set, but the Payload column is generated")
+	}
+	v.Payload = schema.DialectOf(l).Body(l.Column(RolePayload), m.Body)
+	for _, part := range [...]struct {
+		what  string
+		role  Role
+		value any
+	}{
+		{"To", RoleGroup, v.Group}, {"Key", RoleKey, v.Key}, {"ID", RoleID, v.ID}, {"Headers", RoleHeaders, v.Headers}, {"Priority", RolePriority, v.Priority}, {"Body", RolePayload, v.Payload},
+	} {
+		if err := l.Misfit(part.role, part.value); err != nil {
+			return v, fmt.Errorf("cannot store %s: %w", part.what, err)
+		}
+	}
+	return v, nil
+}
