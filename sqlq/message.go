@@ -53,6 +53,8 @@ type Info struct {
 	// Attempts is the number of deliveries so far. A [RowLock] counts a delivery only once it has
 	// failed.
 	Attempts int
+	// Snoozes is how often the message was snoozed.
+	Snoozes int
 	// Due is when the message is or was due. For a dead letter it is the time of dead-lettering.
 	Due time.Time
 	// Held is when the lease of an in-flight message ends unless it is renewed.

@@ -28,8 +28,10 @@ type Statements struct {
 	// LockedUntil, RetryAfter, Priority, Headers, Key, CreatedAt and ExpiresAt. RetryAfter,
 	// CreatedAt and ExpiresAt are microseconds since 1970, or NULL.
 	//
-	// Claim may omit both CreatedAt and ExpiresAt, in which case expiry is not enforced. Any other
-	// number of columns fails at start, when Claim runs once with a :limit of 0 and is rolled back.
+	// Claim may omit both CreatedAt and ExpiresAt, in which case expiry is not enforced. After
+	// the full list it may return the Snoozes column, under that column's name; otherwise
+	// Delivery.Snoozes is 0. Any other result fails at start, when Claim runs once with a :limit of 0
+	// and is rolled back.
 	Claim string
 	// Renew extends a lease by replacing :token with :next_token. It requires the [Lease] form.
 	Renew string
@@ -40,11 +42,13 @@ type Statements struct {
 	Drop []string
 	// Retry makes the row available again immediately.
 	Retry []string
-	// RetryAfter makes the row available again after :delay.
+	// RetryAfter makes the row available again after :delay. If it is set and the table has no
+	// RetryAfter column, a snoozed message waits in memory and is then released.
 	RetryAfter []string
 	// DeadLetter moves the row to :dead. It should set the RetryAfter column to the current time,
 	// which is reported as the time of dead-lettering.
 	DeadLetter []string
-	// Release undoes the claim, including the attempt that it counted.
+	// Release undoes the claim, including the attempt that it counted. A snooze runs these
+	// statements too, and then sets the RetryAfter and Snoozes columns.
 	Release []string
 }

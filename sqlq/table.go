@@ -54,6 +54,10 @@ type Table struct {
 	// receives an expired message, and dead letters do not expire. If the column does not exist
 	// yet, the queue works but rejects messages that expire.
 	ExpiresAt string
+	// Snoozes holds how often the message was snoozed ([settle.Snooze]), which becomes
+	// Delivery.Snoozes. It is an integer that is nullable or has a default. Without it, snoozes work
+	// but are not counted. If the column does not exist yet, the first snooze logs a warning.
+	Snoozes string
 
 	// FIFO delivers the rows of each key in order and one at a time, across all processes. An
 	// immediate retry stays first; a delayed row goes behind rows that are due earlier. Rows with a
@@ -88,15 +92,16 @@ type Table struct {
 }
 
 // Standard returns the recommended table under the given name. Its columns are id, payload,
-// attempt, retry_after, locked_until, headers, msg_key, cause, unique_key, created_at and
-// expires_at. If group is not empty, a column named queue holds it.
+// attempt, retry_after, locked_until, headers, msg_key, cause, unique_key, created_at, expires_at
+// and snoozes. If group is not empty, a column named queue holds it.
 //
 // The table supports every [Form]. Set further fields, such as Priority or ProcessedAt, before you
 // create the queue.
 func Standard(name, group string) Table {
 	t := Table{
 		Name: name, ID: "id", Payload: "payload", Attempt: "attempt", RetryAfter: "retry_after",
-		LockedUntil: "locked_until", Headers: "headers", Key: "msg_key", Cause: "cause", Unique: "unique_key", CreatedAt: "created_at", ExpiresAt: "expires_at", Form: Lease{},
+		LockedUntil: "locked_until", Headers: "headers", Key: "msg_key", Cause: "cause", Unique: "unique_key", CreatedAt: "created_at", ExpiresAt: "expires_at",
+		Snoozes: "snoozes", Form: Lease{},
 	}
 	if group != "" {
 		t.Group, t.GroupValue = "queue", group

@@ -53,6 +53,7 @@ func roles(t *sqlq.Table) map[string]*string {
 	return map[string]*string{
 		"ID": &t.ID, "Payload": &t.Payload, "Group": &t.Group, "Attempt": &t.Attempt, "RetryAfter": &t.RetryAfter, "LockedUntil": &t.LockedUntil,
 		"ProcessedAt": &t.ProcessedAt, "Priority": &t.Priority, "Headers": &t.Headers, "Key": &t.Key, "Cause": &t.Cause, "CreatedAt": &t.CreatedAt, "Unique": &t.Unique, "ExpiresAt": &t.ExpiresAt,
+		"Snoozes": &t.Snoozes,
 	}
 }
 

@@ -191,9 +191,12 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 			New:         func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, s, spec) },
 			Refused:     func(t testing.TB) (settle.Source, settle.Options) { return b.refusedCap(t, &s) },
 			Gaps:        gaps,
-			Delay:       200 * time.Millisecond,
-			Parallel:    s.Rare,
-			Deadline:    services.Patience(15 * time.Second),
+
+			CountsSnoozes: s.Table.Snoozes != "" && (s.DDL == "" || strings.Contains(s.DDL, s.Table.Snoozes)),
+
+			Delay:    200 * time.Millisecond,
+			Parallel: s.Rare,
+			Deadline: services.Patience(15 * time.Second),
 		})
 	})
 }

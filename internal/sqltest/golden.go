@@ -30,7 +30,7 @@ func Needed(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	if _, lease := f.(sqlq.Lease); !lease {
 		t.LockedUntil = ""
 	}
-	t.CreatedAt, t.Unique, t.ExpiresAt = "", "", ""
+	t.CreatedAt, t.Unique, t.ExpiresAt, t.Snoozes = "", "", "", ""
 	return In(t, f)
 }
 

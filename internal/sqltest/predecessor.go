@@ -52,8 +52,10 @@ func (p *predecessor) consume(ctx context.Context, t testing.TB) {
 		}
 		if rows.Next() {
 			columns := []any{&id, &body, &attempt, &token, new(any), new(any), new(any)} // the due time, the headers and the key
-			if strings.Contains(p.text, "created_at") {
-				columns = append(columns, new(any))
+			for _, later := range []string{"created_at", "expires_at"} {
+				if strings.Contains(p.text, later) {
+					columns = append(columns, new(any))
+				}
 			}
 			err = rows.Scan(columns...)
 		}

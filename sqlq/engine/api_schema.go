@@ -29,6 +29,7 @@ const (
 	RoleCreatedAt   = schema.RoleCreatedAt
 	RoleUnique      = schema.RoleUnique
 	RoleExpiresAt   = schema.RoleExpiresAt
+	RoleSnoozes     = schema.RoleSnoozes
 )
 
 // Answer classifies a database error by its code. A trigger can raise any code, so a consumer

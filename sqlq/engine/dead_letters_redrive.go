@@ -64,6 +64,8 @@ func (at *deadStore) renewed(r Role) (expr string, ok bool) {
 		return l.In(RoleGroup, ":dead"), true
 	case RoleAttempt:
 		return "1", true
+	case RoleSnoozes:
+		return "0", true
 	case RoleRetryAfter:
 		return schema.DialectOf(l).Now(l.Column(r)), true
 	case RoleCause:
@@ -87,7 +89,10 @@ func (at *deadStore) fresh() []string {
 
 // copied returns the queue table's columns that a redrive fills, and their values.
 func (at *deadStore) copied() (into, from []string) {
-	roles := at.home.Columns()
+	var roles []string
+	for r := range schema.RoleCount {
+		roles = append(roles, at.home.ColumnName(r))
+	}
 	for _, name := range slices.Sorted(maps.Keys(schema.ColumnsOf(at.home))) {
 		c := schema.ColumnsOf(at.home)[name]
 		if _, both := schema.ColumnsOf(at.l)[name]; c.ReadOnly || !both {
@@ -95,7 +100,7 @@ func (at *deadStore) copied() (into, from []string) {
 		}
 		quoted := schema.DialectOf(at.l).Quote(name)
 		expr := quoted
-		if r := slices.Index(roles[:], name); r == int(RoleID) {
+		if r := slices.Index(roles, name); r == int(RoleID) {
 			expr = schema.DialectOf(at.l).DeadID(c, at.home.Ref(), quoted)
 		} else if r >= 0 {
 			if new, ok := at.renewed(Role(r)); ok {

@@ -268,6 +268,7 @@ func (m *messages) info(rows Rows) (info sqlq.Info, err error) {
 	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, cause.String, scan.Message(m.l)
 	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
+	info.Snoozes = scan.SnoozeCount()
 	if info.State == sqlq.StateInWork {
 		info.Held = timeOf(held)
 	}

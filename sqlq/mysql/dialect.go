@@ -219,7 +219,7 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	has := fmt.Sprintf("has the type %s", name)
 	k := c.Kind
 	switch r {
-	case engine.RoleAttempt, engine.RolePriority:
+	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
 		if k != engine.KindInteger {
 			return has + ", but must be an integer", "use smallint, int or bigint"
 		}

@@ -22,7 +22,7 @@ func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 	}
 	all := []string{t.AddColumnSQL(d, r, as) + ", ALGORITHM=INSTANT"}
 	if worked {
-		all = append(all, fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET DEFAULT (%s", engine.QuotedName(d, t.Schema, t.Name), quote(t.Columns()[r]), filled))
+		all = append(all, fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET DEFAULT (%s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), filled))
 	}
 	return all
 }

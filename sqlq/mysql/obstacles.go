@@ -62,7 +62,7 @@ func (k *look) triggers(ctx context.Context) error {
 			}
 			may := ""
 			for _, r := range k.l.Writes() {
-				if c := k.l.Columns()[r]; event == "UPDATE" && sets(text, c) {
+				if c := k.l.ColumnName(r); event == "UPDATE" && sets(text, c) {
 					may = fmt.Sprintf("writes the queue's column %q", c)
 				}
 			}

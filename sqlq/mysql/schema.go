@@ -39,6 +39,7 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleExpiresAt, As: "DATETIME(6)"},
 	{Role: engine.RoleAttempt, As: "INT NOT NULL DEFAULT 1"},
 	{Role: engine.RolePriority, As: "INT NOT NULL DEFAULT 0"},
+	{Role: engine.RoleSnoozes, As: "INT NOT NULL DEFAULT 0"},
 	{Role: engine.RoleGroup, As: word + " NOT NULL"},
 	{Role: engine.RoleKey, As: word},
 	{Role: engine.RoleUnique, As: word},

@@ -110,7 +110,7 @@ func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
 		// If the column becomes bytea while a statement is in use, its text would be hexadecimal.
 		text := cast(ref, "text")
 		return fmt.Sprintf("CASE WHEN pg_typeof(%s) = CAST('bytea' AS regtype) THEN convert_from(%s, 'UTF8') ELSE %s END", ref, cast(text, "bytea"), text)
-	case engine.RoleID, engine.RolePriority:
+	case engine.RoleID, engine.RolePriority, engine.RoleSnoozes:
 		if c.Kind == engine.KindInteger {
 			return cast(ref, "bigint")
 		}
@@ -186,7 +186,7 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	has := fmt.Sprintf("has type %s", c.Type)
 	k := c.Kind
 	switch r {
-	case engine.RoleAttempt, engine.RolePriority:
+	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
 		if k != engine.KindInteger {
 			return has + ", but must be an integer", "use smallint, integer or bigint"
 		}

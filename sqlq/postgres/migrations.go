@@ -18,7 +18,7 @@ func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 		return []string{t.AddColumnSQL(d, r, as)}
 	}
 	kind, filled, _ := strings.Cut(as, " DEFAULT ")
-	return []string{fmt.Sprintf("%s, ALTER COLUMN %s SET DEFAULT %s", t.AddColumnSQL(d, r, kind), quote(t.Columns()[r]), filled)}
+	return []string{fmt.Sprintf("%s, ALTER COLUMN %s SET DEFAULT %s", t.AddColumnSQL(d, r, kind), quote(t.ColumnName(r)), filled)}
 }
 
 // AddIndex implements engine.Dialect. The server makes none beside the work for a table in partitions, and a unique one only over the column that these go by.

@@ -90,13 +90,13 @@ func (k *look) privileges(ctx context.Context) error {
 	type need struct{ table, right, column string }
 	var needs []need
 	l := k.l
-	for r, column := range l.Columns() {
-		if column != "" && engine.Role(r) != engine.RoleCause {
-			needs = append(needs, need{l.Ref(), "SELECT", column})
+	for r := range engine.RoleSnoozes + 1 {
+		if l.Has(r) && r != engine.RoleCause {
+			needs = append(needs, need{l.Ref(), "SELECT", l.ColumnName(r)})
 		}
 	}
 	for _, r := range l.Writes() {
-		needs = append(needs, need{l.Ref(), "UPDATE", l.Columns()[r]})
+		needs = append(needs, need{l.Ref(), "UPDATE", l.ColumnName(r)})
 	}
 	if len(l.Writes()) == 0 { // rows are locked, at least
 		needs = append(needs, need{l.Ref(), "UPDATE", ""})
@@ -200,7 +200,7 @@ func (k *look) triggers(ctx context.Context) error {
 			may = "may raise an exception"
 		}
 		for _, r := range k.l.Writes() {
-			if c := k.l.Columns()[r]; may == "" && t.Before && t.Row && t.Updates && t.Language == "plpgsql" && sets(t.Source, c) {
+			if c := k.l.ColumnName(r); may == "" && t.Before && t.Row && t.Updates && t.Language == "plpgsql" && sets(t.Source, c) {
 				may = fmt.Sprintf("writes the queue's column %q", c)
 			}
 		}

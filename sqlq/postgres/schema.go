@@ -39,6 +39,7 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleExpiresAt, As: "timestamptz"},
 	{Role: engine.RoleAttempt, As: "integer NOT NULL DEFAULT 1"},
 	{Role: engine.RolePriority, As: "integer NOT NULL DEFAULT 0"},
+	{Role: engine.RoleSnoozes, As: "integer NOT NULL DEFAULT 0"},
 	{Role: engine.RoleGroup, As: "text NOT NULL"},
 	{Role: engine.RoleKey, As: "text"},
 	{Role: engine.RoleUnique, As: "text"},

@@ -125,7 +125,7 @@ func (dialect) Narrows(from, to engine.Column) string {
 
 func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	switch r {
-	case engine.RoleAttempt, engine.RolePriority:
+	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
 		if !whole(c.Type) {
 			return fmt.Sprintf("is declared as %q, but must be an integer", c.Type), "declare it INTEGER"
 		}

@@ -53,6 +53,7 @@ func ExampleDB_Queue_migrations() {
 	// 000003_jobs_unique_key.up.sql
 	// 000004_jobs_unique_key_index.up.sql
 	// 000005_jobs_expires_at.up.sql
+	// 000006_jobs_snoozes.up.sql
 	// ALTER TABLE "jobs" ADD COLUMN "created_at" INTEGER;
 }
 

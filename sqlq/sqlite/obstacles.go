@@ -109,7 +109,7 @@ func (k *look) triggers(ctx context.Context) error {
 		}
 		written := make([]string, 0, 6)
 		for _, r := range k.l.Writes() {
-			written = append(written, k.l.Columns()[r])
+			written = append(written, k.l.ColumnName(r))
 		}
 		what := strings.ToLower(event[1])
 		ours := strings.EqualFold(table, k.l.Name)

@@ -31,6 +31,7 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleGroup, As: "TEXT NOT NULL"},
 	{Role: engine.RoleAttempt, As: "INTEGER NOT NULL DEFAULT 1"},
 	{Role: engine.RolePriority, As: "INTEGER NOT NULL DEFAULT 0"},
+	{Role: engine.RoleSnoozes, As: "INTEGER NOT NULL DEFAULT 0"},
 	{Role: engine.RoleRetryAfter, As: "INTEGER NOT NULL DEFAULT (CAST(unixepoch('subsec') * 1000000 AS INTEGER))"},
 	{Role: engine.RoleLockedUntil, As: "INTEGER"},
 	{Role: engine.RoleProcessedAt, As: "INTEGER"},

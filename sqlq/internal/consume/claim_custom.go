@@ -22,20 +22,30 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 	if l.Statements.Claim == "" {
 		return nil
 	}
-	n, known := 0, false
+	var names []string
+	known := false
 	err := q.DB.Transact(ctx, q.DB.DB, func(ex driver.Execer) error {
 		vs := s.values()
 		rows, err := ex.Query(StatementContext(ctx, q.DB), claim.SQL, claim.Args(&vs)...)
 		if err != nil {
 			return err
 		}
-		n, known = schema.ColumnCount(rows)
+		names, known = schema.ResultColumns(rows)
 		if err := errors.Join(rows.Err(), rows.Close()); err != nil {
 			return err
 		}
 		return errDryRun
 	})
 	full, short := schema.ClaimShapes(l)
+	n := len(names)
+	switch {
+	case !l.Has(schema.RoleSnoozes) || !known:
+	case n == len(full)+1 && strings.EqualFold(names[n-1], l.Snoozes):
+		n--
+	default:
+		s.uncountedSnoozes = fmt.Errorf("%s: Statements.Claim does not return column %q, so Delivery.Snoozes stays 0; return %s, %[2]s, in this order",
+			q.Name, l.Snoozes, strings.Join(full, ", "))
+	}
 	switch {
 	case !errors.Is(err, errDryRun) && q.DB.Refuses(err): // it ignores :limit and met a bad row, which claims deal with
 		return nil

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
@@ -24,6 +26,8 @@ type consumer struct {
 	sawAt      time.Time     // last check that rows are visible; owned by the idle receiver
 	recovering chan struct{} // holds a token while a receiver is in awaitRecovery
 	stopOnce   sync.Once
+
+	snoozeWarning sync.Once
 }
 
 // Traits implements settle.Consumer.
@@ -93,6 +97,7 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	for _, r := range lost {
 		s.holder.freed(r)
 	}
+	s.warnOfUncountedSnoozes(jobs)
 	s.pace(jobs)
 	s.readColumns(ctx, jobs)
 	if s.txs != nil {
@@ -118,10 +123,19 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	s.reportWithdrawn(back)
 }
 
+// warnOfUncountedSnoozes reports, at the session's first snooze, that Delivery.Snoozes stays 0.
+func (s *consumer) warnOfUncountedSnoozes(jobs []job) {
+	if s.uncountedSnoozes == nil || !slices.ContainsFunc(jobs, func(j job) bool { return s.event(&j) == schema.EventSnooze }) {
+		return
+	}
+	s.snoozeWarning.Do(func() { s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: s.uncountedSnoozes}) })
+}
+
 // paces reports whether retry delays are kept in this process because the table has no column for
 // them.
 func (s *consumer) paces(j *job) bool {
-	return s.traits.Paces && j.s.Verdict.Action == settle.ActionRetry && j.s.Verdict.Delay > 0
+	v := &j.s.Verdict
+	return s.traits.Paces && (v.Action == settle.ActionRetry || v.Action == settle.ActionSnooze) && v.Delay > 0
 }
 
 // pace hides such rows from this process's claims before they are released.
@@ -148,7 +162,7 @@ func (s *consumer) wake(jobs []job) {
 			if h := jobs[i].row.handler; h != nil {
 				h.committed(s.shared)
 			}
-		case settle.ActionRetry, settle.ActionRelease:
+		case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
 			s.cursor.lower(jobs[i].row)
 			free = min(free, max(v.Delay, 0))
 		case settle.ActionDeadLetter:

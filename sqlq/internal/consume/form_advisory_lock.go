@@ -561,12 +561,12 @@ func (f *advisoryLock) settleDead(ctx context.Context, pin *pinned, todo []*job)
 	}
 }
 
-// settleLost reports rows whose locks were lost. It refunds the attempts of rows without a
-// handler's verdict, unless another consumer has them.
+// settleLost reports rows whose locks were lost. It refunds the attempts of released and
+// snoozed rows, unless another consumer has them.
 func (f *advisoryLock) settleLost(ctx context.Context, todo []*job, why error) {
 	s := f.s
 	for _, j := range todo {
-		if s.event(j) != schema.EventRelease {
+		if !s.event(j).Refunds() {
 			j.s.Err = lostLock(s.source, j.row, why)
 			continue
 		}

@@ -267,7 +267,7 @@ func (f *rowLock) countSteps(todo []*job) []driver.Step {
 // forgetUncounted clears the uncounted attempts of settled rows.
 func (f *rowLock) forgetUncounted(todo []*job) {
 	for _, j := range todo {
-		if f.s.event(j) != schema.EventRelease {
+		if !f.s.event(j).Refunds() {
 			f.s.shared.uncounted.forget(attemptKeyOf(j.row))
 		}
 	}

@@ -115,8 +115,11 @@ const maxAsks = 5
 // counted counts the attempt of a row that was rolled back, and returns the delivery's error.
 func (f *rowLock) counted(ctx context.Context, j *job, why error) error {
 	s, r := f.s, j.row
-	if s.event(j) == schema.EventRelease {
+	switch e := s.event(j); {
+	case e == schema.EventRelease:
 		return nil
+	case e.Refunds(): // the delay is lost, but no attempt is spent
+		return lostLock(s.source, r, why)
 	}
 	f.s.inFlight.mu.Lock()
 	owed := r.uncounted

@@ -79,6 +79,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		quarantine: shared.quarantines.queue(q.Key), epoch: time.Now(), stopped: make(chan struct{}),
 		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
 	}
+	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)
 	if r.DeadLetter != "" {
 		c.deadKey = schema.DeadKey(q.Table, q.DB.Dialect, r.DeadLetter)
 	}
@@ -200,6 +201,7 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 		Delay:          settle.DelayBySource,
 		Ordered:        q.Table.FIFO,
 		AttemptUnknown: q.Table.Attempt == "",
+		Snoozes:        schema.CanSnooze(&q.Table),
 		Events:         schema.EventChecks(&q.Table),
 	}
 	if q.Table.RetryAfter == "" && len(q.Table.Statements.RetryAfter) == 0 {

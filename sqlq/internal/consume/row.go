@@ -137,6 +137,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 	r.ID = schema.IDText(scan.ID)
 	r.Key = scan.Key.String
 	r.Body = scan.Payload
+	r.Snoozes = scan.SnoozeCount()
 	if scan.Created > 0 && scan.Created < math.MaxInt64 {
 		r.Published = time.UnixMicro(scan.Created)
 	}
@@ -186,7 +187,7 @@ func (s *core) unreadable(rows driver.Rows, roles []schema.Role, into []any, err
 			dest[n] = new(any)
 		}
 		if dest[i] = into[i]; rows.Scan(dest...) != nil {
-			reason = fmt.Sprintf("an unreadable value in column %q", s.layout.Columns()[r])
+			reason = fmt.Sprintf("an unreadable value in column %q", s.layout.ColumnName(r))
 			break
 		}
 	}

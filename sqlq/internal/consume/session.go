@@ -38,6 +38,8 @@ type core struct {
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	listener      *cancelListener  // nil if the form needs no cancellation requests
 
+	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
+
 	epoch   time.Time      // the session's start, the origin of relative times
 	expired atomic.Int64   // when expired key holds were last deleted, relative to epoch
 	stopped chan struct{}  // closed by Stop

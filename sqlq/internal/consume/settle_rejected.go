@@ -55,7 +55,7 @@ func (s *settler) settleAlone(j *job, err error, by settleFunc) {
 // release without a refund. If nothing is left to omit, it undoes the reductions and returns false.
 func (s *settler) reduce(j *job) bool {
 	r := j.row
-	if j.s.Verdict.Action == settle.ActionRelease && r.fit == fitAll {
+	if s.event(j) == schema.EventRelease && r.fit == fitAll {
 		r.fit = fitNone
 		return true
 	}

@@ -27,7 +27,7 @@ func (l *Layout) Deletes() bool {
 // Writes returns the roles of the columns that claims and settlements update.
 func (l *Layout) Writes() []Role {
 	var all []Role
-	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause} {
+	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause, RoleSnoozes} {
 		if l.Has(r) {
 			all = append(all, r)
 		}
@@ -238,7 +238,7 @@ func (l *Layout) Meets(ctx context.Context, db driver.Execer, source string, all
 			continue
 		}
 		ours := slices.ContainsFunc(c.Columns, func(column string) bool { _, there := l.found[column]; return !there })
-		touched := dead || slices.ContainsFunc(written, func(r Role) bool { return slices.Contains(c.Columns, l.Columns()[r]) })
+		touched := dead || slices.ContainsFunc(written, func(r Role) bool { return slices.Contains(c.Columns, l.ColumnName(r)) })
 		if ours || !touched || !indexed {
 			continue
 		}
@@ -263,7 +263,7 @@ func (l *Layout) deadLetterState() State {
 
 // known reports whether the column's value is known for every state that a consumer writes.
 func (l *Layout) known(column string) bool {
-	return slices.ContainsFunc(settled, func(r Role) bool { return l.Columns()[r] == column && column != "" })
+	return slices.ContainsFunc(settled, func(r Role) bool { return l.ColumnName(r) == column && column != "" })
 }
 
 // settled are the roles of the columns whose values a [State] knows.
@@ -304,7 +304,7 @@ func (l *Layout) refused(ctx context.Context, db driver.Execer, c Check, states 
 	var roles []Role
 	var names []string
 	for _, r := range settled {
-		if l.Has(r) && (c.Columns == nil || slices.Contains(c.Columns, l.Columns()[r])) { // the user may lack the privilege to read other columns
+		if l.Has(r) && (c.Columns == nil || slices.Contains(c.Columns, l.ColumnName(r))) { // the user may lack the privilege to read other columns
 			roles, names = append(roles, r), append(names, l.Q(r))
 		}
 	}
@@ -335,10 +335,10 @@ func (l *Layout) waiting(ctx context.Context, db driver.Execer, c Check, s State
 		columns[i] = l.d.Quote(name)
 		for _, r := range written {
 			switch {
-			case l.Columns()[r] != name:
+			case l.ColumnName(r) != name:
 			case r == RoleAttempt:
 				columns[i] = l.d.NextAttempt(l.Column(r), l.d.Quote(name)) + " AS " + l.d.Quote(name)
-			case r != RoleRetryAfter:
+			case r != RoleRetryAfter && r != RoleSnoozes:
 				columns[i] = l.Value(r, s) + " AS " + l.d.Quote(name)
 			}
 		}

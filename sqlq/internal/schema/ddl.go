@@ -40,7 +40,7 @@ type Condition struct {
 
 // Indexes returns the indexes that the table's queries need. The claim index, if needed, is first.
 func (t *Table) Indexes() []Index {
-	has := t.Columns()
+	has := t.columns()
 	var all []Index
 	add := func(suffix, what string, only []Condition, columns ...Role) {
 		i := Index{Suffix: suffix, What: what, Only: only}
@@ -143,7 +143,11 @@ type Definition struct {
 
 // DefinitionOf returns the declaration of a role's column.
 func DefinitionOf(definitions []Definition, r Role) string {
-	return definitions[slices.IndexFunc(definitions, func(d Definition) bool { return d.Role == r })].As
+	at := slices.IndexFunc(definitions, func(d Definition) bool { return d.Role == r })
+	if at < 0 && r == RoleSnoozes { // a dialect that predates the role
+		return "INTEGER DEFAULT 0"
+	}
+	return definitions[at].As
 }
 
 // AddColumnSQL returns the statement that adds a role's column. A new Group column assigns the
@@ -152,14 +156,14 @@ func (t *Table) AddColumnSQL(d Dialect, r Role, as string) string {
 	if r == RoleGroup {
 		as += " DEFAULT " + strings.TrimSpace(d.Literal(t.GroupValue))
 	}
-	return fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", QuotedName(d, t.Schema, t.Name), d.Quote(t.Columns()[r]), as)
+	return fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", QuotedName(d, t.Schema, t.Name), d.Quote(t.ColumnName(r)), as)
 }
 
 // CreateSQL returns the CREATE TABLE IF NOT EXISTS statement, with the table's columns in the order
 // of definitions. IDType overrides the definition of the ID column. Without an ID column, Group and
 // Key are the primary key.
 func (t *Table) CreateSQL(d Dialect, definitions []Definition) string {
-	columns := t.Columns()
+	columns := t.columns()
 	var lines []string
 	for _, c := range definitions {
 		if c.Role == RoleID && t.IDType != "" {

@@ -35,7 +35,7 @@ func (db Inspector) Lacks(ctx context.Context, table sqlq.Table, source string) 
 	var all []string
 	there := *t // the table, restricted to the columns that exist
 	for r := range RoleCount {
-		name := t.Columns()[r]
+		name := t.ColumnName(r)
 		if name == "" || r == RoleID || r == RolePayload || slices.ContainsFunc(columns, func(c Column) bool { return c.Name == name }) {
 			continue // a table without ID or Payload is not a queue table
 		}
@@ -47,7 +47,7 @@ func (db Inspector) Lacks(ctx context.Context, table sqlq.Table, source string) 
 		return nil, err
 	}
 	for r := range RoleCount {
-		if c, ok := l.found[t.Columns()[r]]; ok {
+		if c, ok := l.found[t.ColumnName(r)]; ok {
 			all = append(all, d.Widen(t, r, c)...)
 		}
 	}
@@ -62,7 +62,7 @@ func (db Inspector) Made(ctx context.Context, t Table) (bool, error) {
 		return false, err
 	}
 	for _, came := range addedColumns { // skip indexes on missing columns
-		if !slices.ContainsFunc(columns, func(c Column) bool { return c.Name == t.Columns()[came.role] }) {
+		if !slices.ContainsFunc(columns, func(c Column) bool { return c.Name == t.ColumnName(came.role) }) {
 			t.drop(came.role)
 		}
 	}
@@ -94,7 +94,7 @@ func (db Inspector) unindexed(ctx context.Context, t *Table, l *Layout, source s
 			return nil, err
 		}
 		kept, taken, err := d.Indexed(ctx, db.DB, whole, i)
-		if err == nil && !kept && l.Columns() == t.Columns() {
+		if err == nil && !kept && l.columns() == t.columns() {
 			kept, err = db.served(ctx, l, &usual, source)
 		}
 		switch {

@@ -143,18 +143,19 @@ func parseKey(pattern string) ([]keyPart, error) {
 	return parts, nil
 }
 
-// The result of a custom Statements.Claim has one of two shapes: every
-// column of claimRoles, or all but CreatedAt and ExpiresAt, which the first release did not have.
+// The result of a custom Statements.Claim has one of two shapes: the columns of claimRoles up to
+// ExpiresAt, or those without CreatedAt and ExpiresAt, which the first release did not have. The
+// Snoozes column may follow the full shape.
 
 // ClaimShapes returns the column names of both shapes.
 func ClaimShapes(l *Layout) (full, short []string) {
 	for _, r := range claimRoles {
-		if !l.Has(r) {
+		if !l.Has(r) || r == RoleSnoozes {
 			continue
 		}
-		full = append(full, l.Columns()[r])
+		full = append(full, l.ColumnName(r))
 		if r != RoleCreatedAt && r != RoleExpiresAt {
-			short = append(short, l.Columns()[r])
+			short = append(short, l.ColumnName(r))
 		}
 	}
 	return full, short

@@ -122,7 +122,7 @@ func (l *Layout) Old() bool { return time.Since(l.read) >= readAgain }
 
 // Column returns the column of the role; its Name is empty if there is none.
 func (l *Layout) Column(r Role) Column {
-	return l.found[l.Columns()[r]]
+	return l.found[l.ColumnName(r)]
 }
 
 // Names returns the sorted names of all columns.
@@ -132,7 +132,7 @@ func (l *Layout) Names() []string { return slices.Sorted(maps.Keys(l.found)) }
 func (l *Layout) Has(r Role) bool { return *l.names()[r] != "" }
 
 // Q returns the quoted name of the role's column.
-func (l *Layout) Q(r Role) string { return l.d.Quote(l.Columns()[r]) }
+func (l *Layout) Q(r Role) string { return l.d.Quote(l.ColumnName(r)) }
 
 // Ref returns the quoted name of the table, with its schema if that is known.
 func (l *Layout) Ref() string { return QuotedName(l.d, l.Place(), l.Name) }
@@ -202,7 +202,7 @@ func (l *Layout) mine(alias, group string) string {
 }
 
 // claimRoles lists the columns that a claim returns, in scan order.
-var claimRoles = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt}
+var claimRoles = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt, RoleSnoozes}
 
 // Fields returns the select list of a claim. alias qualifies the columns and may be empty.
 func (l *Layout) Fields(alias string) string { return strings.Join(l.FieldList(alias), ", ") }
@@ -326,11 +326,11 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 	t.home = home
 	l := &Layout{Table: t, d: d, read: time.Now(), found: byName(columns)}
 	for _, came := range addedColumns {
-		if _, ok := l.found[t.Columns()[came.role]]; !ok { // the table predates the role
+		if _, ok := l.found[t.ColumnName(came.role)]; !ok { // the table predates the role
 			l.drop(came.role)
 		}
 	}
-	for i, name := range l.Columns() {
+	for i, name := range l.columns() {
 		if name == "" {
 			continue
 		}
@@ -360,7 +360,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 // UnmappedColumn returns a required column that has no role, or "" if there is none. Such a column
 // makes it impossible to publish to the table.
 func UnmappedColumn(l *Layout) string {
-	roles := l.Columns()
+	roles := l.columns()
 	var all []string
 	for name, c := range l.found {
 		if c.NotNull && !c.Default && !c.ReadOnly && !slices.Contains(roles[:], name) {
@@ -383,6 +383,10 @@ func (l *Layout) unusable(r Role, c Column) (reason, fix string) {
 		return "is NOT NULL, but must be NULL for a message without a unique key", "make it nullable"
 	case r == RoleExpiresAt && c.NotNull:
 		return "is NOT NULL, but must be NULL for a message that does not expire", "make it nullable"
+	case r == RoleSnoozes && c.Kind != KindInteger && !strings.Contains(strings.ToUpper(c.Type), "INT"):
+		return "is not an integer", "use an integer column, or clear Table.Snoozes if this column has another purpose"
+	case r == RoleSnoozes && c.NotNull && !c.Default:
+		return "is NOT NULL without a default, but publishing does not set it", "give it the default 0"
 	case r == RoleRetryAfter && l.FIFO && !c.NotNull:
 		return "is nullable, which leaves FIFO order undefined", "declare it NOT NULL"
 	case c.ReadOnly && r != RoleID && r != RolePayload && r != RoleKey && r != RoleCreatedAt:
@@ -406,8 +410,8 @@ func WithDeadTable(ctx context.Context, l *Layout, db driver.Execer, name, sourc
 			dead.columns = append(dead.columns, c)
 		}
 	}
-	for i, column := range l.Columns() {
-		if column == "" || l.clearedWhenDead(column) || slices.ContainsFunc(dead.columns, func(c Column) bool { return c.Name == column }) {
+	for i, column := range l.columns() {
+		if column == "" || l.optionalWhenDead(column) || slices.ContainsFunc(dead.columns, func(c Column) bool { return c.Name == column }) {
 			continue
 		}
 		if slices.ContainsFunc(columns, func(c Column) bool { return c.Name == column }) {
@@ -433,7 +437,7 @@ func WithDeadTable(ctx context.Context, l *Layout, db driver.Execer, name, sourc
 		}
 	}
 	for column, c := range l.found {
-		if !c.ReadOnly && !l.clearedWhenDead(column) && !slices.ContainsFunc(columns, func(d Column) bool { return d.Name == column }) {
+		if !c.ReadOnly && !l.optionalWhenDead(column) && !slices.ContainsFunc(columns, func(d Column) bool { return d.Name == column }) {
 			return nil, ConfigError(source, "DeadLetter", fmt.Sprintf("table %q has no column %q, so dead letters would lose its values", name, column), "add the column")
 		}
 	}
@@ -450,6 +454,11 @@ func WithDeadTable(ctx context.Context, l *Layout, db driver.Execer, name, sourc
 // key and does not expire.
 func (l *Layout) clearedWhenDead(column string) bool {
 	return column != "" && (column == l.Unique || column == l.ExpiresAt)
+}
+
+// optionalWhenDead reports whether a dead-letter table may lack the column.
+func (l *Layout) optionalWhenDead(column string) bool {
+	return l.clearedWhenDead(column) || column != "" && column == l.Snoozes
 }
 
 // narrower returns c restricted to the capacity of d, so that a value that fits the result fits
@@ -511,10 +520,10 @@ func RestrictRows(l *Layout, condition string) { l.among = condition }
 // Compatible reports whether the statements of the layout old can settle rows claimed with l. That
 // requires the same table and the same columns for all roles.
 func Compatible(l *Layout, old *Layout) bool {
-	if l.Ref() != old.Ref() || l.Columns() != old.Columns() {
+	if l.Ref() != old.Ref() || l.columns() != old.columns() {
 		return false
 	}
-	for _, name := range l.Columns() {
+	for _, name := range l.columns() {
 		if !reflect.DeepEqual(l.found[name], old.found[name]) {
 			return false
 		}

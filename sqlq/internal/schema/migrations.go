@@ -20,11 +20,12 @@ import (
 var addedColumns = []struct {
 	role    Role
 	version int    // the migration that adds the column; the next one adds its index, which some databases build separately
-	without string // the feature that is unavailable without the column
+	without string // the warning at start if the column is missing; empty for none
 }{
 	{RoleCreatedAt, 2, "message age is unknown"},
 	{RoleUnique, 3, "messages with a unique key are rejected"},
 	{RoleExpiresAt, 5, "messages with Expires are rejected"},
+	{RoleSnoozes, 6, ""}, // reported at the first snooze, see [UncountedSnoozes]
 }
 
 // QueueMigrations returns the versioned steps that build a queue table.
@@ -52,7 +53,7 @@ func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
 // Addition returns the migration that adds a role's column, followed by one for each index that the
 // column needs. It returns nil if the table has no column for the role.
 func (t *Table) Addition(d Dialect, version int, r Role) sqlq.Migrations {
-	column := t.Columns()[r]
+	column := t.ColumnName(r)
 	if column == "" {
 		return nil
 	}
@@ -93,9 +94,9 @@ func (t *Table) assumed(d Dialect) *Layout {
 func MigrationWarnings(ctx context.Context, t *Table, db driver.Execer, l *Layout, source string) (weak []error, err error) {
 	d := l.d
 	for _, came := range addedColumns {
-		name := t.Columns()[came.role]
+		name := t.ColumnName(came.role)
 		switch {
-		case name == "":
+		case name == "", came.without == "":
 		case !l.Has(came.role):
 			weak = append(weak, fmt.Errorf("%s: the table has no column %q, so %s: migration %d adds it; run: %s",
 				source, name, came.without, came.version, strings.Join(d.AddColumn(t, came.role), "; ")))

@@ -23,6 +23,7 @@ type Scanner struct {
 	Key       sql.NullString
 	Created   int64
 	Expires   int64
+	Snoozes   sql.NullInt64
 	TxID      sql.NullString // of the transaction
 	Dest      []any
 	Roles     []Role // the roles of the leading entries of Dest
@@ -30,7 +31,7 @@ type Scanner struct {
 
 func NewScanner(l *Layout) *Scanner {
 	s := &Scanner{Dest: make([]any, 0, len(claimRoles)+1), Roles: make([]Role, 0, len(claimRoles))}
-	into := [len(claimRoles)]any{&s.ID, &s.Payload, &s.Attempt, &s.Token, &s.Due, &s.Priority, &s.Headers, &s.Key, &s.Created, &s.Expires}
+	into := [len(claimRoles)]any{&s.ID, &s.Payload, &s.Attempt, &s.Token, &s.Due, &s.Priority, &s.Headers, &s.Key, &s.Created, &s.Expires, &s.Snoozes}
 	for i, r := range claimRoles {
 		if l.Has(r) {
 			s.Dest, s.Roles = append(s.Dest, into[i]), append(s.Roles, r)
@@ -50,12 +51,20 @@ func (s *Scanner) CustomClaimDest(rows driver.Rows) []any {
 			dest[i] = (*looseMicros)(dest[i].(*int64))
 		}
 	}
+	if last := len(s.Roles) - 1; s.Roles[last] == RoleSnoozes {
+		if n, ok := ColumnCount(rows); !ok || n <= last {
+			dest = dest[:last]
+		}
+	}
 	short := slices.IndexFunc(s.Roles, func(r Role) bool { return r == RoleCreatedAt || r == RoleExpiresAt })
 	if n, ok := ColumnCount(rows); ok && n == short {
 		return dest[:n]
 	}
 	return dest
 }
+
+// SnoozeCount returns how often the row was snoozed.
+func (s *Scanner) SnoozeCount() int { return int(min(max(s.Snoozes.Int64, 0), math.MaxInt32)) }
 
 // Message returns the message stored in the row.
 func (s *Scanner) Message(l *Layout) settle.Message {
@@ -72,12 +81,18 @@ func (s *Scanner) Message(l *Layout) settle.Message {
 
 // ColumnCount returns the number of columns in a result. It reports false if the driver does not tell.
 func ColumnCount(rows driver.Rows) (int, bool) {
+	names, ok := ResultColumns(rows)
+	return len(names), ok
+}
+
+// ResultColumns is like [ColumnCount], but returns the column names.
+func ResultColumns(rows driver.Rows) ([]string, bool) {
 	named, ok := rows.(interface{ Columns() ([]string, error) })
 	if !ok {
-		return 0, false
+		return nil, false
 	}
 	names, err := named.Columns()
-	return len(names), err == nil
+	return names, err == nil
 }
 
 // looseMicros scans a time in microseconds since 1970 as custom SQL returns it: NULL, a number of

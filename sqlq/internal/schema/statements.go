@@ -21,15 +21,20 @@ const (
 	EventRetryAfter
 	EventDeadLetter
 	EventRelease
-	EventFree // released, with the attempt counted
+	EventFree   // released, with the attempt counted
+	EventSnooze // released until a time, and counted as a snooze
+	EventDefer  // released until a time
 	EventCount
 )
 
-var eventNames = [EventCount]string{"Ack", "Drop", "Retry", "RetryAfter", "DeadLetter", "Release", "free"}
+var eventNames = [EventCount]string{"Ack", "Drop", "Retry", "RetryAfter", "DeadLetter", "Release", "free", "snooze", "defer"}
+
+// Refunds reports whether the event returns the row to the queue without spending an attempt.
+func (e Event) Refunds() bool { return e == EventRelease || e == EventSnooze || e == EventDefer }
 
 // byEvent returns the custom statements of each event.
 func byEvent(s *sqlq.Statements) [EventCount][]string {
-	return [...][]string{s.Ack, s.Drop, s.Retry, s.RetryAfter, s.DeadLetter, s.Release, nil}
+	return [...][]string{s.Ack, s.Drop, s.Retry, s.RetryAfter, s.DeadLetter, s.Release, nil, nil, nil}
 }
 
 // EventOf returns the event that applies the verdict.
@@ -49,6 +54,14 @@ func EventOf(v settle.Verdict, deadLetter bool) Event {
 			return EventDeadLetter
 		}
 		return EventDrop
+	case settle.ActionSnooze:
+		switch {
+		case !v.Deferred:
+			return EventSnooze
+		case v.Delay > 0:
+			return EventDefer
+		}
+		return EventRelease
 	default:
 		return EventRelease
 	}
@@ -125,6 +138,9 @@ func (b *builder) rejectLeaseStatements() {
 // settlement compiles the statements of an event: the custom ones if set, otherwise the built-in
 // ones.
 func (b *builder) settlement(e Event, mine []string) {
+	if release := b.l.Statements.Release; len(release) > 0 && (e == EventSnooze || e == EventDefer) {
+		mine = b.l.customSnooze(e, release)
+	}
 	if len(mine) == 0 {
 		mine = b.l.settlement(e)
 		c, ok := ChangeFor(b.l, e, PerRow)
@@ -315,11 +331,16 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 		set(RoleExpiresAt, "NULL", "")
 		set(RoleRetryAfter, l.d.Now(l.Column(RoleRetryAfter)), "") // the time of dead-lettering
 		cause()
-	case EventRelease:
+	case EventRelease, EventSnooze, EventDefer:
+		if e != EventRelease {
+			c = l.postponement(e, per)
+		}
 		if l.Has(RoleAttempt) && !l.Locked() {
 			set(RoleAttempt, per("attempt")+" - 1", "")
 		}
-		unlock()
+		if !l.defersByLease(e) {
+			unlock()
+		}
 	case EventFree:
 		unlock()
 	}

@@ -47,11 +47,12 @@ const (
 	RoleCreatedAt
 	RoleUnique
 	RoleExpiresAt
+	RoleSnoozes
 	RoleCount
 )
 
 var roleNames = [...]string{
-	"ID", "Payload", "Group", "Attempt", "RetryAfter", "LockedUntil", "ProcessedAt", "Priority", "Headers", "Key", "Cause", "CreatedAt", "Unique", "ExpiresAt",
+	"ID", "Payload", "Group", "Attempt", "RetryAfter", "LockedUntil", "ProcessedAt", "Priority", "Headers", "Key", "Cause", "CreatedAt", "Unique", "ExpiresAt", "Snoozes",
 }
 
 // String returns the name of the Table field.
@@ -65,12 +66,23 @@ func (r Role) String() string {
 // names returns the field that holds each role's column name.
 func (t *Table) names() [RoleCount]*string {
 	return [...]*string{
-		&t.ID, &t.Payload, &t.Group, &t.Attempt, &t.RetryAfter, &t.LockedUntil, &t.ProcessedAt, &t.Priority, &t.Headers, &t.Key, &t.Cause, &t.CreatedAt, &t.Unique, &t.ExpiresAt,
+		&t.ID, &t.Payload, &t.Group, &t.Attempt, &t.RetryAfter, &t.LockedUntil, &t.ProcessedAt, &t.Priority, &t.Headers, &t.Key, &t.Cause, &t.CreatedAt, &t.Unique, &t.ExpiresAt, &t.Snoozes,
 	}
 }
 
-// Columns returns the column name for each role. The name is empty if the table has no such column.
-func (t *Table) Columns() (all [RoleCount]string) {
+// ColumnName returns the name of the role's column, or "" if the table has no such column.
+func (t *Table) ColumnName(r Role) string { return *t.names()[r] }
+
+// Columns returns the column names of the roles up to RoleExpiresAt. The length of the array is
+// fixed, so use [Table.ColumnName] for a role that may be a later one.
+func (t *Table) Columns() (all [RoleExpiresAt + 1]string) {
+	names := t.columns()
+	copy(all[:], names[:])
+	return all
+}
+
+// columns returns the column name for each role.
+func (t *Table) columns() (all [RoleCount]string) {
 	for r, name := range t.names() {
 		all[r] = *name
 	}
@@ -95,7 +107,7 @@ func LeaseOf(t *Table) time.Duration {
 
 // Validate checks the settings that are independent of the database, and returns the first error.
 func Validate(t *Table, source string) error {
-	columns := t.Columns()
+	columns := t.columns()
 	if t.Name == "" {
 		return ConfigError(source, "Name", "it is empty", "set the table name")
 	}

@@ -5,6 +5,7 @@ CREATE TABLE IF NOT EXISTS `jobs` (
     `created_at` DATETIME(6) DEFAULT (UTC_TIMESTAMP(6)),
     `expires_at` DATETIME(6),
     `attempt` INT NOT NULL DEFAULT 1,
+    `snoozes` INT NOT NULL DEFAULT 0,
     `queue` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
     `msg_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
     `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
@@ -46,7 +47,7 @@ SELECT r.settle_a, r.settle_b FROM (SELECT q.settle_a, q.settle_b FROM (SELECT c
 
 -- take :ids :group :ids :group
 UPDATE `jobs` AS t SET t.`attempt` = LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483646) + 1 WHERE t.`id` IN ? AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
-SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) AS SIGNED), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`created_at`), -9223372036854775808), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`expires_at`), -9223372036854775808) FROM `jobs` AS t WHERE t.`id` IN ? AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
+SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) AS SIGNED), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`created_at`), -9223372036854775808), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`expires_at`), -9223372036854775808), t.`snoozes` FROM `jobs` AS t WHERE t.`id` IN ? AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
 
 -- unlock :lock
 SELECT RELEASE_LOCK(?);
@@ -92,6 +93,20 @@ UPDATE `jobs` SET `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
 -- release many :rows :rows
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `attempt` = s.settle_attempt - 1;
+
+-- snooze :delay :attempt :id :attempt
+UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `snoozes` = CASE WHEN `snoozes` >= 2147483647 THEN `snoozes` WHEN `snoozes` > 0 THEN `snoozes` + 1 ELSE 1 END, `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
+
+-- snooze many :rows :rows
+SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE FOR UPDATE /*!80000 OF t */;
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `snoozes` = CASE WHEN `snoozes` >= 2147483647 THEN `snoozes` WHEN `snoozes` > 0 THEN `snoozes` + 1 ELSE 1 END, `attempt` = s.settle_attempt - 1;
+
+-- defer :delay :attempt :id :attempt
+UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
+
+-- defer many :rows :rows
+SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE FOR UPDATE /*!80000 OF t */;
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `attempt` = s.settle_attempt - 1;
 
 -- put off :delay :attempt :id :attempt
 UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ?) IS TRUE;

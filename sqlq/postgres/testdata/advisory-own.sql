@@ -52,6 +52,18 @@ UPDATE "own ""jobs""" SET "try" = $1 - 1 WHERE "uuid" = CAST(CAST($2 AS text) AS
 -- release many :ids :attempts
 UPDATE "own ""jobs""" AS t SET "try" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
+-- snooze :delay :attempt :id
+UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "try" = $2 - 1 WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint)) IS TRUE;
+
+-- snooze many :ids :attempts :delays
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond', "try" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+
+-- defer :delay :attempt :id
+UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "try" = $2 - 1 WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint)) IS TRUE;
+
+-- defer many :ids :attempts :delays
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond', "try" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+
 -- put off :delay :attempt :id
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "try" = $2 - 1 WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint)) IS TRUE;
 

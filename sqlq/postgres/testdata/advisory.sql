@@ -71,6 +71,18 @@ UPDATE "jobs" SET "attempt" = $1 - 1 WHERE "id" = CAST($2 AS bigint) AND ("attem
 -- release many :ids :attempts
 UPDATE "jobs" AS t SET "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
+-- snooze :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
+
+-- snooze many :ids :attempts :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+
+-- defer :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
+
+-- defer many :ids :attempts :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+
 -- put off :delay :attempt :id
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
 

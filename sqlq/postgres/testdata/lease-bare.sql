@@ -64,6 +64,18 @@ UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("lo
 -- free many :ids :tokens
 UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
+-- snooze :id :token
+UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
+
+-- snooze many :ids :tokens
+UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+
+-- defer :id :token
+UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("locked_until" = CAST($2 AS timestamp with time zone)) IS TRUE;
+
+-- defer many :ids :tokens
+UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+
 -- put off :delay :id :token
 UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint) AND ("locked_until" = CAST($3 AS timestamp with time zone)) IS TRUE;
 

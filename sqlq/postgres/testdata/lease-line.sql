@@ -85,6 +85,18 @@ UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = CAST($1 AS bigint) AND ("at
 -- free many :ids :attempts :tokens
 UPDATE "jobs" AS t SET "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt AND t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
+-- snooze :delay :attempt :id :token
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1, "locked_until" = NULL WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint) AND "locked_until" = CAST($4 AS timestamp with time zone)) IS TRUE;
+
+-- snooze many :ids :attempts :tokens :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "attempt" = s.settle_attempt - 1, "locked_until" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), unnest((SELECT CAST($4 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt AND t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+
+-- defer :delay :attempt :id :token
+UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint) AND "locked_until" = CAST($4 AS timestamp with time zone)) IS TRUE;
+
+-- defer many :ids :attempts :tokens :delays
+UPDATE "jobs" AS t SET "locked_until" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), unnest((SELECT CAST($4 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt AND t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+
 -- put off :delay :attempt :id :token
 UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint) AND "locked_until" = CAST($4 AS timestamp with time zone)) IS TRUE;
 

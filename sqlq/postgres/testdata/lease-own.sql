@@ -67,6 +67,18 @@ UPDATE "own ""jobs""" SET "lock" = NULL WHERE "uuid" = CAST(CAST($1 AS text) AS 
 -- free many :ids :attempts :tokens
 UPDATE "own ""jobs""" AS t SET "lock" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_token, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
+-- snooze :delay :attempt :id :token
+UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "try" = $2 - 1, "lock" = NULL WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;
+
+-- snooze many :ids :attempts :tokens :delays
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond', "try" = s.settle_attempt - 1, "lock" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), unnest((SELECT CAST($4 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+
+-- defer :delay :attempt :id :token
+UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "try" = $2 - 1, "lock" = NULL WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;
+
+-- defer many :ids :attempts :tokens :delays
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond', "try" = s.settle_attempt - 1, "lock" = NULL FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), unnest((SELECT CAST($4 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) AND (t."try" = s.settle_attempt AND t."lock" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
+
 -- put off :delay :attempt :id :token
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond', "lock" = NULL, "try" = $2 - 1 WHERE "uuid" = CAST(CAST($3 AS text) AS uuid) AND ("try" = CAST($2 AS bigint) AND "lock" = CAST($4 AS timestamp with time zone)) IS TRUE;
 

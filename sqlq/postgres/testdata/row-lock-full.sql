@@ -72,6 +72,18 @@ DELETE FROM "settle_golden"."jobs" WHERE "id" = CAST($1 AS bigint);
 -- deadletter many :ids :causes
 WITH settle_moved AS (DELETE FROM "settle_golden"."jobs" AS t USING ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING t."id", statement_timestamp() AS "retry_after", t."processed_at", least(greatest(coalesce(t."attempt", 1), 1), 2147483646) + 1 AS "attempt", t."priority", t."queue", t."msg_key", t."payload", t."headers", s.settle_cause AS "cause", s.settle_n), settle_kept AS (INSERT INTO "settle_golden"."jobs_dead" ("id", "retry_after", "processed_at", "attempt", "priority", "queue", "msg_key", "payload", "headers", "cause") OVERRIDING SYSTEM VALUE SELECT CASE WHEN EXISTS (SELECT 1 FROM "settle_golden"."jobs_dead" AS x WHERE x."id" = m."id") THEN greatest((SELECT max(x."id") FROM "settle_golden"."jobs_dead" AS x), (SELECT max(x."id") FROM settle_moved AS x)) + m.settle_n ELSE m."id" END, "retry_after", "processed_at", "attempt", "priority", "queue", "msg_key", "payload", "headers", "cause" FROM settle_moved AS m RETURNING 1) SELECT CASE WHEN (SELECT count(*) FROM settle_kept) = (SELECT count(*) FROM settle_moved) THEN settle_n - 1 ELSE CAST('a trigger, rule or policy of the dead-letter table suppressed the insert: ' || (SELECT count(*) FROM settle_kept) AS bigint) END FROM settle_moved;
 
+-- snooze :delay :id
+UPDATE "settle_golden"."jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);
+
+-- snooze many :ids :delays
+UPDATE "settle_golden"."jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+
+-- defer :delay :id
+UPDATE "settle_golden"."jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);
+
+-- defer many :ids :delays
+UPDATE "settle_golden"."jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+
 -- put off :delay :id
 UPDATE "settle_golden"."jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);
 

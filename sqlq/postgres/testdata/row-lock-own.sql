@@ -52,6 +52,18 @@ UPDATE "own ""jobs""" SET "try" = least(greatest(coalesce("try", 1), 1), 32766) 
 -- deadletter many :dead :ids
 UPDATE "own ""jobs""" AS t SET "try" = least(greatest(coalesce("try", 1), 1), 32766) + 1, "kind" = CAST($1 AS text), "due" = (statement_timestamp() AT TIME ZONE 'UTC') FROM ROWS FROM (unnest((SELECT CAST($2 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS text[]))))) AS s(settle_id, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($2 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
 
+-- snooze :delay :id
+UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond' WHERE "uuid" = CAST(CAST($2 AS text) AS uuid);
+
+-- snooze many :ids :delays
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
+
+-- defer :delay :id
+UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond' WHERE "uuid" = CAST(CAST($2 AS text) AS uuid);
+
+-- defer many :ids :delays
+UPDATE "own ""jobs""" AS t SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST(s.settle_delay AS bigint) + 500) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS text[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS text[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."uuid" = ANY(CAST(CAST((SELECT CAST($1 AS text[])) AS text[]) AS uuid[])) AND t."uuid" = CAST(CAST(s.settle_id AS text) AS uuid) RETURNING s.settle_n - 1;
+
 -- put off :delay :id
 UPDATE "own ""jobs""" SET "due" = (statement_timestamp() AT TIME ZONE 'UTC') + (CAST($1 AS bigint) + 500) * interval '1 microsecond' WHERE "uuid" = CAST(CAST($2 AS text) AS uuid);
 

@@ -65,6 +65,18 @@ UPDATE "jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483
 -- deadletter many :dead :ids :causes
 UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "queue" = CAST($1 AS text), "retry_after" = statement_timestamp(), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($2 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
+-- snooze :delay :id
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);
+
+-- snooze many :ids :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+
+-- defer :delay :id
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);
+
+-- defer many :ids :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond' FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+
 -- put off :delay :id
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE "id" = CAST($2 AS bigint);
 

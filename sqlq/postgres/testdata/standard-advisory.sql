@@ -5,6 +5,7 @@ CREATE TABLE IF NOT EXISTS "jobs" (
     "created_at" timestamptz DEFAULT statement_timestamp(),
     "expires_at" timestamptz,
     "attempt" integer NOT NULL DEFAULT 1,
+    "snoozes" integer NOT NULL DEFAULT 0,
     "queue" text NOT NULL,
     "msg_key" text,
     "unique_key" text,
@@ -45,7 +46,7 @@ SELECT r.settle_a, r.settle_b FROM (SELECT q.settle_a, q.settle_b, q.settle_n FR
 SELECT (CAST(classid AS bigint) << 32) | CAST(objid AS bigint) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND database = (SELECT oid FROM pg_database WHERE datname = current_database());
 
 -- take :ids :group
-UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce(t."attempt", 1), 1), 2147483646) + 1 WHERE t."id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."id" = ANY(CAST($1 AS bigint[])) AND ((t."locked_until" IS NULL OR t."locked_until" <= statement_timestamp()) AND t."queue" = CAST($2 AS text) AND t."retry_after" <= statement_timestamp()) IS TRUE FOR NO KEY UPDATE OF t SKIP LOCKED)) RETURNING CAST(t."id" AS bigint), t."payload", CAST(least(greatest(coalesce(t."attempt", 1), 1), 2147483647) AS bigint), CASE WHEN isfinite(t."retry_after") THEN CAST(extract(epoch FROM t."retry_after") * 1000000 AS bigint) WHEN t."retry_after" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."headers" AS text), CAST(t."msg_key" AS text), CASE WHEN isfinite(t."created_at") THEN CAST(extract(epoch FROM t."created_at") * 1000000 AS bigint) WHEN t."created_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CASE WHEN isfinite(t."expires_at") THEN CAST(extract(epoch FROM t."expires_at") * 1000000 AS bigint) WHEN t."expires_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END;
+UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce(t."attempt", 1), 1), 2147483646) + 1 WHERE t."id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."id" = ANY(CAST($1 AS bigint[])) AND ((t."locked_until" IS NULL OR t."locked_until" <= statement_timestamp()) AND t."queue" = CAST($2 AS text) AND t."retry_after" <= statement_timestamp()) IS TRUE FOR NO KEY UPDATE OF t SKIP LOCKED)) RETURNING CAST(t."id" AS bigint), t."payload", CAST(least(greatest(coalesce(t."attempt", 1), 1), 2147483647) AS bigint), CASE WHEN isfinite(t."retry_after") THEN CAST(extract(epoch FROM t."retry_after") * 1000000 AS bigint) WHEN t."retry_after" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."headers" AS text), CAST(t."msg_key" AS text), CASE WHEN isfinite(t."created_at") THEN CAST(extract(epoch FROM t."created_at") * 1000000 AS bigint) WHEN t."created_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CASE WHEN isfinite(t."expires_at") THEN CAST(extract(epoch FROM t."expires_at") * 1000000 AS bigint) WHEN t."expires_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."snoozes" AS bigint);
 
 -- unlock :lock
 SELECT pg_advisory_unlock(CAST($1 AS bigint));
@@ -85,6 +86,18 @@ UPDATE "jobs" SET "attempt" = $1 - 1 WHERE "id" = CAST($2 AS bigint) AND ("attem
 
 -- release many :ids :attempts
 UPDATE "jobs" AS t SET "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+
+-- snooze :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
+
+-- snooze many :ids :attempts :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+
+-- defer :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
+
+-- defer many :ids :attempts :delays
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- put off :delay :attempt :id
 UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;

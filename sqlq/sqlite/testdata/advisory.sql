@@ -47,6 +47,12 @@ UPDATE "jobs" SET "queue" = ?1, "retry_after" = ?2, "cause" = ?3 WHERE "id" = ?4
 -- release :attempt :id
 UPDATE "jobs" SET "attempt" = ?1 - 1 WHERE "id" = ?2 AND ("attempt" = ?1) IS TRUE;
 
+-- snooze :now :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3) IS TRUE;
+
+-- defer :now :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3) IS TRUE;
+
 -- put off :now :delay :attempt :id
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3) IS TRUE;
 

@@ -43,6 +43,12 @@ UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = ?1 AND ("locked_until" = ?2
 -- free :id :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = ?1 AND ("locked_until" = ?2) IS TRUE;
 
+-- snooze :id :token
+UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = ?1 AND ("locked_until" = ?2) IS TRUE;
+
+-- defer :id :token
+UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = ?1 AND ("locked_until" = ?2) IS TRUE;
+
 -- put off :now :delay :id :token
 UPDATE "jobs" SET "locked_until" = ?1 + ?2 WHERE "id" = ?3 AND ("locked_until" = ?4) IS TRUE;
 

@@ -52,6 +52,12 @@ UPDATE "jobs" SET "attempt" = ?1 - 1, "locked_until" = NULL WHERE "id" = ?2 AND 
 -- free :id :attempt :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = ?1 AND ("attempt" = ?2 AND "locked_until" = ?3) IS TRUE;
 
+-- snooze :now :delay :attempt :id :token
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1, "locked_until" = NULL WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
+
+-- defer :now :delay :attempt :id :token
+UPDATE "jobs" SET "locked_until" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
+
 -- put off :now :delay :attempt :id :token
 UPDATE "jobs" SET "locked_until" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
 

@@ -37,6 +37,12 @@ UPDATE "own jobs" SET "try" = ?1 - 1, "lock" = NULL WHERE "uuid" = ?2 AND ("try"
 -- free :id :attempt :token
 UPDATE "own jobs" SET "lock" = NULL WHERE "uuid" = ?1 AND ("try" = ?2 AND "lock" = ?3) IS TRUE;
 
+-- snooze :now :delay :attempt :id :token
+UPDATE "own jobs" SET "due" = ?1 + ?2, "try" = ?3 - 1, "lock" = NULL WHERE "uuid" = ?4 AND ("try" = ?3 AND "lock" = ?5) IS TRUE;
+
+-- defer :now :delay :attempt :id :token
+UPDATE "own jobs" SET "due" = ?1 + ?2, "try" = ?3 - 1, "lock" = NULL WHERE "uuid" = ?4 AND ("try" = ?3 AND "lock" = ?5) IS TRUE;
+
 -- put off :now :delay :attempt :id :token
 UPDATE "own jobs" SET "due" = ?1 + ?2, "lock" = NULL, "try" = ?3 - 1 WHERE "uuid" = ?4 AND ("try" = ?3 AND "lock" = ?5) IS TRUE;
 

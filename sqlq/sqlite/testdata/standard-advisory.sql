@@ -2,6 +2,7 @@ CREATE TABLE IF NOT EXISTS "jobs" (
     "id" INTEGER PRIMARY KEY AUTOINCREMENT,
     "queue" TEXT NOT NULL,
     "attempt" INTEGER NOT NULL DEFAULT 1,
+    "snoozes" INTEGER NOT NULL DEFAULT 0,
     "retry_after" INTEGER NOT NULL DEFAULT (CAST(unixepoch('subsec') * 1000000 AS INTEGER)),
     "locked_until" INTEGER,
     "created_at" INTEGER,
@@ -54,7 +55,7 @@ SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE
 SELECT t."id" AS a, 'jobs-' || coalesce(CAST(t."id" AS TEXT), '') AS b FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" <= ?1 AND 'jobs-' || coalesce(CAST(t."id" AS TEXT), '') NOT IN (SELECT value FROM json_each(?3)) ORDER BY t."retry_after", t."id" LIMIT +?4;
 
 -- take :id :group :now
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808);
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes";
 
 -- ack :id :attempt
 DELETE FROM "jobs" WHERE "id" = ?1 AND ("attempt" = ?2) IS TRUE;
@@ -73,6 +74,12 @@ UPDATE "jobs" SET "queue" = ?1, "unique_key" = NULL, "expires_at" = NULL, "retry
 
 -- release :attempt :id
 UPDATE "jobs" SET "attempt" = ?1 - 1 WHERE "id" = ?2 AND ("attempt" = ?1) IS TRUE;
+
+-- snooze :now :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3) IS TRUE;
+
+-- defer :now :delay :attempt :id
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3) IS TRUE;
 
 -- put off :now :delay :attempt :id
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3) IS TRUE;

@@ -2,6 +2,7 @@ CREATE TABLE IF NOT EXISTS "jobs" (
     "id" INTEGER PRIMARY KEY AUTOINCREMENT,
     "queue" TEXT NOT NULL,
     "attempt" INTEGER NOT NULL DEFAULT 1,
+    "snoozes" INTEGER NOT NULL DEFAULT 0,
     "retry_after" INTEGER NOT NULL DEFAULT (CAST(unixepoch('subsec') * 1000000 AS INTEGER)),
     "locked_until" INTEGER,
     "created_at" INTEGER,
@@ -51,10 +52,10 @@ SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELEC
 SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL;
 
 -- claim :now :lease :group :limit
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808);
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes";
 
 -- claim of one :now :lease :group :limit
-SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."headers" AS f, t."msg_key" AS g, coalesce(t."created_at", -9223372036854775808) AS h, coalesce(t."expires_at", -9223372036854775808) AS i FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4;
+SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."headers" AS f, t."msg_key" AS g, coalesce(t."created_at", -9223372036854775808) AS h, coalesce(t."expires_at", -9223372036854775808) AS i, t."snoozes" AS j FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4;
 
 -- mark of one :attempt :token :id
 UPDATE "jobs" SET "attempt" = ?1, "locked_until" = ?2 WHERE "id" = ?3;
@@ -82,6 +83,12 @@ UPDATE "jobs" SET "attempt" = ?1 - 1, "locked_until" = NULL WHERE "id" = ?2 AND 
 
 -- free :id :attempt :token
 UPDATE "jobs" SET "locked_until" = NULL WHERE "id" = ?1 AND ("attempt" = ?2 AND "locked_until" = ?3) IS TRUE;
+
+-- snooze :now :delay :attempt :id :token
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = ?3 - 1, "locked_until" = NULL WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
+
+-- defer :now :delay :attempt :id :token
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1, "locked_until" = NULL WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
 
 -- put off :now :delay :attempt :id :token
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;

@@ -1,0 +1,69 @@
+package schema
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+)
+
+// A snooze is a release that also sets the due time and increments the Snoozes column.
+
+// CanSnooze reports whether the table can apply a snooze wherever it can apply a delayed retry. It
+// cannot if only custom statements know how to delay a row.
+func CanSnooze(t *Table) bool { return t.RetryAfter != "" || len(t.Statements.RetryAfter) == 0 }
+
+// defersByLease reports whether the event hides the row with a lease instead of a due time. A FIFO
+// row that waits for a shared limit thereby stays first among the rows of its key.
+func (l *Layout) defersByLease(e Event) bool { return e == EventDefer && l.FIFO }
+
+// postponement returns the assignments that EventSnooze or EventDefer adds to a release.
+func (l *Layout) postponement(e Event, per func(string) string) (c Change) {
+	until := RoleRetryAfter
+	if l.defersByLease(e) {
+		until = RoleLockedUntil
+	}
+	if l.Has(until) {
+		c.Set, c.Lists = []string{l.Q(until) + " = " + l.d.Later(l.Column(until), per("delay"))}, []string{"delay"}
+	}
+	if e == EventSnooze && l.Has(RoleSnoozes) {
+		most := int64(math.MaxInt32)
+		if limit := l.Column(RoleSnoozes).Max; limit > 0 {
+			most = min(most, limit)
+		}
+		c.Set = append(c.Set, fmt.Sprintf("%s = CASE WHEN %[1]s >= %d THEN %[1]s WHEN %[1]s > 0 THEN %[1]s + 1 ELSE 1 END", l.Q(RoleSnoozes), most))
+	}
+	return c
+}
+
+// customSnooze returns the statements of EventSnooze or EventDefer for a table with a custom
+// release, which may undo more of a claim than the built-in one. The last statement needs no fence,
+// because the release has locked the row in the same transaction.
+func (l *Layout) customSnooze(e Event, release []string) []string {
+	c := l.postponement(e, NamedParam)
+	if len(c.Set) == 0 {
+		return release
+	}
+	return append(slices.Clone(release), fmt.Sprintf("UPDATE %s SET %s WHERE %s = %s", l.Ref(), strings.Join(c.Set, ", "), l.Q(RoleID), l.In(RoleID, ":id")))
+}
+
+// UncountedSnoozes returns the warning for a table that lacks the Snoozes column that t names, or
+// nil. It is reported at the first snooze, so that programs that never snooze are not warned.
+func UncountedSnoozes(t *Table, l *Layout, source string) error {
+	if t.Snoozes == "" || l.Has(RoleSnoozes) {
+		return nil
+	}
+	step := t.Addition(l.d, addedIn(RoleSnoozes), RoleSnoozes)[0]
+	return fmt.Errorf("%s: the table has no column %q, so Delivery.Snoozes stays 0: migration %d adds it; run: %s",
+		source, t.Snoozes, step.Version, strings.Join(step.Up, "; "))
+}
+
+// addedIn returns the migration that adds the role's column.
+func addedIn(r Role) int {
+	for _, added := range addedColumns {
+		if added.role == r {
+			return added.version
+		}
+	}
+	return 1
+}

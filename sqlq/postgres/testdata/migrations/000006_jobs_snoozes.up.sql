@@ -1,0 +1,1 @@
+ALTER TABLE "jobs" ADD COLUMN "snoozes" integer NOT NULL DEFAULT 0;
