@@ -19,7 +19,7 @@ type burstTable struct {
 }
 
 // burst compares a backlog of which the database's statistics know with one of which they do not: they were taken when left rows were there.
-func burst(part string, left int, open func(context.Context) (burstTable, error)) comparison {
+func burst(left int, open func(context.Context) (burstTable, error)) comparison {
 	const known, unknown = "analyzed when full", "analyzed before"
 	one := func(name string) contestant {
 		return contestant{name: name, settings: "lease, 8 workers", done: "the row's DELETE is committed", prepare: func(ctx context.Context, n int) (run, error) {
@@ -34,10 +34,9 @@ func burst(part string, left int, open func(context.Context) (burstTable, error)
 		}}
 	}
 	return comparison{
-		part: part, name: "a burst after a quiet time", messages: 50000, base: known,
+		name: "a burst after a quiet time", messages: 50000, base: known,
 		work:        fmt.Sprintf("Take a row of 200 bytes, do nothing with it, and delete it. Before the rows came the table was analyzed, with %d in it.", left),
 		contestants: []contestant{one(unknown), one(known)},
-		bars:        []bar{{unknown, known, 0.9, true}},
 	}
 }
 

@@ -54,8 +54,8 @@ var graveyards = []graveyard{
 		}
 		return deadRows(ctx, db.Queue(deadTable), n, func() { db.Close() })
 	}},
-	{"MySQL", mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.letters},
-	{"MariaDB", mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.letters},
+	{"MySQL", configuredMySQL.letters},
+	{"MariaDB", configuredMariaDB.letters},
 	{"RabbitMQ, classic", func(ctx context.Context, n int) (deadletter.Queue, string, func(), error) {
 		return rabbitLetters(ctx, "classic", n)
 	}},

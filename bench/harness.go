@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"runtime/pprof"
 	"slices"
 	"syscall"
 	"time"
@@ -12,64 +13,68 @@ import (
 	"github.com/settlemq/settle/internal/figures"
 )
 
-// comparison is contestants on the same work in one run. They alternate: each
-// round runs every contestant once, in an order of its own, so that nobody always
-// follows the same other and finds the server as that one left it.
+// comparison runs several contestants on the same work. Each round runs every contestant once, in a
+// shuffled order, so that none always inherits the server from the same predecessor.
 type comparison struct {
-	part     string // what -only selects, such as "sqlite"
-	name     string
-	work     string // one sentence: what every contestant does
-	messages int    // of one run of one contestant
-	// base is the contestant that ratios are against. It runs twice a round: the
-	// difference shows the noise, and the ratios are against the median of all its runs.
+	name string
+	work string // what every contestant does
+	// messages is the size of a run. With span, it is the size of the first warm-up run only.
+	messages int
+	// span bounds the rounds by time, in multiples of -duration: the warm-up measures each
+	// contestant's rate, and its runs are sized to last that long.
+	span float64
+	// warmUps is the number of additional warm-up rounds, for a server with a JIT compiler.
+	warmUps int
+	// base is the contestant that ratios refer to. Without span it runs twice in each round, and the
+	// difference between its two rows shows the noise.
 	base string
-	// contestants in the order of the report.
-	contestants []contestant
-	bars        []bar
-	cpuBars     []bar // of CPU a message, at most
-	// missed is the reason that a profile gave where a bar was missed; it is printed where one is.
-	missed string
+	// ideal is the rate that a consumer without overhead would reach, if the handlers bound it.
+	ideal       float64
+	contestants []contestant // in the order of the report
 }
 
-// contestant does the work once.
+// role selects a contestant's column on the headline page.
+type role int
+
+const (
+	roleSettle role = iota
+	roleRaw
+	rolePeer
+)
+
+// contestant is one way to do a comparison's work.
 type contestant struct {
-	name string
-	// done says what holds when it reports a message as done.
-	done string
-	// settings says how it is set up, where that is not plain from its name.
-	settings string
-	// prepare makes ready what is not measured, for n messages.
+	name     string
+	role     role
+	settings string // optional
+	done     string // optional: the point at which a message counts as done
+	// prepare sets up a run of n messages. It is not timed.
 	prepare func(ctx context.Context, n int) (run, error)
 }
 
-// run is one prepared run: do is measured, end is not.
+// run is a prepared run. Only do is timed, and only do is required.
 type run struct {
-	do  func(ctx context.Context) error
-	end func()
-	// notes are figures of the run beside its speed, such as statements a message.
+	do func(ctx context.Context) error
+	// check verifies on the server that the work was done.
+	check func(ctx context.Context) error
+	end   func()
+	// notes returns further figures, such as statements per message.
 	notes func() map[string]float64
-	// slower says that it does that many times fewer messages than it was asked to; 0: all.
+	// slower is the factor by which the run has fewer messages than requested.
 	slower int
 }
 
-// bar is what an issue of the project asks of a ratio of speeds.
-type bar struct {
-	contestant, against string
-	ratio               float64
-	aim                 bool // to be aimed at; else it must hold
-}
-
-// sample is one measured run.
+// sample is the result of one run.
 type sample struct {
 	perSecond float64
-	cpu       time.Duration // a message, of the whole process, user and system
-	allocs    float64       // a message
-	bytes     float64       // allocated a message
+	cpu       time.Duration // per message, user and system time of the whole process
+	allocs    float64       // per message
+	bytes     float64       // allocated per message
 	peak      uint64        // the largest heap seen
 	notes     map[string]float64
 }
 
-// slower has a contestant do that many times fewer messages.
+// slower divides the number of messages of a slow contestant by times.
 func slower(prepare func(context.Context, int) (run, error), times int) func(context.Context, int) (run, error) {
 	return func(ctx context.Context, n int) (run, error) {
 		r, err := prepare(ctx, max(1, n/times))
@@ -78,37 +83,57 @@ func slower(prepare func(context.Context, int) (run, error), times int) func(con
 	}
 }
 
+// again is the suffix of the base's second row.
 const again = " (again)"
 
-// against returns the samples of a contestant that another is compared with.
-func against(samples map[string][]sample, name string) []sample {
-	return slices.Concat(samples[name], samples[name+again])
-}
+// maxGrowth caps the size of a time-bounded run, as a multiple of comparison.messages.
+const maxGrowth = 50
 
-// measure runs the comparison and returns the samples of each contestant.
-func (c *comparison) measure(ctx context.Context, rounds, scale int) (map[string][]sample, error) {
-	field := slices.Clone(c.contestants)
+// measure runs the warm-up and the rounds.
+func (c *comparison) measure(ctx context.Context, conf config) (figures.Comparison, error) {
+	var field []contestant
 	for _, one := range c.contestants {
-		if one.name == c.base {
+		field = append(field, one)
+		if one.name == c.base && c.span == 0 {
 			one.name += again
 			field = append(field, one)
 		}
 	}
-	samples := make(map[string][]sample)
-	n := max(1, c.messages/scale)
-	for round := range rounds + 1 { // the first warms up and does not count
-		rand.New(rand.NewPCG(0, uint64(round))).Shuffle(len(field), func(i, j int) { field[i], field[j] = field[j], field[i] })
-		for _, one := range field {
-			s, err := one.measure(ctx, n)
+	n := max(1, c.messages/conf.scale)
+	result := figures.Comparison{Name: c.name, Base: c.base, Messages: n, Contestants: make([]figures.Contestant, len(field))}
+	sizes := slices.Repeat([]int{n}, len(field))
+	for round := -c.warmUps; round <= conf.rounds; round++ {
+		for _, i := range rand.New(rand.NewPCG(0, uint64(round))).Perm(len(field)) {
+			s, err := field[i].measure(ctx, sizes[i])
 			if err != nil {
-				return nil, fmt.Errorf("%s: %s: %s: %w", c.part, c.name, one.name, err)
+				return result, fmt.Errorf("%s: %s: %w", c.name, field[i].name, err)
 			}
-			if round > 0 {
-				samples[one.name] = append(samples[one.name], s)
+			switch into := &result.Contestants[i]; {
+			case round > 0:
+				into.Name = field[i].name
+				s.addTo(into)
+			case c.span > 0:
+				seconds := c.span * conf.duration.Seconds() / float64(conf.scale)
+				sizes[i] = min(max(1, int(s.perSecond*seconds)), maxGrowth*n)
+				into.Messages = sizes[i]
 			}
 		}
 	}
-	return samples, nil
+	return result, nil
+}
+
+func (s sample) addTo(c *figures.Contestant) {
+	c.PerSecond = append(c.PerSecond, s.perSecond)
+	c.CPU = append(c.CPU, float64(s.cpu)/float64(time.Microsecond))
+	c.Allocations = append(c.Allocations, s.allocs)
+	c.Bytes = append(c.Bytes, s.bytes)
+	c.PeakHeap = append(c.PeakHeap, float64(s.peak))
+	for note, v := range s.notes {
+		if c.Notes == nil {
+			c.Notes = make(map[string][]float64)
+		}
+		c.Notes[note] = append(c.Notes[note], v)
+	}
 }
 
 // runLimit bounds one run of one contestant.
@@ -129,7 +154,7 @@ func (one contestant) measure(ctx context.Context, n int) (sample, error) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	cpu, start := cpuTime(), time.Now()
-	err = r.do(ctx)
+	pprof.Do(ctx, pprof.Labels("contestant", one.name), func(ctx context.Context) { err = r.do(ctx) })
 	took := time.Since(start)
 	n = max(1, n/max(1, r.slower))
 	cpu = cpuTime() - cpu
@@ -144,11 +169,35 @@ func (one contestant) measure(ctx context.Context, n int) (sample, error) {
 	if r.notes != nil {
 		s.notes = r.notes()
 	}
+	if err == nil && r.check != nil {
+		err = r.check(ctx)
+	}
 	return s, err
 }
 
-// watchHeap looks at the heap now and then until the function it returns is
-// called; that returns the largest size it saw.
+// counter counts messages on a server.
+type counter func(ctx context.Context) (int, error)
+
+// is returns a check that the count is want.
+func (count counter) is(want int) func(context.Context) error { return count.between(want, want) }
+
+// between returns a check that the count is within a range. The check waits a few seconds for that,
+// because a broker's statistics lag.
+func (count counter) between(low, high int) func(context.Context) error {
+	return func(ctx context.Context) error {
+		for deadline := time.Now().Add(5 * time.Second); ; wait(ctx, 20*time.Millisecond) {
+			n, err := count(ctx)
+			if err != nil || low <= n && n <= high {
+				return err
+			}
+			if time.Now().After(deadline) {
+				return fmt.Errorf("the server has %d messages, want %d to %d", n, low, high)
+			}
+		}
+	}
+}
+
+// watchHeap samples the heap until the returned function is called, which returns the peak.
 func watchHeap() func() uint64 {
 	stop, peak := make(chan struct{}), make(chan uint64)
 	go func() {
@@ -197,7 +246,7 @@ func of[T any](rounds []T, figure func(T) float64) (median, low, high float64) {
 	return s.Median, s.Low, s.High
 }
 
-// spreadText is the spread of values as the report has it, with so many digits behind the point.
+// spreadText formats the median and the range of values with the given number of decimals.
 func spreadText(values []float64, digits int) string {
 	s := figures.SpreadOf(values)
 	return fmt.Sprintf("%.*f (%.*f–%.*f)", digits, s.Median, digits, s.Low, digits, s.High)

@@ -36,7 +36,7 @@ func longParts() (all []part) {
 			}
 			return (&load{longQueue: q}).run(ctx, w, longRun/longWindows/time.Duration(scale))
 		}
-		all = append(all, part{name: "long-" + p.part, set: "long", extras: []extra{{p.name, measure}}})
+		all = append(all, part{name: "long-" + p.part, set: longSet, extras: []extra{{p.name, measure}}})
 	}
 	return all
 }

@@ -32,8 +32,8 @@ var longPlaces = []struct {
 }{
 	{"sqlite", "SQLite", longSQLite},
 	{"postgres", "PostgreSQL", longPostgres},
-	{"mysql", "MySQL", mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.long},
-	{"mariadb", "MariaDB", mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.long},
+	{"mysql", "MySQL", configuredMySQL.long},
+	{"mariadb", "MariaDB", configuredMariaDB.long},
 	{"classic", "RabbitMQ, classic", longRabbit("classic")},
 	{"quorum", "RabbitMQ, quorum", longRabbit("quorum")},
 	{"pulsar", "Pulsar", longPulsar},

@@ -1,171 +1,168 @@
-// Command bench runs settle, the raw clients and its peers on the same work in
-// one run and reports ratios.
+// Command bench measures settle, the raw clients and peer libraries on the same work.
 //
-//	go run . -only sqlite -rounds 5 -out RESULTS.md -json results.json
+//	go run . -list
+//	go run . -only enqueue-postgres-batch -rounds 3 -duration 500ms
+//	go run . -only consume-pulsar -alone settle -cpuprofile cpu.out
 //
-// `make bench` runs it with all services. Each part needs its service; where none is named in the environment (the variables of
-// scripts/services.sh, such as SETTLE_RABBIT_URL) the part is left out and said so.
-// A ratio carries over to other machines; the absolute figures do not.
+// `make bench` starts the servers and runs the headline parts, which generate RESULTS.md. The other
+// parts run only by name, and each replaces its section of DETAILS.md. Servers are found through the
+// variables of scripts/services.sh, such as SETTLE_RABBIT_URL. A part without its server is skipped.
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"log"
 	"os"
+	"os/exec"
 	"os/signal"
 	"runtime/pprof"
 	"slices"
 	"strings"
-
-	"github.com/settlemq/settle/internal/figures"
+	"time"
 )
 
-// noServiceError says that a part's service is not there.
-type noServiceError struct{ what string }
-
-func (e noServiceError) Error() string { return e.what }
-
-// part is a set of comparisons and other measurements that share a service.
-type part struct {
-	name string
-	// set is a name that it shares with others that take long. Such a part runs only if -only names it or its set.
-	set string
-	// about says which server it is measured on, and how that is set up; nil: there is none. A
-	// noServiceError of it, of comparisons or of an extra leaves the part out.
-	about func(ctx context.Context) (string, error)
-	// comparisons returns what to compare; nil: nothing.
-	comparisons func(ctx context.Context) ([]comparison, error)
-	extras      []extra
-}
-
-// among reports whether p is one of the parts that -only names.
-func (p part) among(names ...string) bool {
-	if len(names) == 0 {
-		return p.set == ""
-	}
-	return slices.Contains(names, p.name) || slices.Contains(names, p.set)
-}
-
-// extra measures what is not a comparison of speeds.
-type extra struct {
-	name    string
-	measure func(ctx context.Context, w *sheet, scale int) error
+// config holds the command's flags.
+type config struct {
+	only, match, alone string
+	rounds, scale      int
+	duration           time.Duration
+	profile, out, json string
+	list               bool
 }
 
 func main() {
 	log.SetFlags(0)
-	only := flag.String("only", "", "the parts to run, with commas; empty: all but long")
-	match := flag.String("match", "", "run only what has this text in its name")
-	alone := flag.String("alone", "", "run only this contestant, for a profile")
-	rounds := flag.Int("rounds", 5, "rounds that count; one more warms up")
-	scale := flag.Int("scale", 1, "divide the number of messages, and the time of a long run, by this, for a quick look")
-	profile := flag.String("cpuprofile", "", "write a CPU profile of everything that ran to this file")
-	out := flag.String("out", "", "write the report of each part that ran to this file, in the place of the part's last one")
-	values := flag.String("json", "", "write what each round of each part measured to this file, in the place of the part's last one")
+	var c config
+	flag.StringVar(&c.only, "only", "", "comma-separated parts or sets to run; the default is the headline parts")
+	flag.BoolVar(&c.list, "list", false, "print the parts and their sets")
+	flag.StringVar(&c.match, "match", "", "run only the measurements whose name contains this text")
+	flag.StringVar(&c.alone, "alone", "", "run only this contestant, for a profile")
+	flag.IntVar(&c.rounds, "rounds", 5, "number of rounds after the warm-up")
+	flag.DurationVar(&c.duration, "duration", 800*time.Millisecond, "target length of one contestant's round in the headline parts")
+	flag.IntVar(&c.scale, "scale", 1, "divide message counts and durations by this, for a quick check")
+	flag.StringVar(&c.profile, "cpuprofile", "", "write a CPU profile to this file; timed work has the label contestant")
+	flag.StringVar(&c.out, "out", "", "write the headline page to this file, and the chart and "+detailsFile+" to its directory")
+	flag.StringVar(&c.json, "json", "", "store the figures of every round in this file, replacing those of the parts that ran")
 	flag.Parse()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	if library := os.Getenv(childVariable); library != "" {
-		if err := beChild(ctx, library); err != nil {
-			log.Fatal(err)
-		}
-		return
-	}
-	if *profile != "" {
-		f, err := os.Create(*profile)
-		if err != nil {
-			log.Fatal(err)
-		}
-		defer f.Close()
-		if err := pprof.StartCPUProfile(f); err != nil {
-			log.Fatal(err)
-		}
-		defer pprof.StopCPUProfile()
-	}
-	if err := bench(ctx, *only, *match, *alone, *rounds, *scale, *out, *values); err != nil {
+	if err := c.run(); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func bench(ctx context.Context, only, match, alone string, rounds, scale int, out, values string) error {
-	wanted := strings.FieldsFunc(only, func(r rune) bool { return r == ',' })
-	for _, name := range wanted {
-		if !slices.ContainsFunc(parts, func(p part) bool { return p.among(name) }) {
-			return fmt.Errorf("there is no part %q", name)
-		}
+func (c config) run() error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	defer stop()
+	if library := os.Getenv(childVariable); library != "" {
+		return beChild(ctx, library)
 	}
-	for _, p := range parts {
-		if !p.among(wanted...) {
-			continue
+	if c.rounds < 1 || c.scale < 1 || c.duration <= 0 {
+		return errors.New("-rounds, -scale and -duration must be positive")
+	}
+	if c.list {
+		for _, p := range parts {
+			fmt.Printf("%-30s %s\n", p.name, strings.Join(p.sets(), " "))
 		}
-		var report bytes.Buffer
-		measured, err := p.run(ctx, io.MultiWriter(os.Stdout, &report), match, alone, rounds, scale)
-		if none, ok := errors.AsType[noServiceError](err); ok {
-			fmt.Printf("%s is left out: %v.\n\n", p.name, none)
-			continue
-		}
+		return nil
+	}
+	if name := os.Getenv(partVariable); name != "" {
+		c.only = name
+	}
+	selected, err := selectParts(c.only)
+	if err != nil {
+		return err
+	}
+	if c.profile != "" {
+		f, err := os.Create(c.profile)
 		if err != nil {
 			return err
 		}
-		if out != "" {
-			if err := writeSection(out, p.name, report.String()); err != nil {
-				return err
-			}
+		defer f.Close()
+		if err := pprof.StartCPUProfile(f); err != nil {
+			return err
 		}
-		if values != "" {
-			if err := writeFigures(values, p.name, measured); err != nil {
-				return err
-			}
+		defer pprof.StopCPUProfile()
+	}
+	runPart := c.runHere
+	if len(selected) > 1 && c.profile == "" {
+		runPart = c.runIsolated
+	}
+	var failed []string
+	for _, p := range selected {
+		if err := runPart(ctx, p); err != nil {
+			log.Printf("%s failed: %v", p.name, err)
+			failed = append(failed, p.name)
 		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	if len(failed) > 0 {
+		return fmt.Errorf("failed parts: %s", strings.Join(failed, ","))
 	}
 	return nil
 }
 
-// run measures a part and reports it.
-func (p part) run(ctx context.Context, w io.Writer, match, alone string, rounds, scale int) (measured figures.Part, err error) {
-	var comparisons []comparison
-	about := ""
-	if p.about != nil {
-		about, err = p.about(ctx)
+// selectParts returns the parts that the value of -only names.
+func selectParts(only string) ([]part, error) {
+	names := strings.FieldsFunc(only, func(r rune) bool { return r == ',' })
+	if len(names) == 0 {
+		names = []string{headlineSet}
 	}
-	if err == nil && p.comparisons != nil {
-		comparisons, err = p.comparisons(ctx)
+	for _, name := range names {
+		if !slices.ContainsFunc(parts, func(p part) bool { return p.named(name) }) {
+			return nil, fmt.Errorf("unknown part %q; -list prints the parts", name)
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return !slices.ContainsFunc(names, p.named) }), nil
+}
+
+// runHere measures a part in this process and stores its results.
+func (c config) runHere(ctx context.Context, p part) error {
+	section, measured, err := p.run(ctx, os.Stdout, c)
+	if missing, ok := errors.AsType[noServiceError](err); ok {
+		fmt.Printf("%s is skipped: %v.\n\n", p.name, missing)
+		return nil
 	}
 	if err != nil {
-		return measured, err
+		return err
 	}
-	fmt.Fprintf(w, "## %s\n\n", p.name)
-	measured.Conditions = conditions(about)
-	reportConditions(w, &measured.Conditions)
-	for _, c := range comparisons {
-		if !strings.Contains(c.name, match) {
-			continue
-		}
-		if alone != "" {
-			c.contestants = slices.DeleteFunc(c.contestants, func(one contestant) bool { return one.name != alone })
-		}
-		samples, err := c.measure(ctx, rounds, scale)
-		if err != nil {
-			return measured, err
-		}
-		c.report(w, samples, rounds, scale)
-		measured.Comparisons = append(measured.Comparisons, c.figures(samples, scale))
+	return c.store(p, section, measured)
+}
+
+// Environment variables through which runIsolated instructs its subprocess.
+const (
+	partVariable   = "SETTLE_BENCH_PART"
+	commitVariable = "SETTLE_BENCH_COMMIT"
+)
+
+// runIsolated measures a part in a subprocess, so that a crash, a hang or a leak cannot affect the
+// other parts. A headline part has a time limit and a second attempt.
+func (c config) runIsolated(ctx context.Context, p part) error {
+	program, err := os.Executable()
+	if err != nil {
+		return err
 	}
-	for _, e := range p.extras {
-		if alone != "" || !strings.Contains(e.name, match) {
-			continue
+	attempt := func() error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		if p.headline() {
+			limit := time.Minute + 20*time.Duration(c.rounds+1)*c.duration
+			defer time.AfterFunc(limit, func() { log.Printf("%s did not finish in %v", p.name, limit); cancel() }).Stop()
 		}
-		fmt.Fprintf(w, "### %s: %s\n\n", p.name, e.name)
-		s := &sheet{Writer: w, measurement: e.name}
-		if err := e.measure(ctx, s, scale); err != nil {
-			return measured, fmt.Errorf("%s: %s: %w", p.name, e.name, err)
-		}
-		measured.Series = append(measured.Series, s.series...)
+		cmd := exec.CommandContext(ctx, program, os.Args[1:]...)
+		cmd.Env = append(os.Environ(), partVariable+"="+p.name, commitVariable+"="+commit())
+		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+		cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(os.Interrupt) }, 5*time.Second
+		return cmd.Run()
 	}
-	return measured, nil
+	start := time.Now()
+	if err = attempt(); err != nil && p.headline() && ctx.Err() == nil {
+		log.Printf("%s: trying again", p.name)
+		err = attempt()
+	}
+	log.Printf("%s took %v", p.name, time.Since(start).Round(100*time.Millisecond))
+	return err
 }

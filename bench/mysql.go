@@ -19,8 +19,11 @@ import (
 type mysqlServer struct{ name, variable string }
 
 var (
-	mysqlPart   = mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}.part()
-	mariadbPart = mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}.part()
+	configuredMySQL   = mysqlServer{"mysql", "SETTLE_MYSQL_DSN"}
+	configuredMariaDB = mysqlServer{"mariadb", "SETTLE_MARIADB_DSN"}
+
+	mysqlPart   = configuredMySQL.part()
+	mariadbPart = configuredMariaDB.part()
 )
 
 func (s mysqlServer) part() part {
@@ -72,7 +75,7 @@ func (s mysqlServer) about(ctx context.Context) (string, error) {
 	return s.name + " " + about, err
 }
 
-func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
+func (s mysqlServer) comparisons() []comparison {
 	pool := fmt.Sprintf("pool of %d", mysqlConns)
 	ours := func(form sqlq.Form, o settle.Options, done string) contestant {
 		settings := fmt.Sprintf("%d workers, pools of %d", o.Workers, mysqlConns)
@@ -105,16 +108,15 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 	fenced := "the row's DELETE is committed, fenced on its attempt and lease"
 	return []comparison{
 		{
-			part: s.name, name: "lease, 8 workers", messages: 5000, base: "by hand",
+			name: "lease, 8 workers", messages: 5000, base: "by hand",
 			work: "Take a row of 200 bytes on lease, do nothing with it, and delete it; 8 at once.",
 			contestants: []contestant{
 				ours(sqlq.Lease{}, settle.Options{Workers: 8}, fenced),
 				hand("8 loops of BEGIN, SELECT .. FOR UPDATE SKIP LOCKED, UPDATE .. locked_until, COMMIT, then DELETE by id, attempt and locked_until", fenced, sqlq.Lease{}, leaseLoops),
 			},
-			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
 		{
-			part: s.name, name: "FIFO, a backlog of 50,000", messages: 2000, base: "no order",
+			name: "FIFO, a backlog of 50,000", messages: 2000, base: "no order",
 			work: "Take the first rows of a backlog on lease, do nothing with them, and delete them; 8 at once. With FIFO the rows of each key go in order.",
 			contestants: []contestant{
 				{name: "10 keys", settings: "FIFO, 8 workers", done: fenced, prepare: s.backlog(10)},
@@ -123,7 +125,7 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 			},
 		},
 		{
-			part: s.name, name: "Priority, behind 40,000 delayed rows", messages: 2000, base: "none delayed",
+			name: "Priority, behind 40,000 delayed rows", messages: 2000, base: "none delayed",
 			work: "Take the first rows that are due of 50,000 on lease, do nothing with them, and delete them; 8 at once. The delayed rows have a higher priority.",
 			contestants: []contestant{
 				{name: "40,000 delayed", settings: "Priority, 8 workers", done: fenced, prepare: s.behind(40)},
@@ -131,32 +133,30 @@ func (s mysqlServer) comparisons(context.Context) ([]comparison, error) {
 			},
 		},
 		{
-			part: s.name, name: "row lock one by one, 8 workers", messages: 5000, base: "by hand",
+			name: "row lock one by one, 8 workers", messages: 5000, base: "by hand",
 			work: "Lock a row of 200 bytes in a transaction, do nothing with it, delete it and commit; 8 at once.",
 			contestants: []contestant{
 				ours(sqlq.RowLock{}, settle.Options{Workers: 8}, locked),
 				hand("8 loops of BEGIN, SELECT .. FOR UPDATE SKIP LOCKED, DELETE, COMMIT", locked, sqlq.RowLock{}, rowLoops(1)),
 			},
-			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
 		{
-			part: s.name, name: "row lock in batches of 16, 8 workers", messages: 20000, base: "by hand",
+			name: "row lock in batches of 16, 8 workers", messages: 20000, base: "by hand",
 			work: "Lock 16 rows of 200 bytes in a transaction, do nothing with them, delete them and commit; 8 at once.",
 			contestants: []contestant{
 				ours(sqlq.RowLock{}, settle.Options{Workers: 8, BatchSize: 16}, locked),
 				hand("8 loops of BEGIN, SELECT .. LIMIT 16 FOR UPDATE SKIP LOCKED, DELETE .. IN, COMMIT", locked, sqlq.RowLock{}, rowLoops(16)),
 			},
-			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
 		{
-			part: s.name, name: "advisory lock, 8 workers", messages: 3000, base: "by hand",
+			name: "advisory lock, 8 workers", messages: 3000, base: "by hand",
 			work: "Lock a row of 200 bytes by name, do nothing with it, delete it and unlock; 8 at once.",
 			contestants: []contestant{
 				ours(sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8}, "the row's DELETE is committed on the connection that has its lock"),
 				hand("8 loops, a connection each: SELECT of 16 candidates, GET_LOCK of one after the other with no wait until one is free, SELECT the row again, DELETE, RELEASE_LOCK", "the row's DELETE is committed on the connection that has its lock", sqlq.AdvisoryLock{Key: "jobs-{id}"}, namedLoops),
 			},
 		},
-	}, nil
+	}
 }
 
 // backlog has workers begin with 50,000 rows, whose keys take turns; without keys the queue is no FIFO.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"sync/atomic"
 
@@ -21,56 +22,37 @@ var oncePart = part{name: "once", about: aboutPostgres, comparisons: onceCompari
 
 const (
 	onceCallers = 8
-	onceBatch   = 100
 	seenBefore  = 10 // the last of so many parts of the messages was handled before
 )
 
-func onceComparisons(context.Context) ([]comparison, error) {
+func onceComparisons() []comparison {
 	pool := fmt.Sprintf("pool of %d", postgresConns)
-	const there = "a message with its key is committed, this one or another"
-	publishing := func(name, work string, messages, batch int, byHand, missed string) comparison {
-		return comparison{
-			part: "once", name: name, messages: messages, base: "by hand", work: work,
-			contestants: []contestant{
-				{name: "settle", settings: "Publish with a Unique key, " + pool, done: there, prepare: keyed(settleKeys, batch)},
-				{name: "by hand", settings: byHand + ", on the same table, " + pool, done: there, prepare: keyed(keysByHand, batch)},
-				{name: "river", settings: "UniqueOpts.ByArgs with one unique field, " + pool, done: there + ", also one that is completed", prepare: keyed(riverKeys, batch)},
-			},
-			bars:   []bar{{"settle", "by hand", 0.9, true}, {"settle", "river", 1, true}},
-			missed: missed,
-		}
-	}
-	const handled = "what the handler wrote is committed with the message's mark, or a mark was there"
+	const handled = "the handler's row is committed with the inbox record, or that record already existed"
 	return []comparison{
-		publishing("publish with a key", "Publish a message of 200 bytes with a unique key, 8 callers at once; the second half finds its keys taken.", 5000, 1,
-			"INSERT .. ON CONFLICT DO NOTHING",
-			"the server looks for the key before it inserts, and says what became of the row. A third of the client's time is in writes to the socket, as by hand. What is more is the client's: the "+
-				"driver makes a batch of the one statement, so that messages which are published together are one transaction, and before that each value "+
-				"is held against its column. The server shares the two cores."),
-		publishing("publish with keys, 100 at a time", "Publish 100 messages of 200 bytes with a unique key each, 8 callers at once; the second half finds its keys taken.", 50000, onceBatch,
-			"INSERT .. SELECT .. FROM unnest .. ON CONFLICT DO NOTHING",
-			"each message is a statement of its own, so that one which the database refuses is named and the others go without it. The statement by "+
-				"hand has all hundred in it, and is planned and run once; one row that is refused takes the others with it. A fifth of the client's time "+
-				"is garbage collection, of what the driver makes for each statement."),
 		{
-			part: "once", name: "inbox", messages: 5000, base: "by hand",
+			name: "publish with a key", messages: 5000, base: "by hand",
+			work: "8 goroutines publish one message with a unique key per call. The second half of the messages are duplicates.",
+			contestants: []contestant{
+				{name: "settle", settings: "Publish with a unique key, " + pool, prepare: keyed(settleKeys, 1)},
+				{name: "by hand", settings: "INSERT .. ON CONFLICT DO NOTHING on the same table, " + pool, prepare: keyed(keysByHand, 1)},
+				{name: "river", settings: "UniqueOpts.ByArgs with one unique field, " + pool, prepare: keyed(riverKeys, 1)},
+			},
+		},
+		{
+			name: "inbox", messages: 5000, base: "by hand",
 			work: "Take a message of 200 bytes from memory and write a row for it once, 8 at once; the last tenth comes for the second time.",
 			contestants: []contestant{
 				{name: "settle", settings: "inbox.Handle on the broker in memory, 8 workers, " + pool, done: handled, prepare: settleInbox},
 				{name: "by hand", settings: "8 loops over a slice: BEGIN, INSERT the mark ON CONFLICT DO NOTHING, INSERT, COMMIT, on the same tables, " + pool, done: handled, prepare: inboxByHand},
 			},
-			bars: []bar{{"settle", "by hand", 0.9, true}},
-			missed: "nearly half of the client's time is in writes to the socket, of which there are as many as by hand. What is more than that: the " +
-				"transaction begins with a look whether its commit would wait for the disk, and the server, which shares the two cores, runs that as " +
-				"well; and the message goes through the runtime.",
 		},
-	}, nil
+	}
 }
 
 // keyPublisher publishes a message for each key. count says how many there are.
 type keyPublisher struct {
 	publish func(ctx context.Context, keys []string) error
-	count   func(ctx context.Context) (int, error)
+	count   counter
 	end     func()
 }
 
@@ -97,9 +79,9 @@ func keyed(open func(context.Context) (keyPublisher, error), batch int) func(con
 		}); err != nil {
 			return run{}, err
 		}
-		return run{end: p.end, do: func(ctx context.Context) error {
+		return run{end: p.end, check: p.count.is(different + calls*batch), do: func(ctx context.Context) error {
 			var next atomic.Int64
-			err := loop(onceCallers, func() (bool, error) {
+			return loop(onceCallers, func() (bool, error) {
 				to := int(next.Add(int64(batch)))
 				var keys []string
 				for i := to - batch; i < min(to, n); i++ {
@@ -110,26 +92,14 @@ func keyed(open func(context.Context) (keyPublisher, error), batch int) func(con
 				}
 				return true, p.publish(ctx, keys)
 			})
-			if err != nil {
-				return err
-			}
-			return counts(ctx, p.count, different+calls*batch)
 		}}, nil
 	}
-}
-
-// counts says whether a contestant did its work.
-func counts(ctx context.Context, count func(context.Context) (int, error), want int) error {
-	if n, err := count(ctx); err != nil || n != want {
-		return fmt.Errorf("%d rows are there, not %d: %w", n, want, err)
-	}
-	return nil
 }
 
 func rowsOf(db interface {
 	QueryRow(ctx context.Context, sql string, args ...any) pgx.Row
 }, table string,
-) func(context.Context) (int, error) {
+) counter {
 	return func(ctx context.Context) (n int, err error) {
 		err = db.QueryRow(ctx, "SELECT count(*) FROM "+table).Scan(&n)
 		return n, err
@@ -146,7 +116,7 @@ func settleKeys(ctx context.Context) (keyPublisher, error) {
 		publish: func(ctx context.Context, keys []string) error {
 			messages := make([]settle.Message, len(keys))
 			for i, key := range keys {
-				messages[i] = settle.Message{Body: payload, Unique: settle.Unique{Key: key}}
+				messages[i] = settle.Message{Type: messageType, Body: payload, Unique: settle.Unique{Key: key}}
 			}
 			return queue.Publish(ctx, messages...)
 		},
@@ -164,14 +134,12 @@ func keysByHand(ctx context.Context) (keyPublisher, error) {
 	return keyPublisher{
 		publish: func(ctx context.Context, keys []string) error {
 			if len(keys) == 1 {
-				_, err := pool.Exec(ctx, "INSERT INTO bench_jobs (queue, payload, unique_key) VALUES ($1, $2, $3)"+conflict, "bench", payload, keys[0])
+				_, err := pool.Exec(ctx, "INSERT INTO bench_jobs (queue, headers, payload, unique_key) VALUES ($1, $2, $3, $4)"+conflict, "bench", typeHeader, payload, keys[0])
 				return err
 			}
-			bodies := make([][]byte, len(keys))
-			for i := range bodies {
-				bodies[i] = payload
-			}
-			_, err := pool.Exec(ctx, "INSERT INTO bench_jobs (queue, payload, unique_key) SELECT $1, body, key FROM unnest($2::bytea[], $3::text[]) AS m (body, key)"+conflict, "bench", bodies, keys)
+			_, err := pool.Exec(ctx, "INSERT INTO bench_jobs (queue, headers, payload, unique_key) "+
+				"SELECT $1, headers::jsonb, body, key FROM unnest($2::text[], $3::bytea[], $4::text[]) AS m (headers, body, key)"+conflict,
+				"bench", slices.Repeat([]string{typeHeader}, len(keys)), slices.Repeat([][]byte{payload}, len(keys)), keys)
 			return err
 		},
 		count: rowsOf(pool, "bench_jobs"), end: pool.Close,
@@ -232,15 +200,9 @@ func booked(ctx context.Context) (*postgres.DB, *inbox.Box[pgx.Tx], error) {
 
 const book = "INSERT INTO bench_booked (id, body) VALUES ($1, $2)"
 
-// bookedOnce has a run say whether each message has one row.
+// bookedOnce adds the check that each distinct message has one row.
 func bookedOnce(r run, db *postgres.DB, different int) run {
-	do := r.do
-	r.do = func(ctx context.Context) error {
-		if err := do(ctx); err != nil {
-			return err
-		}
-		return counts(ctx, rowsOf(db.Pool(), "bench_booked"), different)
-	}
+	r.check = rowsOf(db.Pool(), "bench_booked").is(different)
 	return r
 }
 

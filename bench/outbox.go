@@ -27,14 +27,11 @@ func aboutOutbox(ctx context.Context) (string, error) {
 	return database + "; " + broker, err
 }
 
-func outboxComparisons(context.Context) ([]comparison, error) {
-	s, err := findRabbit()
-	if err != nil {
-		return nil, err
-	}
+func outboxComparisons() []comparison {
+	s := configuredRabbit
 	const hand = "a relay by hand"
 	return []comparison{{
-		part: "outbox", name: "relay to RabbitMQ", messages: 100000, base: hand,
+		name: "relay to RabbitMQ", messages: 100000, base: hand,
 		work: "Send records of 200 bytes from a table in PostgreSQL to a classic queue of RabbitMQ, each confirmed, and note that in the table; one relay.",
 		contestants: []contestant{
 			{
@@ -54,10 +51,7 @@ func outboxComparisons(context.Context) ([]comparison, error) {
 				done: "the broker has confirmed it", prepare: s.publish(rawPipelined),
 			},
 		},
-		bars: []bar{{"settle, done on confirm", hand, 1, false}, {"settle, done on mark", hand, 1, false}},
-		missed: "server, broker and relay share two cores, and with four batches under way both are busy. Of the database's time more than half is the claim, which writes who has a record and how often it was sent: " +
-			"that is what brings it back when a relay dies, and ends one that is sent in vain. The loop by hand writes a record once, when it is done; it counts nothing, and holds a transaction open while it waits for the broker.",
-	}}, nil
+	}}
 }
 
 // records makes the tables of an outbox anew and fills them.

@@ -1,10 +1,121 @@
 package main
 
-import "slices"
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
 
-// parts are what there is to measure, in the order of the report.
+	"github.com/settlemq/settle/internal/figures"
+)
+
+// parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
+	enqueueParts(), consumeParts(),
 	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, latencyPart},
 	longParts(),
 	[]part{bodiesPart, telemetryPart},
 )
+
+// The sets of parts. The headline set is the union of enqueue, consume, limits and lists.
+const (
+	headlineSet = "headline"
+	enqueueSet  = "enqueue"
+	consumeSet  = "consume"
+	limitsSet   = "limits"
+	listsSet    = "lists"
+	longSet     = "long"
+)
+
+// part is a group of measurements that runs, fails and is stored as a unit.
+type part struct {
+	name string
+	set  string // optional; -only accepts it like a name
+	// about describes the server. It is nil for a part without one.
+	about func(ctx context.Context) (string, error)
+	// comparisons returns the throughput comparisons. It may be nil.
+	comparisons func() []comparison
+	extras      []extra
+}
+
+// extra is a measurement other than a throughput comparison.
+type extra struct {
+	name    string
+	measure func(ctx context.Context, w *sheet, scale int) error
+}
+
+// noServiceError reports that a server is not configured. It skips the part.
+type noServiceError struct{ what string }
+
+func (e noServiceError) Error() string { return e.what }
+
+// headlinePart returns a part with one comparison, whose rounds are bounded by time.
+func headlinePart(set, name string, about func(context.Context) (string, error), c comparison) part {
+	c.span = max(c.span, 1)
+	return part{name: set + "-" + name, set: set, about: about, comparisons: func() []comparison { return []comparison{c} }}
+}
+
+// headline reports whether p runs by default and appears on the headline page.
+func (p part) headline() bool {
+	return slices.Contains([]string{enqueueSet, consumeSet, limitsSet, listsSet}, p.set)
+}
+
+func (p part) sets() []string {
+	switch {
+	case p.headline():
+		return []string{p.set, headlineSet}
+	case p.set != "":
+		return []string{p.set}
+	}
+	return nil
+}
+
+func (p part) named(name string) bool { return name == p.name || slices.Contains(p.sets(), name) }
+
+// run measures a part. It returns the part's Markdown section, which it also writes to progress.
+func (p part) run(ctx context.Context, progress io.Writer, c config) (section string, measured figures.Part, err error) {
+	about := ""
+	if p.about != nil {
+		if about, err = p.about(ctx); err != nil {
+			return "", measured, err
+		}
+	}
+	var text strings.Builder
+	w := io.MultiWriter(progress, &text)
+	measured.Conditions = conditions(about)
+	if p.headline() {
+		measured.RoundSeconds = c.duration.Seconds() / float64(c.scale)
+	}
+	reportConditions(w, p.name, &measured.Conditions)
+	var comparisons []comparison
+	if p.comparisons != nil {
+		comparisons = p.comparisons()
+	}
+	for _, one := range comparisons {
+		if c.alone != "" {
+			one.contestants = slices.DeleteFunc(slices.Clone(one.contestants), func(other contestant) bool { return other.name != c.alone })
+		}
+		if !strings.Contains(one.name, c.match) || len(one.contestants) == 0 {
+			continue
+		}
+		result, err := one.measure(ctx, c)
+		if err != nil {
+			return "", measured, err
+		}
+		one.report(w, p.name, &result)
+		measured.Comparisons = append(measured.Comparisons, result)
+	}
+	for _, e := range p.extras {
+		if c.alone != "" || !strings.Contains(e.name, c.match) {
+			continue
+		}
+		fmt.Fprintf(w, "### %s: %s\n\n", p.name, e.name)
+		s := &sheet{Writer: w, measurement: e.name}
+		if err := e.measure(ctx, s, c.scale); err != nil {
+			return "", measured, fmt.Errorf("%s: %w", e.name, err)
+		}
+		measured.Series = append(measured.Series, s.series...)
+	}
+	return text.String(), measured, nil
+}

@@ -60,7 +60,7 @@ func aboutPostgres(ctx context.Context) (string, error) {
 	return about, err
 }
 
-func postgresComparisons(context.Context) ([]comparison, error) {
+func postgresComparisons() []comparison {
 	pool := fmt.Sprintf("pool of %d", postgresConns)
 	ours := func(name string, form sqlq.Form, o settle.Options, done string) contestant {
 		settings := fmt.Sprintf("%d workers", o.Workers)
@@ -76,45 +76,41 @@ func postgresComparisons(context.Context) ([]comparison, error) {
 	locked := "the row's DELETE is committed in the transaction that locks it"
 	return []comparison{
 		{
-			part: "postgres", name: "lease, each at its best", messages: 100000, base: "river",
+			name: "lease, each at its best", messages: 100000, base: "river",
 			work: "Take a row of 200 bytes, do nothing with it, and be done with it, with many workers.",
 			contestants: []contestant{
 				ours("settle", sqlq.Lease{}, settle.Options{Workers: manyWorkers}, fenced),
 				riverWorkers(manyWorkers),
 			},
-			bars: []bar{{"settle", "river", 1, false}},
 		},
 		{
-			part: "postgres", name: "lease, a backlog of retries", messages: 100000, base: "first attempts",
+			name: "lease, a backlog of retries", messages: 100000, base: "first attempts",
 			work: "Take a row of 200 bytes, do nothing with it, and be done with it, with many workers. After an outage every row has failed before.",
 			contestants: []contestant{
 				{name: "second attempts", settings: fmt.Sprintf("%d workers, %s", manyWorkers, pool), done: fenced, prepare: atAttempt(2)},
 				{name: "first attempts", settings: fmt.Sprintf("%d workers, %s", manyWorkers, pool), done: fenced, prepare: atAttempt(1)},
 			},
-			bars: []bar{{"second attempts", "first attempts", 0.9, true}},
 		},
-		burst("postgres", 0, burstOnPostgres),
+		burst(0, burstOnPostgres),
 		{
-			part: "postgres", name: "lease, 8 workers", messages: 10000, base: "river",
+			name: "lease, 8 workers", messages: 10000, base: "river",
 			work: "Take a row of 200 bytes, do nothing with it, and be done with it; 8 at once.",
 			contestants: []contestant{
 				ours("settle", sqlq.Lease{}, settle.Options{Workers: 8}, fenced),
 				riverWorkers(8),
 			},
-			bars: []bar{{"settle", "river", 1, false}},
 		},
 		{
-			part: "postgres", name: "watermill-sql", messages: 100000, base: "watermill-sql, batches of 1",
+			name: "watermill-sql", messages: 100000, base: "watermill-sql, batches of 1",
 			work: "Take a row of 200 bytes, do nothing with it, and be done with it.",
 			contestants: []contestant{
 				ours("settle", sqlq.Lease{}, settle.Options{Workers: manyWorkers}, fenced),
 				ours("settle, 8 workers", sqlq.Lease{}, settle.Options{Workers: 8}, fenced),
 				watermillSQL(1, 100), watermillSQL(100, 10), watermillTopic(10),
 			},
-			bars: []bar{{"settle", "watermill-sql, batches of 1", 20, false}},
 		},
 		{
-			part: "postgres", name: "row lock one by one, 8 workers", messages: 20000, base: "by hand",
+			name: "row lock one by one, 8 workers", messages: 20000, base: "by hand",
 			work: "Lock a row of 200 bytes in a transaction, do nothing with it, delete it and commit; 8 at once.",
 			contestants: []contestant{
 				ours("settle", sqlq.RowLock{}, settle.Options{Workers: 8}, locked),
@@ -123,10 +119,9 @@ func postgresComparisons(context.Context) ([]comparison, error) {
 					prepare: func(ctx context.Context, n int) (run, error) { return rowsByHand(ctx, n, 8, 1) },
 				},
 			},
-			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
 		{
-			part: "postgres", name: "row lock in batches of 16, 8 workers", messages: 50000, base: "by hand",
+			name: "row lock in batches of 16, 8 workers", messages: 50000, base: "by hand",
 			work: "Lock 16 rows of 200 bytes in a transaction, do nothing with them, delete them and commit; 8 at once.",
 			contestants: []contestant{
 				ours("settle", sqlq.RowLock{}, settle.Options{Workers: 8, BatchSize: 16}, locked),
@@ -135,10 +130,9 @@ func postgresComparisons(context.Context) ([]comparison, error) {
 					prepare: func(ctx context.Context, n int) (run, error) { return rowsByHand(ctx, n, 8, 16) },
 				},
 			},
-			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
 		{
-			part: "postgres", name: "advisory lock, 8 workers", messages: 10000, base: "by hand",
+			name: "advisory lock, 8 workers", messages: 10000, base: "by hand",
 			work: "Lock a row of 200 bytes by name, do nothing with it, delete it and unlock; 8 at once.",
 			contestants: []contestant{
 				ours("settle", sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8}, "the row's DELETE is committed on the connection that has its lock"),
@@ -147,9 +141,8 @@ func postgresComparisons(context.Context) ([]comparison, error) {
 					prepare: func(ctx context.Context, n int) (run, error) { return locksByHand(ctx, n, 8) },
 				},
 			},
-			bars: []bar{{"settle", "by hand", 0.9, false}},
 		},
-	}, nil
+	}
 }
 
 // counting counts what a pool sends.

@@ -33,14 +33,16 @@ type riverArgs struct {
 
 func (riverArgs) Kind() string { return "bench" }
 
-// riverWorker does nothing, and tells when it has done that often enough.
+// riverWorker sleeps for takes, and closes all after its last job.
 type riverWorker struct {
 	river.WorkerDefaults[riverArgs]
-	left atomic.Int64
-	all  chan struct{}
+	takes time.Duration
+	left  atomic.Int64
+	all   chan struct{}
 }
 
 func (w *riverWorker) Work(context.Context, *river.Job[riverArgs]) error {
+	time.Sleep(w.takes)
 	if w.left.Add(-1) == 0 {
 		close(w.all)
 	}
@@ -52,7 +54,7 @@ func riverWorkers(workers int) contestant {
 		name:     "river",
 		settings: fmt.Sprintf("%d workers, FetchCooldown 2 ms, FetchPollInterval 20 ms (as in its own benchmark), pool of %d", workers, postgresConns),
 		done:     "its worker has returned; the row is marked completed, fenced on its state, in a later batch, which this measurement waits for at the end; the row stays",
-		prepare:  func(ctx context.Context, n int) (run, error) { return riverRun(ctx, n, workers) },
+		prepare:  func(ctx context.Context, n int) (run, error) { return riverRun(ctx, n, workers, 0) },
 	}
 }
 
@@ -88,12 +90,12 @@ func insertJobs(ctx context.Context, client *river.Client[pgx.Tx], n int) error 
 	return nil
 }
 
-func riverRun(ctx context.Context, n, workers int) (run, error) {
+func riverRun(ctx context.Context, n, workers int, takes time.Duration) (run, error) {
 	pool, count, driver, err := riverTable(ctx)
 	if err != nil {
 		return run{}, err
 	}
-	w := &riverWorker{all: make(chan struct{})}
+	w := &riverWorker{takes: takes, all: make(chan struct{})}
 	w.left.Store(int64(n))
 	registry := river.NewWorkers()
 	river.AddWorker(registry, w)
@@ -123,8 +125,9 @@ func riverRun(ctx context.Context, n, workers int) (run, error) {
 			case <-w.all:
 			case <-ctx.Done():
 			}
-			return client.Stop(context.WithoutCancel(ctx)) // which completes what is not yet
+			return client.Stop(context.WithoutCancel(ctx)) // waits for the pending completions
 		},
+		check: rowsOf(pool, "river_job WHERE state = 'completed'").is(n),
 		end:   pool.Close,
 		notes: func() map[string]float64 { return count.notes(n) },
 	}, nil

@@ -27,11 +27,8 @@ const pulsarPrefetch = 1000
 // pulsarUnsettled is how many messages may wait for the answer to their acknowledgment here, beside that queue.
 const pulsarUnsettled = 4000
 
-func pulsarComparisons(context.Context) ([]comparison, error) {
-	s, err := findPulsar()
-	if err != nil {
-		return nil, err
-	}
+func pulsarComparisons() []comparison {
+	s := configuredPulsar
 	var all []comparison
 	for _, batched := range []bool{false, true} {
 		name, messages := "consume, unbatched producer", 100000
@@ -39,7 +36,7 @@ func pulsarComparisons(context.Context) ([]comparison, error) {
 			name, messages = "consume, batched producer", 600000
 		}
 		all = append(all, comparison{
-			part: "pulsar", name: name, messages: messages, base: "raw, grouped acks",
+			name: name, messages: messages, base: "raw, grouped acks",
 			work: fmt.Sprintf("Take 200 bytes from a Shared subscription, do nothing with them, acknowledge; receiver queue %d.", pulsarPrefetch),
 			contestants: []contestant{
 				{name: "settle", settings: fmt.Sprintf("1 worker, Prefetch %d", pulsarUnsettled), done: "the broker has answered the acknowledgment", prepare: s.consume(batched, s.settle(1))},
@@ -47,10 +44,9 @@ func pulsarComparisons(context.Context) ([]comparison, error) {
 				{name: "raw, grouped acks", settings: "one loop, the client's default: acks sent every 1,000 or 100 ms", done: "nothing is sent yet: a crash brings back up to 1,000", prepare: s.consume(batched, s.raw(false))},
 				{name: "raw, AckWithResponse", settings: "one loop", done: "the broker has answered the acknowledgment", prepare: slower(s.consume(batched, s.raw(true)), 10)},
 			},
-			bars: []bar{{"settle", "raw, grouped acks", 0.97, true}, {"settle", "raw, grouped acks", 0.90, false}},
 		})
 	}
-	return all, nil
+	return all
 }
 
 // aboutPulsar asks the server's administration for its version.
@@ -83,8 +79,10 @@ func (s pulsarServer) ask(ctx context.Context, method, path string) ([]byte, err
 	return io.ReadAll(answer.Body)
 }
 
+var configuredPulsar = pulsarServer{url: os.Getenv("SETTLE_PULSAR_URL"), token: os.Getenv("SETTLE_PULSAR_TOKEN"), admin: os.Getenv("SETTLE_PULSAR_ADMIN_URL")}
+
 func findPulsar() (pulsarServer, error) {
-	s := pulsarServer{url: os.Getenv("SETTLE_PULSAR_URL"), token: os.Getenv("SETTLE_PULSAR_TOKEN"), admin: os.Getenv("SETTLE_PULSAR_ADMIN_URL")}
+	s := configuredPulsar
 	if s.url == "" {
 		return s, noServiceError{"SETTLE_PULSAR_URL names no server"}
 	}

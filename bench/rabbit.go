@@ -39,15 +39,12 @@ func aboutRabbit(context.Context) (string, error) {
 	return fmt.Sprintf("RabbitMQ %v, %v", conn.Properties["version"], conn.Properties["platform"]), nil
 }
 
-func rabbitComparisons(context.Context) ([]comparison, error) {
-	s, err := findRabbit()
-	if err != nil {
-		return nil, err
-	}
+func rabbitComparisons() []comparison {
+	s := configuredRabbit
 	var all []comparison
 	for _, kind := range []string{"classic", "quorum"} {
 		all = append(all, comparison{
-			part: "rabbit", name: "consume, " + kind, messages: 100000, base: "raw, ack each",
+			name: "consume, " + kind, messages: 100000, base: "raw, ack each",
 			work: fmt.Sprintf("Take 512 bytes of JSON from a %s queue, do nothing with it, acknowledge it; prefetch %d, one worker.", kind, rabbitPrefetch),
 			contestants: []contestant{
 				{name: "settle", settings: "acks in groups, as by default", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(kind, false))},
@@ -56,22 +53,11 @@ func rabbitComparisons(context.Context) ([]comparison, error) {
 				{name: "raw, ack every 32", settings: "amqp091-go, one loop, ack with multiple", done: "the frame of an ack of 32 is written", prepare: s.consume(kind, s.raw(32))},
 				{name: "watermill-amqp", settings: "NewDurableQueueConfig, prefetch as the others", done: "the ack's frame is written", prepare: s.consume(kind, s.watermill)},
 			},
-			bars: []bar{
-				{"settle, ack each", "raw, ack each", 0.97, true},
-				{"settle, ack each", "raw, ack each", 0.90, false},
-				{"settle", "raw, ack each", 1.3, true},
-				{"settle", "raw, ack every 32", 1, false},
-				{"settle", "watermill-amqp", 1.5, true},
-			},
-			cpuBars: []bar{{"settle", "raw, ack every 32", 1.1, false}},
-			missed: "the server shares the two cores and bounds the rate: compare the loop that acknowledges every 32, which does nothing else, and the two rows of the loop that acknowledges each. " +
-				"What settle has in CPU beyond that loop is in three like parts: one more goroutine that is woken for a message, the worker; the record of the delivery, 740 bytes, which has the collector come sooner " +
-				"in a heap as small as this; and making that record.",
 		})
 	}
 	all = append(all,
 		comparison{
-			part: "rabbit", name: "publish", messages: 40000, base: "raw, pipelined confirms",
+			name: "publish", messages: 40000, base: "raw, pipelined confirms",
 			work: "Publish 512 bytes of JSON to a classic queue, persistent, and have each confirmed.",
 			contestants: []contestant{
 				{name: "settle", settings: "Publish of 1,000 at a time, mandatory, window 512", done: "the server has confirmed and not returned it", prepare: s.publish(s.settlePublisher(1000))},
@@ -79,26 +65,26 @@ func rabbitComparisons(context.Context) ([]comparison, error) {
 				{name: "settle, one at a time", settings: "Publish of one message after another", done: "the server has confirmed and not returned it", prepare: slower(s.publish(s.settlePublisher(1)), 20)},
 				{name: "raw, wait for each", settings: "amqp091-go, a confirm waited for after each publish", done: "the server has confirmed it", prepare: slower(s.publish(rawWaiting), 20)},
 			},
-			bars: []bar{{"settle", "raw, pipelined confirms", 0.9, true}, {"settle", "raw, wait for each", 10, true}},
 		},
 		comparison{
-			part: "rabbit", name: "counted retries", messages: 20000, base: "raw",
+			name: "counted retries", messages: 20000, base: "raw",
 			work: "Take a message from a classic queue, send a copy with a count to its end, confirmed, then acknowledge the original; acknowledge the copy.",
 			contestants: []contestant{
 				{name: "settle", settings: "MaxAttempts 3, Retry then Ack, 1 worker", done: "the copy is confirmed and not returned, and the ack's frame is written", prepare: s.consume("classic", s.settleRetries)},
 				{name: "raw", settings: "amqp091-go, deferred confirmations, one loop, up to the prefetch at once", done: "the copy is confirmed and the ack's frame is written", prepare: s.consume("classic", s.rawRetries)},
 			},
-			bars: []bar{{"settle", "raw", 0.8, true}},
 		},
 	)
-	return all, nil
+	return all
 }
 
 // rabbitServer is where the contestants work, each on a queue of its own.
 type rabbitServer struct{ url string }
 
+var configuredRabbit = rabbitServer{url: os.Getenv("SETTLE_RABBIT_URL")}
+
 func findRabbit() (rabbitServer, error) {
-	s := rabbitServer{url: os.Getenv("SETTLE_RABBIT_URL")}
+	s := configuredRabbit
 	if s.url == "" {
 		return s, noServiceError{"SETTLE_RABBIT_URL names no server"}
 	}

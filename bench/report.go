@@ -9,103 +9,80 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle/internal/figures"
 )
 
-// report writes what one comparison measured, as Markdown that also reads well
-// in a terminal.
-func (c *comparison) report(w io.Writer, samples map[string][]sample, rounds, scale int) {
-	fmt.Fprintf(w, "### %s: %s\n\n%s\n\n", c.part, c.name, c.work)
-	fmt.Fprintf(w, "%d messages a run, %d rounds, contestants alternating, medians (lowest to highest); ratios are against the median of both rows of the base.\n\n", max(1, c.messages/scale), rounds)
-	speed := func(s sample) float64 { return s.perSecond }
-	cpuOf := func(s sample) float64 { return float64(s.cpu) }
-	base, _, _ := of(against(samples, c.base), speed)
-
+// report writes a comparison's figures as Markdown that also reads well in a terminal.
+func (c *comparison) report(w io.Writer, part string, result *figures.Comparison) {
+	fmt.Fprintf(w, "### %s: %s\n\n%s ", part, c.name, c.work)
+	if c.span == 0 {
+		fmt.Fprintf(w, "Messages per run: %s. ", thousands(float64(result.Messages)))
+	}
+	fmt.Fprintf(w, "Rounds: %d.\n\n", len(result.Contestants[0].PerSecond))
+	base := rate(result, c.base)
+	if c.ideal > 0 {
+		base = c.ideal
+	}
 	rows := [][]string{{"contestant", "messages/s", "ratio", "CPU/message", "allocations", "bytes", "peak heap", "notes"}}
-	for _, name := range c.names() {
-		s := samples[name]
-		median, low, high := of(s, speed)
-		cpu, _, _ := of(s, cpuOf)
-		allocs, _, _ := of(s, func(s sample) float64 { return s.allocs })
-		bytes, _, _ := of(s, func(s sample) float64 { return s.bytes })
-		peak, _, _ := of(s, func(s sample) float64 { return float64(s.peak) })
+	for _, one := range result.Contestants {
+		ratio := ""
+		if base > 0 {
+			ratio = fmt.Sprintf("%.2f", median(one.PerSecond)/base)
+		}
+		var notes []string
+		for _, note := range slices.Sorted(maps.Keys(one.Notes)) {
+			notes = append(notes, fmt.Sprintf("%s %.2f", note, median(one.Notes[note])))
+		}
 		rows = append(rows, []string{
-			name,
-			fmt.Sprintf("%.0f (%.0f–%.0f)", median, low, high),
-			fmt.Sprintf("%.2f", median/base),
-			time.Duration(cpu).Round(100 * time.Nanosecond).String(),
-			fmt.Sprintf("%.1f", allocs),
-			fmt.Sprintf("%.0f", bytes),
-			fmt.Sprintf("%.1f MB", peak/(1<<20)),
-			noteText(s),
+			one.Name, spreadText(one.PerSecond, 0), ratio, fmt.Sprintf("%.1fµs", median(one.CPU)),
+			fmt.Sprintf("%.1f", median(one.Allocations)), fmt.Sprintf("%.0f", median(one.Bytes)),
+			fmt.Sprintf("%.1f MB", median(one.PeakHeap)/(1<<20)), strings.Join(notes, ", "),
 		})
 	}
+	if !slices.ContainsFunc(rows[1:], func(row []string) bool { return row[len(row)-1] != "" }) {
+		for i, row := range rows {
+			rows[i] = row[:len(row)-1]
+		}
+	}
 	table(w, rows)
-	missed := false
-	for _, b := range c.bars {
-		if len(samples[b.contestant]) == 0 || len(samples[b.against]) == 0 {
-			continue
-		}
-		ours, _, _ := of(samples[b.contestant], speed)
-		theirs, _, _ := of(against(samples, b.against), speed)
-		ratio, word := ours/theirs, "must be"
-		if b.aim {
-			word = "aim"
-		}
-		missed = missed || ratio < b.ratio
-		fmt.Fprintf(w, "- %s over %s: %.2f (%s %.2f): %s\n", b.contestant, b.against, ratio, word, b.ratio, verdict(ratio >= b.ratio))
-	}
-	for _, b := range c.cpuBars {
-		if len(samples[b.contestant]) == 0 || len(samples[b.against]) == 0 {
-			continue
-		}
-		ours, _, _ := of(samples[b.contestant], cpuOf)
-		theirs, _, _ := of(against(samples, b.against), cpuOf)
-		missed = missed || ours/theirs > b.ratio
-		fmt.Fprintf(w, "- CPU of %s over %s: %.2f (must be %.2f at most): %s\n", b.contestant, b.against, ours/theirs, b.ratio, verdict(ours/theirs <= b.ratio))
-	}
-	if missed && c.missed != "" {
-		fmt.Fprintf(w, "\nWhat a profile says of that: %s\n", c.missed)
-	}
-	fmt.Fprintln(w)
 	for _, one := range c.contestants {
-		fmt.Fprintf(w, "- **%s**", one.name)
-		if one.settings != "" {
-			fmt.Fprintf(w, " (%s)", one.settings)
+		if one.settings == "" {
+			continue
 		}
-		fmt.Fprintf(w, " reports done when %s.\n", one.done)
+		fmt.Fprintf(w, "- **%s**: %s.", one.name, one.settings)
+		if one.done != "" {
+			fmt.Fprintf(w, " Done when %s.", one.done)
+		}
+		fmt.Fprintln(w)
 	}
 	fmt.Fprintln(w)
 }
 
-// names are the contestants in the order of the report, the second row of the base among them.
-func (c *comparison) names() (all []string) {
-	for _, one := range c.contestants {
-		all = append(all, one.name)
-		if one.name == c.base {
-			all = append(all, one.name+again)
+// rate returns the median throughput of a contestant, including its second row, or 0.
+func rate(result *figures.Comparison, name string) float64 {
+	var all []float64
+	for _, one := range result.Contestants {
+		if one.Name == name || one.Name == name+again {
+			all = append(all, one.PerSecond...)
 		}
 	}
-	return all
+	return median(all)
 }
 
-// noteText is the median of each note.
-func noteText(samples []sample) string {
-	keys := make(map[string]bool)
-	for _, s := range samples {
-		for k := range s.notes {
-			keys[k] = true
-		}
+func median(values []float64) float64 { return figures.SpreadOf(values).Median }
+
+// thousands formats a non-negative number with thousands separators and without decimals.
+func thousands(v float64) string {
+	text := fmt.Sprintf("%.0f", v)
+	for i := len(text) - 3; i > 0; i -= 3 {
+		text = text[:i] + "," + text[i:]
 	}
-	var parts []string
-	for _, k := range slices.Sorted(maps.Keys(keys)) {
-		v, _, _ := of(samples, func(s sample) float64 { return s.notes[k] })
-		parts = append(parts, fmt.Sprintf("%s %.2f", k, v))
-	}
-	return strings.Join(parts, ", ")
+	return text
 }
 
 // table writes rows as a Markdown table with aligned columns.
@@ -133,11 +110,16 @@ func table(w io.Writer, rows [][]string) {
 	fmt.Fprintln(w)
 }
 
-// conditions are what is measured on from now on.
+// conditions describes the current run. about describes its server.
 func conditions(about string) figures.Conditions {
 	c := figures.Conditions{
-		Measured: time.Now().UTC().Truncate(time.Second), Command: strings.Join(append([]string{"go run ."}, os.Args[1:]...), " "),
-		Platform: runtime.GOOS + "/" + runtime.GOARCH, CPUs: runtime.NumCPU(), CPU: cpuName(), Go: runtime.Version(), Server: about,
+		Measured: time.Now().UTC().Truncate(time.Second), Commit: commit(),
+		Command:  strings.Join(append([]string{"go run ."}, os.Args[1:]...), " "),
+		Platform: runtime.GOOS + "/" + runtime.GOARCH, CPUs: runtime.NumCPU(), CPU: procValue("/proc/cpuinfo", "model name"),
+		Go: runtime.Version(), Server: about,
+	}
+	if kB, err := strconv.ParseInt(strings.TrimSuffix(procValue("/proc/meminfo", "MemTotal"), " kB"), 10, 64); err == nil {
+		c.Memory = kB << 10
 	}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, d := range info.Deps {
@@ -146,27 +128,36 @@ func conditions(about string) figures.Conditions {
 			}
 		}
 	}
-	if commit, err := exec.Command("git", "describe", "--always").Output(); err == nil {
-		c.Commit = strings.TrimSpace(string(commit))
-		// What an earlier part has written to the report is no change to what is measured.
-		if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":/", ":!RESULTS.md", ":!results.json").Run() != nil {
-			c.Commit += "-dirty"
-		}
-	}
 	return c
 }
 
-// reportConditions says what the figures of a part were measured on, and by which command.
-func reportConditions(w io.Writer, c *figures.Conditions) {
-	fmt.Fprintf(w, "Measured on %s, %s, %d CPUs (%s), %s, by `%s` in bench/.\n\n", c.Measured.Format(time.DateOnly), c.Platform, c.CPUs, c.CPU, c.Go, c.Command)
-	for _, more := range [][2]string{{"Server: ", c.Server}, {"Versions: ", strings.Join(c.Versions, ", ")}, {"Commit ", c.Commit}} {
-		if more[1] != "" {
-			fmt.Fprintf(w, "%s%s.\n\n", more[0], more[1])
-		}
+// commit returns the commit that this program was built from. It is read once, so that a commit
+// during the run does not change it. Edits to documents and results do not make it dirty.
+var commit = sync.OnceValue(func() string {
+	if given := os.Getenv(commitVariable); given != "" {
+		return given
 	}
+	out, err := exec.Command("git", "rev-parse", "--short", "HEAD").Output()
+	if err != nil {
+		return "unknown"
+	}
+	name := strings.TrimSpace(string(out))
+	if exec.Command("git", "diff", "--quiet", "HEAD", "--", ":/*.go", ":/*go.mod").Run() != nil {
+		name += "-dirty"
+	}
+	return name
+})
+
+// reportConditions starts the section of a part.
+func reportConditions(w io.Writer, part string, c *figures.Conditions) {
+	fmt.Fprintf(w, "## %s\n\nMeasured at commit %s on %s: %s, %d CPUs (%s), %s.\n", part, c.Commit, c.Measured.Format(time.DateOnly), c.Platform, c.CPUs, c.CPU, c.Go)
+	if c.Server != "" {
+		fmt.Fprintf(w, "Server: %s.\n", c.Server)
+	}
+	fmt.Fprintln(w)
 }
 
-// peers are the modules whose versions a reader of the figures wants.
+// peers are the modules whose versions are recorded.
 var peers = map[string]bool{
 	"maragu.dev/goqite":                          true,
 	"modernc.org/sqlite":                         true,
@@ -180,14 +171,12 @@ var peers = map[string]bool{
 	"github.com/ThreeDotsLabs/watermill-sql/v4":  true,
 }
 
-func cpuName() string {
-	text, err := os.ReadFile("/proc/cpuinfo")
-	if err != nil {
-		return "unknown"
-	}
+// procValue returns the first value of a key in a file of /proc.
+func procValue(path, key string) string {
+	text, _ := os.ReadFile(path) // only Linux has it
 	for line := range strings.Lines(string(text)) {
-		if name, ok := strings.CutPrefix(line, "model name"); ok {
-			return strings.Trim(name, " \t:\n")
+		if value, ok := strings.CutPrefix(line, key); ok {
+			return strings.Trim(value, " \t:\n")
 		}
 	}
 	return "unknown"

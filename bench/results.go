@@ -76,25 +76,17 @@ func (s *sheet) keepTimes(row, figure string, times ...time.Duration) {
 	s.keep(row, figure+", µs", each(times, func(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) })...)
 }
 
-// figures are what the rounds of a comparison measured.
-func (c *comparison) figures(samples map[string][]sample, scale int) figures.Comparison {
-	all := figures.Comparison{Name: c.name, Base: c.base, Messages: max(1, c.messages/scale)}
-	for _, name := range c.names() {
-		one := figures.Contestant{Name: name}
-		for _, s := range samples[name] {
-			one.PerSecond = append(one.PerSecond, s.perSecond)
-			one.CPU = append(one.CPU, float64(s.cpu)/float64(time.Microsecond))
-			one.Allocations = append(one.Allocations, s.allocs)
-			one.Bytes = append(one.Bytes, s.bytes)
-			one.PeakHeap = append(one.PeakHeap, float64(s.peak))
-			for note, v := range s.notes {
-				if one.Notes == nil {
-					one.Notes = make(map[string][]float64)
-				}
-				one.Notes[note] = append(one.Notes[note], v)
-			}
+const detailsFile = "DETAILS.md"
+
+// store writes the results of a part to the files that the flags name.
+func (c config) store(p part, section string, measured figures.Part) error {
+	if c.json != "" {
+		if err := writeFigures(c.json, p.name, measured); err != nil {
+			return err
 		}
-		all.Contestants = append(all.Contestants, one)
 	}
-	return all
+	if c.out != "" {
+		return writeSection(c.out, p.name, section)
+	}
+	return nil
 }

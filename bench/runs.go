@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/settlemq/settle"
 )
@@ -60,32 +61,33 @@ func untilAcknowledged(n int, register func(*settle.Runtime), end func()) run {
 	}
 }
 
-// plainRun is a run that acknowledges all n messages there are, beside a loop that is told of nothing:
-// the handler counts instead of an Observer, for which the runtime would read the clock twice a
-// message. Run returns when what was handled is settled.
+// plainRun is a run that acks all n messages of a source with an empty handler.
 func plainRun(n int, source settle.Source, options settle.Options, end func()) run {
-	return run{
-		do: func(ctx context.Context) error {
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			left := int64(n)
-			rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-			rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome {
-				if atomic.AddInt64(&left, -1) == 0 {
-					cancel()
-				}
-				return settle.Ack()
-			}, options)
-			if err := rt.Run(ctx); err != nil {
-				return err
-			}
-			if left := atomic.LoadInt64(&left); left != 0 {
-				return fmt.Errorf("%d messages were not handled", left)
-			}
-			return nil
-		},
-		end: end,
+	return run{do: func(ctx context.Context) error { return drain(ctx, new(settle.Runtime), n, source, options, 0) }, end: end}
+}
+
+// drain runs rt until it has acked all n messages of a source, with a handler that sleeps for takes.
+// The handler counts, because an Observer would cost two clock readings per message that the other
+// contestants do not pay. Run returns when the handled messages are settled.
+func drain(ctx context.Context, rt *settle.Runtime, n int, source settle.Source, options settle.Options, takes time.Duration) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var handled atomic.Int64
+	rt.Logger = slog.New(slog.DiscardHandler)
+	rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome {
+		time.Sleep(takes)
+		if handled.Add(1) == int64(n) {
+			cancel()
+		}
+		return settle.Ack()
+	}, options)
+	if err := rt.Run(ctx); err != nil {
+		return err
 	}
+	if got := handled.Load(); got != int64(n) {
+		return fmt.Errorf("the handler ran %d times for %d messages", got, n)
+	}
+	return nil
 }
 
 // acknowledged counts settled deliveries: a contestant is done when all are.

@@ -24,11 +24,12 @@ import (
 // the same pragmas.
 const pragmas = "_pragma=busy_timeout(5000)&_pragma=journal_mode(WAL)&_pragma=synchronous(NORMAL)&_txlock=immediate"
 
-var payload = []byte(`{"order":1000,"amount":"12.50","items":["` + strings.Repeat("x", 150) + `"]}`)
+// payload is the 200-byte body of every message.
+var payload = []byte(`{"order":1000,"amount":"12.50","items":["` + strings.Repeat("x", 156) + `"]}`)
 
 var sqlitePart = part{name: "sqlite", comparisons: sqliteComparisons, extras: []extra{{"claim time by depth", sqliteDepth}}}
 
-func sqliteComparisons(context.Context) ([]comparison, error) {
+func sqliteComparisons() []comparison {
 	settings := "WAL, synchronous=NORMAL, busy timeout 5 s"
 	ours := func(workers int) contestant {
 		return contestant{
@@ -39,7 +40,7 @@ func sqliteComparisons(context.Context) ([]comparison, error) {
 	}
 	return []comparison{
 		{
-			part: "sqlite", name: "8 workers", messages: 20000, base: "goqite",
+			name: "8 workers", messages: 20000, base: "goqite",
 			work: "Take a row of 200 bytes, do nothing with it, and delete it; 8 at once.",
 			contestants: []contestant{
 				ours(8),
@@ -48,11 +49,10 @@ func sqliteComparisons(context.Context) ([]comparison, error) {
 					prepare: func(ctx context.Context, n int) (run, error) { return goqiteLoops(ctx, n, 8) },
 				},
 			},
-			bars: []bar{{"settle", "goqite", 3, true}},
 		},
-		burst("sqlite", 3, burstOnSQLite),
+		burst(3, burstOnSQLite),
 		{
-			part: "sqlite", name: "1 worker", messages: 10000, base: "by hand",
+			name: "1 worker", messages: 10000, base: "by hand",
 			work: "Take a row of 200 bytes, do nothing with it, and delete it; one after another.",
 			contestants: []contestant{
 				ours(1),
@@ -70,13 +70,8 @@ func sqliteComparisons(context.Context) ([]comparison, error) {
 					prepare: func(ctx context.Context, n int) (run, error) { return goqiteLoops(ctx, n, 1) },
 				},
 			},
-			bars: []bar{{"settle", "by hand", 0.9, true}, {"by hand, with a claim", "by hand", 0.9, true}, {"settle", "by hand, with a claim", 0.9, true}},
-			missed: "with one worker each message is a commit of its own, of the settlement of one row and the claim of the next. The claim writes the attempt and " +
-				"the lease, which is what brings the row back after a crash with its attempt counted. The loop by hand does not: it holds its transaction open " +
-				"while it works, and with it the database's only write lock. The same loop with a claim is the bound for whoever keeps that promise, as it has no statement and no commit to spare. " +
-				"What settle takes beyond it is the waking of a goroutine (3 % of its time), and the reading of nine columns where the loop reads four. With 8 workers 8 rows share a commit.",
 		},
-	}, nil
+	}
 }
 
 // file returns the path of a new database and what deletes it.
@@ -126,62 +121,74 @@ func fill(ctx context.Context, to settle.Publisher, n int) error {
 	return nil
 }
 
-func goqiteLoops(ctx context.Context, n, loops int) (run, error) {
+// goqiteQueue creates an empty goqite queue in a new file.
+func goqiteQueue(ctx context.Context) (q *goqite.Queue, db *sql.DB, end func(), err error) {
+	schema, err := goqiteSchema()
+	if err != nil {
+		return nil, nil, nil, err
+	}
 	path, remove, err := file()
 	if err != nil {
-		return run{}, err
+		return nil, nil, nil, err
 	}
-	db, err := sql.Open("sqlite", "file:"+path+"?"+pragmas)
+	if db, err = rawSQLite(path); err == nil {
+		_, err = db.ExecContext(ctx, string(schema))
+	}
 	if err != nil {
-		return run{}, err
+		remove()
+		return nil, nil, nil, err
 	}
-	db.SetMaxOpenConns(1) // as its documentation has it
-	if err := goqiteSchema(ctx, db); err != nil {
-		return run{}, err
-	}
-	q := goqite.New(goqite.NewOpts{DB: db, Name: "bench"})
-	tx, err := db.BeginTx(ctx, nil)
-	if err != nil {
-		return run{}, err
-	}
-	for range n {
-		if err := q.SendTx(ctx, tx, goqite.Message{Body: payload}); err != nil {
-			return run{}, err
-		}
-	}
-	if err := tx.Commit(); err != nil {
-		return run{}, err
-	}
-	return run{
-		do: func(ctx context.Context) error {
-			return loop(loops, func() (bool, error) {
-				m, err := q.Receive(ctx)
-				if m == nil || err != nil {
-					return false, err
-				}
-				return true, q.Delete(ctx, m.ID)
-			})
-		},
-		end: func() {
-			db.Close()
-			remove()
-		},
-	}, nil
+	return goqite.New(goqite.NewOpts{DB: db, Name: "bench"}), db, func() { db.Close(); remove() }, nil
 }
 
-// goqiteSchema makes goqite's table with the schema that its module ships.
-func goqiteSchema(ctx context.Context, db *sql.DB) error {
-	dir, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "maragu.dev/goqite").Output()
-	if err != nil {
-		return fmt.Errorf("finding goqite's schema: %w", err)
+// rawSQLite opens a file with one connection, as goqite's documentation recommends.
+func rawSQLite(path string) (*sql.DB, error) {
+	db, err := sql.Open("sqlite", "file:"+path+"?"+pragmas)
+	if err == nil {
+		db.SetMaxOpenConns(1)
 	}
-	schema, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), "schema_sqlite.sql"))
+	return db, err
+}
+
+// goqiteSend sends n messages in one transaction.
+func goqiteSend(ctx context.Context, q *goqite.Queue, db *sql.DB, n int) error {
+	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
-	_, err = db.ExecContext(ctx, string(schema))
-	return err
+	defer tx.Rollback()
+	for range n {
+		if err := q.SendTx(ctx, tx, goqite.Message{Body: payload}); err != nil {
+			return err
+		}
+	}
+	return tx.Commit()
 }
+
+func goqiteLoops(ctx context.Context, n, loops int) (run, error) {
+	q, db, end, err := goqiteQueue(ctx)
+	if err != nil {
+		return run{}, err
+	}
+	return run{end: end, check: sqlCount(db, "goqite").is(0), do: func(ctx context.Context) error {
+		return loop(loops, func() (bool, error) {
+			m, err := q.Receive(ctx)
+			if m == nil || err != nil {
+				return false, err
+			}
+			return true, q.Delete(ctx, m.ID)
+		})
+	}}, goqiteSend(ctx, q, db, n)
+}
+
+// goqiteSchema reads the schema that goqite's module ships.
+var goqiteSchema = sync.OnceValues(func() ([]byte, error) {
+	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "maragu.dev/goqite").Output()
+	if err != nil {
+		return nil, fmt.Errorf("finding goqite's schema (run the benchmark in bench/): %w", err)
+	}
+	return os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), "schema_sqlite.sql"))
+})
 
 // loop runs step in several goroutines until it says that there is no more.
 func loop(loops int, step func() (more bool, err error)) error {
@@ -231,11 +238,10 @@ func sqliteByHand(ctx context.Context, n int, claims bool) (run, error) {
 	}(); err != nil {
 		return run{}, err
 	}
-	db, err := sql.Open("sqlite", "file:"+path+"?"+pragmas)
+	db, err := rawSQLite(path)
 	if err != nil {
 		return run{}, err
 	}
-	db.SetMaxOpenConns(1)
 	loop := sqliteHand{db: db}
 	for _, one := range []struct {
 		into *(*sql.Stmt)

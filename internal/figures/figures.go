@@ -18,8 +18,9 @@ type File struct {
 // Part is what was measured in one run of the benchmarks.
 type Part struct {
 	Conditions
-	Comparisons []Comparison `json:"comparisons,omitempty"`
-	Series      []Series     `json:"series,omitempty"`
+	RoundSeconds float64      `json:"round_seconds,omitempty"` // the target length of time-bounded rounds
+	Comparisons  []Comparison `json:"comparisons,omitempty"`
+	Series       []Series     `json:"series,omitempty"`
 }
 
 // Series is one figure of a measurement that is no comparison of speeds, with a value for each round.
@@ -38,6 +39,7 @@ type Conditions struct {
 	Platform string    `json:"platform"`
 	CPUs     int       `json:"cpus"`
 	CPU      string    `json:"cpu"`
+	Memory   int64     `json:"memory_bytes,omitempty"`
 	Go       string    `json:"go"`
 	Server   string    `json:"server,omitempty"`
 	Versions []string  `json:"versions,omitempty"` // of the libraries beside ours
@@ -54,6 +56,7 @@ type Comparison struct {
 // Contestant is what one of them needed, in each round.
 type Contestant struct {
 	Name        string               `json:"name"`
+	Messages    int                  `json:"messages,omitempty"` // per run, if the rounds are time-bounded
 	PerSecond   []float64            `json:"messages_per_second"`
 	CPU         []float64            `json:"cpu_microseconds"` // a message
 	Allocations []float64            `json:"allocations"`      // a message
