@@ -40,7 +40,7 @@ func (sub *Subscription) join(ctx context.Context, control Control) error {
 		return nil
 	}
 	member := gate.Member[*Delivery]{
-		Queue: sub.place.ControlName(), Slots: sub.reg.Workers * sub.reg.Batch, Logger: sub.logger,
+		Queue: sub.place.ControlName(), Workers: sub.reg.Workers, Batch: sub.reg.Batch, Logger: sub.logger,
 		Pause:    sub.valve.turnShared,
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
@@ -73,6 +73,7 @@ func (s *session) announce() {
 	}
 	described := gate.Session{Ordered: s.traits.Ordered || s.sub.lanes.key != nil}
 	if exclude := s.traits.Exclude; exclude != nil && s.traits.Snoozes {
+		described.Ordered = s.sub.lanes.key != nil // a deferred message keeps its position
 		described.Exclude = func(all []gate.Exclusion) {
 			public := make([]Exclusion, len(all))
 			for i, e := range all {
@@ -139,13 +140,13 @@ func (w *worker) releasePermits() {
 func (q *intake) setThrottle(n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.throttle = n
+	q.throttle, q.throttled = n, n != gate.NoThrottle
 	q.changed()
 }
 
 // bound returns the most deliveries that may be in flight. The caller holds mu.
 func (q *intake) bound() int {
-	if q.throttle > 0 {
+	if q.throttled {
 		return min(q.limit-q.excess, q.throttle)
 	}
 	return q.limit - q.excess

@@ -49,15 +49,16 @@ func (r *ring) pop(into []*Delivery) int {
 //
 // room = bound - inWork is what may still be received.
 type intake struct {
-	mu        sync.Mutex    // guards what follows
-	workers   standby       // those that wait for work, or for it to close
-	room      sync.Cond     // there is room, or a session is over
-	items     ring          // one delivery, or the first of a group that stays whole
-	limit     int           // the prefetch
-	inWork    int           // reserved by receivers, waiting here, or with a worker
-	reserved  int           // of these, by receivers that wait for deliveries
-	excess    int           // held beyond what may be held
-	throttle  int           // the bound that a shared limit imposes; 0: none
+	mu        sync.Mutex // guards what follows
+	workers   standby    // those that wait for work, or for it to close
+	room      sync.Cond  // there is room, or a session is over
+	items     ring       // one delivery, or the first of a group that stays whole
+	limit     int        // the prefetch
+	inWork    int        // reserved by receivers, waiting here, or with a worker
+	reserved  int        // of these, by receivers that wait for deliveries
+	excess    int        // held beyond what may be held
+	throttle  int        // the bound that a shared limit imposes, if throttled
+	throttled bool
 	still     chan struct{} // closed once nothing is in work; nil: nobody waits for that
 	filling   int           // with workers that wait for their batch to fill
 	receivers int           // receivers waiting on room

@@ -13,16 +13,19 @@ import (
 type Member[D any] struct {
 	// Queue is the name that pauses and limits are stored under.
 	Queue string
-	// Slots is the most messages that the subscription handles concurrently.
-	Slots  int
-	Logger *slog.Logger
+	// Workers is the most concurrent handler calls, and Batch the most messages in each.
+	Workers, Batch int
+	Logger         *slog.Logger
 	// Pause applies or lifts the shared pause.
 	Pause func(paused bool)
-	// Throttle bounds the deliveries in flight, in addition to the prefetch. Zero lifts the bound.
+	// Throttle bounds the deliveries in flight, in addition to the prefetch. NoThrottle lifts the bound.
 	Throttle func(n int)
 	// Revoke cancels the context of a handler whose permit has expired.
 	Revoke func(D)
 }
+
+// NoThrottle is the argument of Member.Throttle for no bound.
+const NoThrottle = -1
 
 // Session describes the open session of a member.
 type Session struct {

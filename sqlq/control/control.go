@@ -1,0 +1,141 @@
+// Package control pauses and limits queues across all processes of a service. It works with every
+// source, including RabbitMQ and Pulsar. Its state is one table in PostgreSQL, MySQL, MariaDB or
+// SQLite; there is no leader and no further server.
+//
+// Give every runtime the same table:
+//
+//	ctl := control.New(db, control.Options{})
+//	err := ctl.CreateTable(ctx)
+//	rt := &settle.Runtime{Control: ctl}
+//
+// Any process can then change the pause and the limits at run time, as can the settle command and
+// the web UI:
+//
+//	err = ctl.SetLimit(ctx, "orders", control.Limit{Concurrency: 20})
+//	err = ctl.SetLimit(ctx, "orders", control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
+//	err = ctl.PauseUntil(ctx, "orders", time.Now().Add(time.Hour))
+//
+// A queue's name is [settle.Place.ControlName]: the name of a RabbitMQ queue, "topic/subscription"
+// on Pulsar, and "table" or "table/group" for a queue table.
+//
+// # Guarantees
+//
+// Changes take effect within 2 s and survive restarts. Waiting for a limit spends no attempt.
+//
+// A process leases concurrency permits and renews the lease while it uses them. The limit is never
+// exceeded while leases hold. The permits of a killed process return when its lease ends. If a
+// process cannot renew, it cancels its handlers' contexts with [settle.ErrPermitLost] before then.
+//
+// While the database is unavailable, queues with a limit wait and report the error in their status.
+// Other queues continue, and paused queues stay paused.
+//
+// See docs/shared-limits.md for fairness between keys.
+package control
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// DefaultTable is the default of Options.Table.
+const DefaultTable = "settle_control"
+
+const (
+	defaultLease = 15 * time.Second
+	minLease     = 500 * time.Millisecond
+)
+
+// DB is a database returned by postgres.Open, mysql.Open or sqlite.Open.
+type DB interface{ Database() *engine.Database }
+
+// Options configures a [Control]. The zero value is ready to use.
+type Options struct {
+	// Table is the name of the table. The default is [DefaultTable]. Queues with the same name share
+	// their state, so use separate tables for unrelated brokers.
+	Table string
+	// Schema is the table's schema or database. If it is empty, the connection's default applies.
+	Schema string
+	// Lease is how long a killed process keeps its concurrency permits. Running handlers survive a
+	// database outage of at least a third of it. The default is 15 s and the minimum 500 ms.
+	Lease time.Duration
+	// Logger receives warnings and errors. The default is slog.Default().
+	Logger *slog.Logger
+}
+
+// Control reads and changes the shared state of queues, and implements [settle.Control]. It is safe
+// for concurrent use, and several runtimes may share it.
+type Control struct {
+	store   store
+	lease   time.Duration
+	logger  *slog.Logger
+	invalid error // the validation error, returned by every call
+	poller  poller
+}
+
+var _ settle.Control = (*Control)(nil)
+
+// New returns the control that is stored in db. It does no I/O. Invalid options are reported by
+// Runtime.Run, or by the first call that uses the table.
+func New(db DB, o Options) *Control {
+	c := &Control{
+		store:  store{schema: o.Schema, table: cmp.Or(o.Table, DefaultTable)},
+		lease:  cmp.Or(o.Lease, defaultLease),
+		logger: panics.Logger(cmp.Or(o.Logger, slog.Default())),
+	}
+	c.store.name = fmt.Sprintf("control: table %q", c.store.table)
+	switch {
+	case db == nil || db.Database() == nil:
+		c.invalid = c.store.reject("db", "it is nil", "pass the result of postgres.Open, mysql.Open or sqlite.Open")
+	case strings.ContainsRune(o.Schema+o.Table, 0):
+		c.invalid = c.store.reject("Table", "the name contains a NUL byte", "remove it")
+	case c.lease < minLease:
+		c.invalid = c.store.reject("Lease", fmt.Sprintf("%v is too short", c.lease), fmt.Sprintf("use at least %v, or zero for %v", minLease, defaultLease))
+	default:
+		c.store.db = db.Database()
+	}
+	return c
+}
+
+// Schema returns the SQL that CreateTable runs. It is empty if the options are invalid.
+func (c *Control) Schema() string {
+	if c.invalid != nil {
+		return ""
+	}
+	return c.store.create() + ";\n"
+}
+
+// Migrations returns the table's schema as versioned steps for a migration tool.
+func (c *Control) Migrations() sqlq.Migrations {
+	if c.invalid != nil {
+		return nil
+	}
+	s := &c.store
+	drop := "DROP TABLE " + engine.QuotedName(s.db.Dialect, s.schema, s.table)
+	return sqlq.Migrations{{Version: 1, Name: s.table, Up: []string{s.create()}, Down: []string{drop}}}
+}
+
+// CreateTable creates the table if it is missing. If it exists, CreateTable needs no CREATE
+// privilege and only checks its columns.
+func (c *Control) CreateTable(ctx context.Context) error {
+	if c.invalid != nil {
+		return c.invalid
+	}
+	s := &c.store
+	return s.explain("creating the table", s.db.Commit(ctx, func(ex engine.Execer) error {
+		err := s.check(ctx, ex)
+		if errors.Is(err, ErrNoTable) {
+			_, err = ex.Exec(ctx, s.create())
+		}
+		return err
+	}))
+}

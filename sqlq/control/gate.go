@@ -1,0 +1,358 @@
+package control
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file admits deliveries from the permits and tokens that the process has. sync.go gets them.
+
+// maxWait is how long a worker waits for a limit before its message is deferred, where deferring
+// lets other messages go ahead.
+const maxWait = 500 * time.Millisecond
+
+// queueGate implements gate.Gate for one subscription.
+type queueGate struct {
+	control *Control
+	member  gate.Member[*settle.Delivery]
+	id      string // the holder id
+	queueID string
+	kick    chan struct{}
+	stop    context.CancelFunc
+	stopped chan struct{}
+
+	// mu guards the fields below, and all scopes and passes. The member's functions are called with
+	// it held.
+	mu       sync.Mutex
+	revision int64
+	state    queueState
+	rules    rules
+	session  gate.Session
+	scopes   map[scopeKey]*scope
+	passes   []*pass
+	waiting  []*pass // in order of arrival
+	excluded []*scope
+	throttle int
+	watchdog *time.Timer
+	pollErr  error
+	syncErr  error
+	failing  time.Time // when the current outage began
+}
+
+// Join implements [settle.Control]. Only the runtime calls it.
+func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (gate.Gate[*settle.Delivery], error) {
+	err := c.update(ctx, m.Queue, func(q *queueState) error {
+		q.Known = true
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	g := &queueGate{
+		control: c, member: m, id: engine.NewID(), queueID: digest(m.Queue), throttle: gate.NoThrottle,
+		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
+	}
+	if err := c.load(ctx, []*queueGate{g}); err != nil {
+		return nil, err
+	}
+	running, stop := context.WithCancel(context.Background())
+	g.stop = stop
+	go g.run(running)
+	c.poller.add(c, g)
+	return g, nil
+}
+
+func (g *queueGate) Use(s gate.Session) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.session = s
+	g.announceExclusions()
+	g.dispatch(time.Now())
+}
+
+func (g *queueGate) Pass() gate.Pass[*settle.Delivery] {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p := &pass{gate: g, decided: make(chan struct{}, 1)}
+	g.passes = append(g.passes, p)
+	return p
+}
+
+func (g *queueGate) Status() gate.Status {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if err := g.err(); err != nil && len(g.rules.fields) > 0 {
+		return gate.Status{Limited: true, Err: &waitError{err}, Since: g.failing}
+	}
+	now := time.Now()
+	whole := g.scopes[scopeKey{}]
+	blocked := slices.ContainsFunc(g.waiting, func(p *pass) bool { return p.blocker(now, nil) != nil })
+	return gate.Status{Limited: blocked || len(g.excluded) > 0 || whole != nil && whole.full(1, now)}
+}
+
+// waitError is the status of a limited queue whose control table is unavailable.
+type waitError struct{ error }
+
+func (e *waitError) Error() string { return "waiting for the control database: " + e.error.Error() }
+
+func (e *waitError) Unwrap() error { return e.error }
+
+func (g *queueGate) Close() {
+	g.control.poller.remove(g)
+	g.stop()
+	<-g.stopped
+}
+
+// err returns why no permits can be had. The caller holds mu.
+func (g *queueGate) err() error {
+	if g.syncErr != nil {
+		return g.syncErr
+	}
+	return g.pollErr
+}
+
+// pass implements gate.Pass.
+type pass struct {
+	gate      *queueGate
+	decided   chan struct{} // receives a token when the pass stops waiting
+	batch     []*settle.Delivery
+	decisions []gate.Decision
+	needs     []need // of the admitted part of batch
+	since     time.Time
+	holding   bool
+	used      bool // Release has work to do; only the worker accesses it
+}
+
+// need is the number of messages that a handler call has in a scope.
+type need struct {
+	scope    *scope
+	messages int
+}
+
+func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery) []gate.Decision {
+	g := p.gate
+	g.mu.Lock()
+	p.decisions = append(p.decisions[:0], make([]gate.Decision, len(batch))...)
+	if len(g.rules.fields) == 0 {
+		g.mu.Unlock()
+		return p.decisions
+	}
+	now := time.Now()
+	p.batch, p.since, p.used = append(p.batch[:0], batch...), now, true
+	p.findNeeds()
+	if p.start(now) {
+		g.adjustThrottle(now)
+		g.mu.Unlock()
+		return p.decisions
+	}
+	p.addWaiter(1)
+	g.waiting = append(g.waiting, p)
+	g.dispatch(now)
+	g.mu.Unlock()
+
+	select {
+	case <-p.decided:
+	case <-ctx.Done():
+		p.abandon()
+	}
+	return p.decisions
+}
+
+// abandon stops waiting, unless the pass has just been decided.
+func (p *pass) abandon() {
+	g := p.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	i := slices.Index(g.waiting, p)
+	if i < 0 {
+		<-p.decided
+		return
+	}
+	g.waiting = slices.Delete(g.waiting, i, i+1)
+	p.addWaiter(-1)
+	for i := range p.decisions {
+		if p.decisions[i].Kind == gate.Admitted {
+			p.decisions[i].Kind = gate.Abandoned
+		}
+	}
+}
+
+func (p *pass) Release() {
+	if !p.used {
+		return
+	}
+	g := p.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, n := range p.needs {
+		if s := n.scope; p.holding {
+			if s.running--; s.limit.Concurrency > 0 && s.running >= s.allowed { // another process waits for this permit
+				g.syncNow(s)
+			}
+		}
+	}
+	clear(p.batch)
+	clear(p.needs)
+	p.batch, p.needs, p.holding, p.used = p.batch[:0], p.needs[:0], false, false
+	if len(g.waiting) > 0 || len(g.excluded) > 0 || g.throttle != gate.NoThrottle {
+		g.dispatch(time.Now())
+	}
+}
+
+// findNeeds lists the scopes of the deliveries that are not deferred.
+func (p *pass) findNeeds() {
+	g := p.gate
+	p.needs = p.needs[:0]
+	for i, d := range p.batch {
+		if p.decisions[i].Kind != gate.Admitted {
+			continue
+		}
+		for _, by := range g.rules.fields {
+			s := g.scope(scopeKey{by, by.keyOf(d)})
+			if s == nil {
+				continue
+			}
+			if at := slices.IndexFunc(p.needs, func(n need) bool { return n.scope == s }); at >= 0 {
+				p.needs[at].messages++
+			} else {
+				p.needs = append(p.needs, need{s, 1})
+			}
+		}
+	}
+}
+
+// scope returns the scope of a key, or nil if it has no limit. The caller holds mu.
+func (g *queueGate) scope(k scopeKey) *scope {
+	s := g.scopes[k]
+	if s == nil {
+		limit := g.rules.of(k)
+		if limit.unlimited() {
+			return nil
+		}
+		s = &scope{scopeKey: k, id: digest(string(k.by), k.key), limit: limit}
+		g.scopes[k] = s
+	}
+	if s.limit.unlimited() {
+		return nil
+	}
+	return s
+}
+
+func (p *pass) addWaiter(n int) {
+	for _, need := range p.needs {
+		need.scope.waiters += n
+	}
+}
+
+// start takes a permit and the tokens in every scope, or in none.
+func (p *pass) start(now time.Time) bool {
+	for _, n := range p.needs {
+		if !n.scope.admits(n.messages, now) || p.gate.err() != nil {
+			return false
+		}
+	}
+	for _, n := range p.needs {
+		s := n.scope
+		s.running++
+		s.peak, s.started = max(s.peak, s.running), s.started+n.messages
+		if s.limit.Rate > 0 {
+			s.tokens -= n.messages
+		}
+	}
+	p.holding = true
+	return true
+}
+
+// blocker returns a scope other than except whose limit is reached, preferring one with a key. It
+// returns nil if there is none.
+func (p *pass) blocker(now time.Time, except *scope) (found *scope) {
+	for _, n := range p.needs {
+		if n.scope != except && n.scope.full(n.messages, now) && (found == nil || found.by == ByQueue) {
+			found = n.scope
+		}
+	}
+	return found
+}
+
+// dispatch starts or defers the waiting passes that it can, and tells the source what to receive.
+// The caller holds mu.
+func (g *queueGate) dispatch(now time.Time) {
+	var decided []*pass
+	patient := 0 // workers that wait for a key
+	g.waiting = slices.DeleteFunc(g.waiting, func(p *pass) bool {
+		p.addWaiter(-1)
+		if g.decide(p, &patient, now) {
+			decided = append(decided, p)
+			return true
+		}
+		p.addWaiter(1)
+		return false
+	})
+	g.liftExclusions(now)
+	g.adjustThrottle(now)
+	for _, p := range decided { // last, so that the source does not return a deferred message again
+		p.decided <- struct{}{}
+	}
+}
+
+// decide reports whether p has stopped waiting. At most half of the workers wait for keys, so that
+// the others can reach the messages of other keys.
+func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
+	for !p.start(now) {
+		if g.err() != nil {
+			return false
+		}
+		s := p.blocker(now, nil)
+		if s == nil {
+			for _, n := range p.needs {
+				if !n.scope.admits(n.messages, now) {
+					g.syncNow(n.scope)
+				}
+			}
+			return false
+		}
+		keyed, late := s.by != ByQueue, now.Sub(p.since) >= maxWait
+		s.lastFull = now
+		if keyed {
+			g.exclude(s)
+		}
+		if next := now.Add(tick); s.due.After(next) {
+			s.due = next
+			g.wake()
+		}
+		switch {
+		case g.session.Ordered, !keyed && (!late || g.session.Exclude == nil):
+			return false
+		case keyed && !late && *patient < g.member.Workers/2:
+			*patient++
+			return false
+		}
+		g.deferScope(p, s)
+	}
+	return true
+}
+
+// deferScope defers the deliveries of p that belong to s.
+func (g *queueGate) deferScope(p *pass, s *scope) {
+	for i, d := range p.batch {
+		if p.decisions[i].Kind != gate.Admitted || s.by.keyOf(d) != s.key {
+			continue
+		}
+		p.decisions[i] = gate.Decision{Kind: gate.Deferred}
+		// A message keeps its position if the source will not return it again for now. One that keeps
+		// returning excluded messages gets a delay as well.
+		s.deferredAfterwards++
+		skipped := s.excluded && s.deferredAfterwards <= 4*g.member.Workers*g.member.Batch
+		if g.session.Exclude == nil || s.by != ByQueue && !skipped {
+			p.decisions[i].Delay = time.Second + rand.N(time.Second)
+		}
+	}
+	p.findNeeds()
+}

@@ -1,0 +1,272 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// ErrNoLimit reports that the limit to remove does not exist.
+var ErrNoLimit = errors.New("control: no such limit")
+
+// Queue is the shared state of one queue.
+type Queue struct {
+	Name string
+	// Known reports that a runtime has consumed a queue of this name. If it is false, the name may be
+	// misspelled.
+	Known bool
+	// Paused reports that the queue is paused now. PausedUntil is when the pause ends, or zero if it
+	// lasts until Resume.
+	Paused      bool
+	PausedUntil time.Time
+	// Limits are sorted by By and Key.
+	Limits []Limit
+	// Usage lists the 100 busiest limits and keys. It lags by up to a second.
+	Usage []Usage
+}
+
+// Usage is the current use of a limit by one key, over all processes.
+type Usage struct {
+	By By
+	// Key is the value of By, cut at 255 bytes.
+	Key string
+	// Running is the number of running handlers.
+	Running int
+	// Waiting is the number of workers that wait for the limit. It excludes messages in the queue.
+	Waiting int
+	// AtLimit reports that no further message can start now.
+	AtLimit bool
+}
+
+const maxUsage = 100
+
+// queueState is the stored form of a queue's pause and limits.
+type queueState struct {
+	Name   text          `json:"name"`
+	Known  bool          `json:"known,omitempty"`
+	Paused bool          `json:"paused,omitempty"`
+	Until  int64         `json:"until,omitempty"` // Unix microseconds; 0: until resumed
+	Limits []storedLimit `json:"limits,omitempty"`
+}
+
+type storedLimit struct {
+	By          text    `json:"by,omitempty"`
+	Key         text    `json:"key,omitempty"`
+	Concurrency int     `json:"concurrency,omitempty"`
+	Rate        float64 `json:"rate,omitempty"`
+	Burst       int     `json:"burst,omitempty"`
+}
+
+func (q *queueState) pausedAt(now int64) bool { return q.Paused && (q.Until == 0 || now < q.Until) }
+
+func (q *queueState) limits() []Limit {
+	var all []Limit
+	for _, l := range q.Limits {
+		all = append(all, Limit{By: By(l.By), Key: string(l.Key), Concurrency: l.Concurrency, Rate: l.Rate, Burst: l.Burst})
+	}
+	return all
+}
+
+// find returns the position of a limit in q.Limits, and whether it exists.
+func (q *queueState) find(by By, key string) (int, bool) {
+	return slices.BinarySearchFunc(q.Limits, storedLimit{By: text(by), Key: text(key)}, func(a, b storedLimit) int {
+		return cmp.Or(cmp.Compare(a.By, b.By), cmp.Compare(a.Key, b.Key))
+	})
+}
+
+// decode reads a document. It leaves into unchanged if the row does not exist.
+func (s *store) decode(id string, r row, into any) error {
+	if r.revision == 0 {
+		return nil
+	}
+	if err := json.Unmarshal([]byte(r.state), into); err != nil {
+		return &settle.ConfigError{Source: s.name, Setting: "Table", Reason: fmt.Sprintf("invalid state in row %q", id), Err: err, Fix: "correct or delete the row"}
+	}
+	return nil
+}
+
+// maxConflicts bounds the tries of an update, in case a trigger or policy discards it.
+const maxConflicts = 100
+
+// update applies edit to the state of a queue. It repeats edit if another process was faster.
+func (c *Control) update(ctx context.Context, queue string, edit func(*queueState) error) error {
+	switch {
+	case c.invalid != nil:
+		return c.invalid
+	case queue == "":
+		return c.store.reject("queue", "the name is empty", "pass the Place().ControlName() of the source")
+	}
+	id := digest(queue)
+	for try := 1; try <= maxConflicts; try++ {
+		snap, err := c.store.read(ctx, queuesParent, id)
+		if err != nil {
+			return err
+		}
+		state, was := queueState{Name: text(queue)}, snap.rows[id]
+		if err := c.store.decode(id, was, &state); err != nil {
+			return err
+		}
+		if err := edit(&state); err != nil {
+			return err
+		}
+		encoded, err := json.Marshal(state)
+		if err != nil {
+			return err
+		}
+		if !state.Known && !state.Paused && len(state.Limits) == 0 { // forget a misspelled name
+			encoded = nil
+		}
+		if string(encoded) == was.state {
+			return nil
+		}
+		next := &change{parent: queuesParent, id: id, from: was.revision, state: string(encoded)}
+		if err := c.store.swap(ctx, []*change{next}); err != nil {
+			return err
+		}
+		if next.applied {
+			c.poller.wake()
+			return nil
+		}
+		ctxtime.Sleep(ctx, rand.N(time.Duration(try)*time.Millisecond))
+	}
+	return c.store.reject("Table", fmt.Sprintf("%d consecutive writes changed no row", maxConflicts), "remove any trigger or policy that discards them")
+}
+
+// Pause pauses the queue in all processes until [Control.Resume]. Within 2 s they start no further
+// handler; running handlers finish. Pause does not wait for that.
+func (c *Control) Pause(ctx context.Context, queue string) error {
+	return c.PauseUntil(ctx, queue, time.Time{})
+}
+
+// PauseUntil is like [Control.Pause], but the pause ends at the given time by the database's clock.
+// It replaces any earlier pause. The zero time means until Resume; a past time is an error.
+func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time) error {
+	return c.update(ctx, queue, func(q *queueState) error {
+		q.Paused, q.Until = true, 0
+		if until.IsZero() {
+			return nil
+		}
+		if until.Before(time.Now()) {
+			return c.store.reject("until", until.Format(time.RFC3339)+" is in the past", "pass a future time, or resume the queue")
+		}
+		q.Until = until.UnixMicro()
+		return nil
+	})
+}
+
+// Resume ends the queue's shared pause. It does nothing if there is none, and does not end a pause
+// of [settle.Subscription.Pause].
+func (c *Control) Resume(ctx context.Context, queue string) error {
+	return c.update(ctx, queue, func(q *queueState) error {
+		q.Paused, q.Until = false, 0
+		return nil
+	})
+}
+
+// SetLimit adds a limit to the queue, or replaces the limit with the same By and Key. It takes
+// effect within 2 s. Running handlers are not interrupted, and a new limit does not count them. An
+// invalid limit is reported as a [*settle.ConfigError].
+func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
+	source := fmt.Sprintf("control: limit of queue %q", queue)
+	if setting, reason, fix := l.invalid(); reason != "" {
+		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix}
+	}
+	return c.update(ctx, queue, func(q *queueState) error {
+		stored := storedLimit{By: text(l.By), Key: text(l.Key), Concurrency: l.Concurrency, Rate: l.Rate, Burst: l.Burst}
+		switch i, found := q.find(l.By, l.Key); {
+		case found:
+			q.Limits[i] = stored
+		case len(q.Limits) >= maxLimits:
+			return &settle.ConfigError{Source: source, Setting: "Key", Reason: fmt.Sprintf("the queue already has %d limits", maxLimits), Fix: "use one limit without a Key for most keys"}
+		default:
+			q.Limits = slices.Insert(q.Limits, i, stored)
+		}
+		return nil
+	})
+}
+
+// RemoveLimit removes the queue's limit with the given By and Key. It returns [ErrNoLimit] if there
+// is none.
+func (c *Control) RemoveLimit(ctx context.Context, queue string, by By, key string) error {
+	return c.update(ctx, queue, func(q *queueState) error {
+		i, found := q.find(by, key)
+		if !found {
+			return fmt.Errorf("%w: queue %q, by %q, key %q", ErrNoLimit, queue, string(by), key)
+		}
+		q.Limits = slices.Delete(q.Limits, i, i+1)
+		return nil
+	})
+}
+
+// Queues returns the state of every queue that was consumed, paused or limited, sorted by name.
+func (c *Control) Queues(ctx context.Context) ([]Queue, error) {
+	return c.describe(ctx)
+}
+
+// Queue returns the state of one queue. For an unknown name, only Name is set.
+func (c *Control) Queue(ctx context.Context, name string) (Queue, error) {
+	found, err := c.describe(ctx, digest(name))
+	if len(found) == 0 {
+		return Queue{Name: name}, err
+	}
+	return found[0], nil
+}
+
+func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) {
+	if c.invalid != nil {
+		return nil, c.invalid
+	}
+	snap, err := c.store.read(ctx, queuesParent, ids...)
+	if err != nil {
+		return nil, err
+	}
+	var all []Queue
+	for id, r := range snap.rows {
+		var state queueState
+		if err := c.store.decode(id, r, &state); err != nil {
+			return nil, err
+		}
+		q := Queue{Name: string(state.Name), Known: state.Known, Paused: state.pausedAt(snap.now), Limits: state.limits()}
+		if q.Paused && state.Until != 0 {
+			q.PausedUntil = time.UnixMicro(state.Until)
+		}
+		if len(q.Limits) > 0 {
+			if q.Usage, err = c.usage(ctx, id, newRules(q.Limits)); err != nil {
+				return nil, err
+			}
+		}
+		all = append(all, q)
+	}
+	slices.SortFunc(all, func(a, b Queue) int { return cmp.Compare(a.Name, b.Name) })
+	return all, nil
+}
+
+func (c *Control) usage(ctx context.Context, queueID string, r rules) ([]Usage, error) {
+	snap, err := c.store.read(ctx, queueID)
+	if err != nil {
+		return nil, err
+	}
+	var all []Usage
+	for id, row := range snap.rows {
+		var state usageState
+		if err := c.store.decode(id, row, &state); err != nil {
+			return nil, err
+		}
+		limit := r.of(scopeKey{By(state.By), string(state.Key)})
+		if u := state.summary(limit, snap.now); !limit.unlimited() && (u.Running > 0 || u.Waiting > 0 || u.AtLimit) {
+			all = append(all, u)
+		}
+	}
+	slices.SortFunc(all, func(a, b Usage) int {
+		return cmp.Or(cmp.Compare(b.Running+b.Waiting, a.Running+a.Waiting), cmp.Compare(a.By, b.By), cmp.Compare(a.Key, b.Key))
+	})
+	return all[:min(len(all), maxUsage)], nil
+}

@@ -1,0 +1,209 @@
+package control
+
+import (
+	"math"
+	"time"
+)
+
+const (
+	// tick is how often a scope is synchronized while it has waiters or unused permits.
+	tick = 100 * time.Millisecond
+	// slowTick is the same for any other scope, and how often the reported usage is refreshed.
+	slowTick = 500 * time.Millisecond
+	// minRefill is the shortest wait for tokens, which bounds the load on the database.
+	minRefill = 10 * time.Millisecond
+	// tokenTTL is how long a process may use the tokens that it has taken.
+	tokenTTL = 250 * time.Millisecond
+	// minTurn is how long a process keeps a scarce permit before it yields to another.
+	minTurn = 500 * time.Millisecond
+)
+
+// scope is one subscription's part of one limit and key. The gate's mutex guards it.
+type scope struct {
+	scopeKey
+	id    string
+	limit Limit
+
+	running int // handlers that hold a permit
+	waiters int // passes that wait for this scope or another
+	peak    int // the most running since the last sync
+	started int // messages since the last sync
+
+	allowed    int       // leased permits that may be used
+	validUntil time.Time // when the lease must be assumed lost
+	turn       time.Time // when allowed last rose from zero
+	stored     holder    // as last written
+	written    time.Time
+
+	tokens      int
+	tokensUntil time.Time
+
+	// The results of the last sync: how many permits and tokens could be had in addition.
+	synced             bool
+	morePermits        int
+	moreTokens         int
+	due                time.Time // of the next sync
+	lastFull           time.Time
+	excluded           bool
+	deferredAfterwards int // messages deferred since the scope was excluded
+}
+
+// permits returns the number of handlers that can start without a sync.
+func (s *scope) permits(now time.Time) int {
+	switch {
+	case s.limit.Concurrency == 0:
+		return math.MaxInt32
+	case now.After(s.validUntil):
+		return 0
+	}
+	return max(0, min(s.allowed, s.limit.Concurrency)-s.running)
+}
+
+// messages returns the number of messages that can start without a sync.
+func (s *scope) messages(now time.Time) int {
+	switch {
+	case s.limit.Rate == 0:
+		return math.MaxInt32
+	case now.After(s.tokensUntil):
+		return 0
+	}
+	return s.tokens
+}
+
+// admits reports whether a handler with n messages can start now.
+func (s *scope) admits(n int, now time.Time) bool { return s.permits(now) > 0 && s.messages(now) >= n }
+
+// full reports whether the limit is known to be reached for a handler with n messages.
+func (s *scope) full(n int, now time.Time) bool {
+	if !s.synced {
+		return false
+	}
+	local := s.messages(now)
+	return s.permits(now)+s.morePermits == 0 || local < n && s.moreTokens < min(n-local, s.limit.burst())
+}
+
+// unused reports whether the scope can be forgotten.
+func (s *scope) unused(now time.Time) bool {
+	return s.running+s.waiters+s.allowed+s.tokens == 0 && s.stored == holder{} && !s.excluded && !s.binding(now)
+}
+
+// binding reports whether a limit on the whole queue was reached recently.
+func (s *scope) binding(now time.Time) bool {
+	return s.by == ByQueue && !s.limit.unlimited() && now.Sub(s.lastFull) < time.Second
+}
+
+// demand is what the waiters need from a scope: permits, and the tokens for each of them.
+type demand []int
+
+// plan is the outcome of a sync for one scope, which applies once its change is stored.
+type plan struct {
+	scope       *scope
+	change      *change // nil: nothing to store
+	stored      holder
+	allowed     int
+	tokens      int // to add to those of the scope
+	morePermits int
+	moreTokens  int
+	refill      time.Duration // until the waiters can have tokens; 0: they need none
+}
+
+// plan decides how many permits and tokens the scope should have, and records that in u. It reports
+// whether u must be stored. Anything that the scope gives up is removed immediately, because other
+// processes may use it as soon as u is stored.
+func (s *scope) plan(u *usageState, g *queueGate, need demand, now time.Time, dbNow int64) (p plan, store bool) {
+	p = plan{scope: s, morePermits: math.MaxInt32, moreTokens: math.MaxInt32}
+	u.expire(dbNow)
+	was := u.Holders[g.id]
+	startable := len(need)
+	if s.limit.Concurrency > 0 {
+		most, contended := u.share(g.id, s.limit.Concurrency, s.allowed == 0 || now.Sub(s.turn) >= minTurn, dbNow)
+		want := s.running + len(need)
+		if !contended { // keep recently used permits, and some more if there are plenty
+			want = max(want, s.peak)
+			want = max(want, min(2*want, g.member.Workers, most/2))
+		}
+		p.allowed = min(want, most)
+		p.morePermits = max(0, most-max(p.allowed, s.running))
+		startable = min(startable, max(0, p.allowed-s.running))
+	}
+	s.allowed = min(s.allowed, p.allowed)
+	if s.limit.Rate > 0 {
+		store = s.planTokens(u, &p, need[:startable], now, dbNow)
+	} else {
+		s.tokens = 0
+	}
+
+	next := holder{Held: max(p.allowed, s.running), Running: s.running, Waiting: len(need) - startable}
+	if next.Held == 0 && next.Waiting > 0 {
+		if next.Since = was.Since; next.Since == 0 {
+			next.Since = dbNow
+		}
+	}
+	if s.limit.unlimited() || next == (holder{}) {
+		delete(u.Holders, g.id)
+		return p, store || was != holder{}
+	}
+	age := now.Sub(s.written)
+	changed := next.Running != was.Running || next.Waiting != was.Waiting
+	store = store || was != s.stored || next.Held != was.Held || (next.Waiting > 0) != (was.Waiting > 0) ||
+		age >= g.control.lease/4 || age >= slowTick && (changed || next.Waiting > 0)
+	if !store {
+		p.stored = was
+		return p, false
+	}
+	next.Updated, next.Expires = dbNow, dbNow+g.control.lease.Microseconds()
+	if u.Holders == nil {
+		u.Holders = make(map[string]holder)
+	}
+	u.Holders[g.id], p.stored = next, next
+	return p, true
+}
+
+// planTokens is the part of plan for the rate limit. Unused tokens count as returned and taken
+// again, so a process cannot save them up.
+func (s *scope) planTokens(u *usageState, p *plan, need demand, now time.Time, dbNow int64) (store bool) {
+	burst, had := s.limit.burst(), s.tokens
+	available := u.available(&s.limit, had, dbNow)
+	take, next, short := 0, 1, false
+	for _, n := range need {
+		if take+n > available && (take > 0 || available < burst) { // a full bucket serves a batch of any size
+			next, short = min(n, burst), true
+			break
+		}
+		take += n
+	}
+	p.moreTokens = 0
+	if !short { // take some ahead while there are plenty
+		take += max(0, min(3*s.started, available-take-(burst+1)/2))
+		p.moreTokens = max(0, available-take)
+	}
+	u.take(take)
+	s.tokens = min(s.messages(now), take)
+	p.tokens = take - s.tokens
+	if p.moreTokens < next {
+		p.refill = max(u.refill(&s.limit, next, dbNow), minRefill)
+	}
+	return take > 0 || had > 0
+}
+
+// apply adopts a plan. began is a time before the database's clock was read.
+func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
+	if p.change != nil {
+		// The last fifth of the lease is for handlers to stop after their contexts are cancelled.
+		s.written, s.validUntil = began, began.Add(lease-lease/5)
+	}
+	if s.allowed == 0 {
+		s.turn = now
+	}
+	s.allowed, s.stored = p.allowed, p.stored
+	s.tokens, s.tokensUntil = s.tokens+p.tokens, now.Add(tokenTTL)
+	s.synced, s.morePermits, s.moreTokens = true, p.morePermits, p.moreTokens
+	wait := min(slowTick, lease/8)
+	if s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0 || s.excluded && p.morePermits == 0 {
+		wait = min(wait, tick)
+	}
+	if p.refill > 0 {
+		wait = min(wait, p.refill)
+	}
+	s.due, s.peak, s.started = now.Add(wait), s.running, 0
+}

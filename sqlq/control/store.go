@@ -1,0 +1,251 @@
+package control
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"math/bits"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file has the SQL. The table holds JSON documents that are changed by compare-and-swap, so no
+// lock is held while a process computes, and a frozen process blocks no other.
+//
+// A row whose parent is queuesParent is the queueState of one queue. Any other row is the
+// usageState of one limit and key, and its parent is the id of its queue. Ids are digests, which
+// compare alike in every collation.
+
+const queuesParent = "queues"
+
+// ErrNoTable reports that the control table does not exist. It is wrapped in a
+// [*settle.ConfigError].
+var ErrNoTable = errors.New("table does not exist")
+
+var columns = []string{"parent", "id", "revision", "expires_at", "state"}
+
+type store struct {
+	db            *engine.Database
+	schema, table string
+	name          string // for errors
+}
+
+// row is a stored document. Revision 0 means that the row does not exist.
+type row struct {
+	revision int64
+	state    string
+}
+
+// change replaces the document that had the revision from. An empty state deletes the row.
+type change struct {
+	parent, id string
+	from       int64
+	state      string
+	expires    int64 // when the row may be deleted, in microseconds; 0: never
+	applied    bool  // set by swap
+}
+
+func digest(parts ...string) string {
+	h := sha256.New()
+	for _, p := range parts {
+		fmt.Fprintf(h, "%d:%s", len(p), p)
+	}
+	return hex.EncodeToString(h.Sum(nil)[:16])
+}
+
+// text is a string that is stored in ASCII, which every character set holds unchanged.
+type text string
+
+func (t text) MarshalText() ([]byte, error) {
+	quoted := strconv.AppendQuoteToASCII(nil, string(t))
+	return quoted[1 : len(quoted)-1], nil
+}
+
+func (t *text) UnmarshalText(stored []byte) error {
+	s, err := strconv.Unquote(`"` + string(stored) + `"`)
+	*t = text(s)
+	return err
+}
+
+func (s *store) create() string {
+	document := "text"
+	if s.db.Dialect.Name() == "mysql" {
+		document = "longtext" // text holds 64 KiB
+	}
+	return fmt.Sprintf(`CREATE TABLE IF NOT EXISTS %s (
+    parent varchar(32) NOT NULL,
+    id varchar(32) NOT NULL,
+    revision bigint NOT NULL,
+    expires_at bigint NOT NULL,
+    state %s NOT NULL,
+    PRIMARY KEY (parent, id)
+)`, engine.QuotedName(s.db.Dialect, s.schema, s.table), document)
+}
+
+func (s *store) reject(setting, reason, fix string) error {
+	return &settle.ConfigError{Source: s.name, Setting: setting, Reason: reason, Fix: fix}
+}
+
+func (s *store) explain(doing string, err error) error {
+	if err == nil || errors.As(err, new(*settle.ConfigError)) {
+		return err
+	}
+	return s.db.Dialect.Explain(s.name, fmt.Errorf("%s: %w", doing, err))
+}
+
+// check rejects a table that is missing or is not a control table.
+func (s *store) check(ctx context.Context, ex engine.Execer) error {
+	found, err := s.db.Dialect.Found(ctx, ex, s.schema, s.table)
+	if err != nil {
+		return err
+	}
+	if len(found) == 0 {
+		return &settle.ConfigError{
+			Source: s.name, Setting: "Table", Reason: "cannot be read", Err: ErrNoTable,
+			Fix: "create it with CreateTable or the SQL from Schema, or correct the name",
+		}
+	}
+	for _, name := range columns {
+		if !slices.ContainsFunc(found, func(c engine.Column) bool { return strings.EqualFold(c.Name, name) }) {
+			return s.reject("Table", fmt.Sprintf("not a control table: no column %q", name), "set Table to another name")
+		}
+	}
+	return nil
+}
+
+// ref returns the table's quoted name, bound to the schema in which the pool first found it.
+func (s *store) ref(ctx context.Context) (string, error) {
+	schema, err := s.db.SchemaOf(ctx, s.db.DB, s.schema, s.table)
+	return engine.QuotedName(s.db.Dialect, schema, s.table), err
+}
+
+// clock returns an expression for the database's time in microseconds.
+func (s *store) clock() string {
+	d := s.db.Dialect
+	return d.Out(engine.RoleCreatedAt, engine.Column{}, d.Now(engine.Column{}))
+}
+
+func (s *store) step(query string, args engine.Args) (engine.Step, error) {
+	args["now"] = time.Now().UnixMicro() // SQLite uses the clock of the process
+	bound, values, err := engine.Bind(s.db.Dialect, query, args)
+	return engine.Step{SQL: bound, Args: values}, err
+}
+
+// snapshot is the result of a read: rows by id, and the database's time in microseconds.
+type snapshot struct {
+	rows map[string]row
+	now  int64
+}
+
+// maxIDs is the most rows that one read or swap names.
+const maxIDs = 256
+
+// read returns the rows of parent with the given ids, or all of them if there are no ids.
+func (s *store) read(ctx context.Context, parent string, ids ...string) (snapshot, error) {
+	args, condition := engine.Args{"parent": parent}, ""
+	if len(ids) > 0 {
+		// The list is padded to a power of two, which bounds the number of prepared statements.
+		names := make([]string, 1<<bits.Len(uint(len(ids)-1)))
+		for i := range names {
+			name := "id" + strconv.Itoa(i)
+			names[i], args[name] = ":"+name, ids[min(i, len(ids)-1)]
+		}
+		condition = " AND id IN (" + strings.Join(names, ", ") + ")"
+	}
+	return s.query(ctx, "state", condition, args)
+}
+
+// revisions is like read for all queues, without their documents.
+func (s *store) revisions(ctx context.Context) (snapshot, error) {
+	return s.query(ctx, "''", "", engine.Args{"parent": queuesParent})
+}
+
+func (s *store) query(ctx context.Context, state, condition string, args engine.Args) (snap snapshot, err error) {
+	defer func() {
+		if err != nil && s.db.Answered(err) {
+			if wrong := s.check(ctx, s.db.DB); errors.As(wrong, new(*settle.ConfigError)) {
+				err = wrong
+			}
+		}
+		err = s.explain("reading the table", err)
+	}()
+	ref, err := s.ref(ctx)
+	if err != nil {
+		return snap, err
+	}
+	step, err := s.step(fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent = :parent%s UNION ALL SELECT '', %s, ''", state, ref, condition, s.clock()), args)
+	if err != nil {
+		return snap, err
+	}
+	rows, err := s.db.DB.Query(ctx, step.SQL, step.Args...)
+	if err != nil {
+		return snap, err
+	}
+	snap.rows = make(map[string]row)
+	for err == nil && rows.Next() {
+		var id string
+		var r row
+		if err = rows.Scan(&id, &r.revision, &r.state); id == "" {
+			snap.now = r.revision
+		} else {
+			snap.rows[id] = r
+		}
+	}
+	return snap, errors.Join(err, rows.Err(), rows.Close())
+}
+
+// swap applies, in one transaction, each change whose row still has the expected revision. After an
+// error it is unknown which were applied.
+func (s *store) swap(ctx context.Context, changes []*change) error {
+	ref, err := s.ref(ctx)
+	if err != nil {
+		return s.explain("locating the table", err)
+	}
+	slices.SortFunc(changes, func(a, b *change) int { return strings.Compare(a.id, b.id) }) // one lock order
+	const unchanged = " WHERE parent = :parent AND id = :id AND revision = :from"
+	steps := make([]engine.Step, len(changes))
+	for i, c := range changes {
+		query := "UPDATE " + ref + " SET revision = :to, expires_at = :expires, state = :state" + unchanged
+		switch {
+		case c.state == "":
+			query = "DELETE FROM " + ref + unchanged
+		case c.from == 0:
+			query = s.db.Dialect.InsertNew("INSERT INTO "+ref+" (parent, id, revision, expires_at, state) VALUES (:parent, :id, :to, :expires, :state)", "parent", "id")
+		}
+		// Revisions are random, so a row that was deleted and inserted again has a new one.
+		to := 1 + rand.Int64N(1<<62)
+		steps[i], err = s.step(query, engine.Args{"parent": c.parent, "id": c.id, "from": c.from, "to": to, "expires": c.expires, "state": c.state})
+		if err != nil {
+			return err
+		}
+		steps[i].Touched = func(n int64) { c.applied = n > 0 }
+	}
+	pool := s.db.Durable
+	if s.db.OneWriter && changes[0].parent != queuesParent {
+		pool = s.db.DB // a power failure also ends every process that holds a permit
+	}
+	return s.explain("writing the table", s.db.Batch(ctx, pool, func() []engine.Step { return steps }))
+}
+
+// sweep deletes expired rows of a queue, which killed processes and refilled buckets leave behind.
+func (s *store) sweep(ctx context.Context, queueID string) error {
+	snap, err := s.query(ctx, "''", " AND expires_at < "+s.clock(), engine.Args{"parent": queueID})
+	var changes []*change
+	for id, r := range snap.rows {
+		changes = append(changes, &change{parent: queueID, id: id, from: r.revision})
+	}
+	for part := range slices.Chunk(changes, maxIDs) {
+		if err == nil {
+			err = s.swap(ctx, part)
+		}
+	}
+	return err
+}

@@ -1,0 +1,281 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/gate"
+)
+
+// This file leases permits and takes tokens for a gate, and returns those that it does not use.
+
+const (
+	sweepEvery   = time.Minute
+	closeTimeout = 2 * time.Second
+	// callTimeout is how long the database may take before it counts as unavailable.
+	callTimeout = 5 * time.Second
+)
+
+// syncNow asks for a sync of s without delay. The caller holds mu.
+func (g *queueGate) syncNow(s *scope) {
+	s.due = time.Time{}
+	g.wake()
+}
+
+func (g *queueGate) wake() {
+	select {
+	case g.kick <- struct{}{}:
+	default:
+	}
+}
+
+// run synchronizes the scopes until ctx ends, and then returns their unused permits.
+func (g *queueGate) run(ctx context.Context) {
+	defer close(g.stopped)
+	defer g.leave()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	var swept time.Time
+	for conflicts := 0; ctx.Err() == nil; {
+		due, next := g.dueScopes(time.Now())
+		if len(due) == 0 {
+			timer.Reset(time.Until(next))
+			select {
+			case <-timer.C:
+			case <-g.kick:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		call, cancel := context.WithTimeout(ctx, callTimeout)
+		complete, err := g.sync(call, due)
+		if err == nil && time.Since(swept) > sweepEvery {
+			swept = time.Now()
+			_ = g.control.store.sweep(call, g.queueID) // the next sweep continues, and a sync reports any outage
+		}
+		cancel()
+		if ctx.Err() != nil {
+			return
+		}
+		g.report(&g.syncErr, err)
+		switch {
+		case err != nil:
+			ctxtime.Sleep(ctx, tick)
+		case complete:
+			conflicts = 0
+		default:
+			conflicts = min(conflicts+1, 20)
+			ctxtime.Sleep(ctx, rand.N(time.Duration(conflicts)*time.Millisecond))
+		}
+	}
+}
+
+// dueScopes forgets unused scopes. It returns the scopes that need a sync, the most overdue first,
+// and when the next of the others does.
+func (g *queueGate) dueScopes(now time.Time) (due []*scope, next time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	next = now.Add(time.Hour)
+	for k, s := range g.scopes {
+		switch {
+		case s.unused(now) && g.syncErr == nil:
+			delete(g.scopes, k)
+		case !s.due.After(now) || g.syncErr != nil:
+			due = append(due, s)
+		case s.due.Before(next):
+			next = s.due
+		}
+	}
+	if len(g.scopes) == 0 {
+		g.adjustThrottle(now)
+	}
+	if len(due) > maxIDs { // renewals go first, so that new keys cannot crowd them out
+		slices.SortFunc(due, func(a, b *scope) int { return a.urgency().Compare(b.urgency()) })
+	}
+	return due[:min(len(due), maxIDs)], next
+}
+
+// urgency orders scopes when there are more than one sync can take.
+func (s *scope) urgency() time.Time {
+	if s.stored != (holder{}) {
+		return s.written
+	}
+	return s.due.AddDate(9999, 0, 0)
+}
+
+// sync reads the scopes' rows and stores their changes. It reports false if another process has
+// changed some row in between; those scopes stay due.
+func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, err error) {
+	ids := make([]string, len(scopes))
+	for i, s := range scopes {
+		ids[i] = s.id
+	}
+	began := time.Now()
+	snap, err := g.control.store.read(ctx, g.queueID, ids...)
+	if err != nil {
+		return false, err
+	}
+	plans, changes, err := g.plan(scopes, snap)
+	if err == nil && len(changes) > 0 {
+		err = g.control.store.swap(ctx, changes)
+	}
+
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := time.Now()
+	g.revokeExpired(now)
+	complete = true
+	for i := range plans {
+		switch p := &plans[i]; {
+		case err != nil:
+			p.scope.tokens = 0 // they may have been returned
+		case p.change == nil || p.change.applied:
+			p.scope.apply(p, g.control.lease, began, now)
+			if p.scope.full(1, now) {
+				p.scope.lastFull = now
+			}
+		default:
+			complete = false
+		}
+	}
+	g.armWatchdog()
+	g.dispatch(now)
+	return complete, err
+}
+
+func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes []*change, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := time.Now()
+	demands := make(map[*scope]demand)
+	for _, p := range g.waiting {
+		for _, n := range p.needs {
+			if p.blocker(now, n.scope) == nil { // otherwise the permit would stay unused
+				demands[n.scope] = append(demands[n.scope], n.messages)
+			}
+		}
+	}
+	for _, s := range scopes {
+		was := snap.rows[s.id]
+		state := usageState{By: text(s.by), Key: text(s.key[:min(len(s.key), maxKeyLength)])}
+		if err := g.control.store.decode(s.id, was, &state); err != nil {
+			return nil, nil, err
+		}
+		p, store := s.plan(&state, g, demands[s], now, snap.now)
+		if store {
+			p.change = &change{parent: g.queueID, id: s.id, from: was.revision, expires: state.expires()}
+			if p.change.expires > snap.now || was.revision == 0 {
+				encoded, err := json.Marshal(state)
+				if err != nil {
+					return nil, nil, err
+				}
+				p.change.state = string(encoded)
+			}
+			changes = append(changes, p.change)
+		}
+		plans = append(plans, p)
+	}
+	return plans, changes, nil
+}
+
+// armWatchdog schedules revokeExpired for the first lease that ends. It needs its own timer,
+// because a sync may be blocked. The caller holds mu.
+func (g *queueGate) armWatchdog() {
+	if g.watchdog != nil {
+		g.watchdog.Stop()
+	}
+	var first time.Time
+	for _, s := range g.scopes {
+		if s.leased() && (first.IsZero() || s.validUntil.Before(first)) {
+			first = s.validUntil
+		}
+	}
+	if !first.IsZero() {
+		g.watchdog = time.AfterFunc(time.Until(first), func() {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			g.revokeExpired(time.Now())
+			g.armWatchdog()
+		})
+	}
+}
+
+// leased reports whether the scope relies on a lease.
+func (s *scope) leased() bool {
+	return s.limit.Concurrency > 0 && s.stored.Held > 0 && !s.validUntil.IsZero()
+}
+
+// revokeExpired cancels the handlers whose lease could not be renewed. The caller holds mu.
+func (g *queueGate) revokeExpired(now time.Time) {
+	for _, s := range g.scopes {
+		if !s.leased() || now.Before(s.validUntil) {
+			continue
+		}
+		s.allowed, s.validUntil, s.written = 0, time.Time{}, time.Time{}
+		if s.running > 0 {
+			g.member.Logger.Warn("concurrency permits lost: cancelling handlers", "limit", s.limit.String(), "handlers", s.running,
+				"hint", "check the control database and its connection pool, or raise control.Options.Lease")
+		}
+		for _, p := range g.passes {
+			if !p.holding || !slices.ContainsFunc(p.needs, func(n need) bool { return n.scope == s }) {
+				continue
+			}
+			for i, d := range p.batch {
+				if p.decisions[i].Kind == gate.Admitted {
+					g.member.Revoke(d)
+				}
+			}
+		}
+	}
+}
+
+// report records the result of a call in *last, which is pollErr or syncErr, and logs the start and
+// the end of an outage.
+func (g *queueGate) report(last *error, err error) {
+	g.mu.Lock()
+	before := g.err()
+	*last = err
+	after, now, began := g.err(), time.Now(), g.failing
+	if before == nil && after != nil {
+		g.failing = now
+	}
+	if before != nil || after != nil {
+		g.dispatch(now)
+	}
+	limited := len(g.rules.fields) > 0
+	g.mu.Unlock()
+	switch {
+	case !limited: // the poller logs once for all queues
+	case before == nil && after != nil:
+		g.member.Logger.Warn("limited queue waiting: control database unavailable", "error", after)
+	case before != nil && after == nil:
+		g.member.Logger.Info("limited queue continues: control database recovered", "after", now.Sub(began))
+	}
+}
+
+// leave returns all permits except those of handlers that outlived the drain. If it fails, they
+// return when their lease ends.
+func (g *queueGate) leave() {
+	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	defer cancel()
+	g.mu.Lock()
+	var scopes []*scope
+	for _, s := range g.scopes {
+		s.peak, s.started = 0, 0
+		scopes = append(scopes, s)
+	}
+	g.mu.Unlock()
+	for part := range slices.Chunk(scopes, maxIDs) {
+		for complete, err := false, error(nil); !complete && err == nil; {
+			complete, err = g.sync(ctx, part)
+		}
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	clear(g.scopes)
+	g.armWatchdog()
+}
