@@ -47,10 +47,11 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 			v := serverOf(t, s)
 			return p.source(v.broker(), newName()), settle.Options{MaxAttempts: 3}
 		},
-		Gaps:        p.gaps(),
-		Concurrency: 6,
-		Echoes:      p.kind == Shared, // see echoes.go
-		Deadline:    services.Patience(15 * time.Second),
+		Gaps:          p.gaps(),
+		CountsSnoozes: p.copies,
+		Concurrency:   6,
+		Echoes:        p.kind == Shared, // see echoes.go
+		Deadline:      services.Patience(15 * time.Second),
 	}
 }
 
@@ -233,6 +234,7 @@ func TestContractKeyShared(t *testing.T) {
 	f.New = func(t testing.TB, spec settletest.Spec) *settletest.Queue {
 		if !slices.ContainsFunc([]settletest.Rule{
 			settletest.RuleRestarts, settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleCap, settletest.RuleDeadSendBack,
+			settletest.RuleSnooze, settletest.RuleSnoozeCount, settletest.RuleSnoozeRestart,
 		}, func(r settletest.Rule) bool { return strings.HasSuffix(t.Name(), "/"+string(r)) }) {
 			services.TestAll(t)
 		}

@@ -22,7 +22,7 @@ const (
 	copyGiveUp = 30 * time.Second
 )
 
-// copier sends the copies of one session: counted retries and dead letters.
+// copier sends the copies of one session: counted retries, snoozes and dead letters.
 //
 // A copy that is not confirmed in time stays under way, and its delivery is put
 // back with an error; asked again, the settler looks at the same copy, so that a
@@ -31,6 +31,7 @@ const (
 type copier struct {
 	c         *consumer
 	uncounted sync.Once // that a retry goes without its count was told
+	unsnoozed sync.Once // that a snooze goes without its count was reported
 	unlabeled sync.Once // that a copy goes without its schema was told
 	unseen    sync.Once // that a key could not be looked at was told
 
@@ -271,6 +272,13 @@ func (k *copier) retryUncounted(s *settling, i int, err error) {
 	k.c.work.mu.Lock()
 	k.c.work.leave(d)
 	k.c.work.mu.Unlock()
+	if s.batch[i].Verdict.Action == settle.ActionSnooze {
+		k.c.giveBack([]*delivery{d}, false)
+		k.unsnoozed.Do(func() {
+			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the snoozed message is redelivered without one, so Delivery.Snoozes does not grow: %w", err)})
+		})
+		return
+	}
 	k.c.giveBack([]*delivery{d}, true)
 	k.uncounted.Do(func() {
 		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the message is retried without one, so its attempt count may reset: %w", err)})
@@ -283,10 +291,13 @@ func (k *copier) letter(ctx context.Context, to *sender, d *delivery, v settle.V
 	var m *client.ProducerMessage
 	var label []byte
 	var err error
-	if v.Action == settle.ActionDeadLetter {
+	switch v.Action {
+	case settle.ActionDeadLetter:
 		m = deadCopy(d, k.c.set.Name(), v.Cause)
 		label, err = k.label(ctx, to, d)
-	} else {
+	case settle.ActionSnooze:
+		m, label = snoozeCopy(d), d.native.SchemaVersion()
+	default:
 		m, label = retryCopy(d), d.native.SchemaVersion()
 	}
 	if err != nil {
@@ -357,9 +368,9 @@ func (k *copier) unconfirmed(to *sender) error {
 	return fmt.Errorf("pulsar: topic %q: %w", to.topic(), errUnconfirmed)
 }
 
-// putBack ends the claim on a delivery whose copy is not safe. A retry needs no copy to come again.
+// putBack ends the claim on a delivery whose copy is not safe. A retry or snooze needs no copy to be redelivered.
 func (k *copier) putBack(s *settling, i int, err error) {
-	if s.batch[i].Verdict.Action == settle.ActionRetry && settle.IsRefused(err) {
+	if s.batch[i].Verdict.Action != settle.ActionDeadLetter && settle.IsRefused(err) {
 		k.retryUncounted(s, i, err)
 		return
 	}

@@ -105,13 +105,25 @@ func isCopy(properties map[string]string, mine mark) bool {
 
 // ours reports whether a property is for this package alone.
 func ours(name string) bool {
-	return name == PropertyAttempts || name == PropertyFor || name == PropertyKey
+	return name == PropertyAttempts || name == PropertyFor || name == PropertyKey || name == settle.HeaderSnoozes
 }
 
+// countsAsSnooze reports whether v adds one to Delivery.Snoozes.
+func countsAsSnooze(v settle.Verdict) bool { return v.Action == settle.ActionSnooze && !v.Deferred }
+
 // retryCopy is the copy that is d's next attempt.
-func retryCopy(d *delivery) *client.ProducerMessage {
-	p := clean(d, 5)
-	p.Properties[PropertyAttempts] = strconv.Itoa(min(d.Attempt, math.MaxInt32))
+func retryCopy(d *delivery) *client.ProducerMessage { return countedCopy(d, d.Attempt, d.Snoozes) }
+
+// snoozeCopy is the copy that repeats d's attempt after a snooze.
+func snoozeCopy(d *delivery) *client.ProducerMessage { return countedCopy(d, d.Attempt-1, d.Snoozes+1) }
+
+// countedCopy is a copy for d's own subscription, with the given counts.
+func countedCopy(d *delivery, attempts, snoozes int) *client.ProducerMessage {
+	p := clean(d, 6)
+	p.Properties[PropertyAttempts] = strconv.Itoa(min(attempts, math.MaxInt32))
+	if snoozes > 0 {
+		p.Properties[settle.HeaderSnoozes] = strconv.Itoa(min(snoozes, math.MaxInt32))
+	}
 	p.Properties[PropertyFor] = string(d.from.mark)
 	if d.Expires.IsZero() {
 		delete(p.Properties, settle.HeaderExpires)
@@ -156,6 +168,20 @@ func countOf(properties map[string]string) (attempts int, odd string) {
 		return 0, text
 	}
 	return int(n), ""
+}
+
+// snoozesOf returns the snooze count of a counted copy. It is zero for any other message, and if the
+// property is invalid.
+func snoozesOf(properties map[string]string, mine mark) int {
+	text, ok := properties[settle.HeaderSnoozes]
+	if !ok || !mine.on(properties) {
+		return 0
+	}
+	n, err := strconv.ParseUint(text, 10, 31)
+	if err != nil {
+		return 0
+	}
+	return int(n)
 }
 
 // messageID is a message's id as Pulsar's tools write it: ledger:entry:partition,

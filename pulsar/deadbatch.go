@@ -93,6 +93,7 @@ func sameCopy(d *delivery) *client.ProducerMessage {
 	}
 	if !d.from.mark.on(p.Properties) {
 		delete(p.Properties, PropertyAttempts) // another's count
+		delete(p.Properties, settle.HeaderSnoozes)
 		p.Properties[PropertyFor] = string(d.from.mark)
 	}
 	if d.Expires.IsZero() {

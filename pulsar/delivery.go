@@ -118,7 +118,7 @@ func (d *delivery) read(m client.Message, attempt int) {
 	d.Key = cmp.Or(m.Key(), m.OrderingKey())
 	d.Body = m.Payload()
 	d.Headers = userHeaders(properties)
-	d.Attempt = attempt
+	d.Attempt, d.Snoozes = attempt, snoozesOf(properties, d.from.mark)
 	d.Published = published(m, properties, d.from.mark)
 	d.Expires = expires(properties, d.from.mark)
 	d.CorrelationID, d.Type, d.ContentType = properties[settle.HeaderCorrelationID], properties[settle.HeaderType], properties[settle.HeaderContentType]

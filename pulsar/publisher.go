@@ -369,7 +369,7 @@ func textOf(all settle.Headers) (map[string]string, error) {
 	properties := make(map[string]string, len(all))
 	for name, value := range all {
 		switch name {
-		case settle.HeaderExpires, PropertyRealTopic, PropertyOriginID, PropertyPublished: // of another message, whose headers were passed on
+		case settle.HeaderExpires, settle.HeaderSnoozes, PropertyRealTopic, PropertyOriginID, PropertyPublished: // of another message, whose headers were passed on
 			continue
 		}
 		if ours(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {

@@ -165,7 +165,7 @@ func (r *redelivery) end() {
 }
 
 // giveBack has the messages of deliveries come again whose tokens are spent. A
-// failure counts as an attempt. A release is never nacked, because the broker counts every nack.
+// failure counts as an attempt. A release or snooze is never nacked, because the broker counts every nack.
 func (c *consumer) giveBack(all []*delivery, failed bool) {
 	for _, d := range all {
 		if id := d.native.ID(); failed && c.set.Type.counts() && alone(id) {

@@ -93,12 +93,12 @@ func (c *consumer) claim(s *settling) {
 		case v.Action == settle.ActionDeadLetter && c.set.deadLetter == "":
 			nowhere = i
 			s.ack(i)
-		case v.Action == settle.ActionDeadLetter, v.Action == settle.ActionRetry && c.set.CountedCopies:
+		case v.Action == settle.ActionDeadLetter, c.set.CountedCopies && (v.Action == settle.ActionRetry || countsAsSnooze(v)):
 			s.copies = append(s.copies, i)
 		case v.Action == settle.ActionRetry:
 			c.work.leave(d)
 			s.failed = append(s.failed, d)
-		case v.Action == settle.ActionRelease:
+		case v.Action == settle.ActionRelease, v.Action == settle.ActionSnooze:
 			c.work.leave(d)
 			if !c.isStopping() { // else it goes back with the end of the session, which costs no attempt
 				s.released = append(s.released, d)

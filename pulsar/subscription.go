@@ -127,7 +127,8 @@ type Subscription struct {
 	RetryDelay time.Duration
 	// CountedCopies makes attempt counts durable. Each retry publishes a copy that carries the
 	// count to the end of the same topic, then acknowledges the original. The count survives
-	// restarts, and MaxAttempts works on Exclusive and Failover.
+	// restarts, and MaxAttempts works on Exclusive and Failover. A snooze also publishes a copy,
+	// which carries Delivery.Snoozes.
 	//
 	// Other subscriptions of the topic receive the copies too. This package skips them, but other
 	// clients see duplicates. Do not use it on a compacted topic or with a TableView, where the
@@ -141,8 +142,8 @@ type Subscription struct {
 	// another subscription or a retention policy, or dead letters are lost.
 	NoDeadLetterSubscription bool
 
-	// MaxHeld is how many messages can wait for a RetryAfter delay in this process before they
-	// start to use up the prefetch. The default is 10,000. Keep it below the broker's
+	// MaxHeld is how many messages can wait for a RetryAfter or a Snooze in this process before
+	// they start to use up the prefetch. The default is 10,000. Keep it below the broker's
 	// maxUnackedMessagesPerConsumer, 50,000 by default.
 	MaxHeld int
 	// ReceiverQueue is how many messages the client library prefetches from each partition, in
@@ -376,6 +377,7 @@ func (s *settings) traits() settle.Traits {
 		Delay:          settle.DelayInProcess,
 		MaxHeld:        cmp.Or(s.MaxHeld, defaultMaxHeld),
 		AttemptUnknown: !s.countsAttempts(),
+		Snoozes:        true,
 		UntilClose:     true, // the library cannot pause
 	}
 	if s.AckTimeout > 0 {

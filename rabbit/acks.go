@@ -121,5 +121,5 @@ func (o *openDeliveries) replace(d, next *delivery) {
 func (o *openDeliveries) handOut(d *delivery) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	d.retained = false
+	d.retained, d.snoozed = false, false
 }

@@ -53,6 +53,10 @@ type consumer struct {
 	lone    sync.Once   // a dead letter without a place to go was told
 	blocked atomic.Bool // told that copies cannot be sent
 
+	opened   time.Time
+	snoozed  chan struct{} // holds a token when a snoozed delivery was retained
+	snoozing sync.RWMutex  // read-locked while copies of snoozed messages are published, see cancel
+
 	// How the session ends, see stop.go and handover.go.
 	ordered     bool        // the queue has a single active consumer, or may have
 	uncopyable  atomic.Bool // the copy of a released delivery failed
@@ -94,6 +98,8 @@ func newConsumer(s *settings, ch *channel) *consumer {
 		beside:    newBackground(s.broker),
 		keeps:     keeps,
 		ordered:   s.ordered(ch.server),
+		opened:    time.Now(),
+		snoozed:   make(chan struct{}, 1),
 		stopping:  make(chan struct{}),
 		closing:   make(chan struct{}),
 		watched:   make(chan struct{}),
@@ -139,6 +145,8 @@ func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 			select {
 			case c.spare.native, open = <-from.deliveries:
 			case <-c.stopping:
+			case <-c.snoozed:
+				return c.redeliverSnoozed(buf), nil
 			case <-narrow:
 				c.widen()
 				continue
@@ -183,7 +191,9 @@ func (c *consumer) give(ctx context.Context, buf []*settle.Delivery) (int, error
 
 // hand fills buf with what was received.
 func (c *consumer) hand(buf []*settle.Delivery) int {
+	now := time.Since(c.opened)
 	for _, d := range c.got {
+		d.received = now
 		c.accept(d)
 	}
 	c.open.add(c.got)
@@ -240,6 +250,7 @@ func (c *consumer) read(d *delivery) {
 	d.Body = native.Body
 	d.Headers = settle.Headers(native.Headers)
 	d.Attempt = d.counts.attempt()
+	d.Snoozes = takeSnoozes(native.Headers, c.policy.queue)
 	d.Published = native.Timestamp
 	d.Expires = c.policy.expires(native.Headers)
 	d.CorrelationID, d.Type, d.ContentType = native.CorrelationId, native.Type, native.ContentType

@@ -116,9 +116,10 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			}
 			return p.source(b, name), settle.Options{MaxAttempts: 3, DeadLetter: name}
 		},
-		Gaps:        withAnswers(gaps),
-		Deadline:    services.Patience(15 * time.Second),
-		Concurrency: 6,
+		Gaps:          withAnswers(gaps),
+		CountsSnoozes: true,
+		Deadline:      services.Patience(15 * time.Second),
+		Concurrency:   6,
 	}
 	if !p.single {
 		ordered := p

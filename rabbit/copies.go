@@ -30,7 +30,7 @@ const delayHeader = "x-delay"
 // it would be counted, routed or taken for a cycle on account of its original.
 func stale(header string) bool {
 	switch header {
-	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader:
+	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, settle.HeaderSnoozes:
 		return true
 	}
 	return recordsDeath(header)
@@ -74,7 +74,7 @@ type copyMaker struct {
 
 // again is the copy that is the message's next attempt on the same queue.
 func (m *copyMaker) again(d *amqp.Delivery, attempt int) amqp.Publishing {
-	p := clean(d, 5)
+	p := clean(d, 6)
 	p.Headers[m.countHeader] = int64(attempt)
 	p.Headers[countQueueHeader] = m.queue
 	m.keepOrigin(d, p.Headers)

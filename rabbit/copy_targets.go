@@ -42,7 +42,7 @@ func (f *copyTargets) ready(ctx context.Context, name string, v settle.Verdict) 
 		return nil
 	}
 	w, waits := s.delay.(WaitQueue)
-	waits = waits && v.Action == settle.ActionRetry
+	waits = waits && (v.Action == settle.ActionRetry || v.Action == settle.ActionSnooze)
 	f.mu.Lock()
 	there := f.made[name] || !f.gone[name] && !(waits && w.PerDelay)
 	f.mu.Unlock()

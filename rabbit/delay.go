@@ -8,8 +8,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Delay selects where a message waits for a delayed retry: [WaitQueue], [DelayedExchange] or
-// [NoDelay]. A delay on the server survives restarts and reconnects.
+// Delay selects where a message waits for a delayed retry or a snooze: [WaitQueue],
+// [DelayedExchange] or [NoDelay]. A delay on the server survives restarts and reconnects.
 //
 // With a nil Delay, the delivery waits unacknowledged in this process. That needs no other queue,
 // but the delay ends early with the session, and waiting messages occupy the prefetch.
@@ -29,7 +29,8 @@ type Delay interface {
 const longestServerDelay = (math.MaxUint32 - 2) * time.Millisecond
 
 // NoDelay retries immediately, whatever delay was requested, and logs a warning at start. Use it if
-// handlers never return settle.RetryAfter, or if order matters more than the delay.
+// handlers never return settle.RetryAfter, or if order matters more than the delay. A
+// settle.Snooze still waits, in this process.
 type NoDelay struct{}
 
 func (NoDelay) place() (settle.DelayPlace, time.Duration) { return settle.NoDelay, 0 }

@@ -1,6 +1,8 @@
 package rabbit
 
 import (
+	"time"
+
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
@@ -15,13 +17,16 @@ type delivery struct {
 	from   *stream // whose prefetch it takes up
 	counts counts
 
+	received time.Duration // since owner.opened
+
 	trouble *trouble  // nil: no copy of it was refused
 	late    *outgoing // its copy that was sent and has no answer yet; nil: none
 
 	// What follows belongs to owner.open and is guarded by its lock.
 	before, after *delivery // its neighbours among the unsettled
 	state         state
-	retained      bool // no handler has started it, and the runtime does not have it
+	retained      bool // it is unsettled, and the runtime does not have it
+	snoozed       bool // it is retained after a snooze, see snooze.go
 }
 
 // copied reports whether the copy that was sent in an earlier Settle call is safe by now, or else may still be.

@@ -30,9 +30,16 @@ func (c *consumer) handOver(ctx context.Context) {
 		return // closing the channel requeues all messages in order, and nothing counts that
 	}
 	c.collect(ctx, true)
-	left := c.open.unsettled(anyDelivery)
+	left, snoozed := c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
+	if c.policy.countsReturns() && len(snoozed) > 0 && len(snoozed) < len(left) {
+		// Snoozed messages have no position to keep, so they need not pay for the ordered return.
+		c.lastChance.Store(true)
+		c.settleAll(ctx, settle.ActionRelease, snoozed)
+		c.collect(ctx, true)
+		left, snoozed = c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
+	}
 	switch {
-	case len(left) == 0:
+	case len(left) == len(snoozed): // there is no order to keep
 		c.returnAll(ctx)
 	case !c.policy.countsReturns():
 		c.returnInOrder(ctx)
@@ -68,7 +75,7 @@ func (c *consumer) returnInOrder(ctx context.Context) {
 	}
 	last := left[len(left)-1]
 	c.settleAll(ctx, settle.ActionRelease, left[:len(left)-1])
-	if !c.settings.single() || last.counts.server > 0 || c.policy.cannotReturn(last) {
+	if !c.settings.single() || last.snoozed || last.counts.server > 0 || c.policy.cannotReturn(last) {
 		c.returnAll(ctx) // the last message may come late
 		return
 	}
@@ -94,7 +101,7 @@ func (c *consumer) strandedInOrder(ctx context.Context) []*delivery {
 	if first {
 		c.stoppedAt = c.newest // a retry that arrives later does not prolong the stop
 	}
-	all := c.open.unsettled(isRetained)
+	all := c.open.unsettled(isStranded)
 	if !c.policy.countsReturns() {
 		if first && !c.hasWithheld() { // returnInOrder needs one handled message
 			return all[:min(len(all), 1)]

@@ -43,6 +43,7 @@ func passedOn(table amqp.Table) {
 	delete(table, originExchangeHeader)
 	delete(table, originKeyHeader)
 	delete(table, dueHeader)
+	delete(table, settle.HeaderSnoozes)
 }
 
 // toField widens what the library would cut short, and copies what it holds by reference.

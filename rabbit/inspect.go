@@ -24,8 +24,11 @@ type memory struct {
 	seen atomic.Bool
 	// timedOut is set once the server may have ended a session for a delivery that waited too long for its turn.
 	timedOut atomic.Bool
-	facts    atomic.Pointer[facts] // of a queue that was declared elsewhere; nil: not asked, or asked before it went
-	told     atomic.Pointer[facts] // those that the user was told of last
+	// snoozeRejected is set once the rejected copy of a snoozed message was reported.
+	snoozeRejected atomic.Bool
+
+	facts atomic.Pointer[facts] // of a queue that was declared elsewhere; nil: not asked, or asked before it went
+	told  atomic.Pointer[facts] // those that the user was told of last
 
 	mu     sync.Mutex           // guards what follows
 	waits  map[string]time.Time // the wait queues in use, and when messages were seen there last
@@ -105,6 +108,9 @@ func (o *opening) lookAtQueue(ctx context.Context) error {
 	f, err := o.at.ask(ctx, o.queue)
 	if err != nil {
 		return fmt.Errorf("%s: %w", o.name(), err)
+	}
+	if f.guessed && o.quorum { // taking it for a classic queue would spend attempts on every return
+		f.kind = Quorum.String()
 	}
 	if f.kind == "" && known != nil { // a delivery had shown it
 		stream, err := o.isStream(ctx)

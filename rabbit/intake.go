@@ -119,11 +119,16 @@ func (c *consumer) makeRoom(d *delivery) {
 
 // freeRoom takes note that a delivery is settled. The caller holds intake.settling.
 func (c *consumer) freeRoom(d *delivery) {
+	c.unpark(d)
+	d.from.open.Add(-1)
+}
+
+// unpark undoes makeRoom for a delivery that is settled or replaced.
+func (c *consumer) unpark(d *delivery) {
 	if d.trouble != nil && d.trouble.kept {
 		d.from.kept.Add(-1)
 		c.intake.parked.Add(-1)
 	}
-	d.from.open.Add(-1)
 }
 
 // want has another consumer begin, with such a prefetch, as soon as the last one has no room.

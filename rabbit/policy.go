@@ -56,6 +56,8 @@ func (p *policy) frame(v settle.Verdict) frame {
 		return frameReject
 	case settle.ActionRelease:
 		return frameRelease
+	case settle.ActionSnooze:
+		return frameCopy
 	case settle.ActionRetry:
 		if p.counted || v.Delay > 0 && p.delay != nil {
 			return frameCopy
@@ -93,7 +95,7 @@ func (p *policy) cannotReturn(d *delivery) bool {
 // releasesByCopy reports whether d is released by a copy, because a nack would harm it. A delivery
 // whose copy was rejected before is nacked all the same, unless the server would drop it.
 func (p *policy) releasesByCopy(d *delivery) bool {
-	rejected := d.trouble != nil && !d.trouble.early
+	rejected := d.trouble != nil && !d.trouble.early && !d.trouble.snooze
 	return p.countsReturns() && !rejected || p.loses(frameRelease, &d.native)
 }
 
@@ -107,10 +109,18 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 		}
 		return out
 	}
-	if v.Action == settle.ActionRelease {
-		return outgoing{key: p.queue, mandatory: true, msg: p.released(&d.native, d.counts.attempt()-1)}
+	out := outgoing{key: p.queue, mandatory: true}
+	switch {
+	case v.Action == settle.ActionRelease, isSnoozedNow(v):
+		out.msg = p.released(&d.native, d.counts.attempt()-1)
+	case v.Action == settle.ActionSnooze:
+		out.msg = p.again(&d.native, d.counts.attempt()-1)
+	default:
+		out.msg = p.again(&d.native, d.Attempt)
 	}
-	out := outgoing{key: p.queue, mandatory: true, msg: p.again(&d.native, d.Attempt)}
+	if n := d.snoozesAfter(v); n > 0 {
+		out.msg.Headers[settle.HeaderSnoozes] = int64(n)
+	}
 	if v.Delay > 0 && p.delay != nil {
 		p.delay.send(p.queue, &out, v.Delay)
 	}
@@ -132,7 +142,7 @@ func (p *policy) leaner(v settle.Verdict, d *delivery) (out []outgoing) {
 		from.msg.Headers, from.mandatory = headers, mandatory
 		return from
 	}
-	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, settle.HeaderDeadCause, settle.HeaderDeadAt}
+	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, settle.HeaderSnoozes, settle.HeaderDeadCause, settle.HeaderDeadAt}
 	out = append(out, without(full, full.mandatory, marks...))
 	marks = append(marks, settle.HeaderDeadSource, settle.HeaderDeadAttempt)
 	if v.Action == settle.ActionDeadLetter {
@@ -141,7 +151,7 @@ func (p *policy) leaner(v settle.Verdict, d *delivery) (out []outgoing) {
 	if full.key == p.queue {
 		out = append(out, without(full, false, marks...)) // this queue is there: it is consumed
 	}
-	if p.counted && p.deadLetter != "" {
+	if p.counted && p.deadLetter != "" && v.Action != settle.ActionSnooze {
 		dead := p.copy(settle.Verdict{Action: settle.ActionDeadLetter}, d)
 		out = append(out, without(dead, false, marks...))
 	}

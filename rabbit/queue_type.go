@@ -8,6 +8,7 @@ import (
 	"math"
 	"regexp"
 	"strconv"
+	"strings"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 )
@@ -32,6 +33,7 @@ var (
 // facts are what the server tells of a queue. The arguments are those it was declared with, without those of policies.
 type facts struct {
 	kind       string           // "classic", "quorum" or "stream"; empty: it does not tell
+	guessed    bool             // the answer was cut off before the kind, as it is with long names
 	deadLetter *DeadLetterRoute // nil: it has none
 	limited    bool             // limit was told
 	limit      int              // x-delivery-limit of a quorum queue; noLimit: none was declared
@@ -89,6 +91,7 @@ func (d *declarer) ask(ctx context.Context, queue string) (f facts, err error) {
 			return facts{}, nil
 		case arg == "x-queue-type":
 			f.kind, _ = value.(string)
+			f.guessed = !has && !strings.HasSuffix(how, "current is none")
 			f.kind = cmp.Or(f.kind, Classic.String()) // before 4.0 one may have no type
 			if f.kind != Quorum.String() {
 				return f, nil

@@ -15,14 +15,15 @@ import (
 // trouble is what a session knows of a delivery whose copy was refused. It belongs to the Settle call that has the
 // delivery in hand.
 type trouble struct {
-	since time.Time // the first refusal
-	due   time.Time // when the delay is over that was asked for; since if there was none
-	nacks int       // how often its target did not take it
-	apart *refusal  // the server ended a channel for it, and its words do not tell it from others
-	dead  bool      // it is to be a dead letter
-	early bool      // it came back too early, and is sent back to wait by the session itself
-	wait  string    // the wait queue that it came from then; empty: unknown
-	kept  bool      // it is counted as refused
+	since  time.Time // the first refusal
+	due    time.Time // when the delay is over that was asked for; since if there was none
+	nacks  int       // how often its target did not take it
+	apart  *refusal  // the server ended a channel for it, and its words do not tell it from others
+	dead   bool      // it is to be a dead letter
+	early  bool      // it came back too early, and is sent back to wait by the session itself
+	wait   string    // the wait queue that it came from then; empty: unknown
+	snooze bool      // the rejected copy was for a wait queue, and the message is snoozed
+	kept   bool      // it is counted as refused
 }
 
 // asked is the verdict as it stands now. A place that cannot take a message while its delay runs is not needed once the
@@ -64,9 +65,16 @@ func (c *consumer) uncopied(ctx context.Context, s *settling, i int, o *outgoing
 	}
 	d := s.delivery(i)
 	v := d.asked(s.batch[i].Verdict)
+	if isSnoozedNow(v) {
+		c.snoozeUncopied(s, i, reason)
+		return
+	}
 	if d.trouble == nil {
 		now := time.Now()
-		d.trouble = &trouble{since: now, due: now.Add(v.Delay)}
+		d.trouble = &trouble{since: now, due: now.Add(v.Delay), snooze: v.Action == settle.ActionSnooze}
+		if d.trouble.snooze { // it ends early, before the session must nack the message
+			d.trouble.due = now.Add(min(v.Delay, c.settings.patience()/2))
+		}
 	}
 	t := d.trouble
 	t.dead = v.Action == settle.ActionDeadLetter

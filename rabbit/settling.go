@@ -18,6 +18,8 @@ type settling struct {
 	group  []*delivery      // of acks; scratch
 	done   []*delivery      // whose frame was written
 	lone   *settle.Delivery // the session's first dead letter without a place to go; nil: none
+
+	snoozes bool // copied includes a snoozed message that returns to the queue immediately
 }
 
 var settlings = sync.Pool{New: func() any { return new(settling) }}
@@ -52,7 +54,13 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: s.lone, Err: errNoDeadLetter})
 	}
 	if len(s.copied) > 0 {
+		if s.snoozes {
+			c.snoozing.RLock()
+		}
 		c.copy(ctx, s)
+		if s.snoozes {
+			c.snoozing.RUnlock()
+		}
 		if c.stopped() {
 			c.retainUncopied(s)
 		}
@@ -108,6 +116,9 @@ func (c *consumer) frames(s *settling) {
 			}
 		}
 		switch {
+		case isSnoozedNow(b.Verdict) && c.ordered && c.stopped() && c.policy.countsReturns():
+			c.retainSnoozed(d, b.Verdict) // a copy would come back to this consumer, see handOver
+			continue
 		case f != frameRelease:
 			if c.policy.loses(f, &d.native) {
 				f = frameCopy
@@ -123,6 +134,7 @@ func (c *consumer) frames(s *settling) {
 			s.acks = append(s.acks, i)
 		case frameCopy:
 			s.copied = append(s.copied, i)
+			s.snoozes = s.snoozes || isSnoozedNow(b.Verdict)
 		default:
 			if b.Err = c.write(s, f, b.Verdict, d); b.Err != nil {
 				c.open.putBack(d)

@@ -73,6 +73,9 @@ func (c *consumer) cancel(ctx context.Context) error {
 	if c.policy.countsReturns() {
 		// The server itself returns, and so counts, a delivery that is on its way to a cancelled
 		// consumer. None is on its way once the prefetch is full, and it stays full without acks.
+		// The copy of a snoozed message must not arrive during the cancel either.
+		c.snoozing.Lock()
+		defer c.snoozing.Unlock()
 		c.intake.settling.Lock()
 		defer c.intake.settling.Unlock()
 		c.collect(ctx, true)
@@ -139,28 +142,41 @@ func (c *consumer) hasBacklog(ctx context.Context) bool {
 }
 
 // retain keeps a released delivery unsettled. For the runtime d is settled; a new delivery takes its place.
-func (c *consumer) retain(d *delivery) {
-	next := &delivery{native: d.native, from: d.from, late: d.late, retained: true}
+func (c *consumer) retain(d *delivery) { c.open.replace(d, c.successor(d)) }
+
+// successor returns a retained delivery of the same message as d.
+func (c *consumer) successor(d *delivery) *delivery {
+	next := &delivery{native: d.native, from: d.from, received: d.received, late: d.late, retained: true, snoozed: d.snoozed}
 	c.read(next)
-	c.open.replace(d, next)
+	next.Snoozes = d.Snoozes // the first read removed the header
+	return next
 }
 
 func isRetained(d *delivery) bool { return d.retained }
 
-// retainUncopied retains the released deliveries of a stopping session whose copies failed.
+// isStranded excludes snoozed deliveries, which a handler would only snooze again.
+func isStranded(d *delivery) bool { return d.retained && !d.snoozed }
+
+// retainUncopied retains the released and snoozed deliveries of a stopping session whose copies failed.
 func (c *consumer) retainUncopied(s *settling) {
 	for i := range s.batch {
 		b := &s.batch[i]
-		if b.Verdict.Action != settle.ActionRelease || b.Err == nil || errors.Is(b.Err, settle.ErrSessionLost) {
+		if b.Verdict.Action != settle.ActionRelease && !isSnoozedNow(b.Verdict) || b.Err == nil || errors.Is(b.Err, settle.ErrSessionLost) {
 			continue
 		}
-		if d, err := c.claim(b.Delivery); err == nil {
+		d, err := c.claim(b.Delivery)
+		if err != nil {
+			continue
+		}
+		if isSnoozedNow(b.Verdict) {
+			c.retainSnoozed(d, b.Verdict)
+		} else {
 			if c.uncopyable.CompareAndSwap(false, true) {
 				c.logger.Warn("rabbit: cannot republish prefetched messages; handling them before the stop completes", "error", b.Err)
 			}
 			c.retain(d)
-			b.Err = nil
 		}
+		b.Err = nil
 	}
 }
 
@@ -171,7 +187,7 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 	var all []*delivery
 	if c.ordered {
 		all = c.strandedInOrder(ctx)
-	} else if all = c.open.unsettled(isRetained); len(all) == 0 {
+	} else if all = c.open.unsettled(isStranded); len(all) == 0 {
 		c.ackWithheld(ctx) // a pause may keep the session open for long
 	}
 	var got []*settle.Delivery

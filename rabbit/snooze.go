@@ -1,0 +1,100 @@
+package rabbit
+
+import (
+	"fmt"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/settlemq/settle"
+)
+
+// This file applies settle.ActionSnooze. A snoozed message is replaced by a copy with the same attempt
+// number, which no server version counts. If the server rejects the copy, the message is nacked where
+// that is free, and otherwise stays unacknowledged and is redelivered by this session.
+
+// takeSnoozes removes the snooze count from the headers of a delivery and returns it. An invalid
+// count, or one that belongs to another queue, is zero.
+func takeSnoozes(headers amqp.Table, queue string) int {
+	value, present := headers[settle.HeaderSnoozes]
+	if !present {
+		return 0
+	}
+	delete(headers, settle.HeaderSnoozes)
+	if countedElsewhere(headers, queue) {
+		return 0
+	}
+	n, _ := count(value)
+	return n
+}
+
+// snoozesAfter returns the snooze count of the message once v is applied.
+func (d *delivery) snoozesAfter(v settle.Verdict) int {
+	if v.Action == settle.ActionSnooze && !v.Deferred {
+		return min(d.Snoozes, maxCount-1) + 1
+	}
+	return d.Snoozes
+}
+
+// isSnoozedNow reports whether v is a snooze with no delay left to wait.
+func isSnoozedNow(v settle.Verdict) bool { return v.Action == settle.ActionSnooze && v.Delay == 0 }
+
+// snoozeUncopied settles the snoozed delivery at i, whose copy was rejected for the given reason.
+func (c *consumer) snoozeUncopied(s *settling, i int, reason string) {
+	d := s.delivery(i)
+	// The runtime may hold the next snooze for half of the consumer timeout.
+	late := time.Since(c.opened)-d.received >= c.settings.timeout()/3
+	result := "it is requeued, and the snooze is not recorded in Delivery.Snoozes"
+	if c.policy.countsReturns() {
+		result = "it is redelivered by this process, and the server counts an attempt at each stop and before each consumer timeout"
+	}
+	if c.settings.memory.snoozeRejected.CompareAndSwap(false, true) {
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf(
+			"rabbit: the copy of a snoozed message was %w; %s", &settle.RefusedError{Reason: reason}, result)})
+	}
+	harmful := c.policy.loses(frameRelease, &d.native) || c.policy.countsReturns() && (!late || c.policy.cannotReturn(d))
+	if harmful || c.stopped() && (c.ordered || c.policy.countsReturns()) {
+		c.retainSnoozed(d, s.batch[i].Verdict)
+		c.signalSnoozed()
+		return
+	}
+	c.intake.settling.RLock()
+	defer c.intake.settling.RUnlock()
+	if s.batch[i].Err = c.write(s, frameRelease, s.batch[i].Verdict, d); s.batch[i].Err != nil {
+		c.open.putBack(d)
+		return
+	}
+	s.done = append(s.done, d)
+}
+
+// retainSnoozed keeps a snoozed delivery unsettled. Receive returns it again, or Close releases it.
+func (c *consumer) retainSnoozed(d *delivery, v settle.Verdict) {
+	c.unpark(d)
+	next := c.successor(d)
+	next.snoozed, next.Snoozes = true, d.snoozesAfter(v)
+	c.open.replace(d, next)
+}
+
+func isSnoozed(d *delivery) bool { return d.retained && d.snoozed }
+
+// signalSnoozed wakes Receive, which then calls redeliverSnoozed.
+func (c *consumer) signalSnoozed() {
+	select {
+	case c.snoozed <- struct{}{}:
+	default:
+	}
+}
+
+// redeliverSnoozed fills buf with retained snoozed deliveries. The caller holds c.receiving.
+func (c *consumer) redeliverSnoozed(buf []*settle.Delivery) int {
+	all := c.open.unsettled(isSnoozed)
+	if len(all) > len(buf) {
+		all = all[:len(buf)]
+		c.signalSnoozed()
+	}
+	for i, d := range all {
+		c.open.handOut(d)
+		buf[i] = &d.Delivery
+	}
+	return len(all)
+}
