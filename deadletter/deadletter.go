@@ -10,10 +10,14 @@
 //
 //	letters, next, err := deadletter.List(ctx, dead, deadletter.Query{Limit: 20, Preview: 200})
 //
+// [Search] does the same within a time limit, for a filter that may match few of many dead letters.
+//
 // [SendBack] redrives dead letters to the queue they came from, where they restart at attempt 1.
 // [Delete] removes them permanently. Both take a [Filter] and support a dry run:
 //
 //	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
+//
+// [SendBackEdited] redrives one dead letter with a corrected body.
 //
 // A dead letter is removed only after its copy is confirmed or committed. An interrupted redrive
 // can leave duplicates, but loses nothing.
@@ -35,6 +39,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/search"
 )
 
 // Letter is a dead-lettered message with the details of its failure.
@@ -128,6 +133,12 @@ type Filter struct {
 	From  string    // the origin: equal to Letter.Source or Letter.To
 	Since time.Time // dead-lettered at or after this time
 	Until time.Time // dead-lettered before this time
+	Type  string    // equal to Message.Type
+	Key   string    // equal to Message.Key
+	ID    string    // equal to Letter.ID or Message.ID
+	// Text occurs in the body, the cause, the type, the key, Message.ID or a header value, ignoring
+	// case. It has no wildcards. Whole bodies are read, whatever Query.Preview says.
+	Text string
 	// Only, if set, is called for each dead letter that matches the other fields, and selects it by
 	// returning true.
 	Only func(*Letter) bool
@@ -150,6 +161,10 @@ func (f *Filter) Match(l *Letter) bool {
 		(f.From == "" || f.From == l.Source || f.From == l.To) &&
 		(f.Since.IsZero() || !l.At.Before(f.Since)) &&
 		(f.Until.IsZero() || !l.At.IsZero() && l.At.Before(f.Until)) &&
+		(f.Type == "" || f.Type == l.Message.Type) &&
+		(f.Key == "" || f.Key == l.Message.Key) &&
+		(f.ID == "" || f.ID == l.ID || f.ID == l.Message.ID) &&
+		(f.Text == "" || search.New(f.Text).InMessage(&l.Message, l.Cause)) &&
 		(f.Only == nil || f.Only(l))
 }
 
@@ -166,6 +181,9 @@ type Query struct {
 	// length. Tables then read only the preview, so Only may see a truncated body too. A redrive
 	// always sends the whole body.
 	Preview int
+	// Body, if not nil, replaces the body of each redriven copy. Only an [Editor] honours it; see
+	// [SendBackEdited].
+	Body []byte
 	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
 	// why the dead letter remains.
 	Done func(*Letter, error)

@@ -1,7 +1,6 @@
 package deadletter
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"regexp"
@@ -46,6 +45,9 @@ type guard struct {
 	trusted bool // the name says that it holds dead letters
 }
 
+// CanEdit implements [Editor].
+func (g *guard) CanEdit() bool { return CanEdit(g.Queue) }
+
 // Walk implements [Queue].
 func (g *guard) Walk(ctx context.Context, query Query, visit func(*Letter) Action) error {
 	query.stopAtLive = !g.trusted && !query.AllowLive
@@ -58,21 +60,19 @@ func (g *guard) Walk(ctx context.Context, query Query, visit func(*Letter) Actio
 			return &LiveQueueError{Queue: g.Name(), Reason: reason}
 		}
 	}
+	preview := query.Preview
+	if query.Text != "" {
+		query.Preview = 0 // the filter needs whole bodies
+	}
 	var live error
 	err := g.Queue.Walk(ctx, query, func(l *Letter) Action {
 		if query.stopAtLive && l.Live {
 			live = &LiveQueueError{Queue: g.Name(), Reason: fmt.Sprintf("message %q was never dead-lettered", l.ID)}
 			return ActionStop
 		}
-		l.Size = max(l.Size, len(l.Message.Body))
-		if query.Preview <= 0 || len(l.Message.Body) <= query.Preview {
-			return visit(l)
-		}
-		// The backend may redrive from l, so the visitor gets a copy.
-		preview := *l
-		preview.Message.Body = bytes.Clone(l.Message.Body[:query.Preview])
-		action := visit(&preview)
-		l.To = preview.To
+		short := truncated(l, preview)
+		action := visit(short)
+		l.To = short.To
 		return action
 	})
 	if err == nil {

@@ -133,7 +133,10 @@ func change(ctx context.Context, q Queue, f Filter, o Options, visit func(*Lette
 		return r, nil
 	}
 	query := Query{Filter: f, Limit: len(f.IDs), Preview: o.Preview}
-	if f.Only == nil {
+	switch {
+	case f.Text != "":
+		query.Preview = 0
+	case f.Only == nil:
 		query.Preview = 1 // nothing reads the body
 	}
 	query.Done = func(l *Letter, err error) {

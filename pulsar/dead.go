@@ -153,3 +153,6 @@ func letterIDOf(part int, id client.MessageID) letterID {
 	}
 	return at
 }
+
+// CanEdit implements [deadletter.Editor].
+func (*deadLetters) CanEdit() bool { return true }

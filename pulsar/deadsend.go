@@ -192,6 +192,9 @@ func (p *partWalk) message(ctx context.Context, c *parting) (*client.ProducerMes
 	m := sameCopy(c.d)
 	if c.letter != nil {
 		m = backCopy(c.d, c.letter, c.alone)
+		if p.query.Body != nil {
+			m.Payload = body(p.query.Body)
+		}
 	}
 	label, err := p.broker.relabel(ctx, c.d, c.to)
 	if err != nil {

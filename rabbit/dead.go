@@ -137,3 +137,6 @@ func identity(d *amqp.Delivery) string {
 	h.Write(d.Body)
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
+
+// CanEdit implements [deadletter.Editor].
+func (*deadLetters) CanEdit() bool { return true }

@@ -442,6 +442,9 @@ func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
 			w.query.Tell(l, errors.New("rabbit: the dead letter has no source queue; name a destination (Options.To)"))
 			break
 		}
+		if w.query.Body != nil {
+			back.Body = w.query.Body
+		}
 		w.copy(ctx, &copied{letter: l, of: d, to: l.To, msg: back})
 	case deadletter.ActionDelete:
 		w.gone(l, d.DeliveryTag)

@@ -31,6 +31,9 @@ type deadLetters struct{ queue *Queue }
 
 func (d deadLetters) Name() string { return d.queue.Name() }
 
+// CanEdit implements [deadletter.Editor].
+func (deadLetters) CanEdit() bool { return true }
+
 // Walk implements [deadletter.Queue]. A letter that a consumer takes meanwhile is left alone.
 func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	after, err := strconv.Atoi(cmp.Or(query.After, "0"))
@@ -48,6 +51,9 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 		}
 		switch visit(l) {
 		case deadletter.ActionSendBack:
+			if query.Body != nil {
+				l.Message.Body = query.Body
+			}
 			query.Tell(l, d.sendBack(m, l))
 		case deadletter.ActionDelete:
 			if d.queue.remove(m) {

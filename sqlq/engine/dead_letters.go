@@ -37,6 +37,9 @@ type deadLetters struct {
 
 func (d *deadLetters) Name() string { return fmt.Sprintf("%s: dead letters %q", d.q.name, d.at) }
 
+// CanEdit implements [deadletter.Editor].
+func (d *deadLetters) CanEdit() bool { return d.q.table.Payload != "" }
+
 const (
 	deadPage = 100    // dead letters per read and per change
 	deadStep = 10_000 // ids per snapshot when listing newest first
@@ -50,7 +53,7 @@ const (
 // first it does so in steps, which is safe because a redriven message that fails again sorts before
 // the remaining ones. In-flight rows are omitted.
 func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
-	at, err := d.open(ctx)
+	at, err := d.open(ctx, query.Body)
 	if err != nil {
 		return err
 	}
@@ -118,6 +121,7 @@ type deadStore struct {
 	home   *Layout  // the queue's table
 	order  []string // the columns that order dead letters by age
 	moves  bool     // a redrive moves the row between tables
+	body   any      // the new payload of redriven rows, or nil
 	back   []*schema.Statement
 	remove *schema.Statement
 	// together redrives several dead letters to one destination. Its first statement returns the
@@ -134,7 +138,8 @@ type deadRow struct {
 	gone   bool // removed from the dead letters
 }
 
-func (d *deadLetters) open(ctx context.Context) (*deadStore, error) {
+// open reads the tables. If body is not nil, a redrive writes it.
+func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error) {
 	if d.q.invalid != nil {
 		return nil, d.q.invalid
 	}
@@ -146,6 +151,12 @@ func (d *deadLetters) open(ctx context.Context) (*deadStore, error) {
 		return nil, err
 	}
 	at := &deadStore{deadLetters: d, home: home}
+	if body != nil {
+		if c := home.Column(RolePayload); c.Name == "" || c.ReadOnly {
+			return nil, fmt.Errorf("%s: cannot edit: the table has no writable Payload column: %w", d.Name(), errors.ErrUnsupported)
+		}
+		at.body = db.Dialect.Body(home.Column(RolePayload), body)
+	}
 	name, isTable := schema.DeadTarget(&d.q.table, d.at)
 	switch {
 	case name == "":
@@ -279,7 +290,7 @@ func (at *deadStore) after(ctx context.Context, id, than string) (string, error)
 // readLarge reads a letter again with up to limit bytes of its body. It returns nil if the letter is
 // gone, or if the filter excludes it whatever its body.
 func (at *deadStore) readLarge(ctx context.Context, b *deadRow, filter deadletter.Filter, limit int) (*deadRow, error) {
-	if filter.Only = nil; !filter.Match(b.letter) {
+	if filter.Only, filter.Text = nil, ""; !filter.Match(b.letter) {
 		return nil, nil
 	}
 	again, err := at.read(ctx, []any{b.id}, limit)
@@ -354,7 +365,7 @@ var _ deadletter.LiveChecker = (*deadLetters)(nil)
 // CheckLive implements [deadletter.LiveChecker]. It looks for a row that dead-lettering cannot have
 // produced. A queue whose only rows are retries that are due is not recognized.
 func (d *deadLetters) CheckLive(ctx context.Context) (reason string, err error) {
-	at, err := d.open(ctx)
+	at, err := d.open(ctx, nil)
 	if err != nil {
 		return "", err
 	}

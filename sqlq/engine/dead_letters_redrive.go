@@ -68,6 +68,10 @@ func (at *deadStore) renewed(r Role) (expr string, ok bool) {
 		return "0", true
 	case RoleRetryAfter:
 		return schema.DialectOf(l).Now(l.Column(r)), true
+	case RolePayload:
+		if at.body != nil {
+			return l.In(r, ":payload"), true
+		}
 	case RoleCause:
 		return l.Value(r, State{}), true
 	case RoleLockedUntil, RoleProcessedAt, RoleUnique, RoleExpiresAt:
@@ -173,9 +177,11 @@ func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 // misfit returns why a dead letter cannot be stored at its destination.
 func (at *deadStore) misfit(b *deadRow) error {
 	to := b.letter.To
-	switch {
+	switch unfit := at.home.Misfit(RolePayload, at.body); {
 	case b.action != deadletter.ActionSendBack:
 		return nil
+	case unfit != nil:
+		return fmt.Errorf("%s: cannot store the new body of dead letter %q: %w", at.Name(), b.letter.ID, unfit)
 	case !at.home.Has(RoleGroup) && to != at.home.Name:
 		return fmt.Errorf("%s: cannot redrive dead letter %q to %q: the table has no Group column, so its only queue is %q", at.Name(), b.letter.ID, to, at.home.Name)
 	case !at.home.Has(RoleGroup):
@@ -197,7 +203,7 @@ func (at *deadStore) steps(todo []*deadRow) []Step {
 	}
 	var all []Step
 	for _, b := range todo {
-		vs := schema.Values{ID: b.id, Group: at.l.GroupValue, Dead: b.letter.To, Now: time.Now().UnixMicro()}
+		vs := schema.Values{ID: b.id, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 		b.copied, b.gone = false, false
 		texts := at.back
 		if b.action == deadletter.ActionDelete {
@@ -225,7 +231,7 @@ func (at *deadStore) stepsTogether(todo []*deadRow) []Step {
 		b.gone = false
 		ids[i], byID[schema.MapKey(b.id)] = b.id, b
 	}
-	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Group: at.l.GroupValue, Dead: todo[0].letter.To, Now: time.Now().UnixMicro()}
+	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Group: at.l.GroupValue, Dead: todo[0].letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 	here := func(gone bool) Step {
 		return Step{SQL: at.together[0].SQL, Args: at.together[0].Args(&vs), Rows: func(rows Rows) error {
 			for rows.Next() {

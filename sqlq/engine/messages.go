@@ -109,7 +109,8 @@ type messages struct {
 	l    *Layout // without a form, so that LockedUntil is read whoever wrote it
 	dead bool
 
-	fields         string
+	fields         string            // a claim's fields, then details
+	details        string            // the state, and the columns that a claim does not read
 	byID, byUnique *schema.Statement // byUnique is nil without a unique key column
 
 	changes            // see message_changes.go
@@ -154,17 +155,18 @@ func (q *Queue) messages(ctx context.Context, ex Execer, deadLetter string) (*me
 
 func (m *messages) prepare() (err error) {
 	l := m.l
-	m.fields = l.Fields("t") + ", " + stateCondition(l)
+	m.details = stateCondition(l)
 	for _, r := range []Role{RoleGroup, RoleCause} {
 		if l.Has(r) {
-			m.fields += ", " + l.Out(r, "t")
+			m.details += ", " + l.Out(r, "t")
 		}
 	}
 	for _, r := range []Role{RoleProcessedAt, RoleLockedUntil} {
 		if l.Has(r) { // as a number
-			m.fields += ", " + schema.DialectOf(l).Out(RoleRetryAfter, l.Column(r), "t."+l.Q(r))
+			m.details += ", " + schema.DialectOf(l).Out(RoleRetryAfter, l.Column(r), "t."+l.Q(r))
 		}
 	}
+	m.fields = l.Fields("t") + ", " + m.details
 	if m.byID, err = schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", m.fields, l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))); err != nil {
 		return err
 	}
@@ -238,16 +240,15 @@ func (m *messages) read(ctx context.Context, ex Execer, st *schema.Statement, vs
 	}
 	for rows.Next() && err == nil {
 		var info sqlq.Info
-		if info, err = m.info(rows); err == nil {
+		if info, err = m.info(rows, schema.NewScanner(m.l)); err == nil {
 			all = append(all, info)
 		}
 	}
 	return all, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// info scans a message's fields from a row.
-func (m *messages) info(rows Rows) (info sqlq.Info, err error) {
-	scan := schema.NewScanner(m.l)
+// info scans a message's fields from a row, and any further columns into extra.
+func (m *messages) info(rows Rows, scan *schema.Scanner, extra ...any) (info sqlq.Info, err error) {
 	var group, cause sql.NullString
 	var processed, held int64
 	scan.Dest = append(scan.Dest, &info.State)
@@ -259,7 +260,7 @@ func (m *messages) info(rows Rows) (info sqlq.Info, err error) {
 			scan.Dest = append(scan.Dest, more.into)
 		}
 	}
-	if err := rows.Scan(scan.Dest...); err != nil {
+	if err := rows.Scan(append(scan.Dest, extra...)...); err != nil {
 		return info, err
 	}
 	if m.dead && info.State < sqlq.StateProcessed {

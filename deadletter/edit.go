@@ -1,0 +1,59 @@
+package deadletter
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+)
+
+// Editor is implemented by a [Queue] whose Walk honours Query.Body.
+type Editor interface {
+	// CanEdit reports whether Walk honours Query.Body.
+	CanEdit() bool
+}
+
+// CanEdit reports whether [SendBackEdited] supports q. Queue tables, RabbitMQ, Pulsar and settlemem
+// do. The outbox does not.
+func CanEdit(q Queue) bool {
+	e, ok := q.(Editor)
+	return ok && e.CanEdit()
+}
+
+// Edit describes the message that [SendBackEdited] redrives.
+type Edit struct {
+	// Body replaces the whole body. It must have the message's ContentType and ContentEncoding.
+	Body []byte
+	// To is the destination, in the form of settle.Message.To. The default is the origin.
+	To string
+	// AllowLive is like Filter.AllowLive.
+	AllowLive bool
+}
+
+// SendBackEdited redrives the dead letter with the given Letter.ID with a new body. The message keeps
+// its ID, type, key and headers, and restarts at attempt 1.
+//
+// A queue table edits and redrives in one transaction. A broker removes the dead letter after the
+// edited copy is confirmed. If the copy is rejected, the dead letter keeps its original body.
+//
+// The error matches [ErrNotFound] if there is no such dead letter, and [errors.ErrUnsupported] if
+// [CanEdit] is false.
+func SendBackEdited(ctx context.Context, q Queue, id string, e Edit) error {
+	if !CanEdit(q) {
+		return fmt.Errorf("%s: editing dead letters is not supported here; publish a corrected message and delete the dead letter: %w", q.Name(), errors.ErrUnsupported)
+	}
+	result := notFound(q, id)
+	query := Query{
+		Filter: Filter{IDs: []string{id}, AllowLive: e.AllowLive}, Limit: 1, Preview: 1,
+		Body: append([]byte{}, e.Body...), // not nil, even if it is empty
+		Done: func(_ *Letter, err error) { result = err },
+	}
+	err := q.Walk(ctx, query, func(l *Letter) Action {
+		l.To = cmp.Or(e.To, l.To)
+		return ActionSendBack
+	})
+	if err != nil && result != nil {
+		return err
+	}
+	return result
+}

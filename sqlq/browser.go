@@ -1,0 +1,183 @@
+package sqlq
+
+import (
+	"context"
+	"time"
+)
+
+// Browser lists, searches and changes the jobs of one queue, for tools such as the web UI and the
+// settle command. The queues of the postgres, mysql and sqlite packages implement it. It is safe
+// for concurrent use.
+//
+// A request that the table cannot answer, such as running jobs without a [Lease], fails with an
+// error that matches [errors.ErrUnsupported] and gives the reason.
+type Browser interface {
+	Queue
+
+	// Queues lists the queues that have rows in this queue's table, sorted by name. A table without
+	// a Group column has one queue, whose name is empty.
+	Queues(ctx context.Context) ([]TableQueue, error)
+	// WithQueue returns the queue with the given name in the same table. It does no I/O.
+	WithQueue(name string) Browser
+
+	// CountJobs returns one count for each of [JobStates], in that order. deadLetter is the queue's
+	// [settle.Options].DeadLetter, or empty. Counting stops after about 100,000 rows per state.
+	CountJobs(ctx context.Context, deadLetter string) ([]JobCount, error)
+	// Jobs returns a page of the jobs in one state. Ready jobs are in the order in which they will
+	// run. Scheduled, retrying and running jobs are sorted by due time, and completed and dead jobs
+	// newest first. A call does a bounded amount of work; see [JobPage].Stopped.
+	Jobs(ctx context.Context, q JobQuery) (JobPage, error)
+	// Job returns the job with the given row id and its whole body, or [ErrNotFound]. If deadLetter
+	// is not empty, Job also looks in that dead-letter queue.
+	Job(ctx context.Context, id, deadLetter string) (Job, error)
+
+	// SelectJobs returns the row ids of all jobs that match f. It has no time limit other than ctx.
+	SelectJobs(ctx context.Context, f JobFilter) ([]string, error)
+	// ChangeJobs applies a change to the jobs with the given row ids, up to 100 per transaction. A
+	// job that cannot be changed is counted in the result, and the others continue. An error means
+	// that the call ended early; the result then counts the changes known to be committed.
+	ChangeJobs(ctx context.Context, ids []string, c JobChange) (JobResult, error)
+}
+
+// TableQueue is one queue of a table.
+type TableQueue struct {
+	// Name is the value of the Group column.
+	Name string
+	// DeadLetter is the group that is named like this queue's dead-letter queue, or empty if no such
+	// group has rows. Such a name is Name, one of ".-_", and "dead" or "dlq". That group is not
+	// listed separately.
+	DeadLetter string
+}
+
+// JobState is the state of a job. Unlike [State], it separates retries from scheduled jobs.
+type JobState string
+
+// The states of a job.
+const (
+	JobReady     JobState = "ready"     // due and waiting for a worker
+	JobScheduled JobState = "scheduled" // not yet due, with no attempt spent
+	JobRetrying  JobState = "retrying"  // waiting for the backoff after a failed attempt
+	JobRunning   JobState = "running"   // leased to a worker
+	JobCompleted JobState = "completed" // acked, dropped or cancelled, and retained
+	JobDead      JobState = "dead"      // dead-lettered
+)
+
+// JobStates returns all states in display order.
+func JobStates() []JobState {
+	return []JobState{JobReady, JobScheduled, JobRetrying, JobRunning, JobCompleted, JobDead}
+}
+
+// JobCount is the number of jobs in one state.
+type JobCount struct {
+	State JobState
+	N     int
+	// AtLeast reports that counting stopped early, so there may be more than N jobs.
+	AtLeast bool
+	// Unknown is the reason why the table cannot count or list this state, or empty.
+	Unknown string
+}
+
+// Job is a message with the details that a [Browser] shows. Info.Cause is its last error.
+type Job struct {
+	Info
+	// Status is the job's state.
+	Status JobState
+	// Size is the length of the whole body in bytes. It exceeds len(Message.Body) in a preview.
+	Size int
+	// UniqueKey is the unique key that the row holds, or empty.
+	UniqueKey string
+	// Expires is when the job expires, or zero.
+	Expires time.Time
+}
+
+// JobFilter selects jobs. Every field that is set must match. Values are compared literally; there
+// are no wildcards.
+type JobFilter struct {
+	// State is required.
+	State JobState
+	// DeadLetter is the queue's [settle.Options].DeadLetter. JobDead requires it, and the other
+	// states ignore it.
+	DeadLetter string
+	// Type equals Message.Type.
+	Type string
+	// Key equals Message.Key or the unique key.
+	Key string
+	// ID equals the row id or Message.ID.
+	ID string
+	// Text occurs in the body, the last error, the type, the key, Message.ID or a header value,
+	// ignoring case.
+	Text string
+	// AsOf is a value of [JobPage].AsOf. It excludes the jobs that were enqueued after that page was
+	// read.
+	AsOf string
+}
+
+// JobQuery selects a page of jobs.
+type JobQuery struct {
+	JobFilter
+	// After is the Next value of the previous page. Leave it empty for the first page.
+	After string
+	// Limit is the page size. The default is 100 and the maximum 1,000.
+	Limit int
+	// Preview, if positive, truncates each Message.Body to this many bytes. Text still searches the
+	// whole body.
+	Preview int
+	// Timeout is how long the call scans for matches before it returns those that it has found. The
+	// default is 2 s. Without a Timeout and a filter, the first page scans about 20,000 rows instead.
+	Timeout time.Duration
+}
+
+// JobPage is one page of jobs.
+type JobPage struct {
+	Jobs []Job
+	// Next is the value of JobQuery.After for the next page. It is empty after the last page.
+	Next string
+	// Stopped reports that the scan stopped early, so the page may lack jobs or be empty. Next
+	// continues the scan.
+	Stopped bool
+	// Scanned is the number of rows that the call examined.
+	Scanned int
+	// AsOf identifies the jobs that existed when the page was read; see [JobFilter].AsOf. It is empty
+	// if the table has neither an integer ID nor a CreatedAt column.
+	AsOf string
+}
+
+// JobAction is a kind of change to a job.
+type JobAction string
+
+// The actions of [Browser.ChangeJobs]. Package deadletter redrives and deletes dead jobs.
+const (
+	JobRunNow      JobAction = "run"      // make a scheduled or retrying job due now
+	JobCancel      JobAction = "cancel"   // cancel the job, as [Queue.Cancel] does
+	JobSetPriority JobAction = "priority" // set the priority of a waiting job
+)
+
+// JobChange describes a change to jobs.
+type JobChange struct {
+	Action JobAction
+	// Priority is the new priority for JobSetPriority.
+	Priority int
+	// IfState, if set, skips the jobs that are no longer in this state.
+	IfState JobState
+	// Progress, if set, is called after each transaction, on the caller's goroutine.
+	Progress func(JobResult)
+}
+
+// JobResult counts the outcome of [Browser.ChangeJobs].
+type JobResult struct {
+	Total   int // distinct ids
+	Done    int // changed
+	Skipped int // gone, running, already due or not in JobChange.IfState
+	Failed  int // rejected by the database, or expired
+	// Errors holds the reasons for the first 100 skipped jobs and the first 100 failed jobs.
+	Errors []JobError
+}
+
+// JobError is the reason why one job was not changed.
+type JobError struct {
+	ID string
+	// Skipped reports that the job counts as skipped, not as failed.
+	Skipped bool
+	// Err matches [ErrNotFound] if the job is gone, and [ErrInWork] if it is running.
+	Err error
+}

@@ -1,0 +1,259 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file changes many jobs. A batch locks its rows without waiting, and then applies the
+// alterations of message_changes.go. If that fails, its jobs are changed one at a time.
+
+const (
+	changeBatch  = 100 // jobs per transaction
+	maxJobErrors = 100 // reasons kept for skipped jobs, and for failed jobs
+)
+
+// skipError is the reason why a job was left unchanged because of its state.
+type skipError string
+
+func (e skipError) Error() string { return string(e) }
+
+// errOneByOne ends a batch whose jobs must be changed one at a time.
+var errOneByOne = errors.New("the batch needs separate transactions")
+
+// bulkChange is one call of ChangeJobs.
+type bulkChange struct {
+	*jobs
+	sqlq.JobChange
+	result sqlq.JobResult
+}
+
+// ChangeJobs implements [sqlq.Browser].
+func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) (sqlq.JobResult, error) {
+	ids = distinct(slices.Clone(ids))
+	j, err := q.jobs(ctx, "")
+	b := &bulkChange{jobs: j, JobChange: c, result: sqlq.JobResult{Total: len(ids)}}
+	if err == nil {
+		err = b.validate()
+	}
+	if err != nil {
+		return b.result, err
+	}
+	for batch := range slices.Chunk(ids, changeBatch) {
+		rest, err := b.together(ctx, batch)
+		for i := 0; err == nil && i < len(rest); i++ {
+			if err = b.alone(ctx, rest[i]); err == nil || !b.fatal(ctx, err) {
+				b.record(rest[i], err)
+				err = nil
+			}
+		}
+		if c.Progress != nil {
+			c.Progress(b.result)
+		}
+		if err != nil {
+			return b.result, err
+		}
+	}
+	return b.result, nil
+}
+
+func (b *bulkChange) validate() error {
+	name := b.q.name
+	switch {
+	case b.alteration("") == nil:
+		return schema.ConfigError(name, "Action", fmt.Sprintf("%q is not an action", b.Action), "use JobRunNow, JobCancel or JobSetPriority")
+	case b.IfState == sqlq.JobCompleted || b.IfState == sqlq.JobDead:
+		return fmt.Errorf("%s: %s jobs have finished and cannot be changed; package deadletter redrives dead jobs: %w", name, b.IfState, errors.ErrUnsupported)
+	case b.IfState != "" && !slices.Contains(sqlq.JobStates(), b.IfState):
+		return schema.ConfigError(name, "IfState", fmt.Sprintf("%q is not a job state", b.IfState), fmt.Sprintf("use one of %v", sqlq.JobStates()))
+	case b.Action == sqlq.JobRunNow && b.later == nil:
+		return fmt.Errorf("%s: the table has no RetryAfter column, so every job is already due: %w", name, errors.ErrUnsupported)
+	case b.Action == sqlq.JobSetPriority && b.priority == nil:
+		return fmt.Errorf("%s: the table has no Priority column; add it and set Table.Priority: %w", name, errors.ErrUnsupported)
+	}
+	if check := b.alteration("").refused; check != nil {
+		return check(b.messages)
+	}
+	return nil
+}
+
+// alteration returns the change to one job, or nil if the action is unknown.
+func (b *bulkChange) alteration(id string) *alteration {
+	switch b.Action {
+	case sqlq.JobRunNow:
+		return b.q.reschedule(id, 0)
+	case sqlq.JobCancel:
+		return b.q.cancel(id)
+	case sqlq.JobSetPriority:
+		return b.q.prioritize(id, b.Priority)
+	}
+	return nil
+}
+
+// skip returns why a job in the given state is left unchanged, or nil.
+func (b *bulkChange) skip(state sqlq.JobState) error {
+	switch {
+	case b.IfState != "" && state != b.IfState:
+		return skipError(fmt.Sprintf("it is %s, no longer %s", state, b.IfState))
+	case b.Action == sqlq.JobRunNow && state == sqlq.JobReady: // a new due time would move it behind the backlog
+		return skipError("it is already due")
+	}
+	return nil
+}
+
+// notify tells consumers about a committed change to a row.
+func (b *bulkChange) notify(s *Shared, row any) {
+	switch b.Action {
+	case sqlq.JobRunNow:
+		consume.WakeQueue(s, b.q.key, 0)
+	case sqlq.JobCancel:
+		consume.NotifyCancelled(s, b.q.key, row)
+	}
+}
+
+// together changes jobs in one transaction, and returns the ids that it has not dealt with.
+func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string, err error) {
+	db, keys := b.q.db, b.l.ParseIDs(ids)
+	if len(keys) < 2 {
+		return ids, nil
+	}
+	var changed []any
+	var outcomes map[string]error // by id; a job without an entry is gone
+	err = db.Commit(ctx, func(ex Execer) error {
+		changed, outcomes = nil, make(map[string]error, len(ids))
+		rows, err := b.lockAll(ctx, ex, keys)
+		if err != nil {
+			return err
+		}
+		for _, row := range rows {
+			id := schema.IDText(row.ID)
+			a := b.alteration(id)
+			if !slices.Contains(ids, id) { // the caller spelled it differently
+				return errOneByOne
+			}
+			if outcomes[id] = b.skip(b.status(row.state, row.Attempt)); outcomes[id] == nil && a.busy(row.state) {
+				outcomes[id] = sqlq.ErrInWork
+			}
+			if outcomes[id] != nil {
+				continue
+			}
+			if n, err := a.make(consume.StatementContext(ctx, db), ex, b.messages, b.values(schema.Values{ID: row.ID})); err != nil || n == 0 {
+				return errors.Join(errOneByOne, err)
+			}
+			changed = append(changed, row.ID)
+		}
+		return nil
+	})
+	switch {
+	case err == nil:
+	case ctx.Err() == nil && errors.Is(err, errOneByOne), !b.fatal(ctx, err):
+		return ids, nil
+	default:
+		return nil, b.failed("changing jobs", errors.Join(context.Cause(ctx), err))
+	}
+	if shared, err := db.Shared(ctx); err == nil {
+		for _, row := range changed {
+			b.notify(shared, row)
+		}
+	}
+	for _, id := range ids {
+		switch err, found := outcomes[id]; {
+		case !found:
+			b.record(id, sqlq.ErrNotFound)
+		case errors.Is(err, sqlq.ErrInWork) && b.Action == sqlq.JobCancel:
+			rest = append(rest, id)
+		default:
+			b.record(id, err)
+		}
+	}
+	return rest, nil
+}
+
+// lockAll locks the unfinished jobs among the ids, and fails if one is already locked.
+func (b *bulkChange) lockAll(ctx context.Context, ex Execer, ids []any) (all []*candidate, err error) {
+	l, db := b.l, b.q.db
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s", l.Out(RoleID, "t"), b.statusFields(), l.Ref(), l.Among("t"), schema.ListedRows(l))
+	text, args, err := schema.Bind(db.Dialect, db.Dialect.NoWait(text), Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
+	if err != nil {
+		return nil, err
+	}
+	err = ex.Batch(consume.StatementContext(ctx, db), []Step{{SQL: text, Args: args, ByID: true, Rows: func(rows Rows) error {
+		for rows.Next() {
+			c := &candidate{}
+			if err := rows.Scan(&c.ID, &c.state, &c.Attempt); err != nil {
+				return err
+			}
+			all = append(all, c)
+		}
+		return rows.Err()
+	}}})
+	return all, err
+}
+
+// alone changes one job in its own transaction.
+func (b *bulkChange) alone(ctx context.Context, id string) error {
+	l, a := b.l, b.alteration(id)
+	status, err := schema.CompileStatement(b.q.db.Dialect, fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", b.statusFields(), l.Ref(), l.Q(RoleID), l.In(RoleID, ":id")))
+	if err != nil {
+		return err
+	}
+	var skipped error
+	change := a.make
+	a.make = func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
+		var c candidate
+		if _, err := driver.QueryOne(ctx, ex, status.SQL, status.Args(vs), &c.state, &c.Attempt); err != nil {
+			return 0, err
+		}
+		if skipped = b.skip(b.status(c.state, c.Attempt)); skipped != nil {
+			return 0, skipped
+		}
+		return change(ctx, ex, m, vs)
+	}
+	switch err := b.q.alter(ctx, a, b.notify); {
+	case err != nil && skipped != nil:
+		return skipped
+	case errors.Is(err, sqlq.ErrInWork) && b.Action == sqlq.JobCancel && (b.IfState == "" || b.IfState == sqlq.JobRunning):
+		return b.q.cancelByRequest(ctx, id, err)
+	default:
+		return err
+	}
+}
+
+// isSkip reports whether err means that a job was left unchanged because of its state.
+func isSkip(err error) bool {
+	return errors.As(err, new(skipError)) || errors.Is(err, sqlq.ErrNotFound) || errors.Is(err, sqlq.ErrInWork)
+}
+
+// fatal reports whether err would recur for the remaining jobs.
+func (b *bulkChange) fatal(ctx context.Context, err error) bool {
+	db := b.q.db
+	if ctx.Err() != nil || errors.As(err, new(*settle.ConfigError)) {
+		return true
+	}
+	return !isSkip(err) && !settle.IsPermanent(err) && !errors.As(err, new(*settle.RefusedError)) && !db.Dialect.Taken(err) && !db.Answered(err)
+}
+
+// record counts the outcome for one job.
+func (b *bulkChange) record(id string, err error) {
+	r := &b.result
+	if err == nil {
+		r.Done++
+		return
+	}
+	count := &r.Failed
+	if isSkip(err) {
+		count = &r.Skipped
+	}
+	if *count++; *count <= maxJobErrors {
+		r.Errors = append(r.Errors, sqlq.JobError{ID: id, Skipped: isSkip(err), Err: err})
+	}
+}

@@ -1,0 +1,109 @@
+package engine
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file lists the queues of a table.
+
+// WithQueue implements [sqlq.Browser].
+func (q *Queue) WithQueue(name string) sqlq.Browser {
+	if name == q.table.GroupValue {
+		return q
+	}
+	t := q.table.Table
+	t.GroupValue = name
+	return NewQueue(q.db, t)
+}
+
+// deadGroup matches the name of a dead-letter group and captures the name of its queue.
+var deadGroup = regexp.MustCompile(`(?s)^(.+)[-._](?i:dead|dlq)$`)
+
+// Queues implements [sqlq.Browser]. It runs one index lookup per queue.
+func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
+	m, err := q.messages(ctx, q.db.DB, "")
+	if err != nil {
+		return nil, err
+	}
+	if !m.l.Has(RoleGroup) {
+		return []sqlq.TableQueue{{}}, nil
+	}
+	groups, err := (&jobs{messages: m, l: m.l}).groups(ctx)
+	if err != nil {
+		return nil, m.failed("listing queues", err)
+	}
+	dead := make(map[string]string) // by queue name
+	for _, group := range groups {  // a queue sorts before its dead-letter group
+		if match := deadGroup.FindStringSubmatch(group); match != nil && dead[match[1]] == "" {
+			dead[match[1]] = group
+		} else {
+			dead[group] = ""
+		}
+	}
+	var all []sqlq.TableQueue
+	for _, name := range slices.Sorted(maps.Keys(dead)) {
+		all = append(all, sqlq.TableQueue{Name: name, DeadLetter: dead[name]})
+	}
+	return all, nil
+}
+
+// groups returns the sorted groups that hold messages.
+func (j *jobs) groups(ctx context.Context) (all []string, err error) {
+	l, group := j.l, "t."+j.l.Q(RoleGroup)
+	parts := []string{""}
+	if l.Has(RoleProcessedAt) { // each part has its own index
+		parts = []string{" AND t." + l.Q(RoleProcessedAt) + " IS NULL", " AND t." + l.Q(RoleProcessedAt) + " IS NOT NULL"}
+	}
+	for _, part := range parts {
+		var last string
+		for after, found := "IS NOT NULL", true; found; after = "> " + l.In(RoleGroup, ":group") {
+			found = false
+			text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s %s%s ORDER BY %[3]s", l.Out(RoleGroup, "t"), l.Ref(), group, after, part)
+			err := j.query(ctx, j.q.db.Dialect.First(text, 1), Args{"group": last}, func(rows Rows) error {
+				found = true
+				return rows.Scan(&last)
+			})
+			if err != nil {
+				return nil, err
+			}
+			if !found || last == "" {
+				continue
+			}
+			if internal, err := j.internal(ctx, last); err != nil {
+				return nil, err
+			} else if !internal {
+				all = append(all, last)
+			}
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
+}
+
+// internal reports whether a group holds unique keys or cancel requests. The name alone is not
+// enough, because a queue may be named "orders/cancel".
+func (j *jobs) internal(ctx context.Context, group string) (internal bool, err error) {
+	l := j.l
+	if !l.Has(RoleUnique) || !strings.HasSuffix(group, schema.HoldGroup("")) && !strings.HasSuffix(group, requestGroup("")) {
+		return false, nil
+	}
+	body, _ := l.PayloadPrefix(len("null") + 1)
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s", l.Out(RoleUnique, "t"), body, l.Ref(), l.Mine("t"))
+	err = j.query(ctx, j.q.db.Dialect.First(text, 1), Args{"group": group}, func(rows Rows) error {
+		var key sql.NullString
+		var body []byte
+		err := rows.Scan(&key, &body)
+		internal = key.Valid && (string(body) == "null" || !l.Has(RolePayload) || l.Column(RolePayload).ReadOnly) // see schema.HoldRow
+		return err
+	})
+	return internal, err
+}

@@ -1,0 +1,212 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file maps a job state to ranges of the table's indexes, and keeps the position in each. No
+// index separates running from ready jobs, or retries from scheduled jobs, so those share a range.
+
+// stream is one contiguous range of an index.
+type stream struct {
+	table string    // the FROM clause, with the alias t
+	where string    // the conditions that are equal for all rows
+	level int64     // the value of :level
+	keys  []sortKey // the order of the rows; the ID comes last
+
+	position
+	rows    []*candidate // read, but not yet consumed
+	drained bool         // the range has no rows after those in rows
+	step    int          // the number of rows in the next read
+	scanned int
+}
+
+// sortKey is one column of a stream's order.
+type sortKey struct {
+	role       Role
+	descending bool
+	from, to   string // conditions that bound the start and the end of the range; may be empty
+}
+
+// position is how far a stream has been consumed.
+type position struct {
+	After []string `json:"a,omitempty"` // the sort keys of the last row; nil at the start
+	Done  bool     `json:"d,omitempty"`
+}
+
+// cursor is the content of [sqlq.JobPage].Next.
+type cursor struct {
+	State     sqlq.JobState `json:"s"`
+	Levels    []int64       `json:"l,omitempty"`
+	Positions []position    `json:"p"`
+}
+
+var errCursor = errors.New("invalid cursor")
+
+func (c *cursor) String() string {
+	text, _ := json.Marshal(c) // it holds only strings and numbers
+	return base64.RawURLEncoding.EncodeToString(text)
+}
+
+// resume returns the streams of a state and their priorities, positioned at the cursor after.
+func (j *jobs) resume(ctx context.Context, state sqlq.JobState, after string) (streams []*stream, levels []int64, err error) {
+	if after == "" {
+		if state != sqlq.JobCompleted {
+			levels, err = j.levels(ctx)
+		}
+		return j.streams(state, levels), levels, err
+	}
+	var c cursor
+	text, err := base64.RawURLEncoding.DecodeString(after)
+	if err != nil || json.Unmarshal(text, &c) != nil || c.State != state || len(c.Levels) > schema.MaxLevels {
+		return nil, nil, errCursor
+	}
+	if streams = j.streams(state, c.Levels); len(streams) != len(c.Positions) {
+		return nil, nil, errCursor
+	}
+	for i, s := range streams {
+		s.position = c.Positions[i]
+		if _, err := s.values(j.l); err != nil {
+			return nil, nil, errCursor
+		}
+	}
+	return streams, c.Levels, nil
+}
+
+// levels returns the highest priorities that the queue's rows have, highest first.
+func (j *jobs) levels(ctx context.Context) (all []int64, err error) {
+	l := j.l
+	if !l.Has(RolePriority) {
+		return nil, nil
+	}
+	priority := "t." + l.Q(RolePriority)
+	var level int64
+	for below, found := "IS NOT NULL", true; found && err == nil && len(all) < schema.MaxLevels; below = "< " + l.In(RolePriority, ":level") {
+		found = false
+		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s %s ORDER BY %[4]s DESC", l.Out(RolePriority, "t"), j.q.db.Dialect.Walked(l), l.Mine("t"), priority, below)
+		err = j.query(ctx, j.q.db.Dialect.First(text, 1), Args{"level": level}, func(rows Rows) error {
+			err := rows.Scan(&level)
+			all, found = append(all, level), true
+			return err
+		})
+	}
+	return all, err
+}
+
+// streams returns the ranges that contain the jobs of a state, in claim order. Each of the levels has
+// its own range. If there may be lower priorities, they share one.
+func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
+	l, d := j.l, j.q.db.Dialect
+	if state == sqlq.JobCompleted {
+		processed := sortKey{role: RoleProcessedAt, descending: true, to: "t." + l.Q(RoleProcessedAt) + " IS NOT NULL"}
+		where := j.inGroup() + " AND t." + l.Q(RoleID) + " IS NOT NULL"
+		return []*stream{{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: RoleID, descending: true}}}}
+	}
+	newest, delayed := state == sqlq.JobDead, state == sqlq.JobScheduled || state == sqlq.JobRetrying
+	add := func(where string, level int64, first ...sortKey) {
+		with := func(and string, keys ...sortKey) {
+			keys = slices.Concat(first, keys, []sortKey{{role: RoleID, descending: newest}})
+			all = append(all, &stream{table: d.Walked(l), where: l.Mine("t") + where + and, level: level, keys: keys})
+		}
+		if !l.Has(RoleRetryAfter) {
+			with("")
+			return
+		}
+		due, now := "t."+l.Q(RoleRetryAfter), d.Now(l.Column(RoleRetryAfter))
+		if !delayed && !l.Column(RoleRetryAfter).NotNull {
+			with(" AND " + due + " IS NULL")
+		}
+		switch {
+		case newest:
+			with("", sortKey{role: RoleRetryAfter, descending: true, to: due + " IS NOT NULL"})
+		case delayed:
+			with("", sortKey{role: RoleRetryAfter, from: due + " > " + now})
+		default:
+			with("", sortKey{role: RoleRetryAfter, to: due + " <= " + now})
+		}
+	}
+	if !l.Has(RolePriority) {
+		add("", 0)
+		return all
+	}
+	priority, param := "t."+l.Q(RolePriority), l.In(RolePriority, ":level")
+	for _, level := range levels {
+		add(" AND "+priority+" = "+param, level)
+	}
+	if len(levels) == schema.MaxLevels {
+		lower := sortKey{role: RolePriority, descending: true, from: priority + " < " + param}
+		if newest { // the index is read backwards
+			lower = sortKey{role: RolePriority, to: lower.from}
+		}
+		add("", levels[len(levels)-1], lower)
+	}
+	if !l.Column(RolePriority).NotNull {
+		add(" AND "+priority+" IS NULL", 0)
+	}
+	return all
+}
+
+// selection returns a query for fields of the stream's rows. If after is not nil, the rows equal it
+// in the keys before depth, and follow it in the key at depth. One query per depth keeps each a plain
+// index range on every database, even if a million rows have the same due time.
+func (s *stream) selection(l *Layout, fields string, depth int, after []any, sorted bool) (string, Args) {
+	where, args := []string{s.where}, Args{"level": s.level}
+	var order []string
+	for i, k := range s.keys {
+		column, name := "t."+l.Q(k.role), "key"+strconv.Itoa(i)
+		than, way := " > ", ""
+		if k.descending {
+			than, way = " < ", " DESC"
+		}
+		if after != nil && i <= depth {
+			args[name] = after[i]
+			if i < depth {
+				where = append(where, column+" = "+l.In(k.role, ":"+name))
+				continue
+			}
+			k.from = column + than + l.In(k.role, ":"+name)
+		}
+		where, order = append(where, k.from, k.to), append(order, column+way)
+	}
+	where = slices.DeleteFunc(where, func(c string) bool { return c == "" })
+	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s", fields, s.table, strings.Join(where, " AND "))
+	if sorted {
+		text += " ORDER BY " + strings.Join(order, ", ")
+	}
+	return text, args
+}
+
+// values converts the stream's position to parameters. It returns nil at the start.
+func (s *stream) values(l *Layout) (all []any, err error) {
+	if s.After == nil {
+		return nil, nil
+	}
+	if len(s.After) != len(s.keys) {
+		return nil, errCursor
+	}
+	for i, text := range s.After {
+		var value any = text
+		switch role := s.keys[i].role; {
+		case role == RoleID:
+			value, err = schema.ParseID(l, text)
+		case l.Column(role).Kind == KindInteger:
+			value, err = strconv.ParseInt(text, 10, 64)
+		}
+		if err != nil || schema.InvalidText(text) != "" {
+			return nil, cmp.Or(err, errCursor)
+		}
+		all = append(all, value)
+	}
+	return all, nil
+}

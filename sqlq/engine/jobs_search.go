@@ -1,0 +1,416 @@
+package engine
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file pages through the jobs of one state. It reads index ranges in short steps and applies the
+// filter in Go, so no statement is long and no user text reaches SQL.
+
+const (
+	firstPageRows = 20_000 // rows scanned for an unfiltered first page
+	firstStep     = 128    // rows in a stream's first read; each further read is four times as long
+	maxStep       = 2048
+	maxTextStep   = 512
+	inlineText    = 8 << 10 // bytes of each body that a text search reads with its step
+)
+
+// Jobs implements [sqlq.Browser].
+func (q *Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, error) {
+	switch {
+	case query.Limit < 0 || query.Limit > listMost:
+		return sqlq.JobPage{}, schema.ConfigError(q.name, "Limit", fmt.Sprintf("%d is not between 1 and %d", query.Limit, listMost), fmt.Sprintf("use a value in that range, or 0 for %d", listLimit))
+	case query.Timeout < 0:
+		return sqlq.JobPage{}, schema.ConfigError(q.name, "Timeout", fmt.Sprintf("%v is negative", query.Timeout), "use zero for the default")
+	}
+	s, err := q.newSearch(ctx, query.JobFilter, query.After)
+	if err != nil {
+		return sqlq.JobPage{}, err
+	}
+	page, err := s.page(ctx, query)
+	return page, s.failed(fmt.Sprintf("listing %s jobs", query.State), err)
+}
+
+// SelectJobs implements [sqlq.Browser]. Without f.AsOf, it selects among the jobs that exist when
+// the call begins.
+func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, error) {
+	s, err := q.newSearch(ctx, f, "")
+	if err != nil {
+		return nil, err
+	}
+	var ids []any
+	if f.AsOf == "" {
+		if f.AsOf, err = s.asOf(ctx); err == nil {
+			s.existed, _ = s.parseAsOf(f.AsOf)
+		}
+	}
+	if err == nil {
+		ids, err = s.byRowID(ctx)
+	}
+	if err == nil {
+		ids, err = s.collect(ctx, ids, math.MaxInt)
+	}
+	if err != nil {
+		return nil, s.failed(fmt.Sprintf("selecting %s jobs", f.State), err)
+	}
+	texts := make([]string, len(ids))
+	for i, id := range ids {
+		texts[i] = schema.IDText(id)
+	}
+	return distinct(texts), nil // a job that is retried during the scan moves in the index
+}
+
+// distinct removes repeated ids in place, and keeps the order.
+func distinct(ids []string) []string {
+	seen := make(map[string]struct{}, len(ids))
+	return slices.DeleteFunc(ids, func(id string) bool {
+		_, repeated := seen[id]
+		seen[id] = struct{}{}
+		return repeated
+	})
+}
+
+// jobSearch is one scan for the jobs that match a filter.
+type jobSearch struct {
+	*jobs
+	filter  sqlq.JobFilter
+	text    search.Text
+	existed func(id any, created int64) bool // applies filter.AsOf
+	streams []*stream
+	levels  []int64
+
+	deadline time.Time // zero: none
+	rowLimit int       // per stream; 0: none
+	scanned  int
+	stopped  bool // a limit has ended the scan of a stream
+}
+
+// candidate is a row of a stream, with the columns that the filter needs.
+type candidate struct {
+	schema.Scanner
+	priority, at  sql.NullString // the sort keys, as text
+	state         sqlq.State
+	unique, cause sql.NullString
+	size          int
+	matches       bool
+}
+
+func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (*jobSearch, error) {
+	if !slices.Contains(sqlq.JobStates(), f.State) {
+		return nil, schema.ConfigError(q.name, "State", fmt.Sprintf("%q is not a job state", f.State), fmt.Sprintf("use one of %v", sqlq.JobStates()))
+	}
+	if why := q.unknown(f.State, f.DeadLetter); why != "" {
+		return nil, fmt.Errorf("%s: cannot list %s jobs: %s: %w", q.name, f.State, why, errors.ErrUnsupported)
+	}
+	if f.State != sqlq.JobDead {
+		f.DeadLetter = ""
+	}
+	j, err := q.jobs(ctx, f.DeadLetter)
+	if err != nil {
+		return nil, err
+	}
+	s := &jobSearch{jobs: j, filter: f, text: search.New(f.Text)}
+	var ok bool
+	if s.existed, ok = j.parseAsOf(f.AsOf); !ok {
+		return nil, schema.ConfigError(q.name, "AsOf", fmt.Sprintf("%q is not valid for this table", f.AsOf), "pass the AsOf value of a page")
+	}
+	s.streams, s.levels, err = j.resume(ctx, f.State, after)
+	if errors.Is(err, errCursor) {
+		return nil, schema.ConfigError(q.name, "After", "it is not a position in this list", "pass the Next value of the previous page, with the same State")
+	}
+	return s, j.failed("reading the priorities", err)
+}
+
+// asOf returns the highest id of the table, or the database's time if ids do not increase.
+func (j *jobs) asOf(ctx context.Context) (asOf string, err error) {
+	l, d := j.l, j.q.db.Dialect
+	var text string
+	switch id := "t." + l.Q(RoleID); {
+	case l.Column(RoleID).Kind == KindInteger:
+		asOf = strconv.FormatInt(math.MinInt64, 10) // the table is empty
+		text = d.First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s IS NOT NULL ORDER BY %[3]s DESC", l.Out(RoleID, "t"), l.Ref(), id), 1)
+	case l.Has(RoleCreatedAt):
+		c := l.Column(RoleCreatedAt)
+		text = "SELECT " + d.Out(RoleCreatedAt, c, d.Now(c))
+	default:
+		return "", nil
+	}
+	err = j.query(ctx, text, nil, func(rows Rows) error {
+		var value any
+		err := rows.Scan(&value)
+		asOf = schema.IDText(value)
+		return err
+	})
+	return asOf, err
+}
+
+// parseAsOf returns a function that reports whether a row existed at asOf.
+func (j *jobs) parseAsOf(asOf string) (existed func(id any, created int64) bool, ok bool) {
+	if asOf == "" {
+		return func(any, int64) bool { return true }, true
+	}
+	if c := j.l.Column(RoleID); c.Kind == KindInteger {
+		last, err := c.ParseID(asOf)
+		return func(id any, _ int64) bool { return schema.CompareIDs(id, last) <= 0 }, err == nil
+	}
+	at, err := strconv.ParseInt(asOf, 10, 64)
+	return func(_ any, created int64) bool { return created <= at }, err == nil && j.l.Has(RoleCreatedAt)
+}
+
+func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.JobPage, err error) {
+	f := &s.filter
+	s.deadline = time.Now().Add(cmp.Or(query.Timeout, search.DefaultTimeout))
+	if page.AsOf = f.AsOf; f.AsOf == "" {
+		if page.AsOf, err = s.asOf(ctx); err != nil {
+			return page, err
+		}
+	}
+	var ids []any
+	if query.After == "" {
+		if ids, err = s.byRowID(ctx); err != nil {
+			return page, err
+		}
+		if query.Timeout == 0 && (len(ids) > 0 || f.Type+f.Key+f.ID+f.Text == "") {
+			s.rowLimit = firstPageRows / max(1, len(s.streams))
+		}
+	}
+	if ids, err = s.collect(ctx, ids, cmp.Or(query.Limit, listLimit)); err != nil {
+		return page, err
+	}
+	if page.Jobs, err = s.byIDs(ctx, ids, query.Preview); err != nil {
+		return page, err
+	}
+	page.Jobs = slices.DeleteFunc(page.Jobs, func(job sqlq.Job) bool { return job.Status != f.State }) // it may have changed since
+	next := cursor{State: f.State, Levels: s.levels}
+	for _, st := range s.streams {
+		next.Positions = append(next.Positions, st.position)
+	}
+	if slices.ContainsFunc(next.Positions, func(p position) bool { return !p.Done }) {
+		page.Next = next.String()
+	}
+	page.Stopped, page.Scanned = s.stopped, s.scanned
+	return page, nil
+}
+
+// byRowID returns the job whose row id is filter.ID, if it matches. The scan skips that row.
+func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
+	if s.filter.ID == "" {
+		return nil, nil
+	}
+	if c := s.l.Column(RoleID); !s.l.Has(RoleHeaders) || s.q.db.Dialect.TakesID(c) && !c.ReadOnly { // there is no other Message.ID
+		for _, st := range s.streams {
+			st.Done = true
+		}
+	}
+	ids := s.l.ParseIDs([]string{s.filter.ID})
+	found, err := s.byIDs(ctx, ids, 0)
+	if err != nil || len(found) == 0 {
+		return nil, err
+	}
+	job, f := &found[0], &s.filter
+	if job.Status != f.State || job.ID != f.ID && !strings.EqualFold(job.ID, f.ID) || !s.existed(ids[0], job.Published.UnixMicro()) || !s.selects(job) {
+		return nil, nil
+	}
+	return ids, nil
+}
+
+// selects applies the filter's Type, Key and Text.
+func (s *jobSearch) selects(job *sqlq.Job) bool {
+	f, m := &s.filter, &job.Message
+	return (f.Type == "" || f.Type == m.Type) &&
+		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
+		(f.Text == "" || s.text.InMessage(m, job.Cause))
+}
+
+// collect merges the streams and appends matching ids until there are n.
+func (s *jobSearch) collect(ctx context.Context, ids []any, n int) ([]any, error) {
+	for len(ids) < n {
+		var best *stream
+		for _, st := range s.streams {
+			found, err := s.advance(ctx, st, true)
+			if err != nil {
+				return nil, err
+			}
+			if found && (best == nil || s.before(st.rows[0], best.rows[0])) {
+				best = st
+			}
+			if found && s.filter.State == sqlq.JobReady { // the streams are in claim order
+				break
+			}
+		}
+		if best == nil {
+			return ids, nil
+		}
+		ids = append(ids, best.rows[0].ID)
+		s.consume(best)
+	}
+	for _, st := range s.streams { // avoids an empty last page
+		if _, err := s.advance(ctx, st, false); err != nil {
+			return nil, err
+		}
+	}
+	return ids, nil
+}
+
+// before reports whether a is listed before b, which belongs to another priority.
+func (s *jobSearch) before(a, b *candidate) bool {
+	order := cmp.Or(cmp.Compare(a.Due, b.Due), schema.CompareIDs(a.ID, b.ID))
+	return order != 0 && (order < 0) != s.dead
+}
+
+// advance skips the rows of a stream that do not match, and reports whether its first row now does.
+// Unless mayRead is true, it uses only the rows that were already read.
+func (s *jobSearch) advance(ctx context.Context, st *stream, mayRead bool) (found bool, err error) {
+	for !st.Done {
+		if len(st.rows) == 0 {
+			if st.Done = st.drained; st.Done || !mayRead || s.exhausted(st) {
+				return false, nil
+			}
+			if err := s.read(ctx, st); err != nil {
+				return false, err
+			}
+			continue
+		}
+		c := st.rows[0]
+		c.matches = c.matches || s.match(c)
+		if !c.matches && len(c.Payload) < c.size { // the text may be in the rest of the body
+			if !mayRead || s.exhausted(st) {
+				return false, nil
+			}
+			whole, err := s.byIDs(ctx, []any{c.ID}, 0)
+			if err != nil {
+				return false, err
+			}
+			if c.size = 0; len(whole) > 0 {
+				c.Payload = whole[0].Message.Body
+				c.matches, c.Payload = s.match(c), nil
+			}
+		}
+		if c.matches {
+			return true, nil
+		}
+		s.consume(st)
+	}
+	return false, nil
+}
+
+// exhausted reports whether a limit forbids another read. Every call consumes at least one row, so
+// that a caller who continues reaches the end.
+func (s *jobSearch) exhausted(st *stream) bool {
+	over := s.rowLimit > 0 && st.scanned >= s.rowLimit || s.scanned > 0 && !s.deadline.IsZero() && time.Now().After(s.deadline)
+	s.stopped = s.stopped || over
+	return over
+}
+
+// consume moves a stream's position past its first row.
+func (s *jobSearch) consume(st *stream) {
+	c := st.rows[0]
+	st.rows, st.After = st.rows[1:], st.After[:0]
+	for _, k := range st.keys {
+		switch k.role {
+		case RoleID:
+			st.After = append(st.After, schema.IDText(c.ID))
+		case RolePriority:
+			st.After = append(st.After, c.priority.String)
+		default:
+			st.After = append(st.After, c.at.String)
+		}
+	}
+	st.scanned++
+	s.scanned++
+}
+
+// match applies the filter to a row.
+func (s *jobSearch) match(c *candidate) bool {
+	f := &s.filter
+	if s.status(c.state, c.Attempt) != f.State || !s.existed(c.ID, c.Created) || lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) {
+		c.size = 0 // its body does not matter
+		return false
+	}
+	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	if f.ID != "" && (f.ID != job.Message.ID || f.ID == schema.IDText(c.ID)) {
+		return false
+	}
+	return s.selects(&job)
+}
+
+// lacks reports whether encoded headers certainly do not contain a value. That saves decoding them.
+func lacks(headers []byte, value string) bool {
+	return value != "" && !bytes.Contains(headers, []byte(value)) && bytes.IndexByte(headers, '\\') < 0
+}
+
+// read reads the next step of a stream.
+func (s *jobSearch) read(ctx context.Context, st *stream) error {
+	after, err := st.values(s.l)
+	if err != nil {
+		return err
+	}
+	st.step = min(max(firstStep, 4*st.step), maxStep)
+	if s.filter.Text != "" {
+		st.step = min(st.step, maxTextStep)
+	}
+	var row candidate
+	fields, dest := s.columns(st, &row)
+	for depth := len(after) - 1; ; depth-- {
+		text, args := st.selection(s.l, fields, depth, after, true)
+		before := len(st.rows)
+		err := s.query(ctx, s.q.db.Dialect.First(text, st.step), args, func(rows Rows) error {
+			row = candidate{}
+			err := rows.Scan(dest...)
+			c := row
+			st.rows = append(st.rows, &c)
+			return err
+		})
+		if err != nil || len(st.rows)-before == st.step {
+			return err
+		}
+		if depth <= 0 {
+			st.drained = true
+			return nil
+		}
+	}
+}
+
+// columns returns the select list of a stream, and the destinations in c.
+func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any) {
+	l, f := s.l, &s.filter
+	all, dest := []string{l.Out(RoleID, "t"), s.statusFields()}, []any{&c.ID, &c.state, &c.Attempt}
+	add := func(needed bool, r Role, into any) {
+		if needed && l.Has(r) {
+			all, dest = append(all, l.Out(r, "t")), append(dest, into)
+		}
+	}
+	for _, k := range st.keys[:len(st.keys)-1] {
+		into := &c.at
+		if k.role == RolePriority {
+			into = &c.priority
+		}
+		// A key is read as text, which a time column takes back unchanged.
+		all, dest = append(all, s.q.db.Dialect.Out(RoleKey, l.Column(k.role), "t."+l.Q(k.role))), append(dest, into)
+	}
+	add(len(s.streams) > 1 && f.State != sqlq.JobReady, RoleRetryAfter, &c.Due)
+	add(l.Column(RoleID).Kind != KindInteger, RoleCreatedAt, &c.Created)
+	add(f.Type+f.ID+f.Text != "", RoleHeaders, &c.Headers)
+	add(f.Key+f.Text != "", RoleKey, &c.Key)
+	add(f.Key != "", RoleUnique, &c.unique)
+	add(f.Text != "", RoleCause, &c.cause)
+	if f.Text != "" {
+		prefix, size := l.PayloadPrefix(inlineText)
+		all, dest = append(all, prefix, size), append(dest, &c.Payload, &c.size)
+	}
+	return strings.Join(all, ", "), dest
+}

@@ -1,0 +1,16 @@
+package mysql
+
+import (
+	"testing"
+
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+)
+
+func TestBrowser_ListsAndChangesJobs(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		sqltest.Browser(t, newHome(t, s).open(t, Options{MaxConns: 30}).Database(), "VARCHAR(64)", sqlq.RowLock{})
+	})
+}

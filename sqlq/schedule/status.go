@@ -1,0 +1,95 @@
+package schedule
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Status is the last and next run of one entry.
+type Status struct {
+	// Name and When describe the entry. The table stores both in lower case.
+	Name, When string
+	// Last is the most recent instant that a scheduler handled. It is zero if there was none yet.
+	// With MissedNone, that instant may have been skipped. For a custom When that is known only from
+	// the table, Last may also be the time at which the entry began.
+	Last time.Time
+	// Next is the first instant that no scheduler has handled. It is zero if there are no more, or
+	// for a custom When that is known only from the table.
+	Next time.Time
+	// Overdue reports that Next passed more than a minute ago: no scheduler runs the entry, or
+	// publishing fails.
+	Overdue bool
+}
+
+// Status returns the last and next run of each of s.Entries, in that order. It only reads the table,
+// so the scheduler need not be running.
+//
+// If s has no Entries, Status returns every row of the table, sorted by name. The row of an entry
+// that was removed or given other times remains in the table, and is reported as overdue.
+func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
+	r, err := s.settings()
+	if err != nil {
+		return nil, err
+	}
+	if err := r.look(ctx, r.db.DB); err != nil {
+		return nil, err
+	}
+	now, err := r.databaseTime(ctx)
+	if err != nil {
+		return nil, r.explain("reading the time", err)
+	}
+	rows, err := r.last(ctx)
+	if err != nil {
+		return nil, r.explain("reading the table", err)
+	}
+	var all []Status
+	for _, p := range r.plans {
+		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now)}
+		if last, begun := rows[p.id]; begun {
+			st.fill(p.When, last, now)
+		}
+		all = append(all, st)
+	}
+	if len(r.plans) > 0 {
+		return all, nil
+	}
+	for _, id := range slices.Sorted(maps.Keys(rows)) {
+		name, spelling := id, ""
+		if at := strings.LastIndex(id, separator); at >= 0 {
+			name, spelling = id[:at], id[at+len(separator):]
+		}
+		st := Status{Name: unescape(name), When: unescape(spelling)}
+		st.fill(new(plan).parse(spelling), rows[id], now)
+		all = append(all, st)
+	}
+	return all, nil
+}
+
+// fill sets the times from an entry's row. w is nil if the instants are unknown.
+func (st *Status) fill(w When, row stamp, now time.Time) {
+	last, err := row.time()
+	switch {
+	case err != nil: // the scheduler logs that, and publishes nothing
+		st.Next, st.Overdue = time.Time{}, true
+	case w == nil:
+		st.Last = last
+	default:
+		if includes(w, last) { // otherwise it is when the entry began
+			st.Last = last
+		}
+		st.Next = w.Next(last)
+		st.Overdue = !st.Next.IsZero() && now.Sub(st.Next) > onTime
+	}
+}
+
+// unescape reverses [escape], except for the case.
+func unescape(text string) string {
+	if plain, err := strconv.Unquote(`"` + text + `"`); err == nil {
+		return plain
+	}
+	return text
+}

@@ -1,0 +1,13 @@
+package sqlite
+
+import (
+	"testing"
+
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+)
+
+func TestBrowser_ListsAndChangesJobs(t *testing.T) {
+	t.Parallel()
+	sqltest.Browser(t, openFile(t, Options{}).Database(), "TEXT", sqlq.AdvisoryLock{})
+}
