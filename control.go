@@ -71,7 +71,8 @@ func (s *session) announce() {
 	if s.sub.gate == nil {
 		return
 	}
-	described := gate.Session{Ordered: s.traits.Ordered || s.sub.lanes.key != nil}
+	sequential := s.traits.Sequential && s.sub.reg.Workers == 1
+	described := gate.Session{Ordered: s.traits.Ordered || sequential || s.sub.lanes.key != nil}
 	if exclude := s.traits.Exclude; exclude != nil && s.traits.Snoozes {
 		described.Ordered = s.sub.lanes.key != nil // a deferred message keeps its position
 		described.Exclude = func(all []gate.Exclusion) {

@@ -175,6 +175,9 @@ type Traits struct {
 	// Ordered means that an immediate retry keeps its position in the queue and a delayed retry may
 	// not. A Breaker then adds no delay.
 	Ordered bool
+	// Sequential means that the source delivers in order, per queue or per key, to one consumer at a
+	// time. With one worker, a message then waits for a shared limit and is not deferred.
+	Sequential bool
 	// MaxHeld is how many deliveries may wait in the process before they reduce the prefetch. Zero
 	// means the prefetch.
 	MaxHeld int

@@ -378,6 +378,7 @@ func (s *settings) traits() settle.Traits {
 		MaxHeld:        cmp.Or(s.MaxHeld, defaultMaxHeld),
 		AttemptUnknown: !s.countsAttempts(),
 		Snoozes:        true,
+		Sequential:     s.Type != Shared,
 		UntilClose:     true, // the library cannot pause
 	}
 	if s.AckTimeout > 0 {

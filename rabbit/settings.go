@@ -71,7 +71,7 @@ func (s *settings) prefetch() int {
 const maxGather = 64
 
 func (s *settings) traits(server version) settle.Traits {
-	t := settle.Traits{Snoozes: true}
+	t := settle.Traits{Snoozes: true, Sequential: s.single()}
 	if s.cautious(server) {
 		t.Prefetch = s.needed()
 	} else { // a part of what the server hands out beyond what the workers take, so that none of them waits for an ack

@@ -106,6 +106,9 @@ func (c *consumer) frames(s *settling) {
 		if d, b.Err = c.claim(b.Delivery); b.Err != nil {
 			continue
 		}
+		if b.Verdict.Deferred {
+			b.Verdict.Delay = c.policy.deferral(b.Verdict.Delay)
+		}
 		f := c.policy.frame(d.asked(b.Verdict))
 		if f == frameRelease && d.trouble != nil {
 			f = c.policy.givenBack(d.trouble)

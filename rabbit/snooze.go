@@ -36,6 +36,16 @@ func (d *delivery) snoozesAfter(v settle.Verdict) int {
 	return d.Snoozes
 }
 
+// deferral returns how long a message waits that a shared limit defers for d. The runtime adds jitter
+// to d, which would make PerDelay declare a wait queue for each value.
+func (p *policy) deferral(d time.Duration) time.Duration {
+	const step = 500 * time.Millisecond
+	if w, ok := p.delay.(WaitQueue); ok && w.PerDelay {
+		return (d + step - 1).Truncate(step)
+	}
+	return d
+}
+
 // isSnoozedNow reports whether v is a snooze with no delay left to wait.
 func isSnoozedNow(v settle.Verdict) bool { return v.Action == settle.ActionSnooze && v.Delay == 0 }
 

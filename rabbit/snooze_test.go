@@ -184,6 +184,25 @@ func TestSnooze_CountHeader(t *testing.T) {
 	assert.NotContains(t, letter.Message.Headers, settle.HeaderSnoozes)
 }
 
+func TestSnooze_DeferralsShareWaitQueues(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b, _ := testBroker(t, url, nil)
+	queue, ch := newName(), rawChannel(t, url)
+	remove(t, url, queue, queue+".retry.500")
+	c, err := (&ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: WaitQueue{PerDelay: true}}).Open(within(t), registration(0, ""))
+	require.NoError(t, err)
+	defer c.Close(within(t))
+	publishNumbers(t, ch, queue, 0, 2)
+	for i, d := range receive(t, c, 2) {
+		require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: time.Duration(i+1) * 100 * time.Millisecond}))
+	}
+	for _, d := range receive(t, c, 2) {
+		assert.Equal(t, queue+".retry.500", Deaths(d)[0].Queue)
+		assert.Zero(t, d.Snoozes)
+	}
+}
+
 func TestSnooze_OversizedCopyIsNotDeadLettered(t *testing.T) {
 	s := settings{memory: new(memory), queue: "q", reg: settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}}
 	p := s.policy(version{4, 3, 0})
