@@ -2,77 +2,140 @@ package settleui
 
 import (
 	"net/url"
-	"strconv"
+	"strings"
 
-	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/sqlq"
 )
 
-// address is what a view's query says. Links are made of it alone, so that they hold under any path.
+// address is the query of a page. Links consist of a query alone, so they work under any path. An
+// address holds everything that its page needs, so any replica can serve it.
 type address struct {
-	Source  string // a registration, by registration.Key; empty: all of them
-	Letter  string // one dead letter, by its ID
-	Reason  string // the dead letters of a reason, as reason.Of has it
-	Known   bool   // Reason is given, though it may be empty
-	After   string // a page of dead letters: those that follow this one
-	Working bool   // the work that goes on with the dead letters
-	Body    bool   // the body of Letter as it is
+	View  string // a section other than the queues: limits, schedules, outbox or services
+	Queue string // with View limits: one queue, by its control name
+	By    string // with Queue and Limit: the control.By of one limit, whose key is Key
+	Limit bool   // By is given, though it may be empty
+
+	Source string // a queue, by queue.Key
+	State  string // a sqlq.JobState; without it, the dead letters grouped by cause
+	After  string // the cursor of a page
+
+	Type, Key, ID, Text string // the filters of a list
+	Reason              string // the dead letters with one cause, as reason.Of returns it
+	Known               bool   // Reason is given, though it may be empty
+
+	Job    string // one job, by its row id
+	Letter string // one dead letter, by its ID
+	Body   bool   // download the body of Job or Letter
+	Edit   bool   // edit Letter
+
+	Ask   string   // the action to confirm
+	Picks []string // with Ask: the selected ids; without any, all that match
+
+	Work    string // the id of an operation; empty means the latest one on the dead letters
+	Working bool   // Work is given
+	Hop     string // how often the request was redirected to find the replica that runs Work
+	Result  string // the summary of a finished operation
+}
+
+// parameter connects a query parameter to its field. given is nil if an empty value means absent,
+// and value is nil for a flag.
+type parameter struct {
+	name  string
+	value *string
+	given *bool
+}
+
+func (a *address) parameters() []parameter {
+	return []parameter{
+		{"view", &a.View, nil},
+		{"queue", &a.Queue, nil},
+		{"by", &a.By, &a.Limit},
+		{"source", &a.Source, nil},
+		{"state", &a.State, nil},
+		{"after", &a.After, nil},
+		{"type", &a.Type, nil},
+		{"key", &a.Key, nil},
+		{"id", &a.ID, nil},
+		{"text", &a.Text, nil},
+		{"reason", &a.Reason, &a.Known},
+		{"job", &a.Job, nil},
+		{"letter", &a.Letter, nil},
+		{"body", nil, &a.Body},
+		{"edit", nil, &a.Edit},
+		{"ask", &a.Ask, nil},
+		{"work", &a.Work, &a.Working},
+		{"hop", &a.Hop, nil},
+		{"result", &a.Result, nil},
+	}
 }
 
 func readAddress(q url.Values) address {
-	return address{
-		Source: q.Get("source"), Letter: q.Get("letter"), Reason: q.Get("reason"), Known: q.Has("reason"), After: q.Get("after"),
-		Working: q.Has("work"), Body: q.Has("body"),
+	a := address{Picks: q["pick"]}
+	for _, p := range a.parameters() {
+		if p.value != nil {
+			*p.value = q.Get(p.name)
+		}
+		if p.given != nil {
+			*p.given = q.Has(p.name)
+		}
 	}
+	a.ID = strings.TrimSpace(a.ID) // ids are usually pasted
+	return a
 }
 
 func (a address) String() string {
-	q := make(url.Values)
-	for name, value := range map[string]string{"source": a.Source, "letter": a.Letter, "after": a.After} {
-		if value != "" {
-			q.Set(name, value)
+	q := url.Values{"pick": a.Picks}
+	for _, p := range a.parameters() {
+		value := ""
+		if p.value != nil {
+			value = *p.value
 		}
-	}
-	if a.Known {
-		q.Set("reason", a.Reason)
-	}
-	if a.Working {
-		q.Set("work", "")
-	}
-	if a.Body {
-		q.Set("body", "")
+		if value != "" || p.given != nil && *p.given {
+			q.Set(p.name, value)
+		}
 	}
 	return "?" + q.Encode()
 }
 
-// registration is a subscription and what the page calls it.
-type registration struct {
-	*settle.Subscription
-	Name   string // of the source
-	Key    string // the same in addresses; the second registration on a source has a number behind it
-	Anchor string // its place on the first view
+// list returns the first page of the list that a belongs to, with its filters.
+func (a address) list() address {
+	return address{Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text}
 }
 
-func (h *handler) registrations() []registration {
-	subs := h.rt.Subscriptions()
-	all := make([]registration, len(subs))
-	times := make(map[string]int)
-	for i, sub := range subs {
-		name := sub.Status().Source
-		times[name]++
-		key := name
-		if n := times[name]; n > 1 {
-			key += " (" + strconv.Itoa(n) + ")"
-		}
-		all[i] = registration{Subscription: sub, Name: name, Key: key, Anchor: "registration-" + strconv.Itoa(i+1)}
-	}
-	return all
+// selection is like list, but keeps the cause.
+func (a address) selection() address {
+	s := a.list()
+	s.Reason, s.Known = a.Reason, a.Known
+	return s
 }
 
-func (h *handler) registration(key string) (registration, bool) {
-	for _, reg := range h.registrations() {
-		if reg.Key == key {
-			return reg, true
+// isDead reports whether the address refers to dead letters.
+func (a address) isDead() bool { return a.State == "" || a.State == string(sqlq.JobDead) }
+
+// filters returns the filters that are set, for display.
+func (a address) filters() (set []figure) {
+	for _, f := range []figure{{"Text", a.Text}, {"Type", a.Type}, {"Key", a.Key}, {"ID", a.ID}} {
+		if f.Text != "" {
+			set = append(set, f)
 		}
 	}
-	return registration{}, false
+	if a.Known {
+		set = append(set, figure{"Cause", a.Reason})
+	}
+	return set
+}
+
+func (a address) jobFilter() sqlq.JobFilter {
+	return sqlq.JobFilter{State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text}
+}
+
+func (a address) letterFilter() deadletter.Filter {
+	f := deadletter.Filter{Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text}
+	if a.Known {
+		f.Cause = reason.Part(a.Reason)
+		f.Only = func(l *deadletter.Letter) bool { return reason.Of(l.Cause) == a.Reason }
+	}
+	return f
 }

@@ -71,6 +71,7 @@ func (c *column) sum() (n float64) {
 type traffic struct {
 	Messages, Times          chart
 	Handled, Retried, Failed int
+	Snoozed                  int
 	Half, Nearly             time.Duration // half of the handlers took less, and 95 of 100
 }
 
@@ -83,12 +84,14 @@ func newTraffic(slots []slot) traffic {
 		t.Handled += s.handled
 		t.Retried += s.retried
 		t.Failed += s.failed
+		t.Snoozed += s.snoozed
 		took.merge(&s.took)
 		at := s.begin().Format(time.TimeOnly)
 		messages[i] = column{
-			Text: fmt.Sprintf("%s: %d handled, %d retried, %d failed", at, s.handled, s.retried, s.failed),
+			Text: fmt.Sprintf("%s: %d handled, %d snoozed, %d retried, %d failed", at, s.handled, s.snoozed, s.retried, s.failed),
 			Parts: []part{
 				{Kind: "handled", value: float64(s.handled)},
+				{Kind: "snoozed", value: float64(s.snoozed)},
 				{Kind: "retried", value: float64(s.retried)},
 				{Kind: "failed", value: float64(s.failed)},
 			},
@@ -102,7 +105,7 @@ func newTraffic(slots []slot) traffic {
 	t.Half, t.Nearly = took.under(0.5), took.under(0.95)
 	minutes := int(slotCount * slotLength / time.Minute)
 	t.Messages = newChart(messages,
-		fmt.Sprintf("Messages in the last %d minutes: %d handled, %d retried, %d failed.", minutes, t.Handled, t.Retried, t.Failed),
+		fmt.Sprintf("Messages in the last %d minutes: %d handled, %d snoozed, %d retried, %d failed.", minutes, t.Handled, t.Snoozed, t.Retried, t.Failed),
 		func(n float64) string { return fmt.Sprintf("%s in %s", number(int(n)), span(slotLength)) })
 	t.Times = newChart(times,
 		fmt.Sprintf("Handler duration in the last %d minutes: p50 %s, p95 %s.", minutes, span(t.Half), span(t.Nearly)),

@@ -1,102 +1,145 @@
 package settleui
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
-	"fmt"
-	"maps"
 	"net/http"
-	"slices"
-	"strconv"
-	"time"
+	"strings"
+	"unicode/utf8"
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
 )
 
-// letter is the view of one dead letter.
+// letter is the page of one dead letter.
 type letter struct {
-	frame
-	Registration registration
-	*deadletter.Letter
-	Headers   []figure
-	FieldsCut bool // some fields or headers are not shown whole
-	Body      body
-	Back      string // the address of the list
-	Form      string // the address that stands for this letter
-	Raw       string // the address of its body as it is
+	details
+	Form string // its own address
+	Edit string // the address of the editor; empty if the dead letter cannot be edited
 }
 
-func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, reg registration, at address) {
-	q, err := h.deadLetters(reg)
+// editor is the page that edits the body of a dead letter.
+type editor struct {
+	frame
+	Back, Cause, Text string
+	NotJSON           bool // the submitted body was rejected because it is not valid JSON
+	Err               error
+}
+
+// getLetter returns the dead letter at.Letter. If it reports false, it has answered the request.
+func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at address) (checkedQueue, *deadletter.Letter, bool) {
+	dead, err := h.deadLetters(q)
 	if err != nil {
 		h.refuse(w, r, http.StatusNotFound, err.Error())
-		return
+		return dead, nil, false
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	l, err := deadletter.Get(ctx, q, at.Letter)
+	l, err := deadletter.Get(ctx, dead, at.Letter)
 	switch {
 	case errors.Is(err, deadletter.ErrNotFound):
 		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was redriven or deleted.")
-		return
 	case err != nil:
-		h.refuse(w, r, http.StatusBadGateway, err.Error())
+		h.fail(w, r, err)
+	}
+	return dead, l, err == nil
+}
+
+func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	dead, l, ok := h.getLetter(w, r, q, at)
+	if !ok {
 		return
+	}
+	switch readOnly := whyNotEditable(dead, l); {
 	case at.Body:
-		download(w, l)
+		download(w, l.Message.Body)
+	case at.Edit && !h.allows(r):
+		h.refuse(w, r, http.StatusForbidden, readOnlyText)
+	case at.Edit && readOnly != nil:
+		h.fail(w, r, readOnly)
+	case at.Edit:
+		h.render(w, http.StatusOK, "edit", h.editor(r, at, l, string(l.Message.Body)))
+	default:
+		view := letter{Form: at.String()}
+		view.frame, view.Name = h.frame("Dead letter", r), cut(l.Message.ID, excerptSize)
+		view.Back, view.BackText = at.list().String(), q.Label+": dead letters"
+		if l.Attempts > 0 {
+			view.fact("Attempts", number(l.Attempts))
+		}
+		view.fact("ID", l.ID)
+		view.fact("Source", l.Source)
+		view.fact("Redrives to", cmp.Or(l.To, "unknown; use the settle command with -to"))
+		view.describe(at, &l.Message, l.Cause)
+		view.time("Failed", l.At)
+		if readOnly == nil {
+			at.Edit = true
+			view.Edit = at.String()
+		}
+		h.render(w, http.StatusOK, "letter", view)
+	}
+}
+
+// whyNotEditable returns nil if the body of l can be edited in a browser.
+func whyNotEditable(dead checkedQueue, l *deadletter.Letter) error {
+	switch body := l.Message.Body; {
+	case !deadletter.CanEdit(dead.Queue):
+		return inputError{errors.New(dead.Name() + ": this backend cannot edit dead letters")}
+	case len(body) > display.Limit || !utf8.Valid(body) || !isText(body) || l.Message.ContentEncoding != "":
+		return inputError{errors.New("the web UI edits only unencoded text of up to 256 KiB; use the settle command")}
+	}
+	return nil
+}
+
+func (h *handler) editor(r *http.Request, at address, l *deadletter.Letter, text string) editor {
+	at.Edit = false
+	return editor{frame: h.frame("Edit and redrive", r), Back: at.String(), Cause: display.Cut(l.Cause, causeSize), Text: text}
+}
+
+// editLetter redrives a dead letter with the body from the form. After an error, it shows the form
+// again with the user's text.
+func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	if at.Letter == "" || !r.PostForm.Has("body") {
+		h.fail(w, r, inputError{errors.New(`editing needs the address of one dead letter and the form field "body"`)})
 		return
 	}
-	raw := at
-	raw.Body = true
-	view := letter{
-		frame: h.frame("Dead letter", r), Registration: reg, Letter: l, Body: readBody(l.Message.Body),
-		Back: address{Source: reg.Key}.String(), Form: at.String(), Raw: raw.String(),
+	dead, l, ok := h.getLetter(w, r, q, at)
+	if !ok {
+		return
 	}
-	view.limitFields()
-	h.render(w, http.StatusOK, "letter", view)
+	if err := whyNotEditable(dead, l); err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	view := h.editor(r, at, l, r.PostFormValue("body"))
+	body := editedBody(l.Message.Body, view.Text)
+	if err := json.Unmarshal(body, new(json.RawMessage)); err != nil && json.Valid(l.Message.Body) && r.PostFormValue("anyway") == "" {
+		view.NotJSON, view.Err = true, inputError{errors.New("nothing was redriven: the original is JSON, but the edited text is not: " + err.Error())}
+	} else {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 6*listTimeout)
+		defer cancel()
+		err := explainLive(deadletter.SendBackEdited(ctx, dead.Queue, l.ID, deadletter.Edit{Body: body}))
+		view.Err = h.logChange(ctx, err, "dead letter edited and redriven from web UI", "place", dead.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize))
+	}
+	if view.Err != nil {
+		h.render(w, statusOf(view.Err), "edit", view)
+		return
+	}
+	back := at.list()
+	back.Result = report{Action: redrive, Done: 1}.summary()
+	redirect(w, back.String())
 }
 
-// limitFields fills in Headers, and cuts them and the other texts to display.Limit in total.
-func (l *letter) limitFields() {
-	left := display.Limit
-	take := func(text string) string {
-		kept := display.Cut(text, left)
-		left -= len(kept)
-		l.FieldsCut = l.FieldsCut || len(kept) < len(text)
-		return kept
+// editedBody undoes the browser's conversion of every line ending in a form to CRLF.
+func editedBody(original []byte, edited string) []byte {
+	toLF := strings.NewReplacer("\r\n", "\n", "\r", "\n")
+	switch {
+	case toLF.Replace(edited) == toLF.Replace(string(original)):
+		return append([]byte{}, original...)
+	case bytes.Contains(original, []byte("\r\n")):
+		return []byte(edited)
 	}
-	m := &l.Message
-	for _, field := range []*string{&m.ID, &m.Key, &m.Type, &m.CorrelationID, &m.ReplyTo, &m.ContentType, &m.ContentEncoding, &l.Source, &l.To, &l.Cause} {
-		*field = take(*field)
-	}
-	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
-		if l.FieldsCut {
-			return
-		}
-		l.Headers = append(l.Headers, figure{take(name), take(headerText(m.Headers[name]))})
-	}
-}
-
-func headerText(value any) string {
-	if bytes, ok := value.([]byte); ok {
-		return strconv.Quote(string(bytes))
-	}
-	return fmt.Sprint(value)
-}
-
-// download gives a body as it is. It is a file to every browser, whatever is in it.
-func download(w http.ResponseWriter, l *deadletter.Letter) {
-	w.Header().Set("Content-Type", "application/octet-stream")
-	w.Header().Set("Content-Disposition", `attachment; filename="message.bin"`)
-	w.Header().Set("Content-Length", strconv.Itoa(len(l.Message.Body)))
-	_, _ = w.Write(l.Message.Body)
-}
-
-// Died says when.
-func (l letter) Died() string {
-	if l.At.IsZero() {
-		return ""
-	}
-	return l.At.Format(time.DateTime + " MST")
+	return []byte(toLF.Replace(edited))
 }

@@ -4,14 +4,182 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strconv"
+	"strings"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// deadLetters returns the dead-letter queue of a registration.
-func (h *handler) deadLetters(reg registration) (deadletter.Queue, error) {
-	q, err := deadletter.Of(reg.Subscription)
-	return checkedQueue{q, h.allowLive}, err
+// queue is something that has pages in the UI: the source of a subscription, a queue in one of
+// Options.Tables, or an outbox.
+type queue struct {
+	Name   string // the Name of the source or outbox
+	Key    string // Name in addresses; further subscriptions to the same source get a number
+	Label  string // the control name, such as jobs/emails
+	Broker string
+	Anchor string // the id of the subscription's card
+
+	sub        *settle.Subscription // nil unless this process consumes the queue
+	jobs       sqlq.Browser         // nil unless it is a queue table
+	box        *outbox.Box          // nil unless it is an outbox
+	deadLetter string
+}
+
+func newQueue(name string, place settle.Place) queue {
+	return queue{Name: name, Key: name, Label: place.ControlName(), Broker: place.Broker}
+}
+
+// Form returns the queue's own address, which shows its dead letters by cause.
+func (q queue) Form() string { return address{Source: q.Key}.String() }
+
+// DeadList returns the address of the flat list of dead letters.
+func (q queue) DeadList() string { return q.listOf(sqlq.JobDead) }
+
+// Control returns the address of the queue's shared pause and limits.
+func (q queue) Control() string { return address{View: "limits", Queue: q.Label}.String() }
+
+// IsBroker reports whether the queue's waiting messages cannot be listed.
+func (q queue) IsBroker() bool { return q.jobs == nil && q.box == nil }
+
+func (q queue) listOf(state sqlq.JobState) string {
+	return address{Source: q.Key, State: string(state)}.String()
+}
+
+// subscribed returns one queue for each subscription of the runtime.
+func (h *handler) subscribed() (all []queue) {
+	if h.rt == nil {
+		return nil
+	}
+	times := make(map[string]int)
+	for i, sub := range h.rt.Subscriptions() {
+		status := sub.Status()
+		q := newQueue(status.Source, status.Place)
+		if times[q.Name]++; times[q.Name] > 1 {
+			q.Key += " (" + strconv.Itoa(times[q.Name]) + ")"
+		}
+		q.Anchor, q.sub, q.deadLetter = "registration-"+strconv.Itoa(i+1), sub, sub.DeadLetter()
+		if q.jobs, _ = sub.Source().(sqlq.Browser); q.jobs == nil {
+			q.jobs = h.tableQueueNamed(q.Name) // the source may wrap a queue table
+		}
+		all = append(all, q)
+	}
+	return all
+}
+
+// queues returns the subscribed queues, followed by the other queues of Options.Tables. It returns
+// an error for each table that it cannot read.
+func (h *handler) queues(ctx context.Context) (all []queue, errs []error) {
+	all = h.subscribed()
+	for _, table := range h.options.Tables {
+		found, err := table.Queues(ctx)
+		if err != nil {
+			errs = append(errs, err)
+		}
+		for _, one := range found {
+			q := tableQueue(table.WithQueue(one.Name), one.DeadLetter)
+			if !slices.ContainsFunc(all, func(known queue) bool { return known.covers(q) }) {
+				all = append(all, q)
+			}
+		}
+	}
+	return all, errs
+}
+
+// covers reports whether other is q itself or the group that holds q's dead letters.
+func (q queue) covers(other queue) bool {
+	return q.Name == other.Name || q.jobs != nil && q.deadLetter != "" && q.jobs.WithQueue(q.deadLetter).Name() == other.Name
+}
+
+// tableQueue describes a queue that this process does not consume. Without a known dead-letter
+// group it assumes the usual name, so that the dead-letter pages still exist once they are empty.
+func tableQueue(jobs sqlq.Browser, deadLetter string) queue {
+	q := newQueue(jobs.Name(), jobs.Place())
+	q.jobs, q.deadLetter = jobs, deadLetter
+	if group := jobs.Table().GroupValue; deadLetter == "" && group != "" {
+		q.deadLetter = group + ".dead"
+	}
+	return q
+}
+
+// tableQueueNamed returns the queue of Options.Tables with the given source name, or nil. The
+// queue need not have rows.
+func (h *handler) tableQueueNamed(name string) sqlq.Browser {
+	_, quoted, _ := strings.Cut(name, `", group `)
+	group, _ := strconv.Unquote(quoted) // empty for a table without groups
+	for _, table := range h.options.Tables {
+		if jobs := table.WithQueue(group); jobs.Name() == name {
+			return jobs
+		}
+	}
+	return nil
+}
+
+func outboxQueue(box *outbox.Box) queue {
+	q := newQueue(box.Name(), box.Place())
+	q.box = box
+	return q
+}
+
+// errNoQueue reports that an address names an unknown queue.
+var errNoQueue = errors.New("queue not found")
+
+// find returns the queue with the given key.
+func (h *handler) find(ctx context.Context, key string) (queue, error) {
+	for _, q := range h.subscribed() {
+		if q.Key == key {
+			return q, nil
+		}
+	}
+	for _, box := range h.options.Outboxes {
+		if box.Name() == key {
+			return outboxQueue(box), nil
+		}
+	}
+	jobs := h.tableQueueNamed(key)
+	if jobs == nil {
+		return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables", errNoQueue, cut(key, 2*excerptSize))
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	found, err := jobs.Queues(ctx)
+	for _, one := range found {
+		if one.Name == jobs.Table().GroupValue {
+			return tableQueue(jobs, one.DeadLetter), nil
+		}
+	}
+	return tableQueue(jobs, ""), err
+}
+
+// depth returns the backlog of a subscription or an outbox.
+func (q queue) depth(ctx context.Context) (settle.Depth, error) {
+	switch {
+	case q.sub != nil:
+		return q.sub.Depth(ctx)
+	case q.box != nil:
+		return q.box.Depth(ctx)
+	}
+	return settle.Depth{}, errors.ErrUnsupported
+}
+
+// deadLetters returns the dead-letter queue of q.
+func (h *handler) deadLetters(q queue) (checkedQueue, error) {
+	checked := checkedQueue{allowLive: h.options.AllowLive}
+	var err error
+	switch source, ok := q.jobs.(deadletter.Source); {
+	case q.box != nil:
+		checked.Queue = q.box.DeadLetters()
+	case ok && q.deadLetter != "":
+		checked.Queue = source.DeadLetters(q.deadLetter)
+	case q.sub != nil:
+		checked.Queue, err = deadletter.Of(q.sub)
+	default:
+		err = fmt.Errorf("%s: no dead-letter queue is known", q.Name)
+	}
+	return checked, err
 }
 
 // checkedQueue applies Options.AllowLive, and explains a live queue in the UI's terms.
@@ -23,7 +191,10 @@ type checkedQueue struct {
 // Walk implements [deadletter.Queue].
 func (q checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	query.AllowLive = q.allowLive
-	err := q.Queue.Walk(ctx, query, visit)
+	return explainLive(q.Queue.Walk(ctx, query, visit))
+}
+
+func explainLive(err error) error {
 	if live, ok := errors.AsType[*deadletter.LiveQueueError](err); ok {
 		return fmt.Errorf("%s is a live queue, not a dead-letter queue: %s; correct the subscription's Options.DeadLetter, or set settleui.Options.AllowLive", live.Queue, live.Reason)
 	}

@@ -53,6 +53,7 @@ type history struct {
 type slot struct {
 	number                   int64 // since 1970
 	handled, retried, failed int
+	snoozed                  int
 	took                     spread
 }
 
@@ -70,6 +71,8 @@ func (h *history) add(now time.Time, s settle.Settled) {
 	case s.Verdict.Action == settle.ActionRelease:
 	case s.Err != nil, s.Verdict.Action == settle.ActionRetry: // both come again
 		in.retried++
+	case s.Verdict.Action == settle.ActionSnooze:
+		in.snoozed++
 	case s.Verdict.Action == settle.ActionDeadLetter:
 		in.failed++
 	default:

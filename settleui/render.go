@@ -2,6 +2,7 @@ package settleui
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"embed"
 	"encoding/hex"
@@ -17,7 +18,7 @@ import (
 var files embed.FS
 
 var views = template.Must(template.New("").Funcs(template.FuncMap{
-	"number": number, "span": span, "ago": ago, "many": many, "since": time.Since,
+	"number": number, "span": span, "ago": ago, "many": many, "since": time.Since, "relative": relative, "stamp": stamp,
 	"add":     func(a, b int) int { return a + b },
 	"version": func() string { return version },
 }).ParseFS(files, "page/*.html"))
@@ -61,11 +62,25 @@ type frame struct {
 	Host           string
 	Began          time.Time
 	MayChange      bool
-	Working        bool // the view is of work that goes on
+	Working        bool // the page shows a running operation
+	Sections       []section
+}
+
+// section is a link in the main navigation.
+type section struct {
+	Text, Address string
+	Current       bool
 }
 
 func (h *handler) frame(heading string, r *http.Request) frame {
-	return frame{Title: h.title, Heading: heading, Host: h.host, Began: h.began, MayChange: h.allows(r)}
+	f := frame{Title: h.options.Title, Heading: heading, Host: h.host, Began: h.began, MayChange: h.allows(r)}
+	current := r.URL.Query().Get("view")
+	for _, view := range []string{"", "limits", "schedules", "outbox", "services"} {
+		if h.hasSection(view) {
+			f.Sections = append(f.Sections, section{title(cmp.Or(view, "queues")), address{View: view}.String(), view == current})
+		}
+	}
+	return f
 }
 
 // render writes a view, whole or not at all.

@@ -60,6 +60,20 @@ func many(n int, word string) string {
 // ago says how long a time has passed.
 func ago(t time.Time) string { return span(time.Since(t)) + " ago" }
 
+// relative formats a past or future time, to the second.
+func relative(t time.Time) string {
+	switch d := time.Until(t).Round(time.Second); {
+	case d > 0:
+		return "in " + span(d)
+	case d < 0:
+		return span(-d) + " ago"
+	}
+	return "now"
+}
+
+// stamp formats a time in UTC, so that all replicas agree.
+func stamp(t time.Time) string { return t.UTC().Format(time.DateTime + " MST") }
+
 // cut shortens text to one line of so many characters.
 func cut(text string, most int) string {
 	if len(text) > 8*most { // enough, whatever its characters are

@@ -2,160 +2,225 @@ package settleui
 
 import (
 	"context"
-	"errors"
+	"crypto/rand"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
-
-	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/reason"
 )
 
 const (
-	patience  = time.Second      // how long a POST waits, so that what is quick is done when the answer comes
-	showsDone = 10 * time.Minute // how long the page tells of what was done
+	patience  = time.Second      // how long a POST waits, so that a quick operation needs no progress page
+	showsDone = 10 * time.Minute // how long a list reports a finished operation
+	maxWorks  = 100              // finished operations that are remembered
+	maxHops   = 8                // redirects that look for the replica that runs an operation
 )
 
-// work is what somebody asked for with the dead letters of one place. It goes on when its browser has gone; if the process ends it
-// ends too, which loses nothing.
+// task performs an operation, and calls update with its counts so far.
+type task func(ctx context.Context, update func(tally)) error
+
+// tally counts the outcome of a task.
+type tally struct {
+	total, done, refused int     // total is 0 if it is unknown
+	reasons              []error // for the first of the refused
+}
+
+// work is a running or finished operation on jobs or dead letters. It continues when the browser
+// leaves. It ends with the process, which loses nothing.
 type work struct {
-	place  string
-	does   string // "send back" or "delete"
-	total  int    // 0: not known
+	id     string
+	place  string // the Name of the queue or dead-letter queue
+	action *action
+	total  int // as confirmed; 0 if unknown
 	cancel context.CancelFunc
 	done   chan struct{} // closed when it has ended
 
-	mu     sync.Mutex // guards what follows
-	result deadletter.Result
-	err    error
-	ended  time.Time
+	mu    sync.Mutex // guards the fields below
+	tally tally
+	err   error
+	ended time.Time
 }
 
-// startWork sends back or deletes what the address shows: a letter, a reason, or all.
-func (h *handler) startWork(w http.ResponseWriter, r *http.Request, reg registration, at address, does string) {
-	q, err := h.deadLetters(reg)
+// startWork applies an action to the jobs or dead letters that the address and the form select.
+func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at address, do string) {
+	a, err := q.action(at, do)
+	var run task
+	switch {
+	case err != nil:
+	case at.isDead():
+		run, err = h.letterTask(r, q, at, a)
+	default:
+		run, err = jobTask(r, q, at, a)
+	}
 	if err != nil {
-		h.refuse(w, r, http.StatusNotFound, err.Error())
+		h.fail(w, r, err)
 		return
 	}
-	var filter deadletter.Filter
-	what := "all"
-	switch {
-	case at.Letter != "":
-		filter.IDs, what = []string{at.Letter}, "id "+at.Letter
-	case at.Known:
-		filter.Cause, what = reason.Part(at.Reason), "cause "+strconv.Quote(at.Reason)
-		filter.Only = func(l *deadletter.Letter) bool { return reason.Of(l.Cause) == at.Reason }
-	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
-	made := &work{place: q.Name(), does: does, cancel: cancel, done: make(chan struct{})}
+	made := &work{id: rand.Text(), place: h.placeOf(q, at), action: a, cancel: cancel, done: make(chan struct{})}
 	made.total, _ = strconv.Atoi(r.PostFormValue("total"))
 	if !h.begin(made) {
 		cancel()
-		h.refuse(w, r, http.StatusConflict, "A redrive or deletion is already running on this dead-letter queue. Wait for it, or stop it.")
+		h.refuse(w, r, http.StatusConflict, "Another operation is running on this queue. Wait for it, or stop it.")
 		return
 	}
+	logger := h.logger().With(workAttrs(r, at, made)...)
+	logger.InfoContext(ctx, "operation started from web UI")
 	go func() {
+		defer close(made.done)
 		defer cancel()
-		do := deadletter.SendBack
-		if does == "delete" {
-			do = deadletter.Delete
+		t := made.end(run(ctx, made.update))
+		if at.isDead() {
+			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "error", made.err)
+		} else {
+			logger.InfoContext(ctx, "jobs changed from web UI", "done", t.Done, "refused", t.Refused, "error", made.err)
 		}
-		result, err := do(ctx, q, filter, deadletter.Options{Preview: 1, Progress: made.tell})
-		made.end(result, err)
-		h.logger().InfoContext(ctx, "dead letters changed from web UI", "place", made.place, "asked", does, "letters", what,
-			"done", result.Done, "refused", result.Refused, "error", err)
 	}()
-	h.showEnd(w, r, reg, made)
+	showEnd(w, r, at, made)
 }
 
-// begin makes w the work at its place. It reports false if another goes on there.
+// workAttrs describes an operation for the audit log.
+func workAttrs(r *http.Request, at address, w *work) []any {
+	attrs := []any{"operation", w.id, "place", w.place, "asked", w.action.Do}
+	switch {
+	case !at.isDead():
+		attrs = append(attrs, "state", at.State)
+	case at.Letter != "":
+		attrs = append(attrs, "letters", "id "+at.Letter)
+	case at.Known:
+		attrs = append(attrs, "letters", "cause "+strconv.Quote(at.Reason))
+	case len(r.PostForm["pick"]) > 0 || len(at.filters()) > 0:
+		attrs = append(attrs, "letters", "selected")
+	default:
+		attrs = append(attrs, "letters", "all")
+	}
+	if ids := r.PostForm["pick"]; len(ids) > 0 {
+		attrs = append(attrs, "selected", len(ids), "ids", ids[:min(len(ids), listSize)])
+	}
+	for _, f := range []figure{
+		{"type", at.Type},
+		{"key", at.Key},
+		{"id", at.ID},
+		{"text", at.Text},
+		{"before", r.PostFormValue("before")},
+		{"priority", r.PostFormValue("priority")},
+	} {
+		if f.Text != "" {
+			attrs = append(attrs, f.Name, f.Text)
+		}
+	}
+	return attrs
+}
+
+// placeOf names what the operations of the list at change.
+func (h *handler) placeOf(q queue, at address) string {
+	if dead, err := h.deadLetters(q); at.isDead() && err == nil {
+		return dead.Name()
+	}
+	return q.Name
+}
+
+// begin registers w. It reports false if another operation is running on the same place.
 func (h *handler) begin(w *work) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if before := h.works[w.place]; before != nil && !before.hasEnded() {
+	if slices.ContainsFunc(h.works, func(other *work) bool { return other.place == w.place && !other.hasEnded() }) {
 		return false
 	}
-	h.works[w.place] = w
+	if i := slices.IndexFunc(h.works, (*work).hasEnded); i >= 0 && len(h.works) >= maxWorks {
+		h.works = slices.Delete(h.works, i, i+1)
+	}
+	h.works = append(h.works, w)
 	return true
 }
 
-func (h *handler) stopWork(w http.ResponseWriter, r *http.Request, reg registration) {
-	made := h.workOf(reg)
-	if made == nil {
-		redirect(w, address{Source: reg.Key}.String())
-		return
+// findWork returns the operation on place with the given id, or the latest one if id is empty. It
+// returns nil if this process has none.
+func (h *handler) findWork(place, id string) *work {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, w := range slices.Backward(h.works) {
+		if w.place == place && (id == "" || w.id == id) {
+			return w
+		}
 	}
-	made.cancel()
-	h.showEnd(w, r, reg, made)
+	return nil
 }
 
-// showEnd leads to the letters if the work ends soon, else to its progress.
-func (h *handler) showEnd(w http.ResponseWriter, r *http.Request, reg registration, made *work) {
+// showEnd redirects to the list if the operation ends soon, and otherwise to its progress.
+func showEnd(w http.ResponseWriter, r *http.Request, at address, made *work) {
 	select {
 	case <-made.done:
 	case <-time.After(patience):
 	case <-r.Context().Done():
 	}
-	redirect(w, address{Source: reg.Key, Working: !made.hasEnded()}.String())
+	redirect(w, made.address(at))
 }
 
-// workOf returns the newest work at the dead letters of a registration; nil if there was none.
-func (h *handler) workOf(reg registration) *work {
-	q, err := h.deadLetters(reg)
-	if err != nil {
-		return nil
+// address returns the progress page of w, or the list with the result once w has ended.
+func (w *work) address(from address) string {
+	to := from.list()
+	if w.hasEnded() {
+		to.Result = w.report().summary()
+	} else {
+		to.Work = w.id
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.works[q.Name()]
+	return to.String()
 }
 
-// progress is the view of work that goes on.
+// progress is the page of a running operation.
 type progress struct {
 	frame
-	report
-	Form string
+	Label, Back, Form string
+	Report            *report // nil if another process runs the operation
+	NotStopped        bool
 }
 
-func (h *handler) showWork(w http.ResponseWriter, r *http.Request, reg registration) {
-	made := h.workOf(reg)
-	if made == nil || made.hasEnded() {
-		redirect(w, address{Source: reg.Key}.String())
+// serveWork shows the progress of an operation, or stops it.
+func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at address, stop bool) {
+	made := h.findWork(h.placeOf(q, at), at.Work)
+	page := at.list()
+	view := progress{frame: h.frame("In progress", r), Label: q.Label, Back: page.String(), NotStopped: stop}
+	switch hop, _ := strconv.Atoi(at.Hop); {
+	case made == nil && at.Work == "":
+		redirect(w, view.Back)
 		return
+	case made == nil && hop < maxHops:
+		// Another replica may run it. Repeating the request lets the load balancer choose again.
+		at.Hop = strconv.Itoa(max(hop, 0) + 1)
+		w.Header().Set("Location", at.String())
+		w.Header().Set("Connection", "close")
+		w.WriteHeader(http.StatusTemporaryRedirect)
+		return
+	case made == nil:
+		view.Heading, page.Work = "Progress unavailable", at.Work
+	case made.hasEnded():
+		redirect(w, made.address(at))
+		return
+	case stop:
+		made.cancel()
+		h.logger().InfoContext(r.Context(), "operation stopped from web UI", "operation", made.id, "place", made.place)
+		showEnd(w, r, at, made)
+		return
+	default:
+		view.Report, page.Work = new(made.report()), made.id
 	}
-	view := progress{frame: h.frame("In progress", r), report: made.report(), Form: address{Source: reg.Key}.String()}
-	view.Working = true
+	view.Working, view.Form = true, page.String()
 	h.render(w, http.StatusOK, "work", view)
 }
 
-// lastWork returns what the list of letters tells of the newest work; nil if that is long ago.
-func (h *handler) lastWork(place string) *report {
-	h.mu.Lock()
-	made := h.works[place]
-	h.mu.Unlock()
-	if made == nil {
-		return nil
-	}
-	told := made.report()
-	if !told.Ended.IsZero() && time.Since(told.Ended) > showsDone {
-		return nil
-	}
-	return &told
-}
-
-func (w *work) tell(r deadletter.Result) {
+func (w *work) update(t tally) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.result = r
+	w.tally = t
 }
 
-func (w *work) end(r deadletter.Result, err error) {
+func (w *work) end(err error) report {
 	w.mu.Lock()
-	w.result, w.err, w.ended = r, err, time.Now()
+	w.err, w.ended = err, time.Now()
 	w.mu.Unlock()
-	close(w.done)
+	return w.report()
 }
 
 func (w *work) hasEnded() bool {
@@ -165,49 +230,4 @@ func (w *work) hasEnded() bool {
 	default:
 		return false
 	}
-}
-
-// report is how work goes, or went.
-type report struct {
-	Did      string // "redriven" or "deleted"
-	Place    string
-	Total    int
-	Done     int
-	Refused  int
-	Refusals []refusal
-	Err      string
-	Ended    time.Time // zero while it goes on
-}
-
-// refusal is why letters stay.
-type refusal struct {
-	Why   string
-	Count int
-}
-
-func (w *work) report() report {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	r := report{Did: "redriven", Place: w.place, Total: w.total, Done: w.result.Done, Refused: w.result.Refused, Ended: w.ended}
-	if w.does == "delete" {
-		r.Did = "deleted"
-	}
-	switch {
-	case errors.Is(w.err, context.Canceled):
-		r.Err = "Stopped before completion."
-	case w.err != nil:
-		r.Err = w.err.Error()
-	}
-	at := make(map[string]int)
-	for _, one := range w.result.Refusals {
-		why := one.Err.Error()
-		i, ok := at[why]
-		if !ok {
-			i = len(r.Refusals)
-			at[why] = i
-			r.Refusals = append(r.Refusals, refusal{Why: why})
-		}
-		r.Refusals[i].Count++
-	}
-	return r
 }

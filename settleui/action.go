@@ -1,0 +1,168 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// action is a change to jobs or dead letters.
+type action struct {
+	Do     string // the form value; for jobs, a sqlq.JobAction
+	Verb   string // the label of its button
+	Ask    string // the request to confirm, with %s for the objects
+	Noun   string
+	Did    string
+	Effect string
+	Danger bool
+}
+
+var (
+	runNow = &action{
+		Do: string(sqlq.JobRunNow), Verb: "Run now", Ask: "Run %s now", Noun: "job", Did: "set to run now",
+		Effect: "The jobs become ready immediately, and run when a worker is free.",
+	}
+	setPriority = &action{
+		Do: string(sqlq.JobSetPriority), Verb: "Set priority", Ask: "Set the priority of %s", Noun: "job", Did: "reprioritized",
+		Effect: "Jobs with a higher priority run first.",
+	}
+	cancelJobs = &action{
+		Do: string(sqlq.JobCancel), Verb: "Cancel", Ask: "Cancel %s", Noun: "job", Did: "cancelled", Danger: true,
+		Effect: "Cancelled jobs never run again, and a running handler's context is cancelled. This cannot be undone.",
+	}
+	redrive = &action{
+		Do: "send back", Verb: "Redrive", Ask: "Redrive %s", Noun: "dead letter", Did: "redriven",
+		Effect: "The messages return to their queue and start again at attempt 1.",
+	}
+	deleteLetters = &action{
+		Do: "delete", Verb: "Delete", Ask: "Delete %s", Noun: "dead letter", Did: "deleted", Danger: true,
+		Effect: "The messages are deleted permanently. This cannot be undone.",
+	}
+)
+
+// actions returns the actions that apply to the jobs of q in a state.
+func (q queue) actions(state string) (all []*action) {
+	switch sqlq.JobState(state) {
+	case "", sqlq.JobDead:
+		return []*action{redrive, deleteLetters}
+	case sqlq.JobScheduled, sqlq.JobRetrying:
+		all = append(all, runNow)
+	case sqlq.JobCompleted:
+		return nil
+	}
+	if q.jobs.Table().Priority != "" && state != string(sqlq.JobRunning) {
+		all = append(all, setPriority)
+	}
+	return append(all, cancelJobs)
+}
+
+// action returns the action with the form value do, if it applies to the list at.
+func (q queue) action(at address, do string) (*action, error) {
+	if !at.isDead() {
+		if err := q.checkState(at.State); err != nil {
+			return nil, err
+		}
+	}
+	all := q.actions(at.State)
+	if i := slices.IndexFunc(all, func(a *action) bool { return a.Do == do }); i >= 0 {
+		return all[i], nil
+	}
+	return nil, unknownAction(do)
+}
+
+func unknownAction(do string) error {
+	return inputError{fmt.Errorf("unknown action %q for this page", cut(do, excerptSize))}
+}
+
+// letterTask returns the task that redrives or deletes the dead letters that the address selects,
+// within the bounds that the confirmation put in the form.
+func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (task, error) {
+	dead, err := h.deadLetters(q)
+	if err != nil {
+		return nil, inputError{err}
+	}
+	filter := at.letterFilter()
+	if filter.IDs = r.PostForm["pick"]; at.Letter != "" {
+		filter = deadletter.Filter{IDs: []string{at.Letter}}
+	}
+	if before := r.PostFormValue("before"); before != "" {
+		if filter.Until, err = time.Parse(time.RFC3339Nano, before); err != nil {
+			return nil, inputError{fmt.Errorf("invalid time %q: confirm the action again", cut(before, excerptSize))}
+		}
+	}
+	change := deadletter.SendBack
+	if a == deleteLetters {
+		change = deadletter.Delete
+	}
+	return func(ctx context.Context, update func(tally)) error {
+		count := func(r deadletter.Result) {
+			t := tally{done: r.Done, refused: r.Refused}
+			for _, refusal := range r.Refusals {
+				t.reasons = append(t.reasons, refusal.Err)
+			}
+			update(t)
+		}
+		result, err := change(ctx, dead, filter, deadletter.Options{Preview: 1, Progress: count})
+		count(result)
+		return err
+	}, nil
+}
+
+// jobTask returns the task that changes the jobs that a confirmation selected: by their ids, or by
+// the filter as of the time of the confirmation.
+func jobTask(r *http.Request, q queue, at address, a *action) (task, error) {
+	ids, filter := r.PostForm["pick"], at.jobFilter()
+	if filter.AsOf = r.PostFormValue("before"); len(ids) == 0 && filter.AsOf == "" {
+		return nil, inputError{errors.New("no jobs are selected")}
+	}
+	change := sqlq.JobChange{Action: sqlq.JobAction(a.Do), IfState: filter.State}
+	if a == setPriority {
+		var err error
+		if change.Priority, err = strconv.Atoi(r.PostFormValue("priority")); err != nil {
+			return nil, inputError{fmt.Errorf("invalid priority %q: enter a whole number", cut(r.PostFormValue("priority"), excerptSize))}
+		}
+	}
+	return func(ctx context.Context, update func(tally)) (err error) {
+		if len(ids) == 0 {
+			if ids, err = q.jobs.SelectJobs(ctx, filter); err != nil {
+				return err
+			}
+		}
+		change.Progress = func(r sqlq.JobResult) {
+			t := tally{total: r.Total, done: r.Done, refused: r.Skipped + r.Failed}
+			for _, e := range r.Errors {
+				t.reasons = append(t.reasons, jobReason(e))
+			}
+			update(t)
+		}
+		result, err := q.jobs.ChangeJobs(ctx, ids, change)
+		change.Progress(result)
+		return err
+	}, nil
+}
+
+var (
+	errJobGone    = errors.New("the job had already finished or was cancelled")
+	errJobRunning = errors.New("the job is running")
+	errJobMoved   = errors.New("the job had changed its state")
+)
+
+// jobReason words the usual reasons without the job's id, so that a report can count them.
+func jobReason(e sqlq.JobError) error {
+	switch {
+	case errors.Is(e.Err, sqlq.ErrNotFound):
+		return errJobGone
+	case errors.Is(e.Err, sqlq.ErrInWork):
+		return errJobRunning
+	case e.Skipped:
+		return errJobMoved
+	}
+	return e.Err
+}

@@ -1,0 +1,193 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+)
+
+const (
+	// maxPicks is the most ids that a confirmation names. A larger selection is bounded by time.
+	maxPicks   = 1000
+	sampleSize = 10 // rows that a confirmation shows
+)
+
+// confirmation is the page that asks before an action. Its form fixes the selection, so that the
+// action leaves later arrivals alone on whichever replica it runs.
+type confirmation struct {
+	frame
+	table
+	Action      *action
+	Label, Back string
+	Form        string
+	Hidden      []figure // the fields of the form
+	Filters     []figure
+	Button      string
+	Count       int
+	Note        string
+
+	ids    []string // the first maxPicks matches
+	more   bool     // more than ids may match
+	before string   // excludes later arrivals; empty if the backend has no such bound
+}
+
+// ask redirects a submitted selection to its confirmation, which can then be reloaded safely.
+func (h *handler) ask(w http.ResponseWriter, r *http.Request, at address, do string) {
+	to := at.selection()
+	if to.Ask = do; r.PostFormValue("all") == "" {
+		if to.Picks = r.PostForm["pick"]; len(to.Picks) == 0 {
+			h.refuse(w, r, http.StatusBadRequest, "Nothing is selected. Go back and tick at least one row.")
+			return
+		}
+	}
+	redirect(w, to.String())
+}
+
+func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	if !h.allows(r) {
+		h.refuse(w, r, http.StatusForbidden, readOnlyText)
+		return
+	}
+	a, err := q.action(at, at.Ask)
+	if err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	from := at.selection()
+	view := confirmation{Action: a, Label: q.Label, Back: from.String(), Form: from.String(), Filters: at.filters()}
+	view.TimeTitle = timeTitle(at.State)
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	switch {
+	case at.isDead():
+		err = h.selectLetters(ctx, q, at, &view)
+	case len(at.Picks) > 0:
+		err = view.pickJobs(ctx, q, at)
+	default:
+		err = view.selectJobs(ctx, q, at)
+	}
+	if err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	view.finish(r.Context(), q, at)
+	view.frame = h.frame(view.Button+"?", r)
+	h.render(w, http.StatusOK, "confirm", view)
+}
+
+// finish words the request and fills in the form.
+func (c *confirmation) finish(ctx context.Context, q queue, at address) {
+	noun := c.Action.Noun
+	if !at.isDead() {
+		noun = at.State + " " + noun
+	}
+	c.Count = len(c.ids)
+	objects := many(c.Count, noun)
+	if c.before != "" {
+		c.Hidden = append(c.Hidden, figure{"before", c.before})
+	}
+	switch {
+	case c.more && c.Count == 0:
+		c.Note = "The search stopped early at its time limit and found no match. The settle command searches without a limit."
+	case c.more && c.before == "":
+		c.Note = "More may match. This queue does not record when each one arrived, so repeat the action for the rest."
+	case c.more:
+		c.ids, c.Note = nil, "At least "+many(c.Count, noun)+" matched; counting stopped there."
+		objects = "all matching " + noun + "s"
+		if total := totalOf(ctx, q, at); total != "" {
+			objects, c.Note = "all "+total+" "+noun+"s", ""
+		}
+	}
+	for _, id := range c.ids {
+		c.Hidden = append(c.Hidden, figure{"pick", id})
+	}
+	c.Hidden = append(c.Hidden, figure{"total", strconv.Itoa(len(c.ids))})
+	c.Button = fmt.Sprintf(c.Action.Ask, objects)
+}
+
+// totalOf returns the count of the unfiltered list at, or "" if it is filtered or unknown.
+func totalOf(ctx context.Context, q queue, at address) string {
+	if len(at.filters()) > 0 {
+		return ""
+	}
+	for _, c := range summarize(ctx, q).Counts {
+		if c.State == at.State || at.isDead() && c.State == string(sqlq.JobDead) {
+			return c.Text
+		}
+	}
+	return ""
+}
+
+// pickJobs selects the ticked jobs that are still in the state of their list.
+func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error {
+	if len(at.Picks) > listSize {
+		return inputError{fmt.Errorf("%d jobs are selected, but a page has at most %d", len(at.Picks), listSize)}
+	}
+	for _, id := range at.Picks {
+		j, err := q.jobs.Job(ctx, id, "")
+		switch {
+		case err != nil && !errors.Is(err, sqlq.ErrNotFound):
+			return err
+		case err != nil || string(j.Status) != at.State:
+			c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
+		default:
+			c.ids, c.Rows = append(c.ids, j.ID), append(c.Rows, jobRow(at, &j))
+		}
+	}
+	return nil
+}
+
+// selectJobs selects all jobs that match.
+func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) error {
+	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: maxPicks, Preview: previewSize, Timeout: listTimeout / 2})
+	for i := range page.Jobs {
+		if c.ids = append(c.ids, page.Jobs[i].ID); i < sampleSize {
+			c.Rows = append(c.Rows, jobRow(at, &page.Jobs[i]))
+		}
+	}
+	c.more, c.before = page.Next != "", page.AsOf
+	return err
+}
+
+// selectLetters selects the ticked dead letters, or all that match.
+func (h *handler) selectLetters(ctx context.Context, q queue, at address, c *confirmation) error {
+	dead, err := h.deadLetters(q)
+	if err != nil {
+		return inputError{err}
+	}
+	query := deadletter.Query{Filter: at.letterFilter(), Preview: previewSize, Limit: len(at.Picks)}
+	query.IDs = at.Picks
+	began := time.Now().Truncate(time.Millisecond) // brokers record milliseconds
+	var latest time.Time
+	timed := true
+	newest, err := walkNewest(ctx, dead, query, func(l *deadletter.Letter) deadletter.Action {
+		if c.more = len(c.ids) == maxPicks; c.more {
+			return deadletter.ActionStop
+		}
+		if c.ids = append(c.ids, l.ID); len(c.Rows) < max(sampleSize, len(at.Picks)) {
+			c.Rows = append(c.Rows, letterRow(at, l))
+		}
+		if timed = timed && !l.At.IsZero(); l.At.After(latest) {
+			latest = l.At
+		}
+		return deadletter.ActionKeep
+	})
+	if errors.Is(err, context.DeadlineExceeded) && len(c.ids) > 0 && len(at.Picks) == 0 {
+		c.more, err = true, nil
+	}
+	// The newest match gives a bound by the backend's own clock. A broker shows that match last.
+	bound := latest.Add(time.Nanosecond)
+	if c.more && !newest {
+		bound = began
+	}
+	if timed {
+		c.before = bound.UTC().Format(time.RFC3339Nano)
+	}
+	return err
+}

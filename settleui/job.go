@@ -1,0 +1,55 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// job is the page of one job.
+type job struct {
+	details
+	ID, State string
+	Actions   []*action
+}
+
+func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	if err := q.checkState(string(sqlq.JobReady)); err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	j, err := q.jobs.Job(ctx, at.Job, q.deadLetter)
+	switch {
+	case errors.Is(err, sqlq.ErrNotFound):
+		h.refuse(w, r, http.StatusNotFound, "This job is no longer in the queue: it finished, or was cancelled or deleted.")
+		return
+	case err != nil:
+		h.fail(w, r, err)
+		return
+	case at.Body:
+		download(w, j.Message.Body)
+		return
+	case j.Status == sqlq.JobDead:
+		redirect(w, address{Source: q.Key, State: string(j.Status), Letter: j.ID}.String())
+		return
+	}
+	view := job{ID: j.ID, State: string(j.Status)}
+	view.frame, view.Back, view.BackText = h.frame("Job", r), q.listOf(j.Status), q.Label+": "+view.State+" jobs"
+	if view.MayChange {
+		view.Actions = q.actions(view.State)
+	}
+	view.fact("Attempts", number(j.Attempts))
+	view.fact("Snoozes", number(j.Snoozes))
+	view.fact("Unique key", j.UniqueKey)
+	view.describe(at, &j.Message, j.Cause)
+	view.time("Enqueued", j.Published)
+	view.time("Due", j.Due)
+	view.time("Lease ends", j.Held)
+	view.time("Expires", j.Expires)
+	view.time("Finished", j.Processed)
+	h.render(w, http.StatusOK, "job", view)
+}

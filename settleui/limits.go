@@ -1,0 +1,217 @@
+package settleui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// keysShown is the most keys whose use is listed for one limit.
+const keysShown = 10
+
+// limitedQueue is a queue with its shared pause and limits.
+type limitedQueue struct {
+	Name, Address string
+	Known         bool // a consumer has used this name
+	Pause         *sharedPause
+	Limits        []limitRow
+	MayChange     bool
+}
+
+// limitRow is one limit and its current use.
+type limitRow struct {
+	control.Limit
+	Address  string
+	Use      []control.Usage // the busiest keys first
+	MoreKeys int
+}
+
+// Scope describes the jobs that the limit applies to.
+func (l limitRow) Scope() string {
+	field := string(l.By)
+	if name, ok := headerOf(l.By); ok {
+		field = "header " + name
+	}
+	switch {
+	case l.By == control.ByQueue:
+		return "whole queue"
+	case l.Key != "":
+		return field + " = " + l.Key
+	}
+	return "each " + field
+}
+
+// RateText returns the rate limit, or "" if there is none.
+func (l limitRow) RateText() string {
+	if l.Rate == 0 {
+		return ""
+	}
+	text := strconv.FormatFloat(l.Rate, 'g', 6, 64) + "/s"
+	if l.Burst > 0 {
+		text += ", burst " + number(l.Burst)
+	}
+	return text
+}
+
+func headerOf(by control.By) (name string, ok bool) { return strings.CutPrefix(string(by), "header:") }
+
+func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
+	at := address{View: "limits", Queue: q.Name}
+	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Pause: pauseOf(q), MayChange: mayChange}
+	for _, limit := range q.Limits {
+		at.Limit, at.By, at.Key = true, string(limit.By), limit.Key
+		row := limitRow{Limit: limit, Address: at.String()}
+		for _, use := range q.Usage {
+			overridden := slices.ContainsFunc(q.Limits, func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key })
+			if use.By == limit.By && (use.Key == limit.Key || limit.Key == "" && !overridden) {
+				use.Key = cut(use.Key, excerptSize)
+				row.Use = append(row.Use, use)
+			}
+		}
+		slices.SortStableFunc(row.Use, func(a, b control.Usage) int { return cmp.Or(b.Running-a.Running, b.Waiting-a.Waiting) })
+		if len(row.Use) > keysShown {
+			row.Use, row.MoreKeys = row.Use[:keysShown], len(row.Use)-keysShown
+		}
+		view.Limits = append(view.Limits, row)
+	}
+	return view
+}
+
+func (h *handler) sharedQueues(ctx context.Context) ([]control.Queue, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	return h.control().Queues(ctx)
+}
+
+// showLimits lists every queue of the control table.
+func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
+	shared, err := h.sharedQueues(r.Context())
+	if err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	view := struct {
+		frame
+		Queues []limitedQueue
+	}{frame: h.frame("Limits", r)}
+	for _, q := range shared {
+		view.Queues = append(view.Queues, newLimitedQueue(q, view.MayChange))
+	}
+	h.render(w, http.StatusOK, "limits", view)
+}
+
+// limitInput is the content of the form that sets a limit.
+type limitInput struct{ By, Header, Key, Concurrency, Rate, Burst string }
+
+func inputOf(l control.Limit) limitInput {
+	text := func(n float64) string {
+		if n == 0 {
+			return ""
+		}
+		return strconv.FormatFloat(n, 'f', -1, 64)
+	}
+	in := limitInput{By: string(l.By), Key: l.Key, Concurrency: text(float64(l.Concurrency)), Rate: text(l.Rate), Burst: text(float64(l.Burst))}
+	if name, ok := headerOf(l.By); ok {
+		in.By, in.Header = "header", name
+	}
+	return in
+}
+
+func readLimitInput(r *http.Request) limitInput {
+	field := func(name string) string { return strings.TrimSpace(r.PostFormValue(name)) }
+	return limitInput{field("by"), field("header"), r.PostFormValue("key"), field("concurrency"), field("rate"), field("burst")}
+}
+
+// limit parses the form. Package control validates the combination of the values.
+func (in limitInput) limit() (control.Limit, error) {
+	l := control.Limit{By: control.By(in.By), Key: in.Key}
+	if (in.By == "header") != (in.Header != "") {
+		return l, errors.New("a limit for each value of a header needs a header name, and other limits take none")
+	}
+	if in.By == "header" {
+		l.By = control.ByHeader(in.Header)
+	}
+	var errs [3]error
+	l.Concurrency, errs[0] = strconv.Atoi(cmp.Or(in.Concurrency, "0"))
+	l.Burst, errs[1] = strconv.Atoi(cmp.Or(in.Burst, "0"))
+	l.Rate, errs[2] = strconv.ParseFloat(cmp.Or(in.Rate, "0"), 64)
+	if errors.Join(errs[:]...) != nil || math.IsNaN(l.Rate) || math.IsInf(l.Rate, 0) {
+		return l, errors.New("invalid limit: concurrency and burst must be whole numbers, and the rate a number such as 0.5")
+	}
+	return l, nil
+}
+
+// showControl shows one queue with the forms that change it. rejected is the reason why the
+// submitted form was not applied, or nil.
+func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address, rejected error) {
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	shared, err := h.control().Queue(ctx, at.Queue)
+	if err != nil {
+		h.fail(w, r, cmp.Or(rejected, err))
+		return
+	}
+	view := struct {
+		frame
+		Queue limitedQueue
+		Input limitInput
+		Err   error
+	}{frame: h.frame("Pause and limits", r), Err: rejected}
+	view.Queue = newLimitedQueue(shared, view.MayChange)
+	if rejected != nil {
+		view.Input = readLimitInput(r)
+		h.render(w, statusOf(rejected), "control", view)
+		return
+	}
+	for _, l := range shared.Limits {
+		if at.Limit && string(l.By) == at.By && l.Key == at.Key {
+			view.Input = inputOf(l)
+		}
+	}
+	h.render(w, http.StatusOK, "control", view)
+}
+
+// changeControl applies a form of showControl.
+func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at address, do string) {
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	var err error
+	switch {
+	case do == "pause" || do == "resume":
+		err = h.pauseShared(r, at.Queue, do)
+	case do == "set limit":
+		err = h.setLimit(ctx, at.Queue, readLimitInput(r))
+	case do == "remove limit" && at.Limit:
+		err = h.control().RemoveLimit(ctx, at.Queue, control.By(at.By), at.Key)
+		err = h.logChange(ctx, err, "limit removed from web UI", "queue", at.Queue, "by", at.By, "key", at.Key)
+	default:
+		err = unknownAction(do)
+	}
+	if err != nil {
+		h.showControl(w, r, at, err)
+		return
+	}
+	redirect(w, address{View: at.View, Queue: at.Queue}.String())
+}
+
+func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) error {
+	l, err := in.limit()
+	if err != nil {
+		return inputError{err}
+	}
+	err = h.control().SetLimit(ctx, queue, l)
+	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {
+		return inputError{fmt.Errorf("the limit was not set: %w", err)}
+	}
+	return h.logChange(ctx, err, "limit set from web UI", "queue", queue, "by", string(l.By), "key", l.Key,
+		"concurrency", l.Concurrency, "rate", l.Rate, "burst", l.Burst)
+}

@@ -1,0 +1,114 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+)
+
+const (
+	listSize = 50 // rows of a page
+	// listTimeout limits the queries of a page. A search returns its partial result before that.
+	listTimeout = 5 * time.Second
+)
+
+// list is the page of the jobs in one state, or the flat list of dead letters.
+type list struct {
+	tabs
+	table
+	At           address
+	Form         string // the address that actions are posted to
+	Clear        string // the address without filters; empty if none is set
+	First, Next  string // the addresses of other pages, or empty
+	Order, Empty string
+	StoppedEarly bool
+	Err          error
+}
+
+func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	if err := q.checkState(at.State); err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	view := list{At: at, Form: at.list().String(), Empty: "No " + at.State + " jobs."}
+	view.frame, view.State, view.TimeTitle = h.frame(title(at.State)+" jobs", r), at.State, timeTitle(at.State)
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	wait := h.loadTabs(ctx, &view.tabs, q)
+	var next string
+	if at.isDead() {
+		view.Heading, view.Empty = "Dead letters", "No dead letters."
+		next, view.Err = h.searchLetters(ctx, q, &view)
+	} else {
+		next, view.Err = searchJobs(ctx, q, &view)
+	}
+	wait()
+	if view.Work = h.latestReport(q, at); view.MayChange {
+		view.Actions = q.actions(at.State)
+	}
+	page := at.list()
+	if len(page.filters()) > 0 {
+		view.Clear = q.listOf(sqlq.JobState(at.State))
+	}
+	if at.After != "" {
+		view.First = page.String()
+	}
+	if next != "" {
+		page.After = next
+		view.Next = page.String()
+	}
+	h.render(w, statusOf(view.Err), "list", view)
+}
+
+// checkState returns an error if q cannot list the given state.
+func (q queue) checkState(state string) error {
+	switch {
+	case !slices.Contains(sqlq.JobStates(), sqlq.JobState(state)):
+		return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}
+	case q.jobs == nil && state != string(sqlq.JobDead):
+		return inputError{fmt.Errorf("%s: only queue tables can list and change waiting jobs", q.Name)}
+	}
+	return nil
+}
+
+func searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {
+	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
+	for i := range page.Jobs {
+		view.Rows = append(view.Rows, jobRow(view.At, &page.Jobs[i]))
+	}
+	switch view.StoppedEarly = page.Stopped; sqlq.JobState(view.State) {
+	case sqlq.JobReady:
+		view.Order = "next to run first"
+	case sqlq.JobCompleted:
+		view.Order = "newest first"
+	default:
+		view.Order = "by due time"
+	}
+	return page.Next, err
+}
+
+func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next string, err error) {
+	dead, err := h.deadLetters(q)
+	if err != nil {
+		return "", inputError{err}
+	}
+	query := deadletter.Query{Filter: view.At.list().letterFilter(), After: view.At.After, Newest: true, Limit: listSize, Preview: previewSize}
+	query.AllowLive = dead.allowLive
+	page, err := deadletter.Search(ctx, dead.Queue, query, 0)
+	if errors.Is(err, deadletter.ErrNotFound) {
+		return "", inputError{errors.New("the previous page ended with a dead letter that has since been redriven or deleted; start at the first page")}
+	}
+	for _, l := range page.Letters {
+		view.Rows = append(view.Rows, letterRow(view.At, l))
+	}
+	if view.StoppedEarly, view.Order = page.Stopped, "oldest first"; page.Newest {
+		view.Order = "newest first"
+	}
+	return page.Next, explainLive(err)
+}

@@ -1,0 +1,184 @@
+package settleui
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+
+	"github.com/settlemq/settle/internal/display"
+)
+
+// policy lets a browser load this package's assets and nothing else.
+const policy = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+
+const (
+	readOnlyText = "You have read-only access."
+	// maxForm admits the largest editable body. A line feed grows to six bytes in a form.
+	maxForm = 8 * display.Limit
+)
+
+// ServeHTTP implements http.Handler.
+func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	header := w.Header()
+	header.Set("Content-Security-Policy", policy)
+	header.Set("X-Content-Type-Options", "nosniff")
+	header.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the origin of a POST
+	header.Set("Cache-Control", "no-store")
+	at := readAddress(r.URL.Query())
+	switch r.Method {
+	case http.MethodGet, http.MethodHead:
+		if name := r.URL.Query().Get("asset"); name != "" {
+			serveAsset(w, r, name)
+			return
+		}
+		h.show(w, r, at)
+	case http.MethodPost:
+		if err := h.origin.Check(r); err != nil {
+			h.refuse(w, r, http.StatusForbidden, crossOrigin(r))
+			return
+		}
+		if !h.allows(r) {
+			h.refuse(w, r, http.StatusForbidden, readOnlyText)
+			return
+		}
+		h.change(w, r, at)
+	default:
+		header.Set("Allow", "GET, HEAD, POST")
+		h.refuse(w, r, http.StatusMethodNotAllowed, "Use GET to view and POST to make changes.")
+	}
+}
+
+// crossOrigin explains why a POST was rejected. Over plain HTTP browsers send no Sec-Fetch-Site, so
+// Origin is compared with Host, which a proxy may have changed.
+func crossOrigin(r *http.Request) string {
+	if r.Header.Get("Sec-Fetch-Site") != "" {
+		return "Cross-origin request rejected; nothing was changed."
+	}
+	return fmt.Sprintf("Cross-origin request rejected; nothing was changed. Origin %q does not match Host %q. "+
+		"If a proxy is in front of this service, make it forward the Host header including the port "+
+		"(nginx: proxy_set_header Host $http_host), add the address you use to Options.TrustedOrigins, or use HTTPS.",
+		cut(r.Header.Get("Origin"), excerptSize), cut(r.Host, excerptSize))
+}
+
+// show answers a GET.
+func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
+	if at.Source == "" {
+		h.showSection(w, r, at)
+		return
+	}
+	q, err := h.find(r.Context(), at.Source)
+	switch {
+	case err != nil:
+		h.fail(w, r, err)
+	case at.Working:
+		h.serveWork(w, r, q, at, false)
+	case at.Ask != "":
+		h.showConfirmation(w, r, q, at)
+	case at.Job != "":
+		h.showJob(w, r, q, at)
+	case at.Letter != "":
+		h.showLetter(w, r, q, at)
+	case at.State != "":
+		h.showList(w, r, q, at)
+	default:
+		h.showLetters(w, r, q, at)
+	}
+}
+
+// showSection shows a page of the main navigation.
+func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address) {
+	switch {
+	case !h.hasSection(at.View):
+		h.refuse(w, r, http.StatusNotFound, "This page is not configured in this process; see settleui.Options.")
+	case at.View == "limits" && at.Queue != "":
+		h.showControl(w, r, at, nil)
+	case at.View == "limits":
+		h.showLimits(w, r)
+	case at.View == "schedules":
+		h.showSchedules(w, r)
+	case at.View == "outbox":
+		h.showOutboxes(w, r)
+	case at.View == "services":
+		h.showServices(w, r)
+	default:
+		h.showOverview(w, r)
+	}
+}
+
+func (h *handler) hasSection(view string) bool {
+	switch view {
+	case "limits":
+		return h.control() != nil
+	case "schedules":
+		return len(h.options.Schedulers) > 0
+	case "outbox":
+		return len(h.options.Outboxes) > 0
+	case "services":
+		return len(h.services()) > 0
+	}
+	return view == ""
+}
+
+// change answers a POST. The address selects the objects, and the form names the action.
+func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
+	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+	if err := r.ParseForm(); err != nil { // a form that is read in part could select too much
+		h.fail(w, r, inputError{fmt.Errorf("nothing was changed: invalid form: %w", err)})
+		return
+	}
+	do := r.PostFormValue("do")
+	if at.View == "limits" && at.Queue != "" && h.control() != nil {
+		h.changeControl(w, r, at, do)
+		return
+	}
+	q, err := h.find(r.Context(), at.Source)
+	switch {
+	case err != nil:
+		h.fail(w, r, err)
+	case r.PostForm.Has("ask"):
+		h.ask(w, r, at, r.PostFormValue("ask"))
+	case do == "pause" || do == "resume":
+		if err := h.pauseQueue(r, q, do); err != nil {
+			h.fail(w, r, err)
+		} else if h.control() != nil {
+			redirect(w, "?")
+		} else {
+			redirect(w, "?#"+q.Anchor)
+		}
+	case do == "stop":
+		h.serveWork(w, r, q, at, true)
+	case do == "edit":
+		h.editLetter(w, r, q, at)
+	default:
+		h.startWork(w, r, q, at, do)
+	}
+}
+
+// inputError is an error in the request, as opposed to a failure of the backend.
+type inputError struct{ error }
+
+func (e inputError) Unwrap() error { return e.error }
+
+// statusOf returns the HTTP status of a page that shows err.
+func statusOf(err error) int {
+	switch _, input := errors.AsType[inputError](err); {
+	case err == nil:
+		return http.StatusOK
+	case errors.Is(err, errNoQueue):
+		return http.StatusNotFound
+	case input, errors.Is(err, errors.ErrUnsupported):
+		return http.StatusBadRequest
+	}
+	return http.StatusBadGateway
+}
+
+func (h *handler) fail(w http.ResponseWriter, r *http.Request, err error) {
+	h.refuse(w, r, statusOf(err), err.Error())
+}
+
+// redirect leads to another page. http.Redirect would prepend the request's path, which differs from
+// the browser's behind a proxy or http.StripPrefix.
+func redirect(w http.ResponseWriter, to string) {
+	w.Header().Set("Location", to)
+	w.WriteHeader(http.StatusSeeOther)
+}

@@ -1,0 +1,121 @@
+package settleui
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+)
+
+const (
+	excerptSize = 120             // characters of a body in a list
+	previewSize = 4 * excerptSize // bytes of a body that are read for that
+)
+
+// table is a list of jobs or dead letters.
+type table struct {
+	Rows      []row
+	TimeTitle string
+	Actions   []*action // if there are any, rows can be selected
+}
+
+// row is one job or dead letter. It holds only what a list shows, so that the bodies of a page are
+// not in memory together.
+type row struct {
+	ID, Name, Address string
+	Type, SameType    string // SameType and SameKey are the addresses of quick filters
+	Key, SameKey      string
+	Excerpt, Cause    string
+	Attempts, Snoozes int
+	Priority          int
+	At                time.Time
+}
+
+// HasKeys reports whether the table needs a Key column.
+func (t table) HasKeys() bool {
+	return slices.ContainsFunc(t.Rows, func(r row) bool { return r.Key != "" })
+}
+
+// HasPriorities reports whether the table needs a Priority column.
+func (t table) HasPriorities() bool {
+	return slices.ContainsFunc(t.Rows, func(r row) bool { return r.Priority != 0 })
+}
+
+// Types returns the distinct job types, as suggestions for the filter.
+func (t table) Types() (types []string) {
+	for _, r := range t.Rows {
+		if r.SameType != "" {
+			types = append(types, r.Type)
+		}
+	}
+	slices.Sort(types)
+	return slices.Compact(types)
+}
+
+// newRow describes a message of the list at.
+func newRow(at address, m *settle.Message, cause string) row {
+	r := row{Type: cut(m.Type, excerptSize), Key: cut(m.Key, excerptSize), Priority: m.Priority, Cause: cut(cause, 2*excerptSize)}
+	if preview := m.Body[:min(len(m.Body), previewSize)]; isText(preview) {
+		r.Excerpt = cut(strings.ToValidUTF8(string(preview), ""), excerptSize)
+	} else {
+		r.Excerpt = "(binary)"
+	}
+	at = at.list()
+	at.State = cmp.Or(at.State, string(sqlq.JobDead))
+	if byType := at; fitsFilter(m.Type) {
+		byType.Type = m.Type
+		r.SameType = byType.String()
+	}
+	if byKey := at; fitsFilter(m.Key) {
+		byKey.Key = m.Key
+		r.SameKey = byKey.String()
+	}
+	return r
+}
+
+// fitsFilter reports whether a link can carry the value.
+func fitsFilter(value string) bool {
+	return value != "" && len(value) <= previewSize && utf8.ValidString(value)
+}
+
+func jobRow(at address, j *sqlq.Job) row {
+	r := newRow(at, &j.Message, j.Cause)
+	r.ID, r.Name, r.Attempts, r.Snoozes, r.At = j.ID, cut(j.ID, excerptSize), j.Attempts, j.Snoozes, j.Due
+	switch j.Status {
+	case sqlq.JobCompleted:
+		r.At = j.Processed
+	case sqlq.JobRunning:
+		r.At = j.Held
+	}
+	r.Address = address{Source: at.Source, Job: j.ID}.String()
+	return r
+}
+
+func letterRow(at address, l *deadletter.Letter) row {
+	r := newRow(at, &l.Message, l.Cause)
+	r.ID, r.Name, r.Attempts, r.At = l.ID, cut(cmp.Or(l.Message.ID, l.ID), excerptSize), l.Attempts, l.At
+	at = at.list()
+	at.Letter = l.ID
+	r.Address = at.String()
+	return r
+}
+
+// timeTitle names the time that the rows of a state show.
+func timeTitle(state string) string {
+	switch sqlq.JobState(state) {
+	case sqlq.JobReady:
+		return "Due"
+	case sqlq.JobScheduled, sqlq.JobRetrying:
+		return "Runs"
+	case sqlq.JobRunning:
+		return "Lease ends"
+	case sqlq.JobCompleted:
+		return "Finished"
+	}
+	return "Failed"
+}

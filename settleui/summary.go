@@ -1,0 +1,148 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// countTimeout is how long a page waits for the counts of one queue.
+const countTimeout = 2 * time.Second
+
+// summary is a queue with its counts, for the queue list and for the tabs above its pages.
+type summary struct {
+	queue
+	Counts  []count // one for each of sqlq.JobStates
+	Backlog string  // set if the server reports only the sum of the unfinished messages
+	Err     string
+	Pause   *sharedPause // nil without shared control, or if that is unavailable
+	Limits  int
+
+	dead  int          // the exact number of dead letters, or 0 if it is unknown
+	depth settle.Depth // set unless the queue is a table
+}
+
+// count is the number of jobs in one state.
+type count struct {
+	State   string
+	Text    string // empty if the number is unknown
+	Address string // empty if the jobs cannot be listed
+}
+
+// Title returns the state as a heading.
+func (c count) Title() string { return title(c.State) }
+
+// Class returns the CSS class of the count.
+func (c count) Class() string {
+	switch {
+	case c.Text == "" || c.Text == "0":
+		return "zero"
+	case c.State == string(sqlq.JobDead):
+		return "bad"
+	}
+	return ""
+}
+
+// Home returns the address that the queue's name links to, or "" if it has no list.
+func (s summary) Home() string {
+	for _, c := range s.Counts {
+		if c.Address != "" {
+			return c.Address
+		}
+	}
+	return ""
+}
+
+// summarize queries the counts of q. After an error, the summary still links to the lists.
+func summarize(ctx context.Context, q queue) summary {
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
+	s := summary{queue: q}
+	var known []sqlq.JobCount
+	var err error
+	if q.jobs != nil {
+		known, err = q.jobs.CountJobs(ctx, q.deadLetter)
+	} else if s.depth, err = q.depth(ctx); err == nil {
+		known, s.Backlog = countsOf(s.depth), optional(s.depth.Unsettled)
+	}
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		s.Err = err.Error()
+	}
+	for _, state := range sqlq.JobStates() {
+		c, listed := count{State: string(state)}, q.jobs != nil
+		if state == sqlq.JobDead {
+			listed = q.deadLetter != "" || q.box != nil
+		}
+		for _, n := range known {
+			switch {
+			case n.State != state:
+			case n.Unknown != "":
+				listed = false
+			case n.AtLeast:
+				c.Text = number(n.N) + "+"
+			default:
+				if c.Text = number(n.N); state == sqlq.JobDead {
+					s.dead = n.N
+				}
+			}
+		}
+		if listed {
+			c.Address = q.listOf(state)
+		}
+		s.Counts = append(s.Counts, c)
+	}
+	return s
+}
+
+// countsOf converts the figures that a broker reports. A broker does not separate retries from
+// other delayed messages.
+func countsOf(d settle.Depth) (known []sqlq.JobCount) {
+	for state, n := range map[sqlq.JobState]*int{sqlq.JobReady: d.Ready, sqlq.JobScheduled: d.Delayed, sqlq.JobRunning: d.InWork, sqlq.JobDead: d.Dead} {
+		if n != nil {
+			known = append(known, sqlq.JobCount{State: state, N: *n})
+		}
+	}
+	return known
+}
+
+// tabs is the top of every list page.
+type tabs struct {
+	frame
+	Summary summary
+	State   string
+	Grouped bool    // the page groups dead letters by cause
+	Work    *report // the latest operation, or nil
+}
+
+// loadTabs fills in t.Summary concurrently with the caller's own query. Call the returned function
+// before reading it.
+func (h *handler) loadTabs(ctx context.Context, t *tabs, q queue) (wait func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		t.Summary = summarize(ctx, q)
+		if ctl := h.control(); ctl != nil && q.box == nil {
+			ctx, cancel := context.WithTimeout(ctx, countTimeout)
+			defer cancel()
+			if shared, err := ctl.Queue(ctx, q.Label); err == nil {
+				t.Summary.Pause = pauseOf(shared)
+			}
+		}
+	}()
+	return func() { <-done }
+}
+
+// optional formats a number that the server may not report.
+func optional(n *int) string {
+	if n == nil {
+		return ""
+	}
+	return number(*n)
+}
+
+// title capitalizes an ASCII word.
+func title(word string) string { return strings.ToUpper(word[:1]) + word[1:] }
