@@ -120,7 +120,7 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	} else {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 6*listTimeout)
 		defer cancel()
-		err := explainLive(deadletter.SendBackEdited(ctx, dead.Queue, l.ID, deadletter.Edit{Body: body}))
+		err := explainLive(deadletter.SendBackEdited(ctx, dead.Queue, l.ID, deadletter.Edit{Body: body, AllowLive: dead.allowLive}))
 		view.Err = h.logChange(ctx, err, "dead letter edited and redriven from web UI", "place", dead.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize))
 	}
 	if view.Err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -71,13 +70,12 @@ func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
 		at.Limit, at.By, at.Key = true, string(limit.By), limit.Key
 		row := limitRow{Limit: limit, Address: at.String()}
 		for _, use := range q.Usage {
-			overridden := slices.ContainsFunc(q.Limits, func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key })
-			if use.By == limit.By && (use.Key == limit.Key || limit.Key == "" && !overridden) {
+			own := func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key }
+			if own(limit) || use.By == limit.By && limit.Key == "" && !slices.ContainsFunc(q.Limits, own) {
 				use.Key = cut(use.Key, excerptSize)
 				row.Use = append(row.Use, use)
 			}
 		}
-		slices.SortStableFunc(row.Use, func(a, b control.Usage) int { return cmp.Or(b.Running-a.Running, b.Waiting-a.Waiting) })
 		if len(row.Use) > keysShown {
 			row.Use, row.MoreKeys = row.Use[:keysShown], len(row.Use)-keysShown
 		}
@@ -144,7 +142,7 @@ func (in limitInput) limit() (control.Limit, error) {
 	l.Concurrency, errs[0] = strconv.Atoi(cmp.Or(in.Concurrency, "0"))
 	l.Burst, errs[1] = strconv.Atoi(cmp.Or(in.Burst, "0"))
 	l.Rate, errs[2] = strconv.ParseFloat(cmp.Or(in.Rate, "0"), 64)
-	if errors.Join(errs[:]...) != nil || math.IsNaN(l.Rate) || math.IsInf(l.Rate, 0) {
+	if errors.Join(errs[:]...) != nil {
 		return l, errors.New("invalid limit: concurrency and burst must be whole numbers, and the rate a number such as 0.5")
 	}
 	return l, nil

@@ -75,9 +75,6 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 		if s.sub != nil {
 			view.Cards = append(view.Cards, h.card(s, &view))
 		}
-		if s.Key != s.Name { // a further subscription to a queue that is already listed
-			continue
-		}
 		if view.Shared && sharedErr == nil {
 			s.Pause = new(sharedPause)
 			if i := slices.IndexFunc(shared, func(c control.Queue) bool { return c.Name == s.Label }); i >= 0 {

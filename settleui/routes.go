@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // policy lets a browser load this package's assets and nothing else.
@@ -164,7 +165,7 @@ func statusOf(err error) int {
 	switch _, input := errors.AsType[inputError](err); {
 	case err == nil:
 		return http.StatusOK
-	case errors.Is(err, errNoQueue):
+	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit):
 		return http.StatusNotFound
 	case input, errors.Is(err, errors.ErrUnsupported):
 		return http.StatusBadRequest
