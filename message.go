@@ -65,11 +65,12 @@ type Unique struct {
 	For time.Duration
 	// Tell makes Publish return [ErrDuplicate] for a duplicate.
 	Tell bool
-	// Scope selects how long the message holds the key. It must be the default if For is set.
+	// Scope selects how long the key is held. The scope of the message being published decides
+	// whether it is a duplicate. UniqueWhileWaiting excludes For and Expires.
 	Scope UniqueScope
 	// Replace debounces: a duplicate replaces the message that is waiting with its key, including
-	// the body and the due time. A running message is never replaced; the duplicate becomes a new
-	// message. Replace therefore implies UniqueWhileWaiting, and excludes For and Tell.
+	// the body, headers, type, priority and due time. A running message is never replaced; the
+	// duplicate becomes a new message. Replace therefore implies UniqueWhileWaiting. It excludes Tell.
 	Replace bool
 }
 
@@ -81,7 +82,10 @@ const (
 	// is freed when the message completes or is dead-lettered. This is the default.
 	UniqueUntilDone UniqueScope = iota
 	// UniqueWhileWaiting holds the key only while the message waits. A duplicate that is published
-	// during a run becomes a new message, so a change that the run has missed is not lost.
+	// during a run becomes a new message, so a change that the run has missed is not lost. The
+	// two messages may run concurrently, and the earlier one still retries if it fails.
+	//
+	// Queue tables support it, except with a row lock. The outbox rejects it.
 	UniqueWhileWaiting
 )
 

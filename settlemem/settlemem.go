@@ -123,9 +123,7 @@ func (q *Queue) publish(ctx context.Context, _ settle.Place, msgs []settle.Messa
 		if m.Expires > 0 {
 			new.expires = new.published.Add(m.Expires)
 		}
-		if to.claim(new) {
-			to.add(new, m.Delay)
-		} else if m.Unique.Tell {
+		if !to.enqueue(new) && m.Unique.Tell {
 			failed = append(failed, settle.FailedMessage{Index: i, Err: fmt.Errorf("%s: key %q: %w", to.Name(), m.Unique.Key, settle.ErrDuplicate)})
 		}
 	}

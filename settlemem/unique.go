@@ -1,44 +1,106 @@
 package settlemem
 
 import (
+	"container/heap"
+	"context"
+	"fmt"
+	"slices"
 	"time"
+
+	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/sqlq"
 )
 
-// keys are those that messages of a queue have: a second message with one is not taken.
+// keys holds the unique keys of a queue.
 type keys struct {
-	waiting map[string]*message  // whose message waits or is in work
-	held    map[string]time.Time // until when others are taken, whatever became of their message
+	owners map[string]*message  // the keys without Unique.For
+	held   map[string]time.Time // when each key with Unique.For becomes free
 }
 
-// claim takes the key of a new message, if it has one, and reports false if it is taken.
-func (q *Queue) claim(m *message) bool {
-	u := &m.Unique
-	if u.Key == "" {
-		return true
-	}
+// enqueue adds a published message. It reports false if the message is a duplicate.
+func (q *Queue) enqueue(m *message) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.keys.waiting == nil {
-		q.keys = keys{make(map[string]*message), make(map[string]time.Time)}
-	}
-	if u.For == 0 {
-		if q.keys.waiting[u.Key] != nil {
-			return false
-		}
-		q.keys.waiting[u.Key] = m
-		return true
-	}
-	now := time.Now()
-	if now.Before(q.keys.held[u.Key]) {
+	if m.Unique.Key != "" && !q.claim(m) {
 		return false
 	}
-	q.keys.held[u.Key] = now.Add(u.For)
+	q.size++
+	q.put(m, m.Delay)
 	return true
+}
+
+// claim takes the key of a new message, and reports false if it is taken. With Unique.Replace, it
+// removes the message that waits with the key. The caller holds mu.
+func (q *Queue) claim(m *message) bool {
+	u := &m.Unique
+	if q.keys.owners == nil {
+		q.keys = keys{make(map[string]*message), make(map[string]time.Time)}
+	}
+	if u.For != 0 {
+		now := time.Now()
+		if now.Before(q.keys.held[u.Key]) {
+			return false
+		}
+		q.keys.held[u.Key] = now.Add(u.For)
+		return true
+	}
+	switch owner := q.keys.owners[u.Key]; {
+	case owner == nil, lifetime.WhileWaiting(u) && !q.waits(owner):
+	case u.Replace:
+		q.withdraw(owner)
+	default:
+		return false
+	}
+	q.keys.owners[u.Key] = m
+	return true
+}
+
+// waits reports whether a message waits for its first attempt or is in a retry delay, as in a queue
+// table. The caller holds mu.
+func (q *Queue) waits(m *message) bool { return m.attempts == 0 || q.delayedIndex(m) >= 0 }
+
+// delayedIndex returns the position of a message among the delayed ones, or -1. The caller holds mu.
+func (q *Queue) delayedIndex(m *message) int {
+	return slices.IndexFunc(q.delayed, func(d delayedMessage) bool { return d.m == m })
+}
+
+// withdraw removes a waiting message that is being replaced. The caller holds mu.
+func (q *Queue) withdraw(m *message) {
+	if !q.level(m.Priority).remove(m) {
+		heap.Remove(&q.delayed, q.delayedIndex(m))
+	}
+	q.size--
 }
 
 // letGo frees the key of a message that is done. The caller holds mu.
 func (q *Queue) letGo(m *message) {
-	if len(q.keys.waiting) > 0 && q.keys.waiting[m.Unique.Key] == m {
-		delete(q.keys.waiting, m.Unique.Key)
+	if len(q.keys.owners) > 0 && q.keys.owners[m.Unique.Key] == m {
+		delete(q.keys.owners, m.Unique.Key)
 	}
+}
+
+// GetUniqueHold returns the time until which a key that was published with Unique.For is held, or
+// [sqlq.ErrNotFound] if it is free.
+func (q *Queue) GetUniqueHold(_ context.Context, key string) (until time.Time, err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.heldUntil(key)
+}
+
+// ReleaseUnique frees a key that was published with Unique.For, so that the next message with that
+// key is enqueued. It returns [sqlq.ErrNotFound] if the key is not held.
+func (q *Queue) ReleaseUnique(_ context.Context, key string) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	_, err := q.heldUntil(key)
+	delete(q.keys.held, key)
+	return err
+}
+
+// heldUntil returns the end of a key's hold. The caller holds mu.
+func (q *Queue) heldUntil(key string) (time.Time, error) {
+	if until := q.keys.held[key]; time.Now().Before(until) {
+		return until, nil
+	}
+	return time.Time{}, fmt.Errorf("%s: held unique key %q: %w", q.Name(), key, sqlq.ErrNotFound)
 }

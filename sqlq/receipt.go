@@ -17,7 +17,7 @@ type Receipt struct {
 	// trigger wrote the message to another table.
 	ID string
 	// Duplicate reports that the message was not inserted, because its unique key or its
-	// Message.ID is taken.
+	// Message.ID is taken. With Unique.Replace, the message has replaced the content of the row ID.
 	Duplicate bool
 }
 

@@ -1,4 +1,4 @@
-// Package lifetime is what messages that expire have in common, whatever broker they are on.
+// Package lifetime validates how long a message and its unique key last, for every publisher.
 package lifetime
 
 import (
@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Check returns what is wrong with the Expires of a message.
+// Check validates the Expires of a message and the scope of its unique key.
 func Check(m *settle.Message) error {
 	switch {
 	case m.Expires < 0:
@@ -17,7 +17,7 @@ func Check(m *settle.Message) error {
 	case m.Expires > 0 && m.Expires <= m.Delay:
 		return fmt.Errorf("it expires after %v, before its Delay of %v is over, so that no handler would ever get it", m.Expires, m.Delay)
 	}
-	return nil
+	return CheckScope(m)
 }
 
 // End is when a message expires that is published now, as settle.HeaderExpires has it: never earlier than it should.

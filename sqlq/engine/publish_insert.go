@@ -96,6 +96,8 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
 			steps = o.guard(steps, in.guards.probe)
 		}
 		switch {
+		case o.Unique != nil && o.Unique.Waiting:
+			steps = o.whileWaiting(in, steps)
 		case o.receipt != nil:
 			steps = o.returned(in, steps)
 		case o.Unique != nil:
@@ -200,6 +202,8 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			o.acknowledge()
 		case o.found == OnceTaken:
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
+		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
+			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
 		case o.found == OnceThere || !in.lacks || !lost():
 			o.acknowledge()
 			if o.tell {

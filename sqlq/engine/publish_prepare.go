@@ -15,6 +15,7 @@ type inserts struct {
 	layout    *Layout
 	plain     [2][2]*schema.Statement // indexed by explicit ID and by expiry; nil without an expiry column
 	once      *uniqueInserts          // for messages with a unique key; nil until needed
+	waiting   waitingInserts          // for keys that are held only while waiting; set with once
 	keyless   error                   // why unique keys are unsupported
 	fragility Fragility               // of a caller's transaction
 	lacks     bool                    // see [Layout.Lacks]

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -61,6 +62,9 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	if err := l.Misfit(RoleUnique, u.Key); err != nil {
 		return fmt.Errorf("cannot store Unique.Key: %w", err)
 	}
+	if lifetime.WhileWaiting(u) {
+		return in.waiting.scope(v.Unique, u)
+	}
 	if u.For == 0 {
 		return nil
 	}
@@ -102,6 +106,9 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 			return with, nil
 		}
 		if with.once, err = newUniqueInserts(l); err != nil {
+			return nil, err
+		}
+		if with.waiting, err = newWaitingInserts(l); err != nil {
 			return nil, err
 		}
 		if with.guards, err = compileGuards(l); err != nil {
@@ -151,7 +158,7 @@ func compileGuards(l *Layout) (g guards, err error) {
 func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	var steps []Step
 	for i := range rows {
-		if o, st := &rows[i], in.guards.peek; st != nil && o.Unique != nil && o.Unique.HoldFor == 0 {
+		if o, st := &rows[i], in.guards.peek; st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting {
 			steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(r Rows) error {
 				return driver.ScanOne(r, &o.Unique.Absent, &o.pins)
 			}})

@@ -17,6 +17,7 @@ import (
 const (
 	wordThere = "9223372036854775806"
 	wordTaken = "9223372036854775805"
+	wordFreed = "9223372036854775804" // the key was taken from a running row
 )
 
 // inserted has a row unless the last INSERT has left one of the words.
@@ -52,7 +53,7 @@ func (d dialect) newID(l *engine.Layout) string {
 	if !d.ReturnsID(l.Column(engine.RoleID)) {
 		return "NULL"
 	}
-	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s), NULL, LAST_INSERT_ID())", wordThere, wordTaken)
+	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s), NULL, LAST_INSERT_ID())", wordThere, wordTaken, wordFreed)
 }
 
 // share takes shared locks. Only these spellings accept NOWAIT and SKIP LOCKED, and each server
@@ -89,18 +90,49 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 	}
 }
 
+// onceResult selects the result of the last INSERT from the word that it has left.
+var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d ELSE %d END", wordThere, engine.OnceThere, wordTaken, engine.OnceTaken, engine.OnceDone)
+
+// sameKey returns the conditions that a row has exactly the key :unique, in any group and in the
+// group :group. They compare bytes, because a collation may ignore differences such as trailing
+// spaces.
+func sameKey(l *engine.Layout) (exact, same string) {
+	key := func(value string) string { return "CAST(CONVERT(" + value + " USING utf8mb4) AS BINARY)" }
+	exact = key(l.Q(engine.RoleUnique)) + " = " + key(":unique")
+	same = exact + " AND " + l.Q(engine.RoleUnique) + " = " + l.In(engine.RoleUnique, ":unique")
+	if l.Has(engine.RoleGroup) {
+		same += " AND " + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
+	}
+	return exact, same
+}
+
+// OnceWaiting inserts a row whose key is held only while it waits.
+//
+// It first locks the existing row by its id, as a settlement does: the INSERT locks the index entry
+// before the row, and could deadlock with one. A locking search by key would also lock the gap of an
+// absent key at REPEATABLE READ.
+func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
+	id, hasKey := l.Q(engine.RoleID), l.HasKey(":group")
+	_, same := sameKey(l)
+	there := fmt.Sprintf("LAST_INSERT_ID() = %s AND %s", wordThere, hasKey)
+	const noResult = ";\nSELECT NULL, NULL" // each text must have a result set
+	all := []string{
+		fmt.Sprintf("SELECT NULL, NULL FROM %s AS o WHERE o.%s = (SELECT t.%[2]s FROM %[1]s AS t WHERE %[3]s) FOR UPDATE", l.Ref(), id, hasKey),
+		fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, IF(%s, %s, %s), %s)) = %[6]s, NULL, %[2]s)",
+			row.Row(), l.Q(engine.RoleUnique), same, waits(""), wordThere, wordFreed, wordTaken) + noResult,
+		row.Select("FROM DUAL WHERE LAST_INSERT_ID() = " + wordFreed) + noResult,
+	}
+	if replace != "" {
+		all = append(all, fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), replace, there)+noResult)
+	}
+	return append(all, fmt.Sprintf("%s, COALESCE((SELECT %s FROM %s AS t WHERE %s FOR UPDATE), %s)", onceResult, l.Out(engine.RoleID, "t"), l.Ref(), there, d.newID(l)))
+}
+
 // keyedInsert is Once with more columns in its answer.
 func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []string {
-	answer := fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d ELSE %d END", wordThere, engine.OnceThere, wordTaken, engine.OnceTaken, engine.OnceDone)
 	all := []string{"DO LAST_INSERT_ID(0)"}
-	// A collation may take two keys for one, such as those that differ in a space at the end. The index keeps them apart, so that is told.
-	key := func(value string) string { return "CAST(CONVERT(" + value + " USING utf8mb4) AS BINARY)" }
-	exact := key(l.Q(engine.RoleUnique)) + " = " + key(":unique")
+	exact, same := sameKey(l)
 	if hold == nil {
-		same := exact + " AND " + l.Q(engine.RoleUnique) + " = " + l.In(engine.RoleUnique, ":unique")
-		if l.Has(engine.RoleGroup) {
-			same += " AND " + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
-		}
 		// It looks first, without a lock: what comes after waits for a handler that has the row locked.
 		look := fmt.Sprintf("FROM DUAL WHERE COALESCE((SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s), 0) = 0", wordThere, l.Ref(), same)
 		all = append(all, fmt.Sprintf("%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[2]s)",
@@ -112,7 +144,7 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []s
 				hold.Row(), unique, quote(until.Name), now(until), l.In(engine.RoleUnique, ":unique"), dialect{}.Later(until, ":hold_for"), exact, wordThere, wordTaken),
 			row.Select(inserted))
 	}
-	return []string{strings.Join(append(all, answer+more), ";\n")}
+	return []string{strings.Join(append(all, onceResult+more), ";\n")}
 }
 
 // KeepsApart implements engine.Dialect.

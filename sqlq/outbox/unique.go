@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -109,11 +110,14 @@ func (a *asked) read(rows engine.Rows) (err error) {
 // key adds to args what the statements about the message's key name, and returns those statements.
 func (b *Box) key(t *tables, m *settle.Message, args engine.Args) ([]string, error) {
 	u := &m.Unique
+	if lifetime.WhileWaiting(u) { // even a send that failed may have arrived
+		return nil, errors.New("Unique.Scope or Unique.Replace is set, but an outbox cannot see whether a consumer has started a message; publish to a queue table, or remove the setting")
+	}
 	if t.keyed == nil {
 		b.forget() // it may be there the next time
 		return nil, fmt.Errorf("Unique.Key is set, but %w", t.keyless)
 	}
-	key := fmt.Sprintf("%q %s", m.To, u.Key) // of one destination
+	key := destinationKey(m.To, u.Key)
 	if err := t.side.Misfit(engine.RoleUnique, key); err != nil {
 		return nil, fmt.Errorf("cannot store Unique.Key together with its destination: %w", err)
 	}

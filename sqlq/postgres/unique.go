@@ -59,6 +59,24 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 		engine.OnceThere, noID, l.Ref(), l.HasKey(":hold_group"), over)}
 }
 
+// OnceWaiting inserts a row whose key is held only while it waits. ON CONFLICT locks the existing
+// row even if it does not update it, and sees a row that is newer than the statement.
+func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
+	key, id, hasKey := l.Q(engine.RoleUnique), l.Out(engine.RoleID, "t"), l.HasKey(":group")
+	into := *row
+	into.Into += " AS t"
+	existing := fmt.Sprintf("SELECT %d, %s FROM %s AS t WHERE %s", engine.OnceThere, id, l.Ref(), hasKey)
+	if replace != "" {
+		existing = fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s RETURNING %d, %s", l.Ref(), replace, hasKey, engine.OnceThere, id)
+	}
+	return []string{
+		fmt.Sprintf("%s %s DO UPDATE SET %s = NULL WHERE NOT %s RETURNING CASE WHEN t.%[3]s IS NOT NULL THEN %[5]d END, CASE WHEN t.%[3]s IS NOT NULL THEN %[6]s END",
+			into.Row(), onKey(l), key, waits("t."), engine.OnceDone, id),
+		existing,
+		fmt.Sprintf("%s RETURNING %d, %s", row.Select(fmt.Sprintf("WHERE NOT EXISTS (SELECT 1 FROM %s AS t WHERE %s)", l.Ref(), hasKey)), engine.OnceDone, l.Out(engine.RoleID, "")),
+	}
+}
+
 // KeyGuards returns the statements around Once. A row lock needs the UPDATE privilege, which a role
 // that only publishes may lack. The role may differ in each transaction.
 func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {

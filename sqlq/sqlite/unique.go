@@ -49,6 +49,21 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 	}
 }
 
+// OnceWaiting inserts a row whose key is held only while it waits. The first statement takes the
+// write lock.
+func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
+	id, holder := l.Q(engine.RoleID), keyed(l, ":group")
+	existing := fmt.Sprintf("SELECT %d, %s FROM (%s)", engine.OnceThere, id, holder)
+	if replace != "" {
+		existing = fmt.Sprintf("UPDATE %s SET %s WHERE %s = (%s) RETURNING %d, %[3]s", l.Ref(), replace, id, holder, engine.OnceThere)
+	}
+	return []string{
+		fmt.Sprintf("UPDATE %s SET %s = NULL WHERE %s = (%s) AND NOT %s", l.Ref(), l.Q(engine.RoleUnique), id, holder, waits("")),
+		existing,
+		fmt.Sprintf("%s RETURNING %d, %s", row.Select("WHERE NOT EXISTS ("+holder+")"), engine.OnceDone, id),
+	}
+}
+
 // keyed finds the row that has the key.
 func keyed(l *engine.Layout, group string) string {
 	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :unique", l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleUnique))

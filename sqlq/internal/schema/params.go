@@ -101,6 +101,8 @@ type UniqueKey struct {
 	Group   string
 	ID      any
 	Absent  int64 // 1: the transaction sees no row with the key, see [KeyGuards]
+	Waiting bool  // the message holds the key only while it waits
+	Replace bool  // it replaces the waiting message; implies Waiting
 }
 
 // RowLists holds the values of many rows as parallel lists.

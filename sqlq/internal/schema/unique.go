@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -107,6 +108,9 @@ func UniqueInsertSQL(l *Layout, once UniqueInsertFunc, row *Insertion, timed boo
 
 // CheckUnique validates the Unique field of a message, independently of any table.
 func CheckUnique(m *settle.Message) error {
+	if err := lifetime.CheckScope(m); err != nil {
+		return err
+	}
 	switch u := &m.Unique; {
 	case u.Key == "" && u.For != 0:
 		return errors.New("Unique.For is set without Unique.Key")
@@ -186,4 +190,12 @@ func (l *Layout) HasKey(group string) string {
 		same += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, group))
 	}
 	return same
+}
+
+// LeaseColumn returns the quoted LockedUntil column whatever the form, or "" if there is none.
+func LeaseColumn(l *Layout) string {
+	if name := FirstOf(l.LockedUntil, l.leased); name != "" {
+		return l.d.Quote(name)
+	}
+	return ""
 }

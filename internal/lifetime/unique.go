@@ -1,0 +1,34 @@
+package lifetime
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+)
+
+// WhileWaiting reports whether a message holds its unique key only while it waits.
+func WhileWaiting(u *settle.Unique) bool { return u.Replace || u.Scope == settle.UniqueWhileWaiting }
+
+// CheckScope validates Unique.Scope and Unique.Replace against the other fields of a message.
+func CheckScope(m *settle.Message) error {
+	u, setting := &m.Unique, "Unique.Scope"
+	if u.Replace {
+		setting = "Unique.Replace"
+	}
+	switch {
+	case u.Scope > settle.UniqueWhileWaiting:
+		return fmt.Errorf("Unique.Scope %d is invalid; use UniqueUntilDone or UniqueWhileWaiting", u.Scope)
+	case !WhileWaiting(u):
+		return nil
+	case u.Key == "":
+		return fmt.Errorf("%s is set without Unique.Key; set the key", setting)
+	case u.For != 0:
+		return fmt.Errorf("%s and Unique.For are both set, but For holds the key whatever happens to the message; remove one", setting)
+	case u.Replace && u.Tell:
+		return errors.New("Unique.Replace and Unique.Tell are both set, but a replacement is not an error; remove Tell, and read Receipt.Duplicate instead")
+	case m.Expires > 0:
+		return fmt.Errorf("%s and Message.Expires are both set, but an expired message would block its successors; remove one", setting)
+	}
+	return nil
+}

@@ -1,0 +1,134 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file publishes messages that hold their unique key only while they wait.
+//
+// The publisher locks the row that has the key. If that row waits, the message is a duplicate or
+// replaces it, and no consumer can claim the row until the publisher's transaction ends. If the row
+// may be running, the publisher clears its key and inserts a successor. Consumers take no part, so
+// this needs no column and works with consumers of every release.
+
+// waitingInserter is a dialect that supports [settle.UniqueWhileWaiting].
+type waitingInserter interface {
+	// OnceWaiting returns the statements that insert row, which has the key :unique in the group
+	// :group. They lock an existing row with that key. If it does not meet the condition waits, they
+	// clear its key and insert row. Otherwise they apply the assignments in replace to it, if there
+	// are any. The argument of waits is the prefix for column names, such as "t.".
+	//
+	// Each statement returns no rows, or a row of two columns: [OnceDone] or another result, and the
+	// row id. The first result that is not NULL counts.
+	OnceWaiting(l *Layout, row *Insertion, waits func(prefix string) string, replace string) []string
+}
+
+// waitingInserts holds the statements of [waitingInserter].
+type waitingInserts struct {
+	statements  [2][2][]*schema.Statement // indexed by explicit ID and by Unique.Replace
+	unsupported error                     // why there are none
+}
+
+// newWaitingInserts compiles the statements for a table with a Unique column.
+func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
+	d, ok := schema.DialectOf(l).(waitingInserter)
+	_, advisory := l.Form.(sqlq.AdvisoryLock)
+	switch {
+	case !ok:
+		all.unsupported = fmt.Errorf("%s does not support it; use the default scope", schema.DialectOf(l).Name())
+	case l.Locked():
+		all.unsupported = errors.New("with the RowLock form a running message cannot give up its key; set Table.Form to Lease or AdvisoryLock")
+	case advisory && !l.Has(RoleAttempt):
+		all.unsupported = errors.New("with the AdvisoryLock form only an Attempt column shows that a message has started; set Table.Attempt, or use Lease")
+	}
+	if all.unsupported != nil {
+		return all, nil
+	}
+	waits := func(prefix string) string { return waitingCondition(l, prefix) }
+	for i, withID := range []bool{false, true} {
+		row := newInsertion(l, withID, true)
+		row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
+		for j, replace := range []string{"", replacement(l)} {
+			if all.statements[i][j], err = schema.CompileAll(l, d.OnceWaiting(l, row, waits, replace)); err != nil {
+				return all, err
+			}
+		}
+	}
+	return all, nil
+}
+
+// waitingCondition returns the condition that no handler can be running a row. It is never NULL.
+// A row that fails it needlessly costs an extra job; a row that meets it wrongly loses a change.
+//
+// An expired lease does not meet it, because its handler may still ack. A row that has had an
+// attempt meets it only during a retry delay: once due, it may be running under an advisory lock,
+// which a consumer can use even if this publisher's form is Lease.
+func waitingCondition(l *Layout, prefix string) string {
+	var all []string
+	if lease := schema.LeaseColumn(l); lease != "" {
+		all = append(all, prefix+lease+" IS NULL")
+	}
+	if l.Has(RoleProcessedAt) {
+		all = append(all, prefix+l.Q(RoleProcessedAt)+" IS NULL")
+	}
+	if l.Has(RoleAttempt) {
+		idle := fmt.Sprintf("COALESCE(%s%s, 1) <= 1", prefix, l.Q(RoleAttempt))
+		if l.Has(RoleLockedUntil) && l.Has(RoleRetryAfter) { // without a lease, Reschedule can delay a running row
+			idle += fmt.Sprintf(" OR %s%s > %s", prefix, l.Q(RoleRetryAfter), schema.DialectOf(l).Now(l.Column(RoleRetryAfter)))
+		}
+		all = append(all, "("+idle+")")
+	}
+	return "((" + strings.Join(all, " AND ") + ") IS TRUE)"
+}
+
+// replacement returns the assignments that make a waiting row a new message with the same row id.
+func replacement(l *Layout) string {
+	row := newInsertion(l, false, true)
+	if c := l.Column(RoleCreatedAt); l.Has(RoleCreatedAt) && c.Default && !c.ReadOnly {
+		row.Add(l.Q(RoleCreatedAt), schema.DialectOf(l).Now(c))
+	}
+	if l.Has(RoleCause) && !l.Column(RoleCause).NotNull {
+		row.Add(l.Q(RoleCause), "NULL")
+	}
+	if l.Has(RoleSnoozes) {
+		row.Add(l.Q(RoleSnoozes), "0")
+	}
+	set := make([]string, len(row.Columns))
+	for i, column := range row.Columns {
+		set[i] = column + " = " + row.Values[i]
+	}
+	return strings.Join(set, ", ")
+}
+
+// scope copies Unique.Scope and Unique.Replace into a row's values.
+func (all *waitingInserts) scope(key *schema.UniqueKey, u *settle.Unique) error {
+	switch {
+	case all.unsupported == nil:
+		key.Waiting, key.Replace = true, u.Replace
+		return nil
+	case u.Replace:
+		return fmt.Errorf("Unique.Replace is set, but %w", all.unsupported)
+	}
+	return fmt.Errorf("Unique.Scope is UniqueWhileWaiting, but %w", all.unsupported)
+}
+
+// whileWaiting adds the steps that publish a message which holds its key only while it waits.
+func (o *outgoing) whileWaiting(in *inserts, steps []Step) []Step {
+	o.found, o.rowID = OnceKeptOut, nil // unless a statement reports another result
+	read := func(rows Rows) error {
+		if o.found != OnceKeptOut {
+			return nil
+		}
+		return o.readID(rows)
+	}
+	for _, st := range in.waiting.statements[index(o.ID != nil)][index(o.Unique.Replace)] {
+		steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: read})
+	}
+	return steps
+}
