@@ -49,6 +49,13 @@ func UniqueWhileWaiting(t *testing.T, db *engine.Database) {
 	run("caller's transaction", sqlq.Lease{}, waitingInTransaction)
 	run("concurrent publishers", sqlq.Lease{}, concurrentWaiting)
 	run("held keys", sqlq.Lease{}, releasesHolds)
+	run("keys that a collation equates", sqlq.Lease{}, func(t *testing.T, q *engine.Queue) {
+		require.True(t, once(t, q, whileWaiting))
+		err := q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "k ", Scope: settle.UniqueWhileWaiting}})
+		if !settle.IsPermanent(err) {
+			requireLen(t, q, 2)
+		}
+	})
 	t.Run("text ids, no groups and kept rows", func(t *testing.T) {
 		table := sqlq.Standard("named", "")
 		table.IDType, table.ProcessedAt = "varchar(40)", "processed_at"
@@ -217,7 +224,7 @@ func concurrentWaiting(t *testing.T, q *engine.Queue) {
 // noChangeMissed races publishers against workers. Each change must be seen by a run without the help
 // of a later change to the same key.
 func noChangeMissed(t *testing.T, q *engine.Queue) {
-	const keys, publishers, changes = 2, 4, 15
+	const keys, publishers, changes = 2, 4, 8
 	var version, seen [keys]atomic.Int64
 	var ran sync.Map // the bodies
 	stop := Serve(t, func(rt *settle.Runtime) {

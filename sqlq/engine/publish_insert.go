@@ -17,6 +17,9 @@ import (
 
 // commitRows is the [sendFunc] that has a transaction of its own.
 func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) error {
+	if q.skipDuplicate(ctx, in, todo) {
+		return nil
+	}
 	keyed := false
 	for i := range todo {
 		if o := &todo[i]; o.Unique != nil {

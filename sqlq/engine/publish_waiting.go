@@ -1,12 +1,14 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -32,6 +34,7 @@ type waitingInserter interface {
 // waitingInserts holds the statements of [waitingInserter].
 type waitingInserts struct {
 	statements  [2][2][]*schema.Statement // indexed by explicit ID and by Unique.Replace
+	look        []*schema.Statement       // see [Queue.skipDuplicate]; nil for a database with one writer
 	unsupported error                     // why there are none
 }
 
@@ -60,7 +63,10 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 			}
 		}
 	}
-	return all, nil
+	if pin := l.KeyGuards(waits("t.")).Pin; pin != "" {
+		all.look, err = schema.CompileAll(l, []string{pin, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"))})
+	}
+	return all, err
 }
 
 // waitingCondition returns the condition that no handler can be running a row. It is never NULL.
@@ -131,4 +137,25 @@ func (o *outgoing) whileWaiting(in *inserts, steps []Step) []Step {
 		steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: read})
 	}
 	return steps
+}
+
+// skipDuplicate reports whether rows is a single duplicate of a waiting message, and then sets its
+// result. It takes only a brief shared lock. The usual statements hold an exclusive one until their
+// commit is durable, so the publishers of a hot key would keep consumers from claiming its job.
+func (q *Queue) skipDuplicate(ctx context.Context, in *inserts, rows []outgoing) bool {
+	if len(rows) != 1 || rows[0].Unique == nil || !rows[0].Unique.Waiting || rows[0].Unique.Replace || in.waiting.look == nil {
+		return false
+	}
+	o, pin, holder, waits := &rows[0], in.waiting.look[0], in.waiting.look[1], false
+	var key string // a collation may match another key
+	err := q.db.DB.Batch(ctx, []Step{
+		{SQL: pin.SQL, Args: pin.Args(&o.Values), Rows: func(r Rows) error { waits = r.Next(); return nil }},
+		{SQL: holder.SQL, Args: holder.Args(&o.Values), Rows: func(r Rows) error { return driver.ScanOne(r, &o.rowID, &key) }},
+	})
+	if err != nil || !waits || key != o.Unique.Key { // the usual statements report a lasting error
+		return false
+	}
+	o.found = OnceThere
+	q.reportResults(ctx, q.db.DB, in, rows)
+	return true
 }
