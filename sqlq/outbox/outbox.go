@@ -17,8 +17,7 @@
 //
 // Run one or more [Relay] values, in this process or another:
 //
-//	relay := &outbox.Relay{Box: box, Publisher: &rabbit.Publisher{Broker: broker}}
-//	err = relay.Run(ctx)
+//	rt.Add(&outbox.Relay{Box: box, Publisher: &rabbit.Publisher{Broker: broker}}) // or relay.Run(ctx)
 //
 // # Marking
 //

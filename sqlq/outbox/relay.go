@@ -67,6 +67,7 @@ type Relay struct {
 	StartTimeout time.Duration
 
 	standing *standing // of one Run
+	health   *health   // likewise
 }
 
 const (
@@ -89,12 +90,8 @@ const (
 
 // settings returns the relay with its defaults filled in, or what is refused.
 func (r Relay) settings() (Relay, error) {
-	name := "outbox: relay"
-	if r.Box != nil {
-		name = r.Box.name + ": relay"
-	}
 	refuse := func(setting, reason, fix string) (Relay, error) {
-		return r, &settle.ConfigError{Source: name, Setting: setting, Reason: reason, Fix: fix}
+		return r, &settle.ConfigError{Source: r.Name(), Setting: setting, Reason: reason, Fix: fix}
 	}
 	switch {
 	case r.Box == nil:
@@ -157,15 +154,25 @@ func (r *Relay) pause(sends int) time.Duration {
 // Run sends records until ctx ends, gives running publishes a few seconds to finish, and returns
 // nil. It returns an error only if it cannot start: a permanent [*settle.ConfigError] immediately,
 // and any other error after StartTimeout. Later errors are logged and retried.
-func (r *Relay) Run(ctx context.Context) error {
+//
+// To start and stop the relay with a runtime and include it in its health, pass it to
+// [settle.Runtime.Add] instead.
+func (r *Relay) Run(ctx context.Context) error { return r.Serve(ctx, func(error) {}) }
+
+// Serve implements [settle.Service]. It is like Run, and reports an error while the database or the
+// broker is unavailable.
+func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 	own, err := r.settings()
 	if err != nil {
 		return err
 	}
-	own.standing = new(standing)
+	own.standing, own.health = new(standing), &health{report: report}
 	began, started := time.Now(), false
 	for try := 1; ; try++ {
 		s, err := own.open(ctx)
+		if ctx.Err() == nil {
+			own.health.setDatabase(err)
+		}
 		var config *settle.ConfigError
 		final := errors.As(err, &config) && !config.MayPass
 		switch {
@@ -295,6 +302,9 @@ func (s *sending) notify(n settle.Notice) {
 		s.Box.voice.tell(slog.LevelError, "too many unclaimable records to skip", 1, "", n.Err)
 	case settle.NoticeFailed: // the session lives on for the records that it has in work
 		s.tellSetUp(n.Err)
+		s.health.setDatabase(n.Err)
+	case settle.NoticeReceiving:
+		s.health.idle(s.PublishTimeout + 2*s.MaxBackoff)
 	case settle.NoticeLost:
 		s.once.Do(func() { close(s.lost) })
 	}
@@ -340,6 +350,7 @@ func (s *sending) lane(ctx context.Context) {
 	for ctx.Err() == nil {
 		n, err := s.claim(ctx, buf)
 		if n > 0 {
+			s.health.setDatabase(nil)
 			moved, held := s.send(ctx, buf[:n])
 			clear(buf[:n])
 			switch {
@@ -351,12 +362,14 @@ func (s *sending) lane(ctx context.Context) {
 					sends = 0
 				}
 				sends++
+				s.health.setPublisher(held)
 				s.Box.tell(Event{Kind: EventHeld, Records: n, Err: held})
 				s.wait(ctx, sends)
 			case !moved: // all of it was put off, and the next may fare no better
 				s.wait(ctx, 1)
 			default:
 				sends = 0
+				s.health.setPublisher(nil)
 			}
 		}
 		switch {
@@ -366,6 +379,7 @@ func (s *sending) lane(ctx context.Context) {
 			return
 		default:
 			claims++
+			s.health.setDatabase(err)
 			s.Box.voice.tell(slog.LevelWarn, "claiming records failed; retrying", 1, "", err)
 			s.wait(ctx, claims)
 		}

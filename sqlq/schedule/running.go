@@ -26,9 +26,10 @@ type running struct {
 	// patience is how long a turn waits for an entry that somebody has locked.
 	patience time.Duration
 	// hold is how long a turn waits for its entries. The next goes without those that take longer.
-	hold time.Duration
-	room chan struct{}  // has a token for each entry at work
-	work sync.WaitGroup // of entries
+	hold   time.Duration
+	room   chan struct{}  // has a token for each entry at work
+	work   sync.WaitGroup // of entries
+	report func(error)    // see [settle.Service]
 }
 
 // plan is an entry and how it fares.
@@ -38,7 +39,8 @@ type plan struct {
 	failed int             // turns, one after the other
 	parsed map[string]When // the spellings of its siblings
 	complaint
-	busy atomic.Bool // it is at work, maybe for a turn that is over
+	failure atomic.Pointer[error] // of its last turn; nil: none
+	busy    atomic.Bool           // it is at work, maybe for a turn that is over
 }
 
 // complaint is what goes on failing.
@@ -85,10 +87,12 @@ func (r *running) run(ctx context.Context) error {
 		if err == nil {
 			wait, err = r.turn(ctx)
 		}
+		if ctx.Err() != nil {
+			return nil
+		}
+		r.report(r.health(err))
 		var config *settle.ConfigError
 		switch {
-		case ctx.Err() != nil:
-			return nil
 		case err == nil:
 			if !started {
 				r.warnAtStart(ctx)
@@ -115,6 +119,17 @@ func (r *running) run(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// health returns the error of a turn, together with those of the entries that are failing.
+func (r *running) health(turn error) error {
+	errs := []error{turn}
+	for _, p := range r.plans {
+		if err := p.failure.Load(); err != nil {
+			errs = append(errs, fmt.Errorf("entry %q: %w", p.Name, *err))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // warnAtStart warns of cron steps that are probably meant as intervals, and of a table that may lose
@@ -180,9 +195,11 @@ func (r *running) turnOf(ctx context.Context, p *plan, known map[string]stamp, n
 			r.Logger.ErrorContext(ctx, "schedule: publish failed; retrying", "entry", p.Name, "error", err)
 		}
 		p.failed++
+		p.failure.Store(&err)
 		return backoff.Delay(p.failed)
 	}
 	p.failed, p.told = 0, nil
+	p.failure.Store(nil)
 	if next.IsZero() {
 		return longest
 	}

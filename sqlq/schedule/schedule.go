@@ -11,7 +11,7 @@
 //		},
 //	}}}
 //	err := scheduler.CreateTable(ctx)
-//	err = scheduler.Run(ctx) // alongside Runtime.Run, until ctx ends
+//	rt.Add(scheduler) // or scheduler.Run(ctx)
 //
 // A table stores the last instant of each entry. A scheduler advances that instant and publishes
 // the message in one transaction, so a crash neither skips nor repeats a run. The database's clock
@@ -22,6 +22,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -88,11 +89,11 @@ const (
 
 // settings checks the fields and fills in the defaults.
 func (s *Scheduler) settings() (*running, error) {
-	r := &running{Scheduler: *s, patience: defaultPatience, hold: defaultHold, room: make(chan struct{}, sideBySide)}
+	r := &running{Scheduler: *s, patience: defaultPatience, hold: defaultHold, room: make(chan struct{}, sideBySide), report: func(error) {}}
 	if r.Table == "" {
 		r.Table = defaultTable
 	}
-	r.name = fmt.Sprintf("schedule: table %q", r.Table)
+	r.name = s.Name()
 	refuse := func(setting, reason, fix string) (*running, error) {
 		return nil, &settle.ConfigError{Source: r.name, Setting: setting, Reason: reason, Fix: fix}
 	}
@@ -160,11 +161,26 @@ func escape(text string) string {
 // Run publishes until ctx ends and then returns nil. It returns an error only if it cannot start: a
 // [*settle.ConfigError] immediately, and any other error after StartTimeout. Later errors are
 // logged and retried.
-func (s *Scheduler) Run(ctx context.Context) error {
+//
+// To start and stop the scheduler with a runtime and include it in its health, pass it to
+// [settle.Runtime.Add] instead.
+func (s *Scheduler) Run(ctx context.Context) error { return s.Serve(ctx, func(error) {}) }
+
+var _ settle.Service = (*Scheduler)(nil)
+
+// Name implements [settle.Service].
+func (s *Scheduler) Name() string {
+	return fmt.Sprintf("schedule: table %q", cmp.Or(s.Table, defaultTable))
+}
+
+// Serve implements [settle.Service]. It is like Run, and reports an error while the database is
+// unavailable or an entry cannot be published.
+func (s *Scheduler) Serve(ctx context.Context, report func(error)) error {
 	r, err := s.settings()
 	if err != nil {
 		return err
 	}
+	r.report = report
 	return r.run(ctx)
 }
 

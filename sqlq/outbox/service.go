@@ -1,0 +1,54 @@
+package outbox
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+var _ settle.Service = (*Relay)(nil)
+
+// Name implements [settle.Service].
+func (r *Relay) Name() string {
+	if r.Box == nil {
+		return "outbox: relay"
+	}
+	return r.Box.name + ": relay"
+}
+
+// health combines the state of a relay's database and publisher into its report.
+type health struct {
+	report func(error)
+
+	mu        sync.Mutex // guards the fields below
+	database  error
+	publisher error
+	published time.Time // when publisher was set
+}
+
+func (h *health) setDatabase(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.database = err
+	h.report(errors.Join(h.database, h.publisher))
+}
+
+func (h *health) setPublisher(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.publisher, h.published = err, time.Now()
+	h.report(errors.Join(h.database, h.publisher))
+}
+
+// idle records a poll that found nothing to send. It forgets a publisher's error that has not recurred
+// for the given time, because another relay may have sent the records since.
+func (h *health) idle(stale time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.database = nil; time.Since(h.published) > stale {
+		h.publisher = nil
+	}
+	h.report(h.publisher)
+}
