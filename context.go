@@ -39,6 +39,7 @@ func newSessionContext(epoch time.Time) (*sessionContext, context.CancelCauseFun
 type madeContext struct {
 	ended   bool
 	ctx     context.Context // nil: nobody has looked yet
+	untimed context.Context // ctx without the deadline
 	cancel  context.CancelCauseFunc
 	release context.CancelFunc // of the deadline; nil without one
 	cause   error
@@ -63,6 +64,18 @@ func (c *lazyContext) Takes(timeout time.Duration) {
 		timeout = -saturatingAdd(timeout, time.Since(c.parent.epoch))
 	}
 	c.deadline.Store(int64(timeout))
+}
+
+// Retime implements [overtime.Handler].
+func (c *lazyContext) Retime(timeout time.Duration) (untimed context.Context) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m := c.made.Load(); m != nil && m.ctx != nil {
+		c.Takes(timeout)
+		return m.untimed
+	}
+	c.begin(c.parent, timeout)
+	return nil
 }
 
 // overdue reports whether the deadline is over for so long that whoever looked at the context had time to end. Anybody may ask.
@@ -123,6 +136,7 @@ func (c *lazyContext) real() context.Context {
 	}
 	if m.ctx == nil {
 		m.ctx, m.cancel = context.WithCancelCause(c.parent.Context)
+		m.untimed = m.ctx
 		if at := c.deadline.Load(); at > 0 {
 			m.ctx, m.release = context.WithDeadlineCause(m.ctx, c.parent.epoch.Add(time.Duration(at)), ErrTimeout)
 		}

@@ -3,6 +3,7 @@ package settle
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"sync/atomic"
 	"time"
@@ -81,6 +82,16 @@ func (d *Delivery) Place() Place {
 		return Place{}
 	}
 	return d.work.sess.sub.place
+}
+
+// Logger returns the runtime's logger with attributes that identify the source and the message:
+// its id, attempt and type. It is based on slog.Default() if no Runtime received the delivery.
+func (d *Delivery) Logger() *slog.Logger {
+	logger := slog.Default()
+	if d.work.sess != nil {
+		logger = d.work.sess.sub.logger
+	}
+	return slog.New(logger.Handler().WithAttrs(d.identify(nil)))
 }
 
 // Headers are the metadata of a message. String values work on every backend; each backend

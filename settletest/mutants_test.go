@@ -97,6 +97,15 @@ var mutants = []struct {
 	{RuleDelayCap, "dead letters are lost", "the dead letters are []", losesDeadLetters},
 	{RuleDelayTooLong, "what cannot be delayed is lost", "was not redelivered immediately", mutant{delay: settle.NoDelay, verdict: losesRetries.verdict}},
 	{RuleDelayTooLong, "what is delayed too long is lost", "was not redelivered immediately", mutant{longest: time.Hour, verdict: losesRetries.verdict}},
+	{RuleSnooze, "a snooze is a retry", "and should be 4 times", snoozesAreRetries},
+	{RuleSnooze, "the broker comes early", "and 50ms was asked", mutant{delay: settle.DelayBySource, verdict: func(_ *mutated, s *settle.Settlement) {
+		s.Verdict.Delay /= 4
+	}}},
+	{RuleSnoozeCount, "a deferral counts", "Delivery.Snoozes was [0 1 2 2 3]", mutant{verdict: func(_ *mutated, s *settle.Settlement) {
+		s.Verdict.Deferred = false
+	}}},
+	{RuleSnoozeCount, "a snooze is a retry", "the attempts were [1 2 3 4 5]", snoozesAreRetries},
+	{RuleSnoozeRestart, "a snooze is a retry", "with the attempts [1 2]", snoozesAreRetries},
 	{RuleExpires, "a retry forgets when the message expires", "and should be 1 time", mutant{arrive: func(_ *mutated, d *settle.Delivery) {
 		if d.Attempt > 1 {
 			d.Expires = time.Time{}
@@ -520,3 +529,9 @@ var (
 		return m.Consumer.Close(context.Background())
 	}}
 )
+
+var snoozesAreRetries = mutant{verdict: func(_ *mutated, s *settle.Settlement) {
+	if s.Verdict.Action == settle.ActionSnooze {
+		s.Verdict.Action = settle.ActionRetry
+	}
+}}

@@ -125,6 +125,10 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 			gaps: gap("nothing tells while every worker is busy", RuleSeverContext),
 		},
 		{
+			name:   "a source that predates ActionSnooze",
+			mutant: mutant{delay: settle.DelayBySource, traits: func(_ *mutated, t *settle.Traits) { t.Snoozes = false }},
+		},
+		{
 			name: "many receivers and settlers",
 			mutant: mutant{traits: func(_ *mutated, t *settle.Traits) {
 				t.Receivers, t.Settlers, t.MaxReceive, t.MaxSettle = 4, 4, 3, 2

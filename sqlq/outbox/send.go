@@ -259,18 +259,24 @@ func (s *sending) address(r *record) {
 		headers = make(settle.Headers, 1)
 	}
 	m.Headers = headers
-	engine.Unpack(m)
+	unpack(m)
 	m.ID = cmp.Or(m.ID, r.text)
-	if p, ok := headers[priorityHeader].(int64); ok {
-		m.Priority = int(p)
-	}
-	delete(headers, priorityHeader)
 	delete(headers, s.Box.o.Header) // it may have come with another message
 	delete(headers, formerHeader)
 	if s.Done == OnMark { // else a consumer would find the mark that the confirm makes
 		headers[s.Box.o.Header] = r.text
 	}
 	m.Headers = headers
+}
+
+// unpack moves the fields that a record stores in its headers back into m.
+func unpack(m *settle.Message) {
+	headers := m.Headers
+	engine.Unpack(m)
+	if p, ok := headers[priorityHeader].(int64); ok {
+		m.Priority = int(p)
+	}
+	delete(headers, priorityHeader)
 }
 
 // decide reports whether a record is to be sent, and gives its verdict to one that is not.

@@ -1,0 +1,170 @@
+package job
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// Enqueue publishes one job and returns its id. Its errors are those of [settle.Publisher].
+//
+// On a queue table the id is the row id, which Get, Cancel and Reschedule take. For a duplicate it
+// is the id of the existing job, if that is known. On other publishers the id is Message.ID, which
+// is random unless [ID] sets it.
+func (t *Type[T]) Enqueue(ctx context.Context, to settle.Publisher, args T, options ...Option) (id string, err error) {
+	m, err := t.Message(args, options...)
+	if err != nil {
+		return "", err
+	}
+	switch to := to.(type) {
+	case nil:
+		return "", settle.Permanent(fmt.Errorf("job %q: the publisher is nil; pass a queue, a publisher or an outbox", t.name))
+	case sqlq.Enqueuer:
+		var receipts []sqlq.Receipt
+		if receipts, err = to.Enqueue(ctx, m); len(receipts) > 0 {
+			id = receipts[0].ID
+		}
+	default:
+		if m.ID == "" {
+			m.ID = rand.Text()
+		}
+		id, err = m.ID, to.Publish(ctx, m)
+	}
+	if err != nil {
+		err = fmt.Errorf("job %q: %w", t.name, err)
+	}
+	return id, err
+}
+
+// Message returns a job as a message without publishing it. Use it to enqueue many jobs, of any
+// types, in one Publish call. Its error is marked with [settle.Permanent].
+func (t *Type[T]) Message(args T, options ...Option) (m settle.Message, err error) {
+	m = settle.Message{Type: t.name, ContentType: t.contentType}
+	if m.Body, err = t.encode(args); err != nil {
+		return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: cannot encode %T: %w", t.name, args, err))
+	}
+	for _, all := range [][]Option{t.defaults, options} {
+		for _, apply := range all {
+			if err := apply(&m); err != nil {
+				return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: %w", t.name, err))
+			}
+		}
+	}
+	if m.Unique.Key != "" {
+		m.Unique.Key = t.UniqueKey(m.Unique.Key)
+	}
+	return m, nil
+}
+
+// Periodic returns the Message function of a schedule.Entry that enqueues this type. args computes
+// the arguments for an instant; if it is nil, they are the zero T. If a job cannot be encoded, the
+// function panics, which the scheduler logs and retries.
+func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at time.Time) settle.Message {
+	return func(at time.Time) settle.Message {
+		var v T
+		if args != nil {
+			v = args(at)
+		}
+		m, err := t.Message(v, options...)
+		if err != nil {
+			panic(err)
+		}
+		return m
+	}
+}
+
+// UniqueKey returns the Unique.Key that is stored for a key of this type, which GetUnique takes. It
+// starts with the type's name, so equal keys of different types do not conflict.
+func (t *Type[T]) UniqueKey(key string) string { return t.name + ":" + key }
+
+// Option sets fields of a job's message; see [settle.Message] for their meaning. You can write a
+// custom Option for any other field.
+type Option func(*settle.Message) error
+
+func set(change func(*settle.Message)) Option {
+	return func(m *settle.Message) error {
+		change(m)
+		return nil
+	}
+}
+
+// Delay runs the job no earlier than d from now.
+func Delay(d time.Duration) Option { return set(func(m *settle.Message) { m.Delay = max(d, 0) }) }
+
+// At runs the job no earlier than the given time, by this process's clock.
+func At(t time.Time) Option { return set(func(m *settle.Message) { m.Delay = max(time.Until(t), 0) }) }
+
+// Expires drops the job if it has not started within d.
+func Expires(d time.Duration) Option { return set(func(m *settle.Message) { m.Expires = d }) }
+
+// Priority sets the priority. Higher values run first.
+func Priority(p int) Option { return set(func(m *settle.Message) { m.Priority = p }) }
+
+// Key sets the ordering key, which lanes, FIFO queues and shared limits can use.
+func Key(key string) Option { return set(func(m *settle.Message) { m.Key = key }) }
+
+// ID sets Message.ID, which an inbox deduplicates by.
+func ID(id string) Option { return set(func(m *settle.Message) { m.ID = id }) }
+
+// To sets the destination: a routing key, a topic, or a group in a queue table.
+func To(destination string) Option { return set(func(m *settle.Message) { m.To = destination }) }
+
+// Header adds a header, such as a tenant id.
+func Header(name string, value any) Option {
+	return set(func(m *settle.Message) {
+		if m.Headers == nil {
+			m.Headers = settle.Headers{}
+		}
+		m.Headers[name] = value
+	})
+}
+
+// Unique skips the job if one of the same type and key is waiting, running or between retries.
+// Queue tables and the outbox support unique jobs.
+func Unique(key string) Option { return unique(settle.Unique{Key: key}) }
+
+// UniqueWhileWaiting skips the job if one of the same type and key is waiting. A job that is running
+// does not count, so a change that is made during a run gets its own job.
+func UniqueWhileWaiting(key string) Option {
+	return unique(settle.Unique{Key: key, Scope: settle.UniqueWhileWaiting})
+}
+
+// UniqueFor skips the job if one of the same type and key was enqueued within the last d.
+func UniqueFor(key string, d time.Duration) Option {
+	if d <= 0 {
+		return func(*settle.Message) error {
+			return fmt.Errorf("UniqueFor: %v is not positive; pass a period, or use Unique", d)
+		}
+	}
+	return unique(settle.Unique{Key: key, For: d})
+}
+
+// Debounce delays the job by d, and replaces a waiting job of the same type and key. A burst of jobs
+// thus runs once, with the last arguments, d after it ends.
+func Debounce(key string, d time.Duration) Option {
+	replace := unique(settle.Unique{Key: key, Replace: true})
+	return func(m *settle.Message) error {
+		m.Delay = max(d, 0)
+		return replace(m)
+	}
+}
+
+// ReportDuplicate makes Enqueue return [settle.ErrDuplicate] if it skips a unique job.
+func ReportDuplicate() Option { return set(func(m *settle.Message) { m.Unique.Tell = true }) }
+
+func unique(u settle.Unique) Option {
+	return func(m *settle.Message) error {
+		if u.Key == "" {
+			return errors.New("the unique key is empty; pass the value that identifies the job")
+		}
+		tell := m.Unique.Tell
+		m.Unique = u
+		m.Unique.Tell = tell
+		return nil
+	}
+}

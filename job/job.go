@@ -1,0 +1,189 @@
+// Package job adds typed background jobs to settle. One declaration gives a typed enqueue and a typed
+// handler, on every backend.
+//
+// # Defining and enqueuing
+//
+// Declare each job type once, in a package that producers and workers share:
+//
+//	var SendEmail = job.Define[Email]("email.send", job.Timeout(time.Minute))
+//
+// [Type.Enqueue] takes any [settle.Publisher]: a queue table, a RabbitMQ or Pulsar publisher, or an
+// outbox. The In method of a queue table or an outbox enqueues in your own transaction:
+//
+//	id, err := SendEmail.Enqueue(ctx, emails.In(tx), Email{To: "a@example.com"}, job.Delay(time.Minute))
+//
+// # Handling
+//
+// A [Router] passes each message to the handler of its type. [Type.Work] registers a function that
+// returns an error, and [Type.Handle] one that returns an outcome:
+//
+//	router := job.NewRouter()
+//	SendEmail.Work(router, func(ctx context.Context, e Email, d *settle.Delivery) error {
+//		return deliver(ctx, e)
+//	})
+//	rt.Handle(emails, router.Handler(), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
+//
+// A [TxRouter] does the same for handlers that run in a database transaction or an inbox.
+//
+// A job is an ordinary message: Message.Type is the name of its type, and the body is its arguments
+// in JSON, or in the format of a [Codec]. Programs in other languages can enqueue jobs too.
+//
+// # Deploys
+//
+// A worker snoozes jobs of a type that it does not know, so a new type can be enqueued before every
+// worker has it; see [Router].UnknownGrace. To rename a type, use [FormerNames].
+//
+// Package job/jobtest has helpers for unit tests.
+package job
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/body"
+)
+
+// Type is a job type whose arguments are a T. Create it with [Define]. It is safe for concurrent
+// use.
+type Type[T any] struct {
+	policy
+	contentType string
+	encode      func(T) ([]byte, error)
+	decode      func(*settle.Delivery) (T, error)
+}
+
+// Codec converts the arguments of a job to and from a message body.
+type Codec[T any] struct {
+	// ContentType is the MIME type of the body, such as "application/x-protobuf".
+	ContentType string
+	Marshal     func(T) ([]byte, error)
+	// Unmarshal must not modify the body. If it fails, the job is dead-lettered.
+	Unmarshal func([]byte) (T, error)
+}
+
+// Define declares a job type whose arguments are encoded as JSON and decoded as by [settle.JSON].
+// The name is stored in every job, so keep it stable. Define panics if the name or a setting is
+// invalid; call it in a package-level variable.
+func Define[T any](name string, settings ...Setting) *Type[T] {
+	return &Type[T]{
+		policy:      newPolicy(name, settings),
+		contentType: "application/json",
+		encode:      func(v T) ([]byte, error) { return json.Marshal(v) },
+		decode: func(d *settle.Delivery) (v T, err error) {
+			err = body.Unmarshal(d.Body, d.ContentEncoding, &v)
+			return v, err
+		},
+	}
+}
+
+// DefineWith is like [Define] with another codec than JSON.
+func DefineWith[T any](name string, codec Codec[T], settings ...Setting) *Type[T] {
+	if codec.Marshal == nil || codec.Unmarshal == nil {
+		reject(name, "Codec", "Marshal or Unmarshal is nil", "set both, or use Define for JSON")
+	}
+	return &Type[T]{
+		policy:      newPolicy(name, settings),
+		contentType: codec.ContentType,
+		encode:      codec.Marshal,
+		decode:      func(d *settle.Delivery) (T, error) { return codec.Unmarshal(d.Body) },
+	}
+}
+
+// Name returns the name of the type, which is the Message.Type of its jobs.
+func (t *Type[T]) Name() string { return t.name }
+
+// Decode returns the arguments in the body of d. It does not check d.Type. Use it in a
+// [settle.BatchHandler] or in middleware. Its error is marked with [settle.Permanent].
+func (t *Type[T]) Decode(d *settle.Delivery) (T, error) {
+	v, err := t.decode(d)
+	if err != nil {
+		err = settle.Permanent(fmt.Errorf("job %q: cannot decode the body into %T: %w", t.name, v, err))
+	}
+	return v, err
+}
+
+// Setting configures a job type; see [Define].
+type Setting func(*policy)
+
+// policy is the part of a Type that does not depend on its arguments.
+type policy struct {
+	name        string
+	former      []string
+	timeout     time.Duration
+	backoff     *settle.Backoff // nil: not set
+	maxAttempts int
+	defaults    []Option
+}
+
+// Timeout cancels the handler's context after d, with the cause [settle.ErrTimeout]. It replaces
+// Options.Timeout for this type. In a [TxRouter], Options.Timeout bounds the transaction, so the
+// shorter of the two applies.
+func Timeout(d time.Duration) Setting { return func(p *policy) { p.timeout = d } }
+
+// Backoff sets the delay after an error, and after a [settle.Retry] without a delay of its own. By
+// default, errors use the zero [settle.Backoff] and Retry is immediate.
+func Backoff(b settle.Backoff) Setting { return func(p *policy) { p.backoff = &b } }
+
+// MaxAttempts dead-letters a job when its attempt n fails. It can only lower Options.MaxAttempts,
+// which the broker enforces. Set that too: some queues count attempts only with it.
+func MaxAttempts(n int) Setting { return func(p *policy) { p.maxAttempts = n } }
+
+// FormerNames also routes jobs with these names to the type's handler. Keep a former name until no
+// job with it is left, including dead letters that you may redrive.
+func FormerNames(names ...string) Setting {
+	return func(p *policy) { p.former = append(p.former, names...) }
+}
+
+// Defaults applies options to every job of the type, before those of the Enqueue call.
+func Defaults(options ...Option) Setting {
+	return func(p *policy) { p.defaults = append(p.defaults, options...) }
+}
+
+// maxName is the longest type that RabbitMQ carries, in bytes.
+const maxName = 255
+
+func newPolicy(name string, settings []Setting) policy {
+	p := policy{name: name}
+	for _, set := range settings {
+		set(&p)
+	}
+	switch {
+	case p.timeout < 0:
+		reject(name, "Timeout", fmt.Sprintf("%v is negative", p.timeout), "use a positive value, or remove it")
+	case p.maxAttempts < 0:
+		reject(name, "MaxAttempts", fmt.Sprintf("%d is negative", p.maxAttempts), "use a positive value, or remove it")
+	}
+	for _, n := range p.names() {
+		if n == "" || len(n) > maxName || !utf8.ValidString(n) || strings.ContainsFunc(n, unicode.IsControl) {
+			reject(name, "name", fmt.Sprintf("%q is invalid", n), fmt.Sprintf(`use 1 to %d bytes of printable text, such as "email.send"`, maxName))
+		}
+	}
+	for _, n := range p.names() {
+		defined.Store(n, nil)
+	}
+	return p
+}
+
+func (p *policy) names() []string { return append([]string{p.name}, p.former...) }
+
+// reject panics with a ConfigError. Definitions and routes are fixed in the program, so an invalid one
+// fails when it starts.
+func reject(name, setting, reason, fix string) {
+	panic(&settle.ConfigError{Source: fmt.Sprintf("job %q", name), Setting: setting, Reason: reason, Fix: fix})
+}
+
+// defined has the names of all types in the program.
+var defined sync.Map
+
+// Defined reports whether this program defines a type with this name or former name. Message.Type
+// can be any text, so check it before you use it as a metric label.
+func Defined(name string) bool {
+	_, ok := defined.Load(name)
+	return ok
+}

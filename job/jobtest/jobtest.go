@@ -1,0 +1,152 @@
+// Package jobtest has helpers for unit tests of typed jobs. They need no fake and no running
+// worker.
+//
+// Check that code has enqueued a job, here in a transaction that the test rolls back:
+//
+//	err := signUp(ctx, tx, "a@example.com")
+//	email := jobtest.RequireEnqueued(t, emails.In(tx), SendEmail)
+//	// email.Args.To == "a@example.com"
+//
+// Run the handler of one job:
+//
+//	outcome := jobtest.Run(t, router, SendEmail, Email{To: "a@example.com"})
+//	// outcome.Action() == settle.ActionAck
+//
+// The queue may be a queue table, an outbox's Publisher, the result of their In methods, or a queue of
+// package settlemem, which stands in for RabbitMQ and Pulsar.
+package jobtest
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// Job is an enqueued job.
+type Job[T any] struct {
+	Args T
+	// Message is the stored message. Its Delay is the time that remains until the job is due.
+	Message settle.Message
+}
+
+// Enqueued returns the unfinished jobs of a type in the queue, oldest first. Delayed jobs are
+// included. It fails the test if the queue cannot be read or a job cannot be decoded.
+func Enqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) []Job[T] {
+	t.Helper()
+	jobs, _ := find(t, queue, typ)
+	return jobs
+}
+
+// RequireEnqueued returns the job of a type in the queue. It fails the test unless there is exactly
+// one.
+func RequireEnqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) Job[T] {
+	t.Helper()
+	jobs, types := find(t, queue, typ)
+	if len(jobs) != 1 {
+		t.Fatalf("jobtest: found %d jobs of type %q, want 1; the queue has these types: %v", len(jobs), typ.Name(), types)
+	}
+	return jobs[0]
+}
+
+// RequireNotEnqueued fails the test if the queue has a job of the type.
+func RequireNotEnqueued[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) {
+	t.Helper()
+	if jobs, _ := find(t, queue, typ); len(jobs) > 0 {
+		t.Fatalf("jobtest: found %d jobs of type %q, want none; the first has the arguments %+v", len(jobs), typ.Name(), jobs[0].Args)
+	}
+}
+
+// find returns the jobs of one type, and the number of jobs of each type.
+func find[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) (jobs []Job[T], types map[string]int) {
+	t.Helper()
+	all, err := pending(context.Background(), queue)
+	if err != nil {
+		t.Fatalf("jobtest: reading the queue: %v", err)
+	}
+	types = make(map[string]int)
+	for _, m := range all {
+		if types[m.Type]++; m.Type != typ.Name() {
+			continue
+		}
+		args, err := typ.Decode(deliveryOf(m))
+		if err != nil {
+			t.Fatalf("jobtest: %v", err)
+		}
+		jobs = append(jobs, Job[T]{Args: args, Message: m})
+	}
+	return jobs, types
+}
+
+func pending(ctx context.Context, queue settle.Publisher) (all []settle.Message, err error) {
+	switch q := queue.(type) {
+	case interface {
+		Pending(context.Context) ([]settle.Message, error)
+	}:
+		return q.Pending(ctx)
+	case interface {
+		List(context.Context, sqlq.Selection) ([]sqlq.Info, string, error)
+	}:
+		for after := ""; ; {
+			var page []sqlq.Info
+			page, after, err = q.List(ctx, sqlq.Selection{After: after})
+			for _, info := range page {
+				if info.State == sqlq.StateDelayed {
+					info.Message.Delay = max(time.Until(info.Due), 0)
+				}
+				if info.State != sqlq.StateProcessed {
+					all = append(all, info.Message)
+				}
+			}
+			if after == "" || err != nil {
+				return all, err
+			}
+		}
+	}
+	return nil, fmt.Errorf("%T cannot list its messages; use a queue table, an outbox or a queue of package settlemem", queue)
+}
+
+// Delivery returns the first delivery of a job, with its arguments encoded. Change its fields, such
+// as Attempt or Snoozes, and pass it to the router's Handler to test later deliveries.
+func Delivery[T any](t testing.TB, typ *job.Type[T], args T, options ...job.Option) *settle.Delivery {
+	t.Helper()
+	m, err := typ.Message(args, options...)
+	if err != nil {
+		t.Fatalf("jobtest: %v", err)
+	}
+	return deliveryOf(m)
+}
+
+func deliveryOf(m settle.Message) *settle.Delivery {
+	return &settle.Delivery{
+		ID: m.ID, Key: m.Key, Body: m.Body, Headers: m.Headers, Attempt: 1, Published: time.Now(),
+		CorrelationID: m.CorrelationID, Type: m.Type, ContentType: m.ContentType, ContentEncoding: m.ContentEncoding, ReplyTo: m.ReplyTo,
+	}
+}
+
+// Run encodes a job, passes it through the router, and returns the handler's outcome. The type's
+// timeout, backoff and attempt limit apply. Run fails the test if the router has no handler for the
+// type.
+func Run[T any](t testing.TB, router *job.Router, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
+	t.Helper()
+	requireRoute(t, router, typ.Name())
+	return router.Handler()(t.Context(), Delivery(t, typ, args, options...))
+}
+
+// RunTx is like [Run] for a handler that runs in tx. It neither commits nor rolls back.
+func RunTx[Tx, T any](t testing.TB, router *job.TxRouter[Tx], tx Tx, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
+	t.Helper()
+	requireRoute(t, &router.Router, typ.Name())
+	return router.Handler()(t.Context(), tx, Delivery(t, typ, args, options...))
+}
+
+func requireRoute(t testing.TB, router *job.Router, name string) {
+	t.Helper()
+	if !router.Handles(name) {
+		t.Fatalf("jobtest: the router has no handler for type %q", name)
+	}
+}

@@ -1,0 +1,157 @@
+package job
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/body"
+)
+
+// Router passes each message to the handler of its type. The zero value is ready to use. Set its
+// fields before the runtime starts. Its methods are safe for concurrent use.
+type Router struct {
+	// UnknownGrace is how long jobs of a type without a handler are snoozed, so that a newer worker
+	// can take them during a rolling deploy. After that they are dead-lettered with
+	// [ErrUnknownType]. The default is one hour. A negative value dead-letters them immediately.
+	UnknownGrace time.Duration
+	// Untyped, if set, handles messages without a Type, such as those enqueued before the queue had
+	// typed jobs. Otherwise they count as an unknown type.
+	Untyped settle.Handler
+
+	mu      sync.Mutex // serializes changes of routes
+	routes  atomic.Pointer[map[string]*route]
+	unknown unknownTypes
+}
+
+// NewRouter returns an empty router.
+func NewRouter() *Router { return new(Router) }
+
+// Routes is a [*Router] or a [*TxRouter].
+type Routes interface{ router() *Router }
+
+func (r *Router) router() *Router { return r }
+
+// Handler returns the handler to pass to [settle.Runtime.Handle]. It also serves types that are
+// registered later. A body that cannot be decoded is dead-lettered.
+func (r *Router) Handler() settle.Handler {
+	h := func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, nil, d) }
+	body.MarkDecoder(h)
+	return h
+}
+
+// Handles reports whether the router has a handler for this name or former name.
+func (r *Router) Handles(name string) bool { return r.route(name) != nil }
+
+func (r *Router) route(name string) *route {
+	if routes := r.routes.Load(); routes != nil {
+		return (*routes)[name]
+	}
+	return nil
+}
+
+// dispatch handles d. tx is nil outside a TxRouter.
+func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
+	if route := r.route(d.Type); route != nil {
+		return route.run(ctx, tx, d)
+	}
+	if d.Type == "" && r.Untyped != nil {
+		return r.Untyped(ctx, d)
+	}
+	return r.unknown.outcome(d, r.UnknownGrace)
+}
+
+// add registers a handler under all names of its type.
+func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, *settle.Delivery) settle.Outcome) {
+	if missing {
+		reject(p.name, "handler", "it is nil", "pass a function")
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	routes := make(map[string]*route)
+	if old := r.routes.Load(); old != nil {
+		routes = maps.Clone(*old)
+	}
+	added := &route{policy: p, handle: handle}
+	for _, name := range p.names() {
+		if other := routes[name]; other != nil && other != added {
+			reject(p.name, "route", fmt.Sprintf("the router already passes %q to job %q", name, other.name), "register each name and former name once")
+		}
+		routes[name] = added
+	}
+	r.routes.Store(&routes)
+}
+
+// Handle registers a handler that returns an outcome. It panics with a [*settle.ConfigError] if the
+// router already has a handler for one of the type's names.
+func (t *Type[T]) Handle(r Routes, handler func(ctx context.Context, args T, d *settle.Delivery) settle.Outcome) {
+	r.router().add(&t.policy, handler == nil, func(ctx context.Context, _ any, d *settle.Delivery) settle.Outcome {
+		args, err := t.Decode(d)
+		if err != nil {
+			return settle.DeadLetter(err)
+		}
+		return handler(ctx, args, d)
+	})
+}
+
+// Work is like [Type.Handle] for a handler that returns an error. Nil acknowledges the job. An error
+// marked with [settle.Permanent] dead-letters it, [Snooze] postpones it, and any other error retries
+// it with the type's [Backoff].
+func (t *Type[T]) Work(r Routes, handler func(ctx context.Context, args T, d *settle.Delivery) error) {
+	if handler == nil {
+		t.Handle(r, nil)
+	}
+	t.Handle(r, func(ctx context.Context, args T, d *settle.Delivery) settle.Outcome {
+		return t.outcome(d, handler(ctx, args, d))
+	})
+}
+
+// Snooze returns the error that makes a Work handler postpone its job by d. It is not a failure and
+// spends no attempt; see [settle.Snooze].
+func Snooze(d time.Duration) error { return &settle.SnoozeError{Delay: d} }
+
+// TxRouter is a [Router] for handlers that run in a transaction of type Tx, such as pgx.Tx or
+// *sql.Tx. Register them with [HandleTx] and [WorkTx]. It also accepts handlers that ignore the
+// transaction.
+//
+//	router := job.NewTxRouter[pgx.Tx]()
+//	job.WorkTx(router, Transfer, func(ctx context.Context, tx pgx.Tx, t TransferArgs, d *settle.Delivery) error { ... })
+//	postgres.HandleTx(rt, queue, router.Handler(), options) // or inbox.Handle(rt, source, ...)
+type TxRouter[Tx any] struct{ Router }
+
+// NewTxRouter returns an empty router for transactional handlers.
+func NewTxRouter[Tx any]() *TxRouter[Tx] { return new(TxRouter[Tx]) }
+
+// Handler returns the handler to pass to HandleTx of a database package, or to an inbox.
+func (r *TxRouter[Tx]) Handler() func(context.Context, Tx, *settle.Delivery) settle.Outcome {
+	return func(ctx context.Context, tx Tx, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, tx, d) }
+}
+
+// HandleTx is like [Type.Handle] for a handler that runs in the transaction. Only an Ack commits.
+func HandleTx[Tx, T any](r *TxRouter[Tx], t *Type[T], handler func(ctx context.Context, tx Tx, args T, d *settle.Delivery) settle.Outcome) {
+	r.add(&t.policy, handler == nil, func(ctx context.Context, given any, d *settle.Delivery) settle.Outcome {
+		tx, ok := given.(Tx)
+		if !ok {
+			return settle.Retry(fmt.Errorf("job %q: the handler has no transaction; pass TxRouter.Handler to HandleTx or to an inbox", t.name))
+		}
+		args, err := t.Decode(d)
+		if err != nil {
+			return settle.DeadLetter(err)
+		}
+		return handler(ctx, tx, args, d)
+	})
+}
+
+// WorkTx is like [Type.Work] for a handler that runs in the transaction. Only a nil result commits.
+func WorkTx[Tx, T any](r *TxRouter[Tx], t *Type[T], handler func(ctx context.Context, tx Tx, args T, d *settle.Delivery) error) {
+	if handler == nil {
+		HandleTx(r, t, nil)
+	}
+	HandleTx(r, t, func(ctx context.Context, tx Tx, args T, d *settle.Delivery) settle.Outcome {
+		return t.outcome(d, handler(ctx, tx, args, d))
+	})
+}

@@ -1,0 +1,36 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// TxPublisher is a [settle.Publisher] that enqueues in a caller's transaction. It is valid until that
+// transaction ends, and is as safe for concurrent use as the transaction is.
+type TxPublisher struct {
+	q  *Queue
+	tx Execer
+}
+
+var _ sqlq.Enqueuer = TxPublisher{}
+
+// PublisherIn returns a publisher that enqueues in tx. The In method of a database package's queue
+// calls it with the driver's transaction type.
+func (q *Queue) PublisherIn(tx Execer) TxPublisher { return TxPublisher{q, tx} }
+
+// Publish is [Queue.PublishIn]. The messages become visible when the transaction commits.
+func (p TxPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	return p.q.PublishIn(ctx, p.tx, msgs...)
+}
+
+// Enqueue is [Queue.EnqueueIn].
+func (p TxPublisher) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sqlq.Receipt, error) {
+	return p.q.EnqueueIn(ctx, p.tx, msgs...)
+}
+
+// List is [Queue.ListIn]. It includes the messages that the transaction has enqueued.
+func (p TxPublisher) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
+	return p.q.ListIn(ctx, p.tx, s)
+}

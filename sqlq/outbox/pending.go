@@ -1,0 +1,83 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// In returns a publisher that records in tx, such as postgres.Tx(tx); see [Box.Record]. Pass it to
+// Enqueue of a job type, or to any function that takes a settle.Publisher. It is valid until the
+// transaction ends.
+func (b *Box) In(tx engine.Execer) settle.Publisher { return txPublisher{b, tx} }
+
+type txPublisher struct {
+	b  *Box
+	tx engine.Execer
+}
+
+func (p txPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	return p.b.Record(ctx, p.tx, msgs...)
+}
+
+// Pending is for package job/jobtest.
+func (p txPublisher) Pending(ctx context.Context) ([]settle.Message, error) {
+	if p.tx == nil {
+		return nil, fmt.Errorf("%s: the transaction is nil", p.b.name)
+	}
+	return p.b.pending(ctx, p.tx)
+}
+
+// Pending is for package job/jobtest.
+func (p publisher) Pending(ctx context.Context) ([]settle.Message, error) {
+	if p.b.invalid != nil {
+		return nil, p.b.invalid
+	}
+	return p.b.pending(ctx, p.b.db.DB)
+}
+
+// pending returns the messages of all unfinished records, in the order in which they are due.
+func (b *Box) pending(ctx context.Context, ex engine.Execer) (all []settle.Message, err error) {
+	t, err := b.open(ctx, ex)
+	if err != nil {
+		return nil, err
+	}
+	records, side := t.records, t.side
+	var headers string
+	if records.Has(engine.RoleHeaders) {
+		headers = records.Out(engine.RoleHeaders, "t")
+	} else {
+		headers = side.Out(engine.RoleHeaders, "s")
+	}
+	columns := []string{
+		records.Out(engine.RoleCause, "t"), // the destination
+		records.Out(engine.RolePayload, "t"), headers, side.Out(engine.RoleKey, "s"), side.Out(engine.RoleRetryAfter, "s"),
+	}
+	text := fmt.Sprintf("SELECT %s FROM %s AS s JOIN %s AS t ON t.%s = s.%s WHERE s.%s = %s ORDER BY s.%s, s.%[5]s",
+		strings.Join(columns, ", "), side.Ref(), records.Ref(), records.Q(engine.RoleID), side.Q(engine.RoleID),
+		side.Q(engine.RoleGroup), side.In(engine.RoleGroup, ":waiting"), side.Q(engine.RoleRetryAfter))
+	err = b.query(ctx, ex, text, engine.Args{}, func(rows engine.Rows) (err error) {
+		var m settle.Message
+		var to, key sql.NullString
+		var headers []byte
+		var due int64
+		if err := rows.Scan(&to, &m.Body, &headers, &key, &due); err != nil {
+			return err
+		}
+		if len(headers) > 0 {
+			if m.Headers, err = engine.DecodeHeaders(headers); err != nil {
+				return err
+			}
+		}
+		m.To, m.Key, m.Delay = to.String, key.String, max(time.Until(time.UnixMicro(max(due, 0))), 0)
+		unpack(&m)
+		all = append(all, m)
+		return nil
+	})
+	return all, b.explain("reading records", err)
+}
