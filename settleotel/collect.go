@@ -77,7 +77,7 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 		}
 	}
 	// An SDK keeps the series that it sees first. So the order is stable, and the series whose
-	// number varies (publish errors and custom events) come last.
+	// number varies (publish errors, snoozes and custom events) come last.
 	destinations := t.destinations.current().ordered
 	for _, p := range destinations {
 		if n := p.published.Load(); n > 0 {
@@ -91,6 +91,9 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 		t.consumers(o, p, sums[p])
 	}
 	for _, p := range order {
+		if n := sums[p].Snooze; n > 0 {
+			o.ObserveInt64(t.handled, n, p.with(outcomeKey.String(settle.ActionSnooze.String())))
+		}
 		events := sums[p].Events
 		for _, name := range slices.Sorted(maps.Keys(events)) {
 			o.ObserveInt64(t.handled, events[name], p.with(outcomeKey.String(name)))
@@ -108,6 +111,7 @@ func (s *sum) add(now settle.Status) {
 	all, c := &s.Counts, now.Counts
 	all.Ack, all.Drop, all.Retry = all.Ack+c.Ack, all.Drop+c.Drop, all.Retry+c.Retry
 	all.DeadLetter, all.Release, all.Failed = all.DeadLetter+c.DeadLetter, all.Release+c.Release, all.Failed+c.Failed
+	all.Snooze += c.Snooze
 	for name, n := range c.Events {
 		if all.Events == nil {
 			all.Events = make(map[string]int64, len(c.Events))

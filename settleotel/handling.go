@@ -14,12 +14,14 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/job"
 )
 
 // The attributes of spans and metrics that the conventions have no name for.
 const (
 	attemptKey = attribute.Key("settle.attempt") // the number of the delivery, 1 for the first
-	outcomeKey = attribute.Key("settle.outcome") // ack, drop, retry, dead-letter, release, or the name of an event of one's own
+	outcomeKey = attribute.Key("settle.outcome") // ack, drop, retry, snooze, dead-letter, release, or the name of an event of one's own
+	typeKey    = attribute.Key("settle.type")    // Message.Type; in metrics, only the names of job.Define
 	causeKey   = attribute.Key("settle.cause")   // the text of the outcome's cause; of spans alone
 	delayKey   = attribute.Key("settle.delay")   // seconds that the message waits before it comes again
 )
@@ -70,7 +72,7 @@ func (t observer) Received(ctx context.Context, d *settle.Delivery) context.Cont
 	if measures {
 		p = p.series
 		p.received.Add(1)
-		if d.Attempt <= 1 && !d.Published.IsZero() && p.measures(d.Published) { // later ones have waited for their retry
+		if d.Attempt <= 1 && d.Snoozes == 0 && !d.Published.IsZero() && p.measures(d.Published) { // later ones have waited for their retry
 			t.lag.Record(ctx, max(time.Since(d.Published), 0).Seconds(), p.waited...)
 		}
 	}
@@ -99,13 +101,16 @@ type rabbitDelivery interface {
 
 // describe returns the attributes of a span about one delivery.
 func (p *place) describe(d *settle.Delivery, more ...attribute.KeyValue) []attribute.KeyValue {
-	attrs := append(make([]attribute.KeyValue, 0, len(p.labels)+len(more)+6), p.labels...)
+	attrs := append(make([]attribute.KeyValue, 0, len(p.labels)+len(more)+7), p.labels...)
 	attrs = append(append(attrs, more...), semconv.MessagingMessageBodySize(len(d.Body)))
 	if d.ID != "" {
 		attrs = append(attrs, semconv.MessagingMessageID(d.ID))
 	}
 	if d.Attempt > 0 {
 		attrs = append(attrs, attemptKey.Int(d.Attempt))
+	}
+	if d.Type != "" {
+		attrs = append(attrs, typeKey.String(panics.Truncate(d.Type)))
 	}
 	if r, ok := d.Native.(rabbitDelivery); ok {
 		key, tag := r.RabbitMQRouting()
@@ -213,10 +218,35 @@ func (t observer) Settled(ctx context.Context, s settle.Settled) {
 			options = []metric.RecordOption{p.series.with(opProcess, semconv.ErrorTypeKey.String(errorType(v.Cause)))}
 		}
 		t.processed.Record(ctx, s.Duration.Seconds(), options...)
+		if name := s.Delivery.Type; name != "" && job.Defined(name) {
+			t.jobs.Record(ctx, s.Duration.Seconds(), p.series.ofJob(name, v.Action)...)
+		}
 	}
 	if traces {
 		t.settled(ctx, p, s)
 	}
+}
+
+// jobSeries identifies one series of settle.job.duration within a queue.
+type jobSeries struct {
+	name   string
+	action settle.Action
+}
+
+// ofJob returns the attributes of a job type and an outcome, which it caches.
+func (p *place) ofJob(name string, action settle.Action) []metric.RecordOption {
+	key := jobSeries{name, action}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	options, ok := p.jobs[key]
+	if !ok {
+		if p.jobs == nil {
+			p.jobs = make(map[jobSeries][]metric.RecordOption)
+		}
+		options = []metric.RecordOption{p.with(typeKey.String(name), outcomeKey.String(action.String()))}
+		p.jobs[key] = options
+	}
+	return options
 }
 
 // settled makes the span of a settlement, below that of the handling. It begins where that ended, so that a wait in this process is seen.

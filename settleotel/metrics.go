@@ -11,12 +11,12 @@ import (
 // stateKey tells apart the messages that a queue has.
 const stateKey = attribute.Key("settle.state") // ready, delayed, in_work, unsettled, dead
 
-// instruments are what is measured. Counts and gauges are read when somebody collects them, so that a message costs no more than the
-// three durations.
+// instruments are what is measured. Counts and gauges are read when somebody collects them, so that a message costs no more than its
+// durations.
 type instruments struct {
 	meter metric.Meter
 
-	took, processed, lag metric.Float64Histogram
+	took, processed, lag, jobs metric.Float64Histogram
 
 	sent, consumed, handled, lost, failed metric.Int64ObservableCounter
 	open, inWork, held, parked, queued    metric.Int64ObservableGauge
@@ -47,6 +47,8 @@ func (i *instruments) make(m metric.Meter) error {
 	processed, err := messagingconv.NewProcessDuration(m, seconds)
 	errs = append(errs, err)
 	i.lag, err = m.Float64Histogram("settle.lag", waits, metric.WithUnit("s"), metric.WithDescription("Time from publishing to the first handler."))
+	errs = append(errs, err)
+	i.jobs, err = m.Float64Histogram("settle.job.duration", waits, metric.WithUnit("s"), metric.WithDescription("Run time of typed jobs by type and outcome."))
 	errs = append(errs, err)
 	sent, err := messagingconv.NewClientSentMessagesObservable(m)
 	errs = append(errs, err)

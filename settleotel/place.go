@@ -39,8 +39,9 @@ type place struct {
 	depth    lastDepth
 	measured atomic.Int64 // the millisecond of publishing whose lag was, last
 
-	mu       sync.Mutex       // guards failures
+	mu       sync.Mutex       // guards the fields below
 	failures map[string]int64 // messages that were not published, by the type of the error
+	jobs     map[jobSeries][]metric.RecordOption
 }
 
 const (

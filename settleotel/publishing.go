@@ -130,6 +130,9 @@ func (t *Telemetry) sendSpan(ctx context.Context, p *place, msgs []settle.Messag
 		if m.ID != "" {
 			attrs = append(attrs, semconv.MessagingMessageID(m.ID))
 		}
+		if m.Type != "" {
+			attrs = append(attrs, typeKey.String(panics.Truncate(m.Type)))
+		}
 		attrs = append(attrs, semconv.MessagingMessageBodySize(len(m.Body)))
 	} else {
 		if name != "" {
