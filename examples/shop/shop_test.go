@@ -57,6 +57,7 @@ func (s *system) measured(t *testing.T) {
 	for _, want := range []string{`name="orders"`, `name="jobs/parcels"`} {
 		_, body := s.warehouse.ask(t, http.MethodGet, "operators", "/metrics", "")
 		assert.Regexp(t, `settle_handled_messages_total{[^}]*`+want+`[^}]*outcome="ack"} [1-9]`, body)
+		assert.Regexp(t, `settle_job_duration_seconds_count{[^}]*`+want+`[^}]*settle_type="order\.\w+"} [1-9]`, body)
 	}
 	services.TestAll(t)
 	server, file := services.URL(t, services.Prometheus), fmt.Sprintf("%s/shop-%d.json", services.PrometheusFiles(t), os.Getpid())

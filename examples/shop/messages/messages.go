@@ -3,9 +3,10 @@ package messages
 
 import (
 	"context"
-	"encoding/json"
+	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/rabbit"
 )
 
@@ -22,14 +23,15 @@ type Shipped struct {
 	OrderID string `json:"order_id"`
 }
 
-// JSON encodes a message body.
-func JSON(message any) []byte {
-	body, err := json.Marshal(message)
-	if err != nil {
-		panic(err) // strings and numbers always encode
-	}
-	return body
-}
+// Retry is the exponential backoff for failed attempts. Ten attempts span about two minutes, enough
+// for a database failover.
+var Retry = job.Backoff(settle.Backoff{Base: time.Second, Max: time.Minute})
+
+// The message types, each with the queue that it goes to.
+var (
+	OrderPlaced  = job.Define[Order]("order.placed", Retry, job.Defaults(job.To(Orders)))
+	OrderShipped = job.Define[Shipped]("order.shipped", Retry, job.Defaults(job.To(Shipments)))
+)
 
 // The queues.
 const (

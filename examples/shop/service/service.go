@@ -27,10 +27,6 @@ import (
 // Lease is how long the jobs and outbox records of a crashed process stay claimed.
 const Lease = 5 * time.Second
 
-// Retry is the exponential backoff for failed attempts. Ten attempts span about two minutes, enough
-// for a database failover.
-var Retry = settle.Backoff{Base: time.Second, Max: time.Minute}
-
 // Service is one process. It consumes through Runtime, publishes through Outbox, and serves its
 // internal endpoints on Inside.
 type Service struct {
@@ -83,6 +79,10 @@ func open(name, dsn, url string) (*Service, error) {
 		Broker: broker, DB: db, Runtime: &settle.Runtime{}, Inside: http.NewServeMux(),
 		Outbox: outbox.New(db, outbox.Standard(name+"_outbox"), outbox.Options{}),
 	}
+	s.Runtime.Add(&outbox.Relay{
+		Box: s.Outbox, Publisher: &rabbit.Publisher{Broker: s.Broker}, Lease: Lease,
+		Done: outbox.OnConfirm, Keep: 24 * time.Hour, // the consumer cannot mark records in this database
+	})
 	tel.Observe(s.Runtime)
 	tel.Depth(s.Outbox.Place(), s.Outbox.Depth)
 	s.Inside.Handle("GET /metrics", metrics)
@@ -92,8 +92,8 @@ func open(name, dsn, url string) (*Service, error) {
 	return s, nil
 }
 
-// Run calls prepare, then runs the Runtime, the outbox relay and the functions in also until ctx is
-// done. If one of them fails, Run stops the others.
+// Run calls prepare, then runs the Runtime and the functions in also until ctx is done. If one of
+// them fails, Run stops the others.
 //
 // Kubernetes allows 30 s after SIGTERM. Handlers get 15 s to finish (Runtime.DrainTimeout), and
 // closing takes at most another 15 s.
@@ -106,12 +106,8 @@ func (s *Service) Run(ctx context.Context, prepare func(context.Context) error, 
 		if err := errors.Join(s.Outbox.CreateTable(ctx), prepare(ctx)); err != nil {
 			return err
 		}
-		relay := &outbox.Relay{
-			Box: s.Outbox, Publisher: &rabbit.Publisher{Broker: s.Broker}, Lease: Lease,
-			Done: outbox.OnConfirm, Keep: 24 * time.Hour, // the consumer cannot mark records in this database
-		}
 		parts, ctx := errgroup.WithContext(ctx)
-		for _, part := range append(also, relay.Run, s.Runtime.Run) {
+		for _, part := range append(also, s.Runtime.Run) {
 			parts.Go(func() error { return part(ctx) })
 		}
 		return parts.Wait()

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/examples/shop/messages"
 	"github.com/settlemq/settle/examples/shop/service"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
@@ -37,7 +38,9 @@ type shop struct{ *service.Service }
 func run(ctx context.Context, s *service.Service) error {
 	shop := shop{s}
 	shipments, options := messages.Queue(s.Broker, messages.Shipments)
-	s.Runtime.Handle(shipments, settle.JSON(shop.shipped), options)
+	router := job.NewRouter()
+	messages.OrderShipped.Work(router, shop.shipped)
+	s.Runtime.Handle(shipments, router.Handler(), options)
 
 	customers := http.NewServeMux()
 	customers.HandleFunc("PUT /orders/{id}", shop.place)
@@ -64,7 +67,8 @@ func (s shop) place(w http.ResponseWriter, r *http.Request) {
 		if err != nil || placed.RowsAffected() == 0 {
 			return err
 		}
-		return s.Outbox.Record(r.Context(), postgres.Tx(tx), settle.Message{To: messages.Orders, ID: o.ID, Body: messages.JSON(o)})
+		_, err = messages.OrderPlaced.Enqueue(r.Context(), s.Outbox.In(postgres.Tx(tx)), o, job.ID(o.ID))
+		return err
 	})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -89,10 +93,10 @@ func (s shop) look(w http.ResponseWriter, r *http.Request) {
 }
 
 // shipped handles a shipment from the warehouse. It is idempotent.
-func (s shop) shipped(ctx context.Context, m messages.Shipped, d *settle.Delivery) settle.Outcome {
+func (s shop) shipped(ctx context.Context, m messages.Shipped, _ *settle.Delivery) error {
 	order, err := s.DB.Pool().Exec(ctx, "UPDATE orders SET shipped = true WHERE id = $1", m.OrderID)
 	if err == nil && order.RowsAffected() == 0 {
-		err = settle.Permanent(fmt.Errorf("unknown order %s", m.OrderID))
+		return settle.Permanent(fmt.Errorf("unknown order %s", m.OrderID))
 	}
-	return service.Retry.Outcome(d.Attempt, err)
+	return err
 }

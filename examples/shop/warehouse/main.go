@@ -6,7 +6,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -18,6 +17,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/examples/shop/messages"
 	"github.com/settlemq/settle/examples/shop/service"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -27,6 +27,12 @@ const tables = `
 CREATE TABLE IF NOT EXISTS stock (item text PRIMARY KEY, quantity int NOT NULL);
 CREATE TABLE IF NOT EXISTS mails (order_id text NOT NULL, customer text NOT NULL, text text NOT NULL);
 INSERT INTO stock VALUES ('book', 100), ('lamp', 0) ON CONFLICT DO NOTHING`
+
+// The warehouse's own jobs.
+var (
+	packOrder = job.Define[messages.Order]("order.pack", messages.Retry)
+	sendMail  = job.Define[messages.Order]("mail.send", messages.Retry, job.Timeout(30*time.Second))
+)
 
 func main() { service.Main("warehouse", "localhost:8082", run) }
 
@@ -40,10 +46,16 @@ func run(ctx context.Context, s *service.Service) error {
 	w := warehouse{Service: s, parcels: jobs(s.DB, "parcels"), mails: jobs(s.DB, "mails")}
 	w.orders = inbox.New(s.DB, inbox.Options{Consumer: "warehouse", Keep: 7 * 24 * time.Hour})
 
+	// Each handler's writes to its transaction commit once, despite redeliveries and crashes.
+	router := job.NewTxRouter[pgx.Tx]()
+	job.WorkTx(router, messages.OrderPlaced, w.accept)
+	job.WorkTx(router, packOrder, w.pack)
+	job.WorkTx(router, sendMail, w.mail)
+
 	orders, options := messages.Queue(s.Broker, messages.Orders)
-	w.orders.Handle(s.Runtime, orders, work(w.accept), options)
-	postgres.HandleTx(s.Runtime, w.parcels, work(w.pack), settle.Options{Workers: 4, MaxAttempts: 10, DeadLetter: "parcels.dead"})
-	postgres.HandleTx(s.Runtime, w.mails, work(w.mail), settle.Options{Workers: 4, MaxAttempts: 10, DeadLetter: "mails.dead"})
+	w.orders.Handle(s.Runtime, orders, router.Handler(), options)
+	postgres.HandleTx(s.Runtime, w.parcels, router.Handler(), settle.Options{Workers: 4, MaxAttempts: 10, DeadLetter: "parcels.dead"})
+	postgres.HandleTx(s.Runtime, w.mails, router.Handler(), settle.Options{Workers: 4, MaxAttempts: 10, DeadLetter: "mails.dead"})
 
 	s.Inside.HandleFunc("PUT /stock/{item}/{quantity}", w.restock)
 	return s.Run(ctx, w.prepare)
@@ -61,21 +73,8 @@ func (w warehouse) prepare(ctx context.Context) error {
 	return errors.Join(err, w.orders.CreateTable(ctx), w.parcels.CreateTable(ctx), messages.Declare(ctx, w.Broker))
 }
 
-// work turns an order step into a handler. The step's writes to tx commit once, despite
-// redeliveries and crashes.
-func work(step func(context.Context, pgx.Tx, messages.Order) error) func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome {
-	return func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-		var o messages.Order
-		err := settle.Permanent(json.Unmarshal(d.Body, &o))
-		if err == nil {
-			err = step(ctx, tx, o)
-		}
-		return service.Retry.Outcome(d.Attempt, err)
-	}
-}
-
 // accept enqueues a packing job for an order from the shop.
-func (w warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order) error {
+func (w warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
 	var known bool
 	if err := tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM stock WHERE item = $1)", o.Item).Scan(&known); err != nil {
 		return err
@@ -83,11 +82,12 @@ func (w warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order) erro
 	if !known {
 		return settle.Permanent(fmt.Errorf("unknown item: %s", o.Item)) // dead-lettered without retries
 	}
-	return w.parcels.PublishTx(ctx, tx, settle.Message{Body: messages.JSON(o)})
+	_, err := packOrder.Enqueue(ctx, w.parcels.In(tx), o)
+	return err
 }
 
 // pack takes the items from stock, enqueues the customer's email and notifies the shop.
-func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order) error {
+func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
 	taken, err := tx.Exec(ctx, "UPDATE stock SET quantity = quantity - $1 WHERE item = $2 AND quantity >= $1", o.Quantity, o.Item)
 	if err != nil {
 		return err
@@ -95,16 +95,17 @@ func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order) error 
 	if taken.RowsAffected() == 0 {
 		return settle.Permanent(fmt.Errorf("out of stock: %s", o.Item))
 	}
-	if err := w.mails.PublishTx(ctx, tx, settle.Message{Body: messages.JSON(o)}); err != nil {
+	if _, err := sendMail.Enqueue(ctx, w.mails.In(tx), o); err != nil {
 		return err
 	}
-	return w.Outbox.Record(ctx, postgres.Tx(tx), settle.Message{To: messages.Shipments, ID: o.ID, Body: messages.JSON(messages.Shipped{OrderID: o.ID})})
+	_, err = messages.OrderShipped.Enqueue(ctx, w.Outbox.In(postgres.Tx(tx)), messages.Shipped{OrderID: o.ID}, job.ID(o.ID))
+	return err
 }
 
 // mail emails the customer. Here the mail server is a table, so each email is sent once. A real
 // server receives a duplicate after a crash before the commit, so pass it the order's ID as an
 // idempotency key.
-func (w warehouse) mail(ctx context.Context, tx pgx.Tx, o messages.Order) error {
+func (w warehouse) mail(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
 	_, err := tx.Exec(ctx, "INSERT INTO mails VALUES ($1, $2, $3)", o.ID, o.Customer, fmt.Sprintf("%d %s: on the way", o.Quantity, o.Item))
 	return err
 }
