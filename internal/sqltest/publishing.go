@@ -63,6 +63,16 @@ func Publishing(t *testing.T, home func(testing.TB) (open func() Client)) {
 		"HeaderLimits":                 headerLimits,
 		"UnreadableHeaders":            unreadableHeaders,
 		"ContentEncodingAndReplyTo":    carriesEncodingAndReplyTo,
+		"BatchKeepsValues":             batchKeepsValues,
+		"BatchKeepsOrder":              batchKeepsOrder,
+		"BatchIsolatesRejectedRows":    batchIsolatesRejectedRows,
+		"BatchMeetsNewTrigger":         batchMeetsNewTrigger,
+		"BatchOfUniqueKeys":            batchOfUniqueKeys,
+		"BatchIntoOutbox":              batchIntoOutbox,
+		"SharesCommits":                sharesCommits,
+		"SharedCommitIsolatesCallers":  sharedCommitIsolatesCallers,
+		"SharedCommitOutlivesCaller":   sharedCommitOutlivesCaller,
+		"SharedCommitPassesLockedRows": sharedCommitPassesLockedRows,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,10 +29,13 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 	}
 	for len(todo) > 0 {
 		var of []int
+		var sets bool
 		err := q.call(ctx, "publishing", func() error {
-			return q.db.Insert(ctx, keyed, func() (steps []Step) {
-				steps, of = in.insertions(todo)
-				return steps
+			return q.insertShared(ctx, in, todo, func() error {
+				return q.db.Insert(ctx, keyed, func() (steps []Step) {
+					steps, of, sets = in.insertions(todo)
+					return steps
+				})
 			})
 		})
 		var bad *StepError
@@ -42,6 +46,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { consume.WakeQueue(shared, key, after) })
 			}
 			todo = again
+			continue
+		case sets && ctx.Err() == nil && consume.Undone(q.db, err):
+			separate(todo)
 			continue
 		case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
 			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
@@ -86,12 +93,15 @@ func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values)
 	return err == nil && found
 }
 
-// insertions returns the steps that insert rows, in order, and the row of each step.
-func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
-	steps, of = make([]Step, 0, len(rows)), make([]int, 0, len(rows))
+// insertions returns the steps that insert rows, in order, and the first row of each step. sets
+// reports whether any step inserts several rows.
+func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets bool) {
 	for i := range rows {
+		rows[i].Now = time.Now().UnixMicro()
+	}
+	for i, n := 0, 0; i < len(rows); i += n {
 		o := &rows[i]
-		o.Now = time.Now().UnixMicro()
+		n = in.nextSet(rows[i:])
 		switch {
 		case o.probes && o.Unique.HoldFor > 0:
 			steps = o.guard(steps, in.guards.probeHold)
@@ -101,6 +111,8 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
 		switch {
 		case o.Unique != nil && o.Unique.Waiting:
 			steps = o.whileWaiting(in, steps)
+		case n > 1:
+			steps, sets = in.setSteps(steps, rows[i:i+n]), true
 		case o.receipt != nil:
 			steps = o.returned(in, steps)
 		case o.Unique != nil:
@@ -109,14 +121,14 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int) {
 			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
 			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
 		}
-		if o.pins == 1 {
+		if o.pins == 1 && n == 1 {
 			steps = o.guard(steps, in.guards.pin)
 		}
 		for len(of) < len(steps) {
 			of = append(of, i)
 		}
 	}
-	return steps, of
+	return steps, of, sets
 }
 
 func index(second bool) int {
@@ -149,7 +161,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		if err != nil {
 			return err
 		}
-		steps, _ := in.insertions(rows[from:to])
+		steps, _, _ := in.insertions(rows[from:to])
 		failed := q.db.Within(ctx, tx, append(steps, besides...), in.fragility, slices.ContainsFunc(rows[from:to], in.risky))
 		if failed != nil && !q.db.Refuses(failed) {
 			err = failed // stop trying
@@ -158,8 +170,13 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 	}
 	errs := make([]error, len(rows))
 	if in.fragility == Sturdy { // single statements need no savepoint
-		for i := range rows {
-			errs[i] = insert(i, i+1)
+		for i := 0; i < len(rows); {
+			n := in.nextSet(rows[i:])
+			if errs[i] = insert(i, i+n); errs[i] != nil && n > 1 {
+				separate(rows[i : i+n])
+			} else {
+				i += n
+			}
 		}
 	} else {
 		errs = q.db.Apart(len(rows), insert)
@@ -167,6 +184,9 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 	if err != nil {
 		q.forget() // the table's constraints may have changed
 		return nil, err
+	}
+	if cmp.Or(errs...) == nil {
+		return rows, nil
 	}
 	for i, err := range errs {
 		if err == nil {
@@ -203,6 +223,13 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		switch {
 		case o.found == OnceDone:
 			o.acknowledge()
+		case o.found == schema.SetSkipped: // the table has a new trigger or rule
+			q.forget()
+			o.single = true
+			again = append(again, *o)
+		case o.found == schema.SetPartial:
+			q.forget()
+			o.fail(fmt.Errorf("%s: publishing: %w", q.name, schema.ErrSetPartial))
 		case o.found == OnceTaken:
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
 		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -20,6 +21,11 @@ type inserts struct {
 	fragility Fragility               // of a caller's transaction
 	lacks     bool                    // see [Layout.Lacks]
 	guards    guards                  // of once
+
+	columns [schema.RoleCount]Column // the zero value where the table has none
+	rules   schema.SetRules
+	sets    sync.Map // from shape to *setInsert
+	commits consume.GroupCommit[commitKey, *sharedRows]
 
 	returning func() (*returning, error) // built for the first Enqueue
 }
@@ -77,6 +83,13 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	}
 	if in.fragility, err = schema.DialectOf(l).Fragility(ctx, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))
+	}
+	if in.rules, err = schema.ReadSetRules(ctx, db, l); err != nil {
+		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
+	}
+	in.rules.Shares = in.rules.Shares && !consume.SessionsVary(q.db)
+	for r := range in.columns {
+		in.columns[r] = l.Column(Role(r))
 	}
 	for i, withID := range []bool{false, true} {
 		if in.plain[i][0], err = schema.CompileStatement(q.db.Dialect, newInsertion(l, withID, false).Row()); err != nil {

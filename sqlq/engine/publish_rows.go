@@ -19,6 +19,7 @@ type outgoing struct {
 	found int    // the outcome, such as OnceDone
 	runs  int    // number of insert attempts
 
+	single bool  // the row must not be part of a set
 	probes bool  // see [KeyGuards]
 	pins   int64 // 1: see [KeyGuards]
 
@@ -32,11 +33,12 @@ func (o *outgoing) fail(err error) { *o.err = err }
 // table cannot carry have an error each instead.
 func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts []sqlq.Receipt, only func(error) bool) []outgoing {
 	rows := make([]outgoing, 0, len(msgs))
+	var checked checkedValues
 	for i := range msgs {
 		if only != nil && !only(errs[i]) {
 			continue
 		}
-		v, err := in.row(q, &msgs[i])
+		v, err := in.row(q, &msgs[i], &checked)
 		if errs[i] = nil; err != nil {
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
@@ -52,7 +54,7 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 }
 
 // row converts a message to the values of its row.
-func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
+func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (schema.Values, error) {
 	l := in.layout
 	v := schema.Values{Group: q.table.GroupValue, Priority: int64(m.Priority)}
 	if m.To != "" && m.To != v.Group {
@@ -83,18 +85,18 @@ func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 		if !l.Has(RoleKey) {
 			return v, errors.New("Message.Key is set, but the table has no Key column")
 		}
-		if l.Column(RoleKey).ReadOnly {
+		if in.columns[RoleKey].ReadOnly {
 			return v, errors.New("Message.Key is set, but the Key column is generated")
 		}
 		v.Key = m.Key
 	} else {
-		v.Key = schema.EmptyValue(l.Column(RoleKey))
+		v.Key = schema.EmptyValue(in.columns[RoleKey])
 	}
 	if err := in.key(&v, m); err != nil {
 		return v, err
 	}
 	kept := *m // the fields that are stored in the headers
-	if column := l.Column(RoleID); schema.DialectOf(l).TakesID(column) && !column.ReadOnly {
+	if column := in.columns[RoleID]; schema.DialectOf(l).TakesID(column) && !column.ReadOnly {
 		kept.ID = ""
 		if m.ID != "" {
 			v.ID = m.ID
@@ -111,13 +113,13 @@ func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 		return v, err
 	case v.Headers != nil && !l.Has(RoleHeaders):
 		return v, errors.New("Message.Headers, ID, CorrelationID, Type, ContentEncoding or ReplyTo is set, but the table has no Headers column")
-	case v.Headers == nil && l.Column(RoleHeaders).NotNull:
+	case v.Headers == nil && in.columns[RoleHeaders].NotNull:
 		v.Headers = "{}"
 	}
-	if len(m.Body) > 0 && l.Column(RolePayload).ReadOnly {
+	if len(m.Body) > 0 && in.columns[RolePayload].ReadOnly {
 		return v, errors.New("Message.Body is set, but the Payload column is generated")
 	}
-	v.Payload = schema.DialectOf(l).Body(l.Column(RolePayload), m.Body)
+	v.Payload = schema.DialectOf(l).Body(in.columns[RolePayload], m.Body)
 	for _, part := range [...]struct {
 		what  string
 		role  Role
@@ -125,9 +127,17 @@ func (in *inserts) row(q *Queue, m *settle.Message) (schema.Values, error) {
 	}{
 		{"To", RoleGroup, v.Group}, {"Key", RoleKey, v.Key}, {"ID", RoleID, v.ID}, {"Headers", RoleHeaders, v.Headers}, {"Priority", RolePriority, v.Priority}, {"Body", RolePayload, v.Payload},
 	} {
+		if part.value == nil || part.role != RolePayload && part.value == checked[part.role] {
+			continue
+		}
 		if err := l.Misfit(part.role, part.value); err != nil {
 			return v, fmt.Errorf("cannot store %s: %w", part.what, err)
 		}
+		checked[part.role] = part.value
 	}
 	return v, nil
 }
+
+// checkedValues holds the last value that fit each column. The messages of a call mostly differ
+// only in their bodies.
+type checkedValues [schema.RoleCount]any

@@ -139,6 +139,8 @@ func appendLiteral(out []byte, v any) ([]byte, error) {
 		return appendBytes(out, v), nil
 	case list:
 		return appendList(out, v)
+	case tuples:
+		return v.appendTo(out)
 	case bool:
 		if v {
 			return append(out, '1'), nil

@@ -42,11 +42,15 @@ func (b *Box) record(ctx context.Context, tx engine.Execer, msgs []settle.Messag
 	if err != nil {
 		return err
 	}
+	wake := b.waker.WakeOnCommit(ctx)
+	if done, err := b.recordSets(ctx, tx, t, all, wake); done {
+		return err
+	}
 	steps, of, err := b.stepsOf(t, all)
 	if err != nil {
 		return err
 	}
-	steps = append(steps, b.waker.WakeOnCommit(ctx)...)
+	steps = append(steps, wake...)
 	keyed := slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" })
 	savepoint := keyed || len(msgs) > 1 && t.fragility == engine.Sturdy
 	if err := b.db.Within(ctx, tx, steps, t.fragility, savepoint); err != nil {
@@ -107,6 +111,11 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 	if err != nil {
 		return err
 	}
+	return b.commitSets(ctx, t, all, func() error { return b.commitEach(ctx, t, all, msgs, run) })
+}
+
+// commitEach is commit with separate statements for each message.
+func (b *Box) commitEach(ctx context.Context, t *tables, all []*asked, msgs []settle.Message, run int) error {
 	keyed := t.probe(all)
 	steps, of, err := b.stepsOf(t, all)
 	if err != nil {

@@ -70,6 +70,7 @@ type tables struct {
 	insert   []string    // a record and its row in the side table
 	expiring []string    // the same for a message that expires; nil: there is no column for that
 	keyed    *keyed      // the same for a message with a key; nil: there is no place for keys
+	sets     *sets       // the same for many messages; nil: unsupported
 	keyless  error       // why that is
 	marked   string      // 1 for a record that is marked, else 0; no row if there is none
 	latest   string      // the same, whatever the transaction has seen of it
@@ -172,6 +173,9 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	}
 	if err := t.keys(ctx, ex, b.db.Dialect, record, side); err != nil {
 		return nil, b.explain("checking the unique key index", err)
+	}
+	if t.sets, err = b.readSets(ctx, ex, t, record, side); err != nil {
+		return nil, b.explain("checking the tables' triggers and rules", err)
 	}
 	t.marks(b.db.Dialect)
 	return t, nil

@@ -10,8 +10,7 @@ import (
 
 // Fragility implements engine.Dialect: a statement that fails is undone by itself, unless a trigger or a conflict clause of the table's says otherwise.
 func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.Fragility, error) {
-	rows, err := db.Query(ctx, fmt.Sprintf(`SELECT count(*) FROM %s WHERE tbl_name = ?1 COLLATE NOCASE
-		AND (type = 'trigger' AND sql LIKE '%%insert%%' OR type = 'table' AND sql LIKE '%%on conflict%%')`, masterOf(l)), l.Name)
+	rows, err := db.Query(ctx, "SELECT count(*) "+insertHooks(l))
 	if err != nil {
 		return engine.Fragile, err
 	}
@@ -23,6 +22,13 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 		return engine.Fragile, err
 	}
 	return engine.Sturdy, nil
+}
+
+// insertHooks returns the FROM and WHERE clauses that find the table's INSERT triggers and conflict
+// clauses.
+func insertHooks(l *engine.Layout) string {
+	return fmt.Sprintf("FROM %s WHERE tbl_name = %s COLLATE NOCASE AND (type = 'trigger' AND sql LIKE '%%insert%%' OR type = 'table' AND sql LIKE '%%on conflict%%')",
+		masterOf(l), literal(l.Name))
 }
 
 // Missing implements engine.Dialect. A trigger that has the row ignored may have written it itself; one that stands in for a view's INSERT always does.

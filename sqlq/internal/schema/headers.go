@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -45,6 +46,11 @@ func EncodeHeaders(m *settle.Message) (any, error) {
 	if n == 0 {
 		return nil, nil
 	}
+	if len(m.Headers) == 0 {
+		if text, ok := encodePlainFields(fields); ok {
+			return text, nil
+		}
+	}
 	plain := make(map[string]any, n)
 	for name, v := range m.Headers {
 		if t, ok := v.([]byte); ok {
@@ -77,6 +83,35 @@ func EncodeHeaders(m *settle.Message) (any, error) {
 		return nil, fmt.Errorf("encoding headers as JSON: %w", err)
 	}
 	return strings.TrimSuffix(out.String(), "\n"), nil
+}
+
+// sortedFields are the indexes of fieldHeaders in the order that encoding/json writes them.
+var sortedFields = func() (order [len(fieldHeaders)]int) {
+	for i := range order {
+		order[i] = i
+	}
+	slices.SortFunc(order[:], func(a, b int) int { return strings.Compare(fieldHeaders[a], fieldHeaders[b]) })
+	return order
+}()
+
+// encodePlainFields is the fast path of [EncodeHeaders]. It returns false if a field needs escaping.
+func encodePlainFields(fields [len(fieldHeaders)]*string) (string, bool) {
+	out := make([]byte, 0, 256)
+	for _, i := range sortedFields {
+		value := *fields[i]
+		if value == "" {
+			continue
+		}
+		for n := range len(value) {
+			if c := value[n]; c < ' ' || c > '~' || c == '"' || c == '\\' {
+				return "", false
+			}
+		}
+		out = append(append(append(out, `,"`...), fieldHeaders[i]...), `":"`...)
+		out = append(append(out, value...), '"')
+	}
+	out[0] = '{'
+	return string(append(out, '}')), true
 }
 
 // Unpack moves the fields that [EncodeHeaders] stored as headers back into m. It modifies

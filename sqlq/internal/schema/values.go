@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -121,7 +120,7 @@ func MisfitJSON(text string, digits int) string {
 		return "takes JSON, but the value is not valid JSON"
 	}
 	err := badEscape(text)
-	if err == nil && longNumber.MatchString(text) {
+	if err == nil && hasLongNumber(text) {
 		err = hugeNumber(text, digits)
 	}
 	if err != nil {
@@ -160,8 +159,26 @@ func badEscape(text string) error {
 	}
 }
 
-// longNumber matches numbers that may be too large, including lookalikes inside strings.
-var longNumber = regexp.MustCompile(`[eE]\+?\d{3}|\d{300}`)
+// hasLongNumber reports whether text has 300 digits in a row, or a positive exponent of three digits.
+// Lookalikes inside strings count too.
+func hasLongNumber(text string) bool {
+	digits := 0
+	for i := range len(text) {
+		if text[i] < '0' || text[i] > '9' {
+			digits = 0
+			continue
+		}
+		if digits++; digits == 300 {
+			return true
+		}
+		if digits == 3 {
+			if before := strings.TrimSuffix(text[:i-2], "+"); strings.HasSuffix(before, "e") || strings.HasSuffix(before, "E") {
+				return true
+			}
+		}
+	}
+	return false
+}
 
 // hugeNumber finds a number with too many digits before the decimal point.
 func hugeNumber(text string, digits int) error {

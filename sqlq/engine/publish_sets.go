@@ -1,0 +1,125 @@
+package engine
+
+import (
+	"slices"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file inserts consecutive rows of the same shape with one set statement. If the database
+// rejects a set, its rows are inserted one by one, so that each gets its own result.
+
+// shape is what the rows of one set statement have in common.
+type shape struct {
+	withID, expires bool
+	ids             bool // the database must report the ids
+	keyed, pins     bool
+}
+
+// shapeOf returns the shape of a row, and false if the row needs a statement of its own.
+func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
+	s := shape{withID: o.ID != nil, expires: o.Expires != nil, keyed: o.Unique != nil, pins: o.pins == 1}
+	s.ids = o.receipt != nil && (s.keyed || !s.withID)
+	switch {
+	case o.single, in.rules.Rows == 0, s.ids && !in.rules.IDs:
+		return s, false
+	case o.Key == nil && in.columns[RoleKey].NotNull: // MySQL may store a zero instead of rejecting the set
+		return s, false
+	case s.keyed:
+		return s, in.rules.Keys && *o.Unique == schema.UniqueKey{Key: o.Unique.Key}
+	}
+	return s, true
+}
+
+// size returns roughly how many bytes the row adds to a statement.
+func (o *outgoing) size() int {
+	size := schema.RowOverhead + len(o.Group) + schema.SizeOf(o.ID, o.Key, o.Headers, o.Payload)
+	if o.Unique != nil {
+		size += len(o.Unique.Key)
+	}
+	return size
+}
+
+// nextSet returns how many of the first rows go into one statement. It is at least 1.
+func (in *inserts) nextSet(rows []outgoing) int {
+	first, ok := in.shapeOf(&rows[0])
+	if !ok || len(rows) == 1 {
+		return 1
+	}
+	rows = rows[:min(len(rows), in.rules.Rows)]
+	var keys map[[2]string]bool
+	if first.keyed {
+		keys = make(map[[2]string]bool)
+	}
+	size := 0
+	for i := range rows {
+		o := &rows[i]
+		size += o.size()
+		if s, ok := in.shapeOf(o); !ok || s != first || size > in.rules.Bytes {
+			return max(i, 1)
+		}
+		if first.keyed { // a repeated key starts a new statement, which sees the row that has the key
+			key := [2]string{o.Group, o.Unique.Key}
+			if keys[key] {
+				return i
+			}
+			keys[key] = true
+		}
+	}
+	return len(rows)
+}
+
+// setInsert is the compiled set statement of one shape.
+type setInsert struct {
+	*schema.Set
+	getters []func(*schema.Values) any
+	// delay is the index of the parameter that spaces the rows' due times by a microsecond, or -1.
+	// Rows are claimed by due time and id, and those of one statement have the same time. Ids that
+	// the database does not count would therefore reorder them.
+	delay int
+}
+
+// setFor returns the statement for a shape, and compiles it on first use.
+func (in *inserts) setFor(s shape) *setInsert {
+	if known, ok := in.sets.Load(s); ok {
+		return known.(*setInsert)
+	}
+	l := in.layout
+	form := schema.SetForm{Guard: in.rules.Guard, IDs: s.ids, Keyed: s.keyed}
+	if s.pins {
+		form.Pin = l.KeyGuards().Pin
+	}
+	set := &setInsert{Set: schema.DialectOf(l).(schema.SetDialect).CompileSet(l, newInsertion(l, s.withID, s.expires || s.keyed), form), delay: -1}
+	set.getters = set.Getters()
+	if in.columns[RoleID].Kind != KindInteger && !slices.Contains(set.Names, "now") { // :now is each row's own
+		set.delay = slices.Index(set.Names, "delay")
+	}
+	in.sets.Store(s, set)
+	return set
+}
+
+// setSteps adds the steps that insert rows of one shape.
+func (in *inserts) setSteps(steps []Step, rows []outgoing) []Step {
+	s, _ := in.shapeOf(&rows[0])
+	set := in.setFor(s)
+	for i := range rows {
+		rows[i].found, rows[i].rowID = OnceDone, nil
+	}
+	return append(steps, set.Steps(schema.SetRows{
+		Len: len(rows),
+		Value: func(row, param int) any {
+			if param == set.delay {
+				return rows[row].Delay + int64(row)
+			}
+			return set.getters[param](&rows[row].Values)
+		},
+		Report: func(row, result int, id any) { rows[row].found, rows[row].rowID = result, id },
+	})...)
+}
+
+// separate gives each row a statement of its own from now on.
+func separate(rows []outgoing) {
+	for i := range rows {
+		rows[i].single = true
+	}
+}

@@ -1,0 +1,116 @@
+package mysql
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file inserts many rows with one INSERT ... VALUES statement.
+
+var _ schema.SetDialect = dialect{}
+
+// SetRules implements schema.SetDialect. Only InnoDB is known to undo a whole statement that fails,
+// and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids.
+func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (schema.SetRules, error) {
+	var home any
+	if l.Place() != "" {
+		home = l.Place()
+	}
+	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED),
+		(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND ENGINE = 'InnoDB'),
+		(SELECT COUNT(*) FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ?
+			AND EVENT_MANIPULATION = 'INSERT' AND ACTION_TIMING = 'BEFORE')`, home, l.Name, home, l.Name)
+	if err != nil {
+		return schema.SetRules{}, err
+	}
+	var packet, innoDB, triggers int
+	if rows.Next() {
+		err = rows.Scan(&packet, &innoDB, &triggers)
+	}
+	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
+		return schema.SetRules{}, err
+	}
+	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
+	return schema.SetRules{
+		Rows: 1000, Bytes: min(packet/8, maxText/2), // the text is a few times the size of the values
+		IDs:    triggers == 0,
+		Shares: !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) }),
+	}, err
+}
+
+// mayConflict reports whether an index can make a row with a new id and no unique key wait for
+// another transaction. The shortest lock timeout is a second, too long for a shared transaction.
+func mayConflict(l *engine.Layout, x foundIndex) bool {
+	return x.unique && !slices.ContainsFunc(x.columns, func(c foundColumn) bool {
+		return c.name != "" && (strings.EqualFold(c.name, l.ID) || strings.EqualFold(c.name, l.Unique))
+	})
+}
+
+// CompileSet implements schema.SetDialect.
+func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
+	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
+	pieces := parse(tuple).pieces
+	text := row.Head() + " VALUES ?"
+	if form.IDs {
+		text = "DO LAST_INSERT_ID(0);\n" + text + ";\nSELECT LAST_INSERT_ID(), @@auto_increment_increment"
+	}
+	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) []engine.Step {
+		step := engine.Step{SQL: text, Args: []any{tuples{pieces, rows}}}
+		if form.IDs {
+			step.Rows = func(found engine.Rows) error { return readSetIDs(found, rows) }
+		}
+		return []engine.Step{step}
+	}}
+}
+
+// readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
+// statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
+func readSetIDs(found engine.Rows, rows schema.SetRows) error {
+	var first, increment uint64
+	if !found.Next() {
+		return nil
+	}
+	if err := found.Scan(&first, &increment); err != nil || first == 0 { // 0: the column is not AUTO_INCREMENT
+		return err
+	}
+	for i := range rows.Len {
+		if id := first + uint64(i)*increment; id > math.MaxInt64 {
+			rows.Report(i, engine.OnceDone, id)
+		} else {
+			rows.Report(i, engine.OnceDone, int64(id))
+		}
+	}
+	return nil
+}
+
+// tuples is an argument that stands for all rows after VALUES.
+type tuples struct {
+	pieces []string // the text around the values of one row
+	rows   schema.SetRows
+}
+
+func (t tuples) appendTo(out []byte) (_ []byte, err error) {
+	start := len(out)
+	for row := range t.rows.Len {
+		if row == 1 { // assume that the other rows are about as long as the first
+			out = slices.Grow(out, min((len(out)-start+8)*t.rows.Len, maxText))
+		}
+		if row > 0 {
+			out = append(out, ',')
+		}
+		out = append(out, t.pieces[0]...)
+		for param, piece := range t.pieces[1:] {
+			if out, err = appendLiteral(out, t.rows.Value(row, param)); err != nil {
+				return out, err
+			}
+			out = append(out, piece...)
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,187 @@
+package outbox
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file records many messages with one statement per table. If the database rejects such a
+// statement, the messages are recorded one by one, so that the error names the rejected message.
+
+// sets are the set statements of an outbox.
+type sets struct {
+	rules         schema.SetRules // the stricter of both tables
+	records, side *schema.Set
+	commits       consume.GroupCommit[struct{}, []*asked]
+}
+
+// readSets returns the set statements, or nil if the tables need a statement per message.
+func (b *Box) readSets(ctx context.Context, ex engine.Execer, t *tables, record, side *engine.Insertion) (*sets, error) {
+	d, ok := b.db.Dialect.(schema.SetDialect)
+	if !ok || t.counted { // a row of the side table needs the id of its record
+		return nil, nil
+	}
+	rules, err := d.SetRules(ctx, ex, t.records)
+	if err != nil || rules.Rows == 0 {
+		return nil, err
+	}
+	other, err := d.SetRules(ctx, ex, t.side)
+	if err != nil || other.Rows == 0 {
+		return nil, err
+	}
+	rules.Shares = rules.Shares && other.Shares && !consume.SessionsVary(b.db)
+	var form schema.SetForm
+	if rules.Guard != "" { // both statements insert, or neither does
+		form.Guard = rules.Guard + " AND " + other.Guard
+	}
+	return &sets{rules: rules, records: d.CompileSet(t.records, record, form), side: d.CompileSet(t.side, side, form)}, nil
+}
+
+// accepts reports whether the statements can record the messages.
+func (s *sets) accepts(all []*asked) bool {
+	return s != nil && !slices.ContainsFunc(all, func(a *asked) bool { return a.Key != "" })
+}
+
+func (a *asked) size() int {
+	return schema.RowOverhead + schema.SizeOf(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
+}
+
+// steps returns the steps that record the messages and store the result of each in found.
+func (s *sets) steps(all []*asked) (steps []engine.Step) {
+	var now any = time.Now().UnixMicro()
+	for len(all) > 0 {
+		n := 1
+		for size := all[0].size(); n < min(len(all), s.rules.Rows); n++ {
+			if size += all[n].size(); size > s.rules.Bytes {
+				break
+			}
+		}
+		chunk := all[:n]
+		all = all[n:]
+		for _, set := range []*schema.Set{s.records, s.side} {
+			steps = append(steps, set.Steps(schema.SetRows{
+				Len: n,
+				Value: func(row, param int) any {
+					switch name := set.Names[param]; name {
+					case "now":
+						return now
+					case "waiting":
+						return stateWaiting
+					default:
+						return chunk[row].args[name]
+					}
+				},
+				Report: func(row, result int, _ any) {
+					if a := chunk[row]; set == s.records {
+						a.found = result
+					} else if a.found != result {
+						a.found = schema.SetPartial
+					}
+				},
+			})...)
+		}
+	}
+	return steps
+}
+
+// recordSets is record with set statements. It returns false, having written nothing, if the
+// messages must be recorded one by one. The steps in wake run with the inserts.
+func (b *Box) recordSets(ctx context.Context, tx engine.Execer, t *tables, all []*asked, wake []engine.Step) (done bool, err error) {
+	if len(all) == 1 || !t.sets.accepts(all) {
+		return false, nil
+	}
+	err = b.db.Within(ctx, tx, append(t.sets.steps(all), wake...), t.fragility, t.fragility == engine.Sturdy)
+	switch {
+	case err == nil:
+		return b.checkSets(all)
+	case b.db.Refuses(err):
+		reset(all)
+		return false, nil
+	}
+	b.forget() // the tables may reject more than they did
+	return true, b.explain("recording messages", err)
+}
+
+// commitSets is like recordSets with a transaction of its own, which concurrent calls may share.
+// single records the messages one by one.
+func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single func() error) error {
+	if !t.sets.accepts(all) {
+		return single()
+	}
+	finish := func() error {
+		done, err := b.checkSets(all)
+		if !done {
+			return single()
+		}
+		b.Wake()
+		return err
+	}
+	ran := false
+	alone := func() error {
+		if ran = true; len(all) > 1 {
+			switch err := b.db.Insert(ctx, false, func() []engine.Step { return t.sets.steps(all) }); {
+			case err == nil:
+				return finish()
+			case ctx.Err() != nil || !consume.Undone(b.db, err):
+				return b.explain("recording messages", err)
+			}
+		}
+		reset(all)
+		return single()
+	}
+	if !t.sets.rules.Shares {
+		return alone()
+	}
+	size := 0
+	for _, a := range all {
+		size += a.size()
+	}
+	shared, err := consume.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*asked]{
+		Size: size, LockTimeout: t.sets.rules.LockTimeout, Alone: alone,
+		Steps: func(parts [][]*asked) []engine.Step { return t.sets.steps(slices.Concat(parts...)) },
+		Join: func() []*asked {
+			for _, a := range all {
+				if body, ok := a.args["payload"].([]byte); ok && ctx.Done() != nil {
+					a.args["payload"] = bytes.Clone(body)
+				}
+			}
+			return all
+		},
+	})
+	switch {
+	case shared:
+		return finish()
+	case ran:
+		return err
+	}
+	return b.explain("recording messages", err)
+}
+
+// checkSets evaluates the results of set statements that have succeeded.
+func (b *Box) checkSets(all []*asked) (done bool, err error) {
+	first := all[0].found
+	if first == schema.SetPartial || slices.ContainsFunc(all, func(a *asked) bool { return a.found != first }) {
+		b.forget()
+		return true, fmt.Errorf("%s: recording messages: %w", b.name, schema.ErrSetPartial)
+	}
+	if first == schema.SetSkipped { // a table has a new trigger or rule
+		b.forget()
+		reset(all)
+		return false, nil
+	}
+	return true, nil
+}
+
+// reset clears the results of set statements that have written nothing.
+func reset(all []*asked) {
+	for _, a := range all {
+		a.found = engine.OnceDone
+	}
+}

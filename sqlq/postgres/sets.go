@@ -1,0 +1,259 @@
+package postgres
+
+import (
+	"context"
+	"database/sql/driver"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file inserts many rows with one statement, which takes one array per parameter.
+
+var _ schema.SetDialect = dialect{}
+
+// SetRules implements schema.SetDialect.
+func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (schema.SetRules, error) {
+	rules := schema.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
+	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
+	rows, err := db.Query(ctx, "SELECT "+rules.Guard+`, NOT EXISTS (SELECT 1 FROM pg_attribute AS a JOIN pg_collation AS c ON c.oid = a.attcollation
+		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic)`, l.Ref(), l.Unique, l.Group)
+	if err != nil {
+		return rules, err
+	}
+	var keeps, exact bool
+	if rows.Next() {
+		err = rows.Scan(&keeps, &exact)
+	}
+	if keeps {
+		rules.Rows = 1000
+	}
+	text := func(r engine.Role) bool { return !l.Has(r) || l.Column(r).Kind == engine.KindText }
+	rules.Keys = exact && text(engine.RoleUnique) && text(engine.RoleGroup)
+	rules.LockTimeout = d.KeyGuards(l, "").Probe
+	return rules, errors.Join(err, rows.Err(), rows.Close())
+}
+
+// keepsRows returns the condition that an INSERT into the table either fails or stores all its
+// rows: the table has no rule, and neither it nor a partition has a BEFORE INSERT row trigger.
+func keepsRows(l *engine.Layout) string {
+	table := "to_regclass(" + literal(l.Ref()) + ")"
+	tables := table
+	if l.Column(engine.RoleID).Parted {
+		tables = "ANY (ARRAY(WITH RECURSIVE p(id) AS (SELECT CAST(" + table + " AS oid) UNION ALL SELECT i.inhrelid FROM pg_inherits AS i JOIN p ON i.inhparent = p.id) SELECT id FROM p))"
+	}
+	return fmt.Sprintf("EXISTS (SELECT 1 FROM pg_class WHERE oid = %s AND relkind IN ('r', 'p') AND NOT relhasrules) "+
+		"AND NOT EXISTS (SELECT 1 FROM pg_trigger WHERE tgrelid = %s AND tgtype & 7 = 7 AND tgenabled <> 'D')", table, tables)
+}
+
+// CompileSet implements schema.SetDialect.
+func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
+	if form.Keyed {
+		return compileKeyedSet(l, row, form)
+	}
+	var p setParams
+	text := p.bind(row.Select(""))
+	text += " FROM " + p.rows() + " WHERE " + form.Guard
+	if form.IDs {
+		text += " RETURNING " + l.Out(engine.RoleID, "")
+	}
+	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []engine.Step {
+		step := engine.Step{SQL: text, Args: p.args(rows)}
+		if !form.IDs {
+			step.Touched = rows.ReportCount
+			return []engine.Step{step}
+		}
+		step.Rows = func(found engine.Rows) error {
+			ids, err := rows.ScanIDs(found)
+			rows.ReportIDs(ids)
+			return err
+		}
+		return []engine.Step{step}
+	}}
+}
+
+// compileKeyedSet is the set form of Once, and looks for each key first for the same reason. The
+// statement returns these rows, told apart by their first column:
+//   - the position, from 1, of each key that was taken;
+//   - setGuardFailed or setComplete, if that applies;
+//   - 0 for each inserted row, in order, unless the set is complete and no ids are wanted.
+func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
+	var p setParams
+	id, group, complete := "0", "''", "(SELECT count(*) FROM settle_new) = cardinality(array_positions(ids, NULL))"
+	if form.IDs {
+		id, complete = l.Out(engine.RoleID, ""), "false"
+	}
+	if l.Has(engine.RoleGroup) {
+		group = cast(l.Q(engine.RoleGroup), "text")
+	}
+	// The key comes first among the parameters, and then the group.
+	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s LIMIT 1", id, l.Ref(), l.HasKey(":group")))
+	keyParams, keys := len(p.names), p.rows()
+	row.Add(l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":unique"))
+	insert := p.bind(row.Select(""))
+	text := fmt.Sprintf("WITH settle_held AS MATERIALIZED (SELECT %s AS ok, ARRAY(SELECT (%s) FROM %s) AS ids), ", form.Guard, holder, keys) +
+		fmt.Sprintf("settle_new AS (%s FROM %s WHERE (SELECT ok FROM settle_held) AND s.settle_holder IS NULL %s DO NOTHING ",
+			insert, p.rows("unnest((SELECT ids FROM settle_held)) AS settle_holder"), onKey(l)) +
+		fmt.Sprintf("RETURNING %s AS settle_key, %s AS settle_group, %s AS settle_id), ", cast(l.Q(engine.RoleUnique), "text"), group, id) +
+		fmt.Sprintf("settle_state AS MATERIALIZED (SELECT CASE WHEN NOT ok THEN %d WHEN %s THEN %d END AS state FROM settle_held) ", setGuardFailed, complete, setComplete) +
+		"SELECT h.n, '', '', h.id FROM settle_held, unnest(ids) WITH ORDINALITY AS h(id, n) WHERE h.id IS NOT NULL " +
+		"UNION ALL SELECT state, '', '', NULL FROM settle_state WHERE state IS NOT NULL " +
+		"UNION ALL SELECT 0, settle_key, settle_group, settle_id FROM settle_new WHERE (SELECT state FROM settle_state) IS NULL"
+	pin := ""
+	if form.Pin != "" {
+		pin = fmt.Sprintf("SELECT count(*) FROM %s, LATERAL (%s) AS p", keys, p.bind(form.Pin))
+	}
+	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []engine.Step {
+		args := p.args(rows)
+		steps := []engine.Step{{SQL: text, Args: args, Rows: func(found engine.Rows) error { return readKeyedSet(found, rows, keyParams > 1) }}}
+		if pin != "" {
+			steps = append(steps, engine.Step{SQL: pin, Args: args[:keyParams]})
+		}
+		return steps
+	}}
+}
+
+// The states of a set with keys.
+const (
+	setGuardFailed = -1
+	setComplete    = -2 // every key that was not taken is inserted
+)
+
+// readKeyedSet reports the result of each row. A row that the statement does not account for has
+// lost its key to a transaction that committed while the statement ran.
+func readKeyedSet(found engine.Rows, rows schema.SetRows, grouped bool) error {
+	var (
+		first      int64
+		key, group string
+		id         any
+	)
+	reported, rest, next := make([]bool, rows.Len), schema.OnceUnseen, 0
+	for into := []any{&first, &key, &group, &id}; found.Next(); {
+		if err := found.Scan(into...); err != nil {
+			return err
+		}
+		switch first {
+		case setGuardFailed:
+			rest = schema.SetSkipped
+		case setComplete:
+			rest = engine.OnceDone
+		case 0:
+			for next < rows.Len && (rows.Value(next, 0) != any(key) || grouped && rows.Value(next, 1) != any(group)) {
+				next++
+			}
+			if next == rows.Len {
+				return errors.New("postgres: the server returned a unique key that was not sent")
+			}
+			reported[next] = true
+			rows.Report(next, engine.OnceDone, id)
+		default:
+			reported[first-1] = true
+			rows.Report(int(first-1), engine.OnceThere, id)
+		}
+	}
+	for i := range rows.Len {
+		if !reported[i] {
+			rows.Report(i, rest, nil)
+		}
+	}
+	return nil
+}
+
+// setParams collects the parameters of a set statement. Each becomes a column of the row s.
+type setParams struct {
+	names  []string
+	arrays []string // the expression of each parameter
+}
+
+// bind replaces the parameters in text with columns of s.
+func (p *setParams) bind(text string) string {
+	bound, _ := schema.ReplaceParams(text, func(name string) string {
+		if !slices.Contains(p.names, name) {
+			element := "text"
+			for _, other := range []string{"bigint", "bytea"} {
+				if strings.Contains(text, cast(":"+name, other)) {
+					element = other
+				}
+			}
+			p.names = append(p.names, name)
+			p.arrays = append(p.arrays, cast("$"+strconv.Itoa(len(p.names)), element+"[]"))
+		}
+		return engine.PerRow(name)
+	})
+	return bound
+}
+
+// rows returns the table s, with further columns. In a select list, unnest streams its rows instead
+// of storing them.
+func (p *setParams) rows(more ...string) string {
+	columns := make([]string, len(p.names))
+	for i, name := range p.names {
+		columns[i] = "unnest(" + p.arrays[i] + ") AS settle_" + name
+	}
+	return "(SELECT " + strings.Join(append(columns, more...), ", ") + ") AS s"
+}
+
+func (p *setParams) args(rows schema.SetRows) []any {
+	args := make([]any, len(p.names))
+	for i := range args {
+		args[i] = array{&rows, i}
+	}
+	return args
+}
+
+// array is one parameter of all rows. pgx encodes it in binary without a copy. It is sent as text
+// by other database/sql drivers, and by pgx in the modes that do not prepare statements.
+type array struct {
+	rows  *schema.SetRows
+	param int
+}
+
+// Dimensions implements pgtype.ArrayGetter.
+func (a array) Dimensions() []pgtype.ArrayDimension {
+	return []pgtype.ArrayDimension{{Length: int32(a.rows.Len), LowerBound: 1}}
+}
+
+// Index implements pgtype.ArrayGetter.
+func (a array) Index(i int) any { return a.rows.Value(i, a.param) }
+
+// IndexType implements pgtype.ArrayGetter. Nil makes pgx use the type of each element.
+func (array) IndexType() any { return nil }
+
+// Value implements driver.Valuer.
+func (a array) Value() (driver.Value, error) {
+	var out []byte
+	for i := range a.rows.Len {
+		out = append(out, "{,"[min(i, 1)])
+		switch v := a.Index(i).(type) {
+		case nil:
+			out = append(out, "NULL"...)
+		case int64:
+			out = strconv.AppendInt(out, v, 10)
+		case string:
+			out = append(append(append(out, '"'), elementEscapes.Replace(v)...), '"')
+		case []byte:
+			out = append(hex.AppendEncode(append(out, `"\\x`...), v), '"')
+		default:
+			return nil, fmt.Errorf("postgres: cannot send a %T in an array", v)
+		}
+	}
+	return string(append(out, '}')), nil
+}
+
+var elementEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
+
+// SessionsVary reports whether a hook of the pool can set up a session from the caller's context,
+// for example with a tenant. Callers must then not share a transaction.
+func (p *pool) SessionsVary() bool {
+	config := p.p.Config()
+	//lint:ignore SA1019 the caller's pool may still use BeforeAcquire
+	return config.PrepareConn != nil || config.BeforeAcquire != nil
+}
