@@ -22,12 +22,17 @@ var _ func(*sql.Tx) engine.Execer = sqlq.SQLTx
 // customClaim returns a standard table whose Statements.Claim returns n columns, the way a user
 // writes it: a NULL time stays NULL.
 func customClaim(t *testing.T, db *engine.Database, n int) sqlq.Table {
+	return customClaimEnding(t, db, n, "cause")
+}
+
+// customClaimEnding is like customClaim, with the given tenth column.
+func customClaimEnding(t *testing.T, db *engine.Database, n int, tenth string) sqlq.Table {
 	micros := map[string]string{
 		"sqlite": "%s", "postgres": "extract(epoch FROM %s) * 1000000", "mysql": "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', %s)",
 	}[db.Dialect.Name()]
 	columns := strings.Join([]string{
 		"id", "payload", "attempt", "locked_until", fmt.Sprintf(micros, "retry_after"), "headers", "msg_key",
-		fmt.Sprintf(micros, "created_at"), fmt.Sprintf(micros, "expires_at"), "cause",
+		fmt.Sprintf(micros, "created_at"), fmt.Sprintf(micros, "expires_at"), tenth,
 	}[:n], ", ")
 	table := sqlq.Standard("jobs", "main")
 	if db.Dialect.Name() == "mysql" { // it has no UPDATE ... RETURNING

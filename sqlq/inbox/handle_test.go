@@ -28,6 +28,7 @@ var errOops = errors.New("oops")
 func TestWhatEachOutcomeKeeps(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
+		var snoozed atomic.Bool
 		for name, c := range map[string]struct {
 			outcome        func(*settle.Delivery) settle.Outcome
 			effects, marks int
@@ -41,6 +42,12 @@ func TestWhatEachOutcomeKeeps(t *testing.T) {
 			"retry":       {outcome: func(*settle.Delivery) settle.Outcome { return settle.Retry(errOops) }, calls: 4, dead: 2},
 			"none":        {outcome: func(*settle.Delivery) settle.Outcome { return settle.Outcome{} }, calls: 4, dead: 2},
 			"panic":       {outcome: func(*settle.Delivery) settle.Outcome { panic("oops") }, calls: 4, dead: 2},
+			"snooze, then ack": {outcome: func(*settle.Delivery) settle.Outcome {
+				if !snoozed.Swap(true) {
+					return settle.Snooze(0)
+				}
+				return settle.Ack()
+			}, effects: 1, marks: 1, calls: 2},
 			"retry, then ack": {outcome: func(d *settle.Delivery) settle.Outcome {
 				if d.Attempt == 1 {
 					return settle.RetryAfter(time.Millisecond, errOops)

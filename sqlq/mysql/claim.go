@@ -152,6 +152,11 @@ func above(l *engine.Layout, alias string) string {
 	if !floored(l) {
 		return ""
 	}
+	return fromFloor(l, alias)
+}
+
+// fromFloor is the condition of above, for any table.
+func fromFloor(l *engine.Layout, alias string) string {
 	id := fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
 	if !l.Has(engine.RoleRetryAfter) {
 		return "(:floor_id IS NULL OR " + id + ")"

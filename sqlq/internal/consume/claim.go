@@ -26,11 +26,13 @@ type claims struct {
 	txs       *handlerTxs  // only for leases on a single-writer database
 	lastCheck atomic.Int64 // time of the last check for suppressed rows, in nanoseconds since the session began
 	slow      atomic.Int32 // consecutive slow claims for which no bad row was found
+	excluder  excluder
 }
 
 func newClaims(c *core) *claims {
 	s := &claims{core: c}
 	s.current = s.scope
+	s.excluder.turn = make(chan struct{}, 1)
 	s.useStatements(c.layout, c.stmts)
 	return s
 }
@@ -70,6 +72,11 @@ func (s *claims) claimOnce(ctx context.Context, n int) ([]*row, error) {
 			return rows, err
 		}
 	}
+	if set := s.excluder.set.Load(); set != nil {
+		if rows, done, err := s.claimUnexcluded(ctx, n, set); done {
+			return rows, err
+		}
+	}
 	in := s.scope()
 	began := time.Now()
 	rows, err := s.usual(ctx, n, in)
@@ -97,7 +104,7 @@ func (s *claims) usual(ctx context.Context, n int, in scope) ([]*row, error) {
 // appear claimed. A slow claim fails with ErrWaited.
 func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) {
 	most := partTime
-	if !in.alone {
+	if !in.alone || in.routine {
 		most = backoff.Double(claimTime, callTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
 	}
 	began := time.Now()
@@ -148,6 +155,8 @@ type scope struct {
 	alone bool          // only the listed rows, regardless of their position
 	first []driver.Step // steps that precede the claim in its transaction
 	fresh func() scope
+
+	routine bool // the listed rows are not suspected of blocking a claim
 }
 
 // now refreshes the scope after a claim waited for a connection or its turn. Rows may have been
@@ -173,11 +182,18 @@ type claimStatements struct {
 	layout       *schema.Layout
 	usual        *schema.Statements
 	around, only func() (*schema.Statements, error) // exclude the listed rows, or select only them
+
+	listed func() (*schema.Statements, error) // claim the candidates of a skipScan
+	scans  map[any]*schema.Statement          // its queries; guarded by excluder.turn
 }
 
 // useStatements makes claims use the statements t of a layout.
 func (s *claims) useStatements(l *schema.Layout, t *schema.Statements) {
-	s.variants.Store(&claimStatements{layout: l, usual: t, around: s.narrowed(l, false), only: s.narrowed(l, true)})
+	s.variants.Store(&claimStatements{
+		layout: l, usual: t, around: s.narrowed(l, false), only: s.narrowed(l, true),
+		listed: sync.OnceValues(func() (*schema.Statements, error) { return schema.WithListedClaim(l, t) }),
+		scans:  make(map[any]*schema.Statement),
+	})
 }
 
 // narrowed builds the statements that select only the rows in :among, or all others. It is called
@@ -196,15 +212,20 @@ func (s *claims) narrowed(of *schema.Layout, only bool) func() (*schema.Statemen
 	})
 }
 
-// scope returns the current scope. It excludes in-flight rows whose lease could not be renewed, for
-// example during an outage. Their handlers may have succeeded, and their settlements still apply
-// unless another consumer has taken the row.
-func (s *claims) scope() scope {
+// aside returns the rows that claims must not take: quarantined rows, and in-flight rows whose
+// lease could not be renewed, for example during an outage. Their handlers may have succeeded, and
+// their settlements still apply unless another consumer has taken the row.
+func (s *claims) aside() []any {
 	aside := s.quarantine.excluded()
 	if span := schema.LeaseOf(&s.layout.Table); span > 0 {
 		aside = append(aside, s.inFlight.stale(time.Since(s.epoch)-span*3/4)...) // leave time for the claim to reach the server
 	}
-	by := s.variants.Load()
+	return aside
+}
+
+// scope returns the current scope.
+func (s *claims) scope() scope {
+	aside, by := s.aside(), s.variants.Load()
 	if len(aside) > 0 {
 		if t, err := by.around(); err == nil {
 			return scope{Statements: t, ids: s.queue.DB.Dialect.List(aside), fresh: s.current}

@@ -59,7 +59,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.queue.DB.noteUnannounced(s.shared)
 		}
-		if err == nil && len(rows) == 0 && seen != pollEmpty {
+		if err == nil && len(rows) == 0 && seen != pollEmpty && !s.claims.excluder.active() {
 			rows, err = s.claims.claimSuspects(ctx, most)
 		}
 		if err == nil && s.txs != nil && len(rows) > 0 {
@@ -164,6 +164,9 @@ func (s *consumer) wake(jobs []job) {
 			}
 		case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
 			s.cursor.lower(jobs[i].row)
+			if v.Delay <= 0 && (v.Action != settle.ActionSnooze || v.Deferred) {
+				s.claims.excluder.released(jobs[i].row, v.Deferred)
+			}
 			free = min(free, max(v.Delay, 0))
 		case settle.ActionDeadLetter:
 			dead = true

@@ -108,6 +108,9 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}
 	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
+	if schema.CanExclude(l) {
+		out.traits.Exclude = out.exclude
+	}
 	out.sleeper.of, out.sleeper.expectFor = c, q.DB.Poll
 	if shared.Bell != nil {
 		out.sleeper.expectFor = max(q.DB.Poll, notifiedPoll)

@@ -31,6 +31,9 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		return pollEmpty, err
 	}
 	defer s.idleWait.leave()
+	if s.claims.excluder.active() {
+		return pollEmpty, s.idleExcluding(ctx)
+	}
 	if s.poller != nil {
 		s.poller.set(s, true)
 		defer s.poller.set(s, false)
