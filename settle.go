@@ -1,6 +1,6 @@
 // Package settle consumes messages and runs background jobs. A handler returns an [Outcome] (ack,
-// drop, retry, retry after a delay, or dead-letter), and settle applies it on RabbitMQ, on Apache
-// Pulsar, or on a queue table in PostgreSQL, MySQL, MariaDB or SQLite.
+// drop, retry, retry after a delay, snooze or dead-letter), and settle applies it on RabbitMQ, on
+// Apache Pulsar, or on a queue table in PostgreSQL, MySQL, MariaDB or SQLite.
 //
 // # Consuming
 //
@@ -36,7 +36,7 @@
 //
 // [Backoff] computes exponential backoff with jitter. [FromError] adapts a function that returns an
 // error, and [Runtime.HandleBatch] passes several messages to one call. A panic counts as a failed
-// attempt.
+// attempt, and a [Snooze] does not. Package job routes several typed jobs on one queue.
 //
 // # Retries and dead letters
 //
@@ -54,14 +54,15 @@
 //	})
 //
 // Queue tables can also enqueue a job inside your own transaction. Package sqlq/outbox does the
-// same for brokers, and package sqlq/schedule publishes periodic jobs.
+// same for brokers, and package sqlq/schedule publishes periodic jobs. [Runtime.Add] runs the
+// outbox relay and the scheduler together with the handlers.
 //
 // # Concurrency and flow control
 //
 // [Options].Workers sets the concurrency, and [Options].Prefetch bounds the messages in the
 // process. [Options].Lane handles messages with the same key one at a time. [Rate] is a rate limit
 // and [Breaker] is a circuit breaker. [Subscription.Pause] stops one subscription. All of these
-// apply to one process.
+// apply to one process. Package sqlq/control pauses and limits a queue across all processes.
 //
 // # Graceful shutdown
 //

@@ -16,8 +16,8 @@ import (
 // Handler returns an HTTP handler that answers GET and HEAD on two paths:
 //
 //   - /readyz returns 200 if [settle.Runtime.Ready] returns nil. Otherwise it returns 503 with one
-//     line for each subscription that is not ready. The text includes source names and server
-//     errors, so do not expose it publicly.
+//     line for each subscription or service that is not ready. The text includes source names and
+//     server errors, so do not expose it publicly.
 //   - /livez always returns 200, because restarting the process does not fix an unavailable broker.
 func Handler(rt *settle.Runtime) http.Handler {
 	mux := http.NewServeMux()

@@ -2,35 +2,38 @@ package cookbook
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"slices"
-	"testing"
-	"testing/synctest"
-	"time"
-
-	"golang.org/x/time/rate"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/settlemem"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func TestRateLimit_BusyCustomerDoesNotDelayOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // uses fake time
-		broker, began := &settlemem.Broker{Delay: settle.DelayBySource}, time.Now() // in your service: a table, or RabbitMQ with WaitQueue
-		calls, all, last := broker.Queue("calls"), rate.NewLimiter(100, 1), make(map[string]time.Duration)
-		rt := &settle.Runtime{}
-		rt.Handle(calls, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-			if err := all.Wait(ctx); err != nil {
-				return settle.Retry(err)
-			}
-			last[d.Key] = time.Since(began)
-			return settle.Ack()
-		}, settle.Options{MaxAttempts: 10, DeadLetter: "calls.dead", Middleware: []settle.Middleware{eachCustomer(2)}})
-		go func() { _ = rt.Run(t.Context()) }()
-		if err := calls.Publish(t.Context(), append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})...); err != nil {
-			t.Fatal(err)
+func Example_rateLimitPerCustomer() {
+	ctx, stop := context.WithCancel(context.Background())
+	db, err := sqlite.Open("limits.db", sqlite.Options{})
+	if err != nil {
+		panic(err)
+	}
+	calls, ctl := db.Queue(sqlq.Standard("jobs", "calls")), control.New(db, control.Options{})
+	backlog := append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})
+	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
+	if err := errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)); err != nil {
+		panic(err)
+	}
+	rt := &settle.Runtime{Control: ctl}
+	rt.Handle(calls, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		if fmt.Println("calling for", d.Key); d.Key == "bob" {
+			stop()
 		}
-		if err := calls.WaitEmpty(t.Context()); err != nil || last["bob"] > time.Second || last["ann"].Round(time.Second) != 500*time.Second {
-			t.Error("bob waits for ann, or she has more than two calls a second:", last, err)
-		}
-	})
+		return settle.Ack()
+	}, settle.Options{MaxAttempts: 5, DeadLetter: "calls.dead"})
+	fmt.Println("ended:", rt.Run(ctx))
+	// Output:
+	// calling for ann
+	// calling for bob
+	// ended: <nil>
 }

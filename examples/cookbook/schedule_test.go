@@ -25,8 +25,8 @@ func Example_periodicJob() {
 	if err := errors.Join(jobs.CreateTable(ctx), scheduler.CreateTable(ctx)); err != nil {
 		panic(err)
 	}
-	go scheduler.Run(ctx) // safe to run in every process
 	rt := &settle.Runtime{}
+	rt.Add(scheduler) // safe to run in every process
 	rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome {
 		fmt.Println("time for new prices")
 		stop()
