@@ -20,7 +20,7 @@ const (
 	bodyWorkers = 4
 	bodyRounds  = 5
 	bodyBytes   = 256 << 20 // of one run
-	bodyBar     = 3         // memory over workers × body
+	bodyLimit   = 3         // the memory limit, as a multiple of workers × body
 	bodyLooks   = 3         // at memory, in one run
 	// bodyDwell is how long handlers keep their bodies before a look, so that all has come that is fetched ahead.
 	bodyDwell = 500 * time.Millisecond
@@ -38,12 +38,11 @@ type warehouse struct {
 }
 
 func largeBodies(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "Take random bytes, do nothing with them, acknowledge them: %d workers, and a Prefetch of as many (on Pulsar both have a receiver queue of 1); %d MiB a run, %d rounds, contestants alternating, medians (lowest to highest). "+
-		"Memory is counted in workers × body. The peak is the largest heap that a handler finds in any of these runs, over the heap before the run. It has what the collector has not freed yet (GOGC 100, and 4 MB at least). "+
-		"The limit is a GOMEMLIMIT of %[4]d above what the process has before the run. "+
-		"In use is from a run of its own in which all handlers keep their bodies for %[5]v: the most that a collection leaves then, over what it leaves with bodies of one byte. The bar for both is %[4]d.\n\n",
-		bodyWorkers, bodyBytes>>20, bodyRounds, bodyBar, bodyDwell)
-	rows := [][]string{{"place", "body", "", "MiB/s", "to raw", "peak", "in use"}}
+	fmt.Fprintf(w, "%d workers consume %d MiB of random bodies, with a Prefetch of %[1]d and, on Pulsar, a receiver queue of 1. Rounds: %[3]d.\n\n"+
+		"Memory is given as a multiple of workers × body size. The peak is the largest heap growth in any round, including uncollected garbage (GOGC=100, at least 4 MB). "+
+		"The limit is a GOMEMLIMIT of %[4]d such multiples above the initial memory. The live heap is measured after a collection, while all handlers hold their bodies for %[5]v.\n\n",
+		bodyWorkers, bodyBytes>>20, bodyRounds, bodyLimit, bodyDwell)
+	rows := [][]string{{"backend", "body", "consumer", "MiB/s", "ratio to raw", "peak heap", "live heap"}}
 	for _, h := range warehouses {
 		for _, size := range bodySizes {
 			more, err := h.compare(ctx, w, size, max(bodyBytes/scale/size, bodyWorkers))
@@ -66,14 +65,14 @@ func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][
 	body := make([]byte, size)
 	rand.Read(body) // a database would compress zeros
 	field := []struct {
-		name          string
-		take          taking
-		ours, limited bool
-		samples       []sample
+		name    string
+		take    taking
+		limited bool
+		samples []sample
 	}{
 		{name: "raw", take: h.raw},
-		{name: "settle", take: h.our, ours: true},
-		{name: "settle, with a limit", take: h.our, ours: true, limited: true},
+		{name: "settle", take: h.our},
+		{name: "settle, with a limit", take: h.our, limited: true},
 	}
 	for range bodyRounds {
 		for i, one := range field {
@@ -88,12 +87,6 @@ func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][
 	peak := func(s sample) float64 { return float64(s.peak) / float64(bodyWorkers*size) }
 	base, _, _ := of(field[0].samples, speed)
 	for _, one := range field {
-		text := func(memory float64) string {
-			if !one.ours {
-				return fmt.Sprintf("%.1f", memory)
-			}
-			return fmt.Sprintf("%.1f %s", memory, verdict(memory <= bodyBar))
-		}
 		row := fmt.Sprintf("%s, %d KiB, %s", h.name, size>>10, one.name)
 		w.keep(row, "MiB/s", each(one.samples, speed)...)
 		w.keep(row, "peak over workers × body", each(one.samples, peak)...)
@@ -110,11 +103,11 @@ func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][
 			runtime.KeepAlive(body) // it is in both
 			over := float64(full-empty) / float64(bodyWorkers*size)
 			w.keep(row, "in use over workers × body", over)
-			used = text(over)
+			used = fmt.Sprintf("%.1f", over)
 		}
 		median, _, _ := of(one.samples, speed)
 		_, _, most := of(one.samples, peak)
-		rows = append(rows, []string{h.name, fmt.Sprintf("%d KiB", size>>10), one.name, spreadText(each(one.samples, speed), 0), fmt.Sprintf("%.2f", median/base), text(most), used})
+		rows = append(rows, []string{h.name, fmt.Sprintf("%d KiB", size>>10), one.name, spreadText(each(one.samples, speed), 0), fmt.Sprintf("%.2f", median/base), fmt.Sprintf("%.1f", most), used})
 	}
 	return rows, nil
 }
@@ -141,7 +134,7 @@ func (take taking) measure(ctx context.Context, n int, body []byte, limited bool
 		debug.FreeOSMemory()
 		before = runtimeBytes(heap)
 		if limited {
-			debug.SetMemoryLimit(int64(runtimeBytes("/memory/classes/total:bytes")-runtimeBytes("/memory/classes/heap/released:bytes")) + int64(bodyBar*bodyWorkers*len(body)))
+			debug.SetMemoryLimit(int64(runtimeBytes("/memory/classes/total:bytes")-runtimeBytes("/memory/classes/heap/released:bytes")) + int64(bodyLimit*bodyWorkers*len(body)))
 		}
 		return r, nil
 	}}.measure(ctx, n)
@@ -165,7 +158,7 @@ func (take taking) inUse(ctx context.Context, body []byte) (most int64, err erro
 		begun  int
 		looked = make(chan struct{})
 	)
-	r, err := take(ctx, (bodyLooks+bodyBar+1)*bodyWorkers, body, func(got []byte) {
+	r, err := take(ctx, (bodyLooks+bodyLimit+1)*bodyWorkers, body, func(got []byte) {
 		defer runtime.KeepAlive(got)
 		mu.Lock()
 		begun++

@@ -34,8 +34,8 @@ func burst(left int, open func(context.Context) (burstTable, error)) comparison 
 		}}
 	}
 	return comparison{
-		name: "a burst after a quiet time", messages: 50000, base: known,
-		work:        fmt.Sprintf("Take a row of 200 bytes, do nothing with it, and delete it. Before the rows came the table was analyzed, with %d in it.", left),
+		name: "burst with stale statistics", messages: 50000, base: known,
+		work:        fmt.Sprintf("Consume a backlog that arrived after the table was last analyzed, with %d rows.", left),
 		contestants: []contestant{one(unknown), one(known)},
 	}
 }

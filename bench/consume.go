@@ -43,7 +43,7 @@ func consumeParts() []part {
 		}),
 		headlinePart(consumeSet, "postgres-10ms", pg.about, comparison{
 			name: "PostgreSQL, 100 workers, 10 ms handlers, rows kept", messages: 2000, span: 1.5, base: "River",
-			work:  "The ideal is 100 workers that are never idle.",
+			work:  "The ideal is 100 workers that are never idle. River has the same fetch settings.",
 			ideal: workers / takes.Seconds(),
 			contestants: []contestant{
 				{name: "settle", prepare: pg.consume(keptTable(), settleTable(settle.Options{Workers: workers}, takes))},

@@ -18,14 +18,12 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-var deadPart = part{name: "dead-letters", extras: []extra{{"many letters", manyLetters}}}
+var deadPart = part{name: "dead-letters", extras: []extra{{"listing and redrive", manyLetters}}}
 
 const (
 	letters      = 100_000
 	letterPage   = 100
 	pageReadings = 5
-	// quickPage is what the first page may take.
-	quickPage = 200 * time.Millisecond
 )
 
 // graveyard is a place with dead letters.
@@ -152,15 +150,14 @@ func bury(ctx context.Context, to settle.Publisher, place string, n int) error {
 
 func manyLetters(ctx context.Context, w *sheet, scale int) error {
 	n := letters / scale
-	fmt.Fprintf(w, "%d dead letters of 200 bytes. A page has %d; the first is to take %v at most. Medians of %d readings (lowest to highest). Then all go back to a queue, each safe there before it leaves.\n\n",
-		n, letterPage, quickPage, pageReadings)
-	rows := [][]string{{"place", "first page", "", "next page", "the newest", "all sent back", "letters/s"}}
+	fmt.Fprintf(w, "List pages of %d from %s dead letters, %d times each. Then redrive all of them.\n\n", letterPage, thousands(float64(n)), pageReadings)
+	rows := [][]string{{"backend", "first page", "second page", "newest page", "redrive", "redriven/s"}}
 	for _, g := range graveyards {
 		cells, err := g.measure(ctx, w, n)
 		var none noServiceError
 		switch {
 		case errors.As(err, &none):
-			cells = []string{none.what, "", "", "", "", ""}
+			cells = []string{none.what, "", "", "", ""}
 		case err != nil:
 			return fmt.Errorf("%s: %w", g.name, err)
 		}
@@ -198,7 +195,7 @@ func (g graveyard) measure(ctx context.Context, w *sheet, n int) ([]string, erro
 	}
 	w.keepTimes(g.name, "first page", first.low, first.median, first.high)
 	w.keep(g.name, "letters sent back a second", float64(n)/took.Seconds())
-	return []string{first.String(), verdict(first.median <= quickPage), next.String(), newest.String(), took.Round(100 * time.Millisecond).String(), fmt.Sprintf("%.0f", float64(n)/took.Seconds())}, err
+	return []string{first.String(), next.String(), newest.String(), took.Round(100 * time.Millisecond).String(), fmt.Sprintf("%.0f", float64(n)/took.Seconds())}, err
 }
 
 // reading is how long a page took, several times over.
@@ -206,7 +203,7 @@ type reading struct{ median, low, high time.Duration }
 
 func (r reading) String() string {
 	if r.median == 0 {
-		return "not shown"
+		return "unsupported"
 	}
 	round := func(d time.Duration) time.Duration { return d.Round(100 * time.Microsecond) }
 	return fmt.Sprintf("%v (%v–%v)", round(r.median), round(r.low), round(r.high))

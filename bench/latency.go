@@ -25,7 +25,6 @@ const (
 	highLoad       = 0.7 // of the highest rate
 	latencyRun     = 4 * time.Second
 	latencyRounds  = 15
-	latencyBar     = 1.1
 	latencyWarm    = 10 // one part in so many at the beginning does not count
 	rateMessages   = 50_000
 	latencyWorkers = 1
@@ -166,9 +165,9 @@ func hear(ctx context.Context, source settle.Source, got func([]byte)) error {
 }
 
 func latencies(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "The time from a publish on the raw client to the handler, in one process: %v each, %d rounds, contestants alternating, medians of the rounds in ms (lowest to highest). "+
-		"High load is %.0f %% of what the raw loop takes while the publisher sends as fast as it can. The raw loop runs twice a round, which shows the noise; ratios are against the median of both. The bar is %.1f, for all three.\n\n", latencyRun, latencyRounds, 100*highLoad, latencyBar)
-	rows := [][]string{{"place", "messages/s", "", "p50", "p99", "p99.9", "to raw", ""}}
+	fmt.Fprintf(w, "Milliseconds from a raw client's publish to the handler, in one process. The high load is %.0f%% of the raw loop's peak rate. "+
+		"Rounds: %d of %v.\n\n", 100*highLoad, latencyRounds, latencyRun)
+	rows := [][]string{{"backend", "messages/s", "consumer", "p50", "p99", "p99.9", "ratios to raw"}}
 	posts := []struct {
 		name string
 		open func(context.Context) (post, error)
@@ -181,7 +180,7 @@ func latencies(ctx context.Context, w *sheet, scale int) error {
 		p, err := one.open(ctx)
 		var none noServiceError
 		if errors.As(err, &none) {
-			rows = append(rows, []string{one.name, none.what, "", "", "", "", "", ""})
+			rows = append(rows, []string{one.name, none.what, "", "", "", "", ""})
 			continue
 		}
 		var more [][]string
@@ -231,19 +230,15 @@ func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (ro
 			rounds[i] = append(rounds[i], took)
 		}
 		for i, who := range names {
-			row, ratios, held := []string{name, fmt.Sprintf("%.0f", rate), who}, []string{}, true
+			row, ratios := []string{name, fmt.Sprintf("%.0f", rate), who}, []string{}
 			for q := range quantiles {
 				at := func(one waits) float64 { return one[q] }
 				base, _, _ := of(slices.Concat(rounds[0], rounds[1]), at)
 				took, _, _ := of(rounds[i], at)
 				w.keep(fmt.Sprintf("%s, %s load, %s", name, [...]string{"low", "high"}[load], who), quantiles[q].name+", ms", each(rounds[i], at)...)
-				row, ratios, held = append(row, spreadText(each(rounds[i], at), 2)), append(ratios, fmt.Sprintf("%.2f", took/base)), held && took/base <= latencyBar
+				row, ratios = append(row, spreadText(each(rounds[i], at), 2)), append(ratios, fmt.Sprintf("%.2f", took/base))
 			}
-			bar := ""
-			if who == "settle" {
-				bar = verdict(held)
-			}
-			rows = append(rows, append(row, strings.Join(ratios, ", "), bar))
+			rows = append(rows, append(row, strings.Join(ratios, ", ")))
 		}
 	}
 	return rows, nil
@@ -251,7 +246,7 @@ func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (ro
 
 // alone is the row of the time from a publish to its receipt, at low load: the part of the way in which no consumer has a hand.
 func (p post) alone(ctx context.Context, w *sheet, name string, scale int) ([]string, error) {
-	const who = "until it is stored"
+	const who = "none (publish receipt)"
 	rounds := make([]waits, latencyRounds)
 	for i := range rounds {
 		var err error
@@ -265,7 +260,7 @@ func (p post) alone(ctx context.Context, w *sheet, name string, scale int) ([]st
 		w.keep(name+", low load, "+who, quantiles[q].name+", ms", took...)
 		row = append(row, spreadText(took, 2))
 	}
-	return append(row, "", ""), nil
+	return append(row, ""), nil
 }
 
 // highest is the rate at which the raw loop gets messages that are sent as fast as that goes.

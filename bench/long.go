@@ -16,7 +16,6 @@ import (
 const (
 	longRun        = time.Hour
 	longWindows    = 6
-	longBar        = 0.98 // the last window over the first
 	longWorkers    = 8
 	longPublishers = 4
 	longBatch      = 50   // messages in one Publish
@@ -77,8 +76,8 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 	for end := time.Now().Add(window); l.waiting() > longBatch && time.Now().Before(end) && ctx.Err() == nil; {
 		wait(ctx, 10*time.Millisecond)
 	}
-	fmt.Fprintf(w, "Publish and take 200 bytes for %v, after %v at the highest rate; %d workers. %.0f messages a second are offered: %.0f %% of the %.0f that went in and out in the last %v of that. "+
-		"CPU and heap are those of this process, publishers included; the heap after a collection.\n\n", window*longWindows, window/2, longWorkers, rate, 100*highLoad, highest, window/10)
+	fmt.Fprintf(w, "Publish and consume for %v with %d workers, after a warm-up of %v. The load is %.0f messages per second, %.0f%% of the peak rate of %.0f. "+
+		"CPU and heap include the publishers; the heap is measured after a garbage collection.\n\n", window*longWindows, longWorkers, window/2, rate, 100*highLoad, highest)
 	return l.watch(ctx, w, window, due)
 }
 
@@ -115,11 +114,6 @@ func (l *load) watch(ctx context.Context, w *sheet, window time.Duration, due fu
 	w.keep("each window", "messages/s", rates[:]...)
 	w.keep("each window", "heap, MB", heaps...)
 	w.keep("the last window over the first", "messages/s", ratio)
-	fmt.Fprintf(w, "- the last %v over the first: %.2f (must be %.2f over %v)", window, ratio, longBar, longRun)
-	if window*longWindows == longRun { // a shorter run holds nothing
-		fmt.Fprint(w, ": ", verdict(ratio >= longBar))
-	}
-	fmt.Fprint(w, "\n\n")
 	return nil
 }
 

@@ -113,7 +113,7 @@ func longRabbit(kind string) func(context.Context) (longQueue, error) {
 func rabbitMemory(ctx context.Context) (string, error) {
 	out, err := exec.CommandContext(ctx, "bash", "../scripts/services.sh", "ctl", "rabbit", "eval", "erlang:memory(total).").Output()
 	if err != nil {
-		return "memory not known", ctx.Err()
+		return "memory unknown", ctx.Err()
 	}
 	n, err := strconv.ParseInt(string(bytes.TrimSpace(out)), 10, 64)
 	return "memory " + megabytes(n), err
@@ -134,7 +134,7 @@ func longPulsar(ctx context.Context) (longQueue, error) {
 	}
 	size := func(ctx context.Context) (string, error) {
 		if s.admin == "" {
-			return "storage not known", nil
+			return "storage unknown", nil
 		}
 		var stats struct{ StorageSize int64 }
 		text, err := s.ask(ctx, http.MethodGet, "persistent/public/default/"+topic+"/stats")

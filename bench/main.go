@@ -18,10 +18,13 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"runtime/pprof"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/settlemq/settle/internal/figures"
 )
 
 // config holds the command's flags.
@@ -30,7 +33,7 @@ type config struct {
 	rounds, scale      int
 	duration           time.Duration
 	profile, out, json string
-	list               bool
+	list, render       bool
 }
 
 func main() {
@@ -41,11 +44,12 @@ func main() {
 	flag.StringVar(&c.match, "match", "", "run only the measurements whose name contains this text")
 	flag.StringVar(&c.alone, "alone", "", "run only this contestant, for a profile")
 	flag.IntVar(&c.rounds, "rounds", 5, "number of rounds after the warm-up")
-	flag.DurationVar(&c.duration, "duration", 800*time.Millisecond, "target length of one contestant's round in the headline parts")
+	flag.DurationVar(&c.duration, "duration", 700*time.Millisecond, "target length of one contestant's round in the headline parts")
 	flag.IntVar(&c.scale, "scale", 1, "divide message counts and durations by this, for a quick check")
 	flag.StringVar(&c.profile, "cpuprofile", "", "write a CPU profile to this file; timed work has the label contestant")
 	flag.StringVar(&c.out, "out", "", "write the headline page to this file, and the chart and "+detailsFile+" to its directory")
-	flag.StringVar(&c.json, "json", "", "store the figures of every round in this file, replacing those of the parts that ran")
+	flag.StringVar(&c.json, "json", "", "store the figures of every round in this file, replacing those of the parts that ran; the default with -out is results.json")
+	flag.BoolVar(&c.render, "render", false, "write the headline page from the figures in -json, without measuring")
 	flag.Parse()
 	if err := c.run(); err != nil {
 		log.Fatal(err)
@@ -66,6 +70,19 @@ func (c config) run() error {
 			fmt.Printf("%-30s %s\n", p.name, strings.Join(p.sets(), " "))
 		}
 		return nil
+	}
+	if c.render {
+		if c.out == "" || c.json == "" {
+			return errors.New("-render needs -out and -json")
+		}
+		f, err := figures.Read(c.json)
+		if err != nil {
+			return err
+		}
+		return writePage(c.out, f)
+	}
+	if c.out != "" && c.json == "" { // the page is generated from the figures of all parts
+		c.json = filepath.Join(filepath.Dir(c.out), "results.json")
 	}
 	if name := os.Getenv(partVariable); name != "" {
 		c.only = name

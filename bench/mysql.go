@@ -72,7 +72,7 @@ func (s mysqlServer) about(ctx context.Context) (string, error) {
 	var about string
 	err = db.QueryRowContext(ctx, `SELECT CONCAT(VERSION(), ', innodb_flush_log_at_trx_commit ', @@innodb_flush_log_at_trx_commit, ', sync_binlog ', @@sync_binlog,
 		', log_bin ', @@log_bin, ', innodb_buffer_pool_size ', @@innodb_buffer_pool_size DIV 1048576, ' MB')`).Scan(&about)
-	return s.name + " " + about, err
+	return map[string]string{"mysql": "MySQL ", "mariadb": "MariaDB "}[s.name] + about, err
 }
 
 func (s mysqlServer) comparisons() []comparison {
@@ -109,7 +109,7 @@ func (s mysqlServer) comparisons() []comparison {
 	return []comparison{
 		{
 			name: "lease, 8 workers", messages: 5000, base: "by hand",
-			work: "Take a row of 200 bytes on lease, do nothing with it, and delete it; 8 at once.",
+			work: "Each worker leases a row and deletes it.",
 			contestants: []contestant{
 				ours(sqlq.Lease{}, settle.Options{Workers: 8}, fenced),
 				hand("8 loops of BEGIN, SELECT .. FOR UPDATE SKIP LOCKED, UPDATE .. locked_until, COMMIT, then DELETE by id, attempt and locked_until", fenced, sqlq.Lease{}, leaseLoops),
@@ -117,7 +117,7 @@ func (s mysqlServer) comparisons() []comparison {
 		},
 		{
 			name: "FIFO, a backlog of 50,000", messages: 2000, base: "no order",
-			work: "Take the first rows of a backlog on lease, do nothing with them, and delete them; 8 at once. With FIFO the rows of each key go in order.",
+			work: "Consume the first rows of a backlog. With FIFO, the rows of each key run in order.",
 			contestants: []contestant{
 				{name: "10 keys", settings: "FIFO, 8 workers", done: fenced, prepare: s.backlog(10)},
 				{name: "1,000 keys", settings: "FIFO, 8 workers", done: fenced, prepare: s.backlog(1000)},
@@ -126,7 +126,7 @@ func (s mysqlServer) comparisons() []comparison {
 		},
 		{
 			name: "Priority, behind 40,000 delayed rows", messages: 2000, base: "none delayed",
-			work: "Take the first rows that are due of 50,000 on lease, do nothing with them, and delete them; 8 at once. The delayed rows have a higher priority.",
+			work: "Consume the first due rows of 50,000. The delayed rows have a higher priority.",
 			contestants: []contestant{
 				{name: "40,000 delayed", settings: "Priority, 8 workers", done: fenced, prepare: s.behind(40)},
 				{name: "none delayed", settings: "Priority, 8 workers", done: fenced, prepare: s.behind(0)},
@@ -134,7 +134,7 @@ func (s mysqlServer) comparisons() []comparison {
 		},
 		{
 			name: "row lock one by one, 8 workers", messages: 5000, base: "by hand",
-			work: "Lock a row of 200 bytes in a transaction, do nothing with it, delete it and commit; 8 at once.",
+			work: "Each worker locks a row in a transaction, deletes it and commits.",
 			contestants: []contestant{
 				ours(sqlq.RowLock{}, settle.Options{Workers: 8}, locked),
 				hand("8 loops of BEGIN, SELECT .. FOR UPDATE SKIP LOCKED, DELETE, COMMIT", locked, sqlq.RowLock{}, rowLoops(1)),
@@ -142,7 +142,7 @@ func (s mysqlServer) comparisons() []comparison {
 		},
 		{
 			name: "row lock in batches of 16, 8 workers", messages: 20000, base: "by hand",
-			work: "Lock 16 rows of 200 bytes in a transaction, do nothing with them, delete them and commit; 8 at once.",
+			work: "Each worker locks 16 rows in a transaction, deletes them and commits.",
 			contestants: []contestant{
 				ours(sqlq.RowLock{}, settle.Options{Workers: 8, BatchSize: 16}, locked),
 				hand("8 loops of BEGIN, SELECT .. LIMIT 16 FOR UPDATE SKIP LOCKED, DELETE .. IN, COMMIT", locked, sqlq.RowLock{}, rowLoops(16)),
@@ -150,10 +150,10 @@ func (s mysqlServer) comparisons() []comparison {
 		},
 		{
 			name: "advisory lock, 8 workers", messages: 3000, base: "by hand",
-			work: "Lock a row of 200 bytes by name, do nothing with it, delete it and unlock; 8 at once.",
+			work: "Each worker takes a row's advisory lock, deletes the row and unlocks.",
 			contestants: []contestant{
-				ours(sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8}, "the row's DELETE is committed on the connection that has its lock"),
-				hand("8 loops, a connection each: SELECT of 16 candidates, GET_LOCK of one after the other with no wait until one is free, SELECT the row again, DELETE, RELEASE_LOCK", "the row's DELETE is committed on the connection that has its lock", sqlq.AdvisoryLock{Key: "jobs-{id}"}, namedLoops),
+				ours(sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8}, "the row's DELETE is committed on the connection that holds its lock"),
+				hand("8 loops, a connection each: SELECT of 16 candidates, GET_LOCK without waiting on each until one succeeds, SELECT the row again, DELETE, RELEASE_LOCK", "the row's DELETE is committed on the connection that holds its lock", sqlq.AdvisoryLock{Key: "jobs-{id}"}, namedLoops),
 			},
 		},
 	}
@@ -381,7 +381,7 @@ func namedLoops(ctx context.Context, db *sql.DB) error {
 
 // depths measures claims at the head of queues of several depths.
 func (s mysqlServer) depths(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "The time a message, 8 workers, over %d messages at the head of a queue; medians of 5.\n\n", atHead)
+	fmt.Fprintf(w, "Time per message for 8 workers to consume the first %d messages of a queue. Rounds: 5.\n\n", atHead)
 	hand, err := s.open()
 	if err != nil {
 		return err
@@ -392,7 +392,7 @@ func (s mysqlServer) depths(ctx context.Context, w *sheet, scale int) error {
 		if err != nil {
 			return err
 		}
-		rows := [][]string{{f.name + ", waiting rows", "time a message", "over the first"}}
+		rows := [][]string{{f.name + ", waiting rows", "time/message", "ratio to first row"}}
 		var first time.Duration
 		waiting := 0
 		for _, depth := range []int{1_000, 10_000, 100_000} {
@@ -425,7 +425,6 @@ func (s mysqlServer) depths(ctx context.Context, w *sheet, scale int) error {
 		db.Close()
 		table(w, rows)
 	}
-	fmt.Fprintf(w, "Must be: 1.50 at most.\n\n")
 	return nil
 }
 
@@ -451,8 +450,8 @@ func doubleRows(ctx context.Context, db *sql.DB, have, want int) error {
 // idle counts what an empty queue costs.
 func (s mysqlServer) idle(ctx context.Context, w *sheet, _ int) error {
 	const span = 10 * time.Second
-	fmt.Fprintf(w, "Statements a second that the server gets for one empty queue of one process with default settings, over %v.\n\n", span)
-	rows := [][]string{{"form", "workers", "statements a second"}}
+	fmt.Fprintf(w, "Statements per second for one empty queue with default settings, over %v.\n\n", span)
+	rows := [][]string{{"form", "workers", "statements/s"}}
 	for _, f := range forms {
 		db, queue, err := s.queue(ctx, 0, f.form)
 		if err != nil {
@@ -475,6 +474,5 @@ func (s mysqlServer) idle(ctx context.Context, w *sheet, _ int) error {
 		rows = append(rows, []string{f.name, "8", fmt.Sprintf("%.1f", rate)})
 	}
 	table(w, rows)
-	fmt.Fprintf(w, "Must be: 2 at most.\n\n")
 	return nil
 }

@@ -40,10 +40,10 @@ func onceComparisons() []comparison {
 		},
 		{
 			name: "inbox", messages: 5000, base: "by hand",
-			work: "Take a message of 200 bytes from memory and write a row for it once, 8 at once; the last tenth comes for the second time.",
+			work: "8 workers write one row for each distinct message. The last tenth of the messages are duplicates.",
 			contestants: []contestant{
-				{name: "settle", settings: "inbox.Handle on the broker in memory, 8 workers, " + pool, done: handled, prepare: settleInbox},
-				{name: "by hand", settings: "8 loops over a slice: BEGIN, INSERT the mark ON CONFLICT DO NOTHING, INSERT, COMMIT, on the same tables, " + pool, done: handled, prepare: inboxByHand},
+				{name: "settle", settings: "inbox.Handle on the in-memory broker, 8 workers, " + pool, done: handled, prepare: settleInbox},
+				{name: "by hand", settings: "8 loops over a slice: BEGIN, INSERT the inbox record ON CONFLICT DO NOTHING, INSERT, COMMIT, on the same tables, " + pool, done: handled, prepare: inboxByHand},
 			},
 		},
 	}

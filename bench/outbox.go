@@ -16,9 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-var outboxPart = part{name: "outbox", about: aboutOutbox, comparisons: outboxComparisons}
+var outboxPart = part{name: "outbox", about: aboutPostgresAndRabbit, comparisons: outboxComparisons}
 
-func aboutOutbox(ctx context.Context) (string, error) {
+func aboutPostgresAndRabbit(ctx context.Context) (string, error) {
 	database, err := aboutPostgres(ctx)
 	if err != nil {
 		return "", err
@@ -32,22 +32,22 @@ func outboxComparisons() []comparison {
 	const hand = "a relay by hand"
 	return []comparison{{
 		name: "relay to RabbitMQ", messages: 100000, base: hand,
-		work: "Send records of 200 bytes from a table in PostgreSQL to a classic queue of RabbitMQ, each confirmed, and note that in the table; one relay.",
+		work: "One relay sends records from PostgreSQL to a RabbitMQ classic queue, with confirms, and updates the table.",
 		contestants: []contestant{
 			{
 				name: "settle, done on confirm", settings: "Relay with its defaults and OnConfirm",
-				done: "the broker has confirmed it and that is committed", prepare: s.relay(outbox.OnConfirm),
+				done: "the confirm is recorded in the table", prepare: s.relay(outbox.OnConfirm),
 			},
 			{
 				name: "settle, done on mark", settings: "Relay with its defaults; no consumer",
-				done: "the broker has confirmed it; when it is to be sent again is committed soon after", prepare: s.relay(outbox.OnMark),
+				done: "the broker has confirmed it. Its resend time is committed shortly afterwards", prepare: s.relay(outbox.OnMark),
 			},
 			{
 				name: hand, settings: "SELECT .. LIMIT 256 FOR UPDATE SKIP LOCKED, deferred confirmations, UPDATE processed_at .. = ANY, COMMIT",
-				done: "the broker has confirmed it and that is committed", prepare: s.relayByHand,
+				done: "the confirm is recorded in the table", prepare: s.relayByHand,
 			},
 			{
-				name: "raw publisher", settings: "amqp091-go, deferred confirmations, 512 at once, no table",
+				name: "raw publisher", settings: "amqp091-go, deferred confirmations, 512 in flight, no table",
 				done: "the broker has confirmed it", prepare: s.publish(rawPipelined),
 			},
 		},

@@ -12,10 +12,10 @@ import (
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	enqueueParts(), consumeParts(),
+	enqueueParts(), consumeParts(), limitsParts(), listParts(),
 	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, latencyPart},
 	longParts(),
-	[]part{bodiesPart, telemetryPart},
+	[]part{bodiesPart, publishMemoryPart, telemetryPart},
 )
 
 // The sets of parts. The headline set is the union of enqueue, consume, limits and lists.
@@ -25,6 +25,7 @@ const (
 	consumeSet  = "consume"
 	limitsSet   = "limits"
 	listsSet    = "lists"
+	detailsSet  = "details" // the parts without a set
 	longSet     = "long"
 )
 
@@ -68,7 +69,7 @@ func (p part) sets() []string {
 	case p.set != "":
 		return []string{p.set}
 	}
-	return nil
+	return []string{detailsSet}
 }
 
 func (p part) named(name string) bool { return name == p.name || slices.Contains(p.sets(), name) }

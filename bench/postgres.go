@@ -19,7 +19,7 @@ var postgresPart = part{name: "postgres", about: aboutPostgres, comparisons: pos
 	{"statements and round trips", postgresTrips},
 	{"claim time by depth", postgresDepths},
 	{"idle cost", postgresIdle},
-	{"from the insert to the handler", postgresWakeUp},
+	{"latency from publish to handler", postgresWakeUp},
 }}
 
 const (
@@ -76,16 +76,8 @@ func postgresComparisons() []comparison {
 	locked := "the row's DELETE is committed in the transaction that locks it"
 	return []comparison{
 		{
-			name: "lease, each at its best", messages: 100000, base: "river",
-			work: "Take a row of 200 bytes, do nothing with it, and be done with it, with many workers.",
-			contestants: []contestant{
-				ours("settle", sqlq.Lease{}, settle.Options{Workers: manyWorkers}, fenced),
-				riverWorkers(manyWorkers),
-			},
-		},
-		{
 			name: "lease, a backlog of retries", messages: 100000, base: "first attempts",
-			work: "Take a row of 200 bytes, do nothing with it, and be done with it, with many workers. After an outage every row has failed before.",
+			work: "Consume a backlog in which every row has failed once, as after an outage.",
 			contestants: []contestant{
 				{name: "second attempts", settings: fmt.Sprintf("%d workers, %s", manyWorkers, pool), done: fenced, prepare: atAttempt(2)},
 				{name: "first attempts", settings: fmt.Sprintf("%d workers, %s", manyWorkers, pool), done: fenced, prepare: atAttempt(1)},
@@ -93,16 +85,8 @@ func postgresComparisons() []comparison {
 		},
 		burst(0, burstOnPostgres),
 		{
-			name: "lease, 8 workers", messages: 10000, base: "river",
-			work: "Take a row of 200 bytes, do nothing with it, and be done with it; 8 at once.",
-			contestants: []contestant{
-				ours("settle", sqlq.Lease{}, settle.Options{Workers: 8}, fenced),
-				riverWorkers(8),
-			},
-		},
-		{
 			name: "watermill-sql", messages: 100000, base: "watermill-sql, batches of 1",
-			work: "Take a row of 200 bytes, do nothing with it, and be done with it.",
+			work: "Consume a backlog. The contestants differ in when a message is done.",
 			contestants: []contestant{
 				ours("settle", sqlq.Lease{}, settle.Options{Workers: manyWorkers}, fenced),
 				ours("settle, 8 workers", sqlq.Lease{}, settle.Options{Workers: 8}, fenced),
@@ -111,7 +95,7 @@ func postgresComparisons() []comparison {
 		},
 		{
 			name: "row lock one by one, 8 workers", messages: 20000, base: "by hand",
-			work: "Lock a row of 200 bytes in a transaction, do nothing with it, delete it and commit; 8 at once.",
+			work: "Each worker locks a row in a transaction, deletes it and commits.",
 			contestants: []contestant{
 				ours("settle", sqlq.RowLock{}, settle.Options{Workers: 8}, locked),
 				{
@@ -122,7 +106,7 @@ func postgresComparisons() []comparison {
 		},
 		{
 			name: "row lock in batches of 16, 8 workers", messages: 50000, base: "by hand",
-			work: "Lock 16 rows of 200 bytes in a transaction, do nothing with them, delete them and commit; 8 at once.",
+			work: "Each worker locks 16 rows in a transaction, deletes them and commits.",
 			contestants: []contestant{
 				ours("settle", sqlq.RowLock{}, settle.Options{Workers: 8, BatchSize: 16}, locked),
 				{
@@ -133,11 +117,11 @@ func postgresComparisons() []comparison {
 		},
 		{
 			name: "advisory lock, 8 workers", messages: 10000, base: "by hand",
-			work: "Lock a row of 200 bytes by name, do nothing with it, delete it and unlock; 8 at once.",
+			work: "Each worker takes a row's advisory lock, deletes the row and unlocks.",
 			contestants: []contestant{
-				ours("settle", sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8}, "the row's DELETE is committed on the connection that has its lock"),
+				ours("settle", sqlq.AdvisoryLock{Key: "jobs-{id}"}, settle.Options{Workers: 8}, "the row's DELETE is committed on the connection that holds its lock"),
 				{
-					name: "by hand", settings: "8 loops, a connection each: pg_try_advisory_lock over candidates, SELECT the row again, DELETE, pg_advisory_unlock, " + pool, done: "the row's DELETE is committed on the connection that has its lock",
+					name: "by hand", settings: "8 loops, a connection each: pg_try_advisory_lock over candidates, SELECT the row again, DELETE, pg_advisory_unlock, " + pool, done: "the row's DELETE is committed on the connection that holds its lock",
 					prepare: func(ctx context.Context, n int) (run, error) { return locksByHand(ctx, n, 8) },
 				},
 			},

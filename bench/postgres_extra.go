@@ -29,9 +29,9 @@ var forms = []struct {
 }
 
 func postgresDepths(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "The time a message, 8 workers, over %d messages at the head of a queue, after %d that warm up; medians of 5.\n\n", atHead-warmUp, warmUp)
+	fmt.Fprintf(w, "Time per message for 8 workers to consume %d messages at the head of a queue, after a warm-up of %d. Rounds: 5.\n\n", atHead-warmUp, warmUp)
 	for _, f := range forms {
-		fmt.Fprintf(w, "With a %s:\n\n", f.name)
+		fmt.Fprintf(w, "Form: %s.\n\n", f.name)
 		if err := postgresDepth(ctx, w, f.name, f.form, f.quick, scale); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
@@ -68,7 +68,7 @@ func postgresDepth(ctx context.Context, w *sheet, name string, form sqlq.Form, q
 	}
 	defer pool.Close()
 	defer db.Close()
-	rows := [][]string{{"waiting rows", "time a message", "over the first"}}
+	rows := [][]string{{"waiting rows", "time/message", "ratio to first row"}}
 	var first time.Duration
 	measure := func(what string, times int, refill bool) error {
 		var all []time.Duration
@@ -120,7 +120,7 @@ func postgresDepth(ctx context.Context, w *sheet, name string, form sqlq.Form, q
 	if err := runtimeRun(dead, queue, quick, nil).do(ctx); err != nil {
 		return err
 	}
-	if err := measure(fmt.Sprintf("%d, behind %d dead rows that an old snapshot pins", before-dead, dead), 5, false); err != nil {
+	if err := measure(fmt.Sprintf("%d, behind %d dead tuples pinned by an old snapshot", before-dead, dead), 5, false); err != nil {
 		return err
 	}
 	plain, err := plainClaim(ctx, pool)
@@ -142,7 +142,7 @@ func postgresDepth(ctx context.Context, w *sheet, name string, form sqlq.Form, q
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "Must be: 1.50 at most. One claim by hand, without a lower bound, takes %v there. Rows left behind once all of the queue was taken: %d.\n\n", plain, rest)
+	fmt.Fprintf(w, "Behind the dead tuples, one hand-written claim without a lower bound takes %v. Rows left after draining the queue: %d.\n\n", plain.Round(100*time.Microsecond), rest)
 	return nil
 }
 
@@ -176,8 +176,8 @@ func plainClaim(ctx context.Context, pool *pgxpool.Pool) (time.Duration, error) 
 // postgresTrips counts what a message costs in statements and round trips.
 func postgresTrips(ctx context.Context, w *sheet, _ int) error {
 	const messages = 2000
-	fmt.Fprintf(w, "What one process sends for %d messages, begin and commit among the statements, counted on the wire.\n\n", messages)
-	rows := [][]string{{"form", "workers", "statements a message", "round trips a message"}}
+	fmt.Fprintf(w, "The traffic of one process for %d messages, counted on the wire. BEGIN and COMMIT count as statements.\n\n", messages)
+	rows := [][]string{{"form", "workers", "statements/message", "round trips/message"}}
 	for _, f := range forms {
 		for _, o := range []settle.Options{{Workers: 8}, f.quick} {
 			err := throughWire(ctx, messages, f.form, func(queue *postgres.Queue, on *wire) error {
@@ -227,8 +227,8 @@ func throughWire(ctx context.Context, messages int, form sqlq.Form, use func(*po
 // postgresIdle counts what an empty queue costs.
 func postgresIdle(ctx context.Context, w *sheet, _ int) error {
 	const span = 10 * time.Second
-	fmt.Fprintf(w, "Statements a second that one process sends for one empty queue with default settings, 8 workers, over %v.\n\n", span)
-	rows := [][]string{{"form", "statements a second"}}
+	fmt.Fprintf(w, "Statements per second for one empty queue with 8 workers and default settings, over %v.\n\n", span)
+	rows := [][]string{{"form", "statements/s"}}
 	for _, f := range forms {
 		err := throughWire(ctx, 0, f.form, func(queue *postgres.Queue, on *wire) error {
 			return idleRun(ctx, queue, func() {
@@ -244,7 +244,6 @@ func postgresIdle(ctx context.Context, w *sheet, _ int) error {
 		}
 	}
 	table(w, rows)
-	fmt.Fprintf(w, "Must be: 2 at most.\n\n")
 	return nil
 }
 
@@ -273,14 +272,14 @@ func wait(ctx context.Context, d time.Duration) {
 // postgresWakeUp measures how long a row waits for a handler of another process that
 // is idle: without and with NOTIFY, and after its delay.
 func postgresWakeUp(ctx context.Context, w *sheet, _ int) error {
-	fmt.Fprintf(w, "A lease queue that is empty; the publisher is another database value, as in another process; 8 workers; medians (and the 95th percentile).\n\n")
-	rows := [][]string{{"row", "settings", "time"}}
+	fmt.Fprintf(w, "An idle lease queue with 8 workers. The publisher has a separate DB, as in another process. A delay is not counted.\n\n")
+	rows := [][]string{{"message", "settings", "p50 (p95)"}}
 	for _, c := range []struct {
 		name   string
 		notify bool
 		delay  time.Duration
 		times  int
-	}{{"due at once", false, 0, 20}, {"due at once", true, 0, 200}, {"delayed by 300 ms, from its time on", false, 300 * time.Millisecond, 20}, {"delayed by 300 ms, from its time on", true, 300 * time.Millisecond, 50}} {
+	}{{"due immediately", false, 0, 20}, {"due immediately", true, 0, 200}, {"delayed by 300 ms", false, 300 * time.Millisecond, 20}, {"delayed by 300 ms", true, 300 * time.Millisecond, 50}} {
 		all, err := wakeUps(ctx, c.notify, c.delay, c.times)
 		if err != nil {
 			return err
@@ -294,7 +293,6 @@ func postgresWakeUp(ctx context.Context, w *sheet, _ int) error {
 		rows = append(rows, []string{c.name, settings, fmt.Sprintf("%v (%v)", all[len(all)/2].Round(100*time.Microsecond), all[len(all)*95/100].Round(100*time.Microsecond))})
 	}
 	table(w, rows)
-	fmt.Fprintf(w, "Aim with Notify: 20 ms for a row that is due, 50 ms for one that is delayed.\n\n")
 	return nil
 }
 

@@ -49,15 +49,6 @@ func (w *riverWorker) Work(context.Context, *river.Job[riverArgs]) error {
 	return nil
 }
 
-func riverWorkers(workers int) contestant {
-	return contestant{
-		name:     "river",
-		settings: fmt.Sprintf("%d workers, FetchCooldown 2 ms, FetchPollInterval 20 ms (as in its own benchmark), pool of %d", workers, postgresConns),
-		done:     "its worker has returned; the row is marked completed, fenced on its state, in a later batch, which this measurement waits for at the end; the row stays",
-		prepare:  func(ctx context.Context, n int) (run, error) { return riverRun(ctx, n, workers, 0) },
-	}
-}
-
 // riverTable makes its table, and empties it.
 func riverTable(ctx context.Context) (*pgxpool.Pool, *counting, *riverpgxv5.Driver, error) {
 	pool, count, err := postgresPool(ctx, postgresConns)
@@ -139,7 +130,7 @@ const watermillLoops = 8
 func watermillSQL(batch, times int) contestant {
 	done := "the DELETE of its row is committed"
 	if batch > 1 {
-		done = "its handler has acknowledged it; the DELETE of the whole batch follows, so that a crash repeats all of it, and a subscriber that is closed in the middle deletes what nobody handled"
+		done = "the handler has acked it. The whole batch is deleted later, so a crash repeats the batch, and closing the subscriber mid-batch deletes unhandled rows"
 	}
 	schema := watermillsql.PostgreSQLQueueSchema{SubscribeBatchSize: batch}
 	return contestant{
@@ -154,8 +145,8 @@ func watermillSQL(batch, times int) contestant {
 // watermillTopic is its default schema, where a consumer group has a position in a log.
 func watermillTopic(times int) contestant {
 	return contestant{
-		name: "watermill-sql, log", settings: fmt.Sprintf("DefaultPostgreSQLSchema, one subscriber, as a group goes in order, pgx, pool of %d", postgresConns),
-		done: "its handler has acknowledged it; the group's position is committed with its batch of 100",
+		name: "watermill-sql, log", settings: fmt.Sprintf("DefaultPostgreSQLSchema, one subscriber because a group is ordered, pgx, pool of %d", postgresConns),
+		done: "the handler has acked it. The group's offset is committed once per 100 messages",
 		prepare: slower(func(ctx context.Context, n int) (run, error) {
 			return watermillRun(ctx, n, 1, watermillsql.DefaultPostgreSQLSchema{}, watermillsql.DefaultPostgreSQLOffsetsAdapter{})
 		}, times),

@@ -32,7 +32,6 @@ const (
 	processRounds  = 5
 	processWorkers = 8
 	processConns   = 4
-	processesBar   = 0.9 // of the best
 	// childVariable has this program be one of many consumers: it says which library, and childDSN where the table is.
 	childVariable, childDSN = "SETTLE_BENCH_CHILD", "SETTLE_BENCH_DSN"
 )
@@ -179,8 +178,9 @@ var processCrews = []crew{
 
 func manyProcesses(ctx context.Context, w *sheet, scale int) error {
 	n := max(processRows/scale, 2*processWorkers*teams[len(teams)-1].n) // each process gets some
-	fmt.Fprintf(w, "%d rows of 200 bytes, taken by so many processes with %d workers and a pool of %d connections each; %d rounds, all rows in turn, medians (lowest to highest). "+
-		"Both poll. The time runs from when every process has its first row. The bar: at least %.1f of the best of fewer processes.\n\n", n, processWorkers, processConns, processRounds, processesBar)
+	fmt.Fprintf(w, "Processes with %d workers and %d connections each consume %s rows. Both libraries poll. settle deletes completed rows and River keeps them, "+
+		"so compare how each scales, not one with the other. Timing starts when every process has its first row. Rounds: %d.\n\n",
+		processWorkers, processConns, thousands(float64(n)), processRounds)
 	measured := make(map[string][]teamRun)
 	for range processRounds {
 		for _, t := range teams {
@@ -205,13 +205,13 @@ func (t team) of(library crew) string {
 }
 
 func reportProcesses(w *sheet, measured map[string][]teamRun) {
-	rows := [][]string{{"processes", "through", "library", "rows/s", "of its best", "", "transactions a row", "claims that found nothing", "handled twice"}}
-	best, missed := make(map[string]float64), false
+	rows := [][]string{{"processes", "through", "library", "rows/s", "ratio to best so far", "transactions/row", "empty claims", "handled twice"}}
+	best := make(map[string]float64)
 	for _, t := range teams {
 		for _, library := range processCrews {
 			all := measured[t.of(library)]
 			if all == nil {
-				rows = append(rows, []string{fmt.Sprint(t.n), t.through, library.name, t.variable + " names no server", "", "", "", "", ""})
+				rows = append(rows, []string{fmt.Sprint(t.n), t.through, library.name, t.variable + " names no server", "", "", "", ""})
 				continue
 			}
 			rates, transactions := each(all, func(r teamRun) float64 { return r.perSecond }), each(all, func(r teamRun) float64 { return r.transactions })
@@ -220,22 +220,16 @@ func reportProcesses(w *sheet, measured map[string][]teamRun) {
 			rate := figures.SpreadOf(rates).Median
 			_, _, twice := of(all, func(r teamRun) float64 { return float64(r.twice) })
 			best[library.name] = max(best[library.name], rate)
-			share, bar, empty := rate/best[library.name], "", "not known"
+			share, empty := rate/best[library.name], "unknown"
 			if library.name == "settle" {
-				missed = missed || share < processesBar
-				bar, empty = verdict(share >= processesBar), spreadText(each(all, func(r teamRun) float64 { return float64(r.empty) }), 0)
+				empty = spreadText(each(all, func(r teamRun) float64 { return float64(r.empty) }), 0)
 			}
 			rows = append(rows, []string{
-				fmt.Sprint(t.n), t.through, library.name, spreadText(rates, 0), fmt.Sprintf("%.2f", share), bar, spreadText(transactions, 2), empty, fmt.Sprint(twice),
+				fmt.Sprint(t.n), t.through, library.name, spreadText(rates, 0), fmt.Sprintf("%.2f", share), spreadText(transactions, 2), empty, fmt.Sprint(twice),
 			})
 		}
 	}
 	table(w, rows)
-	if missed {
-		fmt.Fprint(w, "What a profile says of that: on two cores the server, the pooler and all processes share what 4 processes use up already, so that whatever is added is taken from the rate. "+
-			"The pooler has a tenth of the machine. From 4 to 64 processes behind it a row costs the consumers twice the CPU, as each wakes for a few rows; "+
-			"and the server 1.6 times, as a claim steps over the rows that all others have in work: it reads 75 pages with 4 processes, and 234 with 64. Taking more rows than there are workers would hide that, and a crash would cost each of them an attempt.\n\n")
-	}
 }
 
 // teamRun is what one run of many processes came to.

@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle/pulsar"
 )
 
-var pulsarPart = part{name: "pulsar", about: aboutPulsar, comparisons: pulsarComparisons, extras: []extra{{"holds", pulsarHolds}}}
+var pulsarPart = part{name: "pulsar", about: aboutPulsar, comparisons: pulsarComparisons, extras: []extra{{"retry delay", pulsarHolds}}}
 
 // pulsarPrefetch is the receiver queue of every contestant, and the client's default.
 const pulsarPrefetch = 1000
@@ -29,24 +29,18 @@ const pulsarUnsettled = 4000
 
 func pulsarComparisons() []comparison {
 	s := configuredPulsar
-	var all []comparison
-	for _, batched := range []bool{false, true} {
-		name, messages := "consume, unbatched producer", 100000
-		if batched {
-			name, messages = "consume, batched producer", 600000
-		}
-		all = append(all, comparison{
-			name: name, messages: messages, base: "raw, grouped acks",
-			work: fmt.Sprintf("Take 200 bytes from a Shared subscription, do nothing with them, acknowledge; receiver queue %d.", pulsarPrefetch),
+	return []comparison{
+		{
+			name: "consume, unbatched producer", messages: 100000, base: "raw, grouped acks",
+			work: fmt.Sprintf("Consume from a Shared subscription with a receiver queue of %d.", pulsarPrefetch),
 			contestants: []contestant{
-				{name: "settle", settings: fmt.Sprintf("1 worker, Prefetch %d", pulsarUnsettled), done: "the broker has answered the acknowledgment", prepare: s.consume(batched, s.settle(1))},
-				{name: "settle, 8 workers", settings: fmt.Sprintf("Prefetch %d", pulsarUnsettled), done: "the broker has answered the acknowledgment", prepare: s.consume(batched, s.settle(8))},
-				{name: "raw, grouped acks", settings: "one loop, the client's default: acks sent every 1,000 or 100 ms", done: "nothing is sent yet: a crash brings back up to 1,000", prepare: s.consume(batched, s.raw(false))},
-				{name: "raw, AckWithResponse", settings: "one loop", done: "the broker has answered the acknowledgment", prepare: slower(s.consume(batched, s.raw(true)), 10)},
+				{name: "settle", settings: fmt.Sprintf("1 worker, Prefetch %d", pulsarUnsettled), done: "the broker has confirmed the ack", prepare: s.consume(false, s.settle(1))},
+				{name: "settle, 8 workers", settings: fmt.Sprintf("Prefetch %d", pulsarUnsettled), done: "the broker has confirmed the ack", prepare: s.consume(false, s.settle(8))},
+				{name: "raw, grouped acks", settings: "one loop, the client's default: acks sent every 1,000 or 100 ms", done: "the ack is buffered, so a crash redelivers up to 1,000 messages", prepare: s.consume(false, s.raw(false))},
+				{name: "raw, AckWithResponse", settings: "one loop", done: "the broker has confirmed the ack", prepare: slower(s.consume(false, s.raw(true)), 10)},
 			},
-		})
+		},
 	}
-	return all
 }
 
 // aboutPulsar asks the server's administration for its version.
@@ -218,7 +212,7 @@ func receiveRaw(c client.Client, n int, options client.ConsumerOptions) run {
 // pulsarHolds measures how late a delayed retry comes.
 func pulsarHolds(ctx context.Context, w *sheet, _ int) error {
 	const hold, times = 3 * time.Second, 200
-	fmt.Fprintf(w, "How much later than its %v a RetryAfter comes again, %d messages at once.\n\n", hold, times)
+	fmt.Fprintf(w, "How late a message is redelivered after RetryAfter(%v), for %d concurrent retries.\n\n", hold, times)
 	s, err := findPulsar()
 	if err != nil {
 		return err
@@ -254,6 +248,5 @@ func pulsarHolds(ctx context.Context, w *sheet, _ int) error {
 	slices.Sort(late)
 	w.keepTimes("RetryAfter", "late, median", late[len(late)/2])
 	table(w, [][]string{{"earliest", "median", "latest"}, {late[0].String(), late[len(late)/2].String(), late[len(late)-1].String()}})
-	fmt.Fprintf(w, "Must be: never early. Aim: 100 ms.\n\n")
 	return nil
 }

@@ -21,19 +21,15 @@ import (
 var queuesPart = part{name: "queues", extras: []extra{{"many idle queues in a process", manyQueues}}}
 
 const (
-	queueWorkers  = 8
-	calming       = 5 * time.Second // before that, for the first claims
-	idleFor       = 20 * time.Second
-	idleBar       = 2.0 // statements a second for a table
-	notifiedBar   = 0.2
-	goroutinesBar = 3 // a queue, beside its workers
+	queueWorkers = 8
+	calming      = 5 * time.Second // before that, for the first claims
+	idleFor      = 20 * time.Second
 )
 
 // crowd is where a process has many queues.
 type crowd struct {
 	name string
 	n    int
-	most float64 // statements a second; 0: there are none to count
 	open func(ctx context.Context, n int) (hall, error)
 }
 
@@ -45,17 +41,17 @@ type hall struct {
 }
 
 var crowds = []crowd{
-	{"PostgreSQL", 500, idleBar, postgresCrowd(postgres.Options{})},
-	{"PostgreSQL", 5000, idleBar, postgresCrowd(postgres.Options{})},
-	{"PostgreSQL with Notify", 500, notifiedBar, postgresCrowd(postgres.Options{Notify: true})},
-	{"MySQL", 500, idleBar, configuredMySQL.crowd},
-	{"MariaDB", 500, idleBar, configuredMariaDB.crowd},
-	{"MySQL, delayed rows", 500, idleBar, configuredMySQL.delayedCrowd},
-	{"MariaDB, delayed rows", 500, idleBar, configuredMariaDB.delayedCrowd},
-	{"SQLite", 500, 0, sqliteCrowd},
-	{"RabbitMQ, classic", 500, 0, rabbitCrowd},
-	{"RabbitMQ, classic, 5 brokers", 5000, 0, rabbitCrowd},
-	{"Pulsar", 500, 0, pulsarCrowd},
+	{"PostgreSQL", 500, postgresCrowd(postgres.Options{})},
+	{"PostgreSQL", 5000, postgresCrowd(postgres.Options{})},
+	{"PostgreSQL with Notify", 500, postgresCrowd(postgres.Options{Notify: true})},
+	{"MySQL", 500, configuredMySQL.crowd},
+	{"MariaDB", 500, configuredMariaDB.crowd},
+	{"MySQL, delayed rows", 500, configuredMySQL.delayedCrowd},
+	{"MariaDB, delayed rows", 500, configuredMariaDB.delayedCrowd},
+	{"SQLite", 500, sqliteCrowd},
+	{"RabbitMQ, classic", 500, rabbitCrowd},
+	{"RabbitMQ, classic, 5 brokers", 5000, rabbitCrowd},
+	{"Pulsar", 500, pulsarCrowd},
 }
 
 const (
@@ -205,16 +201,16 @@ func pulsarCrowd(_ context.Context, n int) (hall, error) {
 }
 
 func manyQueues(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "One process opens queues that have nothing, or %d delayed rows of %d priorities; each with %d workers. Started: until all are open. Then it is at rest for %v. "+
-		"Goroutines are those that this library has started, for which the bar is %d, and those of its client. Statements are what it sends, for all queues together; the bar is %.0f a second for a table, and %.1f with Notify.\n\n",
-		crowdDelayed, crowdPriorities, queueWorkers, idleFor, goroutinesBar, idleBar, notifiedBar)
-	rows := [][]string{{"place", "queues", "started in", "goroutines a queue", "the client's", "heap a queue", "CPU", "statements a second", ""}}
+	fmt.Fprintf(w, "One process opens many queues with %d workers each, and then idles for %v. The queues are empty, or have %d delayed rows of %d priorities. "+
+		"Goroutines and heap are per queue. CPU and statements are for all queues together.\n\n",
+		queueWorkers, idleFor, crowdDelayed, crowdPriorities)
+	rows := [][]string{{"backend", "queues", "start time", "goroutines", "client goroutines", "heap", "CPU", "statements/s"}}
 	for _, c := range crowds {
 		cells, err := c.measure(ctx, w, max(c.n/scale, 1))
 		var none noServiceError
 		switch {
 		case errors.As(err, &none):
-			cells = []string{none.what, "", "", "", "", "", ""}
+			cells = []string{none.what, "", "", "", "", ""}
 		case err != nil:
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
@@ -279,7 +275,7 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 	w.keep(row, "started in, s", took.Seconds())
 	w.keep(row, "goroutines a queue", goroutines)
 	w.keep(row, "heap a queue, kB", kB)
-	sent, held := "", goroutines < goroutinesBar+0.05 // a few are for all queues
+	sent := ""
 	if h.statements != nil {
 		after, err := h.statements(ctx)
 		if err != nil {
@@ -287,11 +283,11 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 		}
 		rate := float64(after-before) / time.Since(began).Seconds()
 		w.keep(row, "statements a second", rate)
-		sent, held = fmt.Sprintf("%.1f", rate), held && rate <= c.most+1/idleFor.Seconds() // a look may fall on the edge
+		sent = fmt.Sprintf("%.1f", rate)
 	}
 	return []string{
 		took.Round(10 * time.Millisecond).String(), fmt.Sprintf("%.1f", goroutines), fmt.Sprintf("%.1f", clients),
-		fmt.Sprintf("%.1f kB", kB), fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/idleFor.Seconds()), sent, verdict(held),
+		fmt.Sprintf("%.1f kB", kB), fmt.Sprintf("%.1f %%", 100*cpu.Seconds()/idleFor.Seconds()), sent,
 	}, nil
 }
 

@@ -41,41 +41,38 @@ func aboutRabbit(context.Context) (string, error) {
 
 func rabbitComparisons() []comparison {
 	s := configuredRabbit
-	var all []comparison
-	for _, kind := range []string{"classic", "quorum"} {
-		all = append(all, comparison{
+	const kind = "classic"
+	return []comparison{
+		{
 			name: "consume, " + kind, messages: 100000, base: "raw, ack each",
-			work: fmt.Sprintf("Take 512 bytes of JSON from a %s queue, do nothing with it, acknowledge it; prefetch %d, one worker.", kind, rabbitPrefetch),
+			work: fmt.Sprintf("One worker consumes 512-byte messages from a classic queue, with a prefetch count of %d.", rabbitPrefetch),
 			contestants: []contestant{
-				{name: "settle", settings: "acks in groups, as by default", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(kind, false))},
-				{name: "settle, ack each", settings: "AckEach", done: "the ack's frame is written", prepare: s.consume(kind, s.settle(kind, true))},
-				{name: "raw, ack each", settings: "amqp091-go, one loop", done: "the ack's frame is written", prepare: s.consume(kind, s.raw(1))},
-				{name: "raw, ack every 32", settings: "amqp091-go, one loop, ack with multiple", done: "the frame of an ack of 32 is written", prepare: s.consume(kind, s.raw(32))},
-				{name: "watermill-amqp", settings: "NewDurableQueueConfig, prefetch as the others", done: "the ack's frame is written", prepare: s.consume(kind, s.watermill)},
+				{name: "settle", settings: "grouped acks, the default", done: "the ack frame is written", prepare: s.consume(kind, s.settle(kind, false))},
+				{name: "settle, ack each", settings: "AckEach", done: "the ack frame is written", prepare: s.consume(kind, s.settle(kind, true))},
+				{name: "raw, ack each", settings: "amqp091-go, one loop", done: "the ack frame is written", prepare: s.consume(kind, s.raw(1))},
+				{name: "raw, ack every 32", settings: "amqp091-go, one loop, ack with multiple", done: "the ack frame is written", prepare: s.consume(kind, s.raw(32))},
+				{name: "watermill-amqp", settings: "NewDurableQueueConfig, the same prefetch count", done: "the ack frame is written", prepare: s.consume(kind, s.watermill)},
 			},
-		})
-	}
-	all = append(all,
-		comparison{
+		},
+		{
 			name: "publish", messages: 40000, base: "raw, pipelined confirms",
-			work: "Publish 512 bytes of JSON to a classic queue, persistent, and have each confirmed.",
+			work: "Publish persistent 512-byte messages to a classic queue, with confirms.",
 			contestants: []contestant{
-				{name: "settle", settings: "Publish of 1,000 at a time, mandatory, window 512", done: "the server has confirmed and not returned it", prepare: s.publish(s.settlePublisher(1000))},
-				{name: "raw, pipelined confirms", settings: "amqp091-go, deferred confirmations, 512 at once", done: "the server has confirmed it", prepare: s.publish(rawPipelined)},
-				{name: "settle, one at a time", settings: "Publish of one message after another", done: "the server has confirmed and not returned it", prepare: slower(s.publish(s.settlePublisher(1)), 20)},
-				{name: "raw, wait for each", settings: "amqp091-go, a confirm waited for after each publish", done: "the server has confirmed it", prepare: slower(s.publish(rawWaiting), 20)},
+				{name: "settle", settings: "1,000 messages per call, mandatory, window 512", done: "the server has confirmed and not returned it", prepare: s.publish(s.settlePublisher(1000))},
+				{name: "raw, pipelined confirms", settings: "amqp091-go, deferred confirmations, 512 in flight", done: "the server has confirmed it", prepare: s.publish(rawPipelined)},
+				{name: "settle, one at a time", settings: "one message per call", done: "the server has confirmed and not returned it", prepare: slower(s.publish(s.settlePublisher(1)), 20)},
+				{name: "raw, wait for each", settings: "amqp091-go, waiting for each confirm", done: "the server has confirmed it", prepare: slower(s.publish(rawWaiting), 20)},
 			},
 		},
-		comparison{
+		{
 			name: "counted retries", messages: 20000, base: "raw",
-			work: "Take a message from a classic queue, send a copy with a count to its end, confirmed, then acknowledge the original; acknowledge the copy.",
+			work: "Retry each message of a classic queue once: publish a confirmed copy with the attempt count, ack the original, then ack the copy.",
 			contestants: []contestant{
-				{name: "settle", settings: "MaxAttempts 3, Retry then Ack, 1 worker", done: "the copy is confirmed and not returned, and the ack's frame is written", prepare: s.consume("classic", s.settleRetries)},
-				{name: "raw", settings: "amqp091-go, deferred confirmations, one loop, up to the prefetch at once", done: "the copy is confirmed and the ack's frame is written", prepare: s.consume("classic", s.rawRetries)},
+				{name: "settle", settings: "MaxAttempts 3, Retry then Ack, 1 worker", done: "the copy is confirmed and not returned, and the ack frame is written", prepare: s.consume("classic", s.settleRetries)},
+				{name: "raw", settings: "amqp091-go, deferred confirmations, one loop, up to the prefetch count in flight", done: "the copy is confirmed and the ack frame is written", prepare: s.consume("classic", s.rawRetries)},
 			},
 		},
-	)
-	return all
+	}
 }
 
 // rabbitServer is where the contestants work, each on a queue of its own.

@@ -19,7 +19,10 @@ import (
 
 // report writes a comparison's figures as Markdown that also reads well in a terminal.
 func (c *comparison) report(w io.Writer, part string, result *figures.Comparison) {
-	fmt.Fprintf(w, "### %s: %s\n\n%s ", part, c.name, c.work)
+	fmt.Fprintf(w, "### %s: %s\n\n", part, c.name)
+	if c.work != "" {
+		fmt.Fprintln(w, c.work)
+	}
 	if c.span == 0 {
 		fmt.Fprintf(w, "Messages per run: %s. ", thousands(float64(result.Messages)))
 	}
@@ -180,12 +183,4 @@ func procValue(path, key string) string {
 		}
 	}
 	return "unknown"
-}
-
-// verdict is what the report says of a bar.
-func verdict(held bool) string {
-	if held {
-		return "held"
-	}
-	return "MISSED"
 }

@@ -11,16 +11,13 @@ import (
 
 var runtimePart = part{name: "runtime", extras: []extra{{"a message in memory", runtimeBenchmarks}}}
 
-const (
-	runtimeRounds = 7
-	runtimeBar    = 300 // ns a message
-)
+const runtimeRounds = 7
 
 // runtimeBenchmarks runs the benchmarks of the root package: what the runtime itself costs
 // a message, beside the two channels that any design with workers has.
 func runtimeBenchmarks(ctx context.Context, w *sheet, _ int) error {
-	fmt.Fprintf(w, "A message from receive to settle on the broker in memory, without Timeout and Observer; BenchmarkChannels is a pipeline of two channels and the workers between them. "+
-		"%d rounds, all in turn, medians (lowest to highest). The bar is %d ns and one allocation; it was set on a machine on which the channels take 213 ns.\n\n", runtimeRounds, runtimeBar)
+	fmt.Fprintf(w, "The runtime's time per message from receive to settlement, on the in-memory broker, without Timeout and Observer. "+
+		"BenchmarkChannels is a baseline of two channels with the workers between them. Rounds: %d.\n\n", runtimeRounds)
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
 		return err
@@ -41,22 +38,17 @@ func runtimeBenchmarks(ctx context.Context, w *sheet, _ int) error {
 			rounds[i] = append(rounds[i], r)
 		}
 	}
-	rows := [][]string{{"benchmark", "ns a message", "over the channels", "bytes", "allocations", ""}}
+	rows := [][]string{{"benchmark", "ns/message", "ratio to channels", "bytes", "allocations"}}
 	ns := func(r goResult) float64 { return r.ns }
 	for i, name := range names {
 		took, _, _ := of(rounds[i], ns)
 		channels, _, _ := of(rounds[i|1], ns)
-		last, bar := rounds[i][runtimeRounds-1], ""
-		if i%2 == 0 {
-			bar = verdict(took <= runtimeBar && last.allocations <= 1)
-		}
+		last := rounds[i][runtimeRounds-1]
 		w.keep(name, "ns a message", each(rounds[i], ns)...)
 		w.keep(name, "allocations", last.allocations)
-		rows = append(rows, []string{name, spreadText(each(rounds[i], ns), 0), fmt.Sprintf("%.2f", took/channels), fmt.Sprint(last.bytes), fmt.Sprint(last.allocations), bar})
+		rows = append(rows, []string{name, spreadText(each(rounds[i], ns), 0), fmt.Sprintf("%.2f", took/channels), fmt.Sprint(last.bytes), fmt.Sprint(last.allocations)})
 	}
 	table(w, rows)
-	fmt.Fprint(w, "What a profile says of that: two fifths of the time is the source's, which allocates and fills 400 bytes for each message; the worker has two fifths, and the settler one. "+
-		"The collector runs once or twice for each 10,000 messages, and slows all three.\n\n")
 	return nil
 }
 

@@ -33,7 +33,7 @@ func sqliteComparisons() []comparison {
 	settings := "WAL, synchronous=NORMAL, busy timeout 5 s"
 	ours := func(workers int) contestant {
 		return contestant{
-			name: "settle", settings: fmt.Sprintf("lease, %d workers, %s", workers, settings),
+			name: "settle", settings: fmt.Sprintf("lease, Workers %d, %s", workers, settings),
 			done:    "the row's DELETE is committed, fenced on its attempt and lease",
 			prepare: func(ctx context.Context, n int) (run, error) { return settleSQLite(ctx, n, workers) },
 		}
@@ -41,7 +41,7 @@ func sqliteComparisons() []comparison {
 	return []comparison{
 		{
 			name: "8 workers", messages: 20000, base: "goqite",
-			work: "Take a row of 200 bytes, do nothing with it, and delete it; 8 at once.",
+			work: "8 workers claim and delete rows.",
 			contestants: []contestant{
 				ours(8),
 				{
@@ -53,7 +53,7 @@ func sqliteComparisons() []comparison {
 		burst(3, burstOnSQLite),
 		{
 			name: "1 worker", messages: 10000, base: "by hand",
-			work: "Take a row of 200 bytes, do nothing with it, and delete it; one after another.",
+			work: "One worker claims and deletes rows. The first hand-written loop holds the write lock during the handler and counts no attempts.",
 			contestants: []contestant{
 				ours(1),
 				{
@@ -62,7 +62,7 @@ func sqliteComparisons() []comparison {
 				},
 				{
 					name: "by hand, with a claim", settings: "BEGIN IMMEDIATE, DELETE of the last row, SELECT, UPDATE of attempt and lease, COMMIT with prepared statements, " + settings,
-					done:    "the row's DELETE is committed, fenced on its attempt and lease; the row comes back after a crash, its attempt counted",
+					done:    "the row's DELETE is committed, fenced on its attempt and lease",
 					prepare: func(ctx context.Context, n int) (run, error) { return sqliteByHand(ctx, n, true) },
 				},
 				{
@@ -334,8 +334,8 @@ func (h *sqliteHand) takeClaimed(ctx context.Context, n int) error {
 // sqliteDepth measures claims at the head of queues of several depths, and
 // after many rows came and went.
 func sqliteDepth(ctx context.Context, w *sheet, scale int) error {
-	fmt.Fprintf(w, "The time a message, 8 workers, over 2,000 messages at the head of a queue.\n\n")
-	rows := [][]string{{"waiting rows", "time a message", "over the first"}}
+	fmt.Fprintf(w, "Time per message for 8 workers to consume the first 2,000 messages of a queue.\n\n")
+	rows := [][]string{{"waiting rows", "time/message", "ratio to first row"}}
 	var first time.Duration
 	const taken = 2000
 	measure := func(queue settle.Source) (time.Duration, error) {
@@ -385,13 +385,11 @@ func sqliteDepth(ctx context.Context, w *sheet, scale int) error {
 			if err != nil {
 				return err
 			}
-			rows = append(rows, []string{fmt.Sprintf("the same after %d came and went", 500_000/scale), took.String(), fmt.Sprintf("%.2f", float64(took)/float64(first))})
+			rows = append(rows, []string{fmt.Sprintf("the same after consuming %d", 500_000/scale), took.String(), fmt.Sprintf("%.2f", float64(took)/float64(first))})
 		}
 		db.Close()
 		remove()
 	}
 	table(w, rows)
-	fmt.Fprintln(w, "Aim: 1.50 at most.")
-	fmt.Fprintln(w)
 	return nil
 }

@@ -38,7 +38,8 @@ type providers struct {
 // telemetryCost measures what OpenTelemetry adds to a message whose handler does nothing.
 func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 	n := observed / scale
-	fmt.Fprintf(w, "Messages whose handler does nothing: settleotel around the runtime on a broker in memory, otelriver's middleware around an empty function. %d messages a run, medians of %d, all in turn. Spans are made and sampled, and exported nowhere. Watermill's middleware for OpenTelemetry could not be had.\n\n", n, telemetryRounds)
+	fmt.Fprintf(w, "The cost of OpenTelemetry per message: settleotel around the runtime on the in-memory broker, and otelriver's middleware around an empty function. "+
+		"Spans are sampled but not exported. Messages per run: %s. Rounds: %d.\n\n", thousands(float64(n)), telemetryRounds)
 	measures := func() metric.MeterProvider {
 		return sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader()))
 	}
@@ -53,7 +54,7 @@ func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 		prepare func(ctx context.Context, n int) (run func() error, err error)
 		base    int // what its cost is over
 	}
-	all := []contender{{"settle, without", observedRun(nil), 0}, {"an empty function", workedRun(nil), 1}}
+	all := []contender{{"settle without telemetry", observedRun(nil), 0}, {"an empty function", workedRun(nil), 1}}
 	for _, p := range ways {
 		tel, err := settleotel.New(settleotel.Config{MeterProvider: p.meters, TracerProvider: p.traces})
 		if err != nil {
@@ -89,7 +90,7 @@ func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 			}
 		}
 	}
-	rows := [][]string{{"", "a message", "over none", "allocations over none"}}
+	rows := [][]string{{"setup", "time/message", "added time", "added allocations"}}
 	for i, one := range all {
 		w.keepTimes(one.name, "a message", times[i]...)
 		w.keep(one.name, "allocations", allocs[i])

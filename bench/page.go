@@ -1,0 +1,214 @@
+package main
+
+import (
+	"cmp"
+	_ "embed"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"text/template"
+	"time"
+
+	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/sqlq"
+)
+
+//go:embed page.md.tmpl
+var pageTemplate string
+
+// page is the data of the headline page.
+type page struct {
+	figures.Conditions                   // of most parts
+	Rounds             int               // of the first comparison that shares these conditions
+	Round              time.Duration     // the target length of its rounds
+	Tables             map[string]string // by set
+	Notes              []string          // how each row was measured
+	Servers            []string
+	Missing            []string // parts without figures
+	Elsewhere          []string // parts from another commit
+
+	lines map[string][]line // by set
+}
+
+// line is one row of a headline table: a throughput of settle and those that it is compared with.
+type line struct {
+	work       string
+	settle     figures.Spread
+	references []reference // raw clients before peers, fastest first
+}
+
+type reference struct {
+	name string
+	role role
+	figures.Spread
+}
+
+// newPage collects the stored figures of the headline parts.
+func newPage(f *figures.File) *page {
+	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
+	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
+	p.Conditions = commonConditions(f, headline)
+	servers := make(map[string]bool)
+	var lists [][]string
+	for _, one := range headline {
+		measured, ok := f.Parts[one.name]
+		if !ok {
+			p.Missing = append(p.Missing, "`"+one.name+"`")
+			continue
+		}
+		if measured.Commit != p.Commit {
+			p.Elsewhere = append(p.Elsewhere, fmt.Sprintf("`%s` at %s", one.name, measured.Commit))
+		}
+		for server := range strings.SplitSeq(measured.Server, "; ") {
+			servers[server] = true
+		}
+		if one.set == listsSet {
+			lists = append(lists, listRow(one.extras[0].name, measured.Series))
+			continue
+		}
+		c := one.comparisons()[0]
+		for _, result := range measured.Comparisons {
+			p.lines[one.set] = append(p.lines[one.set], c.lines(&result)...)
+			if p.Rounds == 0 && measured.Commit == p.Commit {
+				p.Rounds, p.Round = len(result.Contestants[0].PerSecond), time.Duration(measured.RoundSeconds*1000+0.5)*time.Millisecond
+			}
+		}
+		if c.work != "" {
+			p.Notes = append(p.Notes, fmt.Sprintf("`%s`: %s", one.name, c.work))
+		}
+	}
+	delete(servers, "")
+	p.Servers = slices.Sorted(maps.Keys(servers))
+	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
+	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
+	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")
+	p.addTable(listsSet, append([]string{"Database"}, listColumns()...), lists)
+	return p
+}
+
+// commonConditions returns the conditions of a part from the commit that most parts have.
+func commonConditions(f *figures.File, among []part) (common figures.Conditions) {
+	count := make(map[string]int)
+	for _, one := range among {
+		if measured, ok := f.Parts[one.name]; ok {
+			if count[measured.Commit]++; count[measured.Commit] > count[common.Commit] {
+				common = measured.Conditions
+			}
+		}
+	}
+	return common
+}
+
+// lines returns one line for each of settle's contestants.
+func (c *comparison) lines(result *figures.Comparison) (all []line) {
+	var ours, references []reference
+	if c.ideal > 0 {
+		references = append(references, reference{"ideal", roleRaw, figures.SpreadOf([]float64{c.ideal})})
+	}
+	for _, one := range c.contestants {
+		i := slices.IndexFunc(result.Contestants, func(measured figures.Contestant) bool { return measured.Name == one.name })
+		if i < 0 {
+			continue
+		}
+		r := reference{one.name, one.role, figures.SpreadOf(result.Contestants[i].PerSecond)}
+		if one.role == roleSettle {
+			ours = append(ours, r)
+		} else {
+			references = append(references, r)
+		}
+	}
+	slices.SortStableFunc(references, func(a, b reference) int { return cmp.Or(cmp.Compare(a.role, b.role), cmp.Compare(b.Median, a.Median)) })
+	for _, r := range ours {
+		work := c.name
+		if r.name != "settle" {
+			work += ", " + r.name
+		}
+		all = append(all, line{work, r.Spread, references})
+	}
+	return all
+}
+
+// addLines adds the table of a set. The header has a column for each role that the set uses.
+func (p *page) addLines(set string, header ...string) {
+	var rows [][]string
+	for _, l := range p.lines[set] {
+		row := make([]string, len(header))
+		row[0], row[1] = l.work, rateText(l.settle)
+		for _, r := range l.references {
+			cell := &row[1+r.role]
+			if *cell != "" {
+				*cell += "<br>"
+			}
+			*cell += fmt.Sprintf("**%s** %s, %s", ratioText(l.settle.Median/r.Median), r.name, rateText(r.Spread))
+		}
+		rows = append(rows, row)
+	}
+	p.addTable(set, header, rows)
+}
+
+func (p *page) addTable(set string, header []string, rows [][]string) {
+	if len(rows) == 0 {
+		return
+	}
+	text := "| " + strings.Join(header, " | ") + " |\n" + strings.Repeat("|---", len(header)) + "|"
+	for _, row := range rows {
+		text += "\n| " + strings.Join(row, " | ") + " |"
+	}
+	p.Tables[set] = text
+}
+
+// rateText formats a median, with half of the range as a percentage.
+func rateText(s figures.Spread) string {
+	if s.High == s.Low {
+		return thousands(s.Median)
+	}
+	return fmt.Sprintf("%s ±%.0f%%", thousands(s.Median), 50*(s.High-s.Low)/s.Median)
+}
+
+func ratioText(ratio float64) string {
+	if ratio >= 10 {
+		return fmt.Sprintf("%.1f×", ratio)
+	}
+	return fmt.Sprintf("%.2f×", ratio)
+}
+
+func listColumns() (names []string) {
+	for _, state := range sqlq.JobStates() {
+		names = append(names, string(state))
+	}
+	return append(names, listCounts)
+}
+
+// listRow returns a database's row of the job list table.
+func listRow(title string, series []figures.Series) []string {
+	cells := make(map[string]string)
+	for _, s := range series {
+		switch {
+		case s.Figure == listTime:
+			cells[s.Row] = fmt.Sprintf("%.1f", median(s.Values))
+		case s.Figure == listStopped && median(s.Values) > 0:
+			cells[s.Row] += " (stopped early)"
+		}
+	}
+	row := []string{title}
+	for _, name := range listColumns() {
+		row = append(row, cells[name])
+	}
+	return row
+}
+
+// markdown renders the page.
+func (p *page) markdown() (string, error) {
+	t, err := template.New("page").Funcs(template.FuncMap{
+		"join":       strings.Join,
+		"gib":        func(bytes int64) string { return fmt.Sprintf("%.0f GiB", float64(bytes)/(1<<30)) },
+		"listMethod": func() string { return listMethod },
+	}).Parse(pageTemplate)
+	if err != nil {
+		return "", err
+	}
+	var text strings.Builder
+	err = t.Execute(&text, p)
+	return text.String(), err
+}

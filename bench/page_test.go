@@ -1,0 +1,80 @@
+package main
+
+import (
+	"encoding/xml"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/settlemq/settle/internal/figures"
+)
+
+func storePart(t *testing.T, dir, name, section string, measured figures.Part) {
+	t.Helper()
+	selected, err := selectParts(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := config{out: filepath.Join(dir, "RESULTS.md"), json: filepath.Join(dir, "results.json")}
+	if err := c.store(selected[0], section, measured); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func readFile(t *testing.T, dir, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(dir, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// measuredAt returns a part in which settle and one other contestant ran three rounds.
+func measuredAt(commit, other string) figures.Part {
+	return figures.Part{Conditions: figures.Conditions{Commit: commit}, Comparisons: []figures.Comparison{{Contestants: []figures.Contestant{
+		{Name: "settle", PerSecond: []float64{2700, 3300, 3000}},
+		{Name: other, PerSecond: []float64{2000, 2000, 2000}},
+	}}}}
+}
+
+func TestPage_ShowsRatiosAndGaps(t *testing.T) {
+	dir := t.TempDir()
+	storePart(t, dir, "enqueue-postgres-batch", "", measuredAt("older", "COPY"))
+	storePart(t, dir, "consume-postgres-10ms", "", measuredAt("newer", "River"))
+	storePart(t, dir, "consume-sqlite", "", measuredAt("newer", "goqite"))
+
+	page := readFile(t, dir, "RESULTS.md")
+	for _, want := range []string{
+		"| PostgreSQL, 1,000 per call | 3,000 ±10% | **1.50×** COPY, 2,000 |  |",
+		"| **0.30×** ideal, 10,000 | **1.50×** River, 2,000 |",
+		"Measured at commit newer",
+		"From another commit: `enqueue-postgres-batch` at older.",
+		"Not measured: `enqueue-postgres-concurrent`,",
+	} {
+		if !strings.Contains(page, want) {
+			t.Errorf("the page lacks %q:\n%s", want, page)
+		}
+	}
+	var chart struct {
+		Text []string `xml:"text"`
+	}
+	if err := xml.Unmarshal([]byte(readFile(t, dir, chartFile)), &chart); err != nil {
+		t.Fatal(err)
+	}
+	if labels := strings.Join(chart.Text, "\n"); !strings.Contains(labels, "1.50× goqite") {
+		t.Errorf("the chart lacks goqite's bar:\n%s", labels)
+	}
+}
+
+func TestDetails_RerunReplacesOnlyItsSection(t *testing.T) {
+	dir := t.TempDir()
+	storePart(t, dir, "rabbit", "## rabbit\n\nfirst", measuredAt("older", "raw"))
+	storePart(t, dir, "sqlite", "## sqlite\n\nuntouched", measuredAt("older", "goqite"))
+	storePart(t, dir, "rabbit", "## rabbit\n\nsecond", measuredAt("newer", "raw"))
+
+	if got, want := readFile(t, dir, detailsFile), detailsHead+"## sqlite\n\nuntouched\n\n## rabbit\n\nsecond\n"; got != want {
+		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+}
