@@ -53,7 +53,7 @@ PARALLEL ?= -p 3 -parallel 3
 TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 
-BENCH_SERVICES = rabbit postgres pgbouncer mysql mariadb pulsar
+BENCH_SERVICES = rabbit postgres mysql mariadb pulsar $(if $(ONLY),pgbouncer)
 ROUNDS ?= 5
 
 GOFUMPT = mvdan.cc/gofumpt@v0.12.0
@@ -160,9 +160,9 @@ screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./examples/internal/browser
 
-bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and an hour. ONLY=rabbit,postgres runs a part.
+bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and ten minutes. ONLY=latency runs one part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
-		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) -out RESULTS.md -json results.json'
+		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION)) -out RESULTS.md -json results.json'
 
 bench-compare: ## Print the significant differences between two bench/results.json files, OLD and NEW.
 	@go run ./internal/cmd/benchcompare "$(OLD)" "$(NEW)"

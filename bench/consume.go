@@ -106,6 +106,7 @@ func keepLoops(loops, batch int) tableConsumer {
 			AND (locked_until IS NULL OR locked_until <= now()) ORDER BY retry_after, id LIMIT %d FOR UPDATE SKIP LOCKED))
 		RETURNING id, attempt, headers, payload`, batch)
 	return func(ctx context.Context, t *queueTable, _ int) error {
+		received := startClock(ctx)
 		return loop(loops, func() (bool, error) {
 			rows, _ := t.pgx.Query(ctx, claim) // CollectRows returns the error
 			ids, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (id int64, err error) {
@@ -115,6 +116,7 @@ func keepLoops(loops, batch int) tableConsumer {
 			if err != nil || len(ids) == 0 {
 				return false, err
 			}
+			received()
 			_, err = t.pgx.Exec(ctx, "UPDATE bench_jobs SET processed_at = now(), locked_until = NULL WHERE id = ANY($1)", ids)
 			return true, err
 		})
@@ -125,11 +127,13 @@ func keepLoops(loops, batch int) tableConsumer {
 // deletes it with one statement.
 func deleteLoops(loops, batch int) tableConsumer {
 	return func(ctx context.Context, t *queueTable, _ int) error {
+		received := startClock(ctx)
 		return loop(loops, func() (bool, error) {
 			ids, err := t.lease(ctx, batch)
 			if err != nil || ids == "" {
 				return false, err
 			}
+			received()
 			_, err = t.sql.ExecContext(ctx, "DELETE FROM bench_jobs WHERE id IN ("+ids+")")
 			return true, err
 		})

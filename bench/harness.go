@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"runtime/pprof"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -21,7 +22,7 @@ type comparison struct {
 	// messages is the size of a run. With span, it is the size of the first warm-up run only.
 	messages int
 	// span bounds the rounds by time, in multiples of -duration: the warm-up measures each
-	// contestant's rate, and its runs are sized to last that long.
+	// contestant's rate, and its runs are sized to last that long. See also [startClock].
 	span float64
 	// warmUps is the number of additional warm-up rounds, for a server with a JIT compiler.
 	warmUps int
@@ -104,6 +105,10 @@ func (c *comparison) measure(ctx context.Context, conf config) (figures.Comparis
 	sizes := slices.Repeat([]int{n}, len(field))
 	for round := -c.warmUps; round <= conf.rounds; round++ {
 		for _, i := range rand.New(rand.NewPCG(0, uint64(round))).Perm(len(field)) {
+			ctx := ctx
+			if c.span > 0 {
+				ctx = context.WithValue(ctx, clockKey{}, new(atomic.Pointer[time.Time]))
+			}
 			s, err := field[i].measure(ctx, sizes[i])
 			if err != nil {
 				return result, fmt.Errorf("%s: %s: %w", c.name, field[i].name, err)
@@ -136,6 +141,24 @@ func (s sample) addTo(c *figures.Contestant) {
 	}
 }
 
+type clockKey struct{}
+
+func clockOf(ctx context.Context) *atomic.Pointer[time.Time] {
+	first, _ := ctx.Value(clockKey{}).(*atomic.Pointer[time.Time])
+	return first
+}
+
+// startClock returns the function that a consumer calls when it receives a message. A time-bounded
+// run is timed from the first call, because connecting would distort so short a run.
+func startClock(ctx context.Context) func() {
+	first := clockOf(ctx)
+	return func() {
+		if first != nil && first.Load() == nil {
+			first.CompareAndSwap(nil, new(time.Now()))
+		}
+	}
+}
+
 // runLimit bounds one run of one contestant.
 const runLimit = 5 * time.Minute
 
@@ -155,6 +178,9 @@ func (one contestant) measure(ctx context.Context, n int) (sample, error) {
 	runtime.ReadMemStats(&before)
 	cpu, start := cpuTime(), time.Now()
 	pprof.Do(ctx, pprof.Labels("contestant", one.name), func(ctx context.Context) { err = r.do(ctx) })
+	if first := clockOf(ctx); first != nil && first.Load() != nil {
+		start = *first.Load()
+	}
 	took := time.Since(start)
 	n = max(1, n/max(1, r.slower))
 	cpu = cpuTime() - cpu

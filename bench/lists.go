@@ -22,13 +22,9 @@ const (
 		"A page has 50 jobs. Times are in milliseconds, as the median of 5 calls."
 )
 
-// listParts returns the headline parts that time the job browser.
-func listParts() []part {
-	return []part{postgresDatabase.listPart(), mysqlDatabase.listPart(), sqliteDatabase.listPart()}
-}
-
-func (d database) listPart() part {
-	return part{name: "lists-" + d.name, set: listsSet, about: d.about, extras: []extra{{d.title, d.lists}}}
+// listPart returns a part that times the job browser.
+func (d database) listPart(set string) part {
+	return part{name: "lists-" + d.name, set: set, about: d.about, extras: []extra{{d.title, d.lists}}}
 }
 
 // fillStates fills a table with jobs in every state, oldest first, and returns their numbers.

@@ -12,8 +12,10 @@ import (
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	enqueueParts(), consumeParts(), limitsParts(), listParts(),
+	enqueueParts(), consumeParts(), limitsParts(),
+	[]part{postgresDatabase.listPart(listsSet), sqliteDatabase.listPart(listsSet)},
 	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, latencyPart},
+	[]part{mysqlDatabase.listPart(""), mariadbDatabase.listPart("")}, // too slow to fill for the headline
 	longParts(),
 	[]part{bodiesPart, publishMemoryPart, telemetryPart},
 )

@@ -36,12 +36,14 @@ func (riverArgs) Kind() string { return "bench" }
 // riverWorker sleeps for takes, and closes all after its last job.
 type riverWorker struct {
 	river.WorkerDefaults[riverArgs]
-	takes time.Duration
-	left  atomic.Int64
-	all   chan struct{}
+	takes    time.Duration
+	received func()
+	left     atomic.Int64
+	all      chan struct{}
 }
 
 func (w *riverWorker) Work(context.Context, *river.Job[riverArgs]) error {
+	w.received()
 	time.Sleep(w.takes)
 	if w.left.Add(-1) == 0 {
 		close(w.all)
@@ -86,7 +88,7 @@ func riverRun(ctx context.Context, n, workers int, takes time.Duration) (run, er
 	if err != nil {
 		return run{}, err
 	}
-	w := &riverWorker{takes: takes, all: make(chan struct{})}
+	w := &riverWorker{takes: takes, received: startClock(ctx), all: make(chan struct{})}
 	w.left.Store(int64(n))
 	registry := river.NewWorkers()
 	river.AddWorker(registry, w)

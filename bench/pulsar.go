@@ -196,11 +196,13 @@ func receiveRaw(c client.Client, n int, options client.ConsumerOptions) run {
 			return err
 		}
 		defer consumer.Close()
+		received := startClock(ctx)
 		for range n {
 			m, err := consumer.Receive(ctx)
 			if err != nil {
 				return err
 			}
+			received()
 			if err := consumer.Ack(m); err != nil {
 				return err
 			}

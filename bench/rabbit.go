@@ -166,11 +166,13 @@ func (s rabbitServer) raw(multiple int) func(queue string, n int) run {
 	return func(queue string, n int) run {
 		return run{do: func(ctx context.Context) error {
 			return s.receive(ctx, queue, rabbitPrefetch, func(_ *amqp.Channel, in <-chan amqp.Delivery) error {
+				received := startClock(ctx)
 				for i := 1; i <= n; i++ {
 					d, ok := <-in
 					if !ok {
 						return errors.New("the channel closed")
 					}
+					received()
 					if i%multiple == 0 || i == n {
 						if err := d.Ack(multiple > 1); err != nil {
 							return err
@@ -219,11 +221,13 @@ func (s rabbitServer) watermill(queue string, n int) run {
 		if err != nil {
 			return err
 		}
+		received := startClock(ctx)
 		for range n {
 			m, ok := <-in
 			if !ok {
 				return errors.New("the subscription closed")
 			}
+			received()
 			m.Ack()
 		}
 		return nil

@@ -73,8 +73,10 @@ func drain(ctx context.Context, rt *settle.Runtime, n int, source settle.Source,
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var handled atomic.Int64
+	received := startClock(ctx)
 	rt.Logger = slog.New(slog.DiscardHandler)
 	rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome {
+		received()
 		time.Sleep(takes)
 		if handled.Add(1) == int64(n) {
 			cancel()

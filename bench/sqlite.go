@@ -170,12 +170,14 @@ func goqiteLoops(ctx context.Context, n, loops int) (run, error) {
 	if err != nil {
 		return run{}, err
 	}
+	received := startClock(ctx)
 	return run{end: end, check: sqlCount(db, "goqite").is(0), do: func(ctx context.Context) error {
 		return loop(loops, func() (bool, error) {
 			m, err := q.Receive(ctx)
 			if m == nil || err != nil {
 				return false, err
 			}
+			received()
 			return true, q.Delete(ctx, m.ID)
 		})
 	}}, goqiteSend(ctx, q, db, n)
