@@ -35,8 +35,12 @@ type LiveChecker interface {
 //
 // The returned queue also sets Letter.Size and applies Query.Preview, if q has not done so.
 func Guard(q Queue, name string) Queue {
-	return &guard{Queue: q, trusted: deadName.MatchString(name)}
+	return &guard{Queue: q, trusted: IsQueueName(name)}
 }
+
+// IsQueueName reports whether name follows the convention for dead-letter queues: its last word is
+// "dead", "dlq" or "dead-letter(s)", in any case.
+func IsQueueName(name string) bool { return deadName.MatchString(name) }
 
 var deadName = regexp.MustCompile(`(?i)(^|[^\pL\pN])(dlq|dead([-_.]?letters?([-_.]?queue)?)?)$`)
 

@@ -46,6 +46,9 @@ func UniqueWhileWaiting(t *testing.T, db *engine.Database) {
 	run("retry delay", sqlq.Lease{}, retryDelayWaits)
 	run("expired lease", sqlq.Lease{}, expiredLeaseRuns)
 	run("consumer with another form", sqlq.Lease{}, otherFormRuns)
+	if !db.OneWriter {
+		run("consumer with a row lock", sqlq.Lease{}, rowLockRuns)
+	}
 	run("caller's transaction", sqlq.Lease{}, waitingInTransaction)
 	run("concurrent publishers", sqlq.Lease{}, concurrentWaiting)
 	run("held keys", sqlq.Lease{}, releasesHolds)
@@ -175,6 +178,16 @@ func otherFormRuns(t *testing.T, q *engine.Queue) {
 	enqueueKeyed(t, q, "second", replacing)
 	require.NoError(t, Settle(c, running, Ack))
 	requireLen(t, q, 1)
+}
+
+func rowLockRuns(t *testing.T, q *engine.Queue) {
+	enqueueKeyed(t, q, "first", whileWaiting)
+	c := Open(t, engine.NewQueue(q.Database(), In(q.Table(), sqlq.RowLock{})), settle.Registration{})
+	running := Receive(t, c, 1)[0]
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	require.Error(t, q.Publish(ctx, settle.Message{Unique: whileWaiting}), "it waits instead of skipping the message")
+	require.NoError(t, Settle(c, running, Ack))
 }
 
 func waitingInTransaction(t *testing.T, q *engine.Queue) {

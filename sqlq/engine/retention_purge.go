@@ -1,0 +1,204 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file deletes old rows in batches. It finds their ids in an index without taking locks, and
+// then deletes by id those that still qualify and are not locked. A locking scan could also lock a
+// live row at the end of its range.
+
+const (
+	purgeTimeout = 30 * time.Second // for one query or transaction
+	maxSkipped   = 2 * purgeRows    // a purge ends after this many rows that it could not delete
+)
+
+// lockSkipper is a dialect with row locks.
+type lockSkipper interface {
+	// DeleteUnlocked returns a statement that deletes the rows t in the list :among that meet a
+	// condition. It skips locked rows, and locks no others.
+	DeleteUnlocked(l *Layout, condition string) string
+}
+
+// purge is one pass over the rows of one kind.
+type purge struct {
+	db     *Database
+	l      *Layout
+	kind   string        // for logs and errors
+	age    time.Duration // of the youngest row to delete
+	time   Role          // the column that the age is counted from
+	index  string        // the suffix of the index on that column
+	from   string        // the table as t
+	where  string        // the condition that a row t is to be deleted
+	own    string        // the group of the queue whose dead letters these are
+	ranges []indexRange  // together they contain all such rows
+
+	rejection error // why the database has rejected the deletion of a row, or nil
+}
+
+// processedPurge returns the purge of the queue's processed rows.
+func (q *Queue) processedPurge(ctx context.Context, age time.Duration) (*purge, error) {
+	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
+	if err != nil {
+		return nil, err
+	}
+	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", ranges: []indexRange{{}}}
+	if p.where = p.old(); l.Has(RoleGroup) {
+		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
+	}
+	return p, nil
+}
+
+// deadPurge returns the purge of the dead-letter queue with the given name.
+func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (*purge, error) {
+	at, err := (&deadLetters{q: q, at: name}).open(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	l := at.l
+	if err := l.Misfit(RoleGroup, l.GroupValue); err != nil {
+		return nil, schema.ConfigError(q.name, "DeadLetter", fmt.Sprintf("%q is not a valid group: %v", name, err), "use the name in Options.DeadLetter")
+	}
+	counter := &depthCounter{db: q.db.DB, l: l}
+	l.Index, counter.err = q.db.Dialect.Index(ctx, q.db.DB, l)
+	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), ranges: counter.levels(ctx)}
+	if counter.err != nil {
+		return nil, at.failed("reading the priorities", counter.err)
+	}
+	// A time that is not after the epoch is a column's default, so the age is unknown.
+	p.own, p.where = q.table.GroupValue, fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(RoleRetryAfter, "t"), at.unheld("t."))
+	if signs := liveConditions(l); len(signs) > 0 {
+		p.where += " AND (" + strings.Join(signs, " OR ") + ") IS NOT TRUE"
+	}
+	if !at.moves { // a collation may equate the two groups
+		p.where += fmt.Sprintf(" AND (t.%s = %s) IS NOT TRUE", l.Q(RoleGroup), l.In(RoleGroup, ":own"))
+	}
+	return p, nil
+}
+
+// recordsDeadTime reports whether dead-lettering writes its time to the RetryAfter column.
+func recordsDeadTime(t *Table) bool {
+	custom := t.Statements.DeadLetter
+	return t.RetryAfter != "" && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter)))
+}
+
+// old returns the condition that a row t is older than the age, which :delay holds negated.
+func (p *purge) old() string {
+	return fmt.Sprintf("t.%s < %s", p.l.Q(p.time), p.db.Dialect.Later(p.l.Column(p.time), ":delay"))
+}
+
+// indexed reports false if the table is known to lack the index that the purge needs.
+func (p *purge) indexed(ctx context.Context) bool {
+	all := p.l.Indexes()
+	there, _, err := p.db.Dialect.Indexed(ctx, p.db.DB, p.l, &all[slices.IndexFunc(all, func(i Index) bool { return i.Suffix == p.index })])
+	return there || err != nil
+}
+
+func (p *purge) args(more Args) Args {
+	more["group"], more["delay"], more["now"] = p.l.GroupValue, -schema.Micros(p.age), time.Now().UnixMicro()
+	more["own"] = p.own
+	return more
+}
+
+// run deletes the rows and returns their number. After each batch it rests for as long as the batch
+// took, so that a backlog does not crowd out other writers.
+func (p *purge) run(ctx context.Context) (deleted int64, err error) {
+	for _, r := range p.ranges {
+		for skipped := 0; ; {
+			began := time.Now()
+			ids, err := p.find(ctx, r, skipped)
+			if err != nil {
+				return deleted, err
+			}
+			n, err := p.deleteEach(ctx, ids)
+			deleted, skipped = deleted+n, skipped+len(ids)-int(n)
+			if err == nil && skipped >= maxSkipped {
+				err = p.rejection // without one, other processes have deleted or locked the rows
+			}
+			if err != nil {
+				return deleted, err
+			}
+			if len(ids) < purgeRows || skipped >= maxSkipped {
+				break
+			}
+			if !ctxtime.Sleep(ctx, time.Since(began)) {
+				return deleted, context.Cause(ctx)
+			}
+		}
+	}
+	return deleted, nil
+}
+
+// find returns the ids of the oldest rows in a range, after the first skip.
+func (p *purge) find(ctx context.Context, r indexRange, skip int) (ids []any, err error) {
+	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s%s ORDER BY t.%s", p.l.Out(RoleID, "t"), p.from, p.where, r.where, p.l.Q(p.time))
+	query, args, err := Bind(p.db.Dialect, p.db.Dialect.First(text, skip+purgeRows), p.args(Args{"level": r.level}))
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	st := Step{SQL: query, Args: args, Rows: func(rows Rows) (err error) {
+		for err == nil && rows.Next() {
+			var id any
+			err = rows.Scan(&id)
+			ids = append(ids, id)
+		}
+		return err
+	}}
+	err = Sequence(consume.StatementContext(ctx, p.db), p.db.DB, []Step{st})
+	return ids[min(skip, len(ids)):], err
+}
+
+// deleteEach deletes rows, except those that a constraint or trigger protects, and those whose
+// deletion has to wait for another transaction.
+func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err error) {
+	if len(ids) == 0 {
+		return 0, nil
+	}
+	for _, failed := range p.db.Apart(len(ids), func(from, to int) error {
+		n, err := p.delete(ctx, ids[from:to])
+		if err == nil {
+			deleted += n
+		} else if !p.db.OneWriter && p.db.Dialect.Taken(err) {
+			return nil // the next purge tries again
+		}
+		return err
+	}) {
+		switch {
+		case failed == nil:
+		case p.db.Refuses(failed):
+			p.rejection = failed
+		default:
+			err = failed
+		}
+	}
+	return deleted, err
+}
+
+// delete deletes the rows that still qualify, in one transaction.
+func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
+	l, condition := p.l, "("+p.where+") IS TRUE" // which no index serves, so the rows are found by id
+	text := fmt.Sprintf("DELETE FROM %s AS t WHERE %s AND %s", l.Ref(), l.Among("t"), condition)
+	if d, ok := p.db.Dialect.(lockSkipper); ok {
+		text = d.DeleteUnlocked(l, condition)
+	}
+	query, args, err := Bind(p.db.Dialect, text, p.args(Args{"among": p.db.Dialect.List(ids)}))
+	if err != nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	err = p.db.Batch(ctx, p.db.DB, func() []Step {
+		return []Step{{SQL: query, Args: args, ByID: true, Touched: func(rows int64) { n = rows }}}
+	})
+	return n, err
+}

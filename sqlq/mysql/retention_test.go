@@ -1,0 +1,15 @@
+package mysql
+
+import (
+	"testing"
+
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+func TestRetention_DeletesOnlyOldFinishedRows(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		sqltest.Retention(t, &fresh(t, s, Options{}).db)
+	})
+}

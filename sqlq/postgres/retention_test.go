@@ -1,0 +1,12 @@
+package postgres
+
+import (
+	"testing"
+
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+func TestRetention_DeletesOnlyOldFinishedRows(t *testing.T) {
+	t.Parallel()
+	sqltest.Retention(t, &fresh(t, Options{}).db)
+}

@@ -1,0 +1,30 @@
+package sqlq
+
+import (
+	"log/slog"
+	"time"
+)
+
+// Retention sets how long a queue keeps its processed rows and its dead letters. Pass it to the
+// queue's Retention method, and add the result to a runtime:
+//
+//	rt.Add(emails.Retention(sqlq.Retention{KeepDead: 30 * 24 * time.Hour, DeadLetter: "emails.dead"}))
+//
+// At least one of KeepProcessed and KeepDead must be set. Ages use the database's clock.
+type Retention struct {
+	// KeepProcessed is how long a row is kept after it was acked or dropped. It requires
+	// Table.ProcessedAt. Zero keeps processed rows indefinitely.
+	KeepProcessed time.Duration
+	// KeepDead is how long a dead letter is kept after it was dead-lettered. It requires DeadLetter
+	// and Table.RetryAfter. Zero keeps dead letters indefinitely.
+	KeepDead time.Duration
+	// DeadLetter names the dead-letter queue, as in [settle.Options].DeadLetter. To protect live
+	// queues, a name that does not end in "dead", "dlq" or "dead-letters" must be the DeadLetter of
+	// a subscription to this queue in the same process.
+	DeadLetter string
+	// Every is the interval between purges. The default is one minute, or the shorter age if that
+	// is less, but at least one second.
+	Every time.Duration
+	// Logger receives the number of deleted rows, and failures. The default is slog.Default().
+	Logger *slog.Logger
+}
