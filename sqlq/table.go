@@ -72,6 +72,16 @@ type Table struct {
 
 	// Form selects how a claimed row is held. The default is Lease{}.
 	Form Form
+	// ClaimAhead is how many rows a consumer claims in addition to those that its workers can start.
+	// A worker then takes its next row without waiting for the database, which raises the throughput
+	// of short handlers. The default is 0.
+	//
+	// Waiting rows are leased: other processes cannot take them, rows of a higher priority cannot
+	// overtake them, and a crash costs each one an attempt. A graceful shutdown releases them.
+	//
+	// ClaimAhead requires [Lease] and excludes HandleTx. [settle.Options].Prefetch must leave room for
+	// it; the default leaves room for one batch per worker.
+	ClaimAhead int
 	// Statements replaces parts of the built-in SQL.
 	Statements Statements
 	// Events defines custom outcomes by name. If a handler returns [settle.Event], that event's SQL

@@ -42,6 +42,9 @@ func (q *Queue) hidesRows(ctx context.Context) (reason, fix string, err error) {
 // Open opens a consumer. tx describes the handlers' transactions, if they have any.
 func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) (_ settle.Consumer, err error) {
 	transactional := tx != nil
+	if err := q.checkClaimAhead(r, transactional); err != nil {
+		return nil, err
+	}
 	f := formOf(q.Table.Form, q.DB.Dialect, transactional)
 	rules := f.rules(&q.Table, r)
 	giveBack, err := q.reserve(rules.connections) // before the first query, which an exhausted pool would block
@@ -158,6 +161,18 @@ func (q *Queue) reserve(deliveries int) (giveBack func() error, err error) {
 	return func() error { return nil }, nil
 }
 
+// checkClaimAhead rejects a ClaimAhead setting that the registration cannot support.
+func (q *Queue) checkClaimAhead(r settle.Registration, transactional bool) error {
+	switch ahead, running := q.Table.ClaimAhead, r.Workers*r.Batch; {
+	case ahead == 0:
+	case transactional:
+		return schema.ConfigError(q.Name, "ClaimAhead", "each waiting row would hold a transaction", "remove ClaimAhead, or use Handle instead of HandleTx")
+	case ahead > r.Prefetch-running:
+		return schema.ConfigError(q.Name, "ClaimAhead", fmt.Sprintf("%d waiting and %d running rows exceed the prefetch of %d", ahead, running, r.Prefetch), "raise Options.Prefetch, or lower ClaimAhead")
+	}
+	return nil
+}
+
 // CheckAttemptLimit rejects a MaxAttempts or DeadLetter setting that the table cannot support.
 func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 	t := &q.Table
@@ -200,7 +215,7 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 
 func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {
 	t := settle.Traits{
-		Prefetch:       r.Workers * r.Batch,
+		Prefetch:       r.Workers*r.Batch + q.Table.ClaimAhead,
 		Delay:          settle.DelayBySource,
 		Ordered:        q.Table.FIFO,
 		AttemptUnknown: q.Table.Attempt == "",

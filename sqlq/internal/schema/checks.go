@@ -24,10 +24,11 @@ func (l *Layout) Deletes() bool {
 	return gone || l.dead != nil && len(s.DeadLetter) == 0
 }
 
-// Writes returns the roles of the columns that claims and settlements update.
+// Writes returns the roles of the columns that claims and settlements update. It omits Snoozes,
+// so that a consumer that never snoozes needs no privilege to update that column.
 func (l *Layout) Writes() []Role {
 	var all []Role
-	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause, RoleSnoozes} {
+	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause} {
 		if l.Has(r) {
 			all = append(all, r)
 		}
@@ -338,7 +339,7 @@ func (l *Layout) waiting(ctx context.Context, db driver.Execer, c Check, s State
 			case l.ColumnName(r) != name:
 			case r == RoleAttempt:
 				columns[i] = l.d.NextAttempt(l.Column(r), l.d.Quote(name)) + " AS " + l.d.Quote(name)
-			case r != RoleRetryAfter && r != RoleSnoozes:
+			case r != RoleRetryAfter:
 				columns[i] = l.Value(r, s) + " AS " + l.d.Quote(name)
 			}
 		}

@@ -144,6 +144,12 @@ func Validate(t *Table, source string) error {
 	if err := t.checkForm(source); err != nil {
 		return err
 	}
+	switch {
+	case t.ClaimAhead < 0:
+		return ConfigError(source, "ClaimAhead", fmt.Sprintf("%d is negative", t.ClaimAhead), "use 0 or more")
+	case t.ClaimAhead > 0 && LeaseOf(t) == 0:
+		return ConfigError(source, "ClaimAhead", "it requires the Lease form", "use Lease, or remove ClaimAhead")
+	}
 	if t.Runs && (!t.FIFO || t.Key == "") {
 		return ConfigError(source, "Runs", "it requires a FIFO queue with a Key column", "set FIFO and Key, or remove Runs")
 	}
