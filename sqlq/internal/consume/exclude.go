@@ -195,7 +195,7 @@ func (s *claims) claimUnexcluded(ctx context.Context, n int, set *exclusions) (r
 	for range maxLostClaims {
 		ids, err := s.candidates(ctx, n, set)
 		if len(ids) == 0 {
-			return nil, err == nil || ctx.Err() != nil, err
+			return nil, err == nil || stopError(ctx, s.stopped) != nil, err
 		}
 		rows, err = s.usual(ctx, n, scope{Statements: listed, ids: s.queue.DB.Dialect.List(ids), alone: true, routine: true})
 		if err != nil {
