@@ -167,6 +167,7 @@ func TestMetrics(t *testing.T) {
 	for name := range want {
 		measured[strings.Fields(name)[0]] = true
 	}
+	measured["settle.job.duration"] = true // see jobs_test.go
 	assert.Equal(t, measured, documented, "the table in docs/telemetry.md")
 }
 

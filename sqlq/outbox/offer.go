@@ -83,6 +83,7 @@ func (o *offer) call(ctx context.Context, records ...*record) []error {
 		}
 	}
 	if slices.Contains(errs, nil) {
+		o.health.setPublisher(nil)
 		if away := o.standing.took(); away > 0 {
 			o.Box.o.Logger.Info("outbox: publishing recovered", "outbox", o.Box.name, "away", away)
 		}
@@ -254,6 +255,7 @@ const putOff = settle.ActionDrop
 // putOff has a record tried later, because nothing is taken. Others are tried meanwhile.
 func (o *offer) putOff(r *record, err error) {
 	r.verdict = settle.Verdict{Action: putOff, Delay: o.standing.pause(), Cause: err}
+	o.health.setPublisher(err)
 }
 
 // setAside gives its verdict to a record that is sent no more.

@@ -304,7 +304,7 @@ func (s *sending) notify(n settle.Notice) {
 		s.tellSetUp(n.Err)
 		s.health.setDatabase(n.Err)
 	case settle.NoticeReceiving:
-		s.health.idle(s.PublishTimeout + 2*s.MaxBackoff)
+		s.health.idle(s.PublishTimeout + s.MaxBackoff + maxSpell)
 	case settle.NoticeLost:
 		s.once.Do(func() { close(s.lost) })
 	}
@@ -369,7 +369,6 @@ func (s *sending) lane(ctx context.Context) {
 				s.wait(ctx, 1)
 			default:
 				sends = 0
-				s.health.setPublisher(nil)
 			}
 		}
 		switch {

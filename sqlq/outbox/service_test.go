@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"context"
 	"errors"
+	"io"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,9 +18,14 @@ import (
 
 func TestRelay_ReportsItsHealthToTheRuntime(t *testing.T) {
 	t.Parallel()
+	for _, errDown := range []error{errors.New("the queue is full"), io.EOF} {
+		relayReports(t, errDown)
+	}
+}
+
+func relayReports(t *testing.T, errDown error) {
 	db, box, _ := standard(t, newStore(t, inSQLite))
 	var recovered atomic.Bool
-	errDown := errors.New("the broker is down")
 	rt := &settle.Runtime{}
 	rt.Add(&outbox.Relay{Box: box, Done: outbox.OnConfirm, MaxBackoff: 100 * time.Millisecond, Publisher: publishFunc(func(context.Context, ...settle.Message) error {
 		if recovered.Load() {
