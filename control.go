@@ -72,7 +72,7 @@ func (s *session) announce() {
 		return
 	}
 	sequential := s.traits.Sequential && s.sub.reg.Workers == 1
-	described := gate.Session{Ordered: s.traits.Ordered || sequential || s.sub.lanes.key != nil}
+	described := gate.Session{Ordered: s.traits.Ordered || sequential || s.sub.lanes.key != nil, Impatient: s.traits.BlocksWriters}
 	if exclude := s.traits.Exclude; exclude != nil && s.traits.Snoozes {
 		described.Ordered = s.sub.lanes.key != nil // a deferred message keeps its position
 		described.Exclude = func(all []gate.Exclusion) {

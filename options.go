@@ -17,7 +17,8 @@ type Options struct {
 	// at most ten minutes of messages, but enough for all workers.
 	//
 	// Messages held in memory for a RetryAfter count too, once they exceed the source's MaxHeld. A
-	// queue table claims only as many rows as its idle workers can use, whatever the prefetch.
+	// queue table claims only as many rows as its idle workers can use, whatever the prefetch, unless
+	// sqlq.Table.ClaimAhead is set.
 	Prefetch int
 	// MaxAttempts is the attempt limit. If this attempt fails, the message is dead-lettered. A
 	// message that arrives with a higher attempt number is dead-lettered without reaching the

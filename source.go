@@ -178,6 +178,9 @@ type Traits struct {
 	// Sequential means that the source delivers in order, per queue or per key, to one consumer at a
 	// time. With one worker, a message then waits for a shared limit and is not deferred.
 	Sequential bool
+	// BlocksWriters means that a delivery holds its database's write lock from Receive until Settle.
+	// It then never waits for a shared limit, but is deferred.
+	BlocksWriters bool
 	// MaxHeld is how many deliveries may wait in the process before they reduce the prefetch. Zero
 	// means the prefetch.
 	MaxHeld int

@@ -33,6 +33,8 @@ type Session struct {
 	Exclude func([]Exclusion)
 	// Ordered means that deferring a message would break a promised order.
 	Ordered bool
+	// Impatient means that a delivery must not wait, because it may keep the gate from writing.
+	Impatient bool
 }
 
 // Exclusion is settle.Exclusion.

@@ -260,7 +260,7 @@ func (p *pass) start(now time.Time) bool {
 	}
 	for _, n := range p.needs {
 		s := n.scope
-		s.running++
+		s.running, s.expectedUntil = s.running+1, time.Time{}
 		s.peak, s.started = max(s.peak, s.running), s.started+n.messages
 		if s.limit.Rate > 0 {
 			s.tokens -= n.messages
@@ -306,17 +306,9 @@ func (g *queueGate) dispatch(now time.Time) {
 // the others can reach the messages of other keys.
 func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 	for !p.start(now) {
-		if g.err() != nil {
-			return false
-		}
 		s := p.blocker(now, nil)
-		if s == nil {
-			for _, n := range p.needs {
-				if !n.scope.admits(n.messages, now) {
-					g.syncNow(n.scope)
-				}
-			}
-			return false
+		if s == nil || g.err() != nil {
+			return g.request(p, now)
 		}
 		keyed, late := s.by != ByQueue, now.Sub(p.since) >= maxWait
 		s.lastFull = now
@@ -328,6 +320,7 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 			g.wake()
 		}
 		switch {
+		case g.session.Impatient:
 		case g.session.Ordered, !keyed && (!late || g.session.Exclude == nil):
 			return false
 		case keyed && !late && *patient < g.member.Workers/2:
@@ -335,6 +328,29 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 			return false
 		}
 		g.deferScope(p, s)
+	}
+	return true
+}
+
+// request asks for the permits and tokens that p lacks, and reports whether p has stopped waiting. An
+// impatient pass is deferred, and leaves its demand behind for its redelivery.
+func (g *queueGate) request(p *pass, now time.Time) bool {
+	for _, n := range p.needs {
+		if g.session.Impatient {
+			n.scope.expected, n.scope.expectedUntil = n.messages, now.Add(time.Second)
+		}
+		if !n.scope.admits(n.messages, now) {
+			g.syncNow(n.scope)
+		}
+	}
+	if !g.session.Impatient {
+		return false
+	}
+	for i := range p.decisions {
+		p.decisions[i] = gate.Decision{Kind: gate.Deferred}
+		if g.err() != nil {
+			p.decisions[i].Delay = time.Second
+		}
 	}
 	return true
 }

@@ -2,7 +2,9 @@ package control
 
 import (
 	"context"
+	"database/sql"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -14,6 +16,8 @@ import (
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 func TestConcurrency_HoldsAcrossProcessesAndChanges(t *testing.T) {
@@ -224,4 +228,27 @@ func TestOutage_LimitedQueuesWaitAndOthersContinue(t *testing.T) {
 	close(m.proceed)
 	f.finished()
 	f.await("the recovery", func() bool { return r.Status().State == settle.StateOpen })
+}
+
+// A handler's transaction on SQLite begins with the claim, and blocks the writes that get a permit.
+func TestLimits_WorkWithHandleTxInTheSameSQLiteFile(t *testing.T) {
+	t.Parallel()
+	for _, form := range []sqlq.Form{sqlq.Lease{For: 5 * time.Minute}, sqlq.AdvisoryLock{Key: "{id}"}} {
+		f := newFleet(t, sqltest.SQLite)
+		queue := f.db.(*sqlite.DB).Queue(sqltest.In(sqlq.Standard("jobs", "g"), form))
+		require.NoError(t, queue.CreateTable(t.Context()))
+		const messages, rate = 6, 20
+		require.NoError(t, f.ctl.SetLimit(t.Context(), "jobs/g", Limit{Rate: rate, Burst: 1}))
+		require.NoError(t, f.ctl.SetLimit(t.Context(), "jobs/g", Limit{By: ByKey, Concurrency: 1}))
+		began := time.Now()
+		for i := range messages {
+			require.NoError(t, queue.Publish(t.Context(), settle.Message{Key: strconv.Itoa(i % 2)}))
+		}
+		r := f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription {
+			return sqlite.HandleTx(rt, queue, func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome { return settle.Ack() },
+				settle.Options{MaxAttempts: 1, DeadLetter: "dead", Timeout: time.Minute})
+		})
+		f.await("all acks", func() bool { return r.Status().Counts.Ack == messages })
+		assert.GreaterOrEqual(t, time.Since(began), (messages-1)*time.Second/rate)
+	}
 }

@@ -29,6 +29,9 @@ type scope struct {
 	peak    int // the most running since the last sync
 	started int // messages since the last sync
 
+	expected      int // messages of a deferred pass that is about to be redelivered
+	expectedUntil time.Time
+
 	allowed    int       // leased permits that may be used
 	validUntil time.Time // when the lease must be assumed lost
 	turn       time.Time // when allowed last rose from zero
@@ -84,7 +87,7 @@ func (s *scope) full(n int, now time.Time) bool {
 
 // unused reports whether the scope can be forgotten.
 func (s *scope) unused(now time.Time) bool {
-	return s.running+s.waiters+s.allowed+s.tokens == 0 && s.stored == holder{} && !s.excluded && !s.binding(now)
+	return s.running+s.waiters+s.allowed+s.tokens == 0 && s.stored == holder{} && !s.excluded && !s.binding(now) && now.After(s.expectedUntil)
 }
 
 // binding reports whether a limit on the whole queue was reached recently.

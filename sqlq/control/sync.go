@@ -160,6 +160,9 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 		}
 	}
 	for _, s := range scopes {
+		if demands[s] == nil && now.Before(s.expectedUntil) {
+			demands[s] = demand{s.expected}
+		}
 		was := snap.rows[s.id]
 		state := usageState{By: text(s.by), Key: text(s.key[:min(len(s.key), maxKeyLength)])}
 		if err := g.control.store.decode(s.id, was, &state); err != nil {
@@ -265,7 +268,7 @@ func (g *queueGate) leave() {
 	g.mu.Lock()
 	var scopes []*scope
 	for _, s := range g.scopes {
-		s.peak, s.started = 0, 0
+		s.peak, s.started, s.expectedUntil = 0, 0, time.Time{}
 		scopes = append(scopes, s)
 	}
 	g.mu.Unlock()
