@@ -3,12 +3,15 @@ package settleui_test
 import (
 	"context"
 	"fmt"
+	"log"
 	"net/http"
 	"net/http/httptest"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 // Mount the UI behind your own authentication, before the runtime runs. Here every user who is
@@ -44,4 +47,18 @@ func ExampleNew() {
 	// Output:
 	// GET 200
 	// POST 403
+}
+
+// Browse the queues of a table from a process that consumes nothing.
+func ExampleNewStandalone() {
+	db, err := sqlite.Open("app.db", sqlite.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+
+	http.Handle("/settle", settleui.NewStandalone(settleui.Options{
+		Tables:   []sqlq.Browser{db.Queue(sqlq.Standard("jobs", "emails"))}, // and all other queues in jobs
+		ReadOnly: true,
+	}))
 }

@@ -25,6 +25,7 @@ type letter struct {
 type editor struct {
 	frame
 	Back, Cause, Text string
+	Type              string
 	NotJSON           bool // the submitted body was rejected because it is not valid JSON
 	Err               error
 }
@@ -95,7 +96,7 @@ func whyNotEditable(dead checkedQueue, l *deadletter.Letter) error {
 
 func (h *handler) editor(r *http.Request, at address, l *deadletter.Letter, text string) editor {
 	at.Edit = false
-	return editor{frame: h.frame("Edit and redrive", r), Back: at.String(), Cause: display.Cut(l.Cause, causeSize), Text: text}
+	return editor{frame: h.frame("Edit and redrive", r), Back: at.String(), Cause: display.Cut(l.Cause, causeSize), Text: text, Type: cut(l.Message.Type, excerptSize)}
 }
 
 // editLetter redrives a dead letter with the body from the form. After an error, it shows the form

@@ -24,11 +24,10 @@ type letters struct {
 	Place   string // the name of the dead-letter queue
 	Err     error
 	Groups  []group
-	Looked  int     // the dead letters on this page
-	Total   int     // all dead letters; 0 if that is unknown or the page shows one cause
-	Newest  bool    // the most recent come first
-	Further string  // the address of the next page; empty if this is the last
-	At      address // of this page
+	Looked  int    // the dead letters on this page
+	Total   int    // all dead letters; 0 if that is unknown or the page shows one cause
+	Newest  bool   // the most recent come first
+	Further string // the address of the next page; empty if this is the last
 }
 
 // group is the dead letters with one cause.
@@ -52,7 +51,8 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 		h.refuse(w, r, http.StatusNotFound, err.Error())
 		return
 	}
-	view := letters{At: address{Source: q.Key, Reason: at.Reason, Known: at.Known, After: at.After}, Place: dead.Name()}
+	view := letters{Place: dead.Name()}
+	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, After: at.After}
 	view.frame, view.State, view.Grouped = h.frame("Dead letters", r), string(sqlq.JobDead), true
 	view.Work = h.latestReport(q, at)
 	wait := h.loadTabs(r.Context(), &view.tabs, q)

@@ -87,8 +87,8 @@ func TestLimits_AreChangedAndShowTheirUse(t *testing.T) {
 	d.publish(2, settle.Message{Type: "hang", Headers: settle.Headers{"tenant": "small"}})
 	d.consume(ctl)
 	d.await(sqlq.JobRunning, 3)
-	v.await("?view=limits", "each header tenant 2 – small 2 of 2 running at limit Edit")
-	v.await("?view=limits", "header tenant = big 1 50.5/s, burst 3 big 1 of 1 running")
+	v.await("?view=limits", "each header tenant 2 – 2 of 2 running small at limit Edit")
+	v.await("?view=limits", "header tenant = big 1 50.5/s, burst 3 1 of 1 running big")
 
 	edit := v.open("").follow("2 limits").follow("Edit the limit for header tenant = big")
 	assert.Contains(t, edit.html, `name="rate" min="0" step="any" value="50.5"`)

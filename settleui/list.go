@@ -22,11 +22,11 @@ const (
 type list struct {
 	tabs
 	table
-	At           address
 	Form         string // the address that actions are posted to
 	Clear        string // the address without filters; empty if none is set
 	First, Next  string // the addresses of other pages, or empty
 	Order, Empty string
+	ByID         string // the address of the job that the ID filter names, in whichever state
 	StoppedEarly bool
 	Err          error
 }
@@ -36,7 +36,8 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 		h.fail(w, r, err)
 		return
 	}
-	view := list{At: at, Form: at.list().String(), Empty: "No " + at.State + " jobs."}
+	view := list{Form: at.list().String(), Empty: "No " + at.State + " jobs."}
+	view.At = at
 	view.frame, view.State, view.TimeTitle = h.frame(title(at.State)+" jobs", r), at.State, timeTitle(at.State)
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
@@ -55,6 +56,9 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	page := at.list()
 	if len(page.filters()) > 0 {
 		view.Clear = q.listOf(sqlq.JobState(at.State))
+	}
+	if at.ID != "" && q.jobs != nil {
+		view.ByID = address{Source: q.Key, Job: at.ID}.String()
 	}
 	if at.After != "" {
 		view.First = page.String()

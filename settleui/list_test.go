@@ -72,6 +72,8 @@ func TestList_FiltersAndPages(t *testing.T) {
 		assert.NotContains(t, second.text(), "Next page")
 		assert.Equal(t, first.ids(), second.follow("First page").ids())
 		assert.Len(t, v.open(d.at("state", state, "key", "bob")).follow("Clear").ids(), 50)
+		assert.Contains(t, first.follow("Completed").address, "key=ann", "a tab keeps the filters")
+		assert.Contains(t, v.open(d.at("state", "running", "id", "63")).follow("Look up this ID").text(), "invoice-7")
 		assert.Contains(t, first.follow("welcome").address, "type=welcome")
 	}
 	check("ready")

@@ -90,8 +90,6 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 func summarizeWithDepth(ctx context.Context, q queue) summary {
 	s := summarize(ctx, q)
 	if q.jobs != nil && s.Err == "" {
-		ctx, cancel := context.WithTimeout(ctx, countTimeout)
-		defer cancel()
 		s.depth, _ = q.depth(ctx) // the card then omits these figures
 	}
 	return s

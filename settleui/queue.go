@@ -156,6 +156,8 @@ func (h *handler) find(ctx context.Context, key string) (queue, error) {
 
 // depth returns the backlog of a subscription or an outbox.
 func (q queue) depth(ctx context.Context) (settle.Depth, error) {
+	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+	defer cancel()
 	switch {
 	case q.sub != nil:
 		return q.sub.Depth(ctx)

@@ -123,7 +123,11 @@ func (h *handler) hasSection(view string) bool {
 // change answers a POST. The address selects the objects, and the form names the action.
 func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
-	if err := r.ParseForm(); err != nil { // a form that is read in part could select too much
+	err := r.ParseForm()
+	if err == nil {
+		err = r.ParseMultipartForm(maxForm)
+	}
+	if err != nil && !errors.Is(err, http.ErrNotMultipart) { // a partial form could select too much
 		h.fail(w, r, inputError{fmt.Errorf("nothing was changed: invalid form: %w", err)})
 		return
 	}

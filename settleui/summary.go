@@ -10,8 +10,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// countTimeout is how long a page waits for the counts of one queue.
-const countTimeout = 2 * time.Second
+// depthTimeout is how long a page waits for a broker's counts. A table gets listTimeout.
+const depthTimeout = 2 * time.Second
 
 // summary is a queue with its counts, for the queue list and for the tabs above its pages.
 type summary struct {
@@ -31,6 +31,7 @@ type count struct {
 	State   string
 	Text    string // empty if the number is unknown
 	Address string // empty if the jobs cannot be listed
+	Unknown string // why a table cannot count or list them
 }
 
 // Title returns the state as a heading.
@@ -59,7 +60,7 @@ func (s summary) Home() string {
 
 // summarize queries the counts of q. After an error, the summary still links to the lists.
 func summarize(ctx context.Context, q queue) summary {
-	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	s := summary{queue: q}
 	var known []sqlq.JobCount
@@ -81,7 +82,7 @@ func summarize(ctx context.Context, q queue) summary {
 			switch {
 			case n.State != state:
 			case n.Unknown != "":
-				listed = false
+				listed, c.Unknown = false, n.Unknown
 			case n.AtLeast:
 				c.Text = number(n.N) + "+"
 			default:
@@ -112,10 +113,18 @@ func countsOf(d settle.Depth) (known []sqlq.JobCount) {
 // tabs is the top of every list page.
 type tabs struct {
 	frame
+	At      address // of this page
 	Summary summary
 	State   string
 	Grouped bool    // the page groups dead letters by cause
 	Work    *report // the latest operation, or nil
+}
+
+// Tab returns the address of another state's list, with the same filters.
+func (t tabs) Tab(state string) string {
+	to := t.At.list()
+	to.State = state
+	return to.String()
 }
 
 // loadTabs fills in t.Summary concurrently with the caller's own query. Call the returned function
@@ -126,13 +135,16 @@ func (h *handler) loadTabs(ctx context.Context, t *tabs, q queue) (wait func()) 
 		defer close(done)
 		t.Summary = summarize(ctx, q)
 		if ctl := h.control(); ctl != nil && q.box == nil {
-			ctx, cancel := context.WithTimeout(ctx, countTimeout)
+			ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 			defer cancel()
 			if shared, err := ctl.Queue(ctx, q.Label); err == nil {
 				t.Summary.Pause = pauseOf(shared)
 			}
 		}
 	}()
+	if q.IsBroker() {
+		<-done // a broker does not count the dead letters that a listing holds
+	}
 	return func() { <-done }
 }
 

@@ -135,13 +135,13 @@ func (h *handler) begin(w *work) bool {
 	return true
 }
 
-// findWork returns the operation on place with the given id, or the latest one if id is empty. It
+// findWork returns the operation with the given id, or the latest one on place if id is empty. It
 // returns nil if this process has none.
 func (h *handler) findWork(place, id string) *work {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, w := range slices.Backward(h.works) {
-		if w.place == place && (id == "" || w.id == id) {
+		if w.id == id || id == "" && w.place == place {
 			return w
 		}
 	}
