@@ -9,7 +9,8 @@
 // With -db the file is kept, and known events are not enqueued again. Kill the process and run it
 // again, and it delivers the rest.
 //
-// With -ui it prints the address of the web UI, which can pause the queue and redrive dead letters.
+// With -ui it prints the address of the web UI and keeps running. It then also runs a sample shop
+// with typed jobs in every state, a shared limit, schedules and an outbox; see shop.go.
 package main
 
 import (
@@ -27,6 +28,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -54,7 +56,7 @@ func main() {
 	flag.IntVar(&s.workers, "workers", 8, "number of concurrent deliveries")
 	flag.IntVar(&s.attempts, "attempts", 5, "attempts before an event is dead-lettered")
 	flag.DurationVar(&s.timeout, "timeout", time.Second, "timeout of one HTTP request")
-	flag.BoolVar(&s.ui, "ui", false, "serve the web UI, and keep running until Ctrl+C")
+	flag.BoolVar(&s.ui, "ui", false, "serve the web UI with sample jobs, and keep running until Ctrl+C")
 	flag.BoolVar(&s.verbose, "v", false, "write debug logs to standard error")
 	flag.Parse()
 	if flag.NArg() > 0 {
@@ -134,7 +136,7 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	if s.verbose {
 		level = slog.LevelDebug
 	}
-	tally := &tally{}
+	tally := &tally{source: queue.Name()}
 	rt := &settle.Runtime{
 		Logger:   slog.New(slog.NewTextHandler(errs, &slog.HandlerOptions{Level: level})),
 		Observer: tally,
@@ -151,8 +153,17 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	if s.db != "" {
 		again = "To deliver them again: run with -ui and press Redrive. Or redrive them with\n  " + command + "\nand run the quickstart again."
 	}
+	running, done := context.WithCancel(ctx)
+	defer done()
 	if s.ui {
-		page, err := servePage(rt)
+		shop, err := startShop(running, rt)
+		if err != nil {
+			return fmt.Errorf("starting the sample shop: %w", err)
+		}
+		defer func() { _ = shop.close() }() // its data is temporary
+		options := shop.uiOptions()
+		options.Logger = slog.New(slog.NewTextHandler(errs, nil)) // prints every change
+		page, err := servePage(settleui.New(rt, options))
 		if err != nil {
 			return err
 		}
@@ -161,8 +172,6 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 		again = "To deliver them again: press Redrive on " + page.url + ", or run\n  " + command + "\nPress Ctrl+C to exit."
 	}
 
-	running, done := context.WithCancel(ctx)
-	defer done()
 	ended := make(chan error, 1)
 	go func() {
 		defer done()

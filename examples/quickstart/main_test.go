@@ -113,6 +113,7 @@ func TestSentBackFromThePage(t *testing.T) {
 		address, _, _ = strings.Cut(after, ". ")
 	}
 	require.NotEmpty(t, address)
+	address, _, _ = strings.Cut(address, ",")
 	mended.Store(true)
 	defer http.DefaultClient.CloseIdleConnections()
 	view := func(answer *http.Response, err error) string {
@@ -133,6 +134,17 @@ func TestSentBackFromThePage(t *testing.T) {
 		defer to.mu.Unlock()
 		return to.bodies["2"] == 2
 	}, services.Patience(30*time.Second), time.Millisecond)
+	for query, want := range map[string]string{
+		"?view=limits": `2 of 2 running`, "?view=schedules": `sales report`, "?view=outbox": `Delayed</dt><dd>[1-9]`, "?view=services": `(?s)open.*open`,
+	} {
+		assert.Eventually(t, func() bool {
+			return regexp.MustCompile(want).MatchString(view(http.Get(address + query)))
+		}, services.Patience(30*time.Second), 50*time.Millisecond, "%s shows %s", query, want)
+	}
+	everyState := regexp.MustCompile(`>[1-9]\d*<span class="unseen"> \w+ in jobs/shop`)
+	assert.Eventually(t, func() bool {
+		return len(everyState.FindAllString(view(http.Get(address)), -1)) == 6
+	}, services.Patience(30*time.Second), 50*time.Millisecond, "the shop has jobs in every state")
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))
 	_, _ = io.Copy(io.Discard, out)
 	assert.NoError(t, cmd.Wait())

@@ -5,27 +5,24 @@ import (
 	"net"
 	"net/http"
 	"time"
-
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/settleui"
 )
 
-// page is a server with the page of a runtime. It listens on this machine alone, so it asks nobody who they are; a service
-// mounts the same handler behind its authentication.
+// page serves the web UI. It listens only on the loopback interface and does not authenticate. A
+// real service mounts the same handler behind its authentication.
 type page struct {
 	url    string
 	server *http.Server
 	ended  chan struct{}
 }
 
-func servePage(rt *settle.Runtime) (*page, error) {
+func servePage(ui http.Handler) (*page, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 	p := &page{
 		url:    "http://" + listener.Addr().String() + "/",
-		server: &http.Server{Handler: settleui.New(rt, settleui.Options{Title: "quickstart"}), ReadHeaderTimeout: 5 * time.Second},
+		server: &http.Server{Handler: ui, ReadHeaderTimeout: 5 * time.Second},
 		ended:  make(chan struct{}),
 	}
 	go func() {

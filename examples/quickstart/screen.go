@@ -14,8 +14,11 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// tally counts how deliveries end. It is a settle.Observer.
-type tally struct{ delivered, retried, dead, unsettled atomic.Int64 }
+// tally counts the outcomes of one source. It is a settle.Observer.
+type tally struct {
+	source                              string
+	delivered, retried, dead, unsettled atomic.Int64
+}
 
 // Received implements settle.Observer.
 func (t *tally) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
@@ -23,6 +26,7 @@ func (t *tally) Received(ctx context.Context, _ *settle.Delivery) context.Contex
 // Settled implements settle.Observer.
 func (t *tally) Settled(_ context.Context, s settle.Settled) {
 	switch {
+	case s.Source != t.source:
 	case s.Err != nil:
 		t.unsettled.Add(1)
 	case s.Verdict.Action == settle.ActionAck:
