@@ -142,7 +142,7 @@ func press(value string) chromedp.Action[chromedp.Void] {
 func TestPauseAndResume(t *testing.T) {
 	tab, s := newTab(t), open(t)
 	tab.do(chromedp.Navigate(s.url))
-	tab.reads("h2", `queue "orders"`)
+	tab.reads("h3", `queue "orders"`)
 	tab.do(press("pause"))
 	tab.reads(".state", "paused")
 	assert.Equal(t, settle.StatePaused, s.sub.Status().State)
@@ -169,8 +169,9 @@ func TestADeadLetterIsSentBackAndDelivered(t *testing.T) {
 	tab.do(chromedp.Click(".back a"))
 	tab.reads(".key.handled", "1 handled")
 
-	tab.do(chromedp.Click(".figures a"), chromedp.Click(".reason summary"),
-		chromedp.Click(".reason button.danger"))
+	tab.do(chromedp.Click(".figures a"), chromedp.Click(".reason button.danger"))
+	tab.reads("h1", "Delete 11 dead letters?")
+	tab.do(press("delete"))
 	tab.reads(".report", "11 dead letters deleted")
 	assert.Zero(t, s.Queue("orders.dead").Len())
 }
@@ -184,7 +185,9 @@ func TestProgress(t *testing.T) {
 		return nil
 	}
 	close(s.mended)
-	tab.do(chromedp.Navigate(s.url+s.views()["letters"]), press("send back"))
+	tab.do(chromedp.Navigate(s.url+s.views()["letters"]), chromedp.Click(`button[name="ask"]`))
+	tab.reads("h1", "Redrive 12 dead letters?")
+	tab.do(press("send back"))
 	tab.reads("h1", "In progress")
 	tab.reads(".report", "0 dead letters redriven so far")
 	tab.axe()
@@ -233,11 +236,8 @@ func TestEverybodyCanUseIt(t *testing.T) {
 				t.Run(fmt.Sprint(name, " ", scheme, " ", width), func(t *testing.T) {
 					tab := newTab(t)
 					tab.missing = name == "nothing"
-					_, err := chromedp.Call(tab, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{
-						Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}},
-					})
-					require.NoError(t, err)
-					tab.do(chromedp.EmulateViewport(width, 800), chromedp.Navigate(s.url+query))
+					tab.emulate(scheme, width)
+					tab.do(chromedp.Navigate(s.url + query))
 					assert.LessOrEqual(t, ask(tab, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)), width)
 					tab.axe()
 				})

@@ -1,7 +1,6 @@
 package browser
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -29,28 +28,30 @@ func TestPictures(t *testing.T) {
 	if folder == "" {
 		t.Skip("make screenshots takes the pictures")
 	}
-	views := busyDay(t)
-	host, err := os.Hostname()
-	require.NoError(t, err)
+	recorded := busyDay(t)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		view := views[r.URL.Query().Get("asset")+r.URL.Query().Get("view")]
-		if view == nil {
-			http.NotFound(w, r)
-			return
-		}
+		view := recorded[r.URL.Query().Get("asset")]
 		w.Header().Set("Content-Type", view.Header().Get("Content-Type"))
-		_, _ = w.Write(bytes.ReplaceAll(view.Body.Bytes(), []byte(">"+host+", up"), []byte(">shop-1, up")))
+		_, _ = w.Write(view.Body.Bytes())
 	}))
 	defer server.Close()
+	views := openOffice(t).views()
+	views["subscriptions"] = server.URL
 	require.NoError(t, os.MkdirAll(folder, 0o755))
-	for _, name := range []string{"registrations", "letters", "letter"} {
-		tab := newTab(t)
-		tab.do(chromedp.EmulateViewport(1000, 700), chromedp.Navigate(server.URL+"?view="+name))
+	tab := newTab(t)
+	tab.emulate("light", 1100)
+	for _, name := range []string{"subscriptions", "queues", "jobs", "job", "letters", "control"} {
+		tab.do(chromedp.Navigate(views[name]))
+		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 10 min"`)
+		if name == "jobs" {
+			tab.run(`[1, 2].forEach(i => document.querySelectorAll("[name=pick]")[i].click())`)
+		}
 		require.NoError(t, os.WriteFile(filepath.Join(folder, name+".png"), ask(tab, chromedp.FullScreenshot(100)), 0o644))
 	}
 }
 
-// busyDay lives through ten minutes of a service, under a clock that is not real, and returns the views at their end.
+// busyDay lives through ten minutes of a service, under a clock that is not real, and returns its first page and the
+// assets, by asset name.
 func busyDay(t *testing.T) map[string]*httptest.ResponseRecorder {
 	views := make(map[string]*httptest.ResponseRecorder)
 	synctest.Test(t, func(t *testing.T) {
@@ -81,13 +82,9 @@ func busyDay(t *testing.T) map[string]*httptest.ResponseRecorder {
 				}
 			}
 		}
-		const source = "/?source=settlemem%3A+queue+%22orders%22"
-		for name, address := range map[string]string{
-			"registrations": "/", "letters": source, "letter": source + "&letter=1",
-			"style.css": "/?asset=style.css", "script.js": "/?asset=script.js", "icon.svg": "/?asset=icon.svg",
-		} {
+		for _, name := range []string{"", "style.css", "script.js", "icon.svg"} {
 			views[name] = httptest.NewRecorder()
-			page.ServeHTTP(views[name], httptest.NewRequest(http.MethodGet, address, nil))
+			page.ServeHTTP(views[name], httptest.NewRequest(http.MethodGet, "/?asset="+name, nil))
 			require.Equal(t, http.StatusOK, views[name].Code)
 		}
 		cancel()
