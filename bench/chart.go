@@ -11,7 +11,7 @@ import (
 const (
 	chartWidth   = 900
 	chartMargin  = 16
-	chartOne     = 540 // the position of 1×
+	chartOne     = 600 // the position of 1×
 	chartDouble  = 48  // the distance from one ratio to its double
 	chartLowest  = -3  // as a power of two
 	chartHighest = 4

@@ -30,6 +30,8 @@ func consumeParts() []part {
 			}, peers...),
 		})
 	}
+	ahead := keptTable()
+	ahead.ClaimAhead = workers
 	r, p := configuredRabbit, configuredPulsar
 	return []part{
 		headlinePart(consumeSet, "postgres", pg.about, comparison{
@@ -47,6 +49,7 @@ func consumeParts() []part {
 			ideal: workers / takes.Seconds(),
 			contestants: []contestant{
 				{name: "settle", prepare: pg.consume(keptTable(), settleTable(settle.Options{Workers: workers}, takes))},
+				{name: fmt.Sprint("ClaimAhead ", ahead.ClaimAhead), prepare: pg.consume(ahead, settleTable(settle.Options{Workers: workers}, takes))},
 				river(workers, takes),
 			},
 		}),
@@ -169,7 +172,7 @@ func (t *queueTable) lease(ctx context.Context, batch int) (string, error) {
 		return "", err
 	}
 	list := strings.Join(ids, ",")
-	if _, err := tx.ExecContext(ctx, fmt.Sprintf("UPDATE bench_jobs SET attempt = attempt + 1, locked_until = %s + %s WHERE id IN (%s)", t.now, t.hour, list)); err != nil {
+	if _, err := tx.ExecContext(ctx, fmt.Sprintf("UPDATE bench_jobs SET attempt = attempt + 1, locked_until = %s WHERE id IN (%s)", t.after("30"), list)); err != nil {
 		return "", err
 	}
 	return list, tx.Commit()

@@ -22,7 +22,7 @@ type database struct {
 	// connect drops the table bench_jobs and opens the database.
 	connect func(context.Context, sqlq.Table) (*queueTable, error)
 	now     string // the current time, in the type of the table's time columns
-	hour    string // an hour, to add to now
+	seconds string // a format for a number of seconds, to add to now
 	analyze []string
 }
 
@@ -38,15 +38,20 @@ type queueTable struct {
 var (
 	postgresDatabase = database{
 		name: "postgres", title: "PostgreSQL", about: aboutPostgres, connect: connectPostgres,
-		now: "now()", hour: "interval '1 hour'", analyze: []string{"VACUUM ANALYZE bench_jobs", "CHECKPOINT"},
+		now: "now()", seconds: "(%s) * interval '1 second'", analyze: []string{"VACUUM ANALYZE bench_jobs", "CHECKPOINT"},
 	}
 	mysqlDatabase   = configuredMySQL.database("MySQL")
 	mariadbDatabase = configuredMariaDB.database("MariaDB")
 	sqliteDatabase  = database{
 		name: "sqlite", title: "SQLite", about: aboutSQLite, connect: connectSQLite,
-		now: "CAST(unixepoch('subsec') * 1000000 AS INTEGER)", hour: "3600000000",
+		now: "CAST(unixepoch('subsec') * 1000000 AS INTEGER)", seconds: "(%s) * 1000000",
 	}
 )
+
+// after returns the time that is some seconds from now. Both are SQL expressions.
+func (d database) after(seconds string) string {
+	return d.now + " + " + fmt.Sprintf(d.seconds, seconds)
+}
 
 func standardTable() sqlq.Table { return sqlq.Standard("bench_jobs", "bench") }
 
@@ -78,6 +83,7 @@ func (d database) create(ctx context.Context, table sqlq.Table, n int) (*queueTa
 }
 
 // insert adds n messages in one statement. values are the SQL expressions for the further columns.
+// They may use e.i, which counts the thousands of rows.
 func (t *queueTable) insert(ctx context.Context, n int, columns, values string) error {
 	// MySQL limits a recursion to 1,000 steps, so the rows come from a cross join.
 	_, err := t.sql.ExecContext(ctx, fmt.Sprintf("INSERT INTO bench_jobs (headers, payload, %s) "+
@@ -125,7 +131,7 @@ func connectPostgres(ctx context.Context, table sqlq.Table) (*queueTable, error)
 func (s mysqlServer) database(title string) database {
 	return database{
 		name: s.name, title: title, about: s.about,
-		now: "UTC_TIMESTAMP(6)", hour: "INTERVAL 1 HOUR", analyze: []string{"ANALYZE TABLE bench_jobs"},
+		now: "UTC_TIMESTAMP(6)", seconds: "INTERVAL (%s) SECOND", analyze: []string{"ANALYZE TABLE bench_jobs"},
 		connect: func(ctx context.Context, table sqlq.Table) (*queueTable, error) {
 			raw, db, err := s.without(ctx, table.Name, mysql.Options{MaxConns: mysqlConns})
 			if err != nil {

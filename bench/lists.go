@@ -30,13 +30,13 @@ func (d database) listPart(set string) part {
 // fillStates fills a table with jobs in every state, oldest first, and returns their numbers.
 func (t *queueTable) fillStates(ctx context.Context, scale int) (map[sqlq.JobState]int, error) {
 	counts := make(map[sqlq.JobState]int)
-	later := t.now + " + " + t.hour
+	later := t.after("3600")
 	for _, s := range []struct {
 		state           sqlq.JobState
 		n               int
 		columns, values string
 	}{
-		{sqlq.JobCompleted, 500_000, "queue, processed_at", "'bench', " + t.now},
+		{sqlq.JobCompleted, 500_000, "queue, processed_at", "'bench', " + t.after("e.i - 1000")}, // acked 1,000 at a time
 		{sqlq.JobDead, 3980, "queue, cause", "'" + listDead + "', 'failed'"},
 		{sqlq.JobRetrying, 1000, "queue, attempt, retry_after", "'bench', 2, " + later},
 		{sqlq.JobRunning, 20, "queue, attempt, locked_until", "'bench', 2, " + later},
