@@ -18,6 +18,9 @@ import (
 // once that is durable. Consumers in this process see the messages immediately. Use [Queue.Enqueue]
 // to get the row ids.
 //
+// Concurrent calls may share a transaction, but each gets its own result. If ctx ends during the
+// commit, the messages may still be published.
+//
 // Message.To names another group of the table; empty means this queue. Message.ID becomes the row
 // id if the ID column is text, and a header otherwise. Priority is ignored if the table has no such
 // column.
@@ -121,14 +124,14 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, re
 			errs[i] = cmp.Or(errs[i], err)
 		}
 	}
+	if cmp.Or(errs...) == nil {
+		return nil
+	}
 	all := &settle.PublishError{Total: len(msgs)}
 	for i, err := range errs {
 		if err != nil {
 			all.Failed = append(all.Failed, settle.FailedMessage{Index: i, Err: err})
 		}
-	}
-	if len(all.Failed) == 0 {
-		return nil
 	}
 	return all
 }

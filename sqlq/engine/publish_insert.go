@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -38,7 +37,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				})
 			})
 		})
-		var bad *StepError
+		bad, _ := errors.AsType[*StepError](err)
 		switch {
 		case err == nil:
 			again := q.reportResults(ctx, q.db.DB, in, todo)
@@ -50,7 +49,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case sets && ctx.Err() == nil && consume.Undone(q.db, err):
 			separate(todo)
 			continue
-		case !errors.As(err, &bad) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
+		case bad == nil || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
 			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
 				q.forget() // the table may have changed
 			}
@@ -213,10 +212,14 @@ const longTexts = 2000
 // reportResults sets the results of messages that were not inserted although nothing failed. It
 // returns those that must be inserted again.
 func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows []outgoing) (again []outgoing) {
-	lost := sync.OnceValue(func() bool { // the table may have changed
-		lacks, err := in.layout.Lacks(ctx, ex)
-		return lacks || err != nil
-	})
+	var asked, loses bool
+	lost := func() bool { // the table may have changed
+		if !asked {
+			lacks, err := in.layout.Lacks(ctx, ex)
+			asked, loses = true, lacks || err != nil
+		}
+		return loses
+	}
 	for i := range rows {
 		o := &rows[i]
 		o.runs++

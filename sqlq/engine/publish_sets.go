@@ -49,7 +49,7 @@ func (in *inserts) nextSet(rows []outgoing) int {
 	rows = rows[:min(len(rows), in.rules.Rows)]
 	var keys map[[2]string]bool
 	if first.keyed {
-		keys = make(map[[2]string]bool)
+		keys = make(map[[2]string]bool, min(len(rows), 128))
 	}
 	size := 0
 	for i := range rows {

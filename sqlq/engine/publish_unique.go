@@ -157,8 +157,14 @@ func compileGuards(l *Layout) (g guards, err error) {
 // peek runs Peek for the rows that a caller's transaction is about to insert.
 func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	var steps []Step
+	var same []*outgoing // a Peek without parameters has one answer for all rows
 	for i := range rows {
 		if o, st := &rows[i], in.guards.peek; st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting {
+			if len(st.Params) == 0 {
+				if same = append(same, o); len(same) > 1 {
+					continue
+				}
+			}
 			steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(r Rows) error {
 				return driver.ScanOne(r, &o.Unique.Absent, &o.pins)
 			}})
@@ -167,7 +173,11 @@ func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	if len(steps) == 0 {
 		return nil
 	}
-	return tx.Batch(ctx, steps)
+	err := tx.Batch(ctx, steps)
+	for _, o := range same {
+		o.Unique.Absent, o.pins = same[0].Unique.Absent, same[0].pins
+	}
+	return err
 }
 
 // guard adds a statement of the guards, if there is one.

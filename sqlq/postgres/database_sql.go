@@ -38,7 +38,7 @@ func (d *DB) lending(p pool) *lending {
 // ent. It shares the pool's connections and size limit.
 func (d *DB) SQL() *sql.DB { return d.standard().users }
 
-// PublishSQLTx is [Queue.PublishTx] for a database/sql transaction. Each message costs one round
+// PublishSQLTx is [Queue.PublishTx] for a database/sql transaction. Each statement costs a round
 // trip.
 func (q *Queue) PublishSQLTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
 	return q.PublishIn(ctx, SQLTx(tx), msgs...)

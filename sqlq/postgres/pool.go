@@ -86,7 +86,13 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 
 func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
 	if durable, fixed := native.PgConn().CustomData()[fixedKey].(bool); fixed && (durable || !p.durable) {
-		if err := together(ctx, native, steps); err != nil {
+		var err error
+		if p.durable && len(steps) == 1 {
+			err = autocommit(ctx, native, &steps[0])
+		} else {
+			err = together(ctx, native, steps)
+		}
+		if err != nil {
 			return errors.Join(commitError(err), tidy(native, err))
 		}
 		return nil

@@ -37,6 +37,48 @@ func together(ctx context.Context, q querier, steps []engine.Step, head ...engin
 	return err
 }
 
+// autocommit is together for one step, without the cost of a pipeline. An error that follows the
+// command tag is that of the commit, and not of the step.
+func autocommit(ctx context.Context, c *pgx.Conn, s *engine.Step) error {
+	result := singleResult{ctx: ctx, conn: c, step: s}
+	err := readStep(&result, s)
+	if err == nil {
+		return nil
+	}
+	if result.rows != nil {
+		result.tag = result.rows.CommandTag()
+	}
+	if result.tag.String() != "" {
+		return err
+	}
+	return &engine.StepError{Err: err}
+}
+
+// stepResult is the part of pgx.BatchResults that reads one step.
+type stepResult interface {
+	Exec() (pgconn.CommandTag, error)
+	Query() (pgx.Rows, error)
+}
+
+// singleResult runs a step when its result is read.
+type singleResult struct {
+	ctx  context.Context
+	conn *pgx.Conn
+	step *engine.Step
+	tag  pgconn.CommandTag
+	rows pgx.Rows
+}
+
+func (r *singleResult) Exec() (_ pgconn.CommandTag, err error) {
+	r.tag, err = r.conn.Exec(r.ctx, r.step.SQL, r.step.Args...)
+	return r.tag, err
+}
+
+func (r *singleResult) Query() (_ pgx.Rows, err error) {
+	r.rows, err = r.conn.Query(r.ctx, r.step.SQL, r.step.Args...)
+	return r.rows, err
+}
+
 // transact is a transaction of its own in one round trip: begin, steps, commit, and what comes after.
 func transact(ctx context.Context, c *pgx.Conn, first, steps, after []engine.Step) error {
 	head := make([]engine.Step, 0, 1+len(first))
@@ -114,7 +156,7 @@ func read(results pgx.BatchResults, steps []engine.Step, base int) error {
 	return nil
 }
 
-func readStep(results pgx.BatchResults, s *engine.Step) error {
+func readStep(results stepResult, s *engine.Step) error {
 	if s.Rows == nil {
 		tag, err := results.Exec()
 		if err == nil && s.Touched != nil {

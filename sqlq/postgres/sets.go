@@ -95,7 +95,7 @@ func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form schema.SetFor
 		group = cast(l.Q(engine.RoleGroup), "text")
 	}
 	// The key comes first among the parameters, and then the group.
-	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s LIMIT 1", id, l.Ref(), l.HasKey(":group")))
+	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HasKey(":group")))
 	keyParams, keys := len(p.names), p.rows()
 	row.Add(l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":unique"))
 	insert := p.bind(row.Select(""))

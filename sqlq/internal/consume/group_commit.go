@@ -14,11 +14,11 @@ import (
 
 // groupPatience is the longest time that a group waits for earlier commits. Those may be waiting
 // for a lock that the group does not need.
-const groupPatience = 20 * time.Millisecond
+const groupPatience = 50 * time.Millisecond
 
 // GroupCommit lets concurrent calls with the same key share a transaction. A call runs alone and
-// immediately unless Parallel transactions are already running. Calls that arrive in the meantime
-// form a group, which starts when one of those transactions ends. The zero value is ready to use.
+// immediately unless several transactions are already running. Calls that arrive in the meantime
+// form a group, which starts as those transactions end. The zero value is ready to use.
 type GroupCommit[K comparable, T any] struct {
 	mu    sync.Mutex // guards lanes, and the mutable fields of each lane, group and member
 	lanes map[K]*commitLane[T]
@@ -27,7 +27,7 @@ type GroupCommit[K comparable, T any] struct {
 // groupCall is one call of [GroupCommit.do]. Calls with the same key must agree on Parallel,
 // MaxSize and Commit.
 type groupCall[T any] struct {
-	Parallel      int
+	Parallel      int // the most transactions that run before calls form a group
 	Size, MaxSize int // a group starts when the sizes of its calls reach MaxSize
 	// Alone runs the call in its own transaction, on the caller's goroutine.
 	Alone func() error
@@ -44,16 +44,27 @@ type groupCall[T any] struct {
 type commitLane[T any] struct {
 	running int
 	waiting *commitGroup[T] // nil: none
+	last    int             // the number of calls in the latest group
+}
+
+// full reports whether the lane runs as many transactions as it may. Under a heavy load it runs half
+// as many, because larger groups then save more time than parallel commits do.
+func (l *commitLane[T]) full(parallel int) bool {
+	if l.last > parallel {
+		parallel = (parallel + 1) / 2
+	}
+	return l.running >= parallel
 }
 
 type commitGroup[T any] struct {
-	members []*commitMember[T] // the callers that still wait
-	size    int
-	commit  func(context.Context, func() []T) error
-	timer   *time.Timer
-	cancel  context.CancelFunc // nil until the group starts
-	done    chan struct{}
-	err     error // valid when done is closed
+	members  []*commitMember[T] // the callers that still wait
+	size     int
+	parallel int
+	commit   func(context.Context, func() []T) error
+	timer    *time.Timer
+	cancel   context.CancelFunc // nil until the group starts
+	done     chan struct{}
+	err      error // valid when done is closed
 }
 
 type commitMember[T any] struct {
@@ -71,13 +82,13 @@ func (c *GroupCommit[K, T]) do(ctx context.Context, key K, call groupCall[T]) (s
 	var m *commitMember[T]
 	c.mu.Lock()
 	l := c.lane(key)
-	if l.running >= call.Parallel {
-		c.mu.Unlock()
+	if l.waiting != nil || l.full(call.Parallel) {
+		c.mu.Unlock() // Join copies bodies
 		m = &commitMember[T]{part: call.Join()}
 		c.mu.Lock()
 		l = c.lane(key)
 	}
-	if l.running < call.Parallel {
+	if l.waiting == nil && !l.full(call.Parallel) {
 		l.running++
 		c.mu.Unlock()
 		defer c.finish(key, l)
@@ -85,7 +96,7 @@ func (c *GroupCommit[K, T]) do(ctx context.Context, key K, call groupCall[T]) (s
 	}
 	g := l.waiting
 	if g == nil {
-		g = &commitGroup[T]{commit: call.Commit, done: make(chan struct{})}
+		g = &commitGroup[T]{parallel: call.Parallel, commit: call.Commit, done: make(chan struct{})}
 		g.timer = time.AfterFunc(groupPatience, func() { c.overtake(key, l, g) })
 		l.waiting = g
 	}
@@ -124,7 +135,7 @@ func (c *GroupCommit[K, T]) lane(key K) *commitLane[T] {
 // start runs the lane's waiting group. The caller holds mu.
 func (c *GroupCommit[K, T]) start(key K, l *commitLane[T]) {
 	g := l.waiting
-	l.waiting = nil
+	l.waiting, l.last = nil, len(g.members)
 	l.running++
 	g.timer.Stop()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -152,7 +163,7 @@ func (c *GroupCommit[K, T]) finish(key K, l *commitLane[T]) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.running--
-	if l.waiting != nil {
+	if l.waiting != nil && !l.full(l.waiting.parallel) {
 		c.start(key, l)
 	} else if l.running == 0 && c.lanes[key] == l {
 		delete(c.lanes, key)
