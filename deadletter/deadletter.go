@@ -55,6 +55,8 @@ type Letter struct {
 	Cause string
 	// Attempts is the number of deliveries before dead-lettering, or 0 if unknown.
 	Attempts int
+	// Snoozes is how often the message was snoozed, or 0 if unknown.
+	Snoozes int
 	// Source is the Name of the original source, such as `rabbit: queue "orders"`, or empty if
 	// unknown.
 	Source string
@@ -202,6 +204,7 @@ func (q *Query) Tell(l *Letter, err error) {
 func Read(m settle.Message) *Letter {
 	l := &Letter{Message: m, Cause: m.Headers.Get(settle.HeaderDeadCause), Source: m.Headers.Get(settle.HeaderDeadSource)}
 	l.Attempts, _ = strconv.Atoi(m.Headers.Get(settle.HeaderDeadAttempt))
+	l.Snoozes, _ = strconv.Atoi(m.Headers.Get(settle.HeaderSnoozes))
 	if ms, err := strconv.ParseInt(m.Headers.Get(settle.HeaderDeadAt), 10, 64); err == nil {
 		l.At = time.UnixMilli(ms)
 	}

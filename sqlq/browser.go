@@ -123,7 +123,7 @@ type JobQuery struct {
 	// whole body.
 	Preview int
 	// Timeout is how long the call scans for matches before it returns those that it has found. The
-	// default is 2 s. Without a Timeout and a filter, the first page scans about 20,000 rows instead.
+	// default is 2 s. Without a Timeout and a filter, the first page scans about 6,000 rows instead.
 	Timeout time.Duration
 }
 

@@ -193,7 +193,8 @@ func browsePages(t *testing.T, db *engine.Database, table sqlq.Table) {
 	for i := range 340 {
 		msgs = append(msgs, settle.Message{Body: fmt.Appendf(nil, "%03d", i), Priority: max(0, 20-i/2)})
 	}
-	ids := enqueue(t, q, msgs...)
+	ids := enqueue(t, q, msgs[:339]...)
+	enqueue(t, q, msgs[339]) // a batch may have one due time, and this job must be the newest
 	var want []string
 	for _, m := range msgs {
 		want = append(want, string(m.Body))
@@ -213,8 +214,9 @@ func browsePages(t *testing.T, db *engine.Database, table sqlq.Table) {
 
 	Exec(t, db, "UPDATE "+table.Name+" SET queue = 'main', processed_at = retry_after")
 	query.State = sqlq.JobCompleted
-	slices.Reverse(want)
-	assert.Equal(t, want, allJobs(t, q, query))
+	completed := allJobs(t, q, query)
+	assert.ElementsMatch(t, want, completed)
+	assert.Equal(t, "339", completed[0], "newest first")
 }
 
 // browseStops gives a search no time at all. It must say so, and still reach the end.

@@ -340,7 +340,7 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 // letter converts a row to a dead letter.
 func (at *deadStore) letter(scan *schema.Scanner, cause string, size int) *deadletter.Letter {
 	t := &at.home.Table
-	l := &deadletter.Letter{ID: schema.IDText(scan.ID), Size: size, Cause: cause, Source: at.q.name, To: schema.FirstOf(t.GroupValue, t.Name)}
+	l := &deadletter.Letter{ID: schema.IDText(scan.ID), Size: size, Cause: cause, Snoozes: scan.SnoozeCount(), Source: at.q.name, To: schema.FirstOf(t.GroupValue, t.Name)}
 	if at.l.Has(RoleAttempt) {
 		l.Attempts = int(max(scan.Attempt-1, 0))
 	}

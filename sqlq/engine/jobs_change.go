@@ -110,7 +110,7 @@ func (b *bulkChange) skip(state sqlq.JobState) error {
 	return nil
 }
 
-// notify tells consumers about a committed change to a row.
+// notify reports to consumers a committed change to a row.
 func (b *bulkChange) notify(s *Shared, row any) {
 	switch b.Action {
 	case sqlq.JobRunNow:
@@ -135,12 +135,12 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 			return err
 		}
 		for _, row := range rows {
-			id := schema.IDText(row.ID)
+			id, state := schema.IDText(row.ID), sqlq.State(row.state)
 			a := b.alteration(id)
 			if !slices.Contains(ids, id) { // the caller spelled it differently
 				return errOneByOne
 			}
-			if outcomes[id] = b.skip(b.status(row.state, row.Attempt)); outcomes[id] == nil && a.busy(row.state) {
+			if outcomes[id] = b.skip(b.status(state, row.Attempt)); outcomes[id] == nil && a.busy(state) {
 				outcomes[id] = sqlq.ErrInWork
 			}
 			if outcomes[id] != nil {
@@ -213,7 +213,7 @@ func (b *bulkChange) alone(ctx context.Context, id string) error {
 		if _, err := driver.QueryOne(ctx, ex, status.SQL, status.Args(vs), &c.state, &c.Attempt); err != nil {
 			return 0, err
 		}
-		if skipped = b.skip(b.status(c.state, c.Attempt)); skipped != nil {
+		if skipped = b.skip(b.status(sqlq.State(c.state), c.Attempt)); skipped != nil {
 			return 0, skipped
 		}
 		return change(ctx, ex, m, vs)

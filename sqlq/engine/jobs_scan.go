@@ -23,7 +23,10 @@ type stream struct {
 	table string    // the FROM clause, with the alias t
 	where string    // the conditions that are equal for all rows
 	level int64     // the value of :level
-	keys  []sortKey // the order of the rows; the ID comes last
+	keys  []sortKey // the order of the rows; the ID comes last, unless byOffset is true
+	// byOffset reports that rows with equal keys are in the order of the index, and are skipped by
+	// their number.
+	byOffset bool
 
 	position
 	rows    []*candidate // read, but not yet consumed
@@ -31,6 +34,10 @@ type stream struct {
 	step    int          // the number of rows in the next read
 	scanned int
 }
+
+// heapDialect is a dialect whose indexes do not order equal entries by the primary key. Sorting by an
+// id that an index does not name would then read all rows with an equal value.
+type heapDialect interface{ IndexesOmitID() bool }
 
 // sortKey is one column of a stream's order.
 type sortKey struct {
@@ -42,6 +49,7 @@ type sortKey struct {
 // position is how far a stream has been consumed.
 type position struct {
 	After []string `json:"a,omitempty"` // the sort keys of the last row; nil at the start
+	Skip  int      `json:"o,omitempty"` // with byOffset, the consumed rows that have these keys
 	Done  bool     `json:"d,omitempty"`
 }
 
@@ -111,7 +119,11 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 	if state == sqlq.JobCompleted {
 		processed := sortKey{role: RoleProcessedAt, descending: true, to: "t." + l.Q(RoleProcessedAt) + " IS NOT NULL"}
 		where := j.inGroup() + " AND t." + l.Q(RoleID) + " IS NOT NULL"
-		return []*stream{{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: RoleID, descending: true}}}}
+		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: RoleID, descending: true}}}
+		if heap, ok := d.(heapDialect); ok && heap.IndexesOmitID() {
+			s.keys, s.byOffset = s.keys[:1], true
+		}
+		return []*stream{s}
 	}
 	newest, delayed := state == sqlq.JobDead, state == sqlq.JobScheduled || state == sqlq.JobRetrying
 	add := func(where string, level int64, first ...sortKey) {
@@ -165,9 +177,12 @@ func (s *stream) selection(l *Layout, fields string, depth int, after []any, sor
 	var order []string
 	for i, k := range s.keys {
 		column, name := "t."+l.Q(k.role), "key"+strconv.Itoa(i)
-		than, way := " > ", ""
+		than, way := " >", ""
 		if k.descending {
-			than, way = " < ", " DESC"
+			than, way = " <", " DESC"
+		}
+		if s.byOffset {
+			than += "="
 		}
 		if after != nil && i <= depth {
 			args[name] = after[i]
@@ -175,7 +190,7 @@ func (s *stream) selection(l *Layout, fields string, depth int, after []any, sor
 				where = append(where, column+" = "+l.In(k.role, ":"+name))
 				continue
 			}
-			k.from = column + than + l.In(k.role, ":"+name)
+			k.from = column + than + " " + l.In(k.role, ":"+name)
 		}
 		where, order = append(where, k.from, k.to), append(order, column+way)
 	}
@@ -192,7 +207,7 @@ func (s *stream) values(l *Layout) (all []any, err error) {
 	if s.After == nil {
 		return nil, nil
 	}
-	if len(s.After) != len(s.keys) {
+	if len(s.After) != len(s.keys) || s.Skip < 0 {
 		return nil, errCursor
 	}
 	for i, text := range s.After {

@@ -22,8 +22,8 @@ import (
 // filter in Go, so no statement is long and no user text reaches SQL.
 
 const (
-	firstPageRows = 20_000 // rows scanned for an unfiltered first page
-	firstStep     = 128    // rows in a stream's first read; each further read is four times as long
+	firstPageRows = 6000 // rows scanned for an unfiltered first page
+	firstStep     = 128  // rows in a stream's first read; each further read is four times as long
 	maxStep       = 2048
 	maxTextStep   = 512
 	inlineText    = 8 << 10 // bytes of each body that a text search reads with its step
@@ -103,7 +103,7 @@ type jobSearch struct {
 type candidate struct {
 	schema.Scanner
 	priority, at  sql.NullString // the sort keys, as text
-	state         sqlq.State
+	state         int64          // a [sqlq.State], in a type that drivers scan without reflection
 	unique, cause sql.NullString
 	size          int
 	matches       bool
@@ -319,6 +319,12 @@ func (s *jobSearch) exhausted(st *stream) bool {
 // consume moves a stream's position past its first row.
 func (s *jobSearch) consume(st *stream) {
 	c := st.rows[0]
+	if st.byOffset {
+		if len(st.After) == 0 || st.After[0] != c.at.String {
+			st.Skip = 0
+		}
+		st.Skip++
+	}
 	st.rows, st.After = st.rows[1:], st.After[:0]
 	for _, k := range st.keys {
 		switch k.role {
@@ -337,9 +343,13 @@ func (s *jobSearch) consume(st *stream) {
 // match applies the filter to a row.
 func (s *jobSearch) match(c *candidate) bool {
 	f := &s.filter
-	if s.status(c.state, c.Attempt) != f.State || !s.existed(c.ID, c.Created) || lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) {
+	if s.status(sqlq.State(c.state), c.Attempt) != f.State || !s.existed(c.ID, c.Created) ||
+		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String {
 		c.size = 0 // its body does not matter
 		return false
+	}
+	if f.Text != "" && f.Type+f.ID == "" && bytes.IndexByte(c.Headers, '\\') < 0 && !s.text.In(c.Headers) {
+		c.Headers = nil // saves decoding them
 	}
 	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Message: c.Message(s.l)}, UniqueKey: c.unique.String}
 	if f.ID != "" && (f.ID != job.Message.ID || f.ID == schema.IDText(c.ID)) {
@@ -367,8 +377,11 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 	fields, dest := s.columns(st, &row)
 	for depth := len(after) - 1; ; depth-- {
 		text, args := st.selection(s.l, fields, depth, after, true)
+		if text = s.q.db.Dialect.First(text, st.step); st.byOffset {
+			text, args["skip"] = text+" OFFSET :skip", st.Skip
+		}
 		before := len(st.rows)
-		err := s.query(ctx, s.q.db.Dialect.First(text, st.step), args, func(rows Rows) error {
+		err := s.query(ctx, text, args, func(rows Rows) error {
 			row = candidate{}
 			err := rows.Scan(dest...)
 			c := row
@@ -394,9 +407,12 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 			all, dest = append(all, l.Out(r, "t")), append(dest, into)
 		}
 	}
-	for _, k := range st.keys[:len(st.keys)-1] {
+	for _, k := range st.keys {
 		into := &c.at
-		if k.role == RolePriority {
+		switch k.role {
+		case RoleID:
+			continue
+		case RolePriority:
 			into = &c.priority
 		}
 		// A key is read as text, which a time column takes back unchanged.

@@ -219,6 +219,9 @@ func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 
 func (dialect) Refuses(sqlq.Form) (reason, fix string) { return "", "" }
 
+// IndexesOmitID reports that equal index entries are in storage order, not in the order of their ids.
+func (dialect) IndexesOmitID() bool { return true }
+
 // List implements engine.Dialect.
 func (dialect) List(values []any) any {
 	var first any
