@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -20,7 +21,8 @@ type cause struct {
 	Cause   string     `json:"cause"`
 	ID      string     `json:"cause_id"`
 	Letters int        `json:"letters"`
-	From    string     `json:"from,omitempty"` // where the first came from
+	From    string     `json:"from,omitempty"`  // where the first came from
+	Types   []string   `json:"types,omitempty"` // the first maxTypes job types
 	First   *time.Time `json:"first,omitempty"`
 	Last    *time.Time `json:"last,omitempty"`
 	One     string     `json:"letter"` // one of them: the last that was seen
@@ -32,6 +34,9 @@ func causeID(cause string) string {
 	sum := sha256.Sum256([]byte(reason.Of(cause)))
 	return hex.EncodeToString(sum[:5])
 }
+
+// maxTypes is how many job types a row of `settle dead list` names.
+const maxTypes = 10
 
 var causeIDForm = regexp.MustCompile(`^[0-9a-f]{10}$`)
 
@@ -50,6 +55,9 @@ func causes(ctx context.Context, c *choice, step func()) ([]*cause, error) {
 		}
 		g.Letters++
 		g.One = l.ID
+		if t := l.Message.Type; t != "" && len(g.Types) < maxTypes && !slices.Contains(g.Types, t) {
+			g.Types = append(g.Types, t)
+		}
 		if at := l.At.UTC(); !l.At.IsZero() {
 			if g.First == nil || at.Before(*g.First) {
 				g.First = &at
@@ -80,7 +88,7 @@ func (s *shell) printCauses(all []*cause) {
 	}
 	rows := make([]table.Row, len(all))
 	for i, g := range all {
-		rows[i] = table.Row{g.Letters, cmp.Or(pattern(g.Cause), "(none recorded)"), g.ID, line(g.From, narrow), at(g.First), at(g.Last), line(g.One, narrow)}
+		rows[i] = table.Row{g.Letters, cmp.Or(pattern(g.Cause), "(none recorded)"), g.ID, line(strings.Join(g.Types, ","), narrow), line(g.From, narrow), at(g.First), at(g.Last), line(g.One, narrow)}
 	}
-	s.print(table.Row{"count", "cause", "cause id", "from", "first failed", "last failed", "example"}, rows)
+	s.print(table.Row{"count", "cause", "cause id", "type", "from", "first failed", "last failed", "example"}, rows)
 }

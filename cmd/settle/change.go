@@ -35,7 +35,7 @@ func (s *shell) change(ctx context.Context, cmd *cli.Command, to change) error {
 	if err != nil {
 		return err
 	}
-	for _, flag := range []string{"cause", "cause-id", "since", "until"} {
+	for _, flag := range append([]string{"cause", "cause-id", "since", "until"}, searchNames...) {
 		if cmd.IsSet(flag) && cmd.String(flag) == "" && !cmd.Bool("all") { // an unset shell variable must not widen the selection
 			return misused("-%s is empty; give it a value or remove it", flag)
 		}
@@ -54,9 +54,9 @@ func (s *shell) change(ctx context.Context, cmd *cli.Command, to change) error {
 	case err != nil:
 		return err
 	case c.all && !cmd.Bool("all") && cmd.String("from") != "":
-		return misused("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -since or -until, or add -all", c.queue.Name())
+		return misused("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", c.queue.Name())
 	case c.all != cmd.Bool("all"):
-		return misused("select dead letters either by ID, -cause, -cause-id, -from, -since or -until, or with -all alone")
+		return misused("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone")
 	}
 	if to.redrives {
 		if err := s.checkDestination(ctx, cmd, at, args[0]); err != nil {
@@ -120,12 +120,31 @@ func (s *shell) ask(ctx context.Context, c *choice, total int) (int, error) {
 	if err != nil || len(counted) == 0 {
 		return 0, err
 	}
-	fmt.Fprintf(s.errs, "%s: permanently delete %s? [y/N] ", c.queue.Name(), deadLetters(len(counted)))
-	answer, _ := bufio.NewReader(s.in).ReadString('\n')
-	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
+	if !s.agrees(fmt.Sprintf("%s: permanently delete %s?", c.queue.Name(), deadLetters(len(counted)))) {
 		return 0, errors.New("nothing was deleted")
 	}
 	return len(counted), nil
+}
+
+// agrees asks the user a yes-or-no question.
+func (s *shell) agrees(question string) bool {
+	fmt.Fprintf(s.errs, "%s [y/N] ", printable(question))
+	answer, _ := bufio.NewReader(s.in).ReadString('\n')
+	answer = strings.ToLower(strings.TrimSpace(answer))
+	return answer == "y" || answer == "yes"
+}
+
+// confirm returns nil if -yes is set or the user agrees.
+func (s *shell) confirm(cmd *cli.Command, question string) error {
+	switch {
+	case cmd.Bool("yes"):
+		return nil
+	case !s.asks:
+		return misused("%s needs confirmation, but the input is not a terminal; add -yes, or -dry-run to change nothing", cmd.Name)
+	case !s.agrees(question):
+		return errors.New("nothing was changed")
+	}
+	return nil
 }
 
 // report prints the result of a change. Its error says which dead letters were not changed.

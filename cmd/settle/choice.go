@@ -21,7 +21,9 @@ type choice struct {
 
 // choose reads which letters of a place are meant: those of ids, or those that the flags say.
 func choose(ctx context.Context, at server, cmd *cli.Command, place string, ids []string) (*choice, error) {
-	c := &choice{filter: deadletter.Filter{IDs: ids, From: cmd.String("from")}}
+	c := &choice{filter: deadletter.Filter{
+		IDs: ids, From: cmd.String("from"), Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
+	}}
 	var err error
 	if c.filter.Since, err = moment("since", cmd.String("since")); err != nil {
 		return nil, err
@@ -43,15 +45,17 @@ func choose(ctx context.Context, at server, cmd *cli.Command, place string, ids 
 		}
 	}
 	narrowed := c.filter.From != "" && at.mixes(place)
-	c.all = ids == nil && !narrowed && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
+	c.all = ids == nil && !narrowed && !searches(cmd) && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
 	return c, nil
 }
 
 // flags repeats the selection for another command. Relative times become absolute, so that it selects
 // the same messages later.
 func (c *choice) flags(cmd *cli.Command) (flags string) {
-	if cause := cmd.String("cause"); cause != "" {
-		flags += " -cause " + quoted(cause)
+	for _, flag := range append([]string{"cause"}, searchNames...) {
+		if value := cmd.String(flag); value != "" {
+			flags += " -" + flag + " " + quoted(value)
+		}
 	}
 	if since := c.filter.Since; !since.IsZero() {
 		flags += " -since " + since.UTC().Format(time.RFC3339Nano)
@@ -86,6 +90,9 @@ type checkedQueue struct {
 	name      string
 	allowLive bool
 }
+
+// CanEdit implements [deadletter.Editor].
+func (q *checkedQueue) CanEdit() bool { return deadletter.CanEdit(q.Queue) }
 
 // Walk implements [deadletter.Queue].
 func (q *checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {

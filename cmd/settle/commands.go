@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/records"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // defaultTable is the one in the project's own pages.
@@ -18,12 +19,20 @@ func (s *shell) commands() *cli.Command {
 	redrive := s.command("send-back", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changes(),
 		&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead"}))
 	redrive.Aliases = []string{"redrive"}
+	schema := s.command("init", "print the SQL that creates the queue table, for a migration tool", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
+		&cli.BoolFlag{Name: "down", Usage: "print the SQL that drops it"},
+		&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
+		&cli.BoolFlag{Name: "control", Usage: "print the SQL for the control table, which stores pauses and limits, instead"},
+		&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs.up.sql"},
+	})
+	schema.Aliases = []string{"schema"}
 	return &cli.Command{
 		Name:  "settle",
-		Usage: "inspect queues, publish messages and redrive dead letters",
+		Usage: "inspect, pause and limit queues, browse jobs, publish messages and redrive dead letters",
 		Description: "Set the server once:   export SETTLE_URL=amqp://user:password@host:5672/\n" +
 			"List dead letters:     settle dead list orders.dead\n" +
-			"Redrive some of them:  settle dead redrive -cause timeout orders.dead",
+			"Redrive some of them:  settle dead redrive -cause timeout orders.dead\n" +
+			"Browse a database:     settle -url postgres://user@host/shop ui",
 		Version: version(),
 		Flags: []cli.Flag{
 			&cli.StringFlag{
@@ -37,6 +46,14 @@ func (s *shell) commands() *cli.Command {
 				Name:  "column",
 				Usage: "databases: custom column name as `FIELD=NAME`, such as Payload=body (fields of sqlq.Table; repeatable)",
 			},
+			&cli.StringFlag{
+				Name: "control-url", Sources: cli.EnvVars("SETTLE_CONTROL_URL"), HideDefault: true,
+				Usage: "pauses and limits: database `URL` of the control table (default: -url)",
+			},
+			&cli.StringFlag{
+				Name: "control-table", Value: control.DefaultTable, Sources: cli.EnvVars("SETTLE_CONTROL_TABLE"),
+				Usage: "pauses and limits: control `TABLE`, or SCHEMA.TABLE",
+			},
 			&cli.BoolFlag{Name: "json", Usage: "print JSON, one value per line"},
 			&cli.BoolFlag{Name: "allow-unknown", Usage: "accept a queue name that the server does not know, such as a new or empty queue"},
 		},
@@ -48,19 +65,27 @@ func (s *shell) commands() *cli.Command {
 		Action:                group,
 		OnUsageError:          typedWrong,
 		Commands: []*cli.Command{
-			s.command("dead", "list, redrive and delete the messages of a dead-letter queue (DLQ)", "", group, nil,
+			s.command("queues", "list the queues of a queue table, with their job counts per state", "", s.queues, nil),
+			s.jobsCommand(),
+			s.command("dead", "list, search, edit, redrive and delete the messages of a dead-letter queue (DLQ)", "", group, nil,
 				s.command("list", "list dead letters, grouped by cause or one per row", "DLQ", s.deadList, append(which(),
-					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages"},
+					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages; -text implies it"},
 					&cli.BoolFlag{Name: "newest", Usage: "with -each: list the newest first"},
 					&cli.IntFlag{Name: "limit", Value: 20, Usage: "with -each: list at most `N`; 0 lists all"},
-					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"})),
+					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"}, timeout())),
 				s.command("show", "print one dead letter with its headers and body", "DLQ ID", s.deadShow, []cli.Flag{
 					from(), allowLive(),
 					&cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 				}),
 				redrive,
-				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changes(),
-					&cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation"}))),
+				s.command("edit", "redrive one dead letter with a new body, from FILE, - (standard input), -body or $EDITOR", "DLQ ID [FILE]", s.deadEdit, []cli.Flag{
+					&cli.StringFlag{Name: "body", Usage: "use `TEXT` as the new body"},
+					&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead of the original queue"},
+					&cli.BoolFlag{Name: "force", Usage: "accept an empty body, or one that is no longer JSON"},
+					&cli.BoolFlag{Name: "dry-run", Usage: "check the new body; change nothing"},
+					from(), allowLive(), yes(),
+				}),
+				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changes(), yes()))),
 			s.command("depth", "print the message counts of queues and the age of the next message", "QUEUE...", s.depth, []cli.Flag{
 				&cli.StringFlag{Name: "dead", Usage: "count the dead letters in `DLQ` (default: QUEUE.dead)"},
 			}),
@@ -80,11 +105,22 @@ func (s *shell) commands() *cli.Command {
 				&cli.IntFlag{Name: "skip", Usage: "skip the first `N` lines (messages, with -format json) to resume an earlier run"},
 				&cli.BoolFlag{Name: "dry-run", Usage: "validate the input and show the first messages; publish nothing"},
 			}),
-			s.command("init", "print the SQL that creates the queue table, for a migration tool", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
-				&cli.BoolFlag{Name: "down", Usage: "print the SQL that drops it"},
-				&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
-				&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs.up.sql"},
+			s.command("pause", "pause a queue in all processes", "QUEUE", s.pause, []cli.Flag{
+				&cli.DurationFlag{Name: "for", HideDefault: true, Usage: "resume automatically after `DURATION`, such as 30m"},
+				&cli.StringFlag{Name: "until", Usage: "resume automatically at `TIME`, such as 2026-12-17T03:00:00Z"},
+				dryRun(),
 			}),
+			s.command("resume", "resume a paused queue in all processes", "QUEUE", s.resume, []cli.Flag{dryRun()}),
+			s.limitsCommand(),
+			s.command("outbox", "print the backlog of outboxes", "[TABLE...]", s.outbox, nil),
+			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, nil),
+			s.command("ui", "serve the web UI for a database on this machine, without a running service", "", s.ui, []cli.Flag{
+				&cli.StringFlag{Name: "listen", Value: "127.0.0.1:8080", Usage: "listen on the loopback `ADDRESS`"},
+				&cli.BoolFlag{Name: "read-only", Usage: "reject every change"},
+				&cli.StringSliceFlag{Name: "outbox", Usage: "also show the outbox `TABLE`, such as one in another schema (repeatable)"},
+				&cli.StringSliceFlag{Name: "schedules", Usage: "also show the schedule `TABLE` (repeatable)"},
+			}),
+			schema,
 		},
 	}
 }
@@ -114,14 +150,14 @@ func group(_ context.Context, cmd *cli.Command) error {
 
 // which are the flags that say which letters are meant.
 func which() []cli.Flag {
-	return []cli.Flag{
+	return append([]cli.Flag{
 		&cli.StringFlag{Name: "cause", Usage: "select causes that contain `TEXT`; … matches anything"},
 		&cli.StringFlag{Name: "cause-id", Usage: "select exactly the row of settle dead list that has this `ID`"},
 		from(),
 		&cli.StringFlag{Name: "since", Usage: "select those dead-lettered at or after `TIME`: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
 		&cli.StringFlag{Name: "until", Usage: "select those dead-lettered before `TIME`"},
 		allowLive(),
-	}
+	}, searchFlags()...)
 }
 
 // changes are the flags of the commands that change dead letters.

@@ -12,6 +12,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
 )
@@ -19,10 +20,11 @@ import (
 // deadList is `settle dead list`.
 func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	args, err := arguments(cmd, "DLQ")
+	each := cmd.Bool("each") || cmd.String("text") != ""
 	switch {
 	case err != nil:
 		return err
-	case !cmd.Bool("each") && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")):
+	case !each && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")):
 		return misused("-newest, -limit and -after need -each")
 	case cmd.Int("limit") < 0:
 		return misused("-limit must not be negative; 0 lists all")
@@ -37,7 +39,7 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	var listed int
-	if cmd.Bool("each") {
+	if each {
 		listed, err = s.listEach(ctx, cmd, c)
 	} else {
 		listed, err = s.listCauses(ctx, cmd, c, args[0], s.total(ctx, at, args[0], c))
@@ -48,8 +50,12 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	if err := s.checkDeadName(ctx, cmd, at, args[0]); err != nil {
 		return err
 	}
-	if !cmd.Bool("json") {
+	switch {
+	case cmd.Bool("json"):
+	case c.all:
 		s.say("%s: no dead letters", c.queue.Name())
+	default:
+		s.say("%s: no dead letters match", c.queue.Name())
 	}
 	return nil
 }
@@ -108,7 +114,10 @@ func (s *shell) total(ctx context.Context, at server, place string, c *choice) i
 // listEach prints a row for each dead letter: a page, or all.
 func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *choice) (listed int, err error) {
 	query := deadletter.Query{Filter: c.filter, After: cmd.String("after"), Newest: cmd.Bool("newest"), Limit: cmd.Int("limit")}
-	if cmd.Bool("json") {
+	switch {
+	case searches(cmd) && query.Limit > 0:
+		return s.search(ctx, cmd, c.queue, query)
+	case cmd.Bool("json"):
 		return s.export(ctx, c.queue, query, letterOf)
 	}
 	query.Preview = previewBytes
@@ -122,15 +131,43 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *choice) (list
 	if err != nil || len(letters) == 0 {
 		return 0, err
 	}
-	rows := make([]table.Row, len(letters))
-	for i, l := range letters {
-		rows[i] = table.Row{line(l.ID, narrow), clock(l.At), l.Attempts, pattern(l.Cause), preview(l.Message.Body, l.Size)}
-	}
-	s.print(table.Row{"id", "failed at", "attempts", "cause", "body"}, rows)
+	s.printLetters(letters)
 	if next != "" {
 		s.say("\nfor the next page, add -after %s", quoted(next))
 	}
-	return len(rows), nil
+	return len(letters), nil
+}
+
+// search prints a page of the dead letters that it finds within -timeout.
+func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue, query deadletter.Query) (listed int, err error) {
+	if query.Preview = previewBytes; cmd.Bool("json") {
+		query.Preview = display.Limit
+	}
+	page, err := deadletter.Search(ctx, q, query, cmd.Duration("timeout"))
+	if cmd.Bool("json") {
+		err = errors.Join(err, s.exportListed(ctx, q, page.Letters, letterOf))
+	} else if len(page.Letters) > 0 {
+		s.printLetters(page.Letters)
+	}
+	if err == nil && query.Newest && !page.Newest {
+		s.say("%s: the oldest are first; the broker cannot search from the newest", q.Name())
+	}
+	switch {
+	case err != nil:
+	case page.Stopped:
+		err = stoppedEarly(cmd, page.Scanned, page.Next)
+	case page.Next != "":
+		s.say("\nfor the next page, add -after %s", quoted(page.Next))
+	}
+	return len(page.Letters), err
+}
+
+func (s *shell) printLetters(letters []*deadletter.Letter) {
+	rows := make([]table.Row, len(letters))
+	for i, l := range letters {
+		rows[i] = table.Row{line(l.ID, narrow), clock(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), pattern(l.Cause), preview(l.Message.Body, l.Size)}
+	}
+	s.print(table.Row{"id", "failed at", "type", "attempts", "snoozes", "cause", "body"}, rows)
 }
 
 // export prints messages as JSON with their whole bodies, holding one body at a time.
@@ -200,24 +237,24 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		_, err = s.out.Write(l.Message.Body)
 		return err
 	}
-	return s.show(l)
+	return s.show(&l.Message, [][2]string{
+		{"id", l.ID}, {"cause", l.Cause}, {"failed at", clock(l.At)}, {"attempts", nonZero(l.Attempts)}, {"snoozes", nonZero(l.Snoozes)},
+		{"source", l.Source}, {"redrives to", l.To},
+	})
 }
 
-// show prints a dead letter for a person. Its fields and its body are each cut at display.Limit.
-func (s *shell) show(l *deadletter.Letter) error {
+// show prints named details and then a message for a person. The fields and the body are each cut at
+// display.Limit.
+func (s *shell) show(m *settle.Message, details [][2]string) error {
 	var fields bytes.Buffer
 	add := func(name, value string) {
 		if value != "" && fields.Len() <= display.Limit {
 			fmt.Fprintf(&fields, "%-16s %s\n", name, line(value, display.Limit))
 		}
 	}
-	m := &l.Message
-	add("id", l.ID)
-	add("cause", l.Cause)
-	add("failed at", clock(l.At))
-	add("attempts", strings.TrimPrefix(fmt.Sprint(l.Attempts), "0"))
-	add("source", l.Source)
-	add("redrives to", l.To)
+	for _, d := range details {
+		add(d[0], d[1])
+	}
 	add("message id", m.ID)
 	add("key", m.Key)
 	add("type", m.Type)
@@ -225,7 +262,7 @@ func (s *shell) show(l *deadletter.Letter) error {
 	add("reply to", m.ReplyTo)
 	add("content type", m.ContentType)
 	add("content encoding", m.ContentEncoding)
-	add("priority", strings.TrimPrefix(fmt.Sprint(m.Priority), "0"))
+	add("priority", nonZero(m.Priority))
 	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
 		add("header", fmt.Sprintf("%s: %v", name, m.Headers[name]))
 	}

@@ -42,12 +42,7 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 				return err
 			}
 		}
-		age := "-"
-		var seconds *float64
-		if d.Age != nil {
-			age = since(*d.Age)
-			seconds = new(d.Age.Seconds())
-		}
+		age, seconds := ageOf(d)
 		if cmd.Bool("json") {
 			if err := s.printJSON(map[string]any{"queue": queue, "ready": d.Ready, "delayed": d.Delayed, "in_work": d.InWork, "unsettled": d.Unsettled, "dead": d.Dead, "age_seconds": seconds}); err != nil {
 				return err
@@ -63,6 +58,14 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 		s.print(table.Row{"queue", "ready", "delayed", "running", "unsettled", "dead", "age of next"}, rows)
 	}
 	return nil
+}
+
+// ageOf returns the age of the next message for text output and for JSON.
+func ageOf(d settle.Depth) (text string, seconds *float64) {
+	if d.Age == nil {
+		return "-", nil
+	}
+	return since(*d.Age), new(d.Age.Seconds())
 }
 
 // measure asks for the depth of a queue. If nobody said where its dead letters are, those under the usual name are counted; that

@@ -13,16 +13,25 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // letter is a message as programs get it, and as `settle publish -messages` reads it: what was listed so can be published again.
 type letter struct {
 	ID              string         `json:"letter,omitempty"`
+	Job             string         `json:"job,omitempty"` // the row id, in place of ID
+	State           sqlq.JobState  `json:"state,omitempty"`
 	Cause           string         `json:"cause,omitempty"`
 	Attempts        int            `json:"attempts,omitempty"`
+	Snoozes         int            `json:"snoozes,omitempty"`
 	From            string         `json:"from,omitempty"`
 	Died            *time.Time     `json:"died,omitempty"`
 	Due             *time.Time     `json:"due,omitempty"` // of one that lives
+	Enqueued        *time.Time     `json:"enqueued,omitempty"`
+	LeasedUntil     *time.Time     `json:"leased_until,omitempty"`
+	Completed       *time.Time     `json:"completed,omitempty"`
+	Expires         *time.Time     `json:"expires_at,omitempty"`
+	UniqueKey       string         `json:"unique_key,omitempty"`
 	MessageID       string         `json:"id,omitempty"`
 	Key             string         `json:"key,omitempty"`
 	Priority        int            `json:"priority,omitempty"`
@@ -39,13 +48,9 @@ type letter struct {
 func letterOf(l *deadletter.Letter) *letter {
 	m := &l.Message
 	out := &letter{
-		ID: l.ID, Cause: l.Cause, Attempts: l.Attempts, From: l.To,
+		ID: l.ID, Cause: l.Cause, Attempts: l.Attempts, Snoozes: l.Snoozes, From: l.To, Died: utc(l.At),
 		MessageID: m.ID, Key: m.Key, Priority: m.Priority, CorrelationID: m.CorrelationID, ReplyTo: m.ReplyTo,
 		Type: m.Type, ContentType: m.ContentType, ContentEncoding: m.ContentEncoding, Headers: m.Headers,
-	}
-	if !l.At.IsZero() {
-		at := l.At.UTC()
-		out.Died = &at
 	}
 	if isText(m.Body) {
 		out.Body = new(string(m.Body))

@@ -1,5 +1,6 @@
-// Command settle inspects queues, publishes messages, and lists, redrives and deletes dead letters,
-// on RabbitMQ, Pulsar, PostgreSQL, MySQL, MariaDB and SQLite.
+// Command settle inspects queues, publishes messages, manages dead letters, and pauses and limits
+// queues, on RabbitMQ, Pulsar, PostgreSQL, MySQL, MariaDB and SQLite. For queue tables it also
+// browses and changes jobs, in the terminal or in a web UI.
 //
 //	export SETTLE_URL=amqp://user:password@localhost:5672/
 //	settle dead list orders.dead                      # dead letters, grouped by cause
@@ -10,8 +11,8 @@
 //	0    success
 //	1    the server is unavailable or returned an error; the printed counts are accurate
 //	2    invalid arguments, configuration or input; the error names the fix
-//	3    partial success; each failed message is listed with its reason
-//	4    a requested message was not found
+//	3    partial success; each failed message is listed with its reason, or a search stopped early
+//	4    a requested message or limit was not found
 //	130  interrupted
 package main
 
@@ -28,6 +29,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // The exit codes, as the command's page has them.
@@ -89,7 +92,7 @@ func code(ctx context.Context, err error) int {
 		return exitInterrupted
 	case errors.As(err, &usage), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.MayPass:
 		return exitUsage
-	case errors.Is(err, deadletter.ErrNotFound):
+	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit):
 		return exitNotThere
 	case errors.As(err, &part):
 		return exitPart

@@ -14,6 +14,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/schedule"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -27,16 +30,23 @@ func night(t *testing.T) {
 	defer db.Close()
 	orders := db.Queue(sqlq.Standard("jobs", "orders"))
 	require.NoError(t, orders.CreateTable(t.Context()))
+	ctl := control.New(db, control.Options{})
+	require.NoError(t, ctl.CreateTable(t.Context()))
+	consumed(t, ctl, orders, db.Queue(sqlq.Standard("jobs", "emails")))
 	bury(t, orders, "orders.dead",
 		"!charge order 10031: bank.example: timeout", "!charge order 10032: bank.example: timeout", "order 10033: the customer is unknown",
 		"!charge order 10034: bank.example: timeout", "!charge order 10035: bank.example: timeout")
 	for _, body := range []string{`{"to":"a@example.com","order":10028}`, `{"to":"b@example.com","order":10029}`, `{"to":"c@example.com","order":10030}`} {
-		require.NoError(t, orders.Publish(t.Context(), settle.Message{To: "emails", Body: []byte(body)}))
+		require.NoError(t, orders.Publish(t.Context(), settle.Message{To: "emails", Type: "email.send", Body: []byte(body)}))
 	}
 	// Times that a page can show.
 	three := time.Date(2026, 12, 17, 3, 0, 0, 0, time.UTC).UnixMicro()
 	created := time.Now().Add(-42*time.Minute - 5*time.Second).UnixMicro()
 	_, err = db.SQL().Exec("UPDATE jobs SET retry_after = ? + id * 7000000, created_at = ?, payload = CASE WHEN queue = 'emails' THEN payload ELSE '{\"order\":' || (10030 + id) || ',\"amount\":\"31.00\"}' END", three, created)
+	require.NoError(t, err)
+	require.NoError(t, outbox.New(db, outbox.Standard("outbox"), outbox.Options{}).CreateTable(t.Context()))
+	require.NoError(t, (&schedule.Scheduler{DB: db}).CreateTable(t.Context()))
+	_, err = db.SQL().Exec("INSERT INTO schedules VALUES ('invoices: 30 6 * * mon-fri', '2026-01-15T06:30:00Z')")
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile("refunds.txt", []byte("{\"order\":10031}\n{\"order\":10032}\n"), 0o644))
 }

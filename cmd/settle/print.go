@@ -137,6 +137,9 @@ func number(n *int) any {
 	return *n
 }
 
+// nonZero formats n, and is empty for 0.
+func nonZero(n int) string { return strings.TrimPrefix(fmt.Sprint(n), "0") }
+
 // quoted makes one word of text for a shell.
 func quoted(t string) string {
 	if t != "" && !strings.ContainsFunc(t, func(r rune) bool {

@@ -28,6 +28,12 @@ func TestReleased_Flags(t *testing.T) {
 		"dead show":      "from:string=",
 		"dead send-back": selectors + "all:bool=false to:string=",
 		"dead delete":    selectors + "all:bool=false yes:bool=false",
+		"dead edit":      "body:string= to:string= from:string= force:bool=false yes:bool=false",
+		"jobs list":      "state:string= type:string= key:string= id:string= text:string= limit:int=20 after:string= timeout:time.Duration=5s",
+		"jobs cancel":    "state:string= all:bool=false dry-run:bool=false yes:bool=false",
+		"pause":          "for:time.Duration=0s until:string=",
+		"limits set":     "by:string= key:string= concurrency:int=0 rate:float64=0 burst:int=0",
+		"ui":             "listen:string=127.0.0.1:8080 read-only:bool=false",
 		"depth":          "dead:string=",
 		"tail":           "limit:int=10 n:int=10 follow:bool=false f:bool=false",
 		"publish":        "messages:bool=false header:map key:string= delay:time.Duration=0s skip:int=0",
@@ -86,6 +92,9 @@ func fieldsOf(t *testing.T, out string) (fields []string) {
 				"string": "string", "float64": "number", "<nil>": "null", "[]interface {}": "array", "map[string]interface {}": "object",
 			}[fmt.Sprintf("%T", value)])
 			if list, ok := value.([]any); ok && len(list) > 0 {
+				if _, isText := list[0].(string); isText {
+					continue
+				}
 				first, _ := json.Marshal(list[0])
 				for _, inner := range fieldsOf(t, string(first)) {
 					fields = append(fields, name+"."+inner)
@@ -108,10 +117,12 @@ func TestReleased_JSONFields(t *testing.T) {
 		}))
 	}
 	for _, c := range []struct{ args, in, want string }{
-		{"dead list orders.dead", "", "cause:string letters:number from:string first:string last:string letter:string"},
+		{"dead list orders.dead", "", "cause:string letters:number from:string first:string last:string letter:string types:array"},
 		{"dead list -each orders.dead", "", message + "cause:string attempts:number from:string died:string body_base64:string"},
 		{"dead show orders.dead 1", "", "letter:string cause:string attempts:number from:string died:string body:string"},
 		{"tail orders", "", message + "due:string"},
+		{"queues", "", "queue:string ready:number scheduled:number retrying:number running:number completed:null dead:number at_least:array"},
+		{"jobs list orders", "", "job:string state:string id:string type:string due:string enqueued:string body:string"},
 		{"depth orders", "", "queue:string ready:number delayed:number in_work:number unsettled:null dead:number age_seconds:number"},
 		{"dead send-back -all failed", "", "done:number refused:number refusals:array refusals.letter:string refusals.why:string"},
 		{"dead delete -all -yes failed", "", "done:number refused:number refusals:array"},

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -16,14 +16,20 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// schema is `settle init`: the SQL of the table of queues, for which no server is asked, or of the tables of an outbox, which
-// depend on what is there.
+// schema is `settle init`. The SQL of the queue table and the control table needs no server. That of
+// an outbox depends on the existing tables.
 func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	name, up, down := cmd.String("outbox"), "", ""
 	var err error
-	if name != "" {
+	switch {
+	case name != "" && cmd.Bool("control"):
+		return misused("-outbox and -control cannot be combined")
+	case name != "":
 		up, down, err = s.outboxSchema(ctx, cmd, name)
-	} else {
+	case cmd.Bool("control"):
+		name = cmd.String("control-table")
+		up, down, err = controlSchema(cmd, name)
+	default:
 		name = cmd.String("table")
 		up, down, err = queueSchema(cmd, name)
 	}
@@ -42,25 +48,37 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 // addresses are what lets a database be opened that nobody connects to, by its kind.
 var addresses = map[string]string{kindPostgres: "postgres://localhost/app", kindMySQL: "/app", kindSQLite: os.DevNull}
 
-func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
-	url := cmd.String("url")
+// dialectOf opens, without connecting, a database of the kind that the argument or else url names.
+func dialectOf(cmd *cli.Command, url string) (*engine.Database, func() error, error) {
 	if cmd.NArg() > 0 {
 		url = cmd.Args().First() + "://"
 	}
 	kind, _, _ := parseURL(url) // the address is not needed
 	if addresses[kind] == "" || cmd.NArg() > 1 {
-		return "", "", misused("name the database: settle init postgres, mysql or sqlite")
+		return nil, nil, misused("name the database: settle init postgres, mysql or sqlite")
+	}
+	return database(kind, addresses[kind])
+}
+
+func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
+	db, end, err := dialectOf(cmd, cmd.String("url"))
+	if err != nil {
+		return "", "", err
 	}
 	t, err := namedTable(name, cmd.StringMap("column"))
+	return engine.NewQueue(db, t).Schema(), drop(db, t.Schema, t.Name), errors.Join(err, end())
+}
+
+func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {
+	db, end, err := dialectOf(cmd, cmp.Or(cmd.String("control-url"), cmd.String("url")))
 	if err != nil {
 		return "", "", err
 	}
-	db, end, err := database(kind, addresses[kind])
-	if err != nil {
-		return "", "", err
+	schema, table := splitName(name)
+	if up = newControl(cmd, &tables{db: db}).Schema(); up == "" || table == "" {
+		err = misused("invalid -control-table; write TABLE or SCHEMA.TABLE")
 	}
-	q := engine.NewQueue(db, t)
-	return q.Schema(), drop(db, t.Schema, t.Name), end()
+	return up, drop(db, schema, table), errors.Join(err, end())
 }
 
 func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string) (up, down string, err error) {
@@ -76,10 +94,7 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	up, err = t.outbox(name).Schema(ctx)
-	schema, in, both := strings.Cut(name, ".")
-	if !both {
-		schema, in = "", name
-	}
+	schema, in := splitName(name)
 	return up, drop(t.db, schema, in+"_relay") + drop(t.db, schema, in), err
 }
 

@@ -36,6 +36,9 @@ const tablePrefix = "table:"
 // deadSuffix is what dead letters are called by, behind the name of their queue, wherever this project names them.
 const deadSuffix = ".dead"
 
+// tableNotFound is the Reason of the error for a missing queue table.
+const tableNotFound = "table not found"
+
 func openTables(kind, address, table string, named map[string]string) (server, error) {
 	t, err := namedTable(table, named)
 	if err != nil {
@@ -60,9 +63,7 @@ func roles(t *sqlq.Table) map[string]*string {
 // namedTable is the recommended table with the columns that the user names in the place of its own.
 func namedTable(name string, named map[string]string) (sqlq.Table, error) {
 	t := sqlq.Standard(name, "queue")
-	if schema, in, both := strings.Cut(name, "."); both {
-		t.Schema, t.Name = schema, in
-	}
+	t.Schema, t.Name = splitName(name)
 	all := roles(&t)
 	for role, column := range named {
 		if all[role] == nil {
@@ -84,7 +85,7 @@ func (t *tables) read(ctx context.Context) error {
 	case err != nil:
 		return t.db.Dialect.Explain(source, fmt.Errorf("reading its columns: %w", err))
 	case len(columns) == 0:
-		return &settle.ConfigError{Source: source, Reason: "table not found", Fix: "name it with -table, or create it with the SQL from settle init"}
+		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with the SQL from settle init"}
 	}
 	t.table.Priority, t.table.ProcessedAt = cmp.Or(t.table.Priority, "priority"), cmp.Or(t.table.ProcessedAt, "processed_at")
 	all := roles(&t.table)
@@ -155,9 +156,7 @@ func (t *tables) mixes(place string) bool {
 // outbox is the one in the recommended table of that name, or SCHEMA.NAME.
 func (t *tables) outbox(name string) *outbox.Box {
 	table := outbox.Standard(name)
-	if schema, in, both := strings.Cut(name, "."); both {
-		table.Schema, table.Name = schema, in
-	}
+	table.Schema, table.Name = splitName(name)
 	return outbox.New(t, table, outbox.Options{Logger: slog.New(slog.DiscardHandler)})
 }
 
@@ -213,6 +212,9 @@ const unknownOrigin = "(unknown)"
 
 // Name implements [deadletter.Queue].
 func (h *homeless) Name() string { return h.name }
+
+// CanEdit implements [deadletter.Editor].
+func (h *homeless) CanEdit() bool { return deadletter.CanEdit(h.Queue) }
 
 // Walk implements [deadletter.Queue].
 func (h *homeless) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {

@@ -127,10 +127,10 @@ func (s *shell) printMessages(ctx context.Context, cmd *cli.Command, queue deadl
 	}
 	var rows []table.Row
 	for _, l := range messages {
-		rows = append(rows, table.Row{line(l.ID, narrow), clock(l.At), l.Attempts, line(l.Cause, narrow), preview(l.Message.Body, l.Size)})
+		rows = append(rows, table.Row{line(l.ID, narrow), clock(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), line(l.Cause, narrow), preview(l.Message.Body, l.Size)})
 	}
 	if len(rows) > 0 {
-		s.print(table.Row{"id", "due", "attempts", "last error", "body"}, rows)
+		s.print(table.Row{"id", "due", "type", "attempts", "snoozes", "last error", "body"}, rows)
 	}
 	return nil
 }

@@ -1,0 +1,198 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file pauses and resumes queues in all processes. limits.go changes their limits.
+
+// openControl returns the control table in -control-url, or else in -url. It does not connect.
+func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
+	if err := misplacedURL(cmd.String("control-table")); err != nil {
+		return nil, nil, err
+	}
+	kind, address, err := parseURL(cmp.Or(cmd.String("control-url"), cmd.String("url")))
+	switch {
+	case err != nil && cmd.String("control-url") != "":
+		return nil, nil, misused("%s", strings.Replace(err.Error(), "-url", "-control-url", 1))
+	case err != nil:
+		return nil, nil, err
+	case kind == kindRabbit || kind == kindPulsar:
+		return nil, nil, misused("pauses and limits are stored in a database; set SETTLE_CONTROL_URL or -control-url to the one that has the control table")
+	}
+	db, closeDB, err := database(kind, address)
+	if err != nil {
+		return nil, nil, err
+	}
+	return newControl(cmd, &tables{db: db}), func() { _ = closeDB() }, nil
+}
+
+func newControl(cmd *cli.Command, db control.DB) *control.Control {
+	schema, table := splitName(cmd.String("control-table"))
+	return control.New(db, control.Options{Schema: schema, Table: table, Logger: slog.New(slog.DiscardHandler)})
+}
+
+// controlledQueues returns the queues of the control table, and explains a missing table.
+func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
+	all, err := ctl.Queues(ctx)
+	if errors.Is(err, control.ErrNoTable) {
+		err = misused("control table %q not found; create it with the SQL from settle init -control and set Runtime.Control in the service, or name it with -control-table", cmd.String("control-table"))
+	}
+	return all, err
+}
+
+// withQueue calls do with the state of the queue that the command's argument names.
+func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, control.Queue) error) error {
+	args, err := arguments(cmd, "QUEUE")
+	if err != nil {
+		return err
+	}
+	ctl, end, err := openControl(cmd)
+	if err != nil {
+		return err
+	}
+	defer end()
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	all, err := controlledQueues(ctx, cmd, ctl)
+	if err != nil {
+		return err
+	}
+	q, err := s.resolve(ctx, cmd, all, args[0])
+	if err != nil {
+		return err
+	}
+	if !q.Known {
+		s.say("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that sets Runtime.Control", q.Name)
+	}
+	return do(ctx, ctl, q)
+}
+
+// resolve finds a queue by its name in the control table, or by the name that the other commands take.
+func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
+	place := settle.Place{Queue: name}
+	kind, _, _ := parseURL(cmd.String("url"))
+	isTable := addresses[kind] != ""
+	switch _, table := splitName(cmd.String("table")); {
+	case isTable:
+		place.Queue = table + "/" + name
+	case kind == kindPulsar:
+		place.Subscription = cmd.String("subscription")
+	}
+	full := place.ControlName()
+	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
+	if len(found) == 2 && found[0].Known != found[1].Known {
+		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })
+	}
+	switch {
+	case len(found) == 1:
+		return found[0], nil
+	case len(found) == 2:
+		return control.Queue{}, misused("both %q and %q exist; write %[2]q for the second, or for the first set -url to its broker and -control-url to the database", name, full)
+	case isTable && s.tableHas(ctx, cmd, name):
+		return control.Queue{Name: full}, nil
+	case cmd.Bool("allow-unknown") && isTable:
+		return control.Queue{Name: name}, nil
+	case cmd.Bool("allow-unknown"):
+		return control.Queue{Name: full}, nil
+	}
+	var known []string
+	for _, q := range all {
+		known = append(known, q.Name)
+	}
+	hint := "no service has set Runtime.Control yet"
+	if known = closest(full, known); len(known) > 0 {
+		hint = "closest: " + line(strings.Join(known[:min(len(known), maxSuggestions)], ", "), 3*wide)
+	}
+	fix := "add -allow-unknown"
+	if isTable && !strings.Contains(name, "/") {
+		fix += fmt.Sprintf(", and write a table's queue in full, as %q", full)
+	}
+	return control.Queue{}, misused("no consumer has used the name %q, so it is probably a typo (%s); if the queue is new, %s", name, hint, fix)
+}
+
+// tableHas reports whether the queue table has rows of the named queue.
+func (s *shell) tableHas(ctx context.Context, cmd *cli.Command, name string) bool {
+	t, err := s.openDatabase(cmd, "")
+	if err != nil {
+		return false
+	}
+	defer t.close()
+	b, err := t.browser(ctx)
+	if err != nil {
+		return false
+	}
+	queues, _ := b.Queues(ctx)
+	return slices.ContainsFunc(queues, func(q sqlq.TableQueue) bool { return q.Name == name })
+}
+
+// pause is `settle pause`.
+func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
+	var until time.Time
+	var err error
+	switch {
+	case cmd.IsSet("for") && cmd.IsSet("until"):
+		return misused("-for and -until cannot be combined")
+	case cmd.IsSet("for") && cmd.Duration("for") <= 0:
+		return misused("invalid -for %v; write a positive duration, such as 30m", cmd.Duration("for"))
+	case cmd.IsSet("until"):
+		if until, err = time.Parse(time.RFC3339, cmd.String("until")); err != nil || !until.After(time.Now()) {
+			return misused("invalid -until %q; write a future time in the form 2026-12-17T03:00:00Z, or use -for 2h", cmd.String("until"))
+		}
+	}
+	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+		if cmd.IsSet("for") {
+			until = time.Now().Add(cmd.Duration("for"))
+		}
+		q.Paused, q.PausedUntil = true, until
+		return s.control(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, q.Name, until) })
+	})
+}
+
+// resume is `settle resume`.
+func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
+	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+		done := "resumed"
+		if !q.Paused {
+			done = "not paused"
+		}
+		q.Paused, q.PausedUntil = false, time.Time{}
+		return s.control(cmd, q, done, func() error { return ctl.Resume(ctx, q.Name) })
+	})
+}
+
+// control makes a change unless this is a dry run, and prints it. q is the state after the change.
+func (s *shell) control(cmd *cli.Command, q control.Queue, done string, change func() error) error {
+	value, prefix := controlJSON(q), ""
+	if cmd.Bool("dry-run") {
+		value["dry_run"], prefix = true, "dry run: "
+	} else if err := change(); err != nil {
+		return err
+	}
+	if cmd.Bool("json") {
+		return s.printJSON(value)
+	}
+	_, err := fmt.Fprintf(s.out, "%s%s: %s\n", prefix, line(q.Name, 3*wide), printable(done))
+	return err
+}
+
+// pauseText describes how long a queue is paused. It is empty if the queue is not.
+func pauseText(q control.Queue) string {
+	if !q.Paused {
+		return ""
+	}
+	return "until " + cmp.Or(clock(q.PausedUntil), "resumed")
+}

@@ -1,0 +1,161 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file finds the queue tables, outboxes and schedule tables of a database by their columns.
+
+// columnQueries return the table and column names of the connection's default schemas.
+var columnQueries = map[string]string{
+	kindSQLite: `SELECT t.name, c.name FROM sqlite_master AS t, pragma_table_info(t.name) AS c
+		WHERE t.type = 'table' AND t.sql NOT LIKE 'CREATE VIRTUAL%'`,
+	kindPostgres: `SELECT t.relname::text, c.attname::text FROM pg_class AS t JOIN pg_attribute AS c ON c.attrelid = t.oid
+		WHERE t.relkind IN ('r', 'p') AND NOT t.relispartition AND c.attnum > 0 AND NOT c.attisdropped
+		AND pg_table_is_visible(t.oid) AND has_table_privilege(t.oid, 'SELECT')`,
+	kindMySQL: `SELECT TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()`,
+}
+
+// deadTableSuffix ends the name of a queue table's dead-letter table.
+const deadTableSuffix = "_dead"
+
+// inventory lists a database's tables that have the standard columns, sorted by name.
+type inventory struct{ queues, outboxes, schedules []string }
+
+func (t *tables) discover(ctx context.Context) (found inventory, err error) {
+	kind := t.db.Dialect.Name()
+	columns := make(map[string][]string)
+	rows, err := t.db.DB.Query(ctx, columnQueries[kind])
+	if err == nil {
+		for err == nil && rows.Next() {
+			var table, column string
+			err = rows.Scan(&table, &column)
+			columns[table] = append(columns[table], column)
+		}
+		err = errors.Join(err, rows.Err(), rows.Close())
+	}
+	if err != nil {
+		return found, t.db.Dialect.Explain(kind, fmt.Errorf("listing tables: %w", err))
+	}
+	has := func(table string, names ...string) bool {
+		return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(columns[table], name) })
+	}
+	isQueue := func(table string) bool { return has(table, "id", "payload", "attempt", "retry_after", "locked_until") }
+	for _, table := range slices.Sorted(maps.Keys(columns)) {
+		owner, isDead := strings.CutSuffix(table, deadTableSuffix)
+		switch {
+		case strings.Contains(table, "."): // it would be read as SCHEMA.TABLE
+		case has(table, "id", "name", "payload") && has(table+"_relay", "id"):
+			found.outboxes = append(found.outboxes, table)
+		case has(table, "entry", "last_at"):
+			found.schedules = append(found.schedules, table)
+		case isQueue(table) && (!isDead || !isQueue(owner)):
+			found.queues = append(found.queues, table)
+		}
+	}
+	return found, nil
+}
+
+// splitName splits SCHEMA.TABLE. The schema is optional.
+func splitName(name string) (schema, table string) {
+	if schema, table, both := strings.Cut(name, "."); both {
+		return schema, table
+	}
+	return "", name
+}
+
+// openDatabase is like open, for a command that needs a database. limit says why a broker will not do.
+func (s *shell) openDatabase(cmd *cli.Command, limit string) (*tables, error) {
+	at, err := s.open(cmd)
+	if err != nil {
+		return nil, err
+	}
+	t, ok := at.(*tables)
+	if !ok {
+		at.close()
+		return nil, misused("%s needs a database, but -url names a broker; %s", cmd.FullName(), limit)
+	}
+	return t, nil
+}
+
+// browser returns the queue table. If it does not exist, the error names the tables that do.
+func (t *tables) browser(ctx context.Context) (sqlq.Browser, error) {
+	err := t.read(ctx)
+	if missing, ok := errors.AsType[*settle.ConfigError](err); ok && missing.Reason == tableNotFound {
+		if found, _ := t.discover(ctx); len(found.queues) > 0 {
+			missing.Fix = "set -table to one of: " + strings.Join(found.queues, ", ")
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	t.table.FIFO = t.isFIFO(ctx)
+	q, err := t.queue(ctx, t.table.Name) // any queue of the table
+	if err != nil {
+		return nil, err
+	}
+	dead := q.Table()
+	dead.Name += deadTableSuffix
+	if columns, err := t.db.Dialect.Found(ctx, t.db.DB, dead.Schema, dead.Name); err == nil && len(columns) > 0 {
+		return withDeadTable{q, engine.NewQueue(t.db, dead)}, nil
+	}
+	return q, nil
+}
+
+// isFIFO reports whether the table has the index of running rows that only FIFO queues need. Cancelling
+// a running job there must wait for its handler, or the next job of its key would start early.
+func (t *tables) isFIFO(ctx context.Context) bool {
+	fifo := t.table
+	if fifo.FIFO = true; fifo.Priority != "" || fifo.LockedUntil == "" {
+		return false
+	}
+	l, err := t.db.Layout(ctx, t.db.DB, fifo, "")
+	if err != nil {
+		return false
+	}
+	return slices.ContainsFunc(l.Indexes(), func(i engine.Index) bool {
+		if i.Suffix != "held" {
+			return false
+		}
+		there, _, err := t.db.Dialect.Indexed(ctx, t.db.DB, l, &i)
+		return there && err == nil
+	})
+}
+
+// withDeadTable is a queue table that has a dead-letter table.
+type withDeadTable struct {
+	*engine.Queue
+	dead *engine.Queue
+}
+
+// Queues implements [sqlq.Browser]. It adds the queues that have rows in the dead-letter table.
+func (w withDeadTable) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
+	all, err := w.Queue.Queues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	failed, err := w.dead.Queues(ctx)
+	if errors.As(err, new(*settle.ConfigError)) { // the table has other columns, so the name is a coincidence
+		return all, nil
+	}
+	for _, q := range failed {
+		i, found := slices.BinarySearchFunc(all, q.Name, func(q sqlq.TableQueue, name string) int { return cmp.Compare(q.Name, name) })
+		if !found {
+			all = slices.Insert(all, i, sqlq.TableQueue{Name: q.Name})
+		}
+		all[i].DeadLetter = cmp.Or(all[i].DeadLetter, tablePrefix+w.dead.Table().Name)
+	}
+	return all, err
+}

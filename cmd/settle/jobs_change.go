@@ -1,0 +1,218 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// jobChange is the work of `settle jobs run`, `cancel` or `priority`.
+type jobChange struct {
+	sqlq.JobChange
+	question string          // with %s for the jobs
+	done     string          // what has happened to a changed job
+	states   []sqlq.JobState // those that the action applies to
+}
+
+var waitingStates = []sqlq.JobState{sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying}
+
+func (s *shell) jobsRun(ctx context.Context, cmd *cli.Command) error {
+	return s.changeJobs(ctx, cmd, jobChange{sqlq.JobChange{Action: sqlq.JobRunNow}, "run %s now", "made due now", waitingStates[1:]})
+}
+
+func (s *shell) jobsCancel(ctx context.Context, cmd *cli.Command) error {
+	states := append(slices.Clone(waitingStates), sqlq.JobRunning)
+	return s.changeJobs(ctx, cmd, jobChange{sqlq.JobChange{Action: sqlq.JobCancel}, "permanently cancel %s", "cancelled", states})
+}
+
+func (s *shell) jobsPriority(ctx context.Context, cmd *cli.Command) error {
+	if !cmd.IsSet("to") {
+		return misused("missing -to N, the new priority; usage: %s", usage(cmd))
+	}
+	n := cmd.Int("to")
+	c := sqlq.JobChange{Action: sqlq.JobSetPriority, Priority: n}
+	return s.changeJobs(ctx, cmd, jobChange{c, fmt.Sprintf("set %%s to priority %d", n), fmt.Sprintf("set to priority %d", n), waitingStates})
+}
+
+// selectedJobs are jobs that were in one state when they were selected. The state is empty for IDs
+// that were given without -state.
+type selectedJobs struct {
+	state sqlq.JobState
+	ids   []string
+}
+
+func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) error {
+	args, err := arguments(cmd, "QUEUE", "ID...")
+	if err != nil {
+		return err
+	}
+	ids := slices.Compact(slices.Sorted(slices.Values(args[1:])))
+	if err := checkJobSelection(cmd, ids); err != nil {
+		return err
+	}
+	q, err := s.openJobs(ctx, cmd, args[0])
+	if err != nil {
+		return err
+	}
+	defer q.close()
+	if to.Action == sqlq.JobSetPriority && q.Table().Priority == "" {
+		return misused("table %q has no priority column; set Table.Priority in the service and migrate, or name the column with -column Priority=NAME", q.table.Name)
+	}
+	if _, err := q.ChangeJobs(ctx, nil, to.JobChange); err != nil { // rejects an impossible change before asking
+		return err
+	}
+	_, end := s.progress("selecting", 0)
+	selected, r, err := q.selectJobs(ctx, cmd, to, ids)
+	end()
+	if err != nil {
+		return err
+	}
+	total := 0
+	for _, part := range selected {
+		total += len(part.ids)
+	}
+	if cmd.Bool("dry-run") {
+		r.Done = total
+	} else if total > 0 {
+		if err := s.confirm(cmd, fmt.Sprintf("queue %q: %s?", q.name, fmt.Sprintf(to.question, jobs(total)))); err != nil {
+			return err
+		}
+		err = s.applyChange(ctx, q, to.JobChange, selected, total, &r)
+	}
+	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0))
+}
+
+// checkJobSelection rejects a selection that could mean more jobs than it says.
+func checkJobSelection(cmd *cli.Command, ids []string) error {
+	for _, flag := range append([]string{"state"}, searchNames...) {
+		if cmd.IsSet(flag) && cmd.String(flag) == "" { // an unset shell variable must not widen the selection
+			return misused("-%s is empty; give it a value or remove it", flag)
+		}
+	}
+	filters, all := searches(cmd), cmd.Bool("all")
+	if len(ids) > 0 && (filters || all) || filters && all || len(ids) == 0 && !filters && !all && cmd.String("state") == "" {
+		return misused("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all")
+	}
+	return nil
+}
+
+// selectJobs returns the jobs to change. The result counts the given IDs that the change does not
+// apply to.
+func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChange, ids []string) (selected []selectedJobs, r sqlq.JobResult, err error) {
+	f, err := q.filter(cmd)
+	switch {
+	case err != nil:
+		return nil, r, err
+	case f.State == sqlq.JobDead:
+		return nil, r, misused("dead jobs are changed with settle dead redrive, edit and delete")
+	case f.State != "" && !slices.Contains(to.states, f.State):
+		return nil, r, misused("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), to.states, f.State)
+	case f.State != "":
+		to.states = []sqlq.JobState{f.State}
+	case len(ids) == 0: // running jobs are cancelled only on request
+		to.states = slices.DeleteFunc(slices.Clone(to.states), func(s sqlq.JobState) bool { return s == sqlq.JobRunning })
+	}
+	if len(ids) > 0 {
+		named := selectedJobs{state: f.State}
+		for _, id := range ids {
+			job, err := q.Job(ctx, id, q.deadLetter)
+			switch {
+			case errors.Is(err, sqlq.ErrNotFound):
+				err = sqlq.ErrNotFound
+			case err != nil:
+				return nil, r, err
+			case slices.Contains(to.states, job.Status):
+				named.ids = append(named.ids, id)
+				continue
+			default:
+				err = fmt.Errorf("it is %s", job.Status)
+			}
+			r.Skipped, r.Errors = r.Skipped+1, append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
+		}
+		return []selectedJobs{named}, r, nil
+	}
+	// A job that changes its state between two scans is selected once.
+	seen := make(map[string]bool)
+	for _, f.State = range to.states {
+		ids, err := q.SelectJobs(ctx, f)
+		if err != nil && (len(to.states) == 1 || !errors.Is(err, errors.ErrUnsupported)) {
+			return nil, r, err
+		}
+		ids = slices.DeleteFunc(ids, func(id string) bool { return seen[id] })
+		for _, id := range ids {
+			seen[id] = true
+		}
+		selected = append(selected, selectedJobs{f.State, ids})
+	}
+	return selected, r, nil
+}
+
+// applyChange changes the selected jobs and adds the outcome to sum.
+func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, selected []selectedJobs, total int, sum *sqlq.JobResult) error {
+	step, end := s.progress("changing", total)
+	defer end()
+	for _, part := range selected {
+		shown := 0
+		c.IfState, c.Progress = part.state, func(r sqlq.JobResult) {
+			for ; shown < r.Done+r.Skipped+r.Failed; shown++ {
+				step()
+			}
+		}
+		r, err := q.ChangeJobs(ctx, part.ids, c)
+		sum.Done, sum.Skipped, sum.Failed = sum.Done+r.Done, sum.Skipped+r.Skipped, sum.Failed+r.Failed
+		if sum.Errors = append(sum.Errors, r.Errors...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reportJobs prints the result of a change. Skipping a job is an error only if it was named by ID.
+func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, named bool) error {
+	dryRun := cmd.Bool("dry-run")
+	if cmd.Bool("json") {
+		refusals := make([]map[string]any, len(r.Errors))
+		for i, e := range r.Errors {
+			refusals[i] = map[string]any{"job": e.ID, "skipped": e.Skipped, "why": bounded(e.Err.Error())}
+		}
+		result := map[string]any{"done": r.Done, "skipped": r.Skipped, "refused": r.Failed, "refusals": refusals}
+		if dryRun {
+			result["done"], result["dry_run"], result["matched"] = 0, true, r.Done
+		}
+		if err := s.printJSON(result); err != nil {
+			return err
+		}
+	} else {
+		summary := fmt.Sprintf("%s %s", jobs(r.Done), done)
+		if dryRun {
+			summary = fmt.Sprintf("dry run: %s would be %s", jobs(r.Done), done)
+		}
+		if r.Skipped > 0 {
+			summary += fmt.Sprintf(", %d skipped", r.Skipped)
+		}
+		fmt.Fprintln(s.out, summary)
+		for _, e := range r.Errors {
+			if named || !e.Skipped {
+				s.say("job %s not %s: %v", line(e.ID, wide), done, e.Err)
+			}
+		}
+	}
+	found := slices.ContainsFunc(r.Errors, func(e sqlq.JobError) bool { return !errors.Is(e.Err, sqlq.ErrNotFound) })
+	switch {
+	case named && r.Skipped > 0 && !found:
+		return fmt.Errorf("%s: %w", count(r.Skipped, "ID", "IDs"), sqlq.ErrNotFound)
+	case named && r.Skipped > 0:
+		return partError(fmt.Sprintf("%s could not be %s", jobs(r.Skipped+r.Failed), done))
+	case r.Failed > 0:
+		return partError(fmt.Sprintf("%s could not be %s", jobs(r.Failed), done))
+	}
+	return nil
+}
+
+func jobs(n int) string { return count(n, "job", "jobs") }

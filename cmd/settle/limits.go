@@ -1,0 +1,193 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+func (s *shell) limitsCommand() *cli.Command {
+	which := func(more ...cli.Flag) []cli.Flag {
+		return append([]cli.Flag{
+			&cli.StringFlag{Name: "by", Usage: "one limit per value of `FIELD`: key, type or header:NAME (default: one for the whole queue)"},
+			&cli.StringFlag{Name: "key", Usage: "with -by: the limit of this one `VALUE`, which replaces the general limit"},
+			dryRun(),
+		}, more...)
+	}
+	return s.command("limits", "show and change the concurrency and rate limits that all processes share", "", s.limitsList, nil,
+		s.command("list", "print pauses, limits and their current use", "[QUEUE]", s.limitsList, nil),
+		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, which(
+			&cli.IntFlag{Name: "concurrency", HideDefault: true, Usage: "run at most `N` handlers at the same time"},
+			&cli.FloatFlag{Name: "rate", HideDefault: true, Usage: "start at most `N` messages per second, such as 0.5"},
+			&cli.IntFlag{Name: "burst", HideDefault: true, Usage: "with -rate: let `N` messages start together after an idle period"})),
+		s.command("remove", "remove a limit", "QUEUE", s.limitsRemove, which()))
+}
+
+func dryRun() cli.Flag {
+	return &cli.BoolFlag{Name: "dry-run", Usage: "print the change; do not make it"}
+}
+
+// limitOf returns the limit that -by and -key name.
+func limitOf(cmd *cli.Command) (control.Limit, error) {
+	l := control.Limit{By: control.By(cmd.String("by")), Key: cmd.String("key")}
+	header, byHeader := strings.CutPrefix(string(l.By), string(control.ByHeader("")))
+	switch {
+	case cmd.IsSet("by") && l.By != control.ByKey && l.By != control.ByType && (!byHeader || header == ""):
+		return l, misused("invalid -by %q; use key, type or header:NAME, or omit it for the whole queue", string(l.By))
+	case cmd.IsSet("key") && (l.Key == "" || l.By == control.ByQueue): // an unset shell variable must not change the general limit
+		return l, misused("-key needs a value and -by, as in -by header:tenant -key acme")
+	}
+	return l, nil
+}
+
+// sameLimit returns a function that reports whether a limit has the By and Key of l.
+func sameLimit(l control.Limit) func(control.Limit) bool {
+	return func(other control.Limit) bool { return other.By == l.By && other.Key == l.Key }
+}
+
+// limitsSet is `settle limits set`.
+func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
+	l, err := limitOf(cmd)
+	l.Concurrency, l.Rate, l.Burst = cmd.Int("concurrency"), cmd.Float("rate"), cmd.Int("burst")
+	switch unlimited := l.Concurrency == 0 && l.Rate == 0; {
+	case err != nil:
+		return err
+	case l.Concurrency < 0 || l.Burst < 0 || l.Rate < 0 || math.IsNaN(l.Rate) || math.IsInf(l.Rate, 0):
+		return misused("-concurrency, -rate and -burst must be positive numbers")
+	case unlimited && (l.Key == "" || !cmd.IsSet("concurrency") && !cmd.IsSet("rate")):
+		return misused("set -concurrency, -rate or both to a positive number; to stop the queue use settle pause, and to lift a limit settle limits remove")
+	case l.Burst > 0 && l.Rate == 0:
+		return misused("-burst needs -rate")
+	}
+	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+		done := "limit set: " + l.String()
+		if i := slices.IndexFunc(q.Limits, sameLimit(l)); i >= 0 {
+			done += fmt.Sprintf(" (was %s)", q.Limits[i])
+			q.Limits[i] = l
+		} else {
+			q.Limits = append(q.Limits, l)
+		}
+		return s.control(cmd, q, done, func() error { return ctl.SetLimit(ctx, q.Name, l) })
+	})
+}
+
+// limitsRemove is `settle limits remove`.
+func (s *shell) limitsRemove(ctx context.Context, cmd *cli.Command) error {
+	l, err := limitOf(cmd)
+	if err != nil {
+		return err
+	}
+	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+		i := slices.IndexFunc(q.Limits, sameLimit(l))
+		if i < 0 {
+			return fmt.Errorf("queue %q: %w; give the -by and -key that settle limits prints", q.Name, control.ErrNoLimit)
+		}
+		done := "limit removed: " + q.Limits[i].String()
+		q.Limits = slices.Delete(q.Limits, i, i+1)
+		return s.control(cmd, q, done, func() error { return ctl.RemoveLimit(ctx, q.Name, l.By, l.Key) })
+	})
+}
+
+// limitsList is `settle limits` and `settle limits list`.
+func (s *shell) limitsList(ctx context.Context, cmd *cli.Command) error {
+	if cmd.NArg() > 0 && len(cmd.Commands) > 0 {
+		return group(ctx, cmd)
+	}
+	if cmd.NArg() > 0 {
+		return s.withQueue(ctx, cmd, func(_ context.Context, _ *control.Control, q control.Queue) error {
+			return s.printLimits(cmd, []control.Queue{q})
+		})
+	}
+	ctl, end, err := openControl(cmd)
+	if err != nil {
+		return err
+	}
+	defer end()
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	all, err := controlledQueues(ctx, cmd, ctl)
+	if err != nil {
+		return err
+	}
+	return s.printLimits(cmd, all)
+}
+
+func (s *shell) printLimits(cmd *cli.Command, queues []control.Queue) error {
+	var rows []table.Row
+	for _, q := range queues {
+		if cmd.Bool("json") {
+			if err := s.printJSON(controlJSON(q)); err != nil {
+				return err
+			}
+			continue
+		}
+		rows = append(rows, limitRows(q)...)
+	}
+	switch {
+	case len(rows) > 0:
+		s.print(table.Row{"queue", "paused", "by", "key", "concurrency", "rate", "burst", "running", "waiting", "note"}, rows)
+	case !cmd.Bool("json"):
+		s.say("no queues; a queue is listed once a service with Runtime.Control has consumed it")
+	}
+	return nil
+}
+
+// limitRows returns a row for each limit of a queue, and for each key that is using a general limit.
+func limitRows(q control.Queue) (rows []table.Row) {
+	var note string
+	if !q.Known {
+		note = "no consumer has used this name"
+	}
+	add := func(l control.Limit, key string, use *control.Usage) {
+		row := table.Row{line(q.Name, wide), pauseText(q), line(cmp.Or(string(l.By), "queue"), narrow), key, cmp.Or(nonZero(l.Concurrency), "-"), "-", nonZero(l.Burst), "", "", note}
+		if l.Rate > 0 {
+			row[5] = fmt.Sprintf("%g/s", l.Rate)
+		}
+		if use != nil {
+			if row[7], row[8] = fmt.Sprint(use.Running), fmt.Sprint(use.Waiting); use.AtLimit {
+				row[9] = "at the limit"
+			}
+		}
+		rows = append(rows, row)
+	}
+	for _, l := range q.Limits {
+		if l.By == control.ByQueue || l.Key != "" {
+			use := new(control.Usage)
+			if i := slices.IndexFunc(q.Usage, func(u control.Usage) bool { return u.By == l.By && u.Key == l.Key }); i >= 0 {
+				use = &q.Usage[i]
+			}
+			add(l, line(l.Key, narrow), use)
+			continue
+		}
+		add(l, "(each)", nil)
+		for _, u := range q.Usage {
+			if u.By == l.By && !slices.ContainsFunc(q.Limits, sameLimit(control.Limit{By: u.By, Key: u.Key})) {
+				add(l, line(u.Key, narrow), &u)
+			}
+		}
+	}
+	if len(rows) == 0 {
+		return []table.Row{{line(q.Name, wide), pauseText(q), "", "", "", "", "", "", "", cmp.Or(note, "no limits")}}
+	}
+	return rows
+}
+
+// controlJSON returns the JSON form of a queue's shared state.
+func controlJSON(q control.Queue) map[string]any {
+	limits, usage := make([]map[string]any, len(q.Limits)), make([]map[string]any, len(q.Usage))
+	for i, l := range q.Limits {
+		limits[i] = map[string]any{"by": l.By, "key": l.Key, "concurrency": l.Concurrency, "rate": l.Rate, "burst": l.Burst}
+	}
+	for i, u := range q.Usage {
+		usage[i] = map[string]any{"by": u.By, "key": u.Key, "running": u.Running, "waiting": u.Waiting, "at_limit": u.AtLimit}
+	}
+	return map[string]any{"queue": q.Name, "known": q.Known, "paused": q.Paused, "paused_until": utc(q.PausedUntil), "limits": limits, "usage": usage}
+}

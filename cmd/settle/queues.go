@@ -1,0 +1,215 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+// This file has the commands that summarize a database: its queues, outboxes and schedules.
+
+// brokerLimit says what the command offers for brokers in place of the job browser.
+const brokerLimit = "brokers cannot list or change single jobs; use settle depth, settle tail and settle dead"
+
+// queues is `settle queues`.
+func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
+	if cmd.NArg() > 0 {
+		return cmp.Or(misplacedURL(cmd.Args().Slice()...), misused("unexpected argument %q; name the table with -table", cmd.Args().First()))
+	}
+	t, err := s.openDatabase(cmd, brokerLimit)
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	b, err := t.browser(ctx)
+	if err != nil {
+		return err
+	}
+	queues, err := b.Queues(ctx)
+	if err != nil {
+		return err
+	}
+	shared := s.sharedStates(ctx, cmd)
+	var rows []table.Row
+	var notes []string
+	for _, tq := range queues {
+		q, name := b.WithQueue(tq.Name), cmp.Or(tq.Name, t.table.Name)
+		counts, err := q.CountJobs(ctx, tq.DeadLetter)
+		if err != nil {
+			return err
+		}
+		state := shared[q.Place().ControlName()]
+		row := table.Row{line(name, wide)}
+		atLeast := []sqlq.JobState{}
+		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}
+		for _, c := range counts {
+			switch value[string(c.State)] = c.N; {
+			case c.Unknown != "":
+				row, value[string(c.State)] = append(row, "-"), nil
+				if c.State != sqlq.JobDead && !slices.Contains(notes, c.Unknown) {
+					notes = append(notes, c.Unknown)
+				}
+			case c.AtLeast:
+				row, atLeast = append(row, fmt.Sprintf("%d+", c.N)), append(atLeast, c.State)
+			default:
+				row = append(row, fmt.Sprint(c.N))
+			}
+		}
+		value["at_least"], rows = atLeast, append(rows, append(row, pauseText(state)))
+		if cmd.Bool("json") {
+			if err := s.printJSON(value); err != nil {
+				return err
+			}
+		}
+	}
+	if cmd.Bool("json") {
+		return nil
+	}
+	if len(rows) == 0 {
+		s.say("table %q is empty; a queue is listed while it has rows", t.table.Name)
+	} else {
+		s.print(table.Row{"queue", "ready", "scheduled", "retrying", "running", "completed", "dead", "paused"}, rows)
+	}
+	if found, err := t.discover(ctx); err == nil {
+		if others := slices.DeleteFunc(found.queues, func(name string) bool { return name == t.table.Name }); len(others) > 0 {
+			notes = append(notes, "other queue tables, for -table: "+strings.Join(others, ", "))
+		}
+	}
+	if len(notes) > 0 {
+		s.say("\n%s", strings.Join(notes, "\n"))
+	}
+	return nil
+}
+
+// sharedStates returns the pauses and limits by queue, if there is a control table.
+func (s *shell) sharedStates(ctx context.Context, cmd *cli.Command) map[string]control.Queue {
+	states := make(map[string]control.Queue)
+	ctl, end, err := openControl(cmd)
+	if err == nil {
+		defer end()
+		var all []control.Queue
+		all, err = ctl.Queues(ctx)
+		for _, q := range all {
+			states[q.Name] = q
+		}
+	}
+	if err != nil && !errors.Is(err, control.ErrNoTable) {
+		s.say("warning: cannot check which queues are paused: %v", err)
+	}
+	return states
+}
+
+// namedOrFound returns the tables that the arguments name, or else the discovered tables of a kind.
+func (t *tables) namedOrFound(ctx context.Context, cmd *cli.Command, kind string, of func(inventory) []string) ([]string, error) {
+	if names := cmd.Args().Slice(); len(names) > 0 {
+		return names, misplacedURL(names...)
+	}
+	found, err := t.discover(ctx)
+	if err == nil && len(of(found)) == 0 {
+		err = misused("no %s table found in the default schema; name it: %s", kind, usage(cmd))
+	}
+	return of(found), err
+}
+
+// outbox is `settle outbox`.
+func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
+	t, err := s.openDatabase(cmd, "set -url to the database that has the outbox")
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	names, err := t.namedOrFound(ctx, cmd, "outbox", func(i inventory) []string { return i.outboxes })
+	if err != nil {
+		return err
+	}
+	var rows []table.Row
+	for _, name := range names {
+		d, err := t.outbox(name).Depth(ctx)
+		if err != nil {
+			return err
+		}
+		age, seconds := ageOf(d)
+		rows = append(rows, table.Row{line(name, wide), number(d.Ready), number(d.InWork), number(d.Delayed), number(d.Dead), age})
+		if cmd.Bool("json") {
+			if err := s.printJSON(map[string]any{"outbox": name, "ready": d.Ready, "in_work": d.InWork, "delayed": d.Delayed, "dead": d.Dead, "age_seconds": seconds}); err != nil {
+				return err
+			}
+		}
+	}
+	if !cmd.Bool("json") {
+		s.print(table.Row{"outbox", "ready", "sending", "delayed", "dead", "age of next"}, rows)
+	}
+	return nil
+}
+
+// scheduler returns a scheduler without entries, for reading a schedule table.
+func (t *tables) scheduler(name string) *schedule.Scheduler {
+	schema, table := splitName(name)
+	return &schedule.Scheduler{DB: t, TableSchema: schema, Table: table}
+}
+
+// schedules is `settle schedules`.
+func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
+	t, err := s.openDatabase(cmd, "set -url to the database that has the schedule table")
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	names, err := t.namedOrFound(ctx, cmd, "schedule", func(i inventory) []string { return i.schedules })
+	if err != nil {
+		return err
+	}
+	var rows []table.Row
+	overdue := false
+	for _, name := range names {
+		entries, err := t.scheduler(name).Status(ctx)
+		if err != nil {
+			return err
+		}
+		for _, e := range entries {
+			row := table.Row{"", line(e.Name, wide), line(e.When, wide), cmp.Or(clock(e.Last), "never"), cmp.Or(clock(e.Next), "-"), ""}
+			if len(names) > 1 {
+				row[0] = line(name, narrow)
+			}
+			if e.Overdue {
+				row[len(row)-1], overdue = "overdue", true
+			}
+			rows = append(rows, row)
+			if cmd.Bool("json") {
+				if err := s.printJSON(map[string]any{"table": name, "name": e.Name, "when": e.When, "last": utc(e.Last), "next": utc(e.Next), "overdue": e.Overdue}); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	switch {
+	case cmd.Bool("json"):
+	case len(rows) == 0:
+		s.say("no schedules; an entry is listed once a scheduler has run it")
+	default:
+		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
+		if overdue {
+			s.say("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
+		}
+	}
+	return nil
+}
+
+// utc returns a time for JSON output, or nil if it is zero.
+func utc(t time.Time) *time.Time {
+	if t.IsZero() {
+		return nil
+	}
+	return new(t.UTC())
+}

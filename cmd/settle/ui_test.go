@@ -1,0 +1,71 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+func TestLoopbackAddress_RejectsOtherInterfaces(t *testing.T) {
+	t.Parallel()
+	for _, address := range []string{":8080", "0.0.0.0:8080", "[::]:8080", "192.0.2.1:80", "localhost.example.com:80", "8080"} {
+		_, err := loopbackAddress(address)
+		assert.Error(t, err, address)
+	}
+	for address, want := range map[string]string{"localhost:0": "127.0.0.1:0", "[::1]:80": "[::1]:80"} {
+		got, err := loopbackAddress(address)
+		require.NoError(t, err)
+		assert.Equal(t, want, got)
+	}
+}
+
+func TestUI_ServesDiscoveredTablesOnlyToLocalNames(t *testing.T) {
+	q := file(t, sqlq.Standard("tasks", "invoices"), "invoices.dead", "boom")
+	require.NoError(t, outbox.New(q, outbox.Standard("events"), outbox.Options{}).CreateTable(t.Context()))
+	require.NoError(t, (&schedule.Scheduler{DB: q}).CreateTable(t.Context()))
+
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	printed, out := io.Pipe()
+	var errs strings.Builder
+	code := make(chan int, 1)
+	go func() {
+		defer out.Close()
+		code <- (&shell{out: out, errs: &errs}).run(ctx, []string{"settle", "ui", "-listen", "localhost:0", "-read-only"})
+	}()
+	link, err := bufio.NewReader(printed).ReadString('\n')
+	require.NoError(t, err, errs.String())
+	request := func(method, host string) (int, string) {
+		r, err := http.NewRequestWithContext(ctx, method, strings.TrimSpace(link), nil)
+		require.NoError(t, err)
+		r.Host, r.Close = host, true
+		response, err := http.DefaultClient.Do(r)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		body, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+		return response.StatusCode, string(body)
+	}
+	status, body := request(http.MethodGet, "localhost:9000")
+	assert.Equal(t, http.StatusOK, status)
+	assert.Contains(t, body, "invoices")
+	status, body = request(http.MethodGet, "other.example.com")
+	assert.Equal(t, http.StatusForbidden, status)
+	assert.NotContains(t, body, "invoices")
+	status, _ = request(http.MethodPost, "")
+	assert.Equal(t, http.StatusForbidden, status)
+
+	stop()
+	assert.Equal(t, exitDone, <-code)
+	assert.Contains(t, errs.String(), `showing queue table "tasks", outbox "events", schedule table "schedules";`)
+}
