@@ -38,6 +38,7 @@ func newSessionContext(epoch time.Time) (*sessionContext, context.CancelCauseFun
 // or the cause it ended with before that.
 type madeContext struct {
 	ended   bool
+	retimed bool            // the handler runs under untimed
 	ctx     context.Context // nil: nobody has looked yet
 	untimed context.Context // ctx without the deadline
 	cancel  context.CancelCauseFunc
@@ -72,6 +73,7 @@ func (c *lazyContext) Retime(timeout time.Duration) (untimed context.Context) {
 	defer c.mu.Unlock()
 	if m := c.made.Load(); m != nil && m.ctx != nil {
 		c.Takes(timeout)
+		m.retimed = true
 		return m.untimed
 	}
 	c.begin(c.parent, timeout)
@@ -157,6 +159,8 @@ func (c *lazyContext) endedBy() error {
 		return nil
 	case made.ctx == nil:
 		return made.cause
+	case made.retimed:
+		return context.Cause(made.untimed)
 	}
 	return context.Cause(made.ctx)
 }

@@ -71,10 +71,13 @@ func (s *session) announce() {
 	if s.sub.gate == nil {
 		return
 	}
-	sequential := s.traits.Sequential && s.sub.reg.Workers == 1
-	described := gate.Session{Ordered: s.traits.Ordered || sequential || s.sub.lanes.key != nil, Impatient: s.traits.BlocksWriters}
-	if exclude := s.traits.Exclude; exclude != nil && s.traits.Snoozes {
-		described.Ordered = s.sub.lanes.key != nil // a deferred message keeps its position
+	t, lanes := &s.traits, s.sub.lanes.key != nil
+	described := gate.Session{
+		Ordered:   lanes || t.Sequential && s.sub.reg.Workers == 1 || t.Ordered && (t.Sequential || !t.Snoozes),
+		Impatient: t.BlocksWriters,
+	}
+	// Skipping one message of a lane would let the next overtake it.
+	if exclude := t.Exclude; exclude != nil && t.Snoozes && (!described.Ordered || described.Impatient) {
 		described.Exclude = func(all []gate.Exclusion) {
 			public := make([]Exclusion, len(all))
 			for i, e := range all {
@@ -110,7 +113,8 @@ func (w *worker) admit(from, to int) {
 	w.asking = w.asking[:0]
 	at := make([]int, 0, 16)
 	for i := from; i < to; i++ {
-		if !w.skip(w.hand[i], &w.results[i]) {
+		r := &w.results[i]
+		if r.denied = w.skip(w.hand[i], r); !r.denied {
 			w.asking, at = append(w.asking, w.hand[i]), append(at, i)
 		}
 	}
@@ -118,7 +122,8 @@ func (w *worker) admit(from, to int) {
 		return
 	}
 	defer clear(w.asking)
-	for n, answer := range w.pass.Acquire(w.asking[0].work.sess.admission.Load().ctx, w.asking) {
+	first := &w.asking[0].work
+	for n, answer := range w.pass.Acquire(first.sess.admission.Load().ctx, w.asking, first.sess.epoch.Add(first.received)) {
 		d, r := w.asking[n], &w.results[at[n]]
 		switch s := d.work.sess; answer.Kind {
 		case gate.Abandoned:

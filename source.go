@@ -173,7 +173,8 @@ type Traits struct {
 	// without holding a connection or a lock.
 	Paces bool
 	// Ordered means that an immediate retry keeps its position in the queue and a delayed retry may
-	// not. A Breaker then adds no delay.
+	// not. A Breaker then adds no delay. With Snoozes, a deferred message must keep its position too,
+	// unless Sequential is set.
 	Ordered bool
 	// Sequential means that the source delivers in order, per queue or per key, to one consumer at a
 	// time. With one worker, a message then waits for a shared limit and is not deferred.

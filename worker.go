@@ -47,7 +47,7 @@ const (
 type result struct {
 	decision
 	took   time.Duration
-	denied bool // it got no permit, and decision is final
+	denied bool // admit has decided that no handler sees it
 }
 
 // begin is run for the first time.
@@ -293,7 +293,11 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	if o.kind != outcomeAck {
 		age = time.Since(s.epoch) - d.work.received
 	}
-	made := w.sub.paced(d, decide(o, d.Attempt, age, w.sub.reg.MaxAttempts, s.traits), age, s.traits)
+	limit := w.sub.reg.MaxAttempts
+	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
+		limit = d.Attempt
+	}
+	made := w.sub.paced(d, decide(o, d.Attempt, age, limit, s.traits), age, s.traits)
 	if rest > 0 {
 		made = made.outlasts(rest, age, s.traits)
 	}

@@ -173,6 +173,19 @@ func TestMaxAttempts_LowersTheLimit(t *testing.T) {
 	}
 }
 
+func TestMaxAttempts_FailuresOpenTheBreaker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		once, r := job.Define[int]("once", job.MaxAttempts(1)), job.NewRouter()
+		once.Work(r, func(context.Context, int, *settle.Delivery) error { return errBusy })
+		w := newWorker().run(t, r, settle.Options{MaxAttempts: 9, Breaker: settle.Breaker{After: 2}})
+		for n := range 5 {
+			enqueue(t, w.queue, once, n)
+		}
+		synctest.Wait()
+		assert.Len(t, w.broker.Queue("dead").Messages(), 2)
+	})
+}
+
 func TestMaxAttempts_WarnsIfItCannotApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		often, r := job.Define[int]("often", job.MaxAttempts(9)), job.NewRouter()
@@ -259,7 +272,7 @@ func TestUnknownType_IsDeadLetteredAfterTheGrace(t *testing.T) {
 			w.stop()
 		}
 		causes := w.run(t, &job.Router{UnknownGrace: 10 * time.Minute}, settle.Options{MaxAttempts: 1}).causes(t)
-		assert.Equal(t, 10*time.Minute, time.Since(began))
+		assert.InDelta(t, 10*time.Minute+10*time.Second, time.Since(began), float64(10*time.Second))
 		require.Len(t, causes, 1)
 		assert.Contains(t, causes[0], `"image.resize" was unknown for 10m0s`)
 	})
@@ -279,6 +292,9 @@ func TestUnknownType_WithoutASnoozeCount(t *testing.T) {
 		assert.Equal(t, settle.ActionSnooze, action(time.Now()), "a new job has its own grace")
 		<-time.After(time.Hour)
 		assert.Equal(t, settle.ActionSnooze, action(time.Time{}), "a later deploy has its own grace")
+
+		polling := &settle.Delivery{Type: "rolled back", Snoozes: 1000}
+		assert.Equal(t, settle.ActionSnooze, h(t.Context(), polling).Action(), "its handler snoozed it")
 
 		o := (&job.Router{UnknownGrace: -1}).Handler()(t.Context(), &settle.Delivery{})
 		assert.ErrorIs(t, o.Cause(), job.ErrUnknownType)

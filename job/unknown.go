@@ -32,7 +32,8 @@ type sighting struct{ first, last time.Time }
 
 // outcome snoozes d, or dead-letters it if the grace period is over. That requires both an old job
 // and a long wait for a handler: a delayed job is old when it is first delivered. The wait is known
-// from the snooze count where the backend stores it, and from this process's sightings.
+// from this process's sightings, and from the snooze count where the backend stores it. The count
+// includes the snoozes of handlers, so it never ends the grace alone.
 func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.Outcome {
 	grace = max(cmp.Or(grace, defaultGrace), 0)
 	snooze := settle.Snooze(min(grace/10, longestSnooze))
@@ -42,7 +43,7 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 			"hint", "expected during a rolling deploy; otherwise register a handler for the type")
 	}
 	old := d.Published.IsZero() || time.Since(d.Published) >= grace
-	waited := seen >= grace || int64(d.Snoozes) >= int64(grace/snooze.Delay())
+	waited := seen >= grace || seen >= grace/10 && int64(d.Snoozes) >= int64(grace/snooze.Delay())
 	switch {
 	case grace > 0 && !(old && waited):
 		return snooze

@@ -57,8 +57,9 @@ type Gate[D any] interface {
 // Pass holds the permits of one worker. It is not safe for concurrent use.
 type Pass[D any] interface {
 	// Acquire decides on each delivery of batch, waiting for permits if necessary. The result is
-	// valid until the next call. Deliveries that still wait when ctx ends are Abandoned.
-	Acquire(ctx context.Context, batch []D) []Decision
+	// valid until the next call. Deliveries that still wait when ctx ends are Abandoned. received is
+	// when the oldest of them arrived.
+	Acquire(ctx context.Context, batch []D, received time.Time) []Decision
 	// Release returns the permits of the last Acquire.
 	Release()
 }

@@ -129,8 +129,7 @@ func deliveryOf(m settle.Message) *settle.Delivery {
 }
 
 // Run encodes a job, passes it through the router, and returns the handler's outcome. The type's
-// timeout, backoff and attempt limit apply. Run fails the test if the router has no handler for the
-// type.
+// timeout and backoff apply. Run fails the test if the router has no handler for the type.
 func Run[T any](t testing.TB, router *job.Router, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
 	t.Helper()
 	requireRoute(t, router, typ.Name())

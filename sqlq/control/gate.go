@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"slices"
@@ -14,9 +15,14 @@ import (
 
 // This file admits deliveries from the permits and tokens that the process has. sync.go gets them.
 
-// maxWait is how long a worker waits for a limit before its message is deferred, where deferring
-// lets other messages go ahead.
-const maxWait = 500 * time.Millisecond
+const (
+	// maxWait is how long a worker waits for a limit before its message is deferred, where deferring
+	// lets other messages go ahead.
+	maxWait = 500 * time.Millisecond
+	// maxHold is the age at which any waiting message is deferred. A broker would otherwise take it back
+	// after its own timeout, 30 minutes on RabbitMQ, and count an attempt.
+	maxHold = 10 * time.Minute
+)
 
 // queueGate implements gate.Gate for one subscription.
 type queueGate struct {
@@ -93,7 +99,7 @@ func (g *queueGate) Status() gate.Status {
 	}
 	now := time.Now()
 	whole := g.scopes[scopeKey{}]
-	blocked := slices.ContainsFunc(g.waiting, func(p *pass) bool { return p.blocker(now, nil) != nil })
+	blocked := slices.ContainsFunc(g.waiting, func(p *pass) bool { return p.blocker(now) != nil })
 	return gate.Status{Limited: blocked || len(g.excluded) > 0 || whole != nil && whole.full(1, now)}
 }
 
@@ -125,7 +131,8 @@ type pass struct {
 	batch     []*settle.Delivery
 	decisions []gate.Decision
 	needs     []need // of the admitted part of batch
-	since     time.Time
+	received  time.Time
+	since     time.Time // when it began to wait
 	holding   bool
 	used      bool // Release has work to do; only the worker accesses it
 }
@@ -136,7 +143,7 @@ type need struct {
 	messages int
 }
 
-func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery) []gate.Decision {
+func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery, received time.Time) []gate.Decision {
 	g := p.gate
 	g.mu.Lock()
 	p.decisions = append(p.decisions[:0], make([]gate.Decision, len(batch))...)
@@ -145,7 +152,7 @@ func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery) []gate.Dec
 		return p.decisions
 	}
 	now := time.Now()
-	p.batch, p.since, p.used = append(p.batch[:0], batch...), now, true
+	p.batch, p.received, p.since, p.used = append(p.batch[:0], batch...), received, now, true
 	p.findNeeds()
 	if p.start(now) {
 		g.adjustThrottle(now)
@@ -206,7 +213,8 @@ func (p *pass) Release() {
 	}
 }
 
-// findNeeds lists the scopes of the deliveries that are not deferred.
+// findNeeds lists the scopes of the deliveries that are not deferred. All processes acquire scopes in
+// this order, with the whole queue last, so none waits for another in a cycle.
 func (p *pass) findNeeds() {
 	g := p.gate
 	p.needs = p.needs[:0]
@@ -226,6 +234,9 @@ func (p *pass) findNeeds() {
 			}
 		}
 	}
+	slices.SortFunc(p.needs, func(a, b need) int {
+		return cmp.Or(cmp.Compare(b.scope.by, a.scope.by), cmp.Compare(a.scope.key, b.scope.key))
+	})
 }
 
 // scope returns the scope of a key, or nil if it has no limit. The caller holds mu.
@@ -270,15 +281,14 @@ func (p *pass) start(now time.Time) bool {
 	return true
 }
 
-// blocker returns a scope other than except whose limit is reached, preferring one with a key. It
-// returns nil if there is none.
-func (p *pass) blocker(now time.Time, except *scope) (found *scope) {
+// blocker returns the first scope whose limit is reached, or nil.
+func (p *pass) blocker(now time.Time) *scope {
 	for _, n := range p.needs {
-		if n.scope != except && n.scope.full(n.messages, now) && (found == nil || found.by == ByQueue) {
-			found = n.scope
+		if n.scope.full(n.messages, now) {
+			return n.scope
 		}
 	}
-	return found
+	return nil
 }
 
 // dispatch starts or defers the waiting passes that it can, and tells the source what to receive.
@@ -306,7 +316,11 @@ func (g *queueGate) dispatch(now time.Time) {
 // the others can reach the messages of other keys.
 func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 	for !p.start(now) {
-		s := p.blocker(now, nil)
+		s := p.blocker(now)
+		if (s != nil || g.err() != nil) && now.Sub(p.received) >= maxHold && !g.session.Ordered {
+			p.deferAll(time.Second)
+			return true
+		}
 		if s == nil || g.err() != nil {
 			return g.request(p, now)
 		}
@@ -315,8 +329,8 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 		if keyed {
 			g.exclude(s)
 		}
-		if next := now.Add(tick); s.due.After(next) {
-			s.due = next
+		if s.due.Sub(now) > 2*tick {
+			s.due = onTick(now.Add(tick))
 			g.wake()
 		}
 		switch {
@@ -343,16 +357,21 @@ func (g *queueGate) request(p *pass, now time.Time) bool {
 			g.syncNow(n.scope)
 		}
 	}
-	if !g.session.Impatient {
+	switch {
+	case !g.session.Impatient:
 		return false
-	}
-	for i := range p.decisions {
-		p.decisions[i] = gate.Decision{Kind: gate.Deferred}
-		if g.err() != nil {
-			p.decisions[i].Delay = time.Second
-		}
+	case g.err() != nil:
+		p.deferAll(time.Second)
+	default:
+		p.deferAll(0)
 	}
 	return true
+}
+
+func (p *pass) deferAll(delay time.Duration) {
+	for i := range p.decisions {
+		p.decisions[i] = gate.Decision{Kind: gate.Deferred, Delay: delay}
+	}
 }
 
 // deferScope defers the deliveries of p that belong to s.

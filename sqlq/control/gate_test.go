@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
@@ -61,14 +62,65 @@ func TestConcurrency_HoldsAcrossProcessesAndChanges(t *testing.T) {
 
 func TestConcurrency_ProcessesTakeTurns(t *testing.T) {
 	t.Parallel()
+	for _, fields := range [][]By{{ByQueue}, {ByQueue, ByKey}} {
+		f := newFleet(t, sqltest.SQLite)
+		for _, by := range fields {
+			f.limit(Limit{By: by, Concurrency: 1})
+		}
+		busy := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Snooze(0) }
+		o := options(4)
+		o.Lane = func(d *settle.Delivery) string { return d.ID } // nothing is deferred
+		a := f.start(busy, o)
+		f.publish(100, settle.Message{Key: "k"})
+		f.await("the first process to work", func() bool { return a.Status().Counts.Snooze > 0 })
+		b := f.start(busy, o)
+		f.await("the second process to get a turn", func() bool { return b.Status().Counts.Snooze > 0 })
+		a.stop()
+		b.stop()
+	}
+}
+
+func TestWaiting_EndsBeforeTheBrokersTimeout(t *testing.T) {
+	t.Parallel()
 	f := newFleet(t, sqltest.SQLite)
 	f.limit(Limit{Concurrency: 1})
-	busy := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Snooze(0) }
-	a := f.start(busy, options(4))
-	f.publish(100, settle.Message{})
-	f.await("the first process to work", func() bool { return a.Status().Counts.Snooze > 0 })
-	b := f.start(busy, options(4))
-	f.await("the second process to get a turn", func() bool { return b.Status().Counts.Snooze > 0 })
+	g, err := f.ctl.Join(t.Context(), gate.Member[*settle.Delivery]{Queue: "jobs", Workers: 2, Batch: 1, Logger: silent, Pause: func(bool) {}})
+	require.NoError(t, err)
+	defer g.Close()
+	old, batch := time.Now().Add(-maxHold), []*settle.Delivery{{}}
+	running := g.Pass()
+	defer running.Release()
+	assert.Equal(t, gate.Admitted, running.Acquire(t.Context(), batch, old)[0].Kind)
+	assert.Equal(t, gate.Deferred, g.Pass().Acquire(t.Context(), batch, old)[0].Kind)
+}
+
+func TestTables_KeepTheirOrderUnderALimit(t *testing.T) {
+	t.Parallel()
+	for _, fifo := range []bool{false, true} {
+		f := newFleet(t, sqltest.SQLite)
+		table, o := sqlq.Standard("jobs", ""), settle.Options{Workers: 2}
+		if table.FIFO = fifo; !fifo {
+			o.Lane = func(d *settle.Delivery) string { return d.Key }
+		}
+		queue := sqltest.Create(t, f.db.Database(), table)
+		f.limit(Limit{By: ByType, Key: "charge", Rate: 3})
+		const accounts = 4
+		for _, kind := range []string{"charge", "refund"} {
+			for i := range accounts {
+				require.NoError(t, queue.Publish(t.Context(), settle.Message{Key: strconv.Itoa(i), Type: kind}))
+			}
+		}
+		var charged sync.Map
+		r := f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription {
+			return rt.Handle(queue, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+				_, before := charged.Swap(d.Key, true)
+				assert.Equal(t, d.Type == "refund", before, "FIFO %v, account %s", fifo, d.Key)
+				return settle.Ack()
+			}, o)
+		})
+		f.await("all acks", func() bool { return r.Status().Counts.Ack == 2*accounts })
+		assert.Equal(t, fifo, r.Status().Counts.Release > 0, "only a FIFO table can defer and keep the order")
+	}
 }
 
 func TestConcurrency_ALowerLimitAppliesAsHandlersFinish(t *testing.T) {

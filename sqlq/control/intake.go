@@ -56,7 +56,7 @@ func (g *queueGate) adjustThrottle(now time.Time) {
 	bound := gate.NoThrottle
 	whole := g.scopes[scopeKey{}]
 	switch {
-	case g.session.Exclude == nil || g.session.Ordered && !g.session.Impatient || len(g.rules.fields) == 0:
+	case g.session.Exclude == nil || len(g.rules.fields) == 0:
 	case g.err() != nil:
 		bound = 0
 	case whole != nil && whole.binding(now):

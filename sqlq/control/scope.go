@@ -121,9 +121,13 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, now time.Time, db
 	if s.limit.Concurrency > 0 {
 		most, contended := u.share(g.id, s.limit.Concurrency, s.allowed == 0 || now.Sub(s.turn) >= minTurn, dbNow)
 		want := s.running + len(need)
-		if !contended { // keep recently used permits, and some more if there are plenty
+		if !contended { // keep recently used permits, and more if there are plenty
 			want = max(want, s.peak)
-			want = max(want, min(2*want, g.member.Workers, most/2))
+			ahead := 2 * want
+			if want > 0 && most/2 >= g.member.Workers {
+				ahead = g.member.Workers
+			}
+			want = max(want, min(ahead, g.member.Workers, most/2))
 		}
 		p.allowed = min(want, most)
 		p.morePermits = max(0, most-max(p.allowed, s.running))
@@ -205,8 +209,13 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	if s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0 || s.excluded && p.morePermits == 0 {
 		wait = min(wait, tick)
 	}
-	if p.refill > 0 {
-		wait = min(wait, p.refill)
+	s.due, s.peak, s.started = onTick(now.Add(wait)), s.running, 0
+	if p.refill > 0 && p.refill < s.due.Sub(now) {
+		s.due = now.Add(p.refill)
 	}
-	s.due, s.peak, s.started = now.Add(wait), s.running, 0
 }
+
+var epoch = time.Now()
+
+// onTick rounds a time to the nearest tick, so that one query serves all scopes that are due.
+func onTick(t time.Time) time.Time { return epoch.Add(t.Sub(epoch).Round(tick)) }

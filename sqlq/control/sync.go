@@ -154,8 +154,9 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 	demands := make(map[*scope]demand)
 	for _, p := range g.waiting {
 		for _, n := range p.needs {
-			if p.blocker(now, n.scope) == nil { // otherwise the permit would stay unused
-				demands[n.scope] = append(demands[n.scope], n.messages)
+			demands[n.scope] = append(demands[n.scope], n.messages)
+			if n.scope.full(n.messages, now) { // the permits of later scopes would stay unused
+				break
 			}
 		}
 	}

@@ -111,7 +111,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}
 	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
-	out.traits.BlocksWriters = s.txs != nil
+	out.traits.BlocksWriters, out.traits.Sequential = s.txs != nil, l.Runs
 	if schema.CanExclude(l) {
 		out.traits.Exclude = out.exclude
 	}
