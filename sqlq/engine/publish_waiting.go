@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -64,7 +65,8 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 		}
 	}
 	if pin := l.KeyGuards(waits("t.")).Pin; pin != "" {
-		all.look, err = schema.CompileAll(l, []string{pin, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"))})
+		all.look, err = schema.CompileAll(l, []string{pin, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s",
+			l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits("t."))})
 	}
 	return all, err
 }
@@ -146,16 +148,28 @@ func (q *Queue) skipDuplicate(ctx context.Context, in *inserts, rows []outgoing)
 	if len(rows) != 1 || rows[0].Unique == nil || !rows[0].Unique.Waiting || rows[0].Unique.Replace || in.waiting.look == nil {
 		return false
 	}
-	o, pin, holder, waits := &rows[0], in.waiting.look[0], in.waiting.look[1], false
-	var key string // a collation may match another key
-	err := q.db.DB.Batch(ctx, []Step{
-		{SQL: pin.SQL, Args: pin.Args(&o.Values), Rows: func(r Rows) error { waits = r.Next(); return nil }},
-		{SQL: holder.SQL, Args: holder.Args(&o.Values), Rows: func(r Rows) error { return driver.ScanOne(r, &o.rowID, &key) }},
-	})
-	if err != nil || !waits || key != o.Unique.Key { // the usual statements report a lasting error
-		return false
+	o, pin, holder := &rows[0], in.waiting.look[0], in.waiting.look[1]
+	for range maxLooks {
+		var pinned bool
+		var key string // of the waiting row; a collation may match another key
+		err := q.db.DB.Batch(ctx, []Step{
+			{SQL: pin.SQL, Args: pin.Args(&o.Values), Rows: func(r Rows) error { pinned = r.Next(); return nil }},
+			{SQL: holder.SQL, Args: holder.Args(&o.Values), Rows: func(r Rows) error { return driver.ScanOne(r, &o.rowID, &key) }},
+		})
+		switch {
+		case err != nil, key != o.Unique.Key: // the usual statements report a lasting error
+			return false
+		case pinned:
+			o.found = OnceThere
+			q.reportResults(ctx, q.db.DB, in, rows)
+			return true
+		case !ctxtime.Sleep(ctx, lockPause):
+			return false
+		}
 	}
-	o.found = OnceThere
-	q.reportResults(ctx, q.db.DB, in, rows)
-	return true
+	return false
 }
+
+// maxLooks is how often skipDuplicate tries a waiting row that is locked. Queueing for the lock
+// immediately would make the next publisher find it locked too.
+const maxLooks = 20
