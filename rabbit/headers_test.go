@@ -168,11 +168,13 @@ func TestProperties_OnRequestsAndReplies(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
+	replied := make(chan error, 1)
 	r := &Requester{Broker: b, RoutingKey: answering(t, url, func(request *settle.Delivery, d amqp.Delivery) {
-		assert.NoError(t, b.Reply(within(t), request, settle.Message{ContentEncoding: "re-" + d.ContentEncoding}))
+		replied <- b.Reply(within(t), request, settle.Message{ContentEncoding: "re-" + d.ContentEncoding})
 	})}
 	response, err := r.Request(within(t), settle.Message{ContentEncoding: "gzip"})
 	require.NoError(t, err)
+	require.NoError(t, <-replied) // the reply can arrive before its confirm
 	assert.Equal(t, "re-gzip", response.ContentEncoding)
 	_, err = r.Request(within(t), settle.Message{ReplyTo: "elsewhere"})
 	assert.ErrorContains(t, err, "ReplyTo")

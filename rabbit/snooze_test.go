@@ -85,8 +85,13 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 			"quorum, single consumer":      {quorum: true, single: true},
 		} {
 			t.Run(name, func(t *testing.T) {
-				if _, waits := p.delay.(WaitQueue); waits && server == services.Rabbit310 {
-					t.Skip("3.10 may keep a message in a wait queue for three minutes; TestContractAll310 allows for that")
+				if _, waits := p.delay.(WaitQueue); waits {
+					if server == services.Rabbit310 {
+						t.Skip("3.10 may keep a message in a wait queue for three minutes; TestContractAll310 allows for that")
+					}
+					if server != services.Rabbit || !p.quorum {
+						services.TestAll(t)
+					}
 				}
 				t.Parallel()
 				b, _ := testBroker(t, url, nil)
