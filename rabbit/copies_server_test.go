@@ -241,6 +241,11 @@ func TestDeletedTargetComesBack(t *testing.T) {
 					publishTo(t, ch, queue, amqp.Publishing{})
 					s.ended(2 * (n + 1))
 					drain(t, ch, dead, 1)
+					if n == 1 {
+						// The consumer would declare the wait queue again just before the cleanup deletes it.
+						// That breaks a 4.3 node, for all tests: see "Attempt limit" in docs/rabbitmq.md.
+						break
+					}
 					for _, name := range []string{waiting, dead} {
 						_, err := ch.QueueDelete(name, false, false, false)
 						require.NoError(t, err)
