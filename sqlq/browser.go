@@ -108,7 +108,8 @@ type JobFilter struct {
 	// ignoring case.
 	Text string
 	// AsOf is a value of [JobPage].AsOf. It excludes the jobs that were enqueued after that page was
-	// read.
+	// read. It does not freeze states: an older job that has entered State since then matches. To
+	// change exactly the jobs that a user confirms, call SelectJobs before asking.
 	AsOf string
 }
 
