@@ -88,6 +88,9 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
 	in.rules.Shares = in.rules.Shares && !consume.SessionsVary(q.db)
+	if in.fragility != Fragile { // no trigger, constraint or custom index can make a row wait
+		in.rules.LockTimeout = ""
+	}
 	for r := range in.columns {
 		in.columns[r] = l.Column(Role(r))
 	}

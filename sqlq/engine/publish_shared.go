@@ -3,7 +3,6 @@ package engine
 import (
 	"bytes"
 	"context"
-	"slices"
 
 	"github.com/settlemq/settle/sqlq/internal/consume"
 )
@@ -32,18 +31,18 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 		}
 		size += o.size()
 	}
-	var mine sharedRows
+	var mine *sharedRows
 	key := commitKey{rows[0].Group, rows[0].receipt != nil}
 	shared, err := consume.InsertShared(ctx, q.db, &in.commits, key, consume.SharedInsert[*sharedRows]{
 		Size: size, LockTimeout: in.rules.LockTimeout, Alone: alone, Steps: in.sharedSteps,
 		Join: func() *sharedRows {
-			mine.rows = slices.Clone(rows)
-			for i := range mine.rows {
-				if body, ok := mine.rows[i].Payload.([]byte); ok && ctx.Done() != nil {
-					mine.rows[i].Payload = bytes.Clone(body)
+			for i := range rows {
+				if body, ok := rows[i].Payload.([]byte); ok && ctx.Done() != nil {
+					rows[i].Payload = bytes.Clone(body)
 				}
 			}
-			return &mine
+			mine = &sharedRows{rows}
+			return mine
 		},
 	})
 	if shared {
@@ -54,7 +53,7 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 	return err
 }
 
-// sharedSteps returns the steps that insert the rows of several calls. It moves the rows into one
+// sharedSteps returns the steps that insert the rows of several calls. It copies the rows into one
 // slice, in which each call then finds its results.
 func (in *inserts) sharedSteps(parts []*sharedRows) []Step {
 	n := 0

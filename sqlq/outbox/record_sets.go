@@ -37,6 +37,9 @@ func (b *Box) readSets(ctx context.Context, ex engine.Execer, t *tables, record,
 		return nil, err
 	}
 	rules.Shares = rules.Shares && other.Shares && !consume.SessionsVary(b.db)
+	if t.fragility != engine.Fragile { // no trigger, constraint or custom index can make a row wait
+		rules.LockTimeout = ""
+	}
 	var form schema.SetForm
 	if rules.Guard != "" { // both statements insert, or neither does
 		form.Guard = rules.Guard + " AND " + other.Guard
