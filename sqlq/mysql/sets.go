@@ -17,6 +17,9 @@ var _ schema.SetDialect = dialect{}
 
 // SetRules implements schema.SetDialect. Only InnoDB is known to undo a whole statement that fails,
 // and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids.
+//
+// A foreign key, a trigger or a unique index can make one row wait for another transaction. The
+// shortest lock timeout is a second, which is too long for a shared transaction.
 func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (schema.SetRules, error) {
 	var home any
 	if l.Place() != "" {
@@ -24,14 +27,15 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 	}
 	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED),
 		(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND ENGINE = 'InnoDB'),
-		(SELECT COUNT(*) FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ?
-			AND EVENT_MANIPULATION = 'INSERT' AND ACTION_TIMING = 'BEFORE')`, home, l.Name, home, l.Name)
+		(SELECT COUNT(*) FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL),
+		COUNT(*), COUNT(NULLIF(ACTION_TIMING, 'AFTER')) FROM information_schema.TRIGGERS
+		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? AND EVENT_MANIPULATION = 'INSERT'`, home, l.Name, home, l.Name, home, l.Name)
 	if err != nil {
 		return schema.SetRules{}, err
 	}
-	var packet, innoDB, triggers int
+	var packet, innoDB, foreignKeys, triggers, beforeTriggers int
 	if rows.Next() {
-		err = rows.Scan(&packet, &innoDB, &triggers)
+		err = rows.Scan(&packet, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
 		return schema.SetRules{}, err
@@ -39,13 +43,13 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
 	return schema.SetRules{
 		Rows: 1000, Bytes: min(packet/8, maxText/2), // the text is a few times the size of the values
-		IDs:    triggers == 0,
-		Shares: !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) }),
+		IDs:    beforeTriggers == 0,
+		Shares: foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) }),
 	}, err
 }
 
 // mayConflict reports whether an index can make a row with a new id and no unique key wait for
-// another transaction. The shortest lock timeout is a second, too long for a shared transaction.
+// another transaction.
 func mayConflict(l *engine.Layout, x foundIndex) bool {
 	return x.unique && !slices.ContainsFunc(x.columns, func(c foundColumn) bool {
 		return c.name != "" && (strings.EqualFold(c.name, l.ID) || strings.EqualFold(c.name, l.Unique))

@@ -40,12 +40,12 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 	if in.Size > maxSharedCall {
 		return false, in.Alone()
 	}
-	parallel := parallelCommits
+	parallel, hint := parallelCommits, ""
 	if db.OneWriter {
-		parallel = 1
+		parallel, hint = 1, "; if your own transaction is the writer, use PublishTx or another method that takes the transaction"
 	}
 	shared, err = groups.do(ctx, key, groupCall[T]{
-		Parallel: parallel, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
+		Parallel: parallel, Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
 		Commit: func(ctx context.Context, parts func() []T) error {
 			return db.Batch(ctx, db.Durable, func() []driver.Step {
 				steps := in.Steps(parts())

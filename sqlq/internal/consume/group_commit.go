@@ -27,8 +27,9 @@ type GroupCommit[K comparable, T any] struct {
 // groupCall is one call of [GroupCommit.do]. Calls with the same key must agree on Parallel,
 // MaxSize and Commit.
 type groupCall[T any] struct {
-	Parallel      int // the most transactions that run before calls form a group
-	Size, MaxSize int // a group starts when the sizes of its calls reach MaxSize
+	Parallel      int    // the most transactions that run before calls form a group
+	Size, MaxSize int    // a group starts when the sizes of its calls reach MaxSize
+	Hint          string // is appended to the error of a caller that gives up before its part is sent
 	// Alone runs the call in its own transaction, on the caller's goroutine.
 	Alone func() error
 	// Join returns the call's part of a shared transaction. The part must not refer to memory that
@@ -115,7 +116,7 @@ func (c *GroupCommit[K, T]) do(ctx context.Context, key K, call groupCall[T]) (s
 	case <-g.done:
 		return true, g.err
 	default:
-		return false, c.leave(ctx, l, g, m)
+		return false, c.leave(ctx, l, g, m, call.Hint)
 	}
 }
 
@@ -182,7 +183,7 @@ func (c *GroupCommit[K, T]) overtake(key K, l *commitLane[T], g *commitGroup[T])
 }
 
 // leave removes a caller whose context has ended from its group, and returns the caller's error.
-func (c *GroupCommit[K, T]) leave(ctx context.Context, l *commitLane[T], g *commitGroup[T], m *commitMember[T]) error {
+func (c *GroupCommit[K, T]) leave(ctx context.Context, l *commitLane[T], g *commitGroup[T], m *commitMember[T], hint string) error {
 	why := ctx.Err()
 	if cause := context.Cause(ctx); !errors.Is(cause, why) {
 		why = fmt.Errorf("%w: %w", why, cause)
@@ -201,5 +202,5 @@ func (c *GroupCommit[K, T]) leave(ctx context.Context, l *commitLane[T], g *comm
 	if m.sent {
 		return driver.Unsure(fmt.Errorf("%w: waiting for the commit: %w", settle.ErrUnconfirmed, why))
 	}
-	return fmt.Errorf("waiting for another writer in this process: %w", why)
+	return fmt.Errorf("waiting for another writer in this process: %w%s", why, hint)
 }
