@@ -344,7 +344,8 @@ func (at *deadStore) letter(scan *schema.Scanner, cause string, size int) *deadl
 	if at.l.Has(RoleAttempt) {
 		l.Attempts = int(max(scan.Attempt-1, 0))
 	}
-	if scan.Due > 0 && recordsDeadTime(t) {
+	custom := t.Statements.DeadLetter
+	if scan.Due > 0 && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter))) {
 		l.At = time.UnixMicro(scan.Due)
 	}
 	l.Message = scan.Message(at.l)

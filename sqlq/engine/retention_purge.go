@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -84,10 +85,22 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (
 	return p, nil
 }
 
-// recordsDeadTime reports whether dead-lettering writes its time to the RetryAfter column.
+// sqlClock matches an expression for the current time in any dialect.
+const sqlClock = `(:now\b|'now'|\b(now|sysdate|unixepoch)\s*\(|\b(current_|utc_|local|clock_|statement_|transaction_)timestamp\b)`
+
+// recordsDeadTime reports whether dead-lettering writes its time to the RetryAfter column. A custom
+// statement must assign the clock to the column, or be an INSERT that reads the clock and lists the
+// column without copying it. A copied due time would make a new dead letter look old.
 func recordsDeadTime(t *Table) bool {
-	custom := t.Statements.DeadLetter
-	return t.RetryAfter != "" && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter)))
+	if t.RetryAfter == "" || len(t.Statements.DeadLetter) == 0 {
+		return t.RetryAfter != ""
+	}
+	column := `(?is)(^|[^\pL\pN_])` + regexp.QuoteMeta(t.RetryAfter)
+	named, assigned := regexp.MustCompile(column+`[^\pL\pN_]`), regexp.MustCompile(column+"[\"`]?\\s*=[^,=]*"+sqlClock)
+	inserted := regexp.MustCompile(`(?is)\binsert\b.*` + sqlClock)
+	return slices.ContainsFunc(t.Statements.DeadLetter, func(text string) bool {
+		return assigned.MatchString(text) || inserted.MatchString(text) && len(named.FindAllStringIndex(text+" ", 2)) == 1
+	})
 }
 
 // old returns the condition that a row t is older than the age, which :delay holds negated.
