@@ -116,12 +116,13 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 }
 
 // jobTask returns the task that changes the jobs that a confirmation selected: by their ids, or by
-// the filter as of the time of the confirmation.
+// the filter as of the time of the confirmation. It never changes more jobs than were confirmed.
 func jobTask(r *http.Request, q queue, at address, a *action) (task, error) {
 	ids, filter := r.PostForm["pick"], at.jobFilter()
 	if filter.AsOf = r.PostFormValue("before"); len(ids) == 0 && filter.AsOf == "" {
 		return nil, inputError{errors.New("no jobs are selected")}
 	}
+	confirmed, _ := strconv.Atoi(r.PostFormValue("total")) // 0 if it is missing
 	change := sqlq.JobChange{Action: sqlq.JobAction(a.Do), IfState: filter.State}
 	if a == setPriority {
 		var err error
@@ -133,6 +134,10 @@ func jobTask(r *http.Request, q queue, at address, a *action) (task, error) {
 		if len(ids) == 0 {
 			if ids, err = q.jobs.SelectJobs(ctx, filter); err != nil {
 				return err
+			}
+			if len(ids) > confirmed {
+				return fmt.Errorf("nothing was changed: %s match now, but %s were confirmed; select and confirm them again, or pause the queue first",
+					many(len(ids), "job"), number(confirmed))
 			}
 		}
 		change.Progress = func(r sqlq.JobResult) {

@@ -34,6 +34,7 @@ type confirmation struct {
 
 	ids    []string // the first maxPicks matches
 	more   bool     // more than ids may match
+	total  int      // the exact number of matches if more is set; 0 if it is unknown
 	before string   // excludes later arrivals; empty if the backend has no such bound
 }
 
@@ -96,7 +97,9 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 	case c.more && c.Count == 0:
 		c.Note = "The search stopped early at its time limit and found no match. The settle command searches without a limit."
 	case c.more && c.before == "":
-		c.Note = "More may match. This queue does not record when each one arrived, so repeat the action for the rest."
+		c.Note = "More may match, but only these can be selected at one time; repeat the action for the rest."
+	case c.total > 0:
+		c.Count, c.ids, objects = c.total, nil, many(c.total, noun)
 	case c.more:
 		c.ids, c.Note = nil, "At least "+many(c.Count, noun)+" matched; counting stopped there."
 		objects = "all matching " + noun + "s"
@@ -107,7 +110,7 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 	for _, id := range c.ids {
 		c.Hidden = append(c.Hidden, figure{"pick", id})
 	}
-	c.Hidden = append(c.Hidden, figure{"total", strconv.Itoa(len(c.ids))})
+	c.Hidden = append(c.Hidden, figure{"total", strconv.Itoa(max(len(c.ids), c.total))})
 	c.Button = fmt.Sprintf(c.Action.Ask, objects)
 }
 
@@ -151,8 +154,20 @@ func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) erro
 			c.Rows = append(c.Rows, jobRow(at, &page.Jobs[i]))
 		}
 	}
-	c.more, c.before = page.Next != "", page.AsOf
-	return err
+	if c.more = page.Next != ""; err != nil || !c.more || page.AsOf == "" {
+		return err
+	}
+	// AsOf does not exclude older jobs that enter the state later, so the count is confirmed too.
+	filter := at.jobFilter()
+	filter.AsOf = page.AsOf
+	all, err := q.jobs.SelectJobs(ctx, filter)
+	if err != nil && ctx.Err() == nil {
+		return err
+	}
+	if err == nil && len(all) > 0 { // otherwise only the jobs found so far are offered
+		c.before, c.total = page.AsOf, len(all)
+	}
+	return nil
 }
 
 // selectLetters selects the ticked dead letters, or all that match.
