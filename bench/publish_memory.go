@@ -14,7 +14,7 @@ func publishMemory(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprint(w, "The memory of one `Publish` call, in bytes per message of 200 bytes with a type. The peak is the growth of the heap during the call, "+
 		"including garbage that is not yet collected. The caller's messages are not counted.\n\n")
 	rows := [][]string{{"database", "messages", "peak heap", "allocated"}}
-	for _, d := range []database{postgresDatabase, mysqlDatabase, mariadbDatabase, sqliteDatabase} {
+	for _, d := range []database{postgresDatabase, mysqlDatabase, sqliteDatabase} {
 		for _, n := range []int{10_000, 100_000, 1_000_000} {
 			n = max(1, n/scale)
 			peak, allocated, err := d.publishMemory(ctx, n)
