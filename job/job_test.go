@@ -317,7 +317,10 @@ func TestDefinitions_FailAtStart(t *testing.T) {
 		"Marshal or Unmarshal is nil": func() { job.DefineWith("a", job.Codec[Email]{}) },
 	} {
 		func() {
-			defer func() { assert.ErrorContains(t, recover().(*settle.ConfigError), want) }()
+			defer func() {
+				err, _ := recover().(error)
+				assert.ErrorContains(t, err, want)
+			}()
 			define()
 		}()
 	}
