@@ -260,6 +260,7 @@ func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end
 			key     sql.NullString
 			headers []byte
 			marked  limitKey // the value of the last mark; later rows cannot lower it
+			hasMark bool
 		)
 		dest, n := []any{&p.id, &p.due, &key, &headers}, 0
 		for end = false; rows.Next(); n++ {
@@ -274,9 +275,9 @@ func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end
 			}
 			if value, excluded := f.set.matchStored(key.String, headers); !excluded {
 				f.add(p.id)
-			} else if value != marked {
+			} else if !hasMark || value != marked {
 				g.mark(value, p)
-				marked = value
+				marked, hasMark = value, true
 			}
 			*at = bound{p, true}
 		}
