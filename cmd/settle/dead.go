@@ -238,8 +238,13 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	return s.show(&l.Message, [][2]string{
-		{"id", l.ID}, {"cause", l.Cause}, {"failed at", clock(l.At)}, {"attempts", nonZero(l.Attempts)}, {"snoozes", nonZero(l.Snoozes)},
-		{"source", l.Source}, {"redrives to", l.To},
+		{"id", l.ID},
+		{"cause", l.Cause},
+		{"failed at", clock(l.At)},
+		{"attempts", nonZero(l.Attempts)},
+		{"snoozes", nonZero(l.Snoozes)},
+		{"source", l.Source},
+		{"redrives to", l.To},
 	})
 }
 

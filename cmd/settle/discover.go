@@ -85,7 +85,7 @@ func (s *shell) openDatabase(cmd *cli.Command, limit string) (*tables, error) {
 	t, ok := at.(*tables)
 	if !ok {
 		at.close()
-		return nil, misused("%s needs a database, but -url names a broker; %s", cmd.FullName(), limit)
+		return nil, misused("this command needs a database, but -url names a broker; %s", limit)
 	}
 	return t, nil
 }

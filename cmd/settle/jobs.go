@@ -308,8 +308,16 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		due = "failed at"
 	}
 	return s.show(&job.Message, [][2]string{
-		{"id", job.ID}, {"state", string(job.Status)}, {"attempts", fmt.Sprint(job.Attempts)}, {"snoozes", nonZero(job.Snoozes)}, {"last error", job.Cause},
-		{"enqueued", clock(job.Published)}, {due, clock(job.Due)}, {"leased until", clock(job.Held)}, {"completed", clock(job.Processed)},
-		{"expires", clock(job.Expires)}, {"unique key", job.UniqueKey},
+		{"id", job.ID},
+		{"state", string(job.Status)},
+		{"attempts", fmt.Sprint(job.Attempts)},
+		{"snoozes", nonZero(job.Snoozes)},
+		{"last error", job.Cause},
+		{"enqueued", clock(job.Published)},
+		{due, clock(job.Due)},
+		{"leased until", clock(job.Held)},
+		{"completed", clock(job.Processed)},
+		{"expires", clock(job.Expires)},
+		{"unique key", job.UniqueKey},
 	})
 }

@@ -20,6 +20,13 @@ type jobChange struct {
 	states   []sqlq.JobState // those that the action applies to
 }
 
+// noSuchJob is [sqlq.ErrNotFound] in the command's terms.
+type noSuchJob struct{}
+
+func (noSuchJob) Error() string { return "no such job in this queue" }
+
+func (noSuchJob) Unwrap() error { return sqlq.ErrNotFound }
+
 var waitingStates = []sqlq.JobState{sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying}
 
 func (s *shell) jobsRun(ctx context.Context, cmd *cli.Command) error {
@@ -124,7 +131,7 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 			job, err := q.Job(ctx, id, q.deadLetter)
 			switch {
 			case errors.Is(err, sqlq.ErrNotFound):
-				err = sqlq.ErrNotFound
+				err = noSuchJob{}
 			case err != nil:
 				return nil, r, err
 			case slices.Contains(to.states, job.Status):
@@ -206,7 +213,7 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 	found := slices.ContainsFunc(r.Errors, func(e sqlq.JobError) bool { return !errors.Is(e.Err, sqlq.ErrNotFound) })
 	switch {
 	case named && r.Skipped > 0 && !found:
-		return fmt.Errorf("%s: %w", count(r.Skipped, "ID", "IDs"), sqlq.ErrNotFound)
+		return fmt.Errorf("%s: %w; settle jobs list prints the IDs", count(r.Skipped, "ID", "IDs"), noSuchJob{})
 	case named && r.Skipped > 0:
 		return partError(fmt.Sprintf("%s could not be %s", jobs(r.Skipped+r.Failed), done))
 	case r.Failed > 0:
