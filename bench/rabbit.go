@@ -109,7 +109,11 @@ func (s rabbitServer) declare(kind string) (queue string, ch *amqp.Channel, end 
 		conn.Close()
 		return "", nil, nil, err
 	}
+	declared := time.Now()
 	return queue, ch, func() {
+		if kind == "quorum" { // deleting it right after its declaration can break a 4.3 node
+			time.Sleep(time.Until(declared.Add(time.Second)))
+		}
 		_, _ = ch.QueueDelete(queue, false, false, false)
 		conn.Close()
 	}, nil
