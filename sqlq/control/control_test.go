@@ -67,14 +67,14 @@ func TestControl_RejectsInvalidInput(t *testing.T) {
 		return config.Setting
 	}
 	for l, want := range map[Limit]string{
-		{}:                                         "Limit",
-		{By: "tenant", Concurrency: 1}:             "By",
-		{By: ByHeader(""), Rate: 1}:                "By",
-		{Key: "a", Concurrency: 1}:                 "Key",
-		{Concurrency: -1}:                          "Concurrency",
-		{Rate: math.NaN()}:                         "Rate",
-		{Rate: math.Inf(1)}:                        "Rate",
-		{Concurrency: 1, Burst: 5}:                 "Burst",
+		{}:                             "Limit",
+		{By: "tenant", Concurrency: 1}: "By",
+		{By: ByHeader(""), Rate: 1}:    "By",
+		{Key: "a", Concurrency: 1}:     "Key",
+		{Concurrency: -1}:              "Concurrency",
+		{Rate: math.NaN()}:             "Rate",
+		{Rate: math.Inf(1)}:            "Rate",
+		{Concurrency: 1, Burst: 5}:     "Burst",
 		{By: ByKey, Key: strings.Repeat("k", 256)}: "Key",
 	} {
 		assert.Equal(t, want, setting(f.ctl.SetLimit(t.Context(), "jobs", l)), l)
