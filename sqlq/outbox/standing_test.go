@@ -50,7 +50,7 @@ func (p *forgetful) Publish(_ context.Context, msgs ...settle.Message) error {
 func TestARefusalThatWasForgottenIsJudged(t *testing.T) {
 	t.Parallel()
 	p := &forgetful{standing: new(standing)}
-	s := &sending{Relay: Relay{Box: &Box{o: Options{Logger: slog.Default()}}, Publisher: p, PublishTimeout: time.Minute, standing: p.standing}}
+	s := &sending{Relay: Relay{Box: &Box{o: Options{Logger: slog.Default()}}, Publisher: p, PublishTimeout: time.Minute, standing: p.standing, health: &health{report: func(error) {}}}}
 	one := func(to string) *record {
 		return &record{d: &settle.Delivery{Attempt: 1}, text: to, message: settle.Message{To: to}, verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
