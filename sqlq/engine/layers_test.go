@@ -42,7 +42,7 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 
 // A database package outside this module must be able to do everything that ours do.
 func TestLayers_AreUsedOnlyThroughTheEngine(t *testing.T) {
-	for _, dir := range []string{"postgres", "mysql", "sqlite", "outbox", "inbox", "schedule"} {
+	for _, dir := range []string{"postgres", "mysql", "sqlite", "outbox", "inbox", "schedule", "control"} {
 		for _, path := range imports(t, dir) {
 			assert.NotContains(t, path, module+"/sqlq/internal/", "sqlq/%s must use sqlq/engine", dir)
 		}

@@ -8,19 +8,18 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file inserts many rows with one INSERT ... VALUES statement.
 
-var _ schema.SetDialect = dialect{}
+var _ engine.SetDialect = dialect{}
 
-// SetRules implements schema.SetDialect. Only InnoDB is known to undo a whole statement that fails,
+// SetRules implements engine.SetDialect. Only InnoDB is known to undo a whole statement that fails,
 // and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids.
 //
 // A foreign key, a trigger or a unique index can make one row wait for another transaction. The
 // shortest lock timeout is a second, which is too long for a shared transaction.
-func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (schema.SetRules, error) {
+func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
 	var home any
 	if l.Place() != "" {
 		home = l.Place()
@@ -31,17 +30,17 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 		COUNT(*), COUNT(NULLIF(ACTION_TIMING, 'AFTER')) FROM information_schema.TRIGGERS
 		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? AND EVENT_MANIPULATION = 'INSERT'`, home, l.Name, home, l.Name, home, l.Name)
 	if err != nil {
-		return schema.SetRules{}, err
+		return engine.SetRules{}, err
 	}
 	var packet, innoDB, foreignKeys, triggers, beforeTriggers int
 	if rows.Next() {
 		err = rows.Scan(&packet, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
-		return schema.SetRules{}, err
+		return engine.SetRules{}, err
 	}
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
-	return schema.SetRules{
+	return engine.SetRules{
 		Rows: 1000, Bytes: min(packet/8, maxText/2), // the text is a few times the size of the values
 		IDs:    beforeTriggers == 0,
 		Shares: foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) }),
@@ -56,15 +55,15 @@ func mayConflict(l *engine.Layout, x foundIndex) bool {
 	})
 }
 
-// CompileSet implements schema.SetDialect.
-func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
-	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
+// CompileSet implements engine.SetDialect.
+func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
+	tuple, names := engine.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
 	pieces := parse(tuple).pieces
 	text := row.Head() + " VALUES ?"
 	if form.IDs {
 		text = "DO LAST_INSERT_ID(0);\n" + text + ";\nSELECT LAST_INSERT_ID(), @@auto_increment_increment"
 	}
-	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) []engine.Step {
+	return &engine.Set{Names: names, Steps: func(rows engine.SetRows) []engine.Step {
 		step := engine.Step{SQL: text, Args: []any{tuples{pieces, rows}}}
 		if form.IDs {
 			step.Rows = func(found engine.Rows) error { return readSetIDs(found, rows) }
@@ -75,7 +74,7 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form schema.S
 
 // readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
 // statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
-func readSetIDs(found engine.Rows, rows schema.SetRows) error {
+func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 	var first, increment uint64
 	if !found.Next() {
 		return nil
@@ -96,7 +95,7 @@ func readSetIDs(found engine.Rows, rows schema.SetRows) error {
 // tuples is an argument that stands for all rows after VALUES.
 type tuples struct {
 	pieces []string // the text around the values of one row
-	rows   schema.SetRows
+	rows   engine.SetRows
 }
 
 func (t tuples) appendTo(out []byte) (_ []byte, err error) {

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file records many messages with one statement per table. If the database rejects such a
@@ -17,14 +15,14 @@ import (
 
 // sets are the set statements of an outbox.
 type sets struct {
-	rules         schema.SetRules // the stricter of both tables
-	records, side *schema.Set
-	commits       consume.GroupCommit[struct{}, []*asked]
+	rules         engine.SetRules // the stricter of both tables
+	records, side *engine.Set
+	commits       engine.GroupCommit[struct{}, []*asked]
 }
 
 // readSets returns the set statements, or nil if the tables need a statement per message.
 func (b *Box) readSets(ctx context.Context, ex engine.Execer, t *tables, record, side *engine.Insertion) (*sets, error) {
-	d, ok := b.db.Dialect.(schema.SetDialect)
+	d, ok := b.db.Dialect.(engine.SetDialect)
 	if !ok || t.counted { // a row of the side table needs the id of its record
 		return nil, nil
 	}
@@ -36,11 +34,11 @@ func (b *Box) readSets(ctx context.Context, ex engine.Execer, t *tables, record,
 	if err != nil || other.Rows == 0 {
 		return nil, err
 	}
-	rules.Shares = rules.Shares && other.Shares && !consume.SessionsVary(b.db)
+	rules.Shares = rules.Shares && other.Shares && !engine.SessionsVary(b.db)
 	if t.fragility != engine.Fragile { // no trigger, constraint or custom index can make a row wait
 		rules.LockTimeout = ""
 	}
-	var form schema.SetForm
+	var form engine.SetForm
 	if rules.Guard != "" { // both statements insert, or neither does
 		form.Guard = rules.Guard + " AND " + other.Guard
 	}
@@ -53,7 +51,7 @@ func (s *sets) accepts(all []*asked) bool {
 }
 
 func (a *asked) size() int {
-	return schema.RowOverhead + schema.SizeOf(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
+	return engine.RowSize(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
 }
 
 // steps returns the steps that record the messages and store the result of each in found.
@@ -68,8 +66,8 @@ func (s *sets) steps(all []*asked) (steps []engine.Step) {
 		}
 		chunk := all[:n]
 		all = all[n:]
-		for _, set := range []*schema.Set{s.records, s.side} {
-			steps = append(steps, set.Steps(schema.SetRows{
+		for _, set := range []*engine.Set{s.records, s.side} {
+			steps = append(steps, set.Steps(engine.SetRows{
 				Len: n,
 				Value: func(row, param int) any {
 					switch name := set.Names[param]; name {
@@ -85,7 +83,7 @@ func (s *sets) steps(all []*asked) (steps []engine.Step) {
 					if a := chunk[row]; set == s.records {
 						a.found = result
 					} else if a.found != result {
-						a.found = schema.SetPartial
+						a.found = engine.SetPartial
 					}
 				},
 			})...)
@@ -132,7 +130,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 			switch err := b.db.Insert(ctx, false, func() []engine.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()
-			case ctx.Err() != nil || !consume.Undone(b.db, err):
+			case ctx.Err() != nil || !engine.Undone(b.db, err):
 				return b.explain("recording messages", err)
 			}
 		}
@@ -146,7 +144,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 	for _, a := range all {
 		size += a.size()
 	}
-	shared, err := consume.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*asked]{
+	shared, err := engine.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, engine.SharedInsert[[]*asked]{
 		Size: size, LockTimeout: t.sets.rules.LockTimeout, Alone: alone,
 		Steps: func(parts [][]*asked) []engine.Step { return t.sets.steps(slices.Concat(parts...)) },
 		Join: func() []*asked {
@@ -170,11 +168,11 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 // checkSets evaluates the results of set statements that have succeeded.
 func (b *Box) checkSets(all []*asked) (done bool, err error) {
 	first := all[0].found
-	if first == schema.SetPartial || slices.ContainsFunc(all, func(a *asked) bool { return a.found != first }) {
+	if first == engine.SetPartial || slices.ContainsFunc(all, func(a *asked) bool { return a.found != first }) {
 		b.forget()
-		return true, fmt.Errorf("%s: recording messages: %w", b.name, schema.ErrSetPartial)
+		return true, fmt.Errorf("%s: recording messages: %w", b.name, engine.ErrSetPartial)
 	}
-	if first == schema.SetSkipped { // a table has a new trigger or rule
+	if first == engine.SetSkipped { // a table has a new trigger or rule
 		b.forget()
 		reset(all)
 		return false, nil

@@ -13,16 +13,15 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file inserts many rows with one statement, which takes one array per parameter.
 
-var _ schema.SetDialect = dialect{}
+var _ engine.SetDialect = dialect{}
 
-// SetRules implements schema.SetDialect.
-func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (schema.SetRules, error) {
-	rules := schema.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
+// SetRules implements engine.SetDialect.
+func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
+	rules := engine.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
 	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
 	rows, err := db.Query(ctx, "SELECT "+rules.Guard+`, NOT EXISTS (SELECT 1 FROM pg_attribute AS a JOIN pg_collation AS c ON c.oid = a.attcollation
 		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic)`, l.Ref(), l.Unique, l.Group)
@@ -54,8 +53,8 @@ func keepsRows(l *engine.Layout) string {
 		"AND NOT EXISTS (SELECT 1 FROM pg_trigger WHERE tgrelid = %s AND tgtype & 7 = 7 AND tgenabled <> 'D')", table, tables)
 }
 
-// CompileSet implements schema.SetDialect.
-func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
+// CompileSet implements engine.SetDialect.
+func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
 	if form.Keyed {
 		return compileKeyedSet(l, row, form)
 	}
@@ -65,7 +64,7 @@ func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form schema.S
 	if form.IDs {
 		text += " RETURNING " + l.Out(engine.RoleID, "")
 	}
-	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []engine.Step {
+	return &engine.Set{Names: p.names, Steps: func(rows engine.SetRows) []engine.Step {
 		step := engine.Step{SQL: text, Args: p.args(rows)}
 		if !form.IDs {
 			step.Touched = rows.ReportCount
@@ -85,7 +84,7 @@ func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form schema.S
 //   - the position, from 1, of each key that was taken;
 //   - setGuardFailed or setComplete, if that applies;
 //   - 0 for each inserted row, in order, unless the set is complete and no ids are wanted.
-func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
+func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
 	var p setParams
 	id, group, complete := "0", "''", "(SELECT count(*) FROM settle_new) = cardinality(array_positions(ids, NULL))"
 	if form.IDs {
@@ -111,7 +110,7 @@ func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form schema.SetFor
 	if form.Pin != "" {
 		pin = fmt.Sprintf("SELECT count(*) FROM %s, LATERAL (%s) AS p", keys, p.bind(form.Pin))
 	}
-	return &schema.Set{Names: p.names, Steps: func(rows schema.SetRows) []engine.Step {
+	return &engine.Set{Names: p.names, Steps: func(rows engine.SetRows) []engine.Step {
 		args := p.args(rows)
 		steps := []engine.Step{{SQL: text, Args: args, Rows: func(found engine.Rows) error { return readKeyedSet(found, rows, keyParams > 1) }}}
 		if pin != "" {
@@ -129,20 +128,20 @@ const (
 
 // readKeyedSet reports the result of each row. A row that the statement does not account for has
 // lost its key to a transaction that committed while the statement ran.
-func readKeyedSet(found engine.Rows, rows schema.SetRows, grouped bool) error {
+func readKeyedSet(found engine.Rows, rows engine.SetRows, grouped bool) error {
 	var (
 		first      int64
 		key, group string
 		id         any
 	)
-	reported, rest, next := make([]bool, rows.Len), schema.OnceUnseen, 0
+	reported, rest, next := make([]bool, rows.Len), engine.OnceUnseen, 0
 	for into := []any{&first, &key, &group, &id}; found.Next(); {
 		if err := found.Scan(into...); err != nil {
 			return err
 		}
 		switch first {
 		case setGuardFailed:
-			rest = schema.SetSkipped
+			rest = engine.SetSkipped
 		case setComplete:
 			rest = engine.OnceDone
 		case 0:
@@ -175,7 +174,7 @@ type setParams struct {
 
 // bind replaces the parameters in text with columns of s.
 func (p *setParams) bind(text string) string {
-	bound, _ := schema.ReplaceParams(text, func(name string) string {
+	bound, _ := engine.ReplaceParams(text, func(name string) string {
 		if !slices.Contains(p.names, name) {
 			element := "text"
 			for _, other := range []string{"bigint", "bytea"} {
@@ -201,7 +200,7 @@ func (p *setParams) rows(more ...string) string {
 	return "(SELECT " + strings.Join(append(columns, more...), ", ") + ") AS s"
 }
 
-func (p *setParams) args(rows schema.SetRows) []any {
+func (p *setParams) args(rows engine.SetRows) []any {
 	args := make([]any, len(p.names))
 	for i := range args {
 		args[i] = array{&rows, i}
@@ -212,7 +211,7 @@ func (p *setParams) args(rows schema.SetRows) []any {
 // array is one parameter of all rows. pgx encodes it in binary without a copy. It is sent as text
 // by other database/sql drivers, and by pgx in the modes that do not prepare statements.
 type array struct {
-	rows  *schema.SetRows
+	rows  *engine.SetRows
 	param int
 }
 

@@ -8,20 +8,19 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file inserts many rows with one statement.
 
-var _ schema.SetDialect = dialect{}
+var _ engine.SetDialect = dialect{}
 
 // setRows keeps a statement below 999 parameters, the lowest limit that builds of SQLite have.
 // Drivers also take quadratic time to bind parameters.
 const setRows = 32
 
-// SetRules implements schema.SetDialect. An integer id without a DEFAULT clause is the rowid.
-func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (schema.SetRules, error) {
-	rules := schema.SetRules{Bytes: 1 << 20, Guard: "NOT EXISTS (SELECT 1 " + insertHooks(l) + ")", Shares: true}
+// SetRules implements engine.SetDialect. An integer id without a DEFAULT clause is the rowid.
+func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
+	rules := engine.SetRules{Bytes: 1 << 20, Guard: "NOT EXISTS (SELECT 1 " + insertHooks(l) + ")", Shares: true}
 	rows, err := db.Query(ctx, fmt.Sprintf("SELECT %s, EXISTS (SELECT 1 FROM pragma_table_info(?1, nullif(?2, '')) WHERE name = ?3 COLLATE NOCASE AND pk = 1 AND dflt_value IS NULL)",
 		rules.Guard), l.Name, l.Place(), l.ID)
 	if err != nil {
@@ -38,16 +37,16 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 	return rules, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// CompileSet implements schema.SetDialect.
-func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form schema.SetForm) *schema.Set {
-	tuple, names := schema.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
+// CompileSet implements engine.SetDialect.
+func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
+	tuple, names := engine.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
 	head, tail := row.Head()+" SELECT * FROM (VALUES "+tuple, ") WHERE "+form.Guard
 	if form.IDs {
 		tail += " RETURNING " + l.Q(engine.RoleID)
 	}
 	text := func(n int) string { return head + strings.Repeat(", "+tuple, n-1) + tail }
 	full := text(setRows)
-	return &schema.Set{Names: names, Steps: func(rows schema.SetRows) []engine.Step {
+	return &engine.Set{Names: names, Steps: func(rows engine.SetRows) []engine.Step {
 		step := engine.Step{SQL: full, Args: make([]any, 0, rows.Len*len(names))}
 		if rows.Len != setRows {
 			step.SQL = text(rows.Len)
@@ -63,7 +62,7 @@ func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form schema.S
 		}
 		step.Rows = func(found engine.Rows) error {
 			ids, err := rows.ScanIDs(found)
-			slices.SortFunc(ids, schema.CompareIDs) // rowids ascend, but RETURNING promises no order
+			slices.SortFunc(ids, engine.CompareIDs) // rowids ascend, but RETURNING promises no order
 			rows.ReportIDs(ids)
 			return err
 		}
