@@ -66,6 +66,7 @@ func TestControl_RejectsInvalidInput(t *testing.T) {
 		assert.NotEmpty(t, config.Fix)
 		return config.Setting
 	}
+	long := strings.Repeat("k", 256)
 	for l, want := range map[Limit]string{
 		{}:                             "Limit",
 		{By: "tenant", Concurrency: 1}: "By",
@@ -75,7 +76,7 @@ func TestControl_RejectsInvalidInput(t *testing.T) {
 		{Rate: math.NaN()}:             "Rate",
 		{Rate: math.Inf(1)}:            "Rate",
 		{Concurrency: 1, Burst: 5}:     "Burst",
-		{By: ByKey, Key: strings.Repeat("k", 256)}: "Key",
+		{By: ByKey, Key: long}:         "Key",
 	} {
 		assert.Equal(t, want, setting(f.ctl.SetLimit(t.Context(), "jobs", l)), l)
 	}
