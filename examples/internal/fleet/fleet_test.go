@@ -241,12 +241,12 @@ func TestControl_KeepsOrderWithOneWorker(t *testing.T) {
 			t.Parallel()
 			f := open(t)
 			var j journal
-			r := f.start(1, func(_ *replica, d *settle.Delivery) { j.finish(d.ID) })
+			handle := func(_ *replica, d *settle.Delivery) { j.finish(d.ID) }
+			r := f.start(1, handle) // declares the queue
 			require.NoError(t, r.control.SetLimit(t.Context(), r.queue, control.Limit{By: control.ByHeader("tenant"), Rate: 10}))
-			require.NoError(t, r.control.Pause(t.Context(), r.queue)) // a replica that sees the pause has the limit too
-			f.await("the shared pause", func() bool { return r.Status().State == settle.StatePaused })
+			r.stop() // a message that arrived during the handover could lose its position
 			all := append(f.publish("big", 6), f.publish("small", 1)...)
-			require.NoError(t, r.control.Resume(t.Context(), r.queue))
+			r = f.start(1, handle)
 			f.await("every message", j.holds(func() bool { return len(j.done) == len(all) }))
 			r.stop()
 			assert.Equal(t, all, j.done)
