@@ -292,6 +292,27 @@ func TestABusyQueueIsNotTakenForEmpty(t *testing.T) {
 	assert.Equal(t, 3, r.Done)
 }
 
+// A listing waits until a slow server has requeued the dead letters, so the next page finds them.
+func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b, _, dead := deadQueue(t, url, Quorum, 3)
+	// The queue's process stalls once, when the nack arrives.
+	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)),
+		{Name, _} = amqqueue:get_pid(Q),
+		sys:install(Name, {fun(State, Event, _) ->
+			case string:find(io_lib:format("~w", [Event]), "{return,") of nomatch -> State; _ -> timer:sleep(1500), done end
+		end, waiting}).`)
+	began := time.Now()
+	first, next, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{Limit: 2})
+	require.NoError(t, err)
+	assert.GreaterOrEqual(t, time.Since(began), 1500*time.Millisecond, "List returned while the queue was stalled")
+	second, _, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{Limit: 2, After: next})
+	require.NoError(t, err)
+	assert.Len(t, first, 2)
+	assert.Len(t, second, 1)
+}
+
 // What tells the test binary that it is the process to be killed.
 const (
 	killedQueue = "SETTLE_TEST_SEND_BACK"

@@ -276,7 +276,13 @@ func (w *walk) giveBack(ctx context.Context) error {
 		return nil
 	}
 	back := w.stay + w.kept
-	patience := letterIdle + time.Duration(back)*letterBack
+	// A busy server can take seconds to requeue. Other consumers may take the dead letters first, and
+	// then the count never arrives, so the wait is short if there are any.
+	patience := maxIdle
+	if w.hasConsumers {
+		patience = letterIdle
+	}
+	patience += time.Duration(back) * letterBack
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer+patience)
 	defer cancel()
 	at := w.broker.declarer(w.own)
