@@ -61,12 +61,20 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	running := make(chan error, 1)
 	go func() { running <- rt.Run(ctx) }()
 
+	// Wait until the consumer has declared its queue. A quorum queue rejects messages while it starts.
+	for rt.Ready() != nil {
+		select {
+		case err := <-running:
+			return err
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
 	publisher := &rabbit.Publisher{Broker: broker, RoutingKey: orders, ContentType: "application/json"}
 	bodies := []string{
 		`{"ID":1,"Item":"book"}`, `{"ID":2,"Item":"flaky"}`, `{"ID":3,"Item":"broken"}`, `{"ID":4,"Item":"unicorn"}`, `not json`,
 	}
 	for _, body := range bodies {
-		if err := publish(ctx, publisher, settle.Message{Body: []byte(body)}); err != nil {
+		if err := publisher.Publish(ctx, settle.Message{Body: []byte(body)}); err != nil {
 			return err
 		}
 	}
@@ -79,17 +87,6 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	}
 	stop()
 	return <-running
-}
-
-// publish waits until the consumer above has declared the queue.
-func publish(ctx context.Context, p *rabbit.Publisher, m settle.Message) error {
-	for {
-		err := p.Publish(ctx, m)
-		if !errors.Is(err, settle.ErrUnroutable) {
-			return err
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
 }
 
 var (
