@@ -33,12 +33,14 @@ type report struct {
 	printed                 map[test]*strings.Builder   // output of tests that have not ended
 	packages                map[string]*strings.Builder // what is to be said of packages that have not ended: they run side by side
 	skips                   []skip
-	durations               []duration // of top-level tests
+	durations               []duration // of tests without subtests
+	parents                 map[test]bool
 	passed, failed, skipped int
 	missing                 []skip // those that a service should have been there for
 }
 
-// slowest is the number of tests in the list of the slowest. Tests that take less than a second are never listed.
+// slowest is the number of tests in the list of the slowest. Tests that take less than a second are
+// never listed. Neither are tests with subtests: their time can include the wait for a parallel slot.
 const slowest = 15
 
 type duration struct {
@@ -56,6 +58,7 @@ type skip struct {
 func (r *report) read(events io.Reader) error {
 	r.printed = make(map[test]*strings.Builder)
 	r.packages = make(map[string]*strings.Builder)
+	r.parents = make(map[test]bool)
 	lines := bufio.NewReader(events)
 	for {
 		line, err := lines.ReadString('\n')
@@ -83,7 +86,12 @@ func (r *report) line(line string) {
 		r.endPackage(e.Package)
 		return
 	}
-	if top && e.Elapsed >= 1 {
+	for i, c := range e.Test {
+		if c == '/' {
+			r.parents[test{e.Package, e.Test[:i]}] = true
+		}
+	}
+	if e.Elapsed >= 1 && !r.parents[t] {
 		r.durations = append(r.durations, duration{t, e.Elapsed})
 	}
 	switch e.Action {

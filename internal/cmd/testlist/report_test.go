@@ -110,10 +110,11 @@ func TestReport_ListsTheSlowestTestsFirst(t *testing.T) {
 		t,
 		event{"pass", "p", "TestQuick", "", 0.2},
 		event{"pass", "p", "TestSlow", "", 2},
-		event{"pass", "q", "TestSlower/sub", "", 30},
+		event{"pass", "q", "TestSlower/group/sub", "", 30},
+		event{"pass", "q", "TestSlower/group", "", 31},
 		event{"pass", "q", "TestSlower", "", 31.5},
 		event{"pass", "q", "", "", 40},
 	))))
 	r.finish()
-	assert.Equal(t, "slow:   31.5s q TestSlower\nslow:    2.0s p TestSlow\n3 passed, 0 failed, 0 skipped\n", out.String())
+	assert.Equal(t, "slow:   30.0s q TestSlower/group/sub\nslow:    2.0s p TestSlow\n3 passed, 0 failed, 0 skipped\n", out.String())
 }
