@@ -74,8 +74,8 @@ func (g *queueGate) run(ctx context.Context) {
 	}
 }
 
-// dueScopes forgets unused scopes. It returns the scopes that need a sync, the most overdue first,
-// and when the next of the others does.
+// dueScopes forgets unused scopes. It returns up to maxIDs scopes that need a sync, and when the
+// next of the others does.
 func (g *queueGate) dueScopes(now time.Time) (due []*scope, next time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
