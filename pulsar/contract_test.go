@@ -254,6 +254,9 @@ func ordered(s services.Service) map[string]func(testing.TB, settletest.Spec) *s
 	} {
 		all[name] = func(t testing.TB, spec settletest.Spec) *settletest.Queue { return p.queue(t, serverOf(t, s), spec) }
 	}
+	if s == services.Pulsar30 {
+		delete(all, "KeyShared") // the broker can reorder a key in a handover: see docs/pulsar.md
+	}
 	return all
 }
 

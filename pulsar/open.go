@@ -83,7 +83,8 @@ var errBroadcastGap = errors.New("pulsar: broadcast subscription reopened; messa
 func (s *settings) tellWaits() {
 	if major := s.Broker.major.Load(); s.Type == KeyShared && !s.seen() && major > 0 && major < 4 {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New("pulsar: before Pulsar 4.0, a new KeyShared consumer receives nothing until all earlier messages are acknowledged, " +
-			"so one long RetryAfter or parked message stalls new instances; upgrade to 4.0, or keep delays short")})
+			"so one long RetryAfter or parked message stalls new instances, and a rolling deploy can break a key's order; " +
+			"upgrade to 4.0, or keep delays short and use Failover for strict order")})
 	}
 }
 
