@@ -29,7 +29,7 @@ every() { for file in "$scripts"/services/*.sh; do basename "$file" .sh; done; }
 # load SERVICE reads its file; run it in a subshell.
 load() {
   name=$1 home=$cache/services/$1
-  unset -v variable suite port members cluster mapper peers token measured axe conda unavailable plugins advanced # a member is loaded inside its cluster
+  unset -v variable suite port members cluster mapper peers token axe conda unavailable plugins advanced # a member is loaded inside its cluster
   srv=/srv # $home as the server sees it
   [[ -f $scripts/services/$1.sh ]] || die "unknown service \"$1\"; use one of: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090
@@ -44,9 +44,9 @@ load() {
   fi
 }
 
-# fast succeeds if the database that is about to start may skip fsync, and records the answer. Benchmarks (SETTLE_DURABLE)
-# and the servers that tests kill do not. The server runs under eatmydata: its settings stay durable, because settle
-# warns about settings that are not.
+# fast succeeds if the server that is about to start may use settings for tests, and records the answer. Benchmarks
+# (SETTLE_DURABLE) and the servers that tests kill do not. A database then skips fsync by running under eatmydata: its
+# settings stay durable, because settle warns about settings that are not.
 fast() {
   rm -f "$home/fast"
   [[ -z ${SETTLE_DURABLE:-}${conda:-} && $name != *-fault && $name != *-soak ]] && touch "$home/fast"
@@ -78,7 +78,7 @@ up() (
   [[ -z $given && -z ${unavailable:-} ]] || exit 0
   exec {lock}>"$home/lock" && flock "$lock"
   if [[ -n ${SETTLE_DURABLE:-} && -e $home/fast ]] && service_runs; then
-    die "$name is running without fsync, and this run needs durable commits; run make stop first"
+    die "$name is running with settings for tests, which would distort a benchmark; run make stop first"
   fi
   service_start
 )

@@ -1,3 +1,3 @@
 # Pulsar 4.0; it asks for tokens.
-variable=SETTLE_PULSAR_URL version=4.0.7 port=21660 token=yes measured=yes
+variable=SETTLE_PULSAR_URL version=4.0.7 port=21660 token=yes
 source "$scripts/services/kinds/pulsar.sh"

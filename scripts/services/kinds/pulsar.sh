@@ -1,6 +1,6 @@
 # A Pulsar standalone broker from Maven Central, run by the machine's Java. The service's file sets: version, port (it
 # uses port+1 for HTTP, and tells clients of the listener "proxied" to take port+9, where a test puts a proxy),
-# token=yes for one that asks for tokens, and measured=yes for the one of the benchmarks.
+# and token=yes for one that asks for tokens.
 
 # Services of one version share its files.
 service_install() {
@@ -51,7 +51,7 @@ service_start() {
   write_configuration
   # Java's optimizing compiler takes more of the machine than it gives back to tests, and again after each restart.
   local frugal=(-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=128m -XX:+UseSerialGC)
-  [[ -z ${measured:-} ]] || frugal=()
+  fast || [[ -z ${SETTLE_DURABLE:-} ]] || frugal=() # benchmarks get the default settings
   # The memory is bounded: under 192 MB of heap the broker dies or hangs (measured on 4.0.7).
   spawn broker "${place[@]}" "${as_nobody[@]}" java -Xms256m -Xmx512m -XX:MaxDirectMemorySize=256m "${frugal[@]}" "${opens[@]}" -cp '/srv/lib/*' \
     -Dio.netty.tryReflectionSetAccessible=true \
