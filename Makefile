@@ -12,7 +12,7 @@ pulsar_PKGS = ./pulsar/... ./examples/pulsar-...
 pulsar_SERVICES = pulsar
 pulsar_LONG = pulsar-30 pulsar-fault
 
-SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
+SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/control ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
 
 postgres_PKGS = ./sqlq/postgres $(SQL_PKGS) ./examples/sql-... ./examples/orms
 postgres_SERVICES = postgres pgbouncer
@@ -38,7 +38,8 @@ soak_PKGS = ./examples/internal/soak
 soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
-ALL_PKGS = ./sqlq/mysql ./rabbit ./pulsar ./sqlq/postgres ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./cmd/settle work
+ALL_PKGS = ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
+	./settletest ./examples/internal/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
 
 ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
 $(error unknown BACKEND "$(BACKEND)"; use one of: $(BACKENDS))
@@ -49,7 +50,7 @@ SERVICES ?= $(sort $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_SERVICES)))
 LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_LONG)))
 
 # Most tests wait for a server or a timer, so more run concurrently than there are cores.
-PARALLEL ?= -p 3 -parallel 3
+PARALLEL ?= -p 4 -parallel 3
 TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 
