@@ -392,9 +392,9 @@ func TestADelayedRecordIsSentNoSooner(t *testing.T) {
 		p := &script{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		began := time.Now()
-		later := text("later")
-		later.Delay = 300 * time.Millisecond
-		db.record(t, box, later, text("now"))
+		tomorrow, later := text("tomorrow"), text("later")
+		tomorrow.Delay, later.Delay = 24*time.Hour, 300*time.Millisecond
+		db.record(t, box, tomorrow, text("now"), later) // on a busy server, later is already due at the first poll
 		got := p.await(t, 2)
 		assert.Equal(t, []string{"now", "later"}, bodies(got))
 		assert.GreaterOrEqual(t, got[1].at.Sub(began), later.Delay)
