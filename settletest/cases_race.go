@@ -165,6 +165,7 @@ func caseTwoConsumers(c *trial) {
 // retries keeps which consumer had which retry.
 type retries struct {
 	had  sync.Map               // retry: the consumer that had it first
+	last sync.Map               // message name: the consumer that had its latest retry
 	echo atomic.Pointer[string] // a message of which one retry came to two consumers
 }
 
@@ -180,6 +181,9 @@ func (r *retries) by(consumer int, h settle.Handler) settle.Handler {
 			if first, _ := r.had.LoadOrStore(retry{name, d.Attempt}, consumer); first != consumer {
 				r.echo.Store(&name)
 			}
+			r.last.Store(name, consumer)
+		} else if last, retried := r.last.Load(name); retried && last != consumer {
+			r.echo.Store(&name) // the other consumer's ack has reset the broker's count
 		}
 		return h(ctx, d)
 	}

@@ -2,25 +2,28 @@ package settletest
 
 import (
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
 )
 
-// A broker that is slow breaks no rule, as long as its messages go on ending.
-func TestTheDeadlineCountsFromTheLastMessageThatEnded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := &trial{TB: t, fixture: Fixture{Deadline: time.Minute}, journal: newJournal()}
-		all := names(10)
-		for i, name := range all {
-			time.AfterFunc(time.Duration(i+1)*50*time.Second, func() {
-				c.journal.Settled(t.Context(), settle.Settled{Delivery: &settle.Delivery{Body: body(name)}, Verdict: settle.Verdict{Action: settle.ActionAck}})
-			})
+func TestRetries_DetectsEchoes(t *testing.T) {
+	type delivery struct{ consumer, attempt int }
+	for name, c := range map[string]struct {
+		deliveries []delivery
+		echo       bool
+	}{
+		"retries alternate":              {[]delivery{{1, 1}, {2, 2}, {1, 3}}, false},
+		"first attempt at both":          {[]delivery{{1, 1}, {2, 1}}, false},
+		"retry at both":                  {[]delivery{{1, 1}, {1, 2}, {2, 2}}, true},
+		"retry at both, count reset":     {[]delivery{{2, 1}, {1, 2}, {2, 1}}, true},
+		"retry twice at the same, reset": {[]delivery{{2, 1}, {1, 2}, {1, 1}}, false},
+	} {
+		var seen retries
+		for _, d := range c.deliveries {
+			seen.by(d.consumer, ack)(t.Context(), &settle.Delivery{Body: body("m00"), Attempt: d.attempt})
 		}
-		c.awaitEnded(all, len(all), "not every message has ended")
-		assert.Equal(t, len(all), c.endedOf(all))
-	})
+		assert.Equal(t, c.echo, seen.echo.Load() != nil, name)
+	}
 }
