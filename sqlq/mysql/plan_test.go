@@ -198,7 +198,12 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
 		db := fresh(t, s, Options{MaxConns: 3, Poll: 20 * time.Millisecond})
-		c := sqltest.Open(t, newQueue(t, db, table), settle.Registration{})
+		q := newQueue(t, db, table)
+		// The rows are prepared in another table. Inserting them under a polling consumer can take minutes.
+		insertRows(t, db, many, "queue, payload, priority, retry_after", "'main', '', 7, UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+		sqltest.Exec(t, &db.db, "RENAME TABLE jobs TO later")
+		sqltest.Exec(t, &db.db, "CREATE TABLE jobs LIKE later")
+		c := sqltest.Open(t, q, settle.Registration{})
 		var idle sync.WaitGroup
 		defer idle.Wait()
 		ctx, stop := context.WithCancel(t.Context())
@@ -207,15 +212,15 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 		// nextLook returns what the next statements read, and false if there were none.
 		nextLook := func() (read int, looked bool) {
 			before, selects := readSoFar(t, db), status(t, db, "Variable_name = 'Com_select'")
-			for deadline := time.Now().Add(5 * time.Second); !looked && time.Now().Before(deadline); {
+			for deadline := time.Now().Add(services.Patience(5 * time.Second)); !looked && time.Now().Before(deadline); {
 				looked = status(t, db, "Variable_name = 'Com_select'") >= selects+4
 			}
 			return readSoFar(t, db) - before, looked
 		}
 		_, looked := nextLook()
 		require.True(t, looked)
-		insertRows(t, db, many, "queue, payload, priority, retry_after", "'main', '', 7, UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
-		for deadline := time.Now().Add(30 * time.Second); ; {
+		sqltest.Exec(t, &db.db, "RENAME TABLE jobs TO earlier, later TO jobs")
+		for deadline := time.Now().Add(services.Patience(30 * time.Second)); ; {
 			read, looked := nextLook()
 			if looked && read < many {
 				return
@@ -297,6 +302,9 @@ func readSoFar(t *testing.T, db *DB) int {
 // status adds up some counters of the connections of claims, of which db has three at most.
 func status(t *testing.T, db *DB, which string) (sum int) {
 	t.Helper()
+	for _, p := range db.owned {
+		p.SetConnMaxLifetime(0) // the counters of a connection end with it
+	}
 	for range 3 {
 		conn, err := db.db.DB.Conn(t.Context())
 		require.NoError(t, err)
