@@ -50,7 +50,7 @@ SERVICES ?= $(sort $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_SERVICES)))
 LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_LONG)))
 
 # Most tests wait for a server or a timer, so more run concurrently than there are cores.
-PARALLEL ?= -p 4 -parallel 3
+PARALLEL ?= -p 3 -parallel 3
 TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 
