@@ -2,7 +2,6 @@ package pulsar
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -32,11 +31,6 @@ func (s *copiedSchema) Encode(any) ([]byte, error)        { return nil, errEncod
 func (s *copiedSchema) Decode([]byte, any) error          { return errEncoded }
 func (s *copiedSchema) Validate([]byte) error             { return nil }
 func (s *copiedSchema) GetSchemaInfo() *client.SchemaInfo { return &s.info }
-
-// is reports whether it is the same schema.
-func (s *copiedSchema) is(other *client.SchemaInfo) bool {
-	return s.info.Type == other.Type && s.info.Schema == other.Schema
-}
 
 // schemas keeps what was asked for. A version of a schema never changes, unless its topic is deleted, which closes
 // all that is on it.
@@ -106,8 +100,7 @@ func (b *Broker) schema(ctx context.Context, topic string, version []byte) (*cop
 	return found, nil
 }
 
-// label returns the version that a schema has on a topic, and makes it there if need be. It is nil
-// if the topic has so many that it is not found.
+// label returns the version of a schema on a topic, and registers the schema there if needed.
 func (b *Broker) label(ctx context.Context, topic string, schema client.Schema) ([]byte, error) {
 	info := schema.GetSchemaInfo()
 	at := labelAt{topic, info.Schema, info.Type}
@@ -120,7 +113,7 @@ func (b *Broker) label(ctx context.Context, topic string, schema client.Schema) 
 	case known.misfit != nil && time.Now().Before(known.until):
 		return nil, known.misfit
 	}
-	// A producer with the schema is how the library makes one; it does not say which version that is.
+	// A producer creates the topic and registers the schema, but the library does not report the version.
 	seed := newSender(b, client.ProducerOptions{Topic: topic, DisableBatching: true, Schema: schema})
 	seed.seeding = true
 	_, err := seed.ready(ctx)
@@ -128,7 +121,9 @@ func (b *Broker) label(ctx context.Context, topic string, schema client.Schema) 
 	var found label
 	switch {
 	case err == nil:
-		found.version, err = b.find(ctx, topic, info)
+		if found.version, err = b.schemaVersion(ctx, topic, info); err != nil {
+			err = fmt.Errorf("pulsar: get schema version on topic %q: %w", topic, err)
+		}
 	case said(err, wire.IncompatibleSchema, ""):
 		found.misfit, found.until = err, time.Now().Add(misfitFor)
 	}
@@ -156,27 +151,21 @@ func (b *Broker) relabel(ctx context.Context, d *delivery, topic string) ([]byte
 	return b.label(ctx, topic, schema)
 }
 
-// maxVersions bounds how many versions are looked through for one.
-const maxVersions = 256
-
-// find looks a schema up among the versions of a topic, from the latest on.
-func (b *Broker) find(ctx context.Context, topic string, info *client.SchemaInfo) ([]byte, error) {
-	s, err := b.schema(ctx, topic, nil)
-	for range maxVersions {
-		switch {
-		case err != nil:
-			return nil, err
-		case s != nil && s.is(info):
-			return s.version, nil
-		case s == nil || len(s.version) != 8 || binary.BigEndian.Uint64(s.version) == 0:
-			return nil, nil
-		}
-		older := binary.BigEndian.AppendUint64(nil, binary.BigEndian.Uint64(s.version)-1)
-		if s, err = b.schema(ctx, topic, older); s == nil && err == nil {
-			s = &copiedSchema{version: older} // it was deleted
-		}
+// schemaVersion asks the topic's broker for the version of a schema. Searching the topic's versions
+// instead would miss a schema that is being registered concurrently, or is formatted differently.
+func (b *Broker) schemaVersion(ctx context.Context, topic string, info *client.SchemaInfo) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
+	defer cancel()
+	parts, err := b.parts(ctx, topic)
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+	conn, err := b.connectToOwner(ctx, parts[0]) // all partitions share one set of schemas
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return conn.GetOrCreateSchema(parts[0], &wire.Schema{Name: info.Name, Definition: info.Schema, Type: int(info.Type), Properties: info.Properties})
 }
 
 // seedSchemas has the dead-letter topic take the schemas of what is consumed, so that whoever

@@ -285,3 +285,41 @@ func TestSchemasAreMadeAgainWithTheirTopic(t *testing.T) {
 	assert.Equal(t, "second", o.Name)
 	r.stop()
 }
+
+// The broker treats definitions that differ only in formatting as one schema version.
+func TestDeadLetters_UseEquivalentSchemaVersion(t *testing.T) {
+	t.Parallel()
+	for name, partitions := range map[string]int{"non-partitioned": 0, "partitioned": 2} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			v := serverOf(t, services.Pulsar)
+			topic, dead := v.topic(0, subscriptionName), v.topic(partitions, "")
+			for _, definition := range []string{orderTwo, strings.ReplaceAll(orderOne, ",", " , ")} {
+				v.do(http.MethodPost, "schemas/public/default/"+dead+"/schema", map[string]any{"type": "AVRO", "schema": definition, "properties": map[string]string{}})
+			}
+			reader, err := v.raw.Subscribe(client.ConsumerOptions{Topic: dead, SubscriptionName: "reader", Type: client.Shared})
+			require.NoError(t, err)
+			defer reader.Close()
+			v.publishOrders(topic, client.NewAvroSchema(orderOne, nil), "bad")
+			r := run(t, newJournal(), &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName},
+				func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, settle.Options{MaxAttempts: 2, DeadLetter: dead})
+			m, err := reader.Receive(soon(t))
+			require.NoError(t, err)
+			assert.Equal(t, []byte{0, 0, 0, 0, 0, 0, 0, 1}, m.SchemaVersion())
+			r.stop()
+		})
+	}
+}
+
+// The broker stores no version for the bytes schema, so messages must not carry an empty one.
+func TestPublisher_BytesSchemaHasNoVersion(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	topic := v.topic(0, subscriptionName)
+	p := &Publisher{Broker: v.broker(), Topic: topic, Schema: client.NewBytesSchema(nil)}
+	require.NoError(t, p.Publish(soon(t), settle.Message{Body: []byte("raw")}))
+	all, err := v.all(topic)
+	require.NoError(t, err)
+	require.Len(t, all, 1)
+	assert.Nil(t, all[0].SchemaVersion())
+}

@@ -35,6 +35,9 @@ const (
 	commandSchema             = 34
 	commandSchemaResponse     = 35
 	commandAuthChallenge      = 36
+
+	commandGetOrCreateSchema         = 39
+	commandGetOrCreateSchemaResponse = 40
 )
 
 // maxFrame limits a frame that carries a schema, a topic list or a message.

@@ -139,3 +139,34 @@ func (c *Conn) Schema(topic string, version []byte) (*Schema, error) {
 	}
 	return s, nil
 }
+
+// GetOrCreateSchema returns the version of a schema on a topic, and registers the schema if the topic
+// has no equivalent. It returns nil for the bytes schema, which has no versions. The topic must exist,
+// and c must be connected to its broker.
+//
+// Client gap: the library does not report the schema version of a producer. Delete this when it does.
+func (c *Conn) GetOrCreateSchema(topic string, s *Schema) ([]byte, error) {
+	const (
+		requestField, topicField, schemaField                = 1, 2, 3
+		nameField, definitionField, typeField, propertyField = 1, 3, 4, 5
+		keyField, valueField                                 = 1, 2
+
+		codeField, messageField, versionField = 2, 3, 4
+	)
+	schema := message(nil).text(nameField, s.Name).text(definitionField, s.Definition).varint(typeField, uint64(s.Type))
+	for key, value := range s.Properties {
+		schema = schema.bytes(propertyField, message(nil).text(keyField, key).text(valueField, value))
+	}
+	request := message(nil).varint(requestField, requestID).text(topicField, topic).bytes(schemaField, schema)
+	response, _, err := c.roundTrip(commandGetOrCreateSchema, request, commandGetOrCreateSchemaResponse)
+	if err != nil {
+		return nil, err
+	}
+	if response.Varint(codeField) != 0 || response.Has(messageField) {
+		return nil, serverError(response, codeField, messageField)
+	}
+	if version := response.Bytes(versionField); len(version) > 0 {
+		return version, nil
+	}
+	return nil, nil
+}
