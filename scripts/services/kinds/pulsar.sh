@@ -50,8 +50,13 @@ service_start() {
   [[ -z ${token:-} || -e $home/token ]] || make_tokens || die "$name: the tokens could not be made; see $home/tokens.log"
   write_configuration
   # Java's optimizing compiler takes more of the machine than it gives back to tests, and again after each restart.
-  local frugal=(-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=128m -XX:+UseSerialGC)
-  fast || [[ -z ${SETTLE_DURABLE:-} ]] || frugal=() # benchmarks get the default settings
+  # Benchmarks (SETTLE_DURABLE) get the default settings, and refuse a running server that has the file "fast".
+  local frugal=()
+  rm -f "$home/fast"
+  if [[ -z ${SETTLE_DURABLE:-} ]]; then
+    frugal=(-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=128m -XX:+UseSerialGC)
+    touch "$home/fast"
+  fi
   # The memory is bounded: under 192 MB of heap the broker dies or hangs (measured on 4.0.7).
   spawn broker "${place[@]}" "${as_nobody[@]}" java -Xms256m -Xmx512m -XX:MaxDirectMemorySize=256m "${frugal[@]}" "${opens[@]}" -cp '/srv/lib/*' \
     -Dio.netty.tryReflectionSetAccessible=true \
