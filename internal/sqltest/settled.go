@@ -105,8 +105,17 @@ type auditedConsumer struct {
 	b *Books
 }
 
+// Settle replaces the runtime's fixed deadline with one that scales with load: bisecting a full batch
+// takes hundreds of statements. Cancellation still applies.
 func (c auditedConsumer) Settle(ctx context.Context, batch []settle.Settlement) {
-	c.Consumer.Settle(ctx, batch)
+	scaled, cancel := context.WithTimeout(context.WithoutCancel(ctx), Deadline)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() {
+		if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			cancel()
+		}
+	})()
+	c.Consumer.Settle(scaled, batch)
 	for i := range batch {
 		c.b.Settle(batch[i].Delivery, batch[i].Err)
 	}
