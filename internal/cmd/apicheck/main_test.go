@@ -25,6 +25,13 @@ type hidden struct{}
 func (hidden) Name() string { return "" }
 
 func New[T any](o Options, v T) *hidden { return nil }
+
+func First(all func(func(int) bool)) int {
+	for n := range all {
+		return n
+	}
+	return 0
+}
 `
 
 func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -139,8 +140,12 @@ func (w *writer) signature(f *file, fn *types.Func) string {
 // typeText returns t as source text and declares the named types in it.
 func (w *writer) typeText(f *file, t types.Type) string {
 	w.follow(t)
-	return types.TypeString(t, f.qualify)
+	return generatedName.ReplaceAllString(types.TypeString(t, f.qualify), "_")
 }
+
+// generatedName matches the names that the compiler gives to the unnamed results of a function that
+// returns from a loop over an iterator.
+var generatedName = regexp.MustCompile(`#rv\d+`)
 
 func (w *writer) follow(t types.Type) {
 	switch t := t.(type) {
