@@ -1,0 +1,138 @@
+package history
+
+import "slices"
+
+// This file has the rules for attempt counts and delays.
+
+// checkAttempts compares each attempt number, and each dead letter that no handler asked for, with
+// the attempts that the message may have spent until then.
+func checkAttempts(h *History, report report) {
+	for _, m := range h.messages {
+		for _, at := range m.events {
+			spent := h.Events[at].Attempt - 1
+			if h.Events[at].Kind == Dead && !h.deadOnPurpose(m, at) {
+				spent = h.MaxAttempts
+			}
+			if spent <= 0 {
+				continue
+			}
+			if allowed := h.chargeable(m, at); spent > allowed {
+				report(h.story(m, at), "message %d has spent %d attempts, but at most %d are explained", m.id, spent, allowed)
+				break
+			}
+		}
+	}
+}
+
+// lifeStart returns the position from which the attempts of m count at a later position.
+func (h *History) lifeStart(m *message, at int) int {
+	start := m.published
+	if h.mayDuplicate(m, at) { // another copy may have kept its count
+		return start
+	}
+	for _, i := range m.events {
+		if i < at && h.Events[i].Kind == Redrive {
+			start = i
+		}
+	}
+	return start
+}
+
+// deadOnPurpose reports whether a handler dead-lettered m, or a router did after the grace period.
+func (h *History) deadOnPurpose(m *message, at int) bool {
+	refused, from := h.first(m, Refuse), h.lifeStart(m, at)
+	return slices.ContainsFunc(m.events, func(i int) bool {
+		e := &h.Events[i]
+		return i > from && i < at && (e.Kind == Return && (e.Outcome == DeadLetter || e.Outcome == Drop && h.KeepsDrops) ||
+			e.Kind == Refuse && e.At.Sub(h.Events[refused].At) >= h.UnknownGrace*9/10)
+	})
+}
+
+// chargeable returns the most attempts that m may have spent before a position.
+func (h *History) chargeable(m *message, at int) int {
+	from, n := h.lifeStart(m, at), 0
+	for _, i := range m.events {
+		// A lease can end before its row reaches a handler.
+		if e := &h.Events[i]; i > from && e.Kind == Settled && e.Err != "" {
+			n++
+		}
+	}
+	for _, r := range m.runs {
+		commitFailed := h.outcome(r) == Ack && h.verdict(r) != "" && h.verdict(r) != Ack
+		if r.start > from && r.start < at && !h.fenced(r) && (h.outcome(r).failure() || commitFailed) {
+			n++
+		}
+	}
+	waitedAhead := false
+	for _, f := range h.faults {
+		switch {
+		case !h.overlaps(f, from, at):
+		case f.kind == Cut, f.kind == Lost:
+			n += h.OutageCost
+		case h.CrashCost == CrashIsFree:
+		// Only a crash in a handler shows that no worker was about to take the message.
+		case h.CrashCost == CrashCostsAll, f.kind == Kill, !f.busy, h.heldBy(m, f):
+			n++
+		case h.CrashCost == CrashCostsAhead && !waitedAhead:
+			n, waitedAhead = n+1, true
+		}
+	}
+	return n
+}
+
+// heldBy reports whether a handler of the process that died had m, and it was not settled.
+func (h *History) heldBy(m *message, f fault) bool {
+	return slices.ContainsFunc(m.runs, func(r *run) bool { return r.process == h.processes[f.process] && r.settled == never })
+}
+
+// checkBounded finds a handler call above the attempt limit, and a failure that was not counted.
+func checkBounded(h *History, report report) {
+	for _, m := range h.messages {
+		for i, r := range m.runs {
+			attempt := h.Events[r.start].Attempt
+			if attempt > h.MaxAttempts {
+				report(h.story(m, r.start), "message %d reached a handler in attempt %d of %d", m.id, attempt, h.MaxAttempts)
+			}
+			if i == 0 || h.ResetsAttempts || h.mayDuplicate(m, r.start) || h.fenced(r) {
+				continue
+			}
+			before := m.runs[i-1]
+			if h.verdict(before) == Retry && attempt <= h.Events[before.start].Attempt && h.lifeStart(m, r.start) < before.start {
+				report(h.story(m, r.start), "a failure of message %d was not counted", m.id)
+			}
+		}
+	}
+}
+
+// checkDelays finds a handler call before the delay of the message, its retry or its snooze is over.
+func checkDelays(h *History, report report) {
+	for _, m := range h.messages {
+		from := m.published
+		for _, r := range m.runs {
+			if asked := h.event(from); from < r.start && asked.Delay > 0 && !h.fenced(r) {
+				if waited := h.Events[r.start].At.Sub(asked.At); waited < asked.Delay && !h.excusedEarly(m, from, r.start) {
+					report(h.story(m, r.start), "message %d started after %v instead of %v", m.id, waited, asked.Delay)
+				}
+			}
+			from = never
+			if verdict := h.verdict(r); verdict == Retry || verdict == Snooze {
+				from = r.returned
+			}
+		}
+	}
+}
+
+// excusedEarly reports whether one of the manual's exceptions applies to the delay that was asked
+// for at from. A redrive or a second copy has no delay, and all other exceptions are reported.
+func (h *History) excusedEarly(m *message, from, start int) bool {
+	asked := &h.Events[from]
+	if asked.Kind == Publish {
+		return false
+	}
+	if h.mayDuplicate(m, start) || h.lifeStart(m, start) > from {
+		return true
+	}
+	// The report can follow the redelivery to another process.
+	reported := h.Events[from:min(h.afterRounds(start, aftermath), len(h.Events))]
+	return h.Broker && slices.ContainsFunc(reported, func(e Event) bool { return e.Kind == Early && e.Process == asked.Process })
+}

@@ -1,0 +1,102 @@
+package history
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Violation is one breach of a rule.
+type Violation struct {
+	Rule    string
+	Problem string
+	Events  []Event // the events that show it
+}
+
+// String formats the violation with one line per event.
+func (v Violation) String() string {
+	lines := []string{v.Rule + ": " + v.Problem}
+	for _, e := range v.Events {
+		lines = append(lines, "    "+e.String())
+	}
+	return strings.Join(lines, "\n")
+}
+
+// report receives a breach: the positions of its evidence, and a description.
+type report func(evidence []int, format string, args ...any)
+
+// rules are the checks, each named after the guarantee that it verifies.
+var rules = []struct {
+	name  string
+	check func(*History, report)
+}{
+	{"only accepted messages run", checkAccepted},
+	{"every message ends", checkEnds},
+	{"a message ends once", checkEndsOnce},
+	{"an effect happens once", checkEffects},
+	{"only failures spend attempts", checkAttempts},
+	{"retries are bounded", checkBounded},
+	{"no delivery is early", checkDelays},
+	{"order holds", checkOrder},
+	{"one job per key runs", checkExclusion},
+	{"only duplicates are skipped", checkDuplicates},
+	{"the last debounced value runs last", checkDebounce},
+	{"the concurrency limit holds", checkConcurrency},
+	{"the rate limit holds", checkRate},
+	{"a pause holds", checkPause},
+	{"ready work is not starved", checkProgress},
+}
+
+// Bounds of a report. One defect often breaks a rule for many messages.
+const (
+	maxPerRule  = 3
+	maxEvidence = 16
+)
+
+// Check applies every rule to a finished history, and returns the first violations of each.
+func (h *History) Check() []Violation {
+	var all []Violation
+	for _, rule := range rules {
+		found := 0
+		rule.check(h, func(evidence []int, format string, args ...any) {
+			if found++; found > maxPerRule {
+				return
+			}
+			v := Violation{Rule: rule.name, Problem: fmt.Sprintf(format, args...)}
+			evidence = slices.Compact(slices.Sorted(slices.Values(evidence)))
+			evidence = slices.DeleteFunc(evidence, func(at int) bool { return at == never })
+			for _, at := range evidence[max(0, len(evidence)-maxEvidence):] {
+				v.Events = append(v.Events, h.Events[at])
+			}
+			all = append(all, v)
+		})
+	}
+	return all
+}
+
+// story returns the events of m up to a position, with the faults in that time.
+func (h *History) story(m *message, to int) []int {
+	positions := slices.DeleteFunc(slices.Clone(m.events), func(at int) bool { return at > to })
+	for _, f := range h.faults {
+		if h.overlaps(f, m.published, to) {
+			positions = append(positions, f.from)
+		}
+	}
+	return positions
+}
+
+// groupBy returns the items for each key except the empty one, in their order.
+func groupBy[T any](items []T, key func(T) string) [][]T {
+	var groups [][]T
+	index := map[string]int{"": -1}
+	for _, item := range items {
+		k := key(item)
+		if _, known := index[k]; !known {
+			index[k], groups = len(groups), append(groups, nil)
+		}
+		if i := index[k]; i >= 0 {
+			groups[i] = append(groups[i], item)
+		}
+	}
+	return groups
+}

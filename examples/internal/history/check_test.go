@@ -1,0 +1,222 @@
+package history
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// parse builds a history from statements that are separated by semicolons. A statement is a kind or
+// one of the shorthands below, an optional message id, and fields such as p=2 or o=ack. Each event
+// takes a millisecond. Process 1 is up from the beginning, after any leading limit.
+//
+//	put ID       publish, accepted
+//	run ID       start, return, settled; the outcome is ack unless o= sets it
+//	end ID       return, settled
+//	limit        change, changed
+//	rounds N     N ticks
+//	wait DURATION
+func parse(t *testing.T, m Model, text string) *History {
+	shorthands := map[string][]Kind{"put": {Publish, Accepted}, "run": {Start, Return, Settled}, "end": {Return, Settled}, "limit": {Change, Changed}}
+	m.MaxAttempts, m.Capacity, m.OutageCost = 3, 1, 1
+	h, now := New(m), time.Unix(0, 0)
+	for statement := range strings.SplitSeq(text, ";") {
+		words := strings.Fields(statement)
+		if words[0] != "limit" && h.processes[1] == nil {
+			h.Append(Event{Kind: Up, Process: 1})
+		}
+		e := parseFields(t, words[1:])
+		kinds := shorthands[words[0]]
+		switch {
+		case words[0] == "wait":
+			now = now.Add(e.Delay)
+		case words[0] == "rounds":
+			kinds, e.ID = slices.Repeat([]Kind{Tick}, e.ID), 0
+		case kinds == nil:
+			kinds = []Kind{Kind(words[0])}
+		}
+		for _, kind := range kinds {
+			now = now.Add(time.Millisecond)
+			e := e
+			e.Kind, e.At = kind, now
+			if kind == Settled && e.Outcome.failure() {
+				e.Outcome = Retry
+			}
+			if !slices.Contains([]Kind{Start, Return, Settled, Refuse}, kind) {
+				e.Attempt = 0
+			}
+			h.Append(e)
+		}
+	}
+	return h
+}
+
+func parseFields(t *testing.T, words []string) Event {
+	e := Event{Process: 1, Attempt: 1, Outcome: Ack, Count: 1, Message: &Message{Scope: "queue"}, Limit: new(Limit)}
+	for _, word := range words {
+		name, value, _ := strings.Cut(word, "=")
+		n, _ := strconv.Atoi(value)
+		switch name {
+		case "p":
+			e.Process = n
+		case "a":
+			e.Attempt = n
+		case "o":
+			e.Outcome = Outcome(value)
+		case "err":
+			e.Err = value
+		case "count":
+			e.Count = n
+		case "sees":
+			e.Visible = []int{n}
+		case "batch":
+			e.Batch = int64(n)
+		case "key":
+			e.Message.Key = value
+		case "scope":
+			e.Message.Scope = value
+		case "unique":
+			e.Message.UniqueKey = value
+		case "concurrency":
+			e.Limit.Concurrency = n
+		case "rate":
+			e.Limit.Rate = float64(n)
+		case "paused":
+			e.Limit.Paused = true
+		default:
+			var err error
+			if e.ID == 0 && strings.Trim(word, "0123456789") == "" {
+				e.ID, err = strconv.Atoi(word)
+				e.Delivery, e.Batch = int64(e.ID), int64(e.ID)
+			} else {
+				e.Delay, err = time.ParseDuration(word)
+			}
+			require.NoError(t, err, word)
+		}
+	}
+	return e
+}
+
+// doctored lists histories with a gap. The first filling breaks no rule, and the second breaks
+// exactly the named one.
+var doctored = []struct {
+	rule, name    string
+	model         Model
+	history       string
+	sound, broken string
+}{
+	{"only accepted messages run", "rolled back", Model{}, "publish 1; %s 1; run 1", "accepted", "aborted"},
+	{"only accepted messages run", "never published", Model{}, "%s; run 1", "publish 1", "info"},
+	{"every message ends", "lost", Model{}, "put 1; run 1 o=retry; %s", "run 1 a=2", "info"},
+	{"every message ends", "dropped by the runtime", Model{}, "put 1; %s; settled 1 o=drop", "cancel 1", "info"},
+	{"every message ends", "missing dead letter", Model{}, "put 1; run 1 o=dead-letter; %s", "dead 1", "info"},
+	{"every message ends", "lost in a redrive", Model{}, "put 1; run 1 o=dead-letter; dead 1; redrive 1; %s", "run 1", "info"},
+	{"every message ends", "missing effect", Model{Effects: TxEffects}, "put 1; run 1; %s", "effect 1", "info"},
+	{"every message ends", "last debounced value", Model{Unique: Debounce}, "put 1 unique=x; put 2 unique=x; run %s", "2", "1"},
+	{"a message ends once", "table", Model{}, "put 1; run 1; cut; heal; start 1; return 1; settled 1 %s", "err=lost", ""},
+	{"a message ends once", "broker", Model{Broker: true}, "put 1; run 1; %s; run 1", "lost", "info"},
+	{"a message ends once", "cancelled", Model{}, "put 1; start 1; cancel 1; cancelled 1; return 1; settled 1 %s", "o=drop", ""},
+	{"an effect happens once", "twice", Model{Effects: InboxEffects}, "put 1; run 1; effect 1 count=%s", "1", "2"},
+	{"an effect happens once", "without an ack", Model{Effects: TxEffects}, "put 1; run 1 o=%s; effect 1", "ack", "drop"},
+	{"only failures spend attempts", "snooze", Model{}, "put 1; run 1 o=%s; run 1 a=2", "retry", "snooze"},
+	{"only failures spend attempts", "graceful stop", Model{CrashCost: CrashCostsAll}, "put 1; %s; down; run 1 p=2 a=2", "kill", "stop"},
+	{"only failures spend attempts", "row lock", Model{}, "put 1; start 1; kill; down; run 1 p=2 a=%s", "1", "2"},
+	{"only failures spend attempts", "redrive", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=dead-letter; dead 1; redrive 1; run 1 a=%s", "1", "2"},
+	{"only failures spend attempts", "dead letter", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; %s; dead 1", "run 1 a=3 o=panic", "info"},
+	{"only failures spend attempts", "unknown type", Model{UnknownGrace: time.Second}, "put 1; refuse 1; wait %s; refuse 1; dead 1", "1s", "100ms"},
+	{
+		"only failures spend attempts", "claimed ahead",
+		Model{CrashCost: CrashCostsAhead},
+		"put 1; put 2; start 1; crash; down; start 1 p=2 a=2; crash p=2; down p=2; run 1 p=3 a=3; run 2 p=3 a=%s", "2", "3",
+	},
+	{"retries are bounded", "not counted", Model{}, "put 1; run 1 o=retry; run 1 a=%s", "2", "1"},
+	{"retries are bounded", "above the limit", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; run 1 a=3 o=retry; %s", "dead 1", "run 1 a=4"},
+	{"no delivery is early", "delayed message", Model{}, "put 1 1s; wait %s; run 1", "1s", "900ms"},
+	{"no delivery is early", "panic", Model{}, "put 1; run 1 o=panic 1s; wait %s; run 1 a=2", "1s", "1ms"},
+	{"no delivery is early", "delay in the process", Model{Broker: true}, "put 1; run 1 o=snooze 1s; %s; run 1", "early", "info"},
+	{"order holds", "failure", Model{Order: FIFO}, "put 1 key=k; put 2 key=k; run 1 o=%s; run 2; run 1 a=2", "retry-after", "retry"},
+	{"order holds", "unknown type", Model{Order: FIFO}, "put 1 key=k; put 2 key=%s; refuse 1; run 2; run 1", "other", "k"},
+	{"order holds", "strict", Model{Order: StrictFIFO}, "put 1 key=k; put 2 key=k; run 1 o=snooze; %s", "run 1; run 2", "run 2; run 1"},
+	{"order holds", "handover", Model{Order: HandoverOrder}, "put 1 key=k; put 2 key=k; %s; down; run 2 p=2; run 1 p=2", "kill", "stop"},
+	{"one job per key runs", "FIFO", Model{Order: FIFO}, "put 1 key=k; put 2 key=k; start 1; run 2 p=2; end 1 %s", "err=lost", ""},
+	{"one job per key runs", "lane", Model{Lane: true}, "put 1 key=k; put 2 key=k; start 1; run 2 p=%s; end 1", "2", "1"},
+	{
+		"one job per key runs", "cancelled unique job",
+		Model{Unique: UniqueUntilDone},
+		"put 1 unique=x; start 1; cancel 1; cancelled 1; put 2 unique=x; %s", "end 1 o=drop; run 2", "run 2; end 1 o=drop",
+	},
+	{"only duplicates are skipped", "free key", Model{Unique: UniqueUntilDone}, "put 1 unique=x; %s", "publish 2 unique=x; duplicate 2; run 1", "run 1; publish 2 unique=x; duplicate 2"},
+	{"only duplicates are skipped", "running job", Model{Unique: UniqueWhileWaiting}, "put 1 unique=x; %s; end 1", "publish 2 unique=x; duplicate 2; start 1", "start 1; publish 2 unique=x; duplicate 2"},
+	{"only duplicates are skipped", "within the period", Model{Unique: UniqueForPeriod}, "put 1 unique=x; run 1; put 2 unique=%s; run 2", "y", "x"},
+	{"the last debounced value runs last", "retry", Model{Unique: Debounce}, "put 1 unique=x; run 1 o=retry; put 2 unique=x; %s", "run 1 a=2; run 2", "run 2; run 1 a=2"},
+	{"the concurrency limit holds", "scopes", Model{}, "limit concurrency=1; put 1; put 2 scope=%s; start 1; run 2 p=2; end 1", "other", "queue"},
+	{"the concurrency limit holds", "batch", Model{}, "limit concurrency=1; put 1; put 2; start 1; run 2 batch=%s; end 1", "1", "2"},
+	{"the concurrency limit holds", "lowered", Model{}, "limit concurrency=2; put 1; put 2; limit concurrency=1; rounds %s; start 1; run 2; end 1", "24", "25"},
+	{
+		"the concurrency limit holds", "until the commit",
+		Model{Effects: TxEffects},
+		"limit concurrency=1; put 1; put 2; start 1; return 1; start 2; read 2 %s; settled 1; end 2; effect 1; effect 2", "sees=1", "",
+	},
+	{"the rate limit holds", "window", Model{}, "limit rate=1; put 1; put 2; put 3; run 1; run 2; wait %s; run 3", "1s", "1ms"},
+	{"a pause holds", "late start", Model{}, "put 1; limit paused; rounds %s; run 1", "24", "25"},
+	{"ready work is not starved", "stall", Model{}, "put 1; rounds %s; run 1", "99", "101"},
+	{"ready work is not starved", "effect seen late", Model{Effects: TxEffects}, "put 1; %s; effect 1", "run 1; rounds 200", "rounds 200; run 1"},
+	{"ready work is not starved", "pause", Model{}, "put 1; limit %s; rounds 200; limit; run 1", "paused", ""},
+	{"ready work is not starved", "other scope", Model{Fair: true}, "put 1 scope=%s; put 2; rounds 60; run 1; rounds 60; run 2", "queue", "other"},
+}
+
+func TestCheck_FindsDoctoredHistories(t *testing.T) {
+	tested := map[string]bool{}
+	for _, c := range doctored {
+		tested[c.rule] = true
+		t.Run(c.rule+"/"+c.name, func(t *testing.T) {
+			assert.Empty(t, parse(t, c.model, fmt.Sprintf(c.history, c.sound)).Check())
+			violations := parse(t, c.model, fmt.Sprintf(c.history, c.broken)).Check()
+			require.NotEmpty(t, violations)
+			for _, v := range violations {
+				assert.Equal(t, c.rule, v.Rule, "%v", v)
+				assert.NotEmpty(t, v.Events)
+			}
+		})
+	}
+	for _, rule := range rules {
+		assert.True(t, tested[rule.name], "no doctored history for %q", rule.name)
+	}
+}
+
+func TestRounds_WaitForEveryLiveProcess(t *testing.T) {
+	h := parse(t, Model{}, "up p=2; rounds 5; rounds 1 p=2; rounds 5")
+	assert.Equal(t, 1, h.Rounds())
+	assert.Equal(t, 3, parse(t, Model{}, "up p=2; rounds 5; kill p=2; rounds 3").Rounds())
+}
+
+func TestJournal_ReadsEachCompleteEventOnce(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "journal")
+	reader, err := Open(path, 0)
+	require.NoError(t, err)
+	defer reader.Close()
+	writer, err := Open(path, 7)
+	require.NoError(t, err)
+	defer writer.Close()
+	h := New(Model{})
+	read := func(text string) {
+		_, err := writer.file.WriteString(text)
+		require.NoError(t, err)
+		require.NoError(t, reader.ReadInto(h))
+	}
+
+	writer.Record(Event{Kind: Tick})
+	read(`{"Kind":`)
+	require.Len(t, h.Events, 1)
+	assert.Equal(t, 7, h.Events[0].Process)
+	read(`"cut"}` + "\n")
+	require.Len(t, h.Events, 2)
+	assert.Equal(t, Cut, h.Events[1].Kind)
+}

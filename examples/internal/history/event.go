@@ -1,0 +1,133 @@
+// Package history records what happens to the messages of one queue, and checks that record against
+// docs/guarantees.md. The history checker and the soak test use it.
+//
+// All processes of a test append events to one [Journal]. A [History] indexes the events, and
+// [History.Check] applies the rules, which are pure functions of the events and the [Model].
+//
+// The order of events is the order in the journal. An event is written before or after its action,
+// whichever keeps the rules free of false alarms; each [Kind] says which.
+package history
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Kind is the type of an event.
+type Kind string
+
+// Events of publishers and operators.
+const (
+	Publish   Kind = "publish"   // before the call; without one of the next three, the result is unknown
+	Accepted  Kind = "accepted"  // after the message was confirmed or committed
+	Duplicate Kind = "duplicate" // after the message was skipped because of its unique key
+	Aborted   Kind = "aborted"   // after the transaction rolled back
+	Cancel    Kind = "cancel"    // before the call
+	Cancelled Kind = "cancelled" // after the call succeeded
+	Dead      Kind = "dead"      // after the message was seen in the dead-letter queue
+	Redrive   Kind = "redrive"   // before the call
+	Effect    Kind = "effect"    // after Count committed writes of the message's handler were seen
+	Change    Kind = "change"    // before the queue's limit and pause are set to Limit
+	Changed   Kind = "changed"   // after the call succeeded
+)
+
+// Events of workers.
+const (
+	Start   Kind = "start"   // after the handler was called
+	Read    Kind = "read"    // after the handler's transaction read the committed effects
+	Return  Kind = "return"  // before the handler returns or panics
+	Refuse  Kind = "refuse"  // before a router gets a job whose type it lacks
+	Settled Kind = "settled" // after the settlement succeeded or finally failed
+	Early   Kind = "early"   // after the runtime reported that delays end early
+	Tick    Kind = "tick"    // after a job of the process's probe queue started; see History.Rounds
+)
+
+// Events of processes and the network.
+const (
+	Up    Kind = "up"    // before a process starts
+	Stop  Kind = "stop"  // before a graceful shutdown
+	Kill  Kind = "kill"  // before kill -9
+	Crash Kind = "crash" // before a handler kills its own process
+	Down  Kind = "down"  // after a process has ended
+	Cut   Kind = "cut"   // before an outage begins
+	Heal  Kind = "heal"  // after the outage is over
+	Lost  Kind = "lost"  // after a worker lost its session
+	Info  Kind = "info"  // context for the reader, which no rule uses
+)
+
+// Outcome is the result of a handler in a Return event, or the action in a Settled event.
+type Outcome string
+
+// The outcomes. The first six equal the names of settle's actions.
+const (
+	Ack        Outcome = "ack"
+	Drop       Outcome = "drop"
+	DeadLetter Outcome = "dead-letter"
+	Retry      Outcome = "retry" // an immediate retry, or an error of a typed job
+	Snooze     Outcome = "snooze"
+	Release    Outcome = "release"
+	RetryAfter Outcome = "retry-after" // settle.RetryAfter from a handler without a type
+	Panic      Outcome = "panic"
+)
+
+func (o Outcome) failure() bool { return o == Retry || o == RetryAfter || o == Panic }
+
+func (o Outcome) final() bool { return o == Ack || o == Drop || o == DeadLetter }
+
+// Event is one entry of a journal. Each kind uses only some fields.
+type Event struct {
+	Kind     Kind
+	At       time.Time
+	Process  int           `json:",omitempty"`
+	ID       int           `json:",omitempty"` // the message; ids start at 1 and grow in publishing order
+	Delivery int64         `json:",omitempty"` // identifies one delivery within its process
+	Batch    int64         `json:",omitempty"` // the first delivery of the same handler call
+	Attempt  int           `json:",omitempty"`
+	Outcome  Outcome       `json:",omitempty"`
+	Delay    time.Duration `json:",omitempty"` // the shortest time until the next delivery
+	Err      string        `json:",omitempty"` // why the handler was cancelled or the settlement failed
+	Note     string        `json:",omitempty"`
+	Count    int           `json:",omitempty"`
+	Visible  []int         `json:",omitempty"` // the messages whose effects a Read saw
+	Message  *Message      `json:",omitempty"`
+	Limit    *Limit        `json:",omitempty"`
+}
+
+// Message holds the properties of a published message that the rules depend on.
+type Message struct {
+	Key       string `json:",omitempty"` // the ordering key
+	Scope     string `json:",omitempty"` // messages with the same scope share an allowance of the limit
+	UniqueKey string `json:",omitempty"`
+	Relayed   bool   `json:",omitempty"` // sent through an outbox, so it can be late or duplicated
+}
+
+// Limit is the shared state of the queue. It applies to each scope, and zero means no limit.
+type Limit struct {
+	Concurrency int     `json:",omitempty"`
+	Rate        float64 `json:",omitempty"`
+	Burst       int     `json:",omitempty"`
+	Paused      bool    `json:",omitempty"`
+}
+
+// String formats the event as one line of a report.
+func (e Event) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s %-9s", e.At.Format("15:04:05.000"), e.Kind)
+	add := func(present bool, name string, value any) {
+		if present {
+			fmt.Fprintf(&b, " %s=%+v", name, value)
+		}
+	}
+	add(e.ID != 0, "message", e.ID)
+	add(e.Process != 0, "process", e.Process)
+	add(e.Attempt != 0, "attempt", e.Attempt)
+	add(e.Outcome != "", "outcome", e.Outcome)
+	add(e.Delay != 0, "delay", e.Delay)
+	add(e.Count != 0, "count", e.Count)
+	add(e.Message != nil, "with", e.Message)
+	add(e.Limit != nil, "limit", e.Limit)
+	add(e.Err != "", "err", e.Err)
+	add(e.Note != "", "note", e.Note)
+	return b.String()
+}

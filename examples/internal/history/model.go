@@ -1,0 +1,76 @@
+package history
+
+import "time"
+
+// Model states what the manual promises for one configuration.
+type Model struct {
+	MaxAttempts int
+	// Capacity is the most messages that one process handles concurrently: workers times batch size.
+	Capacity int
+	// Broker means that a crash or an outage can duplicate a message, even after its settlement.
+	Broker bool
+	// DuplicatesRetries means that the server can deliver a retry twice without any fault.
+	DuplicatesRetries bool
+	// ResetsAttempts means that the attempt count can start again, for example when a consumer leaves.
+	ResetsAttempts bool
+	// KeepsDrops means that the server moves dropped messages to the dead-letter queue.
+	KeepsDrops bool
+	// CrashCost selects the messages that lose an attempt when their process dies.
+	CrashCost CrashCost
+	// OutageCost is the most attempts that one outage takes from a message.
+	OutageCost int
+	Order      Order
+	// Lane means that one process never runs two messages with the same key concurrently.
+	Lane    bool
+	Effects Effects
+	Unique  Unique
+	// Fair means that a scope at its limit does not hold up the other scopes.
+	Fair bool
+	// UnknownGrace is how long a job of an unknown type is safe after its first refusal.
+	UnknownGrace time.Duration
+}
+
+// CrashCost is a set of messages that lose an attempt in a crash.
+type CrashCost int
+
+// The values of CrashCost.
+const (
+	CrashIsFree       CrashCost = iota // none
+	CrashCostsClaimed                  // those claimed for a worker
+	CrashCostsAhead                    // those, and a row that is claimed ahead, at most once
+	CrashCostsAll                      // all that the process has prefetched
+)
+
+// Order is the promised order of the messages with one key.
+type Order int
+
+// The values of Order. Each promises more than the one before.
+const (
+	Unordered     Order = iota
+	ArrivalOrder        // first deliveries start in order while nothing disturbs the one process
+	HandoverOrder       // also across graceful restarts and pauses
+	FIFO                // also across faults and failures; only RetryAfter and Snooze lose the position
+	StrictFIFO          // always
+)
+
+// Effects selects how handlers write to a database.
+type Effects int
+
+// The values of Effects.
+const (
+	NoEffects    Effects = iota
+	InboxEffects         // the write commits before the ack
+	TxEffects            // the write commits with the ack
+)
+
+// Unique is the scope of the unique keys.
+type Unique int
+
+// The values of Unique.
+const (
+	NotUnique       Unique = iota
+	UniqueUntilDone        // the default scope
+	UniqueWhileWaiting
+	UniqueForPeriod // a period longer than the test
+	Debounce
+)
