@@ -38,7 +38,7 @@ type place struct {
 	line       *faults.Line // all connections of the service; nil: there are none
 	faults     []fault
 	close      func()
-	book       book
+	workload   *workload
 }
 
 // fault begins and ends. Both return when that is done, and end leaves a server that works.
@@ -252,7 +252,7 @@ type queue interface {
 
 // table makes the queue and its dead letters, two groups of one table.
 func (p *place) table(t *testing.T, name string, of func(sqlq.Table) queue) {
-	q := of(sqlq.Standard(name, "main"))
+	q := of(sqlq.Standard(name, p.name))
 	require.NoError(t, q.CreateTable(t.Context()))
 	p.source, p.publisher, p.dead = q, q, of(sqlq.Standard(name, p.deadLetter))
 }

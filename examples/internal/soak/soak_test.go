@@ -1,5 +1,5 @@
-// Package soak runs one service on all brokers at once, for long, while everything that can happen to servers
-// happens to them in random order, and counts every message by its number.
+// Package soak runs one service on all backends for a long time, injects faults in random order, and
+// applies the rules of package history to each backend's record.
 //
 //	SETTLE_TEST_ALL=1 go test -v ./examples/internal/soak
 //
@@ -11,7 +11,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -29,6 +28,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/examples/internal/history"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -51,7 +51,6 @@ const (
 	calm          = 2 * time.Second       // at least, between two faults
 	recovery      = 5 * time.Minute       // for all that is left, once the faults are over
 	maxGrowth     = 16 << 20              // bytes of heap between the first fifth and the end
-	maxIdle       = 10                    // attempts that outages may take from one message: a usual cap; one or two are seen
 )
 
 func TestSoak(t *testing.T) {
@@ -71,11 +70,13 @@ func TestSoak(t *testing.T) {
 	t.Logf("%v with %s=%d", length, seedVariable, seed)
 
 	places := open(t)
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: time.Minute, DrainTimeout: 10 * time.Second}
+	observer := journals{}
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), Observer: observer, StartTimeout: time.Minute, DrainTimeout: 10 * time.Second}
 	for _, p := range places {
-		p.book.place = p.name
-		rt.Handle(p.source, p.book.handle, settle.Options{Workers: 4, MaxAttempts: 1000, DeadLetter: p.deadLetter})
-		rt.Handle(p.dead, p.book.bury, settle.Options{})
+		p.workload = newWorkload(t, p.source.Place().Broker)
+		observer[p.source.Name()] = p.workload.journal
+		rt.Handle(p.source, p.workload.handle, settle.Options{Workers: workers, MaxAttempts: maxAttempts, DeadLetter: p.deadLetter})
+		rt.Handle(p.dead, p.workload.handleDead, settle.Options{})
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -91,7 +92,7 @@ func TestSoak(t *testing.T) {
 	defer enough()
 	var publishers sync.WaitGroup
 	for _, p := range places {
-		publishers.Go(func() { p.publishUntil(publishing) })
+		publishers.Go(func() { p.workload.publish(publishing, p.publisher) })
 	}
 	early := heapAfter(publishing, length/5)
 	spoil(t, publishing, rand.New(rand.NewPCG(seed, 0)), places)
@@ -99,15 +100,14 @@ func TestSoak(t *testing.T) {
 
 	deadline := time.Now().Add(recovery)
 	for _, p := range places {
-		for p.book.missing() > 0 && time.Now().Before(deadline) {
+		p.workload.check(t, p.name, func() bool {
 			select {
 			case err := <-result:
-				require.NoError(t, err, "Run returned")
-				return
-			case <-time.After(50 * time.Millisecond):
+				t.Fatalf("Run returned: %v", err)
+			case <-time.After(time.Second):
 			}
-		}
-		p.book.report(t)
+			return time.Now().Before(deadline)
+		})
 	}
 	if t.Failed() {
 		for _, s := range rt.Status() {
@@ -167,167 +167,6 @@ func heapAfter(ctx context.Context, wait time.Duration) <-chan uint64 {
 	return measured
 }
 
-// fate is what is to become of a message, by its number.
-type fate int
-
-const (
-	acked   fate = iota // at once
-	retried             // fails twice, then it is acknowledged
-	delayed             // waits once, then it is acknowledged
-	deadAtOnce
-)
-
-func fateOf(n int) fate {
-	switch n % 10 {
-	case 1, 2:
-		return retried
-	case 3:
-		return delayed
-	case 4:
-		return deadAtOnce
-	default:
-		return acked
-	}
-}
-
-// What the book of a place has of each message: a byte, so that memory stays flat.
-const (
-	published = 1 << iota // the publisher was told that it is safe
-	ended                 // a handler has ended it as its fate says
-	buried                // it came to the dead letters
-	once                  // it has failed once
-	twice                 // it has failed twice
-	unhandled             // it had an attempt that no handler began
-)
-
-// book counts the messages of one place by their numbers.
-type book struct {
-	place string
-	runs  atomic.Int64 // of handlers
-
-	mu   sync.Mutex // guards what follows
-	all  []byte
-	had  []byte // how often the handler had each message
-	idle int    // attempts of one message that no handler began, at most
-}
-
-// attempt counts a run of the handler, and compares the number of the attempt with that: what an outage takes from a message shows here before it reaches a cap.
-func (b *book) attempt(n, attempt int) {
-	b.note(n, 0)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.had[n] < math.MaxUint8 {
-		b.had[n]++
-	}
-	if idle := attempt - int(b.had[n]); idle > 0 {
-		b.all[n] |= unhandled
-		b.idle = max(b.idle, idle)
-	}
-}
-
-// note sets a mark of message n and returns the marks it had.
-func (b *book) note(n int, mark byte) byte {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for n >= len(b.all) {
-		b.all, b.had = append(b.all, 0), append(b.had, 0)
-	}
-	had := b.all[n]
-	b.all[n] |= mark
-	return had
-}
-
-func (b *book) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
-	b.runs.Add(1)
-	n, err := strconv.Atoi(string(d.Body))
-	if err != nil {
-		return settle.Drop(err)
-	}
-	b.attempt(n, d.Attempt)
-	fails := func(mark byte) bool { return b.note(n, mark)&mark == 0 }
-	cause := fmt.Errorf("message %d fails as it should: Łódź, %s", n, time.Now())
-	switch fateOf(n) {
-	case retried:
-		if fails(once) || fails(twice) {
-			return settle.Retry(cause)
-		}
-	case delayed:
-		if fails(once) {
-			return settle.RetryAfter(200*time.Millisecond, cause)
-		}
-	case deadAtOnce:
-		b.note(n, ended)
-		return settle.DeadLetter(cause)
-	}
-	b.note(n, ended)
-	return settle.Ack()
-}
-
-func (b *book) bury(_ context.Context, d *settle.Delivery) settle.Outcome {
-	if n, err := strconv.Atoi(string(d.Body)); err == nil {
-		b.note(n, buried)
-	}
-	return settle.Ack()
-}
-
-// missing is how many messages are safe and have not ended.
-func (b *book) missing() (missing int) {
-	b.each(func(n int, marks byte) {
-		if marks&published != 0 && (marks&ended == 0 || fateOf(n) == deadAtOnce && marks&buried == 0) {
-			missing++
-		}
-	})
-	return missing
-}
-
-func (b *book) each(do func(n int, marks byte)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for n, marks := range b.all {
-		do(n, marks)
-	}
-}
-
-func (b *book) report(t *testing.T) {
-	var safe, spent int
-	var wrong []int
-	b.each(func(n int, marks byte) {
-		if marks&published != 0 {
-			safe++
-		}
-		if marks&buried != 0 && fateOf(n) != deadAtOnce {
-			wrong = append(wrong, n)
-		}
-		if marks&unhandled != 0 {
-			spent++
-		}
-	})
-	lost := b.missing()
-	t.Logf("%s: %d messages, lost %d, wrongly dead %d, %d runs of handlers; %d had attempts that no handler began, %d at most", b.place, safe, lost, len(wrong), b.runs.Load(), spent, b.idle)
-	assert.Zero(t, lost, "%s: lost", b.place)
-	assert.Empty(t, wrong, "%s: wrongly dead", b.place)
-	assert.Less(t, b.idle, maxIdle, "%s: attempts of one message that no handler began", b.place)
-	assert.NotZero(t, safe, b.place)
-}
-
-// publishUntil publishes numbers until ctx ends. What is not known to be safe is not counted.
-func (p *place) publishUntil(ctx context.Context) {
-	ticker := time.NewTicker(publishEvery)
-	defer ticker.Stop()
-	for n := 0; ; n++ {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		within, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
-		if p.publisher.Publish(within, settle.Message{ID: strconv.Itoa(n), Body: []byte(strconv.Itoa(n))}) == nil {
-			p.book.note(n, published)
-		}
-		cancel()
-	}
-}
-
 // spoil has one fault after another until ctx ends, each for a while, some of them at the same time, and cures them all.
 func spoil(t *testing.T, ctx context.Context, r *rand.Rand, places []*place) {
 	var under sync.WaitGroup
@@ -342,9 +181,11 @@ func spoil(t *testing.T, ctx context.Context, r *rand.Rand, places []*place) {
 			counts[p.name+": "+f.name]++
 			under.Go(func() {
 				defer busy[at].Store(false)
+				p.workload.journal.Record(history.Event{Kind: history.Cut, Note: f.name})
 				f.begin()
 				wait(ctx, length)
 				f.end()
+				p.workload.journal.Record(history.Event{Kind: history.Heal})
 			})
 		}
 		wait(ctx, calm)
