@@ -38,7 +38,7 @@ soak_PKGS = ./examples/internal/soak
 soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
-ALL_PKGS = ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
+ALL_PKGS = ./examples/internal/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
 	./settletest ./examples/internal/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
 
 ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
@@ -53,6 +53,8 @@ LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(
 PARALLEL ?= -p 3 -parallel 3
 TIMEOUT ?= 30m
 FUZZTIME ?= 30s
+EXPLORE ?= 10m
+CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar $(if $(ONLY),pgbouncer)
 ROUNDS ?= 5
@@ -80,7 +82,7 @@ suite = GORACE="atexit_sleep_ms=0 $$GORACE" SETTLE_REQUIRE_SERVICES="$(or $(1),n
 	$(TESTLIST) -count=1 $(RACE) $(APART) $(2)
 
 .DEFAULT_GOAL := help
-.PHONY: help quick check test test-all services stop clean lint api api-snapshot install-check vulncheck tidy pin format \
+.PHONY: help quick check test test-all explore services stop clean lint api api-snapshot install-check vulncheck tidy pin format \
 	fuzz screenshots bench bench-compare
 
 help: ## List the targets.
@@ -100,6 +102,10 @@ test: ## Run the tests of all backends with the race detector. The first run ins
 
 test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
 	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m $(PKGS))
+
+explore: ## Run the history checker with new seeds for EXPLORE (10m), without the race detector.
+	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
+		go test -count=1 -timeout 0 -v -run '^TestHistory$$' ./examples/internal/checker
 
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)

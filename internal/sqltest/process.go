@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"syscall"
 	"testing"
 	"time"
 
@@ -67,6 +68,13 @@ func Spawn(t testing.TB, role string, args ...string) *Process {
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	_ = p.cmd.Wait()
+}
+
+// Stop sends SIGTERM and waits for the process to end. It kills a process that takes too long.
+func (p *Process) Stop() error {
+	defer time.AfterFunc(Deadline, func() { _ = p.cmd.Process.Kill() }).Stop()
+	_ = p.cmd.Process.Signal(syscall.SIGTERM) // Wait reports a process that has ended already
+	return p.cmd.Wait()
 }
 
 // Wait waits for the process to end by itself.

@@ -1,0 +1,94 @@
+// Package checker is the history checker. It runs random workloads with faults on real servers, in
+// configurations that cover every pair of features, and applies the rules of package history to the
+// record of each run. docs/testing.md explains how to run it and how to read a failure.
+package checker
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+func TestMain(m *testing.M) {
+	sqltest.Main(m, map[string]func([]string) error{"worker": workerProcess})
+}
+
+const (
+	// fixedSeed selects the runs of make test.
+	fixedSeed = 1
+	// concurrentRuns is independent of -parallel, because a run mostly waits.
+	concurrentRuns = 4
+)
+
+// TestHistory runs the plan of one seed. With SETTLE_EXPLORE, it runs the plans of new seeds for that
+// long.
+func TestHistory(t *testing.T) {
+	seed := uint64(fixedSeed)
+	if text := os.Getenv("SETTLE_SEED"); text != "" {
+		var err error
+		seed, err = strconv.ParseUint(text, 10, 64)
+		require.NoError(t, err, "SETTLE_SEED must be a positive integer")
+	}
+	var deadline time.Time
+	if text := os.Getenv("SETTLE_EXPLORE"); text != "" {
+		length, err := time.ParseDuration(text)
+		require.NoError(t, err, "SETTLE_EXPLORE must be a duration, such as 30m")
+		seed, deadline = uint64(rand.Uint32()), time.Now().Add(length)
+	}
+	var runs sync.WaitGroup
+	defer runs.Wait()
+	slots := make(chan struct{}, concurrentRuns)
+	for ; ; seed++ {
+		for i, c := range plan(seed) {
+			slots <- struct{}{}
+			if !deadline.IsZero() && time.Now().After(deadline) {
+				return
+			}
+			seed := seed
+			runs.Go(func() {
+				defer func() { <-slots }()
+				t.Run(fmt.Sprintf("%d.%d", seed, i), func(t *testing.T) { checkRun(t, c, seed, i) })
+			})
+		}
+		if deadline.IsZero() {
+			return
+		}
+	}
+}
+
+func checkRun(t *testing.T, c config, seed uint64, index int) {
+	t.Logf("configuration: %v", c)
+	w := workload{cluster: newCluster(t, c, rand.New(rand.NewPCG(seed, uint64(index)+1)))}
+	defer func() {
+		if t.Failed() {
+			t.Logf("to repeat this run: SETTLE_SEED=%d go test ./examples/internal/checker -run '^TestHistory$/^%[1]d.%d$'", seed, index)
+			t.Logf("all events: %s", keepEvents(t, w.history))
+		}
+	}()
+	w.run()
+	for _, v := range w.history.Check() {
+		t.Error(v)
+	}
+}
+
+// keepEvents writes the events to a file that outlasts the test, and returns its path.
+func keepEvents(t *testing.T, h *history.History) string {
+	var text strings.Builder
+	for _, e := range h.Events {
+		fmt.Fprintln(&text, e)
+	}
+	path := filepath.Join(os.TempDir(), "settle-history-"+filepath.Base(t.Name())+".txt")
+	require.NoError(t, os.WriteFile(path, []byte(text.String()), 0o600))
+	return path
+}

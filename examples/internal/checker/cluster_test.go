@@ -1,0 +1,266 @@
+package checker
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+// cluster is the servers and the worker processes of one run, and the history that they produce. The
+// test reaches the servers directly, and the workers reach them through proxies.
+type cluster struct {
+	setup
+	t       *testing.T
+	random  *rand.Rand
+	journal *history.Journal
+	history *history.History
+
+	db      *database
+	backend backend
+
+	proxied                  setup
+	databaseLine, brokerLine *faults.Line // nil for SQLite, and for everything but RabbitMQ
+
+	processes []*process // the live ones
+	spawned   int
+	unloaded  bool // the Pulsar topic was unloaded, which also disconnects the test's publisher
+}
+
+// process is a worker process. ready reports that it has started a probe job.
+type process struct {
+	*sqltest.Process
+	id              int
+	outdated, ready bool
+}
+
+var queueNumber atomic.Int64
+
+func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
+	s := setup{Config: c, Name: fmt.Sprintf("checker-%d-%d", os.Getpid(), queueNumber.Add(1)), Dir: t.TempDir()}
+	kinds := map[feature]string{onPostgres: sqltest.Postgres, onMySQL: sqltest.MySQL, onMariaDB: sqltest.MariaDB, onSQLite: sqltest.SQLite}
+	if s.Database = kinds[c[0]]; s.Database == "" {
+		s.Database = kinds[servers[random.IntN(len(servers))]]
+	}
+	switch {
+	case c.has(onPulsar):
+		s.BrokerURL, s.BrokerToken = services.URL(t, services.Pulsar), services.PulsarToken(t)
+	case c.has(rabbitMQ...):
+		s.BrokerURL = services.URL(t, services.Rabbit)
+	}
+	s.DatabaseURL = sqltest.Home(t, s.Database)
+	cl := &cluster{setup: s, proxied: s, t: t, random: random, history: history.New(s.model())}
+	if s.Database != sqltest.SQLite {
+		cl.databaseLine = faults.Proxy(t, s.DatabaseURL)
+		cl.proxied.DatabaseURL = cl.databaseLine.URL()
+	}
+	if c.has(rabbitMQ...) {
+		cl.brokerLine = faults.Proxy(t, s.BrokerURL)
+		cl.proxied.BrokerURL = cl.brokerLine.URL()
+	}
+	var err error
+	cl.journal, err = history.Open(filepath.Join(s.Dir, "journal"), 0)
+	require.NoError(t, err)
+	cl.db, err = s.openDatabase()
+	require.NoError(t, err)
+	cl.backend, err = s.openBackend(cl.db)
+	require.NoError(t, err)
+	t.Cleanup(cl.close)
+
+	ctx := t.Context()
+	require.NoError(t, cl.db.control().CreateTable(ctx))
+	require.NoError(t, cl.db.queue(probeTable(0)).CreateTable(ctx))
+	if c.has(tables...) {
+		require.NoError(t, cl.db.queue(s.table()).CreateTable(ctx))
+	}
+	if c.has(inboxTx) {
+		require.NoError(t, cl.db.createInbox(ctx))
+	}
+	sqltest.Exec(t, cl.db.Database(), "CREATE TABLE effects (message integer NOT NULL)")
+	return cl
+}
+
+func (cl *cluster) close() {
+	assert.NoError(cl.t, cl.backend.close(context.Background()))
+	assert.NoError(cl.t, cl.db.Close())
+	assert.NoError(cl.t, cl.journal.Close())
+	switch {
+	case cl.Config.has(onPulsar):
+		cl.pulsarAdmin(http.MethodDelete, cl.Name+"?force=true")
+		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"?force=true")
+	case cl.Config.has(rabbitMQ...):
+		cl.deleteQueues()
+	}
+}
+
+// pulsarAdmin ignores errors: a topic that remains or is not unloaded breaks no rule.
+func (cl *cluster) pulsarAdmin(method, path string) {
+	request, err := http.NewRequest(method, services.PulsarAdmin(cl.t, services.Pulsar)+"/admin/v2/persistent/public/default/"+path, nil)
+	require.NoError(cl.t, err)
+	request.Header.Set("Authorization", "Bearer "+cl.BrokerToken)
+	request.Close = true
+	if response, err := http.DefaultClient.Do(request); err == nil {
+		response.Body.Close()
+	}
+}
+
+func (cl *cluster) deleteQueues() {
+	conn, err := amqp.Dial(cl.BrokerURL)
+	require.NoError(cl.t, err)
+	defer conn.Close()
+	ch, err := conn.Channel()
+	require.NoError(cl.t, err)
+	names := []string{cl.Name, cl.deadLetter(), cl.Name + ".retry"}
+	// The name of a wait queue ends in its delay: milliseconds with two significant digits.
+	for unit := 1; cl.Config.has(queuePerDelay) && unit <= 100; unit *= 10 {
+		for digits := 1; digits < 100; digits++ {
+			names = append(names, cl.Name+".retry."+strconv.Itoa(digits*unit))
+		}
+	}
+	for _, name := range names {
+		_, err := ch.QueueDelete(name, false, false, false)
+		require.NoError(cl.t, err)
+	}
+}
+
+func (cl *cluster) record(kind history.Kind, id int) {
+	cl.journal.Record(history.Event{Kind: kind, ID: id})
+}
+
+func (cl *cluster) spawn(outdated bool) {
+	cl.spawned++
+	require.NoError(cl.t, cl.db.queue(probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
+	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated})
+	require.NoError(cl.t, err)
+	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
+	cl.processes = append(cl.processes, &process{Process: sqltest.Spawn(cl.t, "worker", string(args)), id: cl.spawned, outdated: outdated})
+}
+
+// end records kind, which is Stop, Kill or Crash, and waits for the end of the process.
+func (cl *cluster) end(p *process, kind history.Kind) {
+	cl.processes = slices.DeleteFunc(cl.processes, func(other *process) bool { return other == p })
+	if kind != history.Crash { // the handler has recorded that
+		cl.journal.Record(history.Event{Kind: kind, Process: p.id})
+	}
+	if kind != history.Stop {
+		p.Kill()
+	} else if err := p.Stop(); err != nil {
+		cl.read()
+		crashed := slices.ContainsFunc(cl.history.Events, func(e history.Event) bool { return e.Kind == history.Crash && e.Process == p.id })
+		assert.True(cl.t, crashed, "stopping process %d: %v", p.id, err)
+	}
+	cl.journal.Record(history.Event{Kind: history.Down, Process: p.id})
+}
+
+// read updates the history, and replaces the processes that have crashed.
+func (cl *cluster) read() {
+	known := len(cl.history.Events)
+	require.NoError(cl.t, cl.journal.ReadInto(cl.history))
+	for _, e := range cl.history.Events[known:] {
+		require.NotEqual(cl.t, failed, e.Note, "%v", e)
+		i := slices.IndexFunc(cl.processes, func(p *process) bool { return p.id == e.Process })
+		switch {
+		case i < 0:
+		case e.Kind == history.Tick:
+			cl.processes[i].ready = true
+		case e.Kind == history.Crash:
+			p := cl.processes[i]
+			cl.end(p, history.Crash)
+			cl.spawn(p.outdated)
+		}
+	}
+}
+
+// await reads the journal until done reports true. It fails if the workers stop completing rounds.
+func (cl *cluster) await(done func() bool) {
+	ticker := time.NewTicker(25 * time.Millisecond)
+	defer ticker.Stop()
+	rounds, since := cl.history.Rounds(), time.Now()
+	for cl.read(); !done(); cl.read() {
+		if cl.history.Rounds() > rounds {
+			rounds, since = cl.history.Rounds(), time.Now()
+		}
+		if waited := time.Since(since); waited > time.Minute && waited > services.Patience(time.Minute) {
+			cl.t.Fatalf("a worker has not been ready for %v", waited)
+		}
+		<-ticker.C
+	}
+}
+
+func (cl *cluster) awaitReady() {
+	cl.await(func() bool { return !slices.ContainsFunc(cl.processes, func(p *process) bool { return !p.ready }) })
+}
+
+func (cl *cluster) awaitRounds(n int) {
+	cl.read()
+	target := cl.history.Rounds() + n
+	cl.await(func() bool { return cl.history.Rounds() >= target })
+}
+
+func (cl *cluster) anyProcess() *process { return cl.processes[cl.random.IntN(len(cl.processes))] }
+
+// restart replaces a process gracefully with one that knows every job type. With several processes,
+// the new one starts first, as in a rolling deploy.
+func (cl *cluster) restart(pick func() *process) {
+	cl.awaitReady() // a process handles SIGTERM only once it runs
+	old := pick()
+	if cl.Config.has(severalProcesses) {
+		cl.spawn(false)
+		cl.end(old, history.Stop)
+		return
+	}
+	cl.end(old, history.Stop)
+	cl.spawn(false)
+}
+
+func (cl *cluster) kill() {
+	p := cl.anyProcess()
+	cl.end(p, history.Kill)
+	cl.spawn(p.outdated)
+}
+
+// cut resets the workers' connections. Pulsar tells its clients which address to dial, so it has no
+// proxy; unloading the topic disconnects its consumers instead.
+func (cl *cluster) cut() {
+	cl.record(history.Cut, 0)
+	for _, line := range []*faults.Line{cl.databaseLine, cl.brokerLine} {
+		if line != nil {
+			line.Sever()
+		}
+	}
+	if cl.Config.has(onPulsar) {
+		cl.unloaded = true
+		cl.pulsarAdmin(http.MethodPut, cl.Name+"/unload")
+	}
+	cl.record(history.Heal, 0)
+}
+
+// slowDown adds latency to the database for a few rounds.
+func (cl *cluster) slowDown() {
+	if cl.databaseLine == nil {
+		return
+	}
+	latency := time.Duration(2+cl.random.IntN(10)) * time.Millisecond
+	cl.journal.Record(history.Event{Kind: history.Info, Note: "latency to the database", Delay: latency})
+	cl.databaseLine.Delay(latency)
+	cl.awaitRounds(5)
+	cl.databaseLine.Restore()
+}

@@ -1,0 +1,202 @@
+package checker
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// feature is one value of a dimension, under its name in the manual.
+type feature string
+
+const (
+	onPostgres feature = "PostgreSQL"
+	onMySQL    feature = "MySQL"
+	onMariaDB  feature = "MariaDB"
+	onSQLite   feature = "SQLite"
+	onQuorum   feature = "RabbitMQ quorum queues"
+	onClassic  feature = "RabbitMQ classic queues"
+	onPulsar   feature = "Pulsar"
+
+	lease        feature = "`Lease`"
+	rowLock      feature = "`RowLock`"
+	advisoryLock feature = "`AdvisoryLock`"
+
+	delayInProcess feature = "delays in the process"
+	waitQueue      feature = "`WaitQueue`"
+	queuePerDelay  feature = "`WaitQueue.PerDelay`"
+	noDelay        feature = "`NoDelay`"
+	countedCopies  feature = "`CountedCopies`"
+
+	integerIDs feature = "integer ids"
+	textIDs    feature = "text ids"
+	brokerIDs  feature = "broker ids"
+
+	fifo         feature = "`FIFO`"
+	singleActive feature = "single active consumer"
+	keyShared    feature = "`KeyShared`"
+
+	handleTx feature = "`HandleTx`"
+	inboxTx  feature = "the inbox"
+	batches  feature = "`HandleBatch`"
+
+	uniqueUntilDone    feature = "`Unique`"
+	uniqueWhileWaiting feature = "`UniqueWhileWaiting`"
+	uniqueFor          feature = "`UniqueFor`"
+	debounce           feature = "`Debounce`"
+
+	concurrencyLimit feature = "a shared concurrency limit"
+	rateLimit        feature = "a shared rate limit"
+	noLimit          feature = "no limit"
+
+	byQueue  feature = "a limit on the queue"
+	byKey    feature = "a limit by key"
+	byType   feature = "a limit by job type"
+	byHeader feature = "a limit by header"
+	noScope  feature = "no limit scope"
+
+	priorities       feature = "priorities"
+	claimAhead       feature = "`ClaimAhead`"
+	lanes            feature = "`Lane`"
+	typed            feature = "a job router"
+	severalWorkers   feature = "several workers"
+	severalProcesses feature = "several processes"
+)
+
+// dimensions lists the choices of a configuration. The empty feature leaves a dimension off.
+var dimensions = [][]feature{
+	{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onClassic, onPulsar},
+	{lease, rowLock, advisoryLock, delayInProcess, waitQueue, queuePerDelay, noDelay, countedCopies},
+	{integerIDs, textIDs, brokerIDs},
+	{"", fifo, singleActive, keyShared},
+	{"", handleTx, inboxTx, batches},
+	{"", uniqueUntilDone, uniqueWhileWaiting, uniqueFor, debounce},
+	{noLimit, concurrencyLimit, rateLimit},
+	{noScope, byQueue, byKey, byType, byHeader},
+	{"", priorities},
+	{"", claimAhead},
+	{"", lanes},
+	{"", typed},
+	{"", severalWorkers},
+	{"", severalProcesses},
+}
+
+var (
+	tables   = []feature{onPostgres, onMySQL, onMariaDB, onSQLite}
+	servers  = []feature{onPostgres, onMySQL, onMariaDB}
+	brokers  = []feature{onQuorum, onClassic, onPulsar}
+	rabbitMQ = []feature{onQuorum, onClassic}
+)
+
+// availability lists the features by the backends that have them. Together with conflicts, it is the
+// table "Which features combine" in docs/guarantees.md.
+var availability = []struct {
+	name               string
+	backends, features []feature
+}{
+	{"all", dimensions[0], []feature{
+		inboxTx, batches, typed, lanes, severalWorkers, severalProcesses, concurrencyLimit, rateLimit, byQueue, byKey, byType, byHeader,
+	}},
+	{"queue tables", tables, []feature{
+		lease, rowLock, advisoryLock, fifo, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
+		integerIDs, textIDs,
+	}},
+	{"RabbitMQ, Pulsar", brokers, []feature{delayInProcess, brokerIDs}},
+	{"RabbitMQ", rabbitMQ, []feature{waitQueue, queuePerDelay, noDelay, singleActive}},
+	{"Pulsar", []feature{onPulsar}, []feature{countedCopies, keyShared}},
+}
+
+// conflicts lists the sets of features that cannot be used together.
+var conflicts = [][]feature{
+	{rowLock, onSQLite},
+	{rowLock, fifo},
+	{rowLock, claimAhead},
+	{rowLock, uniqueWhileWaiting},
+	{rowLock, debounce},
+	{rowLock, batches, lanes},
+	{advisoryLock, fifo},
+	{advisoryLock, claimAhead},
+	{advisoryLock, severalProcesses, onSQLite},
+	{fifo, priorities},
+	{handleTx, claimAhead},
+	{handleTx, batches},
+	{handleTx, inboxTx},
+	{handleTx, severalWorkers, onSQLite},
+	{batches, inboxTx},
+	{batches, typed},
+}
+
+// config has one feature of each dimension, in their order. While it is built, it can be shorter.
+type config []feature
+
+func (c config) has(features ...feature) bool {
+	return slices.ContainsFunc(features, func(f feature) bool { return slices.Contains(c, f) })
+}
+
+func (c config) hasAll(features []feature) bool {
+	return !slices.ContainsFunc(features, func(f feature) bool { return !c.has(f) })
+}
+
+// valid reports whether the features of c combine. c starts with its backend.
+func (c config) valid() bool {
+	for _, a := range availability {
+		if c.has(a.features...) && !c.has(a.backends...) {
+			return false
+		}
+	}
+	// A limit and its scope come together.
+	if c.has(noLimit) && c.has(byQueue, byKey, byType, byHeader) || c.has(noScope) && c.has(concurrencyLimit, rateLimit) {
+		return false
+	}
+	return !slices.ContainsFunc(conflicts, c.hasAll)
+}
+
+func (c config) String() string { return strings.ReplaceAll(join(c, ", "), "`", "") }
+
+// join lists the features that the manual names.
+func join(features []feature, separator string) string {
+	var names []string
+	for _, f := range features {
+		if f != "" && f != brokerIDs && f != noLimit && f != noScope {
+			names = append(names, string(f))
+		}
+	}
+	return strings.Join(names, separator)
+}
+
+// manualRows returns the rows of the manual's table. Features without a conflict share a row.
+func manualRows() (rows []string) {
+	for _, a := range availability {
+		var free []feature
+		for _, f := range a.features {
+			var excluded []string
+			for _, conflict := range conflicts {
+				if i := slices.Index(conflict, f); i >= 0 {
+					excluded = append(excluded, join(slices.Delete(slices.Clone(conflict), i, i+1), " with "))
+				}
+			}
+			if excluded == nil {
+				free = append(free, f)
+			} else {
+				rows = append(rows, fmt.Sprintf("| %s | %s | %s |", f, a.name, strings.Join(excluded, "; ")))
+			}
+		}
+		rows = append(rows, fmt.Sprintf("| %s | %s | |", join(free, ", "), a.name))
+	}
+	return rows
+}
+
+func TestManual_ListsTheCheckedCombinations(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/guarantees.md")
+	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(page), "\n## Which features combine\n")
+	_, table, _ := strings.Cut(section, "|---|---|---|\n")
+	table, _, _ = strings.Cut(table, "\n\n")
+	want := strings.Join(manualRows(), "\n")
+	assert.Equal(t, want, strings.TrimSpace(table), "replace the rows of the table with:\n%s", want)
+}

@@ -1,0 +1,131 @@
+package checker
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// choice is one value of one dimension, and pair two of them in different dimensions.
+type (
+	choice struct {
+		dimension int
+		value     feature
+	}
+	pair [2]choice
+)
+
+func pairsOf(c config) []pair {
+	var pairs []pair
+	for i := range c {
+		for j := range i {
+			pairs = append(pairs, pair{{j, c[j]}, {i, c[i]}})
+		}
+	}
+	return pairs
+}
+
+func allPairs() []pair {
+	var pairs []pair
+	for i, later := range dimensions {
+		for j, earlier := range dimensions[:i] {
+			for _, a := range earlier {
+				for _, b := range later {
+					pairs = append(pairs, pair{{j, a}, {i, b}})
+				}
+			}
+		}
+	}
+	return pairs
+}
+
+// complete extends c to a valid configuration that contains p. It prefers the values that add the
+// most wanted pairs, and returns nil if there is no such configuration.
+func complete(c config, p pair, wanted map[pair]bool, random *rand.Rand) config {
+	if len(c) > 0 && !append(slices.Clip(c), p[0].value, p[1].value).valid() {
+		return nil
+	}
+	if len(c) == len(dimensions) {
+		return c
+	}
+	values := slices.Clone(dimensions[len(c)])
+	for _, fixed := range p {
+		if fixed.dimension == len(c) {
+			values = []feature{fixed.value}
+		}
+	}
+	gain := map[feature]int{}
+	for _, v := range values {
+		for j, earlier := range c {
+			if wanted[pair{{j, earlier}, {len(c), v}}] {
+				gain[v]++
+			}
+		}
+	}
+	random.Shuffle(len(values), func(i, j int) { values[i], values[j] = values[j], values[i] })
+	slices.SortStableFunc(values, func(a, b feature) int { return gain[b] - gain[a] })
+	for _, v := range values {
+		if whole := complete(append(slices.Clip(c), v), p, wanted, random); whole != nil {
+			return whole
+		}
+	}
+	return nil
+}
+
+// plan returns a few configurations that together contain every pair of values that combines.
+func plan(seed uint64) []config {
+	const candidates = 8
+	random := rand.New(rand.NewPCG(seed, 0))
+	pairs, wanted := allPairs(), map[pair]bool{}
+	for _, p := range pairs {
+		wanted[p] = true
+	}
+	var configs []config
+	for _, p := range pairs {
+		var best config
+		for most, try := 0, 0; wanted[p] && try < candidates; try++ {
+			c := complete(nil, p, wanted, random)
+			if c == nil {
+				break
+			}
+			if gain := len(slices.DeleteFunc(pairsOf(c), func(q pair) bool { return !wanted[q] })); gain > most {
+				best, most = c, gain
+			}
+		}
+		if best != nil {
+			configs = append(configs, best)
+		}
+		for _, q := range pairsOf(best) {
+			delete(wanted, q)
+		}
+	}
+	return configs
+}
+
+func TestPlan_CoversEveryPair(t *testing.T) {
+	configs := plan(fixedSeed)
+	covered := map[pair]bool{}
+	for _, c := range configs {
+		require.True(t, c.valid(), c)
+		for _, p := range pairsOf(c) {
+			covered[p] = true
+		}
+	}
+	// Configurations that are drawn at random do not depend on the planner's search.
+	random, valid := rand.New(rand.NewPCG(fixedSeed, 1)), 0
+	for range 50_000 {
+		var c config
+		for _, d := range dimensions {
+			c = append(c, d[random.IntN(len(d))])
+		}
+		if c.valid() {
+			valid++
+			require.Empty(t, slices.DeleteFunc(pairsOf(c), func(p pair) bool { return covered[p] }), c)
+		}
+	}
+	assert.Greater(t, valid, 500)
+	assert.Equal(t, configs, plan(fixedSeed), "a seed determines its plan")
+}

@@ -1,0 +1,243 @@
+package checker
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/pulsar"
+	"github.com/settlemq/settle/rabbit"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/inbox"
+	"github.com/settlemq/settle/sqlq/mysql"
+	"github.com/settlemq/settle/sqlq/postgres"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// Settings of every run. The times are short, so that a run takes seconds.
+const (
+	maxAttempts  = 3
+	batchSize    = 3
+	rowLease     = 2 * time.Second
+	permitLease  = 3 * time.Second
+	poll         = 100 * time.Millisecond
+	retryDelay   = 150 * time.Millisecond
+	unknownGrace = 5 * time.Second
+)
+
+var silent = slog.New(slog.DiscardHandler)
+
+// setup turns a configuration into settle's types. The test passes it to its workers as JSON.
+type setup struct {
+	Config config
+	Name   string // of the queue, unique on its server
+	Dir    string // holds the journal and the step counters
+	// Database holds the queue table, if there is one, and the tables of the control, the inbox, the
+	// effects and the probes.
+	Database, DatabaseURL  string
+	BrokerURL, BrokerToken string
+}
+
+func (s setup) workers() int {
+	if s.Config.has(severalWorkers) {
+		return 3
+	}
+	return 1
+}
+
+func (s setup) deadLetter() string { return s.Name + "-dead" }
+
+func (s setup) table() sqlq.Table {
+	c, t := s.Config, sqlq.Standard("jobs", s.Name)
+	t.Form, t.FIFO = sqlq.Lease{For: rowLease}, c.has(fifo)
+	switch {
+	case c.has(rowLock):
+		t.Form = sqlq.RowLock{}
+	case c.has(advisoryLock):
+		t.Form = sqlq.AdvisoryLock{Key: s.Name + "-{id}"}
+	}
+	if c.has(textIDs) {
+		t.IDType = "varchar(64)"
+	}
+	if c.has(priorities) {
+		t.Priority = "priority"
+	}
+	if c.has(claimAhead) {
+		t.ClaimAhead = 4
+	}
+	return t
+}
+
+func (s setup) options() settle.Options {
+	o := settle.Options{Workers: s.workers(), MaxAttempts: maxAttempts, DeadLetter: s.deadLetter()}
+	if s.Config.has(batches) {
+		o.BatchSize = batchSize
+	}
+	if s.Config.has(lanes) {
+		o.Lane = func(d *settle.Delivery) string { return d.Key }
+	}
+	if s.Config.has(onSQLite) && s.Config.has(handleTx, inboxTx) {
+		o.Timeout = rowLease * 2 / 5
+	}
+	return o
+}
+
+// limitBy returns the field of the shared limit.
+func (s setup) limitBy() control.By {
+	fields := map[feature]control.By{byKey: control.ByKey, byType: control.ByType, byHeader: control.ByHeader("tenant")}
+	for f, by := range fields {
+		if s.Config.has(f) {
+			return by
+		}
+	}
+	return control.ByQueue
+}
+
+// model returns what the manual promises for the configuration.
+func (s setup) model() history.Model {
+	c := s.Config
+	m := history.Model{
+		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
+		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies),
+		KeepsDrops: c.has(onQuorum), Lane: c.has(lanes),
+		Fair: c.has(lease, waitQueue, queuePerDelay) && !c.has(fifo, singleActive, lanes),
+	}
+	switch {
+	case c.has(onQuorum):
+		m.CrashCost = history.CrashCostsAll
+	case c.has(claimAhead):
+		m.CrashCost = history.CrashCostsAhead
+	case c.has(lease, advisoryLock):
+		m.CrashCost = history.CrashCostsClaimed
+	}
+	switch sequential := c.has(lanes) || !c.has(severalWorkers, batches); {
+	case c.has(fifo):
+		m.Order = history.FIFO
+	case c.has(singleActive, keyShared) && sequential:
+		m.Order = history.HandoverOrder
+	case c.has(lanes) && !c.has(severalProcesses, priorities):
+		m.Order = history.ArrivalOrder
+	}
+	switch {
+	case c.has(handleTx):
+		m.Effects = history.TxEffects
+	case c.has(inboxTx):
+		m.Effects = history.InboxEffects
+	}
+	scopes := map[feature]history.Unique{
+		uniqueUntilDone: history.UniqueUntilDone, uniqueWhileWaiting: history.UniqueWhileWaiting,
+		uniqueFor: history.UniqueForPeriod, debounce: history.Debounce,
+	}
+	for _, f := range c {
+		m.Unique = max(m.Unique, scopes[f])
+	}
+	return m
+}
+
+// txHandler is a handler on any database. tx is nil outside HandleTx and the inbox.
+type txHandler func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome
+
+// database hides the differences between the database packages.
+type database struct {
+	pool
+	createInbox func(context.Context) error
+	handleInbox func(*settle.Runtime, settle.Source, txHandler, settle.Options) *settle.Subscription
+	handleTx    func(*settle.Runtime, sqlq.Table, txHandler, settle.Options) *settle.Subscription
+}
+
+type pool interface {
+	Database() *engine.Database
+	Close() error
+}
+
+// adapt builds a database from the functions of one package, whose queues are a Q and whose
+// transactions are a T.
+func adapt[Q, T any, DB interface {
+	pool
+	inbox.DB[T]
+	Queue(sqlq.Table) Q
+}](db DB, execer func(T) engine.Execer,
+	handleTx func(*settle.Runtime, Q, func(context.Context, T, *settle.Delivery) settle.Outcome, settle.Options) *settle.Subscription,
+) *database {
+	native := func(h txHandler) func(context.Context, T, *settle.Delivery) settle.Outcome {
+		return func(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome { return h(ctx, execer(tx), d) }
+	}
+	box := inbox.New[T](db, inbox.Options{Consumer: "checker", Logger: silent})
+	return &database{
+		pool: db, createInbox: box.CreateTable,
+		handleInbox: func(rt *settle.Runtime, source settle.Source, h txHandler, o settle.Options) *settle.Subscription {
+			return box.Handle(rt, source, native(h), o)
+		},
+		handleTx: func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) *settle.Subscription {
+			return handleTx(rt, db.Queue(t), native(h), o)
+		},
+	}
+}
+
+func (s setup) openDatabase() (*database, error) {
+	const connections = 14
+	switch s.Database {
+	case sqltest.SQLite:
+		db, err := sqlite.Open(s.DatabaseURL, sqlite.Options{Poll: poll})
+		if err != nil {
+			return nil, err
+		}
+		return adapt[*sqlite.Queue, *sql.Tx](db, sqlite.Tx, sqlite.HandleTx), nil
+	case sqltest.Postgres:
+		db, err := postgres.Open(s.DatabaseURL, postgres.Options{Poll: poll, MaxConns: connections})
+		if err != nil {
+			return nil, err
+		}
+		return adapt[*postgres.Queue, pgx.Tx](db, postgres.Tx, postgres.HandleTx), nil
+	}
+	db, err := mysql.Open(s.DatabaseURL, mysql.Options{Poll: poll, MaxConns: connections})
+	if err != nil {
+		return nil, err
+	}
+	return adapt[*mysql.Queue, *sql.Tx](db, mysql.Tx, mysql.HandleTx), nil
+}
+
+func (db *database) queue(t sqlq.Table) *engine.Queue { return engine.NewQueue(db.Database(), t) }
+
+func (db *database) control() *control.Control {
+	return control.New(db, control.Options{Lease: permitLease, Logger: silent})
+}
+
+// backend is the queue under test.
+type backend struct {
+	source    settle.Source
+	publisher settle.Publisher
+	close     func(context.Context) error
+}
+
+func (s setup) openBackend(db *database) (backend, error) {
+	switch c := s.Config; {
+	case c.has(onPulsar):
+		broker, err := pulsar.New(pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute})
+		source := &pulsar.Subscription{Broker: broker, Topic: s.Name, SubscriptionName: "checker", CountedCopies: c.has(countedCopies)}
+		if c.has(keyShared) {
+			source.Type = pulsar.KeyShared
+		}
+		return backend{source, &pulsar.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
+	case c.has(rabbitMQ...):
+		broker, err := rabbit.New(rabbit.Config{URLs: []string{s.BrokerURL}, Logger: silent})
+		delays := map[feature]rabbit.Delay{waitQueue: rabbit.WaitQueue{}, queuePerDelay: rabbit.WaitQueue{PerDelay: true}, noDelay: rabbit.NoDelay{}}
+		delay, settings := delays[c[1]], rabbit.Queue{SingleActiveConsumer: c.has(singleActive)}
+		var source settle.Source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
+		if c.has(onClassic) {
+			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
+		}
+		return backend{source, &rabbit.Publisher{Broker: broker, RoutingKey: s.Name}, broker.Close}, err
+	}
+	queue := db.queue(s.table())
+	return backend{queue, queue, func(context.Context) error { return nil }}, nil
+}

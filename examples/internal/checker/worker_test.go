@@ -1,0 +1,275 @@
+package checker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// script is the body of a message. It tells the handler what to do.
+type script struct {
+	ID    int
+	Work  time.Duration     // how long each run takes
+	Steps []history.Outcome // the outcome of each run; the last one repeats
+}
+
+// crash is the step that kills the worker's process.
+const crash history.Outcome = "crash"
+
+// The job types. An outdated worker lacks the second.
+var (
+	backoff = job.Backoff(settle.Backoff{Min: retryDelay, Max: retryDelay})
+	oldType = job.Define[script]("old", backoff)
+	newType = job.Define[script]("new", backoff)
+)
+
+// probeEvery is the pause between two jobs of a probe queue.
+const probeEvery = 100 * time.Millisecond
+
+// failed starts the note of a worker that ends with an error.
+const failed = "the worker failed"
+
+// worker is one consumer process.
+type worker struct {
+	setup
+	Process  int
+	Outdated bool
+
+	journal *history.Journal
+}
+
+// workerProcess runs the worker in args until SIGTERM.
+func workerProcess(args []string) (err error) {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Minute) // in case the test is killed
+	defer cancel()
+	var w worker
+	if err := json.Unmarshal([]byte(args[0]), &w); err != nil {
+		return err
+	}
+	if w.journal, err = history.Open(filepath.Join(w.Dir, "journal"), w.Process); err != nil {
+		return err
+	}
+	if err = w.run(ctx); err != nil {
+		w.journal.Record(history.Event{Kind: history.Info, Note: failed, Err: err.Error()})
+	}
+	return err
+}
+
+func (w *worker) run(ctx context.Context) error {
+	db, err := w.openDatabase()
+	if err != nil {
+		return err
+	}
+	queue, err := w.openBackend(db)
+	if err != nil {
+		return err
+	}
+	rt := &settle.Runtime{Control: db.control(), Observer: w.journal, Logger: silent, StartTimeout: 2 * time.Minute, DrainTimeout: time.Minute}
+	sub := w.register(rt, db, queue.source)
+	probed := make(chan error, 1)
+	go func() { probed <- w.probe(ctx, db, sub) }()
+	if err := rt.Run(ctx); err != nil {
+		return err
+	}
+	return errors.Join(<-probed, queue.close(context.Background()), db.Close())
+}
+
+// probe runs a queue with one job that snoozes indefinitely. The job records a tick whenever sub is
+// able to work; see history.History.Rounds.
+func (w *worker) probe(ctx context.Context, db *database, sub *settle.Subscription) error {
+	rt := &settle.Runtime{Logger: silent, StartTimeout: 2 * time.Minute}
+	rt.Handle(db.queue(probeTable(w.Process)), func(context.Context, *settle.Delivery) settle.Outcome {
+		if state := sub.Status().State; state == settle.StateOpen || state == settle.StatePaused {
+			w.journal.Record(history.Event{Kind: history.Tick})
+		}
+		return settle.Snooze(probeEvery)
+	}, settle.Options{})
+	return rt.Run(ctx)
+}
+
+func probeTable(process int) sqlq.Table {
+	t := sqlq.Standard("probes", strconv.Itoa(process))
+	t.Form = sqlq.Lease{For: rowLease}
+	return t
+}
+
+func (w *worker) register(rt *settle.Runtime, db *database, source settle.Source) *settle.Subscription {
+	var handler txHandler = w.handle
+	if w.Config.has(typed) {
+		handler = w.route()
+	}
+	switch {
+	case w.Config.has(batches):
+		return rt.HandleBatch(source, w.handleBatch, w.options())
+	case w.Config.has(handleTx):
+		return db.handleTx(rt, w.table(), handler, w.options())
+	case w.Config.has(inboxTx):
+		return db.handleInbox(rt, source, handler, w.options())
+	}
+	return rt.Handle(source, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return handler(ctx, nil, d) }, w.options())
+}
+
+// route returns a job router, which records the jobs that it has no handler for.
+func (w *worker) route() txHandler {
+	router := job.NewTxRouter[engine.Execer]()
+	router.UnknownGrace = unknownGrace
+	for _, t := range []*job.Type[script]{oldType, newType} {
+		work := func(ctx context.Context, tx engine.Execer, _ script, d *settle.Delivery) error {
+			switch o := w.handle(ctx, tx, d); o.Action() {
+			case settle.ActionSnooze:
+				return job.Snooze(o.Delay())
+			case settle.ActionDeadLetter:
+				return settle.Permanent(o.Cause())
+			default:
+				return o.Cause()
+			}
+		}
+		switch {
+		case t == newType && w.Outdated:
+		case w.Config.has(handleTx, inboxTx):
+			job.WorkTx(router, t, work)
+		default:
+			t.Work(router, func(ctx context.Context, s script, d *settle.Delivery) error { return work(ctx, nil, s, d) })
+		}
+	}
+	dispatch := router.Handler()
+	return func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
+		if !router.Handles(d.Type) {
+			w.journal.RecordDelivery(d, history.Event{Kind: history.Refuse})
+		}
+		return dispatch(ctx, tx, d)
+	}
+}
+
+func (w *worker) handle(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
+	return w.perform(ctx, tx, d)[0]
+}
+
+func (w *worker) handleBatch(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
+	return w.perform(ctx, nil, batch...)
+}
+
+// perform takes the next step of each delivery's script, and records the run.
+func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle.Delivery) []settle.Outcome {
+	var work time.Duration
+	steps := make([]history.Outcome, len(batch))
+	for i, d := range batch {
+		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0])})
+		var s script
+		must(json.Unmarshal(d.Body, &s))
+		steps[i], work = s.Steps[min(w.nextStep(s.ID), len(s.Steps)-1)], max(work, s.Work)
+	}
+	var err error
+	if tx != nil {
+		err = w.write(ctx, tx, batch[0])
+	}
+	if err == nil && !ctxtime.Sleep(ctx, work) {
+		err = context.Cause(ctx)
+	}
+	panics := false
+	for _, step := range steps {
+		if panics = panics || step == history.Panic; step == crash {
+			w.journal.Record(history.Event{Kind: history.Crash})
+			must(syscall.Kill(os.Getpid(), syscall.SIGKILL))
+			select {}
+		}
+	}
+	outcomes := make([]settle.Outcome, len(batch))
+	for i, d := range batch {
+		e := history.Event{Kind: history.Return, Outcome: steps[i]}
+		switch {
+		case err != nil:
+			e.Outcome, e.Err = history.Retry, err.Error()
+		case panics:
+			e.Outcome = history.Panic
+		}
+		if outcomes[i] = outcomeOf(e.Outcome, err); outcomes[i].Delay() > 0 || w.Config.has(typed) && outcomes[i].Action() == settle.ActionRetry {
+			e.Delay = retryDelay
+		}
+		w.journal.RecordDelivery(d, e)
+	}
+	if panics && err == nil {
+		panic("the script says so")
+	}
+	return outcomes
+}
+
+var errScripted = errors.New("the script says so")
+
+func outcomeOf(step history.Outcome, err error) settle.Outcome {
+	switch step {
+	case history.Ack:
+		return settle.Ack()
+	case history.Drop:
+		return settle.Drop(errScripted)
+	case history.DeadLetter:
+		return settle.DeadLetter(errScripted)
+	case history.Snooze:
+		return settle.Snooze(retryDelay)
+	case history.RetryAfter:
+		return settle.RetryAfter(retryDelay, errScripted)
+	}
+	return settle.Retry(errors.Join(errScripted, err))
+}
+
+// nextStep returns how often the message has run before, in any process. The counter is the length
+// of a file, so that it does not depend on the attempt number, which is under test.
+func (w *worker) nextStep(id int) int {
+	file, err := os.OpenFile(filepath.Join(w.Dir, strconv.Itoa(id)), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	must(err)
+	defer file.Close()
+	_, err = file.Write([]byte{0})
+	must(err)
+	length, err := file.Seek(0, io.SeekCurrent)
+	must(err)
+	return int(length) - 1
+}
+
+// write records which effects the transaction can see, and then adds that of d.
+func (w *worker) write(ctx context.Context, tx engine.Execer, d *settle.Delivery) error {
+	visible, err := readEffects(ctx, tx)
+	if err != nil {
+		return err
+	}
+	w.journal.RecordDelivery(d, history.Event{Kind: history.Read, Visible: visible})
+	_, err = tx.Exec(ctx, fmt.Sprintf("INSERT INTO effects (message) VALUES (%d)", history.BodyID(d.Body)))
+	return err
+}
+
+// readEffects returns the message id of every committed write.
+func readEffects(ctx context.Context, ex engine.Execer) (ids []int, err error) {
+	rows, err := ex.Query(ctx, "SELECT message FROM effects")
+	if err != nil {
+		return nil, err
+	}
+	for err == nil && rows.Next() {
+		ids = append(ids, 0)
+		err = rows.Scan(&ids[len(ids)-1])
+	}
+	return ids, errors.Join(err, rows.Err(), rows.Close())
+}
+
+// must ends the process on an error of the harness. A panic would count as the handler's outcome.
+func must(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "checker:", err)
+		os.Exit(1)
+	}
+}

@@ -1,0 +1,374 @@
+package checker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/outbox"
+)
+
+// workload performs random operations on a cluster. The seed determines the operations and the
+// messages, but not their timing.
+type workload struct {
+	*cluster
+	outbox *outbox.Box // for transactions, if the queue is on a broker
+
+	published int
+	rowIDs    map[int]string
+	poison    int // the message that crashes its process; 0 if there is none
+	effects   map[int]int
+	limit     history.Limit
+}
+
+// backlog is the number of messages that keeps the workers busy for a while.
+const backlog = 30
+
+func (w *workload) run() {
+	c := w.Config
+	w.rowIDs, w.effects = map[int]string{}, map[int]int{}
+	if w.chance(2) {
+		w.poison = 1 + w.random.IntN(backlog)
+	}
+	loose, tight := w.limits()
+	w.change(loose)
+	w.spawn(c.has(typed))
+	if c.has(severalProcesses) {
+		w.spawn(false)
+	}
+	w.awaitReady() // the workers declare the queue
+	if c.has(brokers...) {
+		defer w.startRelay()()
+	}
+	w.publish(backlog, direct)
+
+	for _, operate := range w.operations(tight) {
+		operate()
+		for range 2 {
+			w.publish(1+w.random.IntN(2)*w.random.IntN(6), publishMode(w.random.IntN(6)))
+			w.awaitRounds(w.random.IntN(2))
+		}
+	}
+
+	w.change(history.Limit{})
+	if w.drain() {
+		w.listDead(true)
+		w.drain()
+	}
+	for w.awaitReady(); len(w.processes) > 0; w.awaitReady() {
+		w.end(w.processes[0], history.Stop)
+	}
+	w.recordEffects()
+	w.read()
+}
+
+func (w *workload) chance(oneIn int) bool { return w.random.IntN(oneIn) == 0 }
+
+func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(len(values))] }
+
+// operations returns the steps of the run in random order. Each fault is left out of some runs,
+// because the rules are stricter without it.
+func (w *workload) operations(tight history.Limit) []func() {
+	all := []func(){w.pause, func() { w.listDead(true) }, func() { w.restart(w.anyProcess) }}
+	for _, fault := range []func(){w.kill, w.cut, w.slowDown} {
+		if w.chance(2) {
+			all = append(all, fault)
+		}
+	}
+	if w.Config.has(tables...) {
+		all = append(all, w.cancel, w.cancel, w.cancel)
+	}
+	if w.Config.has(typed) {
+		all = append(all, w.upgrade)
+	}
+	w.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	if !w.Config.has(noLimit) { // early, so that most of the run has the new limit
+		all = slices.Insert(all, w.random.IntN(2), func() { w.tighten(tight) })
+	}
+	return all
+}
+
+func (w *workload) limits() (loose, tight history.Limit) {
+	switch {
+	case w.Config.has(concurrencyLimit):
+		return history.Limit{Concurrency: pick(w.random, 1, 2)}, history.Limit{Concurrency: 1}
+	case w.Config.has(rateLimit):
+		return history.Limit{Rate: pick(w.random, 5.0, 10), Burst: pick(w.random, 0, 2*backlog)}, history.Limit{Rate: pick(w.random, 1.0, 2)}
+	}
+	return loose, tight
+}
+
+func (w *workload) change(to history.Limit) {
+	ctx, ctl, queue := w.t.Context(), w.db.control(), w.backend.source.Place().ControlName()
+	w.journal.Record(history.Event{Kind: history.Change, Limit: &to})
+	switch {
+	case to.Paused:
+		require.NoError(w.t, ctl.Pause(ctx, queue))
+	case w.limit.Paused:
+		require.NoError(w.t, ctl.Resume(ctx, queue))
+	case to != history.Limit{}:
+		require.NoError(w.t, ctl.SetLimit(ctx, queue, control.Limit{By: w.limitBy(), Concurrency: to.Concurrency, Rate: to.Rate, Burst: to.Burst}))
+	case w.limit != history.Limit{}:
+		require.NoError(w.t, ctl.RemoveLimit(ctx, queue, w.limitBy(), ""))
+	}
+	w.record(history.Changed, 0)
+	w.limit = to
+}
+
+// tighten lowers the limit under a backlog, and waits until a job starts under the new limit.
+func (w *workload) tighten(to history.Limit) {
+	w.publish(backlog, direct)
+	w.awaitRounds(5)
+	w.change(to)
+	w.awaitRounds(history.Propagation)
+	w.publish(backlog/3, direct)
+	known, deadline := len(w.history.Events), w.history.Rounds()+history.Starvation
+	w.await(func() bool {
+		return w.history.Rounds() > deadline || len(w.history.Pending()) == 0 ||
+			slices.ContainsFunc(w.history.Events[known:], func(e history.Event) bool { return e.Kind == history.Start || e.Kind == history.Refuse })
+	})
+}
+
+// pause lasts long enough to be checked in one run of three. Shorter ones race with their resume.
+func (w *workload) pause() {
+	limit := w.limit
+	limit.Paused = true
+	w.change(limit)
+	w.awaitRounds(pick(w.random, 2, 6, history.Propagation))
+	w.publish(3, direct)
+	w.awaitRounds(2)
+	limit.Paused = false
+	w.change(limit)
+}
+
+// upgrade replaces the worker that lacks a job type.
+func (w *workload) upgrade() {
+	outdated := func(p *process) bool { return p.outdated }
+	if slices.ContainsFunc(w.processes, outdated) {
+		w.restart(func() *process { return w.processes[slices.IndexFunc(w.processes, outdated)] })
+	}
+}
+
+// cancel cancels a running message if there is one, and otherwise a waiting one.
+func (w *workload) cancel() {
+	w.read()
+	choice, ids := w.random.IntN(1000), w.history.Running()
+	if len(ids) == 0 {
+		ids = w.history.Pending()
+	}
+	// A debounced job gives its row to its successor, so the row id is ambiguous.
+	ids = slices.DeleteFunc(ids, func(id int) bool { return w.rowIDs[id] == "" })
+	if len(ids) == 0 {
+		return
+	}
+	id := ids[choice%len(ids)]
+	w.record(history.Cancel, id)
+	err := w.db.queue(w.table()).Cancel(w.t.Context(), w.rowIDs[id])
+	if err == nil {
+		w.record(history.Cancelled, id)
+	} else if !errors.Is(err, sqlq.ErrNotFound) {
+		require.ErrorIs(w.t, err, sqlq.ErrInWork)
+	}
+}
+
+// listDead records the dead letters, and optionally redrives all but the poison message.
+func (w *workload) listDead(redrive bool) {
+	dead := w.backend.source.(deadletter.Source).DeadLetters(w.deadLetter())
+	require.NoError(w.t, dead.Walk(w.t.Context(), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
+		id := history.BodyID(l.Message.Body)
+		w.journal.Record(history.Event{Kind: history.Dead, ID: id, Note: l.Cause})
+		if !redrive || id == w.poison {
+			return deadletter.ActionKeep
+		}
+		w.record(history.Redrive, id)
+		return deadletter.ActionSendBack
+	}))
+}
+
+func (w *workload) recordEffects() {
+	ids, err := readEffects(w.t.Context(), w.db.Database().DB)
+	require.NoError(w.t, err)
+	counts := map[int]int{}
+	for _, id := range ids {
+		if counts[id]++; counts[id] > w.effects[id] {
+			w.effects[id] = counts[id]
+			w.journal.Record(history.Event{Kind: history.Effect, ID: id, Count: counts[id]})
+		}
+	}
+}
+
+// drain waits until every message has ended. It reports false if they stop making progress, which the
+// rules then explain.
+func (w *workload) drain() bool {
+	pending, progressed := -1, 0
+	for round := 0; round-progressed <= 2*history.Starvation; round++ {
+		w.recordEffects()
+		if round%5 == 0 {
+			w.listDead(false)
+		}
+		w.read()
+		left := len(w.history.Pending())
+		if queue, ok := w.backend.source.(*engine.Queue); ok {
+			rows, err := queue.Len(w.t.Context())
+			require.NoError(w.t, err)
+			left += rows
+		}
+		if left == 0 {
+			return true
+		}
+		if left != pending {
+			pending, progressed = left, round
+		}
+		w.awaitRounds(1)
+	}
+	w.t.Errorf("the queue did not become empty; these messages have not ended: %v", w.history.Pending())
+	return false
+}
+
+// startRelay sends the messages of committed transactions to the broker until stop is called.
+func (w *workload) startRelay() (stop func()) {
+	w.outbox = outbox.New(w.db, outbox.Standard("outbox"), outbox.Options{Logger: silent, Observe: func(e outbox.Event) {
+		if e.Err != nil {
+			w.journal.Record(history.Event{Kind: history.Info, Note: "outbox: " + e.Kind.String(), Err: e.Err.Error()})
+		}
+	}})
+	require.NoError(w.t, w.outbox.CreateTable(w.t.Context()))
+	ctx, cancel := context.WithCancel(w.t.Context())
+	done := make(chan error, 1)
+	go func() {
+		done <- (&outbox.Relay{Box: w.outbox, Publisher: w.backend.publisher, Done: outbox.OnConfirm}).Run(ctx)
+	}()
+	return func() {
+		cancel()
+		require.NoError(w.t, <-done)
+	}
+}
+
+// publishMode selects a transaction. All other values publish directly.
+type publishMode int
+
+const (
+	committed publishMode = iota
+	rolledBack
+	direct
+)
+
+var errRollBack = errors.New("roll back")
+
+// publish publishes n new messages in one call.
+func (w *workload) publish(n int, mode publishMode) {
+	ctx, first := w.t.Context(), w.published+1
+	queue, onTable := w.backend.source.(*engine.Queue)
+	msgs := make([]settle.Message, n)
+	for i := range msgs {
+		msgs[i] = w.newMessage(!onTable && mode < direct)
+	}
+	receipts := make([]sqlq.Receipt, n)
+	var err error
+	switch {
+	case mode < direct:
+		err = w.db.Database().Commit(ctx, func(tx engine.Execer) (err error) {
+			if onTable {
+				receipts, err = queue.EnqueueIn(ctx, tx, msgs...)
+			} else {
+				err = w.outbox.Record(ctx, tx, msgs...)
+			}
+			if err == nil && mode == rolledBack {
+				return errRollBack
+			}
+			return err
+		})
+	case onTable:
+		receipts, err = queue.Enqueue(ctx, msgs...)
+	default:
+		err = w.backend.publisher.Publish(ctx, msgs...)
+	}
+	for i := range msgs {
+		switch id := first + i; {
+		case mode == rolledBack:
+			require.ErrorIs(w.t, err, errRollBack)
+			w.record(history.Aborted, id)
+		case err != nil: // the result is unknown
+			require.True(w.t, w.unloaded && !settle.IsPermanent(err), "publishing message %d: %v", id, err)
+		case receipts[i].Duplicate && !msgs[i].Unique.Replace:
+			w.record(history.Duplicate, id)
+		default:
+			w.record(history.Accepted, id)
+			if !msgs[i].Unique.Replace {
+				w.rowIDs[id] = receipts[i].ID
+			}
+		}
+	}
+}
+
+// newMessage returns a random message, and records that it is about to be published.
+func (w *workload) newMessage(relayed bool) settle.Message {
+	w.published++
+	c, r, s := w.Config, w.random, w.newScript(w.published)
+	jobType, key, tenant := pick(r, oldType, oldType, newType), pick(r, "a", "a", "b", "c", "d"), pick(r, "big", "big", "big", "small")
+	// Random ids show whether the order depends on them.
+	options := []job.Option{job.ID(fmt.Sprintf("%08x-%d", r.Uint32(), s.ID)), job.Key(key), job.Header("tenant", tenant)}
+	if c.has(priorities) {
+		options = append(options, job.Priority(r.IntN(3)))
+	}
+	if c.has(tables...) && w.chance(12) {
+		options = append(options, job.Delay(2*retryDelay))
+	}
+	if uniqueKey := pick(r, "x", "y"); w.chance(3) && s.ID != w.poison {
+		scopes := map[feature]job.Option{
+			uniqueUntilDone: job.Unique(uniqueKey), uniqueWhileWaiting: job.UniqueWhileWaiting(uniqueKey),
+			uniqueFor: job.UniqueFor(uniqueKey, time.Hour), debounce: job.Debounce(uniqueKey, 20*time.Millisecond),
+		}
+		for _, f := range c {
+			if option := scopes[f]; option != nil {
+				options = append(options, option)
+			}
+		}
+	}
+	if relayed {
+		options = append(options, job.To(w.Name))
+	}
+	m, err := jobType.Message(s, options...)
+	require.NoError(w.t, err)
+	scopes := map[control.By]string{control.ByQueue: "queue", control.ByKey: key, control.ByType: m.Type, control.ByHeader("tenant"): tenant}
+	w.journal.Record(history.Event{
+		Kind: history.Publish, ID: s.ID, Delay: m.Delay, Note: fmt.Sprint(m.Type, s.Steps),
+		Message: &history.Message{Key: key, Scope: scopes[w.limitBy()], UniqueKey: m.Unique.Key, Relayed: relayed},
+	})
+	return m
+}
+
+func (w *workload) newScript(id int) script {
+	const ack, retry = history.Ack, history.Retry
+	s := script{ID: id, Work: time.Duration(w.random.IntN(8)) * time.Millisecond, Steps: []history.Outcome{ack}}
+	if w.chance(25) {
+		s.Work = 300 * time.Millisecond // long enough to be cancelled or killed
+	}
+	unusual := [][]history.Outcome{
+		{retry, ack}, {retry, retry, retry, ack}, {history.Panic, ack}, {history.Snooze, retry, ack}, {history.DeadLetter, ack},
+	}
+	if !w.Config.has(typed) { // a function that returns an error cannot express these
+		unusual = append(unusual, []history.Outcome{history.RetryAfter, ack}, []history.Outcome{history.Drop})
+	}
+	switch {
+	case id == w.poison && w.history.CrashCost == history.CrashIsFree:
+		s.Steps = []history.Outcome{crash, ack} // it would be redelivered indefinitely
+	case id == w.poison:
+		s.Steps = []history.Outcome{crash}
+	case w.chance(4):
+		s.Steps = pick(w.random, unusual...)
+	}
+	return s
+}
