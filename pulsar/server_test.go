@@ -1,11 +1,9 @@
 package pulsar
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -25,17 +23,17 @@ import (
 // server is the test's own view of a real broker, past the code under test: its
 // HTTP interface, and the client library by itself.
 type server struct {
-	t     testing.TB
-	url   string
-	admin string
-	token string
-	raw   client.Client
+	t       testing.TB
+	url     string
+	service services.Service
+	token   string
+	raw     client.Client
 }
 
 // serverOf is the broker of a service.
 func serverOf(t testing.TB, s services.Service) *server {
 	t.Helper()
-	v := &server{t: t, url: services.URL(t, s), admin: services.PulsarAdmin(t, s)}
+	v := &server{t: t, url: services.URL(t, s), service: s}
 	if s == services.Pulsar {
 		v.token = services.PulsarToken(t)
 	}
@@ -79,37 +77,7 @@ func (v *server) broker(change ...func(*Config)) *Broker {
 
 // call calls the HTTP interface.
 func (v *server) call(method, path string, body any) ([]byte, error) {
-	var content io.Reader
-	if body != nil {
-		text, err := json.Marshal(body)
-		if err != nil {
-			return nil, err
-		}
-		content = bytes.NewReader(text)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(30*time.Second))
-	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, method, v.admin+"/admin/v2/"+path, content)
-	if err != nil {
-		return nil, err
-	}
-	request.Close = true // no idle connection stays behind
-	if body != nil {
-		request.Header.Set("Content-Type", "application/json")
-	}
-	if v.token != "" {
-		request.Header.Set("Authorization", "Bearer "+v.token)
-	}
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return nil, err
-	}
-	defer response.Body.Close()
-	answer, err := io.ReadAll(response.Body)
-	if err == nil && response.StatusCode >= 300 {
-		err = fmt.Errorf("%s %s: %s: %s", method, path, response.Status, answer)
-	}
-	return answer, err
+	return services.CallPulsar(v.t, v.service, method, path, body)
 }
 
 // do is call if it must succeed.

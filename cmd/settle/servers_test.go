@@ -48,7 +48,7 @@ func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue stri
 	}
 	t.Run("pulsar", func(t *testing.T) {
 		t.Parallel()
-		onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), services.PulsarAdmin(t, services.Pulsar), test)
+		onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), test)
 	})
 }
 
@@ -114,22 +114,16 @@ func onRabbit(t *testing.T, url string, test func(*testing.T, []string, string, 
 	})
 }
 
-func onPulsar(t *testing.T, url, token, admin string, test func(*testing.T, []string, string, source)) {
+func onPulsar(t *testing.T, url, token string, test func(*testing.T, []string, string, source)) {
 	broker, err := pulsar.New(pulsar.Config{URL: url, Token: token})
 	require.NoError(t, err)
 	defer broker.Close(t.Context())
 	topic := unused()
 	defer func() {
 		for _, name := range []string{topic, topic + deadSuffix} {
-			r, err := http.NewRequest(http.MethodDelete, admin+"/admin/v2/persistent/public/default/"+name+"?force=true", nil)
-			require.NoError(t, err)
-			r.Header.Set("Authorization", "Bearer "+token)
-			answer, err := http.DefaultClient.Do(r)
-			require.NoError(t, err)
-			assert.Equal(t, http.StatusNoContent, answer.StatusCode)
-			assert.NoError(t, answer.Body.Close())
+			_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+name+"?force=true", nil)
+			assert.NoError(t, err)
 		}
-		http.DefaultClient.CloseIdleConnections()
 	}()
 	test(t, []string{"-url", url, "-token", token, "-subscription", "billing"}, topic, struct {
 		settle.Source

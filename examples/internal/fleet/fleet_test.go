@@ -68,16 +68,12 @@ func onRabbit(t *testing.T, server services.Service, delay rabbit.Delay, setting
 }
 
 func onPulsar(t *testing.T, kind pulsar.Type) *fleet {
-	url, token, admin := services.URL(t, services.Pulsar), services.PulsarToken(t), services.PulsarAdmin(t, services.Pulsar)
+	url, token := services.URL(t, services.Pulsar), services.PulsarToken(t)
 	f, topic := newFleet(t)
 	t.Cleanup(func() {
 		for _, name := range []string{topic, f.deadLetter} {
-			request, err := http.NewRequest(http.MethodDelete, admin+"/admin/v2/persistent/public/default/"+name+"?force=true", nil)
-			require.NoError(t, err)
-			request.Header.Set("Authorization", "Bearer "+token)
-			if response, err := http.DefaultClient.Do(request); err == nil { // a topic that remains harms no test
-				response.Body.Close()
-			}
+			// A topic that remains harms no test.
+			_, _ = services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+name+"?force=true", nil)
 		}
 	})
 	connect := func() *pulsar.Broker {
