@@ -3,6 +3,7 @@ package settle
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
@@ -108,8 +109,9 @@ func (s *session) admitUntil(ctx context.Context) (stop func()) {
 }
 
 // admit acquires permits for the deliveries in hand[from:to] that a handler should see. It decides
-// the others, so that skip reports them. The caller releases the permits.
+// the others, so that skip reports them. The permits last until handOver or the next call.
 func (w *worker) admit(from, to int) {
+	w.pass.Release()
 	w.asking = w.asking[:0]
 	at := make([]int, 0, 16)
 	for i := from; i < to; i++ {
@@ -135,7 +137,47 @@ func (w *worker) admit(from, to int) {
 	}
 }
 
-// releasePermits returns the permits of the handler call that has ended.
+// keepPermits reports whether the worker must keep its permits until w.unsettled is done, because a
+// settlement ends a transaction or runs an event with the handler's results. If the permits have
+// expired, it turns a commit into a rollback. It is called before the hand goes to the settlers.
+func (w *worker) keepPermits(hand []*Delivery) (keep bool) {
+	t := &hand[0].work.sess.traits
+	event := func(r result) bool { return r.verdict.Action == ActionEvent }
+	if w.pass == nil || !t.Transactional && !t.Whole && !slices.ContainsFunc(w.results, event) {
+		return false
+	}
+	permit, lost := w.pass.Holds()
+	if !permit || t.Whole && slices.ContainsFunc(w.results, func(r result) bool { return r.hold > 0 }) {
+		return false
+	}
+	for i, d := range hand {
+		r := &w.results[i]
+		// With a single writer, the transaction itself excludes other handlers and blocks the renewal.
+		if lost && t.Transactional && !t.BlocksWriters && r.verdict.commits(t) {
+			r.verdict = Verdict{Action: ActionRelease, Cause: ErrPermitLost}
+		}
+		if r.hold <= 0 {
+			w.unsettled.Add(1)
+			d.work.awaited, keep = &w.unsettled, true
+		}
+	}
+	return keep
+}
+
+// commits reports whether settling v stores the handler's results.
+func (v *Verdict) commits(t *Traits) bool {
+	return v.Action == ActionEvent || v.Action == ActionAck && t.Transactional
+}
+
+// freePermit tells the worker that waits for d, if any, that d can no longer commit.
+func (d *Delivery) freePermit() {
+	if awaited := d.work.awaited; awaited != nil {
+		d.work.awaited = nil
+		awaited.Done()
+	}
+}
+
+// releasePermits returns the permits of the last handler call.
 func (w *worker) releasePermits() {
 	if w.pass != nil {
 		w.pass.Release()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"reflect"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -134,6 +135,7 @@ type work struct {
 	lead       atomic.Pointer[Delivery] // the first of its batch, whose context is the handler's; nil: itself
 	ctx        context.Context          // what the observer made of it; nil: nothing. lazy.mu guards it until the handler has ended
 	next       *Delivery                // the next of its group, while the group goes together
+	awaited    *sync.WaitGroup          // of the worker that keeps a permit until the settlement; usually nil
 	lane       *lane                    // nil: none
 	verdict    Verdict
 	took       time.Duration // the handler's; zero unless somebody observes

@@ -54,7 +54,8 @@ var (
 	ErrLimited = errors.New("settle: a shared limit was reached")
 
 	// ErrPermitLost is the cause of a handler's context when its permit for a shared concurrency
-	// limit could not be renewed. If the handler then fails, no attempt is spent.
+	// limit could not be renewed. If the handler then fails, no attempt is spent. A handler's
+	// transaction is rolled back even if the handler returns an ack.
 	ErrPermitLost = errors.New("settle: concurrency permit lost")
 
 	// ErrUnroutable reports that a published message reached no queue. It is permanent.

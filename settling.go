@@ -154,6 +154,11 @@ func (s *session) finish(batch []Settlement) {
 		if !last || group == nil {
 			continue
 		}
+		for one := group; one != nil; one = one.work.next {
+			if refused || !one.work.verdict.commits(&s.traits) { // an unanswered commit may still take effect
+				one.freePermit()
+			}
+		}
 		switch {
 		case !refused:
 			s.hold(group, pause(settleBackoff, maxBackoff, group.work.tries))
@@ -215,6 +220,7 @@ func (s *session) settled(d *Delivery, err error) {
 	s.freeLane(d)
 	s.sub.remember(d, err)
 	s.sub.observeSettled(d, err)
+	d.freePermit()
 }
 
 // freeLane lets the next delivery of d's lane go to a worker.

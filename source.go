@@ -182,6 +182,9 @@ type Traits struct {
 	// BlocksWriters means that a delivery holds its database's write lock from Receive until Settle.
 	// It then never waits for a shared limit, but is deferred.
 	BlocksWriters bool
+	// Transactional means that Settle ends the handler's transaction: an ack or an event commits it.
+	// A permit of a shared concurrency limit is then held until the delivery is settled.
+	Transactional bool
 	// MaxHeld is how many deliveries may wait in the process before they reduce the prefetch. Zero
 	// means the prefetch.
 	MaxHeld int

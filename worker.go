@@ -28,8 +28,9 @@ type worker struct {
 	one      bool        // others wait for what becomes of hand, see breaker
 	rest     error       // why a rest begins with hand; nil: none does
 
-	pass   gate.Pass[*Delivery] // nil without Runtime.Control
-	asking []*Delivery          // the buffer of admit
+	pass      gate.Pass[*Delivery] // nil without Runtime.Control
+	asking    []*Delivery          // the buffer of admit
+	unsettled sync.WaitGroup       // the deliveries for which it keeps its permits; see keepPermits
 
 	hand  []*Delivery  // the worker's own; the drain reads it as it takes it away
 	grip  atomic.Int32 // who has hand: gripNone and so on
@@ -111,7 +112,6 @@ func (w *worker) each() {
 			w.admit(w.handled, w.handled+1)
 		}
 		if w.skip(d, r) {
-			w.releasePermits()
 			w.handled++
 			continue
 		}
@@ -146,7 +146,6 @@ func (w *worker) together() {
 	w.handled = len(w.hand)
 	if w.pass != nil {
 		w.admit(0, len(w.hand))
-		defer w.pass.Release()
 	}
 	batch := make([]*Delivery, 0, len(w.hand))
 	at := make([]int, 0, len(w.hand))
@@ -256,7 +255,6 @@ func (w *worker) conclude(d *Delivery, r *result, o Outcome, start time.Time) {
 		r.took = time.Since(start)
 	}
 	d.work.lazy.end(nil)
-	w.releasePermits()
 	if o.kind == outcomeAck && w.sub.breaker.After == 0 { // nearly all: there is nothing to decide
 		r.verdict.Action = ActionAck
 		return
@@ -316,6 +314,10 @@ func (w *worker) handOver() {
 	hand := w.hand
 	w.hand = w.hand[:0]
 	w.finished += len(hand)
+	keep := !taken && w.keepPermits(hand)
+	if !keep {
+		w.releasePermits()
+	}
 	if w.one {
 		w.sub.intake.passed()
 	}
@@ -344,6 +346,10 @@ func (w *worker) handOver() {
 	}
 	if s := hand[0].work.sess; s.traits.Whole {
 		s.pass(hand[0], pause)
+	}
+	if keep {
+		w.unsettled.Wait()
+		w.releasePermits()
 	}
 	clear(hand)
 	clear(w.results)

@@ -60,6 +60,9 @@ type Pass[D any] interface {
 	// valid until the next call. Deliveries that still wait when ctx ends are Abandoned. received is
 	// when the oldest of them arrived.
 	Acquire(ctx context.Context, batch []D, received time.Time) []Decision
+	// Holds reports whether the last Acquire took a concurrency permit, and whether its lease has
+	// expired since.
+	Holds() (permit, lost bool)
 	// Release returns the permits of the last Acquire.
 	Release()
 }

@@ -134,6 +134,7 @@ type pass struct {
 	received  time.Time
 	since     time.Time // when it began to wait
 	holding   bool
+	lost      bool // the lease of a permit has expired
 	used      bool // Release has work to do; only the worker accesses it
 }
 
@@ -191,6 +192,21 @@ func (p *pass) abandon() {
 	}
 }
 
+func (p *pass) Holds() (permit, lost bool) {
+	if !p.used {
+		return false, false
+	}
+	p.gate.mu.Lock()
+	defer p.gate.mu.Unlock()
+	for _, n := range p.needs {
+		if s := n.scope; p.holding && s.limit.Concurrency > 0 {
+			// After the process was frozen, the watchdog may not have run yet.
+			permit, lost = true, lost || p.lost || s.leased() && time.Now().After(s.validUntil)
+		}
+	}
+	return permit, lost
+}
+
 func (p *pass) Release() {
 	if !p.used {
 		return
@@ -207,7 +223,7 @@ func (p *pass) Release() {
 	}
 	clear(p.batch)
 	clear(p.needs)
-	p.batch, p.needs, p.holding, p.used = p.batch[:0], p.needs[:0], false, false
+	p.batch, p.needs, p.holding, p.lost, p.used = p.batch[:0], p.needs[:0], false, false, false
 	if len(g.waiting) > 0 || len(g.excluded) > 0 || g.throttle != gate.NoThrottle {
 		g.dispatch(time.Now())
 	}

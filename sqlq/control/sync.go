@@ -228,6 +228,7 @@ func (g *queueGate) revokeExpired(now time.Time) {
 			if !p.holding || !slices.ContainsFunc(p.needs, func(n need) bool { return n.scope == s }) {
 				continue
 			}
+			p.lost = true
 			for i, d := range p.batch {
 				if p.decisions[i].Kind == gate.Admitted {
 					g.member.Revoke(d)

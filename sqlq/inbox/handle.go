@@ -162,6 +162,9 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 	noting, committed := w.db.Noting(ctx)
 	o = w.call(noting, tx.Native, d).At(d)
 	returned = true
+	if why := context.Cause(ctx); o.Action() == settle.ActionAck && errors.Is(why, settle.ErrPermitLost) && !w.db.OneWriter {
+		o = settle.Retry(why) // another process may have the permit by now
+	}
 	if o.Action() == settle.ActionEvent {
 		o = settle.Retry(fmt.Errorf("%w: %s: a redelivery would be acknowledged without running the event; use HandleTx of the database package", settle.ErrNoEvent, w.name))
 	}

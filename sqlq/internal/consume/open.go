@@ -219,6 +219,7 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 		Prefetch:       r.Workers*r.Batch + q.Table.ClaimAhead,
 		Delay:          settle.DelayBySource,
 		Ordered:        q.Table.FIFO,
+		Transactional:  transactional,
 		AttemptUnknown: q.Table.Attempt == "",
 		Snoozes:        schema.CanSnooze(&q.Table),
 		Events:         schema.EventChecks(&q.Table),
