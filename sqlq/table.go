@@ -12,8 +12,9 @@ type Table struct {
 
 	// ID is the primary key or a unique column.
 	ID string
-	// IDType is the SQL type of the ID column that CreateTable creates, such as "uuid". The default
-	// is an auto-incrementing integer.
+	// IDType is the SQL type of the ID column that CreateTable creates, such as "uuid", or
+	// "binary(16)" on MySQL. The default is an auto-incrementing integer. Publish generates text,
+	// UUID and binary ids if the column has no default.
 	IDType string
 	// Payload holds the message body. NULL is an empty body.
 	Payload string

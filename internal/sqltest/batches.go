@@ -176,24 +176,6 @@ func batchKeepsValues(t *testing.T, open func() Client) {
 	}
 }
 
-// batchKeepsOrder checks that ids which sort differently do not reorder the messages of a call.
-func batchKeepsOrder(t *testing.T, open func() Client) {
-	c := open()
-	if c.DB.OneWriter {
-		t.Skip("each row has the time of the process's clock")
-	}
-	table := mainQueue
-	table.IDType = "varchar(40)"
-	q := Create(t, c.DB, table)
-	msgs := numbered(4)
-	for i := range msgs {
-		msgs[i].ID = strconv.Itoa(9 - i)
-	}
-	require.NoError(t, q.Publish(t.Context(), msgs...))
-	assert.Equal(t, "9", One[string](t, c.DB, "SELECT id FROM jobs ORDER BY retry_after, id LIMIT 1"))
-	assert.Equal(t, "6", One[string](t, c.DB, "SELECT id FROM jobs ORDER BY retry_after DESC, id DESC LIMIT 1"))
-}
-
 func batchIsolatesRejectedRows(t *testing.T, open func() Client) {
 	c := open()
 	Create(t, c.DB, mainQueue)

@@ -65,6 +65,8 @@ func Publishing(t *testing.T, home func(testing.TB) (open func() Client)) {
 		"ContentEncodingAndReplyTo":    carriesEncodingAndReplyTo,
 		"BatchKeepsValues":             batchKeepsValues,
 		"BatchKeepsOrder":              batchKeepsOrder,
+		"OutboxKeepsOrder":             outboxKeepsOrder,
+		"GeneratesIDs":                 generatesIDs,
 		"BatchIsolatesRejectedRows":    batchIsolatesRejectedRows,
 		"BatchMeetsNewTrigger":         batchMeetsNewTrigger,
 		"BatchOfUniqueKeys":            batchOfUniqueKeys,

@@ -52,7 +52,7 @@ func newRequests(l *Layout) (*requests, error) {
 
 // about returns the parameters of a request.
 func (m *messages) about(request string) *schema.Values {
-	return m.values(schema.Values{Unique: &schema.UniqueKey{Key: request, Group: requestGroup(m.l.GroupValue), HoldFor: schema.Micros(6 * cancelWait), ID: schema.NewID()}})
+	return m.values(schema.Values{Unique: &schema.UniqueKey{Key: request, Group: requestGroup(m.l.GroupValue), HoldFor: schema.Micros(6 * cancelWait), ID: newRowID(m.l.Column(RoleID))}})
 }
 
 // removeRequest deletes a request and reports whether it existed.

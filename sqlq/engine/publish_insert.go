@@ -95,9 +95,7 @@ func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values)
 // insertions returns the steps that insert rows, in order, and the first row of each step. sets
 // reports whether any step inserts several rows.
 func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets bool) {
-	for i := range rows {
-		rows[i].Now = time.Now().UnixMicro()
-	}
+	in.stamp(rows)
 	for i, n := 0, 0; i < len(rows); i += n {
 		o := &rows[i]
 		n = in.nextSet(rows[i:])

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -26,6 +27,7 @@ type inserts struct {
 	rules   schema.SetRules
 	sets    sync.Map // from shape to *setInsert
 	commits consume.GroupCommit[commitKey, *sharedRows]
+	nextNow atomic.Int64 // see [inserts.stamp]
 
 	returning func() (*returning, error) // built for the first Enqueue
 }
@@ -129,7 +131,7 @@ func newInsertion(l *Layout, withID, expires bool) *Insertion {
 	add(RoleGroup, l.In(RoleGroup, ":group"))
 	add(RoleAttempt, "1")
 	if l.Has(RoleRetryAfter) {
-		add(RoleRetryAfter, schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay"))
+		add(RoleRetryAfter, dueTime(l))
 	}
 	if expires {
 		add(RoleExpiresAt, schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":expires"))

@@ -43,7 +43,7 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
 		}
-		o := outgoing{Values: v, err: &errs[i], named: v.ID != nil && msgs[i].ID != "", tell: v.Unique != nil && msgs[i].Unique.Tell}
+		o := outgoing{Values: v, err: &errs[i], named: msgs[i].ID != "" && v.ID == any(msgs[i].ID), tell: v.Unique != nil && msgs[i].Unique.Tell}
 		if receipts != nil {
 			o.receipt = &receipts[i]
 			identifyRow(in.layout, &o.Values)
@@ -96,13 +96,17 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		return v, err
 	}
 	kept := *m // the fields that are stored in the headers
-	if column := in.columns[RoleID]; schema.DialectOf(l).TakesID(column) && !column.ReadOnly {
-		kept.ID = ""
-		if m.ID != "" {
-			v.ID = m.ID
-		} else if !column.Default {
-			v.ID = schema.NewID()
-		}
+	id := in.columns[RoleID]
+	takesID := schema.DialectOf(l).TakesID(id)
+	switch {
+	case id.ReadOnly:
+	case takesID && m.ID != "":
+		v.ID, kept.ID = m.ID, ""
+	case !id.Default && (takesID || id.Kind == KindUUID || id.Kind == KindBytes):
+		v.ID = newRowID(id)
+	}
+	if v.Unique != nil && v.Unique.HoldFor > 0 {
+		v.Unique.ID = newRowID(id)
 	}
 	if !l.Has(RoleHeaders) {
 		kept.ContentType = "" // implied by the column's type
@@ -127,7 +131,7 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	}{
 		{"To", RoleGroup, v.Group}, {"Key", RoleKey, v.Key}, {"ID", RoleID, v.ID}, {"Headers", RoleHeaders, v.Headers}, {"Priority", RolePriority, v.Priority}, {"Body", RolePayload, v.Payload},
 	} {
-		if part.value == nil || part.role != RolePayload && part.value == checked[part.role] {
+		if _, binary := part.value.([]byte); part.value == nil || !binary && part.role != RolePayload && part.value == checked[part.role] {
 			continue
 		}
 		if err := l.Misfit(part.role, part.value); err != nil {
@@ -136,6 +140,14 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		checked[part.role] = part.value
 	}
 	return v, nil
+}
+
+// newRowID generates a value for an ID column that has no default.
+func newRowID(c Column) any {
+	if id, err := c.NewID(); err == nil {
+		return id
+	}
+	return nil // an integer
 }
 
 // checkedValues holds the last value that fit each column. The messages of a call mostly differ

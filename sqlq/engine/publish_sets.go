@@ -74,8 +74,6 @@ type setInsert struct {
 	*schema.Set
 	getters []func(*schema.Values) any
 	// delay is the index of the parameter that spaces the rows' due times by a microsecond, or -1.
-	// Rows are claimed by due time and id, and those of one statement have the same time. Ids that
-	// the database does not count would therefore reorder them.
 	delay int
 }
 
@@ -91,7 +89,7 @@ func (in *inserts) setFor(s shape) *setInsert {
 	}
 	set := &setInsert{Set: schema.DialectOf(l).(schema.SetDialect).CompileSet(l, newInsertion(l, s.withID, s.expires || s.keyed), form), delay: -1}
 	set.getters = set.Getters()
-	if in.columns[RoleID].Kind != KindInteger && !slices.Contains(set.Names, "now") { // :now is each row's own
+	if spacesRows(l) && !slices.Contains(set.Names, "now") { // :now is each row's own
 		set.delay = slices.Index(set.Names, "delay")
 	}
 	in.sets.Store(s, set)

@@ -53,6 +53,12 @@ func keepsRows(l *engine.Layout) string {
 		"AND NOT EXISTS (SELECT 1 FROM pg_trigger WHERE tgrelid = %s AND tgtype & 7 = 7 AND tgenabled <> 'D')", table, tables)
 }
 
+// LaterThanStatement is Later with a clock that is read once per statement. With the simple
+// protocol, all statements of a batch have the same statement_timestamp().
+func (d dialect) LaterThanStatement(c engine.Column, micros string) string {
+	return strings.Replace(d.Later(c, micros), now, "(SELECT clock_timestamp())", 1)
+}
+
 // CompileSet implements engine.SetDialect.
 func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
 	if form.Keyed {

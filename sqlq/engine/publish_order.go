@@ -1,0 +1,47 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file keeps messages in the order of their publication. Claims sort by due time and id, so a
+// row needs a later due time than its predecessor unless the ids ascend. The rows of a statement
+// are spaced by a microsecond. Inserting a row takes longer than that, so the next statement starts
+// after the last of those times.
+
+// spacesRows reports whether only due times can keep the table's rows in order.
+func spacesRows(l *Layout) bool { return l.Column(RoleID).Kind != KindInteger }
+
+// statementClock is a dialect whose usual clock may not advance between the statements of a batch.
+type statementClock interface {
+	// LaterThanStatement is like Dialect.Later, but counts from the time when the statement runs.
+	LaterThanStatement(c Column, micros string) string
+}
+
+// dueTime returns the expression for the due time of a new row.
+func dueTime(l *Layout) string {
+	if d, ok := schema.DialectOf(l).(statementClock); ok && spacesRows(l) {
+		return d.LaterThanStatement(l.Column(RoleRetryAfter), ":delay")
+	}
+	return schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay")
+}
+
+// stamp sets each row's time, for a dialect that uses the process clock. That clock may not have
+// advanced since the previous call.
+func (in *inserts) stamp(rows []outgoing) {
+	now, step := time.Now().UnixMicro(), int64(0)
+	for spacesRows(in.layout) && step == 0 {
+		first, next := now, in.nextNow.Load()
+		if next-now < time.Second.Microseconds() { // otherwise the clock was set back
+			first = max(now, next)
+		}
+		if in.nextNow.CompareAndSwap(next, first+int64(len(rows))) {
+			now, step = first, 1
+		}
+	}
+	for i := range rows {
+		rows[i].Now = now + step*int64(i)
+	}
+}
