@@ -25,6 +25,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // Job is an enqueued job.
@@ -112,11 +113,22 @@ func pending(ctx context.Context, queue settle.Publisher) (all []settle.Message,
 
 // Delivery returns the first delivery of a job, with its arguments encoded. Change its fields, such
 // as Attempt or Snoozes, and pass it to the router's Handler to test later deliveries.
+//
+// Header values have the types that a queue table delivers, such as int64 for an int. A value that a
+// table cannot store is unchanged.
 func Delivery[T any](t testing.TB, typ *job.Type[T], args T, options ...job.Option) *settle.Delivery {
 	t.Helper()
 	m, err := typ.Message(args, options...)
 	if err != nil {
 		t.Fatalf("jobtest: %v", err)
+	}
+	m.Headers = m.Headers.Clone()
+	for name, value := range m.Headers {
+		stored, _ := engine.EncodeHeaders(&settle.Message{Headers: settle.Headers{name: value}})
+		if text, ok := stored.(string); ok {
+			decoded, _ := engine.DecodeHeaders([]byte(text)) // it was just encoded
+			m.Headers[name] = decoded[name]
+		}
 	}
 	return deliveryOf(m)
 }
