@@ -2,11 +2,8 @@ package engine
 
 import (
 	"context"
-	"database/sql"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -75,28 +72,17 @@ func (m *messages) byMessageID(ctx context.Context, ex Execer, id string) ([]sql
 	return m.read(ctx, ex, st, &schema.Values{Key: id})
 }
 
-// QueueNames returns the sorted names of all queues that have rows in this queue's table,
-// including dead-letter queues. A queue without rows is not listed. The result is nil if the table
-// has no Group column. QueueNames may scan the whole table.
+// QueueNames returns the sorted names of all queues that have messages in this queue's table,
+// including dead-letter queues. An empty queue is not listed. The result is nil if the table
+// has no Group column. QueueNames runs one index lookup per queue.
 func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
 	m, err := q.messages(ctx, q.db.DB, "")
 	if err != nil || !m.l.Has(RoleGroup) {
 		return nil, err
 	}
-	rows, err := q.db.DB.Query(ctx, fmt.Sprintf("SELECT DISTINCT %s FROM %s AS t", m.l.Out(RoleGroup, "t"), m.l.Ref()))
+	names, err := (&jobs{messages: m, l: m.l}).groups(ctx)
 	if err != nil {
 		return nil, m.failed("listing queue names", err)
 	}
-	var names []string
-	for err == nil && rows.Next() {
-		var group sql.NullString
-		if err = rows.Scan(&group); group.String != "" {
-			names = append(names, strings.TrimSuffix(strings.TrimSuffix(group.String, schema.HoldGroup("")), requestGroup("")))
-		}
-	}
-	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil {
-		return nil, m.failed("listing queue names", err)
-	}
-	slices.Sort(names)
-	return slices.Compact(names), nil
+	return names, nil
 }
