@@ -33,6 +33,7 @@ func readBody(b []byte) body {
 		shown.Kind, shown.Text = "bytes", hex.Dump(b[:min(len(b), maxHex)])
 		shown.Cut = len(b) > maxHex
 	}
+	shown.Text = escapeBidi(shown.Text)
 	return shown
 }
 

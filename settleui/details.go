@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"time"
+	"unicode/utf8"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/display"
@@ -72,6 +73,7 @@ func (d *details) time(name string, at time.Time) {
 
 // take returns as much of text as still fits on the page.
 func (d *details) take(text string) string {
+	text = escapeBidi(display.Cut(text, display.Limit+utf8.UTFMax))
 	kept := display.Cut(text, display.Limit-d.used)
 	d.used += len(kept)
 	d.FieldsCut = d.FieldsCut || len(kept) < len(text)

@@ -2,6 +2,7 @@ package settleui
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -81,7 +82,15 @@ func cut(text string, most int) string {
 	}
 	text = strings.Join(strings.Fields(strings.ToValidUTF8(text, "�")), " ")
 	if r := []rune(text); len(r) > most {
-		return string(r[:most-1]) + "…"
+		text = string(r[:most-1]) + "…"
 	}
-	return text
+	return escapeBidi(text)
+}
+
+// bidiControl matches the invisible characters that override, embed or isolate a writing direction.
+var bidiControl = regexp.MustCompile(`[\x{202a}-\x{202e}\x{2066}-\x{2069}]`)
+
+// escapeBidi makes them visible, so that they cannot reorder the text that follows.
+func escapeBidi(text string) string {
+	return bidiControl.ReplaceAllStringFunc(text, func(c string) string { return strings.Trim(strconv.QuoteToASCII(c), `"`) })
 }
