@@ -81,6 +81,9 @@ func fits(cause, pattern string) bool {
 // deadQueue returns the dead-letter queue that a command names.
 func deadQueue(ctx context.Context, at server, cmd *cli.Command, name string) (deadletter.Queue, error) {
 	q, err := at.dead(ctx, name, cmd.String("from"))
+	if t, ok := at.(*tables); ok && t.unexplained != nil && cmd.Bool("allow-live") { // completed jobs would pass for live ones
+		return nil, errUnexplained
+	}
 	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live")}, err
 }
 

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"runtime/debug"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -62,12 +64,12 @@ func (s *shell) commands() *cli.Command {
 		Writer:                s.out,
 		ErrWriter:             s.errs,
 		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // run does it
-		Action:                group,
+		Action:                s.group,
 		OnUsageError:          typedWrong,
 		Commands: []*cli.Command{
 			s.command("queues", "list the queues of a queue table, with their job counts per state", "", s.queues, nil),
 			s.jobsCommand(),
-			s.command("dead", "list, search, edit, redrive and delete the messages of a dead-letter queue (DLQ)", "", group, nil,
+			s.command("dead", "list, search, edit, redrive and delete the messages of a dead-letter queue (DLQ)", "", s.group, nil,
 				s.command("list", "list dead letters, grouped by cause or one per row", "DLQ", s.deadList, append(which(),
 					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages; -text implies it"},
 					&cli.BoolFlag{Name: "newest", Usage: "with -each: list the newest first"},
@@ -101,6 +103,7 @@ func (s *shell) commands() *cli.Command {
 				&cli.StringFlag{Name: "type", Usage: "set the `TYPE` of every message, such as order.created"},
 				&cli.StringFlag{Name: "id", Usage: "set the message `ID`; {.field} inserts a field of a JSON body"},
 				&cli.StringFlag{Name: "unique", Usage: "databases: skip a message if one with this `KEY` is pending; {.field} inserts a field of a JSON body"},
+				&cli.StringFlag{Name: "job-key", Usage: "databases: like -unique, for the `KEY` that job.Unique takes; needs -type"},
 				&cli.DurationFlag{Name: "delay", Usage: "delay delivery by `DURATION`, such as 30s"},
 				&cli.IntFlag{Name: "skip", Usage: "skip the first `N` lines (messages, with -format json) to resume an earlier run"},
 				&cli.BoolFlag{Name: "dry-run", Usage: "validate the input and show the first messages; publish nothing"},
@@ -137,15 +140,19 @@ func typedWrong(_ context.Context, cmd *cli.Command, err error, _ bool) error {
 	return misused("%w; see %s -help", err, cmd.FullName())
 }
 
-// group is what a command does that only has others below it.
-func group(_ context.Context, cmd *cli.Command) error {
-	if err := misplacedURL(cmd.Args().First()); err != nil {
-		return err
+// group is the action of a command that only has subcommands. It also implements "help COMMAND".
+func (s *shell) group(_ context.Context, cmd *cli.Command) error {
+	path, names := cmd.Path(), cmd.Args().Slice()
+	if cmd.Args().First() == "help" {
+		names = names[1:]
 	}
-	if unknown := cmd.Args().First(); unknown != "" {
-		return misused("unknown command %q; see %s -help", unknown, cmd.FullName())
+	for _, name := range names {
+		if cmd = cmd.Command(name); cmd == nil {
+			return cmp.Or(misplacedURL(name), misused("unknown command %q; see %s -help", name, strings.Join(path, " ")))
+		}
+		path = append(path, name)
 	}
-	return cli.ShowSubcommandHelp(cmd)
+	return s.commands().Run(context.Background(), append(path, "-help")) // the action's context would make it a subcommand
 }
 
 // which are the flags that say which letters are meant.

@@ -86,6 +86,9 @@ func withSlashes(kind, scheme, rest string) (string, string, error) {
 // is a DSN already, with or without the slashes, is kept.
 func mysqlDSN(rest string) (string, error) {
 	dsn, isURL := strings.CutPrefix(rest, "//")
+	if at := strings.LastIndexByte(dsn, '@'); !isURL && at > 0 && !strings.Contains(dsn[:at], ":") {
+		return "", misused("-url is ambiguous: its first word may be the scheme or the user name; write mysql://user:password@host:3306/database")
+	}
 	if !isURL || mysqlNetwork.MatchString(dsn) {
 		return dsn, nil
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/records"
+	"github.com/settlemq/settle/job"
 )
 
 // This file turns the input of `settle publish` into messages, and validates it before any is sent.
@@ -31,6 +32,7 @@ const (
 type input struct {
 	options  records.Options
 	template settle.Message // from the flags
+	jobKey   string         // the pattern of -job-key
 	encoded  bool           // a record is a message in JSON, not a body
 	skip     int
 }
@@ -48,7 +50,7 @@ func newInput(cmd *cli.Command) (*input, error) {
 	}
 	in := &input{
 		options: records.Options{Format: format, RequireJSON: cmd.Bool("messages")},
-		encoded: cmd.Bool("messages"), skip: cmd.Int("skip"),
+		encoded: cmd.Bool("messages"), skip: cmd.Int("skip"), jobKey: cmd.String("job-key"),
 		template: settle.Message{
 			ID: cmd.String("id"), Key: cmd.String("key"), Type: cmd.String("type"), Delay: cmd.Duration("delay"),
 			Unique: settle.Unique{Key: cmd.String("unique")},
@@ -104,8 +106,28 @@ func (in *input) message(record []byte, first bool) (m settle.Message, err error
 	if m.Unique.Key == "" && err == nil {
 		m.Unique.Key, err = expand("unique", in.template.Unique.Key, m.Body, first)
 	}
+	if in.jobKey != "" && err == nil {
+		var key string
+		if key, err = expand("job-key", in.jobKey, m.Body, first); err == nil {
+			m.Unique, err = jobUnique(m.Type, key, m.Unique.Key)
+		}
+	}
 	m.Unique.Tell = m.Unique.Key != ""
 	return m, err
+}
+
+// jobUnique returns what job.Unique(key) stores for a job type. other is a key from another flag.
+func jobUnique(name, key, other string) (_ settle.Unique, err error) {
+	if name == "" || key == "" || other != "" {
+		return settle.Unique{}, misused("-job-key needs a value and -type, and cannot be combined with another unique key")
+	}
+	defer func() {
+		if invalid := recover(); invalid != nil { // Define panics on an invalid name
+			err = misused("-type: %v", invalid)
+		}
+	}()
+	m, err := job.Define[any](name).Message(nil, job.Unique(key))
+	return m.Unique, err
 }
 
 // placeholder matches a reference to a field of a JSON body, such as {.order.id}.

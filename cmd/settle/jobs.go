@@ -32,14 +32,17 @@ func (s *shell) jobsCommand() *cli.Command {
 		return &cli.StringFlag{Name: "dead", Usage: "look for dead jobs in `DLQ` (default: QUEUE.dead)"}
 	}
 	selection := func(more ...cli.Flag) []cli.Flag {
-		return slices.Concat([]cli.Flag{&cli.StringFlag{Name: "state", Usage: "select the jobs in `STATE`: " + stateNames}}, searchFlags(), more)
+		return slices.Concat([]cli.Flag{
+			&cli.StringFlag{Name: "state", Usage: "select the jobs in `STATE`: " + stateNames},
+			&cli.StringFlag{Name: "job-key", Usage: "select the `KEY` that job.Unique was given; needs -type"},
+		}, searchFlags(), more)
 	}
 	changing := func(more ...cli.Flag) []cli.Flag {
 		return selection(append(more,
 			&cli.BoolFlag{Name: "all", Usage: "select all waiting jobs"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yes())...)
 	}
-	return s.command("jobs", "list, search, run, cancel and prioritize the jobs of a queue table", "", group, nil,
+	return s.command("jobs", "list, search, run, cancel and prioritize the jobs of a queue table", "", s.group, nil,
 		s.command("list", "list jobs, in all states or in one", "QUEUE", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeout())),
@@ -147,7 +150,12 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 	if f.State != "" && !slices.Contains(sqlq.JobStates(), f.State) {
 		return f, misused("invalid -state %q; use %s", cmd.String("state"), stateNames)
 	}
-	return f, nil
+	if !cmd.IsSet("job-key") {
+		return f, nil
+	}
+	unique, err := jobUnique(f.Type, cmd.String("job-key"), f.Key)
+	f.Key = unique.Key
+	return f, err
 }
 
 // jobsList is `settle jobs list`.

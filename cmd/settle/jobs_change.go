@@ -68,6 +68,9 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 		return err
 	}
 	defer q.close()
+	if q.unexplained != nil {
+		return errUnexplained
+	}
 	if to.Action == sqlq.JobSetPriority && q.Table().Priority == "" {
 		return misused("table %q has no priority column; set Table.Priority in the service and migrate, or name the column with -column Priority=NAME", q.table.Name)
 	}

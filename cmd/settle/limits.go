@@ -99,7 +99,7 @@ func (s *shell) limitsRemove(ctx context.Context, cmd *cli.Command) error {
 // limitsList is `settle limits` and `settle limits list`.
 func (s *shell) limitsList(ctx context.Context, cmd *cli.Command) error {
 	if cmd.NArg() > 0 && len(cmd.Commands) > 0 {
-		return group(ctx, cmd)
+		return s.group(ctx, cmd)
 	}
 	if cmd.NArg() > 0 {
 		return s.withQueue(ctx, cmd, func(_ context.Context, _ *control.Control, q control.Queue) error {

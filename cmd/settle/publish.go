@@ -47,8 +47,8 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 		defer at.close()
-		if _, isTable := at.(*tables); !isTable && cmd.String("unique") != "" {
-			return misused("-unique needs a SQL queue table; brokers have no unique keys")
+		if _, isTable := at.(*tables); !isTable && cmd.String("unique")+in.jobKey != "" {
+			return misused("-unique or -job-key needs a SQL queue table; brokers have no unique keys")
 		}
 		if p.to, err = at.publisher(ctx, args[0]); err != nil {
 			return err

@@ -45,7 +45,11 @@ func (s *shell) open(cmd *cli.Command) (server, error) {
 		return nil, err
 	}
 	s.warnIgnored(cmd, kind)
-	return connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column")}, s.errs)
+	at, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column")}, s.errs)
+	if t, ok := at.(*tables); ok {
+		t.say = s.say
+	}
+	return at, err
 }
 
 // settings are the flags that a kind of server needs in addition to its address.

@@ -25,6 +25,9 @@ type tables struct {
 	named map[string]string // columns that the user names, by their role
 	found bool              // table has the columns that the database has
 	end   func() error
+
+	unexplained error                            // why job states may be wrong; set by read
+	say         func(format string, args ...any) // warns about unexplained; nil if the caller rejects it
 }
 
 // outboxPrefix begins the place that is what an outbox set aside; the name of its table follows.
@@ -38,6 +41,9 @@ const deadSuffix = ".dead"
 
 // tableNotFound is the Reason of the error for a missing queue table.
 const tableNotFound = "table not found"
+
+// errUnexplained follows the warning about [tables].unexplained in a command that changes rows.
+var errUnexplained = misused("nothing was changed; name the table's columns with -column")
 
 func openTables(kind, address, table string, named map[string]string) (server, error) {
 	t, err := namedTable(table, named)
@@ -87,7 +93,10 @@ func (t *tables) read(ctx context.Context) error {
 	case len(columns) == 0:
 		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with the SQL from settle init"}
 	}
-	t.table.Priority, t.table.ProcessedAt = cmp.Or(t.table.Priority, "priority"), cmp.Or(t.table.ProcessedAt, "processed_at")
+	if _, asked := t.named["ProcessedAt"]; !asked {
+		t.table.ProcessedAt = cmp.Or(t.table.ProcessedAt, "processed_at")
+	}
+	t.table.Priority = cmp.Or(t.table.Priority, "priority")
 	all := roles(&t.table)
 	for _, role := range slices.Sorted(maps.Keys(all)) {
 		column := all[role]
@@ -103,7 +112,28 @@ func (t *tables) read(ctx context.Context) error {
 	if t.table.LockedUntil == "" {
 		t.table.Form = sqlq.AdvisoryLock{Key: "{" + t.table.ID + "}"} // a lease needs that column, and the command claims nothing
 	}
-	t.found = true
+	if t.found, t.unexplained = true, t.unknownTime(source, columns); t.unexplained != nil && t.say != nil {
+		t.say("warning: %v", t.unexplained)
+	}
+	return nil
+}
+
+// unknownTime returns an error if the table lacks a column that a job's state depends on, and has a
+// time column without a role, which may be that column under another name.
+func (t *tables) unknownTime(source string, columns []engine.Column) error {
+	all := roles(&t.table)
+	known := slices.Collect(maps.Values(all))
+	for _, role := range []string{"RetryAfter", "LockedUntil", "ProcessedAt"} {
+		if _, asked := t.named[role]; asked || *all[role] != "" {
+			continue
+		}
+		for _, c := range columns {
+			isTime := c.Kind == engine.KindTime || c.Kind == engine.KindInteger && t.db.Dialect.Name() == kindSQLite
+			if isTime && !c.ReadOnly && (!c.NotNull || role == "RetryAfter") && !slices.ContainsFunc(known, func(name *string) bool { return *name == c.Name }) {
+				return misused("%s: column %q has no known role, so job states may be wrong; if it is the %s column, add -column %[3]s=%[2]s; if the table has none, add -column %[3]s=", source, c.Name, role)
+			}
+		}
+	}
 	return nil
 }
 

@@ -94,7 +94,14 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *tables, ctl 
 		if err != nil {
 			return o, nil, err
 		}
-		b, err := (&tables{db: t.db, table: table, named: t.named}).browser(ctx)
+		one := &tables{db: t.db, table: table, named: t.named}
+		if o.ReadOnly {
+			one.say = s.say
+		}
+		b, err := one.browser(ctx)
+		if !o.ReadOnly {
+			err = cmp.Or(err, one.unexplained)
+		}
 		if err == nil {
 			_, err = b.Queues(ctx)
 		}
