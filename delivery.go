@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // Delivery is one delivery of a message to this process. The source sets the exported fields, and
@@ -130,13 +132,14 @@ func (h Headers) Clone() Headers {
 // message costs no allocation beside its source's.
 type work struct {
 	sess       *session
-	received   time.Duration            // since the session's epoch
-	lazy       lazyContext              // the handler's context
-	lead       atomic.Pointer[Delivery] // the first of its batch, whose context is the handler's; nil: itself
-	ctx        context.Context          // what the observer made of it; nil: nothing. lazy.mu guards it until the handler has ended
-	next       *Delivery                // the next of its group, while the group goes together
-	awaited    *sync.WaitGroup          // of the worker that keeps a permit until the settlement; usually nil
-	lane       *lane                    // nil: none
+	received   time.Duration                // since the session's epoch
+	lazy       lazyContext                  // the handler's context
+	lead       atomic.Pointer[Delivery]     // the first of its batch, whose context is the handler's; nil: itself
+	ctx        context.Context              // what the observer made of it; nil: nothing. lazy.mu guards it until the handler has ended
+	next       *Delivery                    // the next of its group, while the group goes together
+	awaited    *sync.WaitGroup              // of the worker that keeps a permit until the settlement; usually nil
+	policy     atomic.Pointer[typed.Policy] // of a typed job; else nil
+	lane       *lane                        // nil: none
 	verdict    Verdict
 	took       time.Duration // the handler's; zero unless somebody observes
 	tries      int           // settlements that failed

@@ -48,7 +48,7 @@ func TestACauseWhoseMethodsPanicFailsItsDelivery(t *testing.T) {
 				}
 				return Ack()
 			}
-			bubble(t, Traits{}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+			bubble(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 				f.session(1).incoming <- deliveries("a", "b", "c", "d")
 				synctest.Wait()
 				done := f.session(1).done()
@@ -161,7 +161,7 @@ func TestPanic_ValueThatCallsGoexitIsOneCountedFailure(t *testing.T) {
 				}
 				return Ack()
 			}
-			bubble(t, Traits{}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+			bubble(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 				f.session(1).incoming <- deliveries("a", "b")
 				synctest.Wait()
 				done := f.session(1).done()

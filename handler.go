@@ -15,7 +15,8 @@ import (
 // returns the reason. A handler that ignores its context keeps its worker busy, and its outcome
 // still applies unless the delivery was lost or released.
 //
-// A panic or runtime.Goexit in a handler is a [Retry] with a [*PanicError] as its cause.
+// A panic or runtime.Goexit in a handler is a failed attempt with a [*PanicError] as its cause. The
+// message is retried after the delay of the zero [Backoff], or of its job type's backoff.
 type Handler func(ctx context.Context, d *Delivery) Outcome
 
 // BatchHandler processes several deliveries and returns one outcome for each, at the same index.

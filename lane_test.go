@@ -89,7 +89,7 @@ func TestALaneGoesOnWhileItsHeadIsHeld(t *testing.T) {
 
 func TestALaneThatPanics(t *testing.T) {
 	lane := func(d *Delivery) string { panic(errTest) }
-	bubble(t, Traits{}, Options{MaxAttempts: 3, DeadLetter: "dead", Lane: lane}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	bubble(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 3, DeadLetter: "dead", Lane: lane}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		done := f.session(1).done()
@@ -170,7 +170,7 @@ func TestALaneThatLeavesItsGoroutineFailsItsDelivery(t *testing.T) {
 		return "one"
 	}
 	o := Options{Lane: lane, MaxAttempts: 3, DeadLetter: "dead"}
-	bubble(t, Traits{}, o, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	bubble(t, Traits{Delay: DelayBySource}, o, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
 		f.session(1).incoming <- deliveries("d")

@@ -7,7 +7,8 @@ import (
 
 // Outcome is a handler's decision about a delivery. Create one with [Ack], [Drop], [Retry],
 // [RetryAfter], [Snooze], [DeadLetter] or [Event]. The zero Outcome is retried with the cause
-// [ErrNoOutcome], so a forgotten branch in a handler counts toward MaxAttempts.
+// [ErrNoOutcome] and the same backoff as a panic, so a forgotten branch in a handler counts toward
+// MaxAttempts.
 type Outcome struct {
 	// Four words, which the compiler keeps in registers. With a fifth each return of one goes through memory, at 20 ns.
 	kind  outcomeKind

@@ -68,8 +68,7 @@ func (b Backoff) bound(attempt int) time.Duration {
 	return time.Duration(grown)
 }
 
-// faultPause is how long a message whose handler panicked or decided nothing is
-// kept back where no cap would end it.
+// faultPause is the shortest delay after a panic or a zero outcome if there is no attempt limit.
 const faultPause = time.Second
 
 // decision is what decide makes of an outcome.
@@ -105,10 +104,16 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 		return decision{verdict: Verdict{Action: ActionDeadLetter, Cause: cause}}
 	}
 	retry := decision{verdict: Verdict{Action: ActionRetry, Cause: cause}}
-	if limit == 0 && (o.kind == outcomeNone || o.kind == outcomePanic) {
-		return retry.after(faultPause, age, t) // nothing else would slow it down
+	if limit == 0 && o.faulty() {
+		delay = max(delay, faultPause) // nothing else would slow it down
 	}
 	if delay <= 0 {
+		return retry
+	}
+	if o.faulty() {
+		if retry = retry.afterFault(delay, age, t); max(retry.hold, retry.verdict.Delay) < o.delay {
+			retry.tooLong, retry.problem = o.delay, ErrDelayTooLong
+		}
 		return retry
 	}
 	waited := delay
@@ -133,6 +138,9 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 func (d decision) after(wait, age time.Duration, t Traits) decision {
 	switch {
 	case t.Delay == DelayBySource, t.Paces:
+		if t.Delay == DelayBySource && t.LongestDelay > 0 && wait >= t.LongestDelay {
+			wait = t.LongestDelay / 2
+		}
 		d.verdict.Delay = wait
 		return d
 	case t.Whole:

@@ -36,12 +36,7 @@ func postpone(v Verdict, delay, age time.Duration, t Traits) decision {
 	if !t.Snoozes { // the source gets a plain release, which has no delay
 		t.Delay, t.Paces = DelayInProcess, false
 	}
-	made := decision{verdict: v}
-	wait := delay
-	if t.Delay == DelayBySource && t.LongestDelay > 0 && wait >= t.LongestDelay {
-		wait = t.LongestDelay / 2
-	}
-	made = made.after(wait, age, t)
+	made := decision{verdict: v}.after(delay, age, t)
 	if max(made.hold, made.verdict.Delay) < delay && v.Action == ActionSnooze {
 		made.tooLong, made.problem = delay, ErrDelayTooLong
 	}

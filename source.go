@@ -176,6 +176,9 @@ type Traits struct {
 	// not. A Breaker then adds no delay. With Snoozes, a deferred message must keep its position too,
 	// unless Sequential is set.
 	Ordered bool
+	// KeepsPosition means that Settle honors [Verdict].KeepPosition. An Ordered source without it has
+	// the runtime hold a message in memory during the delay after a panic.
+	KeepsPosition bool
 	// Sequential means that the source delivers in order, per queue or per key, to one consumer at a
 	// time. With one worker, a message then waits for a shared limit and is not deferred.
 	Sequential bool
@@ -276,9 +279,12 @@ type Verdict struct {
 	// limit. It does not count in Delivery.Snoozes. Observers see it as an ActionRelease with the
 	// cause ErrLimited.
 	Deferred bool
-	Delay    time.Duration // for ActionRetry and ActionSnooze if Traits.Delay is DelayBySource
-	Cause    error         // why; may be nil
-	Event    *NamedEvent   // for ActionEvent; else nil
+	// KeepPosition asks that the messages ordered behind this one wait until Delay has passed. It is
+	// set only for a session with Traits.KeepsPosition.
+	KeepPosition bool
+	Delay        time.Duration // for ActionRetry and ActionSnooze if Traits.Delay is DelayBySource
+	Cause        error         // why; may be nil
+	Event        *NamedEvent   // for ActionEvent; else nil
 }
 
 // String returns the name of the verdict's event or action, for logs and metrics.

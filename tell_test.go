@@ -258,7 +258,7 @@ func (o *leavingObserver) Settled(ctx context.Context, s Settled) {
 func TestAnObserverThatLeavesItsGoroutine(t *testing.T) {
 	t.Run("in Received, it fails its delivery", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			f, observer := newFake("queue", Traits{}), &leavingObserver{received: true}
+			f, observer := newFake("queue", Traits{Delay: DelayBySource}), &leavingObserver{received: true}
 			rt := &Runtime{Observer: observer}
 			rt.Handle(f, ackAll, Options{MaxAttempts: 2, DeadLetter: "dead"})
 			r := start(t, rt)
@@ -272,7 +272,7 @@ func TestAnObserverThatLeavesItsGoroutine(t *testing.T) {
 	})
 	t.Run("in Settled, it ends the session aloud", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			f, observer := newFake("queue", Traits{}), &leavingObserver{settled: true}
+			f, observer := newFake("queue", Traits{Delay: DelayBySource}), &leavingObserver{settled: true}
 			rt := &Runtime{Observer: observer}
 			rt.Handle(f, ackAll, Options{})
 			r := start(t, rt)

@@ -272,7 +272,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
 		}
 		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
-			return decide(o, d.Attempt, time.Since(s.epoch)-d.work.received, 0, s.traits)
+			return decide(o, d.Attempt, time.Since(s.epoch)-d.work.received, 0, s.traits).positioned(o, d)
 		}
 		if errors.Is(why, ErrPermitLost) {
 			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
@@ -295,7 +295,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
 		limit = d.Attempt
 	}
-	made := w.sub.paced(d, decide(o, d.Attempt, age, limit, s.traits), age, s.traits)
+	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits).positioned(o, d)
 	if rest > 0 {
 		made = made.outlasts(rest, age, s.traits)
 	}
@@ -379,7 +379,7 @@ func (w *worker) seize() []*Delivery {
 		case d.hangs(): // it would in the next process, too
 			s := d.work.sess
 			made := decide(Outcome{kind: outcomePanic, with: ErrTimeout}, d.Attempt, time.Since(s.epoch)-d.work.received, w.sub.reg.MaxAttempts, s.traits)
-			d.work.verdict = made.verdict
+			d.work.verdict = made.positioned(Outcome{}, d).verdict
 		default:
 			d.work.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
 		}

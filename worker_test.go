@@ -18,7 +18,7 @@ import (
 func batchBubble(t *testing.T, o Options, h BatchHandler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f, seen := newFake("queue", Traits{}), &recorder{}
+		f, seen := newFake("queue", Traits{Delay: DelayBySource}), &recorder{}
 		rt := &Runtime{Observer: seen, DrainTimeout: 10 * time.Second}
 		rt.HandleBatch(f, h, o)
 		r := start(t, rt)
@@ -42,7 +42,7 @@ func TestPanicAndGoexit(t *testing.T) {
 		return Ack()
 	}
 	o := Options{Workers: 1, MaxAttempts: 2, DeadLetter: "dead"}
-	bubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	bubble(t, Traits{Delay: DelayBySource}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		c := f.session(1)
 		c.incoming <- deliveries("panics", "leaves", "panics with an error", "leaves", "works")
 		synctest.Wait()
@@ -263,7 +263,7 @@ func TestACauseThatPanicsFailsItsDelivery(t *testing.T) {
 		assert.ErrorAs(t, done[1].Verdict.Cause, &p)
 		assert.NoError(t, r.stop())
 	}
-	bubble(t, Traits{}, o, func(_ context.Context, d *Delivery) Outcome { return decide(d) }, test)
+	bubble(t, Traits{Delay: DelayBySource}, o, func(_ context.Context, d *Delivery) Outcome { return decide(d) }, test)
 	batchBubble(t, o, func(_ context.Context, batch []*Delivery) (all []Outcome) {
 		for _, d := range batch {
 			all = append(all, decide(d))

@@ -8,16 +8,27 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/overtime"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // route applies the settings of a type around its handler.
 type route struct {
 	*policy
 	handle func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
+	marker typed.Policy
 	warned sync.Once
 }
 
+func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) settle.Outcome) *route {
+	r := &route{policy: p, handle: handle}
+	if p.backoff != nil {
+		r.marker.Backoff = p.backoff.Delay
+	}
+	return r
+}
+
 func (r *route) run(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
+	typed.Mark(d, &r.marker)
 	if r.timeout > 0 {
 		var cancel context.CancelFunc
 		if tx == nil {

@@ -15,9 +15,10 @@ import (
 // Router passes each message to the handler of its type. The zero value is ready to use. Set its
 // fields before the runtime starts. Its methods are safe for concurrent use.
 type Router struct {
-	// UnknownGrace is how long jobs of a type without a handler are snoozed, so that a newer worker
-	// can take them during a rolling deploy. After that they are dead-lettered with
-	// [ErrUnknownType]. The default is one hour. A negative value dead-letters them immediately.
+	// UnknownGrace is how long a job whose type has no handler is snoozed, so that a newer worker
+	// can take it during a rolling deploy. Each job's grace begins with its first such snooze. After
+	// it, the job is dead-lettered with [ErrUnknownType]. The default is one hour. A negative value
+	// dead-letters the job immediately. In a FIFO queue table, the job keeps its position.
 	UnknownGrace time.Duration
 	// Untyped, if set, handles messages without a Type, such as those enqueued before the queue had
 	// typed jobs. Otherwise they count as an unknown type.
@@ -76,7 +77,7 @@ func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, 
 	if old := r.routes.Load(); old != nil {
 		routes = maps.Clone(*old)
 	}
-	added := &route{policy: p, handle: handle}
+	added := newRoute(p, handle)
 	for _, name := range p.names() {
 		if other := routes[name]; other != nil && other != added {
 			reject(p.name, "route", fmt.Sprintf("the router already passes %q to job %q", name, other.name), "register each name and former name once")

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"hash/maphash"
+	"maps"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // ErrUnknownType is the cause of a dead letter whose type had no handler for [Router].UnknownGrace.
@@ -16,64 +19,112 @@ var ErrUnknownType = errors.New("job: no handler for this type")
 const (
 	defaultGrace  = time.Hour
 	longestSnooze = 10 * time.Second
-	// maxUnknown bounds the types that are tracked separately. All further ones share a record.
-	maxUnknown = 100
+	// maxUnknownTypes bounds the types that are tracked separately. All further ones share a record.
+	maxUnknownTypes = 100
+	// maxUnknownJobs bounds the jobs that are tracked. The grace of further ones begins later.
+	maxUnknownJobs = 100_000
 )
 
-// unknownTypes tracks the types that a router has no handler for.
+var (
+	unknownMarker = typed.Policy{Unknown: true}
+	jobSeed       = maphash.MakeSeed()
+)
+
+// unknownTypes tracks the types that a router has no handler for, and their jobs.
 type unknownTypes struct {
 	mu     sync.Mutex // guards the fields below
 	byName map[string]*sighting
 	others sighting
+	jobs   map[uint64]unknownJob // by [jobKey]
+	swept  time.Time             // when jobs that no longer arrive were last removed
 }
 
-// sighting is a period in which a type kept arriving.
+// sighting is a period in which a type or a job kept arriving.
 type sighting struct{ first, last time.Time }
 
-// outcome snoozes d, or dead-letters it if the grace period is over. That requires both an old job
-// and a long wait for a handler: a delayed job is old when it is first delivered. The wait is known
-// from this process's sightings, and from the snooze count where the backend stores it. The count
-// includes the snoozes of handlers, so it never ends the grace alone.
-func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.Outcome {
-	grace = max(cmp.Or(grace, defaultGrace), 0)
-	snooze := settle.Snooze(min(grace/10, longestSnooze))
-	seen, first := u.see(d.Type, grace)
-	if first && grace > 0 {
-		d.Logger().Warn("unknown job type: snoozing its jobs", "grace", grace,
-			"hint", "expected during a rolling deploy; otherwise register a handler for the type")
+// extend records an arrival, and reports whether it begins a new period because it follows a gap.
+func (s *sighting) extend(now time.Time, gap time.Duration) (first bool) {
+	if first = now.Sub(s.last) > gap; first {
+		s.first = now
 	}
-	old := d.Published.IsZero() || time.Since(d.Published) >= grace
-	waited := seen >= grace || seen >= grace/10 && int64(d.Snoozes) >= int64(grace/snooze.Delay())
-	switch {
-	case grace > 0 && !(old && waited):
-		return snooze
-	case d.Type == "":
+	s.last = now
+	return first
+}
+
+// unknownJob is the progress of one job's grace.
+type unknownJob struct {
+	sighting
+	earlier time.Duration // the part of the grace that passed before this process saw the job
+	snoozes int           // the latest Delivery.Snoozes
+}
+
+// outcome snoozes d, or dead-letters it if its grace is over.
+func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.Outcome {
+	typed.Mark(d, &unknownMarker)
+	if grace = max(cmp.Or(grace, defaultGrace), 0); grace > 0 {
+		snooze := settle.Snooze(min(grace/10, longestSnooze))
+		over, first := u.see(d, grace, snooze.Delay())
+		if first {
+			d.Logger().Warn("unknown job type: snoozing its jobs", "grace", grace,
+				"hint", "expected during a rolling deploy; otherwise register a handler for the type")
+		}
+		if !over {
+			return snooze
+		}
+	}
+	if d.Type == "" {
 		return settle.DeadLetter(fmt.Errorf("%w: the message has no type; set Message.Type or Router.Untyped, then redrive it", ErrUnknownType))
 	}
 	return settle.DeadLetter(fmt.Errorf("%w: %q was unknown for %v; register a handler or add it to FormerNames, then redrive the job", ErrUnknownType, d.Type, grace))
 }
 
-// see records a delivery of a type. It returns how long the type has kept arriving, and whether this
-// is its first delivery. After a long gap, the type is new again.
-func (u *unknownTypes) see(name string, grace time.Duration) (seen time.Duration, first bool) {
-	now := time.Now()
+// see records a delivery. It reports whether the job's grace is over, and whether this is the first
+// delivery of its type. After a long gap, a type or a job is new again.
+func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (over, first bool) {
+	now, gap, key := time.Now(), max(grace, time.Minute), jobKey(d)
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	s := u.byName[name]
-	switch {
-	case s != nil:
-	case len(u.byName) >= maxUnknown:
-		s = &u.others
-	default:
-		if u.byName == nil {
-			u.byName = make(map[string]*sighting)
+	if u.jobs == nil {
+		u.byName, u.jobs = make(map[string]*sighting), make(map[uint64]unknownJob)
+	}
+	if now.Sub(u.swept) > time.Minute {
+		maps.DeleteFunc(u.jobs, func(_ uint64, j unknownJob) bool { return now.Sub(j.last) > gap })
+		u.swept = now
+	}
+	if u.byName[d.Type] == nil && len(u.byName) < maxUnknownTypes {
+		u.byName[d.Type] = new(sighting)
+	}
+	ofType := cmp.Or(u.byName[d.Type], &u.others)
+	first = ofType.extend(now, gap)
+
+	j, tracked := u.jobs[key]
+	if !tracked && len(u.jobs) >= maxUnknownJobs {
+		return false, first
+	}
+	if redriven := d.Snoozes == 0 && j.snoozes > 0; j.extend(now, gap) || redriven {
+		j.first, j.earlier = now, 0
+		// After a restart, the snooze count shows how much of the grace has passed. A handler's own
+		// snoozes are counted too, so it is ignored at any other time, and if it is too high.
+		if now.Sub(ofType.first) <= grace/10+snooze && int64(d.Snoozes) < int64(grace/snooze) {
+			j.earlier = min(time.Duration(d.Snoozes)*snooze, grace-grace/10)
 		}
-		s = new(sighting)
-		u.byName[name] = s
 	}
-	if first = now.Sub(s.last) > max(grace, time.Minute); first {
-		s.first = now
+	j.snoozes = d.Snoozes
+	u.jobs[key] = j
+	over = now.Sub(j.first) >= grace-j.earlier && (d.Published.IsZero() || now.Sub(d.Published) >= grace)
+	if over && d.ID != "" { // without an ID, identical jobs share the record
+		delete(u.jobs, key)
 	}
-	s.last = now
-	return now.Sub(s.first), first
+	return over, first
+}
+
+// jobKey identifies a job. It includes the attempt, so the grace begins again after a worker that
+// has the handler has tried the job.
+func jobKey(d *settle.Delivery) uint64 {
+	type identity struct {
+		typ, id, key string
+		attempt      int
+		body         uint64
+	}
+	return maphash.Comparable(jobSeed, identity{d.Type, d.ID, d.Key, d.Attempt, maphash.Bytes(jobSeed, d.Body)})
 }

@@ -1,0 +1,16 @@
+// Package typed lets package job tell the runtime how to delay a typed job. The information is attached
+// to the delivery, so it also applies if the handler panics or middleware replaces the outcome.
+package typed
+
+import "time"
+
+// Policy describes the job type of a delivery.
+type Policy struct {
+	// Backoff returns the delay after a failed attempt. It is nil if the type has no backoff.
+	Backoff func(attempt int) time.Duration
+	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
+	Unknown bool
+}
+
+// Mark attaches p to a *settle.Delivery. Package settle sets it during initialization.
+var Mark func(delivery any, p *Policy)
