@@ -48,6 +48,9 @@ type Status struct {
 	Counts     Counts // totals since Run started
 	// SharedPause reports that the queue is paused in all processes, through Runtime.Control.
 	SharedPause bool
+	// TooManyLimitedKeys reports that, within the last 10 s, more keys were at a shared limit than the
+	// 1,000 that a queue table can skip. Messages of other keys may then wait behind their backlog.
+	TooManyLimitedKeys bool
 }
 
 // Counts holds the number of settled deliveries of a subscription, by verdict.
@@ -137,7 +140,7 @@ func (sub *Subscription) Status() Status {
 	}
 	if limits != nil && now.State == StateOpen {
 		shared := limits.Status()
-		now.Limited = now.Limited || shared.Limited
+		now.Limited, now.TooManyLimitedKeys = now.Limited || shared.Limited, shared.TooManyKeys
 		if shared.Err != nil {
 			now.State, now.Since, now.Err = stateBy(shared.Err), shared.Since, shared.Err
 		}

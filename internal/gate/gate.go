@@ -87,6 +87,8 @@ const (
 type Status struct {
 	// Limited reports that a limit is delaying deliveries.
 	Limited bool
+	// TooManyKeys reports that more keys are at their limit than the source can skip.
+	TooManyKeys bool
 	// Err is why a limited queue cannot get permits, and Since when that began.
 	Err   error
 	Since time.Time

@@ -44,7 +44,10 @@ type queueGate struct {
 	scopes   map[scopeKey]*scope
 	passes   []*pass
 	waiting  []*pass // in order of arrival
+	holding  int     // passes that have started
 	excluded []*scope
+	announce bool      // the source does not know the current exclusions
+	overflow time.Time // when a key last could not be excluded
 	throttle int
 	watchdog *time.Timer
 	pollErr  error
@@ -78,8 +81,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 func (g *queueGate) Use(s gate.Session) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.session = s
-	g.announceExclusions()
+	g.session, g.announce = s, true
 	g.dispatch(time.Now())
 }
 
@@ -100,7 +102,8 @@ func (g *queueGate) Status() gate.Status {
 	now := time.Now()
 	whole := g.scopes[scopeKey{}]
 	blocked := slices.ContainsFunc(g.waiting, func(p *pass) bool { return p.blocker(now) != nil })
-	return gate.Status{Limited: blocked || len(g.excluded) > 0 || whole != nil && whole.full(1, now)}
+	limited := blocked || len(g.excluded) > 0 || whole != nil && whole.full(1, now)
+	return gate.Status{Limited: limited, TooManyKeys: now.Sub(g.overflow) < overflowLasts}
 }
 
 // waitError is the status of a limited queue whose control table is unavailable.
@@ -221,6 +224,9 @@ func (p *pass) Release() {
 			}
 		}
 	}
+	if p.holding {
+		g.holding--
+	}
 	clear(p.batch)
 	clear(p.needs)
 	p.batch, p.needs, p.holding, p.lost, p.used = p.batch[:0], p.needs[:0], false, false, false
@@ -294,6 +300,7 @@ func (p *pass) start(now time.Time) bool {
 		}
 	}
 	p.holding = true
+	p.gate.holding++
 	return true
 }
 
@@ -322,14 +329,25 @@ func (g *queueGate) dispatch(now time.Time) {
 		return false
 	})
 	g.liftExclusions(now)
+	g.announceExclusions()
 	g.adjustThrottle(now)
 	for _, p := range decided { // last, so that the source does not return a deferred message again
 		p.decided <- struct{}{}
 	}
 }
 
-// decide reports whether p has stopped waiting. At most half of the workers wait for keys, so that
-// the others can reach the messages of other keys.
+// mayWait returns how many workers may wait for keys, so that the others can reach the messages of
+// other keys. That is half of them. If s stays at its limit and the source cannot skip it, one worker
+// also stays free: short waits would otherwise hold the whole queue to the pace of the limited keys.
+func (g *queueGate) mayWait(s *scope, now time.Time) int {
+	half := g.member.Workers / 2
+	if s.excluded && g.session.Exclude != nil || now.Sub(s.fullSince) < maxWait {
+		return half
+	}
+	return min(half, g.member.Workers-g.holding-1)
+}
+
+// decide reports whether p has stopped waiting.
 func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 	for !p.start(now) {
 		s := p.blocker(now)
@@ -341,9 +359,9 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 			return g.request(p, now)
 		}
 		keyed, late := s.by != ByQueue, now.Sub(p.since) >= maxWait
-		s.lastFull = now
+		s.markFull(now)
 		if keyed {
-			g.exclude(s)
+			g.exclude(s, now)
 		}
 		if s.due.Sub(now) > 2*tick {
 			s.due = onTick(now.Add(tick))
@@ -353,7 +371,7 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 		case g.session.Impatient:
 		case g.session.Ordered, !keyed && (!late || g.session.Exclude == nil):
 			return false
-		case keyed && !late && *patient < g.member.Workers/2:
+		case keyed && !late && *patient < g.mayWait(s, now):
 			*patient++
 			return false
 		}

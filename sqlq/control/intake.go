@@ -10,15 +10,25 @@ import (
 // This file keeps a source from delivering messages that could not start. The caller of each method
 // holds the gate's mutex.
 
-// maxExcluded bounds the size of a source's claim statement. Further keys are deferred with a delay.
-const maxExcluded = 200
+const (
+	// maxExcluded bounds the keys that a process keeps polling. Further keys are deferred with a delay.
+	maxExcluded = 1000
+	// overflowLasts is how long the status reports that there were further keys.
+	overflowLasts = 10 * time.Second
+	// claimLead is how long before their tokens arrive rows are claimed, so that the round trips of
+	// the claim and the refill overlap.
+	claimLead = 300 * time.Millisecond
+)
 
 // exclude makes the source skip the messages of a key that has reached its limit.
-func (g *queueGate) exclude(s *scope) {
-	if !s.excluded && len(g.excluded) < maxExcluded {
+func (g *queueGate) exclude(s *scope, now time.Time) {
+	switch {
+	case s.excluded:
+	case len(g.excluded) < maxExcluded:
 		s.excluded, s.deferredAfterwards = true, 0
-		g.excluded = append(g.excluded, s)
-		g.announceExclusions()
+		g.excluded, g.announce = append(g.excluded, s), true
+	case g.session.Exclude != nil:
+		g.overflow = now
 	}
 }
 
@@ -29,15 +39,15 @@ func (g *queueGate) liftExclusions(now time.Time) {
 		s.excluded = !s.limit.unlimited() && (s.waiters > 0 || s.full(1, now))
 		return !s.excluded
 	})
-	if len(g.excluded) != before {
-		g.announceExclusions()
-	}
+	g.announce = g.announce || len(g.excluded) != before
 }
 
+// announceExclusions passes the exclusions to the source if they have changed.
 func (g *queueGate) announceExclusions() {
-	if g.session.Exclude == nil {
+	if !g.announce || g.session.Exclude == nil {
 		return
 	}
+	g.announce = false
 	var all []gate.Exclusion
 	for _, s := range g.excluded {
 		header := s.by.header()
@@ -61,7 +71,8 @@ func (g *queueGate) adjustThrottle(now time.Time) {
 		bound = 0
 	case whole != nil && whole.binding(now):
 		permits := min(whole.permits(now), g.member.Workers) + min(whole.morePermits, g.member.Workers)
-		messages := min(whole.messages(now), maxAmount) + min(whole.moreTokens, maxAmount)
+		arriving := int(whole.limit.Rate * claimLead.Seconds())
+		messages := min(whole.messages(now), maxAmount) + min(min(whole.moreTokens, maxAmount)+arriving, maxAmount)
 		bound = whole.running*g.member.Batch + min(permits*g.member.Batch, messages)
 	}
 	if bound != g.throttle {

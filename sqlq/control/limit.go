@@ -63,7 +63,7 @@ type Limit struct {
 	// means no limit.
 	Rate float64
 	// Burst is how many messages may start together after an idle period. The default is 100 ms of
-	// messages, and at least one.
+	// messages, and at least one. Only the default makes up for the latency of the database.
 	Burst int
 }
 

@@ -14,6 +14,9 @@ const (
 	minRefill = 10 * time.Millisecond
 	// tokenTTL is how long a process may use the tokens that it has taken.
 	tokenTTL = 250 * time.Millisecond
+	// maxCredit is how late a backlogged process may come for tokens without losing any. It covers
+	// the round trips of a refill, and counts toward tokenTTL.
+	maxCredit = 150 * time.Millisecond
 	// minTurn is how long a process keeps a scarce permit before it yields to another.
 	minTurn = 500 * time.Millisecond
 )
@@ -41,12 +44,17 @@ type scope struct {
 	tokens      int
 	tokensUntil time.Time
 
+	blockedSince int64 // when it began to wait for tokens or for a write, by the database's clock
+	conflicted   bool  // the last write lost its compare-and-swap
+	reserved     bool  // it may own the turnState
+
 	// The results of the last sync: how many permits and tokens could be had in addition.
 	synced             bool
 	morePermits        int
 	moreTokens         int
 	due                time.Time // of the next sync
 	lastFull           time.Time
+	fullSince          time.Time // since when the limit has been reached at least once a second
 	excluded           bool
 	deferredAfterwards int // messages deferred since the scope was excluded
 }
@@ -87,12 +95,23 @@ func (s *scope) full(n int, now time.Time) bool {
 
 // unused reports whether the scope can be forgotten.
 func (s *scope) unused(now time.Time) bool {
-	return s.running+s.waiters+s.allowed+s.tokens == 0 && s.stored == holder{} && !s.excluded && !s.binding(now) && now.After(s.expectedUntil)
+	return s.running+s.waiters+s.allowed+s.tokens == 0 && s.stored == holder{} && !s.excluded && !s.reserved && !s.binding(now) &&
+		now.After(s.expectedUntil)
 }
 
 // binding reports whether a limit on the whole queue was reached recently.
 func (s *scope) binding(now time.Time) bool {
-	return s.by == ByQueue && !s.limit.unlimited() && now.Sub(s.lastFull) < time.Second
+	return s.by == ByQueue && !s.limit.unlimited() && s.recentlyFull(now)
+}
+
+func (s *scope) recentlyFull(now time.Time) bool { return now.Sub(s.lastFull) < time.Second }
+
+// markFull records that the limit is reached.
+func (s *scope) markFull(now time.Time) {
+	if !s.recentlyFull(now) {
+		s.fullSince = now
+	}
+	s.lastFull = now
 }
 
 // demand is what the waiters need from a scope: permits, and the tokens for each of them.
@@ -107,13 +126,15 @@ type plan struct {
 	tokens      int // to add to those of the scope
 	morePermits int
 	moreTokens  int
-	refill      time.Duration // until the waiters can have tokens; 0: they need none
+	refill      time.Duration // from the read until the waiters can have tokens; 0: they need none
+	credit      time.Duration // the age of the oldest token
+	starved     bool          // waiters get no token
 }
 
 // plan decides how many permits and tokens the scope should have, and records that in u. It reports
 // whether u must be stored. Anything that the scope gives up is removed immediately, because other
-// processes may use it as soon as u is stored.
-func (s *scope) plan(u *usageState, g *queueGate, need demand, now time.Time, dbNow int64) (p plan, store bool) {
+// processes may use it as soon as u is stored. With yield, the scope takes no tokens.
+func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now time.Time, dbNow int64) (p plan, store bool) {
 	p = plan{scope: s, morePermits: math.MaxInt32, moreTokens: math.MaxInt32}
 	u.expire(dbNow)
 	was := u.Holders[g.id]
@@ -135,7 +156,7 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, now time.Time, db
 	}
 	s.allowed = min(s.allowed, p.allowed)
 	if s.limit.Rate > 0 {
-		store = s.planTokens(u, &p, need[:startable], now, dbNow)
+		store = s.planTokens(u, &p, need[:startable], yield, now, dbNow)
 	} else {
 		s.tokens = 0
 	}
@@ -168,9 +189,17 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, now time.Time, db
 
 // planTokens is the part of plan for the rate limit. Unused tokens count as returned and taken
 // again, so a process cannot save them up.
-func (s *scope) planTokens(u *usageState, p *plan, need demand, now time.Time, dbNow int64) (store bool) {
-	burst, had := s.limit.burst(), s.tokens
-	available := u.available(&s.limit, had, dbNow)
+func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now time.Time, dbNow int64) (store bool) {
+	burst, had, was := s.limit.burst(), s.tokens, *u
+	credit, leave := time.Duration(0), (burst+1)/2
+	if s.limit.Burst == 0 && s.recentlyFull(now) {
+		credit, leave = maxCredit, burst/2
+	}
+	available := u.available(&s.limit, had, credit, dbNow)
+	if yield {
+		available = 0
+	}
+	p.credit = max(0, time.Duration(float64(dbNow)-u.Full)*time.Microsecond)
 	take, next, short := 0, 1, false
 	for _, n := range need {
 		if take+n > available && (take > 0 || available < burst) { // a full bucket serves a batch of any size
@@ -181,7 +210,7 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, now time.Time, d
 	}
 	p.moreTokens = 0
 	if !short { // take some ahead while there are plenty
-		take += max(0, min(3*s.started, available-take-(burst+1)/2))
+		take += max(0, min(3*s.started, available-take-leave))
 		p.moreTokens = max(0, available-take)
 	}
 	u.take(take)
@@ -190,7 +219,9 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, now time.Time, d
 	if p.moreTokens < next {
 		p.refill = max(u.refill(&s.limit, next, dbNow), minRefill)
 	}
-	return take > 0 || had > 0
+	p.starved = short && take == 0
+	limitChanged := was.Interval > 0 && was.Interval != u.Interval || was.Lowered != u.Lowered
+	return take > 0 || had > 0 || limitChanged
 }
 
 // apply adopts a plan. began is a time before the database's clock was read.
@@ -203,15 +234,18 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 		s.turn = now
 	}
 	s.allowed, s.stored = p.allowed, p.stored
-	s.tokens, s.tokensUntil = s.tokens+p.tokens, now.Add(tokenTTL)
+	s.tokens, s.tokensUntil = s.tokens+p.tokens, now.Add(tokenTTL-p.credit)
+	if !p.starved {
+		s.blockedSince = 0
+	}
 	s.synced, s.morePermits, s.moreTokens = true, p.morePermits, p.moreTokens
 	wait := min(slowTick, lease/8)
-	if s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0 || s.excluded && p.morePermits == 0 {
+	if s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0 || s.reserved || s.excluded && p.morePermits == 0 {
 		wait = min(wait, tick)
 	}
 	s.due, s.peak, s.started = onTick(now.Add(wait)), s.running, 0
-	if p.refill > 0 && p.refill < s.due.Sub(now) {
-		s.due = now.Add(p.refill)
+	if p.refill > 0 && p.refill < s.due.Sub(began) {
+		s.due = began.Add(p.refill)
 	}
 }
 

@@ -1,10 +1,12 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
@@ -39,7 +41,9 @@ func (g *queueGate) run(ctx context.Context) {
 	defer g.leave()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	var swept time.Time
+	var sweeping sync.WaitGroup
+	defer sweeping.Wait()
+	startSweeping := sync.OnceFunc(func() { sweeping.Go(func() { g.sweep(ctx) }) })
 	for conflicts := 0; ctx.Err() == nil; {
 		due, next := g.dueScopes(time.Now())
 		if len(due) == 0 {
@@ -53,11 +57,8 @@ func (g *queueGate) run(ctx context.Context) {
 		}
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		complete, err := g.sync(call, due)
-		if err == nil && time.Since(swept) > sweepEvery {
-			swept = time.Now()
-			_ = g.control.store.sweep(call, g.queueID) // the next sweep continues, and a sync reports any outage
-		}
 		cancel()
+		startSweeping()
 		if ctx.Err() != nil {
 			return
 		}
@@ -71,6 +72,17 @@ func (g *queueGate) run(ctx context.Context) {
 			conflicts = min(conflicts+1, 20)
 			ctxtime.Sleep(ctx, rand.N(time.Duration(conflicts)*time.Millisecond))
 		}
+	}
+}
+
+// sweep deletes expired rows until ctx ends. It has its own goroutine, because many keys make it too
+// slow to run between renewals.
+func (g *queueGate) sweep(ctx context.Context) {
+	for ctx.Err() == nil {
+		call, cancel := context.WithTimeout(ctx, sweepEvery)
+		_ = g.control.store.sweep(call, g.queueID) // the next sweep continues, and a sync reports any outage
+		cancel()
+		ctxtime.Sleep(ctx, sweepEvery)
 	}
 }
 
@@ -110,10 +122,14 @@ func (s *scope) urgency() time.Time {
 // sync reads the scopes' rows and stores their changes. It reports false if another process has
 // changed some row in between; those scopes stay due.
 func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, err error) {
-	ids := make([]string, len(scopes))
-	for i, s := range scopes {
-		ids[i] = s.id
+	ids := make([]string, 0, 2*len(scopes))
+	g.mu.Lock()
+	for _, s := range scopes {
+		if ids = append(ids, s.id); s.takesTurns() {
+			ids = append(ids, s.turnID())
+		}
 	}
+	g.mu.Unlock()
 	began := time.Now()
 	snap, err := g.control.store.read(ctx, g.queueID, ids...)
 	if err != nil {
@@ -130,13 +146,15 @@ func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, e
 	g.revokeExpired(now)
 	complete = true
 	for i := range plans {
-		switch p := &plans[i]; {
+		p := &plans[i]
+		p.scope.conflicted = p.change != nil && !p.change.applied
+		switch {
 		case err != nil:
 			p.scope.tokens = 0 // they may have been returned
-		case p.change == nil || p.change.applied:
+		case !p.scope.conflicted:
 			p.scope.apply(p, g.control.lease, began, now)
 			if p.scope.full(1, now) {
-				p.scope.lastFull = now
+				p.scope.markFull(now)
 			}
 		default:
 			complete = false
@@ -166,10 +184,12 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 		}
 		was := snap.rows[s.id]
 		state := usageState{By: text(s.by), Key: text(s.key[:min(len(s.key), maxKeyLength)])}
-		if err := g.control.store.decode(s.id, was, &state); err != nil {
+		var turn turnState
+		turnID := s.turnID()
+		if err := cmp.Or(g.control.store.decode(s.id, was, &state), g.control.store.decode(turnID, snap.rows[turnID], &turn)); err != nil {
 			return nil, nil, err
 		}
-		p, store := s.plan(&state, g, demands[s], now, snap.now)
+		p, store := s.plan(&state, g, demands[s], s.yields(&turn, g.id, snap.now), now, snap.now)
 		if store {
 			p.change = &change{parent: g.queueID, id: s.id, from: was.revision, expires: state.expires()}
 			if p.change.expires > snap.now || was.revision == 0 {
@@ -180,6 +200,13 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 				p.change.state = string(encoded)
 			}
 			changes = append(changes, p.change)
+		}
+		if s.takesTurns() {
+			if c, err := s.planTurn(&turn, g, &p, snap); err != nil {
+				return nil, nil, err
+			} else if c != nil {
+				changes = append(changes, c)
+			}
 		}
 		plans = append(plans, p)
 	}

@@ -14,6 +14,9 @@ const (
 	demandTTL = int64(2500 * time.Millisecond / time.Microsecond)
 	// starvedAfter is how long a process waits without any permit before others must yield one.
 	starvedAfter = int64(time.Second / time.Microsecond)
+	// shrinkAfter is how long a bucket keeps its size after its burst was lowered. Until every process
+	// has read the new limit, a smaller bucket would look full to those that have not.
+	shrinkAfter = int64((pollEvery + tick) / time.Microsecond)
 )
 
 // usageState is the stored use of one limit by one key.
@@ -24,6 +27,10 @@ type usageState struct {
 	// Full is when the token bucket will be full again, and Interval the time per token.
 	Full     float64 `json:"full,omitempty"`
 	Interval float64 `json:"interval,omitempty"`
+	// Burst is the size of the bucket, and Lowered when a process first had a limit with a smaller
+	// one. Both are optional: an older process drops them when it writes the row.
+	Burst   int   `json:"burst,omitempty"`
+	Lowered int64 `json:"lowered,omitempty"`
 }
 
 // holder is the lease of one subscription in one process.
@@ -88,12 +95,21 @@ func (u *usageState) share(me string, limit int, yield bool, now int64) (most in
 }
 
 // available brings the bucket up to date, returns refund unused tokens to it, and returns the
-// number of tokens in it.
-func (u *usageState) available(l *Limit, refund int, now int64) int {
+// number of tokens in it. That includes the tokens which overflowed during the last credit.
+func (u *usageState) available(l *Limit, refund int, credit time.Duration, now int64) int {
 	interval, at := 1e6/l.Rate, float64(now)
 	missing := 0.0
 	if u.Interval > 0 { // the rate may have changed
-		missing = max(0, (u.Full-at)/u.Interval-float64(refund))
+		missing = max(-credit.Seconds()*l.Rate, (u.Full-at)/u.Interval-float64(refund))
+	}
+	switch burst := l.burst(); {
+	case burst >= u.Burst:
+		u.Burst, u.Lowered = burst, 0
+	case u.Lowered == 0:
+		u.Lowered = now
+	case now-u.Lowered >= shrinkAfter: // at worst, the smaller bucket was empty when the limit changed
+		missing = min(missing, max(0, float64(burst)-float64(now-u.Lowered)/interval))
+		u.Burst, u.Lowered = burst, 0
 	}
 	u.Full, u.Interval = at+missing*interval, interval
 	return max(0, int(float64(l.burst())-missing+1e-3)) // the margin absorbs rounding
@@ -115,6 +131,6 @@ func (u *usageState) summary(l Limit, now int64) Usage {
 		sum.Running += h.Running
 		sum.Waiting += h.waitingAt(now)
 	}
-	sum.AtLimit = l.Concurrency > 0 && sum.Running >= l.Concurrency || l.Rate > 0 && u.available(&l, 0, now) == 0
+	sum.AtLimit = l.Concurrency > 0 && sum.Running >= l.Concurrency || l.Rate > 0 && u.available(&l, 0, 0, now) == 0
 	return sum
 }

@@ -36,11 +36,11 @@ func TestShare(t *testing.T) {
 func TestBucket(t *testing.T) {
 	l, now := &Limit{Rate: 3, Burst: 4}, time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()
 	var u usageState
-	assert.Equal(t, 4, u.available(l, 0, now))
+	assert.Equal(t, 4, u.available(l, 0, 0, now))
 	u.take(4)
-	assert.Equal(t, 0, u.available(l, 0, now))
+	assert.Equal(t, 0, u.available(l, 0, 0, now))
 	assert.InDelta(t, time.Second/3, u.refill(l, 1, now), float64(2*time.Microsecond))
-	assert.Equal(t, 1, u.available(l, 1, now), "a refund")
-	assert.Equal(t, 2, u.available(l, 0, now+340_000))
-	assert.Equal(t, 4, u.available(l, 9, now+time.Hour.Microseconds()), "never more than the burst")
+	assert.Equal(t, 1, u.available(l, 1, 0, now), "a refund")
+	assert.Equal(t, 2, u.available(l, 0, 0, now+340_000))
+	assert.Equal(t, 4, u.available(l, 9, 0, now+time.Hour.Microseconds()), "never more than the burst")
 }
