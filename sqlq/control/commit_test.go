@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -84,7 +85,7 @@ func TestConcurrency_HoldsUntilTheCommit(t *testing.T) {
 	const deposits = 30
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		for _, form := range []sqlq.Form{sqlq.Lease{For: 5 * time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "{id}"}} {
-			for _, by := range []string{"transaction", "event"} {
+			for _, by := range []string{"transaction", "event", "batch of events"} {
 				if _, rowLock := form.(sqlq.RowLock); rowLock && kind == sqltest.SQLite {
 					continue
 				}
@@ -101,14 +102,21 @@ func TestConcurrency_HoldsUntilTheCommit(t *testing.T) {
 					}
 					o := settle.Options{Workers: 4}
 					register := f.handleTx(table, deposit, o)
-					if by == "event" {
+					deposited := func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
+						balance, err := readBalance(ctx, f.db.Database().DB)
+						assert.NoError(t, err)
+						return slices.Repeat([]settle.Outcome{settle.Event("deposited", settle.Args{"balance": balance + len(batch)})}, len(batch))
+					}
+					switch by {
+					case "event":
 						register = func(rt *settle.Runtime) *settle.Subscription {
-							return rt.Handle(queue, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
-								balance, err := readBalance(ctx, f.db.Database().DB)
-								assert.NoError(t, err)
-								return settle.Event("deposited", settle.Args{"balance": balance + 1})
+							return rt.Handle(queue, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+								return deposited(ctx, []*settle.Delivery{d})[0]
 							}, o)
 						}
+					case "batch of events":
+						o.BatchSize = 3
+						register = func(rt *settle.Runtime) *settle.Subscription { return rt.HandleBatch(queue, deposited, o) }
 					}
 					r := f.run(f.ctl, register)
 					f.await("all commits", func() bool { c := r.Status().Counts; return c.Ack+c.Events["deposited"] == deposits })
