@@ -69,9 +69,16 @@ type Unique struct {
 	// whether it is a duplicate. UniqueWhileWaiting excludes For and Expires.
 	Scope UniqueScope
 	// Replace debounces: a duplicate replaces the message that is waiting with its key, including
-	// the body, headers, type, priority and due time. A running message is never replaced; the
-	// duplicate becomes a new message. Replace therefore implies UniqueWhileWaiting. It excludes Tell.
+	// the body, headers, type and priority. The new Delay applies unless that message is already due.
+	//
+	// A message in flight is never replaced. The duplicate becomes a new message, which starts after
+	// that delivery has ended, and the superseded message is not delivered again. Replace therefore
+	// implies UniqueWhileWaiting. It excludes Tell.
 	Replace bool
+	// MaxWait limits how long replacements postpone a message: it is due at most MaxWait after its
+	// first version was published. MaxWait needs Replace, and must not be less than Message.Delay.
+	// Zero means no limit.
+	MaxWait time.Duration
 }
 
 // UniqueScope selects how long a message holds its unique key.

@@ -145,9 +145,14 @@ func UniqueFor(key string, d time.Duration) Option {
 }
 
 // Debounce delays the job by d, and replaces a waiting job of the same type and key. A burst of jobs
-// thus runs once, with the last arguments, d after it ends.
-func Debounce(key string, d time.Duration) Option {
-	replace := unique(settle.Unique{Key: key, Replace: true})
+// thus runs once, with the last arguments, d after it ends. A burst that never ends never runs; use
+// [DebounceUpTo] to limit the wait.
+func Debounce(key string, d time.Duration) Option { return DebounceUpTo(key, d, 0) }
+
+// DebounceUpTo is like [Debounce], but the job is due at most maxWait after the first job of the
+// burst. maxWait must not be less than d. Zero means no limit.
+func DebounceUpTo(key string, d, maxWait time.Duration) Option {
+	replace := unique(settle.Unique{Key: key, Replace: true, MaxWait: maxWait})
 	return func(m *settle.Message) error {
 		m.Delay = max(d, 0)
 		return replace(m)

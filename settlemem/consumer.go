@@ -162,6 +162,9 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		if m == nil {
 			break
 		}
+		if !c.queue.start(m) {
+			continue
+		}
 		m.attempts++
 		if len(c.blank) == 0 {
 			c.blank = make([]delivery, together)

@@ -43,6 +43,10 @@ type message struct {
 	published time.Time
 	due       time.Time // when its last delay is over; zero: it had none
 	expires   time.Time // zero: never
+
+	inFlight    bool
+	superseded  bool     // a replacement took its key, so it is not delivered again
+	predecessor *message // the superseded message that must not be in flight when this one starts
 }
 
 func newQueue(b *Broker, name string) *Queue {
@@ -121,6 +125,7 @@ func (q *Queue) add(m *message, delay time.Duration) {
 
 // put makes a message ready, after a delay if there is one. The caller holds mu.
 func (q *Queue) put(m *message, delay time.Duration) {
+	m.inFlight = false
 	if delay > 0 {
 		m.due = time.Now().Add(delay)
 		heap.Push(&q.delayed, delayedMessage{at: m.due, m: m})
@@ -135,6 +140,7 @@ func (q *Queue) put(m *message, delay time.Duration) {
 
 // putBack makes a message ready in the place it had. The caller holds mu.
 func (q *Queue) putBack(m *message) {
+	m.inFlight = false
 	q.level(m.Priority).pushFront(m)
 	q.wake()
 }

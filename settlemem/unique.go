@@ -25,7 +25,11 @@ func (q *Queue) enqueue(m *message) bool {
 		return false
 	}
 	q.size++
-	q.put(m, m.Delay)
+	if m.place > 0 { // it replaces a ready message
+		q.putBack(m)
+	} else {
+		q.put(m, m.Delay)
+	}
 	return true
 }
 
@@ -45,9 +49,13 @@ func (q *Queue) claim(m *message) bool {
 		return true
 	}
 	switch owner := q.keys.owners[u.Key]; {
-	case owner == nil, lifetime.WhileWaiting(u) && !q.waits(owner):
+	case owner == nil:
+	case lifetime.WhileWaiting(u) && !q.waits(owner):
+		if u.Replace {
+			owner.superseded, m.predecessor = true, owner
+		}
 	case u.Replace:
-		q.withdraw(owner)
+		q.replace(owner, m)
 	default:
 		return false
 	}
@@ -64,16 +72,40 @@ func (q *Queue) delayedIndex(m *message) int {
 	return slices.IndexFunc(q.delayed, func(d delayedMessage) bool { return d.m == m })
 }
 
-// withdraw removes a waiting message that is being replaced. The caller holds mu.
-func (q *Queue) withdraw(m *message) {
-	if !q.level(m.Priority).remove(m) {
-		heap.Remove(&q.delayed, q.delayedIndex(m))
-	}
+// replace removes the waiting message old, and gives m its place if it is ready. The caller holds mu.
+func (q *Queue) replace(old, m *message) {
 	q.size--
+	m.predecessor = old.predecessor
+	if m.Unique.MaxWait > 0 {
+		m.published = old.published
+	}
+	if q.level(old.Priority).remove(old) {
+		m.place = old.place
+		return
+	}
+	heap.Remove(&q.delayed, q.delayedIndex(old))
+	if m.Unique.MaxWait > 0 && time.Since(m.published)+m.Delay > m.Unique.MaxWait {
+		m.Delay = min(m.Delay, time.Until(old.due))
+	}
+}
+
+// start marks a ready message as in flight. It reports false if it has dropped a superseded message
+// or deferred a successor instead. The caller holds mu.
+func (q *Queue) start(m *message) bool {
+	switch {
+	case m.superseded:
+		q.gone()
+	case m.predecessor != nil && m.predecessor.inFlight:
+		q.put(m, minPause)
+	default:
+		m.inFlight, m.predecessor = true, nil
+	}
+	return m.inFlight
 }
 
 // letGo frees the key of a message that is done. The caller holds mu.
 func (q *Queue) letGo(m *message) {
+	m.inFlight = false
 	if len(q.keys.owners) > 0 && q.keys.owners[m.Unique.Key] == m {
 		delete(q.keys.owners, m.Unique.Key)
 	}

@@ -52,7 +52,7 @@ func TestUniqueReplace_ReplacesOnlyTheWaitingMessage(t *testing.T) {
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte(body), Delay: delay, Priority: priority, Unique: settle.Unique{Key: "k", Replace: true}}))
 		}
 		began := time.Now()
-		publish("ready", 0, 1)
+		publish("first", time.Hour, 1)
 		publish("soon", time.Second, 0)
 		publish("later", time.Minute, 2)
 		require.Equal(t, 1, q.Len())
@@ -64,10 +64,9 @@ func TestUniqueReplace_ReplacesOnlyTheWaitingMessage(t *testing.T) {
 		finish(settle.Verdict{Action: settle.ActionRetry})
 		publish("third", 0, 0)
 		assert.Equal(t, 2, q.Len())
-		for _, want := range []string{"later", "third"} {
-			d, _ = receiveOne(t, q)
-			assert.Equal(t, want, string(d.Body))
-		}
+		d, _ = receiveOne(t, q)
+		assert.Equal(t, "third", string(d.Body))
+		assert.Equal(t, 1, q.Len(), "the superseded message is dropped")
 	})
 }
 
@@ -78,6 +77,9 @@ func TestUniqueScope_RejectsInvalidCombinations(t *testing.T) {
 		"Unique.Scope is set without Unique.Key":   {Unique: settle.Unique{Scope: settle.UniqueWhileWaiting}},
 		"Unique.Replace is set without Unique.Key": {Unique: settle.Unique{Replace: true}},
 		"Unique.Scope and Unique.For":              {Unique: settle.Unique{Key: "k", Scope: settle.UniqueWhileWaiting, For: time.Hour}},
+		"MaxWait is set without Unique.Replace":    {Unique: settle.Unique{Key: "k", MaxWait: time.Hour}},
+		"MaxWait 1s is less than the delay":        {Unique: settle.Unique{Key: "k", Replace: true, MaxWait: time.Second}, Delay: time.Hour},
+		"MaxWait -1s is less than the delay":       {Unique: settle.Unique{Key: "k", Replace: true, MaxWait: -time.Second}},
 		"Unique.Replace and Unique.Tell":           {Unique: settle.Unique{Key: "k", Replace: true, Tell: true}},
 		"Unique.Replace and Message.Expires":       {Unique: settle.Unique{Key: "k", Replace: true}, Expires: time.Hour},
 	} {
@@ -101,5 +103,51 @@ func TestReleaseUnique_FreesAHeldKey(t *testing.T) {
 		_, err = q.GetUniqueHold(t.Context(), "k")
 		require.ErrorIs(t, err, sqlq.ErrNotFound)
 		require.NoError(t, q.Publish(t.Context(), m))
+	})
+}
+
+func TestUniqueReplace_SuccessorWaitsForTheSupersededMessage(t *testing.T) {
+	for _, action := range []settle.Action{settle.ActionAck, settle.ActionRetry, settle.ActionSnooze, settle.ActionRelease} {
+		synctest.Test(t, func(t *testing.T) {
+			q := new(settlemem.Broker).Queue("jobs")
+			replace := settle.Unique{Key: "k", Replace: true}
+			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("old"), Unique: replace}))
+			_, finish := receiveOne(t, q)
+			require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: replace}, settle.Message{Body: []byte("new"), Unique: replace}))
+			began := time.Now()
+			time.AfterFunc(time.Minute, func() { finish(settle.Verdict{Action: action}) })
+			d, _ := receiveOne(t, q)
+			assert.Equal(t, "new", string(d.Body), action)
+			assert.GreaterOrEqual(t, time.Since(began), time.Minute, action)
+			assert.Equal(t, 1, q.Len(), action)
+		})
+	}
+}
+
+func TestUniqueReplace_ReadyMessageKeepsItsPosition(t *testing.T) {
+	q := new(settlemem.Broker).Queue("jobs")
+	replace := settle.Unique{Key: "k", Replace: true}
+	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("before")}, settle.Message{Unique: replace}, settle.Message{Body: []byte("after")},
+		settle.Message{Body: []byte("new"), Delay: time.Hour, Unique: replace}))
+	for _, want := range []string{"before", "new", "after"} {
+		d, _ := receiveOne(t, q)
+		require.Equal(t, want, string(d.Body))
+	}
+}
+
+func TestUniqueMaxWait_LimitsThePostponement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := new(settlemem.Broker).Queue("jobs")
+		began := time.Now()
+		for i := range 10 {
+			time.AfterFunc(time.Duration(i)*time.Second, func() {
+				assert.NoError(t, q.Publish(t.Context(), settle.Message{
+					Body: []byte{byte(i)}, Delay: 2500 * time.Millisecond, Unique: settle.Unique{Key: "k", Replace: true, MaxWait: 10 * time.Second},
+				}))
+			})
+		}
+		d, _ := receiveOne(t, q)
+		assert.Equal(t, []byte{9}, d.Body)
+		assert.Equal(t, 9500*time.Millisecond, time.Since(began))
 	})
 }

@@ -10,7 +10,7 @@ import (
 // WhileWaiting reports whether a message holds its unique key only while it waits.
 func WhileWaiting(u *settle.Unique) bool { return u.Replace || u.Scope == settle.UniqueWhileWaiting }
 
-// CheckScope validates Unique.Scope and Unique.Replace against the other fields of a message.
+// CheckScope validates Unique.Scope, Replace and MaxWait against the other fields of a message.
 func CheckScope(m *settle.Message) error {
 	u, setting := &m.Unique, "Unique.Scope"
 	if u.Replace {
@@ -19,6 +19,10 @@ func CheckScope(m *settle.Message) error {
 	switch {
 	case u.Scope > settle.UniqueWhileWaiting:
 		return fmt.Errorf("Unique.Scope %d is invalid; use UniqueUntilDone or UniqueWhileWaiting", u.Scope)
+	case u.MaxWait != 0 && !u.Replace:
+		return errors.New("Unique.MaxWait is set without Unique.Replace; set Replace, or remove MaxWait")
+	case u.MaxWait != 0 && u.MaxWait < max(m.Delay, 0):
+		return fmt.Errorf("Unique.MaxWait %v is less than the delay of %v; raise MaxWait, or use zero for no limit", u.MaxWait, max(m.Delay, 0))
 	case !WhileWaiting(u):
 		return nil
 	case u.Key == "":

@@ -90,8 +90,10 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 		d *settle.Delivery
 		v settle.Verdict
 	}
+	var key settle.Unique // a new one for each message, which would otherwise wait for the cancelled ones
 	take := func(v settle.Verdict) cancelled {
-		require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "k"}}))
+		key.Key += "k"
+		require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: key}))
 		return cancelled{Receive(t, c, 1)[0], v}
 	}
 	var waits []cancelled
@@ -100,7 +102,7 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 			began := time.Now()
 			one := take(v)
 			require.NoError(t, by.Cancel(t.Context(), one.d.ID))
-			gone(t, q, one.d.ID, settle.Unique{Key: "k"})
+			gone(t, q, one.d.ID, key)
 			if i == 0 {
 				assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, n.kinds(one.d), "told at once")
 				assert.ErrorIs(t, Settle(c, one.d, v), settle.ErrCancelled, "%v", v)

@@ -120,7 +120,7 @@ func oneSuccessor(t *testing.T, q *engine.Queue) {
 }
 
 func replacesWaiting(t *testing.T, q *engine.Queue) {
-	old := settle.Message{Body: []byte("old"), Type: "a", Headers: settle.Headers{"old": "1"}, Priority: 1, Unique: replacing}
+	old := settle.Message{Body: []byte("old"), Type: "a", Headers: settle.Headers{"old": "1"}, Priority: 1, Delay: time.Minute, Unique: replacing}
 	later := settle.Message{Body: []byte("later"), Type: "b", Key: "line", Headers: settle.Headers{"new": "2"}, Priority: 5, Delay: time.Hour, Unique: replacing}
 	receipts, err := q.Enqueue(t.Context(), old, later)
 	require.NoError(t, err)

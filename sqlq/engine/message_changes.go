@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"strings"
@@ -79,6 +80,9 @@ type changes struct {
 	take, taken     *schema.Statement // claim the row for Statements.Drop, which needs a fence
 	later, priority *setting          // nil if the table lacks the column
 	ends            *schema.Statement // finds a row that expires within :delay; nil without expiry
+
+	// The statements of [messages.holdRunningKey]; nil if the table needs or stores no hold.
+	runningKey, hasHold, addHold, extendHold *schema.Statement
 }
 
 // setting sets one column of a locked row.
@@ -127,6 +131,12 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 	default:
 		c.cancel = append(c.cancel, text("DELETE FROM %s WHERE %s", l.Ref(), this))
 	}
+	if _, locked := form.(sqlq.RowLock); !locked && schema.MarksPredecessors(l) && schema.StoresHolds(l) {
+		_, leased := form.(sqlq.Lease)
+		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(RoleID, ""), l.Out(RoleUnique, ""), l.Ref(), this, schema.MayRun(l, leased))))
+		c.hasHold = text("SELECT 1 FROM %s AS t WHERE %s", l.Ref(), l.HasKey(":hold_group"))
+		c.addHold, c.extendHold = text("%s", schema.HoldRow(l).Row()), text("%s", schema.ExtendHold(l))
+	}
 	set := func(r Role, expr string) *setting {
 		to := l.Q(r) + " = " + expr
 		return &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), this, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, this)}
@@ -160,9 +170,38 @@ func (q *Queue) cancel(id string) *alteration {
 				column := m.l.Column(RoleCause)
 				vs.Cause = schema.TruncateText(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return schema.DialectOf(m.l).Width(column, r) })
 			}
+			if err := m.holdRunningKey(ctx, ex, *vs); err != nil {
+				return 0, err
+			}
 			return m.end(ctx, ex, vs)
 		},
 	}
+}
+
+// cancelNoticeTime is how long a consumer without a lease may take to notice a cancellation and to
+// extend the hold.
+const cancelNoticeTime = 5 * time.Second
+
+// holdRunningKey keeps the next message with a row's unique key from starting while the row's
+// handler runs. The key itself becomes free, so that such a message is not lost as a duplicate.
+func (m *messages) holdRunningKey(ctx context.Context, ex Execer, vs schema.Values) error {
+	if m.runningKey == nil {
+		return nil
+	}
+	var key sql.NullString
+	if _, err := driver.QueryOne(ctx, ex, m.runningKey.SQL, m.runningKey.Args(&vs), &vs.ID, &key); err != nil || key.String == "" {
+		return err
+	}
+	vs.Unique = schema.CancelHold(&m.q.table, key.String, vs.ID, cancelNoticeTime)
+	// An earlier message with the same id may have left a hold. MySQL would lock the gap of an absent one.
+	if found, err := driver.QueryOne(ctx, ex, m.hasHold.SQL, m.hasHold.Args(&vs), new(int)); err != nil {
+		return err
+	} else if found {
+		_, err = m.extendHold.Exec(ctx, ex, &vs)
+		return err
+	}
+	_, err := m.addHold.Exec(ctx, ex, &vs)
+	return err
 }
 
 func inFlightError(s sqlq.State) bool { return s == sqlq.StateInWork }

@@ -63,7 +63,7 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 		return fmt.Errorf("cannot store Unique.Key: %w", err)
 	}
 	if lifetime.WhileWaiting(u) {
-		return in.waiting.scope(v.Unique, u)
+		return in.scope(v, u)
 	}
 	if u.For == 0 {
 		return nil

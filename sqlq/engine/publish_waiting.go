@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
@@ -17,15 +18,17 @@ import (
 //
 // The publisher locks the row that has the key. If that row waits, the message is a duplicate or
 // replaces it, and no consumer can claim the row until the publisher's transaction ends. If the row
-// may be running, the publisher clears its key and inserts a successor. Consumers take no part, so
-// this needs no column and works with consumers of every release.
+// may be running, the publisher takes its key and inserts a successor. This needs no column and
+// works with consumers of every release. A replacement also marks the running row as superseded; see
+// [schema.PredecessorKey].
 
 // waitingInserter is a dialect that supports [settle.UniqueWhileWaiting].
 type waitingInserter interface {
 	// OnceWaiting returns the statements that insert row, which has the key :unique in the group
 	// :group. They lock an existing row with that key. If it does not meet the condition waits, they
-	// clear its key and insert row. Otherwise they apply the assignments in replace to it, if there
-	// are any. The argument of waits is the prefix for column names, such as "t.".
+	// set its key to :superseded and insert row. Otherwise they apply the assignments in replace to
+	// it, if there are any. The argument of waits is the prefix for column names, such as "t.". The
+	// assignments refer to the row as t.
 	//
 	// Each statement returns no rows, or a row of two columns: [OnceDone] or another result, and the
 	// row id. The first result that is not NULL counts.
@@ -96,10 +99,27 @@ func waitingCondition(l *Layout, prefix string) string {
 }
 
 // replacement returns the assignments that make a waiting row a new message with the same row id.
+// A row that is due keeps its due time. With Unique.MaxWait, a row keeps its creation time, and is
+// not postponed if it was created before :cutoff from now.
 func replacement(l *Layout) string {
-	row := newInsertion(l, false, true)
-	if c := l.Column(RoleCreatedAt); l.Has(RoleCreatedAt) && c.Default && !c.ReadOnly {
-		row.Add(l.Q(RoleCreatedAt), schema.DialectOf(l).Now(c))
+	d, row := schema.DialectOf(l), newInsertion(l, false, true)
+	created, due := l.Column(RoleCreatedAt), l.Column(RoleRetryAfter)
+	if l.Has(RoleCreatedAt) && created.Default && !created.ReadOnly {
+		row.Add(l.Q(RoleCreatedAt), d.Now(created))
+	}
+	keep := func(r Role, condition string) {
+		if i := slices.Index(row.Columns, l.Q(r)); i >= 0 {
+			row.Values[i] = fmt.Sprintf("CASE WHEN %s THEN t.%s ELSE %s END", condition, l.Q(r), row.Values[i])
+		}
+	}
+	if l.Has(RoleRetryAfter) {
+		stays := fmt.Sprintf("t.%s <= %s", l.Q(RoleRetryAfter), d.Now(due))
+		if l.Has(RoleCreatedAt) {
+			cutoff := d.Later(created, ":cutoff")
+			stays += fmt.Sprintf(" OR t.%s < %s AND t.%s <= %s", l.Q(RoleCreatedAt), cutoff, l.Q(RoleRetryAfter), d.Later(due, ":delay"))
+			keep(RoleCreatedAt, "("+cutoff+") IS NOT NULL")
+		}
+		keep(RoleRetryAfter, stays)
 	}
 	if l.Has(RoleCause) && !l.Column(RoleCause).NotNull {
 		row.Add(l.Q(RoleCause), "NULL")
@@ -114,16 +134,23 @@ func replacement(l *Layout) string {
 	return strings.Join(set, ", ")
 }
 
-// scope copies Unique.Scope and Unique.Replace into a row's values.
-func (all *waitingInserts) scope(key *schema.UniqueKey, u *settle.Unique) error {
-	switch {
-	case all.unsupported == nil:
-		key.Waiting, key.Replace = true, u.Replace
-		return nil
-	case u.Replace:
-		return fmt.Errorf("Unique.Replace is set, but %w", all.unsupported)
+// scope copies Unique.Scope, Unique.Replace and Unique.MaxWait into a row's values.
+func (in *inserts) scope(v *schema.Values, u *settle.Unique) error {
+	switch unsupported := in.waiting.unsupported; {
+	case unsupported != nil && u.Replace:
+		return fmt.Errorf("Unique.Replace is set, but %w", unsupported)
+	case unsupported != nil:
+		return fmt.Errorf("Unique.Scope is UniqueWhileWaiting, but %w", unsupported)
+	case u.MaxWait > 0 && !in.layout.Has(RoleCreatedAt):
+		return errors.New("Unique.MaxWait is set, but the table has no CreatedAt column to measure the wait; add the column and set Table.CreatedAt")
+	case u.MaxWait > 0:
+		v.Unique.Cutoff = v.Delay - schema.Micros(u.MaxWait)
 	}
-	return fmt.Errorf("Unique.Scope is UniqueWhileWaiting, but %w", all.unsupported)
+	v.Unique.Waiting, v.Unique.Replace = true, u.Replace
+	if u.Replace && schema.MarksPredecessors(in.layout) {
+		v.Unique.Superseded = schema.PredecessorKey(u.Key, schema.NewID())
+	}
+	return nil
 }
 
 // whileWaiting adds the steps that publish a message which holds its key only while it waits.

@@ -118,8 +118,8 @@ func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func
 	const noResult = ";\nSELECT NULL, NULL" // each text must have a result set
 	all := []string{
 		fmt.Sprintf("SELECT NULL, NULL FROM %s AS o WHERE o.%s = (SELECT t.%[2]s FROM %[1]s AS t WHERE %[3]s) FOR UPDATE", l.Ref(), id, hasKey),
-		fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, IF(%s, %s, %s), %s)) = %[6]s, NULL, %[2]s)",
-			row.Row(), l.Q(engine.RoleUnique), same, waits(""), wordThere, wordFreed, wordTaken) + noResult,
+		fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, IF(%s, %s, %s), %s)) = %[6]s, %[8]s, %[2]s)",
+			row.Row(), l.Q(engine.RoleUnique), same, waits(""), wordThere, wordFreed, wordTaken, l.In(engine.RoleUnique, ":superseded")) + noResult,
 		row.Select("FROM DUAL WHERE LAST_INSERT_ID() = "+wordFreed) + noResult,
 	}
 	if replace != "" {

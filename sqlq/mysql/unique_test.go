@@ -13,3 +13,10 @@ func TestUniqueWhileWaiting_MissesNoChange(t *testing.T) {
 		sqltest.UniqueWhileWaiting(t, &fresh(t, s, Options{}).db)
 	})
 }
+
+func TestUniqueKey_OrdersItsMessages(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		sqltest.UniqueOrder(t, &fresh(t, s, Options{}).db)
+	})
+}

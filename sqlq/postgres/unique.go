@@ -70,8 +70,8 @@ func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(s
 		existing = fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s RETURNING %d, %s", l.Ref(), replace, hasKey, engine.OnceThere, id)
 	}
 	return []string{
-		fmt.Sprintf("%s %s DO UPDATE SET %s = NULL WHERE NOT %s RETURNING CASE WHEN t.%[3]s IS NOT NULL THEN %[5]d END, CASE WHEN t.%[3]s IS NOT NULL THEN %[6]s END",
-			into.Row(), onKey(l), key, waits("t."), engine.OnceDone, id),
+		fmt.Sprintf("%s %s DO UPDATE SET %s = %s WHERE NOT %s RETURNING CASE WHEN %s THEN %d END, CASE WHEN %[6]s THEN %[8]s END",
+			into.Row(), onKey(l), key, l.In(engine.RoleUnique, ":superseded"), waits("t."), hasKey, engine.OnceDone, id),
 		existing,
 		fmt.Sprintf("%s RETURNING %d, %s", row.Select(fmt.Sprintf("WHERE NOT EXISTS (SELECT 1 FROM %s AS t WHERE %s)", l.Ref(), hasKey)), engine.OnceDone, l.Out(engine.RoleID, "")),
 	}

@@ -55,10 +55,10 @@ func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(s
 	id, holder := l.Q(engine.RoleID), keyed(l, ":group")
 	existing := fmt.Sprintf("SELECT %d, %s FROM (%s)", engine.OnceThere, id, holder)
 	if replace != "" {
-		existing = fmt.Sprintf("UPDATE %s SET %s WHERE %s = (%s) RETURNING %d, %[3]s", l.Ref(), replace, id, holder, engine.OnceThere)
+		existing = fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s = (%s) RETURNING %d, %[3]s", l.Ref(), replace, id, holder, engine.OnceThere)
 	}
 	return []string{
-		fmt.Sprintf("UPDATE %s SET %s = NULL WHERE %s = (%s) AND NOT %s", l.Ref(), l.Q(engine.RoleUnique), id, holder, waits("")),
+		fmt.Sprintf("UPDATE %s SET %s = :superseded WHERE %s = (%s) AND NOT %s", l.Ref(), l.Q(engine.RoleUnique), id, holder, waits("")),
 		existing,
 		fmt.Sprintf("%s RETURNING %d, %s", row.Select("WHERE NOT EXISTS ("+holder+")"), engine.OnceDone, id),
 	}

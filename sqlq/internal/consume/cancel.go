@@ -56,6 +56,9 @@ func (s *core) notifyCancelled(r *row) {
 	s.inFlight.mu.Unlock()
 	if !told {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
+		if schema.LeaseOf(&s.layout.Table) == 0 { // with a lease, the hold already outlasts it
+			s.changeCancelHold(s.stmts.Predecessors.Extend, r)
+		}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -28,6 +29,7 @@ type consumer struct {
 	stopOnce   sync.Once
 
 	snoozeWarning sync.Once
+	ordering      outage.Memory // see [consumer.reportOrdering]
 }
 
 // Traits implements settle.Consumer.
@@ -78,6 +80,10 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		if len(rows) > 0 {
+			if rows = s.startable(ctx, rows); len(rows) == 0 {
+				seen = pollEmpty
+				continue
+			}
 			for i, r := range rows {
 				buf[i] = &r.Delivery
 			}
@@ -121,6 +127,7 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 	s.wake(jobs)
 	s.reportWithdrawn(back)
+	s.releaseCancelHolds(batch)
 }
 
 // warnOfUncountedSnoozes reports, at the session's first snooze, that Delivery.Snoozes stays 0.

@@ -23,6 +23,7 @@ type row struct {
 	first       any   // the token at claim time; renewals add to it, so rounding does not accumulate
 	due         int64
 	priority    int64
+	unique      string          // its unique key at the claim
 	processLock string          // the name of its process lock, if any
 	dbLock      any             // its advisory lock in the database, if any
 	pinned      *pinned         // its dedicated connection, or nil
@@ -131,7 +132,7 @@ func (s *core) collect(into []*row, rows driver.Rows, scan *schema.Scanner) ([]*
 func (s *core) newRow(scan *schema.Scanner) *row {
 	r := &row{
 		sess: s, id: scan.ID, attempt: scan.Attempt, token: scan.Token, first: scan.Token,
-		due: scan.Due, priority: scan.Priority.Int64,
+		due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String,
 	}
 	r.Native = r
 	r.ID = schema.IDText(scan.ID)

@@ -150,7 +150,7 @@ func parseKey(pattern string) ([]keyPart, error) {
 // ClaimShapes returns the column names of both shapes.
 func ClaimShapes(l *Layout) (full, short []string) {
 	for _, r := range claimRoles {
-		if !l.Has(r) || r == RoleSnoozes {
+		if !l.Has(r) || r == RoleSnoozes || r == RoleUnique {
 			continue
 		}
 		full = append(full, l.ColumnName(r))

@@ -202,7 +202,12 @@ func (l *Layout) mine(alias, group string) string {
 }
 
 // claimRoles lists the columns that a claim returns, in scan order.
-var claimRoles = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt, RoleSnoozes}
+var claimRoles = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt, RoleSnoozes, RoleUnique}
+
+// claims reports whether a claim returns the role's column. A custom claim returns no unique key.
+func (l *Layout) claims(r Role) bool {
+	return l.Has(r) && (r != RoleUnique || l.Statements.Claim == "")
+}
 
 // Fields returns the select list of a claim. alias qualifies the columns and may be empty.
 func (l *Layout) Fields(alias string) string { return strings.Join(l.FieldList(alias), ", ") }
@@ -214,7 +219,7 @@ func (l *Layout) FieldList(alias string) []string { return l.FieldsWith(alias, n
 func (l *Layout) FieldsWith(alias string, instead map[Role]string) []string {
 	var all []string
 	for _, r := range claimRoles {
-		if l.Has(r) {
+		if l.claims(r) {
 			all = append(all, cmp.Or(instead[r], l.Out(r, alias)))
 		}
 	}

@@ -55,6 +55,8 @@ const (
 	paramHoldGroup
 	paramHoldID
 	paramAbsent
+	paramSuperseded
+	paramCutoff
 	paramCount
 )
 
@@ -63,7 +65,7 @@ var paramNames = [paramCount]string{
 	"payload", "priority", "headers", "key", "before", "since", "until", "expires",
 	"floor", "floor_id", "floors", "levels", "transaction",
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups",
-	"unique", "hold_for", "hold_group", "hold_id", "absent",
+	"unique", "hold_for", "hold_group", "hold_id", "absent", "superseded", "cutoff",
 }
 
 // Statement is SQL with its parameters in the order that the driver expects.
@@ -103,6 +105,9 @@ type UniqueKey struct {
 	Absent  int64 // 1: the transaction sees no row with the key, see [KeyGuards]
 	Waiting bool  // the message holds the key only while it waits
 	Replace bool  // it replaces the waiting message; implies Waiting
+
+	Superseded any // the [PredecessorKey] for an in-flight row that loses the key, or nil
+	Cutoff     any // Delay minus Unique.MaxWait, in microseconds; nil without MaxWait
 }
 
 // RowLists holds the values of many rows as parallel lists.
@@ -188,6 +193,10 @@ func (u *UniqueKey) of(p Param) any {
 		return u.ID
 	case paramAbsent:
 		return u.Absent
+	case paramSuperseded:
+		return u.Superseded
+	case paramCutoff:
+		return u.Cutoff
 	}
 	return nil
 }

@@ -103,6 +103,7 @@ type Statements struct {
 	Peek, PeekLocked []*Statement // select the ids that a claim would consider
 	DeferUnclaimed   *Statement   // defers an unclaimed row
 	Expire           *Statement   // deletes expired key holds
+	Predecessors     PredecessorStatements
 }
 
 // builder compiles the statements of a layout.
@@ -195,9 +196,10 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 			*into = append(*into, b.make("", text))
 		}
 	}
-	if SupportsHolds(l) && l.Misfit(RoleGroup, HoldGroup(l.GroupValue)) == nil {
+	if StoresHolds(l) {
 		t.Expire = b.make("", l.d.Expire(l))
 	}
+	b.predecessors()
 	if server != nil {
 		t.Existing = b.make("", l.presenceOf())
 		t.Committed = b.make("", server.Committed())
@@ -542,6 +544,8 @@ func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 	l.Add("put off", t.DeferClaimed...)
 	l.Add("set aside", t.DeferUnclaimed)
 	l.Add("expired keys", t.Expire)
+	l.Add("predecessors", t.Predecessors.Running)
+	l.Add("hold of a cancelled message", t.Predecessors.Extend, t.Predecessors.Release)
 	l.Add("confirm", t.Confirm)
 	l.Add("before an event", t.LockClaimed)
 	l.Add("committed", t.Committed)

@@ -70,6 +70,11 @@ func SupportsHolds(l *Layout) bool {
 	return l.Has(RoleUnique) && l.Has(RoleGroup) && l.Has(RoleRetryAfter)
 }
 
+// StoresHolds reports whether the table can store such rows for the layout's own queue.
+func StoresHolds(l *Layout) bool {
+	return SupportsHolds(l) && l.Misfit(RoleGroup, HoldGroup(l.GroupValue)) == nil
+}
+
 // HoldRow returns the insertion of a row that holds a key for a period. The row is not a message
 // and has values only for required columns.
 func HoldRow(l *Layout) *Insertion {

@@ -47,7 +47,7 @@ SELECT r.settle_a, r.settle_b FROM (SELECT q.settle_a, q.settle_b FROM (SELECT c
 
 -- take :ids :group :ids :group
 UPDATE `jobs` AS t SET t.`attempt` = LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483646) + 1 WHERE t.`id` IN ? AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
-SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) AS SIGNED), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`created_at`), -9223372036854775808), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`expires_at`), -9223372036854775808), t.`snoozes` FROM `jobs` AS t WHERE t.`id` IN ? AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
+SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) AS SIGNED), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`created_at`), -9223372036854775808), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`expires_at`), -9223372036854775808), t.`snoozes`, t.`unique_key` FROM `jobs` AS t WHERE t.`id` IN ? AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
 
 -- unlock :lock
 SELECT RELEASE_LOCK(?);
@@ -119,6 +119,15 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND) 
 
 -- expired keys :hold_group :limit
 DELETE o FROM `jobs` AS o JOIN (SELECT t.`id` AS settle_id FROM `jobs` AS t WHERE t.`queue` = ? AND t.`unique_key` IS NOT NULL AND t.`retry_after` <= UTC_TIMESTAMP(6) LIMIT ? FOR UPDATE SKIP LOCKED) AS s ON o.`id` = s.settle_id;
+
+-- predecessors :group :hold_group
+SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `retry_after` <= UTC_TIMESTAMP(6) AND `attempt` > 1 UNION ALL SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `retry_after` > UTC_TIMESTAMP(6);
+
+-- hold of a cancelled message :hold_for :unique :hold_group
+UPDATE `jobs` AS t SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND) WHERE t.`unique_key` = ? AND t.`queue` = ?;
+
+-- hold of a cancelled message :hold_group :unique
+DELETE FROM `jobs` WHERE `queue` = ? AND `unique_key` = ?;
 
 -- committed :transaction
 SELECT CASE WHEN EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ?) THEN NULL ELSE 2 END;

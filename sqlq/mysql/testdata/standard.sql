@@ -43,7 +43,7 @@ SELECT MIN(settle_a), MIN(CASE WHEN settle_a > 0 THEN settle_a END) FROM (SELECT
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_group VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$')) AS s WHERE (SELECT t.`retry_after` <= UTC_TIMESTAMP(6) + INTERVAL ? MICROSECOND FROM `jobs` AS t FORCE INDEX FOR JOIN (`jobs_claim`) WHERE t.`queue` = CONVERT(s.settle_group USING utf8mb4) COLLATE utf8mb4_bin AND s.settle_n > 0 ORDER BY t.`queue`, t.`retry_after`, t.`id` LIMIT 1);
 
 -- claim :lease :group :floor :floor :floor :floor :floor_id :limit
-SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483646) + 1 AS SIGNED), CAST((UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND) AS CHAR), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`created_at`), -9223372036854775808), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`expires_at`), -9223372036854775808), t.`snoozes` FROM `jobs` AS t FORCE INDEX FOR JOIN (`jobs_claim`) WHERE t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6) AND (? IS NULL OR ? = -9223372036854775808 OR t.`retry_after` > TIMESTAMPADD(MICROSECOND, ?, '1970-01-01 00:00:00') OR t.`retry_after` = TIMESTAMPADD(MICROSECOND, ?, '1970-01-01 00:00:00') AND t.`id` >= ?) AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) ORDER BY t.`retry_after`, t.`id` LIMIT ? FOR UPDATE SKIP LOCKED;
+SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483646) + 1 AS SIGNED), CAST((UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND) AS CHAR), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`created_at`), -9223372036854775808), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`expires_at`), -9223372036854775808), t.`snoozes`, t.`unique_key` FROM `jobs` AS t FORCE INDEX FOR JOIN (`jobs_claim`) WHERE t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6) AND (? IS NULL OR ? = -9223372036854775808 OR t.`retry_after` > TIMESTAMPADD(MICROSECOND, ?, '1970-01-01 00:00:00') OR t.`retry_after` = TIMESTAMPADD(MICROSECOND, ?, '1970-01-01 00:00:00') AND t.`id` >= ?) AND (t.`locked_until` IS NULL OR t.`locked_until` <= UTC_TIMESTAMP(6)) ORDER BY t.`retry_after`, t.`id` LIMIT ? FOR UPDATE SKIP LOCKED;
 
 -- mark :token :ids
 UPDATE `jobs` SET `attempt` = LEAST(GREATEST(COALESCE(`attempt`, 1), 1), 2147483646) + 1, `locked_until` = ? WHERE `id` IN ?;
@@ -135,6 +135,15 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND),
 
 -- expired keys :hold_group :limit
 DELETE o FROM `jobs` AS o JOIN (SELECT t.`id` AS settle_id FROM `jobs` AS t WHERE t.`queue` = ? AND t.`unique_key` IS NOT NULL AND t.`retry_after` <= UTC_TIMESTAMP(6) LIMIT ? FOR UPDATE SKIP LOCKED) AS s ON o.`id` = s.settle_id;
+
+-- predecessors :group :hold_group
+SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `locked_until` > UTC_TIMESTAMP(6) UNION ALL SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `retry_after` > UTC_TIMESTAMP(6);
+
+-- hold of a cancelled message :hold_for :unique :hold_group
+UPDATE `jobs` AS t SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND) WHERE t.`unique_key` = ? AND t.`queue` = ?;
+
+-- hold of a cancelled message :hold_group :unique
+DELETE FROM `jobs` WHERE `queue` = ? AND `unique_key` = ?;
 
 -- committed :transaction
 SELECT CASE WHEN EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ?) THEN NULL ELSE 2 END;

@@ -46,7 +46,7 @@ SELECT r.settle_a, r.settle_b FROM (SELECT q.settle_a, q.settle_b, q.settle_n FR
 SELECT (CAST(classid AS bigint) << 32) | CAST(objid AS bigint) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND database = (SELECT oid FROM pg_database WHERE datname = current_database());
 
 -- take :ids :group
-UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce(t."attempt", 1), 1), 2147483646) + 1 WHERE t."id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."id" = ANY(CAST($1 AS bigint[])) AND ((t."locked_until" IS NULL OR t."locked_until" <= statement_timestamp()) AND t."queue" = CAST($2 AS text) AND t."retry_after" <= statement_timestamp()) IS TRUE FOR NO KEY UPDATE OF t SKIP LOCKED)) RETURNING CAST(t."id" AS bigint), t."payload", CAST(least(greatest(coalesce(t."attempt", 1), 1), 2147483647) AS bigint), CASE WHEN isfinite(t."retry_after") THEN CAST(extract(epoch FROM t."retry_after") * 1000000 AS bigint) WHEN t."retry_after" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."headers" AS text), CAST(t."msg_key" AS text), CASE WHEN isfinite(t."created_at") THEN CAST(extract(epoch FROM t."created_at") * 1000000 AS bigint) WHEN t."created_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CASE WHEN isfinite(t."expires_at") THEN CAST(extract(epoch FROM t."expires_at") * 1000000 AS bigint) WHEN t."expires_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."snoozes" AS bigint);
+UPDATE "jobs" AS t SET "attempt" = least(greatest(coalesce(t."attempt", 1), 1), 2147483646) + 1 WHERE t."id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."id" = ANY(CAST($1 AS bigint[])) AND ((t."locked_until" IS NULL OR t."locked_until" <= statement_timestamp()) AND t."queue" = CAST($2 AS text) AND t."retry_after" <= statement_timestamp()) IS TRUE FOR NO KEY UPDATE OF t SKIP LOCKED)) RETURNING CAST(t."id" AS bigint), t."payload", CAST(least(greatest(coalesce(t."attempt", 1), 1), 2147483647) AS bigint), CASE WHEN isfinite(t."retry_after") THEN CAST(extract(epoch FROM t."retry_after") * 1000000 AS bigint) WHEN t."retry_after" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."headers" AS text), CAST(t."msg_key" AS text), CASE WHEN isfinite(t."created_at") THEN CAST(extract(epoch FROM t."created_at") * 1000000 AS bigint) WHEN t."created_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CASE WHEN isfinite(t."expires_at") THEN CAST(extract(epoch FROM t."expires_at") * 1000000 AS bigint) WHEN t."expires_at" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END, CAST(t."snoozes" AS bigint), CAST(t."unique_key" AS text);
 
 -- unlock :lock
 SELECT pg_advisory_unlock(CAST($1 AS bigint));
@@ -110,6 +110,15 @@ UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 
 
 -- expired keys :hold_group :limit
 DELETE FROM "jobs" WHERE "id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."queue" = CAST($1 AS text) AND t."unique_key" IS NOT NULL AND t."retry_after" <= statement_timestamp() LIMIT CAST($2 AS bigint) FOR NO KEY UPDATE OF t SKIP LOCKED));
+
+-- predecessors :group :hold_group
+SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) AND "retry_after" <= statement_timestamp() AND "attempt" > 1 UNION ALL SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
+
+-- hold of a cancelled message :hold_for :unique :hold_group
+UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE t."unique_key" = CAST($2 AS text) AND t."queue" = CAST($3 AS text);
+
+-- hold of a cancelled message :hold_group :unique
+DELETE FROM "jobs" WHERE "queue" = CAST($1 AS text) AND "unique_key" = CAST($2 AS text);
 
 -- committed :transaction
 SELECT CASE pg_xact_status(CAST(CAST($1 AS text) AS xid8)) WHEN 'committed' THEN 1 WHEN 'aborted' THEN 0 END;

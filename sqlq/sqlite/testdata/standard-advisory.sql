@@ -55,7 +55,7 @@ SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE
 SELECT t."id" AS a, 'jobs-' || coalesce(CAST(t."id" AS TEXT), '') AS b FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" <= ?1 AND 'jobs-' || coalesce(CAST(t."id" AS TEXT), '') NOT IN (SELECT value FROM json_each(?3)) ORDER BY t."retry_after", t."id" LIMIT +?4;
 
 -- take :id :group :now
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes";
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes", "unique_key";
 
 -- ack :id :attempt
 DELETE FROM "jobs" WHERE "id" = ?1 AND ("attempt" = ?2) IS TRUE;
@@ -92,6 +92,15 @@ UPDATE "jobs" SET "retry_after" = ?1 + ?2 WHERE "id" = ?3;
 
 -- expired keys :hold_group :now :limit
 DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND "unique_key" IS NOT NULL AND "retry_after" <= ?2 LIMIT ?3);
+
+-- predecessors :group :now :hold_group
+SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "retry_after" <= ?2 AND "attempt" > 1 UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
+
+-- hold of a cancelled message :now :hold_for :unique :hold_group
+UPDATE "jobs" AS t SET "retry_after" = ?1 + ?2 WHERE t."unique_key" = ?3 AND t."queue" = ?4;
+
+-- hold of a cancelled message :hold_group :unique
+DELETE FROM "jobs" WHERE "queue" = ?1 AND "unique_key" = ?2;
 
 -- confirm :id :attempt
 UPDATE "jobs" SET "attempt" = "attempt" WHERE "id" = ?1 AND ("attempt" = ?2) IS TRUE;

@@ -52,10 +52,10 @@ SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELEC
 SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL;
 
 -- claim :now :lease :group :limit
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes";
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes", "unique_key";
 
 -- claim of one :now :lease :group :limit
-SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."headers" AS f, t."msg_key" AS g, coalesce(t."created_at", -9223372036854775808) AS h, coalesce(t."expires_at", -9223372036854775808) AS i, t."snoozes" AS j FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4;
+SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?1 + ?2 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."headers" AS f, t."msg_key" AS g, coalesce(t."created_at", -9223372036854775808) AS h, coalesce(t."expires_at", -9223372036854775808) AS i, t."snoozes" AS j, t."unique_key" AS k FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4;
 
 -- mark of one :attempt :token :id
 UPDATE "jobs" SET "attempt" = ?1, "locked_until" = ?2 WHERE "id" = ?3;
@@ -101,6 +101,15 @@ UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL WHERE "id" = ?3
 
 -- expired keys :hold_group :now :limit
 DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND "unique_key" IS NOT NULL AND "retry_after" <= ?2 LIMIT ?3);
+
+-- predecessors :group :now :hold_group
+SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "locked_until" > ?2 UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
+
+-- hold of a cancelled message :now :hold_for :unique :hold_group
+UPDATE "jobs" AS t SET "retry_after" = ?1 + ?2 WHERE t."unique_key" = ?3 AND t."queue" = ?4;
+
+-- hold of a cancelled message :hold_group :unique
+DELETE FROM "jobs" WHERE "queue" = ?1 AND "unique_key" = ?2;
 
 -- confirm :id :attempt :token
 UPDATE "jobs" SET "locked_until" = "locked_until" WHERE "id" = ?1 AND ("attempt" = ?2 AND "locked_until" = ?3) IS TRUE;

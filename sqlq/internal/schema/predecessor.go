@@ -1,0 +1,100 @@
+package schema
+
+import (
+	"cmp"
+	"fmt"
+	"hash/fnv"
+	"strings"
+	"time"
+)
+
+// A message can lose its unique key while it is in flight: a replacement supersedes it, or it is
+// cancelled. It is then the predecessor of the next message with that key, which must not start
+// before it has ended.
+//
+// A predecessor key records that in the Unique column. A superseded row keeps it until the row is
+// finished. A cancelled row is gone, so a row in the [HoldGroup] has the key instead. The key is a
+// prefix, a hash of the unique key, and a hash that distinguishes predecessors. The hashes are
+// decimal, because every collation sorts digits alike.
+const (
+	predecessorPrefix = "superseded"
+	hashDigits        = 20
+)
+
+func decimalHash(s string) string {
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(s))
+	return fmt.Sprintf("%0*d", hashDigits, h.Sum64())
+}
+
+// IsPredecessorKey reports whether key is a result of [PredecessorKey].
+func IsPredecessorKey(key string) bool {
+	digits, ok := strings.CutPrefix(key, predecessorPrefix)
+	return ok && len(digits) == 2*hashDigits && strings.Trim(digits, "0123456789") == ""
+}
+
+// PredecessorPrefix returns the start that all predecessor keys of a unique key have in common. key
+// may also be one of those predecessor keys.
+func PredecessorPrefix(key string) string {
+	if IsPredecessorKey(key) {
+		return key[:len(key)-hashDigits]
+	}
+	return predecessorPrefix + decimalHash(key)
+}
+
+// PredecessorKey returns the key that marks the predecessor with the given name.
+func PredecessorKey(key, name string) string { return PredecessorPrefix(key) + decimalHash(name) }
+
+// MarksPredecessors reports whether the table has a Unique column that can store predecessor keys.
+func MarksPredecessors(l *Layout) bool {
+	_, typed := l.d.(Server) // SQLite stores text in any column
+	return l.Has(RoleUnique) && (!typed || l.Column(RoleUnique).Kind == KindText) && l.Misfit(RoleUnique, PredecessorKey("", "")) == nil
+}
+
+// CancelHold returns the values of the row that marks a cancelled message as a predecessor. The
+// hold lasts for the table's lease, or for noLease if the table has another form.
+func CancelHold(t *Table, key string, id any, noLease time.Duration) *UniqueKey {
+	return &UniqueKey{Key: PredecessorKey(key, IDText(id)), Group: HoldGroup(t.GroupValue), HoldFor: Micros(cmp.Or(LeaseOf(t), noLease)), ID: NewID()}
+}
+
+// ExtendHold returns the statement that makes an existing hold last for :hold_for from now.
+func ExtendHold(l *Layout) string {
+	return fmt.Sprintf("UPDATE %s AS t SET %s = %s WHERE %s", l.Ref(), l.Q(RoleRetryAfter), l.d.Later(l.Column(RoleRetryAfter), ":hold_for"), l.HasKey(":hold_group"))
+}
+
+// MayRun returns the condition that a handler may be running a row. Without a lease, a row whose
+// retry is due also meets it.
+func MayRun(l *Layout, leased bool) string {
+	if leased && l.Has(RoleLockedUntil) {
+		return l.Q(RoleLockedUntil) + " > " + l.d.Now(l.Column(RoleLockedUntil))
+	}
+	due := l.Q(RoleRetryAfter) + " <= " + l.d.Now(l.Column(RoleRetryAfter))
+	if l.Has(RoleAttempt) {
+		due += " AND " + l.Q(RoleAttempt) + " > 1"
+	}
+	return due
+}
+
+// PredecessorStatements are the statements that a consumer runs for predecessors. All are nil if the
+// table cannot defer a successor.
+type PredecessorStatements struct {
+	Running         *Statement // selects the keys of the queue's predecessors that have not ended
+	Extend, Release *Statement // change a [CancelHold]; nil if the table cannot store holds
+}
+
+func (b *builder) predecessors() {
+	l, p := b.l, &b.Predecessors
+	if !l.claims(RoleUnique) || !l.Has(RoleRetryAfter) || l.Locked() || !MarksPredecessors(l) {
+		return
+	}
+	key, until := l.Q(RoleUnique), l.Column(RoleRetryAfter)
+	marked := fmt.Sprintf("SELECT %s FROM %s WHERE %s IS NOT NULL AND %[3]s BETWEEN '%[4]s0' AND '%[4]s9' AND ", l.Out(RoleUnique, ""), l.Ref(), key, predecessorPrefix)
+	running := marked + l.Mine("") + " AND " + MayRun(l, LeaseOf(&l.Table) > 0)
+	if StoresHolds(l) {
+		holds := l.Q(RoleGroup) + " = " + l.In(RoleGroup, ":hold_group")
+		running += fmt.Sprintf(" UNION ALL %s%s AND %s > %s", marked, holds, l.Q(RoleRetryAfter), l.d.Now(until))
+		p.Extend = b.make("", ExtendHold(l))
+		p.Release = b.make("", fmt.Sprintf("DELETE FROM %s WHERE %s AND %s = %s", l.Ref(), holds, key, l.In(RoleUnique, ":unique")))
+	}
+	p.Running = b.make("", running)
+}
