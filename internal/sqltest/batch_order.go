@@ -62,7 +62,7 @@ func batchKeepsOrder(t *testing.T, open func() Client) {
 	c := open()
 	random := map[string]string{
 		"postgres": "uuid DEFAULT gen_random_uuid()",
-		"mysql":    "binary(16) DEFAULT (UNHEX(MD5(UUID())))",
+		"mysql":    "binary(16) DEFAULT (UNHEX(REVERSE(REPLACE(UUID(), '-', ''))))",
 		"sqlite":   "BLOB DEFAULT (randomblob(16))",
 	}[c.DB.Dialect.Name()]
 	ways := enqueuers(t, c, watch(c.DB))
@@ -142,6 +142,9 @@ func generatesIDs(t *testing.T, open func() Client) {
 		// A cancellation request is a row with an id too.
 		table := sqlq.Standard(name, "running")
 		table.IDType = idType
+		if !c.DB.OneWriter {
+			table.Form = sqlq.RowLock{}
+		}
 		q := Create(t, c.DB, table)
 		got, err := q.Enqueue(t.Context(), settle.Message{ID: "mine"})
 		require.NoError(t, err, idType)
