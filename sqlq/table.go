@@ -60,6 +60,11 @@ type Table struct {
 	// but are not counted. If the column does not exist yet, the first snooze logs a warning.
 	Snoozes string
 
+	// Reroutes declares that a trigger or rule stores new rows itself, so that an INSERT may report
+	// no row. Such a message then counts as published, even if it was discarded. Without Reroutes,
+	// publishing it fails with a permanent error, unless its row is in a PostgreSQL child table.
+	Reroutes bool
+
 	// FIFO delivers the rows of each key in order and one at a time, across all processes. An
 	// immediate retry stays first; a delayed row goes behind rows that are due earlier. Rows with a
 	// NULL key are unordered. Without a Key column, the whole queue is one sequence.

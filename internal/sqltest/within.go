@@ -145,20 +145,31 @@ func publishing(t *testing.T, q *engine.Queue, begin Begin) map[string]func(...s
 }
 
 // PutElsewhere checks that a message counts as published, once, which a trigger puts into another table, whether the trigger was there before the first
-// message or not.
+// message or not, but only if the table declares that.
 func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
-	early := Create(t, db, sqlq.Standard("jobs", "main"))
+	declared := sqlq.Standard("jobs", "main")
+	declared.Reroutes = true
+	early := Create(t, db, declared)
 	require.NoError(t, early.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "learnt"}}))
 	Exec(t, db, "CREATE TABLE elsewhere (k text)")
 	KeepOut(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.msg_key);")
 	there := 0
-	for _, q := range []*engine.Queue{early, engine.NewQueue(db, sqlq.Standard("jobs", "main"))} {
+	for _, q := range []*engine.Queue{early, engine.NewQueue(db, declared)} {
 		for name, publish := range publishing(t, q, begin) {
 			for _, m := range []settle.Message{{Key: "odd", Unique: settle.Unique{Tell: true}}, {Key: "odd", Unique: settle.Unique{Key: "k"}}} {
 				assert.NoError(t, publish(m), name)
 				there++
 				assert.Equal(t, there, One[int](t, db, "SELECT count(*) FROM elsewhere"), name)
 			}
+		}
+	}
+	// The same trigger could be one that logs a row and discards it.
+	for name, publish := range publishing(t, engine.NewQueue(db, sqlq.Standard("jobs", "main")), begin) {
+		errs := settle.PublishErrors(publish(settle.Message{}, settle.Message{Key: "odd"}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), 3)
+		assert.NoError(t, errs[0], name)
+		for _, err := range errs[1:] {
+			assert.ErrorContains(t, err, "set Table.Reroutes", name)
+			assert.True(t, settle.IsPermanent(err), name)
 		}
 	}
 }

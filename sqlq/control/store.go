@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -35,7 +36,8 @@ var columns = []string{"parent", "id", "revision", "expires_at", "state"}
 type store struct {
 	db            *engine.Database
 	schema, table string
-	name          string // for errors
+	name          string                 // for errors
+	bound         atomic.Pointer[string] // the result of ref
 }
 
 // row is a stored document. Revision 0 means that the row does not exist.
@@ -121,10 +123,18 @@ func (s *store) check(ctx context.Context, ex engine.Execer) error {
 	return nil
 }
 
-// ref returns the table's quoted name, bound to the schema in which the pool first found it.
+// ref returns the table's quoted name, bound to the schema in which the pool first found it. The
+// store keeps that binding even if sessions vary, because gates work without context values.
 func (s *store) ref(ctx context.Context) (string, error) {
+	if ref := s.bound.Load(); ref != nil {
+		return *ref, nil
+	}
 	schema, err := s.db.SchemaOf(ctx, s.db.DB, s.schema, s.table)
-	return engine.QuotedName(s.db.Dialect, schema, s.table), err
+	ref := engine.QuotedName(s.db.Dialect, schema, s.table)
+	if schema != "" && s.db.SessionsVary {
+		s.bound.CompareAndSwap(nil, &ref)
+	}
+	return ref, err
 }
 
 // clock returns an expression for the database's time in microseconds.

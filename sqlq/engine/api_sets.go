@@ -65,4 +65,10 @@ func Undone(db *Database, err error) bool { return consume.Undone(db, err) }
 
 // SessionsVary reports whether the pool sets up each session from the context of its caller. Its
 // callers must not share a transaction.
-func SessionsVary(db *Database) bool { return consume.SessionsVary(db) }
+func SessionsVary(db *Database) bool { return db.SessionsVary }
+
+// ReadSetRules returns the [SetRules] of a table, restricted to what the pool allows. It logs once
+// per table if they exclude a fast path.
+func ReadSetRules(ctx context.Context, db *Database, ex Execer, l *Layout) (SetRules, error) {
+	return consume.ReadSetRules(ctx, db, ex, l)
+}

@@ -43,6 +43,12 @@ type idReturner interface {
 	ReturnsID(c Column) bool
 }
 
+// idReplier is a dialect whose [idReturner] statements miss an id that a trigger sets.
+type idReplier interface {
+	// StepsWithID returns steps that run an INSERT of one row and report its id, or nil.
+	StepsWithID(insert Step, report func(id any)) []Step
+}
+
 // returning are the statements of [inserts] in the form that returns ids.
 type returning struct {
 	plain [2][2][]*schema.Statement
@@ -82,7 +88,11 @@ func (o *outgoing) returned(in *inserts, steps []Step) []Step {
 	all, _ := in.returning() // insert has checked the error
 	texts := all.plain[index(o.ID != nil)][index(o.Expires != nil)]
 	o.found, o.rowID = OnceDone, nil
+	d, replies := schema.DialectOf(in.layout).(idReplier)
 	switch {
+	case replies && !in.rules.IDs && o.Unique == nil && o.ID == nil: // a trigger may set the id
+		st := in.plain[0][index(o.Expires != nil)]
+		return append(steps, d.StepsWithID(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, func(id any) { o.rowID = id })...)
 	case o.Unique != nil:
 		texts, o.found = all.once.of(o), schema.OnceUnseen
 	case in.lacks:
@@ -118,9 +128,9 @@ func (o *outgoing) acknowledge() {
 	}
 	*o.receipt = sqlq.Receipt{Duplicate: o.found == OnceThere}
 	switch {
+	case o.rowID != nil: // a trigger may have replaced o.ID
+		o.receipt.ID = schema.IDText(o.rowID)
 	case o.found == OnceDone && o.ID != nil:
 		o.receipt.ID = schema.IDText(o.ID)
-	case o.rowID != nil:
-		o.receipt.ID = schema.IDText(o.rowID)
 	}
 }

@@ -129,7 +129,7 @@ func (q *Queue) messages(ctx context.Context, ex Execer, deadLetter string) (*me
 	q.mu.Lock()
 	known := q.single
 	q.mu.Unlock()
-	if known != nil && deadLetter == "" {
+	if known != nil && deadLetter == "" && known.l.Serves(ctx, ex) {
 		return known, nil
 	}
 	t := q.table

@@ -49,7 +49,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case sets && ctx.Err() == nil && consume.Undone(q.db, err):
 			separate(todo)
 			continue
-		case bad == nil || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
+		case bad == nil || driver.IsUnsure(err) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
 			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
 				q.forget() // the table may have changed
 			}
@@ -105,6 +105,8 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets boo
 		case o.probes:
 			steps = o.guard(steps, in.guards.probe)
 		}
+		o.inChildren = 0
+		steps = o.countChildren(in, steps, -1)
 		switch {
 		case o.Unique != nil && o.Unique.Waiting:
 			steps = o.whileWaiting(in, steps)
@@ -118,6 +120,7 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets boo
 			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
 			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
 		}
+		steps = o.countChildren(in, steps, 1)
 		if o.pins == 1 && n == 1 {
 			steps = o.guard(steps, in.guards.pin)
 		}
@@ -209,15 +212,7 @@ const longTexts = 2000
 
 // reportResults sets the results of messages that were not inserted although nothing failed. It
 // returns those that must be inserted again.
-func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows []outgoing) (again []outgoing) {
-	var asked, loses bool
-	lost := func() bool { // the table may have changed
-		if !asked {
-			lacks, err := in.layout.Lacks(ctx, ex)
-			asked, loses = true, lacks || err != nil
-		}
-		return loses
-	}
+func (q *Queue) reportResults(_ context.Context, _ Execer, in *inserts, rows []outgoing) (again []outgoing) {
 	for i := range rows {
 		o := &rows[i]
 		o.runs++
@@ -235,7 +230,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
 		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
-		case o.found == OnceThere || !in.lacks || !lost():
+		case o.found == OnceThere || !in.lacks || o.inChildren > 0:
 			o.acknowledge()
 			if o.tell {
 				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))
@@ -243,7 +238,10 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		case o.found == schema.OnceUnseen && o.runs < MaxOnce:
 			again = append(again, *o)
 		default:
-			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
+			if in.rules.Rows > 0 || in.layout.Old() { // the table may have gained a trigger or child tables
+				q.forget()
+			}
+			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w; if it stores the row elsewhere, set Table.Reroutes", q.name, schema.KeptOut(in.layout.Name))))
 		}
 	}
 	return again
@@ -260,4 +258,18 @@ func (o *outgoing) noted(s Step, lacks bool) Step {
 		}
 	}
 	return s
+}
+
+// countChildren adds a step that adds the counter of [SetRules].ChildInserts, times sign, to
+// o.inChildren.
+func (o *outgoing) countChildren(in *inserts, steps []Step, sign int64) []Step {
+	if in.rules.ChildInserts == "" || !in.lacks {
+		return steps
+	}
+	return append(steps, Step{SQL: in.rules.ChildInserts, Rows: func(rows Rows) error {
+		var n int64
+		err := driver.ScanOne(rows, &n)
+		o.inChildren += sign * n
+		return err
+	}})
 }

@@ -20,7 +20,7 @@ type inserts struct {
 	waiting   waitingInserts          // for keys that are held only while waiting; set with once
 	keyless   error                   // why unique keys are unsupported
 	fragility Fragility               // of a caller's transaction
-	lacks     bool                    // see [Layout.Lacks]
+	lacks     bool                    // an INSERT that reports no row has lost its message
 	guards    guards                  // of once
 
 	columns [schema.RoleCount]Column // the zero value where the table has none
@@ -60,7 +60,7 @@ func (q *Queue) prepare(ctx context.Context, db Execer) (*inserts, error) {
 	q.mu.Lock()
 	in := q.inserts
 	q.mu.Unlock()
-	if in != nil {
+	if in != nil && in.layout.Serves(ctx, db) {
 		return in, nil
 	}
 	in, err := q.readInserts(ctx, db)
@@ -80,16 +80,13 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 		return nil, err
 	}
 	in := &inserts{layout: l, returning: sync.OnceValues(func() (*returning, error) { return newReturning(l) })}
-	if in.lacks, err = l.Lacks(ctx, db); err != nil {
-		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
-	}
+	in.lacks = l.Counts() && !l.Reroutes
 	if in.fragility, err = schema.DialectOf(l).Fragility(ctx, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))
 	}
-	if in.rules, err = schema.ReadSetRules(ctx, db, l); err != nil {
+	if in.rules, err = consume.ReadSetRules(ctx, q.db, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
-	in.rules.Shares = in.rules.Shares && !consume.SessionsVary(q.db)
 	if in.fragility != Fragile { // no trigger, constraint or custom index can make a row wait
 		in.rules.LockTimeout = ""
 	}

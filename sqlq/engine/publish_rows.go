@@ -19,6 +19,8 @@ type outgoing struct {
 	found int    // the outcome, such as OnceDone
 	runs  int    // number of insert attempts
 
+	inChildren int64 // the rows that its INSERT has added to child tables
+
 	single bool  // the row must not be part of a set
 	probes bool  // see [KeyGuards]
 	pins   int64 // 1: see [KeyGuards]

@@ -44,7 +44,7 @@ func (b *Box[T]) open(ctx context.Context) (*table, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
-	if t := b.known(); t != nil && t.tried {
+	if t := b.known(); t != nil && t.tried && t.Serves(ctx, b.db.DB) {
 		return t, nil
 	}
 	return b.readAndTry(ctx)
@@ -69,7 +69,7 @@ func (b *Box[T]) find(ctx context.Context, tx engine.Execer) (*table, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
-	if t := b.known(); t != nil {
+	if t := b.known(); t != nil && t.Serves(ctx, tx) {
 		return t, nil
 	}
 	t, err := b.read(ctx, tx)

@@ -57,6 +57,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
@@ -78,6 +79,12 @@ type Options struct {
 	Poll time.Duration
 	// Middleware wraps every publish to a queue or an outbox of this DB. The first is outermost.
 	Middleware []settle.PublishMiddleware
+	// IsolateCallers turns group commit off, so that each publish runs in its own transaction with
+	// its caller's context. Set it if sessions are set up from that context, for example with a
+	// tenant. After [Wrap], each call then also looks up a table that has no Schema.
+	IsolateCallers bool
+	// Logger reports once that a table needs slower inserts. The default is [slog.Default].
+	Logger *slog.Logger
 }
 
 const (
@@ -224,7 +231,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	lent := &pool{db: d.pool, shared: true, killer: &d.killer}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
 		at.Dialect, at.DB, at.Durable, at.Poll, at.Middleware = dialect{database: database}, p, p, o.Poll, o.Middleware
-		at.Home, at.OnError = database, d.failover.observe
+		at.Home, at.OnError, at.SessionsVary, at.Logger = database, d.failover.observe, o.IsolateCallers, o.Logger
 		p.failover, p.wrapped, p.overridden = &d.failover, !multi, d.overridden
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
 		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -46,44 +45,25 @@ func (k *look) schema() any {
 	return k.l.Place()
 }
 
-var raises = regexp.MustCompile(`(?i)\b(re)?signal\b`)
-
-// triggers tells of those that may refuse a change, or undo one, as far as their text shows.
+// triggers warns of each trigger that runs for the queue's changes. The server lists only the
+// triggers that the account may see.
 func (k *look) triggers(ctx context.Context) error {
-	var name, event, text string
+	var name, event string
 	for _, table := range []string{k.l.Name, k.l.DeadName()} {
 		if table == "" {
 			continue
 		}
 		tell := func() {
-			switch ours := table == k.l.Name; {
-			case ours && event == "INSERT", ours && event == "DELETE" && !k.l.Deletes(), !ours && event != "INSERT":
-				return
-			}
-			may := ""
-			for _, r := range k.l.Writes() {
-				if c := k.l.ColumnName(r); event == "UPDATE" && sets(text, c) {
-					may = fmt.Sprintf("writes the queue's column %q", c)
-				}
-			}
-			if raises.MatchString(text) {
-				may = "may raise an error"
-			}
-			if may != "" {
-				k.weak = append(k.weak, k.l.Triggered(k.source, fmt.Sprintf("%q of table %s", name, table), may))
+			if ours := table == k.l.Name; ours && (event == "UPDATE" || event == "DELETE" && k.l.Deletes()) || !ours && event == "INSERT" {
+				k.weak = append(k.weak, k.l.Triggered(k.source, fmt.Sprintf("%q of table %s", name, table), "may reject or undo a change"))
 			}
 		}
-		if err := k.each(ctx, []any{&name, &event, &text}, tell, `SELECT TRIGGER_NAME, EVENT_MANIPULATION, ACTION_STATEMENT FROM information_schema.TRIGGERS
+		if err := k.each(ctx, []any{&name, &event}, tell, `SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
 			WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? ORDER BY TRIGGER_NAME`, k.schema(), table); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// sets reports whether a trigger's text writes a column of the new row.
-func sets(text, column string) bool {
-	return regexp.MustCompile("(?i)\\bnew\\s*\\.\\s*`?" + regexp.QuoteMeta(column) + "`?\\s*:?=").MatchString(text)
 }
 
 // references tells who refers to rows that an ack deletes, or to others that go with them. MariaDB opens each table of a database to find out, so it is asked

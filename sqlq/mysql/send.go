@@ -23,24 +23,29 @@ const maxText = 1 << 20
 var errNotSent = errors.New("the statement was not sent")
 
 func exec(ctx context.Context, q querier, multi bool, text string, args []any) (int64, error) {
+	result, err := execResult(ctx, q, multi, text, args)
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
+}
+
+// execResult returns the result of the last of a text's statements.
+func execResult(ctx context.Context, q querier, multi bool, text string, args []any) (result sql.Result, err error) {
 	all, err := inline(text, args)
 	if err != nil {
-		return 0, errors.Join(errNotSent, err)
+		return nil, errors.Join(errNotSent, err)
 	}
 	if multi {
 		all = []string{strings.Join(all, ";\n")}
 	}
-	var n int64
+	result = driver.RowsAffected(0)
 	for _, one := range all {
-		result, err := q.ExecContext(ctx, one)
-		if err != nil {
-			return 0, err
-		}
-		if n, err = result.RowsAffected(); err != nil {
-			return 0, err
+		if result, err = q.ExecContext(ctx, one); err != nil {
+			return nil, err
 		}
 	}
-	return n, nil
+	return result, nil
 }
 
 // query returns the rows of the first of a text's statements that has any. Those behind it
@@ -164,9 +169,11 @@ func sequence(ctx context.Context, q querier, head []string, steps []engine.Step
 
 func one(ctx context.Context, q querier, s *engine.Step) error {
 	if s.Rows == nil {
-		n, err := exec(ctx, q, false, s.SQL, s.Args)
-		if err == nil && s.Touched != nil {
-			s.Touched(n)
+		result, err := execResult(ctx, q, false, s.SQL, s.Args)
+		if err == nil {
+			n, _ := result.RowsAffected() // neither can fail
+			id, _ := result.LastInsertId()
+			report(s, n, id)
 		}
 		return err
 	}
@@ -176,6 +183,16 @@ func one(ctx context.Context, q querier, s *engine.Step) error {
 	}
 	err = s.Rows(found)
 	return errors.Join(err, found.Close())
+}
+
+// report passes the result of a statement without rows to its step.
+func report(s *engine.Step, affected, id int64) {
+	if s.Touched != nil {
+		s.Touched(affected)
+	}
+	if s.InsertID != nil {
+		s.InsertID(uint64(id))
+	}
 }
 
 // chunk is what goes to the server as one text.
@@ -202,7 +219,7 @@ func (c *conn) together(ctx context.Context, head []string, steps []engine.Step)
 		for _, text := range texts {
 			size += len(text)
 		}
-		wants := s.Rows != nil || s.Touched != nil
+		wants := s.Rows != nil || s.Touched != nil || s.InsertID != nil
 		if len(now.texts) > 0 && now.size+size > maxText || wants && len(now.steps) > 0 && now.reads != (s.Rows != nil) {
 			if err := c.sendChunk(ctx, &now); err != nil {
 				return err
@@ -269,12 +286,12 @@ func (c *conn) countChunk(ctx context.Context, text string, of *chunk) error {
 		if !ok {
 			return errNoCounts
 		}
-		counts := all.AllRowsAffected()
+		counts, ids := all.AllRowsAffected(), all.AllLastInsertIds()
 		for i, s := range of.steps {
 			if of.at[i] >= len(counts) {
 				return errNoCounts
 			}
-			s.Touched(counts[of.at[i]])
+			report(s, counts[of.at[i]], ids[of.at[i]])
 		}
 		return nil
 	})

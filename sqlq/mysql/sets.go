@@ -37,14 +37,20 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 		err = rows.Scan(&packet, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
-		return engine.SetRules{}, err
+		return engine.SetRules{Limit: "each message needs its own INSERT and each call its own commit, because the table is not InnoDB"}, err
 	}
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
-	return engine.SetRules{
-		Rows: 1000, Bytes: min(packet/8, maxText/2), // the text is a few times the size of the values
-		IDs:    beforeTriggers == 0,
-		Shares: foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) }),
-	}, err
+	rules := engine.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2)} // the text is a few times the size of the values
+	if err == nil && triggers == 0 && !seesTriggers(ctx, db, l.Place(), l.Name) {
+		rules.Limit = "calls share no commits and Enqueue inserts one row at a time, because the account cannot see the table's triggers; grant it TRIGGER on the table"
+		return rules, nil
+	}
+	rules.IDs = beforeTriggers == 0
+	rules.Shares = foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) })
+	if !rules.Shares {
+		rules.Limit = "calls share no commits, because the table has an INSERT trigger, a foreign key or a custom unique index"
+	}
+	return rules, err
 }
 
 // mayConflict reports whether an index can make a row with a new id and no unique key wait for
@@ -83,13 +89,27 @@ func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 		return err
 	}
 	for i := range rows.Len {
-		if id := first + uint64(i)*increment; id > math.MaxInt64 {
-			rows.Report(i, engine.OnceDone, id)
-		} else {
-			rows.Report(i, engine.OnceDone, int64(id))
-		}
+		rows.Report(i, engine.OnceDone, idValue(first+uint64(i)*increment))
 	}
 	return nil
+}
+
+// idValue returns an id as a query would, or nil for 0.
+func idValue(id uint64) any {
+	switch {
+	case id == 0:
+		return nil
+	case id > math.MaxInt64:
+		return id
+	}
+	return int64(id)
+}
+
+// StepsWithID returns steps that run an INSERT of one row and report its id. Unlike
+// LAST_INSERT_ID(), the server's reply also has an id that a trigger has set.
+func (dialect) StepsWithID(insert engine.Step, report func(id any)) []engine.Step {
+	insert.InsertID = func(id uint64) { report(idValue(id)) }
+	return []engine.Step{{SQL: "DO LAST_INSERT_ID(0)"}, insert} // or the reply may repeat an earlier id
 }
 
 // tuples is an argument that stands for all rows after VALUES.

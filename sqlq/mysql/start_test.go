@@ -50,11 +50,11 @@ var startCases = []struct {
 	{"a constraint that rows meet", "ALTER TABLE own ADD CHECK (try <= prio); INSERT INTO own (body, try, prio) VALUES ('a', 1, 5)", nil, "", "", ""},
 	{"a constraint of the dead table", "ALTER TABLE dead ADD CONSTRAINT few CHECK (try < 3)", nil, "dead", `constraint "few" of table "dead"`, "DeadLetter"},
 
-	{"a trigger that raises", "CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW BEGIN IF OLD.prio > 3 THEN SIGNAL SQLSTATE '45000'; END IF; END", nil, "", `trigger "stop" of table own may raise an error`, ""},
+	{"a trigger that raises", "CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW BEGIN IF OLD.prio > 3 THEN SIGNAL SQLSTATE '45000'; END IF; END", nil, "", `trigger "stop" of table own may reject or undo a change`, ""},
 	{"a trigger that raises for rows which stay anyway", "CREATE INDEX d ON own (done, due, id); CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW SIGNAL SQLSTATE '45000'", kept, "", "", ""},
-	{"a trigger that writes a column of the queue's", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW SET NEW.`try` = OLD.try", nil, "", `writes the queue's column "try"`, ""},
+	{"a trigger that writes a column of the queue's", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW SET NEW.`try` = OLD.try", nil, "", "may reject or undo a change", ""},
 	{"a trigger that refuses dead letters", "CREATE TRIGGER stop BEFORE INSERT ON dead FOR EACH ROW SIGNAL SQLSTATE '45000'", nil, "dead", `trigger "stop" of table dead`, ""},
-	{"a trigger that does no harm", "CREATE TRIGGER fine BEFORE UPDATE ON own FOR EACH ROW SET NEW.score = 1", nil, "", "", ""},
+	{"a trigger whose text hides its effect", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW CALL check_row()", nil, "", "may reject or undo a change", ""},
 
 	{"a foreign key to the table", "CREATE TABLE refers (job BIGINT, CONSTRAINT theirs FOREIGN KEY (job) REFERENCES own (id))", nil, "", "foreign key theirs of table refers", ""},
 	{"a foreign key that follows", "CREATE TABLE refers (job BIGINT, other BIGINT, FOREIGN KEY (job) REFERENCES own (id) ON DELETE CASCADE, FOREIGN KEY (other) REFERENCES own (id) ON DELETE SET NULL)", nil, "", "", ""},

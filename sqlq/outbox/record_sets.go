@@ -26,15 +26,15 @@ func (b *Box) readSets(ctx context.Context, ex engine.Execer, t *tables, record,
 	if !ok || t.counted { // a row of the side table needs the id of its record
 		return nil, nil
 	}
-	rules, err := d.SetRules(ctx, ex, t.records)
+	rules, err := engine.ReadSetRules(ctx, b.db, ex, t.records)
 	if err != nil || rules.Rows == 0 {
 		return nil, err
 	}
-	other, err := d.SetRules(ctx, ex, t.side)
+	other, err := engine.ReadSetRules(ctx, b.db, ex, t.side)
 	if err != nil || other.Rows == 0 {
 		return nil, err
 	}
-	rules.Shares = rules.Shares && other.Shares && !engine.SessionsVary(b.db)
+	rules.Shares = rules.Shares && other.Shares
 	if t.fragility != engine.Fragile { // no trigger, constraint or custom index can make a row wait
 		rules.LockTimeout = ""
 	}

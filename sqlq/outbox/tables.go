@@ -88,7 +88,7 @@ func (b *Box) open(ctx context.Context, ex engine.Execer) (*tables, error) {
 	b.mu.Lock()
 	known := b.tables
 	b.mu.Unlock()
-	if known != nil {
+	if known != nil && known.records.Serves(ctx, ex) {
 		return known, nil
 	}
 	t, err := b.read(ctx, ex)

@@ -21,11 +21,38 @@ const readOnly = "25006"
 // cancelled is the SQLSTATE of a statement that was ended on request, or for its time. Its transaction is not committed.
 const cancelled = "57014"
 
+// serverError returns the server's response in err, or nil. A caller's transaction may belong to
+// another driver than pgx.
+func serverError(err error) *pgconn.PgError {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok || err == nil {
+		return e
+	}
+	var (
+		pq    interface{ Get(byte) string }   // lib/pq
+		bun   interface{ Field(byte) string } // bun's pgdriver
+		other interface{ SQLState() string }
+		field func(byte) string // by its letter in the protocol
+	)
+	switch {
+	case errors.As(err, &pq) && pq.Get('C') != "":
+		field = pq.Get
+	case errors.As(err, &bun) && bun.Field('C') != "":
+		field = bun.Field
+	case errors.As(err, &other) && other.SQLState() != "":
+		return &pgconn.PgError{Code: other.SQLState(), Message: err.Error()}
+	default:
+		return nil
+	}
+	return &pgconn.PgError{
+		Severity: field('S'), Code: field('C'), Message: field('M'), Where: field('W'), Routine: field('R'),
+		ColumnName: field('c'), ConstraintName: field('n'),
+	}
+}
+
 // code returns the SQLSTATE of an error, empty if the server did not answer.
 func code(err error) string {
-	var refused *pgconn.PgError
-	if errors.As(err, &refused) {
-		return refused.Code
+	if e := serverError(err); e != nil {
+		return e.Code
 	}
 	return ""
 }
@@ -48,8 +75,8 @@ func function(e *pgconn.PgError) (name string, raised bool) {
 
 // says reports whether the server itself answered with a code; a trigger may say the same of a row.
 func says(err error, code string) bool {
-	var e *pgconn.PgError
-	if !errors.As(err, &e) || e.Code != code {
+	e := serverError(err)
+	if e == nil || e.Code != code {
 		return false
 	}
 	_, raised := function(e)
@@ -61,8 +88,8 @@ func movedOn(err error) bool { return says(err, readOnly) }
 
 // Again implements engine.Dialect: two transactions that take the same keys in another order wait for each other, and the server ends one.
 func (dialect) Again(err error) bool {
-	var e *pgconn.PgError
-	return says(err, "40P01") || says(err, tooMany) || errors.As(err, &e) && justMade(e)
+	e := serverError(err)
+	return says(err, "40P01") || says(err, tooMany) || e != nil && justMade(e)
 }
 
 // justMade reports whether somebody else has made the same table or index meanwhile: IF NOT EXISTS looks only once.
@@ -78,8 +105,8 @@ func justMade(e *pgconn.PgError) bool {
 
 // Answer implements engine.Dialect.
 func (dialect) Answer(err error) (engine.Answer, string) {
-	var e *pgconn.PgError
-	if !errors.As(err, &e) {
+	e := serverError(err)
+	if e == nil {
 		return engine.Away, ""
 	}
 	reason := fmt.Sprintf("SQLSTATE %s", e.Code)
@@ -126,8 +153,8 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 
 // AboutRow implements [engine.RowErrors].
 func (dialect) AboutRow(err error) bool {
-	var e *pgconn.PgError
-	if !errors.As(err, &e) {
+	e := serverError(err)
+	if e == nil {
 		return false
 	}
 	switch (e.Code + "  ")[:2] {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -22,8 +20,8 @@ func (dialect) Defers(ctx context.Context, db engine.Execer) (bool, error) {
 
 // OfTable implements engine.Dialect.
 func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, err error) (bool, error) {
-	var e *pgconn.PgError
-	if !errors.As(err, &e) {
+	e := serverError(err)
+	if e == nil {
 		return false, nil
 	}
 	in, _ := function(e)

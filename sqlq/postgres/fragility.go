@@ -32,11 +32,8 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 	if err := damages(ctx, db); err != nil {
 		return engine.Fragile, err
 	}
-	names := func(roles ...engine.Role) (all []string) {
-		for _, r := range roles {
-			all = append(all, l.Columns()[r])
-		}
-		return all
+	names := func(roles ...engine.Role) array { // not a slice, which other drivers cannot send
+		return array{rows: &engine.SetRows{Len: len(roles), Value: func(i, _ int) any { return l.Columns()[roles[i]] }}}
 	}
 	filled := names(engine.RoleID, engine.RoleGroup, engine.RoleAttempt, engine.RolePriority, engine.RoleRetryAfter, engine.RolePayload, engine.RoleHeaders, engine.RoleKey, engine.RoleCause)
 	rows, err := db.Query(ctx, fragile, l.Ref(), filled, names(engine.RoleID, engine.RoleUnique)) // an id is new, unless the message brings it

@@ -149,7 +149,9 @@ func (k *look) rules(ctx context.Context) error {
 			continue
 		}
 		if r.Publishes {
-			k.weak = append(k.weak, k.l.Swallows(k.source, what+" is a DO INSTEAD rule"))
+			if !k.l.Reroutes {
+				k.weak = append(k.weak, k.l.Swallows(k.source, what+" is a DO INSTEAD rule"))
+			}
 			continue
 		}
 		if r.Instead {
@@ -164,51 +166,28 @@ func (k *look) rules(ctx context.Context) error {
 	return nil
 }
 
-// triggers tells of those that may swallow or refuse a change, as far as their text shows. What is not
-// written in PL/pgSQL cannot be read.
+// triggers warns of each trigger that runs for the queue's changes, and of those that can discard
+// its inserts.
 func (k *look) triggers(ctx context.Context) error {
 	type trigger struct {
-		Name, Table, Function, Language, Source  string
-		Before, Row, Deletes, Updates, Publishes bool // the last: it is for inserts alone, and of the queue's own table
+		Name, Table, Function string
+		Settles, Discards     bool
 	}
-	found, err := all(ctx, k.c, pgx.RowToStructByPos[trigger], `SELECT t.tgname::text, t.tgrelid::regclass::text, t.tgfoid::regproc::text, l.lanname::text, p.prosrc,
-			t.tgtype & 2 <> 0, t.tgtype & 1 <> 0, t.tgtype & 8 <> 0, t.tgtype & 16 <> 0, t.tgrelid = to_regclass($1::text) AND t.tgtype & 16 = 0 AND NOT (t.tgtype & 8 <> 0 AND $3)
-		FROM pg_trigger AS t JOIN pg_proc AS p ON p.oid = t.tgfoid JOIN pg_language AS l ON l.oid = p.prolang
-		WHERE NOT t.tgisinternal AND t.tgenabled IN ('O', 'A')
-			AND (t.tgrelid = to_regclass($1::text) AND (t.tgtype & 16 <> 0 OR t.tgtype & 8 <> 0 AND $3 OR t.tgtype & 4 <> 0 AND `+childless("$1::text")+`) OR t.tgrelid = to_regclass($2::text) AND t.tgtype & 4 <> 0)
-		ORDER BY t.tgname`, k.l.Ref(), k.dead(), k.l.Deletes())
-	if err != nil {
-		return err
-	}
+	found, err := all(ctx, k.c, pgx.RowToStructByPos[trigger], `SELECT tgname::text, tgrelid::regclass::text, tgfoid::regproc::text,
+			CASE WHEN own THEN tgtype & 16 <> 0 OR tgtype & 8 <> 0 AND $3 ELSE tgtype & 4 <> 0 END, own AND tgtype & 7 = 7 AND `+childless("$1::text")+`
+		FROM pg_trigger, LATERAL (SELECT tgrelid = to_regclass($1::text) AS own) AS o
+		WHERE NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgrelid IN (to_regclass($1::text), to_regclass($2::text))
+		ORDER BY tgname`, k.l.Ref(), k.dead(), k.l.Deletes())
 	for _, t := range found {
-		may, named := "", fmt.Sprintf("%q of table %s (function %s)", t.Name, t.Table, t.Function)
-		switch {
-		case t.Publishes:
-			if t.Before && t.Row && t.Language == "plpgsql" && returnsNull.MatchString(t.Source) {
-				k.weak = append(k.weak, k.l.Swallows(k.source, "trigger "+named+" may return NULL"))
-			}
-			continue
-		case t.Language != "plpgsql":
-			if t.Before && t.Row {
-				may = fmt.Sprintf("runs before updates or deletes, and its %s function cannot be inspected", t.Language)
-			}
-		case t.Before && t.Row && returnsNull.MatchString(t.Source), t.Before && t.Row && t.Deletes && k.l.Deletes() && returnsNew.MatchString(t.Source) && !returnsOld.MatchString(t.Source):
-			may = "may return NULL, which leaves the row unchanged"
-		case t.Before && t.Row && t.Updates && returnsOld.MatchString(t.Source) && !(t.Deletes && asksWhat.MatchString(t.Source)): // OLD is what a deletion returns
-			may = "may return OLD, which leaves the row unchanged"
-		case raises.MatchString(t.Source):
-			may = "may raise an exception"
+		named := fmt.Sprintf("%q of table %s (function %s)", t.Name, t.Table, t.Function)
+		if t.Settles {
+			k.weak = append(k.weak, k.l.Triggered(k.source, named, "may reject, skip or undo a change"))
 		}
-		for _, r := range k.l.Writes() {
-			if c := k.l.ColumnName(r); may == "" && t.Before && t.Row && t.Updates && t.Language == "plpgsql" && sets(t.Source, c) {
-				may = fmt.Sprintf("writes the queue's column %q", c)
-			}
-		}
-		if may != "" {
-			k.weak = append(k.weak, k.l.Triggered(k.source, named, may))
+		if t.Discards && !k.l.Reroutes {
+			k.weak = append(k.weak, k.l.Swallows(k.source, "trigger "+named+" may discard new rows"))
 		}
 	}
-	return nil
+	return err
 }
 
 // enforced is a condition of constraints c that the server holds rows to; before version 18 that is all of them.

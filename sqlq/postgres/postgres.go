@@ -56,6 +56,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -91,6 +92,13 @@ type Options struct {
 	NotifyEvery time.Duration
 	// Middleware wraps every publish to a queue or an outbox of this DB. The first is outermost.
 	Middleware []settle.PublishMiddleware
+	// IsolateCallers turns group commit off, so that each publish runs in its own transaction with
+	// its caller's context. Set it if sessions are set up from that context, for example with a
+	// tenant. After [Wrap], each call then also looks up a table that has no Schema. A pool with
+	// PrepareConn or BeforeAcquire implies it.
+	IsolateCallers bool
+	// Logger reports once that a table needs slower inserts. The default is [slog.Default].
+	Logger *slog.Logger
 }
 
 const (
@@ -223,6 +231,7 @@ func (d *DB) setUp(o Options) {
 	d.shared = &engine.Shared{}
 	d.db = engine.Database{
 		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
+		SessionsVary: o.IsolateCallers || hooked(d.pool.Config()), Logger: o.Logger,
 		DB:      &pool{p: d.pool, failover: d.failover},
 		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
 		OnError: d.failover.observe,
@@ -234,6 +243,12 @@ func (d *DB) setUp(o Options) {
 		d.bell = newBell(d.pool, d.shared, o)
 		d.shared.Bell = d.bell
 	}
+}
+
+// hooked reports whether a hook of the pool can set up a session from the caller's context.
+func hooked(config *pgxpool.Config) bool {
+	//lint:ignore SA1019 the caller's pool may still use BeforeAcquire
+	return config.PrepareConn != nil || config.BeforeAcquire != nil
 }
 
 func roomOf(p *pgxpool.Pool) *engine.Room {

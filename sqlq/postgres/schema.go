@@ -53,15 +53,6 @@ func (dialect) Follow(first, id, second string) []string {
 	return []string{fmt.Sprintf("WITH settle_new AS (%s RETURNING %s AS %s) %s FROM settle_new", first, id, engine.NewRowID, second)}
 }
 
-// Missing implements engine.Dialect. A trigger that returns NULL may have written the row itself, and so may a rule.
-func (dialect) Missing(l *engine.Layout) string {
-	table := literal(l.Ref())
-	return fmt.Sprintf(`SELECT 1 WHERE %s
-		AND NOT EXISTS (SELECT 1 FROM pg_trigger AS t JOIN pg_proc AS p ON p.oid = t.tgfoid WHERE t.tgrelid = to_regclass(%s) AND t.tgtype & 7 = 7 AND p.prosrc ~* %s AND p.prosrc ~* %s)
-		AND NOT EXISTS (SELECT 1 FROM pg_rewrite AS r WHERE r.ev_class = to_regclass(%[2]s) AND r.ev_type = '3' AND r.is_instead AND pg_get_ruledef(r.oid) !~* 'do instead nothing')`,
-		childless(table), table, literal(`\mreturn\s+null\M`), literal(`\m(insert\s+into|merge\s+into|update\s[^;]+\sset|execute|perform|call)\s`))
-}
-
 // childless is the condition that no table inherits from another, of which partitions are no case. Triggers and rules put rows there that the
 // server does not count as inserted.
 func childless(table string) string {

@@ -133,7 +133,7 @@ func commitError(err error) error {
 	switch {
 	case errors.Is(err, pgx.ErrTxCommitRollback), pgconn.SafeToRetry(err):
 		return err
-	case errors.As(err, &refused) && (refused.Code == cancelled || refused.Code[:2] != "57" && refused.Code[:2] != "08"):
+	case errors.As(err, &refused) && refused.SeverityUnlocalized != "PANIC" && (refused.Code == cancelled || refused.Code[:2] != "57" && refused.Code[:2] != "08"):
 		return err // the server says so itself
 	default:
 		return engine.Unsure(err)

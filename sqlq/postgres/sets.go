@@ -24,16 +24,22 @@ func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layou
 	rules := engine.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
 	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
 	rows, err := db.Query(ctx, "SELECT "+rules.Guard+`, NOT EXISTS (SELECT 1 FROM pg_attribute AS a JOIN pg_collation AS c ON c.oid = a.attcollation
-		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic)`, l.Ref(), l.Unique, l.Group)
+		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic),
+		EXISTS (SELECT 1 FROM pg_class WHERE oid = to_regclass($1::text) AND relkind = 'r' AND relhassubclass)`, l.Ref(), l.Unique, l.Group)
 	if err != nil {
 		return rules, err
 	}
-	var keeps, exact bool
+	var keeps, exact, children bool
 	if rows.Next() {
-		err = rows.Scan(&keeps, &exact)
+		err = rows.Scan(&keeps, &exact, &children)
 	}
 	if keeps {
 		rules.Rows = 1000
+	} else {
+		rules.Limit = "each message needs its own INSERT, because a BEFORE INSERT trigger or a rule could discard rows"
+	}
+	if !keeps && children {
+		rules.ChildInserts = "SELECT CAST(sum(pg_stat_get_xact_tuples_inserted(id)) AS bigint) FROM unnest(" + family("to_regclass("+literal(l.Ref())+")") + ") AS id"
 	}
 	text := func(r engine.Role) bool { return !l.Has(r) || l.Column(r).Kind == engine.KindText }
 	rules.Keys = exact && text(engine.RoleUnique) && text(engine.RoleGroup)
@@ -47,10 +53,15 @@ func keepsRows(l *engine.Layout) string {
 	table := "to_regclass(" + literal(l.Ref()) + ")"
 	tables := table
 	if l.Column(engine.RoleID).Parted {
-		tables = "ANY (ARRAY(WITH RECURSIVE p(id) AS (SELECT CAST(" + table + " AS oid) UNION ALL SELECT i.inhrelid FROM pg_inherits AS i JOIN p ON i.inhparent = p.id) SELECT id FROM p))"
+		tables = "ANY (" + family(table) + ")"
 	}
 	return fmt.Sprintf("EXISTS (SELECT 1 FROM pg_class WHERE oid = %s AND relkind IN ('r', 'p') AND NOT relhasrules) "+
 		"AND NOT EXISTS (SELECT 1 FROM pg_trigger WHERE tgrelid = %s AND tgtype & 7 = 7 AND tgenabled <> 'D')", table, tables)
+}
+
+// family returns an array of a table's oid and those of its partitions or children at any depth.
+func family(table string) string {
+	return "ARRAY(WITH RECURSIVE p(id) AS (SELECT CAST(" + table + " AS oid) UNION ALL SELECT i.inhrelid FROM pg_inherits AS i JOIN p ON i.inhparent = p.id) SELECT id FROM p)"
 }
 
 // LaterThanStatement is Later with a clock that is read once per statement. With the simple
@@ -254,11 +265,3 @@ func (a array) Value() (driver.Value, error) {
 }
 
 var elementEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
-
-// SessionsVary reports whether a hook of the pool can set up a session from the caller's context,
-// for example with a tenant. Callers must then not share a transaction.
-func (p *pool) SessionsVary() bool {
-	config := p.p.Config()
-	//lint:ignore SA1019 the caller's pool may still use BeforeAcquire
-	return config.PrepareConn != nil || config.BeforeAcquire != nil
-}

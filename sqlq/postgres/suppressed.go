@@ -8,10 +8,10 @@ import (
 
 // suppressors counts a table that may ignore an UPDATE or DELETE of a row without an error: through
 // row-level security, a rule, or a BEFORE ROW trigger on the table or one of its partitions.
-const suppressors = `
+var suppressors = `
 	SELECT count(*) FROM pg_class AS c WHERE c.oid = to_regclass($1::text) AND (c.relrowsecurity OR c.relhasrules
 		OR EXISTS (SELECT 1 FROM pg_trigger AS t WHERE t.tgtype & 3 = 3 AND t.tgtype & (8 | 16) <> 0 AND t.tgenabled <> 'D'
-			AND (t.tgrelid = c.oid OR t.tgrelid IN (SELECT i.inhrelid FROM pg_inherits AS i WHERE i.inhparent = c.oid))))`
+			AND t.tgrelid = ANY (` + family("c.oid") + `)))`
 
 // Suppresses makes the engine verify settlements before it releases their locks.
 func (dialect) Suppresses(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {

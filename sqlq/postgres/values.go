@@ -189,20 +189,6 @@ func (k *look) typed(s engine.State) string {
 
 var bounds = regexp.MustCompile(`\(\d+\)`)
 
-// What the text of a trigger's function in PL/pgSQL says of its end. Comments are not told apart.
-var (
-	returnsNull = regexp.MustCompile(`(?i)\breturn\s+null\b`)
-	returnsNew  = regexp.MustCompile(`(?i)\breturn\s+new\b`)
-	returnsOld  = regexp.MustCompile(`(?i)\breturn\s+old\b`)
-	asksWhat    = regexp.MustCompile(`(?i)\btg_op\b`)
-	raises      = regexp.MustCompile(`(?i)\braise\s+(exception|sqlstate|'|;|[a-z_]+\s*;)|\bassert\b`)
-)
-
-// sets reports whether the text of a trigger's function writes a column.
-func sets(source, column string) bool {
-	return regexp.MustCompile(`(?i)\bnew\."?` + regexp.QuoteMeta(column) + `"?\s*:?=[^=]`).MatchString(source)
-}
-
 // Narrows implements engine.Dialect: what the server turns into the column's type by itself, and what is lost thereby.
 func (dialect) Narrows(from, to engine.Column) string {
 	if from.Exact == to.Exact || from.Type == to.Type && from.Kind == engine.KindTime && to.Digits >= from.Digits {

@@ -24,17 +24,11 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 	return engine.Sturdy, nil
 }
 
-// insertHooks returns the FROM and WHERE clauses that find the table's INSERT triggers and conflict
-// clauses.
+// insertHooks returns the FROM and WHERE clauses that find the table's triggers and possible
+// conflict clauses. The catalog does not list the events of a trigger, so each one counts.
 func insertHooks(l *engine.Layout) string {
-	return fmt.Sprintf("FROM %s WHERE tbl_name = %s COLLATE NOCASE AND (type = 'trigger' AND sql LIKE '%%insert%%' OR type = 'table' AND sql LIKE '%%on conflict%%')",
+	return fmt.Sprintf("FROM %s WHERE tbl_name = %s COLLATE NOCASE AND (type = 'trigger' OR type = 'table' AND sql LIKE '%%conflict%%')",
 		masterOf(l), literal(l.Name))
-}
-
-// Missing implements engine.Dialect. A trigger that has the row ignored may have written it itself; one that stands in for a view's INSERT always does.
-func (dialect) Missing(l *engine.Layout) string {
-	return fmt.Sprintf(`SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM %s WHERE type = 'trigger' AND tbl_name = %s COLLATE NOCASE
-		AND (sql LIKE '%%instead of insert%%' OR sql LIKE '%%raise%%ignore%%' AND (sql LIKE '%%into%%' OR sql LIKE '%%update%%set%%')))`, masterOf(l), literal(l.Name))
 }
 
 // masterOf is the table with the texts that made the table of l, and all about it.

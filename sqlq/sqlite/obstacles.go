@@ -93,52 +93,29 @@ func (k *look) kept(ctx context.Context) error {
 }
 
 var (
-	triggerEvent = regexp.MustCompile(`(?is)\b(delete|insert|update)(?:\s+of\s+([^;]+?))?\s+on\s`)
+	triggerEvent = regexp.MustCompile(`(?is)\b(after\s+)?(delete|insert|update)(?:\s+of\s+([^;]+?))?\s+on\s`)
 	replaces     = regexp.MustCompile(`(?i)\bon\s+conflict\s+replace\b`)
-	ignores      = regexp.MustCompile(`(?i)\braise\s*\(\s*ignore\s*\)`)
-	raises       = regexp.MustCompile(`(?i)\braise\s*\(\s*(abort|fail|rollback)\b`)
 )
 
-// triggers tells of those that may swallow, refuse or undo a change, as far as their text shows.
+// triggers warns of each trigger that runs for the queue's changes, and of those that can discard
+// its inserts. It reads only the event that a trigger is declared for.
 func (k *look) triggers(ctx context.Context) error {
 	var name, table, made string
 	tell := func() {
-		event := triggerEvent.FindStringSubmatch(made)
-		if event == nil {
-			return
-		}
-		written := make([]string, 0, 6)
-		for _, r := range k.l.Writes() {
-			written = append(written, k.l.ColumnName(r))
-		}
-		what := strings.ToLower(event[1])
-		ours := strings.EqualFold(table, k.l.Name)
-		switch {
-		case ours && what == "insert":
-			if ignores.MatchString(made) {
-				k.weak = append(k.weak, k.l.Swallows(k.source, fmt.Sprintf("trigger %q of table %s may ignore the row (RAISE(IGNORE))", name, table)))
-			}
-			return
-		case ours && what == "delete" && !k.l.Deletes(), !ours && what != "insert":
-			return
-		case event[2] != "" && !slices.ContainsFunc(written, func(c string) bool { return mentions(event[2], c) }):
-			return
-		}
-		may := ""
-		for _, c := range written {
-			if ours && what == "update" && regexp.MustCompile(`(?is)\bupdate\b[^;]*\b`+regexp.QuoteMeta(k.l.Name)+`\b[^;]*\bset\b[^;]*\b`+regexp.QuoteMeta(c)+`\b["\x60\]]?\s*=`).MatchString(made[strings.Index(made, event[0])+len(event[0]):]) {
-				may = fmt.Sprintf("writes the queue's column %q", c)
+		named, ours := fmt.Sprintf("%q of table %s", name, table), strings.EqualFold(table, k.l.Name)
+		if declared := triggerEvent.FindStringSubmatch(made); declared != nil {
+			switch after, event, columns := declared[1] != "", strings.ToLower(declared[2]), declared[3]; {
+			case ours && event == "insert":
+				if !after && !k.l.Reroutes {
+					k.weak = append(k.weak, k.l.Swallows(k.source, "trigger "+named+" may discard new rows"))
+				}
+				return
+			case ours && event == "delete" && !k.l.Deletes(), !ours && event != "insert",
+				columns != "" && !slices.ContainsFunc(k.l.Writes(), func(r engine.Role) bool { return mentions(columns, k.l.ColumnName(r)) }):
+				return
 			}
 		}
-		switch {
-		case ignores.MatchString(made):
-			may = "may ignore the change (RAISE(IGNORE)), which leaves the row unchanged"
-		case raises.MatchString(made):
-			may = "may raise an error"
-		}
-		if may != "" {
-			k.weak = append(k.weak, k.l.Triggered(k.source, fmt.Sprintf("%q of table %s", name, table), may))
-		}
+		k.weak = append(k.weak, k.l.Triggered(k.source, named, "may reject, skip or undo a change"))
 	}
 	return k.each(ctx, []any{&name, &table, &made}, tell, "SELECT name, tbl_name, sql FROM "+k.master()+" WHERE type = 'trigger' AND tbl_name COLLATE NOCASE IN (?1, ?2) ORDER BY name", k.l.Name, k.l.DeadName())
 }

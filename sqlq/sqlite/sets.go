@@ -32,6 +32,8 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 	}
 	if keeps {
 		rules.Rows = setRows
+	} else {
+		rules.Limit = "each message needs its own INSERT, because a trigger or an ON CONFLICT clause could discard rows"
 	}
 	rules.IDs = rowid && strings.EqualFold(l.Column(engine.RoleID).Type, "INTEGER")
 	return rules, errors.Join(err, rows.Err(), rows.Close())

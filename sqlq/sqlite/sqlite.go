@@ -38,6 +38,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/url"
 	"path/filepath"
 	"strconv"
@@ -65,6 +66,11 @@ type Options struct {
 	Durable bool
 	// Middleware wraps every publish to a queue or an outbox of this DB. The first is outermost.
 	Middleware []settle.PublishMiddleware
+	// IsolateCallers turns group commit off for publishers, so that each publish runs in its own
+	// transaction.
+	IsolateCallers bool
+	// Logger reports once that a table needs slower inserts. The default is [slog.Default].
+	Logger *slog.Logger
 }
 
 const (
@@ -178,7 +184,7 @@ func (d *DB) setUp(o Options, own, durable *sql.DB) {
 	users := on(d.pool)
 	d.db = engine.Database{
 		Dialect: dialect{path: d.path}, DB: on(own), Durable: on(durable),
-		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware,
+		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware, SessionsVary: o.IsolateCallers, Logger: o.Logger,
 		Shared: func(ctx context.Context) (*engine.Shared, error) { return d.share(ctx, users) },
 	}
 }

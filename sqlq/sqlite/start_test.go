@@ -57,16 +57,16 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 		{"a constraint that rows meet", [3]string{2: ", CHECK (try <= prio)"}, "INSERT INTO own (body, try, prio) VALUES ('a', 1, 5)", nil, "", "", ""},
 		{"a constraint of the dead table", [3]string{}, "DROP TABLE dead; CREATE TABLE dead (id INTEGER PRIMARY KEY, body TEXT, try INT CHECK (try < 3), due INT, until INT, prio INT, grp TEXT, k TEXT, done INT)", nil, "table:dead", `of table "dead"`, "DeadLetter"},
 
-		{"a trigger that keeps rows", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", nil, "", `trigger "keep" of table own may ignore the change`, ""},
+		{"a trigger that keeps rows", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", nil, "", `trigger "keep" of table own may reject, skip or undo a change`, ""},
 		{"a trigger that keeps rows which stay anyway", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", kept, "", "", ""},
-		{"a trigger that raises", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF try, k ON own WHEN new.prio > 3 BEGIN SELECT raise (abort, 'no'); END", nil, "", "may raise an error", ""},
+		{"a trigger that raises", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF try, k ON own WHEN new.prio > 3 BEGIN SELECT raise (abort, 'no'); END", nil, "", "may reject, skip or undo a change", ""},
 		{"a trigger that raises for other columns", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF prio, k ON own BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
-		{"a trigger that undoes changes", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = 1, try = old.try WHERE id = old.id; END", nil, "", `writes the queue's column "try"`, ""},
-		{"a trigger that does no harm", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = old.try WHERE id = old.id; END", nil, "", "", ""},
+		{"a trigger that undoes changes", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = 1, try = old.try WHERE id = old.id; END", nil, "", "may reject, skip or undo a change", ""},
+		{"a trigger whose text hides its effect", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET (try) = (old.try) WHERE id = old.id; END", nil, "", "may reject, skip or undo a change", ""},
 		{"a trigger that refuses dead letters", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON dead BEGIN SELECT RAISE(FAIL, 'no'); END", nil, "table:dead", `trigger "keep" of table dead`, ""},
 
 		{"a trigger that keeps messages out", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(IGNORE); END", nil, "", "publishing an affected message fails", ""},
-		{"a trigger that refuses messages, which their publishers see", [3]string{}, "CREATE TRIGGER keep BEFORE INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
+		{"a trigger that refuses messages, which their publishers see", [3]string{}, "CREATE TRIGGER keep AFTER INSERT ON own WHEN new.prio > 3 BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
 		{"a message that takes another's place", [3]string{2: ", UNIQUE (k) ON CONFLICT REPLACE"}, "", nil, "", "deletes the earlier message", ""},
 
 		{"a foreign key to the table", [3]string{}, "CREATE TABLE refers (job INT REFERENCES own)", nil, "", `column "job" of table "refers"`, ""},

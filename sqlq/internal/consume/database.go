@@ -1,8 +1,11 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,8 +47,14 @@ type Database struct {
 	// transaction. A driver package uses it to discard connections to a server that has become
 	// read-only. It may be nil and is called concurrently.
 	OnError func(error)
+	// SessionsVary is true if a session may be set up from its caller's context, for example with a
+	// tenant. Callers then share no transaction and, if Lent is true, no table binding.
+	SessionsVary bool
+	// Logger reports that a table cannot use a fast path. Nil means [slog.Default].
+	Logger *slog.Logger
 
 	homes       sync.Map // from the name of a table without a schema to the schema it is bound to
+	reported    sync.Map // the tables for which Logger has reported a slower path
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
 }
@@ -79,7 +88,7 @@ func StatementContext(ctx context.Context, db *Database) context.Context {
 // see [Database.SchemaOf]. The table's Form and claim settings may be empty. source names the
 // caller in errors.
 func (db *Database) Layout(ctx context.Context, ex driver.Execer, t sqlq.Table, source string) (*schema.Layout, error) {
-	return schema.LoadLayout(ctx, ex, db.Dialect, schema.NewTable(t, "", dbCatalog{db}), source)
+	return schema.LoadLayout(ctx, ex, db.Dialect, schema.NewTable(t, "", db.catalog()), source)
 }
 
 // Locate does nothing.
@@ -89,13 +98,33 @@ func (db *Database) Locate(context.Context, *schema.Layout) error { return nil }
 
 // BindTable returns t as a table of this database.
 func BindTable(db *Database, t sqlq.Table) schema.Table {
-	return schema.NewTable(t, db.Home, dbCatalog{db})
+	return schema.NewTable(t, db.Home, db.catalog())
+}
+
+// PinTable is like [BindTable], but the table stays bound to its first schema even if sessions
+// vary. Consumers need that, because their background work has no context values.
+func PinTable(db *Database, t sqlq.Table) schema.Table {
+	return schema.NewTable(t, db.Home, dbCatalog{db, cmp.Or(db.catalog().bound, new(sync.Map))})
 }
 
 // dbCatalog implements the catalog of a table without adding methods to Database.
-type dbCatalog struct{ *Database }
+type dbCatalog struct {
+	*Database
+	bound *sync.Map // like Database.homes; nil if each call resolves the name
+}
 
-func (c dbCatalog) Unbind(table, schema string) bool { return c.homes.CompareAndDelete(table, schema) }
+func (db *Database) catalog() dbCatalog {
+	if db.SessionsVary && db.Lent {
+		return dbCatalog{db, nil}
+	}
+	return dbCatalog{db, &db.homes}
+}
+
+func (c dbCatalog) Binds() bool { return c.bound != nil }
+
+func (c dbCatalog) Unbind(table, schema string) bool {
+	return c.Binds() && c.bound.CompareAndDelete(table, schema)
+}
 
 func (c dbCatalog) StatementContext(ctx context.Context) context.Context {
 	return StatementContext(ctx, c.Database)
@@ -115,21 +144,31 @@ type pathChecker interface {
 // set, otherwise the schema where the pool first found the table. The result does not depend on
 // the search_path, USE or temporary tables of a later session. It is empty if the pool does not
 // find the table. ex is the pool or the transaction that the caller works in.
+//
+// In an application's pool whose sessions vary, each call looks for the table on ex.
 func (db *Database) SchemaOf(ctx context.Context, ex driver.Execer, schema, table string) (string, error) {
-	switch {
-	case schema != "":
-		return schema, nil
-	case db.Home != "":
-		return db.Home, nil
+	return db.catalog().SchemaOf(ctx, ex, schema, table)
+}
+
+func (c dbCatalog) SchemaOf(ctx context.Context, ex driver.Execer, schema, table string) (string, error) {
+	if known := cmp.Or(schema, c.Home); known != "" {
+		return known, nil
 	}
-	if known, ok := db.homes.Load(table); ok {
+	if !c.Binds() {
+		home, err := c.Dialect.Home(ctx, ex, table)
+		if err != nil || home != "" && !strings.HasPrefix(home, "pg_temp_") {
+			return home, err
+		}
+		return c.resolve(ctx, ex, table) // a transaction has left the pool's search path
+	}
+	if known, ok := c.bound.Load(table); ok {
 		return known.(string), nil
 	}
-	home, err := db.resolve(ctx, ex, table)
+	home, err := c.resolve(ctx, ex, table)
 	if err != nil || home == "" {
 		return "", err
 	}
-	known, _ := db.homes.LoadOrStore(table, home)
+	known, _ := c.bound.LoadOrStore(table, home)
 	return known.(string), nil
 }
 

@@ -99,7 +99,7 @@ func (db *Database) Refuses(err error) bool {
 // is marked with [settle.Permanent] only if err is known to be about the row. Servers use unknown
 // and generic codes during failovers, and a permanent error would dead-letter a good message.
 func (db *Database) PublishError(err error) error {
-	if !db.Refuses(err) {
+	if !db.Refuses(err) || driver.IsUnsure(err) {
 		return err
 	}
 	if d, ok := db.Dialect.(schema.RowErrors); ok && !settle.IsRefused(err) && !d.AboutRow(err) {

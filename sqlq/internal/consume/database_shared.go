@@ -1,8 +1,14 @@
 package consume
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"log/slog"
 
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -59,7 +65,7 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 	if shared && err != nil && Undone(db, err) {
 		return false, in.Alone()
 	}
-	return shared && err == nil, err
+	return shared && err == nil, unconfirmed(err)
 }
 
 // Undone reports whether the database has answered that a transaction failed and is rolled back,
@@ -69,8 +75,27 @@ func Undone(db *Database, err error) bool {
 	return !driver.IsUnsure(err) && (db.Answered(err) || ok && server.Waited(err))
 }
 
-// SessionsVary reports whether a pool sets up each session from the context of its caller.
-func SessionsVary(db *Database) bool {
-	pool, ok := db.Durable.(interface{ SessionsVary() bool })
-	return ok && pool.SessionsVary()
+// ReadSetRules returns the rules for inserts into a table. It logs once if they exclude a fast path.
+func ReadSetRules(ctx context.Context, db *Database, ex driver.Execer, l *schema.Layout) (schema.SetRules, error) {
+	d, ok := db.Dialect.(schema.SetDialect)
+	if !ok {
+		return schema.SetRules{}, nil
+	}
+	rules, err := d.SetRules(ctx, ex, l)
+	rules.Shares = rules.Shares && !db.SessionsVary
+	if err != nil || rules.Limit == "" {
+		return rules, err
+	}
+	if _, known := db.reported.LoadOrStore(l.Ref(), true); !known {
+		panics.Logger(cmp.Or(db.Logger, slog.Default())).Info("publishing uses slower inserts for this table", "table", l.Ref(), "hint", rules.Limit)
+	}
+	return rules, nil
+}
+
+// unconfirmed makes the error of an insert match [settle.ErrUnconfirmed] if it may have committed.
+func unconfirmed(err error) error {
+	if err == nil || !driver.IsUnsure(err) || errors.Is(err, settle.ErrUnconfirmed) {
+		return err
+	}
+	return fmt.Errorf("%w: the commit may have succeeded: %w", settle.ErrUnconfirmed, err)
 }

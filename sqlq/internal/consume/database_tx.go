@@ -81,7 +81,7 @@ func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []drive
 	for try := 1; ; try++ {
 		err := db.Batch(ctx, db.Durable, steps)
 		if err == nil || !retries || driver.IsUnsure(err) || !db.Dialect.Taken(err) {
-			return err
+			return unconfirmed(err)
 		}
 		if !ctxtime.Sleep(ctx, lockWaits.Delay(try)) { // err is not wrapped: its code must not be taken for a rejection
 			return fmt.Errorf("waiting for an open transaction that holds the unique key or a lock on the table (%v): %w", err, context.Cause(ctx))

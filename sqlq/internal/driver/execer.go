@@ -25,6 +25,9 @@ type Step struct {
 	Rows func(Rows) error
 	// Touched, if set, receives the number of affected rows.
 	Touched func(int64)
+	// InsertID, if set, receives the id that the server reports with the result of an INSERT, or 0.
+	// Only a driver whose protocol has such an id calls it.
+	InsertID func(uint64)
 	// Walk marks a statement that scans rows in claim order. It must use an index even if the
 	// planner considers the table small.
 	Walk bool

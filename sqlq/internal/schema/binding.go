@@ -13,6 +13,8 @@ import (
 type catalog interface {
 	// SchemaOf returns the schema that a table name is bound to, and binds it on first use.
 	SchemaOf(ctx context.Context, ex driver.Execer, schema, table string) (string, error)
+	// Binds reports whether SchemaOf gives every caller the same answer.
+	Binds() bool
 	// Unbind drops the binding if the name is still bound to schema, and reports whether it was.
 	Unbind(table, schema string) bool
 	// Answered reports whether err is the database's response to a statement.
@@ -48,6 +50,17 @@ func (t *Table) find(ctx context.Context, ex driver.Execer, d Dialect, name stri
 		}
 	}
 	return home, columns, err
+}
+
+// Serves reports whether a cached layout describes the table that the caller's session finds. It
+// queries ex only if the pool sets up each session from its caller's context, and then reports
+// false after an error. The caller should load the layout again.
+func (l *Layout) Serves(ctx context.Context, ex driver.Execer) bool {
+	if l.db == nil || l.db.Binds() {
+		return true
+	}
+	home, err := l.db.SchemaOf(ctx, ex, l.Schema, l.Name)
+	return err == nil && home == l.Place()
 }
 
 // Stale reports whether a statement that was built from the layout may have failed with err

@@ -171,7 +171,7 @@ func (l *Layout) Triggered(source, trigger, may string) error {
 
 // Swallows returns the warning for a trigger, rule or clause that may silently discard inserts.
 func (l *Layout) Swallows(source, what string) error {
-	return fmt.Errorf("%s: %s: publishing an affected message fails, unless the trigger or rule writes the row itself; make sure it allows this queue's inserts", source, what)
+	return fmt.Errorf("%s: %s: publishing an affected message fails; make sure it allows this queue's inserts, or set Table.Reroutes if it stores the rows itself", source, what)
 }
 
 // Cut is a server setting that ends a handler's open transaction after some time.

@@ -2,9 +2,10 @@ package schema
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -33,15 +34,12 @@ type SetRules struct {
 	// LockTimeout, if set, runs first in a shared transaction. It ends a wait for a lock that only
 	// some of the rows need.
 	LockTimeout string
-}
 
-// ReadSetRules returns the rules of a table.
-func ReadSetRules(ctx context.Context, ex driver.Execer, l *Layout) (SetRules, error) {
-	d, ok := l.d.(SetDialect)
-	if !ok {
-		return SetRules{}, nil
-	}
-	return d.SetRules(ctx, ex, l)
+	// Limit tells the user which fast path the table cannot use, and why. It is empty if none.
+	Limit string
+	// ChildInserts, if set, is a query for a counter of the rows that the session has inserted into
+	// child tables. It proves that a row was stored although its INSERT reported none.
+	ChildInserts string
 }
 
 // RowOverhead is added to the size of a row's values, for its numbers and its SQL.
@@ -93,7 +91,7 @@ const (
 )
 
 // ErrSetPartial is the error of the rows that have the result [SetPartial].
-var ErrSetPartial = errors.New("a newly created trigger or rule discarded some rows of the batch; roll back if possible, and retry")
+var ErrSetPartial = fmt.Errorf("%w: a newly created trigger or rule discarded some rows of the batch; roll back if possible, and retry", settle.ErrUnconfirmed)
 
 // SetRows are the rows of one set statement.
 type SetRows struct {
