@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -254,7 +255,10 @@ func (s *store) sweep(ctx context.Context, queueID string) error {
 	}
 	for part := range slices.Chunk(changes, maxIDs) {
 		if err == nil {
-			err = s.swap(ctx, part)
+			began := time.Now()
+			if err = s.swap(ctx, part); s.db.OneWriter { // other processes need the write lock for their renewals
+				ctxtime.Sleep(ctx, time.Since(began))
+			}
 		}
 	}
 	return err
