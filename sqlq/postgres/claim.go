@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -260,12 +261,19 @@ func aboveLevel(l *engine.Layout) string {
 
 // guard lets one claim of a FIFO queue go at a time: two that do not see each
 // other's rows could take two of a key.
+//
+// Every release locks the table's name as it is spelled. A table without a Schema also locks its
+// full name, which excludes the processes that spell it out.
 func guard(l *engine.Layout) string {
-	name := literal("settle fifo " + engine.QuotedName(dialect{}, l.Schema, l.Name) + " ") // as all versions have it
-	if l.Has(engine.RoleGroup) {
-		name = "concat(" + name + ", " + cast(":group", "text") + ")"
+	var locks []string
+	for _, schema := range slices.Compact([]string{l.Schema, l.Place()}) {
+		name := literal("settle fifo " + engine.QuotedName(dialect{}, schema, l.Name) + " ")
+		if l.Has(engine.RoleGroup) {
+			name = "concat(" + name + ", " + cast(":group", "text") + ")"
+		}
+		locks = append(locks, "pg_advisory_xact_lock(hashtextextended("+name+", 0))")
 	}
-	return "SELECT pg_advisory_xact_lock(hashtextextended(" + name + ", 0))"
+	return "SELECT " + strings.Join(locks, ", ")
 }
 
 // held is the condition that a row of the same line is in work. The OFFSET keeps the server from making a join of it: if it believes

@@ -1,0 +1,34 @@
+package postgres
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+func TestFIFOClaims_ExcludeEachOtherWithAndWithoutSchema(t *testing.T) {
+	t.Parallel()
+	db, table := fresh(t, Options{}), sqlq.Standard("spelled", "main")
+	table.FIFO = true
+	newQueue(t, db, table)
+	conn, err := db.Database().DB.Conn(t.Context())
+	require.NoError(t, err)
+	defer conn.Close()
+	l, err := db.Database().Layout(t.Context(), conn, table, "")
+	require.NoError(t, err)
+	lock, args, err := engine.Bind(dialect{}, guard(l), engine.Args{"group": "main"})
+	require.NoError(t, err)
+	tx, err := conn.Begin(t.Context(), engine.Step{SQL: lock, Args: args})
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, tx.Rollback(t.Context())) }()
+
+	// These are the locks of release 6133a07 for the two spellings.
+	for _, name := range []string{`"spelled"`, `"` + l.Place() + `"."spelled"`} {
+		assert.False(t, sqltest.One[bool](t, db.Database(), `SELECT pg_try_advisory_xact_lock(hashtextextended('settle fifo `+name+` main', 0))`), name)
+	}
+}
