@@ -26,15 +26,6 @@ type Exclusion struct {
 	Values []string
 }
 
-// ControlName returns the name under which package sqlq/control stores the pause and the limits of
-// this queue. It is Queue, followed by a slash and the Pulsar subscription if there is one.
-func (p Place) ControlName() string {
-	if p.Subscription != "" {
-		return p.Queue + "/" + p.Subscription
-	}
-	return p.Queue
-}
-
 // join connects the subscription to control, retrying until ctx ends. control may be nil.
 func (sub *Subscription) join(ctx context.Context, control Control) error {
 	if control == nil {
@@ -45,6 +36,9 @@ func (sub *Subscription) join(ctx context.Context, control Control) error {
 		Pause:    sub.valve.turnShared,
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
+	}
+	if sub.place.Control == "" {
+		member.Former, member.IsSpelling = sub.place.spelledName(), sub.place.isSpelling
 	}
 	for failures := 1; ; failures++ {
 		g, err := control.Join(ctx, member)

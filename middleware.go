@@ -40,6 +40,10 @@ type Place struct {
 	Queue string
 	// Subscription is the name of the Pulsar subscription.
 	Subscription string
+	// Schema is the schema or database of a table that names one.
+	Schema string
+	// Control replaces the default [Place.ControlName]. Sources fill it from their ControlName field.
+	Control string
 }
 
 // chain applies the middleware so that the first of them is the outermost. H is a func type.

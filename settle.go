@@ -237,6 +237,9 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 	}
 	logger = panics.Logger(logger)
 	observers = slices.DeleteFunc(slices.Clone(observers), func(o Observer) bool { return newGuardedObserver(o, logger).idle() })
+	if rt.Control != nil || len(observers) > 0 { // the web UI and the metrics are observers
+		warnOfSharedNames(subs, logger)
+	}
 	for i, sub := range subs {
 		sub.options.Middleware = slices.Concat(rt.Middleware, sub.options.Middleware)
 		sub.options.BatchMiddleware = slices.Concat(rt.BatchMiddleware, sub.options.BatchMiddleware)

@@ -26,6 +26,9 @@ type QuorumQueue struct {
 	Broker *Broker
 	// Queue is the name of the queue to consume, at most 238 bytes. It is required.
 	Queue string
+	// ControlName replaces Queue as the name of shared pauses and limits. Set it if another server or
+	// virtual host has a queue of the same name.
+	ControlName string
 	// DeclareTopology declares the durable queue, its dead-letter queue and the objects that Delay
 	// needs at each start. An existing dead-letter queue is used as it is. By default nothing is
 	// declared, and a missing queue fails the start.
@@ -74,7 +77,9 @@ var (
 func (q *QuorumQueue) Name() string { return queueName(q.Queue) }
 
 // Place implements [settle.Source].
-func (q *QuorumQueue) Place() settle.Place { return settle.Place{Broker: system, Queue: q.Queue} }
+func (q *QuorumQueue) Place() settle.Place {
+	return settle.Place{Broker: system, Queue: q.Queue, Control: q.ControlName}
+}
 
 // Check implements [settle.Source].
 func (q *QuorumQueue) Check(r settle.Registration) error {

@@ -146,6 +146,12 @@ func newPlace(key placeKey) *place {
 	if p.Subscription != "" {
 		p.labels = append(p.labels, semconv.MessagingDestinationSubscriptionName(p.Subscription))
 	}
+	if p.Schema != "" {
+		p.labels = append(p.labels, semconv.DBNamespace(p.Schema))
+	}
+	if p.Control != "" {
+		p.labels = append(p.labels, attribute.String("settle.control_name", p.Control))
+	}
 	p.sent = []metric.RecordOption{p.with(opSend, semconv.MessagingOperationTypeSend)}
 	p.processed = []metric.RecordOption{p.with(opProcess)}
 	p.waited = []metric.RecordOption{p.with()}

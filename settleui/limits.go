@@ -20,7 +20,8 @@ const keysShown = 10
 // limitedQueue is a queue with its shared pause and limits.
 type limitedQueue struct {
 	Name, Address string
-	Known         bool // a consumer has used this name
+	Known         bool   // a consumer has used this name
+	Closest       string // the most similar known name, if this one is unknown
 	Pause         *sharedPause
 	Limits        []limitRow
 	MayChange     bool
@@ -65,7 +66,7 @@ func headerOf(by control.By) (name string, ok bool) { return strings.CutPrefix(s
 
 func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
 	at := address{View: "limits", Queue: q.Name}
-	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Pause: pauseOf(q), MayChange: mayChange}
+	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Closest: q.Closest, Pause: pauseOf(q), MayChange: mayChange}
 	for _, limit := range q.Limits {
 		at.Limit, at.By, at.Key = true, string(limit.By), limit.Key
 		row := limitRow{Limit: limit, Address: at.String()}

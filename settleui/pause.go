@@ -38,6 +38,13 @@ func (h *handler) pauseQueue(r *http.Request, q queue, do string) error {
 	if !shared {
 		return nil
 	}
+	if q.sub == nil && q.suffix != "" {
+		// The consumers may name no schema, or run a release that ignores it.
+		own, _ := h.control().Queue(r.Context(), q.Label)
+		if plain, _ := h.control().Queue(r.Context(), q.jobs.Place().Queue); !own.Known && plain.Known {
+			return inputError{fmt.Errorf("no consumer has used the name %q; if its consumers use %q, change that on the Limits page", q.Label, plain.Name)}
+		}
+	}
 	return h.pauseShared(r, q.Label, do)
 }
 

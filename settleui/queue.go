@@ -18,11 +18,12 @@ import (
 // Options.Tables, or an outbox.
 type queue struct {
 	Name   string // the Name of the source or outbox
-	Key    string // Name in addresses; further subscriptions to the same source get a number
+	Key    string // Name and suffix, for addresses; further subscriptions to the same source get a number
 	Label  string // the control name, such as jobs/emails
 	Broker string
 	Anchor string // the id of the subscription's card
 
+	suffix     string               // distinguishes queues with the same Name
 	sub        *settle.Subscription // nil unless this process consumes the queue
 	jobs       sqlq.Browser         // nil unless it is a queue table
 	box        *outbox.Box          // nil unless it is an outbox
@@ -30,7 +31,14 @@ type queue struct {
 }
 
 func newQueue(name string, place settle.Place) queue {
-	return queue{Name: name, Key: name, Label: place.ControlName(), Broker: place.Broker}
+	q := queue{Name: name, Label: place.ControlName(), Broker: place.Broker}
+	if place.Control != "" {
+		q.suffix = fmt.Sprintf(", named %q", place.Control)
+	} else if place.Schema != "" {
+		q.suffix = fmt.Sprintf(", schema %q", place.Schema)
+	}
+	q.Key = name + q.suffix
+	return q
 }
 
 // Form returns the queue's own address, which shows its dead letters by cause.
@@ -58,16 +66,23 @@ func (h *handler) subscribed() (all []queue) {
 	for i, sub := range h.rt.Subscriptions() {
 		status := sub.Status()
 		q := newQueue(status.Source, status.Place)
-		if times[q.Name]++; times[q.Name] > 1 {
-			q.Key += " (" + strconv.Itoa(times[q.Name]) + ")"
-		}
+		times[q.Key]++
+		q.Key = numbered(q.Key, times[q.Key])
 		q.Anchor, q.sub, q.deadLetter = "registration-"+strconv.Itoa(i+1), sub, sub.DeadLetter()
 		if q.jobs, _ = sub.Source().(sqlq.Browser); q.jobs == nil {
-			q.jobs = h.tableQueueNamed(q.Name) // the source may wrap a queue table
+			q.jobs = h.tableQueueNamed(q.Name + q.suffix) // the source may wrap a queue table
 		}
 		all = append(all, q)
 	}
 	return all
+}
+
+// numbered returns the key of the nth subscription to a source.
+func numbered(key string, n int) string {
+	if n > 1 {
+		key += " (" + strconv.Itoa(n) + ")"
+	}
+	return key
 }
 
 // queues returns the subscribed queues, followed by the other queues of Options.Tables. It returns
@@ -91,7 +106,7 @@ func (h *handler) queues(ctx context.Context) (all []queue, errs []error) {
 
 // covers reports whether other is q itself or the group that holds q's dead letters.
 func (q queue) covers(other queue) bool {
-	return q.Name == other.Name || q.jobs != nil && q.deadLetter != "" && q.jobs.WithQueue(q.deadLetter).Name() == other.Name
+	return q.Name+q.suffix == other.Key || q.jobs != nil && q.deadLetter != "" && tableQueue(q.jobs.WithQueue(q.deadLetter), "").Key == other.Key
 }
 
 // tableQueue describes a queue that this process does not consume. Without a known dead-letter
@@ -105,14 +120,23 @@ func tableQueue(jobs sqlq.Browser, deadLetter string) queue {
 	return q
 }
 
-// tableQueueNamed returns the queue of Options.Tables with the given source name, or nil. The
-// queue need not have rows.
-func (h *handler) tableQueueNamed(name string) sqlq.Browser {
-	_, quoted, _ := strings.Cut(name, `", group `)
+// tableQueues returns, for each of Options.Tables, the queue of the group that key names. The queues
+// need not have rows.
+func (h *handler) tableQueues(key string) (all []queue) {
+	_, rest, _ := strings.Cut(key, `", group `)
+	quoted, _ := strconv.QuotedPrefix(rest)
 	group, _ := strconv.Unquote(quoted) // empty for a table without groups
 	for _, table := range h.options.Tables {
-		if jobs := table.WithQueue(group); jobs.Name() == name {
-			return jobs
+		all = append(all, tableQueue(table.WithQueue(group), ""))
+	}
+	return all
+}
+
+// tableQueueNamed returns the queue of Options.Tables with the given key, or nil.
+func (h *handler) tableQueueNamed(key string) sqlq.Browser {
+	for _, q := range h.tableQueues(key) {
+		if q.Key == key {
+			return q.jobs
 		}
 	}
 	return nil
@@ -127,21 +151,26 @@ func outboxQueue(box *outbox.Box) queue {
 // errNoQueue reports that an address names an unknown queue.
 var errNoQueue = errors.New("queue not found")
 
-// find returns the queue with the given key.
+// find returns the queue with the given key. It also accepts a key without the suffix, as in older
+// links, unless that could mean several queues.
 func (h *handler) find(ctx context.Context, key string) (queue, error) {
-	for _, q := range h.subscribed() {
-		if q.Key == key {
-			return q, nil
-		}
-	}
+	all := append(h.subscribed(), h.tableQueues(key)...)
 	for _, box := range h.options.Outboxes {
-		if box.Name() == key {
-			return outboxQueue(box), nil
+		all = append(all, outboxQueue(box))
+	}
+	i := slices.IndexFunc(all, func(q queue) bool { return q.Key == key })
+	if i < 0 {
+		i = slices.IndexFunc(all, func(q queue) bool { return q.Name+strings.TrimPrefix(q.Key, q.Name+q.suffix) == key })
+		if i < 0 {
+			return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables", errNoQueue, cut(key, 2*excerptSize))
+		}
+		if slices.ContainsFunc(all, func(q queue) bool { return q.Name == all[i].Name && q.suffix != all[i].suffix }) {
+			return queue{}, fmt.Errorf("%w: several queues are named %s; open one from the list of queues", errNoQueue, all[i].Name)
 		}
 	}
-	jobs := h.tableQueueNamed(key)
-	if jobs == nil {
-		return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables", errNoQueue, cut(key, 2*excerptSize))
+	jobs := all[i].jobs
+	if all[i].sub != nil || jobs == nil {
+		return all[i], nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

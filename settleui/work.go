@@ -116,9 +116,9 @@ func workAttrs(r *http.Request, at address, w *work) []any {
 // placeOf names what the operations of the list at change.
 func (h *handler) placeOf(q queue, at address) string {
 	if dead, err := h.deadLetters(q); at.isDead() && err == nil {
-		return dead.Name()
+		return dead.Name() + q.suffix
 	}
-	return q.Name
+	return q.Name + q.suffix
 }
 
 // begin registers w. It reports false if another operation is running on the same place.

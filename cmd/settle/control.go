@@ -13,6 +13,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/spelling"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -86,13 +87,16 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	place := settle.Place{Queue: name}
 	kind, _, _ := parseURL(cmd.String("url"))
 	isTable := addresses[kind] != ""
-	switch _, table := splitName(cmd.String("table")); {
+	spelled := name // as a service stores it that names no schema, or runs release 6133a07
+	switch schema, table := splitName(cmd.String("table")); {
 	case isTable:
-		place.Queue = table + "/" + name
+		spelled = table + "/" + name
+		place.Schema, place.Queue = schema, spelled
 	case kind == kindPulsar:
-		place.Subscription = cmd.String("subscription")
+		place.Broker, place.Subscription = kindPulsar, cmd.String("subscription")
+		spelled += "/" + place.Subscription
 	}
-	full := place.ControlName()
+	name, full := currentName(all, name, name), currentName(all, place.ControlName(), spelled)
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {
 		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })
@@ -114,7 +118,7 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		known = append(known, q.Name)
 	}
 	hint := "no service has set Runtime.Control yet"
-	if known = closest(full, known); len(known) > 0 {
+	if known = spelling.Closest(full, known); len(known) > 0 {
 		hint = "closest: " + line(strings.Join(known[:min(len(known), maxSuggestions)], ", "), 3*wide)
 	}
 	fix := "add -allow-unknown"
@@ -122,6 +126,22 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		fix += fmt.Sprintf(", and write a table's queue in full, as %q", full)
 	}
 	return control.Queue{}, misused("no consumer has used the name %q, so it is probably a typo (%s); if the queue is new, %s", name, hint, fix)
+}
+
+// currentName returns the name under which the control table has a queue. That is name itself, or
+// the only queue with this former name, or else spelled unless that belongs to another schema.
+func currentName(all []control.Queue, name, spelled string) string {
+	has := func(name string) bool {
+		return slices.ContainsFunc(all, func(q control.Queue) bool { return q.Known && q.Name == name })
+	}
+	heirs := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return !slices.Contains(q.Former, spelled) })
+	switch {
+	case !has(name) && len(heirs) == 1 && name == spelled:
+		return heirs[0].Name
+	case !has(name) && len(heirs) == 0 && has(spelled):
+		return spelled
+	}
+	return name
 }
 
 // tableHas reports whether the queue table has rows of the named queue.

@@ -1,13 +1,14 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/internal/spelling"
 )
 
 // This file catches mistyped queue names on backends where any name works. A table cannot tell an
@@ -65,7 +66,7 @@ func (s *shell) checkName(ctx context.Context, cmd *cli.Command, at server, name
 			candidates = append(candidates, base)
 		}
 	}
-	candidates = closest(name, candidates)
+	candidates = spelling.Closest(name, candidates)
 	closestNames := ""
 	if len(candidates) > 0 {
 		closestNames = " (closest: " + line(strings.Join(candidates[:min(len(candidates), maxSuggestions)], ", "), 3*wide) + ")"
@@ -77,16 +78,6 @@ func (s *shell) checkName(ctx context.Context, cmd *cli.Command, at server, name
 		s.say("warning: queue %q is empty or unknown%s", name, closestNames)
 	}
 	return nil
-}
-
-// closest returns the distinct names, the most similar to name first.
-func closest(name string, names []string) []string {
-	distances := make(map[string]int, len(names))
-	for _, known := range names {
-		distances[known] = distance(name, known)
-	}
-	slices.SortFunc(names, func(a, b string) int { return cmp.Or(cmp.Compare(distances[a], distances[b]), cmp.Compare(a, b)) })
-	return slices.Compact(names)
 }
 
 // variant matches what tells sibling queues apart: a number, or a short word as in "emails-eu".
@@ -102,30 +93,5 @@ func isTypo(name, known string) bool {
 		return false
 	}
 	length := len(strings.TrimSuffix(name[strings.LastIndexByte(name, '/')+1:], deadSuffix))
-	return distance(name, known) <= 1+min(length/12, 1)
-}
-
-// distance counts the insertions, deletions, substitutions and adjacent swaps that turn x into y,
-// ignoring case.
-func distance(x, y string) int {
-	a, b := []rune(strings.ToLower(x)), []rune(strings.ToLower(y))
-	older, previous, current := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
-	for j := range previous {
-		previous[j] = j
-	}
-	for i := range a {
-		current[0] = i + 1
-		for j := range b {
-			best := previous[j]
-			if a[i] != b[j] {
-				best = min(best, previous[j+1], current[j]) + 1
-			}
-			if i > 0 && j > 0 && a[i] == b[j-1] && a[i-1] == b[j] {
-				best = min(best, older[j-1]+1)
-			}
-			current[j+1] = best
-		}
-		older, previous, current = previous, current, older
-	}
-	return previous[len(b)]
+	return spelling.Distance(name, known) <= 1+min(length/12, 1)
 }

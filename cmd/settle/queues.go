@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -49,7 +50,7 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		if err != nil {
 			return err
 		}
-		state := shared[q.Place().ControlName()]
+		state := shared[currentName(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
 		row := table.Row{line(name, wide)}
 		atLeast := []sqlq.JobState{}
 		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}

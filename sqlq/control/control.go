@@ -15,8 +15,8 @@
 //	err = ctl.SetLimit(ctx, "orders", control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
 //	err = ctl.PauseUntil(ctx, "orders", time.Now().Add(time.Hour))
 //
-// A queue's name is [settle.Place.ControlName]: the name of a RabbitMQ queue, "topic/subscription"
-// on Pulsar, and "table" or "table/group" for a queue table.
+// [NameOf] returns a queue's name: the name of a RabbitMQ queue, "topic/subscription" on Pulsar, and
+// "table", "table/group" or "schema:table/group" for a queue table. See docs/names.md.
 //
 // # Guarantees
 //
@@ -39,6 +39,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -61,7 +62,7 @@ type DB interface{ Database() *engine.Database }
 // Options configures a [Control]. The zero value is ready to use.
 type Options struct {
 	// Table is the name of the table. The default is [DefaultTable]. Queues with the same name share
-	// their state, so use separate tables for unrelated brokers.
+	// their state, so use separate tables for unrelated brokers, or set the sources' ControlName.
 	Table string
 	// Schema is the table's schema or database. If it is empty, the connection's default applies.
 	Schema string
@@ -80,6 +81,7 @@ type Control struct {
 	logger  *slog.Logger
 	invalid error // the validation error, returned by every call
 	poller  poller
+	unknown sync.Map // the unknown names that were logged
 }
 
 var _ settle.Control = (*Control)(nil)

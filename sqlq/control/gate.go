@@ -29,7 +29,6 @@ type queueGate struct {
 	control *Control
 	member  gate.Member[*settle.Delivery]
 	id      string // the holder id
-	queueID string
 	kick    chan struct{}
 	stop    context.CancelFunc
 	stopped chan struct{}
@@ -37,7 +36,8 @@ type queueGate struct {
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
 	mu       sync.Mutex
-	revision int64
+	queueID  string // the parent of the usage rows
+	revision int64  // summed over state.ids()
 	state    queueState
 	rules    rules
 	session  gate.Session
@@ -57,15 +57,12 @@ type queueGate struct {
 
 // Join implements [settle.Control]. Only the runtime calls it.
 func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (gate.Gate[*settle.Delivery], error) {
-	err := c.update(ctx, m.Queue, func(q *queueState) error {
-		q.Known = true
-		return nil
-	})
+	state, err := c.register(ctx, m)
 	if err != nil {
 		return nil, err
 	}
 	g := &queueGate{
-		control: c, member: m, id: engine.NewID(), queueID: digest(m.Queue), throttle: gate.NoThrottle,
+		control: c, member: m, id: engine.NewID(), state: state, throttle: gate.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
 	}
 	if err := c.load(ctx, []*queueGate{g}); err != nil {

@@ -99,7 +99,11 @@ func (c *Control) poll(ctx context.Context, gates []*queueGate) error {
 	var changed []*queueGate
 	for _, g := range gates {
 		g.mu.Lock()
-		if snap.rows[g.queueID].revision == g.revision {
+		var revision int64
+		for _, id := range g.state.ids() {
+			revision += snap.rows[id].revision
+		}
+		if revision == g.revision {
 			g.member.Pause(g.state.pausedAt(snap.now))
 		} else {
 			changed = append(changed, g)
@@ -118,31 +122,38 @@ func (c *Control) poll(ctx context.Context, gates []*queueGate) error {
 func (c *Control) load(ctx context.Context, gates []*queueGate) error {
 	ids := make([]string, len(gates))
 	for i, g := range gates {
-		ids[i] = g.queueID
+		ids[i] = digest(g.member.Queue)
 	}
 	snap, err := c.store.read(ctx, queuesParent, ids...)
 	if err != nil {
 		return err
 	}
-	for _, g := range gates {
-		var state queueState
-		r := snap.rows[g.queueID]
-		if err := c.store.decode(g.queueID, r, &state); err != nil {
+	for i, g := range gates {
+		state, r := queueState{Name: text(g.member.Queue)}, snap.rows[ids[i]]
+		if err := c.store.decode(ids[i], r, &state); err != nil {
 			return err
 		}
-		g.configure(r.revision, state, snap.now)
+		g.mu.Lock()
+		state.addFormer(g.state.Former...) // the older release may have dropped them
+		g.mu.Unlock()
+		usageID, revision, err := c.inherit(ctx, &state)
+		if err != nil {
+			return err
+		}
+		g.configure(r.revision+revision, usageID, state, snap.now)
 	}
 	return nil
 }
 
-func (g *queueGate) configure(revision int64, state queueState, dbNow int64) {
+func (g *queueGate) configure(revision int64, usageID string, state queueState, dbNow int64) {
 	rules := newRules(state.limits())
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.revision, g.state, g.rules = revision, state, rules
+	moved := usageID != g.queueID
+	g.revision, g.queueID, g.state, g.rules = revision, usageID, state, rules
 	g.member.Pause(state.pausedAt(dbNow))
 	for k, s := range g.scopes {
-		if limit := rules.of(k); limit != s.limit {
+		if limit := rules.of(k); limit != s.limit || moved {
 			s.limit, s.tokens, s.synced = limit, 0, false
 			g.syncNow(s)
 		}

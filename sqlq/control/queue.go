@@ -23,6 +23,11 @@ type Queue struct {
 	// Known reports that a runtime has consumed a queue of this name. If it is false, the name may be
 	// misspelled.
 	Known bool
+	// Closest is the most similar known name if Known is false. It is empty if no queue is known.
+	Closest string
+	// Former lists the names that an older release used for the queue. Their pauses and limits also
+	// apply, and are included below.
+	Former []string
 	// Paused reports that the queue is paused now. PausedUntil is when the pause ends, or zero if it
 	// lasts until Resume.
 	Paused      bool
@@ -55,6 +60,13 @@ type queueState struct {
 	Paused bool          `json:"paused,omitempty"`
 	Until  int64         `json:"until,omitempty"` // Unix microseconds; 0: until resumed
 	Limits []storedLimit `json:"limits,omitempty"`
+
+	// Release 6133a07 drops the fields below when it changes a row. The next Join restores the first two.
+	Current bool   `json:"current,omitempty"` // Name is a consumer's own name, not only a former one
+	Former  []text `json:"former,omitempty"`  // see names.go
+	Resumed int64  `json:"resumed,omitempty"` // the formerRevision whose pause this queue ignores
+
+	formerRevision int64 // the sum of the revisions of the Former rows; set for an edit
 }
 
 type storedLimit struct {
@@ -102,7 +114,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 	case c.invalid != nil:
 		return c.invalid
 	case queue == "":
-		return c.store.reject("queue", "the name is empty", "pass the Place().ControlName() of the source")
+		return c.store.reject("queue", "the name is empty", "pass control.NameOf(source)")
 	}
 	id := digest(queue)
 	for try := 1; try <= maxConflicts; try++ {
@@ -149,7 +161,7 @@ func (c *Control) Pause(ctx context.Context, queue string) error {
 // PauseUntil is like [Control.Pause], but the pause ends at the given time by the database's clock.
 // It replaces any earlier pause. The zero time means until Resume; a past time is an error.
 func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time) error {
-	return c.update(ctx, queue, func(q *queueState) error {
+	return c.change(ctx, queue, func(q *queueState) error {
 		q.Paused, q.Until = true, 0
 		if until.IsZero() {
 			return nil
@@ -165,21 +177,22 @@ func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time)
 // Resume ends the queue's shared pause. It does nothing if there is none, and does not end a pause
 // of [settle.Subscription.Pause].
 func (c *Control) Resume(ctx context.Context, queue string) error {
-	return c.update(ctx, queue, func(q *queueState) error {
-		q.Paused, q.Until = false, 0
+	return c.change(ctx, queue, func(q *queueState) error {
+		q.Paused, q.Until, q.Resumed = false, 0, q.formerRevision
 		return nil
 	})
 }
 
 // SetLimit adds a limit to the queue, or replaces the limit with the same By and Key. It takes
 // effect within 2 s. Running handlers are not interrupted, and a new limit does not count them. An
-// invalid limit is reported as a [*settle.ConfigError].
+// invalid limit is reported as a [*settle.ConfigError]. A queue that no consumer has used is accepted,
+// with a warning that names the closest known queue.
 func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
 	source := fmt.Sprintf("control: limit of queue %q", queue)
 	if setting, reason, fix := l.invalid(); reason != "" {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix}
 	}
-	return c.update(ctx, queue, func(q *queueState) error {
+	return c.change(ctx, queue, func(q *queueState) error {
 		stored := storedLimit{By: text(l.By), Key: text(l.Key), Concurrency: l.Concurrency, Rate: l.Rate, Burst: l.Burst}
 		switch i, found := q.find(l.By, l.Key); {
 		case found:
@@ -196,7 +209,7 @@ func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
 // RemoveLimit removes the queue's limit with the given By and Key. It returns [ErrNoLimit] if there
 // is none.
 func (c *Control) RemoveLimit(ctx context.Context, queue string, by By, key string) error {
-	return c.update(ctx, queue, func(q *queueState) error {
+	return c.change(ctx, queue, func(q *queueState) error {
 		i, found := q.find(by, key)
 		if !found {
 			return fmt.Errorf("%w: queue %q, by %q, key %q", ErrNoLimit, queue, string(by), key)
@@ -208,16 +221,31 @@ func (c *Control) RemoveLimit(ctx context.Context, queue string, by By, key stri
 
 // Queues returns the state of every queue that was consumed, paused or limited, sorted by name.
 func (c *Control) Queues(ctx context.Context) ([]Queue, error) {
-	return c.describe(ctx)
+	all, err := c.describe(ctx)
+	return all, cmp.Or(err, c.identify(ctx, all))
 }
 
-// Queue returns the state of one queue. For an unknown name, only Name is set.
+// Queue returns the state of one queue. For an unknown name, only Name and Closest are set.
 func (c *Control) Queue(ctx context.Context, name string) (Queue, error) {
 	found, err := c.describe(ctx, digest(name))
-	if len(found) == 0 {
-		return Queue{Name: name}, err
+	if found = append(found, Queue{Name: name}); err == nil {
+		err = c.identify(ctx, found[:1])
 	}
-	return found[0], nil
+	return found[0], err
+}
+
+// identify sets Known for former names, and Closest for unknown names.
+func (c *Control) identify(ctx context.Context, queues []Queue) (err error) {
+	var all []queueState
+	for i := range queues {
+		if q := &queues[i]; !q.Known && err == nil {
+			if all == nil {
+				all, _, err = c.states(ctx)
+			}
+			q.Known, q.Closest = lookUp(all, text(q.Name))
+		}
+	}
+	return err
 }
 
 func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) {
@@ -234,12 +262,19 @@ func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) 
 		if err := c.store.decode(id, r, &state); err != nil {
 			return nil, err
 		}
+		usageID, _, err := c.inherit(ctx, &state)
+		if err != nil {
+			return nil, err
+		}
 		q := Queue{Name: string(state.Name), Known: state.Known, Paused: state.pausedAt(snap.now), Limits: state.limits()}
+		for _, name := range state.Former {
+			q.Former = append(q.Former, string(name))
+		}
 		if q.Paused && state.Until != 0 {
 			q.PausedUntil = time.UnixMicro(state.Until)
 		}
 		if len(q.Limits) > 0 {
-			if q.Usage, err = c.usage(ctx, id, newRules(q.Limits)); err != nil {
+			if q.Usage, err = c.usage(ctx, usageID, newRules(q.Limits)); err != nil {
 				return nil, err
 			}
 		}

@@ -28,6 +28,13 @@ func (g *queueGate) syncNow(s *scope) {
 	g.wake()
 }
 
+// usageID returns queueID. If that changes during a sync, the swap fails on the revisions.
+func (g *queueGate) usageID() string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.queueID
+}
+
 func (g *queueGate) wake() {
 	select {
 	case g.kick <- struct{}{}:
@@ -80,7 +87,7 @@ func (g *queueGate) run(ctx context.Context) {
 func (g *queueGate) sweep(ctx context.Context) {
 	for ctx.Err() == nil {
 		call, cancel := context.WithTimeout(ctx, sweepEvery)
-		_ = g.control.store.sweep(call, g.queueID) // the next sweep continues, and a sync reports any outage
+		_ = g.control.store.sweep(call, g.usageID()) // the next sweep continues, and a sync reports any outage
 		cancel()
 		ctxtime.Sleep(ctx, sweepEvery)
 	}
@@ -131,7 +138,7 @@ func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, e
 	}
 	g.mu.Unlock()
 	began := time.Now()
-	snap, err := g.control.store.read(ctx, g.queueID, ids...)
+	snap, err := g.control.store.read(ctx, g.usageID(), ids...)
 	if err != nil {
 		return false, err
 	}

@@ -89,11 +89,15 @@ func (j *jobs) groups(ctx context.Context) (all []string, err error) {
 	return slices.Compact(all), nil
 }
 
+func isInternalName(group string) bool {
+	return strings.HasSuffix(group, schema.HoldGroup("")) || strings.HasSuffix(group, requestGroup(""))
+}
+
 // internal reports whether a group holds unique keys or cancel requests. The name alone is not
 // enough, because a queue may be named "orders/cancel".
 func (j *jobs) internal(ctx context.Context, group string) (internal bool, err error) {
 	l := j.l
-	if !l.Has(RoleUnique) || !strings.HasSuffix(group, schema.HoldGroup("")) && !strings.HasSuffix(group, requestGroup("")) {
+	if !l.Has(RoleUnique) || !isInternalName(group) {
 		return false, nil
 	}
 	body, _ := l.PayloadPrefix(len("null") + 1)

@@ -25,7 +25,7 @@ func (b *Box) Place() settle.Place {
 	if b.db == nil {
 		return settle.Place{}
 	}
-	return settle.Place{Broker: b.db.Dialect.Name(), Queue: b.table.Name}
+	return settle.Place{Broker: b.db.Dialect.Name(), Queue: b.table.Name, Schema: b.table.Schema}
 }
 
 // Depth returns the backlog, with each count capped at 100,000. Ready records are due to be sent,

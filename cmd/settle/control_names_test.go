@@ -1,0 +1,40 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/settlemem"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// placed is an in-memory queue with the Place of another source.
+type placed struct {
+	*settlemem.Queue
+	place settle.Place
+}
+
+func (p placed) Place() settle.Place { return p.place }
+
+func TestPause_FindsEverySpellingOfAQueue(t *testing.T) {
+	ctl := control.New(file(t, sqlq.Standard("jobs", "orders"), "orders.dead"), control.Options{})
+	require.NoError(t, ctl.CreateTable(t.Context()))
+	for _, p := range []settle.Place{{Schema: "a", Queue: "jobs/emails"}, {Queue: "jobs/sms"}, {Broker: "pulsar", Queue: "public/default/t", Subscription: "s"}} {
+		consumed(t, ctl, placed{new(settlemem.Broker).Queue("q"), p})
+	}
+	onPulsar := []string{"-url", "pulsar://localhost", "-control-url", "sqlite:app.db", "-subscription", "s"} // the broker is not contacted
+	for want, all := range map[string][][]string{
+		"a:jobs/emails": {{"-table", "a.jobs", "emails"}, {"emails"}, {"jobs/emails"}, {"a:jobs/emails"}},
+		"jobs/sms":      {{"sms"}, {"-table", "public.jobs", "sms"}},
+		"t/s":           {append(onPulsar, "t"), append(onPulsar, "persistent://public/default/t"), {"public/default/t/s"}},
+	} {
+		for _, args := range all {
+			assert.Equal(t, want+": paused until resumed\n", must(t, append([]string{"pause"}, args...)...), args)
+		}
+	}
+	assert.Equal(t, exitUsage, call(t, "", "pause", "-table", "b.jobs", "emails").code, "another schema")
+}

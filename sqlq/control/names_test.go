@@ -1,0 +1,247 @@
+package control
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/settlemem"
+)
+
+// placed is an in-memory queue with the Place of another source.
+type placed struct {
+	*settlemem.Queue
+	place settle.Place
+}
+
+func (p *placed) Place() settle.Place { return p.place }
+
+func inSchema(schema string) settle.Place {
+	return settle.Place{Broker: "postgres", Schema: schema, Queue: "jobs/emails"}
+}
+
+func onTopics(topics string) settle.Place {
+	return settle.Place{Broker: "pulsar", Queue: topics, Subscription: "billing"}
+}
+
+func (f *fleet) startAt(p settle.Place, ctl *Control, h settle.Handler) *replica {
+	return f.run(ctl, func(rt *settle.Runtime) *settle.Subscription { return rt.Handle(&placed{f.queue, p}, h, options(4)) })
+}
+
+// released changes a row as release 6133a07 does, which drops the fields that it does not know.
+func (f *fleet) released(name string, edit func(*queueState)) {
+	require.NoError(f.t, f.ctl.update(f.t.Context(), name, func(q *queueState) error {
+		*q = queueState{Name: q.Name, Known: true, Paused: q.Paused, Until: q.Until, Limits: q.Limits}
+		edit(q)
+		return nil
+	}))
+}
+
+// stored returns a row as release 6133a07 reads it.
+func (f *fleet) stored(name string) (q queueState) {
+	snap, err := f.ctl.store.read(f.t.Context(), queuesParent, digest(name))
+	require.NoError(f.t, err)
+	require.NoError(f.t, json.Unmarshal([]byte(snap.rows[digest(name)].state), &q))
+	return q
+}
+
+func (f *fleet) state(name string) Queue {
+	q, err := f.ctl.Queue(f.t.Context(), name)
+	require.NoError(f.t, err)
+	return q
+}
+
+func (f *fleet) awaitPauses(replicas []*replica, want ...bool) {
+	f.t.Helper()
+	for i, r := range replicas {
+		f.await(fmt.Sprintf("the pause of replica %d to be %t", i, want[i]), func() bool { return r.Status().SharedPause == want[i] })
+	}
+}
+
+func pause(q *queueState) { q.Paused = true }
+
+type warnings struct {
+	mu   sync.Mutex // guards text
+	text strings.Builder
+}
+
+func (w *warnings) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.text.Write(p)
+}
+
+func (w *warnings) logger() *slog.Logger {
+	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: slog.LevelWarn}))
+}
+
+func (w *warnings) String() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.text.String()
+}
+
+func TestSchemas_HaveSeparatePausesAndObeyTheFormerName(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fleet) {
+		ctx, a, b := t.Context(), inSchema("a").ControlName(), inSchema("b").ControlName()
+		f.released("jobs/emails", pause)
+		both := []*replica{f.startAt(inSchema("a"), f.ctl, ack), f.startAt(inSchema("b"), f.ctl, ack)}
+		f.awaitPauses(both, true, true)
+
+		require.NoError(t, f.ctl.Resume(ctx, a))
+		f.awaitPauses(both, false, true)
+		assert.True(t, f.state(b).Paused)
+		assert.True(t, f.stored("jobs/emails").Paused, "older processes of b stay paused")
+
+		f.released("jobs/emails", func(q *queueState) { q.Paused = false })
+		require.NoError(t, f.ctl.Pause(ctx, a))
+		f.awaitPauses(both, true, false)
+		assert.False(t, f.state(b).Paused)
+
+		require.NoError(t, f.ctl.Resume(ctx, a))
+		f.awaitPauses(both, false, false)
+		f.released(a, func(*queueState) {})
+		f.released("jobs/emails", pause)
+		f.awaitPauses(both, true, true)
+	})
+}
+
+func TestFormerName_OfOneQueueIsSharedWithTheOlderRelease(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fleet) {
+		ctx, name, m := t.Context(), inSchema("a").ControlName(), newMeter()
+		f.released("jobs/emails", func(*queueState) {})
+		current := f.startAt(inSchema("a"), f.ctl, m.handle)
+		require.NoError(t, f.ctl.Pause(ctx, name))
+		assert.True(t, f.stored("jobs/emails").Paused)
+		f.awaitPauses([]*replica{current}, true)
+
+		// A source without a schema uses the rows that an older process would.
+		f.released("jobs/emails", func(q *queueState) { q.Limits = []storedLimit{{Concurrency: 3}} })
+		older := f.startAt(inSchema(""), New(f.db, Options{Logger: silent}), m.handle)
+		f.released("jobs/emails", func(q *queueState) { q.Paused = false })
+		f.awaitPauses([]*replica{current, older}, false, false)
+		f.publish(8, settle.Message{})
+		f.await("three handlers and a waiting worker", func() bool {
+			usage := f.state(name).Usage
+			return len(usage) == 1 && usage[0].Running == 3 && usage[0].Waiting > 0
+		})
+		close(m.proceed)
+		f.finished()
+		assert.Equal(t, 3, m.get(m.peak, ""))
+
+		require.NoError(t, f.ctl.SetLimit(ctx, name, Limit{Concurrency: 9}))
+		assert.Equal(t, []storedLimit{{Concurrency: 9}}, f.stored("jobs/emails").Limits)
+		require.NoError(t, f.ctl.RemoveLimit(ctx, name, ByQueue, ""))
+		assert.Empty(t, f.state(name).Limits)
+		assert.ErrorIs(t, f.ctl.RemoveLimit(ctx, name, ByQueue, ""), ErrNoLimit)
+	})
+}
+
+func TestSchemas_HaveSeparateLimits(t *testing.T) {
+	t.Parallel()
+	f, log, m := newFleet(t, sqltest.SQLite), new(warnings), newMeter()
+	ctx, ctl := t.Context(), New(f.db, Options{Logger: log.logger()})
+	f.released("jobs/emails", func(q *queueState) { q.Limits = []storedLimit{{Concurrency: 1, Rate: 1000}} })
+	for _, schema := range []string{"a", "b"} {
+		require.NoError(t, f.ctl.SetLimit(ctx, inSchema(schema).ControlName(), Limit{Concurrency: 2}))
+		f.startAt(inSchema(schema), ctl, m.handle)
+	}
+	assert.Equal(t, 1, strings.Count(log.String(), "a former name applies to several queues"))
+	assert.Equal(t, []Limit{{Concurrency: 1, Rate: 1000}}, f.state("a:jobs/emails").Limits)
+	f.publish(8, settle.Message{})
+	f.await("the former limit to bind", m.runs("", 1))
+	require.NoError(t, f.ctl.RemoveLimit(ctx, "jobs/emails", ByQueue, ""))
+	f.await("two handlers for each schema", m.runs("", 4))
+	close(m.proceed)
+	f.finished()
+}
+
+func TestTopics_KeepTheirStateInEverySpelling(t *testing.T) {
+	t.Parallel()
+	spellings := []string{"a,t/n/b", "t/n/b,a", "persistent://t/n/b,public/default/a", "persistent://public/default/a,t/n/b"}
+	for _, before := range spellings {
+		f := newFleet(t, sqltest.SQLite)
+		f.released(before+"/billing", func(q *queueState) { q.Paused, q.Limits = true, []storedLimit{{Concurrency: 3}} })
+		var all []*replica
+		for _, after := range spellings {
+			all = append(all, f.startAt(onTopics(after), f.ctl, ack))
+			assert.Equal(t, []Limit{{Concurrency: 3}}, f.state(onTopics(after).ControlName()).Limits)
+		}
+		f.awaitPauses(all, true, true, true, true)
+		require.NoError(t, f.ctl.Resume(t.Context(), "a,t/n/b/billing"))
+		f.awaitPauses(all, false, false, false, false)
+		assert.False(t, f.stored(before+"/billing").Paused)
+	}
+}
+
+func TestTopics_IgnoreTheStateOfAnAbandonedSpelling(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, sqltest.SQLite)
+	f.released("public/default/a/billing", pause)
+	f.released("a/billing", func(*queueState) {})
+	assert.False(t, f.startAt(onTopics("a"), f.ctl, ack).Status().SharedPause)
+}
+
+func TestControlName_ThatIsChosenHasNoFormerName(t *testing.T) {
+	t.Parallel()
+	f, place := newFleet(t, sqltest.SQLite), inSchema("a")
+	f.released("jobs/emails", pause)
+	place.Control = "tenant-a/emails"
+	r := f.startAt(place, f.ctl, ack)
+	assert.False(t, r.Status().SharedPause)
+	require.NoError(t, f.ctl.Pause(t.Context(), "tenant-a/emails"))
+	f.awaitPauses([]*replica{r}, true)
+}
+
+func TestUnknownName_IsReportedWithTheClosest(t *testing.T) {
+	t.Parallel()
+	for _, early := range []bool{false, true} {
+		f, log := newFleet(t, sqltest.SQLite), new(warnings)
+		ctl := New(f.db, Options{Logger: log.logger()})
+		set := func(name string) { require.NoError(t, ctl.SetLimit(t.Context(), name, Limit{Concurrency: 1})) }
+		set("a:jobs/emails")
+		if early {
+			set("emails")
+		}
+		f.startAt(inSchema("a"), ctl, ack)
+		f.startAt(settle.Place{Queue: "mails"}, ctl, ack)
+		set("jobs/emails")
+		if !early {
+			assert.Empty(t, log.String())
+			set("emails")
+			set("emails")
+		}
+		assert.Equal(t, 1, strings.Count(log.String(), "\n"), log.String())
+		assert.Contains(t, log.String(), "queue=emails closest=a:jobs/emails")
+		assert.Equal(t, "a:jobs/emails", f.state("emails").Closest)
+		assert.True(t, f.state("jobs/emails").Known)
+	}
+}
+
+func TestRuntime_WarnsOfSourcesWithOneName(t *testing.T) {
+	t.Parallel()
+	f := newFleet(t, sqltest.SQLite)
+	chosen := settle.Place{Queue: "jobs", Control: "shared"}
+	for want, sources := range [][]settle.Source{
+		{f.queue, f.queue, &placed{f.queue, chosen}, &placed{f.queue, chosen}},
+		{f.queue, new(settlemem.Broker).Queue("jobs"), new(settlemem.Broker).Queue("jobs")},
+	} {
+		log := new(warnings)
+		f.run(f.ctl, func(rt *settle.Runtime) (last *settle.Subscription) {
+			rt.Logger = log.logger()
+			for _, source := range sources {
+				last = rt.Handle(source, ack, options(1))
+			}
+			return last
+		}).stop()
+		assert.Equal(t, want, strings.Count(log.String(), "several sources have the same control name"))
+	}
+}
