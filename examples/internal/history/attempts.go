@@ -126,8 +126,8 @@ func checkDelays(h *History, report report) {
 // for at from. A redrive or a second copy has no delay, and all other exceptions are reported.
 func (h *History) excusedEarly(m *message, from, start int) bool {
 	asked := &h.Events[from]
-	if asked.Kind == Publish {
-		return false
+	if asked.Kind == Publish { // a replacement keeps the position of a job that is due
+		return h.Unique == Debounce && m.UniqueKey != ""
 	}
 	if h.mayDuplicate(m, start) || h.lifeStart(m, start) > from {
 		return true
