@@ -164,7 +164,11 @@ func (e *PublishError) Error() string {
 		return fmt.Sprintf("settle: all %d messages were published", e.Total)
 	}
 	first := e.Failed[0]
-	return fmt.Sprintf("settle: %d of %d messages were not published; message %d: %v", len(e.Failed), e.Total, first.Index, first.Err)
+	result := "were not published"
+	if errors.Is(e, ErrUnconfirmed) {
+		result = "may not have been published"
+	}
+	return fmt.Sprintf("settle: %d of %d messages %s; message %d: %v", len(e.Failed), e.Total, result, first.Index, first.Err)
 }
 
 // Unwrap returns the error of each failed message, for errors.Is and errors.As.

@@ -82,7 +82,10 @@ func LostCommitReply(t *testing.T, owner *engine.Database, url string, open func
 	unique := settle.Message{Unique: settle.Unique{Key: "k"}}
 	for name, to := range map[string]settle.Publisher{"queue": engine.NewQueue(db, mainQueue), "outbox": newOutbox(Client{DB: db}).Publisher()} {
 		for _, msgs := range [][]settle.Message{numbered(1), numbered(3), {unique}} {
-			for _, err := range settle.PublishErrors(to.Publish(t.Context(), msgs...), len(msgs)) {
+			all := to.Publish(t.Context(), msgs...)
+			require.Error(t, all, name)
+			assert.NotContains(t, all.Error(), "not published", name)
+			for _, err := range settle.PublishErrors(all, len(msgs)) {
 				assert.ErrorIs(t, err, settle.ErrUnconfirmed, name)
 				assert.False(t, settle.IsPermanent(err), name)
 			}

@@ -564,9 +564,11 @@ func (l *Layout) HasRows(ctx context.Context, db driver.Execer, many int) (bool,
 func (l *Layout) Counts() bool { return l.d.Missing(l) != "" }
 
 // Lacks reports whether a successful INSERT that affected no row has lost its message. It returns
-// false if that cannot happen, or if a trigger or rule may have written the row elsewhere.
+// false if that cannot happen, or if the table declares that it reroutes rows.
+//
+// Deprecated: Use [Layout.Counts] and the table's Reroutes field, which need no query.
 func (l *Layout) Lacks(ctx context.Context, ex driver.Execer) (bool, error) {
-	if !l.Counts() {
+	if !l.Counts() || l.Reroutes {
 		return false, nil
 	}
 	return driver.QueryOne(ctx, ex, l.d.Missing(l), nil, new(int))
