@@ -146,8 +146,8 @@ type policy struct {
 // shorter of the two applies.
 func Timeout(d time.Duration) Setting { return func(p *policy) { p.timeout = d } }
 
-// Backoff sets the delay after an error, and after a [settle.Retry] without a delay of its own. By
-// default, errors use the zero [settle.Backoff] and Retry is immediate.
+// Backoff sets the delay after an error, a panic, and a [settle.Retry] without a delay of its own. By
+// default, errors and panics use the zero [settle.Backoff] and Retry is immediate.
 func Backoff(b settle.Backoff) Setting { return func(p *policy) { p.backoff = &b } }
 
 // MaxAttempts dead-letters a job when its attempt n fails. It can only lower Options.MaxAttempts,

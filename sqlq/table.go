@@ -65,12 +65,18 @@ type Table struct {
 	// publishing it fails with a permanent error, unless its row is in a PostgreSQL child table.
 	Reroutes bool
 
-	// FIFO delivers the rows of each key in order and one at a time, across all processes. An
-	// immediate retry stays first; a delayed row goes behind rows that are due earlier. Rows with a
-	// NULL key are unordered. Without a Key column, the whole queue is one sequence.
+	// FIFO delivers the rows of each key in order and one at a time, across all processes. Rows
+	// with a NULL key are unordered. Without a Key column, the whole queue is one sequence.
+	//
+	// A row stays first after an immediate retry, a panic, or any failure of a typed job, and its key
+	// waits during the backoff. After a handler's Snooze, or a RetryAfter outside package job, the row
+	// goes behind rows that are due earlier, unless StrictOrder is set.
 	//
 	// FIFO requires [Lease] and excludes Priority. RetryAfter, if set, must be NOT NULL.
 	FIFO bool
+	// StrictOrder keeps a row first among the rows of its key after every RetryAfter and Snooze. The
+	// key's other rows wait until it is finished. It requires FIFO.
+	StrictOrder bool
 	// Runs lets one claim of a FIFO queue take several consecutive rows of a key. The key's other
 	// rows wait until all of these are settled. The consumer must keep the order of the rows it
 	// receives.

@@ -37,7 +37,12 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	d.Delayed = c.count(ctx, delayed, "")
 	if schema.LeaseOf(&q.table) > 0 {
 		free := fmt.Sprintf(" AND (t.%s IS NULL OR %s)", l.Q(RoleLockedUntil), c.toNow(RoleLockedUntil, "<="))
-		d.InWork, d.Ready, d.Age = c.inFlight(ctx, due), c.count(ctx, due, free), c.age(ctx, due, free)
+		running := c.toNow(RoleLockedUntil, ">")
+		if t.FIFO && schema.CanMark(l) {
+			running += " AND NOT " + schema.Marked(l, "t.")
+			*d.Delayed = min(*d.Delayed+*c.leased(ctx, due, waitsInPlace(l)), maxDepth)
+		}
+		d.InWork, d.Ready, d.Age = c.leased(ctx, due, running), c.count(ctx, due, free), c.age(ctx, due, free)
 	} else {
 		d.Unsettled = c.count(ctx, []indexRange{{}}, "")
 	}
@@ -120,10 +125,10 @@ func (c *depthCounter) count(ctx context.Context, in []indexRange, where string)
 	return &all
 }
 
-// inFlight counts the in-flight rows at the start of each range, where claims take them. No index
-// covers them, so an exact count would scan the whole backlog.
-func (c *depthCounter) inFlight(ctx context.Context, due []indexRange) *int {
-	field := fmt.Sprintf("CASE WHEN %s THEN 1 END AS settle_n", c.toNow(RoleLockedUntil, ">"))
+// leased counts the rows that meet a condition on their lease. It reads the start of each range, where
+// claims take rows. No index covers leases, so an exact count would scan the whole backlog.
+func (c *depthCounter) leased(ctx context.Context, due []indexRange, condition string) *int {
+	field := fmt.Sprintf("CASE WHEN %s THEN 1 END AS settle_n", condition)
 	all := 0
 	for _, s := range due {
 		n := 0

@@ -258,7 +258,23 @@ func (j *jobs) countLive(ctx context.Context, of func(sqlq.JobState) *sqlq.JobCo
 			return err
 		}
 	}
+	if !j.keepsPositions() {
+		return nil
+	}
+	for state, attempt := range map[sqlq.JobState]string{sqlq.JobScheduled: " <= 1", sqlq.JobRetrying: " > 1"} {
+		var due, waiting sqlq.JobCount // the waiting rows were counted as running
+		if err := j.count(ctx, j.streams(sqlq.JobReady, levels), &due, &waiting, waitsInPlace(l)+" AND t."+l.Q(RoleAttempt)+attempt); err != nil {
+			return err
+		}
+		of(state).N += waiting.N
+		of(sqlq.JobRunning).N = max(0, of(sqlq.JobRunning).N-waiting.N)
+	}
 	return nil
+}
+
+// keepsPositions reports whether delayed jobs may wait in place, among the rows that are due.
+func (j *jobs) keepsPositions() bool {
+	return j.q.table.FIFO && j.l.Has(RoleRetryAfter) && schema.CanMark(j.l)
 }
 
 // minCount is the number of rows that are counted in each stream after maxDepth is reached. Running

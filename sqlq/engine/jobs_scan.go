@@ -73,14 +73,14 @@ func (j *jobs) resume(ctx context.Context, state sqlq.JobState, after string) (s
 		if state != sqlq.JobCompleted {
 			levels, err = j.levels(ctx)
 		}
-		return j.streams(state, levels), levels, err
+		return j.listed(state, levels), levels, err
 	}
 	var c cursor
 	text, err := base64.RawURLEncoding.DecodeString(after)
 	if err != nil || json.Unmarshal(text, &c) != nil || c.State != state || len(c.Levels) > schema.MaxLevels {
 		return nil, nil, errCursor
 	}
-	if streams = j.streams(state, c.Levels); len(streams) != len(c.Positions) {
+	if streams = j.listed(state, c.Levels); len(streams) != len(c.Positions) {
 		return nil, nil, errCursor
 	}
 	for i, s := range streams {
@@ -90,6 +90,15 @@ func (j *jobs) resume(ctx context.Context, state sqlq.JobState, after string) (s
 		}
 	}
 	return streams, c.Levels, nil
+}
+
+// listed returns the ranges that a search for a state reads.
+func (j *jobs) listed(state sqlq.JobState, levels []int64) []*stream {
+	all := j.streams(state, levels)
+	if (state == sqlq.JobScheduled || state == sqlq.JobRetrying) && j.keepsPositions() {
+		all = append(all, j.streams(sqlq.JobReady, levels)...)
+	}
+	return all
 }
 
 // levels returns the highest priorities that the queue's rows have, highest first.

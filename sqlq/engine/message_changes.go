@@ -79,6 +79,7 @@ type changes struct {
 	cancel          []*schema.Statement
 	take, taken     *schema.Statement // claim the row for Statements.Drop, which needs a fence
 	later, priority *setting          // nil if the table lacks the column
+	laterInPlace    *setting          // reschedules a FIFO row that waits in place; nil if the table cannot mark one
 	ends            *schema.Statement // finds a row that expires within :delay; nil without expiry
 
 	// The statements of [messages.holdRunningKey]; nil if the table needs or stores no hold.
@@ -146,6 +147,10 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 		if l.Has(RoleExpiresAt) {
 			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND t.%s <= %s", l.Ref(), this, l.Q(RoleExpiresAt), schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":delay"))
 		}
+	}
+	if schema.CanMark(l) {
+		to, marked := l.Q(RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(RoleLockedUntil), ":delay"), this+" AND "+schema.Marked(l, "")
+		c.laterInPlace = &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), marked, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, marked)}
 	}
 	if l.Has(RolePriority) {
 		c.priority = set(RolePriority, l.In(RolePriority, ":priority"))
@@ -226,6 +231,11 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 					return 0, err
 				case over:
 					return 0, settle.Permanent(errors.New("the message would expire before it is due"))
+				}
+			}
+			if m.laterInPlace != nil {
+				if n, err := m.laterInPlace.exec(ctx, ex, vs); err != nil || n > 0 {
+					return n, err
 				}
 			}
 			return m.later.exec(ctx, ex, vs)

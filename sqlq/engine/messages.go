@@ -194,12 +194,21 @@ func stateCondition(l *Layout) string {
 		when = append(when, fmt.Sprintf("WHEN t.%s <> %s THEN %d", l.Q(RoleGroup), l.In(RoleGroup, ":group"), sqlq.StateElsewhere))
 	}
 	add(RoleProcessedAt, "IS NOT NULL", sqlq.StateProcessed)
+	if schema.CanMark(l) {
+		when = append(when, fmt.Sprintf("WHEN %s THEN %d", waitsInPlace(l), sqlq.StateDelayed))
+	}
 	add(RoleLockedUntil, "> "+schema.DialectOf(l).Now(l.Column(RoleLockedUntil)), sqlq.StateInWork)
 	add(RoleRetryAfter, "> "+schema.DialectOf(l).Now(l.Column(RoleRetryAfter)), sqlq.StateDelayed)
 	if len(when) == 0 {
 		return fmt.Sprint(uint8(sqlq.StateReady))
 	}
 	return fmt.Sprintf("CASE %s ELSE %d END", strings.Join(when, " "), sqlq.StateReady)
+}
+
+// waitsInPlace returns the condition that a FIFO row t waits for a delay without losing its position.
+// The table must meet [schema.CanMark].
+func waitsInPlace(l *Layout) string {
+	return fmt.Sprintf("t.%s > %s AND %s", l.Q(RoleLockedUntil), schema.DialectOf(l).Now(l.Column(RoleLockedUntil)), schema.Marked(l, "t."))
 }
 
 // key parses an id for the ID column. An id that the column cannot hold matches no message.
@@ -266,12 +275,15 @@ func (m *messages) info(rows Rows, scan *schema.Scanner, extra ...any) (info sql
 	if m.dead && info.State < sqlq.StateProcessed {
 		info.State = sqlq.StateDead
 	}
-	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, cause.String, scan.Message(m.l)
+	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, schema.Unmarked(cause.String), scan.Message(m.l)
 	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
 	info.Snoozes = scan.SnoozeCount()
 	if info.State == sqlq.StateInWork {
 		info.Held = timeOf(held)
+	}
+	if info.State == sqlq.StateDelayed && held > scan.Due { // it waits in place
+		info.Due = timeOf(held)
 	}
 	return info, nil
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
@@ -50,6 +49,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		most, err := s.claimLimit(ctx, len(buf))
+		if err == nil {
+			most, err = s.ahead.reserve(ctx, s.stopped, most)
+		}
 		if err != nil {
 			return 0, err
 		}
@@ -64,6 +66,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if err == nil && len(rows) == 0 && seen != pollEmpty && !s.claims.excluder.active() {
 			rows, err = s.claims.claimSuspects(ctx, most)
 		}
+		rows = s.admit(ctx, most, rows)
 		if err == nil && s.txs != nil && len(rows) > 0 {
 			err = s.txs.beginTx(ctx, rows[0])
 			if errors.Is(err, settle.ErrCancelled) { // cancelled since the claim
@@ -98,6 +101,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 
 // Settle implements settle.Consumer.
 func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
+	for i := 0; s.ahead != nil && i < len(batch); i++ {
+		s.ahead.handled(batch[i].Delivery)
+	}
 	back := s.acceptCancelRequests(ctx, batch)
 	jobs, lost := s.inFlight.begin(ctx, s.core, batch)
 	for _, r := range lost {
@@ -132,7 +138,7 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 
 // warnOfUncountedSnoozes reports, at the session's first snooze, that Delivery.Snoozes stays 0.
 func (s *consumer) warnOfUncountedSnoozes(jobs []job) {
-	if s.uncountedSnoozes == nil || !slices.ContainsFunc(jobs, func(j job) bool { return s.event(&j) == schema.EventSnooze }) {
+	if s.uncountedSnoozes == nil || !slices.ContainsFunc(jobs, func(j job) bool { return j.s.Verdict.Action == settle.ActionSnooze && !j.s.Verdict.Deferred }) {
 		return
 	}
 	s.snoozeWarning.Do(func() { s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: s.uncountedSnoozes}) })

@@ -112,6 +112,10 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	}
 	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
 	out.traits.BlocksWriters, out.traits.Sequential = s.txs != nil, l.Runs
+	if l.ClaimAhead > 0 {
+		c.ahead = &aheadGuard{slots: r.Workers * r.Batch}
+		out.traits.Held = c.ahead.handled
+	}
 	if schema.CanExclude(l) {
 		out.traits.Exclude = out.exclude
 	}
@@ -146,6 +150,9 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 	}
 	if name := schema.UnmappedColumn(l); name != "" && !l.Has(schema.RoleGroup) {
 		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.Name, name))
+	}
+	if l.ClaimAhead > 0 && r.MaxAttempts == 1 {
+		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
 	}
 	old, err := schema.MigrationWarnings(ctx, &q.Table, q.DB.DB, l, q.Name)
 	return t, append(weak, old...), err
@@ -219,6 +226,7 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 		Prefetch:       r.Workers*r.Batch + q.Table.ClaimAhead,
 		Delay:          settle.DelayBySource,
 		Ordered:        q.Table.FIFO,
+		KeepsPosition:  q.Table.FIFO,
 		Transactional:  transactional,
 		AttemptUnknown: q.Table.Attempt == "",
 		Snoozes:        schema.CanSnooze(&q.Table),

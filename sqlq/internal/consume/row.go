@@ -33,6 +33,8 @@ type row struct {
 	failed      int64           // settler.accepted plus one when it first failed alone, or 0
 	handler     *handlerContext // the handler that has its transaction, or nil
 	accepted    bool            // its cancellation request was accepted
+	ordered     bool            // it belongs to a sequence of a FIFO queue
+	occupies    bool            // it is counted in aheadGuard.busy, and guarded by that mutex
 	gated       bool            // its claim kept the gate for the handler's transaction
 
 	// The following fields are guarded by the inFlight mutex.
@@ -135,6 +137,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String,
 	}
 	r.Native = r
+	r.ordered = s.layout.FIFO && (scan.Key.Valid || !s.layout.Has(schema.RoleKey))
 	r.ID = schema.IDText(scan.ID)
 	r.Key = scan.Key.String
 	r.Body = scan.Payload

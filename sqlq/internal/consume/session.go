@@ -32,6 +32,7 @@ type core struct {
 	conns         driver.DB // supplies the connections of deliveries
 	shared        *Shared
 	inFlight      inFlight
+	ahead         *aheadGuard // nil without Table.ClaimAhead
 	cursor        cursor
 	levels        knownLevels
 	quarantine    *quarantine      // of this queue in this process

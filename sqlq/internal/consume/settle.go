@@ -111,6 +111,14 @@ func (s *core) event(j *job) schema.Event {
 	if e == schema.EventRelease && j.row.fit != fitAll {
 		return schema.EventFree
 	}
+	if v := &j.s.Verdict; j.row.ordered && v.Delay > 0 && (v.KeepPosition || s.layout.StrictOrder) {
+		switch e {
+		case schema.EventRetryAfter:
+			return schema.EventRetryInPlace
+		case schema.EventSnooze:
+			return schema.EventSnoozeInPlace
+		}
+	}
 	return e
 }
 
@@ -153,7 +161,7 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	}
 	r, e := j.row, s.event(j)
 	vs := s.valuesOf(r)
-	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(r, j.s.Verdict.Cause)
+	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(r, s.markedCause(j))
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {
 		return s.suppressedError(j)
@@ -415,6 +423,22 @@ const (
 
 // shortBytes is what fitShort keeps.
 const shortBytes = 50
+
+// markedCause returns the cause of a verdict, after the mark of a row that waits in place.
+func (s *core) markedCause(j *job) error {
+	e, cause := s.event(j), j.s.Verdict.Cause
+	if !e.InPlace() {
+		return cause
+	}
+	mark := schema.Mark(s.layout, e, j.row.attempt)
+	if cause != nil {
+		mark += cause.Error()
+	}
+	if mark == "" {
+		return nil
+	}
+	return errors.New(mark)
+}
 
 // causeOf returns the value of the Cause column for a row's verdict.
 func (s *core) causeOf(r *row, cause error) any {

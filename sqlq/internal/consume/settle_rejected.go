@@ -59,7 +59,7 @@ func (s *settler) reduce(j *job) bool {
 		r.fit = fitNone
 		return true
 	}
-	if j.s.Verdict.Cause != nil && r.fit != fitNone && s.stmts.StoresCause(s.event(j)) {
+	if s.markedCause(j) != nil && r.fit != fitNone && s.stmts.StoresCause(s.event(j)) {
 		r.fit++
 		return true
 	}

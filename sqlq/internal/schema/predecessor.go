@@ -66,7 +66,11 @@ func ExtendHold(l *Layout) string {
 // retry is due also meets it.
 func MayRun(l *Layout, leased bool) string {
 	if leased && l.Has(RoleLockedUntil) {
-		return l.Q(RoleLockedUntil) + " > " + l.d.Now(l.Column(RoleLockedUntil))
+		held := l.Q(RoleLockedUntil) + " > " + l.d.Now(l.Column(RoleLockedUntil))
+		if CanMark(l) {
+			held += " AND NOT " + Marked(l, "")
+		}
+		return held
 	}
 	due := l.Q(RoleRetryAfter) + " <= " + l.d.Now(l.Column(RoleRetryAfter))
 	if l.Has(RoleAttempt) {

@@ -26,14 +26,22 @@ func (l *Layout) postponement(e Event, per func(string) string) (c Change) {
 	if l.Has(until) {
 		c.Set, c.Lists = []string{l.Q(until) + " = " + l.d.Later(l.Column(until), per("delay"))}, []string{"delay"}
 	}
-	if e == EventSnooze && l.Has(RoleSnoozes) {
-		most := int64(math.MaxInt32)
-		if limit := l.Column(RoleSnoozes).Max; limit > 0 {
-			most = min(most, limit)
-		}
-		c.Set = append(c.Set, fmt.Sprintf("%s = CASE WHEN %[1]s >= %d THEN %[1]s WHEN %[1]s > 0 THEN %[1]s + 1 ELSE 1 END", l.Q(RoleSnoozes), most))
+	if e == EventSnooze {
+		c.Set = append(c.Set, l.snoozeCount()...)
 	}
 	return c
+}
+
+// snoozeCount returns the assignment that counts a snooze, if the table has the column.
+func (l *Layout) snoozeCount() []string {
+	if !l.Has(RoleSnoozes) {
+		return nil
+	}
+	most := int64(math.MaxInt32)
+	if limit := l.Column(RoleSnoozes).Max; limit > 0 {
+		most = min(most, limit)
+	}
+	return []string{fmt.Sprintf("%s = CASE WHEN %[1]s >= %d THEN %[1]s WHEN %[1]s > 0 THEN %[1]s + 1 ELSE 1 END", l.Q(RoleSnoozes), most)}
 }
 
 // customSnooze returns the statements of EventSnooze or EventDefer for a table with a custom
@@ -44,7 +52,7 @@ func (l *Layout) customSnooze(e Event, release []string) []string {
 	if len(c.Set) == 0 {
 		return release
 	}
-	return append(slices.Clone(release), fmt.Sprintf("UPDATE %s SET %s WHERE %s = %s", l.Ref(), strings.Join(c.Set, ", "), l.Q(RoleID), l.In(RoleID, ":id")))
+	return append(slices.Clone(release), l.updateByID(c.Set))
 }
 
 // UncountedSnoozes returns the warning for a table that lacks the Snoozes column that t names, or

@@ -21,20 +21,24 @@ const (
 	EventRetryAfter
 	EventDeadLetter
 	EventRelease
-	EventFree   // released, with the attempt counted
-	EventSnooze // released until a time, and counted as a snooze
-	EventDefer  // released until a time
+	EventFree          // released, with the attempt counted
+	EventSnooze        // released until a time, and counted as a snooze
+	EventDefer         // released until a time
+	EventRetryInPlace  // a delayed retry that keeps its position in a FIFO queue
+	EventSnoozeInPlace // a snooze that does
 	EventCount
 )
 
-var eventNames = [EventCount]string{"Ack", "Drop", "Retry", "RetryAfter", "DeadLetter", "Release", "free", "snooze", "defer"}
+var eventNames = [EventCount]string{"Ack", "Drop", "Retry", "RetryAfter", "DeadLetter", "Release", "free", "snooze", "defer", "retry in place", "snooze in place"}
 
 // Refunds reports whether the event returns the row to the queue without spending an attempt.
-func (e Event) Refunds() bool { return e == EventRelease || e == EventSnooze || e == EventDefer }
+func (e Event) Refunds() bool {
+	return e == EventRelease || e == EventSnooze || e == EventDefer || e == EventSnoozeInPlace
+}
 
 // byEvent returns the custom statements of each event.
 func byEvent(s *sqlq.Statements) [EventCount][]string {
-	return [...][]string{s.Ack, s.Drop, s.Retry, s.RetryAfter, s.DeadLetter, s.Release, nil, nil, nil}
+	return [EventCount][]string{s.Ack, s.Drop, s.Retry, s.RetryAfter, s.DeadLetter, s.Release}
 }
 
 // EventOf returns the event that applies the verdict.
@@ -141,6 +145,9 @@ func (b *builder) rejectLeaseStatements() {
 func (b *builder) settlement(e Event, mine []string) {
 	if release := b.l.Statements.Release; len(release) > 0 && (e == EventSnooze || e == EventDefer) {
 		mine = b.l.customSnooze(e, release)
+	}
+	if e.InPlace() && b.l.FIFO {
+		mine = b.l.inPlace(e)
 	}
 	if len(mine) == 0 {
 		mine = b.l.settlement(e)

@@ -118,6 +118,12 @@ UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND)
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `attempt` = s.settle_attempt - 1;
 
+-- retry in place :delay :cause :id :attempt :token
+UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
+
+-- snooze in place :delay :attempt :cause :cause :id :attempt :token
+UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1, `cause` = CASE WHEN `cause` LIKE CONCAT(COALESCE(CAST(? AS BINARY), ''), COALESCE(CAST('%' AS BINARY), '')) THEN `cause` ELSE ? END WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
+
 -- put off :delay :attempt :id :attempt :token
 UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 

@@ -97,6 +97,12 @@ UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) +
 -- defer many :ids :attempts :tokens :delays
 UPDATE "jobs" AS t SET "locked_until" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "attempt" = s.settle_attempt - 1 FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS timestamp with time zone[]))), unnest((SELECT CAST($4 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_token, settle_delay, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt AND t."locked_until" = s.settle_token) IS TRUE RETURNING s.settle_n - 1;
 
+-- retry in place :delay :cause :id :attempt :token
+UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($4 AS bigint) AND "locked_until" = CAST($5 AS timestamp with time zone)) IS TRUE;
+
+-- snooze in place :delay :attempt :cause :id :token
+UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1, "cause" = CASE WHEN "cause" LIKE concat(CAST($3 AS text), '%') THEN "cause" ELSE CAST($3 AS text) END WHERE "id" = CAST($4 AS bigint) AND ("attempt" = CAST($2 AS bigint) AND "locked_until" = CAST($5 AS timestamp with time zone)) IS TRUE;
+
 -- put off :delay :attempt :id :token
 UPDATE "jobs" SET "locked_until" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond', "attempt" = $2 - 1 WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($2 AS bigint) AND "locked_until" = CAST($4 AS timestamp with time zone)) IS TRUE;
 

@@ -121,7 +121,7 @@ UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 
 DELETE FROM "jobs" WHERE "id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."queue" = CAST($1 AS text) AND t."unique_key" IS NOT NULL AND t."retry_after" <= statement_timestamp() LIMIT CAST($2 AS bigint) FOR NO KEY UPDATE OF t SKIP LOCKED));
 
 -- predecessors :group :hold_group
-SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) AND "locked_until" > statement_timestamp() UNION ALL SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
+SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) AND "locked_until" > statement_timestamp() AND NOT (("cause" LIKE concat('[waiting for attempt ', "attempt", '] %')) IS TRUE) UNION ALL SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
 
 -- hold of a cancelled message :hold_for :unique :hold_group
 UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE t."unique_key" = CAST($2 AS text) AND t."queue" = CAST($3 AS text);

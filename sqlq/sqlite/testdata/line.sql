@@ -58,6 +58,12 @@ UPDATE "jobs" SET "retry_after" = ?1 + ?2, "attempt" = ?3 - 1, "locked_until" = 
 -- defer :now :delay :attempt :id :token
 UPDATE "jobs" SET "locked_until" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
 
+-- retry in place :now :delay :cause :id :attempt :token
+UPDATE "jobs" SET "locked_until" = ?1 + ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
+
+-- snooze in place :now :delay :attempt :cause :id :token
+UPDATE "jobs" SET "locked_until" = ?1 + ?2, "attempt" = ?3 - 1, "cause" = CASE WHEN "cause" LIKE coalesce(CAST(?4 AS TEXT), '') || '%' THEN "cause" ELSE ?4 END WHERE "id" = ?5 AND ("attempt" = ?3 AND "locked_until" = ?6) IS TRUE;
+
 -- put off :now :delay :attempt :id :token
 UPDATE "jobs" SET "locked_until" = ?1 + ?2, "attempt" = ?3 - 1 WHERE "id" = ?4 AND ("attempt" = ?3 AND "locked_until" = ?5) IS TRUE;
 
