@@ -11,6 +11,12 @@ import (
 
 func init() {
 	typed.Mark = func(d any, p *typed.Policy) { d.(*Delivery).work.policy.Store(p) }
+	typed.AttemptLimit = func(d any) int {
+		if s := d.(*Delivery).work.sess; s != nil {
+			return s.sub.reg.MaxAttempts
+		}
+		return 0
+	}
 }
 
 // maxOrderedHold keeps a delivery that waits in the process well below a broker's consumer timeout.

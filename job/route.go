@@ -44,7 +44,7 @@ func (r *route) run(ctx context.Context, tx any, d *settle.Delivery) settle.Outc
 		return settle.DeadLetter(fmt.Errorf("job %q: %w", r.name, settle.ErrTooManyAttempts))
 	case d.Attempt == r.maxAttempts:
 		d.Final = true // the runtime dead-letters a failure, and counts it for the breaker
-	case d.Attempt == 0, d.Final:
+	case d.Attempt == 0, d.Final, cmp.Or(typed.AttemptLimit(d), r.maxAttempts) < r.maxAttempts:
 		r.warned.Do(func() {
 			d.Logger().Warn("job type's MaxAttempts has no effect", "max_attempts", r.maxAttempts,
 				"hint", "set Options.MaxAttempts to at least this value")

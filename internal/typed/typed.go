@@ -14,3 +14,7 @@ type Policy struct {
 
 // Mark attaches p to a *settle.Delivery. Package settle sets it during initialization.
 var Mark func(delivery any, p *Policy)
+
+// AttemptLimit returns Options.MaxAttempts for a *settle.Delivery, or 0 outside a runtime. Package
+// settle sets it during initialization.
+var AttemptLimit func(delivery any) int

@@ -22,8 +22,8 @@ import (
 // commit, the messages may still be published.
 //
 // Message.To names another group of the table; empty means this queue. Message.ID becomes the row
-// id if the ID column is text, and a header otherwise. Priority is ignored if the table has no such
-// column.
+// id if the ID column is text, and a header otherwise. Priority is ignored, with one warning, if the
+// table has no such column.
 //
 // A message that the table cannot store, such as one with a Delay in a table without RetryAfter,
 // fails with a permanent error; the other messages are published. If a message without a Unique key

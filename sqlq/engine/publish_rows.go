@@ -7,6 +7,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -64,6 +65,9 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 			return v, fmt.Errorf("Message.To is %q, but the table has no Group column", m.To)
 		}
 		v.Group = m.To
+	}
+	if m.Priority != 0 && !l.Has(RolePriority) {
+		consume.WarnOfIgnoredPriority(q.db, l)
 	}
 	if m.Delay > 0 {
 		if !l.Has(RoleRetryAfter) {

@@ -92,6 +92,14 @@ func ReadSetRules(ctx context.Context, db *Database, ex driver.Execer, l *schema
 	return rules, nil
 }
 
+// WarnOfIgnoredPriority logs once per table that it stores no priorities.
+func WarnOfIgnoredPriority(db *Database, l *schema.Layout) {
+	if _, known := db.reported.LoadOrStore([2]string{l.Schema, l.Name}, true); !known {
+		panics.Logger(cmp.Or(db.Logger, slog.Default())).Warn("priority ignored: the table has no Priority column", "table", l.Ref(),
+			"hint", "set Table.Priority, and run the SQL that Diff returns")
+	}
+}
+
 // unconfirmed makes the error of an insert match [settle.ErrUnconfirmed] if it may have committed.
 func unconfirmed(err error) error {
 	if err == nil || !driver.IsUnsure(err) || errors.Is(err, settle.ErrUnconfirmed) {
