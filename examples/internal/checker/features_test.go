@@ -38,6 +38,7 @@ const (
 	brokerIDs  feature = "broker ids"
 
 	fifo         feature = "`FIFO`"
+	strictOrder  feature = "`StrictOrder`"
 	singleActive feature = "single active consumer"
 	keyShared    feature = "`KeyShared`"
 
@@ -73,7 +74,7 @@ var dimensions = [][]feature{
 	{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onClassic, onPulsar},
 	{lease, rowLock, advisoryLock, delayInProcess, waitQueue, queuePerDelay, noDelay, countedCopies},
 	{integerIDs, textIDs, brokerIDs},
-	{"", fifo, singleActive, keyShared},
+	{"", fifo, strictOrder, singleActive, keyShared},
 	{"", handleTx, inboxTx, batches},
 	{"", uniqueUntilDone, uniqueWhileWaiting, uniqueFor, debounce},
 	{noLimit, concurrencyLimit, rateLimit},
@@ -103,7 +104,7 @@ var availability = []struct {
 		inboxTx, batches, typed, lanes, severalWorkers, severalProcesses, concurrencyLimit, rateLimit, byQueue, byKey, byType, byHeader,
 	}},
 	{"queue tables", tables, []feature{
-		lease, rowLock, advisoryLock, fifo, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
+		lease, rowLock, advisoryLock, fifo, strictOrder, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
 		integerIDs, textIDs,
 	}},
 	{"RabbitMQ, Pulsar", brokers, []feature{delayInProcess, brokerIDs}},
@@ -115,14 +116,17 @@ var availability = []struct {
 var conflicts = [][]feature{
 	{rowLock, onSQLite},
 	{rowLock, fifo},
+	{rowLock, strictOrder},
 	{rowLock, claimAhead},
 	{rowLock, uniqueWhileWaiting},
 	{rowLock, debounce},
 	{rowLock, batches, lanes},
 	{advisoryLock, fifo},
+	{advisoryLock, strictOrder},
 	{advisoryLock, claimAhead},
 	{advisoryLock, severalProcesses, onSQLite},
 	{fifo, priorities},
+	{strictOrder, priorities},
 	{handleTx, claimAhead},
 	{handleTx, batches},
 	{handleTx, inboxTx},

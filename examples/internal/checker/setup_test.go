@@ -58,7 +58,7 @@ func (s setup) deadLetter() string { return s.Name + "-dead" }
 
 func (s setup) table() sqlq.Table {
 	c, t := s.Config, sqlq.Standard("jobs", s.Name)
-	t.Form, t.FIFO = sqlq.Lease{For: rowLease}, c.has(fifo)
+	t.Form, t.FIFO, t.StrictOrder = sqlq.Lease{For: rowLease}, c.has(fifo, strictOrder), c.has(strictOrder)
 	switch {
 	case c.has(rowLock):
 		t.Form = sqlq.RowLock{}
@@ -109,7 +109,7 @@ func (s setup) model() history.Model {
 		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
 		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies),
 		KeepsDrops: c.has(onQuorum), Lane: c.has(lanes),
-		Fair: c.has(lease, waitQueue, queuePerDelay) && !c.has(fifo, singleActive, lanes),
+		Fair: c.has(lease, waitQueue, queuePerDelay) && !c.has(fifo, strictOrder, singleActive, lanes),
 	}
 	switch {
 	case c.has(onQuorum):
@@ -120,6 +120,8 @@ func (s setup) model() history.Model {
 		m.CrashCost = history.CrashCostsClaimed
 	}
 	switch sequential := c.has(lanes) || !c.has(severalWorkers, batches); {
+	case c.has(strictOrder):
+		m.Order = history.StrictFIFO
 	case c.has(fifo):
 		m.Order = history.FIFO
 	case c.has(singleActive, keyShared) && sequential:

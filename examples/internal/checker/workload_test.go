@@ -329,7 +329,7 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	if uniqueKey := pick(r, "x", "y"); w.chance(3) && s.ID != w.poison {
 		scopes := map[feature]job.Option{
 			uniqueUntilDone: job.Unique(uniqueKey), uniqueWhileWaiting: job.UniqueWhileWaiting(uniqueKey),
-			uniqueFor: job.UniqueFor(uniqueKey, time.Hour), debounce: job.Debounce(uniqueKey, 20*time.Millisecond),
+			uniqueFor: job.UniqueFor(uniqueKey, time.Hour), debounce: job.DebounceUpTo(uniqueKey, 20*time.Millisecond, pick(r, 0, retryDelay)),
 		}
 		for _, f := range c {
 			if option := scopes[f]; option != nil {
