@@ -126,11 +126,11 @@ func (l *log) await(t *testing.T, bodies int) {
 // Version 3 exists only between two migrations: cfe31aa released versions 3 and 4 together.
 func TestReleasedTables_Open(t *testing.T) {
 	for _, kind := range kinds {
-		for _, version := range []int{1, 2, 4, 5} {
+		for _, version := range []int{1, 2, 4, 5, 6} {
 			for _, mode := range []string{"unchanged", "migrated"} {
 				t.Run(fmt.Sprintf("%s/v%d/%s", kind, version, mode), func(t *testing.T) {
 					t.Parallel()
-					if kind != sqltest.SQLite && (version == 2 || version == 4 || version == 5 && mode == "migrated") {
+					if kind != sqltest.SQLite && version != 1 && (version != 6 || mode == "migrated") {
 						services.TestAll(t) // make test has the oldest and the newest format on each server
 					}
 					f := load(t, kind, version)
@@ -142,6 +142,10 @@ func TestReleasedTables_Open(t *testing.T) {
 					if version >= 5 {
 						t.Run("inbox", f.testInbox)
 						t.Run("schedules", f.testSchedules)
+					}
+					if version >= 6 {
+						t.Run("typed jobs", f.testTypedJobs)
+						t.Run("control", f.testControl)
 					}
 				})
 			}

@@ -30,4 +30,5 @@ done <<'EOF'
 2 2c5473f
 4 cfe31aa unique
 5 239393a unique v5
+6 6133a07 unique v5 v6
 EOF
