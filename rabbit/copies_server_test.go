@@ -43,7 +43,7 @@ func TestCopiesKeepTheMessage(t *testing.T) {
 					case delay == nil:
 						return settle.Retry(errFault)
 					default:
-						return settle.RetryAfter(shortWait, errFault)
+						return settle.RetryAfter(time.Millisecond, errFault)
 					}
 				})
 				s.opened(1)
@@ -104,7 +104,7 @@ func TestManyWaits(t *testing.T) {
 				if seen.next(d) == 8 {
 					return settle.Ack()
 				}
-				return settle.RetryAfter(shortWait, errFault)
+				return settle.RetryAfter(time.Millisecond, errFault)
 			})
 			s.opened(1)
 			publishTo(t, rawChannel(t, url), queue, amqp.Publishing{Body: []byte("m")})
@@ -133,7 +133,7 @@ func TestWaitsAndRetriesCountTogether(t *testing.T) {
 				if seen.next(d)%2 == 0 {
 					return settle.Retry(errFault)
 				}
-				return settle.RetryAfter(shortWait, errFault)
+				return settle.RetryAfter(time.Millisecond, errFault)
 			})
 			s.opened(1)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m")})
@@ -153,7 +153,7 @@ func TestHeadOfTheWaitQueue(t *testing.T) {
 		for _, perDelay := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			queue := unique(t, url, "q")
-			remove(t, url, queue+".retry", queue+".retry.1500", queue+".retry.250")
+			remove(t, url, queue+".retry", queue+".retry.1500", queue+".retry.10")
 			var order []string // the handler's own: there is one worker
 			s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: WaitQueue{PerDelay: perDelay}}, settle.Options{Workers: 1}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				body := string(d.Body)
@@ -164,7 +164,7 @@ func TestHeadOfTheWaitQueue(t *testing.T) {
 				case body == "long":
 					return settle.RetryAfter(1500*time.Millisecond, errFault)
 				default:
-					return settle.RetryAfter(shortWait, errFault)
+					return settle.RetryAfter(10*time.Millisecond, errFault)
 				}
 			})
 			s.opened(1)
@@ -228,11 +228,11 @@ func TestDeletedTargetComesBack(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
 				queue, dead := unique(t, url, "q"), unique(t, url, "dead")
-				waiting := delay.name(queue, shortWait)
+				waiting := delay.name(queue, 10*time.Millisecond)
 				remove(t, url, waiting)
 				s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: delay}, settle.Options{DeadLetter: dead, MaxAttempts: 3}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 					if d.Attempt == 1 {
-						return settle.RetryAfter(shortWait, errFault)
+						return settle.RetryAfter(10*time.Millisecond, errFault)
 					}
 					return settle.DeadLetter(errFault)
 				})
@@ -416,7 +416,7 @@ func TestKeyStays(t *testing.T) {
 				case 1:
 					return settle.Retry(errFault)
 				case 2:
-					return settle.RetryAfter(shortWait, errFault)
+					return settle.RetryAfter(time.Millisecond, errFault)
 				default:
 					return settle.Ack()
 				}

@@ -15,9 +15,6 @@ import (
 //
 // Messages expire only at the head of a queue, so a long delay holds up shorter ones behind it.
 // PerDelay avoids that.
-//
-// Use delays of at least 250 ms. A busy RabbitMQ 4.3 server can keep a message with a much shorter
-// delay until the next message enters the wait queue.
 type WaitQueue struct {
 	// PerDelay uses one wait queue per delay, such as "orders.retry.5000" for 5 s. It requires
 	// DeclareTopology, because each queue is declared on first use. The queues stay on the server,

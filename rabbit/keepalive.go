@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"maps"
 	"time"
@@ -87,16 +88,29 @@ func outlived(d *amqp.Delivery) bool {
 	return ok && time.Since(time.UnixMilli(due)) > maxStale
 }
 
-// use takes the first message of a wait queue and gives it back. On 3.10 a message may outlive its time for ever, more often if somebody looks at it just then (measured under load): then
-// it is sent on, by the way that it would have gone. From 4.0 on that way would bring its count along.
+// use takes the first message of a wait queue and requeues it. On 3.x a message can outlive its
+// delay, and is then dead-lettered to the consumed queue. From 4.0 on that would count an attempt.
+//
+// It subscribes briefly instead of calling basic.get. If a get finds only expired messages, a quorum
+// queue removes them from its count, and does not forward them until the next message arrives.
 func (c *consumer) use(ctx context.Context, at *declarer, queue string, seen time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, openGrace)
 	defer cancel()
 	waits := false
 	err := at.do(ctx, func(ch *amqp.Channel) error {
-		d, ok, err := ch.Get(queue, false)
-		if waits = ok; ok {
-			err = d.Nack(false, at.ch.server.atLeast(4, 0) || !outlived(&d))
+		if err := ch.Qos(1, 0, false); err != nil {
+			return err
+		}
+		tag := consumerTag + ".keepalive." + rand.Text()
+		deliveries, err := ch.Consume(queue, tag, false, false, false, false, nil)
+		if err == nil {
+			err = ch.Cancel(tag, false) // the server requeues a delivery that is later than this
+		}
+		if err != nil {
+			return err
+		}
+		for d := range deliveries {
+			waits, err = true, d.Nack(false, at.ch.server.atLeast(4, 0) || !outlived(&d))
 		}
 		return err
 	})

@@ -167,7 +167,3 @@ func unused(t testing.TB) string {
 	defer l.Close()
 	return l.Addr().String()
 }
-
-// shortWait is the shortest delay for a wait queue. With a few milliseconds, a busy 4.3 server can keep
-// an expired message until the next one enters the queue.
-const shortWait = 250 * time.Millisecond

@@ -33,13 +33,9 @@ func eachCountingRule(t *testing.T, test func(t *testing.T, server services.Serv
 
 // snoozing snoozes a message the given number of times, then acknowledges it.
 func snoozing(seen *tries, times int) settle.Handler {
-	return snoozingFor(10*time.Millisecond, seen, times)
-}
-
-func snoozingFor(d time.Duration, seen *tries, times int) settle.Handler {
-	return func(_ context.Context, delivery *settle.Delivery) settle.Outcome {
-		if seen.next(delivery) <= times {
-			return settle.Snooze(d)
+	return func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		if seen.next(d) <= times {
+			return settle.Snooze(10 * time.Millisecond)
 		}
 		return settle.Ack()
 	}
@@ -89,9 +85,7 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 			"quorum, single consumer":      {quorum: true, single: true},
 		} {
 			t.Run(name, func(t *testing.T) {
-				delay := 10 * time.Millisecond
 				if _, waits := p.delay.(WaitQueue); waits {
-					delay = shortWait
 					if server == services.Rabbit310 {
 						t.Skip("3.10 may keep a message in a wait queue for three minutes; TestContractAll310 allows for that")
 					}
@@ -102,9 +96,9 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 				t.Parallel()
 				b, _ := testBroker(t, url, nil)
 				queue := newName()
-				remove(t, url, queue, queue+".dead", queue+".retry", queue+".retry.250")
+				remove(t, url, queue, queue+".dead", queue+".retry", queue+".retry.10")
 				var seen tries
-				s := serve(t, p.source(b, queue), settle.Options{MaxAttempts: 1, DeadLetter: queue + ".dead"}, snoozingFor(delay, &seen, times))
+				s := serve(t, p.source(b, queue), settle.Options{MaxAttempts: 1, DeadLetter: queue + ".dead"}, snoozing(&seen, times))
 				s.opened(1)
 				ch := rawChannel(t, url)
 				publishTo(t, ch, queue, amqp.Publishing{MessageId: "m", Headers: amqp.Table{"mine": int16(7)}})

@@ -68,7 +68,7 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 		}, settle.Retry(errFault), 3, false, newName()},
 		{"quorum, wait queue", func(q string) settle.Source {
 			return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true, Delay: WaitQueue{}}
-		}, settle.RetryAfter(shortWait, errFault), 3, false, newName()},
+		}, settle.RetryAfter(time.Millisecond, errFault), 3, false, newName()},
 	}
 	for _, c := range runs {
 		remove(t, url, c.queue, c.queue+".dead", c.queue+".retry")
@@ -107,7 +107,7 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 			}
 			i, _ := strconv.Atoi(strings.TrimPrefix(d.ID, "small "))
 			if calls[i].Add(1) == 1 {
-				return settle.RetryAfter(shortWait, errFault)
+				return settle.RetryAfter(time.Millisecond, errFault)
 			}
 			return settle.Ack()
 		})

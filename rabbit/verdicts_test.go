@@ -348,7 +348,7 @@ func TestDeadLettersAreHandledAnew(t *testing.T) {
 			// This one counts by copies and by the server both before it gives up.
 			first := serve(t, profile{quorum: true, delay: WaitQueue{}}.source(b, queue), settle.Options{MaxAttempts: 5, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if d.Attempt < 2 && string(d.Body) == "both" {
-					return settle.RetryAfter(shortWait, errFault)
+					return settle.RetryAfter(time.Millisecond, errFault)
 				}
 				if d.Attempt == 5 && string(d.Body) == "server" {
 					return settle.Drop(errFault) // the server moves it by itself
