@@ -30,7 +30,7 @@ const delayHeader = "x-delay"
 // it would be counted, routed or taken for a cycle on account of its original.
 func stale(header string) bool {
 	switch header {
-	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, settle.HeaderSnoozes:
+	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, movedHeader, settle.HeaderSnoozes:
 		return true
 	}
 	return recordsDeath(header)

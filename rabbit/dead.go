@@ -106,11 +106,24 @@ func applyDeath(l *deadletter.Letter, last Death) {
 	}
 }
 
+// movedHeader is on a dead letter that a listing has moved to the end of its queue. Its value is the
+// letter's first identity, moveMark and the number of moves.
+const movedHeader, moveMark = "x-settle-moved", "."
+
+// moves returns the two parts of movedHeader, or zero values.
+func moves(d *amqp.Delivery) (first string, n int) {
+	first, number, _ := strings.Cut(text(d.Headers[movedHeader]), moveMark)
+	n, _ = strconv.Atoi(number)
+	return first, n
+}
+
 // anew returns the copy that takes the place of a letter which the server has handed out too often. l and back are what read returned for it.
 func anew(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Publishing {
 	p := clean(d, 6)
 	maps.Copy(p.Headers, back.Headers) // with where it was first published, which x-death may have said alone
 	delete(p.Headers, settle.HeaderExpires)
+	_, n := moves(d)
+	p.Headers[movedHeader] = identity(d) + moveMark + strconv.Itoa(n+1)
 	if l.Source != "" {
 		p.Headers[settle.HeaderDeadSource] = l.Source
 	}
@@ -127,6 +140,9 @@ func anew(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Pub
 // identity names a dead letter by all that does not change while it lies there: the protocol has no name for it. Those that are
 // the same in everything have the same.
 func identity(d *amqp.Delivery) string {
+	if first, n := moves(d); n > 0 {
+		return first
+	}
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %q %q %q %d\n", d.Exchange, d.RoutingKey, d.MessageId, d.CorrelationId, d.Timestamp.Unix())
 	for _, name := range slices.Sorted(maps.Keys(d.Headers)) {

@@ -1,10 +1,13 @@
 package rabbit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"strconv"
+	"strings"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -61,6 +64,8 @@ type walk struct {
 	found   bool // the letter query.After
 	largest int  // body so far
 	alike   map[string]int
+	asked   map[string]string // the IDs in the filter, by their part before moveMark
+	moving  bool              // a letter was replaced by a copy, so every further one that stays is too
 
 	batch   []*copied // decided, and not yet published
 	under   int       // batches that are being published
@@ -111,6 +116,11 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		deadLetters: q, query: &query, visit: visit, own: own, ch: ch, ahead: limitReadAhead(ch.conn), copies: newSender(q.broker, defaultWindow),
 		found: query.After == "", alike: make(map[string]int), results: make(chan []*copied), timer: time.NewTimer(letterIdle),
 	}
+	w.asked = make(map[string]string)
+	for _, id := range append([]string{query.ID}, query.IDs...) {
+		base, _, _ := strings.Cut(id, moveMark)
+		w.asked[base] = id
+	}
 	defer w.timer.Stop()
 	defer w.ahead.waiting()
 	defer func() {
@@ -118,7 +128,7 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 			p.discard()
 		}
 	}()
-	if w.left, err = w.ready(ctx); err == nil && w.left > 0 {
+	if w.left, err = w.ready(ctx, w.do); err == nil && w.left > 0 {
 		err = w.countConsumers(ctx)
 	}
 	if err == nil && w.left > 0 {
@@ -128,17 +138,17 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	case err != nil:
 		return declareError(q.Name(), "listing its dead letters", err)
 	case !w.found:
-		return fmt.Errorf("%s: dead letter %q: %w", q.Name(), query.After, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: dead letter %q was removed, or moved because of the queue's delivery limit; start again from the first page: %w", q.Name(), query.After, deadletter.ErrNotFound)
 	}
 	return nil
 }
 
 // ready asks how many letters are there, beside those that others have in work. Of a quorum queue that does not answer it in time the server says that it
 // has none (measured on 4.3). So a none that took as long is asked for again; not for ever, as it may be the line that is slow.
-func (w *walk) ready(ctx context.Context) (int, error) {
+func (w *walk) ready(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error) (int, error) {
 	for began := time.Now(); ; {
 		asked := time.Now()
-		n, err := countReady(ctx, w.do, w.queue)
+		n, err := countReady(ctx, do, w.queue)
 		if n > 0 || err != nil || time.Since(asked) < countTime || time.Since(began) > maxIdle {
 			return n, err
 		}
@@ -283,11 +293,11 @@ func (w *walk) giveBack(ctx context.Context) error {
 		patience = letterIdle
 	}
 	patience += time.Duration(back) * letterBack
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer+patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer+maxIdle+patience)
 	defer cancel()
 	at := w.broker.declarer(w.own)
 	defer at.close()
-	others, err := at.messages(ctx, w.queue)
+	others, err := w.ready(ctx, at.do)
 	if err != nil || back == 0 {
 		return err
 	}
@@ -410,7 +420,7 @@ func (w *walk) next(ctx context.Context) *amqp.Delivery {
 			} else if w.pending == nil && !w.ending {
 				counted = time.Now()
 				w.ask(func() (a answer) {
-					a.ready, a.err = w.ready(ctx)
+					a.ready, a.err = w.ready(ctx, w.do)
 					return a
 				})
 			}
@@ -430,10 +440,16 @@ func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
 	if w.alike[l.ID]++; w.alike[l.ID] > 1 {
 		l.ID = fmt.Sprintf("%s-%d", l.ID, w.alike[l.ID])
 	}
+	// A move changes the ID, which invalidates cursors. A filter still finds the letter by an old ID.
+	asked, current := w.asked[l.ID], l.ID
+	if _, n := moves(d); n > 0 {
+		current += moveMark + strconv.Itoa(n)
+	}
+	l.ID = cmp.Or(asked, current)
 	action := deadletter.ActionKeep
 	switch {
 	case !w.found:
-		w.found = l.ID == w.query.After
+		w.found = current == w.query.After
 	case w.query.Match(l):
 		w.shown++
 		action = w.visit(l)
@@ -476,8 +492,11 @@ func (w *walk) gone(l *deadletter.Letter, tag uint64) {
 }
 
 // stays sees to it that a letter is still there after the walk: it goes back with the others or, if the server would drop it then, a copy takes its place.
+//
+// A copy goes to the end of the queue, so paging would skip or repeat letters. All letters after it
+// are therefore moved too. They include every letter that was listed before, and so every cursor.
 func (w *walk) stays(ctx context.Context, d *amqp.Delivery) {
-	if !w.worn(ctx, d) {
+	if w.moving = w.moving || w.worn(ctx, d); !w.moving {
 		w.kept++
 		return
 	}

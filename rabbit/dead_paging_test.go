@@ -1,0 +1,134 @@
+package rabbit
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"testing"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/services"
+)
+
+// limitedDeadQueue returns a dead-letter queue whose delivery limit makes listings move its
+// messages, and their message IDs.
+func limitedDeadQueue(t *testing.T, limit, n int) (deadletter.Queue, []string) {
+	url := services.URL(t, services.Rabbit40)
+	b, _ := testBroker(t, url, nil)
+	dead, ch := rawDeadQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(limit)})
+	var ids []string
+	var msgs []amqp.Publishing
+	for i := range n {
+		ids = append(ids, strconv.Itoa(i))
+		msgs = append(msgs, amqp.Publishing{MessageId: ids[i], DeliveryMode: amqp.Persistent})
+	}
+	publishTo(t, ch, dead, msgs...)
+	eventually(t, func() bool { return ready(t, ch, dead) == n }, "the dead letters have arrived")
+	return b.DeadLetters(dead), ids
+}
+
+func TestDeadLetters_PagingIsCompleteOrReportsMovedCursor(t *testing.T) {
+	t.Parallel()
+	for name, newest := range map[string]bool{"oldest first": false, "newest first": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			q, want := limitedDeadQueue(t, 8, 7)
+			var complete, reported int
+			for range 8 {
+				var got []string
+				query := deadletter.Query{Limit: 3, Newest: newest}
+				var err error
+				for more := true; more && len(got) <= len(want); more = query.After != "" {
+					var page []*deadletter.Letter
+					page, query.After, err = deadletter.List(within(t), q, query)
+					for _, l := range page {
+						got = append(got, l.Message.ID)
+					}
+				}
+				if errors.Is(err, deadletter.ErrNotFound) {
+					reported++
+					continue
+				}
+				require.NoError(t, err)
+				slices.Sort(got)
+				require.Equal(t, want, got)
+				complete++
+			}
+			assert.Positive(t, complete)
+			assert.Positive(t, reported)
+		})
+	}
+}
+
+func TestDeadLetters_IDSelectsMovedLetter(t *testing.T) {
+	t.Parallel()
+	q, _ := limitedDeadQueue(t, 2, 2)
+	listed, _, err := deadletter.List(within(t), q, deadletter.Query{})
+	require.NoError(t, err)
+	require.Len(t, listed, 2)
+	for range 5 {
+		l, err := deadletter.Get(within(t), q, listed[1].ID)
+		require.NoError(t, err)
+		assert.Equal(t, listed[1].Message, l.Message)
+	}
+	result, err := deadletter.Delete(within(t), q, deadletter.Filter{IDs: []string{listed[1].ID}}, deadletter.Options{})
+	require.NoError(t, err)
+	assert.Equal(t, 1, result.Done)
+}
+
+// busyCount alters one queue.declare-ok as a busy quorum queue does: it is late, and its count is 0.
+type busyCount struct {
+	net.Conn
+	armed *atomic.Bool
+	queue string
+}
+
+func (c busyCount) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	declareOK := append([]byte{0, 50, 0, 11, byte(len(c.queue))}, c.queue...)
+	if _, count, found := bytes.Cut(p[:n], declareOK); found && len(count) >= 4 && c.armed.Swap(false) {
+		clear(count[:4])
+		ctxtime.Sleep(context.Background(), countTime)
+	}
+	return n, err
+}
+
+func TestDeadLetters_ListWaitsForRequeueAfterFalseCount(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	_, _, dead := deadQueue(t, url, Quorum, 6)
+	var armed atomic.Bool
+	b, _ := testBroker(t, url, func(c *Config) {
+		c.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, network, address)
+			return busyCount{conn, &armed, dead}, err
+		}
+	})
+	stallRequeue(t, dead)
+	var looked atomic.Int32
+	err := b.DeadLetters(dead).Walk(within(t), deadletter.Query{Limit: 2}, func(*deadletter.Letter) deadletter.Action {
+		armed.Store(looked.Add(1) == 2)
+		return deadletter.ActionKeep
+	})
+	require.NoError(t, err)
+	assert.False(t, armed.Load())
+	assert.Equal(t, 6, ready(t, rawChannel(t, url), dead))
+}
+
+// stallRequeue stalls a quorum queue's process once, for 1.5 s, when a nack arrives.
+func stallRequeue(t *testing.T, queue string) {
+	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+queue+`">>)),
+		{Name, _} = amqqueue:get_pid(Q),
+		sys:install(Name, {fun(State, Event, _) ->
+			case string:find(io_lib:format("~w", [Event]), "{return,") of nomatch -> State; _ -> timer:sleep(1500), done end
+		end, waiting}).`)
+}
