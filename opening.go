@@ -54,7 +54,9 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 		} else {
 			sub.comes(StateLost, nil, err)
 		}
-		ctxtime.Sleep(ctx, sub.notOpened(err, failures, starting))
+		if !errors.Is(ctx.Err(), context.Canceled) { // after a stop there is no next try to announce
+			ctxtime.Sleep(ctx, sub.notOpened(err, failures, starting))
+		}
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("opening: %w", err)
 		}
