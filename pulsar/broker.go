@@ -38,7 +38,8 @@ type Config struct {
 	// Token is the authentication token. Set at most one of Token, TokenSource and Authentication.
 	Token string
 	// TokenSource returns the token for each new connection, and again whenever the broker asks for
-	// a refresh. Use it to rotate credentials. It must be safe for concurrent use.
+	// a refresh. Use it to rotate credentials. It must be safe for concurrent use. A call that
+	// outlasts ConnectTimeout is abandoned, and counts as an error.
 	TokenSource func() (string, error)
 	// Authentication is any other authentication provider of the client library, such as OAuth 2 or
 	// a TLS client certificate.
@@ -115,8 +116,11 @@ func New(config Config) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{
-		config: config, hosts: hosts, provider: &credentials{Provider: provider}, logger: config.Logger, first: anyHost(hosts), links: make([]*link, len(hosts)),
+		config: config, hosts: hosts, provider: &credentials{Provider: provider, setting: "Config.Authentication", timeout: config.ConnectTimeout}, logger: config.Logger, first: anyHost(hosts), links: make([]*link, len(hosts)),
 		sessions: make(map[*consumer]struct{}), senders: make(map[string]*sender), pubs: make(map[*Publisher]struct{}),
+	}
+	if config.TokenSource != nil {
+		b.provider.setting = "Config.TokenSource"
 	}
 	if secure {
 		b.tls = b.tlsConfig()
@@ -187,13 +191,7 @@ func (config *Config) auth() (auth.Provider, error) {
 	case config.Token != "":
 		return auth.NewAuthenticationToken(config.Token), nil
 	case config.TokenSource != nil:
-		return auth.NewAuthenticationTokenFromSupplier(func() (token string, err error) {
-			err = panics.Call("Config.TokenSource", func() (err error) {
-				token, err = config.TokenSource()
-				return err
-			})
-			return token, err
-		}), nil
+		return auth.NewAuthenticationTokenFromSupplier(config.TokenSource), nil
 	case config.Authentication == nil:
 		return auth.NewAuthDisabled(), nil
 	}

@@ -2,36 +2,59 @@ package pulsar
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar/auth"
+
+	"github.com/settlemq/settle/internal/panics"
 )
 
 // credentials is the authentication provider that all clients of a Broker share.
 type credentials struct {
 	auth.Provider
+	setting string // the field of Config that supplies the provider
+	timeout time.Duration
+
 	once sync.Once
 	err  error
 	last atomic.Pointer[string] // the secret that was last sent to a broker
 }
 
+// load runs a callback that loads credentials, and abandons it after the timeout. The client library
+// passes no context, and would wait indefinitely.
+func load[T any](setting string, timeout time.Duration, call func() (T, error)) (T, error) {
+	ctx, cancel := context.WithTimeoutCause(context.Background(), timeout, fmt.Errorf("ConnectTimeout of %v exceeded", timeout))
+	defer cancel()
+	return panics.Await(ctx, setting, call)
+}
+
 // Init initializes the provider for the first client only. A later failure would be an outage, not
 // a configuration error.
 func (c *credentials) Init() error {
-	c.once.Do(func() { c.err = c.Provider.Init() })
+	c.once.Do(func() {
+		_, c.err = load(c.setting, c.timeout, func() (any, error) { return nil, c.Provider.Init() })
+	})
 	return c.err
 }
 
 // GetData returns the secret for a handshake and remembers it for redact.
 func (c *credentials) GetData() ([]byte, error) {
-	data, err := c.Provider.GetData()
+	data, err := load(c.setting, c.timeout, c.Provider.GetData)
 	if err == nil {
 		c.last.Store(new(strings.TrimSpace(string(data))))
 	}
 	return data, err
+}
+
+// GetTLSCertificate returns the provider's client certificate, or nil.
+func (c *credentials) GetTLSCertificate() (*tls.Certificate, error) {
+	return load(c.setting, c.timeout, c.Provider.GetTLSCertificate)
 }
 
 // minSecret is the length from which a secret is redacted. A shorter one would match ordinary words.
@@ -65,7 +88,11 @@ func (b *Broker) tlsConfig() *tls.Config {
 	if config == nil {
 		config = new(tls.Config)
 	}
-	if len(config.Certificates) == 0 && config.GetClientCertificate == nil {
+	if get := config.GetClientCertificate; get != nil {
+		config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return load("Config.TLS.GetClientCertificate", b.config.ConnectTimeout, func() (*tls.Certificate, error) { return get(request) })
+		}
+	} else if len(config.Certificates) == 0 {
 		config.GetClientCertificate = b.provider.certificate
 	}
 	return config

@@ -38,7 +38,8 @@ type Config struct {
 	// called before each connection attempt, and again before a token expires (see
 	// [Credentials].Expires), so passwords and tokens can rotate without a restart. An error fails
 	// the attempt, which is retried with backoff, and is logged: keep secrets out of it. The
-	// function may be called concurrently and must return when ctx ends.
+	// function may be called concurrently. A call that outlasts ctx is abandoned, and counts as an
+	// error.
 	Credentials func(ctx context.Context) (Credentials, error)
 	// Name labels the connections in the server's management tools. It defaults to the program
 	// name.

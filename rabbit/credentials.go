@@ -44,11 +44,12 @@ func (b *Broker) credentials(ctx context.Context, n *node) (login Credentials, e
 	if b.config.Credentials == nil {
 		return Credentials{Username: n.uri.Username, Password: n.uri.Password}, nil
 	}
-	err = panics.Call("Config.Credentials", func() (err error) {
-		if login, err = b.config.Credentials(ctx); err != nil {
-			return fmt.Errorf("Config.Credentials failed: %w", err)
+	login, err = panics.Await(ctx, "Config.Credentials", func() (Credentials, error) {
+		login, err := b.config.Credentials(ctx)
+		if err != nil {
+			err = fmt.Errorf("Config.Credentials failed: %w", err)
 		}
-		return nil
+		return login, err
 	})
 	login.Username = cmp.Or(login.Username, n.uri.Username)
 	return login, err

@@ -42,23 +42,26 @@ func (b *Broker) dialNode(ctx context.Context, n *node, name string) (d dialed, 
 			return dialed{}, err
 		}
 	}
-	var socket net.Conn
-	err = panics.Call("Config.Dial", func() (err error) {
-		socket, err = b.config.Dial(ctx, "tcp", n.addr)
-		return err
+	var stop func() bool
+	d.raw, err = panics.Await(ctx, "Config.Dial", func() (*bufferedConn, error) {
+		socket, err := b.config.Dial(ctx, "tcp", n.addr)
+		if err != nil {
+			return nil, err
+		}
+		// Closing the socket ends the AMQP handshake, which takes no context. It also cleans up
+		// after an abandoned Dial.
+		raw := newBufferedConn(socket)
+		stop = context.AfterFunc(ctx, func() { raw.Close() })
+		return raw, nil
 	})
 	if err == nil {
-		raw := newBufferedConn(socket)
-		// The AMQP handshake takes no context: closing the socket ends it.
-		stop := context.AfterFunc(ctx, func() { raw.Close() })
-		d.raw = raw
-		d.client, err = handshake(ctx, raw, secure, n.amqpConfig(name, d.login))
+		d.client, err = handshake(ctx, d.raw, secure, n.amqpConfig(name, d.login))
 		if stop() && err == nil {
 			return d, nil
 		}
-		raw.Close()
+		d.raw.Close()
 	}
-	if ctx.Err() != nil {
+	if ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
 		err = context.Cause(ctx)
 	}
 	return dialed{}, b.dialError(n, d.login.Username, err)

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
 )
 
 // tlsConfig returns the TLS settings for one dial. The files that the URL names are read each
@@ -61,7 +62,8 @@ type tlsConn struct {
 
 func startTLS(ctx context.Context, socket net.Conn, config *tls.Config) (*tlsConn, error) {
 	c := &tlsConn{Conn: tls.Client(socket, config)}
-	return c, c.HandshakeContext(ctx)
+	// The handshake waits for callbacks such as GetClientCertificate even after ctx has ended.
+	return panics.Await(ctx, "the TLS handshake", func() (*tlsConn, error) { return c, c.HandshakeContext(ctx) })
 }
 
 func (c *tlsConn) Read(p []byte) (int, error) {

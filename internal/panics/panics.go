@@ -48,6 +48,25 @@ func Call(name string, call func() error) (err error) {
 	return call()
 }
 
+// Await is like Call for a callback that may ignore ctx. When ctx ends, Await abandons the callback
+// in its goroutine and returns an error.
+func Await[T any](ctx context.Context, name string, call func() (T, error)) (T, error) {
+	var result, zero T
+	done := make(chan error, 1)
+	go func() {
+		done <- Call(name, func() (err error) {
+			result, err = call()
+			return err
+		})
+	}()
+	select {
+	case err := <-done:
+		return result, err
+	case <-ctx.Done():
+		return zero, fmt.Errorf("%s did not return: %w", name, context.Cause(ctx))
+	}
+}
+
 // place returns the line that panicked. It is called by what is deferred.
 func place() string {
 	calls := make([]uintptr, 16)
