@@ -21,7 +21,8 @@ import (
 func Retention(t *testing.T, db *engine.Database) {
 	for name, test := range map[string]func(*testing.T, *engine.Database){
 		"old rows only": purgesOldRows, "dead-letter table": purgesDeadTable, "many processes": purgesConcurrently,
-		"protected row": skipsProtectedRow, "health": reportsHealth, "configuration": rejectsRetention,
+		"protected row": skipsProtectedRow, "kept rows": continuesPastKeptRows,
+		"health": reportsHealth, "configuration": rejectsRetention,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, db) })
 	}

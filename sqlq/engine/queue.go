@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -199,7 +200,8 @@ func (q *Queue) Len(ctx context.Context) (int, error) {
 const purgeRows = 500
 
 // Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction,
-// and returns their number. The table must have a ProcessedAt column.
+// and returns their number. The table must have a ProcessedAt column. If a foreign key or trigger
+// protects some rows, Purge deletes the others and returns an error.
 func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
 	switch {
 	case q.invalid != nil:
@@ -209,29 +211,16 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case olderThan < 0:
 		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
-	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
+	p, err := q.processedPurge(ctx, olderThan)
 	if err != nil {
 		return 0, err
 	}
-	st, err := schema.CompileStatement(q.db.Dialect, q.db.Dialect.Purge(l))
-	if err != nil {
-		return 0, err
-	}
-	var all int64
-	for {
-		var n int64
-		err := q.call(ctx, "purging processed rows", func() error {
-			return q.db.Transact(ctx, q.db.DB, func(ex Execer) (err error) {
-				vs := schema.Values{Group: q.table.GroupValue, Limit: purgeRows, Before: schema.Micros(olderThan), Now: time.Now().UnixMicro()}
-				n, err = st.Exec(consume.StatementContext(ctx, q.db), ex, &vs)
-				return err
-			})
-		})
-		all += n
-		if err != nil || n < purgeRows {
-			return all, err
-		}
-	}
+	var deleted int64
+	err = q.call(ctx, "purging processed rows", func() (err error) {
+		deleted, err = p.run(ctx)
+		return cmp.Or(err, p.rejection)
+	})
+	return deleted, err
 }
 
 // consumable returns the consumer's view of the queue.

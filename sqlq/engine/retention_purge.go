@@ -3,11 +3,13 @@ package engine
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -19,14 +21,23 @@ import (
 
 const (
 	purgeTimeout = 30 * time.Second // for one query or transaction
-	maxSkipped   = 2 * purgeRows    // a purge ends after this many rows that it could not delete
+	maxRejected  = 2 * purgeRows    // a purge fails after this many rejections, which cost a transaction each
 )
+
+// errDeleteSkipped reports a deletion that left rows behind without an error.
+var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that skips the deletion"}
 
 // lockSkipper is a dialect with row locks.
 type lockSkipper interface {
 	// DeleteUnlocked returns a statement that deletes the rows t in the list :among that meet a
 	// condition. It skips locked rows, and locks no others.
 	DeleteUnlocked(l *Layout, condition string) string
+}
+
+// unlockedSelector is a lockSkipper whose triggers can skip a deletion without an error.
+type unlockedSelector interface {
+	// SelectUnlocked returns a query that locks the rows that DeleteUnlocked would delete.
+	SelectUnlocked(l *Layout, condition string) string
 }
 
 // purge is one pass over the rows of one kind.
@@ -42,7 +53,8 @@ type purge struct {
 	own    string        // the group of the queue whose dead letters these are
 	ranges []indexRange  // together they contain all such rows
 
-	rejection error // why the database has rejected the deletion of a row, or nil
+	rejection error // why the database has rejected or skipped the deletion of a row, or nil
+	rejected  int
 }
 
 // processedPurge returns the purge of the queue's processed rows.
@@ -125,22 +137,23 @@ func (p *purge) args(more Args) Args {
 // took, so that a backlog does not crowd out other writers.
 func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 	for _, r := range p.ranges {
-		for skipped := 0; ; {
+		for at := (purgeCursor{}); ; {
 			began := time.Now()
-			ids, err := p.find(ctx, r, skipped)
+			ids, last, err := p.find(ctx, r, at)
 			if err != nil {
 				return deleted, err
 			}
 			n, err := p.deleteEach(ctx, ids)
-			deleted, skipped = deleted+n, skipped+len(ids)-int(n)
-			if err == nil && skipped >= maxSkipped {
-				err = p.rejection // without one, other processes have deleted or locked the rows
-			}
-			if err != nil {
+			if deleted += n; err != nil {
 				return deleted, err
 			}
-			if len(ids) < purgeRows || skipped >= maxSkipped {
+			if len(ids) < purgeRows {
 				break
+			}
+			if left := len(ids) - int(n); reflect.DeepEqual(last, at.time) {
+				at.skip += left
+			} else if left > 0 {
+				at = purgeCursor{time: last}
 			}
 			if !ctxtime.Sleep(ctx, time.Since(began)) {
 				return deleted, context.Cause(ctx)
@@ -150,25 +163,35 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 	return deleted, nil
 }
 
-// find returns the ids of the oldest rows in a range, after the first skip.
-func (p *purge) find(ctx context.Context, r indexRange, skip int) (ids []any, err error) {
-	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s%s ORDER BY t.%s", p.l.Out(RoleID, "t"), p.from, p.where, r.where, p.l.Q(p.time))
-	query, args, err := Bind(p.db.Dialect, p.db.Dialect.First(text, skip+purgeRows), p.args(Args{"level": r.level}))
+// purgeCursor is a position after the rows that a purge could not delete.
+type purgeCursor struct {
+	time any // in the form of a LockedUntil column; nil is the beginning
+	skip int // rows that remain at this time
+}
+
+// find returns the ids of the oldest rows in a range from a position on, and the time of the last.
+func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []any, last any, err error) {
+	d, column, ref := p.db.Dialect, p.l.Column(p.time), "t."+p.l.Q(p.time)
+	if at.time != nil {
+		r.where += fmt.Sprintf(" AND %s >= %s", ref, d.In(RoleLockedUntil, column, ":from"))
+	}
+	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s%s ORDER BY %s", p.l.Out(RoleID, "t"), d.Out(RoleLockedUntil, column, ref), p.from, p.where, r.where, ref)
+	query, args, err := Bind(d, d.First(text, at.skip+purgeRows), p.args(Args{"level": r.level, "from": at.time}))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	st := Step{SQL: query, Args: args, Rows: func(rows Rows) (err error) {
 		for err == nil && rows.Next() {
 			var id any
-			err = rows.Scan(&id)
+			err = rows.Scan(&id, &last)
 			ids = append(ids, id)
 		}
 		return err
 	}}
 	err = Sequence(consume.StatementContext(ctx, p.db), p.db.DB, []Step{st})
-	return ids[min(skip, len(ids)):], err
+	return ids[min(at.skip, len(ids)):], last, err
 }
 
 // deleteEach deletes rows, except those that a constraint or trigger protects, and those whose
@@ -190,6 +213,9 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 		case failed == nil:
 		case p.db.Refuses(failed):
 			p.rejection = failed
+			if p.rejected++; p.rejected >= maxRejected {
+				err = failed
+			}
 		default:
 			err = failed
 		}
@@ -200,18 +226,34 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 // delete deletes the rows that still qualify, in one transaction.
 func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 	l, condition := p.l, "("+p.where+") IS TRUE" // which no index serves, so the rows are found by id
-	text := fmt.Sprintf("DELETE FROM %s AS t WHERE %s AND %s", l.Ref(), l.Among("t"), condition)
+	rows := fmt.Sprintf("FROM %s AS t WHERE %s AND %s", l.Ref(), l.Among("t"), condition)
+	texts := []string{"SELECT 1 " + rows, "DELETE " + rows} // the query counts the rows that should go
 	if d, ok := p.db.Dialect.(lockSkipper); ok {
-		text = d.DeleteUnlocked(l, condition)
+		texts = []string{d.DeleteUnlocked(l, condition)}
+		if d, ok := d.(unlockedSelector); ok {
+			texts = slices.Insert(texts, 0, d.SelectUnlocked(l, condition))
+		}
 	}
-	query, args, err := Bind(p.db.Dialect, text, p.args(Args{"among": p.db.Dialect.List(ids)}))
-	if err != nil {
-		return 0, err
+	steps, args := make([]Step, len(texts)), p.args(Args{"among": p.db.Dialect.List(ids)})
+	for i, text := range texts {
+		steps[i].ByID = true
+		if steps[i].SQL, steps[i].Args, err = Bind(p.db.Dialect, text, args); err != nil {
+			return 0, err
+		}
 	}
+	var due int64
+	if len(steps) > 1 {
+		steps[0].Rows = func(rows Rows) error {
+			for due = 0; rows.Next(); due++ {
+			}
+			return nil
+		}
+	}
+	steps[len(steps)-1].Touched = func(rows int64) { n = rows }
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	err = p.db.Batch(ctx, p.db.DB, func() []Step {
-		return []Step{{SQL: query, Args: args, ByID: true, Touched: func(rows int64) { n = rows }}}
-	})
+	if err = p.db.Batch(ctx, p.db.DB, func() []Step { return steps }); err == nil && n < due {
+		p.rejection = errDeleteSkipped
+	}
 	return n, err
 }

@@ -1,6 +1,7 @@
 package inbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -34,7 +36,7 @@ func (b *Box[T]) purgeSome(ctx context.Context, t *table) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgePatience)
 	defer cancel()
-	_, err := b.purge(ctx, t, b.o.Keep)
+	_, _, err := b.purge(ctx, t, b.o.Keep, nil)
 	b.purgeFailed(err)
 }
 
@@ -49,9 +51,11 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	var n int64
 	t, err := b.open(first)
 	if err == nil {
-		n, err = b.purge(first, t, b.o.Keep)
+		n, _, err = b.purge(first, t, b.o.Keep, nil)
 	}
-	b.purgeFailed(err)
+	if ctx.Err() == nil {
+		b.purgeFailed(err)
+	}
 
 	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
 	var loop sync.WaitGroup
@@ -84,7 +88,8 @@ func (b *Box[T]) purgeFailed(err error) {
 }
 
 // Purge deletes this consumer's ids that are older than olderThan, about 500 per transaction, and
-// returns their number. A message that is redelivered afterwards is handled again.
+// returns their number. A message that is redelivered afterwards is handled again. If a trigger
+// protects some ids, Purge continues with later ones and returns an error.
 func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64, err error) {
 	t, err := b.open(ctx)
 	if err != nil {
@@ -93,42 +98,67 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 	if olderThan < 0 {
 		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the ids to delete")
 	}
-	for {
-		n, err := b.purge(ctx, t, olderThan)
-		if all += n; err != nil || n == 0 {
-			return all, b.explain("deleting old ids", err)
+	var kept error
+	for until := any(nil); ; {
+		var n int64
+		n, until, err = b.purge(ctx, t, olderThan, until)
+		all += n
+		if until != nil && err != nil && b.db.Refuses(err) {
+			kept = err
+		} else if until == nil || err != nil {
+			return all, b.explain("deleting old ids", cmp.Or(err, kept))
 		}
 	}
 }
 
-// purge deletes the oldest marks. It finds up to which time, and deletes up to that: an index serves both, and no list of ids is sent.
-func (b *Box[T]) purge(ctx context.Context, t *table, olderThan time.Duration) (n int64, err error) {
+// errDeleteSkipped reports a deletion that left marks behind without an error.
+var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that skips the deletion"}
+
+// purge deletes the oldest marks that are later than after, which may be nil. It finds the time of
+// the last one, deletes up to that time and returns it. An index serves both, and no list of ids is
+// sent. The time is nil if there are no such marks.
+func (b *Box[T]) purge(ctx context.Context, t *table, olderThan time.Duration, after any) (n int64, until any, err error) {
 	d, at := b.db.Dialect, t.Column(engine.RoleCreatedAt)
 	column, mine := t.Q(engine.RoleCreatedAt), t.Q(engine.RoleGroup)+" = "+t.In(engine.RoleGroup, ":consumer")
-	args := engine.Args{"consumer": b.o.Consumer, "now": nowMicros(), "ago": -olderThan.Microseconds()}
+	if after != nil {
+		mine += " AND " + column + " > " + d.In(engine.RoleLockedUntil, at, ":after")
+	}
+	args := engine.Args{"consumer": b.o.Consumer, "now": nowMicros(), "ago": -olderThan.Microseconds(), "after": after}
 	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %s < %s ORDER BY %s", column, t.Ref(), mine, column, d.Later(at, ":ago"), column), purgeRows)
-	text, values, err := engine.Bind(d, fmt.Sprintf("SELECT %s FROM (%s) AS t", d.Out(engine.RoleLockedUntil, at, "max(a)"), old), args)
-	if err != nil {
-		return 0, err
-	}
-	rows, err := b.db.DB.Query(ctx, text, values...)
-	if err != nil {
-		return 0, err
-	}
-	var until any
-	if rows.Next() {
-		err = rows.Scan(&until)
-	}
-	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil || until == nil {
-		return 0, err
+	var found, left int64
+	err = b.queryRow(ctx, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(engine.RoleLockedUntil, at, "max(a)"), old), args, &until, &found)
+	if err != nil || until == nil {
+		return 0, nil, err
 	}
 	args["until"] = until
-	text, values, err = engine.Bind(d, fmt.Sprintf("DELETE FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(engine.RoleLockedUntil, at, ":until")), args)
+	marks := fmt.Sprintf("FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(engine.RoleLockedUntil, at, ":until"))
+	text, values, err := engine.Bind(d, "DELETE "+marks, args)
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
 	err = b.db.Batch(ctx, b.db.DB, func() []engine.Step {
 		return []engine.Step{{SQL: text, Args: values, Touched: func(touched int64) { n = touched }}}
 	})
-	return n, err
+	if err == nil && n < found { // another process may have deleted the rest
+		if err = b.queryRow(ctx, "SELECT count(*) "+marks, args, &left); left > 0 {
+			err = errDeleteSkipped
+		}
+	}
+	return n, until, err
+}
+
+// queryRow scans the only row of a query.
+func (b *Box[T]) queryRow(ctx context.Context, query string, args engine.Args, into ...any) error {
+	text, values, err := engine.Bind(b.db.Dialect, query, args)
+	if err != nil {
+		return err
+	}
+	rows, err := b.db.DB.Query(ctx, text, values...)
+	if err != nil {
+		return err
+	}
+	if rows.Next() {
+		err = rows.Scan(into...)
+	}
+	return errors.Join(err, rows.Err(), rows.Close())
 }

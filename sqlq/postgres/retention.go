@@ -15,7 +15,11 @@ func (q Queue) Retention(r sqlq.Retention) settle.Service {
 }
 
 // DeleteUnlocked deletes the rows in :among that meet a condition and are not locked.
-func (dialect) DeleteUnlocked(l *engine.Layout, condition string) string {
-	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(SELECT t.%[2]s FROM %[1]s AS t WHERE %[3]s AND %[4]s FOR UPDATE SKIP LOCKED))",
-		l.Ref(), l.Q(engine.RoleID), l.Among("t"), condition)
+func (d dialect) DeleteUnlocked(l *engine.Layout, condition string) string {
+	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(%s))", l.Ref(), l.Q(engine.RoleID), d.SelectUnlocked(l, condition))
+}
+
+// SelectUnlocked locks the rows that DeleteUnlocked deletes, and selects their ids.
+func (dialect) SelectUnlocked(l *engine.Layout, condition string) string {
+	return fmt.Sprintf("SELECT t.%s FROM %s AS t WHERE %s AND %s FOR UPDATE SKIP LOCKED", l.Q(engine.RoleID), l.Ref(), l.Among("t"), condition)
 }

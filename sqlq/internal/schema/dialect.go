@@ -79,7 +79,7 @@ type Dialect interface {
 	// Expire returns a statement that deletes up to :limit expired rows of :hold_group.
 	Expire(l *Layout) string
 	// Purge returns a statement that deletes up to :limit rows processed more than :before
-	// microseconds ago.
+	// microseconds ago. The engine no longer uses it.
 	Purge(l *Layout) string
 
 	// Found returns the columns of a table, or none if it does not exist.
