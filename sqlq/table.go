@@ -9,6 +9,9 @@ type Table struct {
 	Schema string
 	// Name is the name of the table.
 	Name string
+	// ControlName replaces Schema and Name in the names of shared pauses and limits, which become
+	// "ControlName/GroupValue". Set it if a table of another pool or tenant has the same names.
+	ControlName string
 
 	// ID is the primary key or a unique column.
 	ID string
