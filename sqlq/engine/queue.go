@@ -225,6 +225,9 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 
 // consumable returns the consumer's view of the queue.
 func (q *Queue) consumable() *consume.Queue {
+	if q.db.SessionsVary {
+		q = &Queue{db: q.db, table: consume.PinTable(q.db, q.table.Table), name: q.name, key: q.key, invalid: q.invalid, related: q.related}
+	}
 	return &consume.Queue{DB: q.db, Table: q.table, Name: q.name, Key: q.key, Related: q.related, Requests: pendingRequests{q}}
 }
 

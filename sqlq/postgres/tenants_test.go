@@ -88,3 +88,31 @@ func TestTenantPool_EachCallFindsItsOwnTable(t *testing.T) {
 		}
 	}
 }
+
+// A consumer's background work has no context values, and must stay with the table that it opened.
+func TestTenantPool_ConsumerStaysWithItsTable(t *testing.T) {
+	t.Parallel()
+	db, tenants := tenantPool(t)
+	for schema, ctx := range tenants {
+		table := sqlq.Standard("jobs", "main")
+		table.Form = sqlq.RowLock{}
+		q := db.Queue(table)
+		require.NoError(t, q.CreateTable(ctx))
+		got, err := q.Enqueue(ctx, settle.Message{Key: schema})
+		require.NoError(t, err)
+		running, stop := context.WithCancel(ctx)
+		rt := &settle.Runtime{Logger: sqltest.Quiet}
+		cancelled := make(chan error, 1)
+		rt.Handle(q, func(handling context.Context, d *settle.Delivery) settle.Outcome {
+			assert.Equal(t, schema, d.Key)
+			go func() {
+				defer stop()
+				cancelled <- q.Cancel(ctx, got[0].ID) // leaves a request in the table
+			}()
+			<-handling.Done()
+			return settle.Retry(context.Cause(handling))
+		}, settle.Options{})
+		require.NoError(t, rt.Run(running))
+		assert.NoError(t, <-cancelled)
+	}
+}

@@ -196,7 +196,7 @@ type attemptKey struct {
 const maxUncounted = 10_000
 
 func attemptKeyOf(r *row) attemptKey {
-	return attemptKey{r.sess.queue.Key, schema.MapKey(r.id), r.attempt}
+	return attemptKey{r.sess.queue.rowKey, schema.MapKey(r.id), r.attempt}
 }
 
 // add records that an attempt of the row was lost.

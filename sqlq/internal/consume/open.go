@@ -20,6 +20,8 @@ type Queue struct {
 	Key      schema.QueueKey  // identifies the queue in wake-ups and locks
 	Related  []*schema.Layout // other tables whose statistics the consumer keeps fresh
 	Requests cancelRequests
+
+	rowKey schema.QueueKey // Key with the schema that Open found; tenants' tables have the same row ids
 }
 
 // TxOptions describes how handlers get their transactions.
@@ -32,11 +34,11 @@ type TxOptions struct {
 // a session is open, and a hidden row must not be mistaken for one that was cancelled or taken.
 func (q *Queue) hidesRows(ctx context.Context) (reason, fix string, err error) {
 	ctx = StatementContext(ctx, q.DB)
-	schema, err := q.DB.SchemaOf(ctx, q.DB.DB, q.Table.Schema, q.Table.Name)
-	if err != nil {
+	t := q.Table
+	if err := schema.Rebind(ctx, &t, q.DB.DB, t.Name); err != nil {
 		return "", "", err
 	}
-	return q.DB.Dialect.Hides(ctx, q.DB.DB, schema, q.Table.Name)
+	return q.DB.Dialect.Hides(ctx, q.DB.DB, t.Place(), t.Name)
 }
 
 // Open opens a consumer. tx describes the handlers' transactions, if they have any.
@@ -64,6 +66,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if err != nil {
 		return nil, err
 	}
+	q.rowKey = q.Key
+	q.rowKey.Schema, _ = q.DB.Dialect.OneName(l.Place(), l.Name)
 	l.Use = schema.Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional, Builtin: len(q.Related) > 0}
 	if name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter); !isTable {
 		l.Use.Dead = name
@@ -79,7 +83,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	c := &core{
 		queue: q, source: q.Name, reg: r, layout: l, stmts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.DB.DB, filtered: hidden != "",
 		fixed:      schema.Values{Group: q.Table.GroupValue, Lease: schema.Micros(schema.LeaseOf(&l.Table)), Dead: schema.DeadName(r.DeadLetter)},
-		quarantine: shared.quarantines.queue(q.Key), epoch: time.Now(), stopped: make(chan struct{}),
+		quarantine: shared.quarantines.queue(q.rowKey), epoch: time.Now(), stopped: make(chan struct{}),
 		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
 	}
 	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)
