@@ -96,6 +96,9 @@ type Subscription struct {
 	DiscoveryInterval time.Duration
 	// SubscriptionName is the name of the subscription on the broker. It is required.
 	SubscriptionName string
+	// ControlName is the name of shared pauses and limits. The default is derived from the topics and
+	// SubscriptionName, so it changes when a topic is added; see [settle.Place.ControlName].
+	ControlName string
 	// Type is the subscription type, which all its consumers must share. The default is Shared.
 	Type Type
 	// FromNow starts a new subscription at the end of the topic. By default it starts with the
@@ -176,7 +179,7 @@ func (s *Subscription) Name() string {
 
 // Place returns the topics and the subscription name, for metric labels.
 func (s *Subscription) Place() settle.Place {
-	return settle.Place{Broker: system, Queue: strings.Join(s.given(), ","), Subscription: s.SubscriptionName}
+	return settle.Place{Broker: system, Queue: strings.Join(s.given(), ","), Subscription: s.SubscriptionName, Control: s.ControlName}
 }
 
 // Server returns the first host of the broker's URL, for telemetry. It implements
