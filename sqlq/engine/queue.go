@@ -27,6 +27,8 @@ type Queue struct {
 	invalid error           // the validation error, returned by the first call
 	related []*Layout       // see [Queue.ReadsBeside]
 
+	warnedOfName sync.Once
+
 	mu      sync.Mutex // guards the fields below
 	inserts *inserts   // nil until first use, like single
 	single  *messages
@@ -56,9 +58,15 @@ func (q *Queue) Name() string { return q.name }
 
 // Place implements [settle.Source].
 func (q *Queue) Place() settle.Place {
-	p := settle.Place{Broker: q.db.Dialect.Name(), Queue: q.table.Name}
+	p := settle.Place{Broker: q.db.Dialect.Name(), Queue: q.table.Name, Control: q.table.ControlName}
+	if q.table.Schema != "" && (p.Broker != "sqlite" || q.key.Schema != "main") { // "main" is SQLite's fixed default
+		p.Schema = q.key.Schema
+	}
 	if q.table.GroupValue != "" {
 		p.Queue += "/" + q.table.GroupValue
+		if p.Control != "" {
+			p.Control += "/" + q.table.GroupValue
+		}
 	}
 	return p
 }
@@ -79,6 +87,12 @@ func (q *Queue) Check(r settle.Registration) error {
 func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	if err := q.Check(r); err != nil {
 		return nil, err
+	}
+	if q.table.Unique != "" && r.Logger != nil && (isInternalName(q.table.GroupValue) || isInternalName(r.DeadLetter)) {
+		q.warnedOfName.Do(func() {
+			r.Logger.Warn("queue name ends like an internal group",
+				"hint", `rename it if the table also has a queue with this name before "/unique" or "/cancel", because their rows would mix`)
+		})
 	}
 	return q.consumable().Open(ctx, r, nil)
 }

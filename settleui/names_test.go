@@ -1,0 +1,101 @@
+package settleui_test
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/postgres"
+)
+
+// replicaOf returns the UI of a runtime that has registered the queues in this order.
+func replicaOf(t *testing.T, queues ...*engine.Queue) *visitor {
+	rt := new(settle.Runtime)
+	for _, q := range queues {
+		rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+	}
+	return &visitor{t: t, page: settleui.New(rt, settleui.Options{Logger: new(logBuffer).logger()})}
+}
+
+// cancelsOnlyItsOwn cancels a's job with a link of one replica, on a replica that has another order.
+func cancelsOnlyItsOwn(t *testing.T, a, b *engine.Queue) {
+	for _, q := range []*engine.Queue{a, b} {
+		require.NoError(t, q.CreateTable(t.Context()))
+		require.NoError(t, q.Publish(t.Context(), settle.Message{}))
+	}
+	list := replicaOf(t, a, b).open("?").follow(a.Place().ControlName())
+	replicaOf(t, b, a).post(list.address, "ask", "cancel", "pick", "1").confirm()
+	for want, q := range []*engine.Queue{a, b} {
+		n, err := q.Len(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, want, n)
+	}
+
+	released := "?" + form("source", b.Name(), "state", "ready").Encode()
+	for _, v := range []*visitor{replicaOf(t, b, b), {t: t, page: settleui.NewStandalone(settleui.Options{Tables: []sqlq.Browser{b}})}} {
+		assert.Equal(t, []string{"1"}, v.open(released).ids())
+	}
+	assert.Equal(t, []string{"1"}, replicaOf(t, b, b).open("?"+form("source", b.Name()+" (2)", "state", "ready").Encode()).ids())
+	ambiguous := replicaOf(t, a, b).open(released)
+	assert.Equal(t, http.StatusNotFound, ambiguous.code)
+	assert.Contains(t, ambiguous.text(), "several queues are named")
+}
+
+func TestAddress_IdentifiesTheSchema(t *testing.T) {
+	t.Parallel()
+	db, err := postgres.Open(sqltest.Home(t, sqltest.Postgres), postgres.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	var queues []*engine.Queue
+	var boxes []*outbox.Box
+	for range 2 {
+		table, box := sqlq.Standard("jobs", "emails"), outbox.Standard("outbox")
+		table.Schema = "ui_" + strings.ToLower(strings.ReplaceAll(engine.NewID(), "-", ""))
+		box.Schema = table.Schema
+		_, err := db.Database().DB.Exec(t.Context(), "CREATE SCHEMA "+table.Schema)
+		require.NoError(t, err)
+		t.Cleanup(func() {
+			_, err := db.Database().DB.Exec(context.Background(), "DROP SCHEMA "+table.Schema+" CASCADE")
+			assert.NoError(t, err)
+		})
+		queues, boxes = append(queues, engine.NewQueue(db.Database(), table)), append(boxes, outbox.New(db, box, outbox.Options{}))
+	}
+	cancelsOnlyItsOwn(t, queues[0], queues[1])
+
+	ctl := control.New(db, control.Options{})
+	require.NoError(t, ctl.CreateTable(t.Context()))
+	v := &visitor{t: t, page: settleui.NewStandalone(settleui.Options{Outboxes: boxes, Tables: []sqlq.Browser{queues[1]}, Control: ctl})}
+	assert.Contains(t, v.open("?"+form("source", boxes[0].Name()).Encode()).text(), "several queues are named")
+
+	unqualified := db.Queue(sqlq.Standard("jobs", "emails"))
+	require.NoError(t, unqualified.CreateTable(t.Context()))
+	rt := &settle.Runtime{Control: ctl, Logger: new(logBuffer).logger()}
+	rt.Handle(unqualified, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+	run(t, rt)
+	require.Eventually(t, func() bool { return rt.Ready() == nil }, timeout, tick)
+	assert.Contains(t, v.post("?"+form("source", queues[1].Name()).Encode(), "do", "pause").text(), `if its consumers use "jobs/emails"`)
+	assert.Contains(t, v.open("?view=limits&queue=emails").text(), "The closest known name is jobs/emails")
+}
+
+func TestAddress_IdentifiesTheControlName(t *testing.T) {
+	t.Parallel()
+	var queues []*engine.Queue
+	for _, name := range []string{"a", "b"} {
+		d := newDatabase(t)
+		table := d.emails.Table()
+		table.ControlName = name
+		queues = append(queues, engine.NewQueue(d.Database(), table))
+	}
+	cancelsOnlyItsOwn(t, queues[0], queues[1])
+}
