@@ -46,6 +46,7 @@ type consumer struct {
 	newest     uint64      // the tag of the last delivery; 0: there was none
 	unsure     bool        // the queue may be of another type than the source says
 	noStream   bool        // it is no stream, whatever its messages look like
+	started    bool        // Receive was called
 	cancelSent bool        // the consumer was cancelled, or that was tried
 	stoppedAt  uint64      // newest, when the runtime first asked for stranded messages
 
@@ -123,6 +124,7 @@ var errStopped = errors.New("rabbit: the consumer was stopped")
 func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
 	c.receiving.Lock()
 	defer c.receiving.Unlock()
+	c.started = true
 	for n == 0 && err == nil && len(buf) > 0 { // what came too early is not handed on
 		if c.stopped() {
 			return 0, errStopped

@@ -41,7 +41,7 @@ func (c *consumer) handOver(ctx context.Context) {
 	switch {
 	case len(left) == len(snoozed): // there is no order to keep
 		c.returnAll(ctx)
-	case !c.policy.countsReturns():
+	case !c.policy.countsReturns() && !c.mustClose(left):
 		c.returnInOrder(ctx)
 	case slices.ContainsFunc(left, c.policy.cannotReturn):
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errHandoverReorders})
@@ -55,32 +55,36 @@ func (c *consumer) handOver(ctx context.Context) {
 	}
 }
 
+// mustClose reports whether a quorum queue from 4.3 on is handed over by closing the channel. Without a
+// withheld ack, only that keeps the order for a waiting consumer, and it costs each delivery an attempt.
+// A session that started paused does not pay that: it was active too briefly for a consumer to wait.
+func (c *consumer) mustClose(left []*delivery) bool {
+	return c.started && !c.hasWithheld() && c.settings.single() &&
+		!slices.ContainsFunc(left, isSnoozed) && !slices.ContainsFunc(left, c.policy.cannotReturn)
+}
+
 // returnInOrder returns the deliveries of a quorum queue from 4.3 on. Closing the channel would count
 // a failure for each, and after a plain nack this consumer would get them again.
 //
 // A waiting consumer with a higher priority makes the server stop serving this one. It stays active and
 // unserved, also after the other has gone, as long as one delivery is unsettled. That is a handled
-// message whose ack is withheld. Without one it is the last prefetched message.
+// message whose ack is withheld. Without one it is the last prefetched message, which a waiting
+// consumer then gets late.
+//
+// The unserved consumer must be cancelled. If its channel closes first, the server keeps it, later
+// activates it again, and the queue stops delivering.
 func (c *consumer) returnInOrder(ctx context.Context) {
 	if c.visit(ctx, amqp.Table{"x-priority": int32(math.MaxInt32)}) != nil {
 		return
 	}
 	c.collect(ctx, false)
 	left := c.open.unsettled(anyDelivery)
+	if !c.hasWithheld() && len(left) > 0 {
+		left = left[:len(left)-1]
+	}
 	c.lastChance.Store(true)
-	if c.hasWithheld() || len(left) == 0 {
-		c.settleAll(ctx, settle.ActionRelease, left)
-		c.returnAll(ctx)
-		return
-	}
-	last := left[len(left)-1]
-	c.settleAll(ctx, settle.ActionRelease, left[:len(left)-1])
-	if !c.settings.single() || last.snoozed || last.counts.server > 0 || c.policy.cannotReturn(last) {
-		c.returnAll(ctx) // the last message may come late
-		return
-	}
-	c.ackWithheld(ctx)
-	_ = c.visit(ctx, nil) // flushes the nacks; closing the channel counts an attempt for the last message
+	c.settleAll(ctx, settle.ActionRelease, left)
+	c.returnAll(ctx)
 }
 
 func anyDelivery(*delivery) bool { return true }
