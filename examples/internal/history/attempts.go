@@ -63,6 +63,9 @@ func (h *History) chargeable(m *message, at int) int {
 			n++
 		}
 	}
+	if h.HandoverCosts {
+		n += h.handovers(from, at)
+	}
 	waitedAhead := false
 	for _, f := range h.faults {
 		switch {
@@ -75,6 +78,16 @@ func (h *History) chargeable(m *message, at int) int {
 			n++
 		case h.CrashCost == CrashCostsAhead && !waitedAhead:
 			n, waitedAhead = n+1, true
+		}
+	}
+	return n
+}
+
+// handovers returns how many sessions may have ended gracefully between two positions.
+func (h *History) handovers(from, to int) (n int) {
+	for _, e := range h.Events[from:min(h.afterRounds(to, aftermath), len(h.Events))] {
+		if e.Kind == Handover {
+			n++
 		}
 	}
 	return n

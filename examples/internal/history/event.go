@@ -34,13 +34,14 @@ const (
 
 // Events of workers.
 const (
-	Start   Kind = "start"   // after the handler was called
-	Read    Kind = "read"    // after the handler's transaction read the committed effects
-	Return  Kind = "return"  // before the handler returns or panics
-	Refuse  Kind = "refuse"  // before a router gets a job whose type it lacks
-	Settled Kind = "settled" // after the settlement succeeded or finally failed
-	Early   Kind = "early"   // after the runtime reported that delays end early
-	Tick    Kind = "tick"    // after a job of the process's probe queue started; see History.Rounds
+	Start    Kind = "start"    // after the handler was called
+	Read     Kind = "read"     // after the handler's transaction read the committed effects
+	Return   Kind = "return"   // before the handler returns or panics
+	Refuse   Kind = "refuse"   // before a router gets a job whose type it lacks
+	Settled  Kind = "settled"  // after the settlement succeeded or finally failed
+	Early    Kind = "early"    // after the runtime reported that delays end early
+	Handover Kind = "handover" // after a session ended for a pause or a stop
+	Tick     Kind = "tick"     // after a job of the process's probe queue started; see History.Rounds
 )
 
 // Events of processes and the network.

@@ -111,7 +111,7 @@ func (h *History) Append(e Event) {
 		h.changes[len(h.changes)-1].returned = at
 	case Tick:
 		h.tick(p, at)
-	case Early, Info:
+	case Early, Handover, Info:
 	default:
 		h.appendToMessage(e, p, at)
 	}

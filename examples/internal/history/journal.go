@@ -101,6 +101,8 @@ func (j *Journal) Noticed(n settle.Notice) {
 	switch n.Kind {
 	case settle.NoticeLost:
 		e.Kind = Lost
+	case settle.NoticePaused, settle.NoticeDrained:
+		e.Kind = Handover
 	case settle.NoticeHoldsLost, settle.NoticeDelayTooLong:
 		e.Kind = Early
 	}

@@ -17,6 +17,9 @@ type Model struct {
 	KeepsDrops bool
 	// CrashCost selects the messages that lose an attempt when their process dies.
 	CrashCost CrashCost
+	// HandoverCosts means that a stop or a pause can take an attempt from a prefetched message, or its
+	// position if it has spent attempts.
+	HandoverCosts bool
 	// OutageCost is the most attempts that one outage takes from a message.
 	OutageCost int
 	Order      Order

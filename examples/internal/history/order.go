@@ -41,6 +41,9 @@ func (h *History) keepsPosition(m *message, at int) bool {
 	if h.Order < FIFO && h.disturbed(m.published, at) {
 		return false
 	}
+	if h.HandoverCosts && h.Events[at].Attempt > 1 {
+		return false
+	}
 	if h.Order == ArrivalOrder && (h.occurs(m.published, at, Up, Stop) || h.pausedBetween(m.published, at)) {
 		return false
 	}
