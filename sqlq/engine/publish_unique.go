@@ -158,12 +158,17 @@ func compileGuards(l *Layout) (g guards, err error) {
 func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	var steps []Step
 	var same []*outgoing // a Peek without parameters has one answer for all rows
+	seen := make(map[[2]string]bool)
 	for i := range rows {
 		if o, st := &rows[i], in.guards.peek; st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting {
 			if len(st.Params) == 0 {
 				if same = append(same, o); len(same) > 1 {
 					continue
 				}
+			} else if key := [2]string{o.Group, o.Unique.Key}; seen[key] { // an earlier row may insert it
+				continue
+			} else {
+				seen[key] = true
 			}
 			steps = append(steps, Step{SQL: st.SQL, Args: st.Args(&o.Values), Rows: func(r Rows) error {
 				return driver.ScanOne(r, &o.Unique.Absent, &o.pins)

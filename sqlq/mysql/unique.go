@@ -20,24 +20,23 @@ const (
 	wordFreed = "9223372036854775804" // the key was taken from a running row
 )
 
-// inserted has a row unless the last INSERT has left one of the words.
-const inserted = "FROM DUAL WHERE LAST_INSERT_ID() NOT IN (" + wordThere + ", " + wordTaken + ")"
+// inserted is the condition that no statement has found the key taken.
+const inserted = "LAST_INSERT_ID() NOT IN (" + wordThere + ", " + wordTaken + ")"
 
 // Once implements engine.Dialect.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 	return keyedInsert(l, row, hold, "")
 }
 
-// OnceReturning is Once with the row id as a second column. The id of a duplicate comes from a
-// locking read, which sees a row that is newer than the transaction's snapshot. That read locks the
-// entry in the index of keys and not the row.
+// OnceReturning is Once with the row id as a second column. The id of a duplicate that Peek has not
+// locked comes from a locking read, which sees a row that is newer than the transaction's snapshot.
+// That read locks the entry in the index of keys and not the row.
 func (d dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []string {
 	all := keyedInsert(l, row, hold, ", "+d.newID(l))
 	if hold != nil {
 		return all
 	}
-	return append(all, fmt.Sprintf("SELECT NULL, %s FROM %s AS t WHERE LAST_INSERT_ID() = %s AND %s%s SKIP LOCKED",
-		l.Out(engine.RoleID, "t"), l.Ref(), wordThere, l.HasKey(":group"), share))
+	return append(all, findHolder(l, ":group", ":absent = 2")+";\nSET @settle_word = IF(:absent = 2, "+wordThere+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
 }
 
 // RowReturning inserts a row and returns its id.
@@ -64,8 +63,9 @@ const share = " /*!80001 FOR SHARE */ /*M! LOCK IN SHARE MODE */"
 //
 // An INSERT that waits for a key also blocks inserts into the gap before that key, where messages
 // without a key go. Probe fails first. At REPEATABLE READ, the search for an absent key locks the
-// same gap, so Peek lets Once skip that search. Pin is skipped as well: if the key has appeared
-// since, ON DUPLICATE KEY UPDATE has locked its row.
+// same gap, and so does any search by key on MariaDB. Peek lets Once skip that search: :absent is 1
+// if the key is absent, and 2 if Peek has locked its waiting row by id. Pin is skipped as well: if
+// the key has appeared since, ON DUPLICATE KEY UPDATE has locked its row.
 func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 	from := " FROM " + l.Ref() + " AS t WHERE "
 	// InnoDB locks the row itself only if the query reads a column that is not in the index.
@@ -76,17 +76,17 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 		}
 	}
 	// Once does not wait for a committed key, even if a handler has locked it, so Probe skips such a
-	// key. The test is part of the search value, because InnoDB locks before it applies conditions.
-	unseen := fmt.Sprintf("t.%s = IF((SELECT COUNT(*)%s%s) = 0, %s, NULL)", l.Q(engine.RoleUnique), from, l.HasKey(":group"), l.In(engine.RoleUnique, ":unique"))
-	if l.Has(engine.RoleGroup) {
-		unseen += " AND t." + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
-	}
+	// key. It searches for the empty key then, because MariaDB would lock the rows whose key is NULL.
+	unseen := keyIf(l, "(SELECT COUNT(*)"+from+l.HasKey(":group")+") = 0", "''")
+	_, same := sameKey(l)
 	return engine.KeyGuards{
-		Peek:      "SELECT COUNT(*) = 0, COUNT(*) > 0" + from + l.HasKey(":group"),
+		Peek: findHolder(l, ":group", waiting) + ";\n" +
+			readHolder(l, "IF("+same+", 2, NULL)", share+" SKIP LOCKED") + ";\n" +
+			"SELECT COALESCE(@settle_word, COUNT(*) = 0), @settle_word IS NULL AND COUNT(*) > 0" + from + l.HasKey(":group"),
 		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
 		Probe:     "SELECT 1" + from + unseen + share + " NOWAIT",
 		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
-		Inserted:  inserted,
+		Inserted:  "FROM DUAL WHERE " + inserted,
 	}
 }
 
@@ -106,43 +106,46 @@ func sameKey(l *engine.Layout) (exact, same string) {
 	return exact, same
 }
 
-// OnceWaiting inserts a row whose key is held only while it waits.
-//
-// It first locks the existing row by its id, as a settlement does: the INSERT locks the index entry
-// before the row, and could deadlock with one. A locking search by key would also lock the gap of an
-// absent key at REPEATABLE READ.
+// OnceWaiting inserts a row whose key is held only while it waits. Its INSERT meets the key only if
+// the transaction cannot see the row that has it.
 func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
-	id, hasKey := l.Q(engine.RoleID), l.HasKey(":group")
+	key, superseded := l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":superseded")
 	_, same := sameKey(l)
-	there := fmt.Sprintf("LAST_INSERT_ID() = %s AND %s", wordThere, hasKey)
-	const noResult = ";\nSELECT NULL, NULL" // each text must have a result set
-	all := []string{
-		fmt.Sprintf("SELECT NULL, NULL FROM %s AS o WHERE o.%s = (SELECT t.%[2]s FROM %[1]s AS t WHERE %[3]s) FOR UPDATE", l.Ref(), id, hasKey),
-		fmt.Sprintf("DO LAST_INSERT_ID(0);\n%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, IF(%s, %s, %s), %s)) = %[6]s, %[8]s, %[2]s)",
-			row.Row(), l.Q(engine.RoleUnique), same, waits(""), wordThere, wordFreed, wordTaken, l.In(engine.RoleUnique, ":superseded")) + noResult,
-		row.Select("FROM DUAL WHERE LAST_INSERT_ID() = "+wordFreed) + noResult,
-	}
+	word := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, waits(""), wordThere, wordFreed, wordTaken)
+	all := append(lockHolder(l, ":group", word, key+" = "+superseded),
+		insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", key, word, wordFreed, superseded)),
+		insertIf("LAST_INSERT_ID() = "+wordFreed, row, ""),
+		findUnseen(l, " FOR UPDATE"))
 	if replace != "" {
-		all = append(all, fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), replace, there)+noResult)
+		all = append(all, updateHolder(l, "@settle_there", replace))
 	}
-	return append(all, fmt.Sprintf("%s, COALESCE((SELECT %s FROM %s AS t WHERE %s FOR UPDATE), %s)", onceResult, l.Out(engine.RoleID, "t"), l.Ref(), there, d.newID(l)))
+	return []string{strings.Join(append(all, holderResult), ";\n"), onceResult + ", " + d.newID(l)}
 }
 
 // keyedInsert is Once with more columns in its answer.
 func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []string {
-	all := []string{"DO LAST_INSERT_ID(0)"}
 	exact, same := sameKey(l)
+	unique := l.Q(engine.RoleUnique)
+	var all []string
 	if hold == nil {
-		// It looks first, without a lock: what comes after waits for a handler that has the row locked.
-		look := fmt.Sprintf("FROM DUAL WHERE COALESCE((SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s), 0) = 0", wordThere, l.Ref(), same)
-		all = append(all, fmt.Sprintf("%s ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[2]s)",
-			row.Select(look), l.Q(engine.RoleUnique), same, wordThere, wordTaken))
+		// The search comes first, because the INSERT waits for a handler that has locked the row. It is
+		// an INSERT of no rows: that reads current data at every isolation level, and locks nothing at
+		// READ COMMITTED.
+		search := *row
+		search.Values = slices.Repeat([]string{"NULL"}, len(row.Values))
+		all = []string{
+			"DO LAST_INSERT_ID(IF(:absent = 2, " + wordThere + ", 0))",
+			search.Select(fmt.Sprintf("FROM DUAL WHERE (SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s) = 0", wordThere, l.Ref(), same)),
+			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[1]s)", unique, same, wordThere, wordTaken)),
+		}
 	} else {
-		until, unique := l.Column(engine.RoleRetryAfter), l.Q(engine.RoleUnique)
-		all = append(all, // one assignment after the other
-			fmt.Sprintf("%s ON DUPLICATE KEY UPDATE %s = IF(%s <= %s, %s, %[2]s), %[3]s = IF(%[3]s <= %[4]s, %[6]s, IF(LAST_INSERT_ID(IF(%[7]s, %[8]s, %[9]s)) = 0, NULL, %[3]s))",
-				hold.Row(), unique, quote(until.Name), now(until), l.In(engine.RoleUnique, ":unique"), dialect{}.Later(until, ":hold_for"), exact, wordThere, wordTaken),
-			row.Select(inserted))
+		until := l.Column(engine.RoleRetryAfter)
+		over, later := quote(until.Name)+" <= "+now(until), dialect{}.Later(until, ":hold_for")
+		held, key := fmt.Sprintf("IF(%s, %s, %s)", exact, wordThere, wordTaken), l.In(engine.RoleUnique, ":unique")
+		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, wordFreed, held), fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
+			insertIf("@settle_word IS NULL", hold, // the assignments run in order
+				fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),
+			insertIf(inserted, row, ""))
 	}
 	return []string{strings.Join(append(all, onceResult+more), ";\n")}
 }

@@ -102,7 +102,7 @@ type UniqueKey struct {
 	HoldFor int64 // microseconds; 0 if no row holds the key
 	Group   string
 	ID      any
-	Absent  int64 // 1: the transaction sees no row with the key, see [KeyGuards]
+	Absent  int64 // the first result of [KeyGuards].Peek, or 0
 	Waiting bool  // the message holds the key only while it waits
 	Replace bool  // it replaces the waiting message; implies Waiting
 

@@ -96,7 +96,7 @@ func HoldRow(l *Layout) *Insertion {
 func HoldGroup(group string) string { return group + "/unique" }
 
 // Once returns the statements of [Dialect.Once] for a row with the key :unique in the group :group.
-// They may also name :absent, which is 0 unless [KeyGuards].Peek has returned 1. If timed is true,
+// They may also name :absent, which is 0 or a result of [KeyGuards].Peek. If timed is true,
 // a separate row :hold_id in :hold_group holds the key for :hold_for microseconds; see [HoldGroup].
 func (l *Layout) Once(row *Insertion, timed bool) []string {
 	return UniqueInsertSQL(l, l.d.Once, row, timed)
@@ -150,8 +150,9 @@ type UniqueInsertFunc func(l *Layout, row, hold *Insertion) []string
 // KeyGuards are the statements that run around those of [Dialect.Once]. They name the same
 // parameters. All are empty for a database with one writer.
 type KeyGuards struct {
-	// Peek runs before a caller's transaction inserts a key without a hold. It takes no locks and
-	// returns two numbers: the parameter :absent of Once, and 1 if Pin is to run.
+	// Peek runs before a caller's transaction inserts a key without a hold. It waits for no lock and
+	// returns two numbers: the parameter :absent of Once, and 1 if Pin is to run. It may do the work
+	// of Pin itself.
 	Peek string
 	// Pin runs after that insert. It takes a shared lock on the waiting message that has the key,
 	// so that no consumer claims it until the transaction ends. It skips a message that is running.
