@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/jobkey"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -79,8 +80,14 @@ func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at
 }
 
 // UniqueKey returns the Unique.Key that is stored for a key of this type, which GetUnique takes. It
-// starts with the type's name, so equal keys of different types do not conflict.
-func (t *Type[T]) UniqueKey(key string) string { return t.name + ":" + key }
+// includes the type's name, so equal keys of different types do not conflict. A name that contains
+// a colon is escaped, unless the type has [UnescapedUniqueKeys].
+func (t *Type[T]) UniqueKey(key string) string {
+	if t.unescaped {
+		return jobkey.Plain(t.name, key)
+	}
+	return jobkey.Join(t.name, key)
+}
 
 // Option sets fields of a job's message; see [settle.Message] for their meaning. You can write a
 // custom Option for any other field.

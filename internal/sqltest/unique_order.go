@@ -79,6 +79,8 @@ func supersededAfterClose(t *testing.T, q *engine.Queue) {
 	require.NoError(t, err)
 	Receive(t, c, 1)
 	enqueueKeyed(t, q, "new", replacing)
+	marked := One[string](t, q.Database(), fmt.Sprintf("SELECT unique_key FROM jobs WHERE queue = '%s' AND unique_key <> 'k'", q.Table().GroupValue))
+	assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: marked}}), "is reserved")
 	require.NoError(t, c.Close(t.Context()))
 	assert.Equal(t, []string{"new"}, Drain(t, Open(t, q, settle.Registration{}), 1))
 	requireLen(t, q, 0)

@@ -98,6 +98,13 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, re
 	if err != nil {
 		return err
 	}
+	msgs, err = in.layout.AdoptPlainKeys(consume.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {
+		return cmp.Or(m.To, q.table.GroupValue), key
+	})
+	if err != nil {
+		q.forget() // the table may have changed
+		return q.db.Dialect.Explain(q.name, fmt.Errorf("looking up unique keys: %w", err))
+	}
 	errs := make([]error, len(msgs))
 	rows := in.rows(q, msgs, errs, receipts, nil)
 	if len(rows) < len(msgs) && in.layout.Old() {

@@ -141,6 +141,11 @@ func (b *Box) insertions(ctx context.Context, ex engine.Execer, msgs []settle.Me
 	if t, err = b.open(ctx, ex); err != nil {
 		return nil, nil, err
 	}
+	msgs, err = t.side.AdoptPlainKeys(ctx, ex, msgs, func(m *settle.Message, key string) (string, string) { return stateWaiting, destinationKey(m.To, key) })
+	if err != nil {
+		b.forget()
+		return nil, nil, b.explain("looking up unique keys", err)
+	}
 	if all, err = b.insertionsInto(t, msgs); !settle.IsPermanent(err) || !t.records.Old() {
 		return t, all, err
 	}

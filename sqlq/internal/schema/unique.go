@@ -87,6 +87,9 @@ func HoldRow(l *Layout) *Insertion {
 	if l.Has(RolePayload) && !l.Column(RolePayload).ReadOnly {
 		row.Add(l.Q(RolePayload), l.In(RolePayload, l.d.Literal("null"))) // also valid JSON
 	}
+	if l.Has(RoleAttempt) && !l.Column(RoleAttempt).ReadOnly {
+		row.Add(l.Q(RoleAttempt), holdAttempt)
+	}
 	row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
 	AddTimes(l, row)
 	return row
@@ -119,6 +122,8 @@ func CheckUnique(m *settle.Message) error {
 	switch u := &m.Unique; {
 	case u.Key == "" && u.For != 0:
 		return errors.New("Unique.For is set without Unique.Key")
+	case IsPredecessorKey(u.Key):
+		return fmt.Errorf("Unique.Key %q is reserved for a superseded message, which is never delivered; use another key", u.Key)
 	case u.For < 0:
 		return fmt.Errorf("Unique.For %v is negative", u.For)
 	case u.Key != "" && u.For == 0 && m.Expires > 0:

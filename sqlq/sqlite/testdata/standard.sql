@@ -40,7 +40,7 @@ DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1
 INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?8 AND "queue" = ?9);
 
 -- publish with a key for a time :hold_group :now :hold_for :unique
-INSERT INTO "jobs" ("queue", "retry_after", "payload", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', ?4, ?2 WHERE changes() > 0;
+INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', 2, ?4, ?2 WHERE changes() > 0;
 
 -- publish with a key for a time :unique :hold_group
 SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;

@@ -1,0 +1,83 @@
+package job_test
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/jobkey"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq/outbox"
+)
+
+func TestUniqueKey_IdentifiesTypeAndKey(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	word := func(most int) string {
+		b := make([]byte, 1+random.IntN(most))
+		for i := range b {
+			b[i] = "::12a"[random.IntN(5)]
+		}
+		return string(b)
+	}
+	type pair struct{ name, key string }
+	owners := make(map[string]pair)
+	for range 20_000 {
+		p := pair{word(5), word(4)}
+		stored, earlier := job.Define[int](p.name).UniqueKey(p.key), p.name+":"+p.key
+		if owner, ok := owners[stored]; ok {
+			require.Equal(t, owner, p, "both are stored as %q", stored)
+		}
+		owners[stored] = p
+		if plain, escaped := jobkey.Unescape(p.name, stored); escaped {
+			require.Contains(t, p.name, ":")
+			stored = plain
+		}
+		require.Equal(t, earlier, stored, "the key of an earlier release is the same, or can be derived")
+		require.Equal(t, earlier, job.Define[int](p.name, job.UnescapedUniqueKeys()).UniqueKey(p.key))
+	}
+}
+
+func TestUniqueKey_SeparatesTypesAndFindsEarlierKeys(t *testing.T) {
+	short, long := job.Define[int]("index"), job.Define[int]("index:user")
+	unescaped := job.Define[int]("index:user", job.UnescapedUniqueKeys())
+	scopes := map[string]func(string) job.Option{
+		"done": job.Unique, "waiting": job.UniqueWhileWaiting,
+		"debounce": func(key string) job.Option { return job.Debounce(key, time.Hour) },
+		"for":      func(key string) job.Option { return job.UniqueFor(key, time.Hour) },
+	}
+	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(kind, func(t *testing.T) {
+			db := open(t, kind)
+			box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
+			require.NoError(t, box.CreateTable(t.Context()))
+			check := func(to settle.Publisher, messages, resetAttempt, scope string) {
+				// adds enqueues a job and reports whether that added a message.
+				adds := func(typ *job.Type[int], key string) bool {
+					count := "SELECT count(*) FROM " + messages
+					before := sqltest.One[int](t, db.queue.Database(), count)
+					_, err := typ.Enqueue(t.Context(), to, 1, scopes[scope](key), job.To(scope))
+					require.NoError(t, err)
+					return sqltest.One[int](t, db.queue.Database(), count) > before
+				}
+				assert.Equal(t, []bool{true, true, false, false}, []bool{adds(short, "user:1"), adds(long, "1"), adds(short, "user:1"), adds(long, "1")}, "%s in %s", scope, messages)
+				assert.Equal(t, []bool{true, true, false, false}, []bool{adds(long, "2"), adds(short, "user:2"), adds(long, "2"), adds(short, "user:2")}, "%s in %s", scope, messages)
+				if messages == "outbox" && scope != "for" {
+					return
+				}
+				require.True(t, adds(unescaped, "3"))
+				sqltest.Exec(t, db.queue.Database(), "UPDATE "+resetAttempt+" = 1 WHERE unique_key LIKE '%:3'") // as earlier releases wrote a hold
+				assert.False(t, adds(long, "3"), "%s in %s: the key of an earlier release", scope, messages)
+			}
+			for scope := range scopes {
+				check(db.queue, "jobs", "jobs SET attempt", scope)
+			}
+			check(box.Publisher(), "outbox", "outbox_relay SET next_send", "done")
+			check(box.Publisher(), "outbox", "outbox_relay SET next_send", "for")
+		})
+	}
+}
