@@ -31,6 +31,7 @@ type consumer struct {
 	nacks      nacks
 	redelivery *redelivery
 	copier     *copier
+	gaps       *gaps // nil without Broadcast
 	permits    clientlib.PermitCorrector
 
 	seniority int // its priority level on Failover
@@ -78,6 +79,9 @@ func newConsumer(set *settings, at *link, name string) *consumer {
 	}
 	c.redelivery = newRedelivery(set.retryDelay())
 	c.copier = newCopier(c)
+	if set.Broadcast {
+		c.gaps = &gaps{topics: make(map[string]*progress)}
+	}
 	return c
 }
 
@@ -154,6 +158,9 @@ func (c *consumer) reconnect() backoff.Policy {
 // ConsumerInterceptor.
 func (c *consumer) BeforeConsume(m client.ConsumerMessage) {
 	c.permits.Received(m.Topic(), m.ID())
+	if c.gaps != nil && c.gaps.receive(m.Topic(), entryOf(m.ID())) {
+		c.reportGap(m.Topic())
+	}
 	if c.set.Type == Failover { // the message may wait for long before Receive sees it
 		m.Properties()[turnProperty] = strconv.Itoa(int(c.fetched(m.Topic())))
 	}

@@ -105,6 +105,9 @@ func (s *settings) session(ctx context.Context, at *link) (*consumer, error) {
 		s.Broker.inspected.Do(func() { clientlib.CheckConsumer(s.Broker.logger, c.natives[0]) })
 	}
 	s.Broker.call(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
+	if s.Broadcast {
+		s.Broker.start(c.watchGaps)
+	}
 	if s.pattern != nil {
 		s.Broker.call(c.discoverTopics)
 	}

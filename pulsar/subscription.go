@@ -107,7 +107,8 @@ type Subscription struct {
 	// Broadcast delivers every message to every instance of the service. Each session gets its own
 	// non-durable subscription, named SubscriptionName plus a random suffix, which the broker deletes
 	// when the session ends. It receives only messages published while it is connected: a stop, a
-	// pause or a lost connection discards its backlog. It cannot be combined with CountedCopies.
+	// pause or a lost connection discards its backlog. The topic needs a retention policy, or the
+	// broker can delete the backlog of a slow instance. It cannot be combined with CountedCopies.
 	Broadcast bool
 	// SingleActive keeps all partitions of a Failover subscription on the consumer that subscribed
 	// first, so handlers in two processes never overlap during a rolling deploy. By default the broker
