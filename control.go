@@ -55,7 +55,7 @@ func (sub *Subscription) join(ctx context.Context, control Control) error {
 			return err
 		}
 		sub.comes(StateOpening, nil, err)
-		if !ctxtime.Sleep(ctx, sub.notOpened(err, failures, true)) {
+		if !ctxtime.Sleep(ctx, sub.notOpened(ctx, err, failures, true)) {
 			return errors.Join(err, ctx.Err())
 		}
 	}

@@ -54,9 +54,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 		} else {
 			sub.comes(StateLost, nil, err)
 		}
-		if !errors.Is(ctx.Err(), context.Canceled) { // after a stop there is no next try to announce
-			ctxtime.Sleep(ctx, sub.notOpened(err, failures, starting))
-		}
+		ctxtime.Sleep(ctx, sub.notOpened(ctx, err, failures, starting))
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("opening: %w", err)
 		}
@@ -86,7 +84,10 @@ func (sub *Subscription) reopen(ctx context.Context, turned <-chan struct{}, sho
 
 // notOpened tells of an Open that failed and returns the pause before the next. A session that was
 // lost has its line already, so that only a refusal has another.
-func (sub *Subscription) notOpened(err error, failures int, starting bool) time.Duration {
+func (sub *Subscription) notOpened(ctx context.Context, err error, failures int, starting bool) time.Duration {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return 0 // after a stop there is no next try to announce
+	}
 	var config *ConfigError
 	if !errors.As(err, &config) {
 		sub.notify(Notice{Kind: NoticeReopening, Err: err}, failures == 1 && starting)
