@@ -25,6 +25,10 @@ type Broker struct {
 	// Home makes an empty place, which goes with the test, and returns what opens
 	// it: each call as another process would.
 	Home func(t testing.TB) (open func() *engine.Database)
+	// Restricted is like Home, and also returns a function that opens the place with an account that
+	// has only the documented privileges. The standard lease table is used through that account. Nil:
+	// the database has no accounts.
+	Restricted func(t testing.TB) (owner *engine.Database, open func() *engine.Database)
 	// Text makes text of the expression of a JSON column. Nil: it is text.
 	Text func(column string) string
 	// Sever ends what holds rows of the table if that is no lease. Nil: nothing can.
@@ -223,9 +227,17 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 	if lock, ok := s.Table.Form.(sqlq.AdvisoryLock); ok { // on PostgreSQL all schemas share the lock names
 		s.Table.Form = sqlq.AdvisoryLock{Key: rand.Text() + lock.Key}
 	}
-	open := b.Home(t)
-	db := open()
-	q := engine.NewQueue(db, s.Table)
+	var open func() *engine.Database
+	var db, user *engine.Database // db sets up the case, and user runs it
+	if b.Restricted != nil && Leased(s.Table) && !s.Rare {
+		db, open = b.Restricted(t)
+		user = open()
+	} else {
+		open = b.Home(t)
+		db = open()
+		user = db
+	}
+	q := engine.NewQueue(user, s.Table)
 	s.create(t, db, s.Table.Name)
 	odd := &refuser{db: db, table: s.Table, dead: s.Dead}
 	if !Leased(s.Table) {
@@ -255,7 +267,7 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 	if s.Table.Attempt != "" {
 		made.PublishAttempt = func(ctx context.Context, attempt int, m settle.Message) error {
 			defer q.Wake()
-			return publishAttempt(ctx, db, q, attempt, m)
+			return publishAttempt(ctx, user, q, attempt, m)
 		}
 	}
 	return made

@@ -63,6 +63,13 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 				h := newHome(t, s)
 				return func() *engine.Database { return &h.open(t, Options{MaxConns: 40}).db }
 			},
+			Restricted: func(t testing.TB) (*engine.Database, func() *engine.Database) {
+				h := newHome(t, s)
+				owner := h.open(t, Options{})
+				dsn := h.user(t, owner, "")
+				sqltest.Exec(t, &owner.db, fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.* TO %[1]s", h.name))
+				return &owner.db, func() *engine.Database { return &openDSN(t, dsn, Options{MaxConns: 40}).db }
+			},
 			Sever: sever,
 		}
 		t.Run(string(s), func(t *testing.T) {

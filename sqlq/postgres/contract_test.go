@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/settlemq/settle/internal/services"
@@ -36,6 +37,15 @@ func TestContract(t *testing.T) {
 		Home: func(t testing.TB) func() *engine.Database {
 			h := newHome(t, services.Postgres)
 			return func() *engine.Database { return &h.open(t, Options{MaxConns: 40}).db }
+		},
+		Restricted: func(t testing.TB) (*engine.Database, func() *engine.Database) {
+			h := newHome(t, services.Postgres)
+			owner := &h.open(t, Options{}).db
+			sqltest.Exec(t, owner, fmt.Sprintf(`CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s;
+				ALTER DEFAULT PRIVILEGES IN SCHEMA %[1]s GRANT SELECT, INSERT, UPDATE, DELETE ON TABLES TO %[1]s`, h.schema))
+			t.Cleanup(func() { sqltest.Exec(t, owner, "DROP OWNED BY "+h.schema+"; DROP ROLE "+h.schema) })
+			url := strings.Replace(h.url, "://settle:settle@", "://"+h.schema+":settle@", 1)
+			return owner, func() *engine.Database { return &openURL(t, url, Options{MaxConns: 40}).db }
 		},
 		Text:  func(column string) string { return column + "::text" },
 		Sever: sever,
