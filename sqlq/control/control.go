@@ -40,6 +40,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -81,7 +82,8 @@ type Control struct {
 	logger  *slog.Logger
 	invalid error // the validation error, returned by every call
 	poller  poller
-	unknown sync.Map // the unknown names that were logged
+	checked atomic.Bool // the pool has passed its start-up checks
+	unknown sync.Map    // the unknown names that were logged
 }
 
 var _ settle.Control = (*Control)(nil)
@@ -106,6 +108,20 @@ func New(db DB, o Options) *Control {
 		c.store.db = db.Database()
 	}
 	return c
+}
+
+// checkPool runs the start-up checks of the pool until they pass, and logs their warnings once.
+func (c *Control) checkPool(ctx context.Context) error {
+	if c.invalid != nil || c.checked.Load() {
+		return c.invalid
+	}
+	weak, err := c.store.db.CheckPool(ctx, c.store.name)
+	if err == nil && !c.checked.Swap(true) {
+		for _, w := range weak {
+			c.logger.Warn("control: guarantee weakened", "error", w)
+		}
+	}
+	return err
 }
 
 // Schema returns the SQL that CreateTable runs. It is empty if the options are invalid.

@@ -57,6 +57,9 @@ type queueGate struct {
 
 // Join implements [settle.Control]. Only the runtime calls it.
 func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (gate.Gate[*settle.Delivery], error) {
+	if err := c.checkPool(ctx); err != nil {
+		return nil, err
+	}
 	state, err := c.register(ctx, m)
 	if err != nil {
 		return nil, err

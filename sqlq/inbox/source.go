@@ -139,11 +139,15 @@ func (b *Box[T]) reserve(r settle.Registration) (leave func() error, err error) 
 
 // ready returns why the table cannot serve, and tells of what is weaker than it should be.
 func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
+	pool, err := b.db.CheckPool(ctx, b.name)
+	if err != nil {
+		return err
+	}
 	t, err := b.open(ctx)
 	if err != nil {
 		return err
 	}
-	for _, weak := range slices.Concat(t.weak, engine.Cuts(t.cuts, b.name, r.Timeout)) {
+	for _, weak := range slices.Concat(pool, t.weak, engine.Cuts(t.cuts, b.name, r.Timeout)) {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: weak})
 	}
 	return nil

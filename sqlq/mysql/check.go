@@ -104,6 +104,19 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 	return weak, nil
 }
 
+// CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
+func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]error, error) {
+	c, err := db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	k := &look{d: d, c: c, l: new(engine.Layout), source: source}
+	if k.server, err = ask(ctx, c); err == nil {
+		err = k.settings(ctx)
+	}
+	return k.weak, errors.Join(err, c.Close())
+}
+
 // look is what a check has seen so far.
 type look struct {
 	d      dialect

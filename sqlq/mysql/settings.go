@@ -99,7 +99,7 @@ func (k *look) settings(ctx context.Context) error {
 			c.retire()
 		}
 		return k.refuse("transaction_read_only", "the session is read-only, so messages cannot be claimed or settled", "turn it off for this user")
-	case s.on("sql_safe_updates"):
+	case s.on("sql_safe_updates") && k.l.Name != "":
 		return k.refuse("sql_safe_updates", "safe-updates mode rejects claims and settlements of several rows", "set sql_safe_updates=0 in the DSN")
 	}
 	if err := k.poolSettings(ctx); err != nil {
@@ -131,7 +131,7 @@ func (k *look) poolSettings(ctx context.Context) error {
 	for _, warning := range c.of.overridden {
 		k.note("%s", warning)
 	}
-	if !c.of.wrapped || c.link != nil {
+	if !c.of.wrapped || c.link != nil || k.l.Name == "" {
 		return nil
 	}
 	keeps, err := keepsReadOnly(ctx, c, k.l)

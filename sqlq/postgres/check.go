@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -128,6 +129,20 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 		}
 	}
 	return look.weak, nil
+}
+
+// CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
+func (dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]error, error) {
+	p, ok := db.(*pool)
+	if !ok {
+		return nil, nil
+	}
+	k := &look{l: new(engine.Layout), source: source}
+	err := p.p.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
+		k.c = c.Conn()
+		return k.settings(ctx)
+	})
+	return k.weak, err
 }
 
 // indexes finds those that claims need and the table does not have.

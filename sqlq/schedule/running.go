@@ -30,6 +30,7 @@ type running struct {
 	room   chan struct{}  // has a token for each entry at work
 	work   sync.WaitGroup // of entries
 	report func(error)    // see [settle.Service]
+	weak   []error        // the warnings of the start-up checks
 }
 
 // plan is an entry and how it fares.
@@ -135,6 +136,9 @@ func (r *running) health(turn error) error {
 // warnAtStart warns of cron steps that are probably meant as intervals, and of a table that may lose
 // the last times: each entry would then begin again, and its missed times would never be published.
 func (r *running) warnAtStart(ctx context.Context) {
+	for _, weak := range r.weak {
+		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
+	}
 	for _, p := range r.plans {
 		if c, ok := p.When.(*clock); ok && c.oddStep != "" {
 			r.Logger.WarnContext(ctx, "schedule: cron step is not an interval", "entry", p.Name, "cron", c.text, "reason", c.oddStep,

@@ -83,6 +83,10 @@ func (r *running) look(ctx context.Context, ex engine.Execer) error {
 func (r *running) try(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.patience)
 	defer cancel()
+	var err error
+	if r.weak, err = r.db.CheckPool(ctx, r.name); err != nil {
+		return err
+	}
 	schema, err := r.db.SchemaOf(ctx, r.db.DB, r.TableSchema, r.Table)
 	if err != nil {
 		return r.explain("locating the table", err)

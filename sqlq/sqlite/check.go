@@ -59,6 +59,17 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 	return weak, nil
 }
 
+// CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
+func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]error, error) {
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	k := &look{d: d, c: conn, l: new(engine.Layout), source: source}
+	err = errors.Join(k.kept(ctx), conn.Close())
+	return k.weak, err
+}
+
 func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, source string) ([]error, error) {
 	tx, err := conn.Begin(ctx)
 	if err != nil {
