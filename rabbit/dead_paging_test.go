@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -85,14 +86,15 @@ func TestDeadLetters_IDSelectsMovedLetter(t *testing.T) {
 	assert.Equal(t, 1, result.Done)
 }
 
-// busyCount alters one queue.declare-ok as a busy quorum queue does: it is late, and its count is 0.
-type busyCount struct {
+// busyQueue is a connection to a quorum queue that is busy. Once armed, the next count is late and
+// 0, and a nack takes effect a second after it was sent.
+type busyQueue struct {
 	net.Conn
-	armed *atomic.Bool
-	queue string
+	queue           string
+	armed, requeued *atomic.Bool
 }
 
-func (c busyCount) Read(p []byte) (int, error) {
+func (c busyQueue) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	declareOK := append([]byte{0, 50, 0, 11, byte(len(c.queue))}, c.queue...)
 	if _, count, found := bytes.Cut(p[:n], declareOK); found && len(count) >= 4 && c.armed.Swap(false) {
@@ -102,33 +104,39 @@ func (c busyCount) Read(p []byte) (int, error) {
 	return n, err
 }
 
+func (c busyQueue) Write(p []byte) (int, error) {
+	const beforeSize, frameLength = 3, 21
+	at := bytes.Index(p, []byte{0, 0, 0, 13, 0, 60, 0, 120}) - beforeSize // basic.nack
+	if at < 0 {
+		return c.Conn.Write(p)
+	}
+	nack := slices.Clone(p[at : at+frameLength])
+	time.AfterFunc(time.Second, func() {
+		c.requeued.Store(true)
+		_, _ = c.Conn.Write(nack)
+	})
+	_, err := c.Conn.Write(slices.Concat(p[:at], p[at+frameLength:]))
+	return len(p), err
+}
+
 func TestDeadLetters_ListWaitsForRequeueAfterFalseCount(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	_, _, dead := deadQueue(t, url, Quorum, 6)
-	var armed atomic.Bool
+	var armed, requeued atomic.Bool
 	b, _ := testBroker(t, url, func(c *Config) {
 		c.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, network, address)
-			return busyCount{conn, &armed, dead}, err
+			return busyQueue{conn, dead, &armed, &requeued}, err
 		}
 	})
-	stallRequeue(t, dead)
-	var looked atomic.Int32
+	looked := 0
 	err := b.DeadLetters(dead).Walk(within(t), deadletter.Query{Limit: 2}, func(*deadletter.Letter) deadletter.Action {
-		armed.Store(looked.Add(1) == 2)
+		looked++
+		armed.Store(looked == 2)
 		return deadletter.ActionKeep
 	})
 	require.NoError(t, err)
-	assert.False(t, armed.Load())
-	assert.Equal(t, 6, ready(t, rawChannel(t, url), dead))
-}
-
-// stallRequeue stalls a quorum queue's process once, for 1.5 s, when a nack arrives.
-func stallRequeue(t *testing.T, queue string) {
-	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+queue+`">>)),
-		{Name, _} = amqqueue:get_pid(Q),
-		sys:install(Name, {fun(State, Event, _) ->
-			case string:find(io_lib:format("~w", [Event]), "{return,") of nomatch -> State; _ -> timer:sleep(1500), done end
-		end, waiting}).`)
+	assert.False(t, armed.Load(), "no count was falsified")
+	assert.True(t, requeued.Load(), "Walk returned before its dead letters were requeued")
 }

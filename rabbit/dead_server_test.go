@@ -297,7 +297,12 @@ func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
-	stallRequeue(t, dead)
+	// The queue's process stalls once, when the nack arrives.
+	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)),
+		{Name, _} = amqqueue:get_pid(Q),
+		sys:install(Name, {fun(State, Event, _) ->
+			case string:find(io_lib:format("~w", [Event]), "{return,") of nomatch -> State; _ -> timer:sleep(1500), done end
+		end, waiting}).`)
 	began := time.Now()
 	first, next, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{Limit: 2})
 	require.NoError(t, err)
