@@ -3,16 +3,8 @@ package postgres
 import (
 	"fmt"
 
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
-
-// Retention returns a service that deletes old processed rows and dead letters. Register it with
-// [settle.Runtime.Add]. See [engine.Queue.Retention].
-func (q Queue) Retention(r sqlq.Retention) settle.Service {
-	return q.Queue.Retention(r)
-}
 
 // DeleteUnlocked deletes the rows in :among that meet a condition and are not locked.
 func (d dialect) DeleteUnlocked(l *engine.Layout, condition string) string {
