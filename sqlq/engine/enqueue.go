@@ -32,23 +32,6 @@ func (q *Queue) EnqueueIn(ctx context.Context, tx Execer, msgs ...settle.Message
 	return receipts, q.publishIn(ctx, tx, msgs, receipts)
 }
 
-// idReturner is a dialect that reports the ids of inserted rows. Each of its statements returns no
-// rows, or rows of two columns: [OnceDone] or another result, and the row id. Either may be NULL.
-type idReturner interface {
-	// RowReturning is Insertion.Row in that form.
-	RowReturning(l *Layout, row *Insertion) []string
-	// OnceReturning is Dialect.Once in that form. The id of a duplicate is that of the existing message.
-	OnceReturning(l *Layout, row, hold *Insertion) []string
-	// ReturnsID reports whether the statements can return a value that the database generates for c.
-	ReturnsID(c Column) bool
-}
-
-// idReplier is a dialect whose [idReturner] statements miss an id that a trigger sets.
-type idReplier interface {
-	// StepsWithID returns steps that run an INSERT of one row and report its id, or nil.
-	StepsWithID(insert Step, report func(id any)) []Step
-}
-
 // returning are the statements of [inserts] in the form that returns ids.
 type returning struct {
 	plain [2][2][]*schema.Statement
@@ -56,7 +39,7 @@ type returning struct {
 }
 
 func newReturning(l *Layout) (all *returning, err error) {
-	d, ok := schema.DialectOf(l).(idReturner)
+	d, ok := schema.DialectOf(l).(schema.IDReturner)
 	if !ok {
 		return nil, settle.Permanent(fmt.Errorf("%s cannot return row ids; use Publish: %w", schema.DialectOf(l).Name(), errors.ErrUnsupported))
 	}
@@ -75,7 +58,7 @@ func newReturning(l *Layout) (all *returning, err error) {
 // identifyRow gives a row an id if the database would generate one that it cannot report.
 func identifyRow(l *Layout, v *schema.Values) {
 	c := l.Column(RoleID)
-	if d, ok := schema.DialectOf(l).(idReturner); !ok || v.ID != nil || c.ReadOnly || c.Kind == KindInteger || d.ReturnsID(c) {
+	if d, ok := schema.DialectOf(l).(schema.IDReturner); !ok || v.ID != nil || c.ReadOnly || c.Kind == KindInteger || d.ReturnsID(c) {
 		return
 	}
 	if id, err := c.NewID(); err == nil && l.Misfit(RoleID, id) == nil {
@@ -88,7 +71,7 @@ func (o *outgoing) returned(in *inserts, steps []Step) []Step {
 	all, _ := in.returning() // insert has checked the error
 	texts := all.plain[index(o.ID != nil)][index(o.Expires != nil)]
 	o.found, o.rowID = OnceDone, nil
-	d, replies := schema.DialectOf(in.layout).(idReplier)
+	d, replies := schema.DialectOf(in.layout).(schema.IDReplier)
 	switch {
 	case replies && !in.rules.IDs && o.Unique == nil && o.ID == nil: // a trigger may set the id
 		st := in.plain[0][index(o.Expires != nil)]

@@ -35,10 +35,6 @@ type stream struct {
 	scanned int
 }
 
-// heapDialect is a dialect whose indexes do not order equal entries by the primary key. Sorting by an
-// id that an index does not name would then read all rows with an equal value.
-type heapDialect interface{ IndexesOmitID() bool }
-
 // sortKey is one column of a stream's order.
 type sortKey struct {
 	role       Role
@@ -129,7 +125,7 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 		processed := sortKey{role: RoleProcessedAt, descending: true, to: "t." + l.Q(RoleProcessedAt) + " IS NOT NULL"}
 		where := j.inGroup() + " AND t." + l.Q(RoleID) + " IS NOT NULL"
 		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: RoleID, descending: true}}}
-		if heap, ok := d.(heapDialect); ok && heap.IndexesOmitID() {
+		if heap, ok := d.(schema.HeapDialect); ok && heap.IndexesOmitID() {
 			s.keys, s.byOffset = s.keys[:1], true
 		}
 		return []*stream{s}

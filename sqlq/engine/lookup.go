@@ -11,12 +11,6 @@ import (
 
 // This file finds messages by the ID that their publisher gave them, and the queues of a table.
 
-// headerReader is a dialect that can read a header in SQL.
-type headerReader interface {
-	// Header returns the text of the named header in the column that ref names, or NULL.
-	Header(c Column, ref, name string) string
-}
-
 // FindByMessageID returns the messages of this queue that were published with the given
 // [settle.Message].ID, in the order of their row ids, or [sqlq.ErrNotFound]. Pass [sqlq.Info].ID of
 // a result to [Queue.Cancel] or [Queue.Reschedule].
@@ -48,7 +42,7 @@ func (q *Queue) FindByMessageIDIn(ctx context.Context, tx Execer, id string) ([]
 
 func (m *messages) byMessageID(ctx context.Context, ex Execer, id string) ([]sqlq.Info, error) {
 	l := m.l
-	d, readsHeaders := schema.DialectOf(l).(headerReader)
+	d, readsHeaders := schema.DialectOf(l).(schema.HeaderReader)
 	switch c := l.Column(RoleID); {
 	case id == "" || schema.InvalidText(id) != "":
 		return nil, nil

@@ -14,15 +14,9 @@ import (
 // spacesRows reports whether only due times can keep the table's rows in order.
 func spacesRows(l *Layout) bool { return l.Column(RoleID).Kind != KindInteger }
 
-// statementClock is a dialect whose usual clock may not advance between the statements of a batch.
-type statementClock interface {
-	// LaterThanStatement is like Dialect.Later, but counts from the time when the statement runs.
-	LaterThanStatement(c Column, micros string) string
-}
-
 // dueTime returns the expression for the due time of a new row.
 func dueTime(l *Layout) string {
-	if d, ok := schema.DialectOf(l).(statementClock); ok && spacesRows(l) {
+	if d, ok := schema.DialectOf(l).(schema.StatementClock); ok && spacesRows(l) {
 		return d.LaterThanStatement(l.Column(RoleRetryAfter), ":delay")
 	}
 	return schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay")

@@ -22,20 +22,7 @@ import (
 // works with consumers of every release. A replacement also marks the running row as superseded; see
 // [schema.PredecessorKey].
 
-// waitingInserter is a dialect that supports [settle.UniqueWhileWaiting].
-type waitingInserter interface {
-	// OnceWaiting returns the statements that insert row, which has the key :unique in the group
-	// :group. They lock an existing row with that key. If it does not meet the condition waits, they
-	// set its key to :superseded and insert row. Otherwise they apply the assignments in replace to
-	// it, if there are any. The argument of waits is the prefix for column names, such as "t.". The
-	// assignments refer to the row as t.
-	//
-	// Each statement returns no rows, or a row of two columns: [OnceDone] or another result, and the
-	// row id. The first result that is not NULL counts.
-	OnceWaiting(l *Layout, row *Insertion, waits func(prefix string) string, replace string) []string
-}
-
-// waitingInserts holds the statements of [waitingInserter].
+// waitingInserts holds the statements of [schema.WaitingInserter].
 type waitingInserts struct {
 	statements  [2][2][]*schema.Statement // indexed by explicit ID and by Unique.Replace
 	look        []*schema.Statement       // see [Queue.skipDuplicate]; nil for a database with one writer
@@ -44,7 +31,7 @@ type waitingInserts struct {
 
 // newWaitingInserts compiles the statements for a table with a Unique column.
 func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
-	d, ok := schema.DialectOf(l).(waitingInserter)
+	d, ok := schema.DialectOf(l).(schema.WaitingInserter)
 	_, advisory := l.Form.(sqlq.AdvisoryLock)
 	switch {
 	case !ok:

@@ -27,19 +27,6 @@ const (
 // errDeleteSkipped reports a deletion that left rows behind without an error.
 var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that skips the deletion"}
 
-// lockSkipper is a dialect with row locks.
-type lockSkipper interface {
-	// DeleteUnlocked returns a statement that deletes the rows t in the list :among that meet a
-	// condition. It skips locked rows, and locks no others.
-	DeleteUnlocked(l *Layout, condition string) string
-}
-
-// unlockedSelector is a lockSkipper whose triggers can skip a deletion without an error.
-type unlockedSelector interface {
-	// SelectUnlocked returns a query that locks the rows that DeleteUnlocked would delete.
-	SelectUnlocked(l *Layout, condition string) string
-}
-
 // purge is one pass over the rows of one kind.
 type purge struct {
 	db     *Database
@@ -228,9 +215,9 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 	l, condition := p.l, "("+p.where+") IS TRUE" // which no index serves, so the rows are found by id
 	rows := fmt.Sprintf("FROM %s AS t WHERE %s AND %s", l.Ref(), l.Among("t"), condition)
 	texts := []string{"SELECT 1 " + rows, "DELETE " + rows} // the query counts the rows that should go
-	if d, ok := p.db.Dialect.(lockSkipper); ok {
+	if d, ok := p.db.Dialect.(schema.LockSkipper); ok {
 		texts = []string{d.DeleteUnlocked(l, condition)}
-		if d, ok := d.(unlockedSelector); ok {
+		if d, ok := d.(schema.UnlockedSelector); ok {
 			texts = slices.Insert(texts, 0, d.SelectUnlocked(l, condition))
 		}
 	}

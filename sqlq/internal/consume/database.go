@@ -134,12 +134,6 @@ func (c dbCatalog) StatementContext(ctx context.Context) context.Context {
 // may hold the last one.
 const bindTimeout = 2 * time.Second
 
-// pathChecker is a dialect that can tell whether a session resolves a name as the pool would.
-type pathChecker interface {
-	// CheckPath returns an error if the session's settings may lead the name to another table.
-	CheckPath(ctx context.Context, ex driver.Execer, table string) error
-}
-
 // SchemaOf returns the schema that statements must name to reach a table: schema itself if it is
 // set, otherwise the schema where the pool first found the table. The result does not depend on
 // the search_path, USE or temporary tables of a later session. It is empty if the pool does not
@@ -185,7 +179,7 @@ func (db *Database) resolve(ctx context.Context, ex driver.Execer, table string)
 	if err == nil || ctx.Err() != nil {
 		return home, err
 	}
-	if d, ok := db.Dialect.(pathChecker); ok {
+	if d, ok := db.Dialect.(schema.PathChecker); ok {
 		if err := d.CheckPath(ctx, ex, table); err != nil {
 			return "", err
 		}

@@ -260,16 +260,10 @@ var errUntouched = errors.New("row missing at settlement; a handler must not cha
 // A change is suppressed if a trigger, rule or row-level security policy leaves the row as it was
 // and the statement still succeeds.
 
-// suppressor is implemented by the dialect of a server that can suppress changes.
-type suppressor interface {
-	// Suppresses reports whether the table has anything that may suppress an UPDATE or DELETE.
-	Suppresses(ctx context.Context, db driver.Execer, l *schema.Layout) (bool, error)
-}
-
 // detectSuppression enables verification if the table may suppress a settlement. The lock forms
 // call it: their commit releases the row, so a suppressed settlement must be found before that.
 func (s *settler) detectSuppression(ctx context.Context) error {
-	d, ok := s.queue.DB.Dialect.(suppressor)
+	d, ok := s.queue.DB.Dialect.(schema.Suppressor)
 	if !ok {
 		return nil
 	}

@@ -138,7 +138,7 @@ func (db Inspector) served(ctx context.Context, l *Layout, i *Index, source stri
 
 // named returns i with a suffix that gives it a name which no other table uses.
 func (db Inspector) named(ctx context.Context, ex driver.Execer, t *Table, i Index) (*Index, error) {
-	d, ok := db.Dialect.(indexNamer)
+	d, ok := db.Dialect.(IndexNamer)
 	for suffix, n := i.Suffix, 2; ok; n++ {
 		if taken, err := d.IndexNameTaken(ctx, ex, t, &i); err != nil || !taken {
 			return &i, err
@@ -151,7 +151,7 @@ func (db Inspector) named(ctx context.Context, ex driver.Execer, t *Table, i Ind
 // CreateStatements returns the statements that create a table, with index names that are free.
 func (db Inspector) CreateStatements(ctx context.Context, ex driver.Execer, t *Table) ([]string, error) {
 	all := db.Dialect.Create(t)
-	d, ok := db.Dialect.(indexNamer)
+	d, ok := db.Dialect.(IndexNamer)
 	if !ok {
 		return all, nil
 	}
@@ -170,15 +170,4 @@ func (db Inspector) CreateStatements(ctx context.Context, ex driver.Execer, t *T
 type missingIndex struct {
 	error
 	suffix string
-}
-
-// New indexes need free names. A renamed table keeps its indexes, and with them the names that a
-// new table would use. CREATE INDEX IF NOT EXISTS would then do nothing.
-
-// indexNamer is a dialect whose index names are unique in a schema, not in a table.
-type indexNamer interface {
-	// IndexNameTaken reports whether something other than an index of t has the name of i.
-	IndexNameTaken(ctx context.Context, ex driver.Execer, t *Table, i *Index) (bool, error)
-	// CreateIndex returns the statement of Dialect.Create that creates i.
-	CreateIndex(t *Table, i *Index) string
 }

@@ -53,14 +53,6 @@ func RejectsRow(d Dialect, err error) bool {
 	return a == Refused && reason != ""
 }
 
-// RowErrors is an optional interface of a [Dialect]. Without it, every error that the dialect
-// classifies as [Refused] makes a publish fail permanently.
-type RowErrors interface {
-	// AboutRow reports whether err is known to be caused by the values of a row, such as a
-	// constraint violation. It returns false for unknown error codes.
-	AboutRow(err error) bool
-}
-
 // KeptOut returns the error for a message whose INSERT succeeded but stored no row.
 func KeptOut(table string) error {
 	return &settle.RefusedError{Reason: fmt.Sprintf("a trigger, rule or conflict clause of table %q that discards inserts", table), Err: ErrInsertSuppressed}

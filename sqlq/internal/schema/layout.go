@@ -238,16 +238,10 @@ func (l *Layout) Out(r Role, alias string) string {
 // In returns the expression that converts a parameter to the type of the role's column.
 func (l *Layout) In(r Role, param string) string {
 	value := l.d.In(r, l.Column(r), param)
-	if d, ok := l.d.(payloadGuard); ok && r == RolePayload {
+	if d, ok := l.d.(PayloadGuard); ok && r == RolePayload {
 		return d.GuardPayload(l, value)
 	}
 	return value
-}
-
-// payloadGuard is a dialect that would silently convert a payload whose column has changed its type.
-type payloadGuard interface {
-	// GuardPayload wraps a value so that the statement fails instead.
-	GuardPayload(l *Layout, value string) string
 }
 
 // Fence returns the roles of the columns that prove that a delivery still owns its row: they must

@@ -1,7 +1,6 @@
 package schema
 
 import (
-	"context"
 	"fmt"
 	"slices"
 
@@ -12,14 +11,6 @@ import (
 // This file describes set statements, which insert many rows at a time. A set statement reports
 // only a row count, so it cannot tell which row a trigger has silently discarded. It therefore
 // carries a guard, and inserts nothing if the table has such a trigger.
-
-// SetDialect is a [Dialect] that has set statements.
-type SetDialect interface {
-	// SetRules reads which set statements a table supports.
-	SetRules(ctx context.Context, ex driver.Execer, l *Layout) (SetRules, error)
-	// CompileSet returns the statement that makes the insertion for each row of a set, in order.
-	CompileSet(l *Layout, row *Insertion, form SetForm) *Set
-}
 
 // SetRules describes how rows can be inserted together into one table. The zero value allows
 // neither set statements nor shared commits.

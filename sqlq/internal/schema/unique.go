@@ -171,15 +171,10 @@ type KeyGuards struct {
 	Inserted string
 }
 
-// keyGuarder is a dialect with such statements. waiting is the condition for Pin on a row t.
-type keyGuarder interface {
-	KeyGuards(l *Layout, waiting string) KeyGuards
-}
-
 // KeyGuards returns the guards of a table with a Unique column. Pin is limited to rows t that meet
 // the further conditions.
 func (l *Layout) KeyGuards(conditions ...string) KeyGuards {
-	d, ok := l.d.(keyGuarder)
+	d, ok := l.d.(KeyGuarder)
 	if !ok {
 		return KeyGuards{}
 	}

@@ -5,18 +5,6 @@ import (
 	"strings"
 )
 
-// Excluder is an optional interface of a [Dialect]. With it, a consumer of a Lease queue can skip
-// the rows of keys that have reached a shared limit. The consumer reads the waiting rows without
-// locking them, and claims the others by id.
-type Excluder interface {
-	// ScanWindow returns a query for the columns of up to :limit rows t of the window, in claim
-	// order. It must use the claim index and lock no rows.
-	ScanWindow(l *Layout, w Window, columns string) string
-	// ClaimListed returns the equivalent of [Claim].Rows for the claimable rows in :among. It must
-	// find them by the primary key.
-	ClaimListed(l *Layout) string
-}
-
 // Window selects claimable rows that are adjacent in the claim index. If the table has priorities,
 // they all have the priority :priority.
 type Window struct {

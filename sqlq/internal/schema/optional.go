@@ -1,0 +1,222 @@
+package schema
+
+import (
+	"context"
+
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// This file holds the optional interfaces of a [Dialect], each with the fallback for a dialect that
+// lacks it. They are detected by type assertions, so a changed signature would silently select the
+// fallback. Each database package therefore lists its interfaces in optional_test.go.
+
+// Server is the dialect of a database with concurrent writers, row locks and advisory locks.
+// Without it, RowLock is unavailable, advisory locks are held in the process, and rows are settled
+// one by one.
+type Server interface {
+	Dialect
+
+	// LockRows returns a query that locks up to limit due rows, skipping locked ones, and returns
+	// their [Layout.Fields] in claim order. If Committed is supported, a last text column
+	// identifies the transaction. limit is a parameter or a number.
+	LockRows(l *Layout, limit string) string
+	// Relock returns a query that locks row :id again if its attempt is still :attempt. It returns
+	// the ID and the transaction as LockRows does, or no row if another worker has claimed it.
+	Relock(l *Layout) string
+	// Count returns a statement that increments the attempt of row :id, if it is still :attempt and
+	// the row is not locked.
+	Count(l *Layout) string
+
+	// TryLocks returns a query that scans up to :scan due rows in claim order and takes up to
+	// :limit distinct advisory locks that are free and not in the list :held. It returns each row's
+	// ID and lock. lock is the name's expression over a row t.
+	TryLocks(l *Layout, lock string) string
+	// ClaimMany is ClaimOne for the rows in the list :ids.
+	ClaimMany(l *Layout) string
+	// HeldLocks returns a query for the advisory locks held by any session, in the form of
+	// TryLocks. It is empty if unsupported.
+	HeldLocks() string
+	// Unlock returns an expression that releases the advisory lock in a parameter. It yields true
+	// or 1 if this connection held the lock.
+	Unlock(param string) string
+
+	// Many returns SQL that applies a change to many rows and returns the zero-based positions of
+	// those that passed the fence. If it is empty, rows are settled one by one.
+	Many(l *Layout, c Change) string
+
+	// Committed returns a query for the result of :transaction: 1 if committed, 0 if rolled back, 2
+	// if it ended with an unknown result, or NULL if it may still be open. It is empty if
+	// unsupported.
+	Committed() string
+	// ReusesNames reports whether a transaction name (see [Conn.Name]) can be reused soon after it
+	// ends.
+	ReusesNames() bool
+
+	// Defers reports whether the database has deferred constraints.
+	Defers(ctx context.Context, db driver.Execer) (bool, error)
+	// Immediate returns the statement that checks deferred constraints now, or "" if there are
+	// never any.
+	Immediate() string
+
+	// RefusesAcks reports whether the table could reject the ack of one row and accept that of
+	// another. If in doubt, it returns true.
+	RefusesAcks(ctx context.Context, db driver.Execer, l *Layout) (bool, error)
+
+	// LockFree returns a query that tries to lock rows, identified as in Many, for a settlement or
+	// a renewal without waiting. For each row that passes the fence it returns the position, and 1
+	// if it got the lock or else 0. If it is empty, statements wait for locks.
+	LockFree(l *Layout, renewal bool) string
+	// EndsWaits reports whether lock waits time out by themselves within about a second.
+	EndsWaits() bool
+	// Waited reports whether err means that a statement timed out or was cancelled while waiting.
+	Waited(err error) bool
+	// Pack encodes the parameter :rows, for a database that takes all per-row values in one
+	// parameter. Each row holds id, attempt, token, delay, cause and next_token, with nil for
+	// unknown values.
+	Pack(rows [][]any) any
+}
+
+// Publishing.
+
+// SetDialect inserts many rows with one statement. Without it, each message has its own statement
+// and each call its own commit.
+type SetDialect interface {
+	// SetRules reads which set statements a table supports.
+	SetRules(ctx context.Context, ex driver.Execer, l *Layout) (SetRules, error)
+	// CompileSet returns the statement that makes the insertion for each row of a set, in order.
+	CompileSet(l *Layout, row *Insertion, form SetForm) *Set
+}
+
+// StatementClock is for a database whose usual clock may not advance between the statements of a
+// batch. Without it, due times come from [Dialect.Later].
+type StatementClock interface {
+	// LaterThanStatement is like Dialect.Later, but counts from the time when the statement runs.
+	LaterThanStatement(c Column, micros string) string
+}
+
+// IDReturner reports the ids of inserted rows. Without it, Enqueue fails with
+// errors.ErrUnsupported.
+//
+// Each of its statements returns no rows, or rows of two columns: [OnceDone] or another result, and
+// the row id. Either may be NULL.
+type IDReturner interface {
+	// RowReturning is Insertion.Row in that form.
+	RowReturning(l *Layout, row *Insertion) []string
+	// OnceReturning is Dialect.Once in that form. The id of a duplicate is that of the existing message.
+	OnceReturning(l *Layout, row, hold *Insertion) []string
+	// ReturnsID reports whether the statements can return a value that the database generates for c.
+	ReturnsID(c Column) bool
+}
+
+// IDReplier is for an [IDReturner] whose statements miss an id that a trigger sets. Without it,
+// those statements are used for every row.
+type IDReplier interface {
+	// StepsWithID returns steps that run an INSERT of one row and report its id, or nil.
+	StepsWithID(insert driver.Step, report func(id any)) []driver.Step
+}
+
+// WaitingInserter supports settle.UniqueWhileWaiting. Without it, publishing with that scope fails.
+type WaitingInserter interface {
+	// OnceWaiting returns the statements that insert row, which has the key :unique in the group
+	// :group. They lock an existing row with that key. If it does not meet the condition waits, they
+	// set its key to :superseded and insert row. Otherwise they apply the assignments in replace to
+	// it, if there are any. The argument of waits is the prefix for column names, such as "t.". The
+	// assignments refer to the row as t.
+	//
+	// Each statement returns no rows, or a row of two columns: [OnceDone] or another result, and the
+	// row id. The first result that is not NULL counts.
+	OnceWaiting(l *Layout, row *Insertion, waits func(prefix string) string, replace string) []string
+}
+
+// KeyGuarder provides the statements that limit the locks on unique keys. Without it, all
+// [KeyGuards] are empty, and publishers run none of them.
+type KeyGuarder interface {
+	// KeyGuards returns the guards of a table. waiting is the condition for Pin on a row t.
+	KeyGuards(l *Layout, waiting string) KeyGuards
+}
+
+// PayloadGuard is for a database that would silently convert a payload after its column has changed
+// type. Without it, the payload is passed as [Dialect.In] returns it.
+type PayloadGuard interface {
+	// GuardPayload wraps a value so that the statement fails instead.
+	GuardPayload(l *Layout, value string) string
+}
+
+// RowErrors recognizes the errors that a row's values cause. Without it, every error that the
+// dialect classifies as [Refused] makes a publish fail permanently.
+type RowErrors interface {
+	// AboutRow reports whether err is known to be caused by the values of a row, such as a
+	// constraint violation. It returns false for unknown error codes.
+	AboutRow(err error) bool
+}
+
+// Consuming.
+
+// Excluder lets a consumer of a Lease queue skip the rows of keys that have reached a shared limit.
+// The consumer reads the waiting rows without locking them, and claims the others by id. Without it,
+// claims ignore the keys.
+type Excluder interface {
+	// ScanWindow returns a query for the columns of up to :limit rows t of the window, in claim
+	// order. It must use the claim index and lock no rows.
+	ScanWindow(l *Layout, w Window, columns string) string
+	// ClaimListed returns the equivalent of [Claim].Rows for the claimable rows in :among. It must
+	// find them by the primary key.
+	ClaimListed(l *Layout) string
+}
+
+// Suppressor is for a database in which a trigger, rule or policy can leave a row unchanged while
+// the statement succeeds. Without it, the lock forms do not check for that when a consumer starts.
+type Suppressor interface {
+	// Suppresses reports whether the table has anything that may suppress an UPDATE or DELETE.
+	Suppresses(ctx context.Context, db driver.Execer, l *Layout) (bool, error)
+}
+
+// Lookup and retention.
+
+// HeaderReader reads a header in SQL. Without it, a message can be found by its Message.ID only if
+// that is the row id.
+type HeaderReader interface {
+	// Header returns the text of the named header in the column that ref names, or NULL.
+	Header(c Column, ref, name string) string
+}
+
+// HeapDialect is for a database whose indexes do not order equal entries by the primary key. Sorting
+// by an id that an index does not name would then read all rows with an equal value. Without it,
+// completed jobs are sorted and paged by time and id.
+type HeapDialect interface {
+	// IndexesOmitID reports whether that is the case.
+	IndexesOmitID() bool
+}
+
+// LockSkipper is for a database with row locks. Without it, a purge runs a plain DELETE.
+type LockSkipper interface {
+	// DeleteUnlocked returns a statement that deletes the rows t in the list :among that meet a
+	// condition. It skips locked rows, and locks no others.
+	DeleteUnlocked(l *Layout, condition string) string
+}
+
+// UnlockedSelector is for a [LockSkipper] whose triggers can skip a deletion without an error.
+// Without it, a purge does not detect skipped deletions.
+type UnlockedSelector interface {
+	// SelectUnlocked returns a query that locks the rows that DeleteUnlocked would delete.
+	SelectUnlocked(l *Layout, condition string) string
+}
+
+// Tables and indexes.
+
+// PathChecker detects a session that resolves a table name differently from the pool. It is used
+// when the pool cannot look the name up. Without it, the session's result is trusted.
+type PathChecker interface {
+	// CheckPath returns an error if the session's settings may lead the name to another table.
+	CheckPath(ctx context.Context, ex driver.Execer, table string) error
+}
+
+// IndexNamer is for a database whose index names are unique in a schema, not in a table. A renamed
+// table keeps its indexes, and with them the names that a new table would use. CREATE INDEX IF NOT
+// EXISTS would then do nothing. Without it, indexes always get their usual names.
+type IndexNamer interface {
+	// IndexNameTaken reports whether something other than an index of t has the name of i.
+	IndexNameTaken(ctx context.Context, ex driver.Execer, t *Table, i *Index) (bool, error)
+	// CreateIndex returns the statement of Dialect.Create that creates i.
+	CreateIndex(t *Table, i *Index) string
+}

@@ -1,0 +1,18 @@
+package mysql
+
+import "github.com/settlemq/settle/sqlq/internal/schema"
+
+// The optional interfaces of this dialect. The engine detects them at run time, so only these
+// assertions notice a signature that no longer matches.
+var (
+	_ schema.Server          = dialect{}
+	_ schema.SetDialect      = dialect{}
+	_ schema.IDReturner      = dialect{}
+	_ schema.IDReplier       = dialect{}
+	_ schema.WaitingInserter = dialect{}
+	_ schema.KeyGuarder      = dialect{}
+	_ schema.RowErrors       = dialect{}
+	_ schema.Excluder        = dialect{}
+	_ schema.HeaderReader    = dialect{}
+	_ schema.LockSkipper     = dialect{}
+)
