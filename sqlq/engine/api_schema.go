@@ -32,6 +32,10 @@ const (
 	RoleSnoozes     = schema.RoleSnoozes
 )
 
+// Roles returns every role, in the order of the constants. Later releases may add roles, so use it
+// instead of counting up to the last constant.
+func Roles() []Role { return schema.Roles() }
+
 // Answer classifies a database error by its code. A trigger can raise any code, so a consumer
 // trusts the class only until other rows show otherwise.
 type Answer = schema.Answer

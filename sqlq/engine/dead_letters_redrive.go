@@ -83,9 +83,9 @@ func (at *deadStore) renewed(r Role) (expr string, ok bool) {
 // fresh returns the assignments that reset a row to its first attempt.
 func (at *deadStore) fresh() []string {
 	var all []string
-	for i := range schema.RoleCount {
-		if expr, ok := at.renewed(i); ok && at.home.Has(i) {
-			all = append(all, at.home.Q(i)+" = "+expr)
+	for _, r := range schema.Roles() {
+		if expr, ok := at.renewed(r); ok && at.home.Has(r) {
+			all = append(all, at.home.Q(r)+" = "+expr)
 		}
 	}
 	return all
@@ -94,7 +94,7 @@ func (at *deadStore) fresh() []string {
 // copied returns the queue table's columns that a redrive fills, and their values.
 func (at *deadStore) copied() (into, from []string) {
 	var roles []string
-	for r := range schema.RoleCount {
+	for _, r := range schema.Roles() {
 		roles = append(roles, at.home.ColumnName(r))
 	}
 	for _, name := range slices.Sorted(maps.Keys(schema.ColumnsOf(at.home))) {

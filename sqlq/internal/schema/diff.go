@@ -34,7 +34,7 @@ func (db Inspector) Lacks(ctx context.Context, table sqlq.Table, source string) 
 	}
 	var all []string
 	there := *t // the table, restricted to the columns that exist
-	for r := range RoleCount {
+	for _, r := range Roles() {
 		name := t.ColumnName(r)
 		if name == "" || r == RoleID || r == RolePayload || slices.ContainsFunc(columns, func(c Column) bool { return c.Name == name }) {
 			continue // a table without ID or Payload is not a queue table
@@ -46,7 +46,7 @@ func (db Inspector) Lacks(ctx context.Context, table sqlq.Table, source string) 
 	if err != nil {
 		return nil, err
 	}
-	for r := range RoleCount {
+	for _, r := range Roles() {
 		if c, ok := l.found[t.ColumnName(r)]; ok {
 			all = append(all, d.Widen(t, r, c)...)
 		}

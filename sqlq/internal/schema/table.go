@@ -51,6 +51,15 @@ const (
 	RoleCount
 )
 
+// Roles returns every role, in the order of the constants.
+func Roles() []Role {
+	all := make([]Role, RoleCount)
+	for i := range all {
+		all[i] = Role(i)
+	}
+	return all
+}
+
 var roleNames = [...]string{
 	"ID", "Payload", "Group", "Attempt", "RetryAfter", "LockedUntil", "ProcessedAt", "Priority", "Headers", "Key", "Cause", "CreatedAt", "Unique", "ExpiresAt", "Snoozes",
 }
