@@ -146,7 +146,7 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 	require.ErrorAs(t, err, &config)
 	assert.True(t, config.MayPass)
 	select { // that cost the connection
-	case <-c.(*consumer).lost:
+	case <-c.(*consumer).life.lost:
 	case <-within(t).Done():
 		require.Fail(t, "the session is not lost")
 	}

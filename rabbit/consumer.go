@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -15,100 +14,73 @@ import (
 // openGrace bounds the clean-up after an Open that failed.
 const openGrace = 2 * time.Second
 
-// consumer is one session: one channel with one consumer on it. Its deliveries
-// are settled on that channel or not at all; after a loss the runtime opens
-// another, and the tags of this one die with it.
+// consumer is one session: a channel on which one queue is consumed. The runtime owns it from Open
+// to Close, and opens a new one after a loss. Delivery tags belong to the channel, so a delivery is
+// settled by the session that received it or not at all.
 //
-// The client's own recovery is never on: it would reopen this channel under the same value
-// and begin its tags anew, so that an ack of an old delivery settles another.
+// The automatic recovery of amqp091-go is never enabled. It would reopen the channel and restart
+// its tags, so that the ack of an old delivery would settle another message.
 type consumer struct {
-	settings  *settings
-	policy    policy
-	traits    settle.Traits
-	publisher copyPublisher
-	queues    *copyTargets
-	logger    *slog.Logger
-	notify    func(settle.Notice)
-
-	ch        *channel
-	intake    intake
-	window    window
-	cancelled <-chan string // a token when the server has ended the consumer
-
-	open openDeliveries
-	each bool          // no ack with multiple
-	turn chan struct{} // holds a token while a Settle call acks
-
-	// receiving guards the next fields. Receive holds it; so do Stop and Close, which take over from it.
-	receiving  sync.Mutex
-	spare      *delivery   // for the next delivery
-	got        []*delivery // of one Receive
-	newest     uint64      // the tag of the last delivery; 0: there was none
-	unsure     bool        // the queue may be of another type than the source says
-	noStream   bool        // it is no stream, whatever its messages look like
-	started    bool        // Receive was called
-	cancelSent bool        // the consumer was cancelled, or that was tried
-	stoppedAt  uint64      // newest, when the runtime first asked for stranded messages
-
-	odd     sync.Once   // a count header that is none was logged
-	lone    sync.Once   // a dead letter without a place to go was told
-	blocked atomic.Bool // told that copies cannot be sent
-
+	settings *settings
+	policy   policy
+	traits   settle.Traits
+	logger   *slog.Logger
+	notify   func(settle.Notice)
+	ch       *channel
 	opened   time.Time
-	snoozed  chan struct{} // holds a token when a snoozed delivery was retained
-	snoozing sync.RWMutex  // read-locked while copies of snoozed messages are published, see cancel
+	ordered  bool // the queue has a single active consumer, or may have; see keepsOrder
 
-	// How the session ends, see stop.go and handover.go.
-	ordered     bool        // the queue has a single active consumer, or may have
-	uncopyable  atomic.Bool // the copy of a released delivery failed
-	lastChance  atomic.Bool // Close settles the retained deliveries
-	withholding atomic.Bool // acks wait for Close, so that the server sends no more messages
-	withheld    []*delivery // guarded by turn
+	life    lifecycle
+	intake  intake
+	window  window
+	recv    receiveState
+	open    openDeliveries
+	acks    ackState
+	copies  copyState
+	snoozes snoozeState
+	early   early
+	beside  background
 
-	behind atomic.Int64 // settlement frames since the last cancel, after which the queue had all before it
+	warnBadCount     sync.Once // for a count header that is not a number
+	warnNoDeadLetter sync.Once // for a dead letter without a dead-letter queue
+}
 
-	// What the session does beside what it is asked for.
-	beside background
-	early  early
-	keeps  bool // its wait queues are kept from expiring
-
-	stopOnce  sync.Once
-	stopping  chan struct{} // closed by Stop
-	closeOnce sync.Once
-	closing   chan struct{} // closed by Close
-	watched   chan struct{} // closed when watch has returned
-	lost      chan struct{} // closed when the session was lost
-	lostErr   error         // why; read after lost is closed
+// receiveState is the state for reading deliveries. Receive uses it first, and Stop, stranded and
+// Close take it over.
+type receiveState struct {
+	mu          sync.Mutex  // guards the fields below; held for the whole of each of those calls
+	spare       *delivery   // allocated for the next delivery
+	batch       []*delivery // of the current Receive
+	lastTag     uint64      // of the latest delivery; 0 before the first
+	typeUnknown bool        // the queue's type may differ from the source's
+	notStream   bool        // the server confirmed that the queue is not a stream
+	started     bool        // Receive was called
+	cancelSent  bool        // basic.cancel was sent or attempted
+	stopTag     uint64      // lastTag when the runtime first asked for stranded messages
 }
 
 func newConsumer(s *settings, ch *channel) *consumer {
-	_, keeps := s.delay.(WaitQueue)
+	_, usesWaitQueue := s.delay.(WaitQueue)
 	c := &consumer{
-		settings:  s,
-		policy:    s.policy(ch.server),
-		traits:    s.traits(ch.server),
-		publisher: s.publisher(),
-		queues:    newCopyTargets(s),
-		logger:    s.reg.Logger,
-		notify:    s.reg.Notify,
-		ch:        ch,
-		intake:    intake{turn: make(chan struct{}, 1)},
-		each:      s.ackEach,
-		turn:      make(chan struct{}, 1),
-		unsure:    s.unsure(),
-		beside:    newBackground(s.broker),
-		keeps:     keeps,
-		ordered:   s.ordered(ch.server),
-		opened:    time.Now(),
-		snoozed:   make(chan struct{}, 1),
-		stopping:  make(chan struct{}),
-		closing:   make(chan struct{}),
-		watched:   make(chan struct{}),
-		lost:      make(chan struct{}),
+		settings: s,
+		policy:   s.policy(ch.server),
+		traits:   s.traits(ch.server),
+		logger:   s.reg.Logger,
+		notify:   s.reg.Notify,
+		ch:       ch,
+		opened:   time.Now(),
+		ordered:  s.ordered(ch.server),
+		life:     newLifecycle(),
+		intake:   intake{turn: make(chan struct{}, 1)},
+		recv:     receiveState{typeUnknown: s.unsure()},
+		acks:     ackState{each: s.ackEach, turn: make(chan struct{}, 1)},
+		copies:   copyState{publisher: s.publisher(), targets: newCopyTargets(s), usesWaitQueue: usesWaitQueue},
+		snoozes:  snoozeState{retained: make(chan struct{}, 1)},
+		beside:   newBackground(s.broker),
 	}
 	c.window.init(s, ch.server)
 	c.traits.UntilClose = c.ordered
-	if s.isQuorum() || c.unsure {
+	if s.isQuorum() || c.recv.typeUnknown {
 		c.traits.Stranded = c.stranded
 	}
 	return c
@@ -122,9 +94,9 @@ var errStopped = errors.New("rabbit: the consumer was stopped")
 
 // Receive implements [settle.Consumer].
 func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
-	c.receiving.Lock()
-	defer c.receiving.Unlock()
-	c.started = true
+	c.recv.mu.Lock()
+	defer c.recv.mu.Unlock()
+	c.recv.started = true
 	for n == 0 && err == nil && len(buf) > 0 { // what came too early is not handed on
 		if c.stopped() {
 			return 0, errStopped
@@ -135,19 +107,19 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 }
 
 func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
-	c.got = c.got[:0]
+	c.recv.batch = c.recv.batch[:0]
 	from := c.intake.now.Load()
-	for len(c.got) < len(buf) {
-		if c.spare == nil {
-			c.spare = new(delivery)
+	for len(c.recv.batch) < len(buf) {
+		if c.recv.spare == nil {
+			c.recv.spare = new(delivery)
 		}
 		open := false
-		if len(c.got) == 0 {
+		if len(c.recv.batch) == 0 {
 			narrow := c.window.narrow(c.intake.last.Load())
 			select {
-			case c.spare.native, open = <-from.deliveries:
-			case <-c.stopping:
-			case <-c.snoozed:
+			case c.recv.spare.native, open = <-from.deliveries:
+			case <-c.life.stopping:
+			case <-c.snoozes.retained:
 				return c.redeliverSnoozed(buf), nil
 			case <-narrow:
 				c.widen()
@@ -160,7 +132,7 @@ func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 			}
 		} else {
 			select {
-			case c.spare.native, open = <-from.deliveries:
+			case c.recv.spare.native, open = <-from.deliveries:
 			default:
 				return c.give(ctx, buf)
 			}
@@ -172,17 +144,17 @@ func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 			}
 			return c.hand(buf), c.ended()
 		}
-		c.spare.from = from
-		c.got = append(c.got, c.spare)
-		c.spare = nil
+		c.recv.spare.from = from
+		c.recv.batch = append(c.recv.batch, c.recv.spare)
+		c.recv.spare = nil
 	}
 	return c.give(ctx, buf)
 }
 
 // give fills buf with what was received, unless it shows that nothing of this queue can be settled.
 func (c *consumer) give(ctx context.Context, buf []*settle.Delivery) (int, error) {
-	if c.unsure && !c.noStream {
-		if _, looks := c.got[0].native.Headers["x-stream-offset"]; looks {
+	if c.recv.typeUnknown && !c.recv.notStream {
+		if _, looks := c.recv.batch[0].native.Headers["x-stream-offset"]; looks {
 			if err := c.shownStream(ctx); err != nil {
 				return 0, err
 			}
@@ -194,17 +166,17 @@ func (c *consumer) give(ctx context.Context, buf []*settle.Delivery) (int, error
 // hand fills buf with what was received.
 func (c *consumer) hand(buf []*settle.Delivery) int {
 	now := time.Since(c.opened)
-	for _, d := range c.got {
+	for _, d := range c.recv.batch {
 		d.received = now
 		c.accept(d)
 	}
-	c.open.add(c.got)
+	c.open.add(c.recv.batch)
 	c.window.takes()
 	if c.intake.wanted.Load() > 0 { // before any of these is settled
 		c.renew(c.beside.ctx)
 	}
 	n := 0
-	for _, d := range c.got {
+	for _, d := range c.recv.batch {
 		if c.policy.delay != nil && remaining(&d.native) > 0 {
 			c.sendBack(d)
 			continue
@@ -212,14 +184,14 @@ func (c *consumer) hand(buf []*settle.Delivery) int {
 		buf[n] = &d.Delivery
 		n++
 	}
-	clear(c.got)
+	clear(c.recv.batch)
 	return n
 }
 
 // accept takes note of a delivery that was read from its stream.
 func (c *consumer) accept(d *delivery) {
 	c.returnUnseen(d.native.DeliveryTag)
-	if c.unsure && d.native.Redelivered {
+	if c.recv.typeUnknown && d.native.Redelivered {
 		c.shown(&d.native)
 	}
 	c.read(d)
@@ -229,10 +201,10 @@ func (c *consumer) accept(d *delivery) {
 // returnUnseen gives back what the server has sent between the last delivery and that with the tag, and nobody has seen: the client library drops what comes
 // for a consumer that has ended. An ack with multiple would settle it.
 func (c *consumer) returnUnseen(tag uint64) {
-	for unseen := c.newest + 1; c.newest > 0 && unseen < tag; unseen++ {
+	for unseen := c.recv.lastTag + 1; c.recv.lastTag > 0 && unseen < tag; unseen++ {
 		_ = c.ch.Nack(unseen, false, true) // if it fails the channel has ended, and all that is unsettled goes back
 	}
-	c.newest = tag
+	c.recv.lastTag = tag
 }
 
 // read fills in what the runtime and the handler see of a delivery.
@@ -242,7 +214,7 @@ func (c *consumer) read(d *delivery) {
 	var odd any
 	d.counts, odd = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
 	if odd != nil {
-		c.odd.Do(func() {
+		c.warnBadCount.Do(func() {
 			c.logger.Warn("rabbit: ignoring an attempt count that is not a whole number",
 				"header", c.policy.countHeader, "type", fmt.Sprintf("%T", odd), "id", native.MessageId)
 		})
@@ -268,38 +240,9 @@ func (c *consumer) ended() error {
 	timer := time.NewTimer(openGrace)
 	defer timer.Stop()
 	select {
-	case <-c.lost:
-		return c.lostErr
+	case <-c.life.lost:
+		return c.life.lostErr
 	case <-timer.C:
 		return fmt.Errorf("rabbit: %w: the delivery stream closed", settle.ErrSessionLost)
 	}
 }
-
-// watch waits for the end of the session and tells of it: while the prefetch is full
-// no Receive is under way that could.
-func (c *consumer) watch() {
-	defer close(c.watched)
-	for cancelled := c.cancelled; c.lostErr == nil; {
-		select {
-		case <-c.ch.done:
-			c.lostErr = c.ch.lost()
-		case _, byServer := <-cancelled:
-			if byServer {
-				c.lostErr = errCancelled
-				c.settings.memory.facts.Store(nil) // another may take its place
-			}
-			cancelled = nil // it closes with the channel
-		case <-c.closing:
-			return
-		}
-	}
-	if timedOut(c.lostErr) {
-		c.settings.memory.timedOut.Store(true)
-	}
-	close(c.lost)
-	c.notify(settle.Notice{Kind: settle.NoticeLost, Err: c.lostErr})
-}
-
-// errCancelled is the end of a session by basic.cancel. The channel still lives then, but
-// the server sends nothing more on it.
-var errCancelled = fmt.Errorf("rabbit: %w: the server cancelled the consumer: the queue was deleted or moved to another node, or a delivery exceeded the consumer timeout", settle.ErrSessionLost)

@@ -24,43 +24,35 @@ var (
 		"they move to the end of the queue, out of order; raise MaxAttempts or DrainTimeout, or lower Prefetch")
 )
 
-// handOver prepares the close of the channel. The caller holds c.receiving.
+// handOver prepares the close of the channel. The caller holds c.recv.mu.
 func (c *consumer) handOver(ctx context.Context) {
-	if !c.policy.quorum.Load() {
-		return // closing the channel requeues all messages in order, and nothing counts that
-	}
 	c.collect(ctx, true)
 	left, snoozed := c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
-	if c.policy.countsReturns() && len(snoozed) > 0 && len(snoozed) < len(left) {
+	if c.stopPlan().handover == handoverCounted && len(snoozed) > 0 && len(snoozed) < len(left) {
 		// Snoozed messages have no position to keep, so they need not pay for the ordered return.
-		c.lastChance.Store(true)
+		c.life.enter(phaseReturning)
 		c.settleAll(ctx, settle.ActionRelease, snoozed)
 		c.collect(ctx, true)
 		left, snoozed = c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
 	}
-	switch {
-	case len(left) == len(snoozed): // there is no order to keep
+	switch c.stopPlan().returnMethod(leftovers{
+		total: len(left), snoozed: len(snoozed), atLimit: slices.ContainsFunc(left, c.policy.cannotReturn),
+		ackWithheld: c.hasWithheld(), standbyPossible: c.recv.started && c.settings.single(),
+	}) {
+	case returnUnordered:
 		c.returnAll(ctx)
-	case !c.policy.countsReturns() && !c.mustClose(left):
+	case returnOrdered:
 		c.returnInOrder(ctx)
-	case slices.ContainsFunc(left, c.policy.cannotReturn):
+	case returnReordered:
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errHandoverReorders})
 		c.returnAll(ctx)
-	default:
+	case returnByClose:
 		// Only closing the channel returns the messages and ends the consumer in one step.
 		c.ackWithheld(ctx)
-		if c.behind.Load() >= maxPassedOn {
+		if c.acks.unflushed.Load() >= maxPassedOn {
 			_ = c.visit(ctx, nil) // flushes the acks; it waits behind this consumer and gets nothing
 		}
 	}
-}
-
-// mustClose reports whether a quorum queue from 4.3 on is handed over by closing the channel. Without a
-// withheld ack, only that keeps the order for a waiting consumer, and it costs each delivery an attempt.
-// A session that started paused does not pay that: it was active too briefly for a consumer to wait.
-func (c *consumer) mustClose(left []*delivery) bool {
-	return c.started && !c.hasWithheld() && c.settings.single() &&
-		!slices.ContainsFunc(left, isSnoozed) && !slices.ContainsFunc(left, c.policy.cannotReturn)
 }
 
 // returnInOrder returns the deliveries of a quorum queue from 4.3 on. Closing the channel would count
@@ -82,7 +74,7 @@ func (c *consumer) returnInOrder(ctx context.Context) {
 	if !c.hasWithheld() && len(left) > 0 {
 		left = left[:len(left)-1]
 	}
-	c.lastChance.Store(true)
+	c.life.enter(phaseReturning)
 	c.settleAll(ctx, settle.ActionRelease, left)
 	c.returnAll(ctx)
 }
@@ -90,23 +82,20 @@ func (c *consumer) returnInOrder(ctx context.Context) {
 func anyDelivery(*delivery) bool { return true }
 
 func (c *consumer) hasWithheld() bool {
-	c.turn <- struct{}{}
-	defer func() { <-c.turn }()
-	return len(c.withheld) > 0
+	c.acks.turn <- struct{}{}
+	defer func() { <-c.acks.turn }()
+	return len(c.acks.withheld) > 0
 }
 
 // strandedInOrder returns the retained deliveries that must be handled for an ordered handover.
 func (c *consumer) strandedInOrder(ctx context.Context) []*delivery {
-	if !c.policy.quorum.Load() {
-		return nil
-	}
 	c.collect(ctx, true)
-	first := c.stoppedAt == 0
+	first := c.recv.stopTag == 0
 	if first {
-		c.stoppedAt = c.newest // a retry that arrives later does not prolong the stop
+		c.recv.stopTag = c.recv.lastTag // a retry that arrives later does not prolong the stop
 	}
 	all := c.open.unsettled(isStranded)
-	if !c.policy.countsReturns() {
+	if c.stopPlan().handover != handoverCounted {
 		if first && !c.hasWithheld() { // returnInOrder needs one handled message
 			return all[:min(len(all), 1)]
 		}
@@ -114,7 +103,7 @@ func (c *consumer) strandedInOrder(ctx context.Context) []*delivery {
 	}
 	// A message is returned once at most, because a policy may set a lower limit than we know.
 	for i, d := range slices.Backward(all) {
-		if c.policy.cannotReturn(d) || d.counts.server > 0 && d.native.DeliveryTag <= c.stoppedAt {
+		if c.policy.cannotReturn(d) || d.counts.server > 0 && d.native.DeliveryTag <= c.recv.stopTag {
 			return all[:i+1]
 		}
 	}

@@ -71,12 +71,11 @@ func (s *settings) single() bool {
 	return s.with.SingleActiveConsumer || f != nil && f.single
 }
 
-// ordered reports whether a session ends with an ordered handover. If the server does not reveal the
-// queue's arguments, it does wherever that costs no attempt.
+// ordered reports whether a new session ends with an ordered handover.
 func (s *settings) ordered(server version) bool {
 	f := s.memory.facts.Load()
-	unknown := s.unsure() || f != nil && f.inferred
-	return s.single() || unknown && (!s.isQuorum() || server.atLeast(4, 3))
+	hidden := s.unsure() || f != nil && f.inferred
+	return keepsOrder(s.single(), hidden, s.isQuorum() && !server.atLeast(4, 3))
 }
 
 // unsure reports whether only deliveries can show what the queue is.
@@ -213,7 +212,7 @@ func (c *consumer) shownStream(ctx context.Context) error {
 		c.settings.memory.facts.Store(&facts{kind: streamKind})
 		return c.settings.streamError()
 	}
-	c.noStream = true
+	c.recv.notStream = true
 	return nil
 }
 
@@ -224,7 +223,7 @@ func (c *consumer) shown(native *amqp.Delivery) {
 	if _, acquired := native.Headers[acquiredCountHeader]; c.ch.server.atLeast(4, 3) {
 		counted = acquired
 	}
-	c.unsure = false
+	c.recv.typeUnknown = false
 	if counted == c.policy.quorum.Load() {
 		return
 	}

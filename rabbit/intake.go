@@ -90,9 +90,9 @@ func (c *consumer) follow(closed *stream) *stream {
 			select {
 			case <-closed.replaced:
 				waits = false
-			case <-c.stopping:
+			case <-c.life.stopping:
 				return nil
-			case <-c.lost:
+			case <-c.life.lost:
 				return nil
 			case <-ticker.C:
 				if !c.intake.renewing.Load() { // else the server takes its time
@@ -161,7 +161,7 @@ var errRoom = errors.New("the consumer has room")
 func (c *consumer) another(ctx context.Context) bool {
 	select {
 	case c.intake.turn <- struct{}{}:
-	case <-c.stopping:
+	case <-c.life.stopping:
 		return false
 	}
 	defer func() { <-c.intake.turn }()

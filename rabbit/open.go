@@ -41,7 +41,7 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 		}
 		return nil, err
 	}
-	if c.keeps {
+	if c.copies.usesWaitQueue {
 		if !s.delay.(WaitQueue).PerDelay {
 			s.memory.noteWait(s.queue + waitSuffix) // somebody may have left messages there
 		}
@@ -163,7 +163,7 @@ func (o *opening) refused(setting string, err error) error {
 // consume begins to consume.
 func (o *opening) consume(ctx context.Context, c *consumer) error {
 	err := c.ch.do(ctx, func(ch *amqp.Channel) error {
-		c.cancelled = ch.NotifyCancel(make(chan string, 1))
+		c.life.serverCancel = ch.NotifyCancel(make(chan string, 1))
 		return c.subscribe(ch)
 	})
 	var reply *amqp.Error

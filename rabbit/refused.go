@@ -56,7 +56,7 @@ func (c *consumer) uncopied(ctx context.Context, s *settling, i int, o *outgoing
 		reason, never = fmt.Sprintf("queue %q, which is full (nack)", o.key), false
 	case errors.Is(err, settle.ErrUnroutable):
 		reason, never = fmt.Sprintf("queue %q, which does not exist", o.key), false
-		c.queues.forget(o.key)
+		c.copies.targets.forget(o.key)
 	case errors.As(err, &undeclared):
 		reason, never = undeclared.Reason, false
 	default:
@@ -114,7 +114,7 @@ func (c *consumer) uncopied(ctx context.Context, s *settling, i int, o *outgoing
 // that is there. One of the user's choice is for messages that no copy will ever do for, not for a right that is missing now.
 func (c *consumer) leads(ctx context.Context, by *refusal) bool {
 	if c.policy.route == routeSafe {
-		return c.queues.deadLetter(ctx) == nil
+		return c.copies.targets.deadLetter(ctx) == nil
 	}
 	route := c.settings.ownRoute()
 	if route == nil || by != nil && by.fix != "" {

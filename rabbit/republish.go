@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -17,13 +18,22 @@ import (
 // no other as long as that one may arrive.
 const copyTimeout = 10 * time.Second
 
+// copyState is the state that a session needs to publish copies.
+type copyState struct {
+	publisher     copyPublisher
+	targets       *copyTargets
+	usesWaitQueue bool        // see keepalive.go
+	blocked       atomic.Bool // NoticeBlocked was reported, and NoticeUnblocked not yet
+	releaseFailed atomic.Bool // the copy of a released delivery failed during the stop
+}
+
 // copy publishes the copies of one Settle together. What is safe is to be
 // acknowledged then; the others get their error.
 func (c *consumer) copy(ctx context.Context, s *settling) {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
-	if c.publisher.broker.blocked() {
-		if c.blocked.CompareAndSwap(false, true) {
+	if c.copies.publisher.broker.blocked() {
+		if c.copies.blocked.CompareAndSwap(false, true) {
 			c.notify(settle.Notice{Kind: settle.NoticeBlocked, Err: settle.ErrBlocked})
 		}
 		for _, i := range s.copied {
@@ -57,13 +67,13 @@ func (c *consumer) copy(ctx context.Context, s *settling) {
 				o.due(v.Delay)
 			}
 		}
-		if err := c.queues.ready(ctx, o.key, v); err != nil {
+		if err := c.copies.targets.ready(ctx, o.key, v); err != nil {
 			c.uncopied(ctx, s, i, &o, err)
 			continue
 		}
 		out, ready = append(out, o), append(ready, i)
 	}
-	errs := c.publisher.publish(ctx, out)
+	errs := c.copies.publisher.publish(ctx, out)
 	for j, i := range ready {
 		d := s.delivery(i)
 		var err error
@@ -82,7 +92,7 @@ func (c *consumer) copy(ctx context.Context, s *settling) {
 		}
 		c.uncopied(ctx, s, i, &out[j], err)
 	}
-	if len(s.acks) > 0 && c.blocked.CompareAndSwap(true, false) {
+	if len(s.acks) > 0 && c.copies.blocked.CompareAndSwap(true, false) {
 		c.notify(settle.Notice{Kind: settle.NoticeUnblocked})
 	}
 }
@@ -90,7 +100,7 @@ func (c *consumer) copy(ctx context.Context, s *settling) {
 // safe has the delivery at i acknowledged, whose copy is in the queue.
 func (c *consumer) safe(s *settling, i int, queue string) {
 	s.acks = append(s.acks, i)
-	if c.keeps && strings.HasPrefix(queue, c.policy.queue+waitSuffix) {
+	if c.copies.usesWaitQueue && strings.HasPrefix(queue, c.policy.queue+waitSuffix) {
 		c.settings.memory.noteWait(queue)
 	}
 }
@@ -108,11 +118,11 @@ func (c *consumer) copyLeaner(ctx context.Context, v settle.Verdict, d *delivery
 	for _, o := range c.policy.leaner(v, d) {
 		if o.key == c.policy.deadLetter && !o.mandatory {
 			// Nothing would tell that it is not there.
-			if err := c.queues.deadLetter(ctx); err != nil {
+			if err := c.copies.targets.deadLetter(ctx); err != nil {
 				return err
 			}
 		}
-		errs := c.publisher.publish(ctx, []outgoing{o})
+		errs := c.copies.publisher.publish(ctx, []outgoing{o})
 		if errs == nil || errs[0] == nil {
 			told := "without some of settle's headers"
 			if v.Action == settle.ActionRetry && o.key == c.policy.deadLetter {

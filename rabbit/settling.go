@@ -6,9 +6,23 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/settlemq/settle"
 )
+
+// ackState is the state that a session's Settle calls share to write acks.
+type ackState struct {
+	each bool          // AckEach: never use the multiple flag
+	turn chan struct{} // holds a token while a Settle call writes acks; guards withheld
+
+	// While withholding is set, acks are collected in withheld and ackWithheld writes them later. An
+	// unwritten ack keeps its prefetch slot, so the server sends no new message to a stopping session.
+	withholding atomic.Bool
+	withheld    []*delivery
+
+	unflushed atomic.Int64 // settlement frames of any kind since the last cancel; see flush
+}
 
 // settling is the work of one Settle call.
 type settling struct {
@@ -55,11 +69,11 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 	if len(s.copied) > 0 {
 		if s.snoozes {
-			c.snoozing.RLock()
+			c.snoozes.publishing.RLock()
 		}
 		c.copy(ctx, s)
 		if s.snoozes {
-			c.snoozing.RUnlock()
+			c.snoozes.publishing.RUnlock()
 		}
 		if c.stopped() {
 			c.retainUncopied(s)
@@ -126,7 +140,7 @@ func (c *consumer) frames(s *settling) {
 			if c.policy.loses(f, &d.native) {
 				f = frameCopy
 			}
-		case c.ordered && c.stopped() && !c.lastChance.Load():
+		case c.ordered && c.stopped() && !c.life.reached(phaseReturning):
 			c.retain(d)
 			continue
 		case c.policy.releasesByCopy(d):
@@ -178,7 +192,7 @@ func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) er
 	switch f {
 	case frameReject:
 		if v.Action == settle.ActionDeadLetter && c.policy.deadLetter == "" {
-			c.lone.Do(func() { s.lone = &d.Delivery })
+			c.warnNoDeadLetter.Do(func() { s.lone = &d.Delivery })
 		}
 		err = c.ch.Reject(tag, false)
 	case frameRequeue:
@@ -191,7 +205,7 @@ func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) er
 	if err != nil {
 		return writeError(err)
 	}
-	c.behind.Add(1)
+	c.acks.unflushed.Add(1)
 	c.freeRoom(d)
 	return nil
 }
@@ -211,31 +225,31 @@ func (c *consumer) acknowledge(s *settling) {
 	// One call acks at a time, so that each finds the group of the one before
 	// it gone and begins at the first open delivery. It waits no longer than
 	// for frames that it would wait for in the client, which writes one at a time.
-	c.turn <- struct{}{}
-	defer func() { <-c.turn }()
+	c.acks.turn <- struct{}{}
+	defer func() { <-c.acks.turn }()
 	for _, i := range s.acks {
 		s.group = append(s.group, s.delivery(i))
 	}
-	if c.withholding.Load() {
+	if c.acks.withholding.Load() {
 		n := len(s.group)
 		if !c.policy.countsReturns() {
-			n = max(0, 1-len(c.withheld)) // returnInOrder needs only one
+			n = max(0, 1-len(c.acks.withheld)) // returnInOrder needs only one
 		}
-		c.withheld = append(c.withheld, s.group[:n]...)
+		c.acks.withheld = append(c.acks.withheld, s.group[:n]...)
 		s.acks, s.group = slices.Delete(s.acks, 0, n), slices.Delete(s.group, 0, n)
 	}
 	var upTo uint64
 	var groupErr error
-	if last := c.open.group(s.group); last != nil && !c.each {
+	if last := c.open.group(s.group); last != nil && !c.acks.each {
 		upTo = last.native.DeliveryTag
 		groupErr = c.ch.Ack(upTo, true)
-		c.behind.Add(1)
+		c.acks.unflushed.Add(1)
 	}
 	for j, d := range s.group {
 		err := groupErr
 		if tag := d.native.DeliveryTag; tag > upTo {
 			err = c.ch.Ack(tag, false)
-			c.behind.Add(1)
+			c.acks.unflushed.Add(1)
 		}
 		if err != nil {
 			s.batch[s.acks[j]].Err = writeError(err)

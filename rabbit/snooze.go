@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"fmt"
+	"sync"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -12,6 +13,12 @@ import (
 // This file applies settle.ActionSnooze. A snoozed message is replaced by a copy with the same attempt
 // number, which no server version counts. If the server rejects the copy, the message is nacked where
 // that is free, and otherwise stays unacknowledged and is redelivered by this session.
+
+// snoozeState coordinates the snoozes of a session with Receive and with its stop.
+type snoozeState struct {
+	retained   chan struct{} // holds a token when a snoozed delivery was retained
+	publishing sync.RWMutex  // read-locked while copies of snoozed messages are published; see cancel
+}
 
 // takeSnoozes removes the snooze count from the headers of a delivery and returns it. An invalid
 // count, or one that belongs to another queue, is zero.
@@ -90,12 +97,12 @@ func isSnoozed(d *delivery) bool { return d.retained && d.snoozed }
 // signalSnoozed wakes Receive, which then calls redeliverSnoozed.
 func (c *consumer) signalSnoozed() {
 	select {
-	case c.snoozed <- struct{}{}:
+	case c.snoozes.retained <- struct{}{}:
 	default:
 	}
 }
 
-// redeliverSnoozed fills buf with retained snoozed deliveries. The caller holds c.receiving.
+// redeliverSnoozed fills buf with retained snoozed deliveries. The caller holds c.recv.mu.
 func (c *consumer) redeliverSnoozed(buf []*settle.Delivery) int {
 	all := c.open.unsettled(isSnoozed)
 	if len(all) > len(buf) {

@@ -30,9 +30,9 @@ const (
 // Stop implements [settle.Consumer].
 func (c *consumer) Stop(ctx context.Context) error {
 	c.endReceiving()
-	defer c.receiving.Unlock()
-	if c.ordered {
-		c.withholding.Store(c.policy.quorum.Load() && !c.policy.countsReturns()) // see returnInOrder
+	defer c.recv.mu.Unlock()
+	if plan := c.stopPlan(); plan.handover != noHandover {
+		c.acks.withholding.Store(plan.handover == handoverFree) // see returnInOrder
 		return nil
 	}
 	if err := c.cancel(ctx); err != nil {
@@ -42,28 +42,19 @@ func (c *consumer) Stop(ctx context.Context) error {
 	return nil
 }
 
-// endReceiving makes Receive return and takes over its state. The caller unlocks c.receiving.
+// endReceiving makes Receive return and takes over its state. The caller unlocks c.recv.mu.
 func (c *consumer) endReceiving() {
-	c.stopOnce.Do(func() { close(c.stopping) })
-	c.receiving.Lock()
-}
-
-func (c *consumer) stopped() bool {
-	select {
-	case <-c.stopping:
-		return true
-	default:
-		return false
-	}
+	c.life.enter(phaseStopping)
+	c.recv.mu.Lock()
 }
 
 // cancel ends the consumer on the server and retains the deliveries that Receive has not taken. The
-// caller holds c.receiving.
+// caller holds c.recv.mu.
 func (c *consumer) cancel(ctx context.Context) error {
-	if c.cancelSent {
+	if c.recv.cancelSent {
 		return nil
 	}
-	c.cancelSent = true
+	c.recv.cancelSent = true
 	select {
 	case c.intake.turn <- struct{}{}:
 	case <-ctx.Done():
@@ -74,13 +65,13 @@ func (c *consumer) cancel(ctx context.Context) error {
 		// The server itself returns, and so counts, a delivery that is on its way to a cancelled
 		// consumer. None is on its way once the prefetch is full, and it stays full without acks.
 		// The copy of a snoozed message must not arrive during the cancel either.
-		c.snoozing.Lock()
-		defer c.snoozing.Unlock()
+		c.snoozes.publishing.Lock()
+		defer c.snoozes.publishing.Unlock()
 		c.intake.settling.Lock()
 		defer c.intake.settling.Unlock()
 		c.collect(ctx, true)
 	}
-	c.behind.Store(0)
+	c.acks.unflushed.Store(0)
 	if err := c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.intake.last.Load().tag, false) }); err != nil {
 		return err
 	}
@@ -96,7 +87,7 @@ func (c *consumer) cancel(ctx context.Context) error {
 }
 
 // collect retains deliveries until the prefetch is full or the queue has no more to send. served
-// says that the server still serves this consumer. The caller holds c.receiving.
+// says that the server still serves this consumer. The caller holds c.recv.mu.
 func (c *consumer) collect(ctx context.Context, served bool) {
 	quiet, limit := time.NewTimer(quietTime), time.NewTimer(maxCollect)
 	defer quiet.Stop()
@@ -106,7 +97,7 @@ func (c *consumer) collect(ctx context.Context, served bool) {
 		case native, open := <-from.deliveries:
 			from = c.arrived(from, &native, open)
 		case <-quiet.C:
-			if standby := c.ordered && c.newest == 0; standby || !served || !c.hasBacklog(ctx) {
+			if standby := c.ordered && c.recv.lastTag == 0; standby || !served || !c.hasBacklog(ctx) {
 				return
 			}
 		case <-limit.C:
@@ -171,7 +162,7 @@ func (c *consumer) retainUncopied(s *settling) {
 		if isSnoozedNow(b.Verdict) {
 			c.retainSnoozed(d, b.Verdict)
 		} else {
-			if c.uncopyable.CompareAndSwap(false, true) {
+			if c.copies.releaseFailed.CompareAndSwap(false, true) {
 				c.logger.Warn("rabbit: cannot republish prefetched messages; handling them before the stop completes", "error", b.Err)
 			}
 			c.retain(d)
@@ -182,20 +173,23 @@ func (c *consumer) retainUncopied(s *settling) {
 
 // stranded implements [settle.Traits.Stranded].
 func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
-	c.receiving.Lock()
-	defer c.receiving.Unlock()
+	c.recv.mu.Lock()
+	defer c.recv.mu.Unlock()
 	var all []*delivery
-	if c.ordered {
+	switch c.stopPlan().handover {
+	case noHandover:
+		if all = c.open.unsettled(isStranded); len(all) == 0 {
+			c.ackWithheld(ctx) // a pause may keep the session open for long
+		}
+	case handoverFree, handoverCounted:
 		all = c.strandedInOrder(ctx)
-	} else if all = c.open.unsettled(isStranded); len(all) == 0 {
-		c.ackWithheld(ctx) // a pause may keep the session open for long
 	}
 	var got []*settle.Delivery
 	for _, d := range all[:min(len(all), c.settings.needed())] {
 		if c.policy.delay != nil && remaining(&d.native) > 0 {
 			break // its delay is not over
 		}
-		c.withholding.Store(true)
+		c.acks.withholding.Store(true)
 		c.open.handOut(d)
 		got = append(got, &d.Delivery)
 	}
@@ -215,20 +209,22 @@ func (c *consumer) settleAll(ctx context.Context, action settle.Action, all []*d
 func (c *consumer) Close(ctx context.Context) error {
 	c.beside.end()
 	c.endReceiving()
-	defer c.receiving.Unlock()
+	defer c.recv.mu.Unlock()
 	c.beside.close(ctx)
 	ended := c.over()
 	// 3.10 ends the connection for a nack to a stream.
 	if f := c.settings.memory.facts.Load(); !ended && (f == nil || f.kind != streamKind) {
-		if c.ordered {
-			c.handOver(ctx)
-		} else {
+		switch c.stopPlan().handover {
+		case noHandover:
 			c.returnAll(ctx)
+		case handoverFree, handoverCounted:
+			c.handOver(ctx)
+		case handoverClassic: // closing the channel is enough
 		}
 		c.ackWithheld(ctx) // none are left, unless a request failed
 	}
-	c.closeOnce.Do(func() { close(c.closing) })
-	<-c.watched
+	c.life.enter(phaseClosed)
+	<-c.life.watchDone
 	if ended {
 		return nil
 	}
@@ -242,7 +238,7 @@ func (c *consumer) returnAll(ctx context.Context) {
 		return
 	}
 	c.ackWithheld(ctx)
-	c.lastChance.Store(true)
+	c.life.enter(phaseReturning)
 	c.replaceByCopies(ctx)
 	_ = c.ch.Nack(0, true, true) // 0: all that there are
 	c.flush(ctx)
@@ -266,11 +262,11 @@ func (c *consumer) replaceByCopies(ctx context.Context) {
 
 // ackWithheld writes the acks that were withheld while stranded messages were handled.
 func (c *consumer) ackWithheld(ctx context.Context) {
-	c.withholding.Store(false)
-	c.turn <- struct{}{}
-	all := c.withheld
-	c.withheld = nil
-	<-c.turn
+	c.acks.withholding.Store(false)
+	c.acks.turn <- struct{}{}
+	all := c.acks.withheld
+	c.acks.withheld = nil
+	<-c.acks.turn
 	for _, d := range all {
 		c.open.putBack(d)
 	}
@@ -284,12 +280,14 @@ const maxPassedOn = 32
 // flush returns when the queue has all settlements. A consumer that starts or ends waits for that,
 // and so does basic.get.
 func (c *consumer) flush(ctx context.Context) {
-	switch {
-	case !c.policy.quorum.Load() || c.behind.Load() < maxPassedOn:
-	case !c.policy.countsReturns():
+	if c.acks.unflushed.Load() < maxPassedOn {
+		return
+	}
+	switch c.stopPlan().flush {
+	case flushByConsumer:
 		_ = c.visit(ctx, nil)
 		_ = c.ch.Nack(0, true, true) // what it was given
-	case !c.ordered && !c.uncopyable.Load():
+	case flushByGet:
 		d := &delivery{from: c.intake.last.Load(), retained: true}
 		got := false
 		err := c.ch.do(ctx, func(ch *amqp.Channel) (err error) {
@@ -316,15 +314,4 @@ func (c *consumer) visit(ctx context.Context, args amqp.Table) error {
 		}
 		return ch.Cancel(tag, false)
 	})
-}
-
-// over reports whether the session has ended: a copy made for it now would be
-// one too many.
-func (c *consumer) over() bool {
-	select {
-	case <-c.closing:
-		return true
-	default:
-		return c.ch.IsClosed()
-	}
 }
