@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"strconv"
 	"strings"
 	"time"
@@ -22,19 +21,14 @@ import (
 // given back at once it would be the next to be shown.
 
 const (
-	firstWindow = 16       // letters that the server may hand out ahead at first
-	maxWindow   = 10_000   // and later, if they are small
-	windowBytes = 32 << 20 // what their bodies may take
-	batchCopies = 64       // copies that are published together
-	maxBatches  = 4        // that are published at once: what is killed then may arrive twice
-	batchWait   = time.Millisecond
+	firstWindow = 16                     // letters that the server may hand out ahead at first
+	maxWindow   = 10_000                 // and later, if they are small
+	windowBytes = 32 << 20               // what their bodies may take
 	letterIdle  = 200 * time.Millisecond // without a letter before the server is asked whether there is one
 	letterBack  = 100 * time.Microsecond // that the server may take for each letter that is given back
 	maxIdle     = 5 * time.Second        // how long the server may have letters and hand us none
 	countTime   = 250 * time.Millisecond // that the server gives a quorum queue to count its messages
 	maxBehind   = 40 * time.Second       // how long an answer may take behind windowBytes, on a slow line
-	copyTries   = 4                      // of a copy that nobody refuses, and that does not arrive
-	copyPause   = 250 * time.Millisecond // before the second; each further one is that much longer
 )
 
 // walk is one Walk.
@@ -79,16 +73,6 @@ type walk struct {
 type answer struct {
 	ready int // messages in the queue, if the request was for that
 	err   error
-}
-
-// copied is a letter on its way.
-type copied struct {
-	letter *deadletter.Letter // nil: it stays, and nobody asked for the copy
-	of     *amqp.Delivery
-	to     string
-	msg    amqp.Publishing
-	tries  int
-	err    error // of the last try
 }
 
 // Walk implements [deadletter.Queue].
@@ -193,9 +177,6 @@ func (w *walk) cancel(ctx context.Context) {
 	})
 }
 
-// saturated reports whether copies have to be confirmed before another letter is taken.
-func (w *walk) saturated() bool { return w.under >= maxBatches || w.copying >= windowBytes }
-
 // run looks at the letters and sees to it that each decision is made true. Whatever ends it, the rest is given back.
 func (w *walk) run(ctx context.Context) error {
 	if err := w.consume(ctx); err != nil {
@@ -211,14 +192,6 @@ func (w *walk) run(ctx context.Context) error {
 	w.finish(ctx)
 	err := w.giveBack(ctx)
 	return errors.Join(w.err, err)
-}
-
-// finish waits until no copy is under way.
-func (w *walk) finish(ctx context.Context) {
-	for w.under > 0 || len(w.batch) > 0 {
-		w.publish(ctx)
-		w.settle(ctx, <-w.results)
-	}
 }
 
 // takeRest takes letters that were given back before by somebody who looked further. A quorum queue hands these out first, and puts what is given back behind
@@ -488,119 +461,5 @@ func (w *walk) gone(l *deadletter.Letter, tag uint64) {
 	}
 	if l != nil {
 		w.query.Tell(l, err)
-	}
-}
-
-// stays sees to it that a letter is still there after the walk: it goes back with the others or, if the server would drop it then, a copy takes its place.
-//
-// A copy goes to the end of the queue, so paging would skip or repeat letters. All letters after it
-// are therefore moved too. They include every letter that was listed before, and so every cursor.
-func (w *walk) stays(ctx context.Context, d *amqp.Delivery) {
-	if w.moving = w.moving || w.worn(ctx, d); !w.moving {
-		w.kept++
-		return
-	}
-	l, back := w.read(d)
-	w.copy(ctx, &copied{of: d, to: w.queue, msg: anew(d, l, back)})
-}
-
-// worn reports whether the server would soon drop a letter for being given back: a quorum queue that somebody declared with a
-// delivery limit, or without a word about it, gives up what was looked at as it does what failed. Before 4.3 each look counts, later each that breaks off.
-// From 4.3 on a letter can also come with a count past the limit, from the quorum queue that it died in: the first return drops it.
-func (w *walk) worn(ctx context.Context, d *amqp.Delivery) bool {
-	spent, _ := count(d.Headers[deliveryCountHeader])
-	if spent == 0 || !d.Redelivered {
-		return false
-	}
-	if w.limit == 0 {
-		w.limit = -1
-		ctx, cancel := w.unhurried(ctx)
-		defer cancel()
-		at := w.broker.declarer(w.broker.consuming) // on our own, the answers would come behind the letters
-		defer at.close()
-		f, err := at.ask(ctx, w.queue)
-		switch {
-		case err != nil:
-			w.limit = 1 // a copy too many loses nothing
-		case f.kind != "" && f.kind != Quorum.String():
-		case w.ch.server.atLeast(4, 0) && (!f.limited || f.limit == noLimit):
-			w.limit = serversLimit
-		case f.limited && f.limit >= 0:
-			w.limit = max(f.limit, 1)
-		}
-	}
-	return w.limit > 0 && spent >= w.limit-1
-}
-
-// copy has a copy published with the next batch.
-func (w *walk) copy(ctx context.Context, c *copied) {
-	w.batch = append(w.batch, c)
-	w.copying += len(c.msg.Body)
-	if len(w.batch) >= batchCopies {
-		w.publish(ctx)
-	}
-}
-
-// publish sends the copies that are ready, beside everything else. The end of ctx does not stop them: a letter may depend on its copy.
-func (w *walk) publish(ctx context.Context) {
-	if len(w.batch) == 0 {
-		return
-	}
-	batch, tries := w.batch, 0
-	w.batch = nil
-	out := make([]outgoing, len(batch))
-	for i, c := range batch {
-		out[i] = outgoing{key: c.to, mandatory: true, msg: c.msg}
-		out[i].msg.Headers = maps.Clone(c.msg.Headers) // a write that was given up may still be under way
-		tries = max(tries, c.tries)
-	}
-	w.under++
-	go func() { // which settle waits for
-		time.Sleep(time.Duration(tries) * copyPause)
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), copyTimeout)
-		defer cancel()
-		errs := w.copies.publish(ctx, out, copies)
-		for i, c := range batch {
-			c.err = nil
-			if errs != nil {
-				c.err = errs[i]
-			}
-		}
-		w.results <- batch
-	}()
-}
-
-// settle takes letters out whose copies are safe. The others stay.
-func (w *walk) settle(ctx context.Context, batch []*copied) {
-	w.under--
-	for _, c := range batch {
-		w.copying -= len(c.msg.Body)
-		err, ends := c.err, true
-		var config *settle.ConfigError
-		switch {
-		case err == nil:
-			w.gone(c.letter, c.of.DeliveryTag)
-			continue
-		case errors.As(err, &config):
-		case settle.IsPermanent(err), errors.Is(err, errNack), errors.Is(err, settle.ErrUnroutable):
-			err, ends = plain(err), false
-		case c.tries < copyTries && (w.err == nil || c.letter == nil && !w.ch.IsClosed()):
-			c.tries++
-			w.copying += len(c.msg.Body)
-			w.batch = append(w.batch, c)
-			continue
-		default:
-			err = copyError(err)
-		}
-		if c.letter == nil {
-			w.kept++
-			w.fail(fmt.Errorf("cannot replace a dead letter that is at its queue's delivery limit, so the server may drop it: %w", err))
-			continue
-		}
-		if ends {
-			w.fail(err)
-		}
-		w.query.Tell(c.letter, err)
-		w.stays(ctx, c.of)
 	}
 }
