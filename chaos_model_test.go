@@ -244,7 +244,7 @@ func (s *modelSession) Settle(ctx context.Context, batch []Settlement) {
 		if h := s.handed[b.Delivery]; h != nil {
 			h.settling = false
 			b.Err = s.conclude(b, h, failing)
-			h.final = b.Err == nil || lost(b.Err) || IsPermanent(b.Err)
+			h.final = b.Err == nil || isOwnershipLost(b.Err) || IsPermanent(b.Err)
 		}
 	}
 	s.changed()

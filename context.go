@@ -9,21 +9,24 @@ import (
 	"github.com/settlemq/settle/internal/overtime"
 )
 
-// lazyContext is a context that costs nothing until somebody asks it for more
-// than its deadline or a value: only then does it make a real one below its parent. It
-// stands inside the delivery it belongs to, so that a handler that never looks
-// at its context has no allocation for it.
+// lazyContext is a context that allocates only when it is used. It creates a real context on the
+// first call of Done or Err; Deadline and most Value calls need none. It is embedded in a delivery,
+// so a handler that ignores its context causes no allocation.
 //
-// Once end was called it has ended, made or not.
+// After end, it is cancelled whether or not the real context exists.
 type lazyContext struct {
-	parent   *sessionContext
-	deadline atomic.Int64 // nanoseconds since the parent's epoch; zero: none. Its cause is ErrTimeout. The drain reads it, too. Negative: see Takes
+	parent *sessionContext
+	// deadline is in nanoseconds since the parent's epoch, or zero for none. It cancels the context
+	// with the cause ErrTimeout, and the drain reads it too. See Takes for negative values.
+	deadline atomic.Int64
 
-	made atomic.Pointer[madeContext] // nil: nobody has asked, and it has not ended
-	mu   sync.Mutex                  // guards made and what it points to, but for the step from nil to unseen
+	inner atomic.Pointer[realContext] // nil until the context is used or ended
+	// mu guards inner and its fields. Only the change from nil to endedUnused happens without it.
+	mu sync.Mutex
 }
 
-// sessionContext is the parent of many lazy contexts, and one that can be cancelled. Their deadlines count from its epoch, so that each takes little room.
+// sessionContext is the cancellable parent of a session's lazy contexts. Their deadlines are
+// offsets from its epoch, which take less memory than a time.Time.
 type sessionContext struct {
 	context.Context
 	epoch time.Time
@@ -34,24 +37,25 @@ func newSessionContext(epoch time.Time) (*sessionContext, context.CancelCauseFun
 	return &sessionContext{ctx, epoch}, cancel
 }
 
-// madeContext is the real context of a lazyContext that somebody has looked at,
-// or the cause it ended with before that.
-type madeContext struct {
+// realContext holds the real context of a lazyContext that was used, or the cause of a lazyContext
+// that ended before it was used.
+type realContext struct {
 	ended   bool
 	retimed bool            // the handler runs under untimed
-	ctx     context.Context // nil: nobody has looked yet
+	ctx     context.Context // nil until the first use
 	untimed context.Context // ctx without the deadline
 	cancel  context.CancelCauseFunc
-	release context.CancelFunc // of the deadline; nil without one
+	release context.CancelFunc // stops the deadline's timer; nil without a deadline
 	cause   error
 }
 
-// unseen stands for all that ended without a cause before anybody looked. Nobody changes it.
-var unseen = &madeContext{ended: true}
+// endedUnused is shared by all contexts that ended unused and without a cause. It is read-only.
+var endedUnused = &realContext{ended: true}
 
-// begin readies c for use under parent, for as long as timeout; zero: no bound. Only end may have been called before, or begin with the same parent.
-func (c *lazyContext) begin(parent *sessionContext, timeout time.Duration) {
-	if c.parent != parent { // a settler begins its context again, and somebody may still ask that for a value
+// init prepares c for use under parent. A zero timeout means no deadline. Only end, or init with
+// the same parent, may have been called before.
+func (c *lazyContext) init(parent *sessionContext, timeout time.Duration) {
+	if c.parent != parent { // a settler reuses its context while a source may still call Value
 		c.parent = parent
 	}
 	if timeout > 0 {
@@ -59,7 +63,8 @@ func (c *lazyContext) begin(parent *sessionContext, timeout time.Duration) {
 	}
 }
 
-// Takes implements [overtime.Handler]: the handler has a deadline of which the drain alone has to know. It is kept as a negative number, and this context does not end by it.
+// Takes implements [overtime.Handler]. It records a deadline that only the drain needs to know. The
+// deadline is stored as a negative number and does not cancel this context.
 func (c *lazyContext) Takes(timeout time.Duration) {
 	if timeout > 0 {
 		timeout = -saturatingAdd(timeout, time.Since(c.parent.epoch))
@@ -71,39 +76,40 @@ func (c *lazyContext) Takes(timeout time.Duration) {
 func (c *lazyContext) Retime(timeout time.Duration) (untimed context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if m := c.made.Load(); m != nil && m.ctx != nil {
+	if m := c.inner.Load(); m != nil && m.ctx != nil {
 		c.Takes(timeout)
 		m.retimed = true
 		return m.untimed
 	}
-	c.begin(c.parent, timeout)
+	c.init(c.parent, timeout)
 	return nil
 }
 
-// overdue reports whether the deadline is over for so long that whoever looked at the context had time to end. Anybody may ask.
+// overdue reports whether the deadline passed so long ago that a handler which watches its context
+// would have returned. It is safe for concurrent use.
 func (c *lazyContext) overdue(epoch time.Time) bool {
 	at := time.Duration(c.deadline.Load()).Abs()
-	return at != 0 && time.Since(epoch) > saturatingAdd(at, cutGrace)
+	return at != 0 && time.Since(epoch) > saturatingAdd(at, cancelGrace)
 }
 
 // end ends the context with the given cause; nil means context.Canceled. A
 // second call does nothing.
 func (c *lazyContext) end(cause error) {
-	if cause == nil && c.made.CompareAndSwap(nil, unseen) {
+	if cause == nil && c.inner.CompareAndSwap(nil, endedUnused) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if cause != nil && c.made.CompareAndSwap(nil, &madeContext{ended: true, cause: cause}) {
+	if cause != nil && c.inner.CompareAndSwap(nil, &realContext{ended: true, cause: cause}) {
 		return
 	}
-	if made := c.made.Load(); !made.ended {
+	if made := c.inner.Load(); !made.ended {
 		made.ended = true
 		made.end(cause) // runs each AfterFunc in a goroutine of its own, never here
 	}
 }
 
-func (m *madeContext) end(cause error) {
+func (m *realContext) end(cause error) {
 	m.cancel(cause)
 	if m.release != nil {
 		m.release()
@@ -111,29 +117,29 @@ func (m *madeContext) end(cause error) {
 }
 
 // used reports whether a real context was made.
-func (c *lazyContext) used() bool { return c.made.Load() != nil }
+func (c *lazyContext) used() bool { return c.inner.Load() != nil }
 
 // hasEnded reports whether end was called.
 func (c *lazyContext) hasEnded() bool {
-	if c.made.Load() == nil {
+	if c.inner.Load() == nil {
 		return false
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.made.Load().ended
+	return c.inner.Load().ended
 }
 
-// real returns the context that stands for c, made at the first call.
-func (c *lazyContext) real() context.Context {
+// materialize returns the real context, and creates it on the first call.
+func (c *lazyContext) materialize() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	m := c.made.Load()
-	if m == nil || m == unseen {
+	m := c.inner.Load()
+	if m == nil || m == endedUnused {
 		known := m
-		m = &madeContext{ended: known != nil}
-		if !c.made.CompareAndSwap(known, m) { // it has ended meanwhile
+		m = &realContext{ended: known != nil}
+		if !c.inner.CompareAndSwap(known, m) { // end was called concurrently
 			m.ended = true
-			c.made.Store(m)
+			c.inner.Store(m)
 		}
 	}
 	if m.ctx == nil {
@@ -149,11 +155,12 @@ func (c *lazyContext) real() context.Context {
 	return m.ctx
 }
 
-// endedBy returns what end was called with first; nil if it was not, or without a cause.
-func (c *lazyContext) endedBy() error {
+// endCause returns the cause with which the context ended, or nil if end was not called. It is also
+// nil if an unused context was ended without a cause.
+func (c *lazyContext) endCause() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	made := c.made.Load()
+	made := c.inner.Load()
 	switch {
 	case made == nil || !made.ended:
 		return nil
@@ -176,13 +183,14 @@ func (c *lazyContext) Deadline() (time.Time, bool) {
 	return at, ok
 }
 
-// Done and Err implement context.Context. Each makes the real context.
-func (c *lazyContext) Done() <-chan struct{} { return c.real().Done() }
+// Done and Err implement context.Context. Both create the real context.
+func (c *lazyContext) Done() <-chan struct{} { return c.materialize().Done() }
 
-func (c *lazyContext) Err() error { return c.real().Err() }
+func (c *lazyContext) Err() error { return c.materialize().Err() }
 
-// Value implements context.Context. Package context finds its own way to the real context through it, by a key that the parent knows as well.
-// For any other key, such as that of a span or a logger, none is made.
+// Value implements context.Context. Package context calls it to find the real context, with a key
+// that the parent knows too. Other keys, such as that of a span or a logger, create no real
+// context.
 func (c *lazyContext) Value(key any) any {
 	switch {
 	case key == overtime.Key:
@@ -190,10 +198,10 @@ func (c *lazyContext) Value(key any) any {
 	case c.parent.Value(key) == nil:
 		return nil
 	}
-	return c.real().Value(key)
+	return c.materialize().Value(key)
 }
 
-// endedContext stands in if a delivery has no context any more.
+// endedContext is the context of a delivery that has no handler context.
 var endedContext = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()

@@ -18,7 +18,7 @@ func begun(t *testing.T, parent context.Context, timeout time.Duration) *lazyCon
 	c := new(lazyContext)
 	parent, cancel := context.WithCancel(parent)
 	t.Cleanup(cancel)
-	c.begin(&sessionContext{parent, time.Now()}, timeout)
+	c.init(&sessionContext{parent, time.Now()}, timeout)
 	return c
 }
 
@@ -28,7 +28,7 @@ func TestLazyContextCostsNothingUnlooked(t *testing.T) {
 	c := new(lazyContext)
 	assert.Zero(t, testing.AllocsPerRun(100, func() {
 		*c = lazyContext{}
-		c.begin(parent, time.Minute)
+		c.init(parent, time.Minute)
 		_ = c.Value(contextKey{})
 		c.end(nil)
 	}))
@@ -122,7 +122,7 @@ func TestLazyContextRaces(t *testing.T) {
 // A timeout that is as long as can be is none that has passed.
 func TestLazyContextWithTheLongestTimeout(t *testing.T) {
 	c := new(lazyContext)
-	c.begin(&sessionContext{context.Background(), time.Now().Add(-time.Minute)}, math.MaxInt64)
+	c.init(&sessionContext{context.Background(), time.Now().Add(-time.Minute)}, math.MaxInt64)
 	at, ok := c.Deadline()
 	assert.True(t, ok && at.After(time.Now()), "%v", at)
 	assert.NoError(t, c.Err())

@@ -26,14 +26,14 @@ type Exclusion struct {
 	Values []string
 }
 
-// join connects the subscription to control, retrying until ctx ends. control may be nil.
-func (sub *Subscription) join(ctx context.Context, control Control) error {
+// joinControl connects the subscription to control, retrying until ctx ends. control may be nil.
+func (sub *Subscription) joinControl(ctx context.Context, control Control) error {
 	if control == nil {
 		return nil
 	}
 	member := gate.Member[*Delivery]{
 		Queue: sub.place.ControlName(), Workers: sub.reg.Workers, Batch: sub.reg.Batch, Logger: sub.logger,
-		Pause:    sub.valve.turnShared,
+		Pause:    sub.pause.setShared,
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
 	}
@@ -43,7 +43,7 @@ func (sub *Subscription) join(ctx context.Context, control Control) error {
 	for failures := 1; ; failures++ {
 		g, err := control.Join(ctx, member)
 		if err == nil {
-			for _, w := range sub.crew {
+			for _, w := range sub.workers {
 				w.pass = g.Pass()
 			}
 			sub.mu.Lock()
@@ -51,18 +51,18 @@ func (sub *Subscription) join(ctx context.Context, control Control) error {
 			sub.gate = g
 			return nil
 		}
-		if isFinal(err) {
+		if isFatalConfigError(err) {
 			return err
 		}
-		sub.comes(StateOpening, nil, err)
-		if !ctxtime.Sleep(ctx, sub.notOpened(ctx, err, failures, true)) {
+		sub.setState(StateOpening, nil, err)
+		if !ctxtime.Sleep(ctx, sub.reportOpenFailure(ctx, err, failures, true)) {
 			return errors.Join(err, ctx.Err())
 		}
 	}
 }
 
-// announce describes a session that is starting to the gate.
-func (s *session) announce() {
+// describeToGate describes a session that is starting to the gate.
+func (s *session) describeToGate() {
 	if s.sub.gate == nil {
 		return
 	}
@@ -102,40 +102,41 @@ func (s *session) admitUntil(ctx context.Context) (stop func()) {
 	}
 }
 
-// admit acquires permits for the deliveries in hand[from:to] that a handler should see. It decides
-// the others, so that skip reports them. The permits last until handOver or the next call.
+// admit acquires permits for the deliveries in active[from:to] that the handler should see. It
+// decides the others, so that skip reports them. The permits last until submit or the next call.
 func (w *worker) admit(from, to int) {
 	w.pass.Release()
-	w.asking = w.asking[:0]
+	w.requests = w.requests[:0]
 	at := make([]int, 0, 16)
 	for i := from; i < to; i++ {
 		r := &w.results[i]
-		if r.denied = w.skip(w.hand[i], r); !r.denied {
-			w.asking, at = append(w.asking, w.hand[i]), append(at, i)
+		if r.denied = w.skip(w.active[i], r); !r.denied {
+			w.requests, at = append(w.requests, w.active[i]), append(at, i)
 		}
 	}
 	if len(at) == 0 {
 		return
 	}
-	defer clear(w.asking)
-	first := &w.asking[0].work
-	for n, answer := range w.pass.Acquire(first.sess.admission.Load().ctx, w.asking, first.sess.epoch.Add(first.received)) {
-		d, r := w.asking[n], &w.results[at[n]]
-		switch s := d.work.sess; answer.Kind {
+	defer clear(w.requests)
+	first := &w.requests[0].state
+	for n, answer := range w.pass.Acquire(first.sess.admission.Load().ctx, w.requests, first.sess.epoch.Add(first.received)) {
+		d, r := w.requests[n], &w.results[at[n]]
+		switch s := d.state.sess; answer.Kind {
 		case gate.Abandoned:
 			r.decision, r.denied = decision{verdict: Verdict{Action: ActionRelease}}, true
 		case gate.Deferred:
 			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
-			r.decision, r.denied = postpone(limited, answer.Delay, time.Since(s.epoch)-d.work.received, s.traits), true
+			r.decision, r.denied = postpone(limited, answer.Delay, time.Since(s.epoch)-d.state.received, s.traits), true
 		}
 	}
 }
 
 // keepPermits reports whether the worker must keep its permits until w.unsettled is done, because a
 // settlement ends a transaction or runs an event with the handler's results. If the permits have
-// expired, it turns a commit into a rollback. It is called before the hand goes to the settlers.
-func (w *worker) keepPermits(hand []*Delivery) (keep bool) {
-	t := &hand[0].work.sess.traits
+// expired, it turns a commit into a rollback. It is called before the deliveries go to the
+// settlers.
+func (w *worker) keepPermits(active []*Delivery) (keep bool) {
+	t := &active[0].state.sess.traits
 	event := func(r result) bool { return r.verdict.Action == ActionEvent }
 	if w.pass == nil || !t.Transactional && !t.Whole && !slices.ContainsFunc(w.results, event) {
 		return false
@@ -144,7 +145,7 @@ func (w *worker) keepPermits(hand []*Delivery) (keep bool) {
 	if !permit || t.Whole && slices.ContainsFunc(w.results, func(r result) bool { return r.hold > 0 }) {
 		return false
 	}
-	for i, d := range hand {
+	for i, d := range active {
 		r := &w.results[i]
 		// With a single writer, the transaction itself excludes other handlers and blocks the renewal.
 		if lost && t.Transactional && !t.BlocksWriters && r.verdict.commits(t) {
@@ -152,7 +153,7 @@ func (w *worker) keepPermits(hand []*Delivery) (keep bool) {
 		}
 		if r.hold <= 0 {
 			w.unsettled.Add(1)
-			d.work.awaited, keep = &w.unsettled, true
+			d.state.permitWaiter, keep = &w.unsettled, true
 		}
 	}
 	return keep
@@ -163,10 +164,10 @@ func (v *Verdict) commits(t *Traits) bool {
 	return v.Action == ActionEvent || v.Action == ActionAck && t.Transactional
 }
 
-// freePermit tells the worker that waits for d, if any, that d can no longer commit.
+// freePermit notifies the worker that waits for d, if any, that d can no longer commit.
 func (d *Delivery) freePermit() {
-	if awaited := d.work.awaited; awaited != nil {
-		d.work.awaited = nil
+	if awaited := d.state.permitWaiter; awaited != nil {
+		d.state.permitWaiter = nil
 		awaited.Done()
 	}
 }
@@ -183,7 +184,7 @@ func (q *intake) setThrottle(n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.throttle, q.throttled = n, n != gate.NoThrottle
-	q.changed()
+	q.limitChanged()
 }
 
 // bound returns the most deliveries that may be in flight. The caller holds mu.

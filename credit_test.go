@@ -72,7 +72,7 @@ func TestDeliveriesPastTheirCapAreBounded(t *testing.T) {
 		rt.Handle(f, ackAll, Options{Prefetch: 10, MaxAttempts: 1, DeadLetter: "dead"})
 		r := start(t, rt)
 		time.Sleep(time.Minute)
-		assert.LessOrEqual(t, handed.Load(), int64(10+minStage+defaultMax), "a prefetch, what waits for a settler, and one Settle")
+		assert.LessOrEqual(t, handed.Load(), int64(10+minSettleQueue+defaultMaxPerCall), "a prefetch, what waits for a settler, and one Settle")
 		close(until)
 		assert.NoError(t, r.stop())
 	})
@@ -112,10 +112,10 @@ func TestALostSessionLeavesNoExcessBehind(t *testing.T) {
 	s := newSession(sub, c)
 	s.start()
 	s.lose(ErrSessionLost)
-	s.dropHolds(time.Time{})
+	s.endHoldsAfter(time.Time{})
 	for range 3 {
 		d := new(Delivery)
-		d.work.sess, d.work.tries = s, 1
+		d.state.sess, d.state.settleFailures = s, 1
 		s.pending.Add(1)
 		s.hold(d, time.Hour)
 	}

@@ -40,7 +40,7 @@ type Delivery struct {
 	// backend cannot store the count.
 	Snoozes int
 
-	work work
+	state deliveryState
 }
 
 // As retrieves the client library's form of the delivery, such as an amqp.Delivery or a
@@ -66,13 +66,13 @@ func (d *Delivery) As(target any) bool {
 // context. A batch handler uses it to reach the trace of each delivery. Outside a handler, the
 // context is already cancelled.
 func (d *Delivery) Context() context.Context {
-	switch lead := d.work.lead.Load(); {
-	case d.work.ctx != nil:
-		return d.work.ctx
+	switch lead := d.state.batchLead.Load(); {
+	case d.state.observerCtx != nil:
+		return d.state.observerCtx
 	case lead != nil:
-		return &lead.work.lazy
-	case d.work.lazy.parent != nil:
-		return &d.work.lazy
+		return &lead.state.handlerCtx
+	case d.state.handlerCtx.parent != nil:
+		return &d.state.handlerCtx
 	default:
 		return endedContext
 	}
@@ -81,20 +81,20 @@ func (d *Delivery) Context() context.Context {
 // Place returns the queue that the delivery came from. It is zero if no Runtime received the
 // delivery.
 func (d *Delivery) Place() Place {
-	if d.work.sess == nil {
+	if d.state.sess == nil {
 		return Place{}
 	}
-	return d.work.sess.sub.place
+	return d.state.sess.sub.place
 }
 
 // Logger returns the runtime's logger with attributes that identify the source and the message:
 // its id, attempt and type. It is based on slog.Default() if no Runtime received the delivery.
 func (d *Delivery) Logger() *slog.Logger {
 	logger := slog.Default()
-	if d.work.sess != nil {
-		logger = d.work.sess.sub.logger
+	if d.state.sess != nil {
+		logger = d.state.sess.sub.logger
 	}
-	return slog.New(logger.Handler().WithAttrs(d.identify(nil)))
+	return slog.New(logger.Handler().WithAttrs(d.appendLogAttrs(nil)))
 }
 
 // Headers are the metadata of a message. String values work on every backend; each backend
@@ -128,59 +128,65 @@ func (h Headers) Clone() Headers {
 	return c
 }
 
-// work is the runtime's own part of a delivery: it lives inside it, so that a
-// message costs no allocation beside its source's.
-type work struct {
+// deliveryState is the runtime's state for one delivery. It is embedded in the Delivery, so the
+// runtime allocates nothing per message. It belongs to whichever receiver, worker, queue or settler
+// currently has the delivery; only the contexts and atomic fields are shared.
+type deliveryState struct {
 	sess       *session
-	received   time.Duration                // since the session's epoch
-	lazy       lazyContext                  // the handler's context
-	lead       atomic.Pointer[Delivery]     // the first of its batch, whose context is the handler's; nil: itself
-	ctx        context.Context              // what the observer made of it; nil: nothing. lazy.mu guards it until the handler has ended
-	next       *Delivery                    // the next of its group, while the group goes together
-	awaited    *sync.WaitGroup              // of the worker that keeps a permit until the settlement; usually nil
-	policy     atomic.Pointer[typed.Policy] // of a typed job; else nil
-	lane       *lane                        // nil: none
-	verdict    Verdict
-	took       time.Duration // the handler's; zero unless somebody observes
-	tries      int           // settlements that failed
-	group      int32         // how long its group was when it came to wait
-	kept       kept          // why it waits unsettled
-	decided    bool          // its verdict was set on receipt: no handler sees it
-	broken     bool          // the user's Lane panicked, which is the verdict's cause: no handler sees it either
-	unfinished bool          // the drain ended before its handler or its settlement did
+	received   time.Duration // since the session's epoch
+	handlerCtx lazyContext
+	// batchLead is the first delivery of the batch, whose context the batch handler gets. It is nil
+	// for that delivery itself.
+	batchLead atomic.Pointer[Delivery]
+	// observerCtx is the context that the observer returned, or nil. handlerCtx.mu guards it until
+	// the handler returns.
+	observerCtx    context.Context
+	next           *Delivery                    // the next delivery of a Whole group
+	permitWaiter   *sync.WaitGroup              // see keepPermits; usually nil
+	policy         atomic.Pointer[typed.Policy] // nil unless this is a typed job
+	lane           *lane                        // nil without a lane
+	verdict        Verdict
+	duration       time.Duration // the handler's run time; zero without an observer
+	settleFailures int
+	groupSize      int32    // the size of its group when it was held or parked
+	wait           waitKind // guarded by session.waitMu
+	predecided     bool     // the verdict was set on receipt; the handler is skipped
+	lanePanicked   bool     // Options.Lane panicked with verdict.Cause; the handler is skipped
+	unfinished     bool     // the drain ended before the handler or the settlement
 }
 
-// observed returns the context that the observer made of the delivery, also while its handler begins; one without values if there is none.
-func (d *Delivery) observed() context.Context {
-	d.work.lazy.mu.Lock()
-	defer d.work.lazy.mu.Unlock()
-	if d.work.ctx == nil {
+// observerContext returns the context that the observer returned for d, or context.Background(). It
+// is safe to call while the handler starts.
+func (d *Delivery) observerContext() context.Context {
+	d.state.handlerCtx.mu.Lock()
+	defer d.state.handlerCtx.mu.Unlock()
+	if d.state.observerCtx == nil {
 		return context.Background()
 	}
-	return d.work.ctx
+	return d.state.observerCtx
 }
 
-// length is how many deliveries a whole group has, by its first; 1 for one alone.
-func (d *Delivery) length() (n int32) {
-	for ; d != nil; d = d.work.next {
+// groupLen returns the size of the group that starts with d. It is 1 for a single delivery.
+func (d *Delivery) groupLen() (n int32) {
+	for ; d != nil; d = d.state.next {
 		n++
 	}
 	return n
 }
 
-// hangs reports whether the handler that has d goes on although its Timeout is over.
-func (d *Delivery) hangs() bool {
-	lazy := &d.work.lazy
-	if lead := d.work.lead.Load(); lead != nil {
-		lazy = &lead.work.lazy
+// handlerOverdue reports whether the handler of d is still running well past its timeout.
+func (d *Delivery) handlerOverdue() bool {
+	lazy := &d.state.handlerCtx
+	if lead := d.state.batchLead.Load(); lead != nil {
+		lazy = &lead.state.handlerCtx
 	}
-	return lazy.overdue(d.work.sess.epoch) && !lazy.hasEnded()
+	return lazy.overdue(d.state.sess.epoch) && !lazy.hasEnded()
 }
 
-// endContext ends the context of the handler that has d, or will have it.
+// endContext cancels the context of d's handler, also if the handler has not started yet.
 func (d *Delivery) endContext(cause error) {
-	d.work.lazy.end(cause)
-	if lead := d.work.lead.Load(); lead != nil {
-		lead.work.lazy.end(cause)
+	d.state.handlerCtx.end(cause)
+	if lead := d.state.batchLead.Load(); lead != nil {
+		lead.state.handlerCtx.end(cause)
 	}
 }

@@ -6,20 +6,20 @@ import (
 	"time"
 )
 
-// This file is how work ends: on one clock for all subscriptions, and session by session.
+// This file implements the drain: the graceful shutdown of subscriptions and their sessions.
 
-const cutGrace = time.Second // for handlers to end once their context has
+const cancelGrace = time.Second // how long cancelled handlers and calls get to return
 
-// drainClock is the one deadline that all subscriptions drain by. It starts
-// when the first of them drains.
+// drainClock is the drain deadline that all subscriptions and services of a Runtime share. It
+// starts when the first of them begins to drain.
 type drainClock struct {
 	timeout time.Duration
 
 	once   sync.Once
 	ctx    context.Context
 	cancel context.CancelFunc
-	early  context.Context // ends, with ctx, when the drain is over or cut short
-	stop   context.CancelFunc
+	parent context.Context // the parent of ctx; expire cancels it to cut the drain short
+	expire context.CancelFunc
 }
 
 func newDrainClock(timeout time.Duration) *drainClock {
@@ -27,55 +27,57 @@ func newDrainClock(timeout time.Duration) *drainClock {
 		timeout = defaultDrainTimeout
 	}
 	c := &drainClock{timeout: timeout}
-	c.early, c.stop = context.WithCancel(context.Background())
+	c.parent, c.expire = context.WithCancel(context.Background())
 	return c
 }
 
-// begin starts the clock, at its first call, and returns a context that ends at
-// the drain deadline.
-func (c *drainClock) begin() context.Context {
-	c.once.Do(func() { c.ctx, c.cancel = context.WithTimeout(c.early, c.timeout) })
+// start starts the clock on the first call. It returns a context that ends at the drain deadline.
+func (c *drainClock) start() context.Context {
+	c.once.Do(func() { c.ctx, c.cancel = context.WithTimeout(c.parent, c.timeout) })
 	return c.ctx
 }
 
-// leave ends the workers of a subscription that has no session. Handlers that
-// are still at work keep their time until the drain deadline.
-func (sub *Subscription) leave(ctx context.Context, drain *drainClock) int {
-	giveBack(sub.unstarted())
-	ended := sub.ended()
-	if !within(ctx, ended) && !within(drain.begin(), ended) {
-		sub.cut.Store(true)
-		sub.waitFormer(context.Background()) // they have a grace for what their handlers finish
-		sub.cutWorkers()
+// drainWithoutSession stops the workers of a subscription that has no open session. Running
+// handlers may continue until the drain deadline. It returns the number of unfinished deliveries.
+func (sub *Subscription) drainWithoutSession(ctx context.Context, drain *drainClock) int {
+	releaseAll(sub.closeIntake())
+	workersDone := sub.workersDone()
+	if !waitDone(ctx, workersDone) && !waitDone(drain.start(), workersDone) {
+		sub.drainExpired.Store(true)
+		sub.waitOldSessions(context.Background()) // they give their handlers a grace period
+		sub.revokeRunning()
 	}
-	return sub.drained()
+	return sub.finishDrain()
 }
 
-// drain lets the handlers and the near holds end until the deadline, gives back the rest and closes. It
-// returns how many were unfinished.
+// drain shuts the subscription down. It stops s, waits until the deadline for running handlers and
+// for holds that are due by then, releases the remaining deliveries and closes s. It returns the
+// number of unfinished deliveries.
 func (sub *Subscription) drain(s *session, drain *drainClock) int {
-	draining := drain.begin()
+	draining := drain.start()
 	end, _ := draining.Deadline()
 	if s.traits.Stranded != nil {
-		s.retire(end, sub.setAside)
+		s.stop(end, sub.takePrefetched)
 		sub.handleStranded(draining, s, drain)
 	}
-	s.retire(end, sub.unstarted)
+	s.stop(end, sub.closeIntake)
 
-	// The workers are waited for too: they may have deliveries of a session before this one.
-	sub.finish(s, draining, sub.ended())
-	return sub.drained() + int(s.pending.Load())
+	// Wait for the workers too: they may be running deliveries of an earlier session.
+	sub.waitAndClose(s, draining, sub.workersDone())
+	return sub.finishDrain() + int(s.pending.Load())
 }
 
-// finish lets what a session has in work end until the deadline, gives back the rest and closes. It waits for ended too, unless that is nil.
-func (sub *Subscription) finish(s *session, draining context.Context, ended <-chan struct{}) {
-	if !s.waitResolved(draining) || ended != nil && !within(draining, ended) {
-		sub.cut.Store(true)
+// waitAndClose waits until all deliveries of s are resolved and, unless it is nil, workersDone is
+// closed. It then closes s. If the deadline passes first, it cancels the handlers, and after
+// cancelGrace it takes the deliveries away from the handlers that still run.
+func (sub *Subscription) waitAndClose(s *session, draining context.Context, workersDone <-chan struct{}) {
+	if !s.waitResolved(draining) || workersDone != nil && !waitDone(draining, workersDone) {
+		sub.drainExpired.Store(true)
 		s.cancel(ErrDraining)
-		s.dropHolds(time.Time{})
-		if !s.inGrace(ended) {
-			sub.cutWorkers()
-			s.inGrace(nil)
+		s.endHoldsAfter(time.Time{})
+		if !s.waitGrace(workersDone) {
+			sub.revokeRunning()
+			s.waitGrace(nil)
 		}
 	}
 
@@ -84,61 +86,65 @@ func (sub *Subscription) finish(s *session, draining context.Context, ended <-ch
 	}
 }
 
-// drained waits for the sessions before the last, tells of the end and returns how many deliveries were unfinished.
-func (sub *Subscription) drained() int {
-	sub.waitFormer(context.Background())
+// finishDrain waits for the old sessions, sends NoticeDrained and returns the number of unfinished
+// deliveries.
+func (sub *Subscription) finishDrain() int {
+	sub.waitOldSessions(context.Background())
 	sub.notify(Notice{Kind: NoticeDrained}, true)
 	n := sub.unfinished.Load()
-	for _, s := range sub.former {
+	for _, s := range sub.oldSessions {
 		n += s.pending.Load()
 	}
 	return int(n)
 }
 
-// retire ends the intake of a session. What handlers have and what is held until end at the latest stays; the rest goes
-// back: what unstarted takes out of the workers' reach at once, to the broker when that sends no more.
-func (s *session) retire(end time.Time, unstarted func() []*Delivery) {
-	s.endIntake()
+// stop ends receiving on s, for a drain or a pause. Running handlers and holds that are due by end
+// continue. Later holds end early, and parked deliveries get a last try.
+//
+// takePrefetched removes the deliveries that no worker has started. They are released only after
+// Consumer.Stop, or the broker would send them straight back.
+func (s *session) stop(end time.Time, takePrefetched func() []*Delivery) {
+	s.stopReceivers()
 	s.waitReceivers()
-	back := unstarted()
-	if !s.over.Load() && !s.retired {
-		s.retired = true
-		if err := s.ask("Stop", s.consumer.Stop); err != nil && !s.over.Load() {
+	prefetched := takePrefetched()
+	if !s.isLost.Load() && !s.stopped {
+		s.stopped = true
+		if err := s.callBounded("Stop", s.consumer.Stop); err != nil && !s.isLost.Load() {
 			s.sub.logger.Warn("source did not stop cleanly", "error", err)
 		}
 	}
 	if a := s.admission.Load(); a != nil { // after Stop, so that released messages are not redelivered here
 		a.stop()
 	}
-	giveBack(back)
-	s.dropHolds(end)
+	releaseAll(prefetched)
+	s.endHoldsAfter(end)
 	s.endParking()
 }
 
-// unstarted closes the intake and returns what no handler has started.
-func (sub *Subscription) unstarted() []*Delivery {
+// closeIntake closes the intake and returns the deliveries that no worker has started.
+func (sub *Subscription) closeIntake() []*Delivery {
 	return append(sub.intake.close(), sub.lanes.purge()...)
 }
 
-// giveBack releases deliveries, each by the session it came from.
-func giveBack(ds []*Delivery) {
+// releaseAll releases each delivery through its own session.
+func releaseAll(ds []*Delivery) {
 	for _, d := range ds {
-		d.work.sess.release(d)
+		d.state.sess.release(d)
 	}
 }
 
-// ended returns a channel that closes when every worker has returned.
-func (sub *Subscription) ended() <-chan struct{} {
+// workersDone returns a channel that closes when every worker has returned.
+func (sub *Subscription) workersDone() <-chan struct{} {
 	ended := make(chan struct{})
 	go func() {
-		sub.workers.Wait()
+		sub.workerGroup.Wait()
 		close(ended)
 	}()
 	return ended
 }
 
-// within waits for done and reports whether that came before ctx ended.
-func within(ctx context.Context, done <-chan struct{}) bool {
+// waitDone waits until done is closed or ctx ends, and reports whether done was closed.
+func waitDone(ctx context.Context, done <-chan struct{}) bool {
 	select {
 	case <-done:
 		return true
@@ -147,9 +153,9 @@ func within(ctx context.Context, done <-chan struct{}) bool {
 	}
 }
 
-// cutWorkers takes away what handlers have not ended.
-func (sub *Subscription) cutWorkers() {
-	for _, w := range sub.crew {
-		w.takeAway()
+// revokeRunning takes the deliveries away from all handlers that are still running.
+func (sub *Subscription) revokeRunning() {
+	for _, w := range sub.workers {
+		w.revoke()
 	}
 }

@@ -106,7 +106,7 @@ func TestAHandlerThatOutlivesItsTimeoutAndTheDrain(t *testing.T) {
 		want    []string
 	}{
 		{"its time is over", time.Second, []string{"first dead-letter", "second retry"}},
-		{"its time ends with the drain", 10*time.Second + cutGrace/2, []string{"first release", "second release"}},
+		{"its time ends with the drain", 10*time.Second + cancelGrace/2, []string{"first release", "second release"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var hang chan struct{}

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// This file is about events of a service's own: ends of a message beside an ack, a drop and a dead letter.
+// This file implements custom events, which complete a message in place of an ack.
 
 // Args are the named arguments of an [Event]. A value may be anything that database/sql accepts: a
 // string, bytes, a number, a bool, a time, nil or a driver.Valuer.
@@ -21,7 +21,7 @@ type Args map[string]any
 // does any event on a backend without events, such as RabbitMQ or Pulsar, unless [Outcome.Or] sets
 // a fallback.
 func Event(name string, args Args) Outcome {
-	return Outcome{kind: outcomeEvent, with: &NamedEvent{Name: name, Args: args}}
+	return Outcome{kind: outcomeEvent, payload: &NamedEvent{Name: name, Args: args}}
 }
 
 // Or sets the fallback of an [Event] for backends without custom events. It returns any other
@@ -30,7 +30,7 @@ func Event(name string, args Args) Outcome {
 //	return settle.Event("archived", settle.Args{"reason": reason}).Or(settle.Ack())
 func (o Outcome) Or(standIn Outcome) Outcome {
 	if event := o.Event(); event != nil {
-		o.with = &NamedEvent{Name: event.Name, Args: event.Args, standIn: standIn}
+		o.payload = &NamedEvent{Name: event.Name, Args: event.Args, fallback: standIn}
 	}
 	return o
 }
@@ -40,13 +40,13 @@ type NamedEvent struct {
 	Name string
 	Args Args
 
-	standIn Outcome // the zero Outcome: none
+	fallback Outcome // the zero Outcome if there is none
 }
 
 // Event returns the name and arguments if the outcome is an [Event], and otherwise nil. Use it in
 // middleware and in handler tests.
 func (o Outcome) Event() *NamedEvent {
-	event, _ := o.with.(*NamedEvent)
+	event, _ := o.payload.(*NamedEvent)
 	return event
 }
 
@@ -58,14 +58,15 @@ func (o Outcome) At(d *Delivery) Outcome {
 		return o
 	}
 	var events map[string]func(Args) error
-	if d.work.sess != nil {
-		events = d.work.sess.traits.Events
+	if d.state.sess != nil {
+		events = d.state.sess.traits.Events
 	}
-	return o.among(events)
+	return o.resolveEvent(events)
 }
 
-// among is what an outcome comes to in a place with these events; nil: it is no place for them.
-func (o Outcome) among(events map[string]func(Args) error) Outcome {
+// resolveEvent returns the effective outcome on a source that defines the given events. events is
+// nil if the source does not support events.
+func (o Outcome) resolveEvent(events map[string]func(Args) error) Outcome {
 	if o.kind != outcomeEvent {
 		return o
 	}
@@ -79,10 +80,10 @@ func (o Outcome) among(events map[string]func(Args) error) Outcome {
 		}
 	case events != nil:
 		why = fmt.Errorf("the defined events are %q", slices.Sorted(maps.Keys(events)))
-	case event.standIn.kind != outcomeNone:
-		return event.standIn.among(nil)
+	case event.fallback.kind != outcomeNone:
+		return event.fallback.resolveEvent(nil)
 	default:
 		why = errors.New("only queue tables have events; set a fallback, such as Event(...).Or(Ack())")
 	}
-	return Outcome{with: fmt.Errorf("%w: %q: %w", ErrNoEvent, event.Name, why)} // it decides nothing
+	return Outcome{payload: fmt.Errorf("%w: %q: %w", ErrNoEvent, event.Name, why)} // a zero outcome with a cause
 }

@@ -49,7 +49,7 @@ func TestWhatAnEventComesTo(t *testing.T) {
 		{"no event", Retry(why).Or(Ack()), nil, ActionRetry, "why"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			got := c.outcome.among(c.events)
+			got := c.outcome.resolveEvent(c.events)
 			assert.Equal(t, c.want, got.Action())
 			if c.says == "" {
 				assert.NoError(t, got.Cause())

@@ -9,11 +9,11 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
-// This file keeps what is wrong in the user's own code, a panic in a handler, a cause or an
-// Observer, from ending the process or being blamed on somebody else.
+// This file contains panics in user code: in a handler, in the methods of a cause, or in an
+// Observer. They must neither end the process nor be blamed on another message.
 
-// guard runs call and turns a panic into an outcome by way of onPanic. If
-// the goroutine is leaving by Goexit, onPanic runs and guard does not return.
+// guard runs call and passes a panic to onPanic. If call ends the goroutine with runtime.Goexit,
+// onPanic runs and guard does not return.
 func guard(call func(), onPanic func(*PanicError)) {
 	returned := false
 	defer func() {
@@ -25,7 +25,7 @@ func guard(call func(), onPanic func(*PanicError)) {
 		defer onPanic(p) // also if a method of v calls Goexit
 		if v != nil {
 			p.Value = fmt.Sprintf("a value of type %T whose methods panic or call runtime.Goexit", v)
-			if harmless(v) {
+			if safeToFormat(v) {
 				p.Value = v
 			}
 		}
@@ -34,12 +34,12 @@ func guard(call func(), onPanic func(*PanicError)) {
 	returned = true
 }
 
-// maxCauseDepth bounds how many errors a cause may wrap, one in the other.
+// maxCauseDepth limits the length of a cause's chain of wrapped errors.
 const maxCauseDepth = 1000
 
-// probe asks a cause for all that the runtime, a source or a log may ask it for later: its
-// text, and what errors.Is and errors.As call. So a panic comes while the handler is to blame.
-func probe(cause error, depth int) {
+// probeCause calls every method of cause that the runtime, a source or a logger may call later:
+// Error, and the methods that errors.Is and errors.As use. A panic then counts against the handler.
+func probeCause(cause error, depth int) {
 	if depth == 0 {
 		_ = cause.Error()
 	}
@@ -56,30 +56,30 @@ func probe(cause error, depth int) {
 	switch e := cause.(type) {
 	case interface{ Unwrap() error }:
 		if below := e.Unwrap(); below != nil {
-			probe(below, depth+1)
+			probeCause(below, depth+1)
 		}
 	case interface{ Unwrap() []error }:
 		for _, below := range e.Unwrap() {
 			if below != nil {
-				probe(below, depth+1)
+				probeCause(below, depth+1)
 			}
 		}
 	}
 }
 
-// harmless reports whether a settler or a logger can call the methods of a panic value.
-func harmless(v any) (ok bool) {
+// safeToFormat reports whether a settler or a logger can call the methods of a panic value.
+func safeToFormat(v any) (ok bool) {
 	defer func() { _ = recover() }()
 	if err, isErr := v.(error); isErr {
-		probe(err, 0)
+		probeCause(err, 0)
 	} else {
 		_ = fmt.Sprint(v)
 	}
 	return true
 }
 
-// guardedObserver is the user's Observer. What panics in it is logged once a method, and
-// changes nothing for the deliveries it was told of.
+// guardedObserver wraps a user's Observer. A panic is logged once per method and does not affect
+// any delivery.
 type guardedObserver struct {
 	Observer
 	panics.Watcher
@@ -104,7 +104,8 @@ func (o *guardedObserver) Noticed(n Notice) {
 	o.Observer.Noticed(n)
 }
 
-// idle reports whether the observer is an [IdleObserver] that has nobody to tell. One that does not know is told.
+// idle reports whether the observer is an inactive [IdleObserver]. An observer whose Idle panics
+// counts as active.
 func (o *guardedObserver) idle() (idle bool) {
 	defer o.Caught("Idle")
 	asked, ok := o.Observer.(IdleObserver)

@@ -86,7 +86,7 @@ func TestAReceiveThatHangsKeepsNoRoom(t *testing.T) {
 		synctest.Wait()
 		assert.Equal(t, []string{"a", "late"}, ids(seen.ended()))
 		assert.NoError(t, r.stop())
-		assert.Zero(t, r.Subscriptions()[0].intake.inWork)
+		assert.Zero(t, r.Subscriptions()[0].intake.inFlight)
 	})
 }
 

@@ -6,69 +6,70 @@ import (
 	"time"
 )
 
-// kept is why a delivery stays unsettled in the process; of a whole group its first has it.
-type kept uint8
+// waitKind is the reason why a decided delivery stays unsettled in the process. For a Whole group,
+// it is set on the first delivery.
+type waitKind uint8
 
 const (
-	keptNot    kept = iota
-	keptHeld        // until its time, or until the server can take its settlement
-	keptParked      // the server refuses its settlement
+	notWaiting waitKind = iota
+	waitHeld            // for a delay, or until a failed settlement is retried
+	waitParked          // the server rejects its settlement
 )
 
-// keep counts d as kept for another reason than before, lets the intake know how many take the place of
-// new deliveries, and returns how many are kept for that reason; 0 if d was one of them before.
-func (s *session) keep(d *Delivery, why kept) (now int) {
-	s.keeping.Lock()
-	defer s.keeping.Unlock()
-	if was := d.work.kept; was != why {
-		s.kept[was]--
-		s.kept[why]++
-		now = s.kept[why]
+// setWait records why d waits. It lowers the intake's limit by the number of waiting deliveries
+// beyond Traits.MaxHeld. It returns how many deliveries now wait for that reason, or 0 if d already
+// did.
+func (s *session) setWait(d *Delivery, kind waitKind) (count int) {
+	s.waitMu.Lock()
+	defer s.waitMu.Unlock()
+	if was := d.state.wait; was != kind {
+		s.waitCounts[was]--
+		s.waitCounts[kind]++
+		count = s.waitCounts[kind]
 		switch {
-		case was == keptNot:
-			d.work.group = d.length()
-			s.waiting.Add(int64(d.work.group))
-		case why == keptNot:
-			s.waiting.Add(-int64(d.work.group))
+		case was == notWaiting:
+			d.state.groupSize = d.groupLen()
+			s.waiting.Add(int64(d.state.groupSize))
+		case kind == notWaiting:
+			s.waiting.Add(-int64(d.state.groupSize))
 		}
-		d.work.kept = why
+		d.state.wait = kind
 		if s.pending.Load() <= s.waiting.Load() {
-			s.tellResolved()
+			s.signalProgress()
 		}
 	}
-	if !s.left {
-		held := s.kept[keptHeld] + max(0, s.kept[keptParked]-s.sub.reg.MaxParked)
+	if !s.detached {
+		held := s.waitCounts[waitHeld] + max(0, s.waitCounts[waitParked]-s.sub.reg.MaxParked)
 		s.sub.intake.setExcess(max(0, held-s.traits.MaxHeld))
 	}
-	return now
+	return count
 }
 
-// leaveIntake lets the next session begin with nothing kept. Only the first call counts.
-func (s *session) leaveIntake() {
-	s.keeping.Lock()
-	defer s.keeping.Unlock()
-	if !s.left {
-		s.left = true
+// detachFromIntake stops counting the waiting deliveries of s against the intake, so that the next
+// session starts with the full prefetch. Only the first call has an effect.
+func (s *session) detachFromIntake() {
+	s.waitMu.Lock()
+	defer s.waitMu.Unlock()
+	if !s.detached {
+		s.detached = true
 		s.sub.intake.setExcess(0)
 	}
 }
 
-// holds keeps deliveries of one session unsettled until their time: those whose
-// delay the runtime waits out, and those whose settlement failed and is tried
-// again. One heap and one timer serve them all; a hold costs 16 bytes beside its delivery.
-//
-// due is called on the timer's goroutine, outside the lock.
-type holds struct {
-	epoch time.Time         // times in the heap count from here
-	due   func([]*Delivery) // takes what is due
+// holdQueue keeps unsettled deliveries until they are due. A session has one for retry delays and
+// failed settlements, and one for parked deliveries. It uses one heap and one timer, and 16 bytes
+// per entry.
+type holdQueue struct {
+	epoch time.Time         // times in the heap are offsets from epoch
+	onDue func([]*Delivery) // called on the timer's goroutine, without mu
 
-	mu     sync.Mutex // guards what follows
-	heap   holdHeap
-	timer  *time.Timer // nil until the first hold
-	ending bool        // the session ends at end: a wait beyond it is refused
-	end    time.Duration
-	closed bool
-	firing sync.WaitGroup // calls of fire under way
+	mu          sync.Mutex // guards the fields below
+	heap        holdHeap
+	timer       *time.Timer // nil until the first hold
+	hasDeadline bool        // the session is stopping; see cutOff
+	deadline    time.Duration
+	closed      bool
+	firing      sync.WaitGroup // running calls of fire
 }
 
 type hold struct {
@@ -76,12 +77,12 @@ type hold struct {
 	d  *Delivery
 }
 
-// add holds d for the given time. It returns false when the session will be over by then.
-func (h *holds) add(d *Delivery, wait time.Duration) bool {
+// add holds d for the given time. It returns false if the session will have ended by then.
+func (h *holdQueue) add(d *Delivery, wait time.Duration) bool {
 	at := saturatingAdd(time.Since(h.epoch), wait)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closed || h.ending && at > h.end && d.work.tries == 0 {
+	if h.closed || h.hasDeadline && at > h.deadline && d.state.settleFailures == 0 {
 		return false
 	}
 	heap.Push(&h.heap, hold{at: at, d: d})
@@ -92,7 +93,7 @@ func (h *holds) add(d *Delivery, wait time.Duration) bool {
 }
 
 // arm sets the timer for the first hold. The caller holds mu.
-func (h *holds) arm() {
+func (h *holdQueue) arm() {
 	if len(h.heap) == 0 {
 		return
 	}
@@ -104,8 +105,8 @@ func (h *holds) arm() {
 	h.timer.Reset(wait)
 }
 
-// fire hands over what is due and arms the timer for the rest.
-func (h *holds) fire() {
+// fire passes the due deliveries to onDue and sets the timer for the next hold.
+func (h *holdQueue) fire() {
 	h.mu.Lock()
 	if h.closed {
 		h.mu.Unlock()
@@ -113,16 +114,16 @@ func (h *holds) fire() {
 	}
 	h.firing.Add(1)
 	defer h.firing.Done()
-	due := h.before(time.Since(h.epoch))
+	due := h.popDue(time.Since(h.epoch))
 	h.arm()
 	h.mu.Unlock()
 	if len(due) > 0 {
-		h.due(due)
+		h.onDue(due)
 	}
 }
 
-// before removes and returns the holds due by the given time. The caller holds mu.
-func (h *holds) before(at time.Duration) []*Delivery {
+// popDue removes and returns the deliveries that are due by at. The caller holds mu.
+func (h *holdQueue) popDue(at time.Duration) []*Delivery {
 	var due []*Delivery
 	for len(h.heap) > 0 && h.heap[0].at <= at {
 		due = append(due, heap.Pop(&h.heap).(hold).d)
@@ -130,13 +131,13 @@ func (h *holds) before(at time.Duration) []*Delivery {
 	return due
 }
 
-// after removes and returns the holds that are due after the given time, and
-// has add refuse the like from now on; only what waits to be settled once more comes in.
-func (h *holds) after(t time.Time) []*Delivery {
+// cutOff removes and returns the deliveries that are due after t. From then on, add rejects such
+// holds, except for deliveries that wait to retry a failed settlement.
+func (h *holdQueue) cutOff(t time.Time) []*Delivery {
 	at := t.Sub(h.epoch)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.ending, h.end = true, at
+	h.hasDeadline, h.deadline = true, at
 	var late []*Delivery
 	kept := h.heap[:0]
 	for _, e := range h.heap {
@@ -152,14 +153,14 @@ func (h *holds) after(t time.Time) []*Delivery {
 	return late
 }
 
-// close stops the timer, waits for a fire under way and returns what was held.
-func (h *holds) close() []*Delivery {
+// close stops the timer, waits for running calls of fire and returns all held deliveries.
+func (h *holdQueue) close() []*Delivery {
 	h.mu.Lock()
 	h.closed = true
 	if h.timer != nil {
 		h.timer.Stop()
 	}
-	all := h.before(1<<63 - 1)
+	all := h.popDue(1<<63 - 1)
 	h.mu.Unlock()
 	h.firing.Wait()
 	return all
@@ -181,19 +182,19 @@ func (h *holdHeap) Pop() any {
 	return last
 }
 
-// hold keeps d, or a whole group by its first, for the given time.
+// hold keeps d, or the group that starts with d, unsettled for the given time.
 func (s *session) hold(d *Delivery, wait time.Duration) {
 	if s.traits.Held != nil {
-		for one := d; one != nil; one = one.work.next {
+		for one := d; one != nil; one = one.state.next {
 			s.traits.Held(one)
 		}
 	}
-	held := s.keep(d, keptHeld) // first, as the timer may have d at once
-	if !s.holds.add(d, wait) {  // it cannot be due before the session ends
-		early := d.work.tries == 0 && !s.over.Load()
+	held := s.setWait(d, waitHeld) // before add, because the timer may fire immediately
+	if !s.holds.add(d, wait) {     // the session ends before d is due
+		early := d.state.settleFailures == 0 && !s.isLost.Load()
 		s.release(d)
 		if early {
-			s.tellHoldsLost(1)
+			s.reportHoldsLost(1)
 		}
 		return
 	}
@@ -202,26 +203,27 @@ func (s *session) hold(d *Delivery, wait time.Duration) {
 	}
 }
 
-// unhold hands to the settlers what was held long enough. What failed to settle counts as held until it has settled.
-func (s *session) unhold(due []*Delivery) {
+// settleHeld passes due deliveries to the settlers. A delivery whose settlement failed still counts
+// as held until it is settled.
+func (s *session) settleHeld(due []*Delivery) {
 	for _, d := range due {
-		if d.work.tries == 0 {
-			s.keep(d, keptNot)
+		if d.state.settleFailures == 0 {
+			s.setWait(d, notWaiting)
 		}
-		s.toStage(d, true)
+		s.queueSettlement(d, true)
 	}
 }
 
-// dropHolds ends the holds that are due after t: they are given back.
-func (s *session) dropHolds(t time.Time) {
+// endHoldsAfter ends the holds that are due after t early. Their verdicts are settled now.
+func (s *session) endHoldsAfter(t time.Time) {
 	waits := 0
-	for _, d := range s.holds.after(t) {
-		if d.work.tries == 0 {
+	for _, d := range s.holds.cutOff(t) {
+		if d.state.settleFailures == 0 {
 			waits++
 		}
 		s.release(d)
 	}
 	if waits > 0 {
-		s.tellHoldsLost(waits)
+		s.reportHoldsLost(waits)
 	}
 }

@@ -16,10 +16,10 @@ func TestHoldsAreDueInOrderAndNeverEarly(t *testing.T) {
 		due := make(map[*Delivery]time.Time)
 		var mu sync.Mutex
 		left := 500
-		var h holds
+		var h holdQueue
 		h.epoch = time.Now()
 		last := time.Time{}
-		h.due = func(ds []*Delivery) {
+		h.onDue = func(ds []*Delivery) {
 			mu.Lock()
 			defer mu.Unlock()
 			for _, d := range ds {
@@ -48,18 +48,18 @@ func TestHoldsAreDueInOrderAndNeverEarly(t *testing.T) {
 func TestHoldsAfter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fired := make(chan []*Delivery, 1)
-		h := holds{epoch: time.Now(), due: func(ds []*Delivery) { fired <- ds }}
+		h := holdQueue{epoch: time.Now(), onDue: func(ds []*Delivery) { fired <- ds }}
 		near, far := new(Delivery), new(Delivery)
 		h.add(far, time.Hour)
 		h.add(near, time.Second)
-		assert.Equal(t, []*Delivery{far}, h.after(time.Now().Add(time.Minute)))
+		assert.Equal(t, []*Delivery{far}, h.cutOff(time.Now().Add(time.Minute)))
 		assert.Equal(t, []*Delivery{near}, <-fired)
 	})
 }
 
 func TestClosedHoldsKeepNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := holds{epoch: time.Now(), due: func([]*Delivery) { t.Error("a closed hold fired") }}
+		h := holdQueue{epoch: time.Now(), onDue: func([]*Delivery) { t.Error("a closed hold fired") }}
 		d := new(Delivery)
 		h.add(d, time.Second)
 		assert.Equal(t, []*Delivery{d}, h.close())

@@ -6,54 +6,56 @@ import (
 	"time"
 )
 
-// This file has the goroutines of a session begin with work and end without: of many queues most are idle, whatever they have had before.
+// This file starts a session's extra goroutines on demand and ends them when it is idle. In a
+// process with many queues, most are idle at any time.
 
-// idleAfter is how long a session has nothing before its settlers end, and all receivers but the first.
+// idleAfter is how long a session must be without deliveries before its settlers and extra
+// receivers end.
 const idleAfter = 5 * time.Second
 
-// spares are the receivers of a session beside its first.
-type spares struct {
-	mu   sync.Mutex           // guards what follows
-	off  int                  // how many do not run
-	ends []context.CancelFunc // of those that do
+// extraReceivers tracks the receivers of a session other than the first.
+type extraReceivers struct {
+	mu        sync.Mutex           // guards the fields below
+	available int                  // how many more may start
+	cancels   []context.CancelFunc // one for each running receiver
 }
 
-// addReceiver begins another receiver, if the source takes one more.
+// addReceiver starts another receiver, if the source allows one more.
 func (s *session) addReceiver() {
-	s.spares.mu.Lock()
-	defer s.spares.mu.Unlock()
-	if s.spares.off == 0 {
+	s.extra.mu.Lock()
+	defer s.extra.mu.Unlock()
+	if s.extra.available == 0 {
 		return
 	}
-	ctx, end := context.WithCancel(s.receiving)
-	s.spares.off--
-	s.spares.ends = append(s.spares.ends, end)
+	ctx, end := context.WithCancel(s.receiveCtx)
+	s.extra.available--
+	s.extra.cancels = append(s.extra.cancels, end)
 	s.receivers.Go(func() {
 		s.receive(ctx)
-		s.spares.mu.Lock()
-		defer s.spares.mu.Unlock()
-		s.spares.off++
+		s.extra.mu.Lock()
+		defer s.extra.mu.Unlock()
+		s.extra.available++
 	})
 }
 
-// mayIdle is called when the last delivery is resolved.
-func (s *session) mayIdle() {
+// resetIdleTimer is called when the last pending delivery is resolved.
+func (s *session) resetIdleTimer() {
 	if !s.closing.Load() {
-		s.idling.Reset(idleAfter)
+		s.idleTimer.Reset(idleAfter)
 	}
 }
 
-// idle ends what a session without deliveries does not need.
-func (s *session) idle() {
+// stopIdleGoroutines ends the settlers and extra receivers if the session has no deliveries.
+func (s *session) stopIdleGoroutines() {
 	if s.pending.Load() > 0 {
 		return
 	}
-	s.stage.endIdle()
-	s.spares.mu.Lock()
-	for _, end := range s.spares.ends {
+	s.settleQueue.endIdle()
+	s.extra.mu.Lock()
+	for _, end := range s.extra.cancels {
 		end()
 	}
-	s.spares.ends = nil
-	s.spares.mu.Unlock()
-	s.sub.intake.wake() // one may wait for room that the first has
+	s.extra.cancels = nil
+	s.extra.mu.Unlock()
+	s.sub.intake.wake() // an extra receiver may be waiting for capacity that the first has reserved
 }

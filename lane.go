@@ -5,25 +5,25 @@ import (
 	"sync/atomic"
 )
 
-// lanes keeps the deliveries of one key apart: while one is in work the others
-// wait here, in the order they came.
+// lanes implements Options.Lane for one subscription. While a delivery is in flight, the others
+// with its key wait here in order of arrival.
 type lanes struct {
 	key func(*Delivery) string
 
-	waiting atomic.Int64 // deliveries, in all lanes; written under mu
+	waiting atomic.Int64 // the total over all lanes; written under mu
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards byName and its lanes
 	byName map[string]*lane
 }
 
-// lane is one key with a delivery in work.
+// lane is the waiting line of one key. It exists while a delivery with that key is in flight.
 type lane struct {
 	name    string
 	waiting ring
 }
 
-// enter reports whether d may go to a worker now. If not, it waits in its lane
-// until leave hands it out.
+// enter reports whether d may go to a worker now. If not, d waits in its lane until leave returns
+// it.
 func (l *lanes) enter(d *Delivery) bool {
 	name := l.key(d)
 	if name == "" {
@@ -32,7 +32,7 @@ func (l *lanes) enter(d *Delivery) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if busy := l.byName[name]; busy != nil {
-		d.work.lane = busy
+		d.state.lane = busy
 		busy.waiting.push(d)
 		l.waiting.Add(1)
 		return false
@@ -40,8 +40,8 @@ func (l *lanes) enter(d *Delivery) bool {
 	if l.byName == nil {
 		l.byName = make(map[string]*lane)
 	}
-	d.work.lane = &lane{name: name}
-	l.byName[name] = d.work.lane
+	d.state.lane = &lane{name: name}
+	l.byName[name] = d.state.lane
 	return true
 }
 
@@ -50,11 +50,11 @@ func (l *lanes) enter(d *Delivery) bool {
 func (l *lanes) leave(d *Delivery) *Delivery {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	lane := d.work.lane
+	lane := d.state.lane
 	if lane == nil {
 		return nil
 	}
-	d.work.lane = nil
+	d.state.lane = nil
 	var next [1]*Delivery
 	if lane.waiting.pop(next[:]) == 0 {
 		delete(l.byName, lane.name)
@@ -64,7 +64,7 @@ func (l *lanes) leave(d *Delivery) *Delivery {
 	return next[0]
 }
 
-// purge takes out every delivery that waits.
+// purge removes and returns all waiting deliveries.
 func (l *lanes) purge() []*Delivery {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -73,7 +73,7 @@ func (l *lanes) purge() []*Delivery {
 		waiting := make([]*Delivery, lane.waiting.n)
 		lane.waiting.pop(waiting)
 		for _, d := range waiting {
-			d.work.lane = nil // it never had the lane
+			d.state.lane = nil // it never owned the lane, so it must not free it
 		}
 		all = append(all, waiting...)
 	}

@@ -191,14 +191,14 @@ func TestALaneThatIsFreedWhenTheWorkersAreGone(t *testing.T) {
 	c, err := f.Open(t.Context(), sub.reg)
 	require.NoError(t, err)
 	s := newSession(sub, c)
-	s.stage.spare = 0 // no settler begins: the test takes what is released
+	s.settleQueue.unstarted = 0 // no settler begins: the test takes what is released
 	ds := deliveries("a", "b")
 	s.accept(ds, 2)
 	assert.Len(t, sub.intake.close(), 1, "a is ready, b waits for it")
 	s.freeLane(ds[0])
-	s.stage.close() // take does not wait
+	s.settleQueue.close() // take does not wait
 	released := make([]*Delivery, 2)
-	require.Equal(t, 1, s.stage.take(released))
+	require.Equal(t, 1, s.settleQueue.take(released))
 	assert.Equal(t, "b", released[0].ID)
-	assert.Equal(t, ActionRelease, released[0].work.verdict.Action)
+	assert.Equal(t, ActionRelease, released[0].state.verdict.Action)
 }

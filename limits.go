@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 )
 
-// This file is what keeps a subscription from doing too much: its rate, and its rest after many failures.
+// This file implements the rate limit and the circuit breaker of a subscription.
 
 // Rate is a rate limit for one subscription in one process. Messages beyond the limit stay in the
 // queue. RabbitMQ and Pulsar still send up to Prefetch messages ahead, and held messages count too,
@@ -47,178 +47,189 @@ type Breaker struct {
 }
 
 const (
-	defaultRest = 10 * time.Second
-	longestRest = 10 // times Pause
+	defaultBreakerPause = 10 * time.Second
+	maxPauseFactor      = 10 // the longest pause, as a multiple of Breaker.Pause
 )
 
-// limiter returns what keeps to the rate, and lets a batch come as one; nil: there is no bound.
+// limiter returns the rate limiter, or nil if there is no limit. The default burst fits one batch.
 func (r Rate) limiter(batch int) *rate.Limiter {
 	if r.PerSecond == 0 {
 		return nil
 	}
 	burst := r.Burst
 	if burst == 0 {
-		burst = int(min(max(r.PerSecond/10, float64(batch)), maxAtOnce))
+		burst = int(min(max(r.PerSecond/10, float64(batch)), maxInFlight))
 	}
 	return rate.NewLimiter(rate.Limit(r.PerSecond), burst)
 }
 
-// checkLimits refuses what cannot be kept of them.
-func (o *Options) checkLimits(refuse func(setting, reason, fix string)) {
+// checkLimits validates Rate and Breaker.
+func (o *Options) checkLimits(invalid func(setting, reason, fix string)) {
 	switch r := o.Rate; {
 	case r.PerSecond < 0 || r.Burst < 0 || math.IsNaN(r.PerSecond):
-		refuse("Rate", fmt.Sprintf("PerSecond %v with Burst %d is invalid", r.PerSecond, r.Burst), "use positive values, or zero for no limit")
+		invalid("Rate", fmt.Sprintf("PerSecond %v with Burst %d is invalid", r.PerSecond, r.Burst), "use positive values, or zero for no limit")
 	case r.PerSecond == 0 && r.Burst > 0:
-		refuse("Rate", "Burst is set without PerSecond", "set PerSecond, or remove Burst")
+		invalid("Rate", "Burst is set without PerSecond", "set PerSecond, or remove Burst")
 	}
 	switch b := o.Breaker; {
 	case b.After < 0 || b.Pause < 0:
-		refuse("Breaker", fmt.Sprintf("Pause %v with After %d is invalid", b.Pause, b.After), "use positive values, or zero for none")
+		invalid("Breaker", fmt.Sprintf("Pause %v with After %d is invalid", b.Pause, b.After), "use positive values, or zero for none")
 	case b.After == 0 && b.Pause > 0:
-		refuse("Breaker", "Pause is set without After", "set After to the number of consecutive failures that opens the breaker")
+		invalid("Breaker", "Pause is set without After", "set After to the number of consecutive failures that opens the breaker")
 	}
 }
 
-// allowed waits until one more delivery may come. It reports false once ctx has ended.
-func (sub *Subscription) allowed(ctx context.Context) bool {
+// waitRate waits for a token for one delivery. It returns false if ctx ends first.
+func (sub *Subscription) waitRate(ctx context.Context) bool {
 	return sub.limiter == nil || sub.limiter.WaitN(ctx, 1) == nil
 }
 
-// atOnce returns how many deliveries, of as many as there is room for, may come with the one that was allowed. A whole group is not cut: the next waits for it.
-func (s *session) atOnce(room int) int {
+// receiveLimit returns how many deliveries, up to capacity, the rate allows in one Receive after
+// waitRate. A Whole group is not cut short; the next Receive waits longer instead.
+func (s *session) receiveLimit(capacity int) int {
 	if s.sub.limiter == nil || s.traits.Whole {
-		return room
+		return capacity
 	}
-	return min(room, 1+max(0, int(s.sub.limiter.Tokens())))
+	return min(capacity, 1+max(0, int(s.sub.limiter.Tokens())))
 }
 
-// came counts deliveries beyond the one that was allowed. The next waits until they are within the rate.
-func (sub *Subscription) came(n int) {
+// chargeRate takes the tokens for n received deliveries, of which waitRate has paid for one. The
+// next waitRate waits off any debt.
+func (sub *Subscription) chargeRate(n int) {
 	if sub.limiter != nil && n > 1 {
 		sub.limiter.ReserveN(time.Now(), n-1)
 	}
 }
 
-// breaker counts failures in a row. While it rests its workers get nothing, then one delivery at a time until a handler is content. The session
-// stays as it is: nothing goes back, so that no attempt is spent or forgotten, and a handler that hangs keeps nobody waiting.
+// breaker is the circuit breaker of a subscription. While it is open, the workers get no
+// deliveries. After the pause it is half-open: they get one trial delivery at a time until one
+// succeeds.
+//
+// The session stays open and nothing is released. So no attempt is spent or reset, and a hanging
+// handler blocks nothing.
 type breaker struct {
 	Breaker
 
-	mu       sync.Mutex // guards what follows; held over that of the intake
-	prefetch int        // of the session
+	mu       sync.Mutex // guards the fields below; locked before intake.mu
+	prefetch int        // of the current session
 	failures int
-	rests    int   // one after the other; above 0 deliveries go one at a time
-	why      error // of the rest; nil: there is none, and what handlers say counts
+	trips    int   // consecutive openings; zero while the breaker is closed
+	openErr  error // why the breaker is open; nil while it is closed or half-open
 	timer    *time.Timer
-	ended    bool // with Run: there is nobody left to try
+	stopped  bool // the subscription has ended, so no timer is started
 }
 
-// begin sets the prefetch of a session that begins.
-func (sub *Subscription) begin(prefetch int) {
+// applyPrefetch sets the prefetch of a starting session. While the breaker is open, it takes effect
+// with the next trial.
+func (sub *Subscription) applyPrefetch(prefetch int) {
 	b := &sub.breaker
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.prefetch = prefetch; b.why != nil {
-		sub.turns(StateOpen, StatePaused, nil, b.why)
+	if b.prefetch = prefetch; b.openErr != nil {
+		sub.swapState(StateOpen, StatePaused, nil, b.openErr)
 		return
 	}
 	sub.intake.setLimit(prefetch)
 }
 
-// saw takes note of what a handler decided, of the one delivery that was tried or of any. It returns how long a rest lasts that begins, and why; nil: none does.
-func (sub *Subscription) saw(one, failed bool, cause error) (rest time.Duration, why error) {
+// recordOutcome counts a handler's outcome in the breaker. trial reports whether the delivery was a
+// trial. If the outcome opens the breaker, it returns the pause and the reason, and otherwise a nil
+// error.
+func (sub *Subscription) recordOutcome(trial, failed bool, cause error) (openFor time.Duration, why error) {
 	b := &sub.breaker
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if why = b.saw(&sub.intake, one, failed, cause); why == nil {
+	if why = b.record(&sub.intake, trial, failed, cause); why == nil {
 		return 0, nil
 	}
-	rest = b.rest()
-	b.after(rest, sub.try)
-	sub.turns(StateOpen, StatePaused, nil, why)
-	return rest, why
+	openFor = b.pauseLength()
+	b.schedule(openFor, sub.startTrial)
+	sub.swapState(StateOpen, StatePaused, nil, why)
+	return openFor, why
 }
 
-// outlasts has a retry at once wait until the rest that began with it is over, so that another delivery is tried: the fault may be
-// in this one alone. Where the source keeps an order it comes next all the same.
-func (d decision) outlasts(rest, age time.Duration, t Traits) decision {
+// afterBreakerPause delays the immediate retry that opened the breaker until after the pause.
+// Another message is then the trial, because this one may be a poison message. An Ordered source
+// redelivers it first anyway, so there it gets no delay.
+func (d decision) afterBreakerPause(openFor, age time.Duration, t Traits) decision {
 	if d.verdict.Action != ActionRetry || d.hold > 0 || d.verdict.Delay > 0 || t.Ordered {
 		return d
 	}
-	return d.after(rest+firstPace, age, t)
+	return d.withDelay(openFor+firstPace, age, t)
 }
 
-// after has something done later, in the place of what was to be done before. The caller holds mu.
-func (b *breaker) after(d time.Duration, do func()) {
+// schedule calls do after d, replacing any scheduled call. The caller holds mu.
+func (b *breaker) schedule(d time.Duration, do func()) {
 	if b.timer != nil {
 		b.timer.Stop()
 	}
-	if !b.ended {
+	if !b.stopped {
 		b.timer = time.AfterFunc(d, do)
 	}
 }
 
-// end ends what is to be done later.
-func (b *breaker) end() {
+// stop cancels the scheduled call and prevents new ones.
+func (b *breaker) stop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.ended = true
+	b.stopped = true
 	if b.timer != nil {
 		b.timer.Stop()
 	}
 }
 
-// saw is that of the subscription. The caller holds mu.
-func (b *breaker) saw(q *intake, one, failed bool, cause error) error {
+// record counts an outcome, and returns the reason if it opens the breaker. The caller holds mu.
+func (b *breaker) record(q *intake, trial, failed bool, cause error) error {
 	switch {
-	case b.why != nil, b.rests > 0 && !one: // who began before the rest says nothing of now
+	case b.openErr != nil, b.trips > 0 && !trial: // ignore handlers that started before the breaker opened
 		return nil
 	case !failed:
-		if b.failures = 0; b.rests > 0 {
-			b.rests = 0
+		if b.failures = 0; b.trips > 0 {
+			b.trips = 0
 			b.timer.Stop()
-			q.allow(allowAll, b.prefetch)
+			q.setMode(dispatchAll, b.prefetch)
 		}
 		return nil
 	}
-	if b.failures++; b.failures < b.After && b.rests == 0 {
+	if b.failures++; b.failures < b.After && b.trips == 0 {
 		return nil
 	}
-	b.rests++
-	b.why = fmt.Errorf("settle: circuit breaker open after %d failed deliveries; next trial in %v", b.failures, b.rest())
+	b.trips++
+	b.openErr = fmt.Errorf("settle: circuit breaker open after %d failed deliveries; next trial in %v", b.failures, b.pauseLength())
 	if cause != nil {
-		b.why = fmt.Errorf("%w; last error: %w", b.why, cause)
+		b.openErr = fmt.Errorf("%w; last error: %w", b.openErr, cause)
 	}
 	b.failures = 0
-	q.allow(allowNone, 0)
-	return b.why
+	q.setMode(dispatchNone, 0)
+	return b.openErr
 }
 
-// rest is how long one lasts.
-func (b *breaker) rest() time.Duration {
-	return cmp.Or(b.Pause, defaultRest) * backoff.Double(1, longestRest, b.rests-1)
+// pauseLength returns the length of the current pause. The caller holds mu.
+func (b *breaker) pauseLength() time.Duration {
+	return cmp.Or(b.Pause, defaultBreakerPause) * backoff.Double(1, maxPauseFactor, b.trips-1)
 }
 
-// try ends a rest: one delivery goes. If its handler hangs another goes after as long as the rest was.
-func (sub *Subscription) try() {
+// startTrial makes an open breaker half-open, which lets one delivery through. If its handler
+// hangs, nextTrial lets another through after the length of the pause.
+func (sub *Subscription) startTrial() {
 	b := &sub.breaker
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.why == nil {
+	if b.openErr == nil {
 		return
 	}
-	sub.turns(StatePaused, StateOpen, b.why, nil)
-	b.why = nil
-	sub.intake.allow(allowOne, b.prefetch)
-	b.after(b.rest(), sub.tryAnother)
+	sub.swapState(StatePaused, StateOpen, b.openErr, nil)
+	b.openErr = nil
+	sub.intake.setMode(dispatchTrial, b.prefetch)
+	b.schedule(b.pauseLength(), sub.nextTrial)
 }
 
-func (sub *Subscription) tryAnother() {
+func (sub *Subscription) nextTrial() {
 	b := &sub.breaker
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.why == nil && b.rests > 0 {
-		sub.intake.passed()
-		b.after(b.rest(), sub.tryAnother)
+	if b.openErr == nil && b.trips > 0 {
+		sub.intake.endTrial()
+		b.schedule(b.pauseLength(), sub.nextTrial)
 	}
 }

@@ -111,7 +111,7 @@ func TestReopeningTriesUntilItCan(t *testing.T) {
 		f.mu.Unlock()
 		f.session(1).fail <- ErrSessionLost
 		time.Sleep(10 * time.Minute) // longer than StartTimeout: that is for the start alone
-		assert.LessOrEqual(t, time.Duration(reopened.Load()), 18*maxReopen, "a broker that is back is found soon")
+		assert.LessOrEqual(t, time.Duration(reopened.Load()), 18*maxReopenBackoff, "a broker that is back is found soon")
 		require.NotNil(t, f.session(2))
 		assert.Len(t, seen.noticed(NoticeReopening), 18)
 	})

@@ -69,9 +69,9 @@ func chain[H any, M ~func(H) H](h H, mw []M) (H, error) {
 // a [*ConfigError].
 func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs []Message, publish PublishFunc) (err error) {
 	n := len(msgs)
-	passed := make([]Message, n) // msgs itself does not escape to the heap for this
+	passed := make([]Message, n) // a copy, so that msgs does not escape to the heap
 	copy(passed, msgs)
-	var answer atomic.Pointer[error] // of publish; nil: it has not returned
+	var answer atomic.Pointer[error] // the result of publish; nil until it returns
 	next := PublishFunc(func(ctx context.Context, to Place, got []Message) error {
 		if len(got) != n {
 			return Permanent(fmt.Errorf("settle: a PublishMiddleware passed %d of %d messages to next; it must pass all of them", len(got), n))
@@ -84,7 +84,7 @@ func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs
 	guard(func() {
 		for ; wrapping >= 0; wrapping-- {
 			if next = all[wrapping](next); next == nil {
-				err = misfit(wrapping, "it returned nil", nil)
+				err = middlewareError(wrapping, "it returned nil", nil)
 				return
 			}
 		}
@@ -93,9 +93,9 @@ func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs
 		p.publishing = true
 		switch answer := answer.Load(); {
 		case wrapping >= 0:
-			err = misfit(wrapping, "it panicked while wrapping", p)
+			err = middlewareError(wrapping, "it panicked while wrapping", p)
 		case answer != nil:
-			err = fmt.Errorf("%w; before that: %w", p, fared(*answer, n))
+			err = fmt.Errorf("%w; before that: %w", p, publishResults(*answer, n))
 		default:
 			err = p
 		}
@@ -103,8 +103,8 @@ func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs
 	return err
 }
 
-// fared says what became of each of some messages, also if that is well.
-func fared(err error, total int) *PublishError {
+// publishResults converts err to a PublishError, which lists no message if all were published.
+func publishResults(err error, total int) *PublishError {
 	all := &PublishError{Total: total}
 	for i, err := range PublishErrors(err, total) {
 		if err != nil {
@@ -114,7 +114,7 @@ func fared(err error, total int) *PublishError {
 	return all
 }
 
-// misfit says what is wrong with a PublishMiddleware, whatever is published.
-func misfit(n int, reason string, err error) error {
+// middlewareError reports that PublishMiddleware n fails regardless of the messages.
+func middlewareError(n int, reason string, err error) error {
 	return &ConfigError{Source: "settle: publishing", Setting: fmt.Sprintf("Middleware[%d]", n), Reason: reason, Err: err, Fix: "always return a PublishFunc"}
 }

@@ -74,15 +74,15 @@ const (
 	defaultPrefetch     = 32
 	defaultBatchSize    = 16
 	defaultMaxParked    = 1000
-	maxAtOnce           = 1 << 20          // workers, prefetch or batch
-	defaultDrainTimeout = 15 * time.Second // so that a pod, which has 30 s, can close its broker as well
+	maxInFlight         = 1 << 20          // the upper limit of Workers, Prefetch and BatchSize
+	defaultDrainTimeout = 15 * time.Second // leaves a pod time to close its broker within 30 s
 	defaultStartTimeout = 30 * time.Second
 )
 
-// check returns a ConfigError for each option that cannot be kept.
+// check returns a ConfigError for each invalid option.
 func (o *Options) check(source string, batch bool) []error {
 	var errs []error
-	refuse := func(setting, reason, fix string) {
+	invalid := func(setting, reason, fix string) {
 		errs = append(errs, &ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix})
 	}
 	for _, s := range []struct {
@@ -98,47 +98,47 @@ func (o *Options) check(source string, batch bool) []error {
 		{"BatchWait", int64(o.BatchWait)},
 	} {
 		if s.value < 0 {
-			refuse(s.name, fmt.Sprintf("%d is negative", s.value), "use zero for the default, or a positive value")
+			invalid(s.name, fmt.Sprintf("%d is negative", s.value), "use zero for the default, or a positive value")
 		}
 	}
 	for _, s := range []struct {
 		name  string
 		value int
 	}{{"Workers", o.Workers}, {"Prefetch", o.Prefetch}, {"BatchSize", o.BatchSize}} {
-		if s.value > maxAtOnce {
-			refuse(s.name, fmt.Sprintf("%d is too large", s.value), fmt.Sprintf("use at most %d", maxAtOnce))
+		if s.value > maxInFlight {
+			invalid(s.name, fmt.Sprintf("%d is too large", s.value), fmt.Sprintf("use at most %d", maxInFlight))
 		}
 	}
-	o.checkLimits(refuse)
+	o.checkLimits(invalid)
 	if batch {
 		if len(o.Middleware) > 0 {
-			refuse("Middleware", "not valid with HandleBatch", "use BatchMiddleware, or Handle")
+			invalid("Middleware", "not valid with HandleBatch", "use BatchMiddleware, or Handle")
 		}
 		if size := o.batch(true); o.Prefetch > 0 && o.Prefetch < size {
-			refuse("Prefetch", fmt.Sprintf("%d is smaller than the batch size of %d", o.Prefetch, size), "raise Prefetch or lower BatchSize")
+			invalid("Prefetch", fmt.Sprintf("%d is smaller than the batch size of %d", o.Prefetch, size), "raise Prefetch or lower BatchSize")
 		}
 		if size, burst := o.batch(true), o.Rate.Burst; burst > 0 && burst < size {
-			refuse("Rate", fmt.Sprintf("Burst %d is smaller than the batch size of %d", burst, size), "remove or raise Burst, or lower BatchSize")
+			invalid("Rate", fmt.Sprintf("Burst %d is smaller than the batch size of %d", burst, size), "remove or raise Burst, or lower BatchSize")
 		}
 	} else {
 		if o.BatchSize != 0 {
-			refuse("BatchSize", "not valid with Handle", "use HandleBatch, or remove BatchSize")
+			invalid("BatchSize", "not valid with Handle", "use HandleBatch, or remove BatchSize")
 		}
 		if o.BatchWait != 0 {
-			refuse("BatchWait", "not valid with Handle", "use HandleBatch, or remove BatchWait")
+			invalid("BatchWait", "not valid with Handle", "use HandleBatch, or remove BatchWait")
 		}
 		if len(o.BatchMiddleware) > 0 {
-			refuse("BatchMiddleware", "not valid with Handle", "use Middleware, or HandleBatch")
+			invalid("BatchMiddleware", "not valid with Handle", "use Middleware, or HandleBatch")
 		}
 	}
 	for i, m := range o.Middleware {
 		if m == nil {
-			refuse("Middleware", fmt.Sprintf("middleware %d is nil", i), "remove it")
+			invalid("Middleware", fmt.Sprintf("middleware %d is nil", i), "remove it")
 		}
 	}
 	for i, m := range o.BatchMiddleware {
 		if m == nil {
-			refuse("BatchMiddleware", fmt.Sprintf("middleware %d is nil", i), "remove it")
+			invalid("BatchMiddleware", fmt.Sprintf("middleware %d is nil", i), "remove it")
 		}
 	}
 	return errs
@@ -155,7 +155,7 @@ func (o *Options) batch(batch bool) int {
 	}
 }
 
-// registration returns what the source is told, defaults filled in.
+// registration returns the options for the source, with defaults applied.
 func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 	r := Registration{
 		Workers:     max(o.Workers, 1),
@@ -170,7 +170,8 @@ func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 	}
 	if r.DefaultPrefetch = r.Prefetch == 0; r.DefaultPrefetch {
 		r.Prefetch = max(defaultPrefetch, 2*r.Workers*r.Batch)
-		if most := 600 * o.Rate.PerSecond; most > 0 && most < float64(r.Prefetch) { // the last would wait too long unsettled
+		// Keep the wait of the last prefetched message within ten minutes.
+		if most := 600 * o.Rate.PerSecond; most > 0 && most < float64(r.Prefetch) {
 			r.Prefetch = max(int(most), r.Workers*r.Batch)
 		}
 	}

@@ -10,10 +10,10 @@ import (
 // [ErrNoOutcome] and the same backoff as a panic, so a forgotten branch in a handler counts toward
 // MaxAttempts.
 type Outcome struct {
-	// Four words, which the compiler keeps in registers. With a fifth each return of one goes through memory, at 20 ns.
-	kind  outcomeKind
-	delay time.Duration
-	with  any // the *NamedEvent of an Event; of any other its cause, or nil
+	// The compiler keeps four words in registers. A fifth would add 20 ns to every return.
+	kind    outcomeKind
+	delay   time.Duration
+	payload any // the *NamedEvent of an Event; otherwise the cause, or nil
 }
 
 type outcomeKind uint8
@@ -27,7 +27,7 @@ const (
 	outcomeDeadLetter
 	outcomeEvent
 	outcomeSnooze
-	outcomePanic // the runtime's own: the handler panicked or left its goroutine
+	outcomePanic // set by the runtime: the handler panicked or called runtime.Goexit
 )
 
 // Ack acknowledges the message: it was processed and leaves the queue.
@@ -36,23 +36,23 @@ func Ack() Outcome { return Outcome{kind: outcomeAck} }
 // Drop discards the message without dead-lettering it. On RabbitMQ, a dropped message still goes to
 // the queue's own dead-letter exchange, if there is one. The cause is logged and observed, and may
 // be nil.
-func Drop(cause error) Outcome { return Outcome{kind: outcomeDrop, with: cause} }
+func Drop(cause error) Outcome { return Outcome{kind: outcomeDrop, payload: cause} }
 
 // Retry reports a failed attempt and asks for immediate redelivery. On the last attempt (see
 // Options.MaxAttempts), the message is dead-lettered instead.
-func Retry(cause error) Outcome { return Outcome{kind: outcomeRetry, with: cause} }
+func Retry(cause error) Outcome { return Outcome{kind: outcomeRetry, payload: cause} }
 
 // RetryAfter reports a failed attempt and asks for redelivery after d. The package documentation
 // lists the cases in which the message can arrive earlier. If d is zero or negative, it equals
 // [Retry]. On the last attempt, the message is dead-lettered immediately instead.
 func RetryAfter(d time.Duration, cause error) Outcome {
-	return Outcome{kind: outcomeRetryAfter, delay: max(d, 0), with: cause}
+	return Outcome{kind: outcomeRetryAfter, delay: max(d, 0), payload: cause}
 }
 
 // DeadLetter moves the message to the dead-letter queue immediately, whatever its attempt. Without
 // Options.DeadLetter, the message is dropped. The cause is logged, observed, and stored with the
 // dead letter if the backend supports that.
-func DeadLetter(cause error) Outcome { return Outcome{kind: outcomeDeadLetter, with: cause} }
+func DeadLetter(cause error) Outcome { return Outcome{kind: outcomeDeadLetter, payload: cause} }
 
 // Action returns the action that the outcome requests before MaxAttempts is applied. It is
 // [ActionRetry] for Retry, RetryAfter and the zero Outcome. Use it in middleware and in handler
@@ -76,32 +76,32 @@ func (o Outcome) Action() Action {
 
 // Cause returns the error that the outcome was created with, or nil.
 func (o Outcome) Cause() error {
-	cause, _ := o.with.(error)
+	cause, _ := o.payload.(error)
 	return cause
 }
 
-// sound is o as it comes to for d. It panics here, where a panic is the handler's, and not in a settler where
-// the cause is one of those errors, such as a nil pointer in an error, whose methods panic.
-func (o Outcome) sound(d *Delivery) Outcome {
+// validate resolves an event for d and probes the cause. A cause whose methods panic, such as a nil
+// pointer in an error, then panics here as the handler's failure, and not in a settler.
+func (o Outcome) validate(d *Delivery) Outcome {
 	if o.kind == outcomeEvent {
 		o = o.At(d)
 	}
 	if cause := o.Cause(); cause != nil {
-		probe(cause, 0)
+		probeCause(cause, 0)
 	}
 	return o
 }
 
-// checked is sound, or the failure that o is if it is not.
-func (o Outcome) checked(d *Delivery) (c Outcome) {
+// validateGuarded is like validate, but returns a panic as a failed outcome.
+func (o Outcome) validateGuarded(d *Delivery) (c Outcome) {
 	guard(func() {
-		c = o.sound(d)
-	}, func(p *PanicError) { c = Outcome{kind: outcomePanic, with: p} })
+		c = o.validate(d)
+	}, func(p *PanicError) { c = Outcome{kind: outcomePanic, payload: p} })
 	return c
 }
 
-// ends reports whether the outcome is an end that the handler chose, and no failure.
-func (o Outcome) ends() bool {
+// isTerminal reports whether the outcome completes the message, so that it is not redelivered.
+func (o Outcome) isTerminal() bool {
 	return o.kind == outcomeAck || o.kind == outcomeDrop || o.kind == outcomeDeadLetter || o.kind == outcomeEvent
 }
 

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// This file is how a subscription pauses: its session ends as in a drain, but for the workers, which stay,
-// and another one opens when it resumes.
+// This file implements pausing. The session stops as in a drain, but the workers stay. Resuming
+// opens a new session.
 
 // Pause stops receiving messages and blocks until running handlers have finished and their outcomes
 // are settled. Prefetched messages are released to the broker without spending an attempt. If the
@@ -25,19 +25,19 @@ import (
 // Pause returns an error if ctx ends first, in which case the subscription still pauses, or if
 // Resume is called meanwhile. A handler that calls Pause waits for itself until ctx ends.
 func (sub *Subscription) Pause(ctx context.Context) error {
-	still, turned := sub.valve.turn(true)
-	if sub.Status().State == StateOpening { // before Run, or as it starts
+	quiet, changed := sub.pause.setLocal(true)
+	if sub.Status().State == StateOpening { // Run has not started any handler yet
 		return nil
 	}
 	select {
-	case <-still:
+	case <-quiet:
 		return nil
 	default:
 	}
 	select {
-	case <-still:
+	case <-quiet:
 		return nil
-	case <-turned:
+	case <-changed:
 		return fmt.Errorf("%s: Resume was called before running handlers finished", sub.name)
 	case <-ctx.Done():
 		return fmt.Errorf("%s: paused, but handlers are still running: %w", sub.name, ctx.Err())
@@ -53,116 +53,119 @@ func (sub *Subscription) Pause(ctx context.Context) error {
 //
 // Resume does not lift a pause that was set through [Runtime].Control.
 func (sub *Subscription) Resume() {
-	sub.valve.turn(false)
-	sub.try()
+	sub.pause.setLocal(false)
+	sub.startTrial()
 }
 
-// valve is the switch for the deliveries of a subscription. Its zero value is open.
-type valve struct {
-	mu     sync.Mutex    // guards what follows
-	shut   bool          // local or shared
-	local  bool          // by Subscription.Pause
-	shared bool          // by Runtime.Control
-	turned chan struct{} // closed at the next turn
-	still  chan struct{} // closed once a pause has been reached; made anew at each turn
-	ended  bool          // nothing runs any more, nor will
+// pauseSwitch records whether a subscription should be paused. Pause, Resume and Runtime.Control
+// set it, and Subscription.run acts on it. The zero value is not paused.
+type pauseSwitch struct {
+	mu      sync.Mutex    // guards the fields below
+	paused  bool          // local or shared
+	local   bool          // by Subscription.Pause
+	shared  bool          // by Runtime.Control
+	changed chan struct{} // closed and replaced when paused changes
+	quiet   chan struct{} // closed when the pause has taken effect; replaced when paused changes
+	ended   bool          // the subscription has ended, so quiet stays closed
 }
 
-// look returns whether the valve is shut and a channel that closes when that changes.
-func (v *valve) look() (shut bool, turned <-chan struct{}) {
+// current returns whether a pause is requested, and a channel that is closed when that changes.
+func (v *pauseSwitch) current() (paused bool, changed <-chan struct{}) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.init()
-	return v.shut, v.turned
+	return v.paused, v.changed
 }
 
-// asked reports which pauses are in force.
-func (v *valve) asked() (local, shared bool) {
+// requested reports which pauses are in force.
+func (v *pauseSwitch) requested() (local, shared bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.local, v.shared
 }
 
-// turn shuts or opens the valve and returns a channel that closes once no handler runs for that, and one that closes at the next turn.
-func (v *valve) turn(shut bool) (still, turned <-chan struct{}) {
+// setLocal applies or lifts the pause of Subscription.Pause. It returns the current channels.
+func (v *pauseSwitch) setLocal(paused bool) (quiet, changed <-chan struct{}) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.local = shut
+	v.local = paused
 	v.apply()
-	return v.still, v.turned
+	return v.quiet, v.changed
 }
 
-// turnShared applies or lifts the pause of Runtime.Control.
-func (v *valve) turnShared(shut bool) {
+// setShared applies or lifts the pause of Runtime.Control.
+func (v *pauseSwitch) setShared(paused bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.shared = shut
+	v.shared = paused
 	v.apply()
 }
 
-// apply shuts the valve if any pause is in force, and otherwise opens it. The caller holds mu.
-func (v *valve) apply() {
+// apply updates paused from local and shared. The caller holds mu.
+func (v *pauseSwitch) apply() {
 	v.init()
-	if shut := v.local || v.shared; shut != v.shut {
-		v.shut = shut
-		close(v.turned)
-		v.turned = make(chan struct{})
+	if paused := v.local || v.shared; paused != v.paused {
+		v.paused = paused
+		close(v.changed)
+		v.changed = make(chan struct{})
 		if !v.ended {
-			v.still = make(chan struct{})
+			v.quiet = make(chan struct{})
 		}
 	}
 }
 
-func (v *valve) init() {
-	if v.turned == nil {
-		v.turned, v.still = make(chan struct{}), make(chan struct{})
+func (v *pauseSwitch) init() {
+	if v.changed == nil {
+		v.changed, v.quiet = make(chan struct{}), make(chan struct{})
 	}
 }
 
-// reached says that no handler runs, if the valve is shut still.
-func (v *valve) reached() {
+// markQuiet records that no handler is running, unless the pause was lifted meanwhile.
+func (v *pauseSwitch) markQuiet() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.shut {
-		v.calm()
+	if v.paused {
+		v.closeQuiet()
 	}
 }
 
-// end says that no handler will run any more.
-func (v *valve) end() {
+// end records that no handler will run again.
+func (v *pauseSwitch) end() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.init()
 	v.ended = true
-	v.calm()
+	v.closeQuiet()
 }
 
-func (v *valve) calm() {
+func (v *pauseSwitch) closeQuiet() {
 	select {
-	case <-v.still:
+	case <-v.quiet:
 	default:
-		close(v.still)
+		close(v.quiet)
 	}
 }
 
-// rest ends a session for a pause: what no handler has started goes back, what runs finishes, and what is held
-// ends in its time or at turned, or at once if the session keeps other messages back until it closes. What cannot be settled
-// then is the broker's again. If turned closes while a handler of it runs the session ends beside the next one.
-// It returns false if ctx ended first: then the session is to be drained.
-func (sub *Subscription) rest(ctx context.Context, s *session, turned <-chan struct{}, drain *drainClock) bool {
+// pauseSession ends s for a pause. It releases prefetched deliveries and waits for running
+// handlers. Holds continue until they are due or the subscription resumes; with Traits.UntilClose
+// they end immediately. Deliveries that cannot be settled then return to the broker.
+//
+// If the subscription resumes while handlers of s still run, s joins oldSessions and ends in the
+// background. pauseSession returns false if ctx ends first. The caller must then drain s.
+func (sub *Subscription) pauseSession(ctx context.Context, s *session, pauseChanged <-chan struct{}, drain *drainClock) bool {
 	const never = 100 * 365 * 24 * time.Hour
-	s.retire(time.Now().Add(never), sub.setAside)
-	resumed, cancel := endingWith(ctx, turned)
+	s.stop(time.Now().Add(never), sub.takePrefetched)
+	resumed, cancel := cancelOnClose(ctx, pauseChanged)
 	defer cancel()
 	if s.traits.Stranded != nil && s.waitHandled(resumed) {
 		sub.handleStranded(resumed, s, drain)
-		giveBack(sub.setAside())
+		releaseAll(sub.takePrefetched())
 	}
 	handled := s.waitHandled(resumed)
-	if handled && sub.calm(resumed) {
-		sub.comes(StatePaused, s, nil)
+	if handled && sub.waitQuiet(resumed) {
+		sub.setState(StatePaused, s, nil)
 		sub.notify(Notice{Kind: NoticePaused}, true)
-		sub.valve.reached()
+		sub.pause.markQuiet()
 		if !s.traits.UntilClose {
 			s.waitResolved(resumed)
 		}
@@ -170,21 +173,21 @@ func (sub *Subscription) rest(ctx context.Context, s *session, turned <-chan str
 	switch {
 	case ctx.Err() != nil:
 		return false
-	case handled || s.over.Load():
-		return sub.conclude(ctx, s)
+	case handled || s.isLost.Load():
+		return sub.closePaused(ctx, s)
 	}
-	s.leaveIntake()
+	s.detachFromIntake()
 	s.ended = make(chan struct{})
-	sub.former = append(slices.DeleteFunc(sub.former, (*session).hasEnded), s)
+	sub.oldSessions = append(slices.DeleteFunc(sub.oldSessions, (*session).hasEnded), s)
 	go func() {
 		defer close(s.ended)
-		if s.waitLast(ctx) && sub.conclude(ctx, s) {
+		if s.waitHandledOrLost(ctx) && sub.closePaused(ctx, s) {
 			return
 		}
-		draining := drain.begin()
+		draining := drain.start()
 		end, _ := draining.Deadline()
-		s.dropHolds(end)
-		sub.finish(s, draining, nil)
+		s.endHoldsAfter(end)
+		sub.waitAndClose(s, draining, nil)
 	}()
 	return true
 }
@@ -199,51 +202,52 @@ func (s *session) hasEnded() bool {
 	}
 }
 
-// conclude ends a session whose handlers have ended, or that is lost. It returns false if ctx ended first.
-func (sub *Subscription) conclude(ctx context.Context, s *session) bool {
-	s.dropHolds(time.Time{})
+// closePaused settles the remaining deliveries of a paused session and closes it. Its handlers have
+// returned, or it is lost. closePaused returns false if ctx ends first.
+func (sub *Subscription) closePaused(ctx context.Context, s *session) bool {
+	s.endHoldsAfter(time.Time{})
 	settling, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
-	if !s.over.Load() && !s.waitResolved(settling) {
+	if !s.isLost.Load() && !s.waitResolved(settling) {
 		if ctx.Err() != nil {
 			return false
 		}
 		s.lose(fmt.Errorf("%w: closed for a pause before the server accepted all settlements", ErrSessionLost))
 	}
-	sub.end(s)
+	sub.closeSession(s)
 	return true
 }
 
-// calm waits until no handler runs, whatever session its delivery came from, and what those before this one had is settled. It reports
-// whether that came before ctx ended.
-func (sub *Subscription) calm(ctx context.Context) bool {
-	return within(ctx, sub.intake.calm()) && sub.waitFormer(ctx)
+// waitQuiet waits until no handler of any session is running and all old sessions have ended. It
+// returns false if ctx ends first.
+func (sub *Subscription) waitQuiet(ctx context.Context) bool {
+	return waitDone(ctx, sub.intake.whenQuiet()) && sub.waitOldSessions(ctx)
 }
 
-// waitFormer waits for the sessions before this one to end, and reports whether that came before ctx ended.
-func (sub *Subscription) waitFormer(ctx context.Context) bool {
-	for _, s := range sub.former {
-		if !within(ctx, s.ended) {
+// waitOldSessions waits for the old sessions to end. It returns false if ctx ends first.
+func (sub *Subscription) waitOldSessions(ctx context.Context) bool {
+	for _, s := range sub.oldSessions {
+		if !waitDone(ctx, s.ended) {
 			return false
 		}
 	}
 	return true
 }
 
-// endingWith returns a context under ctx that ends when done closes, at the latest.
-func endingWith(ctx context.Context, done <-chan struct{}) (context.Context, context.CancelFunc) {
+// cancelOnClose returns a child of ctx that is cancelled when done is closed.
+func cancelOnClose(ctx context.Context, done <-chan struct{}) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		within(ctx, done)
+		waitDone(ctx, done)
 		cancel()
 	}()
 	return ctx, cancel
 }
 
-// end closes a session that has nothing left, or is lost.
-func (sub *Subscription) end(s *session) {
+// closeSession closes a session that is lost or has no pending deliveries.
+func (sub *Subscription) closeSession(s *session) {
 	var err error
-	if s.over.Load() {
+	if s.isLost.Load() {
 		err = s.abandon()
 	} else {
 		err = s.close()
@@ -253,13 +257,14 @@ func (sub *Subscription) end(s *session) {
 	}
 }
 
-// setAside takes out of the workers' reach what none of them has started.
-func (sub *Subscription) setAside() []*Delivery {
-	back := append(sub.intake.empty(), sub.lanes.purge()...)
+// takePrefetched removes and returns the deliveries that no worker has started, and frees their
+// capacity. The intake stays open.
+func (sub *Subscription) takePrefetched() []*Delivery {
+	prefetched := append(sub.intake.takeAll(), sub.lanes.purge()...)
 	n := 0
-	for _, d := range back {
-		n += int(d.length())
+	for _, d := range prefetched {
+		n += int(d.groupLen())
 	}
 	sub.intake.put(nil, n)
-	return back
+	return prefetched
 }

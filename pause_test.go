@@ -362,6 +362,6 @@ func TestPausesUnderLoad(t *testing.T) {
 			synctest.Wait()
 		}
 		assert.NoError(t, r.stop())
-		assert.Zero(t, sub.intake.inWork, "no room stays reserved")
+		assert.Zero(t, sub.intake.inFlight, "no room stays reserved")
 	})
 }

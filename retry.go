@@ -68,19 +68,19 @@ func (b Backoff) bound(attempt int) time.Duration {
 	return time.Duration(grown)
 }
 
-// faultPause is the shortest delay after a panic or a zero outcome if there is no attempt limit.
-const faultPause = time.Second
+// faultDelay is the shortest delay after a panic or a zero outcome if there is no attempt limit.
+const faultDelay = time.Second
 
-// decision is what decide makes of an outcome.
+// decision is the result of decide: a verdict, and how long to wait before settling it.
 type decision struct {
-	verdict Verdict
-	hold    time.Duration // held by the runtime for this long first
-	tooLong time.Duration // the delay that the place could not wait; 0: none
-	problem error         // ErrDelayTooLong or ErrNoDelay, with tooLong
+	verdict  Verdict
+	hold     time.Duration // how long the runtime holds the delivery first
+	tooLong  time.Duration // the requested delay, if the source cannot apply it
+	delayErr error         // ErrDelayTooLong or ErrNoDelay, if tooLong is set
 }
 
-// decide is the rule from an outcome to a verdict: the cap first, then who
-// waits. age is how long ago the delivery was received.
+// decide converts an outcome to a verdict. It applies the attempt limit, and then chooses whether
+// the source or the runtime waits out a delay. age is the time since the delivery was received.
 func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) decision {
 	switch o.kind {
 	case outcomeAck:
@@ -95,7 +95,7 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 		return postpone(Verdict{Action: ActionSnooze}, o.delay, age, t)
 	}
 
-	// A failure: retry, retry_after, a panic, or nothing decided.
+	// The attempt failed: Retry, RetryAfter, a panic or the zero Outcome.
 	cause, delay := o.Cause(), o.delay
 	if o.kind == outcomeNone && cause == nil {
 		cause = ErrNoOutcome
@@ -105,14 +105,14 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	}
 	retry := decision{verdict: Verdict{Action: ActionRetry, Cause: cause}}
 	if limit == 0 && o.faulty() {
-		delay = max(delay, faultPause) // nothing else would slow it down
+		delay = max(delay, faultDelay) // nothing else would slow it down
 	}
 	if delay <= 0 {
 		return retry
 	}
 	if o.faulty() {
 		if retry = retry.afterFault(delay, age, t); max(retry.hold, retry.verdict.Delay) < o.delay {
-			retry.tooLong, retry.problem = o.delay, ErrDelayTooLong
+			retry.tooLong, retry.delayErr = o.delay, ErrDelayTooLong
 		}
 		return retry
 	}
@@ -122,9 +122,9 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	}
 	switch {
 	case t.Delay == NoDelay:
-		retry.tooLong, retry.problem = delay, ErrNoDelay
+		retry.tooLong, retry.delayErr = delay, ErrNoDelay
 	case t.LongestDelay > 0 && waited >= t.LongestDelay:
-		retry.tooLong, retry.problem = delay, ErrDelayTooLong
+		retry.tooLong, retry.delayErr = delay, ErrDelayTooLong
 	case t.Delay == DelayBySource:
 		retry.verdict.Delay = delay
 	default:
@@ -133,9 +133,10 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	return retry
 }
 
-// after has a retry wait for the given time, even if the place cannot keep a delay: then the source paces it, or the
-// runtime holds it, and what is a transaction for no longer than faultPause.
-func (d decision) after(wait, age time.Duration, t Traits) decision {
+// withDelay delays the verdict by wait, or by as much as the source allows. If the source has no
+// delays, it paces the message or the runtime holds it. A Whole group is a transaction, and is held
+// for at most faultDelay.
+func (d decision) withDelay(wait, age time.Duration, t Traits) decision {
 	switch {
 	case t.Delay == DelayBySource, t.Paces:
 		if t.Delay == DelayBySource && t.LongestDelay > 0 && wait >= t.LongestDelay {
@@ -144,7 +145,7 @@ func (d decision) after(wait, age time.Duration, t Traits) decision {
 		d.verdict.Delay = wait
 		return d
 	case t.Whole:
-		wait = min(wait, faultPause)
+		wait = min(wait, faultDelay)
 	}
 	if t.LongestDelay > 0 {
 		wait = min(wait, max(0, t.LongestDelay-age)/2)
@@ -153,12 +154,12 @@ func (d decision) after(wait, age time.Duration, t Traits) decision {
 	return d
 }
 
-// pastCap reports whether a delivery that has just arrived is past its cap, so
-// that it is dead-lettered without its handler.
-func pastCap(attempt, limit int) bool { return limit > 0 && attempt > limit }
+// overLimit reports whether a delivery arrived with an attempt above the limit. It is then
+// dead-lettered without reaching the handler.
+func overLimit(attempt, limit int) bool { return limit > 0 && attempt > limit }
 
-// final reports whether a failure of this attempt dead-letters the message.
-func final(attempt, limit int) bool { return limit > 0 && attempt >= limit }
+// isLastAttempt reports whether a failure of this attempt dead-letters the message.
+func isLastAttempt(attempt, limit int) bool { return limit > 0 && attempt >= limit }
 
 func saturatingAdd(a, b time.Duration) time.Duration {
 	if sum := a + b; sum >= a || b < 0 {
@@ -167,7 +168,7 @@ func saturatingAdd(a, b time.Duration) time.Duration {
 	return math.MaxInt64
 }
 
-// lost reports whether err says that a delivery is no longer this session's.
-func lost(err error) bool {
+// isOwnershipLost reports whether err means that the session no longer owns the delivery.
+func isOwnershipLost(err error) bool {
 	return errors.Is(err, ErrLeaseLost) || errors.Is(err, ErrSessionLost)
 }

@@ -10,9 +10,9 @@ import (
 // position in an ordered queue.
 
 func init() {
-	typed.Mark = func(d any, p *typed.Policy) { d.(*Delivery).work.policy.Store(p) }
+	typed.Mark = func(d any, p *typed.Policy) { d.(*Delivery).state.policy.Store(p) }
 	typed.AttemptLimit = func(d any) int {
-		if s := d.(*Delivery).work.sess; s != nil {
+		if s := d.(*Delivery).state.sess; s != nil {
 			return s.sub.reg.MaxAttempts
 		}
 		return 0
@@ -31,7 +31,7 @@ func (o Outcome) withBackoff(d *Delivery) Outcome {
 	if !o.faulty() {
 		return o
 	}
-	if p := d.work.policy.Load(); p != nil && p.Backoff != nil {
+	if p := d.state.policy.Load(); p != nil && p.Backoff != nil {
 		o.delay = p.Backoff(d.Attempt)
 	} else {
 		o.delay = Backoff{}.Delay(d.Attempt)
@@ -45,16 +45,16 @@ func (d decision) afterFault(wait, age time.Duration, t Traits) decision {
 	if t.Delay == DelayBySource && !t.KeepsPosition && (t.Ordered || t.Sequential && t.Prefetch == 1) {
 		t.Delay, wait = DelayInProcess, min(wait, maxOrderedHold)
 	}
-	return d.after(wait, age, t)
+	return d.withDelay(wait, age, t)
 }
 
-// positioned sets Verdict.KeepPosition for a delay that must not reorder the queue. That is every
+// withPosition sets Verdict.KeepPosition for a delay that must not reorder the queue. That is every
 // delay except a handler's own Snooze, and the RetryAfter of a message that is not a typed job.
-func (d decision) positioned(o Outcome, of *Delivery) decision {
-	if d.verdict.Delay <= 0 || !of.work.sess.traits.KeepsPosition {
+func (d decision) withPosition(o Outcome, of *Delivery) decision {
+	if d.verdict.Delay <= 0 || !of.state.sess.traits.KeepsPosition {
 		return d
 	}
-	if p := of.work.policy.Load(); o.kind == outcomeSnooze {
+	if p := of.state.policy.Load(); o.kind == outcomeSnooze {
 		d.verdict.KeepPosition = p != nil && p.Unknown
 	} else {
 		d.verdict.KeepPosition = p != nil || o.kind != outcomeRetryAfter || o.delay == 0

@@ -22,6 +22,6 @@ func TestPanic_WaitsWithoutLosingItsPosition(t *testing.T) {
 		"too long for the source":     {Traits{Delay: DelayBySource, LongestDelay: time.Minute}, time.Hour, 0, 30 * time.Second, ErrDelayTooLong},
 	} {
 		got := decide(Outcome{kind: outcomePanic, delay: c.wait}, 1, 0, 3, c.traits)
-		assert.Equal(t, []any{c.hold, c.delay, c.problem}, []any{got.hold, got.verdict.Delay, got.problem}, name)
+		assert.Equal(t, []any{c.hold, c.delay, c.problem}, []any{got.hold, got.verdict.Delay, got.delayErr}, name)
 	}
 }

@@ -42,9 +42,9 @@ func TestDecide(t *testing.T) {
 		return decision{verdict: Verdict{Action: ActionRetry, Cause: c}, hold: d}
 	}
 	tooLong := func(d time.Duration, problem error) decision {
-		return decision{verdict: Verdict{Action: ActionRetry, Cause: cause}, tooLong: d, problem: problem}
+		return decision{verdict: Verdict{Action: ActionRetry, Cause: cause}, tooLong: d, delayErr: problem}
 	}
-	panicked := Outcome{kind: outcomePanic, with: cause}
+	panicked := Outcome{kind: outcomePanic, payload: cause}
 
 	for _, c := range []struct {
 		name           string
@@ -112,7 +112,7 @@ func TestDecideEndsWhatFails(t *testing.T) {
 			t.Fatalf("attempt %d of %d is retried: %+v", attempt, limit, got)
 		}
 		if got.verdict.Action == ActionRetry && o.kind == outcomeRetryAfter && o.delay > 0 {
-			if got.verdict.Delay != o.delay && got.hold != o.delay && got.problem == nil {
+			if got.verdict.Delay != o.delay && got.hold != o.delay && got.delayErr == nil {
 				t.Fatalf("the delay %v is neither kept nor reported: %+v", o.delay, got)
 			}
 		}
@@ -123,12 +123,12 @@ func TestDecideEndsWhatFails(t *testing.T) {
 }
 
 func TestPastCap(t *testing.T) {
-	assert.False(t, pastCap(3, 3), "the attempt with the cap's number reaches its handler")
-	assert.True(t, pastCap(4, 3), "the next one does not")
-	assert.False(t, pastCap(1000, 0), "without a cap every attempt does")
-	assert.True(t, final(3, 3))
-	assert.False(t, final(2, 3))
-	assert.False(t, final(2, 0))
+	assert.False(t, overLimit(3, 3), "the attempt with the cap's number reaches its handler")
+	assert.True(t, overLimit(4, 3), "the next one does not")
+	assert.False(t, overLimit(1000, 0), "without a cap every attempt does")
+	assert.True(t, isLastAttempt(3, 3))
+	assert.False(t, isLastAttempt(2, 3))
+	assert.False(t, isLastAttempt(2, 0))
 }
 
 func TestBackoffBounds(t *testing.T) {

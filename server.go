@@ -22,10 +22,10 @@ func (sub *Subscription) Server() Server { return sub.server }
 
 // Server returns the server that the delivery came from, or the zero Server.
 func (d *Delivery) Server() Server {
-	if d.work.sess == nil {
+	if d.state.sess == nil {
 		return Server{}
 	}
-	return d.work.sess.sub.server
+	return d.state.sess.sub.server
 }
 
 type serverKey struct{}

@@ -46,14 +46,14 @@ func (rt *Runtime) Add(services ...Service) {
 // the service's name, State, Since and Err are set. It is safe for concurrent use.
 func (rt *Runtime) Services() []Status {
 	var all []Status
-	for _, s := range rt.added() {
+	for _, s := range rt.serviceList() {
 		status, _ := s.health()
 		all = append(all, status)
 	}
 	return all
 }
 
-func (rt *Runtime) added() []*service {
+func (rt *Runtime) serviceList() []*service {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	return slices.Clone(rt.services)
@@ -89,7 +89,7 @@ func (s *service) report(err error) {
 		if was == StateOpen {
 			s.failing = time.Now()
 		}
-		s.enter(stateBy(err), err)
+		s.enter(stateForError(err), err)
 	}
 }
 
@@ -132,7 +132,7 @@ func (s *service) run(ctx context.Context, stop func(), drain *drainClock, logge
 	case <-ctx.Done():
 		select {
 		case err = <-result:
-		case <-drain.begin().Done():
+		case <-drain.start().Done():
 			return fmt.Errorf("%s: still running: %w; raise Runtime.DrainTimeout", name, ErrDraining)
 		}
 	}

@@ -11,82 +11,83 @@ import (
 )
 
 const (
-	defaultMax     = 512              // deliveries in one Receive or Settle
-	settleTimeout  = 30 * time.Second // of one Settle call
-	closeTimeout   = 10 * time.Second // of Stop, of Close, and of waiting for a source's calls to return
-	minStage       = 256              // decided deliveries that may wait for a settler
-	receiveBackoff = 100 * time.Millisecond
-	settleBackoff  = 50 * time.Millisecond
-	maxBackoff     = 5 * time.Second
+	defaultMaxPerCall = 512              // deliveries per Receive or Settle
+	settleTimeout     = 30 * time.Second // for one Settle call
+	closeTimeout      = 10 * time.Second // for Stop, for Close, and for other calls to return
+	minSettleQueue    = 256              // decided deliveries that may wait for a settler
+	receiveBackoff    = 100 * time.Millisecond
+	settleBackoff     = 50 * time.Millisecond
+	maxBackoff        = 5 * time.Second
 )
 
-// session is the runtime's side of one open Consumer: its receivers, its
-// settlers and its holds. A delivery points to the session it came from and can
-// be settled by no other.
-//
-// Order of locks: keeping before that of the intake; no other is taken under another.
+// session is the runtime's side of one open Consumer: its receivers, settlers and holds.
+// Subscription.run owns it from Open until it is closed by a drain, a pause or a loss. A delivery
+// points to the session that received it, and no other session can settle it.
 type session struct {
 	sub      *Subscription
 	consumer Consumer
 	traits   Traits
 	epoch    time.Time
 
-	// ctx is the parent of handlers' contexts: it ends when the session is
-	// lost or the drain deadline passes. settling is that of Settle calls: it ends when
-	// the session is lost or closes.
-	ctx        *sessionContext
-	cancel     context.CancelCauseFunc
-	receiving  context.Context
-	stopIntake context.CancelFunc
-	settling   *sessionContext
-	stopSettle context.CancelCauseFunc
+	// ctx is the parent of the handlers' contexts. It ends when the session is lost or closed, or
+	// the drain deadline passes. receiveCtx ends when receiving stops. settleCtx is the parent for
+	// Settle calls, and ends when the session is lost or closed.
+	ctx           *sessionContext
+	cancel        context.CancelCauseFunc
+	receiveCtx    context.Context
+	cancelReceive context.CancelFunc
+	settleCtx     *sessionContext
+	cancelSettle  context.CancelCauseFunc
 
 	admission atomic.Pointer[admission] // nil without Runtime.Control
 
-	started bool // of the goroutine that serves the session, as is retired
-	retired bool
+	// started and stopped belong to the goroutine of Subscription.run.
+	started bool
+	stopped bool
 
-	stage  stage
-	holds  holds
-	parked holds // deliveries whose settlement the server refuses
+	settleQueue settleQueue
+	holds       holdQueue
+	parked      holdQueue // deliveries whose settlement the server rejects
 
-	keeping sync.Mutex // guards what follows, and work.kept; held over setExcess
-	kept    [keptParked + 1]int
-	left    bool // the next session's intake is no matter of ours
+	// waitMu guards waitCounts, detached and the wait field of each delivery. It is locked before
+	// intake.mu.
+	waitMu     sync.Mutex
+	waitCounts [waitParked + 1]int
+	detached   bool // see detachFromIntake
 
-	closedIntake atomic.Bool             // no more receives
-	over         atomic.Bool             // lost: nothing can be settled any more
-	closing      atomic.Bool             // a settlement that fails is not tried again
-	noParking    atomic.Bool             // a settlement that is refused is not tried again: its delivery is given back
-	pending      atomic.Int64            // received and not resolved
-	waiting      atomic.Int64            // of them, held or parked
-	resolved     chan struct{}           // a token when all that is pending waits, or nothing is
-	starving     outage.Memory           // of all receivers
-	trouble      atomic.Pointer[trouble] // why; nil: deliveries come, or there are none
-	stuck        atomic.Pointer[trouble] // why handlers cannot begin; nil: they can
-	// failing is of the settlements of each action: a dead letter that cannot be sent is one event, however many
-	// others are acknowledged meanwhile.
-	failing [len(actionWords)]outage.Memory
+	receiveStopped    atomic.Bool
+	isLost            atomic.Bool                    // nothing can be settled any more
+	closing           atomic.Bool                    // a failed settlement is not retried
+	noParking         atomic.Bool                    // a rejected settlement becomes a release
+	pending           atomic.Int64                   // deliveries received and not yet resolved
+	waiting           atomic.Int64                   // pending deliveries that are held or parked
+	progress          chan struct{}                  // signalled when pending drops to waiting
+	receiveOutage     outage.Memory                  // shared by all receivers
+	receiveFailure    atomic.Pointer[sessionFailure] // why receiving fails, or nil
+	dependencyFailure atomic.Pointer[sessionFailure] // why handlers cannot start, or nil
+	// settleOutages tracks failing settlements per action. Failing dead letters are then one
+	// outage, however many acks succeed meanwhile.
+	settleOutages [len(actionWords)]outage.Memory
 
 	receivers, settlers sync.WaitGroup
-	room                reservation   // of the receivers
-	ended               chan struct{} // closed when a session that outlived a pause has ended
-	spares              spares
-	idling              *time.Timer // runs while there is no delivery
+	reserved            reservation   // the intake capacity that the receivers have reserved
+	ended               chan struct{} // closed when an old session has ended; see pauseSession
+	extra               extraReceivers
+	idleTimer           *time.Timer // calls stopIdleGoroutines
 
 	lostOnce sync.Once
-	lost     chan struct{} // closed when the session is lost or failed
-	lostErr  error         // why; read after lost is closed
+	lost     chan struct{} // closed when isLost is set
+	lostErr  error         // valid once lost is closed
 }
 
 func newSession(sub *Subscription, c Consumer) *session {
 	t := c.Traits()
 	t.Receivers, t.Settlers = max(t.Receivers, 1), max(t.Settlers, 1)
 	if t.MaxReceive <= 0 {
-		t.MaxReceive = defaultMax
+		t.MaxReceive = defaultMaxPerCall
 	}
 	if t.MaxSettle <= 0 {
-		t.MaxSettle = defaultMax
+		t.MaxSettle = defaultMaxPerCall
 	}
 	if t.Prefetch <= 0 || t.Prefetch > sub.reg.Prefetch {
 		t.Prefetch = sub.reg.Prefetch
@@ -95,68 +96,69 @@ func newSession(sub *Subscription, c Consumer) *session {
 		t.MaxHeld = t.Prefetch
 	}
 	if t.Whole && t.Delay == DelayInProcess {
-		t.Delay = NoDelay // a group settles at once or not at all
+		t.Delay = NoDelay // a group is settled together and cannot wait for one delivery
 	}
 	if t.Whole && sub.batch != nil {
 		t.MaxReceive = min(t.MaxReceive, sub.reg.Batch) // a group is one batch
 	}
-	sub.knowEvents(t.Events)
-	s := &session{sub: sub, consumer: c, traits: t, epoch: time.Now(), lost: make(chan struct{}), resolved: make(chan struct{}, 1)}
+	sub.registerEvents(t.Events)
+	s := &session{sub: sub, consumer: c, traits: t, epoch: time.Now(), lost: make(chan struct{}), progress: make(chan struct{}, 1)}
 	s.ctx, s.cancel = newSessionContext(s.epoch)
-	s.receiving, s.stopIntake = context.WithCancel(context.Background())
+	s.receiveCtx, s.cancelReceive = context.WithCancel(context.Background())
 	if sub.gate != nil {
 		s.admitUntil(context.Background())
 	}
-	s.settling, s.stopSettle = newSessionContext(s.epoch)
-	s.stage.init(max(2*t.Prefetch, minStage))
-	s.stage.spare, s.stage.begin = t.Settlers, func() { s.settlers.Go(s.settle) }
-	if sub.lanes.key == nil { // a lane waits for its settlement
-		s.stage.gather = t.Gather
+	s.settleCtx, s.cancelSettle = newSessionContext(s.epoch)
+	s.settleQueue.init(max(2*t.Prefetch, minSettleQueue))
+	s.settleQueue.unstarted, s.settleQueue.startSettler = t.Settlers, func() { s.settlers.Go(s.runSettler) }
+	if sub.lanes.key == nil { // gathering would stall a lane, which waits for its settlement
+		s.settleQueue.gather = t.Gather
 	}
-	s.idling = time.AfterFunc(idleAfter, s.idle)
-	s.holds.epoch, s.holds.due = s.epoch, s.unhold
-	s.parked.epoch, s.parked.due = s.epoch, s.unpark
+	s.idleTimer = time.AfterFunc(idleAfter, s.stopIdleGoroutines)
+	s.holds.epoch, s.holds.onDue = s.epoch, s.settleHeld
+	s.parked.epoch, s.parked.onDue = s.epoch, s.unpark
 	return s
 }
 
-// start begins intake and settlement, once.
+// start starts receiving. Only the first call has an effect.
 func (s *session) start() {
 	if s.started {
 		return
 	}
 	s.started = true
-	s.sub.begin(s.traits.Prefetch)
-	s.announce()
-	if s.sub.limiter == nil && s.sub.lanes.key == nil { // each would bring as many as may come at once, and in its own time
-		s.spares.off = s.traits.Receivers - 1
+	s.sub.applyPrefetch(s.traits.Prefetch)
+	s.describeToGate()
+	// A rate limit and lanes need a single receiver. Several would each take a full burst, and
+	// would return deliveries out of order.
+	if s.sub.limiter == nil && s.sub.lanes.key == nil {
+		s.extra.available = s.traits.Receivers - 1
 	}
-	s.receivers.Go(func() { s.receive(s.receiving) })
+	s.receivers.Go(func() { s.receive(s.receiveCtx) })
 }
 
-// waitResolved waits until every delivery is resolved and reports whether that
-// came before ctx ended.
+// waitResolved waits until every delivery is resolved. It returns false if ctx ends first.
 func (s *session) waitResolved(ctx context.Context) bool {
 	return s.waitPending(ctx, func() bool { return s.pending.Load() == 0 })
 }
 
-// waitHandled is waitResolved for all that is not held or parked.
+// waitHandled is like waitResolved, but ignores held and parked deliveries.
 func (s *session) waitHandled(ctx context.Context) bool {
 	return s.waitPending(ctx, func() bool { return s.pending.Load() <= s.waiting.Load() })
 }
 
-// waitLast is waitHandled, or ends with the session.
-func (s *session) waitLast(ctx context.Context) bool {
-	return s.waitPending(ctx, func() bool { return s.over.Load() || s.pending.Load() <= s.waiting.Load() })
+// waitHandledOrLost is like waitHandled, but also returns true when the session is lost.
+func (s *session) waitHandledOrLost(ctx context.Context) bool {
+	return s.waitPending(ctx, func() bool { return s.isLost.Load() || s.pending.Load() <= s.waiting.Load() })
 }
 
 func (s *session) waitPending(ctx context.Context, done func() bool) bool {
 	lost := s.lost
 	for !done() {
 		select {
-		case <-s.resolved:
-		case <-lost: // nothing that is held can be settled any more
+		case <-s.progress:
+		case <-lost: // held and parked deliveries can no longer be settled
 			lost = nil
-			s.dropHolds(time.Time{})
+			s.endHoldsAfter(time.Time{})
 			s.endParking()
 		case <-ctx.Done():
 			return done()
@@ -165,77 +167,77 @@ func (s *session) waitPending(ctx context.Context, done func() bool) bool {
 	return true
 }
 
-// inGrace waits for the short while after the drain deadline until every
-// delivery is resolved and, unless it is nil, ended is closed.
-func (s *session) inGrace(ended <-chan struct{}) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), cutGrace)
+// waitGrace waits up to cancelGrace until every delivery is resolved and, unless it is nil,
+// workersDone is closed. It reports whether that happened.
+func (s *session) waitGrace(workersDone <-chan struct{}) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), cancelGrace)
 	defer cancel()
-	return s.waitResolved(ctx) && (ended == nil || within(ctx, ended))
+	return s.waitResolved(ctx) && (workersDone == nil || waitDone(ctx, workersDone))
 }
 
-// endIntake lets receivers return. Whoever calls it waits for them.
-func (s *session) endIntake() {
-	s.closedIntake.Store(true)
-	s.stopIntake()
+// stopReceivers makes the receivers return. It does not wait for them; see waitReceivers.
+func (s *session) stopReceivers() {
+	s.receiveStopped.Store(true)
+	s.cancelReceive()
 	s.sub.intake.wake()
 }
 
-// lose marks the session as lost, once: handlers' contexts end, and nothing of it settles any more.
+// lose marks the session as lost, cancels its handlers and stops receiving and settling. Only the
+// first call has an effect.
 func (s *session) lose(err error) {
 	s.lostOnce.Do(func() {
 		s.lostErr = err
-		s.over.Store(true)
+		s.isLost.Store(true)
 		close(s.lost)
-		cause := because(ErrSessionLost, err)
+		cause := wrapAs(ErrSessionLost, err)
 		s.cancel(cause)
-		s.stopSettle(cause)
-		s.endIntake()
+		s.cancelSettle(cause)
+		s.stopReceivers()
 	})
 }
 
-// abandon ends a lost session: what is held or waits to be settled is resolved
-// with its error, and the consumer closes. Handlers that have not ended are
-// resolved as they do.
+// abandon closes a lost session. Held, parked and queued deliveries are resolved with the session's
+// error. The deliveries of running handlers are resolved when those return.
 func (s *session) abandon() error {
 	s.waitReceivers()
-	s.dropHolds(time.Time{})
+	s.endHoldsAfter(time.Time{})
 	s.endParking()
 	return s.close()
 }
 
-// close ends settlement and the consumer: what still waits for a settler is
-// settled if that goes at once.
+// close stops the settlers and closes the consumer. Deliveries that are held, parked or queued get
+// one more Settle call, which is cancelled after cancelGrace.
 func (s *session) close() error {
 	s.closing.Store(true)
 	for _, d := range s.holds.close() {
 		s.release(d)
 	}
 	for _, d := range s.parked.close() {
-		s.giveUp(d)
+		s.releaseRejected(d)
 	}
-	s.leaveIntake()
-	s.stage.close()
-	if !returned(&s.settlers, cutGrace) {
-		s.stopSettle(ErrSessionLost) // what has not settled by now is given up
-		s.waitFor(&s.settlers, "Settle")
+	s.detachFromIntake()
+	s.settleQueue.close()
+	if !waitTimeout(&s.settlers, cancelGrace) {
+		s.cancelSettle(ErrSessionLost)
+		s.waitCalls(&s.settlers, "Settle")
 	}
-	s.stopSettle(nil)
-	s.idling.Stop()
-	err := s.ask("Close", s.consumer.Close)
+	s.cancelSettle(nil)
+	s.idleTimer.Stop()
+	err := s.callBounded("Close", s.consumer.Close)
 	s.cancel(ErrSessionLost)
 	return err
 }
 
-// ask calls Stop or Close.
-func (s *session) ask(name string, call func(context.Context) error) error {
-	var asked sync.WaitGroup
+// callBounded calls Stop or Close with a timeout, and abandons a call that ignores the timeout.
+func (s *session) callBounded(name string, call func(context.Context) error) error {
+	var running sync.WaitGroup
 	result := make(chan error, 1)
-	asked.Go(func() {
+	running.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 		defer cancel()
 		result <- call(ctx)
 	})
-	s.waitFor(&asked, name)
+	s.waitCalls(&running, name)
 	select {
 	case err := <-result:
 		return err
@@ -244,36 +246,37 @@ func (s *session) ask(name string, call func(context.Context) error) error {
 	}
 }
 
-// waitReceivers waits for the receivers to end. Those that do not keep no room from the next session.
+// waitReceivers waits for the receivers to return. If one is stuck, its reserved capacity is freed
+// for the next session.
 func (s *session) waitReceivers() {
-	if !s.waitFor(&s.receivers, "Receive") {
-		s.sub.intake.leave(&s.room)
+	if !s.waitCalls(&s.receivers, "Receive") {
+		s.sub.intake.abandonReservation(&s.reserved)
 	}
 }
 
-// waitFor waits for a source's calls to return, but not for ever: a source that
-// breaks that rule of its contract must not hang the service. It reports whether they have.
-func (s *session) waitFor(calls *sync.WaitGroup, name string) bool {
-	if returned(calls, closeTimeout+cutGrace) { // one that keeps its deadline is in time
+// waitCalls waits for calls into the source and reports whether they returned. The wait is bounded,
+// so that a source that breaks its contract cannot hang the process.
+func (s *session) waitCalls(calls *sync.WaitGroup, name string) bool {
+	if waitTimeout(calls, closeTimeout+cancelGrace) { // longer than the deadline of the call
 		return true
 	}
 	s.sub.logger.Error("source call did not return; abandoning it", "call", name)
 	return false
 }
 
-// returned waits for calls and reports whether that came within the given time.
-func returned(calls *sync.WaitGroup, most time.Duration) bool {
+// waitTimeout waits for calls and reports whether they returned within the timeout.
+func waitTimeout(calls *sync.WaitGroup, timeout time.Duration) bool {
 	done := make(chan struct{})
 	go func() {
 		calls.Wait()
 		close(done)
 	}()
-	ctx, cancel := context.WithTimeout(context.Background(), most)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return within(ctx, done)
+	return waitDone(ctx, done)
 }
 
-// pause is the wait before try n+1 of something that failed n times.
-func pause(base, most time.Duration, n int) time.Duration {
-	return Backoff{Base: base, Max: most, Min: base / 2}.Delay(n)
+// backoffDelay returns the jittered exponential backoff after n failures.
+func backoffDelay(base, limit time.Duration, n int) time.Duration {
+	return Backoff{Base: base, Max: limit, Min: base / 2}.Delay(n)
 }

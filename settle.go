@@ -134,16 +134,16 @@ type Runtime struct {
 	// nil. See package sqlq/control.
 	Control Control
 
-	mu       sync.Mutex // guards what follows
-	subs     []*Subscription
-	services []*service
-	watching []Observer // by Observe
-	running  bool
-	stopping bool
-	stop     context.CancelFunc // of a running Run
-	clock    *drainClock
-	done     chan struct{} // closed when Run returns
-	result   error
+	mu        sync.Mutex // guards the fields below
+	subs      []*Subscription
+	services  []*service
+	observers []Observer // added by Observe
+	running   bool
+	stopping  bool
+	stop      context.CancelFunc // cancels the context of Run
+	clock     *drainClock
+	done      chan struct{} // closed when Run returns
+	result    error
 }
 
 // Handle registers a handler on a source. Run reports invalid arguments. The returned Subscription
@@ -176,7 +176,7 @@ func (rt *Runtime) Observe(o Observer) {
 	if rt.running {
 		panic("settle: Observe was called after Run")
 	}
-	rt.watching = append(rt.watching, o)
+	rt.observers = append(rt.observers, o)
 }
 
 // Run opens every source and calls handlers until ctx is cancelled or [Runtime.Shutdown] is called.
@@ -200,7 +200,7 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 	defer cancel()
 	rt.init()
 	rt.running, rt.stop = true, cancel
-	subs, services, observers := rt.subs, rt.services, rt.watching
+	subs, services, observers := rt.subs, rt.services, rt.observers
 	if rt.Observer != nil {
 		observers = append([]Observer{rt.Observer}, observers...)
 	}
@@ -208,17 +208,17 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 		cancel()
 	}
 	rt.mu.Unlock()
-	refused := make([]error, len(subs))
+	startErrs := make([]error, len(subs))
 	defer func() {
 		for i, sub := range subs {
 			if sub.Status().State != StateEnded { // the start failed
-				sub.over(refused[i])
+				sub.markEnded(startErrs[i])
 			}
 		}
 		for _, s := range services {
 			s.end(nil)
 		}
-		rt.clock.stop()
+		rt.clock.expire()
 		rt.mu.Lock()
 		rt.result = err
 		rt.mu.Unlock()
@@ -229,7 +229,7 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 		return err
 	}
 	if ctx.Err() != nil {
-		return nil // asked to end before it had begun
+		return nil // stopped before the start completed
 	}
 	logger := rt.Logger
 	if logger == nil {
@@ -243,12 +243,12 @@ func (rt *Runtime) Run(ctx context.Context) (err error) {
 	for i, sub := range subs {
 		sub.options.Middleware = slices.Concat(rt.Middleware, sub.options.Middleware)
 		sub.options.BatchMiddleware = slices.Concat(rt.BatchMiddleware, sub.options.BatchMiddleware)
-		refused[i] = sub.prepare(observers, logger, rt.FailFast)
+		startErrs[i] = sub.prepare(observers, logger, rt.FailFast)
 	}
-	if err := errors.Join(refused...); err != nil {
+	if err := errors.Join(startErrs...); err != nil {
 		return err
 	}
-	sessions, err := rt.open(ctx, subs, refused)
+	sessions, err := rt.open(ctx, subs, startErrs)
 	if sessions == nil {
 		return err
 	}
@@ -297,7 +297,7 @@ func (rt *Runtime) Shutdown(ctx context.Context) error {
 		select {
 		case <-rt.done:
 		case <-ctx.Done():
-			rt.clock.stop()
+			rt.clock.expire()
 			return ctx.Err()
 		}
 	}
@@ -306,7 +306,7 @@ func (rt *Runtime) Shutdown(ctx context.Context) error {
 	return rt.result
 }
 
-// init makes what Run and Shutdown share. The caller holds mu.
+// init creates the state that Run and Shutdown share. The caller holds mu.
 func (rt *Runtime) init() {
 	if rt.done == nil {
 		rt.done = make(chan struct{})
@@ -317,33 +317,33 @@ func (rt *Runtime) init() {
 // check returns every reason why the registrations cannot run.
 func (rt *Runtime) check(subs []*Subscription, services []*service) error {
 	var errs []error
-	refuse := func(source, setting, reason, fix string) {
+	invalid := func(source, setting, reason, fix string) {
 		errs = append(errs, &ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix})
 	}
 	if rt.DrainTimeout < 0 {
-		refuse("settle: Runtime", "DrainTimeout", fmt.Sprintf("%v is negative", rt.DrainTimeout), "use zero for 15 s, or a positive value")
+		invalid("settle: Runtime", "DrainTimeout", fmt.Sprintf("%v is negative", rt.DrainTimeout), "use zero for 15 s, or a positive value")
 	}
 	if rt.StartTimeout < 0 {
-		refuse("settle: Runtime", "StartTimeout", fmt.Sprintf("%v is negative", rt.StartTimeout), "use zero for 30 s, or a positive value")
+		invalid("settle: Runtime", "StartTimeout", fmt.Sprintf("%v is negative", rt.StartTimeout), "use zero for 30 s, or a positive value")
 	}
 	if len(subs) == 0 && len(services) == 0 {
-		refuse("settle: Runtime", "Handle", "no handler is registered", "call Handle before Run")
+		invalid("settle: Runtime", "Handle", "no handler is registered", "call Handle before Run")
 	}
 	if rt.Control != nil && isNil(rt.Control) {
-		refuse("settle: Runtime", "Control", "it is a nil pointer", "set it to the result of control.New, or leave it unset")
+		invalid("settle: Runtime", "Control", "it is a nil pointer", "set it to the result of control.New, or leave it unset")
 	}
 	for i, s := range services {
 		if isNil(s.Service) {
-			refuse("settle: Runtime", "Add", fmt.Sprintf("service %d is nil", i+1), "remove it")
+			invalid("settle: Runtime", "Add", fmt.Sprintf("service %d is nil", i+1), "remove it")
 		}
 	}
 	for i, sub := range subs {
 		if isNil(sub.source) {
-			refuse(fmt.Sprintf("settle: registration %d", i+1), "Source", "the source is nil", "pass the queue or subscription to handle")
+			invalid(fmt.Sprintf("settle: registration %d", i+1), "Source", "the source is nil", "pass the queue or subscription to handle")
 			continue
 		}
 		if sub.handler == nil && sub.batch == nil {
-			refuse(sub.name, "Handler", "the handler is nil", "pass a function")
+			invalid(sub.name, "Handler", "the handler is nil", "pass a function")
 		}
 		errs = append(errs, sub.options.check(sub.name, sub.isBatch)...)
 	}
@@ -356,7 +356,8 @@ func isNil(value any) bool {
 	return !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil()
 }
 
-// open opens a session for each subscription, or none. Then errs has why, for each that could not.
+// open opens a session for every subscription, or for none. After a failure, errs has the error of
+// each subscription that could not open.
 func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error) ([]*session, error) {
 	timeout := rt.StartTimeout
 	if timeout == 0 {
@@ -368,12 +369,12 @@ func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error)
 	var opening sync.WaitGroup
 	for i, sub := range subs {
 		opening.Go(func() {
-			if errs[i] = sub.join(starting, rt.Control); errs[i] == nil {
+			if errs[i] = sub.joinControl(starting, rt.Control); errs[i] == nil {
 				sessions[i], errs[i] = sub.open(starting, true)
 			}
 			var config *ConfigError
 			if errors.As(errs[i], &config) {
-				cancel() // the others need not try on
+				cancel() // the start has failed, so stop the other attempts
 			}
 		})
 	}
@@ -383,7 +384,7 @@ func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error)
 	if errors.As(err, &config) {
 		for i := range errs {
 			if errors.Is(errs[i], context.Canceled) && !errors.As(errs[i], &config) {
-				errs[i] = nil // it stopped trying because another cannot open
+				errs[i] = nil // cancelled because another source failed
 			}
 		}
 		err = errors.Join(errs...)
@@ -406,7 +407,7 @@ func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error)
 		return nil, err
 	case ctx.Err() != nil:
 		clear(errs)
-		return nil, nil // asked to end before it had begun
+		return nil, nil // stopped before the start completed
 	}
 	return nil, errors.Join(err, fmt.Errorf("settle: %d of %d sources opened within %v; if the servers are up and need longer, raise Runtime.StartTimeout", opened, len(subs), timeout))
 }

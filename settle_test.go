@@ -48,7 +48,7 @@ func TestRunRefusesBadRegistrations(t *testing.T) {
 		{"middleware that returns nil", func(rt *Runtime) {
 			rt.Handle(source, ackAll, Options{Middleware: []Middleware{func(Handler) Handler { return nil }}})
 		}, "Middleware"},
-		{"more workers than a process can have", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Workers: maxAtOnce + 1}) }, "Workers"},
+		{"more workers than a process can have", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Workers: maxInFlight + 1}) }, "Workers"},
 		{"more prefetch than a process can hold", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Prefetch: math.MaxInt}) }, "Prefetch"},
 		{"a batch larger than a process can hold", func(rt *Runtime) { rt.HandleBatch(source, batch, Options{BatchSize: math.MaxInt}) }, "BatchSize"},
 		{"drain timeout", func(rt *Runtime) { rt.DrainTimeout = -1; rt.Handle(source, ackAll, Options{}) }, "DrainTimeout"},
@@ -293,7 +293,7 @@ func TestARefusedSourceIsOpenedAgain(t *testing.T) {
 		assert.Len(t, good.session(1).done(), 1, "the other works on")
 
 		bad.opensWith(nil)
-		time.Sleep(maxSetUpPause)
+		time.Sleep(maxConfigBackoff)
 		require.NotNil(t, bad.session(2))
 		bad.session(2).incoming <- deliveries("b")
 		synctest.Wait()
@@ -434,7 +434,7 @@ func TestSettingsAtTheirMost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{DrainTimeout: math.MaxInt64, StartTimeout: math.MaxInt64}
-		rt.Handle(f, ackAll, Options{Prefetch: maxAtOnce, Timeout: math.MaxInt64, MaxAttempts: math.MaxInt, DeadLetter: "dead"})
+		rt.Handle(f, ackAll, Options{Prefetch: maxInFlight, Timeout: math.MaxInt64, MaxAttempts: math.MaxInt, DeadLetter: "dead"})
 		r := start(t, rt)
 		synctest.Wait()
 		f.session(1).incoming <- deliveries("a")

@@ -36,9 +36,9 @@ func postpone(v Verdict, delay, age time.Duration, t Traits) decision {
 	if !t.Snoozes { // the source gets a plain release, which has no delay
 		t.Delay, t.Paces = DelayInProcess, false
 	}
-	made := decision{verdict: v}.after(delay, age, t)
+	made := decision{verdict: v}.withDelay(delay, age, t)
 	if max(made.hold, made.verdict.Delay) < delay && v.Action == ActionSnooze {
-		made.tooLong, made.problem = delay, ErrDelayTooLong
+		made.tooLong, made.delayErr = delay, ErrDelayTooLong
 	}
 	return made
 }

@@ -83,7 +83,7 @@ func (rt *Runtime) Status() []Status {
 	return all
 }
 
-// unreadyAfter is how long something that worked may be away before Ready says so.
+// unreadyAfter is how long Ready tolerates an outage of a subscription or service that has worked.
 const unreadyAfter = 30 * time.Second
 
 // Ready is the readiness health check. It returns nil if every subscription is open or paused and
@@ -94,9 +94,9 @@ func (rt *Runtime) Ready() error {
 	var errs []error
 	for _, sub := range rt.Subscriptions() {
 		s := sub.Status()
-		errs = append(errs, s.ready(sub.awaySince(s.Since)))
+		errs = append(errs, s.ready(sub.unavailableSince(s.Since)))
 	}
-	for _, service := range rt.added() {
+	for _, service := range rt.serviceList() {
 		s, failing := service.health()
 		errs = append(errs, s.ready(failing))
 	}
@@ -120,36 +120,36 @@ func (s *Status) ready(failing time.Time) error {
 // Status returns the current state of the subscription.
 func (sub *Subscription) Status() Status {
 	sub.mu.Lock()
-	now, s, limits := sub.current, sub.session, sub.gate
+	now, s, limits := sub.status, sub.session, sub.gate
 	events := maps.Clone(sub.events)
 	sub.mu.Unlock()
-	now.PauseAsked, now.SharedPause = sub.valve.asked()
+	now.PauseAsked, now.SharedPause = sub.pause.requested()
 	of := func(a Action) int64 { return sub.counts[a].Load() }
 	now.Counts = Counts{Ack: of(ActionAck), Drop: of(ActionDrop), Retry: of(ActionRetry), DeadLetter: of(ActionDeadLetter), Release: of(ActionRelease), Failed: of(0), Events: events, Snooze: of(ActionSnooze)}
 	if now.State != StateEnded {
-		now.InWork = sub.intake.working()
+		now.InWork = sub.intake.inFlightCount()
 	}
 	if s != nil {
-		if t := s.ailment(); t != nil && now.State == StateOpen {
-			now.State, now.Since, now.Err = stateBy(t.err), t.since, t.err
+		if t := s.currentFailure(); t != nil && now.State == StateOpen {
+			now.State, now.Since, now.Err = stateForError(t.err), t.since, t.err
 		}
 		now.Limited = sub.limiter != nil && sub.limiter.Tokens() < 1
-		s.keeping.Lock()
-		now.Held, now.Parked = s.kept[keptHeld], s.kept[keptParked]
-		s.keeping.Unlock()
+		s.waitMu.Lock()
+		now.Held, now.Parked = s.waitCounts[waitHeld], s.waitCounts[waitParked]
+		s.waitMu.Unlock()
 	}
 	if limits != nil && now.State == StateOpen {
 		shared := limits.Status()
 		now.Limited, now.TooManyLimitedKeys = now.Limited || shared.Limited, shared.TooManyKeys
 		if shared.Err != nil {
-			now.State, now.Since, now.Err = stateBy(shared.Err), shared.Since, shared.Err
+			now.State, now.Since, now.Err = stateForError(shared.Err), shared.Since, shared.Err
 		}
 	}
 	return now
 }
 
-// knowEvents has the events of a session counted from 0.
-func (sub *Subscription) knowEvents(events map[string]func(Args) error) {
+// registerEvents adds a zero count for each new event name.
+func (sub *Subscription) registerEvents(events map[string]func(Args) error) {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	if sub.events == nil && len(events) > 0 {
@@ -166,42 +166,42 @@ func (sub *Subscription) countEvent(name string) {
 	sub.events[name]++
 }
 
-// comes puts the subscription into a state. s is the session that is open; nil: none.
-func (sub *Subscription) comes(to State, s *session, err error) {
+// setState sets the state of the subscription. s is the open session, or nil.
+func (sub *Subscription) setState(to State, s *session, err error) {
 	if to == StateLost {
-		to = stateBy(err)
+		to = stateForError(err)
 	}
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	switch works := to == StateOpen || to == StatePaused; {
-	case works && sub.works.IsZero():
-		sub.works = time.Now()
-	case !works && !sub.works.IsZero():
+	switch up := to == StateOpen || to == StatePaused; {
+	case up && sub.upSince.IsZero():
+		sub.upSince = time.Now()
+	case !up && !sub.upSince.IsZero():
 		since := time.Now()
 		if sub.session != nil {
-			if t := sub.session.ailment(); t != nil {
+			if t := sub.session.currentFailure(); t != nil {
 				since = t.since
 			}
 		}
-		sub.away, sub.works = sub.leaves(since), time.Time{}
+		sub.downSince, sub.upSince = sub.outageStart(since), time.Time{}
 	}
-	if sub.current.State != to {
-		sub.current.State, sub.current.Since = to, time.Now()
+	if sub.status.State != to {
+		sub.status.State, sub.status.Since = to, time.Now()
 	}
-	sub.current.Source, sub.current.Place, sub.current.Err, sub.session = sub.name, sub.place, err, s
+	sub.status.Source, sub.status.Place, sub.status.Err, sub.session = sub.name, sub.place, err, s
 }
 
-// turns puts the subscription from one state into another, if it is in the first for the given reason.
-func (sub *Subscription) turns(from, to State, was, err error) {
+// swapState changes the state and its error, but only if they are currently from and was.
+func (sub *Subscription) swapState(from, to State, was, err error) {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	if sub.current.State == from && sub.current.Err == was {
-		sub.current.State, sub.current.Since, sub.current.Err = to, time.Now(), err
+	if sub.status.State == from && sub.status.Err == was {
+		sub.status.State, sub.status.Since, sub.status.Err = to, time.Now(), err
 	}
 }
 
-// stateBy is the state of a subscription that gets nothing because of err.
-func stateBy(err error) State {
+// stateForError returns the state of a subscription that cannot receive because of err.
+func stateForError(err error) State {
 	var config *ConfigError
 	if errors.As(err, &config) {
 		return StateRefused
@@ -209,64 +209,67 @@ func stateBy(err error) State {
 	return StateLost
 }
 
-// leaves returns since when the subscription does not work, if it ends to at the given time. What ends as soon as it begins did not
-// work. The caller holds mu.
-func (sub *Subscription) leaves(at time.Time) time.Time {
-	if at.Sub(sub.works) >= maxBackoff {
+// outageStart returns when the outage began for a subscription that stopped working at the given
+// time. If it was up for less than maxBackoff, the previous outage continues. The caller holds mu.
+func (sub *Subscription) outageStart(at time.Time) time.Time {
+	if at.Sub(sub.upSince) >= maxBackoff {
 		return at
 	}
-	return sub.away
+	return sub.downSince
 }
 
-// awaySince returns since when the subscription does not work, if its state is of the given time; zero: it never did.
-func (sub *Subscription) awaySince(state time.Time) time.Time {
+// unavailableSince returns when the current outage began, given when the current state began. It
+// returns zero if the subscription has never worked.
+func (sub *Subscription) unavailableSince(state time.Time) time.Time {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	if !sub.works.IsZero() { // its session is open, and gets nothing
-		return sub.leaves(state)
+	if !sub.upSince.IsZero() { // the session is open but failing
+		return sub.outageStart(state)
 	}
-	return sub.away
+	return sub.downSince
 }
 
-// trouble is why a session that is open gets nothing, or nothing done.
-type trouble struct {
+// sessionFailure is the reason why an open session cannot receive, or cannot start handlers.
+type sessionFailure struct {
 	since time.Time
 	err   error
 }
 
-// ails notes why the session gets nothing, until [session.receivesWell]. It reports whether that is new.
-func (s *session) ails(err error) (first bool) {
-	t := &trouble{since: time.Now(), err: err}
-	if was := s.trouble.Load(); was != nil {
+// beginReceiveOutage records why receiving fails, until [session.endReceiveOutage]. It reports
+// whether the outage is new.
+func (s *session) beginReceiveOutage(err error) (first bool) {
+	t := &sessionFailure{since: time.Now(), err: err}
+	if was := s.receiveFailure.Load(); was != nil {
 		t.since = was.since
 	}
-	s.trouble.Store(t)
-	return s.starving.Begins() // behind it, so that its end finds the trouble
+	s.receiveFailure.Store(t)
+	return s.receiveOutage.Begins() // after the Store, so that the end of the outage clears the failure
 }
 
-// ailment is what is wrong with a session that is open; nil: nothing.
-func (s *session) ailment() *trouble {
-	if t := s.trouble.Load(); t != nil {
+// currentFailure returns the failure of an open session, or nil.
+func (s *session) currentFailure() *sessionFailure {
+	if t := s.receiveFailure.Load(); t != nil {
 		return t
 	}
-	return s.stuck.Load()
+	return s.dependencyFailure.Load()
 }
 
-// sticks takes a notice about what handlers wait for. Deliveries that come meanwhile do not end that.
-func (s *session) sticks(n Notice) {
+// noteDependency records a notice about a dependency that handlers wait for before they start. Only
+// NoticeReceiving clears the failure; new deliveries do not.
+func (s *session) noteDependency(n Notice) {
 	if n.Kind == NoticeReceiving {
-		if was := s.stuck.Swap(nil); was != nil {
+		if was := s.dependencyFailure.Swap(nil); was != nil {
 			n.Delay = time.Since(was.since)
 			s.sub.notify(n, false)
 		}
 		return
 	}
-	t := &trouble{since: time.Now(), err: n.Err}
-	was := s.stuck.Load()
+	t := &sessionFailure{since: time.Now(), err: n.Err}
+	was := s.dependencyFailure.Load()
 	if was != nil {
 		t.since = was.since
 	}
-	s.stuck.Store(t)
+	s.dependencyFailure.Store(t)
 	if was == nil {
 		s.sub.notify(n, false)
 	}

@@ -5,8 +5,8 @@ import "context"
 // This file handles prefetched messages that a stopping session cannot return to the broker without
 // harm. See [Traits.Stranded].
 
-// handleStranded runs the stranded messages of a retired session through the workers. It starts none
-// after half of the drain timeout, which leaves the other half for the last handlers.
+// handleStranded runs the stranded messages of a stopped session through the workers. It starts
+// none after half of the drain timeout, which leaves the other half for the last handlers.
 func (sub *Subscription) handleStranded(ctx context.Context, s *session, drain *drainClock) {
 	if !s.started { // it started paused, or Run failed: no handler may run
 		return
@@ -16,35 +16,35 @@ func (sub *Subscription) handleStranded(ctx context.Context, s *session, drain *
 	if sub.gate != nil {
 		defer s.admitUntil(starting)()
 	}
-	for s.waitHandled(starting) && starting.Err() == nil && !s.over.Load() && sub.intake.open() {
+	for s.waitHandled(starting) && starting.Err() == nil && !s.isLost.Load() && sub.intake.breakerClosed() {
 		got := s.traits.Stranded(ctx)
 		if len(got) == 0 {
 			return
 		}
-		if !sub.allowed(starting) {
+		if !sub.waitRate(starting) {
 			for _, d := range got {
-				d.work.sess = s
+				d.state.sess = s
 			}
 			s.pending.Add(int64(len(got)))
-			giveBack(got)
+			releaseAll(got)
 			return
 		}
-		sub.came(len(got))
-		sub.intake.admit(len(got))
+		sub.chargeRate(len(got))
+		sub.intake.addInFlight(len(got))
 		s.accept(got, len(got))
 	}
 }
 
-// open reports whether the workers may take everything: the circuit breaker is closed.
-func (q *intake) open() bool {
+// breakerClosed reports whether the workers may take everything: the circuit breaker is closed.
+func (q *intake) breakerClosed() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.allowed == allowAll
+	return q.mode == dispatchAll
 }
 
-// admit counts n deliveries as in flight that no receiver has reserved capacity for.
-func (q *intake) admit(n int) {
+// addInFlight counts n deliveries as in flight that no receiver has reserved capacity for.
+func (q *intake) addInFlight(n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.inWork += n
+	q.inFlight += n
 }

@@ -21,62 +21,63 @@ type Subscription struct {
 	name    string
 	place   Place
 	server  Server
-	isBatch bool // by HandleBatch
+	isBatch bool // registered by HandleBatch
 	options Options
-	valve   valve
+	pause   pauseSwitch
 	breaker breaker
 	done    chan struct{} // closed when the subscription has ended
-	limiter *rate.Limiter // nil: Options.Rate is none
+	limiter *rate.Limiter // nil without Options.Rate
 
 	reg      Registration
-	handler  Handler      // one of handler
-	batch    BatchHandler // and batch is nil
+	handler  Handler      // nil if batch is set
+	batch    BatchHandler // nil if handler is set
 	observer Observer
 	logger   *slog.Logger
 	failFast bool // Runtime.FailFast
 
-	intake  intake
-	lanes   lanes
-	former  []*session // that were resumed while their handlers ran, and end beside the next; run's own
-	crew    []*worker
-	workers sync.WaitGroup
-	cut     atomic.Bool // the drain deadline has passed
-	// unfinished counts the deliveries that were given back because their
-	// handler or their settlement had not ended.
+	intake intake
+	lanes  lanes
+	// oldSessions were paused, and the subscription resumed while their handlers still ran. They
+	// end in the background. Only the goroutine of run uses the slice.
+	oldSessions  []*session
+	workers      []*worker
+	workerGroup  sync.WaitGroup
+	drainExpired atomic.Bool // the drain deadline has passed
+	// unfinished counts the deliveries whose handler or settlement the drain cut short.
 	unfinished atomic.Int64
-	counts     [len(actionWords)]atomic.Int64 // of settlements, by action; at 0 those that failed for good
+	counts     [len(actionWords)]atomic.Int64 // settlements by action; index 0 counts final failures
 
-	refusals refusals
-	recall   recall
+	rejections rejectionLog
+	history    retryHistory
 
-	mu      sync.Mutex // guards what follows
-	logged  map[string]bool
-	gate    gate.Gate[*Delivery] // nil without Runtime.Control; set before the first session
-	current Status               // but for its counts
-	events  map[string]int64     // settlements by events of one's own
-	session *session             // the one that is open; nil: none
-	works   time.Time            // since when it is open or paused; zero: it is not
-	away    time.Time            // since when it was not, the last time; zero: it never worked
+	mu        sync.Mutex // guards the fields below
+	logged    map[string]bool
+	gate      gate.Gate[*Delivery] // nil without Runtime.Control; set before the first session
+	status    Status               // without the counts
+	events    map[string]int64     // settlements by custom event name
+	session   *session             // the open session, or nil
+	upSince   time.Time            // when it became open or paused; zero while it is neither
+	downSince time.Time            // when the last outage began; zero if it has never worked
 }
 
-// newSubscription keeps what a Handle call was given until Run prepares it.
+// newSubscription stores the arguments of a Handle call until Run calls prepare.
 func newSubscription(source Source, handler Handler, batch BatchHandler, o Options) *Subscription {
 	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, done: make(chan struct{}), logged: make(map[string]bool)}
 	if !isNil(source) {
-		sub.name, sub.place = source.Name(), source.Place() // once: they may be made at each call
+		sub.name, sub.place = source.Name(), source.Place() // cached, because a source may compute them
 	}
 	if known, ok := source.(ServerSource); ok && !isNil(source) {
 		sub.server = known.Server()
 	}
 	sub.intake.init()
-	sub.comes(StateOpening, nil, nil)
+	sub.setState(StateOpening, nil, nil)
 	return sub
 }
 
 // prepare readies the subscription for its first session.
 func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, failFast bool) error {
 	sub.logger, sub.failFast = logger.With("source", sub.name), failFast
-	sub.observer = guarded(observing, sub.logger)
+	sub.observer = combineObservers(observing, sub.logger)
 	if sub.options.DeadLetter == "" && body.IsDecoder(sub.handler) {
 		sub.logger.Warn("no dead-letter queue: messages with invalid JSON will be dropped", "hint", deadLetterHint)
 	}
@@ -99,47 +100,48 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	sub.lanes.key, sub.intake.lanes = sub.options.Lane, &sub.lanes
 	sub.breaker.Breaker, sub.limiter = sub.options.Breaker, sub.options.Rate.limiter(sub.reg.Batch)
 	for range sub.reg.Workers {
-		sub.crew = append(sub.crew, &worker{sub: sub, into: make([]*Delivery, sub.reg.Batch)})
+		sub.workers = append(sub.workers, &worker{sub: sub, buf: make([]*Delivery, sub.reg.Batch)})
 	}
 	return nil
 }
 
-// run serves the first session and those that follow it until ctx ends, then
-// drains. It returns how many deliveries were unfinished, and the error that ended the source for good: then it stops all others first.
+// run serves s and the sessions that follow it until ctx ends, and then drains. It returns the
+// number of unfinished deliveries. If the source fails permanently, run calls stop to shut the
+// runtime down, and also returns the error.
 func (sub *Subscription) run(ctx context.Context, stop func(), s *session, drain *drainClock) (unfinished int, failed error) {
-	defer func() { sub.over(failed) }()
-	for _, w := range sub.crew {
-		sub.intake.workers.off = append(sub.intake.workers.off, func() { sub.workers.Go(w.begin) })
+	defer func() { sub.markEnded(failed) }()
+	for _, w := range sub.workers {
+		sub.intake.workers.unstarted = append(sub.intake.workers.unstarted, func() { sub.workerGroup.Go(w.start) })
 	}
-	short := 0 // sessions that were lost as soon as they opened, one after the other
+	shortLived := 0 // consecutive sessions that were lost soon after opening
 	for failed == nil && ctx.Err() == nil {
-		switch shut, turned := sub.valve.look(); {
-		case shut && s != nil:
-			if !sub.rest(ctx, s, turned, drain) {
+		switch paused, pauseChanged := sub.pause.current(); {
+		case paused && s != nil:
+			if !sub.pauseSession(ctx, s, pauseChanged, drain) {
 				return sub.drain(s, drain), nil
 			}
 			s = nil
-		case shut:
-			giveBack(sub.setAside())
-			resumed, cancel := endingWith(ctx, turned)
-			if sub.calm(resumed) {
-				sub.comes(StatePaused, nil, nil)
-				sub.valve.reached()
+		case paused:
+			releaseAll(sub.takePrefetched())
+			resumed, cancel := cancelOnClose(ctx, pauseChanged)
+			if sub.waitQuiet(resumed) {
+				sub.setState(StatePaused, nil, nil)
+				sub.pause.markQuiet()
 				<-resumed.Done()
 			}
 			cancel()
 		case s == nil:
-			s, failed = sub.reopen(ctx, turned, short)
+			s, failed = sub.reopen(ctx, pauseChanged, shortLived)
 		default:
 			s.start()
 			select {
 			case <-ctx.Done():
-			case <-turned:
+			case <-pauseChanged:
 			case <-s.lost:
-				if short++; time.Since(s.epoch) > maxBackoff {
-					short = 0
+				if shortLived++; time.Since(s.epoch) > maxBackoff {
+					shortLived = 0
 				}
-				failed = sub.lost(s)
+				failed = sub.handleLoss(s)
 				s = nil
 			}
 		}
@@ -152,27 +154,29 @@ func (sub *Subscription) run(ctx context.Context, stop func(), s *session, drain
 		failed = fmt.Errorf("%s: %w", sub.name, failed)
 		stop()
 	}
-	// No session: what handlers still have is lost to us already.
-	return sub.leave(ctx, drain), failed
+	// Without a session, only the handlers and old sessions are left to wait for.
+	return sub.drainWithoutSession(ctx, drain), failed
 }
 
-// over says that nothing of it runs any more, nor will. why is the error that ended it; nil: none did.
-func (sub *Subscription) over(why error) {
-	sub.breaker.end()
+// markEnded records that the subscription has ended permanently. why is the error that ended it, or
+// nil.
+func (sub *Subscription) markEnded(why error) {
+	sub.breaker.stop()
 	if sub.gate != nil {
 		sub.gate.Close()
 	}
-	sub.comes(StateEnded, nil, why)
-	sub.valve.end()
+	sub.setState(StateEnded, nil, why)
+	sub.pause.end()
 	close(sub.done)
 }
 
-// lost ends a lost session. It returns why the source is given up, by FailFast alone.
-func (sub *Subscription) lost(s *session) error {
-	sub.comes(StateLost, nil, s.lostErr)
+// handleLoss reports and closes a lost session. It returns an error only if FailFast forbids
+// reopening.
+func (sub *Subscription) handleLoss(s *session) error {
+	sub.setState(StateLost, nil, s.lostErr)
 	sub.notify(Notice{Kind: NoticeLost, Err: s.lostErr}, true)
-	sub.end(s)
-	if sub.failFast && isFinal(s.lostErr) {
+	sub.closeSession(s)
+	if sub.failFast && isFatalConfigError(s.lostErr) {
 		return s.lostErr
 	}
 	return nil

@@ -12,102 +12,103 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 )
 
-// worker calls the handler. A subscription has Options.Workers of them for its
-// whole life, whatever sessions come and go.
+// worker calls the handler. A subscription has Options.Workers of them for its whole life, across
+// sessions.
 //
-// What a worker has in hand is a delivery, a batch, or a group that its source
-// settles whole. It is handled first and decided afterwards in one step, because
-// at the end of a drain the runtime may take it out of the worker's hand: then
-// what the handler says no longer counts.
+// The active deliveries of a worker are one delivery, a batch or a Whole group. The worker collects
+// their results separately and submits them in one step, because the drain may revoke the
+// deliveries after its deadline. The results are then discarded.
 type worker struct {
-	sub      *Subscription
-	into     []*Delivery // what next fills
-	finished int         // deliveries that left this worker since it last asked
-	results  []result    // of hand, index for index
-	handled  int         // how many of hand have a result
-	one      bool        // others wait for what becomes of hand, see breaker
-	rest     error       // why a rest begins with hand; nil: none does
+	sub        *Subscription
+	buf        []*Delivery // the buffer for intake.next and intake.fill
+	finished   int         // deliveries submitted since the last intake.next
+	results    []result    // one for each active delivery
+	handled    int         // how many active deliveries have a result
+	isTrial    bool        // the active delivery is a trial of the breaker
+	breakerErr error       // set if an active delivery opened the breaker
 
 	pass      gate.Pass[*Delivery] // nil without Runtime.Control
-	asking    []*Delivery          // the buffer of admit
+	requests  []*Delivery          // the buffer of admit
 	unsettled sync.WaitGroup       // the deliveries for which it keeps its permits; see keepPermits
 
-	hand  []*Delivery  // the worker's own; the drain reads it as it takes it away
-	grip  atomic.Int32 // who has hand: gripNone and so on
-	drain sync.Mutex   // held by the drain while it takes hand away
+	active   []*Delivery  // written by the worker; read by the drain in takeOver
+	owner    atomic.Int32 // who settles the active deliveries
+	revokeMu sync.Mutex   // held while the drain reads active or observe sets a context
 }
 
-// Who has what is in the hand of a worker. The worker goes from none to its own and back, and the drain from that to its own, which only the worker ends.
+// The values of worker.owner. The worker moves between ownerNone and ownerWorker. The drain may
+// change ownerWorker to ownerDrain, which only the worker resets.
 const (
-	gripNone int32 = iota
-	gripWorker
-	gripDrain
+	ownerNone int32 = iota
+	ownerWorker
+	ownerDrain
 )
 
-// result is what became of one delivery in its handler.
+// result is the decision for one active delivery, with the handler's run time.
 type result struct {
 	decision
-	took   time.Duration
-	denied bool // admit has decided that no handler sees it
+	duration time.Duration
+	denied   bool // admit has decided the delivery; the handler is skipped
 }
 
-// begin is run for the first time.
-func (w *worker) begin() {
-	w.sub.intake.begun()
+// start is the entry point of a worker's first goroutine.
+func (w *worker) start() {
+	w.sub.intake.workerStarted()
 	w.run()
 }
 
 // run takes deliveries until the intake closes.
 func (w *worker) run() {
-	left := true
+	goexit := true
 	defer func() {
-		if left { // the handler ended this goroutine by Goexit: another goes on with what is in hand
-			w.sub.workers.Go(w.run)
+		if goexit { // the handler called Goexit; continue in a new goroutine
+			w.sub.workerGroup.Go(w.run)
 		}
 	}()
-	for len(w.hand) > 0 || w.take() {
+	for len(w.active) > 0 || w.take() {
 		if w.sub.batch != nil {
-			w.together()
+			w.handleBatch()
 		} else {
-			w.each()
+			w.handleEach()
 		}
-		w.handOver()
+		w.submit()
 	}
-	left = false
+	goexit = false
 }
 
-// take waits for work and takes it in hand: a batch is what is there and what
-// comes within BatchWait; a whole group is never split nor joined.
+// take waits for deliveries and makes them active. It returns false when the intake is closed. A
+// batch takes the queued deliveries and those that arrive within BatchWait. A Whole group is never
+// split or merged.
 func (w *worker) take() bool {
 	n := 0
 	for n == 0 {
-		n, w.one = w.sub.intake.next(w.finished, w.into[:1])
+		n, w.isTrial = w.sub.intake.next(w.finished, w.buf[:1])
 		w.finished = 0
 		if n == 0 {
 			return false
 		}
-		if len(w.into) > 1 && !w.into[0].work.sess.traits.Whole {
-			n += w.sub.intake.fill(w.into[1:], w.sub.reg.BatchWait, w.into[0].work.sess.closedIntake.Load)
-			if w.sub.breaker.After > 0 && w.sub.intake.takeBack(w.into[:n]) {
+		if len(w.buf) > 1 && !w.buf[0].state.sess.traits.Whole {
+			n += w.sub.intake.fill(w.buf[1:], w.sub.reg.BatchWait, w.buf[0].state.sess.receiveStopped.Load)
+			if w.sub.breaker.After > 0 && w.sub.intake.putBack(w.buf[:n]) {
 				n = 0
 			}
 		}
 	}
-	for _, d := range w.into[:n] {
-		for ; d != nil; d = d.work.next {
-			w.hand = append(w.hand, d)
+	for _, d := range w.buf[:n] {
+		for ; d != nil; d = d.state.next {
+			w.active = append(w.active, d)
 		}
 	}
-	w.grip.Store(gripWorker)
-	clear(w.into)
-	w.handled, w.results = 0, slices.Grow(w.results[:0], len(w.hand))[:len(w.hand)] // handOver has cleared them
+	w.owner.Store(ownerWorker)
+	clear(w.buf)
+	w.handled, w.results = 0, slices.Grow(w.results[:0], len(w.active))[:len(w.active)] // submit has cleared them
 	return true
 }
 
-// each calls the Handler for one delivery in hand after another.
-func (w *worker) each() {
-	for w.handled < len(w.hand) {
-		d, r := w.hand[w.handled], &w.results[w.handled]
+// handleEach calls the Handler for each active delivery in turn.
+func (w *worker) handleEach() {
+	for w.handled < len(w.active) {
+		d, r := w.active[w.handled], &w.results[w.handled]
 		if w.pass != nil {
 			w.admit(w.handled, w.handled+1)
 		}
@@ -115,41 +116,41 @@ func (w *worker) each() {
 			w.handled++
 			continue
 		}
-		s := d.work.sess
-		d.work.lazy.begin(s.ctx, w.sub.reg.Timeout)
+		s := d.state.sess
+		d.state.handlerCtx.init(s.ctx, w.sub.reg.Timeout)
 		var start time.Time
 		var o Outcome
 		guard(func() {
-			var ctx context.Context = &d.work.lazy
+			var ctx context.Context = &d.state.handlerCtx
 			if w.sub.observer != nil {
 				ctx = w.observe(ctx, d)
 				start = time.Now()
 			}
-			o = w.sub.handler(ctx, d).sound(d)
+			o = w.sub.handler(ctx, d).validate(d)
 		}, func(p *PanicError) {
-			o = Outcome{kind: outcomePanic, with: p}
-			w.conclude(d, r, o, start)
+			o = Outcome{kind: outcomePanic, payload: p}
+			w.finishCall(d, r, o, start)
 			w.handled++
 		})
 		if o.kind != outcomePanic {
-			w.conclude(d, r, o, start)
+			w.finishCall(d, r, o, start)
 			w.handled++
 		}
 	}
 }
 
-// together calls the BatchHandler for those in hand that a handler should see.
-func (w *worker) together() {
+// handleBatch calls the BatchHandler with the active deliveries that are not skipped.
+func (w *worker) handleBatch() {
 	if w.handled > 0 {
-		return // Goexit: all have their result
+		return // resumed after Goexit; all results are set
 	}
-	w.handled = len(w.hand)
+	w.handled = len(w.active)
 	if w.pass != nil {
-		w.admit(0, len(w.hand))
+		w.admit(0, len(w.active))
 	}
-	batch := make([]*Delivery, 0, len(w.hand))
-	at := make([]int, 0, len(w.hand))
-	for i, d := range w.hand {
+	batch := make([]*Delivery, 0, len(w.active))
+	at := make([]int, 0, len(w.active))
+	for i, d := range w.active {
 		if !w.skip(d, &w.results[i]) {
 			batch, at = append(batch, d), append(at, i)
 		}
@@ -158,28 +159,28 @@ func (w *worker) together() {
 		return
 	}
 	lead := batch[0]
-	lead.work.lazy.begin(lead.work.sess.ctx, w.sub.reg.Timeout)
-	ctx := &lead.work.lazy
+	lead.state.handlerCtx.init(lead.state.sess.ctx, w.sub.reg.Timeout)
+	ctx := &lead.state.handlerCtx
 	for _, d := range batch[1:] {
-		d.work.lead.Store(lead)
-		if d.work.lazy.hasEnded() { // its lease was lost meanwhile
-			lead.work.lazy.end(ErrLeaseLost)
+		d.state.batchLead.Store(lead)
+		if d.state.handlerCtx.hasEnded() { // its lease was lost meanwhile
+			lead.state.handlerCtx.end(ErrLeaseLost)
 		}
 	}
 	var start time.Time
-	conclude := func(outcome func(i int) Outcome) {
+	decideAll := func(outcome func(i int) Outcome) {
 		for i, d := range batch {
 			r := &w.results[at[i]]
 			r.decision = w.decide(d, outcome(i))
 			if !start.IsZero() {
-				r.took = time.Since(start)
+				r.duration = time.Since(start)
 			}
 		}
-		lead.work.lazy.end(nil)
+		lead.state.handlerCtx.end(nil)
 	}
 	var outcomes []Outcome
 	panicked := false
-	given := slices.Clone(batch) // the handler's own: it may clear it, and we see if it is sorted
+	given := slices.Clone(batch) // the handler may clear its copy, and reordering can be detected
 	guard(func() {
 		if w.sub.observer != nil {
 			for _, d := range batch {
@@ -190,23 +191,23 @@ func (w *worker) together() {
 		outcomes = w.sub.batch(ctx, given)
 	}, func(p *PanicError) {
 		panicked = true
-		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: p} })
+		decideAll(func(int) Outcome { return Outcome{kind: outcomePanic, payload: p} })
 	})
 	switch {
 	case panicked:
 	case len(outcomes) != len(batch):
 		err := fmt.Errorf("settle: the batch handler returned %d outcomes for %d deliveries: %w", len(outcomes), len(batch), ErrNoOutcome)
-		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: err} })
-	case moved(given, batch):
+		decideAll(func(int) Outcome { return Outcome{kind: outcomePanic, payload: err} })
+	case reordered(given, batch):
 		err := fmt.Errorf("settle: the batch handler reordered its batch, so outcomes cannot be matched to deliveries; sort a copy: %w", ErrNoOutcome)
-		conclude(func(int) Outcome { return Outcome{kind: outcomePanic, with: err} })
+		decideAll(func(int) Outcome { return Outcome{kind: outcomePanic, payload: err} })
 	default:
-		conclude(func(i int) Outcome { return outcomes[i].checked(batch[i]) })
+		decideAll(func(i int) Outcome { return outcomes[i].validateGuarded(batch[i]) })
 	}
 }
 
-// moved reports whether a delivery of batch is at another place in given.
-func moved(given, batch []*Delivery) bool {
+// reordered reports whether a delivery of batch has another index in given.
+func reordered(given, batch []*Delivery) bool {
 	for i, d := range given {
 		if d != nil && d != batch[i] {
 			return true
@@ -215,174 +216,176 @@ func moved(given, batch []*Delivery) bool {
 	return false
 }
 
-// skip reports whether d does not reach the handler, with the result it gets instead.
+// skip reports whether d must not reach the handler. If so, r has its decision.
 func (w *worker) skip(d *Delivery, r *result) bool {
 	switch {
 	case r.denied:
-	case d.work.decided: // on receipt
-		r.verdict = d.work.verdict
+	case d.state.predecided:
+		r.verdict = d.state.verdict
 	case !d.Expires.IsZero() && !time.Now().Before(d.Expires):
 		r.verdict = Verdict{Action: ActionDrop, Cause: ErrExpired}
-	case d.work.broken:
-		r.decision = w.decide(d, Outcome{kind: outcomePanic, with: d.work.verdict.Cause})
-	case d.work.sess.over.Load(), w.sub.cut.Load(), d.work.lazy.hasEnded():
-		r.verdict.Action = ActionRelease // the settler knows if it is too late even for that
+	case d.state.lanePanicked:
+		r.decision = w.decide(d, Outcome{kind: outcomePanic, payload: d.state.verdict.Cause})
+	case d.state.sess.isLost.Load(), w.sub.drainExpired.Load(), d.state.handlerCtx.hasEnded():
+		r.verdict.Action = ActionRelease // the settler detects a lost session
 	default:
 		return false
 	}
 	return true
 }
 
-// observe tells the observer of d and keeps the context it returns.
+// observe calls Observer.Received and stores the returned context in d, unless d was revoked.
 func (w *worker) observe(ctx context.Context, d *Delivery) context.Context {
 	made := w.sub.observer.Received(ctx, d)
 	if made == nil {
 		made = ctx
 	}
-	w.drain.Lock()
-	if w.grip.Load() == gripWorker {
-		d.work.lazy.mu.Lock()
-		d.work.ctx = made
-		d.work.lazy.mu.Unlock()
+	w.revokeMu.Lock()
+	if w.owner.Load() == ownerWorker {
+		d.state.handlerCtx.mu.Lock()
+		d.state.observerCtx = made
+		d.state.handlerCtx.mu.Unlock()
 	}
-	w.drain.Unlock()
+	w.revokeMu.Unlock()
 	return made
 }
 
-// conclude ends the handler's context and decides.
-func (w *worker) conclude(d *Delivery, r *result, o Outcome, start time.Time) {
+// finishCall cancels the handler's context and stores the decision for its outcome in r.
+func (w *worker) finishCall(d *Delivery, r *result, o Outcome, start time.Time) {
 	if !start.IsZero() {
-		r.took = time.Since(start)
+		r.duration = time.Since(start)
 	}
-	d.work.lazy.end(nil)
-	if o.kind == outcomeAck && w.sub.breaker.After == 0 { // nearly all: there is nothing to decide
+	d.state.handlerCtx.end(nil)
+	if o.kind == outcomeAck && w.sub.breaker.After == 0 { // fast path
 		r.verdict.Action = ActionAck
 		return
 	}
 	r.decision = w.decide(d, o)
 }
 
-// decide turns an outcome into a decision. Once the drain deadline has ended a
-// handler's context its failure is not the message's: that is given back.
+// decide converts an outcome to a decision, and counts it in the breaker. A failure after the drain
+// deadline is not the message's fault, so the message is released.
 func (w *worker) decide(d *Delivery, o Outcome) decision {
-	s := d.work.sess
-	if !o.ends() {
-		why := d.work.lazy.endedBy()
-		if errors.Is(why, ErrCancelled) { // which is no failure
+	s := d.state.sess
+	if !o.isTerminal() {
+		why := d.state.handlerCtx.endCause()
+		if errors.Is(why, ErrCancelled) { // a cancellation is not a failure
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
 		}
 		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
-			return decide(o, d.Attempt, time.Since(s.epoch)-d.work.received, 0, s.traits).positioned(o, d)
+			return decide(o, d.Attempt, time.Since(s.epoch)-d.state.received, 0, s.traits).withPosition(o, d)
 		}
 		if errors.Is(why, ErrPermitLost) {
 			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
 		}
-		if w.sub.cut.Load() {
+		if w.sub.drainExpired.Load() {
 			return decision{verdict: Verdict{Action: ActionRelease, Cause: o.Cause()}}
 		}
 	}
-	var rest time.Duration
-	if w.sub.breaker.After > 0 && (o.ends() || !s.over.Load()) { // a session that is lost ends its handlers' contexts
-		if lasts, why := w.sub.saw(w.one, !o.ends(), o.Cause()); why != nil { // one begins with d
-			rest, w.rest = lasts, why
+	var openFor time.Duration
+	// A lost session cancels its handlers, so their failures do not count.
+	if w.sub.breaker.After > 0 && (o.isTerminal() || !s.isLost.Load()) {
+		if lasts, why := w.sub.recordOutcome(w.isTrial, !o.isTerminal(), o.Cause()); why != nil {
+			openFor, w.breakerErr = lasts, why // d opened the breaker
 		}
 	}
 	var age time.Duration
 	if o.kind != outcomeAck {
-		age = time.Since(s.epoch) - d.work.received
+		age = time.Since(s.epoch) - d.state.received
 	}
 	limit := w.sub.reg.MaxAttempts
 	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
 		limit = d.Attempt
 	}
-	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits).positioned(o, d)
-	if rest > 0 {
-		made = made.outlasts(rest, age, s.traits)
+	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits).withPosition(o, d)
+	if openFor > 0 {
+		made = made.afterBreakerPause(openFor, age, s.traits)
 	}
 	return made
 }
 
-// handOver passes what is in hand on to the settlers or the holds, unless it
-// was taken away meanwhile.
-func (w *worker) handOver() {
-	taken := !w.grip.CompareAndSwap(gripWorker, gripNone)
-	if taken {
-		w.drain.Lock() // until it has read hand
-		w.grip.Store(gripNone)
-		w.drain.Unlock()
+// submit passes the active deliveries to their sessions with their verdicts, unless the drain has
+// revoked them.
+func (w *worker) submit() {
+	revoked := !w.owner.CompareAndSwap(ownerWorker, ownerNone)
+	if revoked {
+		w.revokeMu.Lock() // wait until takeOver has read active
+		w.owner.Store(ownerNone)
+		w.revokeMu.Unlock()
 	}
-	hand := w.hand
-	w.hand = w.hand[:0]
-	w.finished += len(hand)
-	keep := !taken && w.keepPermits(hand)
+	active := w.active
+	w.active = w.active[:0]
+	w.finished += len(active)
+	keep := !revoked && w.keepPermits(active)
 	if !keep {
 		w.releasePermits()
 	}
-	if w.one {
-		w.sub.intake.passed()
+	if w.isTrial {
+		w.sub.intake.endTrial()
 	}
-	if w.rest != nil {
-		w.sub.notify(Notice{Kind: NoticePaused, Err: w.rest}, true)
-		w.rest = nil
+	if w.breakerErr != nil {
+		w.sub.notify(Notice{Kind: NoticePaused, Err: w.breakerErr}, true)
+		w.breakerErr = nil
 	}
-	if taken {
-		w.sub.logger.Warn("handler returned after its message was released", "deliveries", len(hand))
-		clear(hand)
+	if revoked {
+		w.sub.logger.Warn("handler returned after its message was released", "deliveries", len(active))
+		clear(active)
 		clear(w.results)
 		return
 	}
-	var pause time.Duration // of a whole group: the longest of its holds
-	for i, d := range hand {
+	var groupHold time.Duration // the longest hold, for a Whole group
+	for i, d := range active {
 		r := &w.results[i]
-		d.work.verdict, d.work.took = r.verdict, r.took
-		pause = max(pause, r.hold)
-		if r.problem != nil {
-			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.problem}, true)
+		d.state.verdict, d.state.duration = r.verdict, r.duration
+		groupHold = max(groupHold, r.hold)
+		if r.delayErr != nil {
+			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)
 		}
-		s := d.work.sess
+		s := d.state.sess
 		if !s.traits.Whole {
-			s.pass(d, r.hold)
+			s.submit(d, r.hold)
 		}
 	}
-	if s := hand[0].work.sess; s.traits.Whole {
-		s.pass(hand[0], pause)
+	if s := active[0].state.sess; s.traits.Whole {
+		s.submit(active[0], groupHold)
 	}
 	if keep {
 		w.unsettled.Wait()
 		w.releasePermits()
 	}
-	clear(hand)
+	clear(active)
 	clear(w.results)
 }
 
-// takeAway takes what is in hand to be given back. The handler goes on; its
-// outcome is void.
-func (w *worker) takeAway() {
-	for i, d := range w.seize() {
-		if i == 0 || !d.work.sess.traits.Whole {
-			d.work.sess.toStage(d, true)
+// revoke takes the active deliveries from the worker and queues them for settlement. The handler
+// keeps running, and its outcome is ignored.
+func (w *worker) revoke() {
+	for i, d := range w.takeOver() {
+		if i == 0 || !d.state.sess.traits.Whole {
+			d.state.sess.queueSettlement(d, true)
 		}
 	}
 }
 
-// seize makes what is in hand the caller's, with its new verdict.
-func (w *worker) seize() []*Delivery {
-	w.drain.Lock()
-	defer w.drain.Unlock()
-	if !w.grip.CompareAndSwap(gripWorker, gripDrain) {
+// takeOver makes the drain the owner of the active deliveries and returns them. Their verdict
+// becomes a release, or a failed attempt if the handler is past its timeout.
+func (w *worker) takeOver() []*Delivery {
+	w.revokeMu.Lock()
+	defer w.revokeMu.Unlock()
+	if !w.owner.CompareAndSwap(ownerWorker, ownerDrain) {
 		return nil
 	}
-	for _, d := range w.hand {
-		d.work.unfinished = true
+	for _, d := range w.active {
+		d.state.unfinished = true
 		switch {
-		case d.work.decided:
-		case d.hangs(): // it would in the next process, too
-			s := d.work.sess
-			made := decide(Outcome{kind: outcomePanic, with: ErrTimeout}, d.Attempt, time.Since(s.epoch)-d.work.received, w.sub.reg.MaxAttempts, s.traits)
-			d.work.verdict = made.positioned(Outcome{}, d).verdict
+		case d.state.predecided:
+		case d.handlerOverdue(): // it would hang in the next process too
+			s := d.state.sess
+			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, time.Since(s.epoch)-d.state.received, w.sub.reg.MaxAttempts, s.traits)
+			d.state.verdict = made.withPosition(Outcome{}, d).verdict
 		default:
-			d.work.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
+			d.state.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
 		}
 	}
-	return slices.Clone(w.hand)
+	return slices.Clone(w.active)
 }

@@ -11,7 +11,7 @@ import (
 
 func TestStage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var s stage
+		var s settleQueue
 		s.init(2)
 		assert.True(t, s.put(new(Delivery)))
 		assert.True(t, s.put(new(Delivery)))

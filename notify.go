@@ -9,78 +9,79 @@ import (
 	"sync"
 )
 
-// This file is what a subscription hears from its source and tells the observer
+// This file receives the notices of a source, and reports notices and settlements to the observers
 // and the log.
 
-// ear hears what a source has to tell of one session: it is the Notify of one Open.
-type ear struct {
+// noticeSink receives the notices of one session, as the Registration.Notify of its Open call. It
+// keeps a loss that is reported before Open returns.
+type noticeSink struct {
 	sub *Subscription
 
-	mu      sync.Mutex // guards what follows
-	session *session   // nil while Open has not returned
-	lost    error      // told before there was a session
+	mu        sync.Mutex // guards the fields below
+	session   *session   // nil until Open returns
+	earlyLoss error      // a loss reported before attach
 }
 
-func (e *ear) attach(s *session) {
+func (e *noticeSink) attach(s *session) {
 	e.mu.Lock()
 	e.session = s
-	lost := e.lost
+	lost := e.earlyLoss
 	e.mu.Unlock()
 	if lost != nil {
 		s.lose(lost)
 	}
 }
 
-func (e *ear) notify(n Notice) {
+func (e *noticeSink) notify(n Notice) {
 	switch {
 	case n.Kind == NoticeLost:
-		e.loseSession(because(ErrSessionLost, n.Err))
-		return // the runtime tells of it
+		e.loseSession(wrapAs(ErrSessionLost, n.Err))
+		return // handleLoss reports it
 	case n.Kind == NoticeLeaseLost && n.Delivery != nil:
-		n.Err = because(ErrLeaseLost, n.Err)
+		n.Err = wrapAs(ErrLeaseLost, n.Err)
 		n.Delivery.endContext(n.Err)
 	case n.Kind == NoticeCancelled && n.Delivery != nil:
-		n.Err = because(ErrCancelled, n.Err)
-		if e.sub.batch == nil || e.sub.reg.Batch == 1 { // the context of a batch is that of the others, too
+		n.Err = wrapAs(ErrCancelled, n.Err)
+		if e.sub.batch == nil || e.sub.reg.Batch == 1 { // do not cancel the rest of a batch
 			n.Delivery.endContext(n.Err)
 		}
-		e.sub.notify(n, false) // the log has a line when it has ended
+		e.sub.notify(n, false) // observeSettled logs it later
 		return
 	case n.Delivery != nil && (n.Kind == NoticeFailed || n.Kind == NoticeReceiveFailed || n.Kind == NoticeReceiving):
-		if s := e.heardBy(); s != nil {
-			s.sticks(n)
+		if s := e.currentSession(); s != nil {
+			s.noteDependency(n)
 		}
-		return // who tells has a log of its own
+		return // the sender logs it
 	case n.Kind == NoticeReceiving:
-		if s := e.heardBy(); s != nil {
-			s.receivesWell(s.starving.Ends())
+		if s := e.currentSession(); s != nil {
+			s.endReceiveOutage(s.receiveOutage.Ends())
 		}
 		return
 	case n.Kind == NoticeFailed && n.Err != nil:
-		if s := e.heardBy(); s != nil {
-			s.ails(n.Err)
+		if s := e.currentSession(); s != nil {
+			s.beginReceiveOutage(n.Err)
 		}
-		e.sub.refusedSetUp(n, n.Err.Error())
+		e.sub.reportConfigError(n, n.Err.Error())
 		return
 	case n.Kind == NoticeRefused:
-		e.sub.refused(n)
+		e.sub.reportRejection(n)
 		return
 	}
 	e.sub.notify(n, true)
 }
 
-// heardBy returns the session; nil if it is not open yet.
-func (e *ear) heardBy() *session {
+// currentSession returns the session, or nil if Open has not returned.
+func (e *noticeSink) currentSession() *session {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.session
 }
 
-func (e *ear) loseSession(err error) {
+func (e *noticeSink) loseSession(err error) {
 	e.mu.Lock()
 	s := e.session
 	if s == nil {
-		e.lost = err
+		e.earlyLoss = err
 	}
 	e.mu.Unlock()
 	if s != nil {
@@ -88,8 +89,8 @@ func (e *ear) loseSession(err error) {
 	}
 }
 
-// because returns err as one that is of the given kind.
-func because(kind, err error) error {
+// wrapAs returns an error that matches both kind and err. err may be nil.
+func wrapAs(kind, err error) error {
 	switch {
 	case err == nil:
 		return kind
@@ -100,9 +101,10 @@ func because(kind, err error) error {
 	}
 }
 
-// guarded returns one observer for all; nil if there is none.
-func guarded(all []Observer, logger *slog.Logger) Observer {
-	each := make(observers, len(all))
+// combineObservers guards each observer against panics and returns them as one, or nil if there are
+// none.
+func combineObservers(all []Observer, logger *slog.Logger) Observer {
+	each := make(multiObserver, len(all))
 	for i, o := range all {
 		each[i] = newGuardedObserver(o, logger)
 	}
@@ -116,40 +118,41 @@ func guarded(all []Observer, logger *slog.Logger) Observer {
 	}
 }
 
-// observers are told one after the other. The context that one returns is the next one's.
-type observers []Observer
+// multiObserver calls observers in order. Each Received gets the context that the previous one
+// returned.
+type multiObserver []Observer
 
-func (all observers) Received(ctx context.Context, d *Delivery) context.Context {
+func (all multiObserver) Received(ctx context.Context, d *Delivery) context.Context {
 	for _, o := range all {
-		if made := o.Received(ctx, d); made != nil { // nil where it panicked
+		if made := o.Received(ctx, d); made != nil { // nil after a panic
 			ctx = made
 		}
 	}
 	return ctx
 }
 
-func (all observers) Settled(ctx context.Context, s Settled) {
+func (all multiObserver) Settled(ctx context.Context, s Settled) {
 	for _, o := range all {
 		o.Settled(ctx, s)
 	}
 }
 
-func (all observers) Noticed(n Notice) {
+func (all multiObserver) Noticed(n Notice) {
 	for _, o := range all {
 		o.Noticed(n)
 	}
 }
 
-// maxOnce bounds what a subscription remembers to have logged.
-const maxOnce = 100
+// maxOnceKeys limits the size of Subscription.logged.
+const maxOnceKeys = 100
 
-// onceKey returns what a notice is logged once a subscription for, however
-// often it is observed; empty: each time.
+// onceKey returns the key of a notice that is logged once per subscription, or "" if it is logged
+// every time. Observers get every notice.
 func onceKey(n Notice) string {
 	switch {
 	case n.Kind == NoticeDelayTooLong, n.Kind == NoticeHoldsFull:
 		return n.Kind.String()
-	case n.Kind == NoticeWeakened && n.Err != nil: // each session tells of it anew
+	case n.Kind == NoticeWeakened && n.Err != nil: // every new session repeats it
 		return n.Err.Error()
 	default:
 		return ""
@@ -183,30 +186,30 @@ var noticeMessages = map[NoticeKind]string{
 
 const deadLetterHint = "set Options.DeadLetter, unless the queue has its own dead-letter routing"
 
-// notify tells the observer of n, and the log if loud says so.
-func (sub *Subscription) notify(n Notice, loud bool) {
+// notify passes n to the observer, and logs it if log is set.
+func (sub *Subscription) notify(n Notice, log bool) {
 	n.Source, n.Place, n.Server = sub.name, sub.place, sub.server
 	if sub.observer != nil {
 		sub.observer.Noticed(n)
 	}
-	if !loud {
+	if !log {
 		return
 	}
-	if key := onceKey(n); key != "" && !sub.first(key) {
+	if key := onceKey(n); key != "" && !sub.firstTime(key) {
 		return
 	}
 	level, ok := noticeLevels[n.Kind]
 	var config *ConfigError
 	switch {
 	case errors.As(n.Err, &config) && n.Kind != NoticeWeakened:
-		level = slog.LevelError // somebody has to do something
+		level = slog.LevelError // an operator must act
 	case !ok:
 		level = slog.LevelWarn
 	}
 	ctx, attrs := context.Background(), make([]slog.Attr, 0, 5)
 	switch {
 	case n.Delivery != nil:
-		ctx, attrs = n.Delivery.observed(), n.Delivery.identify(attrs)
+		ctx, attrs = n.Delivery.observerContext(), n.Delivery.appendLogAttrs(attrs)
 	case n.ID != "":
 		attrs = append(attrs, slog.String("id", n.ID))
 	}
@@ -225,8 +228,9 @@ func (sub *Subscription) notify(n Notice, loud bool) {
 	sub.logger.LogAttrs(ctx, level, cmp.Or(noticeMessages[n.Kind], n.Kind.String()), attrs...)
 }
 
-// identify appends what says which message a line is about. One without an ID is told from others by what else it has.
-func (d *Delivery) identify(attrs []slog.Attr) []slog.Attr {
+// appendLogAttrs appends the attributes that identify the message in a log. A message without an ID
+// gets its other identifying fields.
+func (d *Delivery) appendLogAttrs(attrs []slog.Attr) []slog.Attr {
 	attrs = append(attrs, slog.String("id", d.ID), slog.Int("attempt", d.Attempt))
 	if d.Type != "" {
 		attrs = append(attrs, slog.String("type", d.Type))
@@ -246,37 +250,37 @@ func (d *Delivery) identify(attrs []slog.Attr) []slog.Attr {
 	return attrs
 }
 
-// first reports whether something that is logged once has not been.
-func (sub *Subscription) first(key string) bool {
+// firstTime records key and reports whether it is new, for messages that are logged once.
+func (sub *Subscription) firstTime(key string) bool {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	if sub.logged[key] || len(sub.logged) >= maxOnce {
+	if sub.logged[key] || len(sub.logged) >= maxOnceKeys {
 		return false
 	}
 	sub.logged[key] = true
 	return true
 }
 
-// observeSettled tells the observer and the log how a delivery ended. The log gets the context that the observer made, in which a handler
-// of slog finds the trace.
+// observeSettled reports the final result of a delivery to the observer and the log. The log gets
+// the observer's context, so that a slog handler can find the trace.
 func (sub *Subscription) observeSettled(d *Delivery, err error) {
-	if err == nil && d.work.verdict.Action == ActionAck && sub.observer == nil { // nobody is told
+	if err == nil && d.state.verdict.Action == ActionAck && sub.observer == nil { // an ack is not logged
 		return
 	}
-	v := d.work.verdict
-	ctx := d.work.ctx // which nobody changes any more
+	v := d.state.verdict
+	ctx := d.state.observerCtx // no longer written, so no lock is needed
 	if ctx == nil {
 		ctx = context.Background()
 	}
 	if sub.observer != nil {
-		sub.observer.Settled(ctx, Settled{Source: sub.name, Delivery: d, Verdict: v, Duration: d.work.took, Err: err})
+		sub.observer.Settled(ctx, Settled{Source: sub.name, Delivery: d, Verdict: v, Duration: d.state.duration, Err: err})
 	}
 	var level slog.Level
 	var text, hint string
 	switch {
 	case err != nil && v.Action == ActionRelease:
-		return // the broker has it again either way
-	case errors.Is(err, ErrSessionLost), IsRefused(err): // which have lines of their own
+		return // the broker redelivers it either way
+	case errors.Is(err, ErrSessionLost), IsRefused(err): // the loss or rejection is logged separately
 		level, text = slog.LevelDebug, "message not settled: it will be redelivered"
 	case err != nil:
 		level, text = slog.LevelWarn, "message not settled: it will be redelivered"
@@ -290,7 +294,7 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 		level, text = slog.LevelInfo, "message dropped"
 	case v.Action == ActionRetry && isFault(v.Cause):
 		level, text = slog.LevelWarn, "message retried: handler panicked or returned an invalid outcome"
-	case v.Action == ActionRetry && sub.reg.MaxAttempts == 0 && sub.first("no cap"):
+	case v.Action == ActionRetry && sub.reg.MaxAttempts == 0 && sub.firstTime("no cap"):
 		level, text = slog.LevelWarn, "message retried without an attempt limit"
 		hint = "set Options.MaxAttempts, or a poison message may be retried indefinitely"
 	case v.Action == ActionRetry:
@@ -305,7 +309,7 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	if !sub.logger.Enabled(ctx, level) {
 		return
 	}
-	attrs := append(d.identify(make([]slog.Attr, 0, 5)), slog.String("verdict", v.String()))
+	attrs := append(d.appendLogAttrs(make([]slog.Attr, 0, 5)), slog.String("verdict", v.String()))
 	if v.Cause != nil {
 		attrs = append(attrs, slog.Any("cause", v.Cause))
 		var p *PanicError
@@ -322,8 +326,7 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	sub.logger.LogAttrs(ctx, level, text, attrs...)
 }
 
-// isFault reports whether cause is a mistake in the program: a panic, or an
-// outcome that was forgotten or is none.
+// isFault reports whether cause is a bug in the handler: a panic, or a missing or invalid outcome.
 func isFault(cause error) bool {
 	var p *PanicError
 	return errors.Is(cause, ErrNoOutcome) || errors.Is(cause, ErrNoEvent) || errors.As(cause, &p)

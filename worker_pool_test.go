@@ -10,13 +10,13 @@ import (
 func TestEachWorkerCallsTheNext(t *testing.T) {
 	q, called := newIntake(10), 0
 	for range 8 {
-		q.workers.off = append(q.workers.off, func() { called++ })
+		q.workers.unstarted = append(q.workers.unstarted, func() { called++ })
 	}
 	q.put(deliveries("a", "b"), 0)
 	q.put(deliveries("c"), 0)
 	for want := 1; want <= 3; want++ {
 		assert.Equal(t, want, called)
-		q.begun()
+		q.workerStarted()
 		q.next(0, make([]*Delivery, 1))
 	}
 	assert.Equal(t, 3, called, "nothing is left for another")

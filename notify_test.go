@@ -203,10 +203,10 @@ func TestWhatIsWeakenedIsLoggedOnce(t *testing.T) {
 		assert.Equal(t, 1, lines.containing("weakened"))
 		f.notify(Notice{Kind: NoticeWeakened, Err: errors.New("something else")})
 		assert.Equal(t, 2, lines.containing("weakened"))
-		for i := range 10 * maxOnce {
+		for i := range 10 * maxOnceKeys {
 			f.notify(Notice{Kind: NoticeWeakened, Err: fmt.Errorf("message %d has a header we cannot read", i)})
 		}
-		assert.Equal(t, maxOnce, lines.containing("weakened"), "texts without end are not kept without end")
+		assert.Equal(t, maxOnceKeys, lines.containing("weakened"), "texts without end are not kept without end")
 	})
 }
 

@@ -53,7 +53,7 @@ func TestWhatIsRefusedIsInNobodysWay(t *testing.T) {
 		assert.Len(t, seen.got, 200, "no handler runs again")
 
 		c.scripted(nil)
-		time.Sleep(maxParkPause)
+		time.Sleep(maxParkBackoff)
 		assert.Len(t, c.done(), 200)
 		assert.Zero(t, r.Status()[0].Parked)
 		assert.NoError(t, r.stop())
@@ -100,11 +100,11 @@ func TestANoticeOfRefusalsHasReasonCountAndIdentity(t *testing.T) {
 
 // Reasons without end, such as texts with ids in them, do not grow without end.
 func TestReasonsAreBounded(t *testing.T) {
-	var r refusals
+	var r rejectionLog
 	for i := range 10 * maxReasons {
 		r.add(strconv.Itoa(i), 1)
 	}
-	count, _ := (&refusals{}).add("of a message that was told for another reason", 0)
+	count, _ := (&rejectionLog{}).add("of a message that was told for another reason", 0)
 	assert.Equal(t, 1, count)
 	count, tell := r.add("another", 1)
 	assert.Equal(t, 9*maxReasons+1, count)
@@ -239,7 +239,7 @@ func TestAWholeGroupIsParkedAsOne(t *testing.T) {
 		c.incoming <- deliveries("a", "b", "c")
 		time.Sleep(time.Hour)
 		c.scripted(nil)
-		time.Sleep(maxParkPause)
+		time.Sleep(maxParkBackoff)
 		calls := c.asked()
 		assert.Len(t, calls[len(calls)-1], 3)
 		assert.Len(t, c.done(), 3)
@@ -294,47 +294,47 @@ func TestARetryWithoutACapIsPaced(t *testing.T) {
 
 // What a process remembers is bounded, and forgotten when a message has ended.
 func TestRecall(t *testing.T) {
-	var r recall
+	var r retryHistory
 	d := &Delivery{ID: "a"}
-	for i := range 10 * maxRecalled {
-		r.change(&Delivery{ID: strconv.Itoa(i)}, func(o *recalled) { o.turns++ })
+	for i := range 10 * maxHistory {
+		r.update(&Delivery{ID: strconv.Itoa(i)}, func(o *historyEntry) { o.retries++ })
 		if i%100 == 0 {
-			r.change(d, func(o *recalled) { o.turns++ })
+			r.update(d, func(o *historyEntry) { o.retries++ })
 		}
 	}
-	assert.LessOrEqual(t, len(r.now)+len(r.before), 2*maxRecalled)
-	assert.InDelta(t, maxRecalled/10, r.of(d).turns, 1, "what comes often is kept")
+	assert.LessOrEqual(t, len(r.current)+len(r.previous), 2*maxHistory)
+	assert.InDelta(t, maxHistory/10, r.get(d).retries, 1, "what comes often is kept")
 	r.forget(d)
-	assert.Zero(t, r.of(d))
+	assert.Zero(t, r.get(d))
 }
 
 // A message that ended in another process is forgotten after a while, so that acknowledgements cost again what they did before.
 func TestRecallEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var r recall
+		var r retryHistory
 		retried, acked := &Delivery{ID: "a"}, &Delivery{ID: "b"}
-		r.change(retried, func(o *recalled) { o.turns++ })
-		time.Sleep(recallTime)
+		r.update(retried, func(o *historyEntry) { o.retries++ })
+		time.Sleep(historyTTL)
 		r.forget(acked)
-		assert.Equal(t, 1, r.of(retried).turns)
+		assert.Equal(t, 1, r.get(retried).retries)
 		time.Sleep(time.Second)
 		r.forget(acked)
 		assert.False(t, r.used.Load())
-		assert.Zero(t, r.of(retried))
+		assert.Zero(t, r.get(retried))
 	})
 }
 
 // Where a cap counts attempts, the acknowledgement of a first one looks nothing up: most are that, and something is always remembered.
 func TestAFirstAttemptIsNotLookedUp(t *testing.T) {
 	bubble(t, Traits{}, Options{MaxAttempts: 3, DeadLetter: "dead"}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
-		remembered := &r.Subscriptions()[0].recall
+		remembered := &r.Subscriptions()[0].history
 		for attempt, left := range map[int]int{1: 1, 2: 0} {
 			ds := deliveries(strconv.Itoa(attempt))
 			ds[0].Attempt = attempt
-			remembered.change(ds[0], func(o *recalled) { o.turns++ })
+			remembered.update(ds[0], func(o *historyEntry) { o.retries++ })
 			f.session(1).incoming <- ds
 			synctest.Wait()
-			assert.Equal(t, left, remembered.of(ds[0]).turns, "attempt %d", attempt)
+			assert.Equal(t, left, remembered.get(ds[0]).retries, "attempt %d", attempt)
 		}
 	})
 }
@@ -344,9 +344,9 @@ func TestRecallReadsNoWholeBody(t *testing.T) {
 	body := bytes.Repeat([]byte("x"), 1<<20)
 	other := slices.Clone(body)
 	other[len(other)-1] = 'y'
-	assert.Equal(t, recallKey(&Delivery{Body: body}), recallKey(&Delivery{Body: other}))
-	assert.NotEqual(t, recallKey(&Delivery{Body: body}), recallKey(&Delivery{Body: body[1:]}))
-	assert.NotEqual(t, recallKey(&Delivery{ID: "a", Body: body}), recallKey(&Delivery{ID: "b", Body: body}))
+	assert.Equal(t, messageKey(&Delivery{Body: body}), messageKey(&Delivery{Body: other}))
+	assert.NotEqual(t, messageKey(&Delivery{Body: body}), messageKey(&Delivery{Body: body[1:]}))
+	assert.NotEqual(t, messageKey(&Delivery{ID: "a", Body: body}), messageKey(&Delivery{ID: "b", Body: body}))
 }
 
 // The dead letter of a message whose attempts never came to a settlement says why.
@@ -382,6 +382,6 @@ func TestIsFinal(t *testing.T) {
 		{errors.Join(mayPass, fmt.Errorf("and: %w", errGone)), true},
 		{errors.Join(errTest, mayPass), false},
 	} {
-		assert.Equal(t, c.want, isFinal(c.err), c.err)
+		assert.Equal(t, c.want, isFatalConfigError(c.err), c.err)
 	}
 }

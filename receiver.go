@@ -1,0 +1,149 @@
+package settle
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// This file has the receivers of a session, which move deliveries from the source to the intake.
+
+// receive is the loop of one receiver. ctx ends when the session stops receiving, or earlier for an
+// idle extra receiver.
+func (s *session) receive(ctx context.Context) {
+	stopped := func() bool { return s.receiveStopped.Load() || ctx.Err() != nil }
+	buf := make([]*Delivery, min(s.traits.Prefetch, s.traits.MaxReceive))
+	if s.sub.limiter != nil {
+		buf = buf[:min(len(buf), s.sub.limiter.Burst())]
+	}
+	failures, hasToken := 0, false
+	for hasToken || s.sub.waitRate(ctx) {
+		capacity := s.sub.intake.reserve(s.receiveLimit(len(buf)), &s.reserved, stopped)
+		if capacity == 0 {
+			return
+		}
+		n, err := s.consumer.Receive(ctx, buf[:capacity])
+		s.sub.intake.endReservation(capacity, &s.reserved)
+		if n == capacity && s.traits.Receivers > 1 { // there may be more
+			s.addReceiver()
+		}
+		s.sub.chargeRate(n)
+		hasToken = n == 0 // the rate token is still unused
+		s.accept(buf[:n], capacity)
+		clear(buf[:n])
+		switch {
+		case err == nil && n > 0:
+			failures = 0
+			s.endReceiveOutage(s.receiveOutage.Ends())
+		case errors.Is(err, ErrSessionLost), !stopped() && errors.As(err, new(*ConfigError)):
+			s.lose(err)
+			return
+		case stopped():
+			return
+		default:
+			if err == nil {
+				err = errEmptyReceive
+			}
+			failures++
+			s.sub.notify(Notice{Kind: NoticeReceiveFailed, Err: err}, s.beginReceiveOutage(err))
+			ctxtime.Sleep(ctx, backoffDelay(receiveBackoff, maxBackoff, failures))
+		}
+	}
+}
+
+// endReceiveOutage reports that a receive outage of the given length has ended. Zero means that
+// there was none.
+func (s *session) endReceiveOutage(after time.Duration) {
+	if after > 0 {
+		s.receiveFailure.Store(nil)
+		s.sub.notify(Notice{Kind: NoticeReceiving, Delay: after}, true)
+	}
+}
+
+// errEmptyReceive reports a bug in a source that would otherwise cause a busy loop.
+var errEmptyReceive = errors.New("settle: Receive returned no delivery and no error")
+
+// accept registers the deliveries of one Receive with the session and passes them to the intake or
+// their lanes. capacity is the amount that was reserved for them.
+func (s *session) accept(got []*Delivery, capacity int) {
+	if len(got) == 0 {
+		s.sub.intake.put(nil, capacity)
+		return
+	}
+	s.pending.Add(int64(len(got)))
+	now := time.Since(s.epoch)
+	limit := s.sub.reg.MaxAttempts
+	for _, d := range got {
+		w := &d.state
+		w.sess, w.received = s, now
+		d.Final = isLastAttempt(d.Attempt, limit)
+		if overLimit(d.Attempt, limit) {
+			w.predecided = true
+			w.verdict = s.sub.overLimitVerdict(d)
+		}
+	}
+	unused := capacity - len(got)
+	if s.traits.Whole && (s.sub.lanes.key == nil || len(got) > 1) {
+		for i, d := range got[1:] {
+			got[i].state.next = d
+		}
+		s.toWorkers(got[:1], unused)
+		return
+	}
+	if s.sub.lanes.key == nil {
+		s.toWorkers(got, unused)
+		return
+	}
+	s.routeLanes(got, 0, 0, unused)
+}
+
+// routeLanes enters got[next:] into their lanes. It passes got[:ready], and the deliveries whose
+// lane is free, to the workers.
+//
+// If Options.Lane calls runtime.Goexit, as t.FailNow does, only that delivery fails. A new
+// goroutine continues with the rest and replaces the receiver.
+func (s *session) routeLanes(got []*Delivery, ready, next, unused int) {
+	goexit := true
+	defer func() {
+		if goexit {
+			got[ready] = got[next-1]
+			s.receivers.Go(func() {
+				s.routeLanes(got, ready+1, next, unused)
+				s.receive(s.receiveCtx)
+			})
+		}
+	}()
+	for next < len(got) {
+		d := got[next]
+		next++
+		if d.state.predecided || s.enterLane(d) {
+			got[ready] = d
+			ready++
+		}
+	}
+	goexit = false
+	s.toWorkers(got[:ready], unused)
+}
+
+// toWorkers queues deliveries in the intake and frees the unused capacity. A Whole group is passed
+// as its first delivery. If the intake is closed, it releases the deliveries.
+func (s *session) toWorkers(ready []*Delivery, unused int) {
+	if s.sub.intake.put(ready, unused) {
+		return
+	}
+	for _, d := range ready {
+		d.state.sess.release(d)
+	}
+}
+
+// enterLane reports whether d may go to a worker now. A panic in Options.Lane counts as a failed
+// attempt of d.
+func (s *session) enterLane(d *Delivery) (now bool) {
+	guard(func() { now = s.sub.lanes.enter(d) }, func(p *PanicError) {
+		now = true
+		d.state.lanePanicked, d.state.verdict.Cause = true, p
+	})
+	return now
+}

@@ -1,0 +1,265 @@
+package settle
+
+import (
+	"errors"
+	"fmt"
+	"time"
+)
+
+// This file has the settlers of a session, which pass verdicts to the source and handle the
+// results.
+
+// queueSettlement passes a decided delivery, or the group that starts with it, to the settlers. It
+// waits for space in the queue unless force is set. If the session is closed, it resolves the
+// deliveries as not settled.
+func (s *session) queueSettlement(d *Delivery, force bool) {
+	var taken bool
+	if force {
+		taken = s.settleQueue.force(d)
+	} else {
+		taken = s.settleQueue.put(d)
+	}
+	if taken {
+		return
+	}
+	for d != nil {
+		next := d.state.next
+		d.state.unfinished = d.state.unfinished || !s.isLost.Load()
+		s.resolveUnsettled(d, s.lossError())
+		d = next
+	}
+}
+
+// lossError returns the error for a delivery whose session is lost or closed.
+func (s *session) lossError() error {
+	select {
+	case <-s.lost:
+		if errors.Is(s.lostErr, ErrSessionLost) {
+			return s.lostErr
+		}
+	default:
+	}
+	return ErrSessionLost
+}
+
+// runSettler runs one settler goroutine.
+func (s *session) runSettler() {
+	returned := false
+	defer func() {
+		if !returned { // Goexit cannot be recovered, and the session would stall without a settler
+			s.lose(&ConfigError{
+				Source: s.sub.name, Setting: "Observer", Reason: "it called runtime.Goexit",
+				Fix: "return normally; in a test use t.Error or assert instead of t.Fatal or require",
+			})
+		}
+	}()
+	s.settleLoop()
+	returned = true
+}
+
+func (s *session) settleLoop() {
+	heads := make([]*Delivery, s.traits.MaxSettle)
+	var batch []Settlement
+	ctx := new(lazyContext)
+	for {
+		n := s.settleQueue.take(heads)
+		if n == 0 {
+			return
+		}
+		batch = batch[:0]
+		for _, d := range heads[:n] {
+			for ; d != nil; d = d.state.next {
+				batch = append(batch, Settlement{Delivery: d, Verdict: d.state.verdict.forSource(&s.traits)})
+			}
+		}
+		if s.isLost.Load() {
+			err := s.lossError()
+			for i := range batch {
+				batch[i].Err = err
+			}
+		} else {
+			ctx.init(s.settleCtx, settleTimeout)
+			s.consumer.Settle(ctx, batch)
+			if ctx.used() {
+				ctx.end(nil)
+				ctx = new(lazyContext)
+			}
+		}
+		s.handleResults(batch)
+		clear(heads[:n])
+		clear(batch)
+	}
+}
+
+// handleResults processes the results of one Settle call. A delivery is held for a retry after a
+// temporary failure, parked after a rejection, and otherwise resolved. The deliveries of a Whole
+// group are held or parked together.
+func (s *session) handleResults(batch []Settlement) {
+	done := 0
+	var counts [len(actionWords)]int64
+	var group *Delivery // the first delivery of the current group that will be retried
+	var tail *Delivery
+	rejected := false // the server rejected a delivery of the current group
+	for i := range batch {
+		d, err := batch[i].Delivery, batch[i].Err
+		batch[i].Verdict = d.state.verdict // as it was before forSource
+		last := d.state.next == nil
+		if err != nil && errors.Is(err, ErrCancelled) { // the message is gone, so report a drop
+			d.state.verdict = Verdict{Action: ActionDrop, Cause: err}
+			batch[i].Verdict, batch[i].Err, err = d.state.verdict, nil, nil
+		}
+		if err != nil && batch[i].Verdict.Action != ActionRelease && IsRefused(err) {
+			s.sub.reportRejection(Notice{Delivery: d, Err: err})
+		}
+		again := err != nil && !isSettleFinal(err)
+		if again && s.isLost.Load() {
+			again, err = false, errors.Join(s.lossError(), err)
+		}
+		if again && s.closing.Load() {
+			again, d.state.unfinished = false, retryableRejection(err) == nil
+		}
+		if again && s.noParking.Load() && retryableRejection(err) != nil && batch[i].Verdict.Action == ActionRelease {
+			again = false // it is refused even that
+		}
+		d.state.next = nil
+		if again {
+			d.state.settleFailures++
+			if retryableRejection(err) != nil {
+				rejected = true
+			} else {
+				s.reportSettleFailure(&batch[i])
+			}
+			if group == nil {
+				group = d
+			} else {
+				tail.state.next = d
+			}
+			tail = d
+		} else {
+			s.resolve(d, err)
+			done++
+			if err == nil {
+				counts[batch[i].Verdict.Action]++
+				if after := s.settleOutages[batch[i].Verdict.Action].Ends(); after > 0 {
+					s.sub.logger.Info("settlements recovered", "verdict", batch[i].Verdict.Action.String(), "after", after)
+				}
+				if batch[i].Verdict.Action == ActionEvent {
+					s.sub.countEvent(batch[i].Verdict.Event.Name)
+				}
+			} else {
+				counts[0]++
+				if errors.Is(err, ErrSessionLost) {
+					s.lose(err) // there may be no running Receive to notice the loss
+				}
+			}
+		}
+		if !last || group == nil {
+			continue
+		}
+		for one := group; one != nil; one = one.state.next {
+			if rejected || !one.state.verdict.commits(&s.traits) { // an unanswered commit may still take effect
+				one.freePermit()
+			}
+		}
+		switch {
+		case !rejected:
+			s.hold(group, backoffDelay(settleBackoff, maxBackoff, group.state.settleFailures))
+		case s.noParking.Load():
+			s.releaseRejected(group)
+		default:
+			s.park(group)
+		}
+		group, tail, rejected = nil, nil, false
+	}
+	for a, n := range counts {
+		if n > 0 {
+			s.sub.counts[a].Add(n)
+		}
+	}
+	s.reducePending(done)
+}
+
+// reportSettleFailure reports a settlement that will be retried. Only the first failure of an
+// outage is logged.
+func (s *session) reportSettleFailure(one *Settlement) {
+	s.sub.notify(Notice{Kind: NoticeSettleFailed, Delivery: one.Delivery, Err: one.Err}, s.settleOutages[one.Verdict.Action].Begins())
+}
+
+// resolveUnsettled resolves a delivery that never reached Settle, and counts it as failed.
+func (s *session) resolveUnsettled(d *Delivery, err error) {
+	s.resolve(d, err)
+	s.sub.counts[0].Add(1)
+	s.reducePending(1)
+}
+
+func (s *session) reducePending(n int) {
+	if n == 0 {
+		return
+	}
+	left := s.pending.Add(-int64(n))
+	if left <= s.waiting.Load() {
+		s.signalProgress()
+	}
+	if left == 0 {
+		s.resetIdleTimer()
+	}
+}
+
+func (s *session) signalProgress() {
+	select {
+	case s.progress <- struct{}{}:
+	default:
+	}
+}
+
+// resolve reports the final result of d, and frees its lane and its permit. The caller must then
+// call reducePending.
+func (s *session) resolve(d *Delivery, err error) {
+	if d.state.unfinished {
+		s.sub.unfinished.Add(1)
+	}
+	if d.state.wait != notWaiting {
+		s.setWait(d, notWaiting)
+	}
+	s.freeLane(d)
+	s.sub.recordHistory(d, err)
+	s.sub.observeSettled(d, err)
+	d.freePermit()
+}
+
+// freeLane lets the next delivery of d's lane go to a worker.
+func (s *session) freeLane(d *Delivery) {
+	if d.state.lane == nil {
+		return
+	}
+	if next := s.sub.lanes.leave(d); next != nil {
+		s.toWorkers([]*Delivery{next}, 0)
+	}
+}
+
+// submit passes a decided delivery to the settlers. If wait is positive, it frees the delivery's
+// lane and holds the delivery first.
+func (s *session) submit(d *Delivery, wait time.Duration) {
+	if wait <= 0 {
+		s.queueSettlement(d, false)
+		return
+	}
+	s.freeLane(d)
+	s.hold(d, wait)
+}
+
+// release settles d, or the group that starts with d, without further waiting. A delivery without a
+// verdict gets ActionRelease. An existing verdict stands, so a delayed retry is settled now and its
+// attempt counts.
+func (s *session) release(d *Delivery) {
+	for one := d; one != nil; one = one.state.next {
+		if one.state.verdict.Action == 0 {
+			one.state.verdict = Verdict{Action: ActionRelease}
+		}
+	}
+	s.queueSettlement(d, true)
+}
+
+func (s *session) reportHoldsLost(waits int) {
+	s.sub.notify(Notice{Kind: NoticeHoldsLost, Err: fmt.Errorf("the session ended with %d retry delays still running", waits)}, true)
+}
