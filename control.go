@@ -3,12 +3,12 @@ package settle
 import (
 	"context"
 	"errors"
-	"slices"
-	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 )
+
+// This file connects a subscription and its sessions to Runtime.Control.
 
 // Control pauses and limits subscriptions across processes. Set [Runtime].Control to the result of
 // control.New in package sqlq/control, which is the only implementation.
@@ -82,115 +82,4 @@ func (s *session) describeToGate() {
 		}
 	}
 	s.sub.gate.Use(described)
-}
-
-// admission is the context under which the deliveries of a session wait for permits.
-type admission struct {
-	ctx  context.Context
-	stop context.CancelFunc
-}
-
-// admitUntil makes deliveries wait for permits until ctx or the session ends, or stop is called.
-func (s *session) admitUntil(ctx context.Context) (stop func()) {
-	a := new(admission)
-	a.ctx, a.stop = context.WithCancel(s.ctx.Context)
-	s.admission.Store(a)
-	unwatch := context.AfterFunc(ctx, a.stop)
-	return func() {
-		unwatch()
-		a.stop()
-	}
-}
-
-// admit acquires permits for the deliveries in active[from:to] that the handler should see. It
-// decides the others, so that skip reports them. The permits last until submit or the next call.
-func (w *worker) admit(from, to int) {
-	w.pass.Release()
-	w.requests = w.requests[:0]
-	at := make([]int, 0, 16)
-	for i := from; i < to; i++ {
-		r := &w.results[i]
-		if r.denied = w.skip(w.active[i], r); !r.denied {
-			w.requests, at = append(w.requests, w.active[i]), append(at, i)
-		}
-	}
-	if len(at) == 0 {
-		return
-	}
-	defer clear(w.requests)
-	first := &w.requests[0].state
-	for n, answer := range w.pass.Acquire(first.sess.admission.Load().ctx, w.requests, first.sess.epoch.Add(first.received)) {
-		d, r := w.requests[n], &w.results[at[n]]
-		switch s := d.state.sess; answer.Kind {
-		case gate.Abandoned:
-			r.decision, r.denied = decision{verdict: Verdict{Action: ActionRelease}}, true
-		case gate.Deferred:
-			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
-			r.decision, r.denied = postpone(limited, answer.Delay, time.Since(s.epoch)-d.state.received, s.traits), true
-		}
-	}
-}
-
-// keepPermits reports whether the worker must keep its permits until w.unsettled is done, because a
-// settlement ends a transaction or runs an event with the handler's results. If the permits have
-// expired, it turns a commit into a rollback. It is called before the deliveries go to the
-// settlers.
-func (w *worker) keepPermits(active []*Delivery) (keep bool) {
-	t := &active[0].state.sess.traits
-	event := func(r result) bool { return r.verdict.Action == ActionEvent }
-	if w.pass == nil || !t.Transactional && !t.Whole && !slices.ContainsFunc(w.results, event) {
-		return false
-	}
-	permit, lost := w.pass.Holds()
-	if !permit || t.Whole && slices.ContainsFunc(w.results, func(r result) bool { return r.hold > 0 }) {
-		return false
-	}
-	for i, d := range active {
-		r := &w.results[i]
-		// With a single writer, the transaction itself excludes other handlers and blocks the renewal.
-		if lost && t.Transactional && !t.BlocksWriters && r.verdict.commits(t) {
-			r.verdict = Verdict{Action: ActionRelease, Cause: ErrPermitLost}
-		}
-		if r.hold <= 0 {
-			w.unsettled.Add(1)
-			d.state.permitWaiter, keep = &w.unsettled, true
-		}
-	}
-	return keep
-}
-
-// commits reports whether settling v stores the handler's results.
-func (v *Verdict) commits(t *Traits) bool {
-	return v.Action == ActionEvent || v.Action == ActionAck && t.Transactional
-}
-
-// freePermit notifies the worker that waits for d, if any, that d can no longer commit.
-func (d *Delivery) freePermit() {
-	if awaited := d.state.permitWaiter; awaited != nil {
-		d.state.permitWaiter = nil
-		awaited.Done()
-	}
-}
-
-// releasePermits returns the permits of the last handler call.
-func (w *worker) releasePermits() {
-	if w.pass != nil {
-		w.pass.Release()
-	}
-}
-
-// setThrottle implements [gate.Member].Throttle.
-func (q *intake) setThrottle(n int) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.throttle, q.throttled = n, n != gate.NoThrottle
-	q.limitChanged()
-}
-
-// bound returns the most deliveries that may be in flight. The caller holds mu.
-func (q *intake) bound() int {
-	if q.throttled {
-		return min(q.limit-q.excess, q.throttle)
-	}
-	return q.limit - q.excess
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/gate"
 )
 
 // ring is a first-in first-out buffer that grows when it is full.
@@ -95,6 +97,22 @@ func (q *intake) setExcess(n int) {
 	q.excess = n
 	q.limitChanged()
 	q.mu.Unlock()
+}
+
+// setThrottle implements [gate.Member].Throttle.
+func (q *intake) setThrottle(n int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.throttle, q.throttled = n, n != gate.NoThrottle
+	q.limitChanged()
+}
+
+// bound returns the most deliveries that may be in flight. The caller holds mu.
+func (q *intake) bound() int {
+	if q.throttled {
+		return min(q.limit-q.excess, q.throttle)
+	}
+	return q.limit - q.excess
 }
 
 // setMode sets the dispatch mode and the prefetch.
