@@ -91,6 +91,62 @@ func (s *session) settleLoop() {
 	}
 }
 
+// sessionPhase is how far a session has ended, which limits the retries of failed settlements.
+type sessionPhase uint8
+
+const (
+	phaseOpen     sessionPhase = iota
+	phaseStopping              // parking has ended, for a drain or a pause
+	phaseClosing               // nothing is retried
+	phaseLost                  // nothing can be settled
+)
+
+// phase returns the latest phase that s has reached.
+func (s *session) phase() sessionPhase {
+	switch {
+	case s.isLost.Load():
+		return phaseLost
+	case s.closing.Load():
+		return phaseClosing
+	case s.noParking.Load():
+		return phaseStopping
+	}
+	return phaseOpen
+}
+
+// settleStep is the next step for a delivery after a Settle call. All steps but stepRetry and
+// stepPark resolve the delivery.
+type settleStep uint8
+
+const (
+	stepResolve       settleStep = iota // the result is final
+	stepRetry                           // hold it and settle it again
+	stepPark                            // park it, or release it if parking has ended
+	stepLost                            // add the session's error to its own
+	stepUnfinished                      // count it in the DrainError
+	stepLeaveRejected                   // do not count it: more time would not have helped
+)
+
+// stepAfterFailure decides what happens to a delivery whose action failed with err.
+func stepAfterFailure(err error, action Action, phase sessionPhase) settleStep {
+	rejected := retryableRejection(err) != nil
+	switch {
+	case isSettleFinal(err):
+		return stepResolve
+	case phase == phaseLost:
+		return stepLost
+	case phase == phaseClosing && rejected:
+		return stepLeaveRejected
+	case phase == phaseClosing:
+		return stepUnfinished
+	case !rejected:
+		return stepRetry
+	case phase == phaseStopping && action == ActionRelease: // even the release was rejected
+		return stepResolve
+	}
+	return stepPark
+}
+
 // handleResults processes the results of one Settle call. A delivery is held for a retry after a
 // temporary failure, parked after a rejection, and otherwise resolved. The deliveries of a Whole
 // group are held or parked together.
@@ -111,24 +167,23 @@ func (s *session) handleResults(batch []Settlement) {
 		if err != nil && batch[i].Verdict.Action != ActionRelease && IsRefused(err) {
 			s.sub.reportRejection(Notice{Delivery: d, Err: err})
 		}
-		again := err != nil && !isSettleFinal(err)
-		if again && s.isLost.Load() {
-			again, err = false, errors.Join(s.lossError(), err)
+		step := stepResolve
+		if err != nil {
+			step = stepAfterFailure(err, batch[i].Verdict.Action, s.phase())
 		}
-		if again && s.closing.Load() {
-			again, d.state.unfinished = false, retryableRejection(err) == nil
-		}
-		if again && s.noParking.Load() && retryableRejection(err) != nil && batch[i].Verdict.Action == ActionRelease {
-			again = false // it is refused even that
+		switch step {
+		case stepRetry:
+			s.reportSettleFailure(&batch[i])
+		case stepPark:
+			rejected = true
+		case stepLost:
+			err = errors.Join(s.lossError(), err)
+		case stepUnfinished, stepLeaveRejected:
+			d.state.unfinished = step == stepUnfinished
 		}
 		d.state.next = nil
-		if again {
+		if step == stepRetry || step == stepPark {
 			d.state.settleFailures++
-			if retryableRejection(err) != nil {
-				rejected = true
-			} else {
-				s.reportSettleFailure(&batch[i])
-			}
 			if group == nil {
 				group = d
 			} else {
