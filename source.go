@@ -147,7 +147,23 @@ type Registration struct {
 
 // Traits are the capabilities of a session. The zero value describes a source with one receiver and
 // one settler that counts attempts and leaves delays to the runtime.
+//
+// Three independent traits describe the order of messages:
+//
+//	Trait       The source declares that         The runtime then
+//	----------  -------------------------------  ------------------------------------------
+//	Ordered     an immediate retry keeps its     adds no delay to the retry that opens a
+//	            position in the queue            Breaker
+//	Sequential  it delivers in order, to one     lets a message wait for a shared limit
+//	            consumer at a time               instead of deferring it, with one worker
+//	UntilClose  its unsettled messages reach no  ends in-process delays early on a pause,
+//	            other consumer before Close      and closes the session
+//
+// For example, a FIFO queue table is Ordered. A RabbitMQ queue with a single active consumer is
+// Sequential and UntilClose. A Shared subscription on Pulsar is only UntilClose.
 type Traits struct {
+	// Concurrency and batching.
+
 	// Receivers and Settlers limit concurrent calls of Receive and Settle. Zero means 1.
 	Receivers, Settlers int
 	// MaxReceive and MaxSettle limit the deliveries per call. Zero means 512.
@@ -160,9 +176,21 @@ type Traits struct {
 	// Prefetch lowers the registration's limit on deliveries in flight. A source that claims only
 	// for idle workers sets it to Workers times Batch. Zero keeps the limit.
 	Prefetch int
+
+	// Transactions.
+
 	// Whole sends the deliveries of one Receive to one worker and to one Settle call, as the rows
 	// of one transaction require.
 	Whole bool
+	// Transactional means that Settle ends the handler's transaction: an ack or an event commits it.
+	// A permit of a shared concurrency limit is then held until the delivery is settled.
+	Transactional bool
+	// BlocksWriters means that a delivery holds its database's write lock from Receive until Settle.
+	// It then never waits for a shared limit, but is deferred.
+	BlocksWriters bool
+
+	// Delays.
+
 	// Delay selects where a RetryAfter or a Snooze waits.
 	Delay DelayPlace
 	// LongestDelay is the shortest delay that is too long: the message is then retried immediately.
@@ -172,47 +200,44 @@ type Traits struct {
 	// from its own consumers for that time. The runtime uses it to slow down a hot retry loop
 	// without holding a connection or a lock.
 	Paces bool
-	// Ordered means that an immediate retry keeps its position in the queue and a delayed retry may
-	// not. A Breaker then adds no delay. With Snoozes, a deferred message must keep its position too,
-	// unless Sequential is set.
-	Ordered bool
-	// KeepsPosition means that Settle honors [Verdict].KeepPosition. An Ordered source without it has
-	// the runtime hold a message in memory during the delay after a panic.
-	KeepsPosition bool
-	// Sequential means that the source delivers in order, per queue or per key, to one consumer at a
-	// time. With one worker, a message then waits for a shared limit and is not deferred.
-	Sequential bool
-	// BlocksWriters means that a delivery holds its database's write lock from Receive until Settle.
-	// It then never waits for a shared limit, but is deferred.
-	BlocksWriters bool
-	// Transactional means that Settle ends the handler's transaction: an ack or an event commits it.
-	// A permit of a shared concurrency limit is then held until the delivery is settled.
-	Transactional bool
+	// Snoozes means that Settle accepts [ActionSnooze]. Otherwise the runtime holds a snoozed
+	// delivery in memory and then requests ActionRelease.
+	Snoozes bool
 	// MaxHeld is how many deliveries may wait in the process before they reduce the prefetch. Zero
 	// means the prefetch.
 	MaxHeld int
 	// Held, if set, is called for each delivery whose handler has returned and whose settlement is
 	// postponed. It must not block.
 	Held func(*Delivery)
-	// UntilClose means that the session's unsettled messages reach no other consumer before Close.
-	// A pause then ends in-process delays early and closes the session.
+
+	// Order and stopping.
+
+	// Ordered is defined in the table above. A delayed retry may lose its position. With Snoozes, a
+	// deferred message must keep its position too, unless Sequential is set.
+	Ordered bool
+	// Sequential is defined in the table above. The order may be per queue or per key.
+	Sequential bool
+	// UntilClose is defined in the table above. See also [Consumer].Stop.
 	UntilClose bool
+	// KeepsPosition means that Settle honors [Verdict].KeepPosition. An Ordered source without it has
+	// the runtime hold a message in memory during the delay after a panic.
+	KeepsPosition bool
 	// Stranded, if set, returns prefetched messages that the session cannot give back to the broker
 	// without harm, for example because the broker would drop them. The runtime calls it after Stop,
 	// whenever no delivery is in flight, and handles what it returns before it calls Close. It stops
 	// asking when Stranded returns none, while the Breaker is open, and after half of the DrainTimeout.
 	// Each delivery must be a new one, also for a message that was released before.
 	Stranded func(ctx context.Context) []*Delivery
+
+	// Other capabilities.
+
+	// AttemptUnknown means that Delivery.Attempt is always 0. Such a source must reject
+	// MaxAttempts.
+	AttemptUnknown bool
 	// Events lists the session's custom events by name, see [Event]. Each function validates an
 	// event's arguments and must be safe for concurrent use. If Events is nil, the session never
 	// gets an ActionEvent.
 	Events map[string]func(Args) error
-	// AttemptUnknown means that Delivery.Attempt is always 0. Such a source must reject
-	// MaxAttempts.
-	AttemptUnknown bool
-	// Snoozes means that Settle accepts [ActionSnooze]. Otherwise the runtime holds a snoozed
-	// delivery in memory and then requests ActionRelease.
-	Snoozes bool
 	// Exclude, if set, replaces the set of messages that Receive skips, because their keys have
 	// reached a shared limit. Skipped messages stay in the queue, and other messages overtake them.
 	// When a value leaves the set, a waiting Receive must look for its messages promptly.
