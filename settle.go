@@ -106,6 +106,39 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
+// A map of the implementation
+//
+// A Runtime has one Subscription per handler. A subscription owns the intake and the workers, and
+// Subscription.run opens one session after another. A session wraps one Consumer, and owns the
+// receivers, the settlers and the held deliveries.
+//
+// How a delivery is acked:
+//
+//  1. A receiver reserves prefetch capacity, calls Consumer.Receive (receiver.go) and queues the
+//     delivery in the intake (intake.go). The delivery is now pending in its session.
+//  2. A worker takes it and calls the handler (worker.go). decide converts the Outcome to a Verdict
+//     (retry.go). The worker queues the delivery for settlement (settle_queue.go) and moves on. A
+//     delay that the source cannot apply is first waited out in the process (holds.go).
+//  3. A settler passes the queued verdicts to Consumer.Settle, which sends the ack (settler.go).
+//  4. After a temporary error the delivery is held, and after a rejection it is parked (park.go).
+//     Both lead back to step 3. Any other result resolves the delivery: it is reported (notify.go)
+//     and no longer pending. If it was not settled, the broker redelivers the message.
+//
+// What a graceful stop does (drain.go):
+//
+//  1. session.stop ends the receivers, calls Consumer.Stop and then releases the deliveries that no
+//     worker has started. Holds that would outlast the drain deadline are settled now. Messages
+//     that the broker cannot take back safely are handled instead (stranded.go).
+//  2. Running handlers finish, and their deliveries are settled as usual.
+//  3. At the deadline, handler contexts are cancelled. After cancelGrace, worker.revoke takes the
+//     deliveries from the handlers that still run and releases them. Run counts them in a
+//     DrainError.
+//  4. session.close stops the settlers and calls Consumer.Close, which returns all unsettled
+//     messages to the broker.
+//
+// A pause (pause.go) stops the session in the same way, but has no deadline and keeps the workers.
+// A lost session can settle nothing: its handlers are cancelled, and open.go opens the next one.
+
 // Runtime runs handlers on their sources. The zero value is ready to use. Run reads the exported
 // fields once, when it starts.
 type Runtime struct {
