@@ -18,7 +18,7 @@ func goroutines() string {
 	stacks := make([]byte, 1<<20)
 	all := string(stacks[:runtime.Stack(stacks, true)])
 	count := func(name string) int { return strings.Count(all, "settle.(*"+name+"(") }
-	return fmt.Sprintf("%d receivers, %d workers, %d settlers", count("session).receive"), count("worker).run"), count("session).settle"))
+	return fmt.Sprintf("%d receivers, %d workers, %d settlers", count("session).receive"), count("worker).run"), count("session).runSettler"))
 }
 
 // A subscription costs one goroutine each for itself and its receiver; others begin when there is something for them.
