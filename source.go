@@ -154,8 +154,8 @@ type Registration struct {
 //	----------  -------------------------------  ------------------------------------------
 //	Ordered     an immediate retry keeps its     adds no delay to the retry that opens a
 //	            position in the queue            Breaker
-//	Sequential  it delivers in order, to one     lets a message wait for a shared limit
-//	            consumer at a time               instead of deferring it, with one worker
+//	Sequential  it delivers in order, to one     with one worker, lets a message wait for a
+//	            consumer at a time               shared limit instead of deferring it
 //	UntilClose  its unsettled messages reach no  ends in-process delays early on a pause,
 //	            other consumer before Close      and closes the session
 //
