@@ -22,9 +22,9 @@ import (
 func TestReceiveAllocatesOnce(t *testing.T) {
 	const group = 64
 	deliveries := make(chan amqp.Delivery, group)
-	s := settings{queue: "q", memory: new(memory)}
+	s := settings{queue: "q", state: new(sourceState)}
 	c := &consumer{policy: s.policy(version{4, 3, 0})}
-	c.intake.now.Store(&stream{deliveries: deliveries})
+	c.intake.current.Store(&serverConsumer{deliveries: deliveries})
 	d := amqp.Delivery{Headers: amqp.Table{"h": "v"}, Body: []byte("x"), RoutingKey: "q"}
 	buf := make([]*settle.Delivery, group)
 	a := testing.AllocsPerRun(100, func() {

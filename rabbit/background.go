@@ -5,39 +5,40 @@ import (
 	"sync"
 )
 
-// background is what a session does beside what the runtime asks of it.
+// background owns the goroutines that a session starts for itself. They end with the session.
 type background struct {
-	broker *Broker
-	ctx    context.Context // ends with the session
-	end    context.CancelFunc
-	work   *sync.WaitGroup
+	broker  *Broker
+	ctx     context.Context // ends with the session
+	cancel  context.CancelFunc
+	running *sync.WaitGroup
 }
 
 func newBackground(b *Broker) background {
 	ctx, end := context.WithCancel(b.ctx)
-	return background{broker: b, ctx: ctx, end: end, work: new(sync.WaitGroup)}
+	return background{broker: b, ctx: ctx, cancel: end, running: new(sync.WaitGroup)}
 }
 
-// start runs f until it returns, which it does soon after its context has ended. It reports whether it did: not once the
-// broker is closed.
+// start runs f on a goroutine, or reports false if the Broker is closed. f must return soon after
+// its context ends.
 func (g *background) start(f func(context.Context)) bool {
-	g.work.Add(1)
+	g.running.Add(1)
 	started := g.broker.start(func() {
-		defer g.work.Done()
+		defer g.running.Done()
 		f(g.ctx)
 	})
 	if !started {
-		g.work.Done()
+		g.running.Done()
 	}
 	return started
 }
 
-// close ends all of it and waits for that until ctx ends: what hangs in the socket ends with the connection.
+// close cancels the goroutines and waits for them until ctx ends. One that is blocked on the socket
+// ends with the connection.
 func (g *background) close(ctx context.Context) {
-	g.end()
+	g.cancel()
 	done := make(chan struct{})
 	go func() {
-		g.work.Wait()
+		g.running.Wait()
 		close(done)
 	}()
 	select {

@@ -45,9 +45,9 @@ type BroadcastQueue struct {
 	// ConsumerTimeout is the server's consumer_timeout. It defaults to 30 minutes.
 	ConsumerTimeout time.Duration
 
-	memory memory
+	state sourceState
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	queue   string     // the current name; empty before the first Open
 	owner   *conn      // the connection that the queue belongs to
 	watched <-chan struct{}
@@ -108,7 +108,7 @@ func (q *BroadcastQueue) nameOn(on *conn, r settle.Registration) string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.owner != on {
-		if q.queue != "" && q.memory.seen.Load() {
+		if q.queue != "" && q.state.everOpened.Load() {
 			r.Logger.Warn("rabbit: broadcast queue replaced after reconnect", "hint", "messages published since the connection was lost were missed")
 		}
 		q.queue, q.owner = q.newName(), on
@@ -137,7 +137,7 @@ func (q *BroadcastQueue) deleteAfter(done <-chan struct{}) {
 		q.queue, q.owner = "", nil
 	}
 	q.mu.Unlock()
-	if on == nil || on.gone() {
+	if on == nil || on.unusable() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(q.Broker.ctx, defaultDeclareWait)
@@ -187,7 +187,7 @@ func (q *BroadcastQueue) settings(r settle.Registration, name string) settings {
 	with := q.Settings
 	with.exclusive = true
 	return settings{
-		broker: q.Broker, queue: name, declare: true, with: with, bindings: q.Bindings,
-		maxHeld: q.MaxHeld, consumerTimeout: q.ConsumerTimeout, memory: &q.memory, reg: r,
+		broker: q.Broker, queue: name, declare: true, queueSettings: with, bindings: q.Bindings,
+		maxHeld: q.MaxHeld, consumerTimeout: q.ConsumerTimeout, state: &q.state, reg: r,
 	}
 }

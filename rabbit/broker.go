@@ -20,8 +20,8 @@ import (
 const (
 	defaultHeartbeat   = 10 * time.Second
 	defaultDialTimeout = 10 * time.Second
-	maxClose           = 9 * time.Second // of Close: with a drain it fits into the time of a pod
-	maxCloseAnswer     = 2 * time.Second // how long a server may take to answer that we close
+	maxClose           = 9 * time.Second // bounds Close, so that it fits a pod's grace period after a drain
+	maxCloseAnswer     = 2 * time.Second // how long the server may take to confirm a close
 )
 
 // Config configures a [Broker]. Only URLs is required.
@@ -72,16 +72,16 @@ type Broker struct {
 	logger *slog.Logger
 
 	consuming, publishing *link
-	replies               *sender                      // sends what Reply is given
-	declared              declarations                 // what is declared again after a reconnect
-	refusals              knownRefusals                // what the server has refused lately
-	channelLimit          atomic.Pointer[channelLimit] // the limit of channels that it has answered with; nil: none
+	replies               *sender                      // publishes for Reply
+	declared              declarations                 // redeclared after a reconnect
+	rejections            rejectionCache               // recent rejections of published messages
+	channelLimit          atomic.Pointer[channelLimit] // the server's channel limit; nil until it is hit
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	work   sync.WaitGroup // every goroutine of the broker
 
-	mu         sync.Mutex          // guards what follows
+	mu         sync.Mutex          // guards the fields below
 	closed     bool                // no goroutine is added to work any more
 	alternates map[string]struct{} // exchanges that were declared with an alternate exchange
 }
@@ -89,7 +89,7 @@ type Broker struct {
 // system is the broker's kind in a settle.Place.
 const system = "rabbitmq"
 
-// errClosed says that the broker value was closed by its owner.
+// errClosed means that Broker.Close was called.
 var errClosed = errors.New("broker is closed")
 
 // New returns a Broker without connecting. It returns a [*settle.ConfigError] for an invalid
@@ -148,14 +148,14 @@ func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
 	ctx, cancel := context.WithTimeout(ctx, maxClose)
 	defer cancel()
-	// Part of the time is for the server to answer; then the sockets close,
-	// and the rest is for all that waits on them.
+	// The server gets part of the time to confirm. Then the sockets are closed, and the goroutines
+	// that were blocked on them get the rest.
 	deadline, _ := ctx.Deadline()
-	farewell, done := context.WithTimeout(ctx, min(maxCloseAnswer, time.Until(deadline)/2))
+	graceful, done := context.WithTimeout(ctx, min(maxCloseAnswer, time.Until(deadline)/2))
 	defer done()
 	var closing sync.WaitGroup
 	for _, l := range []*link{b.publishing, b.consuming} {
-		closing.Go(func() { l.close(farewell) })
+		closing.Go(func() { l.close(graceful) })
 	}
 	closing.Wait()
 	gone := make(chan struct{})
@@ -171,8 +171,7 @@ func (b *Broker) Close(ctx context.Context) error {
 	}
 }
 
-// start runs f on a goroutine that Close waits for. It reports whether it did:
-// not once the broker is closed.
+// start runs f on a goroutine that Close waits for, or reports false if the Broker is closed.
 func (b *Broker) start(f func()) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -183,14 +182,13 @@ func (b *Broker) start(f func()) bool {
 	return true
 }
 
-// blocked reports whether the server takes no messages now.
+// blocked reports whether the server is blocking the publishing connection.
 func (b *Broker) blocked() bool {
 	c, ok := b.publishing.conns.current()
-	return ok && c.blockade.Load() != nil
+	return ok && c.blocked.Load() != nil
 }
 
-// noteAlternate remembers that what is published to the exchange is never
-// unroutable.
+// noteAlternate records that an exchange routes every message through its alternate exchange.
 func (b *Broker) noteAlternate(exchange string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -204,7 +202,7 @@ func (b *Broker) hasAlternate(exchange string) bool {
 	return ok
 }
 
-// closedError is what every use of a closed broker gets.
+// closedError returns the error for any use of a closed Broker.
 func closedError() error {
 	return &settle.ConfigError{
 		Source: "rabbit: broker", Reason: "used after Close", Err: errClosed,

@@ -15,25 +15,27 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 )
 
-// channel is one AMQP channel, with an end that can be waited for. One request
-// that the server answers at a time; Ack, Nack, Reject and Publish may go
-// beside it.
+// channel is an AMQP channel whose requests take a context and whose end can be awaited. Its owner
+// makes one synchronous request at a time. Ack, Nack, Reject and Publish may run concurrently with
+// that request.
 type channel struct {
 	*amqp.Channel
 	conn   *conn
 	server version
 
-	// The library sends why the channel or its connection is gone on each of these, and closes them. So no goroutine has to watch.
-	done <-chan *amqp.Error // for who waits
-	why  <-chan *amqp.Error // for err
+	// When the channel or its connection ends, amqp091-go sends the cause on both of these and
+	// closes them, so no goroutine has to watch.
+	done     <-chan *amqp.Error // for waiters
+	closeErr <-chan *amqp.Error // for err
 
 	mu    sync.Mutex // guards cause
-	cause error      // what has come on why. Only err reads it.
+	cause error      // received from closeErr; only err uses it
 
-	givenUp atomic.Bool // a request had no answer in time: do closes the channel, and nobody asks for anything more on it
+	abandoned atomic.Bool // a request timed out: do closes the channel and accepts no more
 }
 
-// channel opens a channel on the connection, which it dials if need be. A *settle.ConfigError is final; any other error may pass.
+// channel opens a channel, and dials first if necessary. Errors other than a *settle.ConfigError are
+// temporary.
 func (l *link) channel(ctx context.Context) (*channel, error) {
 	c, err := l.get(ctx)
 	if err != nil {
@@ -42,74 +44,75 @@ func (l *link) channel(ctx context.Context) (*channel, error) {
 	return c.channel(ctx)
 }
 
-// channelLimit is a limit of channels that the server has answered with. It ends the connection for one too
-// many, with all the others on it, so that none is asked for while as many are open.
+// channelLimit is a per-user channel limit that the server has enforced. One channel too many closes
+// the connection with all its channels, so the Broker opens none while it is at a known limit.
 type channelLimit struct {
-	of    *conn         // that it has ended
-	open  int           // on that connection then
-	kept  time.Duration // how long it is believed
-	until time.Time
-	over  bool // there may be room again: after until a channel may be opened
-	why   error
+	conn   *conn         // the connection that the server closed
+	open   int           // its open channels at that time
+	ttl    time.Duration // how long the limit is trusted
+	until  time.Time
+	lifted bool // a probe succeeded, so a channel may be opened after until
+	err    error
 }
 
-// channels are those of one connection. One that has ended does not count from the moment on that who used it knows: what is told of its end
-// comes later, and a limit would be taken for a higher one.
+// channels counts the channels of one connection. It polls IsClosed, because close notifications
+// arrive later, and counting a closed channel would overestimate the limit.
 type channels struct {
-	mu    sync.Mutex // guards what follows
-	all   []*amqp.Channel
-	asked int // those that the server has not answered for
+	mu      sync.Mutex // guards the fields below
+	all     []*amqp.Channel
+	pending int // being opened
 }
 
-// ask returns how many there are before one more is asked for.
-func (c *channels) ask() int {
+// reserve counts a channel that is about to be opened, and returns the number of the others.
+func (c *channels) reserve() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.all = slices.DeleteFunc(c.all, (*amqp.Channel).IsClosed)
-	c.asked++
-	return len(c.all) + c.asked - 1
+	c.pending++
+	return len(c.all) + c.pending - 1
 }
 
-// answered takes the channel that was asked for; nil if there is none.
-func (c *channels) answered(ch *amqp.Channel) {
+// finish ends a reservation. ch is nil if no channel was opened.
+func (c *channels) finish(ch *amqp.Channel) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asked--
+	c.pending--
 	if ch != nil {
 		c.all = append(c.all, ch)
 	}
 }
 
-// A limit is believed for a short while at first, because the server may have counted what was just closed, and for twice as long each time that it is
-// asked for, or met again, and still there.
+// A limit is trusted only briefly at first, because the server may have counted a channel that had
+// just closed. The time doubles whenever a probe or a new channel confirms the limit.
 const (
-	minLimitKept = 2 * time.Second
-	maxLimitKept = time.Minute
+	minLimitTTL = 2 * time.Second
+	maxLimitTTL = time.Minute
 )
 
-// beyondLimit is the error of a channel that would be one too many beside so many; nil: none that is known.
-func (b *Broker) beyondLimit(open int) error {
+// channelLimitError returns an error if one channel more than open would exceed a known limit.
+func (b *Broker) channelLimitError(open int) error {
 	limit := b.channelLimit.Load()
 	switch {
 	case limit == nil || open < limit.open:
 		return nil
 	case time.Now().Before(limit.until):
-		return limit.why
-	case limit.over:
+		return limit.err
+	case limit.lifted:
 		return nil
 	}
 	next := *limit
-	next.kept = backoff.Next(limit.kept, maxLimitKept)
-	next.until = time.Now().Add(next.kept)
-	if b.channelLimit.CompareAndSwap(limit, &next) { // else another asks
-		b.start(func() { b.askForRoom(&next) })
+	next.ttl = backoff.Next(limit.ttl, maxLimitTTL)
+	next.until = time.Now().Add(next.ttl)
+	if b.channelLimit.CompareAndSwap(limit, &next) { // otherwise another caller probes
+		b.start(func() { b.probeChannelLimit(&next) })
 	}
-	return limit.why
+	return limit.err
 }
 
-// askForRoom finds out whether a limit is still there, on a connection of its own: the server counts the channels of a user on all connections, so the
-// answer is the same there, and ends no other channel. If there is no connection for that either, who needs a channel has to find out.
-func (b *Broker) askForRoom(limit *channelLimit) {
+// probeChannelLimit checks whether a limit still applies. It uses a separate connection: the server
+// counts a user's channels across connections, so the result is the same and no other channel is
+// closed. If a ConfigError prevents that connection, the next caller has to try for itself.
+func (b *Broker) probeChannelLimit(limit *channelLimit) {
 	ctx, cancel := context.WithTimeout(b.ctx, b.nodes[0].dialTimeout)
 	defer cancel()
 	own := newLink(b, "asking")
@@ -117,7 +120,7 @@ func (b *Broker) askForRoom(limit *channelLimit) {
 	c, err := own.get(ctx)
 	var config *settle.ConfigError
 	switch {
-	case errors.As(err, &config): // which says nothing of channels
+	case errors.As(err, &config): // says nothing about channels
 	case err != nil:
 		return
 	default:
@@ -125,12 +128,13 @@ func (b *Broker) askForRoom(limit *channelLimit) {
 			return
 		}
 	}
-	room := *limit
-	room.over, room.until = true, time.Now().Add(minLimitKept) // the server may count this one for a while
-	b.channelLimit.CompareAndSwap(limit, &room)
+	lifted := *limit
+	lifted.lifted, lifted.until = true, time.Now().Add(minLimitTTL) // the server may still count the probe
+	b.channelLimit.CompareAndSwap(limit, &lifted)
 }
 
-// channelError is why a channel could not be opened beside so many that were open.
+// channelError explains a failure to open a channel, and records a limit. open is the number of
+// other channels.
 func (c *conn) channelError(err error, open int) error {
 	var reply *amqp.Error
 	if !errors.As(err, &reply) || !reply.Server || reply.Code != amqp.NotAllowed {
@@ -140,31 +144,30 @@ func (c *conn) channelError(err error, open int) error {
 		Source: "rabbit: " + c.addr, Setting: "URLs", Reason: "channel limit reached for this user", MayPass: true,
 		Fix: "raise the user's max-channels limit, or use fewer sources and publishers", Err: err,
 	}
-	c.broker.limitMet(&channelLimit{of: c, open: open, kept: minLimitKept, why: why})
+	c.broker.recordChannelLimit(&channelLimit{conn: c, open: open, ttl: minLimitTTL, err: why})
 	return why
 }
 
-// limitMet notes a limit.
-func (b *Broker) limitMet(l *channelLimit) {
+func (b *Broker) recordChannelLimit(l *channelLimit) {
 	if l.open == 0 {
-		return // it costs no other channel to ask again
+		return // retrying endangers no other channel
 	}
 	now := time.Now()
 	for {
 		last := b.channelLimit.Load()
 		switch {
 		case last == nil:
-		case last.of == l.of:
+		case last.conn == l.conn:
 			if last.open <= l.open {
-				return // of those that were asked for at once, the first was one too many
+				return // of concurrent attempts, the lowest count is the limit
 			}
-			l.kept = last.kept
-		case last.over && last.open >= l.open:
-			l.kept = backoff.Next(last.kept, maxLimitKept)
-		case last.open > l.open && now.Before(last.until.Add(minLimitKept-last.kept)):
-			return // the server still counts those of the connection that it has ended
+			l.ttl = last.ttl
+		case last.lifted && last.open >= l.open:
+			l.ttl = backoff.Next(last.ttl, maxLimitTTL)
+		case last.open > l.open && now.Before(last.until.Add(minLimitTTL-last.ttl)):
+			return // the server still counts the channels of the closed connection
 		}
-		l.until = now.Add(l.kept)
+		l.until = now.Add(l.ttl)
 		if b.channelLimit.CompareAndSwap(last, l) {
 			return
 		}
@@ -173,9 +176,9 @@ func (b *Broker) limitMet(l *channelLimit) {
 
 // channel opens a channel on this connection.
 func (c *conn) channel(ctx context.Context) (*channel, error) {
-	open := c.channels.ask()
-	if err := c.broker.beyondLimit(open); err != nil {
-		c.channels.answered(nil)
+	open := c.channels.reserve()
+	if err := c.broker.channelLimitError(open); err != nil {
+		c.channels.finish(nil)
 		return nil, err
 	}
 	type opened struct {
@@ -189,35 +192,36 @@ func (c *conn) channel(ctx context.Context) (*channel, error) {
 		case result <- opened{ch, err}:
 		case <-ctx.Done():
 			if err == nil {
-				_ = ch.Close() // nobody waits for it any more
+				_ = ch.Close() // the caller has returned
 			}
 		}
 	})
 	if !started {
-		c.channels.answered(nil)
+		c.channels.finish(nil)
 		return nil, closedError()
 	}
 	var o opened
 	select {
 	case o = <-result:
 	case <-ctx.Done():
-		c.channels.answered(nil)
+		c.channels.finish(nil)
 		return nil, fmt.Errorf("rabbit: timed out opening a channel on %s: %w", c.addr, context.Cause(ctx))
 	}
-	c.channels.answered(o.ch)
+	c.channels.finish(o.ch)
 	if o.err != nil {
 		return nil, c.channelError(o.err, open)
 	}
-	why := o.ch.NotifyClose(make(chan *amqp.Error, 1)) // first: it is told before done is
-	return &channel{Channel: o.ch, conn: c, server: c.server, why: why, done: o.ch.NotifyClose(make(chan *amqp.Error, 1))}, nil
+	why := o.ch.NotifyClose(make(chan *amqp.Error, 1)) // first, so that it is notified before done
+	return &channel{Channel: o.ch, conn: c, server: c.server, closeErr: why, done: o.ch.NotifyClose(make(chan *amqp.Error, 1))}, nil
 }
 
-// err says why the channel is gone: an *amqp.Error, or nil after a close of our own or while it lives.
+// err returns the error that closed the channel. It is nil while the channel is open, and after a
+// close by the client.
 func (ch *channel) err() error {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	select {
-	case err := <-ch.why:
+	case err := <-ch.closeErr:
 		if err != nil {
 			ch.cause = explainClose(err)
 		}
@@ -226,8 +230,8 @@ func (ch *channel) err() error {
 	return ch.cause
 }
 
-// lost is the error of what was under way on this channel when it ended.
-// It wraps settle.ErrSessionLost.
+// lost returns the error for operations that the end of the channel interrupted. It wraps
+// settle.ErrSessionLost.
 func (ch *channel) lost() error {
 	if err := ch.err(); err != nil {
 		return fmt.Errorf("rabbit: channel lost: %w: %w", settle.ErrSessionLost, err)
@@ -235,11 +239,11 @@ func (ch *channel) lost() error {
 	return fmt.Errorf("rabbit: channel closed: %w", settle.ErrSessionLost)
 }
 
-// do runs a request on the channel and waits for it until ctx ends. Then the
-// channel is given up: it closes as soon as the request has returned. A request beside
-// that one, or behind the close, would have the server end the connection.
+// do runs a request and waits for it until ctx ends. In that case it abandons the channel, which
+// closes as soon as the request returns. A second request during the first, or after the close,
+// would make the server close the connection.
 func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) error {
-	if ch.givenUp.Load() {
+	if ch.abandoned.Load() {
 		return fmt.Errorf("rabbit: %w: an earlier request to %s timed out", settle.ErrSessionLost, ch.conn.addr)
 	}
 	result := make(chan error, 1)
@@ -250,23 +254,22 @@ func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) er
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		ch.givenUp.Store(true)
+		ch.abandoned.Store(true)
 		ch.conn.broker.start(func() {
 			<-result
 			_ = ch.Channel.Close()
 		})
-		return ch.late(ctx)
+		return ch.timeoutError(ctx)
 	}
 }
 
-// late is the error of a request that had no answer when ctx ended.
-func (ch *channel) late(ctx context.Context) error {
+func (ch *channel) timeoutError(ctx context.Context) error {
 	return fmt.Errorf("rabbit: request to %s timed out: %w", ch.conn.addr, context.Cause(ctx))
 }
 
-// Close closes the channel, unless do does.
+// Close closes the channel, unless it is abandoned and do will close it.
 func (ch *channel) Close() error {
-	if ch.givenUp.Load() {
+	if ch.abandoned.Load() {
 		return nil
 	}
 	return ch.Channel.Close()
@@ -274,12 +277,12 @@ func (ch *channel) Close() error {
 
 // close closes the channel and waits for that until ctx ends.
 func (ch *channel) close(ctx context.Context) error {
-	if ch.givenUp.Load() {
+	if ch.abandoned.Load() {
 		select {
 		case <-ch.done:
 			return nil
 		case <-ctx.Done():
-			return ch.late(ctx)
+			return ch.timeoutError(ctx)
 		}
 	}
 	return ch.do(ctx, (*amqp.Channel).Close)

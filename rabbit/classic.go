@@ -54,7 +54,7 @@ type ClassicQueue struct {
 	// connection. Its Exchange and RoutingKey are ignored. By default the Broker publishes them.
 	RetryPublisher *Publisher
 
-	memory memory
+	state sourceState
 }
 
 var (
@@ -86,13 +86,13 @@ func (q *ClassicQueue) Open(ctx context.Context, r settle.Registration) (settle.
 // A producer that may start before the consumer passes it to [Broker.Declare].
 func (q *ClassicQueue) Topology(o settle.Options) (Topology, error) {
 	s := q.settings(forOptions(o))
-	return s.declares()
+	return s.declaredTopology()
 }
 
 func (q *ClassicQueue) settings(r settle.Registration) settings {
 	return settings{
-		broker: q.Broker, queue: q.Queue, declare: q.DeclareTopology, with: q.Settings, bindings: q.Bindings,
+		broker: q.Broker, queue: q.Queue, declare: q.DeclareTopology, queueSettings: q.Settings, bindings: q.Bindings,
 		delay: q.Delay, maxHeld: q.MaxHeld, consumerTimeout: q.ConsumerTimeout, countHeader: q.CountHeader,
-		ackEach: q.AckEach, retries: q.RetryPublisher, memory: &q.memory, reg: r,
+		ackEach: q.AckEach, retries: q.RetryPublisher, state: &q.state, reg: r,
 	}
 }

@@ -15,27 +15,27 @@ import (
 	"github.com/settlemq/settle/internal/throttle"
 )
 
-// minRedial is the least time from one connection to the next, so that a
-// server that accepts and hangs up is not dialled in a tight loop.
+// minRedial is the minimum time between two connections, so that a server that accepts and hangs up
+// is not dialled in a hot loop.
 const minRedial = 50 * time.Millisecond
 
-// maxSilence is how long an outage goes on without being told again.
-const maxSilence = time.Minute
+// warnInterval is how often a continuing outage is logged.
+const warnInterval = time.Minute
 
-// link is one of the broker's two connections over time. Whoever needs it
-// dials it, and after a loss the next who needs it dials again. Attempts that
-// fail are spread out.
+// link is a connection that is dialled on first use, and again on the first use after a loss. Failed
+// attempts back off. A Broker owns two links for its lifetime. Probes and walks create temporary
+// ones.
 type link struct {
 	broker *Broker
-	role   string // "consuming" or "publishing"
+	role   string // such as "consuming"; for logs and the connection name
 	conns  onDemand[*conn]
 
-	failed atomic.Pointer[error] // why the latest attempt failed; nil: it did not
+	failed atomic.Pointer[error] // the error of the latest attempt; nil if it succeeded
 
-	ever atomic.Bool // a connection was open once: from then on nothing is final
+	everConnected atomic.Bool // after the first connection, every dial error is temporary
 
-	// These are dial's own; it never runs twice at once.
-	failures int       // attempts that failed since the last that did not
+	// Only dial uses the fields below, and it never runs concurrently.
+	failures int       // consecutive failed attempts
 	next     time.Time // no attempt before this
 	since    time.Time // when the first of them failed
 	warnings throttle.Gate
@@ -43,7 +43,7 @@ type link struct {
 
 func newLink(b *Broker, role string) *link {
 	l := &link{broker: b, role: role}
-	l.conns = onDemand[*conn]{broker: b, make: l.dial}
+	l.conns = onDemand[*conn]{broker: b, create: l.dial}
 	return l
 }
 
@@ -51,7 +51,7 @@ func newLink(b *Broker, role string) *link {
 func (l *link) get(ctx context.Context) (*conn, error) {
 	c, err := l.conns.get(ctx)
 	if err != nil && ctx.Err() != nil {
-		return nil, l.late(ctx)
+		return nil, l.timeoutError(ctx)
 	}
 	if err != nil || c.usable == nil {
 		return c, err
@@ -64,8 +64,8 @@ func (l *link) get(ctx context.Context) (*conn, error) {
 	}
 }
 
-// late is the error of who waited for a connection when ctx ended.
-func (l *link) late(ctx context.Context) error {
+// timeoutError returns the error for a caller whose ctx ended while it waited for a connection.
+func (l *link) timeoutError(ctx context.Context) error {
 	if failed := l.failed.Load(); failed != nil {
 		return fmt.Errorf("rabbit: timed out waiting for the %s connection: %w: %w", l.role, context.Cause(ctx), *failed)
 	}
@@ -84,21 +84,21 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 			l.broker.logger.Info("rabbit: connected after failed attempts", "connection", l.role, "attempts", l.failures, "time", time.Since(l.since).Round(time.Millisecond))
 		}
 		l.failures = 0
-		l.ever.Store(true)
+		l.everConnected.Store(true)
 		l.failed.Store(nil)
 		l.next = time.Now().Add(minRedial)
 		if l == l.broker.publishing {
-			l.broker.refusals.doubt()
+			l.broker.rejections.expireAll()
 		}
 	case ctx.Err() == nil:
 		l.failures++
 		l.failed.Store(&err)
-		l.next = time.Now().Add(pause(l.failures))
+		l.next = time.Now().Add(retryDelay(l.failures))
 		if l.failures == 1 {
 			l.since = time.Now()
 			l.warnings.Reset()
 		}
-		if l.warnings.Allow(maxSilence) {
+		if l.warnings.Allow(warnInterval) {
 			l.broker.logger.Warn("rabbit: connection failed, retrying", "connection", l.role, "error", err)
 		}
 	}
@@ -123,7 +123,8 @@ func (l *link) tryNodes(ctx context.Context) (*conn, error) {
 	return nil, errors.Join(errs...)
 }
 
-// adopt watches over a connection that was just made.
+// adopt wraps a new connection, and starts to watch it, redeclare the topology and refresh its
+// token.
 func (l *link) adopt(n *node, d dialed) (*conn, error) {
 	client, raw := d.client, d.raw
 	c := &conn{
@@ -140,7 +141,7 @@ func (l *link) adopt(n *node, d dialed) (*conn, error) {
 	blocks := client.NotifyBlocked(make(chan amqp.Blocking, 16))
 	var due []declaration
 	if l == l.broker.consuming || l == l.broker.publishing {
-		due = l.broker.declared.due(l.ever.Load())
+		due = l.broker.declared.due(l.everConnected.Load())
 	}
 	if len(due) > 0 {
 		c.usable = make(chan struct{})
@@ -165,7 +166,7 @@ func (l *link) adopt(n *node, d dialed) (*conn, error) {
 	return c, nil
 }
 
-// close ends the connection in good order, and by force when ctx ends.
+// close closes the connection gracefully, and closes its socket when ctx ends.
 func (l *link) close(ctx context.Context) {
 	c, ok := l.conns.current()
 	if !ok {
@@ -177,10 +178,10 @@ func (l *link) close(ctx context.Context) {
 	if !ok {
 		deadline = time.Now().Add(maxCloseAnswer)
 	}
-	_ = c.CloseDeadline(deadline) // closed whatever it says
+	_ = c.CloseDeadline(deadline) // the connection is closed even after an error
 }
 
-// conn is one open connection.
+// conn is one open connection. Its link replaces it after a loss.
 type conn struct {
 	*amqp.Connection
 	broker   *Broker
@@ -193,22 +194,22 @@ type conn struct {
 	channels channels
 	usable   chan struct{} // closed when the topology is redeclared; nil: there is none to redeclare
 
-	// blockade is set while the server takes no messages.
-	blockade atomic.Pointer[blockade]
+	// blocked is set while the server blocks publishing.
+	blocked atomic.Pointer[blockedPeriod]
 
 	done  chan struct{} // closed when the connection is gone
-	cause error         // why; nil after Close. Read after done is closed.
+	cause error         // nil after Close; read it after done is closed
 }
 
-// blockade is one time in which the server takes no messages.
-type blockade struct {
+// blockedPeriod lasts from a connection.blocked to the matching connection.unblocked.
+type blockedPeriod struct {
 	reason string
-	over   chan struct{} // closed when it takes them again, or the connection is gone
+	over   chan struct{} // closed when the period or the connection ends
 }
 
 func (c *conn) discard() { c.raw.Close() }
 
-func (c *conn) gone() bool {
+func (c *conn) unusable() bool {
 	select {
 	case <-c.done:
 		return true
@@ -217,8 +218,8 @@ func (c *conn) gone() bool {
 	}
 }
 
-// watch follows the connection until it is gone. The library must always find
-// its notifications received, or it stops reading.
+// watch receives the connection's notifications until it ends. amqp091-go stops reading from the
+// socket while a notification is not received.
 func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 	logger := c.broker.logger.With("connection", c.role, "node", c.addr)
 	for {
@@ -235,8 +236,8 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 				logger.Info("rabbit: publishing unblocked")
 			}
 		case err := <-closes:
-			// A write that is stuck in the socket holds what the library needs
-			// to close itself; closing the socket frees it.
+			// A write that is blocked on the socket holds a lock that amqp091-go needs to shut down.
+			// Closing the socket releases it.
 			c.raw.Close()
 			c.block(false, "")
 			if err != nil {
@@ -250,11 +251,11 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 }
 
 func (c *conn) block(active bool, reason string) {
-	old := c.blockade.Load()
+	old := c.blocked.Load()
 	if !active {
-		c.blockade.Store(nil)
+		c.blocked.Store(nil)
 	} else {
-		c.blockade.Store(&blockade{reason: reason, over: make(chan struct{})})
+		c.blocked.Store(&blockedPeriod{reason: reason, over: make(chan struct{})})
 	}
 	if old != nil {
 		close(old.over)

@@ -105,7 +105,7 @@ func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
 	require.NoError(t, err)
 	a.password("other")
 	c.raw.Close()
-	eventually(t, c.gone, "the connection is lost")
+	eventually(t, c.unusable, "the connection is lost")
 	ctx, cancel := context.WithCancel(within(t))
 	defer cancel()
 	published := make(chan error, 1)
@@ -159,13 +159,13 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 				return false
 			}
 		}
-		return !c.(*consumer).over()
+		return !c.(*consumer).isClosed()
 	}, "a session beside sources that ask for one channel too many lives on")
 
 	// Whether the limit is still there is asked again and again, and costs nobody a channel.
 	eventually(t, func() bool {
 		_, err = open("two")
-		return assert.ErrorAs(t, err, &config) && b.channelLimit.Load().kept > 2*minLimitKept
+		return assert.ErrorAs(t, err, &config) && b.channelLimit.Load().ttl > 2*minLimitTTL
 	}, "it was asked twice")
 	a.userLimits(`{"max-channels":9}`)
 	var two settle.Consumer
@@ -173,7 +173,7 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 		two, err = open("two")
 		return err == nil
 	}, "there is room")
-	assert.False(t, c.(*consumer).over())
+	assert.False(t, c.(*consumer).isClosed())
 	require.NoError(t, two.Close(within(t)))
 	require.NoError(t, c.Close(within(t)))
 }
@@ -202,11 +202,11 @@ func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
 func TestALimitOfChannelsThatIsMetAgain(t *testing.T) {
 	t.Parallel()
 	b := new(Broker)
-	for _, kept := range []time.Duration{minLimitKept, 2 * minLimitKept, 4 * minLimitKept} {
-		b.limitMet(&channelLimit{of: new(conn), open: 1, kept: minLimitKept})
+	for _, kept := range []time.Duration{minLimitTTL, 2 * minLimitTTL, 4 * minLimitTTL} {
+		b.recordChannelLimit(&channelLimit{conn: new(conn), open: 1, ttl: minLimitTTL})
 		limit := *b.channelLimit.Load()
-		assert.Equal(t, kept, limit.kept)
-		limit.over = true
+		assert.Equal(t, kept, limit.ttl)
+		limit.lifted = true
 		b.channelLimit.Store(&limit)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// openGrace bounds the clean-up after an Open that failed.
-const openGrace = 2 * time.Second
+// shortTimeout bounds waits that should end quickly, such as the clean-up after a failed Open.
+const shortTimeout = 2 * time.Second
 
 // consumer is one session: a channel on which one queue is consumed. The runtime owns it from Open
 // to Close, and opens a new one after a loss. Delivery tags belong to the channel, so a delivery is
@@ -30,16 +30,16 @@ type consumer struct {
 	opened   time.Time
 	ordered  bool // the queue has a single active consumer, or may have; see keepsOrder
 
-	life    lifecycle
-	intake  intake
-	window  window
-	recv    receiveState
-	open    openDeliveries
-	acks    ackState
-	copies  copyState
-	snoozes snoozeState
-	early   early
-	beside  background
+	life       lifecycle
+	intake     intake
+	window     window
+	recv       receiveState
+	open       openDeliveries
+	acks       ackState
+	copies     copyState
+	snoozes    snoozeState
+	early      earlyReturns
+	background background
 
 	warnBadCount     sync.Once // for a count header that is not a number
 	warnNoDeadLetter sync.Once // for a dead letter without a dead-letter queue
@@ -62,21 +62,21 @@ type receiveState struct {
 func newConsumer(s *settings, ch *channel) *consumer {
 	_, usesWaitQueue := s.delay.(WaitQueue)
 	c := &consumer{
-		settings: s,
-		policy:   s.policy(ch.server),
-		traits:   s.traits(ch.server),
-		logger:   s.reg.Logger,
-		notify:   s.reg.Notify,
-		ch:       ch,
-		opened:   time.Now(),
-		ordered:  s.ordered(ch.server),
-		life:     newLifecycle(),
-		intake:   intake{turn: make(chan struct{}, 1)},
-		recv:     receiveState{typeUnknown: s.unsure()},
-		acks:     ackState{each: s.ackEach, turn: make(chan struct{}, 1)},
-		copies:   copyState{publisher: s.publisher(), targets: newCopyTargets(s), usesWaitQueue: usesWaitQueue},
-		snoozes:  snoozeState{retained: make(chan struct{}, 1)},
-		beside:   newBackground(s.broker),
+		settings:   s,
+		policy:     s.policy(ch.server),
+		traits:     s.traits(ch.server),
+		logger:     s.reg.Logger,
+		notify:     s.reg.Notify,
+		ch:         ch,
+		opened:     time.Now(),
+		ordered:    s.ordered(ch.server),
+		life:       newLifecycle(),
+		intake:     intake{turn: make(chan struct{}, 1)},
+		recv:       receiveState{typeUnknown: s.typeUnknown()},
+		acks:       ackState{each: s.ackEach, turn: make(chan struct{}, 1)},
+		copies:     copyState{publisher: s.publisher(), targets: newCopyTargets(s), usesWaitQueue: usesWaitQueue},
+		snoozes:    snoozeState{retained: make(chan struct{}, 1)},
+		background: newBackground(s.broker),
 	}
 	c.window.init(s, ch.server)
 	c.traits.UntilClose = c.ordered
@@ -97,7 +97,7 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 	c.recv.mu.Lock()
 	defer c.recv.mu.Unlock()
 	c.recv.started = true
-	for n == 0 && err == nil && len(buf) > 0 { // what came too early is not handed on
+	for n == 0 && err == nil && len(buf) > 0 { // early returns are filtered out, so a read may yield nothing
 		if c.stopped() {
 			return 0, errStopped
 		}
@@ -108,77 +108,78 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 
 func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
 	c.recv.batch = c.recv.batch[:0]
-	from := c.intake.now.Load()
+	from := c.intake.current.Load()
 	for len(c.recv.batch) < len(buf) {
 		if c.recv.spare == nil {
 			c.recv.spare = new(delivery)
 		}
 		open := false
 		if len(c.recv.batch) == 0 {
-			narrow := c.window.narrow(c.intake.last.Load())
+			stalled := c.window.startStall(c.intake.newest.Load())
 			select {
 			case c.recv.spare.native, open = <-from.deliveries:
 			case <-c.life.stopping:
 			case <-c.snoozes.retained:
 				return c.redeliverSnoozed(buf), nil
-			case <-narrow:
+			case <-stalled:
 				c.widen()
 				continue
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}
-			if narrow != nil {
-				c.window.went()
+			if stalled != nil {
+				c.window.endStall()
 			}
 		} else {
 			select {
 			case c.recv.spare.native, open = <-from.deliveries:
 			default:
-				return c.give(ctx, buf)
+				return c.fillChecked(ctx, buf)
 			}
 		}
 		if !open {
-			if next := c.follow(from); next != nil {
+			if next := c.nextConsumer(from); next != nil {
 				from = next
 				continue
 			}
-			return c.hand(buf), c.ended()
+			return c.fill(buf), c.receiveError()
 		}
 		c.recv.spare.from = from
 		c.recv.batch = append(c.recv.batch, c.recv.spare)
 		c.recv.spare = nil
 	}
-	return c.give(ctx, buf)
+	return c.fillChecked(ctx, buf)
 }
 
-// give fills buf with what was received, unless it shows that nothing of this queue can be settled.
-func (c *consumer) give(ctx context.Context, buf []*settle.Delivery) (int, error) {
+// fillChecked is fill, but fails if the queue turns out to be a stream.
+func (c *consumer) fillChecked(ctx context.Context, buf []*settle.Delivery) (int, error) {
 	if c.recv.typeUnknown && !c.recv.notStream {
 		if _, looks := c.recv.batch[0].native.Headers["x-stream-offset"]; looks {
-			if err := c.shownStream(ctx); err != nil {
+			if err := c.rejectStream(ctx); err != nil {
 				return 0, err
 			}
 		}
 	}
-	return c.hand(buf), nil
+	return c.fill(buf), nil
 }
 
-// hand fills buf with what was received.
-func (c *consumer) hand(buf []*settle.Delivery) int {
+// fill records the received batch as open deliveries and writes them to buf. It leaves out messages
+// whose delay is not over.
+func (c *consumer) fill(buf []*settle.Delivery) int {
 	now := time.Since(c.opened)
 	for _, d := range c.recv.batch {
 		d.received = now
 		c.accept(d)
 	}
 	c.open.add(c.recv.batch)
-	c.window.takes()
-	if c.intake.wanted.Load() > 0 { // before any of these is settled
-		c.renew(c.beside.ctx)
+	c.window.noteDelivery()
+	if c.intake.nextPrefetch.Load() > 0 { // now, before a settlement frees a slot
+		c.replaceConsumer(c.background.ctx)
 	}
 	n := 0
 	for _, d := range c.recv.batch {
-		if c.policy.delay != nil && remaining(&d.native) > 0 {
-			c.sendBack(d)
+		if c.policy.delay != nil && remainingDelay(&d.native) > 0 {
+			c.deferEarly(d)
 			continue
 		}
 		buf[n] = &d.Delivery
@@ -188,35 +189,35 @@ func (c *consumer) hand(buf []*settle.Delivery) int {
 	return n
 }
 
-// accept takes note of a delivery that was read from its stream.
+// accept decodes a received delivery and counts it against its consumer's prefetch.
 func (c *consumer) accept(d *delivery) {
-	c.returnUnseen(d.native.DeliveryTag)
+	c.requeueSkipped(d.native.DeliveryTag)
 	if c.recv.typeUnknown && d.native.Redelivered {
-		c.shown(&d.native)
+		c.inferQueueType(&d.native)
 	}
-	c.read(d)
-	d.from.open.Add(1)
+	c.decode(d)
+	d.from.unsettled.Add(1)
 }
 
-// returnUnseen gives back what the server has sent between the last delivery and that with the tag, and nobody has seen: the client library drops what comes
-// for a consumer that has ended. An ack with multiple would settle it.
-func (c *consumer) returnUnseen(tag uint64) {
+// requeueSkipped nacks the tags between the previous delivery and tag. amqp091-go drops deliveries
+// for a cancelled consumer, and a later multiple ack would settle them unhandled.
+func (c *consumer) requeueSkipped(tag uint64) {
 	for unseen := c.recv.lastTag + 1; c.recv.lastTag > 0 && unseen < tag; unseen++ {
-		_ = c.ch.Nack(unseen, false, true) // if it fails the channel has ended, and all that is unsettled goes back
+		_ = c.ch.Nack(unseen, false, true) // on failure the channel is closed, which requeues it too
 	}
 	c.recv.lastTag = tag
 }
 
-// read fills in what the runtime and the handler see of a delivery.
-func (c *consumer) read(d *delivery) {
+// decode fills in the settle.Delivery that the runtime and the handler see.
+func (c *consumer) decode(d *delivery) {
 	native := &d.native
 	d.owner = c
-	var odd any
-	d.counts, odd = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
-	if odd != nil {
+	var invalid any
+	d.counts, invalid = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
+	if invalid != nil {
 		c.warnBadCount.Do(func() {
 			c.logger.Warn("rabbit: ignoring an attempt count that is not a whole number",
-				"header", c.policy.countHeader, "type", fmt.Sprintf("%T", odd), "id", native.MessageId)
+				"header", c.policy.countHeader, "type", fmt.Sprintf("%T", invalid), "id", native.MessageId)
 		})
 	}
 	d.ID = native.MessageId
@@ -232,12 +233,12 @@ func (c *consumer) read(d *delivery) {
 	d.Native = d
 }
 
-// ended says why there are no more deliveries.
-func (c *consumer) ended() error {
+// receiveError returns the reason why the deliveries have ended.
+func (c *consumer) receiveError() error {
 	if c.stopped() {
 		return errStopped
 	}
-	timer := time.NewTimer(openGrace)
+	timer := time.NewTimer(shortTimeout)
 	defer timer.Stop()
 	select {
 	case <-c.life.lost:

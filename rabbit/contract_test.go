@@ -200,7 +200,7 @@ func (s *server) remove(names ...string) {
 // declare declares the profile's queue as its source does, so that something
 // can be published before a consumer is open.
 func (s *server) declare(p profile, b *Broker, name string, spec settletest.Spec) error {
-	o := settings{broker: b, queue: name, quorum: p.quorum, declare: true, with: p.settings(), delay: p.delay, pace: p.pace, reg: settle.Registration{MaxAttempts: spec.MaxAttempts, Prefetch: 1}}
+	o := settings{broker: b, queue: name, quorum: p.quorum, declare: true, queueSettings: p.settings(), delay: p.delay, delayedRetry: p.pace, reg: settle.Registration{MaxAttempts: spec.MaxAttempts, Prefetch: 1}}
 	if spec.DeadLetter {
 		o.reg.DeadLetter = name + ".dead"
 	}

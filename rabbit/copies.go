@@ -10,24 +10,22 @@ import (
 	"github.com/settlemq/settle/internal/reason"
 )
 
-// This file makes the copy of a message that a retry, a wait or a dead letter
-// publishes before the original is acknowledged.
+// This file builds copies. AMQP cannot modify or delay a queued message, so a counted retry, a delay
+// or a dead letter is published as a new message, the copy, before the original is acked.
 
-// Headers that a copy carries beside the message's own and those of settle.HeaderDead..., so that
-// the consumer or the person who finds it knows where it came from.
+// Headers that record where a copy came from. Dead letters also have the settle.HeaderDead headers.
 const (
-	originExchangeHeader = "x-settle-exchange"    // what the message was first published to
-	originKeyHeader      = "x-settle-routing-key" // and under which key
+	originExchangeHeader = "x-settle-exchange"    // the exchange of the first publish
+	originKeyHeader      = "x-settle-routing-key" // the routing key of the first publish
 	countQueueHeader     = "x-settle-queue"       // the queue that the count is for
 )
 
-// delayHeader is how the delayed-message exchange is told the delay; it
-// leaves the header on the message.
+// delayHeader sets the delay on a delayed-message exchange, which leaves it on the message.
 const delayHeader = "x-delay"
 
-// stale reports whether a header belongs to the message's past: to deliveries
-// and deaths that the server recorded, or to routing that was done. A copy with
-// it would be counted, routed or taken for a cycle on account of its original.
+// stale reports whether a header describes earlier deliveries, dead-lettering or routing. A copy
+// must not inherit it, or the copy would be counted, routed or dropped as a cycle because of its
+// original.
 func stale(header string) bool {
 	switch header {
 	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, movedHeader, settle.HeaderSnoozes:
@@ -40,11 +38,11 @@ func recordsDeath(header string) bool {
 	return header == deathHeader || strings.HasPrefix(header, "x-first-death-") || strings.HasPrefix(header, "x-last-death-")
 }
 
-// clean returns the publishing that carries d on: its body, and all properties
-// and headers that are the message's own, in their AMQP types. The user ID goes, as the
-// server refuses another's; so does the expiration.
-func clean(d *amqp.Delivery, room int) amqp.Publishing {
-	headers := make(amqp.Table, len(d.Headers)+room)
+// baseCopy returns a publishing with d's body, properties and headers. extra is how many headers the
+// caller will add. It omits stale headers, the expiration, and the user ID, which the server accepts
+// only from that user.
+func baseCopy(d *amqp.Delivery, extra int) amqp.Publishing {
+	headers := make(amqp.Table, len(d.Headers)+extra)
 	for name, v := range d.Headers {
 		if !stale(name) {
 			headers[name] = v
@@ -72,9 +70,9 @@ type copyMaker struct {
 	countHeader string
 }
 
-// again is the copy that is the message's next attempt on the same queue.
-func (m *copyMaker) again(d *amqp.Delivery, attempt int) amqp.Publishing {
-	p := clean(d, 6)
+// retry returns the copy for the message's next attempt on the same queue.
+func (m *copyMaker) retry(d *amqp.Delivery, attempt int) amqp.Publishing {
+	p := baseCopy(d, 6)
 	p.Headers[m.countHeader] = int64(attempt)
 	p.Headers[countQueueHeader] = m.queue
 	m.keepOrigin(d, p.Headers)
@@ -87,7 +85,7 @@ func (m *copyMaker) again(d *amqp.Delivery, attempt int) amqp.Publishing {
 // released is the copy that replaces a message no handler has started. Unlike a retry it keeps the
 // expiration, the end of a delay and the record of earlier dead-lettering.
 func (m *copyMaker) released(d *amqp.Delivery, attempts int) amqp.Publishing {
-	p := m.again(d, attempts)
+	p := m.retry(d, attempts)
 	p.Expiration = d.Expiration
 	for name, v := range d.Headers {
 		if name == dueHeader || recordsDeath(name) {
@@ -97,10 +95,10 @@ func (m *copyMaker) released(d *amqp.Delivery, attempts int) amqp.Publishing {
 	return p
 }
 
-// dead is the copy for the dead-letter queue. It carries no count: whoever
-// consumes that queue begins at the first attempt.
+// dead returns the copy for the dead-letter queue. It has no count, so a consumer of that queue
+// starts at the first attempt.
 func (m *copyMaker) dead(d *amqp.Delivery, attempt int, cause error) amqp.Publishing {
-	p := clean(d, 7)
+	p := baseCopy(d, 7)
 	delete(p.Headers, m.countHeader)
 	delete(p.Headers, countQueueHeader)
 	delete(p.Headers, settle.HeaderDeadCause)
@@ -115,23 +113,22 @@ func (m *copyMaker) dead(d *amqp.Delivery, attempt int, cause error) amqp.Publis
 	return p
 }
 
-// keepOrigin notes exchange and routing key, which a copy by the default
-// exchange does not have any more. The first copy's note stays.
+// keepOrigin records the exchange and routing key, which a copy loses by going through the default
+// exchange. It keeps the values that an earlier copy recorded.
 func (m *copyMaker) keepOrigin(d *amqp.Delivery, headers amqp.Table) {
-	if m.cameBack(d) {
+	if m.sentDirectly(d) {
 		return
 	}
 	headers[originExchangeHeader] = d.Exchange
 	headers[originKeyHeader] = d.RoutingKey
 }
 
-// cameBack reports whether d was published to this very queue, as copies are.
-func (m *copyMaker) cameBack(d *amqp.Delivery) bool {
+// sentDirectly reports whether d was published directly to this queue, as copies are.
+func (m *copyMaker) sentDirectly(d *amqp.Delivery) bool {
 	return d.RoutingKey == m.queue && (d.Exchange == "" || d.Exchange == delayExchange(m.queue))
 }
 
-// key is the key that the message was published with, by our publisher, else
-// the routing key that it was first published under.
+// key returns the Message.Key that d was published with, or else its original routing key.
 func (m *copyMaker) key(d *amqp.Delivery) string {
 	if len(d.Headers) == 0 {
 		return d.RoutingKey
@@ -139,14 +136,14 @@ func (m *copyMaker) key(d *amqp.Delivery) string {
 	if key, ok := d.Headers[keyHeader].(string); ok {
 		return key
 	}
-	if origin, ok := d.Headers[originKeyHeader].(string); ok && m.cameBack(d) {
+	if origin, ok := d.Headers[originKeyHeader].(string); ok && m.sentDirectly(d) {
 		return origin
 	}
 	return d.RoutingKey
 }
 
-// milliseconds is the delay that the server is told for d: never less than d,
-// also if its clock drops fractions.
+// milliseconds returns the delay to request for d. The extra millisecond covers the truncation of
+// the server's clock.
 func milliseconds(d time.Duration) int64 { return ceilMilliseconds(d) + 1 }
 
 func ceilMilliseconds(d time.Duration) int64 {

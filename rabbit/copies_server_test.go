@@ -337,7 +337,7 @@ func TestDelayedExchange(t *testing.T) {
 		var due time.Time
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: DelayedExchange{}}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			assert.False(t, time.Now().Before(due), "it is early")
-			due = time.Now().Add(1500*time.Millisecond - earlier)
+			due = time.Now().Add(1500*time.Millisecond - clockSkew)
 			if seen.next(d) < 3 {
 				return settle.RetryAfter(1500*time.Millisecond, errFault)
 			}

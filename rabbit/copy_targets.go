@@ -11,32 +11,32 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// copyTargets declares, while a session runs, the queues that copies go to and
-// that are not there: the wait queue of a delay that comes up for the first time, and one
-// that somebody deleted. It needs DeclareTopology; without it the copy fails
-// until somebody declares the queue.
+// copyTargets declares missing destinations of copies during one session: the wait queue of a new
+// delay, or a queue that was deleted. Without DeclareTopology it declares nothing, and the copy
+// fails until the queue exists.
 type copyTargets struct {
 	settings *settings
 
-	mu   sync.Mutex // guards what follows
-	gone map[string]bool
-	made map[string]bool
+	mu       sync.Mutex // guards the maps
+	missing  map[string]bool
+	declared map[string]bool
 }
 
 func newCopyTargets(s *settings) *copyTargets {
-	return &copyTargets{settings: s, gone: make(map[string]bool), made: make(map[string]bool)}
+	return &copyTargets{settings: s, missing: make(map[string]bool), declared: make(map[string]bool)}
 }
 
-// forget says that a queue was not there.
-func (f *copyTargets) forget(name string) {
+// markMissing records that a queue does not exist.
+func (f *copyTargets) markMissing(name string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.gone[name] = true
-	delete(f.made, name)
+	f.missing[name] = true
+	delete(f.declared, name)
 }
 
-// ready declares the queue that the copy for v goes to if it may not be there. It returns a *settle.RefusedError if the server refuses that.
-func (f *copyTargets) ready(ctx context.Context, name string, v settle.Verdict) error {
+// ensure declares the destination of the copy for v if it may be missing. It returns a
+// *settle.RefusedError if the server rejects the declaration.
+func (f *copyTargets) ensure(ctx context.Context, name string, v settle.Verdict) error {
 	s := f.settings
 	if !s.declare || name == s.queue {
 		return nil
@@ -44,38 +44,38 @@ func (f *copyTargets) ready(ctx context.Context, name string, v settle.Verdict) 
 	w, waits := s.delay.(WaitQueue)
 	waits = waits && (v.Action == settle.ActionRetry || v.Action == settle.ActionSnooze)
 	f.mu.Lock()
-	there := f.made[name] || !f.gone[name] && !(waits && w.PerDelay)
+	there := f.declared[name] || !f.missing[name] && !(waits && w.PerDelay)
 	f.mu.Unlock()
 	if there {
 		return nil
 	}
-	at := s.declarer() // has a channel of its own: the session's may be busy with its end
+	at := s.declarer() // uses its own channel, because the session's may be busy stopping
 	defer at.close()
 	var err error
 	if waits {
-		err = at.queue(ctx, w.waiting(s.queue, v.Delay))
+		err = at.queue(ctx, w.waitQueue(s.queue, v.Delay))
 	} else {
-		err = s.haveDeadLetter(ctx, at)
+		err = s.ensureDeadLetter(ctx, at)
 	}
 	if err != nil {
 		return undeclared(name, err)
 	}
 	f.mu.Lock()
-	f.made[name] = true
-	delete(f.gone, name)
+	f.declared[name] = true
+	delete(f.missing, name)
 	f.mu.Unlock()
 	return nil
 }
 
-// deadLetter checks that the dead-letter queue is there, and declares it if it
-// is not.
+// deadLetter checks that the dead-letter queue exists, and declares it with DeclareTopology.
 func (f *copyTargets) deadLetter(ctx context.Context) error {
 	at := f.settings.declarer()
 	defer at.close()
-	return undeclared(f.settings.reg.DeadLetter, f.settings.haveDeadLetter(ctx, at))
+	return undeclared(f.settings.reg.DeadLetter, f.settings.ensureDeadLetter(ctx, at))
 }
 
-// undeclared makes of a refusal to declare a queue one that concerns what should go there, and nothing else.
+// undeclared turns a rejected declaration into a RefusedError. That affects only the messages for
+// this queue, whereas a ConfigError would end the session.
 func undeclared(name string, err error) error {
 	var config *settle.ConfigError
 	if !errors.As(err, &config) || config.MayPass && !isCode(err, amqp.PreconditionFailed) || errors.Is(err, errClosed) {

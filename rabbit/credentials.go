@@ -68,7 +68,7 @@ func (c *conn) refreshToken(ctx context.Context, n *node, login Credentials) {
 		wait := max(time.Until(login.Expires)/2, minRefreshPause)
 		if time.Now().After(login.Expires) {
 			late++
-			wait = pause(late)
+			wait = retryDelay(late)
 		}
 		if !ctxtime.Sleep(ctx, wait) {
 			return
@@ -97,7 +97,7 @@ func (c *conn) refreshToken(ctx context.Context, n *node, login Credentials) {
 		}
 		if err == nil {
 			login = next
-		} else if c.broker.ctx.Err() == nil && warnings.Allow(maxSilence) {
+		} else if c.broker.ctx.Err() == nil && warnings.Allow(warnInterval) {
 			logger.Warn("rabbit: token refresh failed", "error", err, "expires", login.Expires,
 				"hint", "make Config.Credentials return a valid token before the current one expires")
 		}

@@ -17,8 +17,8 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// This file reads dead letters: those that this library made, those that the server moved, and those of other programs. How they
-// are looked at and sent back stands in dead_walk.go.
+// This file decodes dead letters, whether settle, the server or another program made them.
+// dead_walk.go lists them, and dead_copy.go redrives them.
 
 // DeadLetters returns the dead-letter queue with the given name, for use with package deadletter.
 // It reads messages that were dead-lettered by this package, by the server or by other programs.
@@ -36,20 +36,20 @@ func (q *QuorumQueue) DeadLetters(name string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: q.Broker, queue: name, consumed: q.Queue, countHeader: cmp.Or(q.CountHeader, CountHeader)}, name)
 }
 
-// deadLetters are those of one queue.
+// deadLetters implements deadletter.Queue for one queue. It keeps no state between calls.
 type deadLetters struct {
 	broker      *Broker
 	queue       string
-	consumed    string // the queue of the source that asked; empty: none
+	consumed    string // the queue of the source that created it, if any
 	countHeader string
 }
 
 // Name implements [deadletter.Queue].
 func (q *deadLetters) Name() string { return queueName(q.queue) }
 
-// read returns what d says as a dead letter, without its ID, and the publishing that carries it back.
+// read returns d as a dead letter without an ID, and the publishing that would redrive it.
 func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishing) {
-	back := clean(d, 3)
+	back := baseCopy(d, 3)
 	delete(back.Headers, settle.HeaderExpires)
 	delete(back.Headers, q.countHeader)
 	delete(back.Headers, countQueueHeader)
@@ -107,7 +107,7 @@ func applyDeath(l *deadletter.Letter, last Death) {
 }
 
 // movedHeader is on a dead letter that a listing has moved to the end of its queue. Its value is the
-// letter's first identity, moveMark and the number of moves.
+// original identity, moveMark and the number of moves.
 const movedHeader, moveMark = "x-settle-moved", "."
 
 // moves returns the two parts of movedHeader, or zero values.
@@ -117,10 +117,11 @@ func moves(d *amqp.Delivery) (first string, n int) {
 	return first, n
 }
 
-// anew returns the copy that takes the place of a letter which the server has handed out too often. l and back are what read returned for it.
-func anew(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Publishing {
-	p := clean(d, 6)
-	maps.Copy(p.Headers, back.Headers) // with where it was first published, which x-death may have said alone
+// replacement returns the copy that replaces a dead letter close to its queue's delivery limit. l
+// and back are the results of read.
+func replacement(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Publishing {
+	p := baseCopy(d, 6)
+	maps.Copy(p.Headers, back.Headers) // includes the origin, which may have been only in x-death
 	delete(p.Headers, settle.HeaderExpires)
 	_, n := moves(d)
 	p.Headers[movedHeader] = identity(d) + moveMark + strconv.Itoa(n+1)
@@ -137,8 +138,8 @@ func anew(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Pub
 	return p
 }
 
-// identity names a dead letter by all that does not change while it lies there: the protocol has no name for it. Those that are
-// the same in everything have the same.
+// identity hashes the parts of a dead letter that do not change while it is queued, because AMQP has
+// no ID for a queued message. Identical dead letters have the same identity.
 func identity(d *amqp.Delivery) string {
 	if first, n := moves(d); n > 0 {
 		return first

@@ -18,65 +18,68 @@ import (
 
 const (
 	batchCopies = 64 // copies that are published together
-	maxBatches  = 4  // that are published at once: what is killed then may arrive twice
+	maxBatches  = 4  // concurrent batches; a crash may duplicate their messages
 	batchWait   = time.Millisecond
-	copyTries   = 4                      // of a copy that nobody refuses, and that does not arrive
-	copyPause   = 250 * time.Millisecond // before the second; each further one is that much longer
+	copyTries   = 4                      // retries of a copy that fails without being rejected
+	copyPause   = 250 * time.Millisecond // before the first retry; it grows linearly
 )
 
-// copied is a letter on its way.
-type copied struct {
-	letter *deadletter.Letter // nil: it stays, and nobody asked for the copy
-	of     *amqp.Delivery
-	to     string
-	msg    amqp.Publishing
-	tries  int
-	err    error // of the last try
+// deadCopy is the copy of a dead letter, from its creation until it is confirmed or has failed.
+type deadCopy struct {
+	letter   *deadletter.Letter // nil for a replacement, which the caller did not request
+	original *amqp.Delivery
+	to       string
+	msg      amqp.Publishing
+	tries    int
+	err      error // of the last try
 }
 
-// stays sees to it that a letter is still there after the walk: it goes back with the others or, if the server would drop it then, a copy takes its place.
+// keep ensures that a dead letter is still in the queue after the walk. Usually it is held and
+// requeued. If the server might drop it at the requeue, a copy replaces it.
 //
-// A copy goes to the end of the queue, so paging would skip or repeat letters. All letters after it
-// are therefore moved too. They include every letter that was listed before, and so every cursor.
-func (w *walk) stays(ctx context.Context, d *amqp.Delivery) {
-	if w.moving = w.moving || w.worn(ctx, d); !w.moving {
-		w.kept++
+// A copy goes to the end of the queue, so paging would skip or repeat dead letters. All later ones
+// are therefore moved too. They include every dead letter that was listed before, and so every
+// cursor.
+func (w *walk) keep(ctx context.Context, d *amqp.Delivery) {
+	if w.moving = w.moving || w.nearLimit(ctx, d); !w.moving {
+		w.held++
 		return
 	}
 	l, back := w.read(d)
-	w.copy(ctx, &copied{of: d, to: w.queue, msg: anew(d, l, back)})
+	w.addCopy(ctx, &deadCopy{original: d, to: w.queue, msg: replacement(d, l, back)})
 }
 
-// worn reports whether the server would soon drop a letter for being given back: a quorum queue that somebody declared with a
-// delivery limit, or without a word about it, gives up what was looked at as it does what failed. Before 4.3 each look counts, later each that breaks off.
-// From 4.3 on a letter can also come with a count past the limit, from the quorum queue that it died in: the first return drops it.
-func (w *walk) worn(ctx context.Context, d *amqp.Delivery) bool {
+// nearLimit reports whether requeuing d could soon exceed the delivery limit of a quorum queue,
+// either a declared limit or the server's default. Before 4.3 every walk counts toward it, and from
+// 4.3 on every interrupted walk. From 4.3 on a dead letter may also arrive with a count past the
+// limit from its source queue, and the first requeue would drop it.
+func (w *walk) nearLimit(ctx context.Context, d *amqp.Delivery) bool {
 	spent, _ := count(d.Headers[deliveryCountHeader])
 	if spent == 0 || !d.Redelivered {
 		return false
 	}
 	if w.limit == 0 {
 		w.limit = -1
-		ctx, cancel := w.unhurried(ctx)
+		ctx, cancel := w.requestContext(ctx)
 		defer cancel()
-		at := w.broker.declarer(w.broker.consuming) // on our own, the answers would come behind the letters
+		at := w.broker.declarer(w.broker.consuming) // on the walk's connection, replies would wait behind messages
 		defer at.close()
-		f, err := at.ask(ctx, w.queue)
+		f, err := at.probeQueue(ctx, w.queue)
 		switch {
 		case err != nil:
-			w.limit = 1 // a copy too many loses nothing
+			w.limit = 1 // an unnecessary copy loses nothing
 		case f.kind != "" && f.kind != Quorum.String():
-		case w.ch.server.atLeast(4, 0) && (!f.limited || f.limit == noLimit):
-			w.limit = serversLimit
-		case f.limited && f.limit >= 0:
+		case w.ch.server.atLeast(4, 0) && (!f.limitKnown || f.limit == noLimit):
+			w.limit = defaultDeliveryLimit
+		case f.limitKnown && f.limit >= 0:
 			w.limit = max(f.limit, 1)
 		}
 	}
 	return w.limit > 0 && spent >= w.limit-1
 }
 
-// copy has a copy published with the next batch.
-func (w *walk) copy(ctx context.Context, c *copied) {
+// addCopy adds a copy to the next batch.
+func (w *walk) addCopy(ctx context.Context, c *deadCopy) {
 	w.batch = append(w.batch, c)
 	w.copying += len(c.msg.Body)
 	if len(w.batch) >= batchCopies {
@@ -84,7 +87,8 @@ func (w *walk) copy(ctx context.Context, c *copied) {
 	}
 }
 
-// publish sends the copies that are ready, beside everything else. The end of ctx does not stop them: a letter may depend on its copy.
+// publish sends the current batch in the background. The end of ctx does not stop it, because a dead
+// letter may depend on its copy.
 func (w *walk) publish(ctx context.Context) {
 	if len(w.batch) == 0 {
 		return
@@ -94,15 +98,15 @@ func (w *walk) publish(ctx context.Context) {
 	out := make([]outgoing, len(batch))
 	for i, c := range batch {
 		out[i] = outgoing{key: c.to, mandatory: true, msg: c.msg}
-		out[i].msg.Headers = maps.Clone(c.msg.Headers) // a write that was given up may still be under way
+		out[i].msg.Headers = maps.Clone(c.msg.Headers) // an abandoned write may still read the old map
 		tries = max(tries, c.tries)
 	}
-	w.under++
-	go func() { // which settle waits for
+	w.inFlight++
+	go func() { // finish waits for its result
 		time.Sleep(time.Duration(tries) * copyPause)
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), copyTimeout)
 		defer cancel()
-		errs := w.copies.publish(ctx, out, copies)
+		errs := w.copies.publish(ctx, out, fromSource)
 		for i, c := range batch {
 			c.err = nil
 			if errs != nil {
@@ -113,20 +117,20 @@ func (w *walk) publish(ctx context.Context) {
 	}()
 }
 
-// settle takes letters out whose copies are safe. The others stay.
-func (w *walk) settle(ctx context.Context, batch []*copied) {
-	w.under--
+// settle acks the dead letters whose copies are confirmed. It retries or keeps the others.
+func (w *walk) settle(ctx context.Context, batch []*deadCopy) {
+	w.inFlight--
 	for _, c := range batch {
 		w.copying -= len(c.msg.Body)
 		err, ends := c.err, true
 		var config *settle.ConfigError
 		switch {
 		case err == nil:
-			w.gone(c.letter, c.of.DeliveryTag)
+			w.remove(c.letter, c.original.DeliveryTag)
 			continue
 		case errors.As(err, &config):
 		case settle.IsPermanent(err), errors.Is(err, errNack), errors.Is(err, settle.ErrUnroutable):
-			err, ends = plain(err), false
+			err, ends = unclassified(err), false
 		case c.tries < copyTries && (w.err == nil || c.letter == nil && !w.ch.IsClosed()):
 			c.tries++
 			w.copying += len(c.msg.Body)
@@ -136,7 +140,7 @@ func (w *walk) settle(ctx context.Context, batch []*copied) {
 			err = copyError(err)
 		}
 		if c.letter == nil {
-			w.kept++
+			w.held++
 			w.fail(fmt.Errorf("cannot replace a dead letter that is at its queue's delivery limit, so the server may drop it: %w", err))
 			continue
 		}
@@ -144,16 +148,16 @@ func (w *walk) settle(ctx context.Context, batch []*copied) {
 			w.fail(err)
 		}
 		w.query.Tell(c.letter, err)
-		w.stays(ctx, c.of)
+		w.keep(ctx, c.original)
 	}
 }
 
-// saturated reports whether copies have to be confirmed before another letter is taken.
-func (w *walk) saturated() bool { return w.under >= maxBatches || w.copying >= windowBytes }
+// saturated reports whether copies must be confirmed before the walk takes another message.
+func (w *walk) saturated() bool { return w.inFlight >= maxBatches || w.copying >= windowBytes }
 
-// finish waits until no copy is under way.
+// finish publishes the remaining copies and waits for all results.
 func (w *walk) finish(ctx context.Context) {
-	for w.under > 0 || len(w.batch) > 0 {
+	for w.inFlight > 0 || len(w.batch) > 0 {
 		w.publish(ctx)
 		w.settle(ctx, <-w.results)
 	}

@@ -28,7 +28,7 @@ func TestDeadLetters_LiveQueueIsNotDeleted(t *testing.T) {
 		}
 		isLive((&ClassicQueue{Broker: b, Queue: queue}).DeadLetters(queue), "the source consumes it")
 
-		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{*WaitQueue{}.waiting(queue, 0)}}))
+		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{*WaitQueue{}.waitQueue(queue, 0)}}))
 		isLive(b.DeadLetters(queue), "wait queue")
 		isLive(b.DeadLetters(queue+".retry"), "delayed messages")
 

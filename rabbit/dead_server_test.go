@@ -389,7 +389,7 @@ func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
 			}()
 			eventually(t, func() bool { return ready(t, ch, dead) == n+1 }, "the server has given them up")
 			spent, _ := count(drain(t, ch, dead, 1)[0].Headers[deliveryCountHeader])
-			require.Greater(t, spent, serversLimit, "they bring their count along")
+			require.Greater(t, spent, defaultDeliveryLimit, "they bring their count along")
 
 			letters := b.DeadLetters(dead)
 			look(t, letters)

@@ -89,7 +89,7 @@ func TestAWalkIsNotHurried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &walk{deadLetters: &deadLetters{broker: &Broker{ctx: t.Context()}}}
 		ctx, leave := context.WithCancel(t.Context())
-		asking, cancel := w.unhurried(ctx)
+		asking, cancel := w.requestContext(ctx)
 		defer cancel()
 		time.Sleep(time.Hour)
 		assert.NoError(t, asking.Err())
@@ -109,7 +109,7 @@ func TestACopyInThePlaceOfADeadLetter(t *testing.T) {
 		"queue": "orders", "reason": "delivery_limit", "exchange": "shop", "routing-keys": []any{"eu.new"}, "time": time.Unix(7, 0),
 	}}}}
 	l, back := q.read(&d)
-	p := anew(&d, l, back)
+	p := replacement(&d, l, back)
 	assert.NotContains(t, p.Headers, deathHeader)
 	assert.NotContains(t, p.Headers, deliveryCountHeader)
 	again, back := q.read(&amqp.Delivery{Headers: p.Headers})

@@ -16,57 +16,59 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 )
 
-// This file walks over the dead letters of a queue, by a consumer on a connection of its own. The protocol shows a message only to who takes
-// it. So what is to stay stays unacknowledged, without its body, until the end, and then goes back to its place:
-// given back at once it would be the next to be shown.
+// This file walks a dead-letter queue with a consumer on a separate connection. AMQP cannot show a
+// message without delivering it. A dead letter that is to stay is therefore held unacked, without
+// its body, and requeued when the walk ends. If it were requeued immediately, it would be the next
+// delivery.
 
 const (
-	firstWindow = 16                     // letters that the server may hand out ahead at first
-	maxWindow   = 10_000                 // and later, if they are small
-	windowBytes = 32 << 20               // what their bodies may take
-	letterIdle  = 200 * time.Millisecond // without a letter before the server is asked whether there is one
-	letterBack  = 100 * time.Microsecond // that the server may take for each letter that is given back
-	maxIdle     = 5 * time.Second        // how long the server may have letters and hand us none
-	countTime   = 250 * time.Millisecond // that the server gives a quorum queue to count its messages
-	maxBehind   = 40 * time.Second       // how long an answer may take behind windowBytes, on a slow line
+	firstWindow = 16                     // the initial prefetch
+	maxWindow   = 10_000                 // the largest prefetch, for small messages
+	windowBytes = 32 << 20               // the memory budget for bodies
+	idleTime    = 200 * time.Millisecond // time without a delivery before the queue's length is checked
+	requeueTime = 100 * time.Microsecond // the time allowed for requeuing one message
+	maxIdle     = 5 * time.Second        // how long a queue with messages may deliver none
+	countTime   = 250 * time.Millisecond // the server's timeout for counting a quorum queue
+	maxBehind   = 40 * time.Second       // how long a reply may wait behind windowBytes on a slow link
 )
 
-// walk is one Walk.
+// walk is the state of one Walk call. Only the calling goroutine changes it. Requests and copies run
+// in the background, and report through pending and results.
 type walk struct {
 	*deadLetters
 	query  *deadletter.Query
 	visit  func(*deadletter.Letter) deadletter.Action
-	own    *link
+	link   *link
 	ch     *channel
 	ahead  *readAhead
 	copies *sender
-	limit  int // of the queue's deliveries; 0: not asked, negative: none
+	limit  int // the queue's delivery limit; 0 until probed, negative if none
 
 	hasConsumers bool // other than this walk, when it began
 
 	deliveries <-chan amqp.Delivery
 	pending    chan answer // receives the answer to the request in flight; nil: there is none
-	consumers  int         // begun so far
-	ending     bool        // the one that is on ends, and another follows
-	window     int         // the prefetch of the one that is on
-	kept       int         // how much of it is taken up by letters that stay
+	consumers  int         // started so far
+	cancelling bool        // the current consumer is being cancelled
+	window     int         // the prefetch of the current consumer
+	held       int         // dead letters held by the current consumer
 
-	stay    int  // letters that stay, of the consumers before
-	rest    bool // the last letter had been given back before, and others may have been
-	left    int  // letters that were there when it began and have not been looked at
-	shown   int
-	found   bool // the letter query.After
-	largest int  // body so far
-	alike   map[string]int
-	asked   map[string]string // the IDs in the filter, by their part before moveMark
-	moving  bool              // a letter was replaced by a copy, so every further one that stays is too
+	heldEarlier  int  // dead letters held by earlier consumers
+	moreRequeued bool // the latest message was requeued before, so the next may be too
+	left         int  // how many of the initial messages are still to be examined
+	shown        int
+	found        bool // query.After has been passed
+	largest      int  // the largest body so far
+	occurrences  map[string]int
+	filterIDs    map[string]string // the IDs in the filter, by their part before moveMark
+	moving       bool              // one was replaced by a copy, so all later ones are too; see keep
 
-	batch   []*copied // decided, and not yet published
-	under   int       // batches that are being published
-	copying int       // bytes of the bodies in batch and under
-	results chan []*copied
-	err     error // ends the walk
-	timer   *time.Timer
+	batch    []*deadCopy // not yet published
+	inFlight int         // batches being published
+	copying  int         // body bytes in batch and in flight
+	results  chan []*deadCopy
+	err      error // ends the walk
+	timer    *time.Timer
 }
 
 // answer is the result of a request that runs alongside the walk.
@@ -97,18 +99,18 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		return fmt.Errorf("%s: %w", q.Name(), err)
 	}
 	w := &walk{
-		deadLetters: q, query: &query, visit: visit, own: own, ch: ch, ahead: limitReadAhead(ch.conn), copies: newSender(q.broker, defaultWindow),
-		found: query.After == "", alike: make(map[string]int), results: make(chan []*copied), timer: time.NewTimer(letterIdle),
+		deadLetters: q, query: &query, visit: visit, link: own, ch: ch, ahead: limitReadAhead(ch.conn), copies: newSender(q.broker, defaultWindow),
+		found: query.After == "", occurrences: make(map[string]int), results: make(chan []*deadCopy), timer: time.NewTimer(idleTime),
 	}
-	w.asked = make(map[string]string)
+	w.filterIDs = make(map[string]string)
 	for _, id := range append([]string{query.ID}, query.IDs...) {
 		base, _, _ := strings.Cut(id, moveMark)
-		w.asked[base] = id
+		w.filterIDs[base] = id
 	}
 	defer w.timer.Stop()
 	defer w.ahead.waiting()
 	defer func() {
-		if p, ok := w.copies.pipes.current(); ok {
+		if p, ok := w.copies.channels.current(); ok {
 			p.discard()
 		}
 	}()
@@ -127,8 +129,9 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	return nil
 }
 
-// ready asks how many letters are there, beside those that others have in work. Of a quorum queue that does not answer it in time the server says that it
-// has none (measured on 4.3). So a none that took as long is asked for again; not for ever, as it may be the line that is slow.
+// ready returns the number of ready messages. The server reports zero for a quorum queue that does
+// not answer within countTime (measured on 4.3). A slow zero is therefore checked again, but only
+// until maxIdle, because the network may be the cause.
 func (w *walk) ready(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error) (int, error) {
 	for began := time.Now(); ; {
 		asked := time.Now()
@@ -142,95 +145,100 @@ func (w *walk) ready(ctx context.Context, do func(context.Context, func(*amqp.Ch
 	}
 }
 
-// unhurried returns a context for requests whose answers come behind all letters that the server has handed out. It outlives ctx by maxBehind.
-func (w *walk) unhurried(ctx context.Context) (context.Context, context.CancelFunc) {
+// requestContext returns a context for requests whose replies arrive behind all prefetched messages.
+// It outlives ctx by maxBehind.
+func (w *walk) requestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return ctxtime.Outlive(w.broker.ctx, ctx, maxBehind)
 }
 
-// do makes a request on the channel that has the letters. The end of ctx does not cut it short: that would end the channel, which costs each letter an attempt.
+// do makes a request on the walk's channel. The end of ctx does not abandon the request, because
+// that would close the channel and cost each held message an attempt.
 func (w *walk) do(ctx context.Context, request func(*amqp.Channel) error) error {
-	ctx, cancel := w.unhurried(ctx)
+	ctx, cancel := w.requestContext(ctx)
 	defer cancel()
 	return w.ch.do(ctx, request)
 }
 
-// ask makes a request in the background. Its answer arrives behind all prefetched letters, so the
-// walk has to keep taking those, or their bodies would pile up in memory. No other may be pending.
-func (w *walk) ask(request func() answer) {
+// startRequest makes a request in the background. Its reply arrives behind all prefetched messages,
+// so the walk has to keep taking those, or their bodies would pile up in memory. No other request
+// may be pending.
+func (w *walk) startRequest(request func() answer) {
 	pending := make(chan answer, 1)
 	w.pending = pending
 	go func() { pending <- request() }()
 }
 
-// answered takes the answer to the pending request.
-func (w *walk) answered(a answer) {
+// finishRequest records the result of the pending request.
+func (w *walk) finishRequest(a answer) {
 	w.pending = nil
 	w.fail(a.err)
 }
 
-// cancel ends the current consumer. Its deliveries close after the last prefetched letter.
+// cancel ends the current consumer. Its deliveries close after the last prefetched message.
 func (w *walk) cancel(ctx context.Context) {
 	tag := w.tag()
-	w.ending = true
-	w.ask(func() answer {
+	w.cancelling = true
+	w.startRequest(func() answer {
 		return answer{err: w.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(tag, false) })}
 	})
 }
 
-// run looks at the letters and sees to it that each decision is made true. Whatever ends it, the rest is given back.
+// run examines the dead letters and applies each action. It requeues the rest, however the walk
+// ends.
 func (w *walk) run(ctx context.Context) error {
 	if err := w.consume(ctx); err != nil {
 		return err
 	}
 	for w.left > 0 && w.err == nil {
 		d := w.next(ctx)
-		if d == nil || !w.look(ctx, d) {
+		if d == nil || !w.examine(ctx, d) {
 			break
 		}
 	}
-	w.takeRest(ctx)
+	w.takeRequeued(ctx)
 	w.finish(ctx)
-	err := w.giveBack(ctx)
+	err := w.requeueAll(ctx)
 	return errors.Join(w.err, err)
 }
 
-// takeRest takes letters that were given back before by somebody who looked further. A quorum queue hands these out first, and puts what is given back behind
-// them: so they are given back together, and keep their order.
-func (w *walk) takeRest(ctx context.Context) {
+// takeRequeued takes the remaining messages that an earlier, longer walk requeued. A quorum queue
+// delivers those first and appends newly requeued messages to them, so they keep their order only if
+// all are requeued together.
+func (w *walk) takeRequeued(ctx context.Context) {
 	w.query.Limit = 0
-	for w.rest && w.left > 0 && w.err == nil {
+	for w.moreRequeued && w.left > 0 && w.err == nil {
 		w.renew(ctx)
 		d := w.next(ctx)
 		if d == nil {
 			return
 		}
 		w.left--
-		w.stays(ctx, d)
-		w.rest = givenBack(d)
+		w.keep(ctx, d)
+		w.moreRequeued = wasRequeued(d)
 	}
 }
 
-// givenBack reports whether a quorum queue has handed out a letter before.
-func givenBack(d *amqp.Delivery) bool {
+// wasRequeued reports whether a quorum queue has delivered d before.
+func wasRequeued(d *amqp.Delivery) bool {
 	_, counted := d.Headers[deliveryCountHeader]
 	_, acquired := d.Headers[acquiredCountHeader]
 	return d.Redelivered && (counted || acquired)
 }
 
-// giveBack gives back what stays and what was handed out ahead, and waits until it is in its place again, so that who looks once
-// more sees it.
+// requeueAll requeues the held and prefetched messages. It waits until they are ready again, so that
+// the next walk sees them.
 //
-// A nack costs no attempt on a quorum queue from 4.3 on. On 3.10 it does, and puts the letters behind all others; the end of the channel costs as much there and
-// leaves the order as it was.
-func (w *walk) giveBack(ctx context.Context) error {
+// From 4.3 on it nacks them, which costs no attempt on a quorum queue. On 3.10 a nack costs an
+// attempt and moves them to the end. Closing the channel costs the same there, and keeps the order.
+func (w *walk) requeueAll(ctx context.Context) error {
 	if w.ch.IsClosed() {
 		if w.pending != nil {
 			<-w.pending
 		}
-		return nil // the server has done so
+		return nil // the server has requeued them
 	}
 	for deliveries := w.deliveries; deliveries != nil || w.pending != nil; {
-		if w.pending == nil && !w.ending {
+		if w.pending == nil && !w.cancelling {
 			w.cancel(ctx)
 		}
 		for w.saturated() {
@@ -245,37 +253,37 @@ func (w *walk) giveBack(ctx context.Context) error {
 				continue
 			}
 			w.ahead.took(len(d.Body))
-			w.stays(ctx, &d)
+			w.keep(ctx, &d)
 		case a := <-w.pending:
-			w.answered(a)
-			if w.ch.givenUp.Load() || w.broker.ctx.Err() != nil {
+			w.finishRequest(a)
+			if w.ch.abandoned.Load() || w.broker.ctx.Err() != nil {
 				deliveries = nil // they may never close
 			}
 		}
 	}
 	w.ahead.waiting()
 	w.finish(ctx)
-	if w.ch.IsClosed() || w.ch.givenUp.Load() {
+	if w.ch.IsClosed() || w.ch.abandoned.Load() {
 		return nil
 	}
-	back := w.stay + w.kept
+	back := w.heldEarlier + w.held
 	// A busy server can take seconds to requeue. Other consumers may take the dead letters first, and
 	// then the count never arrives, so the wait is short if there are any.
 	patience := maxIdle
 	if w.hasConsumers {
-		patience = letterIdle
+		patience = idleTime
 	}
-	patience += time.Duration(back) * letterBack
+	patience += time.Duration(back) * requeueTime
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer+maxIdle+patience)
 	defer cancel()
-	at := w.broker.declarer(w.own)
+	at := w.broker.declarer(w.link)
 	defer at.close()
 	others, err := w.ready(ctx, at.do)
 	if err != nil || back == 0 {
 		return err
 	}
 	if w.ch.server.atLeast(4, 3) {
-		err = w.ch.Nack(0, true, true) // 0: all that there are
+		err = w.ch.Nack(0, true, true) // tag 0 means all unsettled deliveries
 	} else {
 		err = w.ch.close(ctx)
 	}
@@ -288,39 +296,41 @@ func (w *walk) giveBack(ctx context.Context) error {
 	return err
 }
 
-// tag names the consumer that is on. What several had is given back in the order of their tags.
+// tag returns the current consumer's tag. The server requeues the messages of several consumers in
+// the order of their tags.
 func (w *walk) tag() string { return fmt.Sprintf("%s.dead.%06d", consumerTag, w.consumers) }
 
-// consume begins a consumer whose prefetch fits the letters that were seen so far.
+// consume starts a consumer whose prefetch suits the message sizes seen so far.
 func (w *walk) consume(ctx context.Context) error {
-	w.stay += w.kept
-	w.window, w.kept = min(w.wanted(), max(4*w.window, firstWindow)), 0
+	w.heldEarlier += w.held
+	w.window, w.held = min(w.idealWindow(), max(4*w.window, firstWindow)), 0
 	if w.query.Limit > 0 && w.largest == 0 {
 		w.window = min(w.query.Limit, maxWindow)
 	}
 	w.consumers++
-	w.ending = false
+	w.cancelling = false
 	return w.do(ctx, func(ch *amqp.Channel) (err error) {
 		if err = ch.Qos(w.window, 0, false); err != nil {
 			return err
 		}
-		// Whoever consumes the queue comes first.
+		// The low priority lets the queue's regular consumers go first.
 		w.deliveries, err = ch.Consume(w.queue, w.tag(), false, false, false, false, amqp.Table{"x-priority": int32(-1)})
 		return err
 	})
 }
 
-// wanted is how many letters the server should hand out ahead.
-func (w *walk) wanted() int { return max(1, min(maxWindow, windowBytes/max(w.largest, 1))) }
+// idealWindow returns the prefetch that fits windowBytes.
+func (w *walk) idealWindow() int { return max(1, min(maxWindow, windowBytes/max(w.largest, 1))) }
 
-// renew ends the consumer if letters that stay take up much of its prefetch, or if the letters want another. The next follows when all of it is received.
+// renew cancels the consumer if held messages occupy much of its prefetch, or if the prefetch no
+// longer suits the message sizes. next starts the successor once the deliveries are drained.
 func (w *walk) renew(ctx context.Context) {
-	need := min(w.wanted(), w.left)
+	need := min(w.idealWindow(), w.left)
 	if w.query.Limit > 0 {
 		need = min(need, w.query.Limit-w.shown)
 	}
-	free := w.window - w.kept
-	if w.ending || w.pending != nil || free*2 >= need && w.window <= 2*w.wanted() {
+	free := w.window - w.held
+	if w.cancelling || w.pending != nil || free*2 >= need && w.window <= 2*w.idealWindow() {
 		return
 	}
 	w.cancel(ctx)
@@ -332,16 +342,17 @@ func (w *walk) fail(err error) {
 	}
 }
 
-// next returns the next letter, and sees to the others meanwhile; nil: there is none, or the walk ends.
+// next returns the next message, and processes replies and confirms while it waits. It returns nil
+// if there are no more messages or the walk has failed.
 func (w *walk) next(ctx context.Context) *amqp.Delivery {
 	began := time.Now()
 	var counted time.Time // when this call last asked how many are ready
-	empty := false        // the server had none, but letters may still be on their way
+	empty := false        // the server had none, but some may still be in transit
 	for w.err == nil {
 		if len(w.batch) > 0 {
 			w.timer.Reset(batchWait)
 		} else {
-			w.timer.Reset(letterIdle)
+			w.timer.Reset(idleTime)
 		}
 		deliveries := w.deliveries
 		if w.saturated() {
@@ -356,23 +367,23 @@ func (w *walk) next(ctx context.Context) *amqp.Delivery {
 				return &d
 			}
 			if w.pending != nil {
-				w.answered(<-w.pending)
+				w.finishRequest(<-w.pending)
 			}
 			switch {
 			case w.ch.err() != nil:
-				w.err = w.ch.lost() // it says more than a request that failed with it
+				w.err = w.ch.lost() // more informative than the error of a failed request
 			case w.err != nil:
 			case empty:
 				return nil // others took them
-			case w.ending:
+			case w.cancelling:
 				w.fail(w.consume(ctx))
 			default:
 				w.fail(errCancelled)
 			}
 		case a := <-w.pending:
-			w.answered(a)
+			w.finishRequest(a)
 			switch {
-			case w.ending || a.err != nil:
+			case w.cancelling || a.err != nil:
 			case !counted.IsZero() && a.ready == 0:
 				empty = true
 				w.cancel(ctx)
@@ -383,16 +394,16 @@ func (w *walk) next(ctx context.Context) *amqp.Delivery {
 			}
 		case r := <-w.results:
 			w.settle(ctx, r)
-			w.renew(ctx) // refused letters take up room too
+			w.renew(ctx) // messages with a rejected copy occupy the prefetch too
 			began = time.Now()
 		case <-ctx.Done():
 			w.fail(context.Cause(ctx))
 		case <-w.timer.C:
-			if w.under > 0 || len(w.batch) > 0 {
+			if w.inFlight > 0 || len(w.batch) > 0 {
 				w.publish(ctx)
-			} else if w.pending == nil && !w.ending {
+			} else if w.pending == nil && !w.cancelling {
 				counted = time.Now()
-				w.ask(func() (a answer) {
+				w.startRequest(func() (a answer) {
 					a.ready, a.err = w.ready(ctx, w.do)
 					return a
 				})
@@ -402,19 +413,20 @@ func (w *walk) next(ctx context.Context) *amqp.Delivery {
 	return nil
 }
 
-// look shows a letter, if it is meant, and takes note of what is to become of it. It reports false if the walk is to end.
-func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
+// examine passes d to visit if it matches the query, and starts the chosen action. It reports
+// whether the walk continues.
+func (w *walk) examine(ctx context.Context, d *amqp.Delivery) bool {
 	w.left--
-	w.rest = givenBack(d)
+	w.moreRequeued = wasRequeued(d)
 	w.largest = max(w.largest, len(d.Body))
 	l, back := w.read(d)
 	l.Live = l.Live || w.hasConsumers && onlyExpired(d)
 	l.ID = identity(d)
-	if w.alike[l.ID]++; w.alike[l.ID] > 1 {
-		l.ID = fmt.Sprintf("%s-%d", l.ID, w.alike[l.ID])
+	if w.occurrences[l.ID]++; w.occurrences[l.ID] > 1 {
+		l.ID = fmt.Sprintf("%s-%d", l.ID, w.occurrences[l.ID])
 	}
-	// A move changes the ID, which invalidates cursors. A filter still finds the letter by an old ID.
-	asked, current := w.asked[l.ID], l.ID
+	// A move changes the ID, which invalidates cursors. A filter still matches the old ID.
+	asked, current := w.filterIDs[l.ID], l.ID
 	if _, n := moves(d); n > 0 {
 		current += moveMark + strconv.Itoa(n)
 	}
@@ -429,22 +441,22 @@ func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
 	}
 	switch action {
 	case deadletter.ActionStop:
-		w.stays(ctx, d)
+		w.keep(ctx, d)
 		return false
 	case deadletter.ActionSendBack:
 		if l.To == "" {
-			w.stays(ctx, d)
+			w.keep(ctx, d)
 			w.query.Tell(l, errors.New("rabbit: the dead letter has no source queue; name a destination (Options.To)"))
 			break
 		}
 		if w.query.Body != nil {
 			back.Body = w.query.Body
 		}
-		w.copy(ctx, &copied{letter: l, of: d, to: l.To, msg: back})
+		w.addCopy(ctx, &deadCopy{letter: l, original: d, to: l.To, msg: back})
 	case deadletter.ActionDelete:
-		w.gone(l, d.DeliveryTag)
+		w.remove(l, d.DeliveryTag)
 	default:
-		w.stays(ctx, d)
+		w.keep(ctx, d)
 	}
 	if w.shown == w.query.Limit && w.shown > 0 {
 		return false
@@ -453,8 +465,8 @@ func (w *walk) look(ctx context.Context, d *amqp.Delivery) bool {
 	return true
 }
 
-// gone takes a letter out of the queue.
-func (w *walk) gone(l *deadletter.Letter, tag uint64) {
+// remove acks a dead letter, and reports the result if l is not nil.
+func (w *walk) remove(l *deadletter.Letter, tag uint64) {
 	err := w.ch.Ack(tag, false)
 	if err != nil {
 		w.fail(writeError(err))

@@ -59,8 +59,8 @@ func Deaths(d *settle.Delivery) []Death {
 	return deaths
 }
 
-// list, fields and text read a value in any of the types that stand for it;
-// what is of another is empty.
+// list, fields and text convert a header value from any Go type that can represent it. They return
+// the zero value for other types.
 func list(v any) []any {
 	switch v := v.(type) {
 	case []any:

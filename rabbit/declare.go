@@ -28,11 +28,12 @@ func (b *Broker) Declare(ctx context.Context, t Topology) error {
 	if err := t.check(); err != nil {
 		return err
 	}
-	return patient(ctx, func(ctx context.Context) error { return b.declare(ctx, &t) })
+	return retryUnavailable(ctx, func(ctx context.Context) error { return b.declare(ctx, &t) })
 }
 
-// patient tries something again for as long as the server is away: until ctx ends or, without a deadline, for 30 s.
-func patient(ctx context.Context, do func(context.Context) error) error {
+// retryUnavailable retries do while the server is unavailable, until ctx ends or for 30 seconds if
+// ctx has no deadline.
+func retryUnavailable(ctx context.Context, do func(context.Context) error) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, defaultDeclareWait)
@@ -40,27 +41,29 @@ func patient(ctx context.Context, do func(context.Context) error) error {
 	}
 	for failures := 1; ; failures++ {
 		err := do(ctx)
-		if err == nil || !isAway(err) || ctx.Err() != nil {
+		if err == nil || !isUnavailable(err) || ctx.Err() != nil {
 			return err
 		}
-		if !ctxtime.Sleep(ctx, pause(failures)) {
+		if !ctxtime.Sleep(ctx, retryDelay(failures)) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }
 
-// defaultDeclareWait is as long as a Runtime tries to start.
+// defaultDeclareWait matches the time for which a Runtime tries to start.
 const defaultDeclareWait = 30 * time.Second
 
-// isAway reports whether err is no answer to what was asked, but says that there was none.
-func isAway(err error) bool {
+// isUnavailable reports whether err means that the server could not answer, so that a retry may
+// succeed.
+func isUnavailable(err error) bool {
 	var config *settle.ConfigError
 	var reply *amqp.Error
 	switch {
 	case errors.As(err, &config):
 		return config.MayPass
 	case errors.As(err, &reply) && reply.Server:
-		return notNow(reply) || reply.Code == amqp.InternalError && strings.Contains(reply.Reason, "timed out") // a cluster without its majority
+		// A cluster without a majority answers with a timeout.
+		return isTemporary(reply) || reply.Code == amqp.InternalError && strings.Contains(reply.Reason, "timed out")
 	}
 	return true
 }
@@ -80,7 +83,7 @@ func (b *Broker) declare(ctx context.Context, t *Topology) error {
 		if e.Alternate == "" {
 			continue
 		}
-		switch t.takes(e.Alternate) {
+		switch t.coverage(e.Alternate) {
 		case allKeys:
 			b.noteAlternate(e.Name)
 		case someKeys:
@@ -101,8 +104,8 @@ func (b *Broker) declare(ctx context.Context, t *Topology) error {
 	return nil
 }
 
-// checkServer refuses routes to what is neither in the topology nor on the
-// server. Whether an exchange on the server has bindings cannot be asked.
+// checkServer rejects routes to objects that are neither in the topology nor on the server. AMQP
+// cannot list the bindings of an existing exchange.
 func (t *Topology) checkServer(ctx context.Context, d *declarer) error {
 	for _, e := range t.Exchanges {
 		if err := t.checkExchange(ctx, d, fmt.Sprintf("rabbit: exchange %q", e.Name), "Alternate", e.Alternate); err != nil {
@@ -128,7 +131,7 @@ func (t *Topology) checkServer(ctx context.Context, d *declarer) error {
 	return nil
 }
 
-// checkExchange refuses a route through an exchange that does not exist.
+// checkExchange rejects a route through an exchange that does not exist.
 func (t *Topology) checkExchange(ctx context.Context, d *declarer, source, setting, name string) error {
 	if name == "" || slices.ContainsFunc(t.Exchanges, func(e Exchange) bool { return e.Name == name }) {
 		return nil
@@ -141,7 +144,7 @@ func (t *Topology) checkExchange(ctx context.Context, d *declarer, source, setti
 	return nil
 }
 
-// routeError says what the loss would be if the target of a route is missing.
+// routeError explains that messages would be lost if err reports the missing target of a route.
 func routeError(source, setting string, err error) error {
 	var config *settle.ConfigError
 	if errors.As(err, &config) && isCode(err, amqp.NotFound) {
@@ -153,8 +156,8 @@ func routeError(source, setting string, err error) error {
 	return err
 }
 
-// declarer declares things one after the other. The server ends a channel with
-// each refusal, so it opens them as it needs them.
+// declarer makes declarations and checks for one goroutine, which closes it afterwards. Each
+// rejection closes the channel, so the declarer opens channels as needed.
 type declarer struct {
 	broker *Broker
 	open   func(context.Context) (*channel, error)
@@ -166,9 +169,9 @@ type declarer struct {
 
 func (b *Broker) declarer(l *link) *declarer { return &declarer{broker: b, open: l.channel} }
 
-// channel returns one that is open.
+// channel returns an open channel.
 func (d *declarer) channel(ctx context.Context) (*channel, error) {
-	if d.ch == nil || d.ch.IsClosed() || d.ch.givenUp.Load() {
+	if d.ch == nil || d.ch.IsClosed() || d.ch.abandoned.Load() {
 		ch, err := d.open(ctx)
 		if err != nil {
 			return nil, err
@@ -192,7 +195,7 @@ func (d *declarer) close() {
 	}
 }
 
-// hasQueue and hasExchange refuse what does not exist on the server.
+// hasQueue and hasExchange return a ConfigError if the object does not exist.
 func (d *declarer) hasQueue(ctx context.Context, source, name string) error {
 	err := d.do(ctx, func(ch *amqp.Channel) error {
 		_, err := ch.QueueDeclarePassive(name, true, false, false, false, nil)
@@ -208,13 +211,12 @@ func (d *declarer) hasExchange(ctx context.Context, source, name string) error {
 	return declareError(source, fmt.Sprintf("exchange %q", name), err)
 }
 
-// exchange declares an exchange; one of a plugin's kind on a connection of its
-// own, because servers before 4.0 answer a kind they do not know by ending the
-// connection.
+// exchange declares an exchange. A plugin's type gets a separate connection, because servers before
+// 4.0 close the connection for an unknown type.
 func (d *declarer) exchange(ctx context.Context, e *Exchange) error {
 	on := d
 	if !e.standard() {
-		if _, err := d.channel(ctx); err != nil { // its connection stands for the server, see declaration.on
+		if _, err := d.channel(ctx); err != nil { // remember needs the regular connection
 			return err
 		}
 		own := newLink(d.broker, "declaring")
@@ -230,13 +232,13 @@ func (d *declarer) exchange(ctx context.Context, e *Exchange) error {
 	return declareError(fmt.Sprintf("rabbit: exchange %q", e.Name), fmt.Sprintf("exchange %q", e.Name), err)
 }
 
-// queue declares a queue.
 func (d *declarer) queue(ctx context.Context, q *Queue) error {
 	_, err := d.limitedQueue(ctx, q)
 	return err
 }
 
-// limitedQueue declares a queue and returns the MaxDeliveries that the server has it with.
+// limitedQueue declares a queue and returns its effective MaxDeliveries, which may differ for an
+// existing queue.
 func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, err error) {
 	defer func() {
 		if err == nil {
@@ -263,18 +265,17 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 	switch {
 	case !other || q.Kind != Quorum:
 	case q.MaxDeliveries == 0 && limit == noLimit:
-		// The arguments of a queue cannot be changed, and this one may be from
-		// a time when the server had no limit of its own.
+		// Queue arguments are immutable, and this queue may predate the server's default limit.
 		d.broker.logger.Warn("rabbit: queue uses the server's default delivery limit of 20",
 			"queue", q.Name, "dead letter", q.DeadLetter != nil,
 			"hint", "messages past the limit are dead-lettered or dropped; set delivery-limit in a policy, or recreate the queue with MaxDeliveries")
 		delete(args, limitArgument)
-		deliveries = serversLimit + 1
+		deliveries = defaultDeliveryLimit + 1
 		err = d.do(ctx, declare)
 	case q.existing == existingLimit:
 		has := limit
 		if limit == noLimit && d.ch.server.atLeast(4, 0) {
-			has = serversLimit
+			has = defaultDeliveryLimit
 		}
 		if has >= 0 && has < q.MaxDeliveries-1 {
 			break
@@ -291,9 +292,9 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 func (d *declarer) binding(ctx context.Context, b *Binding) error {
 	err := d.do(ctx, func(ch *amqp.Channel) error {
 		if b.Queue != "" {
-			return ch.QueueBind(b.Queue, b.Key, b.Exchange, false, widen(b.Arguments))
+			return ch.QueueBind(b.Queue, b.Key, b.Exchange, false, argumentTable(b.Arguments))
 		}
-		return ch.ExchangeBind(b.ToExchange, b.Key, b.Exchange, false, widen(b.Arguments))
+		return ch.ExchangeBind(b.ToExchange, b.Key, b.Exchange, false, argumentTable(b.Arguments))
 	})
 	if err == nil {
 		d.rememberBinding(*b)

@@ -13,73 +13,72 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The server's words for what it refuses, as measured on 3.10 and 4.3.
+// The server's error texts, as measured on 3.10 and 4.3.
 var (
-	saysInequivalent = regexp.MustCompile(`inequivalent arg '([^']*)' for (\w+) '.*' in vhost '.*?': (.*)`)
-	saysInvalid      = regexp.MustCompile(`invalid (?:arg|property) '([^']*)' for (\w+) '.*' in vhost '[^']*'(?:: | )?(.*)`)
-	saysDenied       = regexp.MustCompile(`(?:(configure|write|read) )?access to (\w+) '(.*)' in vhost '.*' refused for user '(.*?)(?:'|\.\.\.)$`)
-	saysFull         = regexp.MustCompile(`(\w+) limit (?:of|in) .*is reached`)
-	saysMissing      = regexp.MustCompile(`no (queue|exchange) '(.*)' in vhost '(.*)'`)
+	reInequivalent = regexp.MustCompile(`inequivalent arg '([^']*)' for (\w+) '.*' in vhost '.*?': (.*)`)
+	reInvalid      = regexp.MustCompile(`invalid (?:arg|property) '([^']*)' for (\w+) '.*' in vhost '[^']*'(?:: | )?(.*)`)
+	reDenied       = regexp.MustCompile(`(?:(configure|write|read) )?access to (\w+) '(.*)' in vhost '.*' refused for user '(.*?)(?:'|\.\.\.)$`)
+	reLimitReached = regexp.MustCompile(`(\w+) limit (?:of|in) .*is reached`)
+	reMissing      = regexp.MustCompile(`no (queue|exchange) '(.*)' in vhost '(.*)'`)
 )
 
-// declareError makes of the server's answer to a declaration or check an error that names what is
-// wrong: a *settle.ConfigError if the same declaration fails again, else
-// err with the thing's name. nil stays nil. source is who needs the thing, such as
-// `rabbit: queue "orders"`; thing is what was declared, such as `queue "orders.retry"`.
-func declareError(source, thing string, err error) error {
+// declareError explains the error of a declaration or check, and returns nil for nil. The result is
+// a *settle.ConfigError if the same request would fail again. source is the object's user, such as
+// `rabbit: queue "orders"`, and object is the declared object, such as `queue "orders.retry"`.
+func declareError(source, object string, err error) error {
 	var reply *amqp.Error
 	var config *settle.ConfigError
 	switch {
 	case err == nil || errors.As(err, &config):
 		return err
-	case !errors.As(err, &reply) || !reply.Server || notNow(reply):
-		return fmt.Errorf("%s: %s: %w", source, thing, err)
+	case !errors.As(err, &reply) || !reply.Server || isTemporary(reply):
+		return fmt.Errorf("%s: %s: %w", source, object, err)
 	}
 	final := func(setting, reason, fix string) error {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix, Err: err}
 	}
 	if arg, how, ok := inequivalent(err); ok {
-		return final(arg, fmt.Sprintf("%s exists with a different %s (%s)", thing, arg, how),
+		return final(arg, fmt.Sprintf("%s exists with a different %s (%s)", object, arg, how),
 			"match the existing settings, use another name, or delete it (drain a queue first) and declare it again")
 	}
-	if m := saysInvalid.FindStringSubmatch(reply.Reason); m != nil {
-		return final(m[1], fmt.Sprintf("invalid %s for %s (%s)", m[1], thing, m[3]), "change or remove it")
+	if m := reInvalid.FindStringSubmatch(reply.Reason); m != nil {
+		return final(m[1], fmt.Sprintf("invalid %s for %s (%s)", m[1], object, m[3]), "change or remove it")
 	}
-	if m := saysMissing.FindStringSubmatch(reply.Reason); m != nil && reply.Code == amqp.NotFound {
+	if m := reMissing.FindStringSubmatch(reply.Reason); m != nil && reply.Code == amqp.NotFound {
 		return final("", fmt.Sprintf("the server has no %s %q in vhost %q", m[1], m[2], m[3]), "declare it first, or check the name")
 	}
 	switch {
 	case strings.Contains(reply.Reason, "unknown exchange type"):
-		return final("Kind", fmt.Sprintf("unknown exchange type for %s", thing), "enable the plugin that provides it, or use another kind")
-	case reply.Code == amqp.AccessRefused && strings.HasPrefix(thing, "queue ") && saysNoExchange.MatchString(reply.Reason):
-		m := saysNoExchange.FindStringSubmatch(reply.Reason)
-		return final("DeadLetter", fmt.Sprintf("permission denied: %s cannot dead-letter to exchange %q", thing, m[1]), writeRight(m))
-	case reply.Code == amqp.AccessRefused && saysDenied.MatchString(reply.Reason):
-		m := saysDenied.FindStringSubmatch(reply.Reason)
-		return final("", fmt.Sprintf("permission denied for %s", thing),
+		return final("Kind", fmt.Sprintf("unknown exchange type for %s", object), "enable the plugin that provides it, or use another kind")
+	case reply.Code == amqp.AccessRefused && strings.HasPrefix(object, "queue ") && reExchangeDenied.MatchString(reply.Reason):
+		m := reExchangeDenied.FindStringSubmatch(reply.Reason)
+		return final("DeadLetter", fmt.Sprintf("permission denied: %s cannot dead-letter to exchange %q", object, m[1]), grantWriteHint(m))
+	case reply.Code == amqp.AccessRefused && reDenied.MatchString(reply.Reason):
+		m := reDenied.FindStringSubmatch(reply.Reason)
+		return final("", fmt.Sprintf("permission denied for %s", object),
 			fmt.Sprintf("grant user %q %s permission on %s %q, or use another name", m[4], cmp.Or(m[1], "the missing"), m[2], m[3]))
 	case reply.Code == amqp.AccessRefused && !strings.HasSuffix(reply.Reason, "in exclusive use"):
-		return final("", fmt.Sprintf("permission denied for %s", thing), "grant the permission, or use another name")
-	case reply.Code == amqp.PreconditionFailed && saysFull.MatchString(reply.Reason):
-		kind := saysFull.FindStringSubmatch(reply.Reason)[1]
+		return final("", fmt.Sprintf("permission denied for %s", object), "grant the permission, or use another name")
+	case reply.Code == amqp.PreconditionFailed && reLimitReached.MatchString(reply.Reason):
+		kind := reLimitReached.FindStringSubmatch(reply.Reason)[1]
 		return &settle.ConfigError{
-			Source: source, MayPass: true, Reason: fmt.Sprintf("cannot declare %s: %s limit reached", thing, kind),
+			Source: source, MayPass: true, Reason: fmt.Sprintf("cannot declare %s: %s limit reached", object, kind),
 			Fix: fmt.Sprintf("raise the limit, or delete an unused %s", kind), Err: err,
 		}
 	case reply.Code == amqp.PreconditionFailed:
-		return final("", fmt.Sprintf("the server rejected %s", thing), "see the server's reason")
+		return final("", fmt.Sprintf("the server rejected %s", object), "see the server's reason")
 	}
-	return fmt.Errorf("%s: %s: %w", source, thing, err)
+	return fmt.Errorf("%s: %s: %w", source, object, err)
 }
 
-// inequivalent returns the argument that the server has otherwise, and the
-// server's words on how, if err is about that.
+// inequivalent parses an "inequivalent arg" error into the argument and the server's description of
+// the difference.
 func inequivalent(err error) (arg, how string, ok bool) {
 	var reply *amqp.Error
 	if !errors.As(err, &reply) || reply.Code != amqp.PreconditionFailed {
 		return "", "", false
 	}
-	m := saysInequivalent.FindStringSubmatch(reply.Reason)
+	m := reInequivalent.FindStringSubmatch(reply.Reason)
 	if m == nil {
 		return "", "", false
 	}
@@ -87,12 +86,12 @@ func inequivalent(err error) (arg, how string, ok bool) {
 }
 
 const (
-	limitArgument = "x-delivery-limit"
-	serversLimit  = 20 // of a quorum queue that was declared without one, from 4.0 on
+	limitArgument        = "x-delivery-limit"
+	defaultDeliveryLimit = 20 // of a quorum queue that was declared without one, from 4.0 on
 )
 
-// limitOf returns the delivery limit that a queue has, if the server refuses to declare it with another; noLimit: it
-// was declared without one.
+// limitOf returns the existing queue's delivery limit if err rejects a declaration with another
+// limit. It returns noLimit if the queue was declared without one.
 func limitOf(err error) (limit int, other bool) {
 	arg, how, ok := inequivalent(err)
 	if !ok || arg != limitArgument {
@@ -101,13 +100,13 @@ func limitOf(err error) (limit int, other bool) {
 	if strings.HasSuffix(how, "current is none") {
 		return noLimit, true
 	}
-	value, _ := valueOf(how)
+	value, _ := currentValue(how)
 	n, err := strconv.Atoi(fmt.Sprint(value))
 	return n, err == nil
 }
 
-// isCode reports whether err is an answer of the server with the given code, and not that it cannot answer now.
+// isCode reports whether err is a server error with the given code, and is not temporary.
 func isCode(err error, code int) bool {
 	var reply *amqp.Error
-	return errors.As(err, &reply) && reply.Server && reply.Code == code && !notNow(reply)
+	return errors.As(err, &reply) && reply.Server && reply.Code == code && !isTemporary(reply)
 }

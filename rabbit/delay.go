@@ -14,14 +14,14 @@ import (
 // With a nil Delay, the delivery waits unacknowledged in this process. That needs no other queue,
 // but the delay ends early with the session, and waiting messages occupy the prefetch.
 type Delay interface {
-	// place says who waits, and the delay at which waiting ends to be possible; 0: none.
+	// place returns where the delay is spent, and the exclusive limit of its length, or 0 for none.
 	place() (settle.DelayPlace, time.Duration)
-	// check returns a ConfigError for what cannot be kept, before anything is sent.
+	// check validates the settings without the server.
 	check(s *settings) error
-	// open declares, or checks, what the delay needs on the server.
+	// open declares or checks the objects that the delay needs.
 	open(ctx context.Context, o *opening) error
-	// send points a copy at the place where it waits.
-	send(queue string, out *outgoing, d time.Duration)
+	// route addresses a copy to the queue or exchange in which it waits.
+	route(queue string, out *outgoing, d time.Duration)
 }
 
 // longestServerDelay is the longest delay that the server's 32 bits of
@@ -39,4 +39,4 @@ func (NoDelay) check(*settings) error { return nil }
 
 func (NoDelay) open(context.Context, *opening) error { return nil }
 
-func (NoDelay) send(string, *outgoing, time.Duration) {}
+func (NoDelay) route(string, *outgoing, time.Duration) {}

@@ -31,33 +31,33 @@ func (DelayedExchange) open(ctx context.Context, o *opening) error {
 	exchange, binding := DelayedExchange{}.topology(o.queue)
 	var err error
 	if o.declare {
-		err = o.at.exchange(ctx, &exchange)
+		err = o.decl.exchange(ctx, &exchange)
 	} else {
-		err = o.at.hasExchange(ctx, o.name(), exchange.Name)
+		err = o.decl.hasExchange(ctx, o.name(), exchange.Name)
 	}
 	var config *settle.ConfigError
 	if errors.As(err, &config) && config.Setting == "Kind" {
 		return &settle.ConfigError{
 			Source: o.name(), Setting: "Delay",
-			Reason: "DelayedExchange needs the delayed-message plugin, which the server (" + o.at.ch.server.String() + ") does not have",
+			Reason: "DelayedExchange needs the delayed-message plugin, which the server (" + o.decl.ch.server.String() + ") does not have",
 			Fix:    "use WaitQueue, or enable rabbitmq_delayed_message_exchange (RabbitMQ 4.2 and earlier)", Err: config.Err,
 		}
 	}
 	if err != nil {
-		return o.refused("Delay", err)
+		return o.nameSetting("Delay", err)
 	}
-	return o.refused("Delay", o.at.binding(ctx, &binding))
+	return o.nameSetting("Delay", o.decl.binding(ctx, &binding))
 }
 
-// topology is the exchange of a queue and the way back from it.
+// topology returns a queue's delay exchange and the binding from that exchange to the queue.
 func (DelayedExchange) topology(queue string) (Exchange, Binding) {
 	name := delayExchange(queue)
 	return Exchange{Name: name, Kind: delayedKind, Arguments: map[string]any{"x-delayed-type": Direct}}, Binding{Exchange: name, Queue: queue, Key: queue}
 }
 
-// send does not ask for a return: the plugin returns every message that waits.
-func (DelayedExchange) send(queue string, out *outgoing, d time.Duration) {
+// route clears mandatory, because the plugin returns every message that it delays.
+func (DelayedExchange) route(queue string, out *outgoing, d time.Duration) {
 	out.exchange, out.key, out.mandatory = delayExchange(queue), queue, false
-	out.due(d)
+	out.setDue(d)
 	out.msg.Headers[delayHeader] = milliseconds(d)
 }

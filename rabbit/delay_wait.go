@@ -23,7 +23,7 @@ type WaitQueue struct {
 	PerDelay bool
 }
 
-// waitSuffix stands behind the name of the consumed queue in that of its wait queue.
+// waitSuffix is appended to a queue's name to name its wait queue.
 const waitSuffix = ".retry"
 
 func (WaitQueue) place() (settle.DelayPlace, time.Duration) {
@@ -32,7 +32,7 @@ func (WaitQueue) place() (settle.DelayPlace, time.Duration) {
 
 func (w WaitQueue) check(s *settings) error {
 	if w.PerDelay && !s.declare {
-		return s.refuse("Delay", "PerDelay declares a wait queue when a delay is first used",
+		return s.configError("Delay", "PerDelay declares a wait queue when a delay is first used",
 			"set DeclareTopology, or use WaitQueue{} and declare its one queue yourself")
 	}
 	suffix, waits := strings.CutPrefix(s.reg.DeadLetter, s.queue+waitSuffix)
@@ -43,7 +43,7 @@ func (w WaitQueue) check(s *settings) error {
 		waits = waits && suffix == ""
 	}
 	if waits {
-		return s.refuse("DeadLetter", strconv.Quote(s.reg.DeadLetter)+" is a wait queue, whose messages return to the consumed queue", "name another queue")
+		return s.configError("DeadLetter", strconv.Quote(s.reg.DeadLetter)+" is a wait queue, whose messages return to the consumed queue", "name another queue")
 	}
 	return nil
 }
@@ -53,15 +53,15 @@ func (w WaitQueue) open(ctx context.Context, o *opening) error {
 	case w.PerDelay:
 		return nil
 	case o.declare:
-		return o.refused("Delay", o.at.queue(ctx, w.waiting(o.queue, 0)))
+		return o.nameSetting("Delay", o.decl.queue(ctx, w.waitQueue(o.queue, 0)))
 	default:
-		return o.find(ctx, "Delay", w.name(o.queue, 0))
+		return o.requireQueue(ctx, "Delay", w.name(o.queue, 0))
 	}
 }
 
-func (w WaitQueue) send(queue string, out *outgoing, d time.Duration) {
+func (w WaitQueue) route(queue string, out *outgoing, d time.Duration) {
 	out.key = w.name(queue, d)
-	out.due(w.lasts(d))
+	out.setDue(w.actualDelay(d))
 	if !w.PerDelay {
 		out.msg.Expiration = expiration(d)
 	}
@@ -69,7 +69,7 @@ func (w WaitQueue) send(queue string, out *outgoing, d time.Duration) {
 
 func expiration(d time.Duration) string { return strconv.FormatInt(milliseconds(d), 10) }
 
-// name is that of the wait queue for a delay of d.
+// name returns the name of the wait queue for a delay of d.
 func (w WaitQueue) name(queue string, d time.Duration) string {
 	if !w.PerDelay {
 		return queue + waitSuffix
@@ -77,25 +77,25 @@ func (w WaitQueue) name(queue string, d time.Duration) string {
 	return queue + waitSuffix + "." + strconv.FormatInt(roundUp(ceilMilliseconds(d)), 10)
 }
 
-// waiting is the wait queue for a delay of d: what expires goes back to the consumed
-// queue, and leaves only when it is safe there.
-func (w WaitQueue) waiting(queue string, d time.Duration) *Queue {
+// waitQueue returns the wait queue for a delay of d. It dead-letters expired messages to the
+// consumed queue, at least once.
+func (w WaitQueue) waitQueue(queue string, d time.Duration) *Queue {
 	q := &Queue{
 		Name: w.name(queue, d), Kind: Quorum, Overflow: RejectPublish,
 		DeadLetter: &DeadLetterRoute{Key: queue, AtLeastOnce: true},
 	}
 	if w.PerDelay {
-		q.TTL = w.lasts(d)
+		q.TTL = w.actualDelay(d)
 	}
 	return q
 }
 
-// lasts is how long a message waits whose delay is d.
-func (w WaitQueue) lasts(d time.Duration) time.Duration {
+// actualDelay returns how long a message with a delay of d waits.
+func (w WaitQueue) actualDelay(d time.Duration) time.Duration {
 	if !w.PerDelay {
 		return d
 	}
-	// One more, for what the server's clock drops.
+	// The extra millisecond covers the truncation of the server's clock.
 	return time.Duration(roundUp(ceilMilliseconds(d))+1) * time.Millisecond
 }
 

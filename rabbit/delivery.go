@@ -8,48 +8,49 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// delivery is one delivery with what the session knows of it: one allocation a
-// message. It is the Native of the settle.Delivery inside it.
+// delivery is a received message and the session's state for it, in a single allocation. It is the
+// Native of the settle.Delivery that it embeds, and belongs to the session that received it.
 type delivery struct {
 	settle.Delivery
 	native amqp.Delivery
 	owner  *consumer
-	from   *stream // whose prefetch it takes up
+	from   *serverConsumer // whose prefetch it occupies
 	counts counts
 
 	received time.Duration // since owner.opened
 
-	trouble *trouble  // nil: no copy of it was refused
-	late    *outgoing // its copy that was sent and has no answer yet; nil: none
+	failure     *copyFailure // nil unless a copy was rejected or the message returned early
+	pendingCopy *outgoing    // a published copy whose confirm is outstanding, or nil
 
-	// What follows belongs to owner.open and is guarded by its lock.
-	before, after *delivery // its neighbours among the unsettled
-	state         state
-	retained      bool // it is unsettled, and the runtime does not have it
-	snoozed       bool // it is retained after a snooze, see snooze.go
+	// owner.open.mu guards the fields below.
+	prev, next *delivery // its neighbours in owner.open
+	state      deliveryState
+	retained   bool // it is unsettled, and the runtime does not have it
+	snoozed    bool // it is retained after a snooze, see snooze.go
 }
 
-// copied reports whether the copy that was sent in an earlier Settle call is safe by now, or else may still be.
-func (d *delivery) copied() (safe, open bool) {
-	o := d.late
+// pollCopy reports whether the copy from an earlier Settle call is confirmed by now, or still
+// pending.
+func (d *delivery) pollCopy() (confirmed, pending bool) {
+	o := d.pendingCopy
 	if o == nil {
 		return false, false
 	}
-	if !o.answered() {
+	if !o.pollConfirm() {
 		return false, true
 	}
-	d.late = nil
+	d.pendingCopy = nil
 	return o.err == nil, false
 }
 
-// state is how far a delivery is.
-type state uint8
+// deliveryState is the progress of a delivery's settlement.
+type deliveryState uint8
 
 const (
-	unsettled state = iota
-	claimed         // a Settle call has it in hand
-	acking          // its ack is about to be written
-	settled         // the frame that settles it was written
+	unsettled deliveryState = iota
+	claimed                 // a Settle call has reserved it
+	acking                  // its ack is about to be written
+	settled                 // the frame that settles it was written
 )
 
 // As sets *target if target is an *amqp.Delivery. On a republished message, Exchange and RoutingKey
@@ -61,19 +62,19 @@ func (d *delivery) As(target any) bool {
 		return false
 	}
 	*t = d.native
-	t.Acknowledger = byOutcome{}
+	t.Acknowledger = noAcknowledger{}
 	return true
 }
 
-// byOutcome stands in the native delivery if the channel was.
-type byOutcome struct{}
+// noAcknowledger replaces the channel in the amqp.Delivery that a handler sees.
+type noAcknowledger struct{}
 
-type byOutcomeError struct{}
+type noAcknowledgerError struct{}
 
-func (byOutcomeError) Error() string {
+func (noAcknowledgerError) Error() string {
 	return "rabbit: Ack, Nack and Reject are disabled; return an outcome from the handler"
 }
 
-func (byOutcome) Ack(uint64, bool) error        { return byOutcomeError{} }
-func (byOutcome) Nack(uint64, bool, bool) error { return byOutcomeError{} }
-func (byOutcome) Reject(uint64, bool) error     { return byOutcomeError{} }
+func (noAcknowledger) Ack(uint64, bool) error        { return noAcknowledgerError{} }
+func (noAcknowledger) Nack(uint64, bool, bool) error { return noAcknowledgerError{} }
+func (noAcknowledger) Reject(uint64, bool) error     { return noAcknowledgerError{} }

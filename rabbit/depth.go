@@ -8,9 +8,6 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file asks how much a queue has. The protocol tells how many messages of a queue are ready, and nothing more: not how
-// many are in work, and not how old they are without taking one out.
-
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queue
 // and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
 func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
@@ -39,7 +36,7 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		d.Delayed = new(0)
 	case WaitQueue:
 		if delay.PerDelay {
-			break // nobody knows all of its queues
+			break // its queues cannot be listed
 		}
 		n, err := at.messages(ctx, queue+waitSuffix)
 		if err != nil && !isCode(err, amqp.NotFound) {
@@ -57,12 +54,12 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 	return d, nil
 }
 
-// messages asks how many messages of a queue are ready.
+// messages returns the number of ready messages in a queue.
 func (d *declarer) messages(ctx context.Context, queue string) (int, error) {
 	return countReady(ctx, d.do, queue)
 }
 
-// countReady asks by do, which makes a request on some channel.
+// countReady returns the number of ready messages, using do to make the request.
 func countReady(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error, queue string) (n int, err error) {
 	err = do(ctx, func(ch *amqp.Channel) error {
 		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)

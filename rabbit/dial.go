@@ -18,8 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
-// This file makes one network connection into an open AMQP connection and
-// tells final errors from those that may pass.
+// This file opens an AMQP connection to one node, and separates permanent from temporary errors.
 
 // dialed is an open connection and the login that it was opened with.
 type dialed struct {
@@ -99,16 +98,16 @@ func (n *node) amqpConfig(name string, login Credentials) amqp.Config {
 	return config
 }
 
-// dialError names the node, and says what the server's refusal means: a *settle.ConfigError is the
-// same for everybody who dials with these settings, any other error says that the server is away.
+// dialError names the node and explains a failed dial. It returns a *settle.ConfigError if the
+// server or TLS rejects these settings. Any other error means that the server is unavailable.
 func (b *Broker) dialError(n *node, user string, err error) error {
-	config := tlsRefusal(err)
+	config := tlsConfigError(err)
 	var reply *amqp.Error
 	if errors.As(err, &reply) {
-		config = b.loginRefusal(n, user, reply)
+		config = b.loginError(n, user, reply)
 		if config == nil && !reply.Server {
-			// The library's own guess at why the other side hung up. With
-			// credentials that ask for an answer it is only ever the network.
+			// amqp091-go only guesses why the peer hung up. Our mechanism asks the server to report
+			// a failed login, so the cause is the network.
 			text := "the connection ended during the handshake"
 			if !n.secure() && reply != amqp.ErrCredentials && reply != amqp.ErrVhost {
 				text += " (check that the port serves AMQP; a TLS port needs amqps://)"
@@ -123,13 +122,13 @@ func (b *Broker) dialError(n *node, user string, err error) error {
 	return fmt.Errorf("rabbit: cannot connect to %s: %w", n.addr, err)
 }
 
-// loginRefusal says what is wrong with a login that the server refused; nil: it says nothing about the login.
-func (b *Broker) loginRefusal(n *node, user string, reply *amqp.Error) *settle.ConfigError {
+// loginError explains a rejected login. It returns nil if reply is not about the login.
+func (b *Broker) loginError(n *node, user string, reply *amqp.Error) *settle.ConfigError {
 	vhost := n.uri.Vhost
 	switch words := reply.Reason; {
 	case reply == amqp.ErrSASL:
 		return &settle.ConfigError{Reason: "the server offers none of the URL's authentication mechanisms", Fix: "change auth_mechanism in the URL, or enable the mechanism on the server"}
-	case !reply.Server || notNow(reply):
+	case !reply.Server || isTemporary(reply):
 		return nil
 	case reply.Code == amqp.AccessRefused && b.config.Credentials != nil:
 		return &settle.ConfigError{Setting: "Credentials", Reason: fmt.Sprintf("login failed for user %q", user), Fix: "check the password or token that Config.Credentials returns"}
@@ -138,24 +137,24 @@ func (b *Broker) loginRefusal(n *node, user string, reply *amqp.Error) *settle.C
 	case reply.Code != amqp.NotAllowed:
 		return nil // 541 if the vhost is down, among others
 	case strings.Contains(words, "limit (") && strings.HasSuffix(words, "is reached"):
-		// The server may count a connection of ours that is lost already.
+		// The server may still count a connection that this client has lost.
 		return &settle.ConfigError{MayPass: true, Reason: "connection limit reached", Fix: "raise the limit of the user, vhost or node, or close other connections"}
 	case strings.HasSuffix(words, "not found"):
 		return &settle.ConfigError{Reason: fmt.Sprintf("the server has no vhost %q", vhost), Fix: "check the path of the URL, or create the vhost"}
-	case saysVhostDenied.MatchString(words), strings.HasSuffix(words, "..."): // it cuts off long names
+	case reVhostDenied.MatchString(words), strings.HasSuffix(words, "..."): // the server truncates long names
 		return &settle.ConfigError{Reason: fmt.Sprintf("user %q may not use vhost %q", user, vhost), Fix: "grant the user permissions on the vhost"}
 	default:
 		return &settle.ConfigError{MayPass: true, Reason: fmt.Sprintf("user %q cannot open vhost %q at the moment", user, vhost), Fix: "see the server's reason"}
 	}
 }
 
-// saysVhostDenied matches any user, because a token or a certificate can supply the name.
-var saysVhostDenied = regexp.MustCompile(`refused for user '[^']*'$`)
+// reVhostDenied matches any user, because a token or a certificate can supply the name.
+var reVhostDenied = regexp.MustCompile(`refused for user '[^']*'$`)
 
-// version is the server's.
+// version is a RabbitMQ server version.
 type version struct{ major, minor, patch int }
 
-// parseVersion reads "4.3.6" and the like; what it cannot read is 0.
+// parseVersion parses a version such as "4.3.6". Unreadable parts are 0.
 func parseVersion(v any) (parsed version) {
 	text, _ := v.(string)
 	parts := strings.SplitN(text, ".", 3)
@@ -177,7 +176,7 @@ func (v version) atLeast(major, minor int) bool {
 
 func (v version) String() string { return fmt.Sprintf("%d.%d.%d", v.major, v.minor, v.patch) }
 
-// pause is the wait before the attempt that follows the given number of failures.
-func pause(failures int) time.Duration {
+// retryDelay returns the backoff after the given number of failures.
+func retryDelay(failures int) time.Duration {
 	return settle.Backoff{Base: 100 * time.Millisecond, Max: 5 * time.Second, Min: 50 * time.Millisecond}.Delay(failures)
 }

@@ -10,29 +10,30 @@ import (
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
-// This file is about messages that expire. The server knows by a property, and takes away what expires at the head of a queue. A header says
-// the same to consumers: of what the server has handed out already, and of copies, which have no such property, because in a wait queue its end would
-// pass for the end of the wait.
+// This file implements message expiry. The expiration property makes the server remove a message at
+// the head of a queue. A header gives consumers the same deadline, for prefetched messages and for
+// copies. Delayed copies cannot use the property, because a wait queue would treat it as the end of
+// the delay.
 
-// expires has the message expire after d; 0: never.
-func (o *outgoing) expires(d time.Duration, now time.Time) {
+// setExpiry makes the message expire after d, or never if d is 0.
+func (o *outgoing) setExpiry(d time.Duration, now time.Time) {
 	if d == 0 {
-		delete(o.msg.Headers, settle.HeaderExpires) // of another message, whose headers were passed on
+		delete(o.msg.Headers, settle.HeaderExpires) // forwarded from another message
 		return
 	}
 	if o.msg.Headers == nil {
 		o.msg.Headers = make(amqp.Table, 2)
 	}
 	o.msg.Headers[settle.HeaderExpires] = lifetime.End(now, d)
-	delete(o.msg.Headers, settle.HeaderDeadSource) // of another message: a dead letter does not expire
+	delete(o.msg.Headers, settle.HeaderDeadSource) // forwarded too, and would disable the expiry
 	delete(o.msg.Headers, deathHeader)
 	if d < longestServerDelay {
 		o.msg.Expiration = expiration(d)
 	}
 }
 
-// expires returns when a message on this queue expires. What another queue has given up or let expire is a dead letter here, and
-// does not; what comes out of a wait queue of ours was only waiting there.
+// expires returns when a message on this queue expires, or the zero time. A message that another
+// queue dead-lettered never expires, unless it came from this queue's wait queue.
 func (m *copyMaker) expires(headers amqp.Table) time.Time {
 	at, present := headers[settle.HeaderExpires]
 	if !present {

@@ -37,7 +37,7 @@ func TestWhereAMessageExpires(t *testing.T) {
 				want = at
 			}
 			assert.Equal(t, want, m.expires(d.Headers))
-			again := m.again(d, 1)
+			again := m.retry(d, 1)
 			assert.Equal(t, want, m.expires(again.Headers), "its next attempt expires when it does")
 			assert.Empty(t, again.Expiration, "the server would take the end of it for the end of a wait")
 			assert.NotContains(t, m.dead(d, 1, nil).Headers, settle.HeaderExpires)

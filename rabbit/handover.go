@@ -24,7 +24,7 @@ var (
 		"they move to the end of the queue, out of order; raise MaxAttempts or DrainTimeout, or lower Prefetch")
 )
 
-// handOver prepares the close of the channel. The caller holds c.recv.mu.
+// handOver prepares the close of an ordered session on a quorum queue. The caller holds c.recv.mu.
 func (c *consumer) handOver(ctx context.Context) {
 	c.collect(ctx, true)
 	left, snoozed := c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
@@ -37,7 +37,7 @@ func (c *consumer) handOver(ctx context.Context) {
 	}
 	switch c.stopPlan().returnMethod(leftovers{
 		total: len(left), snoozed: len(snoozed), atLimit: slices.ContainsFunc(left, c.policy.cannotReturn),
-		ackWithheld: c.hasWithheld(), standbyPossible: c.recv.started && c.settings.single(),
+		ackWithheld: c.hasWithheld(), standbyPossible: c.recv.started && c.settings.singleActive(),
 	}) {
 	case returnUnordered:
 		c.returnAll(ctx)
@@ -49,24 +49,27 @@ func (c *consumer) handOver(ctx context.Context) {
 	case returnByClose:
 		// Only closing the channel returns the messages and ends the consumer in one step.
 		c.ackWithheld(ctx)
-		if c.acks.unflushed.Load() >= maxPassedOn {
-			_ = c.visit(ctx, nil) // flushes the acks; it waits behind this consumer and gets nothing
+		if c.acks.unflushed.Load() >= maxForwarded {
+			_ = c.consumeBriefly(ctx, nil) // flushes the acks; it waits behind this consumer and gets nothing
 		}
 	}
 }
 
-// returnInOrder returns the deliveries of a quorum queue from 4.3 on. Closing the channel would count
-// a failure for each, and after a plain nack this consumer would get them again.
+// returnInOrder returns the deliveries of a quorum queue from 4.3 on. Closing the channel would
+// count a failure for each, and after a plain nack this consumer would get them again.
 //
-// A waiting consumer with a higher priority makes the server stop serving this one. It stays active and
-// unserved, also after the other has gone, as long as one delivery is unsettled. That is a handled
-// message whose ack is withheld. Without one it is the last prefetched message, which a waiting
-// consumer then gets late.
+// It briefly starts a consumer with a higher priority, which makes the server stop sending to this
+// one. This consumer is then unserved: it gets no messages, but stays the active consumer for as
+// long as it has an unsettled delivery, even after the other consumer has gone. So it can nack its
+// messages, and the next consumer takes over only when they are back.
+//
+// The delivery that stays unsettled is a handled message whose ack is withheld. Without one it is
+// the last prefetched message, which a waiting consumer then gets late.
 //
 // The unserved consumer must be cancelled. If its channel closes first, the server keeps it, later
 // activates it again, and the queue stops delivering.
 func (c *consumer) returnInOrder(ctx context.Context) {
-	if c.visit(ctx, amqp.Table{"x-priority": int32(math.MaxInt32)}) != nil {
+	if c.consumeBriefly(ctx, amqp.Table{"x-priority": int32(math.MaxInt32)}) != nil {
 		return
 	}
 	c.collect(ctx, false)
@@ -87,7 +90,8 @@ func (c *consumer) hasWithheld() bool {
 	return len(c.acks.withheld) > 0
 }
 
-// strandedInOrder returns the retained deliveries that must be handled for an ordered handover.
+// strandedInOrder returns the retained deliveries of a quorum queue that must be handled for an
+// ordered handover.
 func (c *consumer) strandedInOrder(ctx context.Context) []*delivery {
 	c.collect(ctx, true)
 	first := c.recv.stopTag == 0

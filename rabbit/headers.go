@@ -11,7 +11,7 @@ import (
 	headerlimits "github.com/settlemq/settle/internal/headers"
 )
 
-// toTable makes headers that the protocol can carry, and a table of our own.
+// toTable converts headers to a new AMQP table, and adds the message key.
 func toTable(headers settle.Headers, key string) (amqp.Table, error) {
 	if len(headers) == 0 && key == "" {
 		return nil, nil
@@ -33,9 +33,10 @@ func toTable(headers settle.Headers, key string) (amqp.Table, error) {
 	return table, nil
 }
 
-// passedOn takes out of the headers of a message that is published what a copy says of another: a handler may pass on the headers it got. The header with
-// the count may have any name, so that it is given to no queue.
-func passedOn(table amqp.Table) {
+// stripForwarded removes the bookkeeping of an earlier copy, because a handler may publish the
+// headers that it received. The count header can have any name, so it is disabled by assigning the
+// count to no queue.
+func stripForwarded(table amqp.Table) {
 	if _, counted := table[countQueueHeader]; counted {
 		table[countQueueHeader] = ""
 		delete(table, CountHeader)
@@ -46,7 +47,7 @@ func passedOn(table amqp.Table) {
 	delete(table, settle.HeaderSnoozes)
 }
 
-// toField widens what the library would cut short, and copies what it holds by reference.
+// toField widens the integers that amqp091-go would truncate, and clones slices and maps.
 func toField(value any) (any, error) {
 	switch v := value.(type) {
 	case int:
@@ -82,7 +83,7 @@ func toField(value any) (any, error) {
 	case map[string]any:
 		return toNested(v)
 	default:
-		return value, nil // checkFrames refuses what cannot travel
+		return value, nil // checkFrames rejects unsupported types
 	}
 }
 

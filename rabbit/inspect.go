@@ -14,30 +14,30 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file looks at a queue before and while it is consumed: what it really is, if somebody else declared it, and
-// whether copies can be made of its messages.
+// This file inspects a queue before and while it is consumed: its real type if it was declared
+// elsewhere, and whether its messages can be copied.
 
-// memory is what a source keeps from one session to the next.
-type memory struct {
-	// seen is set once a session was open: then a queue that is missing may
-	// come back, and is no mistake in the settings.
-	seen atomic.Bool
-	// timedOut is set once the server may have ended a session for a delivery that waited too long for its turn.
+// sourceState is the state that a source keeps across sessions. It is a field of the source.
+type sourceState struct {
+	// everOpened is set by the first session. After that a missing queue is a temporary failure, and
+	// not a configuration error.
+	everOpened atomic.Bool
+	// timedOut is set once a session may have ended because of the consumer timeout.
 	timedOut atomic.Bool
 	// snoozeRejected is set once the rejected copy of a snoozed message was reported.
 	snoozeRejected atomic.Bool
 
-	facts atomic.Pointer[facts] // of a queue that was declared elsewhere; nil: not asked, or asked before it went
-	told  atomic.Pointer[facts] // those that the user was told of last
+	info     atomic.Pointer[queueInfo] // of a queue declared elsewhere; nil until it is probed
+	reported atomic.Pointer[queueInfo] // the info that warnings were last reported for
 
-	mu     sync.Mutex           // guards what follows
-	waits  map[string]time.Time // the wait queues in use, and when messages were seen there last
+	mu     sync.Mutex           // guards the fields below
+	waits  map[string]time.Time // the wait queues in use, and when each last had messages
 	copies *sender              // sends the copies; nil before the first session
 }
 
-// sender is what sends the copies of a source that has no publisher for them. Each has its own, since a server may take nothing more on a channel while
-// one queue of those it leads to has no majority.
-func (m *memory) sender(b *Broker) *sender {
+// sender returns the sender for a source without a RetryPublisher. Each source has its own, because
+// one destination without a majority can block a whole channel.
+func (m *sourceState) sender(b *Broker) *sender {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.copies == nil {
@@ -46,10 +46,10 @@ func (m *memory) sender(b *Broker) *sender {
 	return m.copies
 }
 
-// news returns what the queue is, if that is not what the user was told last, and takes note that it is told now; else nil.
-func (m *memory) news() *facts {
-	f := m.facts.Load()
-	if reflect.DeepEqual(m.told.Swap(f), f) {
+// unreported returns the queue's info if it has changed since the previous call, and otherwise nil.
+func (m *sourceState) unreported() *queueInfo {
+	f := m.info.Load()
+	if reflect.DeepEqual(m.reported.Swap(f), f) {
 		return nil
 	}
 	return f
@@ -59,59 +59,59 @@ const streamKind = "stream"
 
 // isQuorum reports whether the queue is a quorum queue, as far as we know.
 func (s *settings) isQuorum() bool {
-	if f := s.memory.facts.Load(); f != nil && f.kind != "" {
+	if f := s.state.info.Load(); f != nil && f.kind != "" {
 		return f.kind == Quorum.String()
 	}
 	return s.quorum
 }
 
-// single reports whether the queue has a single active consumer, as far as we know: the server gives it to somebody else as soon as that ends.
-func (s *settings) single() bool {
-	f := s.memory.facts.Load()
-	return s.with.SingleActiveConsumer || f != nil && f.single
+// singleActive reports whether the queue is known to have a single active consumer.
+func (s *settings) singleActive() bool {
+	f := s.state.info.Load()
+	return s.queueSettings.SingleActiveConsumer || f != nil && f.singleActive
 }
 
 // ordered reports whether a new session ends with an ordered handover.
 func (s *settings) ordered(server version) bool {
-	f := s.memory.facts.Load()
-	hidden := s.unsure() || f != nil && f.inferred
-	return keepsOrder(s.single(), hidden, s.isQuorum() && !server.atLeast(4, 3))
+	f := s.state.info.Load()
+	hidden := s.typeUnknown() || f != nil && f.inferred
+	return keepsOrder(s.singleActive(), hidden, s.isQuorum() && !server.atLeast(4, 3))
 }
 
-// unsure reports whether only deliveries can show what the queue is.
-func (s *settings) unsure() bool {
-	f := s.memory.facts.Load()
+// typeUnknown reports whether only a delivery can reveal the queue's type.
+func (s *settings) typeUnknown() bool {
+	f := s.state.info.Load()
 	return !s.declare && (f == nil || f.kind == "")
 }
 
-// look refuses at the start what would lose messages or never settle them.
-func (o *opening) look(ctx context.Context) error {
-	if err := o.lookAtQueue(ctx); err != nil {
+// inspect rejects a setup that would lose messages or never settle them.
+func (o *opening) inspect(ctx context.Context) error {
+	if err := o.inspectQueue(ctx); err != nil {
 		return err
 	}
-	if o.memory.seen.Load() || !o.copies() {
+	if o.state.everOpened.Load() || !o.needsCopies() {
 		return nil
 	}
-	if err := o.lookAtNeighbours(ctx); err != nil {
+	if err := o.inspectRelated(ctx); err != nil {
 		return err
 	}
-	return o.lookAtCopies(ctx)
+	return o.checkCanPublish(ctx)
 }
 
-// inspectQueue finds out what the queue is.
-func (o *opening) lookAtQueue(ctx context.Context) error {
-	known := o.memory.facts.Load()
+// inspectQueue probes a queue that was declared elsewhere, and rejects a stream.
+func (o *opening) inspectQueue(ctx context.Context) error {
+	known := o.state.info.Load()
 	if o.declare || known != nil && known.kind != streamKind {
 		return nil
 	}
-	f, err := o.at.ask(ctx, o.queue)
+	f, err := o.decl.probeQueue(ctx, o.queue)
 	if err != nil {
 		return fmt.Errorf("%s: %w", o.name(), err)
 	}
 	if f.guessed && o.quorum { // taking it for a classic queue would spend attempts on every return
 		f.kind = Quorum.String()
 	}
-	if f.kind == "" && known != nil { // a delivery had shown it
+	if f.kind == "" && known != nil { // an earlier session found a stream
 		stream, err := o.isStream(ctx)
 		switch {
 		case err != nil:
@@ -120,7 +120,7 @@ func (o *opening) lookAtQueue(ctx context.Context) error {
 			f.kind = streamKind
 		}
 	}
-	o.memory.facts.Store(&f)
+	o.state.info.Store(&f)
 	if f.kind == streamKind {
 		return o.streamError()
 	}
@@ -128,10 +128,11 @@ func (o *opening) lookAtQueue(ctx context.Context) error {
 }
 
 func (s *settings) streamError() error {
-	return s.refuse("Queue", "it is a stream, which neither removes acknowledged messages nor redelivers rejected ones", "consume a quorum or classic queue, or use a stream client")
+	return s.configError("Queue", "it is a stream, which neither removes acknowledged messages nor redelivers rejected ones", "consume a quorum or classic queue, or use a stream client")
 }
 
-// isStream asks without the right to configure the queue: a stream refuses basic.get, by ending the connection.
+// isStream needs no configure permission. It uses a separate connection, because a stream answers
+// basic.get by closing the connection.
 func (s *settings) isStream(ctx context.Context) (bool, error) {
 	own := newLink(s.broker, "asking")
 	defer own.close(ctx)
@@ -154,18 +155,18 @@ func (s *settings) isStream(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// lookAtCopies refuses to start if the server lets us publish no copy. It sends, to each exchange that copies go
-// to, a message that no queue takes.
-func (o *opening) lookAtCopies(ctx context.Context) error {
+// checkCanPublish fails if the server would reject every copy. It publishes an unroutable message to
+// each exchange that copies use.
+func (o *opening) checkCanPublish(ctx context.Context) error {
 	by := o.publisher()
 	if by.broker.blocked() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, openGrace) // an alarm that we do not know of yet
+	ctx, cancel := context.WithTimeout(ctx, shortTimeout) // the server may have an alarm that it has not announced yet
 	defer cancel()
 	s := newSender(by.broker, 1)
 	defer func() {
-		if p, ok := s.pipes.current(); ok {
+		if p, ok := s.channels.current(); ok {
 			p.discard()
 		}
 	}()
@@ -173,15 +174,15 @@ func (o *opening) lookAtCopies(ctx context.Context) error {
 	if _, exchange := o.delay.(DelayedExchange); exchange {
 		out = append(out, outgoing{exchange: delayExchange(o.queue)})
 	}
-	s.publish(ctx, out, copies)
+	s.publish(ctx, out, fromSource)
 	for i := range out {
 		var config *settle.ConfigError
 		if !errors.As(out[i].err, &config) {
-			continue // taken, or nobody answers: then copies wait, and that is told
+			continue // accepted or unanswered; copies that have to wait are reported later
 		}
 		refused := *config
 		refused.Source = o.name()
-		if out[i].by != nil {
+		if out[i].rejectedBy != nil {
 			refused.Setting = o.copiedFor()
 			refused.Reason = "it requires republishing messages, and " + config.Reason
 		}
@@ -190,10 +191,10 @@ func (o *opening) lookAtCopies(ctx context.Context) error {
 	return nil
 }
 
-// copiedFor is the setting that asks for copies.
+// copiedFor names the setting that requires copies.
 func (s *settings) copiedFor() string {
 	switch {
-	case s.place() == settle.DelayBySource:
+	case s.delayPlace() == settle.DelayBySource:
 		return "Delay"
 	case s.reg.DeadLetter != "":
 		return "DeadLetter"
@@ -202,23 +203,24 @@ func (s *settings) copiedFor() string {
 	}
 }
 
-// shownStream ends a session whose messages look like those of a stream, if the server says that it is one.
-func (c *consumer) shownStream(ctx context.Context) error {
+// rejectStream is called when a delivery looks as if it came from a stream. It ends the session if
+// the server confirms that.
+func (c *consumer) rejectStream(ctx context.Context) error {
 	stream, err := c.settings.isStream(ctx)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", settle.ErrSessionLost, err)
 	case stream:
-		c.settings.memory.facts.Store(&facts{kind: streamKind})
+		c.settings.state.info.Store(&queueInfo{kind: streamKind})
 		return c.settings.streamError()
 	}
 	c.recv.notStream = true
 	return nil
 }
 
-// shown takes from a delivery what the queue is, if the server did not say. A message that comes again has the
-// server's counts on a quorum queue, and on no other.
-func (c *consumer) shown(native *amqp.Delivery) {
+// inferQueueType corrects the queue's type from a redelivered message, if the server did not reveal
+// it. Only a quorum queue adds its count headers to such a message.
+func (c *consumer) inferQueueType(native *amqp.Delivery) {
 	_, counted := native.Headers[deliveryCountHeader]
 	if _, acquired := native.Headers[acquiredCountHeader]; c.ch.server.atLeast(4, 3) {
 		counted = acquired
@@ -228,41 +230,41 @@ func (c *consumer) shown(native *amqp.Delivery) {
 		return
 	}
 	c.policy.quorum.Store(counted)
-	f := facts{kind: Classic.String(), inferred: true}
+	f := queueInfo{kind: Classic.String(), inferred: true}
 	if counted {
 		f.kind = Quorum.String()
 	}
-	c.settings.memory.facts.Store(&f)
-	c.settings.memory.told.Store(&f)
-	c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: native.MessageId, Err: c.settings.otherKind(c.ch.server)})
+	c.settings.state.info.Store(&f)
+	c.settings.state.reported.Store(&f)
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: native.MessageId, Err: c.settings.typeMismatch(c.ch.server)})
 }
 
-// otherKind says what it means that the queue is not what the source's type says; nil: it is.
-func (s *settings) otherKind(server version) error {
+// typeMismatch returns a warning if the queue's type differs from the source's, and otherwise nil.
+func (s *settings) typeMismatch(server version) error {
 	switch quorum := s.isQuorum(); {
 	case quorum == s.quorum:
 		return nil
 	case quorum:
-		told := "rabbit: this is a quorum queue: the server counts failures, and Delivery.Attempt includes them"
+		warning := "rabbit: this is a quorum queue: the server counts failures, and Delivery.Attempt includes them"
 		if server.atLeast(4, 0) {
-			told += "; " + s.serversLimit()
+			warning += "; " + s.describeLimit()
 		}
-		return errors.New(told + "; use rabbit.QuorumQueue")
+		return errors.New(warning + "; use rabbit.QuorumQueue")
 	default:
 		return errors.New("rabbit: this is a classic queue: the server counts no retries or crashes, so Delivery.Attempt stays 1; use rabbit.ClassicQueue")
 	}
 }
 
-// serversLimit says after how many failures a server from 4.0 on gives up a message of a quorum queue that was declared
-// elsewhere.
-func (s *settings) serversLimit() string {
-	f := s.memory.facts.Load()
+// describeLimit describes the delivery limit of a quorum queue that was declared elsewhere, for a
+// server from 4.0 on.
+func (s *settings) describeLimit() string {
+	f := s.state.info.Load()
 	where := "is dropped (or dead-lettered, if a policy sets a dead-letter exchange)"
 	if f != nil && f.deadLetter != nil {
 		where = "goes to the queue's dead-letter exchange"
 	}
 	switch {
-	case f == nil || !f.limited:
+	case f == nil || !f.limitKnown:
 		return "unless it was declared with another x-delivery-limit, a message " + where + " after 20 failures"
 	case f.limit == noLimit:
 		return "it has no x-delivery-limit, so unless a policy sets one, a message " + where + " after the server's default of 20 failures"

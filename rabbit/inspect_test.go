@@ -200,19 +200,19 @@ func TestAskingWhatAQueueIs(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		for name, c := range map[string]struct {
 			args amqp.Table
-			want facts
+			want queueInfo
 		}{
-			"no arguments": {nil, facts{kind: "classic"}},
-			"classic":      {amqp.Table{"x-queue-type": "classic", "x-max-priority": int32(4), "x-message-ttl": int32(600000)}, facts{kind: "classic", ttl: true}},
-			"stream":       {amqp.Table{"x-queue-type": "stream", "x-max-age": "1D"}, facts{kind: "stream"}},
-			"quorum":       {amqp.Table{"x-queue-type": "quorum"}, facts{kind: "quorum", limited: true, limit: noLimit}},
-			"no route":     {amqp.Table{"x-queue-type": "quorum", "x-dead-letter-strategy": "at-least-once"}, facts{kind: "quorum", limited: true, limit: noLimit}},
+			"no arguments": {nil, queueInfo{kind: "classic"}},
+			"classic":      {amqp.Table{"x-queue-type": "classic", "x-max-priority": int32(4), "x-message-ttl": int32(600000)}, queueInfo{kind: "classic", ttl: true}},
+			"stream":       {amqp.Table{"x-queue-type": "stream", "x-max-age": "1D"}, queueInfo{kind: "stream"}},
+			"quorum":       {amqp.Table{"x-queue-type": "quorum"}, queueInfo{kind: "quorum", limitKnown: true, limit: noLimit}},
+			"no route":     {amqp.Table{"x-queue-type": "quorum", "x-dead-letter-strategy": "at-least-once"}, queueInfo{kind: "quorum", limitKnown: true, limit: noLimit}},
 			"quorum with all": {amqp.Table{
 				"x-queue-type": "quorum", "x-delivery-limit": int64(7), "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "d",
 				"x-dead-letter-strategy": "at-least-once", "x-single-active-consumer": true, "x-overflow": "reject-publish", "x-max-length": int64(4), "x-expires": int32(600000),
-			}, facts{
-				kind: "quorum", deadLetter: &DeadLetterRoute{Key: "d", AtLeastOnce: true}, limited: true, limit: 7,
-				single: true, expires: true, bound: "x-max-length", overflow: "reject-publish",
+			}, queueInfo{
+				kind: "quorum", deadLetter: &DeadLetterRoute{Key: "d", AtLeastOnce: true}, limitKnown: true, limit: 7,
+				singleActive: true, expires: true, lengthLimit: "x-max-length", overflow: "reject-publish",
 			}},
 		} {
 			t.Run(name, func(t *testing.T) {
@@ -223,10 +223,10 @@ func TestAskingWhatAQueueIs(t *testing.T) {
 				require.NoError(t, err)
 				at := b.declarer(b.consuming)
 				defer at.close()
-				got, err := at.ask(within(t), queue)
+				got, err := at.probeQueue(within(t), queue)
 				require.NoError(t, err)
 				assert.Equal(t, c.want, got)
-				absent, err := at.ask(within(t), queue+".absent")
+				absent, err := at.probeQueue(within(t), queue+".absent")
 				require.NoError(t, err)
 				assert.Empty(t, absent)
 				assert.True(t, isCode(at.hasQueue(within(t), "", queue+".absent"), amqp.NotFound), "it was not declared")
@@ -248,10 +248,10 @@ func TestWhatADeliveryShows(t *testing.T) {
 		{version{4, 3, 0}, amqp.Table{deliveryCountHeader: int64(1)}, false}, // its publisher's
 		{version{4, 1, 0}, nil, false},
 	} {
-		s := &consumer{settings: &settings{memory: new(memory)}, ch: &channel{server: c.server}, notify: func(settle.Notice) {}}
+		s := &consumer{settings: &settings{state: new(sourceState)}, ch: &channel{server: c.server}, notify: func(settle.Notice) {}}
 		s.policy.quorum = new(atomic.Bool)
 		s.policy.quorum.Store(!c.quorum)
-		s.shown(&amqp.Delivery{Headers: c.headers})
+		s.inferQueueType(&amqp.Delivery{Headers: c.headers})
 		assert.Equal(t, c.quorum, s.policy.quorum.Load(), "%v: %v", c.server, c.headers)
 	}
 }

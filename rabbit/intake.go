@@ -11,53 +11,56 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// This file is how a session consumes. The server hands a consumer no more than its prefetch, and a delivery that it
-// refuses to let us settle would take up room there for good. So if such deliveries take up much of it the session
-// ends its consumer and begins another on the same channel, with a prefetch of its own. What the one before had stays
-// unsettled on the channel, and settles as ever.
+// This file manages the AMQP consumers of a session. Usually there is one. Its prefetch is fixed, so
+// the session replaces it with a new consumer on the same channel when the window widens, or when
+// parked deliveries occupy much of the prefetch. The old consumer's deliveries stay valid on the
+// channel and are settled as usual.
 //
-// A consumer ends only while all of its prefetch is taken up. A quorum queue may still send something to one whose end it has confirmed (measured on 3.10),
-// which the client library drops; but it sends nothing to one that has no room.
+// A consumer is replaced only while its prefetch is full. A quorum queue may still send to a
+// consumer whose cancel it has confirmed (measured on 3.10), and amqp091-go drops such deliveries.
+// It sends nothing to a full consumer.
 
-// stream is one consumer on the server and what it is handed.
-type stream struct {
+// serverConsumer is one basic.consume of a session. It lives until its last delivery is settled.
+type serverConsumer struct {
 	tag        string
-	size       int32                // its prefetch
-	deliveries <-chan amqp.Delivery // closes with the consumer, once all of it is taken
-	open       atomic.Int32         // how much of its prefetch is taken up
-	kept       atomic.Int32         // and by what is refused
+	prefetch   int32
+	deliveries <-chan amqp.Delivery // closed after the cancel, once it is drained
+	unsettled  atomic.Int32         // deliveries that occupy the prefetch
+	parked     atomic.Int32         // those of them that are parked
 	replaced   chan struct{}        // closed when next is set
-	next       *stream              // follows when deliveries has closed
+	next       *serverConsumer      // the successor, to be read when deliveries is closed
 }
 
-func (s *stream) full() bool { return s.open.Load() >= s.size }
+func (s *serverConsumer) full() bool { return s.unsettled.Load() >= s.prefetch }
 
-// replaceable reports whether another consumer may take the place of s. Where the queue has a single active consumer that can be one of another process: so nothing of s
-// may be in work then, or the two would work side by side.
-func (c *consumer) replaceable(s *stream) bool {
-	return s.full() && (!c.settings.single() || s.kept.Load() >= s.size)
+// replaceable reports whether s may be cancelled in favour of a new consumer. With a single active
+// consumer, another process may take over in between. All deliveries of s must then be parked, or
+// handlers would run in both processes.
+func (c *consumer) replaceable(s *serverConsumer) bool {
+	return s.full() && (!c.settings.singleActive() || s.parked.Load() >= s.prefetch)
 }
 
-// intake is the streams of a session, one after the other.
+// intake holds the successive consumers of a session.
 type intake struct {
-	now  atomic.Pointer[stream] // what is received from
-	last atomic.Pointer[stream] // the newest
-	turn chan struct{}          // holds a token while one talks to the server about consumers; guards n
-	n    int                    // how many there were
+	current atomic.Pointer[serverConsumer] // the one that Receive reads
+	newest  atomic.Pointer[serverConsumer] // the one that the server sends to
+	turn    chan struct{}                  // holds a token during a consume or cancel; guards count
+	count   int                            // consumers started so far
 
-	// settling is held while frames are written that settle something, and exclusively while that is which ends a consumer.
+	// settling is read-locked while settlement frames are written, and locked while a cancel is
+	// written. That keeps the prefetch full until the server has the cancel.
 	settling sync.RWMutex
 
-	parked   atomic.Int32 // deliveries that are refused and unsettled
-	wanted   atomic.Int32 // the prefetch of another consumer, which is to begin as soon as the last one is full; 0: none
-	renewing atomic.Bool
+	parked       atomic.Int32 // unsettled deliveries whose copy was rejected
+	nextPrefetch atomic.Int32 // of a replacement that starts once newest is full; 0 if none is due
+	replacing    atomic.Bool
 }
 
-// subscribe begins a consumer on the server.
+// subscribe starts a consumer on the server.
 func (c *consumer) subscribe(ch *amqp.Channel) error {
 	tag := consumerTag
-	if c.intake.n > 0 {
-		tag = fmt.Sprintf("%s.%d", consumerTag, c.intake.n)
+	if c.intake.count > 0 {
+		tag = fmt.Sprintf("%s.%d", consumerTag, c.intake.count)
 	}
 	size := c.window.size.Load()
 	if err := ch.Qos(int(size), 0, false); err != nil {
@@ -67,11 +70,11 @@ func (c *consumer) subscribe(ch *amqp.Channel) error {
 	if err != nil {
 		return err
 	}
-	next := &stream{tag: tag, size: size, deliveries: deliveries, replaced: make(chan struct{})}
-	c.intake.n++
-	last := c.intake.last.Swap(next)
+	next := &serverConsumer{tag: tag, prefetch: size, deliveries: deliveries, replaced: make(chan struct{})}
+	c.intake.count++
+	last := c.intake.newest.Swap(next)
 	if last == nil {
-		c.intake.now.Store(next)
+		c.intake.current.Store(next)
 	} else {
 		last.next = next
 		close(last.replaced)
@@ -79,12 +82,13 @@ func (c *consumer) subscribe(ch *amqp.Channel) error {
 	return nil
 }
 
-// follow returns the stream that comes after one that has closed; nil: the session ends.
-func (c *consumer) follow(closed *stream) *stream {
+// nextConsumer waits for the successor of a consumer whose deliveries have ended. It returns nil if
+// the session is ending.
+func (c *consumer) nextConsumer(closed *serverConsumer) *serverConsumer {
 	select {
 	case <-closed.replaced:
 	default:
-		ticker := time.NewTicker(openGrace)
+		ticker := time.NewTicker(shortTimeout)
 		defer ticker.Stop()
 		for waits := true; waits; {
 			select {
@@ -95,70 +99,73 @@ func (c *consumer) follow(closed *stream) *stream {
 			case <-c.life.lost:
 				return nil
 			case <-ticker.C:
-				if !c.intake.renewing.Load() { // else the server takes its time
+				if !c.intake.replacing.Load() { // otherwise the server is only slow
 					return nil
 				}
 			}
 		}
 	}
-	c.intake.now.CompareAndSwap(closed, closed.next)
+	c.intake.current.CompareAndSwap(closed, closed.next)
 	return closed.next
 }
 
-// makeRoom counts a delivery that is refused, and sees to it that others go on coming in.
-func (c *consumer) makeRoom(d *delivery) {
-	if !d.trouble.kept {
-		d.trouble.kept = true
-		d.from.kept.Add(1)
+// park counts a delivery that stays unsettled because its copy was rejected. Once such deliveries
+// occupy a quarter of the prefetch, it requests a new consumer so that other messages keep arriving.
+func (c *consumer) park(d *delivery) {
+	if !d.failure.parked {
+		d.failure.parked = true
+		d.from.parked.Add(1)
 		c.intake.parked.Add(1)
 	}
-	if d.from.kept.Load()*4 >= d.from.size && int(c.intake.parked.Load()) <= c.settings.reg.MaxParked && d.from == c.intake.last.Load() {
-		c.want(c.window.size.Load())
+	if d.from.parked.Load()*4 >= d.from.prefetch && int(c.intake.parked.Load()) <= c.settings.reg.MaxParked && d.from == c.intake.newest.Load() {
+		c.requestPrefetch(c.window.size.Load())
 	}
 }
 
-// freeRoom takes note that a delivery is settled. The caller holds intake.settling.
-func (c *consumer) freeRoom(d *delivery) {
+// freeSlot records that d is settled. The caller holds intake.settling.
+func (c *consumer) freeSlot(d *delivery) {
 	c.unpark(d)
-	d.from.open.Add(-1)
+	d.from.unsettled.Add(-1)
 }
 
-// unpark undoes makeRoom for a delivery that is settled or replaced.
+// unpark undoes park for a delivery that is settled or replaced.
 func (c *consumer) unpark(d *delivery) {
-	if d.trouble != nil && d.trouble.kept {
-		d.from.kept.Add(-1)
+	if d.failure != nil && d.failure.parked {
+		d.from.parked.Add(-1)
 		c.intake.parked.Add(-1)
 	}
 }
 
-// want has another consumer begin, with such a prefetch, as soon as the last one has no room.
-func (c *consumer) want(size int32) {
-	if f := c.settings.memory.facts.Load(); f != nil && f.autoDelete {
-		return // the queue would go with the consumer
+// requestPrefetch schedules a new consumer with the given prefetch. It starts as soon as the current
+// consumer is full.
+func (c *consumer) requestPrefetch(size int32) {
+	if f := c.settings.state.info.Load(); f != nil && f.autoDelete {
+		return // the cancel would delete the queue
 	}
-	c.intake.wanted.Store(size)
-	if c.replaceable(c.intake.last.Load()) {
-		c.beside.start(c.renew)
+	c.intake.nextPrefetch.Store(size)
+	if c.replaceable(c.intake.newest.Load()) {
+		c.background.start(c.replaceConsumer)
 	}
 }
 
-// renew ends the consumer and begins another, if one is wanted and it is time. Side by side the two would not do: on a classic queue with a single active
-// consumer 3.10 gives the second nothing then.
-func (c *consumer) renew(ctx context.Context) {
-	for c.intake.wanted.Load() > 0 && c.replaceable(c.intake.last.Load()) && c.intake.renewing.CompareAndSwap(false, true) {
-		again := c.another(ctx)
-		c.intake.renewing.Store(false)
+// replaceConsumer performs a scheduled replacement if the consumer is replaceable. It cancels first:
+// on a classic queue with a single active consumer, 3.10 sends nothing to a consumer that overlaps
+// with its predecessor.
+func (c *consumer) replaceConsumer(ctx context.Context) {
+	for c.intake.nextPrefetch.Load() > 0 && c.replaceable(c.intake.newest.Load()) && c.intake.replacing.CompareAndSwap(false, true) {
+		again := c.tryReplace(ctx)
+		c.intake.replacing.Store(false)
 		if !again {
 			return
 		}
 	}
 }
 
-// errRoom says that a consumer is not full any more, or that another has begun meanwhile.
-var errRoom = errors.New("the consumer has room")
+// errNotFull means that the consumer has free prefetch again, or was already replaced.
+var errNotFull = errors.New("the consumer has room")
 
-// another is one turn of renew. It reports whether there may be a next.
-func (c *consumer) another(ctx context.Context) bool {
+// tryReplace makes one attempt for replaceConsumer, and reports whether another may follow.
+func (c *consumer) tryReplace(ctx context.Context) bool {
 	select {
 	case c.intake.turn <- struct{}{}:
 	case <-c.life.stopping:
@@ -169,22 +176,22 @@ func (c *consumer) another(ctx context.Context) bool {
 		return false
 	}
 	err := c.ch.do(ctx, func(ch *amqp.Channel) error {
-		if err := c.end(ch, c.intake.last.Load()); err != nil {
+		if err := c.cancelFull(ch, c.intake.newest.Load()); err != nil {
 			return err
 		}
-		c.window.size.Store(c.intake.wanted.Swap(0))
+		c.window.size.Store(c.intake.nextPrefetch.Swap(0))
 		return c.subscribe(ch)
 	})
-	return err == nil || errors.Is(err, errRoom) // else the channel has ended, which watch tells
+	return err == nil || errors.Is(err, errNotFull) // otherwise the channel is lost, and watch reports it
 }
 
-// end ends a consumer that is full. What would make room is not settled before the server has been told; that takes what comes on a channel in its order, so
-// that nobody has to wait for its answer.
-func (c *consumer) end(ch *amqp.Channel, s *stream) error {
+// cancelFull cancels a full consumer. No settlement frees a slot before the cancel is written. The
+// server processes a channel's frames in order, so there is no need to wait for its reply.
+func (c *consumer) cancelFull(ch *amqp.Channel, s *serverConsumer) error {
 	c.intake.settling.Lock()
 	defer c.intake.settling.Unlock()
-	if !c.replaceable(s) || c.intake.wanted.Load() == 0 {
-		return errRoom
+	if !c.replaceable(s) || c.intake.nextPrefetch.Load() == 0 {
+		return errNotFull
 	}
 	return ch.Cancel(s.tag, true)
 }

@@ -8,59 +8,58 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file finds the message for whose sake the server ended a channel, among all that was under
-// way on it, so that the others suffer nothing from it.
+// This file finds the message that made the server close a channel, so that the other messages on
+// that channel do not fail with it.
 //
-// A server handles what is published on a channel in its order, and drops what
-// comes after a message that it ends the channel for. So what was written behind that message has
-// not arrived and is sent again without a risk; what was written before it and not
-// confirmed may have arrived.
+// The server processes a channel's messages in order, and discards everything after the offending
+// one. Later messages are therefore safe to send again. Earlier messages without a confirm may have
+// arrived.
 
-// isolate gives the messages of one call, which were sent on a pipe that has ended, the
-// errors of that end. It returns how many of them are done with; the others are to be sent
-// again.
-func (s *sender) isolate(ctx context.Context, p *pipe, sent []outgoing, from origin, apart *apart) (done int) {
-	end := p.end()
+// isolate finds the offending message among those that one call sent on a closed channel. If the
+// server's error does not identify it, the messages in doubt are sent again one by one. isolate
+// returns how many messages are finished, and the caller sends the others again.
+func (s *sender) isolate(ctx context.Context, p *confirmChannel, sent []outgoing, from origin, alone *isolator) (done int) {
+	end := p.closeRejection()
 	if end == nil {
 		return len(sent)
 	}
-	s.broker.refusals.note(end)
-	if end.tells() {
+	s.broker.rejections.add(end)
+	if end.identifies() {
 		for i := range sent {
-			if o := &sent[i]; o.open() && end.about(o) {
-				end.refuse(o)
+			if o := &sent[i]; o.inDoubt() && end.appliesTo(o) {
+				end.fail(o)
 				return i + 1
 			}
 		}
-		return len(sent) // another call's message it was
+		return len(sent) // the offending message belongs to another call
 	}
 	for i := range sent {
 		o := &sent[i]
-		if !o.open() {
+		if !o.inDoubt() {
 			continue
 		}
-		if err := apart.send(ctx, o, from, end.hard); err != nil {
+		if err := alone.send(ctx, o, from, end.hard); err != nil {
 			o.err = fmt.Errorf("rabbit: %w: %w", settle.ErrUnconfirmed, err)
 			return len(sent)
 		}
-		if o.by != nil {
+		if o.rejectedBy != nil {
 			return i + 1
 		}
 	}
 	return len(sent)
 }
 
-// together returns how many of the messages, from the first on, may share a channel with others. Not so one
-// that ended a channel before, and one like those that did.
-func (s *sender) together(out []outgoing) int {
-	some := s.broker.refusals.some.Load()
+// shareable returns how many leading messages may use the shared channel. It stops at a message that
+// has closed a channel before, or that matches an expired rejection.
+func (s *sender) shareable(out []outgoing) int {
+	some := s.broker.rejections.nonEmpty.Load()
 	for i := range out {
 		o := &out[i]
-		if o.apart != nil {
+		if o.isolatedBy != nil {
 			return i
 		}
 		if some {
-			if _, doubted := s.broker.refusals.about(o); doubted {
+			if _, expired := s.broker.rejections.lookup(o); expired {
 				return i
 			}
 		}
@@ -68,75 +67,76 @@ func (s *sender) together(out []outgoing) int {
 	return len(out)
 }
 
-// apart sends the messages of one call that nobody should be beside: on a channel of its own, and for what ends
-// a connection on one of its own.
-type apart struct {
-	of         *sender
-	soft, hard *sender // nil: not needed so far
+// isolator sends suspect messages one at a time, for the duration of one publish call. It uses a
+// separate channel, or a separate connection for messages that may cause a hard error.
+type isolator struct {
+	parent     *sender
+	soft, hard *sender // created on first use
 }
 
-// send sends one message and sets its error, and what refused it. It returns an error, and has sent nothing, if the
-// server cannot be reached.
-func (a *apart) send(ctx context.Context, o *outgoing, from origin, hard bool) error {
+// send sends one message and records its result in o. It returns an error, and has sent nothing, if
+// the server is unreachable.
+func (a *isolator) send(ctx context.Context, o *outgoing, from origin, hard bool) error {
 	on := a.sender(hard)
 	for tries := 0; ; tries++ {
-		p, err := on.enter(ctx)
+		p, err := on.acquire(ctx)
 		if err != nil {
 			return err
 		}
 		if on.setUp != nil {
-			p.retire() // nobody else needs it: it closes when the reply is there
+			p.retire() // it closes after this request's reply
 		}
 		one := []outgoing{*o}
 		n := p.send(ctx, one, from)
-		on.leave(p, one[:n])
+		on.release(p, one[:n])
 		if n == 0 {
-			continue // it ended before
+			continue // the channel closed before the write
 		}
 		*o = one[0]
-		if !o.open() {
-			if o.err == nil && a.of.broker.refusals.some.Load() {
-				a.of.broker.refusals.taken(o)
+		if !o.inDoubt() {
+			if o.err == nil && a.parent.broker.rejections.nonEmpty.Load() {
+				a.parent.broker.rejections.accepted(o)
 			}
 			return nil
 		}
-		switch end := p.end(); {
-		case end == nil: // the network's end, and no answer
-		case end.hard && !hard && tries == 0: // it may have been somebody else's
+		switch end := p.closeRejection(); {
+		case end == nil: // a network failure, not a rejection
+		case end.hard && !hard && tries == 0: // another channel may have caused it
 			continue
 		default:
-			a.of.broker.refusals.note(end)
-			end.refuse(o)
+			a.parent.broker.rejections.add(end)
+			end.fail(o)
 		}
 		return nil
 	}
 }
 
-func (a *apart) sender(hard bool) *sender {
+func (a *isolator) sender(hard bool) *sender {
 	on := &a.soft
-	if hard && a.of.setUp == nil {
+	if hard && a.parent.setUp == nil {
 		on = &a.hard
 	}
 	if *on == nil {
-		*on = newSender(a.of.broker, 1)
-		(*on).link, (*on).maxBody, (*on).setUp = a.of.link, a.of.maxBody, a.of.setUp
+		*on = newSender(a.parent.broker, 1)
+		(*on).link, (*on).maxBody, (*on).setUp = a.parent.link, a.parent.maxBody, a.parent.setUp
 		if on == &a.hard {
-			(*on).link = newLink(a.of.broker, "isolating")
+			(*on).link = newLink(a.parent.broker, "isolating")
 		}
 	}
 	return *on
 }
 
-// end closes what is open. A requester's channels close by themselves, as replies come to the one that the request went out on.
-func (a *apart) end(ctx context.Context) {
-	if a.of.setUp != nil {
+// close closes the isolator's channels and connection. A requester's channels stay open for their
+// replies, and then close by themselves.
+func (a *isolator) close(ctx context.Context) {
+	if a.parent.setUp != nil {
 		return
 	}
 	for _, on := range []*sender{a.soft, a.hard} {
 		if on == nil {
 			continue
 		}
-		if p, ok := on.pipes.current(); ok {
+		if p, ok := on.channels.current(); ok {
 			p.discard()
 		}
 	}
@@ -145,13 +145,13 @@ func (a *apart) end(ctx context.Context) {
 	}
 }
 
-// errUnanswered marks a message that was written and had no answer when its channel ended.
-type errUnanswered struct{ error }
+// unconfirmedError marks a message that was written, and unconfirmed when its channel closed.
+type unconfirmedError struct{ error }
 
-func (e errUnanswered) Unwrap() error { return e.error }
+func (e unconfirmedError) Unwrap() error { return e.error }
 
-// open reports whether the message may or may not have arrived, as its channel ended.
-func (o *outgoing) open() bool {
-	var u errUnanswered
+// inDoubt reports whether the channel closed before the message was confirmed.
+func (o *outgoing) inDoubt() bool {
+	var u unconfirmedError
 	return errors.As(o.err, &u)
 }

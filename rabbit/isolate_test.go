@@ -142,7 +142,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 					}
 					const bad = 9
 					c.spoil(&out[bad])
-					errs := s.publish(within(t), out, users)
+					errs := s.publish(within(t), out, fromUser)
 					require.Len(t, errs, len(out))
 					unconfirmed := 0
 					for i, err := range errs {
@@ -201,7 +201,7 @@ func TestALearntSizeIsNotSent(t *testing.T) {
 	large := settle.Message{Body: make([]byte, 17<<20)}
 	first := p.Publish(within(t), large)
 	require.True(t, settle.IsRefused(first), first)
-	now, err := p.sender.pipes.get(within(t))
+	now, err := p.sender.channels.get(within(t))
 	require.NoError(t, err)
 	again := p.Publish(within(t), large, settle.Message{ID: "good"})
 	require.True(t, settle.IsRefused(again), again)
@@ -209,9 +209,9 @@ func TestALearntSizeIsNotSent(t *testing.T) {
 	var one, two *settle.RefusedError
 	require.True(t, errors.As(first, &one) && errors.As(again, &two))
 	assert.Equal(t, one.Reason, two.Reason)
-	assert.False(t, now.gone(), "the channel lives on")
+	assert.False(t, now.unusable(), "the channel lives on")
 	assert.Equal(t, "good", drain(t, raw, "q", 1)[0].MessageId)
-	b.refusals.doubt()
+	b.rejections.expireAll()
 	require.True(t, settle.IsRefused(p.Publish(within(t), large)), "it is tried again later, as the limit may have been raised")
 }
 

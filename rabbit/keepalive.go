@@ -12,14 +12,16 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file keeps wait queues alive. A policy of the server with expires deletes a queue that nobody uses, with all that
-// waits in it, and a queue in which messages only wait has no use in that sense; to declare it again is none either. To
-// take a message from it is. So while messages wait, the session takes the first of each wait queue and gives it
-// back at once, which costs it nothing.
+// This file keeps wait queues alive. A server policy with expires deletes an unused queue with its
+// messages. Neither holding messages nor a repeated declaration counts as use, but consuming does.
+// So while messages wait, the session periodically takes the first message of each wait queue and
+// requeues it.
 
-// keepPause is the time between two such uses. Before 4.3 a quorum queue puts what was given back behind all others, so that it may wait twice as long, and
-// from 4.0 on it counts that: there it is done as rarely as policies allow that are not made for tests. On 3.x it also finds what has outlived its time.
-func keepPause(server version) time.Duration {
+// keepaliveInterval returns the time between two uses of a wait queue. Before 4.3 a quorum queue
+// requeues at the end, which can double a delay, and from 4.0 on it also counts the return. Those
+// versions get the longest interval that realistic policies allow. On 3.x the use also finds overdue
+// messages.
+func keepaliveInterval(server version) time.Duration {
 	switch {
 	case server.atLeast(4, 3):
 		return 500 * time.Millisecond
@@ -29,14 +31,15 @@ func keepPause(server version) time.Duration {
 	return 5 * time.Second
 }
 
-// keepEmpty is how long a queue is used after its last message was seen. One whose time is over is out of sight, but still in
-// the queue, until it is safe where it goes; the server may try that again after 3 min only.
-const keepEmpty = 4 * time.Minute
+// keepaliveLinger is how long a wait queue is kept alive after its last message was seen. An expired
+// message is invisible, but stays in the queue until its destination confirms it, and the server may
+// retry that only after 3 minutes.
+const keepaliveLinger = 4 * time.Minute
 
-var errNotKept = errors.New("rabbit: no permission to read the wait queue, so a policy that sets expires can delete it with its messages; grant the read permission")
+var errNoKeepalive = errors.New("rabbit: no permission to read the wait queue, so a policy that sets expires can delete it with its messages; grant the read permission")
 
-// noteWait takes note that messages wait in a queue, or did a moment ago.
-func (m *memory) noteWait(queue string) {
+// noteWait records that a wait queue has messages.
+func (m *sourceState) noteWait(queue string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.waits == nil {
@@ -45,15 +48,15 @@ func (m *memory) noteWait(queue string) {
 	m.waits[queue] = time.Now()
 }
 
-// waiting returns the wait queues, and when messages were seen there last.
-func (m *memory) waiting() map[string]time.Time {
+// waiting returns the wait queues, and when each last had messages.
+func (m *sourceState) waiting() map[string]time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.waits)
 }
 
-// forgetWait says that a queue needs no more use, unless messages came since it was seen last.
-func (m *memory) forgetWait(queue string, seen time.Time) {
+// forgetWait stops keeping a queue alive, unless it has had messages after seen.
+func (m *sourceState) forgetWait(queue string, seen time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.waits[queue].Equal(seen) {
@@ -61,11 +64,11 @@ func (m *memory) forgetWait(queue string, seen time.Time) {
 	}
 }
 
-// keepWaits uses the wait queues of the source until the session ends.
-func (c *consumer) keepWaits(ctx context.Context) {
+// keepWaitQueuesAlive runs until the session ends.
+func (c *consumer) keepWaitQueuesAlive(ctx context.Context) {
 	at := c.settings.declarer()
 	defer at.close()
-	ticks := time.NewTicker(keepPause(c.ch.server))
+	ticks := time.NewTicker(keepaliveInterval(c.ch.server))
 	defer ticks.Stop()
 	for {
 		select {
@@ -73,13 +76,13 @@ func (c *consumer) keepWaits(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for queue, seen := range c.settings.memory.waiting() {
-			c.use(ctx, at, queue, seen)
+		for queue, seen := range c.settings.state.waiting() {
+			c.touch(ctx, at, queue, seen)
 		}
 	}
 }
 
-// maxStale is how long after its time a message may still lie in its wait queue.
+// maxStale is how long after its delay a message may normally remain in its wait queue.
 const maxStale = time.Second
 
 // outlived reports whether a message should have left its wait queue by itself.
@@ -88,13 +91,13 @@ func outlived(d *amqp.Delivery) bool {
 	return ok && time.Since(time.UnixMilli(due)) > maxStale
 }
 
-// use takes the first message of a wait queue and requeues it. On 3.x a message can outlive its
+// touch takes the first message of a wait queue and requeues it. On 3.x a message can outlive its
 // delay, and is then dead-lettered to the consumed queue. From 4.0 on that would count an attempt.
 //
 // It subscribes briefly instead of calling basic.get. If a get finds only expired messages, a quorum
 // queue removes them from its count, and does not forward them until the next message arrives.
-func (c *consumer) use(ctx context.Context, at *declarer, queue string, seen time.Time) {
-	ctx, cancel := context.WithTimeout(ctx, openGrace)
+func (c *consumer) touch(ctx context.Context, at *declarer, queue string, seen time.Time) {
+	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 	waits := false
 	err := at.do(ctx, func(ch *amqp.Channel) error {
@@ -116,11 +119,11 @@ func (c *consumer) use(ctx context.Context, at *declarer, queue string, seen tim
 	})
 	switch {
 	case isCode(err, amqp.AccessRefused):
-		c.settings.memory.forgetWait(queue, seen)
-		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errNotKept})
+		c.settings.state.forgetWait(queue, seen)
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errNoKeepalive})
 	case err == nil && waits:
-		c.settings.memory.noteWait(queue)
-	case isCode(err, amqp.NotFound), err == nil && time.Since(seen) > keepEmpty:
-		c.settings.memory.forgetWait(queue, seen)
+		c.settings.state.noteWait(queue)
+	case isCode(err, amqp.NotFound), err == nil && time.Since(seen) > keepaliveLinger:
+		c.settings.state.forgetWait(queue, seen)
 	}
 }

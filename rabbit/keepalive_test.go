@@ -27,7 +27,7 @@ func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
 		at := c.settings.declarer()
 		defer at.close()
 		for until := time.Now().Add(3 * expires); time.Now().Before(until); time.Sleep(expires / 10) {
-			c.use(within(t), at, queue+waitSuffix, time.Now())
+			c.touch(within(t), at, queue+waitSuffix, time.Now())
 		}
 		eventually(t, func() bool { return ready(t, ch, queue+waitSuffix) == 1 }, "it waits on")
 	})
@@ -35,7 +35,7 @@ func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
 
 // Before 4.3 a message that was looked at loses its place, so there it is rarely done.
 func TestWaitQueuesAreLookedAtRarelyBefore43(t *testing.T) {
-	assert.Less(t, keepPause(version{4, 3, 0}), time.Second)
-	assert.GreaterOrEqual(t, keepPause(version{4, 2, 9}), 30*time.Second)
-	assert.Equal(t, 5*time.Second, keepPause(version{3, 13, 0}), "what outlives its time there is found soon")
+	assert.Less(t, keepaliveInterval(version{4, 3, 0}), time.Second)
+	assert.GreaterOrEqual(t, keepaliveInterval(version{4, 2, 9}), 30*time.Second)
+	assert.Equal(t, 5*time.Second, keepaliveInterval(version{3, 13, 0}), "what outlives its time there is found soon")
 }

@@ -56,12 +56,12 @@ func (l *lifecycle) reached(p phase) bool { return phase(l.entered.Load())&p != 
 
 func (c *consumer) stopped() bool { return c.life.reached(phaseStopping) }
 
-// over reports whether the session is closed or has lost its channel. The server then requeues the
-// unsettled deliveries, so a copy would be a duplicate.
-func (c *consumer) over() bool { return c.life.reached(phaseClosed) || c.ch.IsClosed() }
+// isClosed reports whether the session is closed or has lost its channel. The server then requeues
+// the unsettled deliveries, so a copy would be a duplicate.
+func (c *consumer) isClosed() bool { return c.life.reached(phaseClosed) || c.ch.IsClosed() }
 
-// watch waits for the end of the session and tells of it: while the prefetch is full
-// no Receive is under way that could.
+// watch reports the loss of the session to the runtime. Receive cannot do that, because the runtime
+// does not call it while the prefetch is full.
 func (c *consumer) watch() {
 	defer close(c.life.watchDone)
 	for cancelled := c.life.serverCancel; c.life.lostErr == nil; {
@@ -71,7 +71,7 @@ func (c *consumer) watch() {
 		case _, byServer := <-cancelled:
 			if byServer {
 				c.life.lostErr = errCancelled
-				c.settings.memory.facts.Store(nil) // another may take its place
+				c.settings.state.info.Store(nil) // the queue may be recreated with other arguments
 			}
 			cancelled = nil // it closes with the channel
 		case <-c.life.closed:
@@ -79,12 +79,12 @@ func (c *consumer) watch() {
 		}
 	}
 	if timedOut(c.life.lostErr) {
-		c.settings.memory.timedOut.Store(true)
+		c.settings.state.timedOut.Store(true)
 	}
 	close(c.life.lost)
 	c.notify(settle.Notice{Kind: settle.NoticeLost, Err: c.life.lostErr})
 }
 
-// errCancelled is the end of a session by basic.cancel. The channel still lives then, but
-// the server sends nothing more on it.
+// errCancelled means that the server sent basic.cancel. The channel stays open, but gets no more
+// deliveries.
 var errCancelled = fmt.Errorf("rabbit: %w: the server cancelled the consumer: the queue was deleted or moved to another node, or a delivery exceeded the consumer timeout", settle.ErrSessionLost)

@@ -5,47 +5,46 @@ import (
 	"sync"
 )
 
-// onDemand keeps one thing that is made when it is first needed and again when
-// it is gone. Those who need it while it is being made share the attempt; an
-// attempt that nobody waits for any more is called off.
-type onDemand[T thing] struct {
+// onDemand holds a connection or channel that is created on first use, and again once it is
+// unusable. Concurrent callers share one attempt, which is cancelled when the last of them leaves.
+type onDemand[T resource] struct {
 	broker *Broker
-	make   func(ctx context.Context) (T, error) // never runs twice at once
+	create func(ctx context.Context) (T, error) // never runs concurrently
 
-	mu      sync.Mutex // guards what follows
-	made    T          // the newest
-	has     bool       // made is set
+	mu      sync.Mutex // guards the fields below
+	value   T          // the newest
+	has     bool       // value is set
 	attempt *attempt[T]
 	last    <-chan struct{} // closed when the newest attempt has ended; nil: there was none
 }
 
-// thing is what can be made on demand.
-type thing interface {
-	gone() bool // it is of no use any more
-	discard()   // ends what nobody has used yet, without waiting
+// resource is a value that onDemand can hold.
+type resource interface {
+	unusable() bool
+	discard() // closes it without waiting
 }
 
-// attempt is one call of make and those who wait for it.
-type attempt[T thing] struct {
+// attempt is one call of create.
+type attempt[T resource] struct {
 	waiters int // guarded by onDemand.mu
 	cancel  context.CancelFunc
-	done    chan struct{} // closed when made and err are set
-	made    T
+	done    chan struct{} // closed when value and err are set
+	value   T
 	err     error
 }
 
-// current returns the thing if it is there and of use.
+// current returns the resource if it exists and is usable.
 func (o *onDemand[T]) current() (made T, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.has && !o.made.gone() {
-		return o.made, true
+	if o.has && !o.value.unusable() {
+		return o.value, true
 	}
 	return made, false
 }
 
-// get returns the thing, made if need be in one attempt. When ctx ends first
-// it returns the cause of that.
+// get returns the resource, and makes one attempt to create it if necessary. It returns the cause of
+// ctx if that ends first.
 func (o *onDemand[T]) get(ctx context.Context) (none T, err error) {
 	if made, ok := o.current(); ok {
 		return made, nil
@@ -59,7 +58,7 @@ func (o *onDemand[T]) get(ctx context.Context) (none T, err error) {
 	}
 	select {
 	case <-a.done:
-		return a.made, a.err
+		return a.value, a.err
 	case <-ctx.Done():
 		o.mu.Lock()
 		defer o.mu.Unlock()
@@ -71,14 +70,14 @@ func (o *onDemand[T]) get(ctx context.Context) (none T, err error) {
 	}
 }
 
-// join returns the attempt under way, or begins one.
+// join returns the running attempt, or starts one.
 func (o *onDemand[T]) join() (*attempt[T], error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.has && !o.made.gone() { // made a moment ago
+	if o.has && !o.value.unusable() { // created since get checked
 		done := make(chan struct{})
 		close(done)
-		return &attempt[T]{made: o.made, done: done}, nil
+		return &attempt[T]{value: o.value, done: done}, nil
 	}
 	if o.attempt == nil {
 		a := &attempt[T]{done: make(chan struct{})}
@@ -95,14 +94,14 @@ func (o *onDemand[T]) join() (*attempt[T], error) {
 	return o.attempt, nil
 }
 
-// run makes the thing once the attempt before has ended.
+// run creates the resource once the previous attempt has ended.
 func (o *onDemand[T]) run(ctx context.Context, a *attempt[T], before <-chan struct{}) {
 	defer close(a.done)
 	defer a.cancel()
 	if before != nil {
 		<-before
 	}
-	made, err := o.make(ctx)
+	made, err := o.create(ctx)
 	if err != nil && o.broker.ctx.Err() != nil {
 		err = closedError()
 	}
@@ -112,14 +111,14 @@ func (o *onDemand[T]) run(ctx context.Context, a *attempt[T], before <-chan stru
 	if wanted {
 		o.attempt = nil
 		if err == nil {
-			o.made, o.has = made, true
+			o.value, o.has = made, true
 		}
 	}
 	o.mu.Unlock()
 
 	switch {
 	case wanted || err != nil:
-		a.made, a.err = made, err
+		a.value, a.err = made, err
 	default:
 		made.discard()
 		a.err = context.Canceled

@@ -12,58 +12,56 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file opens a session: it declares or checks what the session needs on
-// the server, and begins to consume.
+// This file opens a session: it declares or checks the topology, and starts to consume.
 
-// consumerTag names the consumer of a session's channel; a number follows on those after the first.
+// consumerTag names a session's first consumer. Later ones get a numeric suffix.
 const consumerTag = "settle"
 
-// opening is a session that is being opened.
+// opening is the state of one Open call.
 type opening struct {
 	*settings
-	at       *declarer // the session consumes on the channel that is left of it
-	warnings []string  // told once the session is open
+	decl     *declarer // the session takes over its last channel
+	warnings []string  // reported once the session is open
 }
 
-// open opens a session.
 func open(ctx context.Context, s settings) (settle.Consumer, error) {
 	queue, err := s.check()
 	if err != nil {
 		return nil, err
 	}
-	o := &opening{settings: &s, at: s.declarer()}
+	o := &opening{settings: &s, decl: s.declarer()}
 	c, err := o.session(ctx, queue)
 	if err != nil {
-		if o.at.ch != nil {
-			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), openGrace)
+		if o.decl.ch != nil {
+			closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), shortTimeout)
 			defer cancel()
-			_ = o.at.ch.close(closing) // gone or not, nothing of it is used any more
+			_ = o.decl.ch.close(closing) // the channel is not used again either way
 		}
 		return nil, err
 	}
 	if c.copies.usesWaitQueue {
 		if !s.delay.(WaitQueue).PerDelay {
-			s.memory.noteWait(s.queue + waitSuffix) // somebody may have left messages there
+			s.state.noteWait(s.queue + waitSuffix) // an earlier process may have left messages there
 		}
-		c.beside.start(c.keepWaits)
+		c.background.start(c.keepWaitQueuesAlive)
 	}
-	o.weakened(queue)
-	s.memory.seen.Store(true)
+	o.reportWarnings(queue)
+	s.state.everOpened.Store(true)
 	return c, nil
 }
 
-// session begins to consume once all is there.
+// session checks the topology and starts the consumer.
 func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) {
-	if _, err := o.at.channel(ctx); err != nil {
+	if _, err := o.decl.channel(ctx); err != nil {
 		return nil, fmt.Errorf("%s: %w", o.name(), err)
 	}
-	if err := o.topology(ctx, queue); err != nil {
+	if err := o.ensureTopology(ctx, queue); err != nil {
 		return nil, err
 	}
-	if err := o.look(ctx); err != nil {
+	if err := o.inspect(ctx); err != nil {
 		return nil, err
 	}
-	ch, err := o.at.channel(ctx)
+	ch, err := o.decl.channel(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", o.name(), err)
 	}
@@ -73,38 +71,38 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 		err = closedError()
 	}
 	if err != nil {
-		c.beside.end()
+		c.background.cancel()
 		return nil, err
 	}
 	return c, nil
 }
 
-// declarer declares on the connection that consumes.
+// declarer returns a declarer on the consuming connection.
 func (s *settings) declarer() *declarer { return s.remembered(s.broker.declarer(s.broker.consuming)) }
 
-// topology declares everything, or checks that everything is there. The
-// dead-letter queue is first, so that nothing is ever dead-lettered to nowhere.
-func (o *opening) topology(ctx context.Context, queue *Queue) error {
-	if err := o.pace.supported(o.settings, o.at.ch.server); err != nil {
+// ensureTopology declares the source's topology, or checks that it exists. The dead-letter queue
+// comes first, so that no dead letter lacks a destination.
+func (o *opening) ensureTopology(ctx context.Context, queue *Queue) error {
+	if err := o.delayedRetry.supported(o.settings, o.decl.ch.server); err != nil {
 		return err
 	}
 	if err := o.deadLetter(ctx); err != nil {
 		return err
 	}
 	if !o.declare {
-		if err := o.find(ctx, "Queue", o.queue); err != nil {
+		if err := o.requireQueue(ctx, "Queue", o.queue); err != nil {
 			return err
 		}
 	} else {
-		deliveries, err := o.at.limitedQueue(ctx, queue)
+		deliveries, err := o.decl.limitedQueue(ctx, queue)
 		if err != nil {
-			return o.refused("Queue", err)
+			return o.nameSetting("Queue", err)
 		}
-		o.has = deliveries
+		o.maxDeliveries = deliveries
 		for _, b := range o.bindings {
 			b.Queue = o.queue
-			if err := o.at.binding(ctx, &b); err != nil {
-				return o.refused("Bindings", err)
+			if err := o.decl.binding(ctx, &b); err != nil {
+				return o.nameSetting("Bindings", err)
 			}
 		}
 	}
@@ -114,39 +112,39 @@ func (o *opening) topology(ctx context.Context, queue *Queue) error {
 	return o.delay.open(ctx, o)
 }
 
-// deadLetter sees to it that the dead-letter queue is there. One that exists is taken
-// as it is.
+// deadLetter ensures the dead-letter queue, if the options name one.
 func (o *opening) deadLetter(ctx context.Context) error {
 	if o.reg.DeadLetter == "" {
 		return nil
 	}
-	return o.refused("DeadLetter", o.haveDeadLetter(ctx, o.at))
+	return o.nameSetting("DeadLetter", o.ensureDeadLetter(ctx, o.decl))
 }
 
-// haveDeadLetter checks that the dead-letter queue is there and, with DeclareTopology,
-// declares it if it is not.
-func (s *settings) haveDeadLetter(ctx context.Context, at *declarer) error {
+// ensureDeadLetter checks that the dead-letter queue exists. With DeclareTopology it declares a
+// missing queue, and accepts an existing one as it is.
+func (s *settings) ensureDeadLetter(ctx context.Context, at *declarer) error {
 	if s.declare {
 		return at.queue(ctx, s.deadLetterQueue())
 	}
 	return at.hasQueue(ctx, s.name(), s.reg.DeadLetter)
 }
 
-// find checks that a queue is there.
-func (o *opening) find(ctx context.Context, setting, name string) error {
-	return o.refused(setting, o.at.hasQueue(ctx, o.name(), name))
+// requireQueue checks that a queue exists.
+func (o *opening) requireQueue(ctx context.Context, setting, name string) error {
+	return o.nameSetting(setting, o.decl.hasQueue(ctx, o.name(), name))
 }
 
-// refused names the setting in a refusal that does not. What is missing and was there once may come back.
-func (o *opening) refused(setting string, err error) error {
+// nameSetting adds the responsible setting and a fix to a ConfigError. A missing object is a
+// temporary error if an earlier session was open, because the object may be declared again.
+func (o *opening) nameSetting(setting string, err error) error {
 	var config *settle.ConfigError
 	if !errors.As(err, &config) {
 		return err
 	}
 	absent := isCode(err, amqp.NotFound)
 	named := *config
-	named.MayPass = named.MayPass || absent && o.memory.seen.Load()
-	if arg, how, ok := inequivalent(err); ok && arg == limitArgument && o.capped() {
+	named.MayPass = named.MayPass || absent && o.state.everOpened.Load()
+	if arg, how, ok := inequivalent(err); ok && arg == limitArgument && o.serverLimited() {
 		named.Setting = "MaxAttempts"
 		named.Reason = fmt.Sprintf("MaxAttempts %d needs x-delivery-limit %d, but the queue exists with another limit (%s)", o.reg.MaxAttempts, o.reg.MaxAttempts-1, how)
 		named.Fix = "set MaxAttempts to the queue's limit plus one; or drain and delete the queue; or use another queue name"
@@ -160,7 +158,6 @@ func (o *opening) refused(setting string, err error) error {
 	return &named
 }
 
-// consume begins to consume.
 func (o *opening) consume(ctx context.Context, c *consumer) error {
 	err := c.ch.do(ctx, func(ch *amqp.Channel) error {
 		c.life.serverCancel = ch.NotifyCancel(make(chan string, 1))
@@ -168,59 +165,60 @@ func (o *opening) consume(ctx context.Context, c *consumer) error {
 	})
 	var reply *amqp.Error
 	if errors.As(err, &reply) && strings.HasSuffix(reply.Reason, "in exclusive use") {
-		// Another consumer has the queue for itself, for now.
+		// Another consumer has exclusive use of the queue, which may end.
 		return fmt.Errorf("%s: %w", o.name(), err)
 	}
-	return o.refused("Queue", declareError(o.name(), "consuming queue "+strconv.Quote(o.queue), err))
+	return o.nameSetting("Queue", declareError(o.name(), "consuming queue "+strconv.Quote(o.queue), err))
 }
 
-// weakened tells, once, what is not as safe as it looks and what was not checked. queue is the consumed one as it was declared here; nil: it was not.
-func (o *opening) weakened(queue *Queue) {
-	tell := func(text string) {
+// reportWarnings reports unsafe and unchecked settings, each only once. queue is the consumed queue
+// as it was declared, or nil without DeclareTopology.
+func (o *opening) reportWarnings(queue *Queue) {
+	report := func(text string) {
 		o.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New(text)})
 	}
-	if f := o.memory.news(); f != nil {
-		o.weakQueue(f, tell)
+	if f := o.state.unreported(); f != nil {
+		o.reportUnsafeQueue(f, report)
 	}
-	if o.memory.seen.Load() {
+	if o.state.everOpened.Load() {
 		return
 	}
 	if !o.declare {
 		o.reg.Logger.Info("rabbit: queues exist; some arguments are unchecked without DeclareTopology")
 	} else if queue.Overflow == DropHead && (queue.MaxLength > 0 || queue.MaxBytes > 0) {
-		tell("rabbit: " + dropsWork + "; set Overflow: rabbit.RejectPublish in Settings")
+		report("rabbit: " + dropHeadWarning + "; set Overflow: rabbit.RejectPublish in Settings")
 	}
 	for _, text := range o.warnings {
-		tell(text)
+		report(text)
 	}
 	if o.reg.MaxAttempts > 0 && o.reg.DeadLetter == "" {
-		tell("rabbit: MaxAttempts is set without DeadLetter: a message at the attempt limit is dropped, unless the queue has a dead-letter exchange")
+		report("rabbit: MaxAttempts is set without DeadLetter: a message at the attempt limit is dropped, unless the queue has a dead-letter exchange")
 	}
-	if o.single() && o.isQuorum() && !o.at.ch.server.atLeast(4, 3) {
-		tell(errHandoverCounts.Error())
+	if o.singleActive() && o.isQuorum() && !o.decl.ch.server.atLeast(4, 3) {
+		report(errHandoverCounts.Error())
 	}
-	if o.place() == settle.NoDelay {
-		tell("rabbit: NoDelay is set: RetryAfter retries immediately")
+	if o.delayPlace() == settle.NoDelay {
+		report("rabbit: NoDelay is set: RetryAfter retries immediately")
 	}
-	if most := o.timeout(); o.reg.Timeout > most && o.timesOut(o.at.ch.server) {
-		tell(fmt.Sprintf("rabbit: Timeout (%v) exceeds ConsumerTimeout (%v): the server ends the session of a handler that runs that long, and may redeliver its message indefinitely; lower Timeout, or raise both consumer_timeout on the server and ConsumerTimeout", o.reg.Timeout, most))
+	if most := o.timeout(); o.reg.Timeout > most && o.timesOut(o.decl.ch.server) {
+		report(fmt.Sprintf("rabbit: Timeout (%v) exceeds ConsumerTimeout (%v): the server ends the session of a handler that runs that long, and may redeliver its message indefinitely; lower Timeout, or raise both consumer_timeout on the server and ConsumerTimeout", o.reg.Timeout, most))
 	}
 }
 
-// dropsWork is what the bound of a queue means for those who consume it.
-const dropsWork = "the queue has a maximum length and drops its oldest message when full, including retried and released messages"
+// dropHeadWarning describes a length limit with the overflow behaviour drop-head.
+const dropHeadWarning = "the queue has a maximum length and drops its oldest message when full, including retried and released messages"
 
-// weakQueue tells what is not safe about a queue that was declared elsewhere.
-func (o *opening) weakQueue(f *facts, tell func(string)) {
-	if ends := f.ends(); ends != "" {
-		tell("rabbit: the queue " + ends)
+// reportUnsafeQueue reports the unsafe arguments of a queue that was declared elsewhere.
+func (o *opening) reportUnsafeQueue(f *queueInfo, report func(string)) {
+	if ends := f.lifetimeWarning(); ends != "" {
+		report("rabbit: the queue " + ends)
 	}
-	if by := f.drops(); by != "" {
-		tell("rabbit: " + dropsWork + "; declare it with x-overflow reject-publish in addition to " + by)
+	if by := f.dropHeadLimit(); by != "" {
+		report("rabbit: " + dropHeadWarning + "; declare it with x-overflow reject-publish in addition to " + by)
 	}
-	if other := o.otherKind(o.at.ch.server); other != nil {
-		tell(other.Error())
-	} else if o.isQuorum() && o.at.ch.server.atLeast(4, 0) && !(f.limited && (f.deadLetter != nil || f.limit != noLimit)) {
-		tell("rabbit: the quorum queue was declared elsewhere: " + o.serversLimit() + "; set DeclareTopology, or declare it with x-delivery-limit -1 or a dead-letter exchange")
+	if other := o.typeMismatch(o.decl.ch.server); other != nil {
+		report(other.Error())
+	} else if o.isQuorum() && o.decl.ch.server.atLeast(4, 0) && !(f.limitKnown && (f.deadLetter != nil || f.limit != noLimit)) {
+		report("rabbit: the quorum queue was declared elsewhere: " + o.describeLimit() + "; set DeclareTopology, or declare it with x-delivery-limit -1 or a dead-letter exchange")
 	}
 }

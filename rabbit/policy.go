@@ -9,45 +9,46 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file decides which frame makes a verdict true on a queue. It does no I/O.
+// This file maps a verdict to the frame that applies it. It does no I/O.
 
-// frame is what is written to the server for one delivery.
+// frame is the AMQP operation that settles one delivery.
 type frame uint8
 
 const (
 	frameNone    frame = iota // the verdict is unknown
 	frameAck                  // basic.ack
-	frameReject               // basic.reject: the queue's dead-letter exchange, else gone
+	frameReject               // basic.reject: to the queue's dead-letter exchange, or dropped
 	frameRequeue              // basic.reject with requeue: a failure, which a quorum queue counts
 	frameRelease              // basic.nack with requeue: no failure; from 4.3 on not counted
-	frameCopy                 // a copy, and basic.ack when that is safe
+	frameCopy                 // publish a copy, and basic.ack after its confirm
 )
 
-// policy is how the verdicts of one registration are made true on its queue.
+// policy holds the facts about a queue that decide how verdicts are applied. Each session has its
+// own. Only quorum changes after the session has opened.
 type policy struct {
 	copyMaker
-	quorum     *atomic.Bool // the server counts; this may show late
-	counted    bool         // a retry is a copy that carries the count
-	limit      int          // the x-delivery-limit that was put on the queue for a cap; negative: none
-	spares     int          // the most failures with which a message may come back to the queue; negative: any number
-	returns    int          // how many counted returns a message survives, as far as we know; negative: any number
-	attempts   int          // MaxAttempts; 0: no limit
-	before43   bool         // a quorum queue of this server counts every return
-	deadLetter string       // the queue dead letters go to; empty: none
-	delay      Delay        // nil: no copy ever waits
-	route      route        // the queue's own, for what it rejects
+	quorum       *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
+	counted      bool         // a retry is a copy that carries the count
+	limit        int          // the x-delivery-limit declared for MaxAttempts; negative if none
+	requeueLimit int          // the highest x-delivery-count that survives any requeue; negative if any
+	returnLimit  int          // how many counted returns a message survives; negative if no known limit
+	maxAttempts  int          // MaxAttempts; 0: no limit
+	before43     bool         // a quorum queue of this server counts every return
+	deadLetter   string       // the dead-letter queue; empty if none
+	delay        Delay        // nil if delays are spent in the process
+	route        route        // where the server sends rejected messages
 }
 
-// route is what is known of where a queue's own dead letters go.
+// route describes the queue's own dead-letter route, as far as it is known.
 type route uint8
 
 const (
 	routeUnknown route = iota // perhaps nowhere
-	routeOwn                  // somewhere of the user's choice
-	routeSafe                 // to the dead-letter queue, and the server keeps the message until it is there
+	routeOwn                  // to a destination that the user chose
+	routeSafe                 // to the dead-letter queue, at least once
 )
 
-// frame returns the frame for a verdict about d.
+// frame returns the usual frame for a verdict. writeFrames applies the exceptions.
 func (p *policy) frame(v settle.Verdict) frame {
 	switch v.Action {
 	case settle.ActionAck:
@@ -67,21 +68,22 @@ func (p *policy) frame(v settle.Verdict) frame {
 		if p.deadLetter == "" {
 			return frameReject
 		}
-		// At the limit one more failure would do: the server would move it. But it would not tell whether the
-		// message has arrived.
+		// At the delivery limit a requeue would also dead-letter the message, but without a confirm
+		// that it arrived.
 		return frameCopy
 	}
 	return frameNone
 }
 
-// loses reports whether the server would give up a message for coming back to its queue by this frame. From 4.0 on one that another quorum queue
-// dead-lettered brings its count along, which may be past the limit here; and the server looks at that at each return, also of what nobody has handled.
-func (p *policy) loses(f frame, d *amqp.Delivery) bool {
-	if p.spares < 0 || !d.Redelivered || f != frameRelease && f != frameRequeue {
+// wouldDrop reports whether the server would drop or dead-letter d if f requeued it. From 4.0 on, a
+// message that another quorum queue dead-lettered keeps its count, which may exceed this queue's
+// limit. The server checks the limit at every return, even of an unhandled message.
+func (p *policy) wouldDrop(f frame, d *amqp.Delivery) bool {
+	if p.requeueLimit < 0 || !d.Redelivered || f != frameRelease && f != frameRequeue {
 		return false
 	}
 	spent, _ := count(d.Headers[deliveryCountHeader])
-	return spent > p.spares
+	return spent > p.requeueLimit
 }
 
 // countsReturns reports whether the server counts every return of a message toward the delivery limit.
@@ -89,14 +91,14 @@ func (p *policy) countsReturns() bool { return p.before43 && p.quorum.Load() }
 
 // cannotReturn reports whether one more counted return would take d past a known limit.
 func (p *policy) cannotReturn(d *delivery) bool {
-	return p.returns >= 0 && d.counts.server >= p.returns || p.attempts > 0 && d.counts.attempt() >= p.attempts
+	return p.returnLimit >= 0 && d.counts.server >= p.returnLimit || p.maxAttempts > 0 && d.counts.attempt() >= p.maxAttempts
 }
 
 // releasesByCopy reports whether d is released by a copy, because a nack would harm it. A delivery
 // whose copy was rejected before is nacked all the same, unless the server would drop it.
 func (p *policy) releasesByCopy(d *delivery) bool {
-	rejected := d.trouble != nil && !d.trouble.early && !d.trouble.snooze
-	return p.countsReturns() && !rejected || p.loses(frameRelease, &d.native)
+	rejected := d.failure != nil && !d.failure.early && !d.failure.snooze
+	return p.countsReturns() && !rejected || p.wouldDrop(frameRelease, &d.native)
 }
 
 // copy returns the copy for a verdict whose frame is frameCopy.
@@ -114,23 +116,23 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	case v.Action == settle.ActionRelease, isSnoozedNow(v):
 		out.msg = p.released(&d.native, d.counts.attempt()-1)
 	case v.Action == settle.ActionSnooze:
-		out.msg = p.again(&d.native, d.counts.attempt()-1)
+		out.msg = p.retry(&d.native, d.counts.attempt()-1)
 	default:
-		out.msg = p.again(&d.native, d.Attempt)
+		out.msg = p.retry(&d.native, d.Attempt)
 	}
 	if n := d.snoozesAfter(v); n > 0 {
 		out.msg.Headers[settle.HeaderSnoozes] = int64(n)
 	}
 	if v.Delay > 0 && p.delay != nil {
-		p.delay.send(p.queue, &out, v.Delay)
+		p.delay.route(p.queue, &out, v.Delay)
 	}
 	return out
 }
 
-// leaner returns copies to try one after the other when the one that copy
-// returned does not fit into a frame: with ever fewer headers of ours, and
-// in the end without that for a return.
-func (p *policy) leaner(v settle.Verdict, d *delivery) (out []outgoing) {
+// smallerCopies returns the fallbacks for a copy whose headers exceed frame_max, in the order in
+// which to try them. Each has fewer of settle's headers. The last ones are not mandatory, which
+// saves returnHeader.
+func (p *policy) smallerCopies(v settle.Verdict, d *delivery) (out []outgoing) {
 	full := p.copy(v, d)
 	without := func(from outgoing, mandatory bool, names ...string) outgoing {
 		headers := make(amqp.Table, len(from.msg.Headers))
@@ -149,7 +151,7 @@ func (p *policy) leaner(v settle.Verdict, d *delivery) (out []outgoing) {
 		return append(out, without(full, false, marks...))
 	}
 	if full.key == p.queue {
-		out = append(out, without(full, false, marks...)) // this queue is there: it is consumed
+		out = append(out, without(full, false, marks...)) // the consumed queue is known to exist
 	}
 	if p.counted && p.deadLetter != "" && v.Action != settle.ActionSnooze {
 		dead := p.copy(settle.Verdict{Action: settle.ActionDeadLetter}, d)

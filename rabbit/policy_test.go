@@ -15,11 +15,11 @@ func TestFrames(t *testing.T) {
 		return settle.Registration{MaxAttempts: limit, DeadLetter: dead, Prefetch: 1}
 	}
 	classic := func(limit int, dead string, d Delay) policy {
-		s := settings{memory: new(memory), queue: "q", delay: d, reg: registration(limit, dead)}
+		s := settings{state: new(sourceState), queue: "q", delay: d, reg: registration(limit, dead)}
 		return s.policy(version{4, 3, 0})
 	}
 	quorum := func(limit int, dead string, d Delay) policy {
-		s := settings{memory: new(memory), queue: "q", quorum: true, delay: d, reg: registration(limit, dead)}
+		s := settings{state: new(sourceState), queue: "q", quorum: true, delay: d, reg: registration(limit, dead)}
 		return s.policy(version{4, 3, 0})
 	}
 	ack := settle.Verdict{Action: settle.ActionAck}

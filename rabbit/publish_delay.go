@@ -13,10 +13,10 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file lets a message wait before it reaches its queue, where retries wait for the same queue.
+// This file publishes delayed messages through the wait queue or exchange that retries also use.
 
-// delayed has a message go to the place where it waits for its Delay, in place of its queue. It takes a copy, so that no other message is
-// allocated for the sake of those that wait.
+// delayed readdresses a message to the queue or exchange in which it waits. It takes o by value, so
+// that undelayed messages do not escape to the heap.
 func (p *Publisher) delayed(o outgoing, m *settle.Message) (outgoing, error) {
 	d := m.Delay
 	if p.Delay == nil {
@@ -25,42 +25,42 @@ func (p *Publisher) delayed(o outgoing, m *settle.Message) (outgoing, error) {
 	if _, longest := p.Delay.place(); d >= longest {
 		return o, fmt.Errorf("rabbit: delay of %v too long: it must be under %v; publish the message later", d, longest)
 	}
-	if w, ok := p.Delay.(WaitQueue); ok && m.Expires > 0 && m.Expires <= w.lasts(d) {
-		return o, fmt.Errorf("rabbit: the message would expire after %v, before its delay of %v ends; raise Expires", m.Expires, w.lasts(d))
+	if w, ok := p.Delay.(WaitQueue); ok && m.Expires > 0 && m.Expires <= w.actualDelay(d) {
+		return o, fmt.Errorf("rabbit: the message would expire after %v, before its delay of %v ends; raise Expires", m.Expires, w.actualDelay(d))
 	}
-	o.mandatory = true // what finds no place to wait is not dropped in silence
-	o.waits = o.key
-	o.msg.Expiration = "" // its end would pass for that of the wait; the header stays
-	p.Delay.send(o.key, &o, d)
+	o.mandatory = true // a missing wait queue must not drop it silently
+	o.delayedFor = o.key
+	o.msg.Expiration = "" // it would end the delay; the expiry header remains
+	p.Delay.route(o.key, &o, d)
 	return o, nil
 }
 
-// waits are the places where messages wait that a publisher has made sure of.
-type waits struct {
-	mu   sync.Mutex // guards made
-	made map[string]bool
+// delayTargets is the set of wait queues and exchanges that a Publisher has declared or bound.
+type delayTargets struct {
+	mu    sync.Mutex // guards ready
+	ready map[string]bool
 }
 
-func (w *waits) has(place string) bool {
+func (w *delayTargets) has(place string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.made[place]
+	return w.ready[place]
 }
 
-func (w *waits) set(place string, made bool) {
+func (w *delayTargets) set(place string, made bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.made == nil {
-		w.made = make(map[string]bool)
+	if w.ready == nil {
+		w.ready = make(map[string]bool)
 	}
-	w.made[place] = made
+	w.ready[place] = made
 }
 
-// haveWait makes sure of the place where a message waits, if no confirm would tell that the message is lost there: of a wait queue of PerDelay,
-// and of the way back from a delayed exchange. What would wait for a queue that does not exist is refused: nobody would ever see it. It waits for a
-// server that is away, as [Broker.Declare] does.
-func (p *Publisher) haveWait(ctx context.Context, o *outgoing, d time.Duration) error {
-	if o.waits == "" {
+// ensureDelayTarget declares a PerDelay wait queue, or binds a delayed exchange, because no confirm
+// would reveal a message lost there. It fails if the final queue does not exist. It waits for an
+// unavailable server, as [Broker.Declare] does.
+func (p *Publisher) ensureDelayTarget(ctx context.Context, o *outgoing, d time.Duration) error {
+	if o.delayedFor == "" {
 		return nil
 	}
 	var ensure func(*declarer) error
@@ -69,43 +69,43 @@ func (p *Publisher) haveWait(ctx context.Context, o *outgoing, d time.Duration) 
 		if !w.PerDelay {
 			return nil
 		}
-		ensure = func(at *declarer) error { return at.queue(ctx, w.waiting(o.waits, d)) }
+		ensure = func(at *declarer) error { return at.queue(ctx, w.waitQueue(o.delayedFor, d)) }
 	case DelayedExchange:
-		_, back := w.topology(o.waits)
+		_, back := w.topology(o.delayedFor)
 		ensure = func(at *declarer) error { return at.binding(ctx, &back) }
 	default:
 		return nil
 	}
 	place := cmp.Or(o.exchange, o.key)
-	if p.waits.has(place) {
+	if p.delayTargets.has(place) {
 		return nil
 	}
-	err := patient(ctx, func(ctx context.Context) error {
-		at := p.Broker.declarer(p.Broker.consuming).remembering(nil) // the server may take nothing from who publishes
+	err := retryUnavailable(ctx, func(ctx context.Context) error {
+		at := p.Broker.declarer(p.Broker.consuming).remembering(nil) // the publishing connection may be blocked
 		defer at.close()
-		if err := at.hasQueue(ctx, queueName(o.waits), o.waits); err != nil {
+		if err := at.hasQueue(ctx, queueName(o.delayedFor), o.delayedFor); err != nil {
 			return err
 		}
 		err := ensure(at)
 		if place != o.key && isCode(err, amqp.AccessRefused) {
-			return nil // who may not bind relies on the consumer, which does so at each start
+			return nil // rely on the consumer, which binds at each start
 		}
 		return err
 	})
 	if err == nil {
-		p.waits.set(place, true)
+		p.delayTargets.set(place, true)
 	}
 	return err
 }
 
-// unwaited says what it means that a message which should wait reached no queue.
-func (p *Publisher) unwaited(o *outgoing, err error) error {
-	if o.waits == "" || !errors.Is(err, settle.ErrUnroutable) {
+// delayError explains the error of a delayed message that was unroutable.
+func (p *Publisher) delayError(o *outgoing, err error) error {
+	if o.delayedFor == "" || !errors.Is(err, settle.ErrUnroutable) {
 		return err
 	}
-	if w, ok := p.Delay.(WaitQueue); ok && w.PerDelay { // somebody deleted it: the next call has it declared again
-		p.waits.set(o.key, false)
+	if w, ok := p.Delay.(WaitQueue); ok && w.PerDelay { // the next call declares it again
+		p.delayTargets.set(o.key, false)
 		return fmt.Errorf("rabbit: wait queue %q was deleted; publish the message again: %w", o.key, err)
 	}
-	return settle.Permanent(fmt.Errorf("rabbit: wait queue %q of queue %q does not exist; start its consumer with Delay and DeclareTopology, or use Broker.Declare: %w", o.key, o.waits, err))
+	return settle.Permanent(fmt.Errorf("rabbit: wait queue %q of queue %q does not exist; start its consumer with Delay and DeclareTopology, or use Broker.Declare: %w", o.key, o.delayedFor, err))
 }

@@ -62,10 +62,10 @@ type Publisher struct {
 	// to the server's default: 16 MiB from RabbitMQ 4.0, and 128 MiB before.
 	MaxBody int
 
-	once   sync.Once
-	sender *sender
-	err    error // why it cannot be used
-	waits  waits
+	once         sync.Once
+	sender       *sender
+	err          error // set by init for invalid settings
+	delayTargets delayTargets
 }
 
 var _ settle.Publisher = (*Publisher)(nil)
@@ -100,17 +100,17 @@ func (p *Publisher) send(ctx context.Context, msgs []settle.Message) error {
 	good := make([]int, 0, len(msgs)) // the index of each message in out
 	var failed []settle.FailedMessage
 	now := time.Now()
-	var away error // the server is, for all that wait
+	var unavailable error // once set, it fails the remaining delayed messages too
 	for i := range msgs {
 		o, err := p.encode(&msgs[i], now)
 		switch {
 		case err != nil:
 			err = settle.Permanent(err)
-		case o.waits != "" && away != nil:
-			err = away
+		case o.delayedFor != "" && unavailable != nil:
+			err = unavailable
 		default:
-			if err = p.haveWait(ctx, &o, msgs[i].Delay); err != nil && isAway(err) {
-				away = err
+			if err = p.ensureDelayTarget(ctx, &o, msgs[i].Delay); err != nil && isUnavailable(err) {
+				unavailable = err
 			}
 		}
 		if err != nil {
@@ -120,14 +120,14 @@ func (p *Publisher) send(ctx context.Context, msgs []settle.Message) error {
 		out[len(good)] = o
 		good = append(good, i)
 	}
-	for j, err := range p.sender.publish(ctx, out[:len(good)], users) {
+	for j, err := range p.sender.publish(ctx, out[:len(good)], fromUser) {
 		switch {
 		case err == nil:
 			continue
-		case out[j].waits != "":
-			err = p.unwaited(&out[j], err)
+		case out[j].delayedFor != "":
+			err = p.delayError(&out[j], err)
 		default:
-			err = routed(err)
+			err = permanentIfUnroutable(err)
 		}
 		failed = append(failed, settle.FailedMessage{Index: good[j], Err: err})
 	}
@@ -138,16 +138,16 @@ func (p *Publisher) send(ctx context.Context, msgs []settle.Message) error {
 	return &settle.PublishError{Failed: failed, Total: len(msgs)}
 }
 
-// routed marks what reached no queue as permanent. For the copies of sources
-// it is not: their target may come back.
-func routed(err error) error {
+// permanentIfUnroutable marks a user's unroutable message as a permanent failure. Copies are not
+// marked, because their queue may be declared again.
+func permanentIfUnroutable(err error) error {
 	if errors.Is(err, settle.ErrUnroutable) {
 		return settle.Permanent(err)
 	}
 	return err
 }
 
-// publish sends what a source made of a delivery.
+// publish sends a source's copies.
 func (p *Publisher) publish(ctx context.Context, out []outgoing) []error {
 	if err := p.init(); err != nil {
 		errs := make([]error, len(out))
@@ -156,10 +156,10 @@ func (p *Publisher) publish(ctx context.Context, out []outgoing) []error {
 		}
 		return errs
 	}
-	return p.sender.publish(ctx, out, copies)
+	return p.sender.publish(ctx, out, fromSource)
 }
 
-// init checks the settings, at the first use.
+// init validates the settings on first use.
 func (p *Publisher) init() error {
 	p.once.Do(func() {
 		refuse := func(setting, reason, fix string) {
@@ -188,7 +188,7 @@ func (p *Publisher) init() error {
 	return p.err
 }
 
-// encode makes of a message what the protocol has, or says why it cannot.
+// encode validates a message and converts it to AMQP.
 func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 	o := outgoing{exchange: p.Exchange, key: cmp.Or(m.To, p.RoutingKey), mandatory: !p.DropUnroutable}
 	switch {
@@ -206,7 +206,7 @@ func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 	if err != nil {
 		return o, err
 	}
-	passedOn(headers)
+	stripForwarded(headers)
 	if delay, _ := count(headers[delayHeader]); delay > 0 && p.Exchange != "" {
 		o.mandatory = false // the delayed-message plugin returns every message that waits, and delivers it later
 	}
@@ -223,7 +223,7 @@ func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 		Type:            m.Type,
 		Body:            m.Body,
 	}
-	o.expires(m.Expires, now)
+	o.setExpiry(m.Expires, now)
 	if p.Transient {
 		o.msg.DeliveryMode = amqp.Transient
 	}

@@ -224,7 +224,7 @@ func TestUnroutable(t *testing.T) {
 			}
 		}
 		assert.Equal(t, routed, ready(t, raw, queue))
-		pipe, _ := p.sender.pipes.current()
+		pipe, _ := p.sender.channels.current()
 		assert.Empty(t, pipe.returned, "each return was for somebody")
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: "settle-test-nowhere", DropUnroutable: true}).Publish(within(t), settle.Message{}))
 
@@ -241,7 +241,7 @@ func TestUnroutable(t *testing.T) {
 func TestUnroutableCopy(t *testing.T) {
 	t.Parallel()
 	b, _ := testBroker(t, services.URL(t, services.Rabbit), nil)
-	for name, publish := range map[string]func(context.Context, []outgoing) []error{"broker": (&settings{broker: b, memory: new(memory)}).publisher().publish, "publisher": (&Publisher{Broker: b}).publish} {
+	for name, publish := range map[string]func(context.Context, []outgoing) []error{"broker": (&settings{broker: b, state: new(sourceState)}).publisher().publish, "publisher": (&Publisher{Broker: b}).publish} {
 		errs := publish(within(t), []outgoing{{key: "settle-test-nowhere", mandatory: true}, {key: "settle-test-nowhere"}})
 		require.Len(t, errs, 2, name)
 		require.ErrorIs(t, errs[0], settle.ErrUnroutable, name)
@@ -255,7 +255,7 @@ func TestCopiesDoNotWait(t *testing.T) {
 	t.Parallel()
 	b, _ := testBroker(t, "amqp://"+unused(t), nil)
 	ctx := within(t)
-	errs := newSender(b, defaultWindow).publish(ctx, make([]outgoing, 3), copies)
+	errs := newSender(b, defaultWindow).publish(ctx, make([]outgoing, 3), fromSource)
 	require.Len(t, errs, 3)
 	for _, err := range errs {
 		require.ErrorContains(t, err, "cannot connect")

@@ -65,7 +65,7 @@ type QuorumQueue struct {
 	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
 
-	memory memory
+	state sourceState
 }
 
 var (
@@ -97,14 +97,14 @@ func (q *QuorumQueue) Open(ctx context.Context, r settle.Registration) (settle.C
 // A producer that may start before the consumer passes it to [Broker.Declare].
 func (q *QuorumQueue) Topology(o settle.Options) (Topology, error) {
 	s := q.settings(forOptions(o))
-	return s.declares()
+	return s.declaredTopology()
 }
 
 func (q *QuorumQueue) settings(r settle.Registration) settings {
 	return settings{
-		broker: q.Broker, queue: q.Queue, quorum: true, declare: q.DeclareTopology, with: q.Settings, bindings: q.Bindings,
-		delay: q.Delay, pace: q.DelayedRetry, maxHeld: q.MaxHeld, consumerTimeout: q.ConsumerTimeout,
-		ackEach: q.AckEach, countHeader: q.CountHeader, memory: &q.memory, reg: r,
+		broker: q.Broker, queue: q.Queue, quorum: true, declare: q.DeclareTopology, queueSettings: q.Settings, bindings: q.Bindings,
+		delay: q.Delay, delayedRetry: q.DelayedRetry, maxHeld: q.MaxHeld, consumerTimeout: q.ConsumerTimeout,
+		ackEach: q.AckEach, countHeader: q.CountHeader, state: &q.state, reg: r,
 	}
 }
 
@@ -123,20 +123,19 @@ func (p DelayedRetry) check(s *settings) error {
 	case !p.set():
 		return nil
 	case p.Min < time.Millisecond || p.Max != 0 && p.Max < p.Min || max(p.Min, p.Max) > longestServerDelay:
-		return s.refuse("DelayedRetry", fmt.Sprintf("Min %v and Max %v are not a valid range", p.Min, p.Max), "use 1 ms <= Min <= Max <= 49 days")
+		return s.configError("DelayedRetry", fmt.Sprintf("Min %v and Max %v are not a valid range", p.Min, p.Max), "use 1 ms <= Min <= Max <= 49 days")
 	case !s.declare:
-		return s.refuse("DelayedRetry", "it is a queue argument, which only a declaration can set", "set DeclareTopology")
+		return s.configError("DelayedRetry", "it is a queue argument, which only a declaration can set", "set DeclareTopology")
 	}
 	return nil
 }
 
-// supported returns a ConfigError for a server that would take the arguments
-// and ignore them.
+// supported returns a ConfigError for a server that would accept the arguments and ignore them.
 func (p DelayedRetry) supported(s *settings, server version) error {
 	if !p.set() || server.atLeast(4, 3) {
 		return nil
 	}
-	return s.refuse("DelayedRetry", "the server "+server.String()+" does not support it", "use RabbitMQ 4.3 or later, or settle.RetryAfter")
+	return s.configError("DelayedRetry", "the server "+server.String()+" does not support it", "use RabbitMQ 4.3 or later, or settle.RetryAfter")
 }
 
 func (p DelayedRetry) put(q *Queue) {

@@ -42,10 +42,10 @@ type declarationKey struct {
 
 type declaration struct {
 	declarationKey
-	order  int             // of its first occurrence
-	on     <-chan struct{} // closed when the connection that it was made on is gone
-	lapses time.Time       // when the server may have expired its queue; zero: never
-	repeat func(context.Context, *declarer) error
+	order    int             // of its first occurrence
+	connDone <-chan struct{} // closed when the connection that it was made on is gone
+	expires  time.Time       // when the server may have expired its queue; zero: never
+	repeat   func(context.Context, *declarer) error
 }
 
 func (d declaration) ended() bool {
@@ -53,13 +53,13 @@ func (d declaration) ended() bool {
 	case <-d.until:
 		return true
 	default:
-		return !d.lapses.IsZero() && time.Now().After(d.lapses)
+		return !d.expires.IsZero() && time.Now().After(d.expires)
 	}
 }
 
 // declarations are the exchanges, queues and bindings that a Broker has declared.
 type declarations struct {
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards the fields below
 	all   map[declarationKey]declaration
 	added int
 }
@@ -82,11 +82,11 @@ func (s *declarations) add(d declaration) {
 	}
 }
 
-// lapseOf returns the lapses of a remembered queue.
-func (s *declarations) lapseOf(queue string, until <-chan struct{}) time.Time {
+// expiryOf returns when a remembered queue expires.
+func (s *declarations) expiryOf(queue string, until <-chan struct{}) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.all[declarationKey{queueDeclaration, queue, until}].lapses
+	return s.all[declarationKey{queueDeclaration, queue, until}].expires
 }
 
 // prune forgets the declarations that have ended. The caller holds mu.
@@ -103,7 +103,7 @@ func (s *declarations) due(reconnect bool) []declaration {
 	var due []declaration
 	for _, d := range s.all {
 		select {
-		case <-d.on:
+		case <-d.connDone:
 		default:
 			if !reconnect {
 				continue
@@ -125,7 +125,7 @@ func (d *declarer) remembering(until <-chan struct{}) *declarer {
 // remembered makes d record the declarations of a source. A broadcast queue is left out, because it
 // gets a new name on each connection.
 func (s *settings) remembered(d *declarer) *declarer {
-	if s.with.exclusive {
+	if s.queueSettings.exclusive {
 		return d
 	}
 	return d.remembering(s.reg.Done)
@@ -133,19 +133,19 @@ func (s *settings) remembered(d *declarer) *declarer {
 
 func (d *declarer) remember(kind int, name string, lapses time.Time, repeat func(context.Context, *declarer) error) {
 	if d.remembers {
-		d.broker.declared.add(declaration{declarationKey: declarationKey{kind, name, d.until}, on: d.ch.conn.done, lapses: lapses, repeat: repeat})
+		d.broker.declared.add(declaration{declarationKey: declarationKey{kind, name, d.until}, connDone: d.ch.conn.done, expires: lapses, repeat: repeat})
 	}
 }
 
 // The next three functions keep copies: the caller may change its Topology afterwards.
 
 func (d *declarer) rememberExchange(e Exchange) {
-	e.Arguments = widen(e.Arguments)
+	e.Arguments = argumentTable(e.Arguments)
 	d.remember(exchangeDeclaration, e.Name, time.Time{}, func(ctx context.Context, d *declarer) error { return d.exchange(ctx, &e) })
 }
 
 func (d *declarer) rememberQueue(q Queue) {
-	q.Arguments = widen(q.Arguments)
+	q.Arguments = argumentTable(q.Arguments)
 	if q.DeadLetter != nil {
 		q.DeadLetter = new(*q.DeadLetter)
 	}
@@ -158,9 +158,9 @@ func (d *declarer) rememberQueue(q Queue) {
 }
 
 func (d *declarer) rememberBinding(b Binding) {
-	b.Arguments = widen(b.Arguments)
+	b.Arguments = argumentTable(b.Arguments)
 	name := fmt.Sprintf("%v %#v", &b, b.Arguments)
-	d.remember(bindingDeclaration, name, d.broker.declared.lapseOf(b.Queue, d.until), func(ctx context.Context, d *declarer) error { return d.binding(ctx, &b) })
+	d.remember(bindingDeclaration, name, d.broker.declared.expiryOf(b.Queue, d.until), func(ctx context.Context, d *declarer) error { return d.binding(ctx, &b) })
 }
 
 // redeclare repeats declarations on a new connection and closes c.usable after the first pass. A
@@ -175,17 +175,17 @@ func (c *conn) redeclare(ctx context.Context, due []declaration) {
 	for pass := 1; ; pass++ {
 		d := &declarer{broker: c.broker, open: c.channel}
 		due = slices.DeleteFunc(due, func(next declaration) bool {
-			if next.ended() || c.gone() {
+			if next.ended() || c.unusable() {
 				return true
 			}
 			attempt, cancel := context.WithTimeout(ctx, defaultDeclareWait)
 			defer cancel()
 			err := next.repeat(attempt, d)
-			if err == nil || c.gone() || ctx.Err() != nil || errors.Is(err, errClosed) {
+			if err == nil || c.unusable() || ctx.Err() != nil || errors.Is(err, errClosed) {
 				return true
 			}
 			// Another service may still declare the exchange or queue that a binding needs.
-			retry := isAway(err) || isCode(err, amqp.NotFound)
+			retry := isUnavailable(err) || isCode(err, amqp.NotFound)
 			if pass == 1 || !retry {
 				logger.Warn("rabbit: cannot redeclare topology after reconnect", "error", err, "retrying", retry)
 			}
@@ -198,7 +198,7 @@ func (c *conn) redeclare(ctx context.Context, due []declaration) {
 			_ = d.ch.close(ctx) // before others open channels: the user may have a channel limit
 		}
 		usable()
-		if c.gone() || ctx.Err() != nil {
+		if c.unusable() || ctx.Err() != nil {
 			return
 		}
 		if len(due) == 0 {

@@ -11,11 +11,10 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file publishes the copies of one Settle call. What becomes of a delivery whose copy
-// the server refuses stands in refused.go.
+// This file publishes the copies of one Settle call. copy_failure.go handles those that fail.
 
-// copyTimeout bounds the wait for the confirms of copies. A copy that has no answer by then is asked for in the next call: there is
-// no other as long as that one may arrive.
+// copyTimeout bounds the wait for the confirms of copies. The next Settle call checks an unconfirmed
+// copy again, and publishes no second copy while the first may still arrive.
 const copyTimeout = 10 * time.Second
 
 // copyState is the state that a session needs to publish copies.
@@ -27,48 +26,48 @@ type copyState struct {
 	releaseFailed atomic.Bool // the copy of a released delivery failed during the stop
 }
 
-// copy publishes the copies of one Settle together. What is safe is to be
-// acknowledged then; the others get their error.
-func (c *consumer) copy(ctx context.Context, s *settling) {
+// publishCopies publishes the copies of s.toCopy together. It adds each delivery whose copy is
+// confirmed to s.acks, and passes the others to handleFailedCopy.
+func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 	defer cancel()
 	if c.copies.publisher.broker.blocked() {
 		if c.copies.blocked.CompareAndSwap(false, true) {
 			c.notify(settle.Notice{Kind: settle.NoticeBlocked, Err: settle.ErrBlocked})
 		}
-		for _, i := range s.copied {
-			c.keep(s, i, fmt.Errorf("rabbit: cannot republish the message: %w", settle.ErrBlocked))
+		for _, i := range s.toCopy {
+			c.leaveUnsettled(s, i, fmt.Errorf("rabbit: cannot republish the message: %w", settle.ErrBlocked))
 		}
 		return
 	}
-	// The slice goes to the publisher, which may still write from it after its deadline.
-	out := make([]outgoing, 0, len(s.copied))
-	ready := s.copied[:0]
-	for _, i := range s.copied {
+	// out is not reused, because the publisher may still read it after the deadline.
+	out := make([]outgoing, 0, len(s.toCopy))
+	ready := s.toCopy[:0]
+	for _, i := range s.toCopy {
 		d := s.delivery(i)
 		key := ""
-		if d.late != nil {
-			key = d.late.key
+		if d.pendingCopy != nil {
+			key = d.pendingCopy.key
 		}
-		switch safe, open := d.copied(); {
-		case safe:
-			c.safe(s, i, key)
+		switch confirmed, pending := d.pollCopy(); {
+		case confirmed:
+			c.ackCopied(s, i, key)
 			continue
-		case open:
-			c.keep(s, i, fmt.Errorf("rabbit: %w: still waiting for the confirm of the republished message", settle.ErrUnconfirmed))
+		case pending:
+			c.leaveUnsettled(s, i, fmt.Errorf("rabbit: %w: still waiting for the confirm of the republished message", settle.ErrUnconfirmed))
 			continue
 		}
-		v := d.asked(s.batch[i].Verdict)
+		v := d.effective(s.batch[i].Verdict)
 		o := c.policy.copy(v, d)
-		if t := d.trouble; t != nil {
-			o.apart = t.apart
-			if t.wait != "" && v.Delay > 0 {
-				o.key, o.msg.Expiration = t.wait, expiration(v.Delay)
-				o.due(v.Delay)
+		if t := d.failure; t != nil {
+			o.isolatedBy = t.isolatedBy
+			if t.waitQueue != "" && v.Delay > 0 {
+				o.key, o.msg.Expiration = t.waitQueue, expiration(v.Delay)
+				o.setDue(v.Delay)
 			}
 		}
-		if err := c.copies.targets.ready(ctx, o.key, v); err != nil {
-			c.uncopied(ctx, s, i, &o, err)
+		if err := c.copies.targets.ensure(ctx, o.key, v); err != nil {
+			c.handleFailedCopy(ctx, s, i, &o, err)
 			continue
 		}
 		out, ready = append(out, o), append(ready, i)
@@ -80,55 +79,55 @@ func (c *consumer) copy(ctx context.Context, s *settling) {
 		if errs != nil {
 			err = errs[j]
 		}
-		if out[j].by == nil && settle.IsPermanent(err) {
-			err = c.copyLeaner(ctx, d.asked(s.batch[i].Verdict), d, err)
+		if out[j].rejectedBy == nil && settle.IsPermanent(err) {
+			err = c.copyWithFewerHeaders(ctx, d.effective(s.batch[i].Verdict), d, err)
 		}
 		if err == nil {
-			c.safe(s, i, out[j].key)
+			c.ackCopied(s, i, out[j].key)
 			continue
 		}
-		if o := &out[j]; errors.Is(err, settle.ErrUnconfirmed) && o.confirm != nil && !o.on.IsClosed() {
-			d.late = &outgoing{exchange: o.exchange, key: o.key, on: o.on, serial: o.serial, confirm: o.confirm}
+		if o := &out[j]; errors.Is(err, settle.ErrUnconfirmed) && o.confirm != nil && !o.channel.IsClosed() {
+			d.pendingCopy = &outgoing{exchange: o.exchange, key: o.key, channel: o.channel, serial: o.serial, confirm: o.confirm}
 		}
-		c.uncopied(ctx, s, i, &out[j], err)
+		c.handleFailedCopy(ctx, s, i, &out[j], err)
 	}
 	if len(s.acks) > 0 && c.copies.blocked.CompareAndSwap(true, false) {
 		c.notify(settle.Notice{Kind: settle.NoticeUnblocked})
 	}
 }
 
-// safe has the delivery at i acknowledged, whose copy is in the queue.
-func (c *consumer) safe(s *settling, i int, queue string) {
+// ackCopied schedules the ack of the delivery at i, whose copy has reached queue.
+func (c *consumer) ackCopied(s *settleCall, i int, queue string) {
 	s.acks = append(s.acks, i)
 	if c.copies.usesWaitQueue && strings.HasPrefix(queue, c.policy.queue+waitSuffix) {
-		c.settings.memory.noteWait(queue)
+		c.settings.state.noteWait(queue)
 	}
 }
 
-// keep leaves the delivery at i with us, unsettled, for the given reason.
-func (c *consumer) keep(s *settling, i int, why error) {
+// leaveUnsettled fails the settlement at i, so that the runtime can retry it.
+func (c *consumer) leaveUnsettled(s *settleCall, i int, why error) {
 	s.batch[i].Err = why
-	c.open.putBack(s.delivery(i))
+	c.open.unclaim(s.delivery(i))
 }
 
-// copyLeaner makes a copy that no frame can carry again, with fewer headers of
-// ours each time, until one is carried. Without any it is no larger than the message
-// was. What cannot even carry its count ends as a dead letter.
-func (c *consumer) copyLeaner(ctx context.Context, v settle.Verdict, d *delivery, why error) error {
-	for _, o := range c.policy.leaner(v, d) {
+// copyWithFewerHeaders retries a copy that exceeds frame_max with fewer and fewer of settle's
+// headers. Without any, the copy is no larger than the original. A retry whose count does not fit is
+// dead-lettered.
+func (c *consumer) copyWithFewerHeaders(ctx context.Context, v settle.Verdict, d *delivery, why error) error {
+	for _, o := range c.policy.smallerCopies(v, d) {
 		if o.key == c.policy.deadLetter && !o.mandatory {
-			// Nothing would tell that it is not there.
+			// The server would silently drop this copy if the queue were missing.
 			if err := c.copies.targets.deadLetter(ctx); err != nil {
 				return err
 			}
 		}
 		errs := c.copies.publisher.publish(ctx, []outgoing{o})
 		if errs == nil || errs[0] == nil {
-			told := "without some of settle's headers"
+			how := "without some of settle's headers"
 			if v.Action == settle.ActionRetry && o.key == c.policy.deadLetter {
-				told = "to the dead-letter queue, because its attempt count does not fit in the frame"
+				how = "to the dead-letter queue, because its attempt count does not fit in the frame"
 			}
-			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: a message was republished %s: %w", told, why)})
+			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: a message was republished %s: %w", how, why)})
 			return nil
 		}
 		if !settle.IsPermanent(errs[0]) {
@@ -144,9 +143,8 @@ type copyPublisher struct {
 	publish func(context.Context, []outgoing) []error
 }
 
-// copyError is the error of a copy that is not known to be safe. It says
-// nothing of the delivery's own session, even if the connection that copies go by
-// was lost: the delivery is still ours, and the copy is tried again.
+// copyError returns the error for an unconfirmed copy. It hides a loss of the publishing connection,
+// because the delivery's own session is intact and the copy can be retried.
 func copyError(err error) error {
 	if errors.Is(err, settle.ErrSessionLost) || errors.Is(err, settle.ErrLeaseLost) {
 		return errors.New(err.Error())

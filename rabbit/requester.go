@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// directReplyTo is the server's name for "to the channel that asked".
+// directReplyTo is the pseudo-queue that delivers a reply to the requesting channel.
 const directReplyTo = "amq.rabbitmq.reply-to"
 
 // Requester publishes requests and waits for their replies (RPC), using RabbitMQ's direct reply-to.
@@ -74,7 +74,7 @@ func (r *Requester) Request(ctx context.Context, m settle.Message) (response Res
 	return response, err
 }
 
-// publishOne has one message published by way of the broker's middleware.
+// publishOne publishes one message through the Broker's middleware.
 func (b *Broker) publishOne(ctx context.Context, to settle.Place, m settle.Message, publish func(context.Context, settle.Message) error) error {
 	if len(b.config.Middleware) == 0 {
 		return publish(ctx, m)
@@ -109,20 +109,20 @@ func (r *Requester) request(ctx context.Context, m settle.Message) (Response, er
 	}()
 
 	out := []outgoing{o}
-	if errs := r.publisher.sender.publish(ctx, out, users); errs != nil {
-		return Response{}, routed(errs[0])
+	if errs := r.publisher.sender.publish(ctx, out, fromUser); errs != nil {
+		return Response{}, permanentIfUnroutable(errs[0])
 	}
-	defer out[0].on.leave()
+	defer out[0].channel.release()
 	select {
 	case response := <-reply:
 		return response, nil
-	case <-out[0].on.done:
+	case <-out[0].channel.done:
 		select {
 		case response := <-reply:
 			return response, nil
 		default:
 		}
-		return Response{}, out[0].on.ended("reply, so the request may or may not have been handled")
+		return Response{}, out[0].channel.closedBefore("reply, so the request may or may not have been handled")
 	case <-ctx.Done():
 		return Response{}, fmt.Errorf("rabbit: timed out waiting for the reply: %w", context.Cause(ctx))
 	}
@@ -142,8 +142,8 @@ func (r *Requester) init() error {
 	return r.publisher.init()
 }
 
-// listen takes the replies that come to a channel until it ends. A request's
-// reply comes to the channel that the request went out on.
+// listen dispatches the replies on a channel until it closes. A reply arrives on the channel that
+// sent its request.
 func (r *Requester) listen(ch *amqp.Channel) error {
 	replies, err := ch.Consume(directReplyTo, "", true, false, false, false, nil)
 	if err != nil {
@@ -183,16 +183,15 @@ func (b *Broker) Reply(ctx context.Context, request *settle.Delivery, m settle.M
 
 func (b *Broker) reply(ctx context.Context, d *amqp.Delivery, m settle.Message) error {
 	p := Publisher{Transient: true}
-	// The server takes a direct reply's address for no queue, so that a
-	// mandatory one would always come back.
+	// A direct reply-to address is not a queue, so the server would return every mandatory reply.
 	p.DropUnroutable = strings.HasPrefix(d.ReplyTo, directReplyTo)
 	o, err := p.encode(&m, time.Now())
 	if err != nil {
 		return settle.Permanent(err)
 	}
 	o.msg.CorrelationId = d.CorrelationId
-	if errs := b.replies.publish(ctx, []outgoing{o}, users); errs != nil {
-		return routed(errs[0])
+	if errs := b.replies.publish(ctx, []outgoing{o}, fromUser); errs != nil {
+		return permanentIfUnroutable(errs[0])
 	}
 	return nil
 }

@@ -138,12 +138,12 @@ func TestARequestKeepsItsChannel(t *testing.T) {
 		replied <- err
 	}()
 	<-asked
-	p, ok := r.publisher.sender.pipes.current()
+	p, ok := r.publisher.sender.channels.current()
 	require.True(t, ok)
 	eventually(t, func() bool { return len(p.window) == 0 }, "the request is confirmed")
-	require.True(t, p.enter())
-	p.leaveBehind(cap(p.window))
-	p.leave()
+	require.True(t, p.acquire())
+	p.leakTokens(cap(p.window))
+	p.release()
 	close(retired)
 	require.NoError(t, <-replied)
 	eventually(t, p.IsClosed, "it closes with its last request")
@@ -173,7 +173,7 @@ func TestRequestWhileTheConnectionGoes(t *testing.T) {
 		assert.ErrorContains(t, err, "before the reply, so the request may or may not have been handled")
 	})
 	eventually(t, func() bool {
-		pipe, ok := r.publisher.sender.pipes.current()
+		pipe, ok := r.publisher.sender.channels.current()
 		return ok && len(silent) == 1 && len(pipe.window) == 0
 	}, "it is asked, and the request is confirmed")
 	line.Sever()
@@ -257,7 +257,7 @@ func TestRequestAfterARefusal(t *testing.T) {
 		return settle.Ack()
 	})
 	for range 2 {
-		b.refusals.doubt()
+		b.rejections.expireAll()
 		reply, err := r.Request(within(t), settle.Message{})
 		require.NoError(t, err)
 		assert.Equal(t, "reply", string(reply.Body))

@@ -13,11 +13,11 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 )
 
-// defaultWindow is how many messages a sender has unconfirmed at most.
+// defaultWindow is the default limit of a sender's unconfirmed messages.
 const defaultWindow = 512
 
-// defaultMaxBody is the largest body, in bytes, that a server with default
-// settings takes: its max_message_size, as measured on 4.3 and 3.10.
+// defaultMaxBody returns the server's default max_message_size in bytes, as measured on 4.3 and
+// 3.10.
 func defaultMaxBody(server version) int {
 	if server.atLeast(4, 0) {
 		return 16 << 20
@@ -25,73 +25,71 @@ func defaultMaxBody(server version) int {
 	return 128 << 20
 }
 
-// outgoing is one message to publish. Once handed over it belongs to the
-// sender, headers and body included: a write may be under way even after
-// publish has returned with an error.
+// outgoing is a message to publish, and its result. The sender owns it, including headers and body,
+// once it is passed to publish: a write may still be running after publish has returned an error.
 type outgoing struct {
 	exchange, key string
 	mandatory     bool
-	waits         string // the queue that it waits for; empty: it does not wait
+	delayedFor    string // the final queue of a delayed message; otherwise empty
 	msg           amqp.Publishing
 
-	on      *pipe                      // if it was sent; nil before
-	serial  int64                      // what a return of it is matched by; 0: not mandatory
-	confirm *amqp.DeferredConfirmation // set when it was written
-	err     error                      // nil when it is confirmed, or has no answer yet
-	by      *refusal                   // what the server said that err is about; nil: it has not refused the message
-	apart   *refusal                   // what it said of this message before, with nothing that tells it from others; nil: nothing
+	channel    *confirmChannel            // nil until it is sent
+	serial     int64                      // the value of returnHeader; 0 if not mandatory
+	confirm    *amqp.DeferredConfirmation // set when it was written
+	err        error                      // nil while it is pending, and after a positive confirm
+	rejectedBy *rejection                 // the rejection behind err, if any
+	isolatedBy *rejection                 // an earlier rejection that did not identify the message
 }
 
 // origin says whose messages are published.
 type origin bool
 
 const (
-	// copies are made from deliveries by a source, which tries again by
-	// itself. Nobody changes their bodies, and the server has taken bodies that large before.
-	copies origin = false
-	// users' messages wait for the server to come back, may be changed as soon
-	// as publish has returned, and may be larger than the server takes.
-	users origin = true
+	// fromSource marks copies of deliveries. The source retries them itself. Their bodies are never
+	// modified, and the server has accepted that size before.
+	fromSource origin = false
+	// fromUser marks a user's messages. They wait for an unavailable server, may be modified as soon
+	// as publish returns, and may be too large for the server.
+	fromUser origin = true
 )
 
-// sender publishes with confirms on a channel of its own, which it opens when
-// it is first needed and again when it was lost.
+// sender publishes with confirms on its own channel, which it opens on first use and after a loss. A
+// Publisher, a source, a walk and the Broker's replies each own one. It is safe for concurrent use.
 type sender struct {
 	broker *Broker
 	link   *link // the connection it opens its channels on
 	window int
 	// maxBody bounds the bodies that users publish; 0: the server's default.
 	maxBody int
-	// setUp is called with each new channel before anything is published on it. A requester alone has one, and sends one message at a time.
-	setUp func(*amqp.Channel) error
-	pipes onDemand[*pipe]
+	// setUp is called on each new channel before the first publish. Only a Requester sets it, and
+	// sends one message per call.
+	setUp    func(*amqp.Channel) error
+	channels onDemand[*confirmChannel]
 
-	next time.Time // no channel before this; open's own, which never runs twice at once
+	next time.Time // the earliest time for a new channel; only open uses it
 }
 
 func newSender(b *Broker, window int) *sender {
 	s := &sender{broker: b, link: b.publishing, window: window}
-	s.pipes = onDemand[*pipe]{broker: b, make: s.open}
+	s.channels = onDemand[*confirmChannel]{broker: b, create: s.open}
 	return s
 }
 
-// publish writes the messages one after the other, without waiting in between,
-// and returns when each is answered or ctx has ended: nil when all are
-// confirmed and none came back, else an error or nil for each. A message that
-// was not written yet when its channel died is written on the next one, and so is one that
-// the server cannot have looked at; one that may have arrived is answered with an error.
+// publish pipelines the messages in order, and returns when each has a result or ctx has ended. It
+// returns nil if all were confirmed and routed, and otherwise one error or nil per message. When a
+// channel closes, the messages that the server cannot have processed are sent on the next channel. A
+// message that may have arrived gets an error, unless isolate has to send it again.
 //
-// If the server cannot be reached it gives up after one attempt with
-// copies, and when ctx ends with a user's messages. Only errors about the
-// message itself are marked permanent.
+// If the server is unreachable, copies fail after one attempt, and a user's messages when ctx ends.
+// Only errors about the message itself are permanent.
 func (s *sender) publish(ctx context.Context, out []outgoing, from origin) []error {
-	alone := apart{of: s}
-	defer alone.end(ctx)
+	alone := isolator{parent: s}
+	defer alone.close(ctx)
 	for rest := out; len(rest) > 0; {
 		n, err := s.publishSome(ctx, rest, from, &alone)
 		rest = rest[n:]
-		if err == nil || from == users && ctx.Err() == nil && s.mayPass(err) {
-			continue // the link keeps its attempts apart
+		if err == nil || from == fromUser && ctx.Err() == nil && s.shouldWait(err) {
+			continue // the link applies the backoff
 		}
 		for i := range rest {
 			rest[i].err = err
@@ -110,70 +108,71 @@ func (s *sender) publish(ctx context.Context, out []outgoing, from origin) []err
 	return errs
 }
 
-// publishSome sends as many of the messages as may go together, or the first alone, and returns how many it is done with.
-// An error says that the server could not be reached.
-func (s *sender) publishSome(ctx context.Context, out []outgoing, from origin, alone *apart) (done int, err error) {
-	n := s.together(out)
+// publishSome sends the leading messages that can share a channel, or else the first one in
+// isolation. It returns how many are finished. An error means that the server is unreachable.
+func (s *sender) publishSome(ctx context.Context, out []outgoing, from origin, alone *isolator) (done int, err error) {
+	n := s.shareable(out)
 	if n == 0 {
-		if err := alone.send(ctx, &out[0], from, out[0].apart != nil && out[0].apart.hard); err != nil {
+		if err := alone.send(ctx, &out[0], from, out[0].isolatedBy != nil && out[0].isolatedBy.hard); err != nil {
 			return 0, err
 		}
 		return 1, nil
 	}
-	p, err := s.enter(ctx)
+	p, err := s.acquire(ctx)
 	if err != nil {
 		return 0, err
 	}
 	done = p.send(ctx, out[:n], from)
-	s.leave(p, out[:done])
+	s.release(p, out[:done])
 	if p.IsClosed() {
 		done = s.isolate(ctx, p, out[:done], from, alone)
 	}
 	return done, nil
 }
 
-// mayPass reports whether a user's messages wait for the server after this error: not for a refusal that
-// was there from the start.
-func (s *sender) mayPass(err error) bool {
+// shouldWait reports whether a user's messages keep waiting for the server after err. They do not
+// for a configuration that has never worked.
+func (s *sender) shouldWait(err error) bool {
 	var config *settle.ConfigError
 	switch {
 	case errors.Is(err, errClosed):
 		return false
 	case errors.As(err, &config):
-		return config.MayPass || s.link.ever.Load()
+		return config.MayPass || s.link.everConnected.Load()
 	}
 	return true
 }
 
-// enter returns a pipe to send on; the caller leaves it afterwards.
-func (s *sender) enter(ctx context.Context) (*pipe, error) {
+// acquire returns a channel to send on. The caller must call release.
+func (s *sender) acquire(ctx context.Context) (*confirmChannel, error) {
 	for {
 		if ctx.Err() != nil {
-			return nil, s.late(ctx)
+			return nil, s.timeoutError(ctx)
 		}
-		p, err := s.pipes.get(ctx)
+		p, err := s.channels.get(ctx)
 		switch {
-		case err == nil && p.enter():
+		case err == nil && p.acquire():
 			return p, nil
-		case err == nil: // it ended in between
+		case err == nil: // it closed or retired in the meantime
 		case ctx.Err() != nil:
-			return nil, s.late(ctx)
+			return nil, s.timeoutError(ctx)
 		default:
 			return nil, err
 		}
 	}
 }
 
-// leave ends a call on a pipe. A request that was taken stays for its reply, which comes to the same channel.
-func (s *sender) leave(p *pipe, sent []outgoing) {
+// release ends a call on a channel. An accepted request keeps the channel until its reply, which
+// arrives there.
+func (s *sender) release(p *confirmChannel, sent []outgoing) {
 	if s.setUp == nil || len(sent) == 0 || sent[0].err != nil {
-		p.leave()
+		p.release()
 	}
 }
 
-// open opens a pipe. If the server takes no messages it would not answer,
-// so open waits for that to be over.
-func (s *sender) open(ctx context.Context) (*pipe, error) {
+// open opens a confirmChannel. It first waits while the connection is blocked, because the server
+// would not answer.
+func (s *sender) open(ctx context.Context) (*confirmChannel, error) {
 	if !ctxtime.Sleep(ctx, time.Until(s.next)) {
 		return nil, ctx.Err()
 	}
@@ -182,7 +181,7 @@ func (s *sender) open(ctx context.Context) (*pipe, error) {
 	if err != nil {
 		return nil, err
 	}
-	if b := c.blockade.Load(); b != nil {
+	if b := c.blocked.Load(); b != nil {
 		select {
 		case <-b.over:
 		case <-ctx.Done():
@@ -205,19 +204,19 @@ func (s *sender) open(ctx context.Context) (*pipe, error) {
 		s.broker.start(func() { _ = ch.Close() })
 		return nil, fmt.Errorf("rabbit: cannot publish on %s: %w", c.addr, err)
 	}
-	return startPipe(ch, s.window, cmp.Or(s.maxBody, defaultMaxBody(c.server)))
+	return startConfirmChannel(ch, s.window, cmp.Or(s.maxBody, defaultMaxBody(c.server)))
 }
 
-// late is the error of what had no answer when ctx ended.
-func (s *sender) late(ctx context.Context) error {
+// timeoutError returns the error for a message that had no result when ctx ended.
+func (s *sender) timeoutError(ctx context.Context) error {
 	if c, ok := s.link.conns.current(); ok {
-		return c.late(ctx)
+		return c.timeoutError(ctx)
 	}
-	return s.link.late(ctx)
+	return s.link.timeoutError(ctx)
 }
 
-func (c *conn) late(ctx context.Context) error {
-	if b := c.blockade.Load(); b != nil {
+func (c *conn) timeoutError(ctx context.Context) error {
+	if b := c.blocked.Load(); b != nil {
 		return fmt.Errorf("rabbit: %s: %w (%s): %w", c.addr, settle.ErrBlocked, b.reason, context.Cause(ctx))
 	}
 	return fmt.Errorf("rabbit: %s: timed out waiting for the publisher confirm: %w", c.addr, context.Cause(ctx))

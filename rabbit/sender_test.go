@@ -62,20 +62,20 @@ func TestPipeRetires(t *testing.T) {
 	b, _ := testBroker(t, line.URL(), nil)
 	p := &Publisher{Broker: b, RoutingKey: queue, Window: 4}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	first, _ := p.sender.pipes.current()
+	first, _ := p.sender.channels.current()
 
 	line.Blackhole()
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
-	now, ok := p.sender.pipes.current()
+	now, ok := p.sender.channels.current()
 	require.True(t, ok)
 	require.Same(t, first, now, "one of four is gone")
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
-	_, ok = p.sender.pipes.current()
+	_, ok = p.sender.channels.current()
 	require.False(t, ok, "two of four are gone")
 
 	line.Restore()
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	second, _ := p.sender.pipes.current()
+	second, _ := p.sender.channels.current()
 	assert.NotSame(t, first, second)
 	assert.Same(t, first.conn, second.conn)
 	select {
@@ -94,13 +94,13 @@ func TestRetiredPipeWaitsForItsLast(t *testing.T) {
 	b, _ := testBroker(t, line.URL(), nil)
 	p := &Publisher{Broker: b, RoutingKey: queue, Window: 4}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	first, _ := p.sender.pipes.current()
+	first, _ := p.sender.channels.current()
 	line.Blackhole()
 	var patient sync.WaitGroup
 	patient.Go(func() { assert.NoError(t, p.Publish(within(t), settle.Message{ID: "patient"})) })
 	eventually(t, func() bool { return len(first.window) == 1 }, "it is written")
 	require.Error(t, p.Publish(for100ms(t), make([]settle.Message, 2)...))
-	_, ok := p.sender.pipes.current()
+	_, ok := p.sender.channels.current()
 	require.False(t, ok, "retired")
 	line.Restore()
 	patient.Wait()
@@ -117,7 +117,7 @@ func TestOutstandingIsAnswered(t *testing.T) {
 	b, _ := testBroker(t, line.URL(), nil)
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	now, _ := p.sender.pipes.current()
+	now, _ := p.sender.channels.current()
 	line.Blackhole()
 	var answers sync.WaitGroup
 	const callers, each = 10, 20
@@ -160,9 +160,9 @@ func TestCallerKeepsTheBody(t *testing.T) {
 }
 
 // stuck silences the line, publishes more than the sockets hold, gives up, and sets the bodies to zeros.
-func stuck(t testing.TB, p *Publisher, line *faults.Line) *pipe {
+func stuck(t testing.TB, p *Publisher, line *faults.Line) *confirmChannel {
 	t.Helper()
-	pipe, ok := p.sender.pipes.current()
+	pipe, ok := p.sender.channels.current()
 	require.True(t, ok)
 	const large = 12 << 20
 	msgs := make([]settle.Message, 4)
@@ -251,7 +251,7 @@ func TestBlocked(t *testing.T) {
 		cancel()
 	}
 	assert.Less(t, runtime.NumGoroutine(), goroutines+10, "they do not pile up")
-	require.ErrorIs(t, newSender(b, defaultWindow).publish(for100ms(t), []outgoing{{key: queue}}, copies)[0], settle.ErrBlocked)
+	require.ErrorIs(t, newSender(b, defaultWindow).publish(for100ms(t), []outgoing{{key: queue}}, fromSource)[0], settle.ErrBlocked)
 	require.NoError(t, consuming.do(within(t), func(ch *amqp.Channel) error {
 		_, _, err := ch.Get(queue, true)
 		return err
@@ -398,28 +398,28 @@ func TestDeadPipeWritesNothing(t *testing.T) {
 	b, _ := testBroker(t, server, nil)
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	pipe, _ := p.sender.pipes.current()
+	pipe, _ := p.sender.channels.current()
 	require.NoError(t, pipe.close(within(t)))
 	out := []outgoing{{key: queue}}
-	c := newCall(within(t), out, users)
+	c := newPublishCall(within(t), out, fromUser)
 	assert.False(t, pipe.writeNext(c, 0))
 	written, _ := c.progress()
 	assert.Zero(t, written)
 	assert.Empty(t, pipe.window)
-	assert.Zero(t, pipe.send(within(t), out, users))
+	assert.Zero(t, pipe.send(within(t), out, fromUser))
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
 // A message that is being written when its caller goes may arrive, and says so; one behind it was never sent.
 func TestAMessageInTheWritersHandIsUnconfirmed(t *testing.T) {
 	t.Parallel()
-	p := &pipe{channel: &channel{conn: new(conn)}, window: make(chan struct{}, 8)}
+	p := &confirmChannel{channel: &channel{conn: new(conn)}, window: make(chan struct{}, 8)}
 	ctx, cancel := context.WithCancel(context.Background())
-	c := newCall(ctx, make([]outgoing, 2), users)
+	c := newPublishCall(ctx, make([]outgoing, 2), fromUser)
 	_, ok := c.take(0, new([]byte))
 	require.True(t, ok)
 	cancel()
-	p.giveUp(ctx, c, 0)
+	p.abandon(ctx, c, 0)
 	require.ErrorIs(t, c.out[0].err, settle.ErrUnconfirmed)
 	require.ErrorIs(t, c.out[1].err, context.Canceled)
 	require.NotErrorIs(t, c.out[1].err, settle.ErrUnconfirmed)

@@ -57,7 +57,7 @@ func (p *policy) deferral(d time.Duration) time.Duration {
 func isSnoozedNow(v settle.Verdict) bool { return v.Action == settle.ActionSnooze && v.Delay == 0 }
 
 // snoozeUncopied settles the snoozed delivery at i, whose copy was rejected for the given reason.
-func (c *consumer) snoozeUncopied(s *settling, i int, reason string) {
+func (c *consumer) snoozeUncopied(s *settleCall, i int, reason string) {
 	d := s.delivery(i)
 	// The runtime may hold the next snooze for half of the consumer timeout.
 	late := time.Since(c.opened)-d.received >= c.settings.timeout()/3
@@ -65,11 +65,11 @@ func (c *consumer) snoozeUncopied(s *settling, i int, reason string) {
 	if c.policy.countsReturns() {
 		result = "it is redelivered by this process, and the server counts an attempt at each stop and before each consumer timeout"
 	}
-	if c.settings.memory.snoozeRejected.CompareAndSwap(false, true) {
+	if c.settings.state.snoozeRejected.CompareAndSwap(false, true) {
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf(
 			"rabbit: the copy of a snoozed message was %w; %s", &settle.RefusedError{Reason: reason}, result)})
 	}
-	harmful := c.policy.loses(frameRelease, &d.native) || c.policy.countsReturns() && (!late || c.policy.cannotReturn(d))
+	harmful := c.policy.wouldDrop(frameRelease, &d.native) || c.policy.countsReturns() && (!late || c.policy.cannotReturn(d))
 	if harmful || c.stopped() && (c.ordered || c.policy.countsReturns()) {
 		c.retainSnoozed(d, s.batch[i].Verdict)
 		c.signalSnoozed()
@@ -77,8 +77,8 @@ func (c *consumer) snoozeUncopied(s *settling, i int, reason string) {
 	}
 	c.intake.settling.RLock()
 	defer c.intake.settling.RUnlock()
-	if s.batch[i].Err = c.write(s, frameRelease, s.batch[i].Verdict, d); s.batch[i].Err != nil {
-		c.open.putBack(d)
+	if s.batch[i].Err = c.writeFrame(s, frameRelease, s.batch[i].Verdict, d); s.batch[i].Err != nil {
+		c.open.unclaim(d)
 		return
 	}
 	s.done = append(s.done, d)

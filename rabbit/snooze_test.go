@@ -209,9 +209,9 @@ func TestSnooze_DeferralsShareWaitQueues(t *testing.T) {
 }
 
 func TestSnooze_OversizedCopyIsNotDeadLettered(t *testing.T) {
-	s := settings{memory: new(memory), queue: "q", reg: settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}}
+	s := settings{state: new(sourceState), queue: "q", reg: settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}}
 	p := s.policy(version{4, 3, 0})
-	copies := p.leaner(settle.Verdict{Action: settle.ActionSnooze}, new(delivery))
+	copies := p.smallerCopies(settle.Verdict{Action: settle.ActionSnooze}, new(delivery))
 	require.NotEmpty(t, copies)
 	for _, o := range copies {
 		assert.Equal(t, "q", o.key)

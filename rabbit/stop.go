@@ -11,14 +11,24 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file ends a session without harm to the messages that no handler has started.
+// This file stops a session without harm to the messages that no handler has started. At a graceful
+// stop or a pause the runtime calls, in this order:
 //
-// On a classic queue, and on a quorum queue from 4.3 on, they are returned with basic.nack, which is
-// free. Before 4.3 a quorum queue counts every return toward its delivery limit, and a policy may set
-// that limit where no client can see it. So there each message is replaced by a copy. A message that
-// cannot be copied is stranded: the runtime handles it before it closes the session.
+//  1. Stop, which makes Receive fail, cancels the consumer and releases the deliveries that
+//     Receive never returned.
+//  2. Settle, for the handlers that finish and to release the runtime's prefetched deliveries.
+//  3. stranded, for messages that cannot be released safely. The runtime handles those instead.
+//  4. Close, which returns the remaining deliveries, waits for the queue to apply the settlements
+//     (see flush) and closes the channel.
 //
-// A queue with a single active consumer is different, see handover.go.
+// A release is a basic.nack, which costs no attempt on a classic queue, or on a quorum queue from
+// 4.3 on. Before 4.3 a quorum queue counts every return toward its delivery limit, and a policy may
+// set that limit where no client can see it. There each message is replaced by a copy, and one that
+// cannot be copied is stranded.
+//
+// A delivery is retained while it is unsettled on the server and the runtime does not have it. An
+// ordered session retains its deliveries, and does not cancel, until Close: see handover.go.
+// planStop decides which case applies.
 
 const (
 	// quietTime without a delivery means that a consumer with free prefetch is not being served.
@@ -72,13 +82,13 @@ func (c *consumer) cancel(ctx context.Context) error {
 		c.collect(ctx, true)
 	}
 	c.acks.unflushed.Store(0)
-	if err := c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.intake.last.Load().tag, false) }); err != nil {
+	if err := c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.intake.newest.Load().tag, false) }); err != nil {
 		return err
 	}
-	for from := c.intake.now.Load(); from != nil; {
+	for from := c.intake.current.Load(); from != nil; {
 		select {
 		case native, open := <-from.deliveries:
-			from = c.arrived(from, &native, open)
+			from = c.retainReceived(from, &native, open)
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -92,10 +102,10 @@ func (c *consumer) collect(ctx context.Context, served bool) {
 	quiet, limit := time.NewTimer(quietTime), time.NewTimer(maxCollect)
 	defer quiet.Stop()
 	defer limit.Stop()
-	for from := c.intake.now.Load(); from != nil && !c.intake.last.Load().full(); quiet.Reset(quietTime) {
+	for from := c.intake.current.Load(); from != nil && !c.intake.newest.Load().full(); quiet.Reset(quietTime) {
 		select {
 		case native, open := <-from.deliveries:
-			from = c.arrived(from, &native, open)
+			from = c.retainReceived(from, &native, open)
 		case <-quiet.C:
 			if standby := c.ordered && c.recv.lastTag == 0; standby || !served || !c.hasBacklog(ctx) {
 				return
@@ -108,10 +118,11 @@ func (c *consumer) collect(ctx context.Context, served bool) {
 	}
 }
 
-// arrived retains what was read from a stream and returns the stream to read next; nil: none.
-func (c *consumer) arrived(from *stream, native *amqp.Delivery, open bool) *stream {
+// retainReceived retains a delivery that was read from a consumer. It returns the consumer to read
+// next, or nil if there is none.
+func (c *consumer) retainReceived(from *serverConsumer, native *amqp.Delivery, open bool) *serverConsumer {
 	if !open {
-		return c.follow(from)
+		return c.nextConsumer(from)
 	}
 	d := &delivery{native: *native, from: from, retained: true}
 	c.accept(d)
@@ -121,7 +132,7 @@ func (c *consumer) arrived(from *stream, native *amqp.Delivery, open bool) *stre
 
 // hasBacklog reports whether the queue has ready messages.
 func (c *consumer) hasBacklog(ctx context.Context) bool {
-	// A request that is given up closes the channel, which would count every delivery.
+	// An abandoned request closes the channel, which would cost every delivery an attempt.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCollect)
 	defer cancel()
 	var q amqp.Queue
@@ -132,14 +143,15 @@ func (c *consumer) hasBacklog(ctx context.Context) bool {
 	return err == nil && q.Messages > 0
 }
 
-// retain keeps a released delivery unsettled. For the runtime d is settled; a new delivery takes its place.
+// retain keeps a released delivery unsettled on the server. The runtime regards d as settled, so a
+// new delivery takes its place.
 func (c *consumer) retain(d *delivery) { c.open.replace(d, c.successor(d)) }
 
 // successor returns a retained delivery of the same message as d.
 func (c *consumer) successor(d *delivery) *delivery {
-	next := &delivery{native: d.native, from: d.from, received: d.received, late: d.late, retained: true, snoozed: d.snoozed}
-	c.read(next)
-	next.Snoozes = d.Snoozes // the first read removed the header
+	next := &delivery{native: d.native, from: d.from, received: d.received, pendingCopy: d.pendingCopy, retained: true, snoozed: d.snoozed}
+	c.decode(next)
+	next.Snoozes = d.Snoozes // the first decode removed the header
 	return next
 }
 
@@ -149,7 +161,7 @@ func isRetained(d *delivery) bool { return d.retained }
 func isStranded(d *delivery) bool { return d.retained && !d.snoozed }
 
 // retainUncopied retains the released and snoozed deliveries of a stopping session whose copies failed.
-func (c *consumer) retainUncopied(s *settling) {
+func (c *consumer) retainUncopied(s *settleCall) {
 	for i := range s.batch {
 		b := &s.batch[i]
 		if b.Verdict.Action != settle.ActionRelease && !isSnoozedNow(b.Verdict) || b.Err == nil || errors.Is(b.Err, settle.ErrSessionLost) {
@@ -185,11 +197,11 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 		all = c.strandedInOrder(ctx)
 	}
 	var got []*settle.Delivery
-	for _, d := range all[:min(len(all), c.settings.needed())] {
-		if c.policy.delay != nil && remaining(&d.native) > 0 {
+	for _, d := range all[:min(len(all), c.settings.workerCapacity())] {
+		if c.policy.delay != nil && remainingDelay(&d.native) > 0 {
 			break // its delay is not over
 		}
-		c.acks.withholding.Store(true)
+		c.acks.withholding.Store(true) // its ack would let the server send another message
 		c.open.handOut(d)
 		got = append(got, &d.Delivery)
 	}
@@ -207,13 +219,13 @@ func (c *consumer) settleAll(ctx context.Context, action settle.Action, all []*d
 
 // Close implements [settle.Consumer].
 func (c *consumer) Close(ctx context.Context) error {
-	c.beside.end()
+	c.background.cancel()
 	c.endReceiving()
 	defer c.recv.mu.Unlock()
-	c.beside.close(ctx)
-	ended := c.over()
+	c.background.close(ctx)
+	ended := c.isClosed()
 	// 3.10 ends the connection for a nack to a stream.
-	if f := c.settings.memory.facts.Load(); !ended && (f == nil || f.kind != streamKind) {
+	if f := c.settings.state.info.Load(); !ended && (f == nil || f.kind != streamKind) {
 		switch c.stopPlan().handover {
 		case noHandover:
 			c.returnAll(ctx)
@@ -240,7 +252,7 @@ func (c *consumer) returnAll(ctx context.Context) {
 	c.ackWithheld(ctx)
 	c.life.enter(phaseReturning)
 	c.replaceByCopies(ctx)
-	_ = c.ch.Nack(0, true, true) // 0: all that there are
+	_ = c.ch.Nack(0, true, true) // tag 0 means all unsettled deliveries
 	c.flush(ctx)
 }
 
@@ -260,7 +272,7 @@ func (c *consumer) replaceByCopies(ctx context.Context) {
 	}
 }
 
-// ackWithheld writes the acks that were withheld while stranded messages were handled.
+// ackWithheld writes the withheld acks and ends the withholding. See ackState.
 func (c *consumer) ackWithheld(ctx context.Context) {
 	c.acks.withholding.Store(false)
 	c.acks.turn <- struct{}{}
@@ -268,42 +280,43 @@ func (c *consumer) ackWithheld(ctx context.Context) {
 	c.acks.withheld = nil
 	<-c.acks.turn
 	for _, d := range all {
-		c.open.putBack(d)
+		c.open.unclaim(d)
 	}
 	c.settleAll(ctx, settle.ActionAck, all)
 }
 
-// maxPassedOn is how many settlement frames a channel passes on before a quorum queue has applied the
-// first of them. It buffers the others and forgets them when it closes (measured on 3.10 and 4.3).
-const maxPassedOn = 32
+// maxForwarded is how many settlement frames a channel forwards before a quorum queue has applied
+// the first of them. It buffers the others and discards them when it closes (measured on 3.10 and
+// 4.3).
+const maxForwarded = 32
 
-// flush returns when the queue has all settlements. A consumer that starts or ends waits for that,
-// and so does basic.get.
+// flush waits until the queue has applied all settlements. AMQP has no request for that, but
+// basic.consume, basic.cancel and basic.get are answered only afterwards.
 func (c *consumer) flush(ctx context.Context) {
-	if c.acks.unflushed.Load() < maxPassedOn {
+	if c.acks.unflushed.Load() < maxForwarded {
 		return
 	}
 	switch c.stopPlan().flush {
 	case flushByConsumer:
-		_ = c.visit(ctx, nil)
-		_ = c.ch.Nack(0, true, true) // what it was given
+		_ = c.consumeBriefly(ctx, nil)
+		_ = c.ch.Nack(0, true, true) // the delivery that it may have received
 	case flushByGet:
-		d := &delivery{from: c.intake.last.Load(), retained: true}
+		d := &delivery{from: c.intake.newest.Load(), retained: true}
 		got := false
 		err := c.ch.do(ctx, func(ch *amqp.Channel) (err error) {
 			d.native, got, err = ch.Get(c.policy.queue, false)
 			return err
 		})
 		if err == nil && got {
-			c.read(d)
+			c.decode(d)
 			c.open.add([]*delivery{d})
 			c.replaceByCopies(ctx)
 		}
 	}
 }
 
-// visit starts a second consumer on the session's channel and cancels it.
-func (c *consumer) visit(ctx context.Context, args amqp.Table) error {
+// consumeBriefly starts a second consumer on the session's channel and cancels it.
+func (c *consumer) consumeBriefly(ctx context.Context, args amqp.Table) error {
 	return c.ch.do(ctx, func(ch *amqp.Channel) error {
 		const tag = consumerTag + ".last"
 		if err := ch.Qos(1, 0, false); err != nil {

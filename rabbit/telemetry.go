@@ -27,7 +27,7 @@ func (b *Broker) server() settle.Server {
 // RabbitMQRouting returns the routing key that the message was first published with, and the
 // delivery tag. Package settleotel reads it from Delivery.Native.
 func (d *delivery) RabbitMQRouting() (routingKey string, deliveryTag uint64) {
-	if origin, ok := d.native.Headers[originKeyHeader].(string); ok && d.owner.policy.cameBack(&d.native) {
+	if origin, ok := d.native.Headers[originKeyHeader].(string); ok && d.owner.policy.sentDirectly(&d.native) {
 		return origin, d.native.DeliveryTag
 	}
 	return d.native.RoutingKey, d.native.DeliveryTag

@@ -100,8 +100,8 @@ func isAlert(err error) bool {
 	return errors.As(err, &op) && op.Op == "remote error"
 }
 
-// tlsRefusal explains a TLS failure that a retry does not fix. It returns nil for other errors.
-func tlsRefusal(err error) *settle.ConfigError {
+// tlsConfigError explains a TLS failure that a retry does not fix. It returns nil for other errors.
+func tlsConfigError(err error) *settle.ConfigError {
 	var unverified *tls.CertificateVerificationError
 	var record tls.RecordHeaderError
 	switch {

@@ -111,13 +111,13 @@ type Queue struct {
 	exclusive bool     // set by BroadcastQueue: the queue belongs to one connection
 }
 
-// existing says how a queue that the server has already may differ.
+// existing says how a queue that already exists may differ from its declaration.
 type existing uint8
 
 const (
 	existingSame  existing = iota // not at all
-	existingLimit                 // its delivery limit may be higher: the source keeps its cap by itself
-	existingAny                   // it is taken as it is
+	existingLimit                 // a higher delivery limit is accepted; the runtime enforces MaxAttempts
+	existingAny                   // any difference is accepted
 )
 
 // DeadLetterRoute is a queue's dead-letter exchange (DLX) and routing key.
@@ -151,16 +151,16 @@ func (e *Exchange) standard() bool {
 }
 
 func (e *Exchange) arguments() amqp.Table {
-	table := widen(e.Arguments)
+	table := argumentTable(e.Arguments)
 	if e.Alternate != "" {
 		table["alternate-exchange"] = e.Alternate
 	}
 	return table
 }
 
-// arguments returns what the queue is declared with on a server.
+// arguments returns the queue's declaration arguments for a server version.
 func (q *Queue) arguments(server version) amqp.Table {
-	table := widen(q.Arguments)
+	table := argumentTable(q.Arguments)
 	table["x-queue-type"] = q.Kind.String()
 	for name, n := range map[string]int64{
 		"x-message-ttl":      q.TTL.Milliseconds(),
@@ -210,8 +210,8 @@ func (b *Binding) String() string {
 	return fmt.Sprintf("of %s to exchange %q with key %q", to, b.Exchange, b.Key)
 }
 
-// widen returns a table of our own; the arguments are checked already.
-func widen(args map[string]any) amqp.Table {
+// argumentTable converts validated arguments to a new, non-nil table.
+func argumentTable(args map[string]any) amqp.Table {
 	table, _ := toTable(args, "")
 	if table == nil {
 		table = make(amqp.Table)

@@ -13,23 +13,23 @@ import (
 	"github.com/settlemq/settle/internal/headers"
 )
 
-// This file refuses, before anything is sent, what the server would refuse with
-// an error that ends the channel, and what it would take and then lose messages by.
+// This file validates a topology without the server. It rejects declarations that the server would
+// reject, and those that it would accept although they lose messages.
 
 // maxMillis is the server's bound on times, ten years, as measured on 4.3 and 3.10.
 const maxMillis = 10 * 365 * 24 * 3600 * 1000
 
-// refusals collects reasons why a thing cannot be declared as asked.
-type refusals struct {
+// problems collects the validation errors of one object.
+type problems struct {
 	source string
 	errs   []error
 }
 
-func (r *refusals) add(setting, reason, fix string) {
+func (r *problems) add(setting, reason, fix string) {
 	r.errs = append(r.errs, &settle.ConfigError{Source: r.source, Setting: setting, Reason: reason, Fix: fix})
 }
 
-func (r *refusals) name(setting, name string) {
+func (r *problems) name(setting, name string) {
 	switch {
 	case name == "":
 		r.add(setting, "is empty", "set a name")
@@ -38,7 +38,7 @@ func (r *refusals) name(setting, name string) {
 	}
 }
 
-func (r *refusals) millis(setting string, d time.Duration) {
+func (r *problems) millis(setting string, d time.Duration) {
 	switch {
 	case d < 0:
 		r.add(setting, fmt.Sprintf("%v is negative", d), "use zero for none, or a positive duration")
@@ -49,9 +49,9 @@ func (r *refusals) millis(setting string, d time.Duration) {
 	}
 }
 
-// check returns why the exchange cannot be declared, by itself.
+// check validates the exchange in isolation.
 func (e *Exchange) check() []error {
-	r := refusals{source: fmt.Sprintf("rabbit: exchange %q", e.Name)}
+	r := problems{source: fmt.Sprintf("rabbit: exchange %q", e.Name)}
 	r.name("Name", e.Name)
 	if e.Kind == "" {
 		r.add("Kind", "is empty", "use rabbit.Direct, Fanout, Topic or Headers, or a plugin's kind")
@@ -82,9 +82,9 @@ var queueFields = map[string]string{
 	"x-delivery-limit":          "MaxDeliveries",
 }
 
-// check returns why the queue cannot be declared, by itself.
+// check validates the queue in isolation.
 func (q *Queue) check() []error {
-	r := refusals{source: fmt.Sprintf("rabbit: queue %q", q.Name)}
+	r := problems{source: fmt.Sprintf("rabbit: queue %q", q.Name)}
 	r.name("Name", q.Name)
 	r.millis("TTL", q.TTL)
 	r.millis("Expires", q.Expires)
@@ -131,7 +131,7 @@ func (q *Queue) check() []error {
 	return r.errs
 }
 
-func (q *Queue) checkDeadLetter(r *refusals, dl *DeadLetterRoute) {
+func (q *Queue) checkDeadLetter(r *problems, dl *DeadLetterRoute) {
 	if dl.Exchange == "" && dl.Key == "" {
 		r.add("DeadLetter.Key", "is empty, but the default exchange routes by queue name", "set Key to a queue's name")
 	}
@@ -151,9 +151,9 @@ func (q *Queue) checkDeadLetter(r *refusals, dl *DeadLetterRoute) {
 	}
 }
 
-// check returns why the binding cannot be made, by itself.
+// check validates the binding in isolation.
 func (b *Binding) check() []error {
-	r := refusals{source: fmt.Sprintf("rabbit: binding %v", b)}
+	r := problems{source: fmt.Sprintf("rabbit: binding %v", b)}
 	if b.Exchange == "" {
 		r.add("Exchange", "the default exchange accepts no bindings", "name the source exchange")
 	}
@@ -169,8 +169,8 @@ func (b *Binding) check() []error {
 	return r.errs
 }
 
-// arguments refuses values that the protocol has no type for.
-func (r *refusals) arguments(args map[string]any) {
+// arguments rejects values that have no AMQP type.
+func (r *problems) arguments(args map[string]any) {
 	if err := headers.Check(args); err != nil {
 		r.add("Arguments", err.Error(), "use fewer or flatter arguments")
 		return
@@ -186,8 +186,7 @@ func (r *refusals) arguments(args map[string]any) {
 	}
 }
 
-// check returns every reason why the topology cannot be declared, as far as
-// it can be told without the server.
+// check returns every problem that can be found without the server.
 func (t *Topology) check() error {
 	var errs []error
 	for i := range t.Exchanges {
@@ -199,14 +198,14 @@ func (t *Topology) check() error {
 	for i := range t.Bindings {
 		errs = append(errs, t.Bindings[i].check()...)
 	}
-	errs = append(errs, t.checkTwice()...)
+	errs = append(errs, t.checkDuplicates()...)
 	errs = append(errs, t.checkRoutes()...)
 	return errors.Join(errs...)
 }
 
-// checkTwice refuses a name that is declared twice: one of the two would fail
-// on the server, or hide the other.
-func (t *Topology) checkTwice() (errs []error) {
+// checkDuplicates rejects a name that is declared twice. One declaration would fail on the server,
+// or hide the other.
+func (t *Topology) checkDuplicates() (errs []error) {
 	seen := make(map[string]bool)
 	once := func(thing string) {
 		if seen[thing] {
@@ -223,8 +222,8 @@ func (t *Topology) checkTwice() (errs []error) {
 	return errs
 }
 
-// checkRoutes refuses dead letters and unroutable messages that would be lost
-// in silence: their exchange is in the topology, and no binding of it takes them.
+// checkRoutes rejects a dead-letter or alternate exchange that is in the topology and has no
+// matching binding, because it would silently drop messages.
 func (t *Topology) checkRoutes() (errs []error) {
 	for _, q := range t.Queues {
 		if dl := q.DeadLetter; dl != nil && dl.Exchange != "" && t.leadsNowhere(dl.Exchange, dl.Key) {
@@ -247,8 +246,9 @@ func (t *Topology) checkRoutes() (errs []error) {
 	return errs
 }
 
-// leadsNowhere reports whether an exchange of this topology has no binding for
-// the key; an empty key may be any. What is not in the topology may lead somewhere, and so may an exchange behind it, which others bind to.
+// leadsNowhere reports whether an exchange of this topology has no binding for key. An empty key
+// matches any binding. An exchange outside the topology is assumed to route the message, and so is a
+// bound exchange, to which others may add bindings.
 func (t *Topology) leadsNowhere(exchange, key string) bool {
 	e := t.exchange(exchange)
 	if e == nil || e.Alternate != "" {
@@ -267,7 +267,7 @@ func (t *Topology) leadsNowhere(exchange, key string) bool {
 	})
 }
 
-// exchange returns one of this topology; nil: it has none of the name.
+// exchange returns the named exchange of this topology, or nil.
 func (t *Topology) exchange(name string) *Exchange {
 	i := slices.IndexFunc(t.Exchanges, func(e Exchange) bool { return e.Name == name })
 	if i < 0 {
@@ -276,18 +276,19 @@ func (t *Topology) exchange(name string) *Exchange {
 	return &t.Exchanges[i]
 }
 
-// keys are those under which an exchange leads a message to a queue. Of two that a message has to pass it is the least, of two that it
-// goes to the most.
-type keys int
+// keyCoverage says which routing keys an exchange routes to a queue. The values are ordered:
+// exchanges in series have the minimum, and parallel routes the maximum.
+type keyCoverage int
 
 const (
-	someKeys    keys = iota // maybe none
-	unknownKeys             // it depends on what is not in the topology
+	someKeys    keyCoverage = iota // maybe none
+	unknownKeys                    // it depends on objects outside the topology
 	allKeys
 )
 
-// takes returns under which keys an exchange leads to a queue. It was asked of those before on the way.
-func (t *Topology) takes(exchange string, before ...string) keys {
+// coverage returns which keys an exchange routes to a queue. before lists the exchanges already on
+// the path, to detect cycles.
+func (t *Topology) coverage(exchange string, before ...string) keyCoverage {
 	e := t.exchange(exchange)
 	switch {
 	case slices.Contains(before, exchange):
@@ -296,18 +297,18 @@ func (t *Topology) takes(exchange string, before ...string) keys {
 		return unknownKeys
 	}
 	before = append(slices.Clip(before), exchange)
-	rest := someKeys // of what is not bound under every key
+	rest := someKeys // without a binding that matches every key
 	if e.Alternate != "" {
-		rest = t.takes(e.Alternate, before...)
+		rest = t.coverage(e.Alternate, before...)
 	}
-	bound, whole := someKeys, false // of what is
+	bound, whole := someKeys, false // through bindings that match every key
 	for _, b := range t.Bindings {
 		if b.Exchange != exchange {
 			continue
 		}
 		to := allKeys
 		if b.ToExchange != "" {
-			to = t.takes(b.ToExchange, before...)
+			to = t.coverage(b.ToExchange, before...)
 		}
 		if e.Kind == Fanout || e.Kind == Headers && len(b.Arguments) == 0 || e.Kind == Topic && strings.Trim(b.Key, "#.") == "" && strings.Contains(b.Key, "#") {
 			bound, whole = max(bound, to), true

@@ -139,7 +139,7 @@ func TestWhatAnExchangeTakes(t *testing.T) {
 	rest := Binding{Exchange: "rest", Queue: "q"}
 	for name, c := range map[string]struct {
 		Topology
-		want keys
+		want keyCoverage
 	}{
 		"declared elsewhere":          {Topology{}, unknownKeys},
 		"of a plugin's kind":          {Topology{Exchanges: next("x-random", ""), Bindings: []Binding{{Exchange: "x", Queue: "q"}}}, unknownKeys},
@@ -152,7 +152,7 @@ func TestWhatAnExchangeTakes(t *testing.T) {
 		"is its alternate's":          {Topology{Exchanges: []Exchange{{Name: "x", Kind: Direct, Alternate: "y"}, {Name: "y", Kind: Direct, Alternate: "x"}}}, someKeys},
 		"has an alternate of another": {Topology{Exchanges: next(Direct, "theirs")}, unknownKeys},
 	} {
-		assert.Equal(t, c.want, c.takes("x"), name)
+		assert.Equal(t, c.want, c.coverage("x"), name)
 	}
 }
 

@@ -36,7 +36,7 @@ func TestWaitQueue_ReturnsMessagesThatExpireDuringAKeepalive(t *testing.T) {
 				at := c.settings.declarer()
 				defer at.close()
 				for ctx.Err() == nil {
-					c.use(context.Background(), at, wait, time.Now())
+					c.touch(context.Background(), at, wait, time.Now())
 				}
 			})
 			for i := range 100 {

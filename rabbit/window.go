@@ -9,72 +9,77 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// This file decides how many deliveries the server hands a session ahead of its settlements. On a quorum queue with a cap
-// each of them costs an attempt if the process crashes, whether a handler had begun with it or not. So unless the user
-// says how many, a session begins with what its workers can take, and has the server hand out more once that
-// keeps a free worker waiting: because handlers are quicker than the way to the server and back, or
-// because deliveries are held for their time. A process that dies soon after each start takes no neighbours with it then.
+// This file sizes a session's prefetch. On a quorum queue with MaxAttempts, a crash costs every
+// prefetched message an attempt, even if no handler had started it. Unless the user sets Prefetch, a
+// session therefore starts with only as many messages as its workers can take. It widens the window
+// when a free worker has to wait, because handlers are faster than the round trip or because
+// deliveries are held for a delay. A process that crashes soon after each start then harms few other
+// messages.
 
 const (
-	windowPatience = 20 * time.Millisecond // of waiting in one windowSpan, before the window widens
-	windowSpan     = time.Second
-	windowFactor   = 4
+	maxStall     = 20 * time.Millisecond // stall time per windowSpan at which the window widens
+	windowSpan   = time.Second
+	windowFactor = 4
 )
 
-// window is how many deliveries a consumer on the server may have unsettled.
+// window controls the prefetch of one session.
 type window struct {
-	size     atomic.Int32 // of the newest consumer
-	max      int32
-	patience time.Duration // within which each delivery should have its turn
+	size    atomic.Int32 // of the newest consumer
+	max     int32
+	maxWait time.Duration // how long a prefetched delivery may wait for a worker
 
-	// What follows is the receiver's own.
-	timer  *time.Timer // made when it is first needed
-	since  time.Time   // when the span began
-	waited time.Duration
-	began  time.Time // of the wait that is under way
-	took   time.Time // when the last deliveries came
+	// consumer.recv.mu guards the fields below.
+	timer        *time.Timer // created on first use
+	since        time.Time   // when the span began
+	waited       time.Duration
+	began        time.Time // of the current stall
+	lastDelivery time.Time // when the latest deliveries arrived
 }
 
-// cautious reports whether the session begins with a small window: also, on any queue, after one that the server ended because a delivery had waited too long
-// for its turn. Not with a single active consumer, whose place another takes when it ends to begin anew; not on a queue that goes with its consumer; and not
-// before 4.3 for the sake of crashes, if what is on its way to a consumer that ends comes back with an attempt spent.
-func (s *settings) cautious(server version) bool {
-	if f := s.memory.facts.Load(); !s.reg.DefaultPrefetch || s.maxHeld > 0 || s.single() || f != nil && f.autoDelete {
+// slowStart reports whether the session starts with a small window. It does with MaxAttempts on a
+// quorum queue from 4.3 on; earlier versions count an attempt for a delivery in transit to a
+// cancelled consumer. It also does on any queue after a consumer timeout.
+//
+// Widening cancels the consumer. That rules out an auto-delete queue, and a queue with a single
+// active consumer, where another process would take over.
+func (s *settings) slowStart(server version) bool {
+	if f := s.state.info.Load(); !s.reg.DefaultPrefetch || s.maxHeld > 0 || s.singleActive() || f != nil && f.autoDelete {
 		return false
 	}
-	return s.memory.timedOut.Load() || s.capped() && server.atLeast(4, 3)
+	return s.state.timedOut.Load() || s.serverLimited() && server.atLeast(4, 3)
 }
 
-// timedOut reports whether a session may have ended because a delivery reached the consumer timeout. From 4.3 on a quorum queue ends the consumer then, for
-// which there are other reasons, and does not say why.
+// timedOut reports whether a session may have ended because a delivery reached the consumer timeout.
+// From 4.3 on a quorum queue cancels the consumer without giving a reason, so every cancel counts.
 func timedOut(err error) bool {
 	return errors.Is(err, errCancelled) || isCode(err, amqp.PreconditionFailed) && strings.Contains(err.Error(), "timed out")
 }
 
-// needed is how many deliveries the workers take at once.
-func (s *settings) needed() int { return min(s.reg.Workers*s.reg.Batch, s.reg.Prefetch) }
+// workerCapacity is how many deliveries the workers can handle concurrently.
+func (s *settings) workerCapacity() int { return min(s.reg.Workers*s.reg.Batch, s.reg.Prefetch) }
 
 func (w *window) init(s *settings, server version) {
-	w.max, w.patience = int32(s.prefetch()), s.patience()
+	w.max, w.maxWait = int32(s.prefetch()), s.maxUnsettled()
 	w.size.Store(w.max)
-	if s.cautious(server) {
-		w.size.Store(int32(s.needed()))
+	if s.slowStart(server) {
+		w.size.Store(int32(s.workerCapacity()))
 	}
 }
 
-// narrow returns a channel that tells when the window has kept the receiver waiting for too long; nil: it does not.
-func (w *window) narrow(last *stream) <-chan time.Time {
+// startStall returns a channel that fires when a full window has stalled Receive for too long. It
+// returns nil if the window should not widen.
+func (w *window) startStall(last *serverConsumer) <-chan time.Time {
 	if w.size.Load() == w.max || !last.full() {
 		return nil
 	}
 	w.began = time.Now()
-	if w.began.Sub(w.took)*windowFactor > w.patience {
-		return nil // that is how long handlers take: more would wait too long for their turn
+	if w.began.Sub(w.lastDelivery)*windowFactor > w.maxWait {
+		return nil // handlers are so slow that more deliveries would wait too long
 	}
 	if w.began.Sub(w.since) > windowSpan {
 		w.since, w.waited = w.began, 0
 	}
-	left := max(windowPatience-w.waited, 0)
+	left := max(maxStall-w.waited, 0)
 	if w.timer == nil {
 		w.timer = time.NewTimer(left)
 	} else {
@@ -83,21 +88,21 @@ func (w *window) narrow(last *stream) <-chan time.Time {
 	return w.timer.C
 }
 
-// takes notes that deliveries have come.
-func (w *window) takes() {
+// noteDelivery records that deliveries have arrived.
+func (w *window) noteDelivery() {
 	if w.size.Load() != w.max {
-		w.took = time.Now()
+		w.lastDelivery = time.Now()
 	}
 }
 
-// went says that the wait is over.
-func (w *window) went() {
+// endStall ends the stall that startStall began.
+func (w *window) endStall() {
 	w.timer.Stop()
 	w.waited += time.Since(w.began)
 }
 
-// widen has the server hand out more. The consumer ends for that, and another follows.
+// widen schedules a new consumer with a larger prefetch.
 func (c *consumer) widen() {
-	c.window.since = time.Time{} // see what that brings
-	c.want(min(c.window.size.Load()*windowFactor, c.window.max))
+	c.window.since = time.Time{} // measure the new size in a new span
+	c.requestPrefetch(min(c.window.size.Load()*windowFactor, c.window.max))
 }

@@ -45,7 +45,7 @@ func TestACrashCostsNoAttemptOfWhatNoHandlerHad(t *testing.T) {
 		return settle.Ack()
 	})
 	eventually(t, func() bool { return len(tries.deliveries()) == 2 }, "both workers have one")
-	time.Sleep(10 * windowPatience) // for a window that widens without need
+	time.Sleep(10 * maxStall) // for a window that widens without need
 	line.Refuse()
 	line.Sever()
 	s.cancel()

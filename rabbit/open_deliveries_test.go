@@ -82,13 +82,13 @@ func TestGroupedAcks(t *testing.T) {
 			for _, d := range c.rejects {
 				delete(server.open, d.native.DeliveryTag)
 			}
-			o.leave(c.rejects)
+			o.remove(c.rejects)
 			meant := make(map[uint64]bool)
 			for _, d := range c.acks {
 				meant[d.native.DeliveryTag] = true
 			}
 			upTo := uint64(0)
-			if last := o.group(c.acks); last != nil {
+			if last := o.markAcking(c.acks); last != nil {
 				upTo = last.native.DeliveryTag
 				server.ack(upTo, true, meant)
 			}
@@ -97,7 +97,7 @@ func TestGroupedAcks(t *testing.T) {
 					server.ack(d.native.DeliveryTag, false, meant)
 				}
 			}
-			o.leave(c.acks)
+			o.remove(c.acks)
 			for _, d := range c.acks {
 				assert.False(t, o.claim(d), "a settled delivery was claimed")
 			}
@@ -139,15 +139,15 @@ func TestGroupEnds(t *testing.T) {
 	for _, i := range []int{3, 1, 0} {
 		assert.True(t, o.claim(all[i]))
 	}
-	assert.Equal(t, all[1], o.group([]*delivery{all[3], all[1], all[0]}))
-	o.leave([]*delivery{all[3], all[1], all[0]})
+	assert.Equal(t, all[1], o.markAcking([]*delivery{all[3], all[1], all[0]}))
+	o.remove([]*delivery{all[3], all[1], all[0]})
 
 	assert.True(t, o.claim(all[2]))
 	assert.True(t, o.claim(all[4]))
-	assert.Nil(t, o.group([]*delivery{all[4]}), "the one before it is in another's hand")
-	o.putBack(all[2])
-	o.putBack(all[4])
+	assert.Nil(t, o.markAcking([]*delivery{all[4]}), "the one before it is in another's hand")
+	o.unclaim(all[2])
+	o.unclaim(all[4])
 	assert.True(t, o.claim(all[2]))
 	assert.True(t, o.claim(all[4]))
-	assert.Equal(t, all[4], o.group([]*delivery{all[2], all[4]}))
+	assert.Equal(t, all[4], o.markAcking([]*delivery{all[2], all[4]}))
 }

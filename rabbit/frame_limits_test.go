@@ -85,7 +85,7 @@ func TestFramesAreMeasured(t *testing.T) {
 		}}
 		delete(o.msg.Headers, "CC")
 		delete(o.msg.Headers, "BCC")
-		if errs := by.publish(context.Background(), []outgoing{o}, copies); errs != nil {
+		if errs := by.publish(context.Background(), []outgoing{o}, fromSource); errs != nil {
 			t.Fatal(errs[0])
 		}
 		want := wire.headerFrame(t)

@@ -6,22 +6,22 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// This file reads how often a message was tried. Two counts add up: that of the
-// header which a copy carries, and that of the server on a quorum queue.
+// This file reads the attempt count of a message. It is the sum of the count header that copies
+// carry and the server's count on a quorum queue.
 
 // CountHeader is the default header in which a republished message carries its attempt count.
 const CountHeader = "x-ruststream-retry-count"
 
 const (
 	deliveryCountHeader = "x-delivery-count" // set by quorum queues
-	acquiredCountHeader = "x-acquired-count" // and how often they handed the message out, from 4.3 on
+	acquiredCountHeader = "x-acquired-count" // deliveries by a quorum queue, from 4.3 on
 	deathHeader         = "x-death"
 )
 
 // maxCount bounds a count that was read, so that sums of two stay in range.
 const maxCount = math.MaxInt32
 
-// counts are what the headers of one delivery say.
+// counts are the earlier attempts that the headers of one delivery record.
 type counts struct {
 	header int // attempts that copies carried
 	server int // attempts that the server counted
@@ -30,30 +30,28 @@ type counts struct {
 // attempt is the number of the delivery: 1 for the first.
 func (c counts) attempt() int { return c.header + c.server + 1 }
 
-// countsOf reads the headers of a delivery. serverCounts says that the queue
-// is a quorum queue; limit is the x-delivery-limit that was put on it, or
-// negative for none. odd is the value of a count header that is no count; nil:
-// it is one, or absent.
-func countsOf(d *amqp.Delivery, queue, header string, serverCounts bool, limit int) (c counts, odd any) {
+// countsOf reads the counts of a delivery. serverCounts is true for a quorum queue, and limit is its
+// declared x-delivery-limit, or negative. invalid is the value of a count header that is not a
+// count, and otherwise nil.
+func countsOf(d *amqp.Delivery, queue, header string, serverCounts bool, limit int) (c counts, invalid any) {
 	if len(d.Headers) == 0 {
 		return c, nil
 	}
 	if v, present := d.Headers[header]; present && !countedElsewhere(d.Headers, queue) {
 		n, ok := count(v)
 		if !ok {
-			odd = v
+			invalid = v
 			if v == nil {
-				odd = struct{}{} // void
+				invalid = struct{}{} // void
 			}
 		}
 		c.header = n
 	}
-	// The first delivery of a message has no count of its queue yet: 4.3 shows
-	// the publisher's header of that name in its place.
+	// A first delivery has no server count. 4.3 passes on a publisher's header of that name.
 	if serverCounts && d.Redelivered {
 		c.server, _ = count(d.Headers[deliveryCountHeader])
-		// From 4.0 on it shows it too on one that came back without a failure. Its
-		// own count is never more than how often it handed the message out.
+		// From 4.0 on the publisher's header also appears after a return without a failure. A real
+		// count never exceeds the number of deliveries.
 		if acquired, ok := count(d.Headers[acquiredCountHeader]); ok && c.server > acquired {
 			c.server = 0
 		}
@@ -64,10 +62,10 @@ func countsOf(d *amqp.Delivery, queue, header string, serverCounts bool, limit i
 			c.server = min(c.server, limit)
 		}
 	}
-	return c, odd
+	return c, invalid
 }
 
-// count reads an integer of any AMQP type as a count. Negative is none.
+// count reads an integer of any AMQP type. It reports false for other types and negative values.
 func count(v any) (int, bool) {
 	var n int64
 	switch v := v.(type) {
@@ -98,10 +96,9 @@ func count(v any) (int, bool) {
 	return int(min(n, maxCount)), true
 }
 
-// countedElsewhere reports whether the count that a message carries is for
-// another queue: the copy says so, or, if whoever made the copy did not say, the message came
-// here because another queue rejected it or gave it up. One that expired
-// in another queue was only waiting there.
+// countedElsewhere reports whether a message's count belongs to another queue. Copies name their
+// queue in a header. Without that header, the count is foreign if another queue dead-lettered the
+// message. Expiry is the exception, because the message only waited there.
 func countedElsewhere(headers amqp.Table, queue string) bool {
 	if counted, ok := headers[countQueueHeader].(string); ok {
 		return counted != queue

@@ -46,7 +46,7 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 							return settle.RetryAfter(wait, errFault)
 						}
 						assert.Equal(t, 2, d.Attempt)
-						assert.Less(t, time.Until(r.due[d.ID]), earlier, "%s is early", d.ID)
+						assert.Less(t, time.Until(r.due[d.ID]), clockSkew, "%s is early", d.ID)
 						return settle.Ack()
 					})
 					r.s.opened(1)
@@ -73,8 +73,8 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 func TestACopyIsDueWhenItsQueueLetsItGo(t *testing.T) {
 	for _, w := range []WaitQueue{{}, {PerDelay: true}} {
 		var out outgoing
-		w.send("q", &out, 101*time.Second)
+		w.route("q", &out, 101*time.Second)
 		due := time.UnixMilli(out.msg.Headers[dueHeader].(int64))
-		assert.WithinDuration(t, time.Now().Add(w.lasts(101*time.Second)), due, earlier, "%+v", w)
+		assert.WithinDuration(t, time.Now().Add(w.actualDelay(101*time.Second)), due, clockSkew, "%+v", w)
 	}
 }

@@ -9,14 +9,13 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file is the writing half of a pipe: the queue of calls and the one
-// goroutine that writes them.
+// This file holds the writer goroutine of a confirmChannel and its queue of calls.
 
-// push hands a call to the writer. It reports false when the writer has gone.
-func (p *pipe) push(c *call) bool {
+// push queues a call for the writer. It reports false if the writer has exited.
+func (p *confirmChannel) push(c *publishCall) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.over {
+	if p.writerDone {
 		return false
 	}
 	p.calls = append(p.calls, c)
@@ -27,24 +26,24 @@ func (p *pipe) push(c *call) bool {
 	return true
 }
 
-// pull waits for calls and returns them, in place of the list of the last ones.
-// It returns nil when the pipe is gone and no call is left.
-func (p *pipe) pull(last []*call) []*call {
+// pull waits for queued calls and returns them. It reuses last, the previous result, for the queue.
+// It returns nil once the channel is closed and no call is left.
+func (p *confirmChannel) pull(last []*publishCall) []*publishCall {
 	for first := true; ; first = false {
 		p.mu.Lock()
 		calls := p.calls
 		if len(calls) > 0 {
 			p.calls = last[:0]
 		} else if p.IsClosed() {
-			p.over = true
+			p.writerDone = true
 		}
-		over := p.over
+		over := p.writerDone
 		p.mu.Unlock()
 		if len(calls) > 0 {
 			return calls
 		}
 		if first {
-			_ = p.conn.raw.release() // if it fails the connection ends
+			_ = p.conn.raw.release() // a failure closes the connection
 		}
 		if over {
 			return nil
@@ -56,10 +55,10 @@ func (p *pipe) pull(last []*call) []*call {
 	}
 }
 
-// write is the writer's loop. What it writes for calls that follow each other
-// goes out together; it releases what it held back before it waits.
-func (p *pipe) write() {
-	var calls []*call
+// write is the writer's loop. It combines consecutive messages into one socket write, and flushes
+// before it waits.
+func (p *confirmChannel) write() {
+	var calls []*publishCall
 	for {
 		calls = p.pull(calls)
 		if calls == nil {
@@ -78,29 +77,29 @@ func (p *pipe) write() {
 	}
 }
 
-// writeNext writes message i of a call, once it may. It reports whether the
-// call goes on.
-func (p *pipe) writeNext(c *call, i int) bool {
-	if b := p.conn.blockade.Load(); b != nil {
-		_ = p.conn.raw.release() // if it fails the connection ends
+// writeNext writes message i of a call once publishing is unblocked and the window has capacity. It
+// reports whether the call continues.
+func (p *confirmChannel) writeNext(c *publishCall, i int) bool {
+	if b := p.conn.blocked.Load(); b != nil {
+		_ = p.conn.raw.release() // a failure closes the connection
 		select {
 		case <-b.over:
 		case <-p.done:
 			return false
-		case <-c.gone:
+		case <-c.cancelled:
 			return false
 		}
 	}
 	select {
 	case p.window <- struct{}{}:
 	default:
-		_ = p.conn.raw.release() // if it fails the connection ends
+		_ = p.conn.raw.release() // a failure closes the connection
 		select {
 		case p.window <- struct{}{}:
 			p.conn.raw.hold()
 		case <-p.done:
 			return false
-		case <-c.gone:
+		case <-c.cancelled:
 			return false
 		}
 	}
@@ -125,7 +124,7 @@ func (p *pipe) writeNext(c *call, i int) bool {
 	}
 	if !c.wrote(i, confirm, err) {
 		if confirm != nil {
-			p.leaveBehind(1)
+			p.leakTokens(1)
 		}
 		return false
 	}

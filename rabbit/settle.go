@@ -24,54 +24,59 @@ type ackState struct {
 	unflushed atomic.Int64 // settlement frames of any kind since the last cancel; see flush
 }
 
-// settling is the work of one Settle call.
-type settling struct {
-	batch  []settle.Settlement
-	acks   []int            // index in the batch of what is to be acknowledged
-	copied []int            // and of what needs a copy first
-	group  []*delivery      // of acks; scratch
-	done   []*delivery      // whose frame was written
-	lone   *settle.Delivery // the session's first dead letter without a place to go; nil: none
+// settleCall is the state of one Settle call. It is pooled, so that settling allocates nothing.
+type settleCall struct {
+	batch   []settle.Settlement
+	acks    []int            // batch indexes to ack
+	toCopy  []int            // batch indexes that need a copy before their ack
+	group   []*delivery      // scratch space for the deliveries of acks
+	done    []*delivery      // written, and still to be removed from the open deliveries
+	dropped *settle.Delivery // the session's first dead letter without a dead-letter queue, or nil
 
-	snoozes bool // copied includes a snoozed message that returns to the queue immediately
+	snoozes bool // toCopy includes a snoozed message that returns to the queue immediately
 }
 
-var settlings = sync.Pool{New: func() any { return new(settling) }}
+var settleCalls = sync.Pool{New: func() any { return new(settleCall) }}
 
-func (s *settling) recycle() {
+func (s *settleCall) recycle() {
 	clear(s.group[:cap(s.group)])
 	clear(s.done[:cap(s.done)])
-	*s = settling{acks: s.acks[:0], copied: s.copied[:0], group: s.group[:0], done: s.done[:0]}
-	settlings.Put(s)
+	*s = settleCall{acks: s.acks[:0], toCopy: s.toCopy[:0], group: s.group[:0], done: s.done[:0]}
+	settleCalls.Put(s)
 }
 
-// delivery is our record of the one at i, which was claimed.
-func (s *settling) delivery(i int) *delivery { return s.batch[i].Delivery.Native.(*delivery) }
+// delivery returns the claimed delivery at batch index i.
+func (s *settleCall) delivery(i int) *delivery { return s.batch[i].Delivery.Native.(*delivery) }
 
-// Settle implements [settle.Consumer].
+// Settle implements [settle.Consumer]. It first writes the acks, nacks and rejects that need no
+// copy. It then publishes the copies, waits for their confirms and acks their originals.
+//
+// The server does not reply to these frames, so a nil error means only that the frame was written,
+// or that a stopping session has put it aside for Close. If the connection is lost before the frame
+// arrives, the message is redelivered.
 func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
-	if c.over() {
+	if c.isClosed() {
 		err := c.ch.lost()
 		for i := range batch {
 			batch[i].Err = err
 		}
 		return
 	}
-	s := settlings.Get().(*settling)
+	s := settleCalls.Get().(*settleCall)
 	defer s.recycle()
 	s.batch = batch
 	c.intake.settling.RLock()
-	c.frames(s)
+	c.writeFrames(s)
 	c.intake.settling.RUnlock()
-	// Told after the write: the observer behind it may take its time.
-	if s.lone != nil {
-		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: s.lone, Err: errNoDeadLetter})
+	// Notify outside the lock, because an observer may be slow.
+	if s.dropped != nil {
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: s.dropped, Err: errNoDeadLetter})
 	}
-	if len(s.copied) > 0 {
+	if len(s.toCopy) > 0 {
 		if s.snoozes {
 			c.snoozes.publishing.RLock()
 		}
-		c.copy(ctx, s)
+		c.publishCopies(ctx, s)
 		if s.snoozes {
 			c.snoozes.publishing.RUnlock()
 		}
@@ -80,18 +85,17 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		}
 		c.intake.settling.RLock()
 		defer c.intake.settling.RUnlock()
-		c.leave(s)
+		c.removeDone(s)
 		c.acknowledge(s)
 		if err := c.ch.conn.raw.release(); err != nil {
-			s.unwritten(s.copied, err)
+			s.failUnwritten(s.toCopy, err)
 		}
 	}
 }
 
-// unwritten sets the error of those at the given places of the batch that have none: their
-// frames may still have been kept back, by this call or another, when the
-// connection broke.
-func (s *settling) unwritten(at []int, err error) {
+// failUnwritten fails the given batch entries unless they have an error already. Their frames may
+// still have been buffered, by this call or another, when the connection broke.
+func (s *settleCall) failUnwritten(at []int, err error) {
 	for _, i := range at {
 		if s.batch[i].Err == nil {
 			s.batch[i].Err = writeError(err)
@@ -99,10 +103,11 @@ func (s *settling) unwritten(at []int, err error) {
 	}
 }
 
-// frames writes the frame of all that needs no copy.
-func (c *consumer) frames(s *settling) {
+// writeFrames claims each delivery and chooses its frame. It writes the frames that need no copy,
+// and lists the other deliveries in s.toCopy.
+func (c *consumer) writeFrames(s *settleCall) {
 	if len(s.batch) > 1 {
-		c.ch.conn.raw.hold() // to go out in one write
+		c.ch.conn.raw.hold() // send all frames in one write
 	}
 	defer func() {
 		if err := c.ch.conn.raw.release(); err != nil {
@@ -111,7 +116,7 @@ func (c *consumer) frames(s *settling) {
 					s.batch[i].Err = writeError(err)
 				}
 			}
-			s.copied = s.copied[:0] // they are lost with the session
+			s.toCopy = s.toCopy[:0] // they are lost with the session
 		}
 	}()
 	for i := range s.batch {
@@ -123,13 +128,13 @@ func (c *consumer) frames(s *settling) {
 		if b.Verdict.Deferred {
 			b.Verdict.Delay = c.policy.deferral(b.Verdict.Delay)
 		}
-		f := c.policy.frame(d.asked(b.Verdict))
-		if f == frameRelease && d.trouble != nil {
-			f = c.policy.givenBack(d.trouble)
+		f := c.policy.frame(d.effective(b.Verdict))
+		if f == frameRelease && d.failure != nil {
+			f = c.policy.releaseFrame(d.failure)
 		}
 		if f == frameRelease {
-			if safe, _ := d.copied(); safe {
-				f = frameAck
+			if confirmed, _ := d.pollCopy(); confirmed {
+				f = frameAck // an earlier copy has arrived after all
 			}
 		}
 		switch {
@@ -137,11 +142,11 @@ func (c *consumer) frames(s *settling) {
 			c.retainSnoozed(d, b.Verdict) // a copy would come back to this consumer, see handOver
 			continue
 		case f != frameRelease:
-			if c.policy.loses(f, &d.native) {
+			if c.policy.wouldDrop(f, &d.native) {
 				f = frameCopy
 			}
 		case c.ordered && c.stopped() && !c.life.reached(phaseReturning):
-			c.retain(d)
+			c.retain(d) // Close returns all of them together, in order
 			continue
 		case c.policy.releasesByCopy(d):
 			f = frameCopy
@@ -150,22 +155,23 @@ func (c *consumer) frames(s *settling) {
 		case frameAck:
 			s.acks = append(s.acks, i)
 		case frameCopy:
-			s.copied = append(s.copied, i)
+			s.toCopy = append(s.toCopy, i)
 			s.snoozes = s.snoozes || isSnoozedNow(b.Verdict)
 		default:
-			if b.Err = c.write(s, f, b.Verdict, d); b.Err != nil {
-				c.open.putBack(d)
+			if b.Err = c.writeFrame(s, f, b.Verdict, d); b.Err != nil {
+				c.open.unclaim(d)
 				continue
 			}
 			s.done = append(s.done, d)
 		}
 	}
-	// What was rejected leaves first, so that it stands in no group's way.
-	c.leave(s)
+	// Remove the nacked and rejected deliveries first, so that they do not break a run of acks.
+	c.removeDone(s)
 	c.acknowledge(s)
 }
 
-// claim returns our record of a delivery that this session may settle.
+// claim reserves a delivery for the calling Settle. It fails if another session received the
+// delivery, or if it is already settled.
 func (c *consumer) claim(from *settle.Delivery) (*delivery, error) {
 	d, ok := from.Native.(*delivery)
 	if !ok || d.owner != c {
@@ -177,22 +183,22 @@ func (c *consumer) claim(from *settle.Delivery) (*delivery, error) {
 	return d, nil
 }
 
-// leave takes out of the open deliveries what was written.
-func (c *consumer) leave(s *settling) {
+// removeDone removes s.done from the open deliveries.
+func (c *consumer) removeDone(s *settleCall) {
 	if len(s.done) > 0 {
-		c.open.leave(s.done)
+		c.open.remove(s.done)
 		s.done = s.done[:0]
 	}
 }
 
-// write writes the frame of one delivery. The caller holds intake.settling.
-func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) error {
+// writeFrame nacks or rejects one delivery. The caller holds intake.settling.
+func (c *consumer) writeFrame(s *settleCall, f frame, v settle.Verdict, d *delivery) error {
 	tag := d.native.DeliveryTag
 	var err error
 	switch f {
 	case frameReject:
 		if v.Action == settle.ActionDeadLetter && c.policy.deadLetter == "" {
-			c.warnNoDeadLetter.Do(func() { s.lone = &d.Delivery })
+			c.warnNoDeadLetter.Do(func() { s.dropped = &d.Delivery })
 		}
 		err = c.ch.Reject(tag, false)
 	case frameRequeue:
@@ -206,25 +212,24 @@ func (c *consumer) write(s *settling, f frame, v settle.Verdict, d *delivery) er
 		return writeError(err)
 	}
 	c.acks.unflushed.Add(1)
-	c.freeRoom(d)
+	c.freeSlot(d)
 	return nil
 }
 
 var errNoDeadLetter = errors.New("rabbit: a message was dead-lettered without Options.DeadLetter: it is dropped, unless the queue has a dead-letter exchange")
 
-// writeError is what became of a frame that could not be written: the channel
-// or its connection is gone, so the server has or will have the delivery again.
+// writeError wraps the error of a frame that could not be written. The channel or its connection is
+// gone, so the server requeues the delivery.
 func writeError(err error) error { return fmt.Errorf("rabbit: %w: %w", settle.ErrSessionLost, err) }
 
-// acknowledge acknowledges s.acks: those before all that is open with one
-// frame, the others each with its own. The caller holds intake.settling.
-func (c *consumer) acknowledge(s *settling) {
+// acknowledge acks s.acks. Those that form a run at the start of the open deliveries share one
+// multiple ack, and each of the others gets its own frame. The caller holds intake.settling.
+func (c *consumer) acknowledge(s *settleCall) {
 	if len(s.acks) == 0 {
 		return
 	}
-	// One call acks at a time, so that each finds the group of the one before
-	// it gone and begins at the first open delivery. It waits no longer than
-	// for frames that it would wait for in the client, which writes one at a time.
+	// One call acks at a time, so that the previous run is removed before the next is computed. That
+	// adds no waiting, because amqp091-go also writes one frame at a time.
 	c.acks.turn <- struct{}{}
 	defer func() { <-c.acks.turn }()
 	for _, i := range s.acks {
@@ -240,7 +245,7 @@ func (c *consumer) acknowledge(s *settling) {
 	}
 	var upTo uint64
 	var groupErr error
-	if last := c.open.group(s.group); last != nil && !c.acks.each {
+	if last := c.open.markAcking(s.group); last != nil && !c.acks.each {
 		upTo = last.native.DeliveryTag
 		groupErr = c.ch.Ack(upTo, true)
 		c.acks.unflushed.Add(1)
@@ -253,12 +258,12 @@ func (c *consumer) acknowledge(s *settling) {
 		}
 		if err != nil {
 			s.batch[s.acks[j]].Err = writeError(err)
-			c.open.putBack(d)
+			c.open.unclaim(d)
 			continue
 		}
-		c.freeRoom(d)
+		c.freeSlot(d)
 		s.done = append(s.done, d)
 	}
-	c.leave(s)
+	c.removeDone(s)
 	s.acks, s.group = s.acks[:0], s.group[:0]
 }

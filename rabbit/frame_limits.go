@@ -8,24 +8,21 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// The client library writes whatever it is given: a header table larger than a
-// frame, or a text longer than the 255 bytes that the protocol's short string has,
-// ends the whole connection; a CC that is no list ends the channel, with all that
-// waits on it. This file looks at a message before it is written.
+// This file validates a message before it is written, because amqp091-go does not. A header table
+// larger than a frame, or a short string over 255 bytes, closes the connection. A CC header that is
+// not a list closes the channel with all its unconfirmed messages.
 
 const (
 	maxShort      = 255 // bytes of a short string
-	frameOverhead = 8   // bytes of a frame beside its payload
+	frameOverhead = 8   // bytes of a frame in addition to its payload
 	headerFixed   = 14  // bytes of a content header before its properties
 )
 
-// headroom is what servers and our copies add to the headers of a message while it is
-// retried and dead-lettered: x-death, counts, a cause. A message that has no room for it is
-// fine until its second delivery, and then ends the connection of whoever consumes it.
+// headroom is reserved for the headers that retries and dead-lettering add: x-death, counts and a
+// cause. Without it a message could be delivered once, and then close its consumer's connection.
 const headroom = 4 << 10
 
-// checkFrames refuses a message that cannot be written within frames of the
-// given size; 0: no limit.
+// checkFrames rejects a message that cannot be encoded within frameMax. Zero means no size limit.
 func checkFrames(o *outgoing, frameMax int) error {
 	for _, short := range [...]struct{ name, value string }{{"exchange", o.exchange}, {"routing key", o.key}} {
 		if len(short.value) > maxShort {
@@ -47,7 +44,7 @@ func checkFrames(o *outgoing, frameMax int) error {
 	return nil
 }
 
-// propertiesSize returns how many bytes the properties take beside the headers.
+// propertiesSize returns the encoded size of the properties, without the headers.
 func propertiesSize(m *amqp.Publishing) (size int, err error) {
 	for _, short := range [...]struct{ name, value string }{
 		{"content type", m.ContentType},

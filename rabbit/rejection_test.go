@@ -32,16 +32,16 @@ func TestNotNowIsNoRefusal(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			reply := &amqp.Error{Code: c.code, Reason: c.reason, Server: true}
-			assert.Equal(t, c.refuse, refusalOf(reply) != nil, "of what was published")
+			assert.Equal(t, c.refuse, rejectionOf(reply) != nil, "of what was published")
 			assert.Equal(t, c.refuse, isCode(reply, c.code))
 			err := declareError(`rabbit: queue "q"`, `queue "q"`, reply)
-			assert.Equal(t, !c.refuse, isAway(err), "Declare waits for it")
+			assert.Equal(t, !c.refuse, isUnavailable(err), "Declare waits for it")
 			if !c.refuse {
 				var config *settle.ConfigError
 				assert.NotErrorAs(t, err, &config)
 			}
 		})
 	}
-	assert.True(t, isAway(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR - Could not declare queue 'q' in vhost '/' on node 'rabbit@a' because the metadata store operation timed out", Server: true}))
-	assert.False(t, isAway(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR", Server: true}), "to ask again costs all that is under way on the connection")
+	assert.True(t, isUnavailable(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR - Could not declare queue 'q' in vhost '/' on node 'rabbit@a' because the metadata store operation timed out", Server: true}))
+	assert.False(t, isUnavailable(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR", Server: true}), "to ask again costs all that is under way on the connection")
 }

@@ -123,7 +123,7 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 		assert.Contains(t, s.log.String(), "rejected by the server's max_message_size of 102400 bytes")
 		defer func() {
 			largest(t, 16<<20)
-			b.refusals.doubt()
+			b.rejections.expireAll()
 			finish(t, c, s, &largeCalls)
 		}()
 	}

@@ -1,0 +1,176 @@
+package rabbit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+// This file handles a delivery whose copy the server rejects. The delivery is settled in another way
+// if that loses nothing. Otherwise it is parked: it stays unsettled, and the runtime retries the
+// settlement.
+
+// copyFailure is the history of a delivery whose copy was rejected, or that returned early. Only the
+// Settle call that has claimed the delivery may use it.
+type copyFailure struct {
+	since      time.Time  // the first rejection
+	due        time.Time  // the end of the requested delay; equal to since without one
+	nacks      int        // how often the destination nacked the copy
+	isolatedBy *rejection // a rejection that closed a channel without identifying the message
+	dead       bool       // the verdict is to dead-letter it
+	early      bool       // it returned early, see early_return.go
+	waitQueue  string     // the wait queue that it returned from; empty if unknown
+	snooze     bool       // the rejected copy was for a wait queue, and the message is snoozed
+	parked     bool       // it is counted in intake.parked
+}
+
+// effective returns v without its delay if that has passed while the copy was being rejected. The
+// message has then waited in this process, and needs no wait queue.
+func (d *delivery) effective(v settle.Verdict) settle.Verdict {
+	if d.failure != nil && !d.failure.early && v.Delay > 0 && !time.Now().Before(d.failure.due) {
+		v.Delay = 0
+	}
+	return v
+}
+
+// maxNacks is how often the copy of a retry is tried while the consumed queue nacks it. That takes
+// about a second.
+const maxNacks = 4
+
+// handleFailedCopy settles the delivery at i in another way after its copy failed, or leaves it
+// unsettled.
+func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o *outgoing, err error) {
+	reason := ""
+	never := true // retrying the same copy cannot succeed
+	var undeclared *settle.RefusedError
+	switch {
+	case o.rejectedBy != nil:
+		reason = o.rejectedBy.reason
+	case settle.IsPermanent(err):
+		reason = "the server's frame_max"
+		if o.channel != nil {
+			reason = fmt.Sprintf("the server's frame_max of %d bytes", o.channel.conn.frameMax)
+		}
+	case errors.Is(err, errNack):
+		reason, never = fmt.Sprintf("queue %q, which is full (nack)", o.key), false
+	case errors.Is(err, settle.ErrUnroutable):
+		reason, never = fmt.Sprintf("queue %q, which does not exist", o.key), false
+		c.copies.targets.markMissing(o.key)
+	case errors.As(err, &undeclared):
+		reason, never = undeclared.Reason, false
+	default:
+		c.leaveUnsettled(s, i, copyError(err)) // the server is unavailable
+		return
+	}
+	d := s.delivery(i)
+	v := d.effective(s.batch[i].Verdict)
+	if isSnoozedNow(v) {
+		c.snoozeUncopied(s, i, reason)
+		return
+	}
+	if d.failure == nil {
+		now := time.Now()
+		d.failure = &copyFailure{since: now, due: now.Add(v.Delay), snooze: v.Action == settle.ActionSnooze}
+		if d.failure.snooze { // it ends early, before the session must nack the message
+			d.failure.due = now.Add(min(v.Delay, c.settings.maxUnsettled()/2))
+		}
+	}
+	t := d.failure
+	t.dead = v.Action == settle.ActionDeadLetter
+	if o.rejectedBy != nil && !o.rejectedBy.identifies() {
+		t.isolatedBy = o.rejectedBy
+	}
+	if errors.Is(err, errNack) {
+		t.nacks++
+	}
+	refused := &settle.RefusedError{Reason: reason, Err: unclassified(err)}
+	f, warning := c.policy.fallback(v, t, never, time.Since(t.since) >= c.settings.maxUnsettled())
+	if f == frameReject && !c.deadLetterRouteExists(ctx, o.rejectedBy) || c.policy.wouldDrop(f, &d.native) {
+		f = frameNone
+	}
+	if f == frameNone {
+		c.leaveUnsettled(s, i, refused)
+		c.park(d)
+		return
+	}
+	c.intake.settling.RLock()
+	s.batch[i].Err = c.writeFrame(s, f, v, d)
+	c.intake.settling.RUnlock()
+	if s.batch[i].Err != nil {
+		c.open.unclaim(d)
+		return
+	}
+	s.done = append(s.done, d)
+	if f == frameRelease {
+		refused.PutOff = true
+		s.batch[i].Err = refused
+		return
+	}
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: %s: its copy was %w", warning, &settle.RefusedError{Reason: reason})})
+}
+
+// deadLetterRouteExists reports whether the queue's own dead-letter route ends at an existing
+// exchange or queue. A route that the user chose is only for messages that can never be copied, and
+// not for a failure that has a fix, such as a missing permission.
+func (c *consumer) deadLetterRouteExists(ctx context.Context, by *rejection) bool {
+	if c.policy.route == routeSafe {
+		return c.copies.targets.deadLetter(ctx) == nil
+	}
+	route := c.settings.ownRoute()
+	if route == nil || by != nil && by.fix != "" {
+		return false
+	}
+	at := c.settings.declarer()
+	defer at.close()
+	if route.Exchange != "" {
+		return at.hasExchange(ctx, c.settings.name(), route.Exchange) == nil
+	}
+	return route.Key != "" && at.hasQueue(ctx, c.settings.name(), route.Key) == nil
+}
+
+// unclassified strips the marks that make a publishing error permanent or a lost session. They
+// describe the copy, and the runtime would apply them to the delivery.
+func unclassified(err error) error {
+	if refused, ok := errors.AsType[*settle.RefusedError](err); ok {
+		return refused.Err
+	}
+	if settle.IsPermanent(err) {
+		return errors.New(err.Error())
+	}
+	return copyError(err)
+}
+
+// fallback returns the frame that settles a delivery whose copy is rejected, and the warning to
+// report. frameNone parks the delivery. never means that the copy cannot succeed, and long that the
+// consumer timeout is approaching.
+func (p *policy) fallback(v settle.Verdict, t *copyFailure, never, long bool) (frame, string) {
+	switch {
+	case v.Action == settle.ActionDeadLetter && (p.route == routeSafe && (never || long) || p.route == routeOwn && never):
+		return frameReject, "a message was dead-lettered through the queue's dead-letter exchange, unconfirmed and without its cause"
+	case v.Action == settle.ActionRetry && v.Delay == 0 && (p.quorum.Load() && never || t.nacks >= maxNacks):
+		// A full queue nacks the copies while this session holds its messages. If such retries
+		// filled the prefetch, the queue would never shrink.
+		return frameRequeue, "a retry was requeued without counting its attempt"
+	case long:
+		return frameRelease, ""
+	}
+	return frameNone, ""
+}
+
+// maxUnsettled is how long a session keeps a delivery unsettled by choice. It is well below the
+// consumer timeout, at which the server cancels the consumer or closes the channel.
+func (s *settings) maxUnsettled() time.Duration {
+	return s.timeout() / 2
+}
+
+// releaseFrame returns the frame that releases a parked delivery. A dead letter is rejected if the
+// server then moves it at least once, because a requeue would deliver it to a handler again.
+func (p *policy) releaseFrame(t *copyFailure) frame {
+	if t.dead && p.route == routeSafe {
+		return frameReject
+	}
+	return frameRelease
+}

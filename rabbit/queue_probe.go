@@ -1,0 +1,160 @@
+package rabbit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"strconv"
+	"strings"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+)
+
+// This file discovers the type and arguments of a queue that was declared elsewhere. AMQP has no
+// request for that. But the server rejects a declaration that differs from the queue, and names the
+// first differing argument and its current value. So the probe declares the queue with an invalid
+// type, and adds each argument that a reply reveals until the reply is about the type. The invalid
+// value ensures that no probe creates a queue.
+
+// invalidValue is an argument value that no server accepts.
+const invalidValue = "?"
+
+// maxArguments bounds the probes. The server compares fewer arguments than this.
+const maxArguments = 16
+
+// These match the current value in the server's reply to a differing declaration.
+var (
+	reTypedValue = regexp.MustCompile(`current is the value '(.*)' of type '(\w+)'$`)
+	rePlainValue = regexp.MustCompile(`current is '(.*)'$`)
+)
+
+// queueInfo is the result of probing a queue. It has the declared arguments only, and not those that
+// a policy sets. It is not modified once it is stored in a sourceState.
+type queueInfo struct {
+	kind         string           // "classic", "quorum" or "stream"; empty if unknown
+	guessed      bool             // a long name truncated the reply before the kind
+	deadLetter   *DeadLetterRoute // nil if there is none
+	limitKnown   bool             // limit is known
+	limit        int              // x-delivery-limit of a quorum queue; noLimit if undeclared
+	autoDelete   bool             // deleted with its last consumer
+	transient    bool             // not durable
+	singleActive bool             // x-single-active-consumer
+	inferred     bool             // kind was inferred from a delivery, and nothing else is known
+	expires      bool             // x-expires
+	ttl          bool             // x-message-ttl
+	lengthLimit  string           // the name of the argument that limits its length, if any
+	overflow     string           // x-overflow; empty means drop-head
+}
+
+// lifetimeWarning describes how the server may delete the queue with its messages. It returns "" for
+// a permanent queue.
+func (f *queueInfo) lifetimeWarning() string {
+	switch {
+	case f.autoDelete:
+		return "is auto-delete: the server deletes it with its messages at each deploy, pause or lost connection of its last consumer; declare it without auto-delete"
+	case f.transient:
+		return "is not durable: it is lost with its messages when the server restarts; declare it durable"
+	case f.expires:
+		return "has x-expires: the server deletes it with its messages when it has no consumer for that long; declare it without x-expires"
+	}
+	return ""
+}
+
+// dropHeadLimit returns the argument at whose limit the queue drops its oldest message, or "".
+func (f *queueInfo) dropHeadLimit() string {
+	if f.overflow == "reject-publish" || f.overflow == "reject-publish-dlx" && f.kind != Quorum.String() {
+		return ""
+	}
+	return f.lengthLimit
+}
+
+const noLimit = math.MinInt
+
+// probeQueue discovers a queue's arguments. Without the configure permission the result is empty.
+func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, err error) {
+	args := amqp.Table{"x-queue-type": invalidValue}
+	var route DeadLetterRoute
+	for range maxArguments {
+		err := d.do(ctx, func(ch *amqp.Channel) error {
+			_, err := ch.QueueDeclare(queue, !f.transient, f.autoDelete, false, false, args)
+			return err
+		})
+		var reply *amqp.Error
+		if !errors.As(err, &reply) || !reply.Server {
+			return queueInfo{}, err
+		}
+		arg, how, ok := inequivalent(err)
+		value, has := currentValue(how)
+		_, again := args[arg]
+		switch {
+		case !ok:
+			return queueInfo{}, nil
+		case arg == "x-queue-type":
+			f.kind, _ = value.(string)
+			f.guessed = !has && !strings.HasSuffix(how, "current is none")
+			f.kind = cmp.Or(f.kind, Classic.String()) // before 4.0 a classic queue may have no type
+			if f.kind != Quorum.String() {
+				return f, nil
+			}
+			args[arg], args["x-delivery-limit"] = f.kind, invalidValue
+		case arg == "x-delivery-limit":
+			f.limitKnown, f.limit = true, noLimit
+			if has {
+				n, _ := strconv.Atoi(fmt.Sprint(value))
+				f.limit = n
+			}
+			return f, nil
+		case arg == "durable" && !f.transient:
+			f.transient = true
+		case arg == "auto_delete" && !f.autoDelete:
+			f.autoDelete = true
+		case !has || again: // a long name truncated the reply
+			f.singleActive = f.singleActive || arg == "x-single-active-consumer"
+			return f, nil
+		default:
+			args[arg] = value
+			switch arg {
+			case "x-dead-letter-exchange":
+				route.Exchange = fmt.Sprint(value)
+				f.deadLetter = &route
+			case "x-dead-letter-routing-key":
+				route.Key = fmt.Sprint(value)
+			case "x-dead-letter-strategy":
+				route.AtLeastOnce = value == "at-least-once"
+			case "x-expires":
+				f.expires = true
+			case "x-message-ttl":
+				f.ttl = true
+			case "x-max-length", "x-max-length-bytes":
+				f.lengthLimit = arg
+			case "x-overflow":
+				f.overflow = fmt.Sprint(value)
+			case "x-single-active-consumer":
+				f.singleActive = value == true
+			}
+		}
+	}
+	return f, nil
+}
+
+// currentValue parses the server's current value from the text of an "inequivalent arg" reply.
+func currentValue(how string) (value any, ok bool) {
+	if m := rePlainValue.FindStringSubmatch(how); m != nil {
+		return m[1], true
+	}
+	m := reTypedValue.FindStringSubmatch(how)
+	switch {
+	case m == nil:
+		return nil, false
+	case m[2] == "longstr":
+		return m[1], true
+	case m[2] == "bool":
+		return m[1] == "true", true
+	default:
+		n, err := strconv.ParseInt(m[1], 10, 64)
+		return n, err == nil
+	}
+}
