@@ -20,8 +20,8 @@ type Delay interface {
 	check(s *settings) error
 	// open declares or checks the objects that the delay needs.
 	open(ctx context.Context, o *opening) error
-	// route addresses a copy to the queue or exchange in which it waits.
-	route(queue string, out *outgoing, d time.Duration)
+	// send addresses a copy to the queue or exchange in which it waits.
+	send(queue string, out *outgoing, d time.Duration)
 }
 
 // longestServerDelay is the longest delay that the server's 32 bits of
@@ -39,4 +39,4 @@ func (NoDelay) check(*settings) error { return nil }
 
 func (NoDelay) open(context.Context, *opening) error { return nil }
 
-func (NoDelay) route(string, *outgoing, time.Duration) {}
+func (NoDelay) send(string, *outgoing, time.Duration) {}

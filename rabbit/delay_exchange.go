@@ -55,8 +55,8 @@ func (DelayedExchange) topology(queue string) (Exchange, Binding) {
 	return Exchange{Name: name, Kind: delayedKind, Arguments: map[string]any{"x-delayed-type": Direct}}, Binding{Exchange: name, Queue: queue, Key: queue}
 }
 
-// route clears mandatory, because the plugin returns every message that it delays.
-func (DelayedExchange) route(queue string, out *outgoing, d time.Duration) {
+// send clears mandatory, because the plugin returns every message that it delays.
+func (DelayedExchange) send(queue string, out *outgoing, d time.Duration) {
 	out.exchange, out.key, out.mandatory = delayExchange(queue), queue, false
 	out.setDue(d)
 	out.msg.Headers[delayHeader] = milliseconds(d)

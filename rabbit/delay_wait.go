@@ -59,7 +59,7 @@ func (w WaitQueue) open(ctx context.Context, o *opening) error {
 	}
 }
 
-func (w WaitQueue) route(queue string, out *outgoing, d time.Duration) {
+func (w WaitQueue) send(queue string, out *outgoing, d time.Duration) {
 	out.key = w.name(queue, d)
 	out.setDue(w.actualDelay(d))
 	if !w.PerDelay {

@@ -73,7 +73,7 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 func TestACopyIsDueWhenItsQueueLetsItGo(t *testing.T) {
 	for _, w := range []WaitQueue{{}, {PerDelay: true}} {
 		var out outgoing
-		w.route("q", &out, 101*time.Second)
+		w.send("q", &out, 101*time.Second)
 		due := time.UnixMilli(out.msg.Headers[dueHeader].(int64))
 		assert.WithinDuration(t, time.Now().Add(w.actualDelay(101*time.Second)), due, clockSkew, "%+v", w)
 	}

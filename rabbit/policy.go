@@ -124,7 +124,7 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 		out.msg.Headers[settle.HeaderSnoozes] = int64(n)
 	}
 	if v.Delay > 0 && p.delay != nil {
-		p.delay.route(p.queue, &out, v.Delay)
+		p.delay.send(p.queue, &out, v.Delay)
 	}
 	return out
 }

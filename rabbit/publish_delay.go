@@ -31,7 +31,7 @@ func (p *Publisher) delayed(o outgoing, m *settle.Message) (outgoing, error) {
 	o.mandatory = true // a missing wait queue must not drop it silently
 	o.delayedFor = o.key
 	o.msg.Expiration = "" // it would end the delay; the expiry header remains
-	p.Delay.route(o.key, &o, d)
+	p.Delay.send(o.key, &o, d)
 	return o, nil
 }
 
