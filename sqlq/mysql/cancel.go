@@ -8,28 +8,28 @@ import (
 	"time"
 )
 
-// This file ends statements of handlers by KILL QUERY. The driver would close the connection of a
-// statement whose context ends, and with it the transaction of the delivery.
+// This file cancels a handler's statements with KILL QUERY. The driver would close the connection
+// when a statement's context ends, and the delivery would lose its transaction.
 
-// cancelPatience is how long a statement may take to end once it is killed. Then its connection is closed.
-const cancelPatience = 2 * time.Second
+// cancelTimeout is how long a killed statement may take to end before its connection is closed.
+const cancelTimeout = 2 * time.Second
 
-// killAgain is the interval between KILLs of a statement that is still running.
-const killAgain = 200 * time.Millisecond
+// killInterval is the interval between KILLs of a statement that is still running.
+const killInterval = 200 * time.Millisecond
 
-// lentLink is a link whose statements are ended at the server.
-type lentLink struct {
-	*link
+// cancelConn is a driverConn that cancels statements on the server and stays open.
+type cancelConn struct {
+	*driverConn
 	killer *killer
 }
 
-// lentStmt is a prepared statement of a lentLink.
-type lentStmt struct {
+// cancelStmt is a prepared statement of a cancelConn.
+type cancelStmt struct {
 	nativeStmt
-	of *lentLink
+	conn *cancelConn
 }
 
-// nativeStmt is all that the driver's statements can do.
+// nativeStmt lists the interfaces of the driver's statements, which a wrapper must keep.
 type nativeStmt interface {
 	driver.Stmt
 	driver.StmtExecContext
@@ -37,23 +37,23 @@ type nativeStmt interface {
 	driver.NamedValueChecker
 }
 
-// watched runs a statement under a context without an end, and kills it when ctx ends. It returns
-// when nothing of that can touch a later statement.
-func watched[T any](ctx context.Context, l *lentLink, run func(context.Context) (T, error)) (T, error) {
+// runKillable runs a statement, and sends KILL QUERY when ctx ends. The driver does not see the
+// cancellation. It returns only when no KILL can hit a later statement.
+func runKillable[T any](ctx context.Context, l *cancelConn, run func(context.Context) (T, error)) (T, error) {
 	if ctx.Done() == nil {
 		return run(ctx)
 	}
 	ended, killed := make(chan struct{}), make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(killed)
-		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), cmp.Or(l.killer.cancelPatience, cancelPatience))
+		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), cmp.Or(l.killer.cancelTimeout, cancelTimeout))
 		defer cancel()
 		// A KILL that overtakes the statement has no effect, so it is repeated.
 		for err := error(nil); err == nil; {
-			if err = l.killer.killQuery(call, l.facts); err == nil {
+			if err = l.killer.killQuery(call, l.sessionInfo); err == nil {
 				select {
 				case <-ended:
-				case <-time.After(killAgain): // once call has ended, the next KILL fails
+				case <-time.After(killInterval): // once call has ended, the next KILL fails
 				}
 			}
 			select {
@@ -62,7 +62,7 @@ func watched[T any](ctx context.Context, l *lentLink, run func(context.Context) 
 			default:
 			}
 		}
-		_ = l.wire.Close()
+		_ = l.socket.Close()
 	})
 	result, err := run(context.WithoutCancel(ctx))
 	close(ended)
@@ -70,12 +70,12 @@ func watched[T any](ctx context.Context, l *lentLink, run func(context.Context) 
 		return result, err
 	}
 	<-killed
-	if err == nil { // it may have been cut short all the same, as SLEEP and GET_LOCK are
+	if err == nil { // a killed SLEEP or GET_LOCK returns early without an error
 		if c, ok := any(result).(io.Closer); ok {
 			err = c.Close()
 		}
 	}
-	if err == nil || number(err) == erQueryInterrupted {
+	if err == nil || errorNumber(err) == erQueryInterrupted {
 		var none T
 		return none, ctx.Err()
 	}
@@ -83,32 +83,32 @@ func watched[T any](ctx context.Context, l *lentLink, run func(context.Context) 
 }
 
 // ExecContext implements driver.ExecerContext.
-func (l *lentLink) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	return watched(ctx, l, func(ctx context.Context) (driver.Result, error) { return l.link.ExecContext(ctx, query, args) })
+func (l *cancelConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+	return runKillable(ctx, l, func(ctx context.Context) (driver.Result, error) { return l.driverConn.ExecContext(ctx, query, args) })
 }
 
 // QueryContext implements driver.QueryerContext.
-func (l *lentLink) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	return watched(ctx, l, func(ctx context.Context) (driver.Rows, error) { return l.link.QueryContext(ctx, query, args) })
+func (l *cancelConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+	return runKillable(ctx, l, func(ctx context.Context) (driver.Rows, error) { return l.driverConn.QueryContext(ctx, query, args) })
 }
 
 // PrepareContext implements driver.ConnPrepareContext.
-func (l *lentLink) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
-	return watched(ctx, l, func(ctx context.Context) (driver.Stmt, error) {
-		s, err := l.link.PrepareContext(ctx, query)
+func (l *cancelConn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
+	return runKillable(ctx, l, func(ctx context.Context) (driver.Stmt, error) {
+		s, err := l.driverConn.PrepareContext(ctx, query)
 		if err != nil {
 			return nil, err
 		}
-		return &lentStmt{s.(nativeStmt), l}, nil
+		return &cancelStmt{s.(nativeStmt), l}, nil
 	})
 }
 
 // ExecContext implements driver.StmtExecContext.
-func (s *lentStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
-	return watched(ctx, s.of, func(ctx context.Context) (driver.Result, error) { return s.nativeStmt.ExecContext(ctx, args) })
+func (s *cancelStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
+	return runKillable(ctx, s.conn, func(ctx context.Context) (driver.Result, error) { return s.nativeStmt.ExecContext(ctx, args) })
 }
 
 // QueryContext implements driver.StmtQueryContext.
-func (s *lentStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
-	return watched(ctx, s.of, func(ctx context.Context) (driver.Rows, error) { return s.nativeStmt.QueryContext(ctx, args) })
+func (s *cancelStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
+	return runKillable(ctx, s.conn, func(ctx context.Context) (driver.Rows, error) { return s.nativeStmt.QueryContext(ctx, args) })
 }

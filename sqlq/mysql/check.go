@@ -12,36 +12,36 @@ import (
 )
 
 // Stale implements engine.Dialect.
-func (dialect) Stale(err error) bool { return number(err) == erNoIndex }
+func (dialect) Stale(err error) bool { return errorNumber(err) == erNoIndex }
 
 // Again implements engine.Dialect.
 func (dialect) Again(err error) bool {
-	switch number(err) {
-	case erDeadlock, erCommitUndone, erTooManyConns, erUserConnections, erUserLimit:
+	switch errorNumber(err) {
+	case erDeadlock, erCommitRolledBack, erTooManyConns, erUserConnections, erUserLimit:
 		return true
 	}
 	return false
 }
 
-// ReusesNames implements engine.Server: a transaction is known by its connection, whose id tells nothing once that is gone.
+// ReusesNames implements engine.Server. A transaction is identified by its connection id, which
+// another connection may get once this one is closed.
 func (dialect) ReusesNames() bool { return true }
 
 // EndsWaits implements engine.Server.
-func (d dialect) EndsWaits() bool { return d.patient }
+func (d dialect) EndsWaits() bool { return d.shortLockWaits }
 
 // Waited implements engine.Server.
 func (dialect) Waited(err error) bool {
-	return number(err) == erLockWaitTimeout || number(err) == erQueryInterrupted
+	return errorNumber(err) == erLockWaitTimeout || errorNumber(err) == erQueryInterrupted
 }
 
-// Taken implements engine.Dialect. MariaDB says that the wait is over, which had no time.
+// Taken implements engine.Dialect. MariaDB reports a failed NOWAIT as a lock wait timeout.
 func (dialect) Taken(err error) bool {
-	n := number(err)
+	n := errorNumber(err)
 	return n == erLockNoWait || n == erLockWaitTimeout
 }
 
-// Explain returns what is wrong with a database that answers with err, as a
-// ConfigError if no second try can help.
+// Explain adds the source and a fix to err. It returns a ConfigError if a retry cannot help.
 func (d dialect) Explain(source string, err error) error {
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
@@ -50,27 +50,27 @@ func (d dialect) Explain(source string, err error) error {
 		}
 		return config
 	}
-	refusal := func(setting, reason, fix string) error {
+	configError := func(setting, reason, fix string) error {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix, Err: err}
 	}
-	switch number(err) {
+	switch errorNumber(err) {
 	case erDatabaseDenied, erCommandDenied, erColumnDenied:
-		return refusal("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable")
+		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable")
 	case erAccessDenied, erNoPassword, erHostDenied, erHostBlocked, erPasswordExpired, erPasswordIsOld, erAccountLocked, erAccountIsLocked,
 		erAccountBlocked, erUserIsBlocked:
-		return refusal("database", "authentication failed", "correct the user and password, allow the client's host, or unlock the account")
+		return configError("database", "authentication failed", "correct the user and password, allow the client's host, or unlock the account")
 	case erNotEncrypted:
-		return refusal("database", "the server requires encrypted connections", "add tls=true to the DSN")
+		return configError("database", "the server requires encrypted connections", "add tls=true to the DSN")
 	case erOtherServer:
-		return refusal("database", "the proxy routes statements of one connection to several servers", "add a rule that routes all of this user's statements to the primary")
+		return configError("database", "the proxy routes statements of one connection to several servers", "add a rule that routes all of this user's statements to the primary")
 	case erUnknownDatabase:
-		return refusal("database", "there is no such database", "correct the name in the DSN")
+		return configError("database", "there is no such database", "correct the name in the DSN")
 	case erNoDatabase:
 		return noDatabase(source, err)
 	case erReadOnlyTx:
-		return refusal("transaction_read_only", "it is on, so nothing can be claimed or settled", "turn it off for this user")
+		return configError("transaction_read_only", "it is on, so nothing can be claimed or settled", "turn it off for this user")
 	case erStatementBinlog:
-		return refusal("binlog_format", "it is STATEMENT, which InnoDB does not support at READ COMMITTED", "set it to ROW or MIXED")
+		return configError("binlog_format", "it is STATEMENT, which InnoDB does not support at READ COMMITTED", "set it to ROW or MIXED")
 	case erLockWaitTimeout:
 		return fmt.Errorf("%s: another transaction holds a row or gap lock; end it, or run it at READ COMMITTED: %w", source, err)
 	case erReadOnly, erReadOnlyMode:
@@ -81,7 +81,7 @@ func (d dialect) Explain(source string, err error) error {
 			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns",
 		}
 	}
-	if answer, reason := d.Answer(err); answer == engine.SetUp && reason == "" { // it was no answer to a statement
+	if answer, reason := d.Answer(err); answer == engine.SetUp && reason == "" { // no statement caused it
 		return &settle.ConfigError{
 			Source: source, Setting: "database", Reason: "cannot connect with these settings", Err: err, MayPass: true,
 			Fix: "check the TLS settings, the user's authentication method and the DSN parameters",
@@ -90,18 +90,17 @@ func (d dialect) Explain(source string, err error) error {
 	return fmt.Errorf("%s: %w", source, err)
 }
 
-// Check sees what the server and its settings keep of what is promised, and that
-// an index serves the claims.
+// Check implements engine.Dialect. It checks the server's settings, the table and its indexes.
 func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, source string) ([]error, error) {
 	c, err := db.Conn(ctx)
 	if err != nil {
 		return nil, d.Explain(source, err)
 	}
-	weak, err := d.check(ctx, c, l, source)
+	warnings, err := d.check(ctx, c, l, source)
 	if err := errors.Join(err, c.Close()); err != nil {
 		return nil, d.Explain(source, err)
 	}
-	return weak, nil
+	return warnings, nil
 }
 
 // CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
@@ -110,79 +109,81 @@ func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]
 	if err != nil {
 		return nil, err
 	}
-	k := &look{d: d, c: c, l: new(engine.Layout), source: source}
-	if k.server, err = ask(ctx, c); err == nil {
-		err = k.settings(ctx)
+	k := &checker{d: d, c: c, l: new(engine.Layout), source: source}
+	if k.vars, err = readVariables(ctx, c); err == nil {
+		err = k.checkSettings(ctx)
 	}
-	return k.weak, errors.Join(err, c.Close())
+	return k.warnings, errors.Join(err, c.Close())
 }
 
-// look is what a check has seen so far.
-type look struct {
-	d      dialect
-	c      engine.Conn
-	l      *engine.Layout
-	source string
-	server server
-	weak   []error
+// checker runs the start-up checks of one queue on one connection and collects their warnings. It
+// lives for one call of Check.
+type checker struct {
+	d        dialect
+	c        engine.Conn
+	l        *engine.Layout
+	source   string
+	vars     variables
+	warnings []error
 }
 
-func (k *look) note(format string, args ...any) {
-	k.weak = append(k.weak, fmt.Errorf("%s: "+format, append([]any{k.source}, args...)...))
+func (k *checker) warn(format string, args ...any) {
+	k.warnings = append(k.warnings, fmt.Errorf("%s: "+format, append([]any{k.source}, args...)...))
 }
 
-func (k *look) refuse(setting, reason, fix string) error {
+func (k *checker) configError(setting, reason, fix string) error {
 	return &settle.ConfigError{Source: k.source, Setting: setting, Reason: reason, Fix: fix}
 }
 
 func (d dialect) check(ctx context.Context, c engine.Conn, l *engine.Layout, source string) ([]error, error) {
-	k := &look{d: d, c: c, l: l, source: source}
+	k := &checker{d: d, c: c, l: l, source: source}
 	var err error
-	if k.server, err = ask(ctx, c); err != nil {
+	if k.vars, err = readVariables(ctx, c); err != nil {
 		return nil, err
 	}
 	for _, step := range []func(context.Context) error{
-		k.settings, k.timeouts, k.zone, k.writable, k.counts, k.triggers, k.references, k.uniques, k.groups, k.constraints, k.index, k.locks,
+		k.checkSettings, k.checkTimeouts, k.checkTimeZone, k.checkPrivileges, k.checkRowCounts, k.checkTriggers, k.checkForeignKeys, k.checkUniqueIndexes, k.checkGroup, k.checkConstraints, k.checkIndexes, k.checkLocks,
 	} {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
 	}
-	return k.weak, nil
+	return k.warnings, nil
 }
 
-// index tells of each index that claims need and the table does not have.
-func (k *look) index(context.Context) error {
+// checkIndexes warns of each missing index that claims need.
+func (k *checker) checkIndexes(context.Context) error {
 	if k.l.Statements.Claim != "" {
 		return nil
 	}
-	for _, i := range wanted(k.l) {
+	for _, i := range neededIndexes(k.l) {
 		if name := nameFor(&k.l.Index, &i); name != nil && *name == "" && (i.Suffix == "claim" || keysFit(k.l)) {
 			add, _ := k.d.AddIndex(k.l, &i)
-			k.weak = append(k.weak, i.Missing(k.source, add))
+			k.warnings = append(k.warnings, i.Missing(k.source, add))
 		}
 	}
 	return nil
 }
 
-// keysFit reports whether an index can have the whole key of a row, with its group and id.
+// keysFit reports whether an index entry can hold a row's whole key, with its group and id.
 func keysFit(l *engine.Layout) bool {
-	room := 3072 - 32 // bytes of an entry in InnoDB, less times and numbers
+	available := 3072 - 32 // InnoDB's limit in bytes, less times and numbers
 	for _, r := range []engine.Role{engine.RoleGroup, engine.RoleKey, engine.RoleID} {
 		c := l.Column(r)
-		if room -= c.Bytes; room < 0 || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
+		if available -= c.Bytes; available < 0 || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
 			return false
 		}
 	}
 	return true
 }
 
-// counts refuses a pool of the caller's that does not count as the user's own statements need it.
-func (k *look) counts(ctx context.Context) error {
-	if wrapped, ok := k.c.(*conn); ok && wrapped.link == nil && !k.l.Use.Builtin && (ownCounts(&k.l.Statements) || len(k.l.Events) > 0) {
-		err := foundRows(ctx, k.c, k.source)
+// checkRowCounts rejects a wrapped pool without clientFoundRows if the table has custom statements or
+// events.
+func (k *checker) checkRowCounts(ctx context.Context) error {
+	if wrapped, ok := k.c.(*conn); ok && wrapped.driverConn == nil && !k.l.Use.Builtin && (hasCountedStatements(&k.l.Statements) || len(k.l.Events) > 0) {
+		err := requireFoundRows(ctx, k.c, k.source)
 		if denied(err) {
-			k.note("cannot check clientFoundRows, because the user may not create temporary tables; without it, a custom statement that leaves its row unchanged looks like a lost lease")
+			k.warn("cannot check clientFoundRows, because the user may not create temporary tables; without it, a custom statement that leaves its row unchanged looks like a lost lease")
 			return nil
 		}
 		return err
@@ -190,14 +191,14 @@ func (k *look) counts(ctx context.Context) error {
 	return nil
 }
 
-// ownCounts reports whether there are statements of the user's whose rows are counted.
-func ownCounts(s *sqlq.Statements) bool {
+// hasCountedStatements reports whether the affected rows of a custom statement are evaluated.
+func hasCountedStatements(s *sqlq.Statements) bool {
 	return s.Renew != "" || len(s.Ack)+len(s.Drop)+len(s.Retry)+len(s.RetryAfter)+len(s.DeadLetter)+len(s.Release) > 0
 }
 
-// foundRows refuses a pool of the caller's that counts rows which an update has changed, and not those that it found: a
-// statement that writes what is there already would look like a lost lease.
-func foundRows(ctx context.Context, c engine.Conn, source string) error {
+// requireFoundRows returns a ConfigError if the connection counts the rows that an UPDATE changed
+// instead of those it matched. Writing an unchanged value would then look like a lost lease.
+func requireFoundRows(ctx context.Context, c engine.Conn, source string) error {
 	const table = "settle_found_rows"
 	for _, text := range []string{"CREATE TEMPORARY TABLE " + table + " (n INT PRIMARY KEY)", "INSERT INTO " + table + " VALUES (1)"} {
 		if _, err := c.Exec(ctx, text); err != nil {
@@ -215,12 +216,12 @@ func foundRows(ctx context.Context, c engine.Conn, source string) error {
 	}
 }
 
-// writable refuses a table that the user cannot work on. The server looks at what a
-// statement may do also if that touches no row.
-func (k *look) writable(ctx context.Context) error {
+// checkPrivileges rejects a table on which the user lacks a privilege. The server checks the
+// privileges of a statement even if it matches no row.
+func (k *checker) checkPrivileges(ctx context.Context) error {
 	l := k.l
 	id := l.Q(engine.RoleID)
-	tries := []struct{ what, sql string }{
+	tries := []struct{ privilege, sql string }{
 		{"SELECT on " + l.Ref(), fmt.Sprintf("SELECT 1 FROM %s WHERE 1 = 0", l.Ref())},
 		{"UPDATE on " + l.Ref(), fmt.Sprintf("UPDATE %s SET %s = %s WHERE 1 = 0", l.Ref(), id, id)},
 		{"DELETE on " + l.Ref(), fmt.Sprintf("DELETE FROM %s WHERE 1 = 0", l.Ref())},
@@ -229,11 +230,11 @@ func (k *look) writable(ctx context.Context) error {
 		names := make([]string, len(columns))
 		for i, c := range columns {
 			if names[i] = quote(c.Name); c.Name == l.ID && renumbers(c) {
-				tries = append(tries, struct{ what, sql string }{fmt.Sprintf("SELECT (%s) on %s", names[i], dead), fmt.Sprintf("SELECT %s FROM %s WHERE 1 = 0", names[i], dead)})
+				tries = append(tries, struct{ privilege, sql string }{fmt.Sprintf("SELECT (%s) on %s", names[i], dead), fmt.Sprintf("SELECT %s FROM %s WHERE 1 = 0", names[i], dead)})
 			}
 		}
 		all := strings.Join(names, ", ")
-		tries = append(tries, struct{ what, sql string }{"INSERT on " + dead, fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE 1 = 0", dead, all, all, l.Ref())})
+		tries = append(tries, struct{ privilege, sql string }{"INSERT on " + dead, fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE 1 = 0", dead, all, all, l.Ref())})
 	}
 	tx, err := k.c.Begin(ctx)
 	if err != nil {
@@ -243,10 +244,10 @@ func (k *look) writable(ctx context.Context) error {
 	var denied error
 	for _, t := range tries {
 		_, err := tx.Exec(ctx, t.sql)
-		switch n := number(err); {
+		switch n := errorNumber(err); {
 		case err == nil:
 		case n == erCommandDenied || n == erColumnDenied:
-			missing, denied = append(missing, t.what), err
+			missing, denied = append(missing, t.privilege), err
 		default:
 			return errors.Join(err, tx.Rollback(ctx))
 		}

@@ -7,17 +7,16 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL that finds rows. All of it walks the index of claims in its
-// order and ends as soon as it has enough, so that it costs the same however many rows
-// wait. The index is named: a server that sorted the rows instead would lock all of
-// those that wait, and leave none to others.
+// This file builds the queries that find rows. Each scans the claim index in order and stops when it
+// has enough rows, so its cost does not grow with the backlog. The index is forced: a server that
+// sorted instead would lock every waiting row and leave none for other consumers.
 
-// skip has a claim lock rows without waiting for anybody.
-const skip = " FOR UPDATE SKIP LOCKED"
+// skipLocked locks rows without waiting.
+const skipLocked = " FOR UPDATE SKIP LOCKED"
 
-// from is the table as t, by way of the index of claims. FOR JOIN has the server look for where to begin in
-// it; without that MySQL may walk all of the index because it has the right order.
-func from(l *engine.Layout) string {
+// byClaimIndex returns the table, aliased as t, with a hint for the claim index. FOR JOIN makes the
+// server seek to the first match. Without it, MySQL may scan the whole index for its order.
+func byClaimIndex(l *engine.Layout) string {
 	if l.Index.Claim == "" {
 		return l.Ref() + " AS t"
 	}
@@ -25,11 +24,12 @@ func from(l *engine.Layout) string {
 }
 
 // Walked implements engine.Dialect.
-func (dialect) Walked(l *engine.Layout) string { return from(l) }
+func (dialect) Walked(l *engine.Layout) string { return byClaimIndex(l) }
 
-// beside is something of t that the index of claims does not have. A query with a LIMIT inside of another that the
-// index alone could answer walks all of it on MySQL (9.7), as it is in the right order, and not from where the condition begins.
-func beside(l *engine.Layout) string {
+// uncoveredColumn returns an expression over a column of t that is not in the claim index. If the
+// index covers a subquery with a LIMIT, MySQL (9.7) scans the index from its start instead of seeking
+// to the first match.
+func uncoveredColumn(l *engine.Layout) string {
 	for _, r := range []engine.Role{engine.RoleAttempt, engine.RoleLockedUntil, engine.RoleCause} {
 		if l.Has(r) {
 			return "t." + l.Q(r) + " IS NULL AS settle_row"
@@ -45,31 +45,30 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 		mark = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), dialect{}.NextAttempt(l.Column(engine.RoleAttempt), l.Q(engine.RoleAttempt)), mark)
 	}
 	c := engine.Claim{
-		Rows:  pick(l, ":limit", free(l, "t"), skip, marked(l)...),
+		Rows:  selectDue(l, ":limit", unleased(l, "t"), skipLocked, claimedFields(l)...),
 		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), mark, l.Q(engine.RoleID)),
 	}
 	if l.FIFO {
-		fifo(l, &c)
+		addFIFO(l, &c)
 	}
 	return c
 }
 
-// marked are the fields of a claim as they will be once the rows are marked.
-func marked(l *engine.Layout) []string {
+// claimedFields returns the fields of a claim with the values that its UPDATE will write.
+func claimedFields(l *engine.Layout) []string {
 	return l.FieldsWith("t", map[engine.Role]string{
 		engine.RoleAttempt:     "CAST(" + dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+l.Q(engine.RoleAttempt)) + " AS SIGNED)",
 		engine.RoleLockedUntil: "CAST(" + dialect{}.Later(l.Column(engine.RoleLockedUntil), ":lease") + " AS CHAR)",
 	})
 }
 
-// pick selects expressions over up to limit rows that are due, in the order of
-// claims, under one more condition.
-func pick(l *engine.Layout, limit, also, locking string, exprs ...string) string {
-	return fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT %s%s", strings.Join(exprs, ", "), from(l),
-		where(l.Mine("t"), due(l, "t"), leaps(l), above(l, "t"), also), order(l, "t"), limit, locking)
+// selectDue selects exprs from up to limit due rows in claim order. also is an extra condition.
+func selectDue(l *engine.Layout, limit, also, locking string, exprs ...string) string {
+	return fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT %s%s", strings.Join(exprs, ", "), byClaimIndex(l),
+		where(l.Mine("t"), due(l, "t"), priorityRanges(l), aboveFloor(l, "t"), also), claimOrder(l, "t"), limit, locking)
 }
 
-// due is the condition that a row is due. NULLs come first in an index.
+// due returns the condition that a row is due. NULLs come first in an index.
 func due(l *engine.Layout, alias string) string {
 	if !l.Has(engine.RoleRetryAfter) {
 		return ""
@@ -84,9 +83,10 @@ func due(l *engine.Layout, alias string) string {
 	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, by)
 }
 
-// leaps is a condition that every due row meets. It names the priorities in :levels, so that the server leaps from the last due row of one
-// to the first of the next, and does not walk over the delayed rows between them. It makes such ranges of constants alone.
-func leaps(l *engine.Layout) string {
+// priorityRanges returns a condition that every due row meets. It lists the priorities in :levels, so
+// that the server jumps from the last due row of one priority to the first row of the next, past the
+// delayed rows. The server builds such ranges only from constants.
+func priorityRanges(l *engine.Layout) string {
 	if !l.Has(engine.RolePriority) || !l.Has(engine.RoleRetryAfter) {
 		return ""
 	}
@@ -98,8 +98,8 @@ func leaps(l *engine.Layout) string {
 	return fmt.Sprintf("(%s AND %s OR %s NOT IN :levels)", named, due(l, "t"), p)
 }
 
-// free is the condition that nobody holds a row.
-func free(l *engine.Layout, alias string) string {
+// unleased returns the condition that a row has no active lease.
+func unleased(l *engine.Layout, alias string) string {
 	if !l.Has(engine.RoleLockedUntil) {
 		return ""
 	}
@@ -107,8 +107,8 @@ func free(l *engine.Layout, alias string) string {
 	return fmt.Sprintf("(%s IS NULL OR %s <= %s)", c, c, now(l.Column(engine.RoleLockedUntil)))
 }
 
-// order is the order of claims.
-func order(l *engine.Layout, alias string) string {
+// claimOrder returns the ORDER BY list of claims.
+func claimOrder(l *engine.Layout, alias string) string {
 	var all []string
 	if l.Has(engine.RolePriority) {
 		all = append(all, alias+"."+l.Q(engine.RolePriority)+" DESC")
@@ -129,9 +129,9 @@ func where(conditions ...string) string {
 	return strings.Join(all, " AND ")
 }
 
-// floored reports whether claims can begin above a floor. They cannot if the
-// order of ids in Go is another than that of the server, nor across priorities.
-func floored(l *engine.Layout) bool {
+// supportsFloor reports whether claims can start at a floor. They cannot if the table has priorities,
+// or if Go and the server order its ids differently.
+func supportsFloor(l *engine.Layout) bool {
 	if l.Has(engine.RolePriority) || l.Index.Claim == "" {
 		return false
 	}
@@ -145,18 +145,18 @@ func floored(l *engine.Layout) bool {
 	return false
 }
 
-// above is the condition that a row does not come before :floor and :floor_id,
-// if those are given, in the order of claims. It is written so that it comes to two ranges of
-// the index: the server walks neither what is before them, nor all of what was inserted at once.
-func above(l *engine.Layout, alias string) string {
-	if !floored(l) {
+// aboveFloor returns the condition that a row is not before :floor and :floor_id in claim order. It
+// is true if they are NULL. The condition yields two index ranges, so the server scans neither
+// earlier rows nor all the rows that share the floor's time.
+func aboveFloor(l *engine.Layout, alias string) string {
+	if !supportsFloor(l) {
 		return ""
 	}
-	return fromFloor(l, alias)
+	return floorCondition(l, alias)
 }
 
-// fromFloor is the condition of above, for any table.
-func fromFloor(l *engine.Layout, alias string) string {
+// floorCondition is aboveFloor without the check of supportsFloor.
+func floorCondition(l *engine.Layout, alias string) string {
 	id := fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
 	if !l.Has(engine.RoleRetryAfter) {
 		return "(:floor_id IS NULL OR " + id + ")"
@@ -168,65 +168,66 @@ func fromFloor(l *engine.Layout, alias string) string {
 	}
 	beyond := fmt.Sprintf("%s > %s OR %s = %s AND %s", at, floor, at, floor, id)
 	if c.NotNull {
-		return fmt.Sprintf("(:floor IS NULL OR :floor = %s OR %s)", least, beyond) // the least is a time that is none: 0000-00-00
+		// nullTime also stands for the invalid time 0000-00-00.
+		return fmt.Sprintf("(:floor IS NULL OR :floor = %s OR %s)", nullTime, beyond)
 	}
-	return fmt.Sprintf("(:floor IS NULL OR :floor = %s AND (%s IS NOT NULL OR %s IS NULL AND %s) OR :floor > %s AND (%s))", least, at, at, id, least, beyond)
+	return fmt.Sprintf("(:floor IS NULL OR :floor = %s AND (%s IS NOT NULL OR %s IS NULL AND %s) OR :floor > %s AND (%s))", nullTime, at, at, id, nullTime, beyond)
 }
 
-// maxLooks is how many rows that are due a look for the next time examines.
-const maxLooks = 1000
+// maxDueScan is the number of due rows that Due examines.
+const maxDueScan = 1000
 
-// Due is the sooner of two times: when the first of the rows that are due is
-// free, and when the first of the others is due.
+// Due implements engine.Dialect. It selects the earlier of two times: when the lease of a due row
+// ends, and when the first delayed row becomes due.
 func (dialect) Due(l *engine.Layout) string {
 	freed := "0"
 	if l.Has(engine.RoleLockedUntil) {
-		freed = "COALESCE(" + away(l, engine.RoleLockedUntil) + ", 0)"
+		freed = "COALESCE(" + microsUntil(l, engine.RoleLockedUntil) + ", 0)"
 	}
-	looks := []string{pick(l, fmt.Sprint(maxLooks), "", "", freed+" AS settle_a", beside(l))}
-	if l.Has(engine.RoleLockedUntil) { // one behind more rows in work than that
-		looks = append(looks, pick(l, "1", free(l, "t"), "", "0 AS settle_a", beside(l)))
+	queries := []string{selectDue(l, fmt.Sprint(maxDueScan), "", "", freed+" AS settle_a", uncoveredColumn(l))}
+	if l.Has(engine.RoleLockedUntil) { // a free row may follow more than maxDueScan leased ones
+		queries = append(queries, selectDue(l, "1", unleased(l, "t"), "", "0 AS settle_a", uncoveredColumn(l)))
 	}
 	if l.Has(engine.RoleRetryAfter) {
 		later := "t." + l.Q(engine.RoleRetryAfter) + " > " + now(l.Column(engine.RoleRetryAfter))
 		if l.Has(engine.RolePriority) {
-			looks = append(looks, laterByLevel(l, later)...)
+			queries = append(queries, nextDueByPriority(l, later)...)
 		} else {
-			looks = append(looks, fmt.Sprintf("SELECT %s AS settle_a, %s FROM %s WHERE %s ORDER BY %s LIMIT 1",
-				away(l, engine.RoleRetryAfter), beside(l), from(l), where(l.Mine("t"), later), order(l, "t")))
+			queries = append(queries, fmt.Sprintf("SELECT %s AS settle_a, %s FROM %s WHERE %s ORDER BY %s LIMIT 1",
+				microsUntil(l, engine.RoleRetryAfter), uncoveredColumn(l), byClaimIndex(l), where(l.Mine("t"), later), claimOrder(l, "t")))
 		}
 	}
-	for i, look := range looks {
-		looks[i] = fmt.Sprintf("SELECT settle_a FROM (%s) AS l%d", look, i)
+	for i, q := range queries {
+		queries[i] = fmt.Sprintf("SELECT settle_a FROM (%s) AS l%d", q, i)
 	}
-	return fmt.Sprintf("SELECT MIN(settle_a), MIN(CASE WHEN settle_a > 0 THEN settle_a END) FROM (%s) AS a", strings.Join(looks, " UNION ALL "))
+	return fmt.Sprintf("SELECT MIN(settle_a), MIN(CASE WHEN settle_a > 0 THEN settle_a END) FROM (%s) AS a", strings.Join(queries, " UNION ALL "))
 }
 
-// away is in how many microseconds the time in a column of t comes.
-func away(l *engine.Layout, r engine.Role) string {
+// microsUntil returns the microseconds until the time in a column of t.
+func microsUntil(l *engine.Layout, r engine.Role) string {
 	return fmt.Sprintf("TIMESTAMPDIFF(MICROSECOND, %s, t.%s)", now(l.Column(r)), l.Q(r))
 }
 
-// laterByLevel finds the next time of each priority in :levels by itself, as no index has them all in one order; and that of all others, whose
-// delayed rows it reads.
-func laterByLevel(l *engine.Layout, later string) []string {
-	p, next := "t."+l.Q(engine.RolePriority), away(l, engine.RoleRetryAfter)
+// nextDueByPriority returns queries for the next due time. No index orders times across priorities,
+// so each priority in :levels gets its own search. For other priorities, all delayed rows are read.
+func nextDueByPriority(l *engine.Layout, later string) []string {
+	p, next := "t."+l.Q(engine.RolePriority), microsUntil(l, engine.RoleRetryAfter)
 	first := func(level, by string) string {
-		return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT 1)", next, from(l), where(l.Mine("t"), p+level, later), by)
+		return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT 1)", next, byClaimIndex(l), where(l.Mine("t"), p+level, later), by)
 	}
-	looks := []string{
-		fmt.Sprintf("SELECT %s AS settle_a FROM JSON_TABLE(JSON_ARRAY :levels, '$[*]' COLUMNS (p BIGINT PATH '$')) AS v", first(" = v.p", order(l, "t"))),
-		fmt.Sprintf("SELECT MIN(%s) AS settle_a FROM %s WHERE %s", next, from(l), where(l.Mine("t"), p+" NOT IN :levels", later)),
+	queries := []string{
+		fmt.Sprintf("SELECT %s AS settle_a FROM JSON_TABLE(JSON_ARRAY :levels, '$[*]' COLUMNS (p BIGINT PATH '$')) AS v", first(" = v.p", claimOrder(l, "t"))),
+		fmt.Sprintf("SELECT MIN(%s) AS settle_a FROM %s WHERE %s", next, byClaimIndex(l), where(l.Mine("t"), p+" NOT IN :levels", later)),
 	}
-	if !l.Column(engine.RolePriority).NotNull { // with the priority in the order MariaDB sorts them all
-		looks = append(looks, "SELECT "+first(" IS NULL", "t."+l.Q(engine.RoleRetryAfter))+" AS settle_a")
+	if !l.Column(engine.RolePriority).NotNull { // with the priority in the order, MariaDB sorts all rows
+		queries = append(queries, "SELECT "+first(" IS NULL", "t."+l.Q(engine.RoleRetryAfter))+" AS settle_a")
 	}
-	return looks
+	return queries
 }
 
 // LockRows implements engine.Server.
 func (dialect) LockRows(l *engine.Layout, limit string) string {
-	return pick(l, limit, "", skip, append(l.FieldList("t"), transaction)...)
+	return selectDue(l, limit, "", skipLocked, append(l.FieldList("t"), transactionName)...)
 }
 
 // Peek implements engine.Dialect.
@@ -235,18 +236,18 @@ func (dialect) Peek(l *engine.Layout, hold bool) []string {
 	switch {
 	case !l.FIFO:
 		if hold {
-			locking = skip
+			locking = skipLocked
 		}
-		return []string{pick(l, ":limit", free(l, "t"), locking, id)}
+		return []string{selectDue(l, ":limit", unleased(l, "t"), locking, id)}
 	case hold:
 		locking = lockT + " SKIP LOCKED"
 	}
-	lines := []string{line(l)}
+	lines := []string{pickLine(l)}
 	if l.Has(engine.RoleKey) {
-		lines = []string{heads(l), keys(l)}
+		lines = []string{pickHeads(l), pickKeys(l)}
 	}
 	for i, ids := range lines {
-		lines[i] = within(l, ids, id, locking)
+		lines[i] = selectListed(l, ids, id, locking)
 	}
 	return lines
 }
@@ -254,28 +255,28 @@ func (dialect) Peek(l *engine.Layout, hold bool) []string {
 // Among implements engine.Dialect.
 func (dialect) Among(_ *engine.Layout, id string) string { return id + " IN :among" }
 
-// lockOf is the name of a row's advisory lock on the server, which has one space of
-// names for all its databases, and takes 64 characters.
-func lockOf(l *engine.Layout, name string) string { return lockName(l, "key", name) }
+// rowLockName returns the name of a row's advisory lock. Lock names are server-wide and limited to 64
+// characters.
+func rowLockName(l *engine.Layout, name string) string { return lockName(l, "key", name) }
 
-func lockName(l *engine.Layout, what, name string) string {
+func lockName(l *engine.Layout, kind, name string) string {
 	database := "DATABASE()"
 	switch home := literal(l.Place()); {
 	case l.Schema != "":
 		database = home
-	case l.Place() != strings.ToLower(l.Place()): // as DATABASE() has it, which is what other versions go by
+	case l.Place() != strings.ToLower(l.Place()): // match DATABASE(), which other versions of settle use
 		database = fmt.Sprintf("IF(@@lower_case_table_names = 0, %s, LOWER(%[1]s))", home)
 	case l.Place() != "":
 		database = home
 	}
-	return fmt.Sprintf("CONCAT('settle:', SHA2(CONCAT(CAST(%s AS BINARY), '/%s/', %s), 224))", database, what, name)
+	return fmt.Sprintf("CONCAT('settle:', SHA2(CONCAT(CAST(%s AS BINARY), '/%s/', %s), 224))", database, kind, name)
 }
 
-// Seize implements engine.Server: it tries the first row of each name, in order,
-// and ends when it has enough locks.
+// TryLocks implements engine.Server. It tries the first row of each lock name in claim order, and
+// stops when it has enough locks.
 func (dialect) TryLocks(l *engine.Layout, name string) string {
-	exprs := []string{l.Out(engine.RoleID, "t") + " AS settle_a", lockOf(l, name) + " AS settle_b", beside(l)}
-	var by []string // what the order of claims goes by: MariaDB does not keep that of a query inside of another
+	exprs := []string{l.Out(engine.RoleID, "t") + " AS settle_a", rowLockName(l, name) + " AS settle_b", uncoveredColumn(l)}
+	var by []string // the sort keys, because MariaDB does not keep the order of a subquery
 	for _, r := range []engine.Role{engine.RolePriority, engine.RoleRetryAfter, engine.RoleID} {
 		if l.Has(r) {
 			as := fmt.Sprintf("settle_by%d", len(by))
@@ -287,16 +288,16 @@ func (dialect) TryLocks(l *engine.Layout, name string) string {
 		"SELECT q.settle_a, q.settle_b FROM ("+
 		"SELECT c.*, ROW_NUMBER() OVER (PARTITION BY settle_b ORDER BY %s) AS settle_first FROM (%s) AS c) AS q "+
 		"WHERE q.settle_first = 1 ORDER BY %s LIMIT :scan) AS r WHERE GET_LOCK(r.settle_b, 0) = 1 LIMIT :limit",
-		order, pick(l, ":scan", "("+lockOf(l, name)+" IN :held) IS NOT TRUE", "", exprs...), order)
+		order, selectDue(l, ":scan", "("+rowLockName(l, name)+" IN :held) IS NOT TRUE", "", exprs...), order)
 }
 
-// Candidates implements engine.Dialect, for locks in the process: there are none here.
+// Candidates implements engine.Dialect. It is unused, because the server holds the locks.
 func (dialect) Candidates(*engine.Layout, string) string { return "" }
 
-// Take implements engine.Dialect, see TakeAll.
+// ClaimOne implements engine.Dialect. It is unused; see ClaimMany.
 func (dialect) ClaimOne(*engine.Layout) string { return "" }
 
-// TakeAll implements engine.Server. Nobody else can take the rows meanwhile: it has their locks.
+// ClaimMany implements engine.Server. The caller's advisory locks keep other consumers off the rows.
 func (dialect) ClaimMany(l *engine.Layout) string {
 	mine := where("t."+l.Q(engine.RoleID)+" IN :ids", l.Mine("t"), due(l, "t"))
 	take := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Fields("t"), l.Ref(), mine)

@@ -92,7 +92,7 @@ func sever(ctx context.Context, db *engine.Database, _ string) error {
 	defer conn.Close()
 	ids, err := numbers(ctx, conn, "SELECT ID FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND ID <> CONNECTION_ID()")
 	for _, id := range ids {
-		if _, kill := conn.Exec(ctx, fmt.Sprintf("KILL %d", id)); number(kill) != erNoThread { // gone by itself
+		if _, kill := conn.Exec(ctx, fmt.Sprintf("KILL %d", id)); errorNumber(kill) != erNoThread { // gone by itself
 			err = errors.Join(err, kill)
 		}
 	}

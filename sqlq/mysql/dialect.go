@@ -10,12 +10,12 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// dialect is the SQL of MySQL and of MariaDB, in words that both take. It
-// implements engine.Server together with literal.go, claim.go, fifo.go, settle.go, schema.go and check.go.
+// dialect implements engine.Server with SQL that both MySQL and MariaDB accept. It is an immutable
+// value.
 type dialect struct {
 	engine.Plain
-	database string // where the DSN leads; empty: not known
-	patient  bool   // connections are set to end a wait for a lock soon
+	database       string // the DSN's database; empty if unknown
+	shortLockWaits bool   // lock waits time out after a second
 }
 
 var _ engine.Server = dialect{}
@@ -30,7 +30,7 @@ func (dialect) Literal(text string) string { return literal(text) }
 
 func (dialect) Placeholder(int) string { return "?" }
 
-// OneName fills in the database that a table without a schema is in.
+// OneName uses the DSN's database for a table without a schema.
 func (d dialect) OneName(schema, table string) (string, string) {
 	if schema == "" {
 		schema = d.database
@@ -38,12 +38,12 @@ func (d dialect) OneName(schema, table string) (string, string) {
 	return schema, table
 }
 
-// onUpdate marks the type of a column that changes by itself.
+// onUpdate is the suffix of Column.Type for a column with an ON UPDATE clause.
 const onUpdate = " on update"
 
 const unsigned = " unsigned"
 
-// kindOf is what this package handles the values of a column as.
+// kindOf returns the kind of value that a column holds.
 func kindOf(c engine.Column) engine.Kind {
 	name, _, _ := strings.Cut(c.Type, " ")
 	switch name {
@@ -67,8 +67,8 @@ func isTimestamp(c engine.Column) bool { return strings.HasPrefix(c.Type, "times
 
 func isUnsigned(c engine.Column) bool { return strings.Contains(c.Type, unsigned) }
 
-// now is the database's time when a statement began. A DATETIME holds UTC; a
-// TIMESTAMP is a point in time, which a session reads and writes in its time zone.
+// now returns the database's time at the start of the statement. A DATETIME holds UTC. A TIMESTAMP is
+// an instant, which a session reads and writes in its time zone.
 func now(c engine.Column) string {
 	if isTimestamp(c) {
 		return "NOW(6)"
@@ -78,21 +78,22 @@ func now(c engine.Column) string {
 
 func (dialect) Now(c engine.Column) string { return now(c) }
 
-// Later rounds up to what the column keeps: MySQL rounds what it is given to the nearest, MariaDB cuts it off.
+// Later rounds up to the column's precision. MySQL would round to the nearest value, and MariaDB
+// would truncate.
 func (dialect) Later(c engine.Column, micros string) string {
 	at := fmt.Sprintf("(%s + INTERVAL (%s) MICROSECOND)", now(c), micros)
-	if g := grain(c); g > 1 {
+	if g := resolution(c); g > 1 {
 		at = fmt.Sprintf("(%s + INTERVAL (%s + %d) MICROSECOND)", now(c), micros, g-1)
 		at = fmt.Sprintf("(%s - INTERVAL (MICROSECOND(%s) %% %d) MICROSECOND)", at, at, g)
 	}
-	if isTimestamp(c) { // which ends there
+	if isTimestamp(c) { // its range ends in 2038
 		at = "LEAST(" + at + ", CAST('2038-01-18 00:00:00' AS DATETIME(6)))"
 	}
 	return at
 }
 
-// grain is how many microseconds lie between two times that a column can hold.
-func grain(c engine.Column) int64 {
+// resolution returns the smallest step of a time column, in microseconds.
+func resolution(c engine.Column) int64 {
 	g := int64(1)
 	for d := c.Digits; d < 6; d++ {
 		g *= 10
@@ -100,10 +101,9 @@ func grain(c engine.Column) int64 {
 	return g
 }
 
-// least is what a NULL in RetryAfter counts as.
-const least = "-9223372036854775808"
+// nullTime is the number that stands for a NULL time.
+const nullTime = "-9223372036854775808"
 
-// epoch is where times are counted from.
 const epoch = "'1970-01-01 00:00:00'"
 
 // Out implements engine.Dialect.
@@ -111,12 +111,12 @@ func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
 	k := c.Kind
 	switch r {
 	case engine.RoleAttempt:
-		return "CAST(" + counted(ref, engine.MaxAttempt) + " AS SIGNED)"
+		return "CAST(" + clampAttempt(ref, engine.MaxAttempt) + " AS SIGNED)"
 	case engine.RoleRetryAfter, engine.RoleCreatedAt, engine.RoleExpiresAt:
 		if isTimestamp(c) {
-			return fmt.Sprintf("COALESCE(CAST(UNIX_TIMESTAMP(%s) * 1000000 AS SIGNED), %s)", ref, least)
+			return fmt.Sprintf("COALESCE(CAST(UNIX_TIMESTAMP(%s) * 1000000 AS SIGNED), %s)", ref, nullTime)
 		}
-		return fmt.Sprintf("COALESCE(TIMESTAMPDIFF(MICROSECOND, %s, %s), %s)", epoch, ref, least)
+		return fmt.Sprintf("COALESCE(TIMESTAMPDIFF(MICROSECOND, %s, %s), %s)", epoch, ref, nullTime)
 	case engine.RoleLockedUntil:
 		return "CAST(" + ref + " AS CHAR)"
 	case engine.RolePayload, engine.RoleHeaders:
@@ -133,8 +133,8 @@ func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
 	return "CAST(" + ref + " AS CHAR)"
 }
 
-// In implements engine.Dialect. A constant takes on the type of the column beside it; what is known of one
-// row of many has one of its own, which must not be the one that decides.
+// In implements engine.Dialect. A constant takes the type of the column that it is compared with. A
+// per-row value has its own type, so it is converted to the column's.
 func (dialect) In(r engine.Role, c engine.Column, param string) string {
 	perRow := strings.HasPrefix(param, engine.PerRow(""))
 	switch k := c.Kind; {
@@ -150,7 +150,7 @@ func (dialect) In(r engine.Role, c engine.Column, param string) string {
 	return param
 }
 
-// collated is a text in the collation of a column, if that has one.
+// collated converts a text to the collation of a column, if the column has one.
 func collated(c engine.Column, text string) string {
 	if c.Collation == "" {
 		return text
@@ -159,8 +159,8 @@ func collated(c engine.Column, text string) string {
 	return fmt.Sprintf("CONVERT(%s USING %s) COLLATE %s", text, charset, c.Collation)
 }
 
-// counted is an attempt as a number from 1 to most.
-func counted(ref string, most int) string {
+// clampAttempt limits an attempt to the range from 1 to most. NULL counts as 1.
+func clampAttempt(ref string, most int) string {
 	return fmt.Sprintf("LEAST(GREATEST(COALESCE(%s, 1), 1), %d)", ref, most)
 }
 
@@ -173,10 +173,10 @@ func (dialect) NextAttempt(c engine.Column, ref string) string {
 		}
 		most = 1<<bits - 1
 	}
-	return counted(ref, most-1) + " + 1"
+	return clampAttempt(ref, most-1) + " + 1"
 }
 
-// Join is of bytes: the columns may have character sets and collations that do not go together.
+// Join concatenates bytes, because the columns may have incompatible character sets or collations.
 func (dialect) Join(parts []string) string {
 	all := make([]string, len(parts))
 	for i, p := range parts {
@@ -185,19 +185,19 @@ func (dialect) Join(parts []string) string {
 	return "CONCAT(" + strings.Join(all, ", ") + ")"
 }
 
-// timeText is how a DATETIME reads.
-const timeText = "2006-01-02 15:04:05.999999"
+// datetimeLayout is the text format of a DATETIME.
+const datetimeLayout = "2006-01-02 15:04:05.999999"
 
-// Advance rounds up to what the column keeps, so that what is written is what is
-// compared later, and a lease holds no shorter than it should.
+// Advance rounds up to the column's precision, so that the stored token equals the one that is
+// compared later, and no lease is shortened.
 func (dialect) Advance(c engine.Column, token any, by time.Duration) any {
 	text, _ := token.(string)
-	at, err := time.Parse(timeText, text)
+	at, err := time.Parse(datetimeLayout, text)
 	if err != nil {
 		return token
 	}
-	unit := time.Duration(grain(c)) * time.Microsecond
-	return at.Add(by + unit - 1).Truncate(unit).Format(timeText)
+	unit := time.Duration(resolution(c)) * time.Microsecond
+	return at.Add(by + unit - 1).Truncate(unit).Format(datetimeLayout)
 }
 
 // Body implements engine.Dialect.

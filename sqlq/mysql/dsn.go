@@ -20,7 +20,7 @@ const fixForm = "use the form user:password@tcp(host:3306)/database?name=value"
 var (
 	urlScheme  = regexp.MustCompile(`(?i)^[\s"']*((jdbc:)?(mysql[2x]?|mariadb|postgres(ql)?)(\+\w+)?://)`)
 	loginParam = regexp.MustCompile(`(?i)(^|[?&;\s])(user|password|pwd)=`)
-	// address matches what stands between the password and the database name.
+	// address matches the text between the password and the database name.
 	address = regexp.MustCompile(`(?s)^(|tcp|unix|[^:=;()\s]*\(.*\))$`)
 	// addressAfterAt matches an address that the driver would read as part of the database name or
 	// of a parameter.
@@ -75,7 +75,8 @@ func checkStructure(dsn string) (params string, err error) {
 	head, tail := dsn[:slash], dsn[slash+1:]
 	at := head[strings.LastIndexByte(head, '@')+1:]
 	switch explicit := strings.HasSuffix(at, ")"); {
-	case addressAfterAt.MatchString(tail), !explicit && strings.Contains(systemVariable.ReplaceAllString(tail, ""), "@"): // the slash is in the password
+	case addressAfterAt.MatchString(tail), !explicit && strings.Contains(systemVariable.ReplaceAllString(tail, ""), "@"):
+		// The slash is in the password.
 		return "", dsnError(noSlash, fixForm)
 	case strings.Contains(at, ")/") && strings.Contains(at, "?"):
 		return "", dsnError("a parameter value contains an unescaped slash", "write it as %2F, as in loc=Europe%2FBerlin")

@@ -20,7 +20,7 @@ func isReadOnly(err error) bool {
 	if err == nil {
 		return false
 	}
-	n := number(err)
+	n := errorNumber(err)
 	return n == erReadOnly || n == erReadOnlyMode || n == erReadOnlyTx || n == erEngineReadOnly
 }
 
@@ -106,5 +106,5 @@ func keepsReadOnly(ctx context.Context, c *conn, l *engine.Layout) (bool, error)
 		_ = c.c.Close()
 		return false, c.connect(ctx)
 	}
-	return number(err) == erReadOnlyTx, nil
+	return errorNumber(err) == erReadOnlyTx, nil
 }

@@ -86,7 +86,7 @@ func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
 func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
 	t.Parallel()
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
-		declared, err := declaration(t.Context(), db.db.DB, "", "jobs")
+		declared, err := showCreateTable(t.Context(), db.db.DB, "", "jobs")
 		require.NoError(t, err)
 		rest := regexp.MustCompile("`jobs_claim` \\(`queue`,(.*)\\)").FindStringSubmatch(declared)
 		require.NotNil(t, rest, declared)

@@ -21,42 +21,42 @@ type killer struct {
 	pool    *sql.DB
 	running sync.WaitGroup
 
-	cancelPatience time.Duration // zero: the constant of that name
+	cancelTimeout time.Duration // overrides the constant unless zero
 }
 
 const (
-	killPatience = 5 * time.Second
-	endPatience  = time.Second
+	killTimeout     = 5 * time.Second
+	killWaitTimeout = time.Second
 )
 
 var errNoSessionLock = errors.New("mysql: the session cannot be identified")
 
 // send runs KILL CONNECTION or KILL QUERY for a session.
-func (k *killer) send(ctx context.Context, what string, session facts) error {
+func (k *killer) send(ctx context.Context, scope string, session sessionInfo) error {
 	if session.lock == "" {
 		return errNoSessionLock
 	}
-	_, err := k.pool.ExecContext(ctx, fmt.Sprintf("KILL %s IS_USED_LOCK('%s')", what, session.lock))
+	_, err := k.pool.ExecContext(ctx, fmt.Sprintf("KILL %s IS_USED_LOCK('%s')", scope, session.lock))
 	return err
 }
 
 // killQuery ends the statement that a session is running.
-func (k *killer) killQuery(ctx context.Context, session facts) error {
+func (k *killer) killQuery(ctx context.Context, session sessionInfo) error {
 	return k.send(ctx, "QUERY", session)
 }
 
 // kill ends a session in the background.
-func (k *killer) kill(session facts) {
+func (k *killer) kill(session sessionInfo) {
 	k.running.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), killPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 		defer cancel()
-		_ = k.send(ctx, "CONNECTION", session) // without it the server finds out by itself, later
+		_ = k.send(ctx, "CONNECTION", session) // otherwise the server notices later
 	})
 }
 
-// end ends a session and waits until it is gone.
-func (k *killer) end(session facts) {
-	ctx, cancel := context.WithTimeout(context.Background(), endPatience)
+// killAndWait ends a session and waits until it is gone.
+func (k *killer) killAndWait(session sessionInfo) {
+	ctx, cancel := context.WithTimeout(context.Background(), killWaitTimeout)
 	defer cancel()
 	if k.send(ctx, "CONNECTION", session) != nil {
 		return

@@ -26,15 +26,15 @@ func TestKill_SparesTheSessionThatHasTheIDNow(t *testing.T) {
 			require.NoError(t, err)
 			lost, err := db.tx.DB.(*pool).take(t.Context())
 			require.NoError(t, err)
-			db.killer.end(lost.facts)
+			db.killer.killAndWait(lost.sessionInfo)
 			require.Error(t, lost.Ping(t.Context()), "KILL reaches its own session")
 
 			require.NoError(t, other.QueryRowContext(t.Context(), "SELECT CONNECTION_ID()").Scan(&lost.id))
-			lost.lent.Store(true)
+			lost.inHandler.Store(true)
 			lost.Cancel(t.Context())
 			lost.Kill()
 			db.killer.running.Wait()
-			db.killer.end(lost.facts)
+			db.killer.killAndWait(lost.sessionInfo)
 			require.NoError(t, lost.Close())
 			assert.NoError(t, other.Commit())
 		}

@@ -14,30 +14,29 @@ import (
 	"unicode/utf8"
 )
 
-// This file writes the arguments of a statement into its text. Several statements
-// can then go to the server as one, in one round trip, which a prepared statement cannot; and a
-// list is as many values as it has. What is written reads the same in every sql_mode and character set.
+// This file inlines arguments into SQL text. Unlike prepared statements, several such statements can
+// share one round trip, and a list can have any length. The literals mean the same in every sql_mode
+// and character set.
 
-// template is a text taken apart at its question marks, and at the semicolons that
-// part statements.
+// template is SQL text split at its placeholders and at the semicolons between statements.
 type template struct {
-	pieces []string // one more than there are arguments
-	ends   []int    // of each statement: how many pieces begin in it or before it
+	pieces []string // per statement, one more than it has arguments
+	ends   []int    // per statement, the index after its last piece
 }
 
-var templates sync.Map // of the texts of the library, by text: there is a bounded number of them
+var templates sync.Map // by text; the library has a bounded number of texts
 
 func templateOf(text string) *template {
 	if t, ok := templates.Load(text); ok {
 		return t.(*template)
 	}
-	t := parse(text)
+	t := parseTemplate(text)
 	templates.Store(text, t)
 	return t
 }
 
-// parse takes a text apart. What stands in quotes and comments stays whole.
-func parse(text string) *template {
+// parseTemplate splits a text. It does not split inside quotes or comments.
+func parseTemplate(text string) *template {
 	t := &template{}
 	from := 0
 	cut := func(at int) {
@@ -47,11 +46,11 @@ func parse(text string) *template {
 	for i := 0; i < len(text); {
 		switch c := text[i]; {
 		case c == '\'' || c == '"' || c == '`':
-			i += quoted(text[i:], c)
+			i += quotedLen(text[i:], c)
 		case strings.HasPrefix(text[i:], "/*"):
-			i += until(text[i:], "*/")
+			i += lenThrough(text[i:], "*/")
 		case strings.HasPrefix(text[i:], "-- "), c == '#':
-			i += until(text[i:], "\n")
+			i += lenThrough(text[i:], "\n")
 		case c == '?':
 			cut(i)
 			i++
@@ -68,9 +67,9 @@ func parse(text string) *template {
 	return t
 }
 
-// quoted returns the length of the quoted piece that text begins with. A
-// doubled quote is two pieces side by side, which comes to the same.
-func quoted(text string, quote byte) int {
+// quotedLen returns the length of the quoted string at the start of text. A doubled quote is read as
+// two adjacent strings, which has the same effect.
+func quotedLen(text string, quote byte) int {
 	for i := 1; i < len(text); i++ {
 		switch {
 		case text[i] == '\\' && quote != '`':
@@ -82,7 +81,7 @@ func quoted(text string, quote byte) int {
 	return len(text)
 }
 
-func until(text, end string) int {
+func lenThrough(text, end string) int {
 	i := strings.Index(text, end)
 	if i < 0 {
 		return len(text)
@@ -90,7 +89,7 @@ func until(text, end string) int {
 	return i + len(end)
 }
 
-// inline returns the statements of a text, with its arguments in the place of the question marks.
+// inline returns the statements of a text, with its placeholders replaced by args.
 func inline(text string, args []any) ([]string, error) {
 	t := templateOf(text)
 	if want := len(t.pieces) - len(t.ends); want != len(args) {
@@ -117,14 +116,14 @@ func inline(text string, args []any) ([]string, error) {
 	return all, nil
 }
 
-// list is an argument that is several values, as IN takes them.
+// list is an argument that expands to a parenthesized list, as after IN.
 type list []any
 
-// hexBytes is how long a value may be that is written in hexadecimal; a longer
-// one is in base64, which takes two thirds of the room.
-const hexBytes = 1 << 10
+// maxHexBytes is the length of the longest value that is written in hexadecimal. Longer values use
+// base64, which is a third shorter.
+const maxHexBytes = 1 << 10
 
-// appendLiteral writes a value as a constant.
+// appendLiteral appends a value as an SQL literal.
 func appendLiteral(out []byte, v any) ([]byte, error) {
 	switch v := v.(type) {
 	case nil:
@@ -174,8 +173,8 @@ func appendList(out []byte, values list) ([]byte, error) {
 	return append(out, ')'), nil
 }
 
-// plain reports whether a text can stand in quotes as it is, whatever the server takes for an escape.
-func plain(s string) bool {
+// needsNoEscape reports whether a text can be quoted as it is, in any sql_mode.
+func needsNoEscape(s string) bool {
 	for i := range len(s) {
 		if c := s[i]; c < ' ' || c > '~' || c == '\'' || c == '\\' {
 			return false
@@ -186,11 +185,11 @@ func plain(s string) bool {
 
 func appendText(out []byte, s string) []byte {
 	switch {
-	case plain(s):
+	case needsNoEscape(s):
 		out = append(out, '\'')
 		out = append(out, s...)
 		return append(out, '\'')
-	case len(s) <= hexBytes || !utf8.ValidString(s): // in hexadecimal the server refuses what is no text
+	case len(s) <= maxHexBytes || !utf8.ValidString(s): // the server rejects invalid UTF-8 in hexadecimal
 		out = append(out, "_utf8mb4 X'"...)
 		out = hex.AppendEncode(out, []byte(s))
 		return append(out, '\'')
@@ -202,7 +201,7 @@ func appendText(out []byte, s string) []byte {
 }
 
 func appendBytes(out, b []byte) []byte {
-	if len(b) <= hexBytes {
+	if len(b) <= maxHexBytes {
 		out = append(out, "X'"...)
 		out = hex.AppendEncode(out, b)
 		return append(out, '\'')
@@ -212,17 +211,17 @@ func appendBytes(out, b []byte) []byte {
 	return append(out, "')"...)
 }
 
-// literal is a text constant.
+// literal returns a string literal.
 func literal(s string) string { return string(appendText(nil, s)) }
 
-// List implements sqlq.Dialect.
+// List implements engine.Dialect.
 func (dialect) List(values []any) any { return list(values) }
 
-// Pack implements sqlq.Packer: a JSON list of lists, as [rowsOf] reads it.
+// Pack implements engine.Server. It returns a JSON list of lists, which [rowsOf] reads.
 func (dialect) Pack(rows [][]any) any {
 	var out strings.Builder
 	enc := json.NewEncoder(&out)
 	enc.SetEscapeHTML(false)
-	_ = enc.Encode(rows) // of numbers and text alone: it cannot fail
+	_ = enc.Encode(rows) // numbers and text cannot fail
 	return strings.TrimSuffix(out.String(), "\n")
 }

@@ -121,7 +121,7 @@ func openDSN(t testing.TB, dsn string, o Options) *DB {
 	t.Helper()
 	db, err := Open(dsn, o)
 	require.NoError(t, err)
-	db.killer.cancelPatience = services.Patience(cancelPatience)
+	db.killer.cancelTimeout = services.Patience(cancelTimeout)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }

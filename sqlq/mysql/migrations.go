@@ -10,18 +10,19 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file changes a table that is in use. Each statement says how the server is to do it, so that one that would keep the table from others is
-// refused. All of them wait for transactions that are open on the table, and others wait behind them.
+// This file alters a live table. Statements name their algorithm, so that the server rejects a change
+// that would block the table. Each still waits for the open transactions on the table, and other
+// statements queue behind it.
 
-// AddColumn implements engine.Dialect. What a default works out for each row is a constant in those that are there, or NULL: else the server would
-// write the table anew.
+// AddColumn implements engine.Dialect. Existing rows get a constant or NULL instead of a computed
+// default, which would make the server rebuild the table.
 func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
-	as, filled, worked := strings.Cut(engine.DefinitionOf(definitions, r), " DEFAULT (")
-	if worked && strings.Contains(as, "NOT NULL") {
+	as, filled, computed := strings.Cut(engine.DefinitionOf(definitions, r), " DEFAULT (")
+	if computed && strings.Contains(as, "NOT NULL") {
 		as += " DEFAULT '2000-01-01'"
 	}
 	all := []string{t.AddColumnSQL(d, r, as) + ", ALGORITHM=INSTANT"}
-	if worked {
+	if computed {
 		all = append(all, fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET DEFAULT (%s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), filled))
 	}
 	return all
@@ -44,7 +45,7 @@ func (d dialect) DropIndex(t *engine.Table, i *engine.Index) string {
 // Indexed implements engine.Dialect.
 func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *engine.Index) (there, taken bool, err error) {
 	all, err := indexesOf(ctx, db, l.Place(), l.Name)
-	there = serving(all, &l.Table, i) != ""
+	there = matchingIndex(all, &l.Table, i) != ""
 	return there, !there && slices.ContainsFunc(all, func(x foundIndex) bool { return strings.EqualFold(x.name, indexName(l.Name, i.Suffix)) }), err
 }
 
@@ -52,22 +53,22 @@ func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *e
 func (d dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string {
 	as, filled := "", ""
 	switch {
-	case c.ReadOnly: // what generates it would be lost
+	case c.ReadOnly: // MODIFY would drop the generating expression
 	case r == engine.RoleID && c.Kind == engine.KindInteger && c.Max < math.MaxInt32+1 && c.Max > 0:
 		as, filled = "BIGINT", " AUTO_INCREMENT"
 	case c.Kind == engine.KindTime && c.Digits < 6 && isTimestamp(c):
 		as, filled = "TIMESTAMP(6)", " DEFAULT CURRENT_TIMESTAMP(6)"
 	case c.Kind == engine.KindTime && c.Digits < 6:
 		as, filled = "DATETIME(6)", " DEFAULT (UTC_TIMESTAMP(6))"
-	case c.Default: // which one is not known
+	case c.Default: // MODIFY would drop the default, which is unknown
 	case r == engine.RolePayload && c.Kind == engine.KindBytes && c.Bytes < math.MaxInt32:
 		as = "LONGBLOB"
 	case r == engine.RolePayload && c.Kind == engine.KindText && c.Bytes < math.MaxInt32:
-		as = "LONGTEXT" + in(c)
+		as = "LONGTEXT" + charsetClause(c)
 	case r == engine.RoleCause && c.Kind == engine.KindText && c.Bytes < math.MaxUint16:
-		as = "TEXT" + in(c)
+		as = "TEXT" + charsetClause(c)
 	case (r == engine.RoleGroup || r == engine.RoleKey || r == engine.RoleUnique) && c.Kind == engine.KindText && c.Length < 255 && len(c.Labels) == 0:
-		as = "VARCHAR(255)" + in(c)
+		as = "VARCHAR(255)" + charsetClause(c)
 	}
 	if as == "" {
 		return nil
@@ -81,5 +82,7 @@ func (d dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string
 	return []string{fmt.Sprintf("%sALTER TABLE %s MODIFY COLUMN %s %s", engine.Rewrites, engine.QuotedName(d, t.Schema, t.Name), quote(c.Name), as)}
 }
 
-// in is the character set of a column, and how it compares.
-func in(c engine.Column) string { return " CHARACTER SET " + c.Charset + " COLLATE " + c.Collation }
+// charsetClause returns the CHARACTER SET and COLLATE clauses of a column.
+func charsetClause(c engine.Column) string {
+	return " CHARACTER SET " + c.Charset + " COLLATE " + c.Collation
+}

@@ -91,21 +91,21 @@ type Options struct {
 const (
 	defaultMaxConns = 16
 	defaultPoll     = 500 * time.Millisecond
-	// minRead is the shortest time that the driver waits for an answer on our own
-	// connections: a statement may wait for a lock.
-	minRead      = 30 * time.Second
-	dialPatience = 10 * time.Second
-	// connLife is how long a connection is used. Who only waits for messages writes nothing, and would stay with a server that was
-	// the primary, and takes no writes any more.
-	connLife = 3 * time.Minute
+	// minReadTimeout is the lowest read timeout of the consumers' pool, whose statements may wait for
+	// a lock.
+	minReadTimeout = 30 * time.Second
+	dialTimeout    = 10 * time.Second
+	// connLifetime is how long a connection is reused. An idle consumer writes nothing, so it would
+	// otherwise stay connected to a former primary.
+	connLifetime = 3 * time.Minute
 )
 
 // DB is a MySQL or MariaDB database. It is safe for concurrent use.
 type DB struct {
-	pool   *sql.DB // the user's, and for handlers' transactions
+	pool   *sql.DB // for the application and for handlers' transactions
 	owned  []*sql.DB
 	db     engine.Database
-	tx     engine.Database // for handlers with transactions
+	tx     engine.Database // for transactional handlers
 	killer killer
 	shared *engine.Shared
 
@@ -130,12 +130,12 @@ func Open(dsn string, o Options) (*DB, error) {
 		return nil, err
 	}
 	if config.Timeout == 0 {
-		config.Timeout = dialPatience
+		config.Timeout = dialTimeout
 	}
 	config.ClientFoundRows = true
-	config.Logger = &mysqldriver.NopLogger{} // what it would print, this package returns
+	config.Logger = &mysqldriver.NopLogger{} // this package returns the errors that it would log
 	if config.MaxAllowedPacket == mysqldriver.NewConfig().MaxAllowedPacket {
-		config.MaxAllowedPacket = 0 // each connection asks the server, which closes those that send it more
+		config.MaxAllowedPacket = 0 // use the server's limit, above which it closes the connection
 	}
 	d := &DB{overridden: overridden}
 	zone := ""
@@ -144,12 +144,12 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	own := config.Clone()
 	own.MultiStatements, own.InterpolateParams = true, true
-	own.RejectReadOnly = false // it would have each call try one connection after the other; we see to it ourselves
+	own.RejectReadOnly = false // it would retry on every connection; see failover instead
 	if err := own.Apply(mysqldriver.TinyInt1IsBool(false)); err != nil {
 		return nil, err
 	}
 	if own.ReadTimeout > 0 {
-		own.ReadTimeout = max(own.ReadTimeout, minRead)
+		own.ReadTimeout = max(own.ReadTimeout, minReadTimeout)
 	}
 	const session = "SET SESSION autocommit = 1"
 	const strict = ", NAMES utf8mb4, innodb_lock_wait_timeout = 1, sql_safe_updates = 0, sql_select_limit = DEFAULT, sql_big_selects = 1, sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_TRANS_TABLES')"
@@ -161,12 +161,12 @@ func Open(dsn string, o Options) (*DB, error) {
 		return nil, errors.Join(err, d.Close())
 	}
 	d.setUp(o, claims, true, config.DBName)
-	d.db.Dialect = dialect{database: config.DBName, patient: true}
+	d.db.Dialect = dialect{database: config.DBName, shortLockWaits: true}
 	d.db.Server, d.tx.Server = serverOf(config), serverOf(config)
 	return d, nil
 }
 
-// open makes one pool. A killer ends statements whose context ends.
+// open creates one pool. If k is not nil, it cancels statements whose context ends.
 func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...string) (*sql.DB, error) {
 	c, err := newConnector(config, k, &d.failover, setUp...)
 	if err != nil {
@@ -175,7 +175,7 @@ func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...str
 	p := sql.OpenDB(c)
 	p.SetMaxOpenConns(o.MaxConns)
 	p.SetMaxIdleConns(o.MaxConns)
-	p.SetConnMaxLifetime(connLife)
+	p.SetConnMaxLifetime(connLifetime)
 	d.owned = append(d.owned, p)
 	d.failover.watch(p)
 	return p, nil
@@ -201,7 +201,7 @@ func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	}
 	d := &DB{pool: pool}
 	d.setUp(o, pool, false, "")
-	d.tx.Room = d.db.Room // it is one pool
+	d.tx.Room = d.db.Room // both use the same pool
 	d.db.Lent = true
 	d.failover.watch(pool)
 	return d, nil
@@ -229,7 +229,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	d.shared = &engine.Shared{}
 	own := &pool{db: claims, multi: multi, killer: &d.killer}
 	d.killer.pool = claims
-	lent := &pool{db: d.pool, shared: true, killer: &d.killer}
+	lent := &pool{db: d.pool, forHandlers: true, killer: &d.killer}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
 		at.Dialect, at.DB, at.Durable, at.Poll, at.Middleware = dialect{database: database}, p, p, o.Poll, o.Middleware
 		at.Home, at.OnError, at.SessionsVary, at.Logger = database, d.failover.observe, o.IsolateCallers, o.Logger
@@ -307,13 +307,13 @@ func Tx(tx *sql.Tx) engine.Execer {
 // rolled back, and the attempt is counted afterwards unless another worker has claimed the row.
 func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
-		return rt.Handle(q, nil, o) // Run says which
+		return rt.Handle(q, nil, o) // Run reports which is nil
 	}
 	source, h := transactional(q, handler)
 	return rt.Handle(source, h, o)
 }
 
-// transactional makes the source and the handler that HandleTx registers.
+// transactional returns the source and the handler that HandleTx registers.
 func transactional(q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 	return engine.Transactional(engine.NewQueue(&q.db.tx, q.Table()), engine.TxRules{}, nil, handler)
 }

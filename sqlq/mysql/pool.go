@@ -15,16 +15,17 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the engine's view of database/sql on MySQL. What goes together is sent
-// as one text if the connection takes that, and statement by statement if not.
+// This file adapts database/sql to the engine's DB, Conn and Tx. A batch is sent as one text if the
+// connection allows multiple statements, and otherwise one statement at a time.
 
-// pool implements engine.DB.
+// pool implements engine.DB. A DB has two for its lifetime: one for consumers and publishers, and one
+// for handlers' transactions.
 type pool struct {
-	db     *sql.DB
-	multi  bool // its connections take several statements in one text
-	shared bool // the transactions of its connections go to handlers
-	killer *killer
-	theirs connFacts // of connections that are not ours
+	db          *sql.DB
+	multi       bool // its connections accept several statements in one text
+	forHandlers bool // its transactions are passed to handlers
+	killer      *killer
+	sessions    sessionCache // of a wrapped pool's connections
 
 	failover   *failover
 	wrapped    bool     // db is the caller's
@@ -33,12 +34,12 @@ type pool struct {
 
 const (
 	commit = "COMMIT"
-	// A session of a pool of our own is at READ COMMITTED anyway; this costs nothing beside it.
-	level = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
-	start = "START TRANSACTION"
+	// The consumers' pool of Open is already at READ COMMITTED, so conn.begin omits this there.
+	setIsolation = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
+	start        = "START TRANSACTION"
 )
 
-// querier is what pools, connections and transactions have in common.
+// querier is the common part of sql.DB, sql.Conn and sql.Tx.
 type querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
@@ -54,15 +55,15 @@ func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows
 	return query(ctx, p.db, p.multi, text, args)
 }
 
-// Batch implements engine.DB. If a statement fails that is one of several sent as one, it
-// finds out which by sending them one by one.
+// Batch implements engine.DB. If a row is rejected in a multi-statement text, it sends the steps
+// again one by one to find the step that failed.
 func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	c, err := p.take(ctx)
 	if err != nil {
 		return err
 	}
 	err = c.Transact(ctx, steps, nil)
-	if c.multi && len(steps) > 1 && (dialect{}).refuses(err) {
+	if c.multi && len(steps) > 1 && (dialect{}).rejectsRow(err) {
 		c.multi = false
 		err = c.Transact(ctx, steps, nil)
 	}
@@ -72,96 +73,98 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 func (p *pool) Conn(ctx context.Context) (engine.Conn, error) { return p.take(ctx) }
 
 func (p *pool) take(ctx context.Context) (*conn, error) {
-	c := &conn{of: p, multi: p.multi}
+	c := &conn{pool: p, multi: p.multi}
 	return c, c.connect(ctx)
 }
 
-// conn implements engine.Conn.
+// conn implements engine.Conn. It holds a connection of its pool until Close. The fields that other
+// goroutines use, as in Kill, are atomic.
 type conn struct {
-	of   *pool
-	c    *sql.Conn
-	link *link // nil: of a pool of the caller's
-	facts
-	multi bool
-	used  bool         // the server has answered on it
-	bad   atomic.Bool  // it must not go back to the pool
-	stale atomic.Bool  // nor this one, which can still be used
-	busy  atomic.Int32 // calls under way
-	lent  atomic.Bool  // a handler has its transaction
+	pool       *pool
+	c          *sql.Conn
+	driverConn *driverConn // nil in a wrapped pool
+	sessionInfo
+	multi     bool
+	used      bool         // the server has answered on it
+	bad       atomic.Bool  // broken; it must not return to the pool
+	retired   atomic.Bool  // read-only; still usable, but it must not return to the pool
+	busy      atomic.Int32 // calls in progress
+	inHandler atomic.Bool  // a handler is using its transaction
 
-	shared atomic.Pointer[sharedTx] // nil: none is open
+	handlerTx atomic.Pointer[handlerTx] // nil if none is open
 }
 
-// connect takes a connection out of the pool, which may be one that the server has ended.
+// connect takes a connection from the pool. The server may already have closed it.
 func (c *conn) connect(ctx context.Context) error {
-	native, err := c.of.db.Conn(ctx)
+	native, err := c.pool.db.Conn(ctx)
 	if err != nil {
 		return &connectError{err}
 	}
-	c.c, c.link, c.facts = native, nil, facts{}
+	c.c, c.driverConn, c.sessionInfo = native, nil, sessionInfo{}
 	return native.Raw(func(dc any) error {
 		switch dc := dc.(type) {
-		case *link:
-			c.link = dc
-		case *lentLink:
-			c.link = dc.link
+		case *driverConn:
+			c.driverConn = dc
+		case *cancelConn:
+			c.driverConn = dc.driverConn
 		default:
-			c.facts = c.of.theirs.of(ctx, dc)
+			c.sessionInfo = c.pool.sessions.get(ctx, dc)
 			return nil
 		}
-		c.facts = c.link.facts
+		c.sessionInfo = c.driverConn.sessionInfo
 		return nil
 	})
 }
 
-// sender is what sends statements. The driver looks how long they are on our own connections; on the caller's it may let go what has the server
-// close the connection, which would look like an outage.
+// sender returns the querier for statements. In the pools of Open, the driver knows the server's
+// packet limit. In a wrapped pool it may send a statement that is too long, and the server would
+// close the connection, which looks like an outage.
 func (c *conn) sender() querier {
-	if c.link != nil || c.most == 0 {
+	if c.driverConn != nil || c.maxPacket == 0 {
 		return c.c
 	}
-	return measured{c.c, c.most}
+	return sizeLimited{c.c, c.maxPacket}
 }
 
-// measured sends no statement that is longer than the server takes.
-type measured struct {
-	to   querier
-	most int64
+// sizeLimited is a querier that rejects statements longer than the server's packet limit.
+type sizeLimited struct {
+	to        querier
+	maxPacket int64
 }
 
-func (m measured) fits(text string) error {
-	if int64(len(text)) > m.most-2 { // as the driver has it: a byte goes before the text
+func (m sizeLimited) fits(text string) error {
+	if int64(len(text)) > m.maxPacket-2 { // as in the driver: a command byte precedes the text
 		return mysqldriver.ErrPktTooLarge
 	}
 	return nil
 }
 
-func (m measured) ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error) {
+func (m sizeLimited) ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error) {
 	if err := m.fits(text); err != nil {
 		return nil, err
 	}
 	return m.to.ExecContext(ctx, text, args...)
 }
 
-func (m measured) QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error) {
+func (m sizeLimited) QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error) {
 	if err := m.fits(text); err != nil {
 		return nil, err
 	}
 	return m.to.QueryContext(ctx, text, args...)
 }
 
-// retire keeps a read-only connection out of the pool: the primary may be elsewhere by now.
+// retire keeps a read-only connection out of the pool, because the primary may have changed.
 func (c *conn) retire() {
-	c.stale.Store(true)
-	c.of.failover.reset()
+	c.retired.Store(true)
+	c.pool.failover.reset()
 }
 
-// call does something on the connection. One that has ended while it lay in the pool, which
-// shows before anything is sent, is replaced by another; not so if a part was done already.
+// call runs do on the connection. If the connection turns out to have been closed while it was idle
+// in the pool, call takes another and retries. It never retries once a step has run.
 func (c *conn) call(ctx context.Context, do func() error) error {
 	c.busy.Add(1)
 	defer c.busy.Add(-1)
-	maxStale := 0 // how many more connections may have ended in the pool
+	maxStale := 0 // how many closed connections the pool may hold
 	for stale := 0; ; stale++ {
 		err := do()
 		if err == nil {
@@ -176,18 +179,18 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 			}
 			return err
 		}
-		if errors.Is(err, mysqldriver.ErrPktTooLarge) { // it was not sent, and the connection is as it was
+		if errors.Is(err, mysqldriver.ErrPktTooLarge) { // nothing was sent, and the connection is intact
 			return err
 		}
 		var at *engine.StepError
 		begun := errors.As(err, &at) && at.Index > 0
 		if stale == 0 { // with rejectReadOnly, new connections to a read-only server fail the same way
-			maxStale = c.of.db.Stats().OpenConnections + 1
+			maxStale = c.pool.db.Stats().OpenConnections + 1
 		}
 		if c.used || begun || stale == maxStale || !errors.Is(err, driver.ErrBadConn) {
 			c.bad.Store(true)
-			if ctx.Err() != nil && c.id != 0 { // the server would go on with the statement, and what comes next meet its locks
-				c.of.killer.end(c.facts)
+			if ctx.Err() != nil && c.id != 0 { // or the statement would keep running and keep its locks
+				c.pool.killer.killAndWait(c.sessionInfo)
 			}
 			return err
 		}
@@ -221,19 +224,20 @@ func (c *conn) Batch(ctx context.Context, steps []engine.Step) error { return c.
 func (c *conn) send(ctx context.Context, head []string, steps []engine.Step) error {
 	return c.call(ctx, func() error {
 		if c.multi {
-			return c.until(ctx, func(ctx context.Context) error { return c.together(ctx, head, steps) })
+			return c.closeOnCancel(ctx, func(ctx context.Context) error { return c.sendChunks(ctx, head, steps) })
 		}
-		return sequence(ctx, c.sender(), head, steps)
+		return runEach(ctx, c.sender(), head, steps)
 	})
 }
 
-// until closes the connection if ctx ends before do has. The driver would do the same; but it and database/sql wake a goroutine each, before and
-// after every statement whose context can end.
-func (c *conn) until(ctx context.Context, do func(context.Context) error) error {
-	if c.link == nil || c.link.wire == nil || c.of.shared || ctx.Err() != nil {
+// closeOnCancel runs do, and closes the socket if ctx ends first. The driver would do the same, but
+// it and database/sql each wake a goroutine before and after every statement with a cancellable
+// context.
+func (c *conn) closeOnCancel(ctx context.Context, do func(context.Context) error) error {
+	if c.driverConn == nil || c.driverConn.socket == nil || c.pool.forHandlers || ctx.Err() != nil {
 		return do(ctx)
 	}
-	wire := c.link.wire
+	wire := c.driverConn.socket
 	stop := context.AfterFunc(ctx, func() { _ = wire.Close() })
 	err := do(context.WithoutCancel(ctx))
 	if stop() {
@@ -241,23 +245,23 @@ func (c *conn) until(ctx context.Context, do func(context.Context) error) error 
 	}
 	c.bad.Store(true)
 	var at *engine.StepError
-	if errors.As(err, &at) && number(err) == 0 { // the driver knows only that the connection broke
+	if errors.As(err, &at) && errorNumber(err) == 0 { // the driver knows only that the connection broke
 		at.Err = ctx.Err()
 	}
 	return err
 }
 
-// begin are the statements that begin a transaction.
+// begin returns the statements that start a transaction.
 func (c *conn) begin() []string {
-	if c.link != nil && !c.of.shared {
+	if c.driverConn != nil && !c.pool.forHandlers {
 		return []string{start}
 	}
-	return []string{level, start}
+	return []string{setIsolation, start}
 }
 
 func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
-	if c.of.shared {
-		return c.beginShared(ctx, first)
+	if c.pool.forHandlers {
+		return c.beginHandlerTx(ctx, first)
 	}
 	if err := c.send(ctx, c.begin(), first); err != nil {
 		return nil, errors.Join(err, c.rollback(ctx))
@@ -275,11 +279,11 @@ func (c *conn) Transact(ctx context.Context, steps, after []engine.Step) error {
 	return c.finish(ctx, c.begin(), steps, after)
 }
 
-// finish runs steps, commits, and runs what comes after.
+// finish runs head and steps, commits, and then runs after.
 func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.Step) error {
 	committed := false
 	all := append(append(make([]engine.Step, 0, len(steps)+len(after)+2), steps...), engine.Step{SQL: commit})
-	if len(after) > 0 { // this tells an error before the commit from one behind it
+	if len(after) > 0 { // a marker separates errors before the commit from those after it
 		all = append(all, engine.Step{SQL: "SELECT 1", Rows: func(engine.Rows) error {
 			committed = true
 			return nil
@@ -295,42 +299,43 @@ func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.
 		return &engine.AfterError{Err: err}
 	}
 	why := commitError(err)
-	if c.open(ctx, why) { // it was not the commit
+	if c.stillInTx(ctx, why) { // an earlier statement failed
 		why = err
 	}
 	return errors.Join(why, c.rollback(ctx))
 }
 
-// open reports whether there is a transaction still, after an error that leaves that open. A server that is asked to set
-// the level of the next one refuses it then.
-func (c *conn) open(ctx context.Context, err error) bool {
-	if !engine.IsUnsure(err) || number(err) == 0 || c.bad.Load() {
+// stillInTx reports whether the transaction is still open after an error that left its result
+// unknown. The server rejects SET TRANSACTION inside a transaction.
+func (c *conn) stillInTx(ctx context.Context, err error) bool {
+	if !engine.IsUnsure(err) || errorNumber(err) == 0 || c.bad.Load() {
 		return false
 	}
-	_, err = c.Exec(ctx, level)
-	return number(err) == erInTransaction
+	_, err = c.Exec(ctx, setIsolation)
+	return errorNumber(err) == erInTransaction
 }
 
-// commitError is what is known of a commit that was sent with others and ended with err.
+// commitError classifies the error of a text that included a COMMIT. It marks err as unsure if the
+// commit may have succeeded.
 func commitError(err error) error {
-	switch n := number(err); {
+	switch n := errorNumber(err); {
 	case n == 0:
 		if errors.Is(err, driver.ErrBadConn) || errors.Is(err, errNotSent) || errors.Is(err, mysqldriver.ErrPktTooLarge) {
 			return err // nothing was sent
 		}
 		return engine.Unsure(err)
-	case n == erServerShutdown, n == erQueryInterrupted, n == erConnectionKilled, n == erErrorDuringCommit, ofProxy(n):
-		return engine.Unsure(err) // it may be about what came behind the commit
+	case n == erServerShutdown, n == erQueryInterrupted, n == erConnectionKilled, n == erErrorDuringCommit, isProxyError(n):
+		return engine.Unsure(err) // the error may have come after the commit
 	}
-	return err // the server says so itself
+	return err // the server reported the failure
 }
 
-// rollback ends a transaction that may be open. A connection on which that fails is of no use.
+// rollback ends a transaction that may be open. If that fails, the connection is discarded.
 func (c *conn) rollback(ctx context.Context) error {
 	if c.bad.Load() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 	defer cancel()
 	if _, err := c.Exec(ctx, "ROLLBACK"); err != nil {
 		c.bad.Store(true)
@@ -353,34 +358,34 @@ func (c *conn) Ping(ctx context.Context) error {
 
 // Cancel implements engine.Conn.
 func (c *conn) Cancel(ctx context.Context) {
-	_ = c.of.killer.killQuery(ctx, c.facts) // if that fails, the call's own context ends it later
+	_ = c.pool.killer.killQuery(ctx, c.sessionInfo) // on failure, the call's context ends it later
 }
 
 // Kill implements engine.Conn.
 func (c *conn) Kill() {
 	c.bad.Store(true)
-	c.sever()
+	c.abort()
 }
 
-// sever ends the connection. A statement that runs is ended by the server: closing the
-// connection alone would leave it at work, with its locks.
-func (c *conn) sever() {
-	if c.id != 0 && (c.lent.Load() || c.busy.Load() > 0) {
-		c.of.killer.kill(c.facts)
+// abort ends the connection. If a statement may be running, it also kills the session: closing the
+// socket alone would leave the statement running with its locks.
+func (c *conn) abort() {
+	if c.id != 0 && (c.inHandler.Load() || c.busy.Load() > 0) {
+		c.pool.killer.kill(c.sessionInfo)
 	}
-	if c.link != nil && c.link.wire != nil {
-		_ = c.link.wire.Close()
+	if c.driverConn != nil && c.driverConn.socket != nil {
+		_ = c.driverConn.socket.Close()
 	}
 }
 
 func (c *conn) Close() error {
-	if t := c.shared.Load(); t != nil { // database/sql would wait for its end, also on a connection that was killed
+	if t := c.handlerTx.Load(); t != nil { // database/sql would wait for it, even on a killed connection
 		_ = t.Rollback(context.Background())
 	}
-	if c.bad.Load() || c.stale.Load() {
+	if c.bad.Load() || c.retired.Load() {
 		discard(c.c)
 	}
-	if err := c.c.Close(); err != nil && !errors.Is(err, sql.ErrConnDone) && !c.bad.Load() && !c.stale.Load() {
+	if err := c.c.Close(); err != nil && !errors.Is(err, sql.ErrConnDone) && !c.bad.Load() && !c.retired.Load() {
 		return err
 	}
 	return nil
@@ -403,13 +408,13 @@ func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
 	return t.c.finish(ctx, nil, last, after)
 }
 
-// CommitOr implements engine.Tx. If the transaction is over, so is the savepoint.
+// CommitOr implements engine.Tx. The transaction is still open if its savepoint exists.
 func (t *tx) CommitOr(ctx context.Context, last []engine.Step, back string) (open bool, err error) {
 	all := append(slices.Clip(last), engine.Step{SQL: commit})
 	if err = t.c.send(ctx, nil, all); err == nil {
 		return false, nil
 	}
-	if number(err) != 0 && !t.c.bad.Load() {
+	if errorNumber(err) != 0 && !t.c.bad.Load() {
 		if _, gone := t.c.Exec(ctx, back); gone == nil {
 			return true, err
 		}
@@ -417,7 +422,7 @@ func (t *tx) CommitOr(ctx context.Context, last []engine.Step, back string) (ope
 	return false, errors.Join(commitError(err), t.c.rollback(ctx))
 }
 
-// Spoiled implements engine.Tx: a statement that fails is undone by itself.
+// Spoiled implements engine.Tx. A failed statement does not abort the transaction.
 func (t *tx) Spoiled() bool { return false }
 
 func (t *tx) Rollback(ctx context.Context) error { return t.c.rollback(ctx) }

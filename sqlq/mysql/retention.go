@@ -11,5 +11,5 @@ import (
 // would wait for the rows of running handlers.
 func (dialect) DeleteUnlocked(l *engine.Layout, condition string) string {
 	return fmt.Sprintf("DELETE t FROM (SELECT DISTINCT t.%s AS settle_id FROM %s WHERE %s AND %s%s) AS s STRAIGHT_JOIN %[2]s ON t.%[1]s = s.settle_id",
-		l.Q(engine.RoleID), byID(l), l.Among("t"), condition, skip)
+		l.Q(engine.RoleID), byID(l), l.Among("t"), condition, skipLocked)
 }

@@ -7,14 +7,16 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL of a round. A query for each group cannot pick as claims do: the server makes ranges of constants alone, and would walk
-// over all delayed rows. What it can do is go to the first row that has some values.
+// This file builds the query of a round, which polls many groups at once. A subquery per group cannot
+// search as claims do: the server builds ranges only from constants, and would scan all delayed rows.
+// It can, however, seek to the first row with given values.
 
-// groups is the list :groups as the table s.
-const groups = "JSON_TABLE(:groups, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_group VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$')) AS s"
+// groupTable reads the list :groups as the table s.
+const groupTable = "JSON_TABLE(:groups, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_group VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$')) AS s"
 
-// A group with priorities is read if it has up to maxWalk rows. In one with more each priority from its lowest to its highest is tried, if those are
-// up to maxSpan apart. Any other is named, and so looks by itself.
+// A group with priorities is scanned if it has at most maxWalk rows. In a larger group, each priority
+// from the lowest to the highest is probed, if they are at most maxSpan apart. Any other group is
+// reported as due, so that its consumer polls by itself.
 const (
 	maxWalk = 100
 	maxSpan = 100
@@ -28,23 +30,24 @@ func (dialect) Stirring(l *engine.Layout) string {
 	}
 	l = l.InRound(group)
 	has := func(condition, limit string) string {
-		return fmt.Sprintf("(SELECT 1 FROM %s WHERE %s LIMIT %s) IS NOT NULL", from(l), where(inGroup(l), condition), limit)
+		return fmt.Sprintf("(SELECT 1 FROM %s WHERE %s LIMIT %s) IS NOT NULL", byClaimIndex(l), where(inGroup(l), condition), limit)
 	}
-	table, deep, stirs := groups, has("", fmt.Sprint(maxWalk, ", 1")), has(due(l, "t"), "1")
+	table, deep, hasDue := groupTable, has("", fmt.Sprint(maxWalk, ", 1")), has(due(l, "t"), "1")
 	switch {
 	case !l.Has(engine.RoleRetryAfter): // every row is due
 	case !l.Has(engine.RolePriority):
-		stirs = ofFirst(l, due(l, "t"), "")
-	case l.Index.Claim == "": // each priority would cost a look at all rows
-		stirs = fmt.Sprintf("CASE WHEN %s THEN TRUE ELSE %s END", deep, stirs)
+		hasDue = firstInGroup(l, due(l, "t"), "")
+	case l.Index.Claim == "": // each probe would scan all rows
+		hasDue = fmt.Sprintf("CASE WHEN %s THEN TRUE ELSE %s END", deep, hasDue)
 	default:
-		table = spans(l)
-		stirs = fmt.Sprintf("CASE WHEN NOT (%s) THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", deep, stirs, span, maxSpan, dueInSpan(l))
+		table = prioritySpans(l)
+		hasDue = fmt.Sprintf("CASE WHEN NOT (%s) THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", deep, hasDue, spanWidth, maxSpan, dueInSpan(l))
 	}
-	return "SELECT s.settle_n - 1 FROM " + table + " WHERE " + stirs
+	return "SELECT s.settle_n - 1 FROM " + table + " WHERE " + hasDue
 }
 
-// groupAs is the group of s in the type of a column, so that the column's index serves. Empty: there is no such cast.
+// groupAs casts the group of s to the type of a column, so that the column's index is used. It
+// returns "" if there is no such cast.
 func groupAs(c engine.Column) string {
 	group := engine.PerRow("group")
 	switch {
@@ -65,17 +68,19 @@ func groupAs(c engine.Column) string {
 	return ""
 }
 
-// inGroup is the condition that t is in the group of s. MariaDB (10.11) reuses a subquery's answer if the outer columns that it names are equal,
-// which "a" and "A" are. So it names the group's number too.
+// inGroup returns the condition that t is in the group of s. MariaDB (10.11) reuses a subquery's
+// result if the outer columns that it refers to are equal, as "a" and "A" are. So the condition also
+// refers to the group's position.
 func inGroup(l *engine.Layout) string { return where(l.Mine("t"), "s.settle_n > 0") }
 
-// ofFirst is an expression of the group's first row that meets a condition, in the order of claims.
-func ofFirst(l *engine.Layout, expr, condition string) string {
+// firstInGroup selects expr from the group's first row in claim order that meets a condition.
+func firstInGroup(l *engine.Layout, expr, condition string) string {
 	forward, _ := byGroup(l)
-	return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", expr, from(l), where(inGroup(l), condition), forward, order(l, "t"))
+	return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", expr, byClaimIndex(l), where(inGroup(l), condition), forward, claimOrder(l, "t"))
 }
 
-// byGroup is how an order begins that reads the index of claims forward, or backward. With any other MySQL (9.7) sorts all rows of the group.
+// byGroup returns the first ORDER BY term for reading the claim index forward and backward. With any
+// other term, MySQL (9.7) sorts all rows of the group.
 func byGroup(l *engine.Layout) (forward, backward string) {
 	group := "t." + l.Q(engine.RoleGroup)
 	if l.Index.GroupsDescend {
@@ -84,21 +89,22 @@ func byGroup(l *engine.Layout) (forward, backward string) {
 	return group, group + " DESC"
 }
 
-// spans is groups with the highest and the lowest priority of each; NULL is the lowest of all. The LIMIT has the server look them up once, and not at each use.
-func spans(l *engine.Layout) string {
+// prioritySpans returns groupTable with the highest and lowest priority of each group. NULL is the
+// lowest. The LIMIT makes the server look them up once instead of at each use.
+func prioritySpans(l *engine.Layout) string {
 	p := "t." + l.Q(engine.RolePriority)
 	_, backward := byGroup(l)
-	lowest := fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", p, from(l), inGroup(l), backward, p)
-	return fmt.Sprintf("(SELECT s.*, %s AS settle_high, %s AS settle_low FROM %s LIMIT 2147483647) AS s", ofFirst(l, p, ""), lowest, groups)
+	lowest := fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s, %s LIMIT 1)", p, byClaimIndex(l), inGroup(l), backward, p)
+	return fmt.Sprintf("(SELECT s.*, %s AS settle_high, %s AS settle_low FROM %s LIMIT 2147483647) AS s", firstInGroup(l, p, ""), lowest, groupTable)
 }
 
-// span is how far apart they are. A difference of integers could overflow.
-const span = "CAST(s.settle_high AS DECIMAL(21)) - s.settle_low"
+// spanWidth is the distance between those priorities. An integer subtraction could overflow.
+const spanWidth = "CAST(s.settle_high AS DECIMAL(21)) - s.settle_low"
 
-// dueInSpan is the condition that the first row of some priority is due, for a row of spans. It counts without recursion, which MariaDB ends
-// without an error at max_recursive_iterations.
+// dueInSpan returns the condition that the first row of some priority is due, for a row of
+// prioritySpans. It avoids recursion, which MariaDB silently stops at max_recursive_iterations.
 func dueInSpan(l *engine.Layout) string {
-	const level = "s.settle_low + CAST(k.n - 1 AS SIGNED)" // for a decimal MariaDB sorts all rows of the priority
+	const level = "s.settle_low + CAST(k.n - 1 AS SIGNED)" // with a decimal, MariaDB sorts the priority's rows
 	return fmt.Sprintf("(SELECT 1 FROM JSON_TABLE(CONCAT('[0', REPEAT(',0', LEAST(%s, %d)), ']'), '$[*]' COLUMNS (n FOR ORDINALITY)) AS k WHERE %s LIMIT 1) IS NOT NULL",
-		span, maxSpan, ofFirst(l, due(l, "t"), "t."+l.Q(engine.RolePriority)+" = "+level))
+		spanWidth, maxSpan, firstInGroup(l, due(l, "t"), "t."+l.Q(engine.RolePriority)+" = "+level))
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Create makes the table with its indexes in one statement: MySQL has no CREATE
-// INDEX IF NOT EXISTS. Groups and keys are told apart to the letter.
+// Create returns one statement for the table and its indexes, because MySQL has no CREATE INDEX IF
+// NOT EXISTS. Groups and keys are case-sensitive.
 func (d dialect) Create(t *engine.Table) []string {
 	text := strings.TrimSuffix(t.CreateSQL(d, definitions), "\n)")
 	for _, i := range t.Indexes() {
@@ -26,8 +26,8 @@ func (d dialect) Create(t *engine.Table) []string {
 	return []string{text + "\n) ENGINE=InnoDB"}
 }
 
-// word is the type of what tells rows apart by text.
-const word = "VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
+// keyType is the column type of groups and keys.
+const keyType = "VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
 
 // definitions are the columns of the recommended tables.
 var definitions = []engine.Definition{
@@ -40,15 +40,15 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleAttempt, As: "INT NOT NULL DEFAULT 1"},
 	{Role: engine.RolePriority, As: "INT NOT NULL DEFAULT 0"},
 	{Role: engine.RoleSnoozes, As: "INT NOT NULL DEFAULT 0"},
-	{Role: engine.RoleGroup, As: word + " NOT NULL"},
-	{Role: engine.RoleKey, As: word},
-	{Role: engine.RoleUnique, As: word},
+	{Role: engine.RoleGroup, As: keyType + " NOT NULL"},
+	{Role: engine.RoleKey, As: keyType},
+	{Role: engine.RoleUnique, As: keyType},
 	{Role: engine.RoleHeaders, As: "JSON"},
 	{Role: engine.RoleCause, As: "TEXT CHARACTER SET utf8mb4"},
 	{Role: engine.RolePayload, As: "LONGBLOB NOT NULL"},
 }
 
-// Home implements engine.Dialect: it is the session's current database, if that has the table.
+// Home implements engine.Dialect. It returns the session's current database if the table is in it.
 func (dialect) Home(ctx context.Context, db engine.Execer, table string) (schema string, err error) {
 	rows, err := db.Query(ctx, "SELECT DATABASE() FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = ?", table)
 	if err != nil {
@@ -65,27 +65,28 @@ func (dialect) Follow(first, _, second string) []string {
 	return []string{first, strings.ReplaceAll(second, engine.NewRowID, "LAST_INSERT_ID()")}
 }
 
-// Savepoint implements engine.Dialect. One that is set again is another.
+// Savepoint implements engine.Dialect. Setting a savepoint again replaces it.
 func (d dialect) Savepoint(name string) (set, back, let string) {
 	set, back, _ = d.Plain.Savepoint(name)
 	return set, back, ""
 }
 
-// Fragility implements engine.Dialect: a statement that fails is undone by itself.
+// Fragility implements engine.Dialect. A failed statement does not abort the transaction.
 func (dialect) Fragility(context.Context, engine.Execer, *engine.Layout) (engine.Fragility, error) {
 	return engine.Sturdy, nil
 }
 
-// Missing implements engine.Dialect: nothing keeps a row out in silence.
+// Missing implements engine.Dialect. An INSERT never discards a row silently.
 func (dialect) Missing(*engine.Layout) string { return "" }
 
-// InsertNew implements engine.Dialect. Other errors become warnings as well: who uses it looks at the row that is there if none was touched.
+// InsertNew implements engine.Dialect. IGNORE also turns other errors into warnings, so the caller
+// must read the existing row if no row was affected.
 func (dialect) InsertNew(insert string, _ ...string) string {
 	return strings.Replace(insert, "INSERT", "INSERT IGNORE", 1)
 }
 
-// indexColumns are those of an index. MySQL has no partial indexes: what an index
-// is for goes in front if it is one value.
+// indexColumns returns the column list of an index. MySQL has no partial indexes, so a column that
+// the index's condition requires to be NULL becomes a leading column, after the group.
 func indexColumns(t *engine.Table, i *engine.Index) string {
 	var all []string
 	for _, c := range columnsOf(t, i) {
@@ -117,10 +118,10 @@ func columnsOf(t *engine.Table, i *engine.Index) []foundColumn {
 	return all
 }
 
-// maxName is how many characters a name may have.
+// maxName is the length limit of an identifier, in characters.
 const maxName = 64
 
-// indexName makes a name that the server takes.
+// indexName returns the name of an index. A name above the limit is shortened and gets a hash.
 func indexName(table, suffix string) string {
 	name := table + "_" + suffix
 	if utf8.RuneCountInString(name) <= maxName {
@@ -143,7 +144,7 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	if schema != "" {
 		in = schema
 	}
-	// MariaDB opens every table there is for a join of these two; and for either, unless its names are constants.
+	// MariaDB opens every table to join these two views, or to read one without constant names.
 	rows, err := db.Query(ctx, `SELECT COALESCE((SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?), ''),
 		COALESCE((SELECT ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?), ''), COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, EXTRA, IS_NULLABLE = 'NO',
 		COALESCE(COLUMN_DEFAULT, 'NULL') <> 'NULL', COALESCE(DATETIME_PRECISION, 0), COALESCE(COLLATION_NAME, ''), COALESCE(CHARACTER_MAXIMUM_LENGTH, 0), COALESCE(CHARACTER_OCTET_LENGTH, 0), COALESCE(CHARACTER_SET_NAME, '')
@@ -177,10 +178,10 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 		return nil, err
 	}
 	if len(all) == 0 {
-		return nil, hasDatabase(ctx, db, schema)
+		return nil, requireDatabase(ctx, db, schema)
 	}
 	switch {
-	case relation != "BASE TABLE" && relation != "SYSTEM VERSIONED": // which is a table of MariaDB's that keeps its history
+	case relation != "BASE TABLE" && relation != "SYSTEM VERSIONED": // the latter is a MariaDB table with history
 		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "use the underlying table"}
 	case !strings.EqualFold(storage, "InnoDB"):
 		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("the table's engine is %s, which has no transactions and no row locks", storage), Fix: "run: ALTER TABLE " + quote(table) + " ENGINE=InnoDB"}
@@ -207,15 +208,16 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	return all, nil
 }
 
-// findJSON gives the type json to the columns of MariaDB's that are declared so: there it is a longtext with a constraint.
+// findJSON sets the type of MariaDB's JSON columns to json. MariaDB reports them as longtext with a
+// constraint.
 func findJSON(ctx context.Context, db engine.Execer, schema, table string, columns []engine.Column) error {
 	for i := range columns {
 		c := &columns[i]
 		if c.Type != "longtext" || c.Collation != "utf8mb4_bin" {
 			continue
 		}
-		text, err := declaration(ctx, db, schema, table)
-		if denied(err) { // who publishes alone may not ask
+		text, err := showCreateTable(ctx, db, schema, table)
+		if denied(err) { // a user that only publishes may lack the privilege
 			return nil
 		}
 		if err != nil {
@@ -231,8 +233,8 @@ func findJSON(ctx context.Context, db engine.Execer, schema, table string, colum
 	return nil
 }
 
-// declaration is the statement that would make the table.
-func declaration(ctx context.Context, db engine.Execer, schema, table string) (text string, err error) {
+// showCreateTable returns the statement that would create the table.
+func showCreateTable(ctx context.Context, db engine.Execer, schema, table string) (text string, err error) {
 	rows, err := db.Query(ctx, "SHOW CREATE TABLE "+engine.QuotedName(dialect{}, schema, table))
 	if err != nil {
 		return "", err
@@ -244,8 +246,8 @@ func declaration(ctx context.Context, db engine.Execer, schema, table string) (t
 	return text, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// hasDatabase returns an error if a table without a schema is in no database at all.
-func hasDatabase(ctx context.Context, db engine.Execer, schema string) error {
+// requireDatabase returns an error if schema is empty and the session has no current database.
+func requireDatabase(ctx context.Context, db engine.Execer, schema string) error {
 	if schema != "" {
 		return nil
 	}
@@ -263,12 +265,12 @@ func hasDatabase(ctx context.Context, db engine.Execer, schema string) error {
 	return noDatabase("", nil)
 }
 
-// noDatabase is what is wrong with a DSN that ends with a slash.
+// noDatabase returns the error for a DSN without a database name.
 func noDatabase(source string, err error) error {
 	return &settle.ConfigError{Source: source, Setting: "database", Reason: "the DSN names no database", Fix: "add its name after the slash, or set Table.Schema", Err: err}
 }
 
-// foundIndex is an index of a table as the server tells it.
+// foundIndex is an index as SHOW INDEX reports it.
 type foundIndex struct {
 	name    string
 	unique  bool
@@ -276,12 +278,12 @@ type foundIndex struct {
 }
 
 type foundColumn struct {
-	name       string // empty: an expression
+	name       string // empty for an expression
 	descending bool
-	whole      bool // not just the start of it
+	whole      bool // not only a prefix
 }
 
-// indexesOf are a table's indexes that the server uses, the primary key first.
+// indexesOf returns the visible B-tree indexes of a table, with the primary key first.
 func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]foundIndex, error) {
 	rows, err := db.Query(ctx, "SHOW INDEX FROM "+engine.QuotedName(dialect{}, schema, table))
 	if err != nil {
@@ -323,15 +325,15 @@ func indexesOf(ctx context.Context, db engine.Execer, schema, table string) ([]f
 	return all, errors.Join(rows.Err(), rows.Close())
 }
 
-// primary is the name of a primary key. Each other index ends with its columns.
+// primary is the name of a primary key. Every other index implicitly ends with its columns.
 const primary = "PRIMARY"
 
 // Index implements engine.Dialect.
 func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (names engine.IndexNames, err error) {
 	all, err := indexesOf(ctx, db, l.Place(), l.Name)
-	for _, i := range wanted(l) {
+	for _, i := range neededIndexes(l) {
 		if name := nameFor(&names, &i); name != nil {
-			*name = serving(all, &l.Table, &i)
+			*name = matchingIndex(all, &l.Table, &i)
 		}
 	}
 	names.GroupsDescend = slices.ContainsFunc(all, func(x foundIndex) bool {
@@ -340,8 +342,9 @@ func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (n
 	return names, err
 }
 
-// wanted are the indexes of a table, with one for claims also if the primary key does for that.
-func wanted(l *engine.Layout) []engine.Index {
+// neededIndexes returns the recommended indexes of a table. They include the claim index even if the
+// primary key serves as one.
+func neededIndexes(l *engine.Layout) []engine.Index {
 	all := l.Indexes()
 	if len(all) == 0 || all[0].Suffix != "claim" {
 		all = slices.Insert(all, 0, engine.Index{Suffix: "claim", What: "claims", Columns: []engine.Role{engine.RoleID}})
@@ -349,15 +352,15 @@ func wanted(l *engine.Layout) []engine.Index {
 	return all
 }
 
-// nameFor is where names has that of an index; nil if no statement names it.
+// nameFor returns the field of names for an index, or nil if no statement has a hint for it.
 func nameFor(names *engine.IndexNames, i *engine.Index) *string {
 	return map[string]*string{"claim": &names.Claim, "line": &names.Line, "held": &names.Held}[i.Suffix]
 }
 
-// serving returns the name of the first of a table's indexes that does what a recommended one is for; empty if none does.
-func serving(all []foundIndex, t *engine.Table, i *engine.Index) string {
+// matchingIndex returns the name of the first index in all that can serve as i, or "".
+func matchingIndex(all []foundIndex, t *engine.Table, i *engine.Index) string {
 	want := columnsOf(t, i)
-	fixed := 0 // the first columns, of which a query has one value: their order plays no part
+	fixed := 0 // leading columns that queries compare for equality, in any order
 	for fixed < len(want) && (want[fixed].name == t.Group || want[fixed].name == t.ProcessedAt && !slices.Contains(i.Columns, engine.RoleProcessedAt)) {
 		fixed++
 	}

@@ -7,9 +7,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL that settles rows, and that holds them without a lease.
+// This file builds the SQL that settles rows, and that holds them without a lease.
 
-// perRow are the columns of :rows in the order that engine.Server says.
+// perRow lists the columns of :rows, in the order that engine.Server specifies.
 var perRow = []string{"id", "attempt", "token", "delay", "cause", "next_token"}
 
 // rowsOf reads the parameter :rows as a table s.
@@ -32,23 +32,24 @@ func rowsOf(l *engine.Layout) string {
 	return fmt.Sprintf("JSON_TABLE(:rows, '$[*]' COLUMNS (settle_n FOR ORDINALITY, %s)) AS s", strings.Join(columns, ", "))
 }
 
-// byID is the table as t, by way of its ids. A server that read all of a small table instead would lock all of it.
+// byID returns the table, aliased as t, with a hint for the index of ids. A server that scanned a
+// small table instead would lock all of its rows.
 func byID(l *engine.Layout) string {
 	return l.Ref() + " AS t FORCE INDEX FOR JOIN (" + quote(l.Column(engine.RoleID).Index) + ")"
 }
 
-// fenced joins the rows of :rows with those of the table that are still their delivery's, by the key.
+// fenced joins :rows by id with the table's rows that still belong to their delivery.
 func fenced(l *engine.Layout) string {
 	fence := l.Fenced("t.", func(r engine.Role, name string) string { return l.In(r, engine.PerRow(name)) })
 	return fmt.Sprintf("%s STRAIGHT_JOIN %s ON %s", rowsOf(l), byID(l), fence)
 }
 
-// Many implements engine.Server. The first statement locks the rows and says which they are;
-// nobody changes them before the others do.
+// Many implements engine.Server. The first statement locks the rows and returns their positions, so
+// they cannot change before the other statements run.
 func (dialect) Many(l *engine.Layout, c engine.Change) string {
 	all := []string{"SELECT s.settle_n - 1 FROM " + fenced(l) + lockT}
 	if c.Dead {
-		all = append(all, bury(l))
+		all = append(all, copyToDead(l))
 	}
 	if len(c.Set) == 0 {
 		all = append(all, "DELETE t FROM "+fenced(l))
@@ -60,15 +61,15 @@ func (dialect) Many(l *engine.Layout, c engine.Change) string {
 
 // LockFree implements engine.Server.
 func (dialect) LockFree(l *engine.Layout, _ bool) string {
-	numbers := func(locking string) string { // LIMIT has the server make a table of it, rather than part of the join
+	numbers := func(locking string) string { // LIMIT makes the server materialize the subquery
 		return fmt.Sprintf("SELECT s.settle_n - 1 AS settle_n FROM %s LIMIT 1000000%s", fenced(l), locking)
 	}
 	return fmt.Sprintf("SELECT m.settle_n, f.settle_n IS NOT NULL FROM (%s) AS m LEFT JOIN (%s) AS f ON f.settle_n = m.settle_n",
 		numbers(""), numbers(lockT+" SKIP LOCKED"))
 }
 
-// bury copies rows to the dead table.
-func bury(l *engine.Layout) string {
+// copyToDead returns the statement that copies rows to the dead-letter table.
+func copyToDead(l *engine.Layout) string {
 	dead, columns := l.Dead()
 	var into, values []string
 	for _, c := range columns {
@@ -90,7 +91,7 @@ func bury(l *engine.Layout) string {
 	return fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s", dead, strings.Join(into, ", "), strings.Join(values, ", "), fenced(l))
 }
 
-// DeadID lets the dead table make a new id if the old one is taken, by a row of another table.
+// DeadID lets the dead-letter table generate a new id if a row from another table has the old one.
 func (dialect) DeadID(c engine.Column, table, id string) string {
 	if !renumbers(c) {
 		return "t." + id
@@ -98,21 +99,21 @@ func (dialect) DeadID(c engine.Column, table, id string) string {
 	return fmt.Sprintf("IF((SELECT COUNT(*) FROM %s AS x WHERE x.%s = t.%s) > 0, NULL, t.%s)", table, id, id, id)
 }
 
-// renumbers reports whether a row may get a new id there, for which that of others is read.
+// renumbers reports whether a dead letter may get a new id, which needs a read of the existing ids.
 func renumbers(c engine.Column) bool { return c.Unique && c.Default && c.Kind == engine.KindInteger }
 
-// same is the condition that a row is as its claim found it, if a claim writes nothing.
-func same(l *engine.Layout) string {
+// unchanged returns the condition that a row is as its claim found it, for claims that write nothing.
+func unchanged(l *engine.Layout) string {
 	all := []string{"t." + l.Q(engine.RoleID) + " = " + l.In(engine.RoleID, ":id"), l.Mine("t")}
 	if l.Has(engine.RoleAttempt) {
-		all = append(all, counted("t."+l.Q(engine.RoleAttempt), engine.MaxAttempt)+" = :attempt")
+		all = append(all, clampAttempt("t."+l.Q(engine.RoleAttempt), engine.MaxAttempt)+" = :attempt")
 	}
 	return strings.Join(all, " AND ")
 }
 
 // Relock implements engine.Server.
 func (dialect) Relock(l *engine.Layout) string {
-	return fmt.Sprintf("SELECT t.%s, %s FROM %s AS t WHERE %s%s", l.Q(engine.RoleID), transaction, l.Ref(), same(l), skip)
+	return fmt.Sprintf("SELECT t.%s, %s FROM %s AS t WHERE %s%s", l.Q(engine.RoleID), transactionName, l.Ref(), unchanged(l), skipLocked)
 }
 
 // Count implements engine.Server.
@@ -122,20 +123,20 @@ func (dialect) Count(l *engine.Layout) string {
 	}
 	id, attempt := l.Q(engine.RoleID), "o."+l.Q(engine.RoleAttempt)
 	return fmt.Sprintf("UPDATE %s AS o JOIN (SELECT t.%s AS settle_id FROM %s AS t WHERE %s LIMIT 1%s) AS s ON o.%s = s.settle_id SET %s = %s",
-		l.Ref(), id, l.Ref(), same(l), skip, id, attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt))
+		l.Ref(), id, l.Ref(), unchanged(l), skipLocked, id, attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt))
 }
 
 // Unlock implements engine.Server.
 func (dialect) Unlock(param string) string { return "RELEASE_LOCK(" + param + ")" }
 
-// Committed implements engine.Server: a transaction is over when the thread of its connection is gone.
-// The list has the threads of the same user for everybody to see.
+// Committed implements engine.Server. A transaction has ended when its connection's thread is gone.
+// Every user can see its own threads in the process list.
 func (dialect) Committed() string {
 	return "SELECT CASE WHEN EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = :transaction) THEN NULL ELSE 2 END"
 }
 
-// transaction is what Committed needs to know.
-const transaction = "CAST(CONNECTION_ID() AS CHAR)"
+// transactionName identifies the current transaction for Committed.
+const transactionName = "CAST(CONNECTION_ID() AS CHAR)"
 
 // Purge implements engine.Dialect.
 func (dialect) Purge(l *engine.Layout) string {

@@ -163,19 +163,19 @@ func TestSettingsOfTheServerAreTold(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.Form = sqlq.RowLock{}
-	for says, s := range map[string]server{
+	for says, s := range map[string]variables{
 		"innodb_rollback_on_timeout is on": {"innodb_rollback_on_timeout": "ON"},
 		"lock_wait_timeout is 0":           {"lock_wait_timeout": "0"},
 		"":                                 {"lock_wait_timeout": "1", "innodb_rollback_on_timeout": "OFF", "wait_timeout": "28800"},
 	} {
-		k := &look{l: &engine.Layout{Table: engine.Table{Table: table}}, server: s}
-		require.NoError(t, k.timeouts(t.Context()))
+		k := &checker{l: &engine.Layout{Table: engine.Table{Table: table}}, vars: s}
+		require.NoError(t, k.checkTimeouts(t.Context()))
 		if says == "" {
-			assert.Empty(t, k.weak)
+			assert.Empty(t, k.warnings)
 			continue
 		}
-		require.Len(t, k.weak, 1)
-		assert.ErrorContains(t, k.weak[0], says)
+		require.Len(t, k.warnings, 1)
+		assert.ErrorContains(t, k.warnings[0], says)
 	}
 }
 
@@ -235,15 +235,15 @@ func TestADefaultInLocalTimeIsTold(t *testing.T) {
 			require.NoError(t, err)
 			l, err := db.db.Layout(t.Context(), c, sqlq.Table{Name: "own", ID: "id", RetryAfter: "due"}, "own")
 			require.NoError(t, err)
-			k := &look{c: elsewhere{c}, l: l, server: server{"time_zone": "+00:00"}}
-			require.NoError(t, k.zone(t.Context()))
+			k := &checker{c: elsewhere{c}, l: l, vars: variables{"time_zone": "+00:00"}}
+			require.NoError(t, k.checkTimeZone(t.Context()))
 			require.NoError(t, c.Close())
 			if says == "" {
-				assert.Empty(t, k.weak, column)
+				assert.Empty(t, k.warnings, column)
 				continue
 			}
-			require.Len(t, k.weak, 1, column)
-			assert.ErrorContains(t, k.weak[0], says)
+			require.Len(t, k.warnings, 1, column)
+			assert.ErrorContains(t, k.warnings[0], says)
 		}
 	})
 }

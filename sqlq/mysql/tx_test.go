@@ -153,7 +153,7 @@ func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 				waited <- err
 			}()
 			_, err = tx.ExecContext(ctx, "UPDATE account SET v = v + 1 WHERE id = 2")
-			if number(err) == erDeadlock {
+			if errorNumber(err) == erDeadlock {
 				deadlocks.Add(1)
 			}
 			if err := <-waited; err != nil {

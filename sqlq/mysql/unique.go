@@ -9,19 +9,20 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL about keys that one message has at a time. The server does not say whether an INSERT ... ON DUPLICATE KEY UPDATE
-// has inserted, and the number of rows depends on the connection's settings. What is kept by LAST_INSERT_ID is the connection's own,
-// and an INSERT that finds another row leaves a word there that is no id.
+// This file builds the SQL for unique keys. The server does not report whether an INSERT ... ON
+// DUPLICATE KEY UPDATE has inserted, and the affected row count depends on the connection's settings.
+// So an INSERT that finds another row stores a marker in LAST_INSERT_ID, which is local to the
+// connection.
 
-// The words.
+// The markers are too large to be ids.
 const (
-	wordThere = "9223372036854775806"
-	wordTaken = "9223372036854775805"
-	wordFreed = "9223372036854775804" // the key was taken from a running row
+	markerDuplicate = "9223372036854775806"
+	markerConflict  = "9223372036854775805"
+	markerFreed     = "9223372036854775804" // the key was taken from a running row
 )
 
 // inserted is the condition that no statement has found the key taken.
-const inserted = "LAST_INSERT_ID() NOT IN (" + wordThere + ", " + wordTaken + ")"
+const inserted = "LAST_INSERT_ID() NOT IN (" + markerDuplicate + ", " + markerConflict + ")"
 
 // Once implements engine.Dialect.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
@@ -36,7 +37,7 @@ func (d dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []
 	if hold != nil {
 		return all
 	}
-	return append(all, findHolder(l, ":group", ":absent = 2")+";\nSET @settle_word = IF(:absent = 2, "+wordThere+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
+	return append(all, findHolder(l, ":group", ":absent = 2")+";\nSET @settle_word = IF(:absent = 2, "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
 }
 
 // RowReturning inserts a row and returns its id.
@@ -52,7 +53,7 @@ func (d dialect) newID(l *engine.Layout) string {
 	if !d.ReturnsID(l.Column(engine.RoleID)) {
 		return "NULL"
 	}
-	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s), NULL, LAST_INSERT_ID())", wordThere, wordTaken, wordFreed)
+	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s), NULL, LAST_INSERT_ID())", markerDuplicate, markerConflict, markerFreed)
 }
 
 // share takes shared locks. Only these spellings accept NOWAIT and SKIP LOCKED, and each server
@@ -90,8 +91,8 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 	}
 }
 
-// onceResult selects the result of the last INSERT from the word that it has left.
-var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d ELSE %d END", wordThere, engine.OnceThere, wordTaken, engine.OnceTaken, engine.OnceDone)
+// onceResult selects the result of the last INSERT from its marker.
+var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d ELSE %d END", markerDuplicate, engine.OnceThere, markerConflict, engine.OnceTaken, engine.OnceDone)
 
 // sameKey returns the conditions that a row has exactly the key :unique, in any group and in the
 // group :group. They compare bytes, because a collation may ignore differences such as trailing
@@ -111,10 +112,10 @@ func sameKey(l *engine.Layout) (exact, same string) {
 func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
 	key, superseded := l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":superseded")
 	_, same := sameKey(l)
-	word := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, waits(""), wordThere, wordFreed, wordTaken)
-	all := append(lockHolder(l, ":group", word, key+" = "+superseded),
-		insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", key, word, wordFreed, superseded)),
-		insertIf("LAST_INSERT_ID() = "+wordFreed, row, ""),
+	marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, waits(""), markerDuplicate, markerFreed, markerConflict)
+	all := append(lockHolder(l, ":group", marker, key+" = "+superseded),
+		insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", key, marker, markerFreed, superseded)),
+		insertIf("LAST_INSERT_ID() = "+markerFreed, row, ""),
 		findUnseen(l, " FOR UPDATE"))
 	if replace != "" {
 		all = append(all, updateHolder(l, "@settle_there", replace))
@@ -122,7 +123,7 @@ func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func
 	return []string{strings.Join(append(all, holderResult), ";\n"), onceResult + ", " + d.newID(l)}
 }
 
-// keyedInsert is Once with more columns in its answer.
+// keyedInsert is Once with more columns in its result.
 func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []string {
 	exact, same := sameKey(l)
 	unique := l.Q(engine.RoleUnique)
@@ -134,15 +135,15 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []s
 		search := *row
 		search.Values = slices.Repeat([]string{"NULL"}, len(row.Values))
 		all = []string{
-			"DO LAST_INSERT_ID(IF(:absent = 2, " + wordThere + ", 0))",
-			search.Select(fmt.Sprintf("FROM DUAL WHERE (SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s) = 0", wordThere, l.Ref(), same)),
-			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[1]s)", unique, same, wordThere, wordTaken)),
+			"DO LAST_INSERT_ID(IF(:absent = 2, " + markerDuplicate + ", 0))",
+			search.Select(fmt.Sprintf("FROM DUAL WHERE (SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s) = 0", markerDuplicate, l.Ref(), same)),
+			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[1]s)", unique, same, markerDuplicate, markerConflict)),
 		}
 	} else {
 		until := l.Column(engine.RoleRetryAfter)
 		over, later := quote(until.Name)+" <= "+now(until), dialect{}.Later(until, ":hold_for")
-		held, key := fmt.Sprintf("IF(%s, %s, %s)", exact, wordThere, wordTaken), l.In(engine.RoleUnique, ":unique")
-		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, wordFreed, held), fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
+		held, key := fmt.Sprintf("IF(%s, %s, %s)", exact, markerDuplicate, markerConflict), l.In(engine.RoleUnique, ":unique")
+		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
 			insertIf("@settle_word IS NULL", hold, // the assignments run in order
 				fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),
 			insertIf(inserted, row, ""))
@@ -172,5 +173,5 @@ func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layou
 func (dialect) Expire(l *engine.Layout) string {
 	id := l.Q(engine.RoleID)
 	return fmt.Sprintf("DELETE o FROM %s AS o JOIN (SELECT t.%s AS settle_id FROM %s AS t WHERE t.%s = :hold_group AND t.%s IS NOT NULL AND t.%s <= %s LIMIT :limit%s) AS s ON o.%s = s.settle_id",
-		l.Ref(), id, l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleUnique), l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter)), skip, id)
+		l.Ref(), id, l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleUnique), l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter)), skipLocked, id)
 }

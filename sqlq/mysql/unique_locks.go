@@ -21,8 +21,8 @@ func findHolder(l *engine.Layout, group, condition string) string {
 }
 
 // readHolder locks the row @settle_id, if there is one, and sets @settle_word to an expression of it.
-func readHolder(l *engine.Layout, word, lock string) string {
-	return onMariaDBIf("@settle_id IS NOT NULL", fmt.Sprintf("SELECT (SELECT %s FROM %s AS t WHERE %s%s) INTO @settle_word", word, l.Ref(), hasID(l, "@settle_id"), lock))
+func readHolder(l *engine.Layout, marker, lock string) string {
+	return onMariaDBIf("@settle_id IS NOT NULL", fmt.Sprintf("SELECT (SELECT %s FROM %s AS t WHERE %s%s) INTO @settle_word", marker, l.Ref(), hasID(l, "@settle_id"), lock))
 }
 
 // updateHolder applies assignments to the row @settle_id if a condition holds.
@@ -35,22 +35,22 @@ func hasID(l *engine.Layout, id string) string {
 	return "t." + l.Q(engine.RoleID) + " = " + collated(l.Column(engine.RoleID), id)
 }
 
-// lockHolder locks the holder in a group and evaluates word for it. It applies the assignments in
-// free if the result is wordFreed. LAST_INSERT_ID is then wordThere, wordTaken or 0.
-func lockHolder(l *engine.Layout, group, word, free string) []string {
+// lockHolder locks the holder in a group and evaluates marker for it. It applies the assignments in
+// free if the result is markerFreed. LAST_INSERT_ID is then markerDuplicate, markerConflict or 0.
+func lockHolder(l *engine.Layout, group, marker, free string) []string {
 	return []string{
 		findHolder(l, group, "TRUE"),
-		readHolder(l, fmt.Sprintf("IF(%s, %s, NULL)", l.HasKey(group), word), " FOR UPDATE"),
-		updateHolder(l, "@settle_word = "+wordFreed, free),
-		fmt.Sprintf("DO LAST_INSERT_ID(IF(@settle_word IN (%s, %s), @settle_word, 0))", wordThere, wordTaken),
+		readHolder(l, fmt.Sprintf("IF(%s, %s, NULL)", l.HasKey(group), marker), " FOR UPDATE"),
+		updateHolder(l, "@settle_word = "+markerFreed, free),
+		fmt.Sprintf("DO LAST_INSERT_ID(IF(@settle_word IN (%s, %s), @settle_word, 0))", markerDuplicate, markerConflict),
 	}
 }
 
 // findUnseen sets @settle_there to whether the key is taken. Unless @settle_word already says so, a
 // locking read then sets @settle_id. MariaDB would use no index for a search by LAST_INSERT_ID.
 func findUnseen(l *engine.Layout, lock string) string {
-	const unseen = "@settle_there AND NOT (@settle_word <=> " + wordThere + ")"
-	return "SET @settle_there = (LAST_INSERT_ID() = " + wordThere + ");\n" +
+	const unseen = "@settle_there AND NOT (@settle_word <=> " + markerDuplicate + ")"
+	return "SET @settle_there = (LAST_INSERT_ID() = " + markerDuplicate + ");\n" +
 		onMariaDBIf(unseen, fmt.Sprintf("SELECT t.%s INTO @settle_id FROM %s AS t WHERE %s%s", l.Q(engine.RoleID), l.Ref(), keyIf(l, unseen, "NULL"), lock))
 }
 

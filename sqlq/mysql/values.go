@@ -11,11 +11,11 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file finds out whether the columns take the values that a message brings or a session writes.
+// This file checks whether columns can store the values of a message or a settlement.
 
 var label = regexp.MustCompile(`'((?:[^']|'')*)'`)
 
-// labels are the values that a column declared as an enum takes; nil for another.
+// labels returns the values of an enum type, or nil for another type.
 func labels(declared string) []string {
 	if !strings.HasPrefix(strings.ToLower(declared), "enum(") {
 		return nil
@@ -29,10 +29,11 @@ func labels(declared string) []string {
 
 var isUUID = regexp.MustCompile(`^[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}$`)
 
-// maxDigits is how many digits a number in JSON has before its point, as it is a double.
+// maxDigits is the most digits before the point of a JSON number, which is stored as a double.
 const maxDigits = 309
 
-// Misfit implements engine.Dialect. A session that is not strict would cut off or replace what does not fit.
+// Misfit implements engine.Dialect. Without strict mode, the server would truncate or replace such a
+// value.
 func (dialect) Misfit(c engine.Column, text string) string {
 	switch c.Kind {
 	case engine.KindInteger:
@@ -59,10 +60,11 @@ func (dialect) Misfit(c engine.Column, text string) string {
 	return ""
 }
 
-// width is how many bytes a whole number of a type has.
-var width = map[string]int{"tinyint": 1, "smallint": 2, "mediumint": 3, "int": 4, "bigint": 8}
+// integerBytes is the size of each integer type.
+var integerBytes = map[string]int{"tinyint": 1, "smallint": 2, "mediumint": 3, "int": 4, "bigint": 8}
 
-// Narrows implements engine.Dialect: what a session that is strict refuses, or changes, on the way into another type.
+// Narrows implements engine.Dialect. It describes conversions that a strict session rejects or that
+// change values.
 func (dialect) Narrows(from, to engine.Column) string {
 	a, _, _ := strings.Cut(from.Type, " ")
 	b, _, _ := strings.Cut(to.Type, " ")
@@ -79,7 +81,7 @@ func (dialect) Narrows(from, to engine.Column) string {
 		}
 		return ""
 	case k == engine.KindInteger && into == engine.KindInteger:
-		if width[b] > width[a] && !isUnsigned(to) || width[b] >= width[a] && isUnsigned(from) == isUnsigned(to) {
+		if integerBytes[b] > integerBytes[a] && !isUnsigned(to) || integerBytes[b] >= integerBytes[a] && isUnsigned(from) == isUnsigned(to) {
 			return ""
 		}
 	case k == engine.KindTime && into == engine.KindTime && a == b:
@@ -92,13 +94,15 @@ func (dialect) Narrows(from, to engine.Column) string {
 		return ""
 	case len(from.Labels) > 0 && len(to.Labels) > 0 && !slices.ContainsFunc(from.Labels, func(l string) bool { return !slices.Contains(to.Labels, l) }):
 		return ""
-	case k == engine.KindOther && into == engine.KindOther && a == b && len(to.Labels) == 0: // of other sizes, which the server rounds
+	case k == engine.KindOther && into == engine.KindOther && a == b && len(to.Labels) == 0:
+		// Only the size differs, and the server rounds.
 		return ""
 	}
 	return has
 }
 
-// bounds are the least and the greatest number that a column holds, as far as an int64 does; both 0 for any other.
+// bounds returns the range of an integer column, limited to int64. It returns zeros for a signed
+// bigint and for other types.
 func bounds(c engine.Column) (least, greatest int64) {
 	name, _, _ := strings.Cut(c.Type, " ")
 	bits := map[string]int{"tinyint": 8, "smallint": 16, "mediumint": 24, "int": 32, "bigint": 64}[name]

@@ -47,12 +47,12 @@ func TestAClusterOfSeveralWriters(t *testing.T) {
 		} {
 			l, err := db.db.Layout(t.Context(), db.db.DB, of.table, "source")
 			require.NoError(t, err)
-			for _, on := range []server{{"wsrep_on": "ON"}, {"group_replication_single_primary_mode": "OFF"}, {"wsrep_on": "OFF", "group_replication_single_primary_mode": "ON"}} {
-				k := &look{c: c, l: l, server: on}
-				require.NoError(t, k.locks(t.Context()))
-				assert.Equal(t, of.told && on.severalWriters(), len(k.weak) > 0, name)
+			for _, on := range []variables{{"wsrep_on": "ON"}, {"group_replication_single_primary_mode": "OFF"}, {"wsrep_on": "OFF", "group_replication_single_primary_mode": "ON"}} {
+				k := &checker{c: c, l: l, vars: on}
+				require.NoError(t, k.checkLocks(t.Context()))
+				assert.Equal(t, of.told && on.multiPrimary(), len(k.warnings) > 0, name)
 			}
-			refused := (&look{c: lockless{c}, l: l}).locks(t.Context())
+			refused := (&checker{c: lockless{c}, l: l}).checkLocks(t.Context())
 			assert.Equal(t, of.needs, errors.As(refused, new(*settle.ConfigError)), name)
 		}
 	})
@@ -95,7 +95,7 @@ func (tx collidingTx) Commit(ctx context.Context, steps, after []engine.Step) er
 		if err := tx.Rollback(ctx); err != nil {
 			return err
 		}
-		return &mysqldriver.MySQLError{Number: erCommitUndone, SQLState: [5]byte([]byte("40000")), Message: "Plugin instructed the server to rollback the current transaction."}
+		return &mysqldriver.MySQLError{Number: erCommitRolledBack, SQLState: [5]byte([]byte("40000")), Message: "Plugin instructed the server to rollback the current transaction."}
 	}
 	return tx.Tx.Commit(ctx, steps, after)
 }

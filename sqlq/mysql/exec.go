@@ -13,13 +13,13 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file sends statements and reads what comes back.
+// This file sends statements and reads their results.
 
-// maxText is how much text goes to the server at once, unless one statement
-// has more: a server takes 16 MB or 64 MB if it is not told otherwise.
+// maxText limits the size of a multi-statement text, unless a single statement is longer. The default
+// max_allowed_packet is 16 MB or 64 MB.
 const maxText = 1 << 20
 
-// errNotSent marks an error of a text that could not be written.
+// errNotSent marks an error that occurred while a statement's text was built.
 var errNotSent = errors.New("the statement was not sent")
 
 func exec(ctx context.Context, q querier, multi bool, text string, args []any) (int64, error) {
@@ -48,8 +48,8 @@ func execResult(ctx context.Context, q querier, multi bool, text string, args []
 	return result, nil
 }
 
-// query returns the rows of the first of a text's statements that has any. Those behind it
-// run by the time that the rows are closed.
+// query returns the first result set of a text's statements. The later statements have run once the
+// rows are closed.
 func query(ctx context.Context, q querier, multi bool, text string, args []any) (engine.Rows, error) {
 	all, err := inline(text, args)
 	if err != nil {
@@ -82,11 +82,11 @@ func query(ctx context.Context, q querier, multi bool, text string, args []any) 
 	return nil, errors.Join(errNotSent, errors.New("mysql: the statement is empty"))
 }
 
-// rows are those of a query as sqlq reads them: text is a string, and a whole number an int64 unless it
-// is greater than that.
+// rows converts values to the types that sqlq expects. Text is a string, and an integer is an int64
+// unless it is too large.
 type rows struct {
 	*sql.Rows
-	rest  func() error // what is to run behind it; nil: nothing
+	rest  func() error // runs the remaining statements; may be nil
 	types []string     // database type of each column; nil until first needed
 }
 
@@ -129,7 +129,7 @@ func (r *rows) Columns() ([]string, error) {
 
 func (r *rows) typeOf(i int) string {
 	if r.types == nil {
-		types, _ := r.ColumnTypes() // it fails on rows that are closed alone
+		types, _ := r.ColumnTypes() // it fails only on closed rows
 		r.types = make([]string, max(len(types), i+1))
 		for n, t := range types {
 			r.types[n] = t.DatabaseTypeName()
@@ -138,7 +138,7 @@ func (r *rows) typeOf(i int) string {
 	return r.types[i]
 }
 
-// Close reads what is left, so that an error of a statement behind the rows is found.
+// Close reads the remaining result sets, so that it returns the error of a later statement.
 func (r *rows) Close() error {
 	err := r.Rows.Err()
 	for err == nil && r.Rows.NextResultSet() {
@@ -152,26 +152,26 @@ func (r *rows) Close() error {
 	return err
 }
 
-// sequence runs the statements of head and then steps, one by one.
-func sequence(ctx context.Context, q querier, head []string, steps []engine.Step) error {
+// runEach runs the statements of head and then steps, with a round trip for each.
+func runEach(ctx context.Context, q querier, head []string, steps []engine.Step) error {
 	for _, text := range head {
 		if _, err := q.ExecContext(ctx, text); err != nil {
 			return err
 		}
 	}
 	for i := range steps {
-		if err := one(ctx, q, &steps[i]); err != nil {
+		if err := runStep(ctx, q, &steps[i]); err != nil {
 			return &engine.StepError{Index: i, Err: err}
 		}
 	}
 	return nil
 }
 
-func one(ctx context.Context, q querier, s *engine.Step) error {
+func runStep(ctx context.Context, q querier, s *engine.Step) error {
 	if s.Rows == nil {
 		result, err := execResult(ctx, q, false, s.SQL, s.Args)
 		if err == nil {
-			n, _ := result.RowsAffected() // neither can fail
+			n, _ := result.RowsAffected() // neither call can fail
 			id, _ := result.LastInsertId()
 			report(s, n, id)
 		}
@@ -195,19 +195,19 @@ func report(s *engine.Step, affected, id int64) {
 	}
 }
 
-// chunk is what goes to the server as one text.
+// chunk is a group of statements that are sent as one text.
 type chunk struct {
 	texts []string
 	size  int
-	steps []*engine.Step // those that want to know something
-	at    []int          // and if their statements begin in texts
-	reads bool           // they read rows; else they count
+	steps []*engine.Step // the steps that expect a result
+	at    []int          // for each of those steps, its first index in texts
+	reads bool           // those steps read rows instead of counts
 	first int            // the index of the first step
 }
 
-// together runs the statements of head and then steps in as few texts as it can: one that
-// reads rows cannot count those that others touch.
-func (c *conn) together(ctx context.Context, head []string, steps []engine.Step) error {
+// sendChunks runs the statements of head and then steps in as few texts as possible. One text can
+// return either rows or counts of affected rows, but not both.
+func (c *conn) sendChunks(ctx context.Context, head []string, steps []engine.Step) error {
 	now := chunk{texts: head}
 	for i := range steps {
 		s := &steps[i]
@@ -251,7 +251,7 @@ func (c *conn) sendChunk(ctx context.Context, of *chunk) (err error) {
 	return nil
 }
 
-// readChunk sends statements of which some have rows, and has those read.
+// readChunk sends a text and passes each result set to its step.
 func (c *conn) readChunk(ctx context.Context, text string, steps []*engine.Step) error {
 	found, err := c.c.QueryContext(ctx, text)
 	if err != nil {
@@ -261,7 +261,7 @@ func (c *conn) readChunk(ctx context.Context, text string, steps []*engine.Step)
 		if i > 0 && !found.NextResultSet() {
 			return errors.Join(found.Err(), errNoRows, found.Close())
 		}
-		if err := s.Rows(part{&rows{Rows: found}}); err != nil {
+		if err := s.Rows(resultSet{&rows{Rows: found}}); err != nil {
 			return errors.Join(err, found.Close())
 		}
 	}
@@ -270,12 +270,12 @@ func (c *conn) readChunk(ctx context.Context, text string, steps []*engine.Step)
 
 var errNoRows = errors.New("mysql: a statement returned no result set")
 
-// part is one result of several: who has read it does not close the others.
-type part struct{ *rows }
+// resultSet is one of several result sets. Closing it leaves the others readable.
+type resultSet struct{ *rows }
 
-func (part) Close() error { return nil }
+func (resultSet) Close() error { return nil }
 
-// countChunk sends statements and tells how many rows they touched.
+// countChunk sends a text and reports the affected rows of each step.
 func (c *conn) countChunk(ctx context.Context, text string, of *chunk) error {
 	return c.c.Raw(func(dc any) error {
 		result, err := dc.(driver.ExecerContext).ExecContext(ctx, text, nil)

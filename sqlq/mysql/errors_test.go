@@ -17,7 +17,7 @@ import (
 // What a cluster, an idle connection or a server under load answers is about no row.
 func TestAnswersOfAServerThatIsAway(t *testing.T) {
 	for _, n := range []uint16{
-		erReadOnly, erNotPrepared, erCommitHook, erCommitUndone, erInactive, erTimeout, erStatementTimeout, erLocksFull, erTableChanged, erTooManyTransactions, erOffline,
+		erReadOnly, erNotPrepared, erCommitHook, erCommitRolledBack, erInactive, erTimeout, erStatementTimeout, erLocksFull, erTableChanged, erTooManyTransactions, erOffline,
 		erTooManyPrepared, erHoldTimeout, erGroupStops, erSchemaReadOnly, 2013, 9001, 9501,
 	} {
 		a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: n})
@@ -34,7 +34,7 @@ func TestAnswersOfAFullDisk(t *testing.T) {
 		a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: n, SQLState: file})
 		assert.Equal(t, engine.Away, a, n)
 	}
-	a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: 3, SQLState: [5]byte([]byte(raised))})
+	a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: 3, SQLState: [5]byte([]byte(userDefinedState))})
 	assert.Equal(t, engine.Refused, a)
 }
 

@@ -12,10 +12,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is what the server's errors mean, by their numbers.
+// This file classifies the errors of the server and the driver.
 
-// Numbers of errors, see https://dev.mysql.com/doc/mysql-errors/8.4/en/server-error-reference.html
-// and, from 1900 to 1999, https://mariadb.com/kb/en/mariadb-error-code-reference/.
+// Server error numbers. See https://dev.mysql.com/doc/mysql-errors/8.4/en/server-error-reference.html
+// and, for 1900 to 1999, https://mariadb.com/kb/en/mariadb-error-code-reference/.
 const (
 	erCannotOpen            = 1016
 	erRecordChanged         = 1020
@@ -23,7 +23,7 @@ const (
 	erCannotRead            = 1024
 	erCannotWrite           = 1026
 	erEngine                = 1030 // the storage engine failed, as for a full disk
-	erDamagedFile           = 1034 // which a temporary one is once the disk is full
+	erDamagedFile           = 1034 // also a temporary file on a full disk
 	erOutOfMemory           = 1037
 	erOutOfSortMemory       = 1038
 	erTooManyConns          = 1040
@@ -31,7 +31,7 @@ const (
 	erDatabaseDenied        = 1044
 	erAccessDenied          = 1045
 	erNoDatabase            = 1046
-	erNotPrepared           = 1047 // a node of Galera that is not part of its cluster, or not yet
+	erNotPrepared           = 1047 // a Galera node that is not part of its cluster
 	erUnknownDatabase       = 1049
 	erServerShutdown        = 1053
 	erNoColumn              = 1054
@@ -75,13 +75,13 @@ const (
 	erPasswordIsOld         = 1862
 	erEngineReadOnly        = 1874
 	erConnectionKilled      = 1927
-	erStatementTimeout      = 1969 // MariaDB's
+	erStatementTimeout      = 1969 // MariaDB
 	erEngineMemory          = 3015
 	erTimeout               = 3024
 	erOffline               = 3032
 	erNoMemory              = 3044
 	erCommitHook            = 3100 // group replication
-	erCommitUndone          = 3101 // by group replication
+	erCommitRolledBack      = 3101 // by group replication
 	erAccountLocked         = 3118
 	erNotEncrypted          = 3159
 	erLockNoWait            = 3572
@@ -93,21 +93,21 @@ const (
 	erGroupWaitCommit       = 3798
 	erGroupStops            = 3799
 	erCheckViolated         = 3819
-	erAccountBlocked        = 3955 // after so many failed logins
+	erAccountBlocked        = 3955 // after too many failed logins
 	erSchemaReadOnly        = 3989
 	erMariaCheck            = 4025
-	erInactive              = 4031 // for longer than wait_timeout: the connection is closed
-	erGlobalMemory          = 4081 // of all connections: this one is closed
-	erUserIsBlocked         = 4150 // MariaDB's
-	erAccountIsLocked       = 4151 // MariaDB's
-	erOtherServer           = 9006 // ProxySQL's: this connection is bound to one server, and a rule sends the statement to another
+	erInactive              = 4031 // idle beyond wait_timeout; the server closes the connection
+	erGlobalMemory          = 4081 // global memory limit; the server closes the connection
+	erUserIsBlocked         = 4150 // MariaDB
+	erAccountIsLocked       = 4151 // MariaDB
+	erOtherServer           = 9006 // ProxySQL: a rule routes a pinned connection to another server
 )
 
-// raised is the SQLSTATE of what a trigger raises, whatever number it gives it.
-const raised = "45000"
+// userDefinedState is the SQLSTATE of an error that a trigger raises, whatever its number.
+const userDefinedState = "45000"
 
-// number returns the server's number of an error, 0 if the server did not answer.
-func number(err error) uint16 {
+// errorNumber returns the server's error number, or 0 if err does not come from the server.
+func errorNumber(err error) uint16 {
 	var refused *mysqldriver.MySQLError
 	if errors.As(err, &refused) {
 		return refused.Number
@@ -115,57 +115,58 @@ func number(err error) uint16 {
 	return 0
 }
 
-// named finds the constraint or column that a message of the server names.
-var named = regexp.MustCompile("(?i)\\b(constraint|column|trigger) [`'\"]([^`'\"]+)[`'\"]")
+// namedObject matches the constraint, column or trigger in a server message.
+var namedObject = regexp.MustCompile("(?i)\\b(constraint|column|trigger) [`'\"]([^`'\"]+)[`'\"]")
 
-// duplicate finds the key that has a value already. What stands before it is the value, which may hold anything.
-var duplicate = regexp.MustCompile("(?s)^Duplicate entry '.*' for key '([^']+)'$")
+// duplicateKey matches the key name in a duplicate entry error. The value before the name may contain
+// any text.
+var duplicateKey = regexp.MustCompile("(?s)^Duplicate entry '.*' for key '([^']+)'$")
 
 // Answer implements engine.Dialect.
 func (dialect) Answer(err error) (engine.Answer, string) {
 	if errors.Is(err, mysqldriver.ErrPktTooLarge) {
 		return engine.Refused, "max_allowed_packet"
 	}
-	if locksOut(err) {
+	if isHandshakeError(err) {
 		return engine.SetUp, ""
 	}
 	var e *mysqldriver.MySQLError
 	if !errors.As(err, &e) || errors.Is(err, errTxEnded) {
 		return engine.Away, ""
 	}
-	a := answerOf(e.Number)
-	if ofFiles(e) {
+	a := classifyNumber(e.Number)
+	if isSystemError(e) {
 		a = engine.Away
 	}
 	var c *connectError
-	if errors.As(err, &c) { // no statement was refused
+	if errors.As(err, &c) { // no statement was rejected
 		if a == engine.Refused {
 			a = engine.SetUp
 		}
 		return a, ""
 	}
 	switch e.Number {
-	case erInactive, erGlobalMemory: // nor here: the connection is over
+	case erInactive, erGlobalMemory: // the connection is closed, so no row is to blame
 		return a, ""
 	}
 	reason := fmt.Sprintf("error %d", e.Number)
 	if e.SQLState != [5]byte{} {
 		reason += fmt.Sprintf(", SQLSTATE %s", e.SQLState[:])
 	}
-	if n := duplicate.FindStringSubmatch(e.Message); n != nil {
+	if n := duplicateKey.FindStringSubmatch(e.Message); n != nil {
 		reason = fmt.Sprintf("unique key %q (%s)", n[1], reason)
-	} else if n := named.FindStringSubmatch(e.Message); n != nil {
+	} else if n := namedObject.FindStringSubmatch(e.Message); n != nil {
 		reason = fmt.Sprintf("%s %q (%s)", n[1], n[2], reason)
 	}
 	return a, reason
 }
 
-// answerOf is what a number alone tells.
-func answerOf(number uint16) engine.Answer {
+// classifyNumber classifies an error by its number alone.
+func classifyNumber(number uint16) engine.Answer {
 	switch number {
 	case erServerShutdown, erErrorDuringCommit, erLockWaitTimeout, erDeadlock, erReadOnly, erQueryInterrupted, erReadOnlyTx, erReadOnlyMode, erConnectionKilled,
 		erNoIndex, erTableFull, erDiskFull, erOutOfMemory, erOutOfSortMemory, erOutOfResources, erTimeout,
-		erStatementTimeout, erNewAbortingConnection, erRecordChanged, erNoSavepoint, erNotPrepared, erCommitHook, erCommitUndone,
+		erStatementTimeout, erNewAbortingConnection, erRecordChanged, erNoSavepoint, erNotPrepared, erCommitHook, erCommitRolledBack,
 		erLocksFull, erTableChanged, erTooManyTransactions, erOffline, erInactive, erGlobalMemory,
 		erCannotOpen, erCannotRead, erCannotWrite, erEngine, erDamagedFile, erNoNewThread, erNetRead, erNetReadTimeout, erNetWrite, erNetWriteTimeout, erTooManyPrepared,
 		erEngineReadOnly, erSchemaReadOnly, erEngineMemory, erNoMemory, erHoldTimeout, erHoldKilled, erHoldFailed, erGroupStops,
@@ -176,7 +177,7 @@ func answerOf(number uint16) engine.Answer {
 		erDatabaseDenied, erNoDatabase, erUnknownDatabase, erCommandDenied, erColumnDenied, erNoTable, erNoColumn, erNoPrivilege, erStatementBinlog, erNotEncrypted, erOtherServer:
 		return engine.SetUp
 	}
-	if ofProxy(number) {
+	if isProxyError(number) {
 		return engine.Away
 	}
 	return engine.Refused
@@ -205,33 +206,34 @@ func (dialect) AboutRow(err error) bool {
 	return slices.Contains(rowErrors, e.Number)
 }
 
-// ofFiles reports whether the server could not do something with a file or had no memory, whatever the row: a full disk is told by many of
-// these numbers.
-func ofFiles(e *mysqldriver.MySQLError) bool {
-	return e.Number < 1000 && string(e.SQLState[:]) != raised
+// isSystemError reports whether the server had a file or memory error, which no row causes. A full
+// disk is reported under many of these numbers.
+func isSystemError(e *mysqldriver.MySQLError) bool {
+	return e.Number < 1000 && string(e.SQLState[:]) != userDefinedState
 }
 
-// ofProxy reports whether an error comes from something before the server that cannot reach it: with a number of the client's library, or
-// one of a proxy's own.
-func ofProxy(number uint16) bool {
+// isProxyError reports whether an error comes from a proxy that cannot reach the server. A proxy uses
+// either the numbers of the client library or a range of its own.
+func isProxyError(number uint16) bool {
 	return number >= 2000 && number < 3000 || number >= 9000 && number < 10000
 }
 
-// locksOut reports whether the driver gives up a connection for how the two sides are set up.
-func locksOut(err error) bool {
+// isHandshakeError reports whether the driver abandoned a connection because the TLS, authentication
+// or protocol settings of client and server do not match.
+func isHandshakeError(err error) bool {
 	var certificate *tls.CertificateVerificationError
 	return errors.As(err, &certificate) || slices.ContainsFunc([]error{
 		mysqldriver.ErrNoTLS, mysqldriver.ErrCleartextPassword, mysqldriver.ErrNativePassword, mysqldriver.ErrOldPassword, mysqldriver.ErrUnknownPlugin, mysqldriver.ErrOldProtocol,
 	}, func(known error) bool { return errors.Is(err, known) })
 }
 
-// connectError is one with which no connection came about.
+// connectError wraps an error that prevented a connection.
 type connectError struct{ error }
 
 func (e *connectError) Unwrap() error { return e.error }
 
-// refuses reports whether err is about one row.
-func (d dialect) refuses(err error) bool {
+// rejectsRow reports whether err is caused by one row.
+func (d dialect) rejectsRow(err error) bool {
 	a, _ := d.Answer(err)
 	return a == engine.Refused
 }

@@ -40,7 +40,8 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 		return engine.SetRules{Limit: "each message needs its own INSERT and each call its own commit, because the table is not InnoDB"}, err
 	}
 	indexes, err := indexesOf(ctx, db, l.Place(), l.Name)
-	rules := engine.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2)} // the text is a few times the size of the values
+	// The text is a few times the size of the values.
+	rules := engine.SetRules{Rows: 1000, Bytes: min(packet/8, maxText/2)}
 	if err == nil && triggers == 0 && !seesTriggers(ctx, db, l.Place(), l.Name) {
 		rules.Limit = "calls share no commits and Enqueue inserts one row at a time, because the account cannot see the table's triggers; grant it TRIGGER on the table"
 		return rules, nil
@@ -64,7 +65,7 @@ func mayConflict(l *engine.Layout, x foundIndex) bool {
 // CompileSet implements engine.SetDialect.
 func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
 	tuple, names := engine.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
-	pieces := parse(tuple).pieces
+	pieces := parseTemplate(tuple).pieces
 	text := row.Head() + " VALUES ?"
 	if form.IDs {
 		text = "DO LAST_INSERT_ID(0);\n" + text + ";\nSELECT LAST_INSERT_ID(), @@auto_increment_increment"

@@ -106,12 +106,12 @@ func TestPublish_RejectsOversizedMessage(t *testing.T) {
 
 // A connection of the caller's that its pool has closed does not stay in memory because its id is known.
 func TestAClosedConnectionIsNotKept(t *testing.T) {
-	var theirs connFacts
+	var theirs sessionCache
 	gone := make(chan int64, 2)
 	for id := range int64(2) {
 		c := &numbered{id: id + 1}
 		for range 2 {
-			assert.Equal(t, c.id, theirs.of(t.Context(), c).id)
+			assert.Equal(t, c.id, theirs.get(t.Context(), c).id)
 		}
 		assert.Equal(t, 1, c.asked)
 		runtime.AddCleanup(c, func(id int64) { gone <- id }, c.id)
@@ -153,6 +153,6 @@ func TestConnectionsAreNotKeptForEver(t *testing.T) {
 	db := openDSN(t, "settle:settle@tcp(127.0.0.1:1)/settle", Options{})
 	for _, p := range db.owned {
 		life := reflect.ValueOf(p).Elem().FieldByName("maxLifetime").Int() // there is nothing to ask for it
-		assert.Equal(t, connLife, time.Duration(life))
+		assert.Equal(t, connLifetime, time.Duration(life))
 	}
 }

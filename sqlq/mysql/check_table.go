@@ -1,0 +1,140 @@
+package mysql
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// This file checks for triggers, foreign keys and unique indexes that can make claims or settlements
+// fail.
+
+// denied reports whether err means that the user lacks a privilege.
+func denied(err error) bool {
+	switch errorNumber(err) {
+	case erDatabaseDenied, erCommandDenied, erColumnDenied, erNoPrivilege:
+		return true
+	}
+	return false
+}
+
+// eachRow runs a query. For each row, it scans into the given values and calls row. A query that the
+// user may not run has no rows.
+func (k *checker) eachRow(ctx context.Context, into []any, row func(), query string, args ...any) error {
+	rows, err := k.c.Query(ctx, query, args...)
+	if denied(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	for rows.Next() {
+		if err := rows.Scan(into...); err != nil {
+			return errors.Join(err, rows.Close())
+		}
+		row()
+	}
+	return errors.Join(rows.Err(), rows.Close())
+}
+
+// schema returns the table's database as a parameter, or nil for the session's database.
+func (k *checker) schema() any {
+	if k.l.Place() == "" {
+		return nil
+	}
+	return k.l.Place()
+}
+
+// checkTriggers warns of each trigger that runs for the queue's changes. The server lists only the
+// triggers that the account may see.
+func (k *checker) checkTriggers(ctx context.Context) error {
+	var name, event string
+	for _, table := range []string{k.l.Name, k.l.DeadName()} {
+		if table == "" {
+			continue
+		}
+		report := func() {
+			if ours := table == k.l.Name; ours && (event == "UPDATE" || event == "DELETE" && k.l.Deletes()) || !ours && event == "INSERT" {
+				k.warnings = append(k.warnings, k.l.Triggered(k.source, fmt.Sprintf("%q of table %s", name, table), "may reject or undo a change"))
+			}
+		}
+		if err := k.eachRow(ctx, []any{&name, &event}, report, `SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
+			WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? ORDER BY TRIGGER_NAME`, k.schema(), table); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkForeignKeys warns of foreign keys to rows that an ack deletes, directly or by cascade. MariaDB
+// opens every table of a database to answer, so it is asked only about the queue's database, with a
+// time limit.
+func (k *checker) checkForeignKeys(ctx context.Context) error {
+	if !k.l.Deletes() {
+		return nil
+	}
+	before, of := "", ""
+	if k.vars.mariadb() {
+		before, of = "SET STATEMENT max_statement_time = 1 FOR ", "CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND "
+	}
+	args := []any{k.schema(), k.schema()}
+	if of != "" {
+		args = append(args, k.schema())
+	}
+	type key struct {
+		table, name, parent  string
+		cascades, sameSchema bool
+	}
+	var one key
+	var all []key
+	err := k.eachRow(ctx, []any{&one.table, &one.name, &one.parent, &one.cascades, &one.sameSchema}, func() { all = append(all, one) },
+		before+`SELECT TABLE_NAME, CONSTRAINT_NAME, REFERENCED_TABLE_NAME, DELETE_RULE = 'CASCADE', CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) FROM information_schema.REFERENTIAL_CONSTRAINTS
+		WHERE `+of+`UNIQUE_CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND DELETE_RULE <> 'SET NULL' ORDER BY 1, 2`, args...)
+	if errorNumber(err) == erStatementTimeout {
+		return nil
+	}
+	var blockers []string
+	for deleted, i := []string{k.l.Name}, 0; i < len(deleted); i++ {
+		for _, f := range all {
+			switch {
+			case !strings.EqualFold(f.parent, deleted[i]):
+			case !f.cascades:
+				blockers = append(blockers, fmt.Sprintf("foreign key %s of table %s", f.name, f.table))
+			case f.sameSchema && !slices.Contains(deleted, f.table):
+				deleted = append(deleted, f.table)
+			}
+		}
+	}
+	if len(blockers) > 0 {
+		k.warnings = append(k.warnings, k.l.Referred(k.source, blockers))
+	}
+	return err
+}
+
+// checkUniqueIndexes warns of indexes on which two dead letters can collide.
+func (k *checker) checkUniqueIndexes(ctx context.Context) error {
+	for _, table := range []string{k.l.Name, k.l.DeadName()} {
+		if table == "" {
+			continue
+		}
+		found, err := indexesOf(ctx, k.c, k.l.Place(), table)
+		if err != nil {
+			if denied(err) {
+				continue
+			}
+			return err
+		}
+		for _, x := range found {
+			var columns []string
+			for _, c := range x.columns {
+				columns = append(columns, c.name)
+			}
+			if x.unique {
+				k.warnings = append(k.warnings, k.l.Collides(k.source, x.name, columns, table != k.l.Name)...)
+			}
+		}
+	}
+	return nil
+}
