@@ -11,22 +11,24 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL that finds rows. All of it walks the index of schema.go in the order
-// of claims and ends as soon as it has enough, so that it costs the same however
-// many rows wait. SQLite walks an index only if the query has nothing in its way; that is why
-// NULLs and priorities get queries of their own instead of an OR or a sort.
+// This file builds the queries that find rows. Each scans the index of schema.go in claim order and
+// stops when it has enough rows, so its cost does not grow with the backlog. An OR or a sort would
+// keep SQLite from scanning the index in order, so NULLs and priorities get separate queries. In a
+// FIFO queue, a line is the rows of one key, or the whole queue if it has no keys.
 //
-// A parameter of a LIMIT has a + before it. Without that SQLite prepares the statement anew whenever the value is another.
+// Each LIMIT parameter has a + before it. Without it, SQLite prepares the statement again whenever
+// the value changes.
 
-// Claim takes several rows in one statement. Its RETURNING keeps no order.
+// Claim leases several rows with one statement. RETURNING does not keep their order.
 func (dialect) Claim(l *engine.Layout) engine.Claim {
 	switch {
 	case !l.FIFO:
-		// For RETURNING it makes a table of the rows and a journal of the statement. With one row that costs more than a second statement.
+		// RETURNING needs a temporary table and a statement journal. For one row, a second statement
+		// is cheaper.
 		fields := l.FieldsWith("t", map[engine.Role]string{engine.RoleAttempt: nextAttempt(l, "t."), engine.RoleLockedUntil: leaseEnd})
 		return engine.Claim{
-			Rows:   claim(l, pick(l, free(l, "t"))),
-			Single: pickColumns(l, free(l, "t"), fields...), WriteSingle: update(l, ":attempt", ":token", "= :id"),
+			Rows:   claim(l, selectDueIDs(l, unleased(l, "t"))),
+			Single: selectDue(l, unleased(l, "t"), fields...), WriteSingle: update(l, ":attempt", ":token", "= :id"),
 		}
 	case !l.Has(engine.RoleKey):
 		return engine.Claim{Rows: claim(l, pickLine(l))}
@@ -35,19 +37,19 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 	}
 }
 
-// claim takes the rows whose ids a query returns.
+// claim leases the rows whose ids a query returns.
 func claim(l *engine.Layout, ids string) string {
 	return update(l, nextAttempt(l, ""), leaseEnd, "IN ("+ids+")") + " RETURNING " + l.Fields("")
 }
 
 const leaseEnd = ":now + :lease"
 
-// nextAttempt is what a claim makes of the attempt of a row. The prefix stands before the column.
+// nextAttempt returns a row's attempt after a claim. prefix qualifies the column.
 func nextAttempt(l *engine.Layout, prefix string) string {
 	return dialect{}.NextAttempt(l.Column(engine.RoleAttempt), prefix+l.Q(engine.RoleAttempt))
 }
 
-// update writes an attempt and a token to the rows of whose id a condition holds.
+// update writes an attempt and a token to the rows whose id meets a condition.
 func update(l *engine.Layout, attempt, token, condition string) string {
 	set := l.Q(engine.RoleLockedUntil) + " = " + token
 	if l.Has(engine.RoleAttempt) {
@@ -56,8 +58,8 @@ func update(l *engine.Layout, attempt, token, condition string) string {
 	return fmt.Sprintf("UPDATE %s SET %s WHERE %s %s", l.Ref(), set, l.Q(engine.RoleID), condition)
 }
 
-// free is the condition that nobody holds a row.
-func free(l *engine.Layout, alias string) string {
+// unleased returns the condition that a row has no active lease.
+func unleased(l *engine.Layout, alias string) string {
 	if !l.Has(engine.RoleLockedUntil) {
 		return ""
 	}
@@ -65,8 +67,8 @@ func free(l *engine.Layout, alias string) string {
 	return fmt.Sprintf("(%s IS NULL OR %s <= :now)", c, c)
 }
 
-// order is the order of claims among rows of one priority.
-func order(l *engine.Layout, alias string) string {
+// claimOrder returns the ORDER BY list of claims within one priority.
+func claimOrder(l *engine.Layout, alias string) string {
 	id := alias + "." + l.Q(engine.RoleID)
 	if l.Has(engine.RoleRetryAfter) {
 		return alias + "." + l.Q(engine.RoleRetryAfter) + ", " + id
@@ -84,28 +86,28 @@ func where(conditions ...string) string {
 	return strings.Join(all, " AND ")
 }
 
-// pick selects the ids of up to :limit rows that are due, in the order of
-// claims, under one more condition.
-func pick(l *engine.Layout, also string) string {
-	return pickColumns(l, also, "t."+l.Q(engine.RoleID))
+// selectDueIDs selects the ids of up to :limit due rows in claim order. also is an extra condition.
+func selectDueIDs(l *engine.Layout, also string) string {
+	return selectDue(l, also, "t."+l.Q(engine.RoleID))
 }
 
-// pickColumns selects expressions over those rows, under the names a, b, ...
+// selectDue is like selectDueIDs, but selects exprs under the names a, b and so on.
 //
-// If RetryAfter may be NULL, an index serves the NULLs or the others but not
-// both at once, so there is a query for each. With priorities the rows are
-// looked for level by level, so that delayed ones of a high priority need not be walked over.
-func pickColumns(l *engine.Layout, also string, exprs ...string) string {
+// If RetryAfter may be NULL, one index search finds either the NULLs or the other rows, so there is a
+// query for each. Priorities are searched one by one, so that the delayed rows of a high priority are
+// not scanned.
+func selectDue(l *engine.Layout, also string, exprs ...string) string {
 	var columns, names []string
 	for i, e := range exprs {
 		name := string(rune('a' + i))
 		columns, names = append(columns, e+" AS "+name), append(names, name)
 	}
-	from, end := l.Ref()+" AS t", " ORDER BY "+order(l, "t")+" LIMIT +:limit"
+	from, end := l.Ref()+" AS t", " ORDER BY "+claimOrder(l, "t")+" LIMIT +:limit"
 	level, with := "", ""
 	if l.Has(engine.RolePriority) {
 		with, from = levels(l), "settle_levels AS v CROSS JOIN "+from
-		// The order is that of the index. If statistics say that most rows have one priority, SQLite would do without it, but for the likelihood.
+		// The index provides the order. Without the likelihood, SQLite would ignore the index if
+		// statistics say that most rows have the same priority.
 		level, end = "likelihood(t."+l.Q(engine.RolePriority)+" IS v.p, 0.001)", " LIMIT +:limit"
 	}
 	query := func(when string, more ...string) string {
@@ -118,15 +120,15 @@ func pickColumns(l *engine.Layout, also string, exprs ...string) string {
 	c := "t." + l.Q(engine.RoleRetryAfter)
 	both, last := "SELECT %s FROM (SELECT * FROM (%s) UNION ALL SELECT * FROM (%s)%s LIMIT +:limit)", ""
 	var more []string
-	if level != "" { // each query has its rows in order; together they have to be sorted
+	if level != "" { // each query is in order, but their union must be sorted
 		more = []string{"v.p AS settle_level", c + " AS settle_due", "t." + l.Q(engine.RoleID) + " AS settle_id"}
 		last = " ORDER BY settle_level DESC, settle_due, settle_id"
 	}
 	return fmt.Sprintf(both, strings.Join(names, ", "), query(c+" IS NULL", more...), query(c+" <= "+dueBy(l), more...), last)
 }
 
-// due is the condition that a row is due. If NULLs are among them, an index
-// serves no more than the order: the plus signs keep it to that.
+// due returns the condition that a row is due. If RetryAfter may be NULL, the plus signs make SQLite
+// use the index only for its order.
 func due(l *engine.Layout, alias string) string {
 	if !l.Has(engine.RoleRetryAfter) {
 		return ""
@@ -141,7 +143,7 @@ func due(l *engine.Layout, alias string) string {
 	return fmt.Sprintf("(+%s IS NULL OR +%s <= %s)", c, c, dueBy(l))
 }
 
-// dueBy is the time up to which rows are due.
+// dueBy returns the time up to which rows are due.
 func dueBy(l *engine.Layout) string {
 	if l.Early() {
 		return ":now + :delay"
@@ -149,8 +151,8 @@ func dueBy(l *engine.Layout) string {
 	return ":now"
 }
 
-// levels is the list of the priorities that rows have, the highest first, found by a
-// search for each.
+// levels returns a WITH clause that lists the priorities in use, highest first. Each costs one index
+// search.
 func levels(l *engine.Layout) string {
 	p := l.Q(engine.RolePriority)
 	return fmt.Sprintf("WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED ("+
@@ -160,51 +162,50 @@ func levels(l *engine.Layout) string {
 		p, l.Ref(), l.Mine("t"), p, p)
 }
 
-// held is the condition that a row of the same line is in work.
-func held(l *engine.Layout, sameLine string) string {
+// lineBusy returns the condition that a row of the same line is in flight.
+func lineBusy(l *engine.Layout, sameLine string) string {
 	return fmt.Sprintf("EXISTS (SELECT 1 FROM %s AS o WHERE %s)", l.Ref(),
 		where(l.Mine("o"), sameLine, "o."+l.Q(engine.RoleLockedUntil)+" > :now"))
 }
 
-// pickLine selects the head of a FIFO queue without keys, if none of it is in work.
+// pickLine selects the head of a FIFO queue without keys, if no row is in flight.
 func pickLine(l *engine.Layout) string {
 	id := "t." + l.Q(engine.RoleID)
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s LIMIT min(:limit, 1)", id, l.Ref(),
-		where(id+" = "+head(l, ""), l.Mine("t"), due(l, "t"), "NOT "+held(l, "")))
+		where(id+" = "+lineHead(l, ""), l.Mine("t"), due(l, "t"), "NOT "+lineBusy(l, "")))
 }
 
-// head is the id of the first row of a line.
-func head(l *engine.Layout, sameLine string) string {
+// lineHead returns a subquery for the id of the first row of a line.
+func lineHead(l *engine.Layout, sameLine string) string {
 	return fmt.Sprintf("(SELECT o.%s FROM %s AS o WHERE %s ORDER BY %s LIMIT 1)", l.Q(engine.RoleID), l.Ref(),
-		where(l.Mine("o"), sameLine), order(l, "o"))
+		where(l.Mine("o"), sameLine), claimOrder(l, "o"))
 }
 
-// pickHeads looks among the first rows that are due for those that are the first
-// of their key, or have none.
+// pickHeads selects, from the first :scan due rows, those that head an idle line or have no key.
 func pickHeads(l *engine.Layout) string {
 	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT +:scan",
-		id, key, l.Ref(), where(l.Mine("t"), due(l, "t"), free(l, "t")), order(l, "t"))
+		id, key, l.Ref(), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), claimOrder(l, "t"))
 	if l.Runs {
-		return runs(l, first)
+		return pickRuns(l, first)
 	}
 	same := "o." + key + " = c.line"
 	return fmt.Sprintf("SELECT c.id FROM (%s) AS c WHERE c.line IS NULL OR (c.id = %s AND NOT %s) LIMIT +:limit",
-		first, head(l, same), held(l, same))
+		first, lineHead(l, same), lineBusy(l, same))
 }
 
-// runs selects, of the first rows that are due, those of every line whose head is among them and that
-// has none in work: they are the beginning of that line.
-func runs(l *engine.Layout, first string) string {
+// pickRuns selects, from the first due rows, the leading rows of each idle line whose head is among
+// them.
+func pickRuns(l *engine.Layout, first string) string {
 	same := "o." + l.Q(engine.RoleKey) + " = k.line"
 	return fmt.Sprintf("WITH settle_first AS MATERIALIZED (SELECT f.id, f.line, row_number() OVER () AS n FROM (%s) AS f) "+
 		"SELECT c.id FROM settle_first AS c WHERE c.line IS NULL OR c.line IN (SELECT k.line FROM (SELECT DISTINCT d.line FROM settle_first AS d WHERE d.line IS NOT NULL) AS k "+
 		"WHERE NOT %s AND %s IN (SELECT i.id FROM settle_first AS i)) ORDER BY c.n LIMIT +:limit",
-		first, held(l, same), head(l, same))
+		first, lineBusy(l, same), lineHead(l, same))
 }
 
-// pickKeys looks at the first row of every key. It is for when the first rows
-// that are due are all of keys that have one in work.
+// pickKeys examines the head of every line. It is the fallback when the first due rows all belong to
+// keys with a row in flight.
 func pickKeys(l *engine.Layout) string {
 	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
 	next := func(more string) string {
@@ -214,30 +215,30 @@ func pickKeys(l *engine.Layout) string {
 	return fmt.Sprintf("WITH RECURSIVE settle_lines(line) AS NOT MATERIALIZED (SELECT %s UNION ALL SELECT %s FROM settle_lines AS k WHERE k.line IS NOT NULL) "+
 		"SELECT t.%s FROM settle_lines AS k CROSS JOIN %s AS t WHERE t.%s = %s AND %s ORDER BY %s LIMIT +:limit",
 		next("t."+key+" IS NOT NULL"), next("t."+key+" > k.line"),
-		id, l.Ref(), id, head(l, same), where(due(l, "t"), free(l, "t"), "NOT "+held(l, same)), order(l, "t"))
+		id, l.Ref(), id, lineHead(l, same), where(due(l, "t"), unleased(l, "t"), "NOT "+lineBusy(l, same)), claimOrder(l, "t"))
 }
 
-// maxLooks is how many rows that are due a look for the next time examines.
-const maxLooks = 1000
+// maxDueScan is the number of due rows that Due examines.
+const maxDueScan = 1000
 
-// Due is the smaller of two times: when the first of the rows that are due is
-// free, and when the first of the others is due.
+// Due implements engine.Dialect. It selects the earlier of two times: when the lease of a due row
+// ends, and when the first delayed row becomes due.
 func (dialect) Due(l *engine.Layout) string {
 	freed := "0"
 	if l.Has(engine.RoleLockedUntil) {
 		freed = "coalesce(t." + l.Q(engine.RoleLockedUntil) + ", 0)"
 	}
-	parts := []string{strings.ReplaceAll(pickColumns(l, "", freed), ":limit", fmt.Sprint(maxLooks))}
-	if l.Has(engine.RoleLockedUntil) { // one behind more rows in work than that
-		parts = append(parts, strings.ReplaceAll(pickColumns(l, free(l, "t"), "0"), ":limit", "1"))
+	parts := []string{strings.ReplaceAll(selectDue(l, "", freed), ":limit", fmt.Sprint(maxDueScan))}
+	if l.Has(engine.RoleLockedUntil) { // a free row may follow more than maxDueScan leased ones
+		parts = append(parts, strings.ReplaceAll(selectDue(l, unleased(l, "t"), "0"), ":limit", "1"))
 	}
 	if l.Has(engine.RoleRetryAfter) {
 		c := "t." + l.Q(engine.RoleRetryAfter)
-		later := fmt.Sprintf("SELECT %s AS a FROM %s AS t WHERE %s AND %s > :now ORDER BY %s LIMIT 1", c, l.Ref(), l.Mine("t"), c, order(l, "t"))
+		later := fmt.Sprintf("SELECT %s AS a FROM %s AS t WHERE %s AND %s > :now ORDER BY %s LIMIT 1", c, l.Ref(), l.Mine("t"), c, claimOrder(l, "t"))
 		if l.Has(engine.RolePriority) {
 			level := fmt.Sprintf("(SELECT %s FROM %s AS t WHERE %s AND t.%s IS v.p AND %s > :now ORDER BY %s LIMIT 1)",
-				c, l.Ref(), l.Mine("t"), l.Q(engine.RolePriority), c, order(l, "t"))
-			later = levels(l) + fmt.Sprintf("SELECT %s AS a FROM settle_levels AS v LIMIT %d", level, maxLooks)
+				c, l.Ref(), l.Mine("t"), l.Q(engine.RolePriority), c, claimOrder(l, "t"))
+			later = levels(l) + fmt.Sprintf("SELECT %s AS a FROM settle_levels AS v LIMIT %d", level, maxDueScan)
 		}
 		parts = append(parts, later)
 	}
@@ -247,9 +248,9 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT min(a) - :now, min(a) FILTER (WHERE a > :now) - :now FROM (%s)", strings.Join(parts, " UNION ALL "))
 }
 
-// Stirring implements engine.Dialect: it picks a row of each group.
+// Stirring implements engine.Dialect. It searches each group for one due row.
 func (dialect) Stirring(l *engine.Layout) string {
-	first := strings.ReplaceAll(pickColumns(l.InRound("s.value"), "", "1"), ":limit", "1")
+	first := strings.ReplaceAll(selectDue(l.InRound("s.value"), "", "1"), ":limit", "1")
 	return fmt.Sprintf("SELECT s.key FROM json_each(:groups) AS s WHERE (%s) IS NOT NULL", first)
 }
 
@@ -257,7 +258,7 @@ func (dialect) Stirring(l *engine.Layout) string {
 func (dialect) Peek(l *engine.Layout, _ bool) []string {
 	switch {
 	case !l.FIFO:
-		return []string{pick(l, free(l, "t"))}
+		return []string{selectDueIDs(l, unleased(l, "t"))}
 	case !l.Has(engine.RoleKey):
 		return []string{pickLine(l)}
 	default:
@@ -271,18 +272,19 @@ func (dialect) Among(_ *engine.Layout, id string) string {
 		"FROM json_each(:among) AS e WHERE e.type <> 'null')"
 }
 
-// List implements engine.Dialect: in JSON. A column may hold ids of several types.
+// List implements engine.Dialect. It returns JSON, because a column may hold ids of several types.
 func (dialect) List(values []any) any {
 	all := make([]any, len(values))
 	for i, v := range values {
-		all[i] = listed(v)
+		all[i] = listValue(v)
 	}
-	text, _ := json.Marshal(all) // of what listed returns it cannot fail
+	text, _ := json.Marshal(all) // the results of listValue cannot fail
 	return string(text)
 }
 
-// listed is a value as Among reads it. What JSON would change is in hexadecimal, in an object that names its type.
-func listed(value any) any {
+// listValue encodes a value for Among. A value that JSON would alter becomes hexadecimal, in an
+// object that names its type.
+func listValue(value any) any {
 	switch v := value.(type) {
 	case nil, int64:
 		return v
@@ -302,10 +304,10 @@ func listed(value any) any {
 
 // Candidates implements engine.Dialect.
 func (dialect) Candidates(l *engine.Layout, lock string) string {
-	return pickColumns(l, lock+" NOT IN (SELECT value FROM json_each(:held))", "t."+l.Q(engine.RoleID), lock)
+	return selectDue(l, lock+" NOT IN (SELECT value FROM json_each(:held))", "t."+l.Q(engine.RoleID), lock)
 }
 
-// Take implements engine.Dialect.
+// ClaimOne implements engine.Dialect.
 func (dialect) ClaimOne(l *engine.Layout) string {
 	conditions := where(l.Q(engine.RoleID)+" = :id", l.Mine(""), due(l, ""))
 	if !l.Has(engine.RoleAttempt) {

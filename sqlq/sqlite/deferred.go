@@ -7,8 +7,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// OfTable implements engine.Dialect. What a commit refuses is a foreign key that was looked at no sooner, and SQLite does
-// not say which: one that refers to the table, if there is any.
+// OfTable implements engine.Dialect. Only a deferred foreign key fails at commit, and SQLite does not
+// say which one. So OfTable reports whether any foreign key refers to the table.
 func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, err error) (bool, error) {
 	if code(err) != codeConstraint {
 		return false, nil
@@ -24,7 +24,7 @@ func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, 
 	return n > 0, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// Latest implements engine.Dialect: who writes is alone, and sees all that was committed before.
+// Latest implements engine.Dialect. There is only one writer, which sees every earlier commit.
 func (dialect) Latest(query string) string { return query }
 
 // NoWait implements engine.Dialect.

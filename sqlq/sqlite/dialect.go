@@ -13,11 +13,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// dialect is SQLite's SQL. It implements engine.Dialect together with claim.go,
-// schema.go and check.go.
+// dialect implements engine.Dialect for SQLite. It is an immutable value.
 type dialect struct {
 	engine.Plain
-	path string // of the file, for errors; empty if the caller opened it
+	path string // the file, for errors; empty for a wrapped pool
 }
 
 var _ engine.Dialect = dialect{}
@@ -28,7 +27,7 @@ func (dialect) Quote(name string) string { return quote(name) }
 
 func quote(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
-// OneName folds case as SQLite does with names, and an empty schema into main.
+// OneName folds case as SQLite does, and uses main for an empty schema.
 func (dialect) OneName(schema, table string) (string, string) {
 	if schema == "" {
 		schema = "main"
@@ -36,8 +35,8 @@ func (dialect) OneName(schema, table string) (string, string) {
 	return strings.ToLower(schema), strings.ToLower(table)
 }
 
-// DeadID lets the dead table make a new id if the old one is taken: a table
-// without AUTOINCREMENT uses the ids of deleted rows again.
+// DeadID lets the dead-letter table generate a new id if the old one is taken. A table without
+// AUTOINCREMENT reuses the ids of deleted rows.
 func (dialect) DeadID(c engine.Column, table, id string) string {
 	if !c.Unique || !c.Default || !strings.EqualFold(c.Type, "INTEGER") {
 		return id
@@ -47,7 +46,8 @@ func (dialect) DeadID(c engine.Column, table, id string) string {
 
 // Follow implements engine.Dialect.
 func (dialect) Follow(first, _, second string) []string {
-	return []string{first, strings.Replace(second, engine.NewRowID, "last_insert_rowid()", 1) + " WHERE changes() > 0"} // or it is the id of another row
+	// If first inserted nothing, the last rowid belongs to another row.
+	return []string{first, strings.Replace(second, engine.NewRowID, "last_insert_rowid()", 1) + " WHERE changes() > 0"}
 }
 
 func (dialect) Literal(text string) string { return literal(text) }
@@ -91,7 +91,7 @@ func (dialect) Advance(_ engine.Column, token any, by time.Duration) any {
 }
 
 func (dialect) Body(c engine.Column, body []byte) any {
-	if textual(c.Type) && utf8.Valid(body) {
+	if textAffinity(c.Type) && utf8.Valid(body) {
 		return string(body)
 	}
 	if body == nil {
@@ -100,24 +100,24 @@ func (dialect) Body(c engine.Column, body []byte) any {
 	return body
 }
 
-func (dialect) TakesID(c engine.Column) bool { return textual(c.Type) }
+func (dialect) TakesID(c engine.Column) bool { return textAffinity(c.Type) }
 
-// textual reports whether a column of the declared type has text affinity.
-func textual(declared string) bool {
+// textAffinity reports whether a column of the declared type has text affinity.
+func textAffinity(declared string) bool {
 	t := strings.ToUpper(declared)
 	return strings.Contains(t, "CHAR") || strings.Contains(t, "CLOB") || strings.Contains(t, "TEXT")
 }
 
-// whole reports whether a column of the declared type has integer affinity.
-func whole(declared string) bool { return strings.Contains(strings.ToUpper(declared), "INT") }
+// integerAffinity reports whether a column of the declared type has integer affinity.
+func integerAffinity(declared string) bool { return strings.Contains(strings.ToUpper(declared), "INT") }
 
-// Narrows implements engine.Dialect: a column turns what it is given into the type it prefers, if it can.
+// Narrows implements engine.Dialect. A column converts values to its affinity where it can.
 func (dialect) Narrows(from, to engine.Column) string {
-	counts := func(c engine.Column) bool { // any type but these, and none at all, turns text into numbers
+	numeric := func(c engine.Column) bool { // a column of such a type turns text into numbers
 		t := strings.ToUpper(c.Type)
-		return whole(t) || t != "" && !textual(t) && !strings.Contains(t, "BLOB")
+		return integerAffinity(t) || t != "" && !textAffinity(t) && !strings.Contains(t, "BLOB")
 	}
-	if counts(to) && !counts(from) || textual(to.Type) && counts(from) {
+	if numeric(to) && !numeric(from) || textAffinity(to.Type) && numeric(from) {
 		return fmt.Sprintf("has type %q, but the queue's column has type %q", to.Type, from.Type)
 	}
 	return ""
@@ -126,15 +126,15 @@ func (dialect) Narrows(from, to engine.Column) string {
 func (dialect) Unusable(r engine.Role, c engine.Column) (reason, fix string) {
 	switch r {
 	case engine.RoleAttempt, engine.RolePriority, engine.RoleSnoozes:
-		if !whole(c.Type) {
+		if !integerAffinity(c.Type) {
 			return fmt.Sprintf("is declared as %q, but must be an integer", c.Type), "declare it INTEGER"
 		}
 	case engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleCreatedAt, engine.RoleExpiresAt:
-		if !whole(c.Type) {
+		if !integerAffinity(c.Type) {
 			return fmt.Sprintf("is declared as %q, but times are stored as integer microseconds since 1970", c.Type), "declare it INTEGER and convert its values"
 		}
 	case engine.RoleGroup, engine.RoleHeaders, engine.RoleCause:
-		if whole(c.Type) {
+		if integerAffinity(c.Type) {
 			return fmt.Sprintf("is declared as %q, but must store text", c.Type), "declare it TEXT"
 		}
 	case engine.RoleID:

@@ -11,7 +11,7 @@ var _ engine.Excluder = dialect{}
 // ScanWindow implements engine.Excluder.
 func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) string {
 	query := func(start string) string {
-		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT +:limit", columns, l.Ref(), where(start, w.Where(l)), order(l, "t"))
+		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT +:limit", columns, l.Ref(), where(start, w.Where(l)), claimOrder(l, "t"))
 	}
 	id, at := "t."+l.Q(engine.RoleID)+" >= :floor_id", "t."+l.Q(engine.RoleRetryAfter)
 	switch {
@@ -27,5 +27,5 @@ func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) str
 // ClaimListed implements engine.Excluder. IS TRUE keeps the planner from the claim index.
 func (d dialect) ClaimListed(l *engine.Layout) string {
 	id := "t." + l.Q(engine.RoleID)
-	return claim(l, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s) IS TRUE", id, l.Ref(), d.Among(l, id), where(l.Mine("t"), due(l, "t"), free(l, "t"))))
+	return claim(l, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s) IS TRUE", id, l.Ref(), d.Among(l, id), where(l.Mine("t"), due(l, "t"), unleased(l, "t"))))
 }

@@ -7,7 +7,8 @@ import (
 	"os"
 )
 
-// lockFile fails if this package knows no lock that goes with its process.
+// lockFile always fails, because this package knows no lock on this platform that ends with its
+// process.
 func lockFile(*os.File) error {
 	return errors.New("this platform has no file lock that this package knows")
 }

@@ -8,9 +8,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file changes a table that is in use. A column costs nothing, as SQLite touches no row for it; an index keeps writers waiting while it is made.
+// This file alters a live table. Adding a column is cheap, because SQLite rewrites no row. Building
+// an index blocks writers.
 
-// AddColumn implements engine.Dialect. What a default works out for each row is a constant in those that are there.
+// AddColumn implements engine.Dialect. An added column gets a constant instead of a computed default.
 func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 	as := engine.DefinitionOf(definitions, r)
 	if r == engine.RoleRetryAfter {
@@ -31,7 +32,7 @@ func (dialect) DropIndex(t *engine.Table, i *engine.Index) string {
 
 // Indexed implements engine.Dialect.
 func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *engine.Index) (there, taken bool, err error) {
-	if there, err = catalogued(ctx, db, l, []engine.Index{*i}); there || err != nil {
+	if there, err = hasIndexes(ctx, db, l, []engine.Index{*i}); there || err != nil {
 		return there, false, err
 	}
 	var in any

@@ -199,7 +199,7 @@ func TestPublishIsDurable(t *testing.T) {
 	require.NoError(t, err)
 	conn, err := db.db.Durable.Conn(t.Context())
 	require.NoError(t, err)
-	got, err := text(t.Context(), conn, "PRAGMA synchronous")
+	got, err := queryString(t.Context(), conn, "PRAGMA synchronous")
 	require.NoError(t, err)
 	assert.Equal(t, full, got)
 	require.NoError(t, conn.Close())

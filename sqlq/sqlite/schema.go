@@ -10,9 +10,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Create makes the table in the order of its roles, the payload last: SQLite
-// reads a row from its start, and a claim needs the short columns. A payload that is
-// text is kept as text, so that SQL can look into it; any other as a blob.
+// Create puts the payload column last, because SQLite reads a row from its start and a claim needs
+// the short columns. A text payload is stored as text, so that SQL can inspect it, and any other as a
+// blob.
 func (d dialect) Create(t *engine.Table) []string {
 	all := []string{t.CreateSQL(d, definitions)}
 	for _, i := range t.Indexes() {
@@ -24,8 +24,8 @@ func (d dialect) Create(t *engine.Table) []string {
 	return all
 }
 
-// definitions are the columns of the recommended tables. SQLite adds none that has anything but a constant in a row that is there, so that
-// created_at has no default: who publishes fills it in.
+// definitions are the columns of the recommended tables. SQLite cannot add a column with a computed
+// default to existing rows, so created_at has none and the publisher fills it in.
 var definitions = []engine.Definition{
 	{Role: engine.RoleID, As: "INTEGER PRIMARY KEY AUTOINCREMENT"},
 	{Role: engine.RoleGroup, As: "TEXT NOT NULL"},
@@ -44,19 +44,19 @@ var definitions = []engine.Definition{
 	{Role: engine.RolePayload, As: "TEXT NOT NULL"},
 }
 
-// createIndex makes an index, which is in the schema of its table.
+// createIndex returns the statement that creates an index in the schema of its table.
 func createIndex(t *engine.Table, i *engine.Index) string {
 	columns := t.Columns()
-	return i.SQL(indexName(t, i), quote(t.Name), func(r engine.Role) string { return indexed(columns[r]) })
+	return i.SQL(indexName(t, i), quote(t.Name), func(r engine.Role) string { return quoteIndexColumn(columns[r]) })
 }
 
 func indexName(t *engine.Table, i *engine.Index) string {
 	return engine.QuotedName(dialect{}, t.Schema, t.Name+"_"+i.Suffix)
 }
 
-// indexed quotes a column's name where an index is made. In double quotes SQLite
-// would take a name that is no column for a text constant, and index that.
-func indexed(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
+// quoteIndexColumn quotes a column name for CREATE INDEX. In double quotes, SQLite would read an
+// unknown column as a string literal and index that.
+func quoteIndexColumn(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
 // Home implements engine.Dialect. Naming the main database keeps statements from a temporary table
 // of the same name.
@@ -129,14 +129,15 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 	}
 	if keys == 1 {
 		all[key].Unique = true
-		if strings.EqualFold(all[key].Type, "INTEGER") { // the rowid under another name
+		if strings.EqualFold(all[key].Type, "INTEGER") { // an alias of the rowid
 			all[key].NotNull, all[key].Default = true, true
 		}
 	}
 	return all, rows.Close()
 }
 
-// kindOf tells by a column's declared type what is in it, as far as that goes: SQLite keeps any value in any column.
+// kindOf guesses the kind of a column from its declared type. SQLite can store any value in any
+// column.
 func kindOf(declared string) engine.Kind {
 	switch t := strings.ToLower(declared); {
 	case strings.Contains(t, "int"):
@@ -149,7 +150,7 @@ func kindOf(declared string) engine.Kind {
 	return engine.KindOther
 }
 
-// uniqueColumns returns the columns that have a unique index to themselves.
+// uniqueColumns returns the columns that have a single-column unique index.
 func (dialect) uniqueColumns(ctx context.Context, db engine.Execer, schema any, table string) (map[string]bool, error) {
 	rows, err := db.Query(ctx, `SELECT min(c.name) FROM pragma_index_list(?1, ?2) AS i JOIN pragma_index_info(i.name, ?2) AS c
 		WHERE i."unique" AND NOT i.partial GROUP BY i.name HAVING count(*) = 1`, table, schema)

@@ -77,19 +77,21 @@ type Options struct {
 const (
 	defaultBusyTimeout = 5 * time.Second
 	defaultPoll        = 500 * time.Millisecond
-	// ownBusyTimeout is that of the connections that this package begins
-	// transactions on: it tries again itself, and ends soon after its context does.
+	// ownBusyTimeout is the busy timeout of the connections on which this package begins
+	// transactions. It is short because the package retries by itself, and so notices the end of a
+	// context.
 	ownBusyTimeout = 100 * time.Millisecond
-	// maxWAL is how many bytes the WAL file is cut back to. It grows for as long as one reader stays, such as a backup, and
-	// SQLite by itself gives none of that back until the last connection closes.
+	// maxWAL is the size in bytes to which the WAL file is truncated. The file grows while a reader
+	// such as a backup stays open. By default, SQLite frees that space only when the last connection
+	// closes.
 	maxWAL = 64 << 20
 )
 
 // DB is a SQLite database. It is safe for concurrent use.
 type DB struct {
-	pool  *sql.DB // the user's, and for handlers' transactions
+	pool  *sql.DB // for the application and for handlers' transactions
 	pools []*sql.DB
-	path  string // for errors; empty: the caller's
+	path  string // for errors; empty for a wrapped pool
 	db    engine.Database
 
 	mu     sync.Mutex // guards shared
@@ -111,7 +113,7 @@ func Open(path string, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The file stays the same one when the process changes its directory.
+	// An absolute path survives a change of the working directory.
 	if path, err = filepath.Abs(path); err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)
 	}
@@ -190,8 +192,8 @@ func (d *DB) setUp(o Options, own, durable *sql.DB) {
 	}
 }
 
-// dsn is the data source name of a file, whatever its path holds. What it sets
-// holds for each connection.
+// dsn returns the data source name of a file, with its path escaped. The settings apply to every
+// connection.
 func dsn(path string, busy time.Duration, synchronous string) string {
 	slashed := filepath.ToSlash(path)
 	if filepath.VolumeName(path) != "" {
@@ -256,13 +258,13 @@ func (q *Queue) PublishTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Messag
 // than half the lease. A handler that outlives its lease is rolled back with [settle.ErrLeaseLost].
 func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
-		return rt.Handle(q, nil, o) // Run says which
+		return rt.Handle(q, nil, o) // Run reports which is nil
 	}
 	source, h := transactional(q, handler)
 	return rt.Handle(source, h, o)
 }
 
-// transactional makes the source and the handler that HandleTx registers.
+// transactional returns the source and the handler that HandleTx registers.
 func transactional(q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 	begin := func(ctx context.Context) (engine.HandlerTx[*sql.Tx], error) { return begin(ctx, q.db.pool) }
 	return engine.Transactional(q.Queue, engine.TxRules{OneAtATime: true}, begin, handler)
@@ -277,8 +279,8 @@ func begin(ctx context.Context, on interface {
 	if err != nil {
 		return engine.HandlerTx[*sql.Tx]{}, err
 	}
-	// SQLite rolls a transaction back by itself when a statement that writes is interrupted,
-	// on a full disk, and on OR ROLLBACK. The savepoint is gone then.
+	// SQLite rolls a transaction back by itself when a write is interrupted, on a full disk, and on
+	// OR ROLLBACK. The missing savepoint reveals that.
 	if _, err := tx.ExecContext(ctx, "SAVEPOINT settle_handler"); err != nil {
 		return engine.HandlerTx[*sql.Tx]{}, errors.Join(err, tx.Rollback())
 	}
@@ -306,7 +308,7 @@ func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.Handle
 	return engine.LendOne(ctx, &d.db, d.beginDurable, first...)
 }
 
-// beginDurable is begin on a connection that has synchronous=FULL until it is given back.
+// beginDurable is like begin, but its connection has synchronous=FULL until the transaction ends.
 func (d *DB) beginDurable(ctx context.Context) (tx engine.HandlerTx[*sql.Tx], err error) {
 	const full = 2
 	conn, err := d.pool.Conn(ctx)
@@ -320,31 +322,31 @@ func (d *DB) beginDurable(ctx context.Context) (tx engine.HandlerTx[*sql.Tx], er
 	if err == nil {
 		tx, err = begin(ctx, conn)
 	}
-	giveBack := sync.OnceFunc(func() {
+	release := sync.OnceFunc(func() {
 		if was < full {
 			_, _ = conn.ExecContext(ctx, "PRAGMA synchronous = "+strconv.Itoa(was))
 		}
 		_ = conn.Close()
 	})
 	if err != nil {
-		giveBack()
+		release()
 		return tx, err
 	}
-	tx.Ended = func(err error) bool { // by its methods, or by a statement, with which the savepoint has gone
+	tx.Ended = func(err error) bool { // by a method, or by a statement that removed the savepoint
 		return errors.Is(err, sql.ErrTxDone) || strings.Contains(err.Error(), "no such savepoint")
 	}
 	commit, rollback := tx.Commit, tx.Rollback
 	tx.Commit = func() error {
 		err := commit()
-		if err != nil { // a constraint that waited for the commit leaves the transaction open
+		if err != nil { // a failed deferred constraint leaves the transaction open
 			_, _ = conn.ExecContext(ctx, "ROLLBACK")
 		}
-		giveBack()
+		release()
 		return err
 	}
 	tx.Rollback = func() error {
 		err := rollback()
-		giveBack()
+		release()
 		return err
 	}
 	return tx, nil

@@ -60,7 +60,7 @@ func TestATableWithoutStatisticsGetsNone(t *testing.T) {
 		arrive(t, db, 2*manyRows)
 		sqltest.Exec(t, &db.db, change)
 		workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
-		n, err := text(t.Context(), db.db.DB, "SELECT count(*) FROM sqlite_schema WHERE name = 'sqlite_stat1'")
+		n, err := queryString(t.Context(), db.db.DB, "SELECT count(*) FROM sqlite_schema WHERE name = 'sqlite_stat1'")
 		require.NoError(t, err)
 		assert.Equal(t, "0", n, name)
 	}
@@ -92,7 +92,7 @@ func TestStatisticsThatComeLaterAreRenewed(t *testing.T) {
 	for deadline := time.Now().Add(sqltest.Deadline); ; {
 		arrive(t, db, 128)
 		workOff(t, c)
-		known, err := text(t.Context(), db.db.DB, "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = 'jobs'")
+		known, err := queryString(t.Context(), db.db.DB, "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = 'jobs'")
 		require.NoError(t, err)
 		if known != "2" {
 			return

@@ -9,10 +9,12 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL about keys that one message has at a time. Who inserts is the only writer, so that it can look first. (ON CONFLICT is
-// refused by a connection that has not heard yet of an index that another has just made.)
+// This file builds the SQL for unique keys. There is only one writer, so it can check for the key
+// before it inserts. ON CONFLICT would fail on a connection that has not yet seen an index that
+// another has just created.
 
-// Once implements engine.Dialect. The row that holds a key comes last, so that there is none without its message.
+// Once implements engine.Dialect. The hold is inserted last, so that it never exists without its
+// message.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 	return keyedInsert(l, row, hold, false)
 }
@@ -31,28 +33,28 @@ func (dialect) RowReturning(l *engine.Layout, row *engine.Insertion) []string {
 func (dialect) ReturnsID(engine.Column) bool { return true }
 
 func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []string {
-	answer := func(group string) string {
-		return fmt.Sprintf("SELECT CASE WHEN changes() > 0 THEN %d WHEN EXISTS (%s) THEN %d ELSE %d END", engine.OnceDone, keyed(l, group), engine.OnceThere, engine.OnceKeptOut)
+	result := func(group string) string {
+		return fmt.Sprintf("SELECT CASE WHEN changes() > 0 THEN %d WHEN EXISTS (%s) THEN %d ELSE %d END", engine.OnceDone, selectHolder(l, group), engine.OnceThere, engine.OnceKeptOut)
 	}
 	var id, newID, noID string
 	if withID {
-		id, newID, noID = ", ("+keyed(l, ":group")+")", " RETURNING NULL, "+l.Q(engine.RoleID), ", NULL"
+		id, newID, noID = ", ("+selectHolder(l, ":group")+")", " RETURNING NULL, "+l.Q(engine.RoleID), ", NULL"
 	}
 	if hold == nil {
-		return []string{row.Select("WHERE NOT EXISTS (" + keyed(l, ":group") + ")"), answer(":group") + id}
+		return []string{row.Select("WHERE NOT EXISTS (" + selectHolder(l, ":group") + ")"), result(":group") + id}
 	}
 	return []string{
-		fmt.Sprintf("DELETE FROM %s WHERE %s = (%s AND %s <= :now)", l.Ref(), l.Q(engine.RoleID), keyed(l, ":hold_group"), l.Q(engine.RoleRetryAfter)),
-		row.Select("WHERE NOT EXISTS ("+keyed(l, ":hold_group")+")") + newID,
+		fmt.Sprintf("DELETE FROM %s WHERE %s = (%s AND %s <= :now)", l.Ref(), l.Q(engine.RoleID), selectHolder(l, ":hold_group"), l.Q(engine.RoleRetryAfter)),
+		row.Select("WHERE NOT EXISTS ("+selectHolder(l, ":hold_group")+")") + newID,
 		hold.Select("WHERE changes() > 0"),
-		answer(":hold_group") + noID,
+		result(":hold_group") + noID,
 	}
 }
 
 // OnceWaiting inserts a row whose key is held only while it waits. The first statement takes the
 // write lock.
 func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
-	id, holder := l.Q(engine.RoleID), keyed(l, ":group")
+	id, holder := l.Q(engine.RoleID), selectHolder(l, ":group")
 	existing := fmt.Sprintf("SELECT %d, %s FROM (%s)", engine.OnceThere, id, holder)
 	if replace != "" {
 		existing = fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s = (%s) RETURNING %d, %[3]s", l.Ref(), replace, id, holder, engine.OnceThere)
@@ -64,8 +66,8 @@ func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(s
 	}
 }
 
-// keyed finds the row that has the key.
-func keyed(l *engine.Layout, group string) string {
+// selectHolder returns a query for the id of the row that has the key.
+func selectHolder(l *engine.Layout, group string) string {
 	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :unique", l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleUnique))
 	if l.Has(engine.RoleGroup) {
 		text += fmt.Sprintf(" AND %s = %s", l.Q(engine.RoleGroup), group)

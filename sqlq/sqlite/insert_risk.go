@@ -8,7 +8,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Fragility implements engine.Dialect: a statement that fails is undone by itself, unless a trigger or a conflict clause of the table's says otherwise.
+// Fragility implements engine.Dialect. A failed statement does not abort the transaction, unless a
+// trigger or a conflict clause of the table says so.
 func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.Fragility, error) {
 	rows, err := db.Query(ctx, "SELECT count(*) "+insertHooks(l))
 	if err != nil {
@@ -31,7 +32,7 @@ func insertHooks(l *engine.Layout) string {
 		masterOf(l), literal(l.Name))
 }
 
-// masterOf is the table with the texts that made the table of l, and all about it.
+// masterOf returns the catalog table of the schema of l.
 func masterOf(l *engine.Layout) string {
 	if l.Schema == "" {
 		return "sqlite_master"

@@ -11,8 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is what SQLite's errors mean, by their result codes, see
-// https://www.sqlite.org/rescode.html.
+// This file classifies errors by their result codes. See https://www.sqlite.org/rescode.html.
 
 const (
 	codeError      = 1
@@ -33,14 +32,14 @@ const (
 	codeAuth       = 23
 	codeNotADB     = 26
 
-	codeTrigger = 1811 // one that raised
+	codeTrigger = 1811 // extended code of RAISE in a trigger
 )
 
-// code returns the primary result code of an error, 0 if it has none. The
-// driver is asked by what it can do, so that Wrap works with others that can.
-func code(err error) int { return extended(err) & 0xff }
+// code returns the primary result code of an error, or 0 if it has none. It relies on a Code method
+// instead of a type, so that Wrap also works with other drivers that have the method.
+func code(err error) int { return extendedCode(err) & 0xff }
 
-func extended(err error) int {
+func extendedCode(err error) int {
 	var coded interface{ Code() int }
 	if errors.As(err, &coded) {
 		return coded.Code()
@@ -48,27 +47,28 @@ func extended(err error) int {
 	return 0
 }
 
-// failed finds what a message of SQLite's says has failed.
-var failed = regexp.MustCompile(`(CHECK|UNIQUE|NOT NULL|FOREIGN KEY) constraint failed(?:: [^()]+)?`)
+// failedConstraint matches the constraint in an error message.
+var failedConstraint = regexp.MustCompile(`(CHECK|UNIQUE|NOT NULL|FOREIGN KEY) constraint failed(?:: [^()]+)?`)
 
-// absent finds what is said of a statement that names what is not there, by itself or by a trigger.
-var absent = regexp.MustCompile(`no such (table|column|function|module|collation)|has no column`)
+// missingObject matches the error of a statement or trigger that refers to a missing object.
+var missingObject = regexp.MustCompile(`no such (table|column|function|module|collation)|has no column`)
 
 // Answer implements engine.Dialect.
 func (dialect) Answer(err error) (engine.Answer, string) {
 	if err == nil || errors.Is(err, driver.ErrBadConn) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return engine.Away, ""
 	}
-	if extended(err) == 0 && strings.Contains(err.Error(), "sql: ") { // database/sql itself: it is closed, or the transaction is over
+	if extendedCode(err) == 0 && strings.Contains(err.Error(), "sql: ") {
+		// The error is from database/sql: the pool or transaction is closed.
 		return engine.Away, ""
 	}
-	reason := fmt.Sprintf("result code %d", extended(err))
-	switch what := failed.FindString(err.Error()); {
-	case what != "":
-		reason = fmt.Sprintf("%s (%s)", strings.TrimSpace(what), reason)
-	case extended(err) == codeTrigger:
+	reason := fmt.Sprintf("result code %d", extendedCode(err))
+	switch constraint := failedConstraint.FindString(err.Error()); {
+	case constraint != "":
+		reason = fmt.Sprintf("%s (%s)", strings.TrimSpace(constraint), reason)
+	case extendedCode(err) == codeTrigger:
 		reason = fmt.Sprintf("a trigger (%s)", reason)
-	case extended(err) == 0: // it is not SQLite's
+	case extendedCode(err) == 0: // not from SQLite
 		return engine.Away, ""
 	}
 	switch code(err) {
@@ -77,7 +77,7 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 	case codeAuth:
 		return engine.SetUp, reason
 	case codeError:
-		if absent.MatchString(err.Error()) {
+		if missingObject.MatchString(err.Error()) {
 			return engine.SetUp, reason
 		}
 	}

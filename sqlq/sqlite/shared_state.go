@@ -12,15 +12,16 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// files are the databases that this process has opened, by the full path that
-// SQLite has for them. An entry is small and stays for the life of the process.
+// files holds the shared state of each database that this process has opened, by SQLite's full path.
+// An entry is small and stays for the life of the process.
 var files = struct {
 	mu     sync.Mutex // guards byPath
 	byPath map[string]*engine.Shared
 }{byPath: make(map[string]*engine.Shared)}
 
-// share returns what all who have this file open in this process share. db has to try again if the database is busy: if two connections
-// put a new file into WAL mode at once, SQLite refuses one without a wait.
+// share returns the state that all DBs of this file share in this process. db must retry when the
+// database is busy: if two connections switch a new file to WAL mode concurrently, SQLite fails one
+// of them without waiting.
 func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 	d.mu.Lock()
 	known := d.shared
@@ -38,8 +39,8 @@ func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 	files.mu.Lock()
 	shared := files.byPath[path]
 	if shared == nil {
-		x := &exclusion{held: make(map[string]*hold)}
-		shared = &engine.Shared{Gate: engine.NewGate(), Exclude: x.take}
+		x := &tableLocks{held: make(map[string]*tableLock)}
+		shared = &engine.Shared{Gate: engine.NewGate(), Exclude: x.acquire}
 		files.byPath[path] = shared
 	}
 	files.mu.Unlock()
@@ -49,7 +50,7 @@ func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 	return shared, nil
 }
 
-// fileOf returns the full path of the file of a schema; empty if it is in memory.
+// fileOf returns the full path of a schema's file, or "" if it is in memory.
 func fileOf(ctx context.Context, db engine.DB, schema string) (path string, err error) {
 	rows, err := db.Query(ctx, "SELECT file FROM pragma_database_list WHERE lower(name) = ?1", schema)
 	if err != nil {
@@ -61,25 +62,26 @@ func fileOf(ctx context.Context, db engine.DB, schema string) (path string, err 
 	return path, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// exclusion keeps tables of one file to this process: a lock on a file beside
-// the database for each, as long as a session needs it. The operating system drops it with the process.
-type exclusion struct {
+// tableLocks reserves the tables of one database for this process. Each table has a lock file next to
+// the database, which is locked while a session needs it. The operating system releases the lock when
+// the process exits. A tableLocks lives as long as its entry in files.
+type tableLocks struct {
 	mu   sync.Mutex // guards held
-	held map[string]*hold
+	held map[string]*tableLock
 }
 
-// hold is one lock file and how many sessions need it.
-type hold struct {
+// tableLock is an open lock file and the number of sessions that need it.
+type tableLock struct {
 	file     *os.File
 	sessions int
 }
 
-// errLocked says that another process has the lock.
+// errLocked means that another process has the lock.
 var errLocked = errors.New("locked by another process")
 
-// take locks the table, known by its one name, for this process. The lock is
-// beside the file that the table is in, which may be an attached one.
-func (x *exclusion) take(ctx context.Context, db engine.DB, schema, table string) (func() error, error) {
+// acquire locks a table, given by its canonical name, and returns a function that releases it. The
+// lock file is next to the table's file, which may be an attached database.
+func (x *tableLocks) acquire(ctx context.Context, db engine.DB, schema, table string) (func() error, error) {
 	path, err := fileOf(ctx, db, schema)
 	if err != nil {
 		return nil, err
@@ -98,26 +100,26 @@ func (x *exclusion) take(ctx context.Context, db engine.DB, schema, table string
 		if err := lockFile(file); err != nil {
 			return nil, errors.Join(fmt.Errorf("%s: %w", name, err), file.Close())
 		}
-		h = &hold{file: file}
+		h = &tableLock{file: file}
 		x.held[name] = h
 	}
 	h.sessions++
 	return sync.OnceValue(func() error { return x.release(name, h) }), nil
 }
 
-func (x *exclusion) release(name string, h *hold) error {
+func (x *tableLocks) release(name string, h *tableLock) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if h.sessions--; h.sessions > 0 {
 		return nil
 	}
 	delete(x.held, name)
-	// The file stays: to remove it would let two processes lock two files of one name.
+	// Keep the file. Removing it would let two processes lock different files with the same name.
 	return h.file.Close()
 }
 
-// durable makes a wrapped database wait for the disk: each connection it hands
-// out has synchronous=FULL until it is given back.
+// durable makes the commits of a wrapped pool wait for the disk. Each of its connections has
+// synchronous=FULL until it is closed.
 type durable struct{ engine.DB }
 
 func (d durable) Conn(ctx context.Context) (engine.Conn, error) {
@@ -125,7 +127,7 @@ func (d durable) Conn(ctx context.Context) (engine.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	was, err := text(ctx, conn, "PRAGMA synchronous")
+	was, err := queryString(ctx, conn, "PRAGMA synchronous")
 	if err == nil && (was == "0" || was == "1") {
 		_, err = conn.Exec(ctx, "PRAGMA synchronous = FULL")
 	} else {
@@ -139,7 +141,7 @@ func (d durable) Conn(ctx context.Context) (engine.Conn, error) {
 
 type durableConn struct {
 	engine.Conn
-	was string // what synchronous was; empty: it need not be put back
+	was string // the synchronous value to restore; empty if unchanged
 }
 
 func (c durableConn) Close() error {
