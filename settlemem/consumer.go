@@ -8,18 +8,19 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// consumer is one session on a queue. The queue's lock guards it.
+// consumer implements settle.Consumer for one session, from Open until Close or Sever. The queue's mu
+// guards its fields.
 type consumer struct {
 	queue        *Queue
 	registration settle.Registration
-	unsettled    links      // the ring of deliveries that are this session's
-	blank        []delivery // those that were made together with others, and are none yet
+	unsettled    links      // the head of the ring of this session's deliveries
+	spare        []delivery // allocated but not yet used
 	stopped      bool
-	over         bool
+	ended        bool
 }
 
-// delivery is a settle.Delivery with what the broker knows of it. A few are made
-// at a time.
+// delivery is a settle.Delivery with the broker's state for it. It belongs to its session until it is
+// settled or lost.
 type delivery struct {
 	settle.Delivery
 	links
@@ -27,13 +28,13 @@ type delivery struct {
 	session *consumer // nil once it is settled or lost
 }
 
-// together is how many deliveries are made at a time.
-const together = 16
+// deliveryBlock is the number of deliveries that are allocated at a time.
+const deliveryBlock = 16
 
-// links chains the unsettled deliveries of a session without an allocation.
+// links chains the unsettled deliveries of a session into a ring, without allocating.
 type links struct {
 	next, prev *links
-	of         *delivery
+	owner      *delivery
 }
 
 func (l *links) insertBefore(at *links) {
@@ -61,39 +62,40 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 	for n == 0 && err == nil {
 		n, err = c.receive(ctx, buf)
 		if fail != nil && n > 0 {
-			n, err = c.handOut(buf[:n], fail)
+			n, err = c.applyFailReceive(buf[:n], fail)
 		}
 	}
 	return n, err
 }
 
-// handOut asks for each delivery whether the server hands it out, and returns how many are left, at the start
-// of got. Those that are refused are put off; once the server is away the rest goes back.
-func (c *consumer) handOut(got []*settle.Delivery, fail func(*settle.Delivery) error) (n int, err error) {
+// applyFailReceive calls fail for each delivery. It moves the accepted ones to the start of got and
+// returns their number. A rejected delivery is deferred. After any other error, the remaining
+// deliveries are released.
+func (c *consumer) applyFailReceive(got []*settle.Delivery, fail func(*settle.Delivery) error) (n int, err error) {
 	for _, d := range got {
-		var refused error
+		var rejected error
 		if err == nil {
-			refused = fail(d)
-			if refused == nil {
+			rejected = fail(d)
+			if rejected == nil {
 				got[n] = d
 				n++
 				continue
 			}
-			if !settle.IsRefused(refused) {
-				err, refused = refused, nil
+			if !settle.IsRefused(rejected) {
+				err, rejected = rejected, nil
 			}
 		}
-		c.takeBack(d.Native.(*delivery), refused != nil)
-		if refused != nil {
-			c.registration.Notify(settle.Notice{Kind: settle.NoticeRefused, ID: d.ID, Err: refused})
+		c.takeBack(d.Native.(*delivery), rejected != nil)
+		if rejected != nil {
+			c.registration.Notify(settle.Notice{Kind: settle.NoticeRefused, ID: d.ID, Err: rejected})
 		}
 	}
 	clear(got[n:])
 	return n, err
 }
 
-// takeBack gives a delivery its place in the queue again, or puts its message off, at no cost in attempts. It reports
-// false for one that is no longer the session's.
+// takeBack releases a delivery to its position in the queue, or defers its message, and refunds the
+// attempt. It reports false if the delivery no longer belongs to the session.
 func (c *consumer) takeBack(d *delivery, putOff bool) bool {
 	q := c.queue
 	q.mu.Lock()
@@ -105,7 +107,7 @@ func (c *consumer) takeBack(d *delivery, putOff bool) bool {
 	d.remove()
 	d.message.attempts--
 	if putOff {
-		q.putOff(d.message)
+		q.deferRejected(d.message)
 	} else {
 		q.putBack(d.message)
 	}
@@ -114,10 +116,10 @@ func (c *consumer) takeBack(d *delivery, putOff bool) bool {
 
 // receive waits for deliveries.
 func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
-	if n, err := c.look(buf); n > 0 || err != nil {
+	if n, err := c.poll(buf); n > 0 || err != nil {
 		return n, err
 	}
-	c.registration.Notify(settle.Notice{Kind: settle.NoticeReceiving}) // there is none
+	c.registration.Notify(settle.Notice{Kind: settle.NoticeReceiving}) // the queue is empty
 	q := c.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -132,7 +134,7 @@ func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return n, err
 		}
 		if ctx.Err() != nil {
-			q.wake() // the signal may have been for another receiver
+			q.wake() // pass on a signal that this receiver may have consumed
 			return 0, ctx.Err()
 		}
 		q.waiting++
@@ -141,17 +143,17 @@ func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (int, er
 	}
 }
 
-// look delivers what is ready, without a wait.
-func (c *consumer) look(buf []*settle.Delivery) (int, error) {
+// poll delivers ready messages without waiting.
+func (c *consumer) poll(buf []*settle.Delivery) (int, error) {
 	c.queue.mu.Lock()
 	defer c.queue.mu.Unlock()
 	return c.take(buf)
 }
 
-// take delivers what is ready. The caller holds the queue's lock.
+// take delivers ready messages. The caller holds the queue's mu.
 func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 	switch {
-	case c.over:
+	case c.ended:
 		return 0, fmt.Errorf("%s: %w", c.queue.Name(), settle.ErrSessionLost)
 	case c.stopped:
 		return 0, fmt.Errorf("%s: the consumer was stopped: %w", c.queue.Name(), settle.ErrSessionLost)
@@ -166,12 +168,12 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 			continue
 		}
 		m.attempts++
-		if len(c.blank) == 0 {
-			c.blank = make([]delivery, together)
+		if len(c.spare) == 0 {
+			c.spare = make([]delivery, deliveryBlock)
 		}
-		d := &c.blank[0]
-		c.blank = c.blank[1:]
-		d.message, d.session, d.of = m, c, d
+		d := &c.spare[0]
+		c.spare = c.spare[1:]
+		d.message, d.session, d.owner = m, c, d
 		d.ID, d.Key, d.Body, d.Headers = m.ID, m.Key, m.Body, m.Headers
 		d.CorrelationID, d.Type, d.ContentType = m.CorrelationID, m.Type, m.ContentType
 		d.ContentEncoding, d.ReplyTo = m.ContentEncoding, m.ReplyTo
@@ -190,7 +192,7 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 	for i := range batch {
 		batch[i].Err = nil
 		if fail := q.broker.FailSettle; fail != nil {
-			batch[i].Err = c.refused(batch[i].Delivery, fail(batch[i].Delivery, batch[i].Verdict))
+			batch[i].Err = c.settleError(batch[i].Delivery, fail(batch[i].Delivery, batch[i].Verdict))
 		}
 	}
 	q.mu.Lock()
@@ -222,14 +224,15 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 		}
 		q.mu.Lock()
 		for range dead {
-			q.gone()
+			q.shrink()
 		}
 		q.mu.Unlock()
 	}
 }
 
-// refused puts a delivery's message off if that is what err says, and returns the error of its settlement.
-func (c *consumer) refused(d *settle.Delivery, err error) error {
+// settleError returns the error of a settlement for which FailSettle returned err. It defers the
+// message if err asks for that.
+func (c *consumer) settleError(d *settle.Delivery, err error) error {
 	var r *settle.RefusedError
 	if !errors.As(err, &r) || !r.PutOff {
 		return err
@@ -240,39 +243,39 @@ func (c *consumer) refused(d *settle.Delivery, err error) error {
 	return err
 }
 
-// settle makes one verdict true and returns the copy for the dead-letter queue,
-// if there is one. The caller holds the queue's lock.
+// settle applies a verdict and returns the copy for the dead-letter queue, if any. The caller holds
+// the queue's mu.
 func (c *consumer) settle(d *delivery, v settle.Verdict) *message {
 	q := c.queue
 	switch v.Action {
 	case settle.ActionRetry:
-		d.message.refusals = 0
+		d.message.rejections = 0
 		q.put(d.message, v.Delay)
 	case settle.ActionRelease:
-		d.message.refusals = 0
+		d.message.rejections = 0
 		d.message.attempts--
 		q.putBack(d.message)
 	case settle.ActionSnooze:
-		d.message.refusals = 0
+		d.message.rejections = 0
 		d.message.attempts--
 		if !v.Deferred {
 			d.message.snoozes++
 		}
 		q.put(d.message, v.Delay)
 	case settle.ActionDeadLetter:
-		q.letGo(d.message)
+		q.releaseKey(d.message)
 		if c.registration.DeadLetter != "" {
 			return deadLetter(q.Name(), d, v.Cause)
 		}
-		q.gone()
+		q.shrink()
 	default:
-		q.letGo(d.message)
-		q.gone()
+		q.releaseKey(d.message)
+		q.shrink()
 	}
 	return nil
 }
 
-// Stop ends intake. Nothing is fetched ahead, so there is nothing to give back.
+// Stop ends intake. There are no prefetched messages to release.
 func (c *consumer) Stop(context.Context) error {
 	c.queue.mu.Lock()
 	defer c.queue.mu.Unlock()
@@ -288,16 +291,16 @@ func (c *consumer) Close(context.Context) error {
 	return nil
 }
 
-// end ends the session: what is unsettled is ready again, in its order, before
-// what came later. The caller holds the queue's lock.
+// end ends the session and requeues its unsettled messages at their original positions. The caller
+// holds the queue's mu.
 func (c *consumer) end() {
-	if c.over {
+	if c.ended {
 		return
 	}
-	c.over = true
+	c.ended = true
 	delete(c.queue.sessions, c)
 	for c.unsettled.prev != &c.unsettled {
-		d := c.unsettled.prev.of
+		d := c.unsettled.prev.owner
 		d.remove()
 		d.session = nil
 		c.queue.putBack(d.message)

@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// This file shows the dead letters of a queue, and how much a queue has.
+// This file implements the inspection of dead letters and of a queue's depth.
 
 // DeadLetters implements [deadletter.Source]. The name is that of a queue, as in Options.DeadLetter.
 func (q *Queue) DeadLetters(name string) deadletter.Queue {
@@ -26,7 +26,7 @@ var (
 	_ settle.DepthSource = (*Queue)(nil)
 )
 
-// deadLetters is a queue as a place of dead letters.
+// deadLetters implements deadletter.Queue for the ready messages of a queue.
 type deadLetters struct{ queue *Queue }
 
 func (d deadLetters) Name() string { return d.queue.Name() }
@@ -34,19 +34,20 @@ func (d deadLetters) Name() string { return d.queue.Name() }
 // CanEdit implements [deadletter.Editor].
 func (deadLetters) CanEdit() bool { return true }
 
-// Walk implements [deadletter.Queue]. A letter that a consumer takes meanwhile is left alone.
+// Walk implements [deadletter.Queue]. It does not change a dead letter that a consumer takes during
+// the walk.
 func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	after, err := strconv.Atoi(cmp.Or(query.After, "0"))
 	if err != nil {
 		return fmt.Errorf("%s: dead letter %q: %w", d.Name(), query.After, deadletter.ErrNotFound)
 	}
 	shown := 0
-	for _, m := range d.queue.inOrder(query.Newest) {
+	for _, m := range d.queue.snapshot(query.Newest) {
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("%s: %w", d.Name(), err)
 		}
-		l := letter(m)
-		if after > 0 && (m.place <= after) != query.Newest || m.place == after || !query.Match(l) {
+		l := toLetter(m)
+		if after > 0 && (m.position <= after) != query.Newest || m.position == after || !query.Match(l) {
 			continue
 		}
 		switch visit(l) {
@@ -54,10 +55,10 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			if query.Body != nil {
 				l.Message.Body = query.Body
 			}
-			query.Tell(l, d.sendBack(m, l))
+			query.Tell(l, d.redrive(m, l))
 		case deadletter.ActionDelete:
 			if d.queue.remove(m) {
-				d.queue.leave()
+				d.queue.countRemoved()
 			}
 			query.Tell(l, nil)
 		case deadletter.ActionStop:
@@ -70,73 +71,74 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 	return nil
 }
 
-// letter is a message as a dead letter. Its place in the queue names it.
-func letter(m placed) *deadletter.Letter {
+// toLetter converts a message to a dead letter, whose ID is the message's position.
+func toLetter(m positioned) *deadletter.Letter {
 	l := deadletter.Read(m.Message)
-	l.ID = strconv.Itoa(m.place)
+	l.ID = strconv.Itoa(m.position)
 	if name, ok := strings.CutPrefix(l.Source, sourcePrefix); ok {
 		l.To, _ = strconv.Unquote(name)
 	}
 	return l
 }
 
-// sendBack puts the letter's message into the queue it is to go to.
-func (d deadLetters) sendBack(m placed, l *deadletter.Letter) error {
+// redrive moves a dead letter to its destination queue.
+func (d deadLetters) redrive(m positioned, l *deadletter.Letter) error {
 	if l.To == "" {
 		return errors.New("settlemem: original queue unknown; name a destination")
 	}
 	to := d.queue.broker.Queue(l.To)
 	back := &message{Message: l.Message, published: m.published}
-	if err := to.refuses(&back.Message); err != nil {
+	if err := to.checkPublish(&back.Message); err != nil {
 		return err
 	}
 	if !d.queue.remove(m) {
 		return fmt.Errorf("%s: dead letter %q: %w", d.Name(), l.ID, deadletter.ErrNotFound)
 	}
 	to.add(back, 0)
-	d.queue.leave()
+	d.queue.countRemoved()
 	return nil
 }
 
-// placed is a ready message and the place it had when it was looked at.
-type placed struct {
+// positioned is a ready message and its position at the time of a snapshot.
+type positioned struct {
 	*message
-	place int
+	position int
 }
 
-// inOrder returns the ready messages as they came, whatever their priority.
-func (q *Queue) inOrder(newest bool) []placed {
+// snapshot returns the ready messages in order of arrival or, with newest, in reverse. It ignores
+// priorities.
+func (q *Queue) snapshot(newest bool) []positioned {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	var all []placed
+	var all []positioned
 	for i := range q.levels {
 		for _, m := range q.levels[i].list() {
-			all = append(all, placed{m, m.place})
+			all = append(all, positioned{m, m.position})
 		}
 	}
-	slices.SortFunc(all, func(a, b placed) int { return cmp.Compare(a.place, b.place) })
+	slices.SortFunc(all, func(a, b positioned) int { return cmp.Compare(a.position, b.position) })
 	if newest {
 		slices.Reverse(all)
 	}
 	return all
 }
 
-// remove takes a message out of the ready ones. It reports false if it is not there any more.
-func (q *Queue) remove(m placed) bool {
+// remove takes a message out of the ready list. It reports false if the message has moved or left.
+func (q *Queue) remove(m positioned) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if m.message.place != m.place || !q.level(m.Priority).remove(m.message) {
+	if m.message.position != m.position || !q.level(m.Priority).remove(m.message) {
 		return false
 	}
-	q.letGo(m.message)
+	q.releaseKey(m.message)
 	return true
 }
 
-// leave says that a message that was removed is gone.
-func (q *Queue) leave() {
+// countRemoved subtracts a removed message from the queue's size.
+func (q *Queue) countRemoved() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.gone()
+	q.shrink()
 }
 
 // Depth implements [settle.DepthSource] with exact values.

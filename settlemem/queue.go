@@ -18,31 +18,31 @@ import (
 type Queue struct {
 	broker   *Broker
 	name     string
-	imitated settle.Source // nil: none
+	imitated settle.Source // may be nil
 
-	mu       sync.Mutex // guards what follows, and the deliveries of the queue's consumers
-	ready    sync.Cond  // a message is ready, or a consumer ends
-	waiting  int        // receivers on ready
-	levels   []level    // the ready messages, the highest priority first
-	delayed  delays
-	timer    *time.Timer // of the first delayed message
-	size     int         // ready, delayed and unsettled
-	last     int         // the place that was given out last
-	keys     keys
-	emptied  chan struct{} // closed when size reaches 0; nil: nobody waits
-	sessions map[*consumer]struct{}
+	mu           sync.Mutex // guards the fields below, and the queue's consumers and deliveries
+	ready        sync.Cond  // signals that a message is ready or a consumer has ended
+	waiting      int        // receivers that wait on ready
+	levels       []level    // the ready messages, highest priority first
+	delayed      delays
+	timer        *time.Timer // fires when the first delayed message is due
+	size         int         // ready, delayed and unsettled
+	lastPosition int         // the last position that was assigned
+	keys         keys
+	emptied      chan struct{} // closed when size reaches 0; nil if nobody waits
+	sessions     map[*consumer]struct{}
 }
 
-// message is one message in the broker, wherever it is.
+// message is a ready, delayed or unsettled message. It belongs to one queue, whose mu guards it.
 type message struct {
 	settle.Message
-	attempts  int // deliveries so far
-	snoozes   int
-	refusals  int // how often it was put off since it was last settled
-	place     int // its place among the ready: it comes back to it when it is given back
-	published time.Time
-	due       time.Time // when its last delay is over; zero: it had none
-	expires   time.Time // zero: never
+	attempts   int // deliveries so far
+	snoozes    int
+	rejections int // deferrals since it was last settled
+	position   int // its rank among the ready messages, which a release keeps
+	published  time.Time
+	due        time.Time // the end of its last delay; zero if it had none
+	expires    time.Time // zero means never
 
 	inFlight    bool
 	superseded  bool     // a replacement took its key, so it is not delivered again
@@ -115,7 +115,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consume
 	return c, nil
 }
 
-// add puts a new message in.
+// add inserts a new message.
 func (q *Queue) add(m *message, delay time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -132,29 +132,29 @@ func (q *Queue) put(m *message, delay time.Duration) {
 		q.arm()
 		return
 	}
-	q.last++
-	m.place = q.last
+	q.lastPosition++
+	m.position = q.lastPosition
 	q.level(m.Priority).pushBack(m)
 	q.wake()
 }
 
-// putBack makes a message ready in the place it had. The caller holds mu.
+// putBack makes a message ready at its previous position. The caller holds mu.
 func (q *Queue) putBack(m *message) {
 	m.inFlight = false
 	q.level(m.Priority).pushFront(m)
 	q.wake()
 }
 
-// A message that is refused is put off for minPause, and twice as long each time, up to maxPause.
+// A rejected message is deferred with exponential backoff, from minBackoff to maxBackoff.
 const (
-	minPause = 50 * time.Millisecond
-	maxPause = time.Minute
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = time.Minute
 )
 
-// putOff makes a message ready later, because the server refuses something for it. The caller holds mu.
-func (q *Queue) putOff(m *message) {
-	pause := backoff.Double(minPause, maxPause, m.refusals)
-	m.refusals++
+// deferRejected delays a message whose delivery or settlement was rejected. The caller holds mu.
+func (q *Queue) deferRejected(m *message) {
+	pause := backoff.Double(minBackoff, maxBackoff, m.rejections)
+	m.rejections++
 	q.put(m, pause)
 }
 
@@ -176,7 +176,7 @@ func (q *Queue) level(priority int) *level {
 	return &q.levels[i]
 }
 
-// pop takes the next ready message; nil if there is none. The caller holds mu.
+// pop removes and returns the next ready message, or nil. The caller holds mu.
 func (q *Queue) pop() *message {
 	for i := range q.levels {
 		if m := q.levels[i].popFront(); m != nil {
@@ -186,8 +186,8 @@ func (q *Queue) pop() *message {
 	return nil
 }
 
-// gone says that a message has left the queue for good. The caller holds mu.
-func (q *Queue) gone() {
+// shrink records that a message has left the queue. The caller holds mu.
+func (q *Queue) shrink() {
 	q.size--
 	if q.size == 0 && q.emptied != nil {
 		close(q.emptied)
@@ -202,14 +202,14 @@ func (q *Queue) arm() {
 	}
 	wait := time.Until(q.delayed[0].at)
 	if q.timer == nil {
-		q.timer = time.AfterFunc(wait, q.ripen)
+		q.timer = time.AfterFunc(wait, q.promoteDue)
 		return
 	}
 	q.timer.Reset(wait)
 }
 
-// ripen makes ready what was delayed until now.
-func (q *Queue) ripen() {
+// promoteDue makes the delayed messages that are due ready.
+func (q *Queue) promoteDue() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := time.Now()
@@ -227,15 +227,15 @@ func (q *Queue) sever() {
 		severed = append(severed, c)
 	}
 	q.mu.Unlock()
-	for _, c := range severed { // no Receive may be under way to tell of it
+	for _, c := range severed { // no Receive may be running to report the loss
 		c.registration.Notify(settle.Notice{Kind: settle.NoticeLost, Err: fmt.Errorf("%s: severed: %w", q.Name(), settle.ErrSessionLost)})
 	}
 }
 
-// level is the ready messages of one priority: a ring.
+// level is a ring buffer of the ready messages of one priority.
 type level struct {
 	priority int
-	buf      []*message // a power of two long
+	buf      []*message // its length is a power of two
 	head, n  int
 }
 
@@ -261,7 +261,7 @@ func (l *level) pushFront(m *message) {
 	l.head = l.at(-1)
 	l.buf[l.head] = m
 	l.n++
-	for i := 1; i < l.n && l.buf[l.at(i)].place < m.place; i++ {
+	for i := 1; i < l.n && l.buf[l.at(i)].position < m.position; i++ {
 		l.buf[l.at(i-1)], l.buf[l.at(i)] = l.buf[l.at(i)], m
 	}
 }
@@ -277,9 +277,9 @@ func (l *level) popFront() *message {
 	return m
 }
 
-// remove takes out a message wherever it is, and reports whether it was there.
+// remove takes out a message at any position, and reports whether it was there.
 func (l *level) remove(m *message) bool {
-	i := sort.Search(l.n, func(i int) bool { return l.buf[l.at(i)].place >= m.place })
+	i := sort.Search(l.n, func(i int) bool { return l.buf[l.at(i)].position >= m.position })
 	if i == l.n || l.buf[l.at(i)] != m {
 		return false
 	}
@@ -298,7 +298,7 @@ func (l *level) list() []*message {
 	return all
 }
 
-// delays implements heap.Interface, the earliest first.
+// delays is a heap of delayed messages, earliest first.
 type delays []delayedMessage
 
 type delayedMessage struct {

@@ -115,7 +115,7 @@ func (q *Queue) publish(ctx context.Context, _ settle.Place, msgs []settle.Messa
 		if m.To != "" && m.To != q.name {
 			to = q.broker.Queue(m.To)
 		}
-		if err := to.refuses(&m); err != nil {
+		if err := to.checkPublish(&m); err != nil {
 			failed = append(failed, settle.FailedMessage{Index: i, Err: err})
 			continue
 		}
@@ -133,8 +133,8 @@ func (q *Queue) publish(ctx context.Context, _ settle.Place, msgs []settle.Messa
 	return nil
 }
 
-// refuses returns why the queue does not take a message; nil if it does.
-func (q *Queue) refuses(m *settle.Message) error {
+// checkPublish returns the reason why the queue rejects a message, or nil.
+func (q *Queue) checkPublish(m *settle.Message) error {
 	if err := lifetime.Check(m); err != nil {
 		return settle.Permanent(fmt.Errorf("%s: %w", q.Name(), err))
 	}
@@ -197,7 +197,7 @@ func (q *Queue) Messages() []settle.Message {
 	return all
 }
 
-// deadLetter makes the copy of d that goes to the dead-letter queue.
+// deadLetter returns the copy of d for the dead-letter queue.
 func deadLetter(source string, d *delivery, cause error) *message {
 	m := d.message.Message
 	m.Delay, m.Expires, m.To, m.Unique = 0, 0, "", settle.Unique{}

@@ -21,11 +21,11 @@ type keys struct {
 func (q *Queue) enqueue(m *message) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if m.Unique.Key != "" && !q.claim(m) {
+	if m.Unique.Key != "" && !q.claimKey(m) {
 		return false
 	}
 	q.size++
-	if m.place > 0 { // it replaces a ready message
+	if m.position > 0 { // it replaces a ready message
 		q.putBack(m)
 	} else {
 		q.put(m, m.Delay)
@@ -33,9 +33,9 @@ func (q *Queue) enqueue(m *message) bool {
 	return true
 }
 
-// claim takes the key of a new message, and reports false if it is taken. With Unique.Replace, it
+// claimKey takes the key of a new message, and reports false if it is taken. With Unique.Replace, it
 // removes the message that waits with the key. The caller holds mu.
-func (q *Queue) claim(m *message) bool {
+func (q *Queue) claimKey(m *message) bool {
 	u := &m.Unique
 	if q.keys.owners == nil {
 		q.keys = keys{make(map[string]*message), make(map[string]time.Time)}
@@ -72,7 +72,8 @@ func (q *Queue) delayedIndex(m *message) int {
 	return slices.IndexFunc(q.delayed, func(d delayedMessage) bool { return d.m == m })
 }
 
-// replace removes the waiting message old, and gives m its place if it is ready. The caller holds mu.
+// replace removes the waiting message old, and gives m its position if it is ready. The caller holds
+// mu.
 func (q *Queue) replace(old, m *message) {
 	q.size--
 	m.predecessor = old.predecessor
@@ -80,7 +81,7 @@ func (q *Queue) replace(old, m *message) {
 		m.published = old.published
 	}
 	if q.level(old.Priority).remove(old) {
-		m.place = old.place
+		m.position = old.position
 		return
 	}
 	heap.Remove(&q.delayed, q.delayedIndex(old))
@@ -94,17 +95,17 @@ func (q *Queue) replace(old, m *message) {
 func (q *Queue) start(m *message) bool {
 	switch {
 	case m.superseded:
-		q.gone()
+		q.shrink()
 	case m.predecessor != nil && m.predecessor.inFlight:
-		q.put(m, minPause)
+		q.put(m, minBackoff)
 	default:
 		m.inFlight, m.predecessor = true, nil
 	}
 	return m.inFlight
 }
 
-// letGo frees the key of a message that is done. The caller holds mu.
-func (q *Queue) letGo(m *message) {
+// releaseKey frees the key of a finished message. The caller holds mu.
+func (q *Queue) releaseKey(m *message) {
 	m.inFlight = false
 	if len(q.keys.owners) > 0 && q.keys.owners[m.Unique.Key] == m {
 		delete(q.keys.owners, m.Unique.Key)
