@@ -14,18 +14,20 @@ import (
 )
 
 const (
-	// depthAge is how old an answer about a queue's depth may be, so that several readers do not ask a server more often.
+	// depthAge is how long a queue's depth is cached, so that several readers do not multiply the
+	// load on the server.
 	depthAge = 10 * time.Second
-	// depthTimeout bounds the question: a server that is away holds up nobody who collects.
+	// depthTimeout limits the depth queries, so that an unavailable server does not block a
+	// collection.
 	depthTimeout = 3 * time.Second
 )
 
-// depth is what tells how much a place has.
-type depth struct {
+// depthQuery reads the depth of one queue. Each collection works on a copy, which holds the result.
+type depthQuery struct {
 	place *place
-	ask   func(context.Context) (settle.Depth, error)
+	read  func(context.Context) (settle.Depth, error)
 
-	answer settle.Depth
+	result settle.Depth
 	err    error
 }
 
@@ -39,19 +41,19 @@ func (t *Telemetry) Depth(p settle.Place, ask func(context.Context) (settle.Dept
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if own := t.queues.of(p, settle.Server{}); own.series == own {
-		t.depths = append(t.depths, depth{place: own, ask: ask})
+		t.depths = append(t.depths, depthQuery{place: own, read: ask})
 	}
 }
 
-// watch has the counts and gauges read when they are collected.
-func (t *Telemetry) watch() error {
-	_, err := t.meter.RegisterCallback(t.collect, t.sent, t.consumed, t.handled, t.lost, t.failed, t.open, t.inWork, t.held, t.parked, t.queued, t.age)
+// registerCallback makes the SDK call collect for the counters and gauges.
+func (t *Telemetry) registerCallback() error {
+	_, err := t.meter.RegisterCallback(t.collect, t.sent, t.consumed, t.handled, t.lost, t.failed, t.open, t.inFlight, t.held, t.parked, t.queued, t.age)
 	return err
 }
 
-// sum is how the subscriptions of one place are, together.
-type sum struct {
-	open, inWork, held, parked int
+// totals sums the statuses of a queue's subscriptions during one collection.
+type totals struct {
+	open, inFlight, held, parked int
 	settle.Counts
 }
 
@@ -60,7 +62,7 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 	runtimes, depths := slices.Clone(t.runtimes), slices.Clone(t.depths)
 	t.mu.Unlock()
 
-	sums := make(map[*place]*sum)
+	sums := make(map[*place]*totals)
 	var order []*place
 	for _, rt := range runtimes {
 		for _, sub := range rt.Subscriptions() {
@@ -68,9 +70,9 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 			own := t.queues.of(now.Place, sub.Server())
 			p := own.series
 			if sums[p] == nil {
-				sums[p], order = new(sum), append(order, p)
+				sums[p], order = new(totals), append(order, p)
 				if p == own && now.State != settle.StateOpening && now.State != settle.StateEnded {
-					depths = append(depths, depth{place: p, ask: sub.Depth})
+					depths = append(depths, depthQuery{place: p, read: sub.Depth})
 				}
 			}
 			sums[p].add(now)
@@ -85,10 +87,10 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 		}
 	}
 	for _, p := range destinations {
-		t.publishFailures(o, p)
+		t.observePublishFailures(o, p)
 	}
 	for _, p := range order {
-		t.consumers(o, p, sums[p])
+		t.observeConsumers(o, p, sums[p])
 	}
 	for _, p := range order {
 		if n := sums[p].Snooze; n > 0 {
@@ -99,15 +101,15 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 			o.ObserveInt64(t.handled, events[name], p.with(outcomeKey.String(name)))
 		}
 	}
-	t.measure(ctx, o, depths)
+	t.observeDepths(ctx, o, depths)
 	return nil
 }
 
-func (s *sum) add(now settle.Status) {
+func (s *totals) add(now settle.Status) {
 	if now.State == settle.StateOpen {
 		s.open++
 	}
-	s.inWork, s.held, s.parked = s.inWork+now.InWork, s.held+now.Held, s.parked+now.Parked
+	s.inFlight, s.held, s.parked = s.inFlight+now.InWork, s.held+now.Held, s.parked+now.Parked
 	all, c := &s.Counts, now.Counts
 	all.Ack, all.Drop, all.Retry = all.Ack+c.Ack, all.Drop+c.Drop, all.Retry+c.Retry
 	all.DeadLetter, all.Release, all.Failed = all.DeadLetter+c.DeadLetter, all.Release+c.Release, all.Failed+c.Failed
@@ -120,8 +122,8 @@ func (s *sum) add(now settle.Status) {
 	}
 }
 
-// publishFailures reports the messages that were not published, by error type.
-func (t *Telemetry) publishFailures(o metric.Observer, p *place) {
+// observePublishFailures reports the messages that were not published, by error type.
+func (t *Telemetry) observePublishFailures(o metric.Observer, p *place) {
 	p.mu.Lock()
 	failures := maps.Clone(p.failures)
 	p.mu.Unlock()
@@ -130,14 +132,15 @@ func (t *Telemetry) publishFailures(o metric.Observer, p *place) {
 	}
 }
 
-// consumers tells how the consumers of a place are. Counts begin with 0, so that who looks for an increase sees the first.
-func (t *Telemetry) consumers(o metric.Observer, p *place, s *sum) {
+// observeConsumers reports the counters and gauges of a queue's consumers. Counters start at 0, so
+// that a query for an increase sees the first event.
+func (t *Telemetry) observeConsumers(o metric.Observer, p *place, s *totals) {
 	labels := p.with()
 	o.ObserveInt64(t.consumed, p.received.Load(), p.with(opProcess))
 	o.ObserveInt64(t.lost, p.lost.Load(), labels)
-	o.ObserveInt64(t.failed, p.unsettled.Load(), labels)
+	o.ObserveInt64(t.failed, p.settleFailures.Load(), labels)
 	o.ObserveInt64(t.open, int64(s.open), labels)
-	o.ObserveInt64(t.inWork, int64(s.inWork), labels)
+	o.ObserveInt64(t.inFlight, int64(s.inFlight), labels)
 	o.ObserveInt64(t.held, int64(s.held), labels)
 	o.ObserveInt64(t.parked, int64(s.parked), labels)
 	counts := map[string]int64{
@@ -149,47 +152,47 @@ func (t *Telemetry) consumers(o metric.Observer, p *place, s *sum) {
 	}
 }
 
-// measure asks the servers, all at once. What a server does not tell has no value.
-func (t *Telemetry) measure(ctx context.Context, o metric.Observer, depths []depth) {
+// observeDepths queries the servers concurrently. A value that a server does not provide is omitted.
+func (t *Telemetry) observeDepths(ctx context.Context, o metric.Observer, depths []depthQuery) {
 	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 	defer cancel()
-	var asking sync.WaitGroup
+	var queries sync.WaitGroup
 	for i := range depths {
 		d := &depths[i]
-		asking.Go(func() { d.answer, d.err = d.place.depth.get(ctx, d.ask) })
+		queries.Go(func() { d.result, d.err = d.place.depth.get(ctx, d.read) })
 	}
-	asking.Wait()
+	queries.Wait()
 	for _, d := range depths {
 		if d.err != nil {
 			continue
 		}
 		for state, n := range map[string]*int{
-			"ready": d.answer.Ready, "delayed": d.answer.Delayed, "in_work": d.answer.InWork, "unsettled": d.answer.Unsettled, "dead": d.answer.Dead,
+			"ready": d.result.Ready, "delayed": d.result.Delayed, "in_work": d.result.InWork, "unsettled": d.result.Unsettled, "dead": d.result.Dead,
 		} {
 			if n != nil {
 				o.ObserveInt64(t.queued, int64(*n), d.place.with(stateKey.String(state)))
 			}
 		}
-		if d.answer.Age != nil {
-			o.ObserveFloat64(t.age, d.answer.Age.Seconds(), d.place.with())
+		if d.result.Age != nil {
+			o.ObserveFloat64(t.age, d.result.Age.Seconds(), d.place.with())
 		}
 	}
 }
 
-// lastDepth is the last answer about a place.
-type lastDepth struct {
-	mu     sync.Mutex // held while the server is asked
+// depthCache holds the last depth result of a queue.
+type depthCache struct {
+	mu     sync.Mutex // guards the fields below; held during the query
 	at     time.Time
-	answer settle.Depth
+	result settle.Depth
 	err    error
 }
 
-func (l *lastDepth) get(ctx context.Context, ask func(context.Context) (settle.Depth, error)) (settle.Depth, error) {
+func (l *depthCache) get(ctx context.Context, read func(context.Context) (settle.Depth, error)) (settle.Depth, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.at.IsZero() || time.Since(l.at) >= depthAge {
-		l.answer, l.err = ask(ctx)
+		l.result, l.err = read(ctx)
 		l.at = time.Now()
 	}
-	return l.answer, l.err
+	return l.result, l.err
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// errorType names the kind of an error. There are no others than these, so that labels stay few.
+// errorType classifies an error. The set of names is fixed, to keep the label's cardinality low.
 func errorType(err error) string {
 	var (
 		panicked *settle.PanicError

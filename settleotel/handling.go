@@ -17,72 +17,73 @@ import (
 	"github.com/settlemq/settle/job"
 )
 
-// The attributes of spans and metrics that the conventions have no name for.
+// Attributes of spans and metrics that the semantic conventions do not define.
 const (
 	attemptKey = attribute.Key("settle.attempt") // the number of the delivery, 1 for the first
-	outcomeKey = attribute.Key("settle.outcome") // ack, drop, retry, snooze, dead-letter, release, or the name of an event of one's own
+	outcomeKey = attribute.Key("settle.outcome") // ack, drop, retry, snooze, dead-letter, release or a custom event
 	typeKey    = attribute.Key("settle.type")    // Message.Type; in metrics, only the names of job.Define
-	causeKey   = attribute.Key("settle.cause")   // the text of the outcome's cause; of spans alone
-	delayKey   = attribute.Key("settle.delay")   // seconds that the message waits before it comes again
+	causeKey   = attribute.Key("settle.cause")   // the text of the outcome's cause; only on spans
+	delayKey   = attribute.Key("settle.delay")   // seconds until the message is redelivered
 )
 
 var opProcess = semconv.MessagingOperationName("process")
 
-// observer is what a runtime tells.
+// observer implements settle.Observer for one runtime.
 type observer struct {
 	*Telemetry
 	rt *settle.Runtime
 }
 
-// handling is one delivery at its handler. Its context carries it.
-type handling struct {
+// processSpan is the span of one handler call. The delivery's context carries it until settlement.
+type processSpan struct {
 	span  trace.Span
 	began time.Time
-	took  atomic.Int64 // until its span ended
+	took  atomic.Int64 // the span's duration; 0 until it has ended
 }
 
-type handlingKey struct{}
+type processSpanKey struct{}
 
-func handlingOf(ctx context.Context) *handling {
-	h, _ := ctx.Value(handlingKey{}).(*handling)
+func processSpanOf(ctx context.Context) *processSpan {
+	h, _ := ctx.Value(processSpanKey{}).(*processSpan)
 	return h
 }
 
-// Idle implements settle.IdleObserver: without an SDK nobody looks.
+// Idle implements settle.IdleObserver. Without an SDK, there is nothing to record.
 func (t observer) Idle() bool {
 	// Run is starting. Registering the queues in Handle order gives the same queues their own
 	// series in every process.
 	for _, s := range t.rt.Subscriptions() {
 		t.queues.of(s.Status().Place, s.Server())
 	}
-	traces, measures := t.awake()
+	traces, measures := t.enabled()
 	return !traces && !measures
 }
 
-// Received implements settle.Observer: it begins the span of the handling.
+// Received implements settle.Observer. It starts the process span.
 func (t observer) Received(ctx context.Context, d *settle.Delivery) context.Context {
-	traces, measures := t.awake()
+	traces, measures := t.enabled()
 	if !traces && !measures {
 		return ctx
 	}
 	p := t.queues.of(d.Place(), d.Server())
 	if traces {
-		ctx = t.process(ctx, p, d)
+		ctx = t.startProcessSpan(ctx, p, d)
 	}
 	if measures {
 		p = p.series
 		p.received.Add(1)
-		if d.Attempt <= 1 && d.Snoozes == 0 && !d.Published.IsZero() && p.measures(d.Published) { // later ones have waited for their retry
+		if d.Attempt <= 1 && d.Snoozes == 0 && !d.Published.IsZero() && p.samplesLag(d.Published) {
+			// The lag of later attempts would include a retry delay.
 			t.lag.Record(ctx, max(time.Since(d.Published), 0).Seconds(), p.waited...)
 		}
 	}
 	return ctx
 }
 
-// process begins the span of a handling.
-func (t observer) process(ctx context.Context, p *place, d *settle.Delivery) context.Context {
-	h := &handling{began: time.Now()}
-	ctx = t.propagator.Extract(ctx, headers(d.Headers))
+// startProcessSpan starts the process span of a delivery and returns a context that carries it.
+func (t observer) startProcessSpan(ctx context.Context, p *place, d *settle.Delivery) context.Context {
+	h := &processSpan{began: time.Now()}
+	ctx = t.propagator.Extract(ctx, headerCarrier(d.Headers))
 	options := []trace.SpanStartOption{
 		trace.WithSpanKind(trace.SpanKindConsumer), trace.WithTimestamp(h.began),
 		trace.WithAttributes(p.describe(d, opProcess, semconv.MessagingOperationTypeProcess)...),
@@ -91,7 +92,7 @@ func (t observer) process(ctx context.Context, p *place, d *settle.Delivery) con
 		options = append(options, trace.WithNewRoot(), trace.WithLinks(trace.LinkFromContext(ctx)))
 	}
 	ctx, h.span = t.tracer.Start(ctx, spanName("process", p.name), options...)
-	return context.WithValue(ctx, handlingKey{}, h)
+	return context.WithValue(ctx, processSpanKey{}, h)
 }
 
 // rabbitDelivery is the Native of a delivery from package rabbit, which this package does not link.
@@ -122,31 +123,33 @@ func (p *place) describe(d *settle.Delivery, more ...attribute.KeyValue) []attri
 	return attrs
 }
 
-// handler ends the span of a handling when its handler returns: its message may wait long for its settlement.
+// handler is middleware that ends the process span when the handler returns, because the settlement
+// may come much later.
 func (t *Telemetry) handler(next settle.Handler) settle.Handler {
 	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		o := next(ctx, d)
 		if t.tracing.Load() {
-			handlingOf(ctx).decided(o, d)
+			processSpanOf(ctx).endWithOutcome(o, d)
 		}
 		return o
 	}
 }
 
-// batchHandler gives the handler of a batch a span of its own, which links to those of its deliveries, as they do to it.
+// batchHandler is middleware that gives a batch its own span, with links to and from the spans of its
+// deliveries.
 func (t *Telemetry) batchHandler(next settle.BatchHandler) settle.BatchHandler {
 	return func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
 		if !t.tracing.Load() {
 			return next(ctx, batch)
 		}
 		links := make([]trace.Link, 0, len(batch))
-		all := make([]*handling, len(batch))
+		all := make([]*processSpan, len(batch))
 		for i, d := range batch {
-			if all[i] = handlingOf(d.Context()); all[i] != nil {
+			if all[i] = processSpanOf(d.Context()); all[i] != nil {
 				links = append(links, trace.Link{SpanContext: all[i].span.SpanContext()})
 			}
 		}
-		own := slices.Clone(batch) // the handler may do with its list as it likes
+		own := slices.Clone(batch) // the handler may modify its slice
 		p := t.queues.of(batch[0].Place(), batch[0].Server())
 		attrs := append(p.labels[:len(p.labels):len(p.labels)], opProcess, semconv.MessagingOperationTypeProcess, semconv.MessagingBatchMessageCount(len(batch)))
 		ctx, span := t.tracer.Start(ctx, spanName("process", p.name), trace.WithSpanKind(trace.SpanKindConsumer), trace.WithLinks(links...), trace.WithAttributes(attrs...))
@@ -159,16 +162,17 @@ func (t *Telemetry) batchHandler(next settle.BatchHandler) settle.BatchHandler {
 		outcomes := next(ctx, batch)
 		if len(outcomes) == len(own) {
 			for i, o := range outcomes {
-				all[i].decided(o, own[i])
+				all[i].endWithOutcome(o, own[i])
 			}
 		}
 		return outcomes
 	}
 }
 
-// decided ends the span of a handling with what its handler asks for below the cap. An outcome that panics, as a nil pointer in its cause may, is left
-// to the runtime: it tells of it when it is settled.
-func (h *handling) decided(o settle.Outcome, d *settle.Delivery) {
+// endWithOutcome ends the span with the handler's outcome, before the attempt limit is applied. If
+// the outcome panics, as a nil pointer in its cause may, the span stays open and the runtime reports
+// the panic at settlement.
+func (h *processSpan) endWithOutcome(o settle.Outcome, d *settle.Delivery) {
 	defer func() { _ = recover() }()
 	o = o.At(d)
 	if cause := o.Cause(); cause != nil {
@@ -177,8 +181,9 @@ func (h *handling) decided(o settle.Outcome, d *settle.Delivery) {
 	h.end(settle.Verdict{Action: o.Action(), Cause: o.Cause(), Event: o.Event()}, 0)
 }
 
-// end ends the span of a handling with what its handler decided, after the time that it took; 0: now. Only the first call does anything; h may be nil.
-func (h *handling) end(v settle.Verdict, took time.Duration) {
+// end ends the span with a verdict, after the duration took, or now if took is 0. Only the first call
+// has an effect. h may be nil.
+func (h *processSpan) end(v settle.Verdict, took time.Duration) {
 	if took == 0 && h != nil {
 		took = time.Since(h.began)
 	}
@@ -200,7 +205,7 @@ func (h *handling) end(v settle.Verdict, took time.Duration) {
 // errNoCause stands in for the cause of a failure whose handler gave none.
 var errNoCause = errors.New("the handler gave no cause")
 
-func (h *handling) ended() time.Time { return h.began.Add(time.Duration(h.took.Load())) }
+func (h *processSpan) ended() time.Time { return h.began.Add(time.Duration(h.took.Load())) }
 
 // Settled implements settle.Observer.
 func (t observer) Settled(ctx context.Context, s settle.Settled) {
@@ -210,7 +215,7 @@ func (t observer) Settled(ctx context.Context, s settle.Settled) {
 	}
 	p := t.queues.of(s.Delivery.Place(), s.Delivery.Server())
 	if !traces {
-		ctx = context.Background() // the runtime makes its context when somebody looks into it, and an exemplar would
+		ctx = context.Background() // an exemplar would make the runtime build its lazy context
 	}
 	if measures && s.Duration > 0 {
 		options, v := p.series.processed, s.Verdict
@@ -219,11 +224,11 @@ func (t observer) Settled(ctx context.Context, s settle.Settled) {
 		}
 		t.processed.Record(ctx, s.Duration.Seconds(), options...)
 		if name := s.Delivery.Type; name != "" && job.Defined(name) {
-			t.jobs.Record(ctx, s.Duration.Seconds(), p.series.ofJob(name, v.Action)...)
+			t.jobs.Record(ctx, s.Duration.Seconds(), p.series.jobOptions(name, v.Action)...)
 		}
 	}
 	if traces {
-		t.settled(ctx, p, s)
+		t.recordSettleSpan(ctx, p, s)
 	}
 }
 
@@ -233,8 +238,8 @@ type jobSeries struct {
 	action settle.Action
 }
 
-// ofJob returns the attributes of a job type and an outcome, which it caches.
-func (p *place) ofJob(name string, action settle.Action) []metric.RecordOption {
+// jobOptions returns the cached attributes of a job type and an outcome.
+func (p *place) jobOptions(name string, action settle.Action) []metric.RecordOption {
 	key := jobSeries{name, action}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -249,15 +254,16 @@ func (p *place) ofJob(name string, action settle.Action) []metric.RecordOption {
 	return options
 }
 
-// settled makes the span of a settlement, below that of the handling. It begins where that ended, so that a wait in this process is seen.
-func (t observer) settled(ctx context.Context, p *place, s settle.Settled) {
+// recordSettleSpan records the span of a settlement as a child of the process span. It starts where
+// that span ended, so that it includes any wait in this process.
+func (t observer) recordSettleSpan(ctx context.Context, p *place, s settle.Settled) {
 	d, v := s.Delivery, s.Verdict
 	began := time.Now()
-	if h := handlingOf(ctx); h != nil {
+	if h := processSpanOf(ctx); h != nil {
 		h.end(v, s.Duration) // if the handler panicked, or has not returned yet
 		began = h.ended()
-	} else { // no handler saw it
-		ctx = t.propagator.Extract(ctx, headers(d.Headers))
+	} else { // no handler ran
+		ctx = t.propagator.Extract(ctx, headerCarrier(d.Headers))
 	}
 	action := v.String()
 	attrs := p.describe(d, semconv.MessagingOperationName(action), semconv.MessagingOperationTypeSettle, outcomeKey.String(action))
@@ -277,6 +283,6 @@ func (t observer) Noticed(n settle.Notice) {
 	case settle.NoticeLost:
 		t.queues.of(n.Place, n.Server).series.lost.Add(1)
 	case settle.NoticeSettleFailed:
-		t.queues.of(n.Place, n.Server).series.unsettled.Add(1)
+		t.queues.of(n.Place, n.Server).series.settleFailures.Add(1)
 	}
 }

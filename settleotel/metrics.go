@@ -8,28 +8,28 @@ import (
 	"go.opentelemetry.io/otel/semconv/v1.45.0/messagingconv"
 )
 
-// stateKey tells apart the messages that a queue has.
+// stateKey labels the messages of a queue by state.
 const stateKey = attribute.Key("settle.state") // ready, delayed, in_work, unsettled, dead
 
-// instruments are what is measured. Counts and gauges are read when somebody collects them, so that a message costs no more than its
-// durations.
+// instruments holds the metrics of a Telemetry. Counters and gauges are read at collection, so only
+// the histograms call the SDK per message.
 type instruments struct {
 	meter metric.Meter
 
-	took, processed, lag, jobs metric.Float64Histogram
+	sendDuration, processed, lag, jobs metric.Float64Histogram
 
 	sent, consumed, handled, lost, failed metric.Int64ObservableCounter
-	open, inWork, held, parked, queued    metric.Int64ObservableGauge
+	open, inFlight, held, parked, queued  metric.Int64ObservableGauge
 	age                                   metric.Float64ObservableGauge
 }
 
-// seconds are the boundaries that the conventions advise, and longer ones for queues.
+// shortBuckets are the boundaries that the conventions advise. longBuckets are for lag and jobs.
 var (
-	seconds = metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
-	waits   = metric.WithExplicitBucketBoundaries(0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 900, 3600, 4*3600, 24*3600)
+	shortBuckets = metric.WithExplicitBucketBoundaries(0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
+	longBuckets  = metric.WithExplicitBucketBoundaries(0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 900, 3600, 4*3600, 24*3600)
 )
 
-func (i *instruments) make(m metric.Meter) error {
+func (i *instruments) create(m metric.Meter) error {
 	i.meter = m
 	var errs []error
 	counter := func(name, unit, text string) metric.Int64ObservableCounter {
@@ -42,25 +42,25 @@ func (i *instruments) make(m metric.Meter) error {
 		errs = append(errs, err)
 		return g
 	}
-	took, err := messagingconv.NewClientOperationDuration(m, seconds)
+	took, err := messagingconv.NewClientOperationDuration(m, shortBuckets)
 	errs = append(errs, err)
-	processed, err := messagingconv.NewProcessDuration(m, seconds)
+	processed, err := messagingconv.NewProcessDuration(m, shortBuckets)
 	errs = append(errs, err)
-	i.lag, err = m.Float64Histogram("settle.lag", waits, metric.WithUnit("s"), metric.WithDescription("Time from publishing to the first handler."))
+	i.lag, err = m.Float64Histogram("settle.lag", longBuckets, metric.WithUnit("s"), metric.WithDescription("Time from publishing to the first handler."))
 	errs = append(errs, err)
-	i.jobs, err = m.Float64Histogram("settle.job.duration", waits, metric.WithUnit("s"), metric.WithDescription("Run time of typed jobs by type and outcome."))
+	i.jobs, err = m.Float64Histogram("settle.job.duration", longBuckets, metric.WithUnit("s"), metric.WithDescription("Run time of typed jobs by type and outcome."))
 	errs = append(errs, err)
 	sent, err := messagingconv.NewClientSentMessagesObservable(m)
 	errs = append(errs, err)
 	consumed, err := messagingconv.NewClientConsumedMessagesObservable(m)
 	errs = append(errs, err)
-	i.took, i.processed, i.sent, i.consumed = took.Inst(), processed.Inst(), sent.Inst(), consumed.Inst()
+	i.sendDuration, i.processed, i.sent, i.consumed = took.Inst(), processed.Inst(), sent.Inst(), consumed.Inst()
 
 	i.handled = counter("settle.handled.messages", "{message}", "Settled deliveries by outcome.")
 	i.lost = counter("settle.lost.sessions", "{session}", "Sessions with a broker or database that ended unexpectedly.")
 	i.failed = counter("settle.failed.settlements", "{settlement}", "Settlements that failed and were retried.")
 	i.open = gauge("settle.open.sessions", "{session}", "Sessions that are open.")
-	i.inWork = gauge("settle.in_work.messages", "{message}", "Deliveries in flight in this process.")
+	i.inFlight = gauge("settle.in_work.messages", "{message}", "Deliveries in flight in this process.")
 	i.held = gauge("settle.held.messages", "{message}", "Deliveries waiting in memory for a retry delay or a settlement retry.")
 	i.parked = gauge("settle.parked.messages", "{message}", "Deliveries whose settlement the server rejects.")
 	i.queued = gauge("settle.depth", "{message}", "Messages in a queue by state.")

@@ -22,25 +22,26 @@ type placeKey struct {
 	server settle.Server
 }
 
-// place holds the attributes and counts of one queue or destination.
+// place holds the attributes and counts of one queue or destination. It lives as long as its
+// Telemetry.
 type place struct {
 	placeKey
-	name   string               // the destination's; may be empty
-	labels []attribute.KeyValue // of spans and metrics
+	name   string               // the destination name; may be empty
+	labels []attribute.KeyValue // for spans and metrics
 	// series is the place whose metrics count this one: itself, or the overflow place of its broker.
 	series *place
 
-	// The attributes of what goes well, made once. What fails may take its time.
+	// The attributes of successful operations are built once. Those of failures are built each time.
 	sent, processed, waited []metric.RecordOption
 
-	published, received atomic.Int64 // messages
-	lost, unsettled     atomic.Int64 // sessions; settlements that failed and were tried again
+	published, received  atomic.Int64 // messages
+	lost, settleFailures atomic.Int64 // lost sessions; settlements that failed and were retried
 
-	depth    lastDepth
-	measured atomic.Int64 // the millisecond of publishing whose lag was, last
+	depth      depthCache
+	lastSample atomic.Int64 // the publish time of the last lag sample, in milliseconds
 
 	mu       sync.Mutex       // guards the fields below
-	failures map[string]int64 // messages that were not published, by the type of the error
+	failures map[string]int64 // messages that were not published, by error type
 	jobs     map[jobSeries][]metric.RecordOption
 }
 
@@ -64,23 +65,23 @@ type places struct {
 	// consumed queues, whose number the program bounds.
 	keepAll bool
 
-	known atomic.Pointer[known]
-	mu    sync.Mutex // held while known is replaced
+	snapshot atomic.Pointer[placeSnapshot]
+	mu       sync.Mutex // serializes the replacement of snapshot
 }
 
-// known is never changed.
-type known struct {
+// placeSnapshot is the immutable content of a registry, so lookups need no lock.
+type placeSnapshot struct {
 	ordered []*place // in the order of registration
 	byKey   map[placeKey]*place
 }
 
-// compared is how many places are found by comparing, which is faster than hashing.
-const compared = 8
+// linearSearch is how many places are searched by comparison, which is faster than hashing.
+const linearSearch = 8
 
 func (all *places) of(p settle.Place, server settle.Server) *place {
 	key := placeKey{p, server}
-	if now := all.known.Load(); now != nil {
-		for _, one := range now.ordered[:min(len(now.ordered), compared)] {
+	if now := all.snapshot.Load(); now != nil {
+		for _, one := range now.ordered[:min(len(now.ordered), linearSearch)] {
 			if one.placeKey == key {
 				return one
 			}
@@ -122,18 +123,18 @@ func (all *places) add(key placeKey) *place {
 
 func (all *places) store(p *place) *place {
 	now := all.current()
-	next := &known{ordered: append(slices.Clip(now.ordered), p), byKey: make(map[placeKey]*place, len(now.byKey)+1)}
+	next := &placeSnapshot{ordered: append(slices.Clip(now.ordered), p), byKey: make(map[placeKey]*place, len(now.byKey)+1)}
 	maps.Copy(next.byKey, now.byKey)
 	next.byKey[p.placeKey] = p
-	all.known.Store(next)
+	all.snapshot.Store(next)
 	return p
 }
 
-func (all *places) current() known {
-	if now := all.known.Load(); now != nil {
+func (all *places) current() placeSnapshot {
+	if now := all.snapshot.Load(); now != nil {
 		return *now
 	}
-	return known{}
+	return placeSnapshot{}
 }
 
 func newPlace(key placeKey) *place {
@@ -169,20 +170,22 @@ func (k placeKey) appendServer(attrs []attribute.KeyValue) []attribute.KeyValue 
 	return attrs
 }
 
-// with are the labels with others.
+// with returns the place's labels plus more.
 func (p *place) with(more ...attribute.KeyValue) metric.MeasurementOption {
-	return metric.WithAttributeSet(attribute.NewSet(slices.Concat(p.labels, more)...)) // which sorts them where they are
+	// NewSet sorts in place, so it gets a copy.
+	return metric.WithAttributeSet(attribute.NewSet(slices.Concat(p.labels, more)...))
 }
 
-// measures reports whether the lag of a message that was published then is measured. Those of the same millisecond lag alike, and an SDK takes longer for
-// a measurement than all else that a message costs here.
-func (p *place) measures(published time.Time) bool {
+// samplesLag reports whether to record the lag of a message with this publish time. Messages of the
+// same millisecond have the same lag, and one SDK measurement costs more than all other work on a
+// message here.
+func (p *place) samplesLag(published time.Time) bool {
 	at := published.UnixMilli()
-	return p.measured.Swap(at) != at
+	return p.lastSample.Swap(at) != at
 }
 
-// failed counts messages that were not published.
-func (p *place) failed(err error) {
+// countFailure counts a message that was not published.
+func (p *place) countFailure(err error) {
 	kind := errorType(err)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,8 +195,8 @@ func (p *place) failed(err error) {
 	p.failures[kind]++
 }
 
-// destination is the name of where a message goes whose To is given, as the conventions have it: exchange and routing key on RabbitMQ,
-// a topic on Pulsar. For a table it is table/group.
+// destination returns the destination name of a message with the given To, as the conventions define
+// it: exchange and routing key on RabbitMQ, or a topic on Pulsar. For a table it is table/group.
 func destination(p settle.Place, to string) string {
 	queue := p.Queue
 	switch {

@@ -27,7 +27,7 @@ func (t *Telemetry) Publishing() []settle.PublishMiddleware {
 }
 
 func (t *Telemetry) publish(next settle.PublishFunc) settle.PublishFunc {
-	traces, measures := t.awake()
+	traces, measures := t.enabled()
 	if !traces && !measures {
 		return next
 	}
@@ -36,9 +36,9 @@ func (t *Telemetry) publish(next settle.PublishFunc) settle.PublishFunc {
 			return next(ctx, to, msgs)
 		}
 		p := t.destinations.of(to, settle.ServerFrom(ctx))
-		var all sending
+		var all sendSpans
 		if traces {
-			ctx, all = t.send(ctx, p, msgs)
+			ctx, all = t.startSendSpans(ctx, p, msgs)
 		}
 		began := time.Now()
 		err := next(ctx, to, msgs)
@@ -47,43 +47,43 @@ func (t *Telemetry) publish(next settle.PublishFunc) settle.PublishFunc {
 			errs = settle.PublishErrors(err, len(msgs))
 		}
 		if measures {
-			t.published(ctx, p, len(msgs), time.Since(began), err, errs)
+			t.recordPublish(ctx, p, len(msgs), time.Since(began), err, errs)
 		}
 		all.end(err, errs)
 		return err
 	}
 }
 
-// published measures a Publish.
-func (t *Telemetry) published(ctx context.Context, p *place, n int, took time.Duration, err error, errs []error) {
+// recordPublish records the metrics of one Publish call.
+func (t *Telemetry) recordPublish(ctx context.Context, p *place, n int, took time.Duration, err error, errs []error) {
 	options := p.sent
 	if err != nil {
 		options = []metric.RecordOption{p.with(opSend, semconv.MessagingOperationTypeSend, semconv.ErrorTypeKey.String(errorType(err)))}
 		for _, err := range errs {
 			if err != nil {
 				n--
-				p.failed(err)
+				p.countFailure(err)
 			}
 		}
 	}
 	p.published.Add(int64(n))
-	t.took.Record(ctx, took.Seconds(), options...)
+	t.sendDuration.Record(ctx, took.Seconds(), options...)
 }
 
-// sending are the spans of one Publish.
-type sending struct {
-	shared trace.Span   // nil: none
-	own    []trace.Span // nil: none; else by message, nil for those that share
+// sendSpans holds the spans of one Publish call.
+type sendSpans struct {
+	shared trace.Span   // for the messages without their own span; may be nil
+	own    []trace.Span // by message index; the slice and its elements may be nil
 }
 
-// send begins the spans of the messages and writes them into their headers.
-func (t *Telemetry) send(ctx context.Context, p *place, msgs []settle.Message) (context.Context, sending) {
-	var s sending
+// startSendSpans starts the spans of the messages and injects them into their headers.
+func (t *Telemetry) startSendSpans(ctx context.Context, p *place, msgs []settle.Message) (context.Context, sendSpans) {
+	var s sendSpans
 	below, shared := ctx, 0
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		for i := range msgs {
 			m := &msgs[i]
-			parent := t.propagator.Extract(ctx, headers(m.Headers))
+			parent := t.propagator.Extract(ctx, headerCarrier(m.Headers))
 			if !trace.SpanContextFromContext(parent).IsValid() {
 				continue
 			}
@@ -118,7 +118,7 @@ func (t *Telemetry) sendSpan(ctx context.Context, p *place, msgs []settle.Messag
 	if len(msgs) == 1 {
 		m := &msgs[0]
 		to := destination(p.Place, m.To)
-		if name == "" && !strings.HasPrefix(to, "amq.") { // else a name that the server made
+		if name == "" && !strings.HasPrefix(to, "amq.") { // the server generates amq.* names
 			name = to
 		}
 		if to != "" {
@@ -143,21 +143,22 @@ func (t *Telemetry) sendSpan(ctx context.Context, p *place, msgs []settle.Messag
 	return t.tracer.Start(ctx, spanName("send", name), trace.WithSpanKind(trace.SpanKindProducer), trace.WithAttributes(attrs...))
 }
 
-// inject writes the trace of ctx into the headers of a message, which are its publisher's: it gets others.
+// inject writes the trace context into a copy of the message's headers, which belong to the
+// publisher.
 func (t *Telemetry) inject(ctx context.Context, m *settle.Message) {
 	h := m.Headers.Clone()
 	if h == nil {
 		h = make(settle.Headers, 2)
 	}
-	delete(h, "tracestate") // of an older span: where there is none now, none is written
-	t.propagator.Inject(ctx, headers(h))
+	delete(h, "tracestate") // an empty state would not overwrite an older span's
+	t.propagator.Inject(ctx, headerCarrier(h))
 	if len(h) > 0 {
 		m.Headers = h
 	}
 }
 
 // end ends the spans. errs has the error of each message, or is nil.
-func (s *sending) end(err error, errs []error) {
+func (s *sendSpans) end(err error, errs []error) {
 	for i, span := range s.own {
 		if span != nil {
 			var own error
@@ -187,15 +188,15 @@ func spanName(operation, destination string) string {
 	return operation + " " + destination
 }
 
-// headers are those of a message as a propagator knows them.
-type headers settle.Headers
+// headerCarrier adapts message headers to a propagator.
+type headerCarrier settle.Headers
 
 // Get implements propagation.TextMapCarrier, as do Set and Keys.
-func (h headers) Get(key string) string { return settle.Headers(h).Get(key) }
+func (h headerCarrier) Get(key string) string { return settle.Headers(h).Get(key) }
 
-func (h headers) Set(key, value string) { h[key] = value }
+func (h headerCarrier) Set(key, value string) { h[key] = value }
 
-func (h headers) Keys() []string {
+func (h headerCarrier) Keys() []string {
 	keys := make([]string, 0, len(h))
 	for k := range h {
 		keys = append(keys, k)

@@ -37,7 +37,7 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
-// scope is what spans and metrics say they come from.
+// scope is the instrumentation scope of all spans and metrics.
 const scope = "github.com/settlemq/settle/settleotel"
 
 // Config configures a [Telemetry]. The zero value of each field selects its default.
@@ -68,22 +68,23 @@ type Telemetry struct {
 	propagator propagation.TextMapPropagator
 	links      bool
 
-	// Whether anybody could see a trace, and whether anybody takes measurements: the providers of Config, or the global ones from when they are set.
-	tracing, measuring                   atomic.Bool
-	anySpans, anyPropagator, anyMeasures bool // the global ones count
+	// tracing and measuring report whether traces and metrics have a consumer: a provider or
+	// propagator of Config, or a global one once it has been set.
+	tracing, measuring                                      atomic.Bool
+	usesGlobalTracer, usesGlobalPropagator, usesGlobalMeter bool // Config leaves it nil
 
 	instruments
 	queues, destinations places // consumed from; published to
 
 	mu       sync.Mutex // guards runtimes and depths
 	runtimes []*settle.Runtime
-	depths   []depth
+	depths   []depthQuery
 }
 
 // New returns a Telemetry. It fails if MaxQueues is negative or the MeterProvider rejects an
 // instrument.
 func New(c Config) (*Telemetry, error) {
-	t := &Telemetry{links: c.Links, anySpans: c.TracerProvider == nil, anyMeasures: c.MeterProvider == nil, anyPropagator: c.Propagator == nil}
+	t := &Telemetry{links: c.Links, usesGlobalTracer: c.TracerProvider == nil, usesGlobalMeter: c.MeterProvider == nil, usesGlobalPropagator: c.Propagator == nil}
 	if c.MaxQueues < 0 {
 		return nil, &settle.ConfigError{
 			Source: "settleotel", Setting: "MaxQueues", Reason: fmt.Sprintf("%d is negative", c.MaxQueues),
@@ -96,29 +97,29 @@ func New(c Config) (*Telemetry, error) {
 		hint: "raise settleotel.Config.MaxQueues, and the SDK's cardinality limit to 7 times that",
 	}
 	t.destinations = places{max: maxDestinations, logger: logger, hint: "use one publisher and set Message.To"}
-	if t.anySpans {
+	if t.usesGlobalTracer {
 		c.TracerProvider = otel.GetTracerProvider()
 	} else {
 		_, none := c.TracerProvider.(notraces.TracerProvider)
 		t.tracing.Store(!none)
 	}
-	if t.anyMeasures {
+	if t.usesGlobalMeter {
 		c.MeterProvider = otel.GetMeterProvider()
 	} else {
 		_, none := c.MeterProvider.(nometrics.MeterProvider)
 		t.measuring.Store(!none)
 	}
-	if t.anyPropagator {
+	if t.usesGlobalPropagator {
 		c.Propagator = globalPropagator{}
 	} else {
-		t.tracing.Store(true) // a trace passes through a service that makes no spans itself
+		t.tracing.Store(true) // propagate traces even if this service records no spans
 	}
 	t.tracer = c.TracerProvider.Tracer(scope, trace.WithSchemaURL(semconv.SchemaURL))
 	t.propagator = c.Propagator
-	if err := t.instruments.make(c.MeterProvider.Meter(scope, metric.WithSchemaURL(semconv.SchemaURL))); err != nil {
+	if err := t.instruments.create(c.MeterProvider.Meter(scope, metric.WithSchemaURL(semconv.SchemaURL))); err != nil {
 		return nil, errors.Join(errors.New("settleotel: the MeterProvider rejected an instrument"), err)
 	}
-	return t, t.watch()
+	return t, t.registerCallback()
 }
 
 // Observe instruments the handlers and subscriptions of rt. Call it before Run.
@@ -131,7 +132,8 @@ func (t *Telemetry) Observe(rt *settle.Runtime) {
 	t.runtimes = append(t.runtimes, rt)
 }
 
-// What the global functions return while nobody has set anything; nil if somebody had before this package began.
+// The placeholders that the global functions return until a provider is set. Each is nil if its
+// provider was set before this package was initialized.
 var (
 	unsetTracers    = unset(otel.GetTracerProvider())
 	unsetMeters     = unset(otel.GetMeterProvider())
@@ -145,12 +147,12 @@ func unset[T any](global T) any {
 	return nil
 }
 
-// globalPropagator is the global one, or that of W3C while nobody has set it.
+// globalPropagator delegates to the global propagator, or to the W3C propagators until one is set.
 type globalPropagator struct{}
 
 var w3c = propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{})
 
-func (globalPropagator) now() propagation.TextMapPropagator {
+func (globalPropagator) current() propagation.TextMapPropagator {
 	if p := otel.GetTextMapPropagator(); any(p) != unsetPropagator {
 		return p
 	}
@@ -158,25 +160,27 @@ func (globalPropagator) now() propagation.TextMapPropagator {
 }
 
 func (g globalPropagator) Inject(ctx context.Context, c propagation.TextMapCarrier) {
-	g.now().Inject(ctx, c)
+	g.current().Inject(ctx, c)
 }
 
 func (g globalPropagator) Extract(ctx context.Context, c propagation.TextMapCarrier) context.Context {
-	return g.now().Extract(ctx, c)
+	return g.current().Extract(ctx, c)
 }
 
-func (g globalPropagator) Fields() []string { return g.now().Fields() }
+func (g globalPropagator) Fields() []string { return g.current().Fields() }
 
-// awake says for whom there is something to do. It is asked where something begins; what ends looks at tracing and measuring, which is faster.
-func (t *Telemetry) awake() (tracing, measuring bool) {
+// enabled reports whether traces and metrics are recorded, and detects newly set global providers.
+// Call it when an operation starts. The end of an operation reads tracing and measuring, which is
+// faster.
+func (t *Telemetry) enabled() (tracing, measuring bool) {
 	if tracing = t.tracing.Load(); !tracing {
-		tracing = t.anySpans && any(otel.GetTracerProvider()) != unsetTracers || t.anyPropagator && any(otel.GetTextMapPropagator()) != unsetPropagator
+		tracing = t.usesGlobalTracer && any(otel.GetTracerProvider()) != unsetTracers || t.usesGlobalPropagator && any(otel.GetTextMapPropagator()) != unsetPropagator
 		if tracing {
 			t.tracing.Store(true)
 		}
 	}
 	if measuring = t.measuring.Load(); !measuring {
-		if measuring = t.anyMeasures && any(otel.GetMeterProvider()) != unsetMeters; measuring {
+		if measuring = t.usesGlobalMeter && any(otel.GetMeterProvider()) != unsetMeters; measuring {
 			t.measuring.Store(true)
 		}
 	}
