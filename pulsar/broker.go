@@ -25,7 +25,7 @@ const (
 	defaultConnectTimeout   = 10 * time.Second
 	defaultOperationTimeout = 10 * time.Second
 	defaultKeepAlive        = 10 * time.Second
-	defaultMostMessage      = 5 << 20
+	defaultMaxMessageSize   = 5 << 20
 	closeGrace              = 5 * time.Second
 )
 
@@ -68,7 +68,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// system is the broker's kind in a settle.Place.
+// system is the value of settle.Place.Broker for Pulsar.
 const system = "pulsar"
 
 // Broker holds the connections to a Pulsar cluster, shared by its subscriptions and publishers.
@@ -78,29 +78,29 @@ type Broker struct {
 	config   Config
 	hosts    []string
 	provider *credentials
-	tls      *tls.Config // nil: the URL is not pulsar+ssl
+	tls      *tls.Config // nil unless the URL is pulsar+ssl
 	logger   *slog.Logger
 
-	clientLog *clientlib.Logger // what the consuming clients say
+	clientLog *clientlib.Logger // receives the log of the consuming clients
 	schemas   schemas
 	keyKinds  keyKinds
 
-	inspected sync.Once     // clientlib.CheckConsumer has run
-	major     atomic.Uint64 // the first number of the broker's version; 0: it does not say
+	inspected sync.Once     // runs clientlib.CheckConsumer
+	major     atomic.Uint64 // the broker's major version; 0 if unknown
 
-	ctx    context.Context // ends with Close
-	cancel context.CancelFunc
-	work   sync.WaitGroup // every goroutine of the broker
-	calls  sync.WaitGroup // calls of the library that may make a connection
+	ctx        context.Context // ends with Close
+	cancel     context.CancelFunc
+	goroutines sync.WaitGroup // all background goroutines
+	calls      sync.WaitGroup // library calls that may open a connection
 
-	mu       sync.Mutex // guards what follows
-	closed   bool       // no goroutine is added to work any more
-	first    int        // the host that is asked first
-	links    []*link    // by host; nil: never chosen
-	sessions map[*consumer]struct{}
-	senders  map[string]*sender // of copies, by topic
-	pubs     map[*Publisher]struct{}
-	turns    map[string]chan struct{} // of walks over dead letters, by place; full while one is under way
+	mu        sync.Mutex     // guards the fields below
+	closed    bool           // no more goroutines may start
+	first     int            // index of the host to try first
+	clients   []*hostClients // by host index; nil until first chosen
+	sessions  map[*consumer]struct{}
+	senders   map[string]*sender // for copies, by topic
+	pubs      map[*Publisher]struct{}
+	walkLocks map[string]chan struct{} // by dead-letter queue; full during a walk
 }
 
 // New returns a broker without connecting; subscriptions and publishers connect on first use. It
@@ -116,7 +116,7 @@ func New(config Config) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{
-		config: config, hosts: hosts, provider: &credentials{Provider: provider, setting: "Config.Authentication", timeout: config.ConnectTimeout}, logger: config.Logger, first: anyHost(hosts), links: make([]*link, len(hosts)),
+		config: config, hosts: hosts, provider: &credentials{Provider: provider, setting: "Config.Authentication", timeout: config.ConnectTimeout}, logger: config.Logger, first: randomHost(hosts), clients: make([]*hostClients, len(hosts)),
 		sessions: make(map[*consumer]struct{}), senders: make(map[string]*sender), pubs: make(map[*Publisher]struct{}),
 	}
 	if config.TokenSource != nil {
@@ -127,7 +127,7 @@ func New(config Config) (*Broker, error) {
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.clientLog = clientlib.NewLogger(b.logger, b.provider.redact)
-	if b.links[b.first], err = b.link(hosts[b.first]); err != nil { // what the library refuses is known now
+	if b.clients[b.first], err = b.newHostClients(hosts[b.first]); err != nil { // reports invalid settings early
 		return nil, err
 	}
 	b.warnUnusedCertificate()
@@ -137,15 +137,15 @@ func New(config Config) (*Broker, error) {
 
 // check fills in the defaults and returns the hosts of the URL, and whether they use TLS.
 func (config *Config) check() (hosts []string, secure bool, err error) {
-	refuse := func(setting, reason, fix string) ([]string, bool, error) {
+	invalid := func(setting, reason, fix string) ([]string, bool, error) {
 		return nil, false, &settle.ConfigError{Source: "pulsar: broker", Setting: setting, Reason: reason, Fix: fix}
 	}
 	hosts, secure, reason := parseURL(config.URL)
 	if reason != "" {
-		return refuse("URL", reason, `use "pulsar://host:6650", or "pulsar+ssl://host:6651" for TLS`)
+		return invalid("URL", reason, `use "pulsar://host:6650", or "pulsar+ssl://host:6651" for TLS`)
 	}
 	if config.TLS != nil && !secure {
-		return refuse("TLS", "it has no effect with an unencrypted pulsar:// URL", `use a URL like "pulsar+ssl://host:6651"`)
+		return invalid("TLS", "it has no effect with an unencrypted pulsar:// URL", `use a URL like "pulsar+ssl://host:6651"`)
 	}
 	given := 0
 	for _, set := range []bool{config.Token != "", config.TokenSource != nil, config.Authentication != nil} {
@@ -154,7 +154,7 @@ func (config *Config) check() (hosts []string, secure bool, err error) {
 		}
 	}
 	if given > 1 {
-		return refuse("Authentication", "more than one of Token, TokenSource and Authentication is set", "set only one of them")
+		return invalid("Authentication", "more than one of Token, TokenSource and Authentication is set", "set only one of them")
 	}
 	for _, d := range []struct {
 		name     string
@@ -167,13 +167,13 @@ func (config *Config) check() (hosts []string, secure bool, err error) {
 	} {
 		switch {
 		case *d.value < 0:
-			return refuse(d.name, fmt.Sprintf("%v is negative", *d.value), fmt.Sprintf("use zero for %v, or a positive value", d.standard))
+			return invalid(d.name, fmt.Sprintf("%v is negative", *d.value), fmt.Sprintf("use zero for %v, or a positive value", d.standard))
 		case *d.value == 0:
 			*d.value = d.standard
 		}
 	}
 	if config.KeepAlive < time.Second {
-		return refuse("KeepAlive", fmt.Sprintf("%v is too short: a busy broker would be disconnected", config.KeepAlive), "use at least 1s, or zero for 10s")
+		return invalid("KeepAlive", fmt.Sprintf("%v is too short: a busy broker would be disconnected", config.KeepAlive), "use at least 1s, or zero for 10s")
 	}
 	if config.Name == "" {
 		config.Name = filepath.Base(os.Args[0])
@@ -185,7 +185,7 @@ func (config *Config) check() (hosts []string, secure bool, err error) {
 	return hosts, secure, nil
 }
 
-// auth returns what says who we are.
+// auth returns the authentication provider that the settings select.
 func (config *Config) auth() (auth.Provider, error) {
 	switch {
 	case config.Token != "":
@@ -205,9 +205,9 @@ func (config *Config) auth() (auth.Provider, error) {
 	return p, nil
 }
 
-// client makes a client, which does not dial yet. Its metrics have a registry
-// of their own: two clients in the process's own would be in each other's way.
-func (b *Broker) client(host string, words *clientlib.Logger) (client.Client, error) {
+// client creates a library client without connecting. Each client gets its own metrics registry,
+// because two clients would conflict in the default registry.
+func (b *Broker) client(host string, logger *clientlib.Logger) (client.Client, error) {
 	url := "pulsar://" + host
 	if b.tls != nil {
 		url = "pulsar+ssl://" + host
@@ -220,10 +220,10 @@ func (b *Broker) client(host string, words *clientlib.Logger) (client.Client, er
 		Authentication:    b.provider,
 		TLSConfig:         b.tls,
 		ListenerName:      b.config.Listener,
-		Logger:            words,
+		Logger:            logger,
 		MetricsRegisterer: prometheus.NewRegistry(),
 		Description:       b.config.Name,
-		MemoryLimitBytes:  -1, // it would be one for all producers, and one topic that cannot be written would use it up
+		MemoryLimitBytes:  -1, // all producers share the limit, so one blocked topic would exhaust it
 	})
 	if err != nil {
 		return nil, &settle.ConfigError{Source: "pulsar: broker", Reason: "the client library rejected the settings", Fix: "correct the setting that its error names", Err: err}
@@ -242,7 +242,7 @@ func (b *Broker) Close(ctx context.Context) error {
 	b.mu.Lock()
 	first := !b.closed
 	if first {
-		b.work.Go(b.shut) // while work can still be added to
+		b.goroutines.Go(b.shut) // before closed forbids new goroutines
 	}
 	b.closed = true
 	b.mu.Unlock()
@@ -251,7 +251,7 @@ func (b *Broker) Close(ctx context.Context) error {
 	defer cancel()
 	gone := make(chan struct{})
 	go func() {
-		b.work.Wait()
+		b.goroutines.Wait()
 		close(gone)
 	}()
 	select {
@@ -262,9 +262,8 @@ func (b *Broker) Close(ctx context.Context) error {
 	}
 }
 
-// shut closes what the broker has: sessions and producers first, each in a way
-// that joins what is under way, then the clients. In the other order the
-// library can hang, and what is still connecting leaves its connection behind.
+// shut closes the sessions and producers, waits for their pending calls, and then closes the clients.
+// In the opposite order the library can hang, and a pending connect leaks its connection.
 func (b *Broker) shut() {
 	b.mu.Lock()
 	var closing sync.WaitGroup
@@ -281,7 +280,7 @@ func (b *Broker) shut() {
 	closing.Wait()
 	b.calls.Wait()
 	b.mu.Lock()
-	links := b.links
+	links := b.clients
 	b.mu.Unlock()
 	for _, l := range links {
 		if l != nil {
@@ -291,35 +290,36 @@ func (b *Broker) shut() {
 	}
 }
 
-// start runs f on a goroutine that Close waits for. It reports whether it did:
-// not once the broker is closed.
+// start runs f on a goroutine that Close waits for. It returns false, without running f, if the broker
+// is closed.
 func (b *Broker) start(f func()) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
 		return false
 	}
-	b.work.Go(f)
+	b.goroutines.Go(f)
 	return true
 }
 
-// call is start for a call of the library that may make a connection.
-func (b *Broker) call(f func()) bool {
+// startCall is like start, for a library call that may open a connection. The clients are not closed
+// until f returns.
+func (b *Broker) startCall(f func()) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
 		return false
 	}
 	b.calls.Add(1)
-	b.work.Go(func() {
+	b.goroutines.Go(func() {
 		defer b.calls.Done()
 		f()
 	})
 	return true
 }
 
-// open notes a session that Close has to end. It reports false once the broker is closed.
-func (b *Broker) open(c *consumer) bool {
+// addSession registers a session for Close to end. It returns false if the broker is closed.
+func (b *Broker) addSession(c *consumer) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
@@ -329,15 +329,14 @@ func (b *Broker) open(c *consumer) bool {
 	return true
 }
 
-func (b *Broker) forget(c *consumer) {
+func (b *Broker) removeSession(c *consumer) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.sessions, c)
 }
 
-// publishes notes a publisher that Close has to end. It reports false once the
-// broker is closed.
-func (b *Broker) publishes(p *Publisher) bool {
+// addPublisher registers a publisher for Close to end. It returns false if the broker is closed.
+func (b *Broker) addPublisher(p *Publisher) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
@@ -347,9 +346,9 @@ func (b *Broker) publishes(p *Publisher) bool {
 	return true
 }
 
-// copies returns the sender of copies to a topic. It lives as long as the
-// broker: sessions come and go more often than topics.
-func (b *Broker) copies(topic string) *sender {
+// copySender returns the sender for copies to a topic. The sender lives as long as the broker, because
+// sessions change more often than topics.
+func (b *Broker) copySender(topic string) *sender {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := b.senders[topic]
@@ -362,10 +361,10 @@ func (b *Broker) copies(topic string) *sender {
 	return s
 }
 
-// errClosed says that the broker value was closed by its owner.
+// errClosed is the cause in closedError.
 var errClosed = errors.New("the broker is closed")
 
-// closedError is what every use of a closed broker gets.
+// closedError returns the error for any use of a closed broker.
 func closedError() error {
 	return &settle.ConfigError{
 		Source: "pulsar: broker", Reason: "it was used after Close", Err: errClosed,

@@ -107,7 +107,7 @@ func TestChunksOnASmallBroker(t *testing.T) {
 		s := newSender(new(Broker), client.ProducerOptions{Topic: "t", DisableBatching: true, EnableChunking: true})
 		s.limit.Store(c.most)
 		m := &client.ProducerMessage{Payload: make([]byte, 12<<20), Properties: map[string]string{"p": strings.Repeat("p", c.properties)}}
-		assert.Equal(t, c.refused, s.refusal(m) != nil, name)
+		assert.Equal(t, c.refused, s.checkSize(m) != nil, name)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestChunksGiveTheirRoomBack(t *testing.T) {
 	require.NoError(t, err)
 	s.options.MaxPendingMessages = 2 // fewer than a Publisher may have, so that three chunks never find room
 	s.mu.Lock()
-	now := s.now
+	now := s.current
 	s.mu.Unlock()
 	s.discard(now)
 	for range 3 {

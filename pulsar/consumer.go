@@ -15,19 +15,21 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
-// consumer is one session: one consumer of the client library, on the connections it was
-// opened on. The library would connect it again by itself, and would then send what was acknowledged
-// before on the new connection, if the message may be with somebody else. So that is off: when
-// a connection or a topic goes, the session is over, and the runtime opens another.
+// consumer is one session of a subscription. The runtime owns it from Open to Close. It wraps one
+// library consumer per topic, and is tied to the connections that it was opened on.
+//
+// The library's automatic reconnect is disabled, because it would send earlier acks on the new
+// connection, when another consumer may already have the message. A lost connection or topic ends the
+// session instead, and the runtime opens a new one.
 type consumer struct {
 	set        *settings
 	broker     *Broker
-	at         *link // by which it was opened
+	clients    *hostClients // the clients that opened the session
 	name       string
 	logger     *slog.Logger
 	notify     func(settle.Notice)
 	traits     settle.Traits
-	work       *work
+	tracker    *tracker
 	nacks      nacks
 	redelivery *redelivery
 	copier     *copier
@@ -37,45 +39,45 @@ type consumer struct {
 	seniority int // its priority level on Failover
 	messages  chan client.ConsumerMessage
 
-	// The receiver's own.
+	// Only Receive uses origins, arrived and foreign.
 	origins map[string]*origin // by topic
-	arrived []*delivery        // of one Receive
-	strays  acks               // of one Receive: copies for others
+	arrived []*delivery        // deliveries of the current call
+	foreign ackList            // copies for other subscriptions, to be acknowledged
 
-	odd  sync.Once // a count that is none was logged
-	lone sync.Once // a dead letter without a place to go was told
+	badCountOnce     sync.Once // logs an invalid attempt count
+	noDeadLetterOnce sync.Once // reports a missing dead-letter topic
 
-	losing   sync.Once
-	lost     chan struct{} // closed when the session is over
-	why      error         // read after lost is closed
+	endOnce  sync.Once
+	lost     chan struct{} // closed when the session ends
+	lostErr  error         // valid once lost is closed
 	stopOnce sync.Once
 	stopping chan struct{} // closed by Stop
-	shutting sync.Once
-	gone     chan struct{} // closed when nothing is left
+	shutOnce sync.Once
+	released chan struct{} // closed when all resources are released
 
-	mu     sync.Mutex     // guards what follows
-	closed bool           // no more acknowledgements begin
-	acking sync.WaitGroup // those under way
-	// natives are the library's consumers, one for each topic. Its own consumer
-	// of several topics acknowledges no message in chunks, and says that it did.
-	// A pattern appends to the three slices until closed is set.
+	mu     sync.Mutex     // guards the fields below
+	closed bool           // no more acks may start
+	acking sync.WaitGroup // acks in flight
+	// natives are the library's consumers, one per topic. Its multi-topic consumer is not used,
+	// because that reports success without acknowledging a chunked message. Topic discovery appends to
+	// the three slices until closed is set.
 	natives []client.Consumer
 	topics  []string
-	parts   []int // how many partitions each topic had when it was opened
+	parts   []int // each topic's partition count when it was subscribed
 }
 
-func newConsumer(set *settings, at *link, name string) *consumer {
+func newConsumer(set *settings, at *hostClients, name string) *consumer {
 	c := &consumer{
-		set: set, broker: set.Broker, at: at, name: name,
+		set: set, broker: set.Broker, clients: at, name: name,
 		logger: set.reg.Logger, notify: set.reg.Notify, traits: set.traits(),
 		messages: make(chan client.ConsumerMessage, min(set.reg.Prefetch, maxAhead)),
 		origins:  make(map[string]*origin),
-		lost:     make(chan struct{}), stopping: make(chan struct{}), gone: make(chan struct{}),
+		lost:     make(chan struct{}), stopping: make(chan struct{}), released: make(chan struct{}),
 	}
-	c.work = newWork(set.AckTimeout, c.expired)
-	c.work.shared = set.Type.counts()
+	c.tracker = newTracker(set.AckTimeout, c.expired)
+	c.tracker.shared = set.Type.countsRedeliveries()
 	if set.AckTimeout > 0 {
-		c.traits.Held = func(d *settle.Delivery) { c.work.held(d.Native.(*delivery)) }
+		c.traits.Held = func(d *settle.Delivery) { c.tracker.held(d.Native.(*delivery)) }
 	}
 	c.redelivery = newRedelivery(set.retryDelay())
 	c.copier = newCopier(c)
@@ -85,40 +87,40 @@ func newConsumer(set *settings, at *link, name string) *consumer {
 	return c
 }
 
-// maxAhead bounds how many messages wait between the library and a Receive.
+// maxAhead limits how many messages are buffered between the library and Receive.
 const maxAhead = 512
 
-// Reasons why a session is over.
+// Reasons why a session ends.
 var (
-	errCutOff        = errors.New("connection lost, or consumer closed by the broker (for example, when a topic is unloaded)")
+	errDisconnected  = errors.New("connection lost, or consumer closed by the broker (for example, when a topic is unloaded)")
 	errSessionClosed = errors.New("consumer closed")
 	errNoAnswer      = errors.New("the broker did not confirm an ack")
 )
 
-// errEncrypted is about a message that stays unacknowledged.
+// errEncrypted is reported for an encrypted message, which stays unacknowledged.
 var errEncrypted = &settle.RefusedError{
 	Reason: "encrypted message",
 	Err:    errors.New("end-to-end encryption is not supported; publish without it, or consume the topic with the client library"),
 }
 
-// lose ends the session, once, and tells: nothing of it settles any more. It
-// does not block, and anybody may call it.
+// lose ends the session and notifies the runtime, once. No delivery can be settled afterwards. It does
+// not block and is safe to call from any goroutine.
 func (c *consumer) lose(err error) {
 	if c.end(err) {
-		c.notify(settle.Notice{Kind: settle.NoticeLost, Err: c.why})
+		c.notify(settle.Notice{Kind: settle.NoticeLost, Err: c.lostErr})
 	}
 }
 
-// end is lose without telling. It reports whether the session lived until now.
-func (c *consumer) end(err error) (lived bool) {
-	c.losing.Do(func() {
-		lived = true
-		c.why = fmt.Errorf("pulsar: %w: %w", settle.ErrSessionLost, err)
+// end is like lose, without the notification. It reports whether this call ended the session.
+func (c *consumer) end(err error) (ended bool) {
+	c.endOnce.Do(func() {
+		ended = true
+		c.lostErr = fmt.Errorf("pulsar: %w: %w", settle.ErrSessionLost, err)
 		close(c.lost)
-		c.work.end()
+		c.tracker.end()
 		c.redelivery.end()
 	})
-	return lived
+	return ended
 }
 
 // subscribedTopics returns the topics of the session and the number of partitions that each had.
@@ -147,10 +149,10 @@ func (c *consumer) isLost() bool {
 	}
 }
 
-// reconnect is what the library calls when it would connect again. It is told
-// not to (MaxReconnectToBroker); this is how we know.
+// reconnect is called by the library when it wants to reconnect. MaxReconnectToBroker forbids the
+// reconnect itself, so the call only signals that the connection is lost.
 func (c *consumer) reconnect() backoff.Policy {
-	c.lose(errCutOff)
+	c.lose(errDisconnected)
 	return clientlib.NoBackoff{}
 }
 
@@ -161,8 +163,8 @@ func (c *consumer) BeforeConsume(m client.ConsumerMessage) {
 	if c.gaps != nil && c.gaps.receive(m.Topic(), entryOf(m.ID())) {
 		c.reportGap(m.Topic())
 	}
-	if c.set.Type == Failover { // the message may wait for long before Receive sees it
-		m.Properties()[turnProperty] = strconv.Itoa(int(c.fetched(m.Topic())))
+	if c.set.Type == Failover { // stamp it now: it may be buffered for long before Receive
+		m.Properties()[epochProperty] = strconv.Itoa(int(c.fetched(m.Topic())))
 	}
 }
 
@@ -178,7 +180,7 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 	for {
 		select {
 		case <-c.lost:
-			return 0, c.why
+			return 0, c.lostErr
 		case <-c.stopping:
 			return 0, nil
 		default:
@@ -190,7 +192,7 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			case <-c.redelivery.due:
 				continue
 			case <-c.lost:
-				return 0, c.why
+				return 0, c.lostErr
 			case <-c.stopping:
 				return 0, nil
 			case <-ctx.Done():
@@ -205,45 +207,46 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 				more = false
 			}
 		}
-		if len(c.strays) > 0 {
-			c.ackAside(c.strays)
-			c.strays = nil
+		if len(c.foreign) > 0 {
+			c.ackAsync(c.foreign)
+			c.foreign = nil
 		}
-		if n := c.hand(buf); n > 0 {
+		if n := c.fill(buf); n > 0 {
 			return n, nil
 		}
 	}
 }
 
-// hand fills buf with what has arrived.
-func (c *consumer) hand(buf []*settle.Delivery) int {
+// fill admits the arrived deliveries, stores them in buf and returns their number.
+func (c *consumer) fill(buf []*settle.Delivery) int {
 	if len(c.arrived) == 0 {
 		return 0
 	}
-	in, taken, done := c.work.admit(c.arrived)
-	for _, d := range done { // the broker may take them for unacknowledged again
-		c.ackAside(acks{{id: d.native.ID(), from: d.from.native}})
+	admitted, revoked, done := c.tracker.admit(c.arrived)
+	for _, d := range done { // the broker may consider them unacknowledged again
+		c.ackAsync(ackList{{id: d.native.ID(), from: d.from.native}})
 	}
-	for i, d := range in {
+	for i, d := range admitted {
 		buf[i] = &d.Delivery
 	}
 	clear(c.arrived)
-	c.takenAway(taken, "the broker redelivered the message")
-	return len(in)
+	c.reportRevoked(revoked, "the broker redelivered the message")
+	return len(admitted)
 }
 
-// arrive makes a delivery of a message.
+// arrive appends a delivery for m to c.arrived. It skips encrypted messages and copies for other
+// subscriptions.
 func (c *consumer) arrive(m client.ConsumerMessage) {
 	properties, from := m.Properties(), c.origin(m)
-	turn := 0
+	epoch := 0
 	if c.set.Type == Failover {
-		turn, _ = strconv.Atoi(properties[turnProperty])
-		delete(properties, turnProperty)
+		epoch, _ = strconv.Atoi(properties[epochProperty])
+		delete(properties, epochProperty)
 	}
 	run := from.runOf(m.ID())
 	switch {
-	case from.mark.another(properties):
-		c.strays = append(c.strays, toAck{id: m.ID(), from: m.Consumer, run: run})
+	case from.target.isForeign(properties):
+		c.foreign = append(c.foreign, ackItem{id: m.ID(), from: m.Consumer, run: run})
 		return
 	case m.GetEncryptionContext() != nil:
 		c.notify(settle.Notice{Kind: settle.NoticeRefused, ID: messageID(m.ID()), Err: errEncrypted})
@@ -251,55 +254,54 @@ func (c *consumer) arrive(m client.ConsumerMessage) {
 	}
 	attempt := 0
 	if c.set.countsAttempts() {
-		before, odd := 0, ""
-		if from.mark.on(properties) {
-			before, odd = countOf(properties)
+		before, invalid := 0, ""
+		if from.target.matches(properties) {
+			before, invalid = attemptsOf(properties)
 		}
-		if odd != "" {
-			c.odd.Do(func() {
+		if invalid != "" {
+			c.badCountOnce.Do(func() {
 				c.logger.Warn("pulsar: invalid attempt count in message property; treated as zero",
-					"property", PropertyAttempts, "value", odd, "id", messageID(m.ID()))
+					"property", PropertyAttempts, "value", invalid, "id", messageID(m.ID()))
 			})
 		}
 		attempt = before + int(m.RedeliveryCount()) + 1
 	}
-	d := &delivery{from: from, run: run, turn: uint16(turn)}
+	d := &delivery{from: from, run: run, epoch: uint16(epoch)}
 	d.read(m.Message, attempt)
 	c.arrived = append(c.arrived, d)
 }
 
-// origin is where a message came from.
+// origin returns the state of the topic or partition that m came from, creating it on first use.
 func (c *consumer) origin(m client.ConsumerMessage) *origin {
 	topic := m.Topic()
 	o := c.origins[topic]
 	if o == nil {
 		o = &origin{
 			owner: c, topic: topic, number: int32(len(c.origins)), native: m.Consumer,
-			copies: c.set.copyTopic(topic), mark: markOf(c.set.SubscriptionName, topic),
+			copyTopic: c.set.copyTopic(topic), target: targetOf(c.set.SubscriptionName, topic),
 		}
 		c.origins[topic] = o
 	}
 	return o
 }
 
-// expired gives back deliveries that are unsettled for AckTimeout.
-func (c *consumer) expired(taken []*delivery) {
-	c.giveBack(taken, true)
-	c.takenAway(taken, fmt.Sprintf("not settled within AckTimeout (%v)", c.set.AckTimeout))
+// expired schedules the redelivery of messages that exceeded AckTimeout, and reports them.
+func (c *consumer) expired(revoked []*delivery) {
+	c.redeliver(revoked, true)
+	c.reportRevoked(revoked, fmt.Sprintf("not settled within AckTimeout (%v)", c.set.AckTimeout))
 }
 
-// takenAway tells of deliveries that are not the session's any more.
-func (c *consumer) takenAway(taken []*delivery, why string) {
-	for _, d := range taken {
+// reportRevoked notifies the runtime of deliveries that the session can no longer settle.
+func (c *consumer) reportRevoked(revoked []*delivery, why string) {
+	for _, d := range revoked {
 		c.notify(settle.Notice{
 			Kind: settle.NoticeLeaseLost, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: %w: %s", settle.ErrLeaseLost, why),
 		})
 	}
 }
 
-// Stop implements [settle.Consumer]. The library cannot pause: what it has
-// fetched ahead, and what waits to be handed out again, goes back when the
-// session closes.
+// Stop implements [settle.Consumer]. The library cannot pause, so prefetched messages and pending
+// local redeliveries return to the broker only when the session closes.
 func (c *consumer) Stop(context.Context) error {
 	c.stopOnce.Do(func() {
 		close(c.stopping)
@@ -307,26 +309,26 @@ func (c *consumer) Stop(context.Context) error {
 	return nil
 }
 
-// Close implements [settle.Consumer]. A session that is lost is closed aside:
-// the library waits for answers that will not come.
+// Close implements [settle.Consumer]. A lost session is closed in the background, because the library
+// waits for responses that will never arrive.
 func (c *consumer) Close(ctx context.Context) error {
 	live := !c.isLost()
-	c.broker.start(func() { c.shut(live) }) // else the broker is closing it
+	c.broker.start(func() { c.shut(live) }) // if this fails, Broker.Close shuts it
 	if !live {
 		return nil
 	}
 	select {
-	case <-c.gone:
+	case <-c.released:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("pulsar: consumer close timed out: %w", context.Cause(ctx))
 	}
 }
 
-// shut ends the session and returns when nothing of it is left. Acknowledgements are joined first:
-// the library never answers one that races with its close.
+// shut ends the session and blocks until its resources are released. It waits for pending acks first,
+// because the library never completes an ack that races with its Close.
 func (c *consumer) shut(live bool) {
-	c.shutting.Do(func() {
+	c.shutOnce.Do(func() {
 		if live {
 			c.nacks.wait(3 * c.set.retryDelay())
 		}
@@ -335,19 +337,19 @@ func (c *consumer) shut(live bool) {
 		c.closed = true
 		c.mu.Unlock()
 		c.acking.Wait()
-		c.work.firing.Wait()
+		c.tracker.firing.Wait()
 		closeAll(c.natives)
-		c.empty()
+		c.dropMessages()
 		c.broker.clientLog.UnwatchConsumer(c.name)
-		c.broker.forget(c)
-		close(c.gone)
+		c.broker.removeSession(c)
+		close(c.released)
 	})
-	<-c.gone
+	<-c.released
 }
 
-// empty lets go of the messages that a closed session has. The library keeps its consumer, and so the session, for as long
-// as ChunkWait if it has had a message in chunks.
-func (c *consumer) empty() {
+// dropMessages frees the messages of a closed session. After a chunked message, the library keeps its
+// consumer, and therefore the session, reachable for as long as ChunkWait.
+func (c *consumer) dropMessages() {
 	for _, native := range c.natives {
 		clientlib.DropPrefetched(native)
 	}
@@ -358,5 +360,5 @@ func (c *consumer) empty() {
 			more = false
 		}
 	}
-	c.work.empty()
+	c.tracker.reset()
 }

@@ -50,7 +50,7 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 		Gaps:          p.gaps(),
 		CountsSnoozes: p.copies,
 		Concurrency:   6,
-		Echoes:        p.kind == Shared, // see echoes.go
+		Echoes:        p.kind == Shared, // see duplicates.go
 		Deadline:      services.Patience(15 * time.Second),
 	}
 }
@@ -105,7 +105,7 @@ func (v *server) publishCopy(ctx context.Context, topic string, attempt int, m s
 	defer producer.Close()
 	full, _ := fullName(topic)
 	_, err = producer.Send(ctx, &client.ProducerMessage{Payload: m.Body, Key: m.Key, Properties: map[string]string{
-		PropertyAttempts: strconv.Itoa(attempt - 1), PropertyFor: string(markOf(subscriptionName, full)),
+		PropertyAttempts: strconv.Itoa(attempt - 1), PropertyFor: string(targetOf(subscriptionName, full)),
 	}})
 	return err
 }
@@ -187,7 +187,7 @@ func (p profile) gaps() map[settletest.Rule]string {
 		settletest.RuleReceiveNone:    "a Receive that fails ends its session",
 		settletest.RuleRefusedSettle:  "the broker refuses dead letters by policies of their topic, which are for all of them",
 	}
-	if p.kind.counts() && !p.copies && (!p.watched || p.batch > 1) {
+	if p.kind.countsRedeliveries() && !p.copies && (!p.watched || p.batch > 1) {
 		gaps[settletest.RuleAttempt] = "the broker's count begins anew when the last consumer goes, as in the cases of a drain"
 		if p.batch > 1 {
 			gaps[settletest.RuleAttempt] = "the failures of a batch's messages are counted in the process, and a drain ends it"
@@ -197,10 +197,10 @@ func (p profile) gaps() map[settletest.Rule]string {
 	if p.batch > 1 {
 		gaps[settletest.RuleDepth] = "the broker counts batches"
 	}
-	if !p.kind.counts() {
+	if !p.kind.countsRedeliveries() {
 		gaps[settletest.RuleTwoConsumers] = p.kind.String() + " has one consumer at a time"
 	}
-	if !p.kind.counts() && !p.copies {
+	if !p.kind.countsRedeliveries() && !p.copies {
 		for _, r := range []settletest.Rule{
 			settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleFinal, settletest.RuleCap, settletest.RuleCapOne,
 			settletest.RulePastCap, settletest.RuleCapNowhere, settletest.RuleDelayCap, settletest.RuleReleaseFree,

@@ -16,36 +16,37 @@ import (
 )
 
 const (
-	// copyPatience is how long a Settle call waits for copies to be confirmed.
-	copyPatience = time.Second
-	// copyGiveUp is how long a copy may go without an answer, beside the time for its upload, before it is sent again.
-	copyGiveUp = 30 * time.Second
+	// copyWait is how long a Settle call waits for copies to be confirmed.
+	copyWait = time.Second
+	// copyTimeout is how long a copy may stay unconfirmed, in addition to its upload time, before it
+	// is sent again.
+	copyTimeout = 30 * time.Second
 )
 
-// copier sends the copies of one session: counted retries, snoozes and dead letters.
+// copier publishes the copies of one session: counted retries, snoozes and dead letters. It lives as
+// long as the session.
 //
-// A copy that is not confirmed in time stays under way, and its delivery is put
-// back with an error; asked again, the settler looks at the same copy, so that a
-// slow topic gets no second one. While a topic cannot be written, one copy at a time is tried, now and then:
-// the settlers are needed for what does not go there.
+// A copy that is not confirmed in time stays in flight, and its settlement fails. The next Settle call
+// waits for the same copy, so a slow topic gets no duplicate. While a topic is not writable, the
+// copier tries one copy at a time with backoff, which keeps the settlers free for other messages.
 type copier struct {
-	c         *consumer
-	uncounted sync.Once // that a retry goes without its count was told
-	unsnoozed sync.Once // that a snooze goes without its count was reported
-	unlabeled sync.Once // that a copy goes without its schema was told
-	unseen    sync.Once // that a key could not be looked at was told
+	c                *consumer
+	uncountedOnce    sync.Once // reports a retry without its count
+	unsnoozedOnce    sync.Once // reports a snooze without its count
+	noSchemaOnce     sync.Once // reports a copy without its schema
+	keyUncheckedOnce sync.Once // reports a key whose type could not be checked
 
-	mu    sync.Mutex // guards what follows
-	stuck map[string]*obstacle
+	mu      sync.Mutex // guards outages
+	outages map[string]*topicOutage
 }
 
-// obstacle is why a topic cannot be written.
-type obstacle struct {
-	err    error
-	trying bool
-	told   bool          // NoticeBlocked was sent
-	pause  time.Duration // between two tries
-	next   time.Time     // of the next
+// topicOutage is the state of a topic that is not writable. It exists until a copy is confirmed.
+type topicOutage struct {
+	err      error
+	probing  bool
+	notified bool          // NoticeBlocked was sent
+	pause    time.Duration // the current backoff
+	next     time.Time     // the earliest time of the next attempt
 }
 
 const (
@@ -53,27 +54,27 @@ const (
 	maxPause = time.Second
 )
 
-// wait has the next try wait, longer each time.
-func (o *obstacle) wait() {
+// backOff doubles the pause, up to maxPause, and schedules the next attempt.
+func (o *topicOutage) backOff() {
 	o.pause = min(max(2*o.pause, minPause), maxPause)
 	o.next = time.Now().Add(o.pause)
 }
 
-func newCopier(c *consumer) *copier { return &copier{c: c, stuck: make(map[string]*obstacle)} }
+func newCopier(c *consumer) *copier { return &copier{c: c, outages: make(map[string]*topicOutage)} }
 
 var errUnconfirmed = errors.New("the copy is not confirmed yet")
 
-// copyGroup is the copies of one Settle call that go to one topic.
+// copyGroup holds the copies of one Settle call that go to one topic.
 type copyGroup struct {
-	to   *sender
-	all  []int // into the batch
-	safe []int // of all: confirmed
+	to        *sender
+	all       []int // indexes into the batch
+	confirmed []int // the subset of all that the broker confirmed
 }
 
-// copy sends the copies of s and waits for them, topic beside topic. What is
-// safe is added to what s acknowledges; the others get their error and are put back.
-func (k *copier) copy(ctx context.Context, s *settling) {
-	ctx, cancel := context.WithTimeout(ctx, copyPatience)
+// copy publishes the copies of s, concurrently per topic, and waits for them. Deliveries with a
+// confirmed copy are added to the acks of s. The others are passed to fail.
+func (k *copier) copy(ctx context.Context, s *settleCall) {
+	ctx, cancel := context.WithTimeout(ctx, copyWait)
 	defer cancel()
 	groups := make(map[*sender]*copyGroup)
 	for _, i := range s.copies {
@@ -89,17 +90,17 @@ func (k *copier) copy(ctx context.Context, s *settling) {
 	}
 	topics.Wait()
 	for _, h := range groups {
-		for _, i := range h.safe {
+		for _, i := range h.confirmed {
 			s.ack(i)
 		}
 	}
 	s.copies = s.copies[:0]
 }
 
-// send sends one group, by one copy first if the topic is stuck.
-func (k *copier) send(ctx context.Context, s *settling, h *copyGroup) {
+// send publishes one group. During an outage it sends a single copy first, as a probe.
+func (k *copier) send(ctx context.Context, s *settleCall, h *copyGroup) {
 	all := h.all
-	trying, err := k.enter(h.to)
+	trying, err := k.admit(h.to)
 	if err == nil && trying {
 		err = k.attempt(ctx, s, h, all[:1])
 		all = all[1:]
@@ -109,60 +110,60 @@ func (k *copier) send(ctx context.Context, s *settling, h *copyGroup) {
 		all = nil
 	}
 	for _, i := range all {
-		k.putBack(s, i, err)
+		k.fail(s, i, err)
 	}
-	k.result(h, trying, err)
+	k.recordResult(h, trying, err)
 }
 
-// sender is where the copy for a verdict goes.
-func (k *copier) sender(s *settling, i int) *sender {
+// sender returns the sender for the copy of settlement i.
+func (k *copier) sender(s *settleCall, i int) *sender {
 	if s.batch[i].Verdict.Action == settle.ActionDeadLetter {
-		return k.c.broker.copies(k.c.set.deadLetter)
+		return k.c.broker.copySender(k.c.set.deadLetter)
 	}
-	return k.c.broker.copies(s.delivery(i).from.copies)
+	return k.c.broker.copySender(s.delivery(i).from.copyTopic)
 }
 
-// enter asks whether a topic may be tried. While it is stuck one caller at a
-// time may, with one copy; the others get the reason.
-func (k *copier) enter(to *sender) (trying bool, err error) {
+// admit decides whether a topic may be tried now. During an outage one caller at a time may probe it
+// with one copy, and the others get the outage's error.
+func (k *copier) admit(to *sender) (trying bool, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	o := k.stuck[to.topic()]
+	o := k.outages[to.topic()]
 	switch {
 	case o == nil:
 		return false, nil
-	case o.trying, time.Now().Before(o.next):
+	case o.probing, time.Now().Before(o.next):
 		return false, o.err
 	}
-	o.trying = true
+	o.probing = true
 	return true, nil
 }
 
-// result takes note of what became of a topic: it is stuck when it is to blame,
-// and free again when it has confirmed something.
-func (k *copier) result(h *copyGroup, trying bool, blame error) {
+// recordResult updates the outage state of a topic. An error of the topic starts or extends an outage,
+// and a confirmed copy ends it.
+func (k *copier) recordResult(h *copyGroup, trying bool, topicErr error) {
 	topic := h.to.topic()
 	var notice settle.Notice
 	k.mu.Lock()
-	o := k.stuck[topic]
+	o := k.outages[topic]
 	switch {
-	case blame != nil && o == nil:
-		o = &obstacle{err: blame}
-		o.wait()
-		k.stuck[topic] = o
-		if o.told = !settle.IsRefused(blame); o.told { // what is refused the runtime tells, once a reason
-			notice = settle.Notice{Kind: settle.NoticeBlocked, Err: blame}
+	case topicErr != nil && o == nil:
+		o = &topicOutage{err: topicErr}
+		o.backOff()
+		k.outages[topic] = o
+		if o.notified = !settle.IsRefused(topicErr); o.notified { // the runtime reports rejections itself
+			notice = settle.Notice{Kind: settle.NoticeBlocked, Err: topicErr}
 		}
-	case blame == nil && o != nil && len(h.safe) > 0:
-		delete(k.stuck, topic)
-		if o.told {
+	case topicErr == nil && o != nil && len(h.confirmed) > 0:
+		delete(k.outages, topic)
+		if o.notified {
 			notice = settle.Notice{Kind: settle.NoticeUnblocked}
 		}
 	case trying && o != nil:
-		o.trying = false
-		if blame != nil {
-			o.err = blame
-			o.wait()
+		o.probing = false
+		if topicErr != nil {
+			o.err = topicErr
+			o.backOff()
 		}
 	}
 	k.mu.Unlock()
@@ -171,169 +172,171 @@ func (k *copier) result(h *copyGroup, trying bool, blame error) {
 	}
 }
 
-// attempt sends copies to one topic and waits for their answers. It returns an
-// error when the topic, and not a message, is to blame.
-func (k *copier) attempt(ctx context.Context, s *settling, h *copyGroup, all []int) (blame error) {
+// attempt publishes copies to one topic and waits for the responses. It returns an error only if the
+// topic is at fault, not a single message.
+func (k *copier) attempt(ctx context.Context, s *settleCall, h *copyGroup, all []int) (topicErr error) {
 	for _, i := range all {
 		d := s.delivery(i)
-		if d.rare == nil {
-			d.rare = new(rare)
+		if d.extra == nil {
+			d.extra = new(deliveryExtra)
 		}
-		if d.rare.apart {
+		if d.extra.isolate {
 			continue
 		}
-		if letter := d.rare.letter; letter != nil && letter.silent(copyGiveUp) {
-			h.to.discard(letter.by)
-			d.rare.letter = nil
+		if letter := d.extra.sent; letter != nil && letter.stalled(copyTimeout) {
+			h.to.discard(letter.producer)
+			d.extra.sent = nil
 		}
-		if d.rare.letter == nil {
-			if ctx.Err() != nil { // its turn did not come
-				d.rare.unmade = k.unconfirmed(h.to)
+		if d.extra.sent == nil {
+			if ctx.Err() != nil { // no time is left to send it
+				d.extra.buildErr = k.unconfirmed(h.to)
 				continue
 			}
-			letter, err := k.letter(ctx, h.to, d, s.batch[i].Verdict)
+			letter, err := k.buildCopy(ctx, h.to, d, s.batch[i].Verdict)
 			if err != nil {
-				d.rare.unmade = err
+				d.extra.buildErr = err
 				continue
 			}
-			d.rare.letter = h.to.send(ctx, []*client.ProducerMessage{letter})
+			d.extra.sent = h.to.send(ctx, []*client.ProducerMessage{letter})
 		}
 	}
 	for _, i := range all {
 		d := s.delivery(i)
-		r := d.rare
+		r := d.extra
 		var err error
 		switch {
-		case r.unmade != nil:
-			err, r.unmade = r.unmade, nil
-			if to := classify(err, toProduce).refusedBy(h.to.topic(), err); to != nil {
+		case r.buildErr != nil:
+			err, r.buildErr = r.buildErr, nil
+			if to := classify(err, permProduce).asRefused(h.to.topic(), err); to != nil {
 				err = to
 			}
-			k.putBack(s, i, err)
+			k.fail(s, i, err)
 			continue
-		case r.apart && ctx.Err() != nil: // its turn did not come
-			k.putBack(s, i, k.unconfirmed(h.to))
+		case r.isolate && ctx.Err() != nil: // no time is left to send it
+			k.fail(s, i, k.unconfirmed(h.to))
 			continue
-		case r.apart:
-			err = k.one(ctx, h.to, d, s.batch[i].Verdict)
-		case !r.letter.wait(ctx):
-			blame = k.unconfirmed(h.to)
-			k.putBack(s, i, blame)
+		case r.isolate:
+			err = k.sendIsolated(ctx, h.to, d, s.batch[i].Verdict)
+		case !r.sent.wait(ctx):
+			topicErr = k.unconfirmed(h.to)
+			k.fail(s, i, topicErr)
 			continue
 		default:
-			_, err = r.letter.answer(0)
+			_, err = r.sent.answer(0)
 		}
 		if err == nil {
-			h.safe = append(h.safe, i) // the letter is kept: should the acknowledgement fail, no second copy is sent
+			h.confirmed = append(h.confirmed, i) // keep r.sent, so that a failed ack causes no second copy
 			continue
 		}
-		r.letter = nil
+		r.sent = nil
 		switch {
-		case ofOne(err):
-			r.bare, err = true, k.refusedOne(h.to, d, err)
-		case wasRefused(err):
-			r.apart = true
-		case errors.Is(err, errNoTurn): // it is asked again
+		case isMessageError(err):
+			r.minimal, err = true, k.rejectedCopyError(h.to, d, err)
+		case maybeRejected(err):
+			r.isolate = true
+		case errors.Is(err, errNoTurn): // the next Settle call tries again
 		case !errors.Is(err, errUnsent):
-			if to := classify(err, toProduce).refusedBy(h.to.topic(), err); to != nil {
+			if to := classify(err, permProduce).asRefused(h.to.topic(), err); to != nil {
 				err = to
 			}
-			blame = err
+			topicErr = err
 		}
-		k.putBack(s, i, err)
+		k.fail(s, i, err)
 	}
-	return blame
+	return topicErr
 }
 
-// one sends a copy by itself. It waits for longer than for others, as what it does
-// not wait for is sent again, but not for its turn: the settler is needed for what needs no copy.
-func (k *copier) one(patience context.Context, to *sender, d *delivery, v settle.Verdict) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(patience), 5*copyPatience+uploading(len(d.Body)))
+// sendIsolated publishes one copy through the isolated sender. It waits longer than usual for the
+// response, because an abandoned copy is sent again. It waits for its turn only until turnCtx ends,
+// because other messages need the settler.
+func (k *copier) sendIsolated(turnCtx context.Context, to *sender, d *delivery, v settle.Verdict) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(turnCtx), 5*copyWait+uploadTime(len(d.Body)))
 	defer cancel()
-	letter, err := k.letter(ctx, to, d, v)
+	m, err := k.buildCopy(ctx, to, d, v)
 	if err != nil {
 		return err
 	}
-	return to.one(ctx, patience, letter)
+	return to.sendIsolated(ctx, turnCtx, m)
 }
 
-// refusedOne is the error for a copy that the topic does not take, mostly because of its size: the original was
-// smaller by what a copy tells. The next one tells nothing but what it must. If that is refused too, so is the settlement.
-func (k *copier) refusedOne(to *sender, d *delivery, err error) error {
-	if !d.rare.bare {
+// rejectedCopyError returns the error for a copy that the topic rejected, usually because settle's
+// properties made it too large. The next copy has only the required properties. If that copy is
+// rejected too, the error is a RefusedError.
+func (k *copier) rejectedCopyError(to *sender, d *delivery, err error) error {
+	if !d.extra.minimal {
 		return fmt.Errorf("pulsar: copy rejected; retrying without settle's properties: %w", err)
 	}
-	return classify(err, toProduce).refusedBy(to.topic(), err)
+	return classify(err, permProduce).asRefused(to.topic(), err)
 }
 
-// retryUncounted has a message come again whose copy is refused, as without CountedCopies.
-func (k *copier) retryUncounted(s *settling, i int, err error) {
+// retryUncounted redelivers a message whose copy was rejected, as if CountedCopies were off.
+func (k *copier) retryUncounted(s *settleCall, i int, err error) {
 	d := s.delivery(i)
-	k.c.work.mu.Lock()
-	k.c.work.leave(d)
-	k.c.work.mu.Unlock()
+	k.c.tracker.mu.Lock()
+	k.c.tracker.finish(d)
+	k.c.tracker.mu.Unlock()
 	if s.batch[i].Verdict.Action == settle.ActionSnooze {
-		k.c.giveBack([]*delivery{d}, false)
-		k.unsnoozed.Do(func() {
+		k.c.redeliver([]*delivery{d}, false)
+		k.unsnoozedOnce.Do(func() {
 			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the snoozed message is redelivered without one, so Delivery.Snoozes does not grow: %w", err)})
 		})
 		return
 	}
-	k.c.giveBack([]*delivery{d}, true)
-	k.uncounted.Do(func() {
+	k.c.redeliver([]*delivery{d}, true)
+	k.uncountedOnce.Do(func() {
 		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the message is retried without one, so its attempt count may reset: %w", err)})
 	})
 }
 
-// letter is the copy for a verdict about d, with what the library cannot copy: the version of its
-// schema and the kind of its key.
-func (k *copier) letter(ctx context.Context, to *sender, d *delivery, v settle.Verdict) (*client.ProducerMessage, error) {
+// buildCopy returns the copy of d for a verdict. It adds the schema version and the key type, which
+// the library cannot copy.
+func (k *copier) buildCopy(ctx context.Context, to *sender, d *delivery, v settle.Verdict) (*client.ProducerMessage, error) {
 	var m *client.ProducerMessage
-	var label []byte
+	var version []byte
 	var err error
 	switch v.Action {
 	case settle.ActionDeadLetter:
 		m = deadCopy(d, k.c.set.Name(), v.Cause)
-		label, err = k.label(ctx, to, d)
+		version, err = k.version(ctx, to, d)
 	case settle.ActionSnooze:
-		m, label = snoozeCopy(d), d.native.SchemaVersion()
+		m, version = snoozeCopy(d), d.native.SchemaVersion()
 	default:
-		m, label = retryCopy(d), d.native.SchemaVersion()
+		m, version = retryCopy(d), d.native.SchemaVersion()
 	}
 	if err != nil {
 		return nil, err
 	}
-	if len(label) > 0 {
-		m.Properties[clientlib.SchemaVersionProperty] = hex.EncodeToString(label)
+	if len(version) > 0 {
+		m.Properties[clientlib.SchemaVersionProperty] = hex.EncodeToString(version)
 	}
-	ofBytes, err := k.keyOfBytes(ctx, d)
-	if err != nil && classify(err, toConsume).kind == isAway {
+	binary, err := k.hasBinaryKey(ctx, d)
+	if err != nil && classify(err, permConsume).kind == kindUnavailable {
 		return nil, err
 	}
 	if err != nil {
-		k.unseen.Do(func() {
+		k.keyUncheckedOnce.Do(func() {
 			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: cannot check whether a key is binary; the copy keeps it as text: %w", err)})
 		})
 	}
-	if ofBytes {
+	if binary {
 		m.Properties[clientlib.BinaryKeyProperty] = ""
 		m.Properties[PropertyKey] = keyBytes
-	} else if v.Action == settle.ActionDeadLetter && maybeBytes(m.Key) && !d.isBare() {
-		m.Properties[PropertyKey] = keyText // who sends it back need not look
+	} else if v.Action == settle.ActionDeadLetter && mayBeBinary(m.Key) && !d.isMinimal() {
+		m.Properties[PropertyKey] = keyText // saves a redrive the lookup
 	}
 	return m, nil
 }
 
-// keyOfBytes reports whether the key of d is one of bytes. A counted copy says so itself.
-func (k *copier) keyOfBytes(ctx context.Context, d *delivery) (bool, error) {
-	if properties := d.native.Properties(); d.from.mark.on(properties) {
+// hasBinaryKey reports whether the key of d is binary. A counted copy records that in a property.
+func (k *copier) hasBinaryKey(ctx context.Context, d *delivery) (bool, error) {
+	if properties := d.native.Properties(); d.from.target.matches(properties) {
 		return properties[PropertyKey] == keyBytes, nil
 	}
-	if !maybeBytes(d.native.Key()) {
+	if !mayBeBinary(d.native.Key()) {
 		return false, nil
 	}
-	return answerTo(ctx, k.c.broker, &d.rare.ofBytes, func(ctx context.Context) (bool, error) {
-		return k.c.broker.keyOfBytes(ctx, d.native)
+	return awaitFuture(ctx, k.c.broker, &d.extra.binaryKey, func(ctx context.Context) (bool, error) {
+		return k.c.broker.hasBinaryKey(ctx, d.native)
 	})
 }
 
@@ -343,19 +346,19 @@ const (
 	keyText  = "text"
 )
 
-// label is the version that the schema of d has on the topic that its dead letter goes to; empty if it
-// has none. One that the topic does not take is left out, unless the topic takes nothing else.
-func (k *copier) label(ctx context.Context, to *sender, d *delivery) ([]byte, error) {
+// schemaVersion returns the version of d's schema on the dead-letter topic, or nil if d has no schema.
+// A schema that the topic rejects is omitted, unless the topic enforces schemas.
+func (k *copier) version(ctx context.Context, to *sender, d *delivery) ([]byte, error) {
 	if len(d.native.SchemaVersion()) == 0 {
 		return nil, nil
 	}
-	label, err := answerTo(ctx, k.c.broker, &d.rare.label, func(ctx context.Context) ([]byte, error) {
-		return k.c.broker.relabel(ctx, d, to.topic())
+	version, err := awaitFuture(ctx, k.c.broker, &d.extra.schemaVersion, func(ctx context.Context) ([]byte, error) {
+		return k.c.broker.translateVersion(ctx, d, to.topic())
 	})
-	if err == nil || !said(err, wire.IncompatibleSchema, "") || to.enforced.Load() {
-		return label, err
+	if err == nil || !hasServerError(err, wire.IncompatibleSchema, "") || to.enforced.Load() {
+		return version, err
 	}
-	k.unlabeled.Do(func() {
+	k.noSchemaOnce.Do(func() {
 		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: dead-letter topic rejected the schema; dead letters are published without it: %w", err)})
 	})
 	return nil, nil
@@ -363,19 +366,20 @@ func (k *copier) label(ctx context.Context, to *sender, d *delivery) ([]byte, er
 
 func (k *copier) unconfirmed(to *sender) error {
 	if k.c.isLost() {
-		return k.c.why
+		return k.c.lostErr
 	}
 	return fmt.Errorf("pulsar: topic %q: %w", to.topic(), errUnconfirmed)
 }
 
-// putBack ends the claim on a delivery whose copy is not safe. A retry or snooze needs no copy to be redelivered.
-func (k *copier) putBack(s *settling, i int, err error) {
+// fail handles a delivery whose copy is not confirmed: it sets the error and ends the claim. A retry
+// or snooze whose copy was rejected is redelivered without a copy instead.
+func (k *copier) fail(s *settleCall, i int, err error) {
 	if s.batch[i].Verdict.Action != settle.ActionDeadLetter && settle.IsRefused(err) {
 		k.retryUncounted(s, i, err)
 		return
 	}
 	s.batch[i].Err = err
-	k.c.work.mu.Lock()
-	k.c.work.putBack(s.delivery(i))
-	k.c.work.mu.Unlock()
+	k.c.tracker.mu.Lock()
+	k.c.tracker.unclaim(s.delivery(i))
+	k.c.tracker.mu.Unlock()
 }

@@ -22,43 +22,43 @@ func TestStuckTopicIsTriedNowAndThen(t *testing.T) {
 		k := newCopier(&consumer{notify: func(n settle.Notice) { told = append(told, n.Kind) }})
 		h := &copyGroup{to: newSender(new(Broker), client.ProducerOptions{Topic: "t"})}
 		broken := errors.New("it is full")
-		trying, err := k.enter(h.to)
+		trying, err := k.admit(h.to)
 		assert.False(t, trying)
 		assert.NoError(t, err, "nothing is known against it")
-		k.result(h, false, broken)
+		k.recordResult(h, false, broken)
 		assert.Equal(t, []settle.NoticeKind{settle.NoticeBlocked}, told)
 
 		tries := 0
 		start := time.Now()
 		for time.Since(start) < 10*time.Second && tries < 1000 {
-			trying, err := k.enter(h.to)
+			trying, err := k.admit(h.to)
 			if !trying {
 				assert.ErrorIs(t, err, broken)
 				time.Sleep(minPause / 10)
 				continue
 			}
 			tries++
-			again, err := k.enter(h.to)
+			again, err := k.admit(h.to)
 			assert.False(t, again, "one at a time")
 			assert.ErrorIs(t, err, broken)
-			k.result(h, true, broken)
+			k.recordResult(h, true, broken)
 		}
 		assert.GreaterOrEqual(t, tries, 10)
 		assert.LessOrEqual(t, tries, 15)
 		assert.Len(t, told, 1, "it is told once")
 
 		time.Sleep(maxPause)
-		trying, err = k.enter(h.to)
+		trying, err = k.admit(h.to)
 		assert.True(t, trying)
 		assert.NoError(t, err)
-		k.result(h, true, nil) // what was tried was a message's own fault: the topic is where it was
+		k.recordResult(h, true, nil) // what was tried was a message's own fault: the topic is where it was
 		time.Sleep(maxPause)
-		trying, _ = k.enter(h.to)
+		trying, _ = k.admit(h.to)
 		assert.True(t, trying)
-		h.safe = []int{0}
-		k.result(h, true, nil)
+		h.confirmed = []int{0}
+		k.recordResult(h, true, nil)
 		assert.Equal(t, []settle.NoticeKind{settle.NoticeBlocked, settle.NoticeUnblocked}, told)
-		trying, err = k.enter(h.to)
+		trying, err = k.admit(h.to)
 		assert.False(t, trying)
 		assert.NoError(t, err)
 	})
@@ -68,22 +68,22 @@ func TestStuckTopicIsTriedNowAndThen(t *testing.T) {
 func TestASlowUploadIsNotGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSender(new(Broker), client.ProducerOptions{Topic: "t"})
-		i := &incarnation{open: make(map[*sends]struct{})}
-		enter := func(size int) *sends {
-			c := &sends{done: make(chan struct{}), at: time.Now(), size: size}
-			require.True(t, s.enter(i, c))
+		i := &producerState{pending: make(map[*sendResult]struct{})}
+		enter := func(size int) *sendResult {
+			c := &sendResult{done: make(chan struct{}), sentAt: time.Now(), size: size}
+			require.True(t, s.addPending(i, c))
 			return c
 		}
 		large, small := enter(100<<20), enter(1)
 		time.Sleep(10 * time.Minute)
-		assert.False(t, large.silent(copyGiveUp))
-		assert.False(t, small.silent(copyGiveUp), "it waits for its turn")
-		s.leave(i, large)
+		assert.False(t, large.stalled(copyTimeout))
+		assert.False(t, small.stalled(copyTimeout), "it waits for its turn")
+		s.removePending(i, large)
 		next := enter(1)
-		time.Sleep(copyGiveUp + time.Second)
-		assert.True(t, next.silent(copyGiveUp))
+		time.Sleep(copyTimeout + time.Second)
+		assert.True(t, next.stalled(copyTimeout))
 		time.Sleep(time.Hour)
-		assert.True(t, large.silent(copyGiveUp), "but not for ever")
+		assert.True(t, large.stalled(copyTimeout), "but not for ever")
 	})
 }
 
@@ -91,7 +91,7 @@ func TestASlowUploadIsNotGivenUp(t *testing.T) {
 func TestAnAnswerThatComesLate(t *testing.T) {
 	b := brokerAt(t, nil, unused(t))
 	asked, answers := 0, make(chan error)
-	var q *question[int]
+	var q *future[int]
 	ask := func(context.Context) (int, error) {
 		asked++
 		return asked, <-answers
@@ -99,17 +99,17 @@ func TestAnAnswerThatComesLate(t *testing.T) {
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 2 {
-		_, err := answerTo(gone, b, &q, ask)
+		_, err := awaitFuture(gone, b, &q, ask)
 		require.ErrorIs(t, err, context.Canceled)
 	}
 	answers <- errFault
-	_, err := answerTo(t.Context(), b, &q, ask)
+	_, err := awaitFuture(t.Context(), b, &q, ask)
 	require.ErrorIs(t, err, errFault)
-	_, err = answerTo(gone, b, &q, ask)
+	_, err = awaitFuture(gone, b, &q, ask)
 	require.ErrorIs(t, err, context.Canceled)
 	answers <- nil
 	for range 2 {
-		n, err := answerTo(t.Context(), b, &q, ask)
+		n, err := awaitFuture(t.Context(), b, &q, ask)
 		require.NoError(t, err)
 		assert.Equal(t, 2, n)
 	}

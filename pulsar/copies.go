@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
-// This file makes the message that a counted retry or a dead letter publishes
-// before the original is acknowledged, and reads what such a message carries.
+// This file builds the copy that a counted retry or a dead letter publishes before the original is
+// acknowledged, and reads the properties of such copies.
 
 // Names of the message properties that this package sets. Dead letters also carry
 // [settle.HeaderDeadCause] and its related headers.
@@ -37,26 +37,27 @@ const (
 	PropertyOriginID  = "ORIGIN_MESSAGE_ID"
 )
 
-// turnProperty is on a message of a Failover subscription from its arrival until Receive has it: see work.turns.
-const turnProperty = clientlib.InternalPrefix + "turn"
+// epochProperty carries the Failover epoch of a message from its arrival until Receive. See
+// tracker.epochs.
+const epochProperty = clientlib.InternalPrefix + "turn"
 
-// clean returns a message that carries d on: its body, keys, event time and
-// properties, with where it comes from, and room for more properties.
-func clean(d *delivery, room int) *client.ProducerMessage {
+// baseCopy returns a message with the body, keys, event time, properties and origin of d. extra is the
+// capacity to reserve for more properties.
+func baseCopy(d *delivery, extra int) *client.ProducerMessage {
 	m := d.native
-	properties := make(map[string]string, len(m.Properties())+room)
+	properties := make(map[string]string, len(m.Properties())+extra)
 	for name, value := range m.Properties() {
-		if !ours(name) {
+		if !isReserved(name) {
 			properties[name] = value
 		}
 	}
-	if !isCopy(m.Properties(), d.from.mark) && !d.isBare() {
-		properties[PropertyRealTopic] = d.from.copies
+	if !isCopy(m.Properties(), d.from.target) && !d.isMinimal() {
+		properties[PropertyRealTopic] = d.from.copyTopic
 		properties[PropertyOriginID] = messageID(m.ID())
 		properties[PropertyPublished] = strconv.FormatInt(m.PublishTime().UnixMilli(), 10)
 	}
 	p := &client.ProducerMessage{
-		Payload:     body(m.Payload()),
+		Payload:     nullIfEmpty(m.Payload()),
 		Key:         m.Key(),
 		OrderingKey: m.OrderingKey(),
 		Properties:  properties,
@@ -67,29 +68,31 @@ func clean(d *delivery, room int) *client.ProducerMessage {
 	return p
 }
 
-// body is a payload as it can be published. The library takes a message with an empty payload for
-// corrupt when it receives it, and acknowledges it unseen; a null value is how such a message can be sent.
-func body(payload []byte) []byte {
+// nullIfEmpty replaces an empty payload with a null value. The library treats a received message with
+// an empty payload as corrupt, and acknowledges it without delivering it.
+func nullIfEmpty(payload []byte) []byte {
 	if len(payload) == 0 {
 		return nil
 	}
 	return payload
 }
 
-// mark is what tells the counted copies of a subscription and a topic.
-type mark string
+// copyTarget is the value of PropertyFor: the subscription and topic that a counted copy is for.
+type copyTarget string
 
-func markOf(subscription, topic string) mark { return mark(subscription + "@" + wholeTopic(topic)) }
+func targetOf(subscription, topic string) copyTarget {
+	return copyTarget(subscription + "@" + wholeTopic(topic))
+}
 
-// on reports whether the properties are those of a counted copy for us.
-func (m mark) on(properties map[string]string) bool {
+// matches reports whether the properties belong to a counted copy for this target.
+func (m copyTarget) matches(properties map[string]string) bool {
 	return m != "" && properties[PropertyFor] == string(m)
 }
 
-// another reports whether they are those of another subscription's on the same
-// topic. What carries the mark of another topic was published here by somebody
-// who passed the properties on: it is a message like any other.
-func (m mark) another(properties map[string]string) bool {
+// isForeign reports whether the properties belong to a copy for another subscription of the same
+// topic. A message with the target of another topic is an ordinary message, whose publisher forwarded
+// the properties.
+func (m copyTarget) isForeign(properties map[string]string) bool {
 	on := properties[PropertyFor]
 	if on == "" || on == string(m) {
 		return false
@@ -97,34 +100,34 @@ func (m mark) another(properties map[string]string) bool {
 	return strings.HasSuffix(on, string(m[strings.LastIndex(string(m), "@"+persistent):]))
 }
 
-// isCopy reports whether what the properties tell of an origin is of this
-// message, and not of one whose properties somebody passed on.
-func isCopy(properties map[string]string, mine mark) bool {
-	return properties[PropertyOriginID] != "" && (mine.on(properties) || properties[settle.HeaderDeadSource] != "")
+// isCopy reports whether the origin properties describe this message, and were not just forwarded from
+// another message.
+func isCopy(properties map[string]string, mine copyTarget) bool {
+	return properties[PropertyOriginID] != "" && (mine.matches(properties) || properties[settle.HeaderDeadSource] != "")
 }
 
-// ours reports whether a property is for this package alone.
-func ours(name string) bool {
+// isReserved reports whether a property is internal to this package.
+func isReserved(name string) bool {
 	return name == PropertyAttempts || name == PropertyFor || name == PropertyKey || name == settle.HeaderSnoozes
 }
 
 // countsAsSnooze reports whether v adds one to Delivery.Snoozes.
 func countsAsSnooze(v settle.Verdict) bool { return v.Action == settle.ActionSnooze && !v.Deferred }
 
-// retryCopy is the copy that is d's next attempt.
+// retryCopy returns the copy for d's next attempt.
 func retryCopy(d *delivery) *client.ProducerMessage { return countedCopy(d, d.Attempt, d.Snoozes) }
 
-// snoozeCopy is the copy that repeats d's attempt after a snooze.
+// snoozeCopy returns the copy that repeats d's attempt after a snooze.
 func snoozeCopy(d *delivery) *client.ProducerMessage { return countedCopy(d, d.Attempt-1, d.Snoozes+1) }
 
-// countedCopy is a copy for d's own subscription, with the given counts.
+// countedCopy returns a copy for d's own subscription, with the given counts.
 func countedCopy(d *delivery, attempts, snoozes int) *client.ProducerMessage {
-	p := clean(d, 6)
+	p := baseCopy(d, 6)
 	p.Properties[PropertyAttempts] = strconv.Itoa(min(attempts, math.MaxInt32))
 	if snoozes > 0 {
 		p.Properties[settle.HeaderSnoozes] = strconv.Itoa(min(snoozes, math.MaxInt32))
 	}
-	p.Properties[PropertyFor] = string(d.from.mark)
+	p.Properties[PropertyFor] = string(d.from.target)
 	if d.Expires.IsZero() {
 		delete(p.Properties, settle.HeaderExpires)
 	}
@@ -132,19 +135,20 @@ func countedCopy(d *delivery, attempts, snoozes int) *client.ProducerMessage {
 	return p
 }
 
-// forgetDeath deletes what an earlier death has written, and when the message was to expire: a dead letter does not.
-func forgetDeath(properties map[string]string) {
+// stripDeadProperties deletes the properties of an earlier dead-lettering. It also deletes the expiry
+// time, because a dead letter does not expire.
+func stripDeadProperties(properties map[string]string) {
 	for _, name := range []string{settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt, settle.HeaderExpires} {
 		delete(properties, name)
 	}
 }
 
-// deadCopy is the copy for the dead-letter topic. It carries no count: whoever
-// consumes that topic, or the topic it is sent back to, begins at the first attempt.
+// deadCopy returns the copy for the dead-letter topic. It carries no attempt count, so consuming or
+// redriving the dead letter starts at the first attempt.
 func deadCopy(d *delivery, source string, cause error) *client.ProducerMessage {
-	p := clean(d, 7)
-	forgetDeath(p.Properties)
-	if d.isBare() {
+	p := baseCopy(d, 7)
+	stripDeadProperties(p.Properties)
+	if d.isMinimal() {
 		return p
 	}
 	p.Properties[settle.HeaderDeadSource] = source
@@ -156,9 +160,9 @@ func deadCopy(d *delivery, source string, cause error) *client.ProducerMessage {
 	return p
 }
 
-// countOf returns how many attempts a message's properties tell of. What is no
-// count is returned as odd and counts as none.
-func countOf(properties map[string]string) (attempts int, odd string) {
+// attemptsOf returns the attempt count in the properties. An invalid value counts as zero and is
+// returned as invalid.
+func attemptsOf(properties map[string]string) (attempts int, invalid string) {
 	text, ok := properties[PropertyAttempts]
 	if !ok {
 		return 0, ""
@@ -172,9 +176,9 @@ func countOf(properties map[string]string) (attempts int, odd string) {
 
 // snoozesOf returns the snooze count of a counted copy. It is zero for any other message, and if the
 // property is invalid.
-func snoozesOf(properties map[string]string, mine mark) int {
+func snoozesOf(properties map[string]string, mine copyTarget) int {
 	text, ok := properties[settle.HeaderSnoozes]
-	if !ok || !mine.on(properties) {
+	if !ok || !mine.matches(properties) {
 		return 0
 	}
 	n, err := strconv.ParseUint(text, 10, 31)
@@ -184,8 +188,8 @@ func snoozesOf(properties map[string]string, mine mark) int {
 	return int(n)
 }
 
-// messageID is a message's id as Pulsar's tools write it: ledger:entry:partition,
-// and :index if several messages were published as one.
+// messageID formats an ID as Pulsar's tools do: ledger:entry:partition, followed by :index for a
+// message in a batch.
 func messageID(id client.MessageID) string {
 	var buf [64]byte
 	b := strconv.AppendInt(buf[:0], id.LedgerID(), 10)

@@ -78,11 +78,11 @@ func TestCountOf(t *testing.T) {
 	}{
 		"0": {0, ""}, "3": {3, ""}, "-1": {0, "-1"}, "": {0, ""}, "many": {0, "many"}, "99999999999": {0, "99999999999"},
 	} {
-		attempts, odd := countOf(map[string]string{PropertyAttempts: text})
+		attempts, odd := attemptsOf(map[string]string{PropertyAttempts: text})
 		assert.Equal(t, want.attempts, attempts, text)
 		assert.Equal(t, want.odd, odd, text)
 	}
-	attempts, odd := countOf(nil)
+	attempts, odd := attemptsOf(nil)
 	assert.Zero(t, attempts)
 	assert.Empty(t, odd)
 }
@@ -90,17 +90,17 @@ func TestCountOf(t *testing.T) {
 // A counted copy is its subscription's on its topic, another subscription's there,
 // and on any other topic a message like any other.
 func TestWhoseACopyIs(t *testing.T) {
-	mine := markOf("billing", ordersTopic+"-partition-2")
+	mine := targetOf("billing", ordersTopic+"-partition-2")
 	for on, whose := range map[string]string{
 		"": "anybody's", "billing": "anybody's", "billing@" + ordersTopic: "mine", "email@" + ordersTopic: "another's",
 		"billing@" + ordersTopic + "-old": "anybody's", "billing@persistent://public/default/rders": "anybody's",
 	} {
 		properties := map[string]string{PropertyFor: on}
-		assert.Equal(t, whose == "mine", mine.on(properties), on)
-		assert.Equal(t, whose == "another's", mine.another(properties), on)
+		assert.Equal(t, whose == "mine", mine.matches(properties), on)
+		assert.Equal(t, whose == "another's", mine.isForeign(properties), on)
 	}
-	assert.False(t, mine.on(nil))
-	assert.False(t, mine.another(nil))
+	assert.False(t, mine.matches(nil))
+	assert.False(t, mine.isForeign(nil))
 }
 
 // A copy that may tell no more than it must is no larger than the original, but
@@ -108,7 +108,7 @@ func TestWhoseACopyIs(t *testing.T) {
 func TestBareCopy(t *testing.T) {
 	m := orders()
 	d := deliveryOf(m, 3)
-	d.rare = &rare{bare: true}
+	d.extra = &deliveryExtra{minimal: true}
 	assert.Equal(t, m.properties, deadCopy(d, "pulsar: here", errors.New("no such account")).Properties)
 	assert.Equal(t, map[string]string{"tenant": "a", PropertyAttempts: "3", PropertyFor: "billing@" + ordersTopic}, retryCopy(d).Properties)
 }
@@ -143,23 +143,23 @@ func TestWhereADeadLetterCameFrom(t *testing.T) {
 	m := orders()
 	for _, consumed := range []string{ordersTopic, m.topic} {
 		d := deliveryOf(m, 1)
-		d.from.copies = (&settings{topics: []string{consumed}}).copyTopic(m.topic)
+		d.from.copyTopic = (&settings{topics: []string{consumed}}).copyTopic(m.topic)
 		dead := orders()
 		dead.properties = deadCopy(d, "pulsar: here", nil).Properties
-		assert.Equal(t, consumed, read(deliveryOf(dead, 1)).To)
+		assert.Equal(t, consumed, readLetter(deliveryOf(dead, 1)).To)
 	}
 	m.properties[PropertyRealTopic] = m.topic
-	assert.Equal(t, ordersTopic, read(deliveryOf(m, 1)).To, "other clients name the partition whatever they consumed")
+	assert.Equal(t, ordersTopic, readLetter(deliveryOf(m, 1)).To, "other clients name the partition whatever they consumed")
 }
 
 // What takes the place of a dead letter that stays is for those who looked at it: other subscriptions have the original.
 func TestSameCopyIsForOneSubscription(t *testing.T) {
 	m := orders()
 	m.properties = map[string]string{"tenant": "a", PropertyOriginID: "1:2:0", PropertyAttempts: "7", PropertyFor: "other@elsewhere", settle.HeaderExpires: "1"}
-	p := sameCopy(deliveryOf(m, 1))
+	p := replacementCopy(deliveryOf(m, 1))
 	assert.Equal(t, map[string]string{
 		"tenant": "a", PropertyOriginID: "1:2:0", PropertyFor: "billing@" + ordersTopic, settle.HeaderDeadAt: "1700000000123",
 	}, p.Properties, "neither a count nor an end from elsewhere")
-	assert.True(t, markOf("email", m.topic).another(p.Properties))
+	assert.True(t, targetOf("email", m.topic).isForeign(p.Properties))
 	assert.True(t, p.DisableReplication, "the other cluster has the original")
 }

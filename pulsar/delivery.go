@@ -11,41 +11,41 @@ import (
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
-// delivery is one delivery with what the session knows of it: one allocation a
-// message. It is the Native of the settle.Delivery inside it.
+// delivery is a settle.Delivery together with the session's state for it, in a single allocation. It
+// is the Native value of the embedded Delivery. A redelivery gets a new one.
 type delivery struct {
 	settle.Delivery
-	native client.Message
-	from   *origin
-	rare   *rare // nil: none of it
-	run    uint32
-	turn   uint16 // see work.turns
-	tried  bool   // to acknowledge it: the settler's that has it in hand
+	native   client.Message
+	from     *origin
+	extra    *deliveryExtra // nil until needed
+	run      uint32
+	epoch    uint16 // see tracker.epochs
+	ackTried bool   // an ack was attempted; owned by the claiming settler
 
-	// state belongs to work and is guarded by its lock.
-	state state
+	// state is guarded by tracker.mu.
+	state deliveryState
 }
 
-// origin is a topic, or partition, of a session.
+// origin is a session's state for one topic or partition. It lives as long as the session.
 type origin struct {
-	owner  *consumer
-	topic  string
-	number int32           // among those of the session
-	native client.Consumer // the library's
-	copies string          // the topic as it was given: copies for another attempt go there, and dead letters back
-	mark   mark            // of those copies
+	owner     *consumer
+	topic     string
+	number    int32           // unique within the session
+	native    client.Consumer // the client library's consumer
+	copyTopic string          // the topic as configured; retries and redrives go there
+	target    copyTarget      // the address of those copies
 
-	// The receiver's own: see runOf.
-	last    entryID // of the batches, where the last message was
-	index   int32   // which it was there
+	// Only Receive uses the fields below; see runOf.
+	last    entryID // the entry of the last batched message
+	index   int32   // that message's batch index
 	highest entryID
-	run     uint32 // its run
+	run     uint32 // that message's run
 	runs    uint32
 }
 
-// runOf counts the times that the library gets a batch: 0 is the first, and each
-// time that may be another has a number of its own. The messages of a batch come one
-// after another, by their index, and batches in their order unless they come again.
+// runOf distinguishes the times that the library receives the same batch. It returns 0 for the first
+// time, and a new number for each possible redelivery. It relies on the order of arrival: the messages
+// of a batch arrive by index, and batches arrive in order unless they are redelivered.
 func (o *origin) runOf(id client.MessageID) uint32 {
 	if id.BatchSize() <= 1 {
 		return 0
@@ -63,45 +63,46 @@ func (o *origin) runOf(id client.MessageID) uint32 {
 	return o.run
 }
 
-// rare is what few deliveries need: it is apart because thousands of others may wait here.
-type rare struct {
-	// The settler's that has it in hand.
-	letter *sends // the copy that is under way for it, or confirmed
-	bare   bool   // the copy may tell no more than it must, for its size
-	apart  bool   // the copy goes by itself: it may have been refused
-	unmade error  // why there is no copy to send
-	// What the broker was asked for the copy; nil: nothing.
-	label   *question[[]byte]
-	ofBytes *question[bool]
+// deliveryExtra holds the state that few deliveries need. It is allocated separately to keep delivery
+// small, because a session may hold thousands of them.
+type deliveryExtra struct {
+	// The settler that has claimed the delivery owns the copy state.
+	sent     *sendResult // the copy that is in flight or confirmed
+	minimal  bool        // the copy omits optional properties, to be smaller
+	isolate  bool        // the copy may have been rejected, so it is sent in isolation
+	buildErr error       // why no copy was sent
+	// Broker lookups for the copy; nil if not started.
+	schemaVersion *future[[]byte]
+	binaryKey     *future[bool]
 
-	// What follows is there with an AckTimeout, belongs to work and is guarded by its lock.
-	older, newer *delivery // its neighbours in the order of arrival
-	since        int64     // when it arrived, on the clock of work
-	timed        bool      // its time runs
+	// The fields below are used only with an AckTimeout, and are guarded by tracker.mu.
+	older, newer *delivery // neighbours in order of arrival
+	since        int64     // the arrival time, relative to tracker.start
+	timed        bool      // the timeout is running
 }
 
-// state is how far a delivery is.
-type state uint8
+// deliveryState is the stage of a delivery's settlement.
+type deliveryState uint8
 
 const (
-	inWork state = iota // with the runtime
-	inHand              // with a Settle call
-	over                // settled, given back or taken away: its token is spent
+	stateInFlight deliveryState = iota // the runtime has it
+	stateClaimed                       // a Settle call has it
+	stateFinished                      // settled, released or revoked; it cannot be claimed again
 )
 
-func (d *delivery) isBare() bool { return d.rare != nil && d.rare.bare }
+func (d *delivery) isMinimal() bool { return d.extra != nil && d.extra.minimal }
 
 // isCopied reports whether a copy of d is confirmed.
 func (d *delivery) isCopied() bool {
-	if d.rare == nil || d.rare.letter == nil {
+	if d.extra == nil || d.extra.sent == nil {
 		return false
 	}
-	answered, err := d.rare.letter.answer(0)
+	answered, err := d.extra.sent.answer(0)
 	return answered && err == nil
 }
 
-// As sets *target to the client library's Message when target is a pointer to
-// one. The outcome settles it; nobody acknowledges it by hand.
+// As sets *target to the client library's Message if target is a pointer to one. Do not acknowledge
+// that message directly; the handler's outcome settles it.
 func (d *delivery) As(target any) bool {
 	t, ok := target.(*client.Message)
 	if ok {
@@ -110,26 +111,26 @@ func (d *delivery) As(target any) bool {
 	return ok
 }
 
-// read fills in what the runtime and the handler see of a message.
+// read fills in the embedded Delivery from m.
 func (d *delivery) read(m client.Message, attempt int) {
 	properties := m.Properties()
 	d.native = m
-	d.ID = identity(m, properties, d.from.mark)
+	d.ID = identity(m, properties, d.from.target)
 	d.Key = cmp.Or(m.Key(), m.OrderingKey())
 	d.Body = m.Payload()
 	d.Headers = userHeaders(properties)
-	d.Attempt, d.Snoozes = attempt, snoozesOf(properties, d.from.mark)
-	d.Published = published(m, properties, d.from.mark)
-	d.Expires = expires(properties, d.from.mark)
+	d.Attempt, d.Snoozes = attempt, snoozesOf(properties, d.from.target)
+	d.Published = published(m, properties, d.from.target)
+	d.Expires = expires(properties, d.from.target)
 	d.CorrelationID, d.Type, d.ContentType = properties[settle.HeaderCorrelationID], properties[settle.HeaderType], properties[settle.HeaderContentType]
 	d.ContentEncoding, d.ReplyTo = properties[settle.HeaderContentEncoding], properties[settle.HeaderReplyTo]
 	d.Native = d
 }
 
-// published is when the message was first published: by the broker's clock
-// if the broker adds that to messages, else by the publisher's.
-func published(m client.Message, properties map[string]string, mine mark) time.Time {
-	if mine.on(properties) {
+// published returns when the message was first published. It uses the broker's clock if the broker
+// adds timestamps, and otherwise the publisher's.
+func published(m client.Message, properties map[string]string, mine copyTarget) time.Time {
+	if mine.matches(properties) {
 		if at, err := strconv.ParseInt(properties[PropertyPublished], 10, 64); err == nil {
 			return time.UnixMilli(at)
 		}
@@ -140,21 +141,21 @@ func published(m client.Message, properties map[string]string, mine mark) time.T
 	return m.PublishTime()
 }
 
-// expires is when a message expires. A dead letter of another client, which keeps the property, does not.
-func expires(properties map[string]string, mine mark) time.Time {
-	if properties[PropertyOriginID] != "" && !mine.on(properties) {
+// expires returns when a message expires. Another client's dead letter keeps the property, but does
+// not expire.
+func expires(properties map[string]string, mine copyTarget) time.Time {
+	if properties[PropertyOriginID] != "" && !mine.matches(properties) {
 		return time.Time{}
 	}
 	return lifetime.Read(properties[settle.HeaderExpires])
 }
 
-// userHeaders are the properties without those that speak of this delivery alone: a
-// handler that publishes another message with the same headers must not pass
-// them on.
+// userHeaders returns the properties without those that describe only this delivery. A handler that
+// publishes another message with the same headers must not forward those.
 func userHeaders(properties map[string]string) settle.Headers {
 	var all settle.Headers
 	for name, value := range properties {
-		if isField(name) || ours(name) {
+		if isField(name) || isReserved(name) {
 			continue
 		}
 		if all == nil {
@@ -174,9 +175,9 @@ func isField(name string) bool {
 	return false
 }
 
-// identity is what the publisher called the message, else the id under which it
-// was first published, if it is a copy.
-func identity(m client.Message, properties map[string]string, mine mark) string {
+// identity returns the ID that the publisher set. Without one, it returns the original's Pulsar ID for
+// a copy, and the message's own Pulsar ID otherwise.
+func identity(m client.Message, properties map[string]string, mine copyTarget) string {
 	if id := properties[PropertyID]; id != "" {
 		return id
 	}

@@ -33,7 +33,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 				return d, set.openError("TopicPattern", err)
 			}
 		}
-		left, err := s.Broker.left(ctx, s.SubscriptionName, []Type{s.Type}, set.topics...)
+		left, err := s.Broker.countUnacked(ctx, s.SubscriptionName, []Type{s.Type}, set.topics...)
 		switch {
 		case err != nil:
 			return d, set.openError("", err)
@@ -49,7 +49,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	dead := s.deadLetters(deadLetter)
 	topic, err := dead.check()
 	if err == nil {
-		d.Dead, err = s.Broker.left(ctx, dead.subscription, deadLetterTypes, topic)
+		d.Dead, err = s.Broker.countUnacked(ctx, dead.subscription, deadLetterTypes, topic)
 	}
 	if err != nil {
 		return d, dead.walkError(err)
@@ -57,12 +57,13 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	return d, nil
 }
 
-// left is how many entries a subscription has not acknowledged on topics; nil if there is none of that name and type.
-func (b *Broker) left(ctx context.Context, subscription string, types []Type, topics ...string) (*int, error) {
+// countUnacked returns the number of unacknowledged entries of a subscription on the topics. It
+// returns nil if there is no subscription with that name and one of the types.
+func (b *Broker) countUnacked(ctx context.Context, subscription string, types []Type, topics ...string) (*int, error) {
 	sum := 0
 	for _, topic := range topics {
 		stored, err := b.subscribed(ctx, topic, subscription)
-		if said(err, wire.TopicNotFound, "") || err == nil && !stored {
+		if hasServerError(err, wire.TopicNotFound, "") || err == nil && !stored {
 			return nil, nil
 		}
 		if err != nil {
@@ -79,7 +80,7 @@ func (b *Broker) left(ctx context.Context, subscription string, types []Type, to
 				return err
 			})
 			switch {
-			case said(err, wire.ConsumerBusy, ""), said(err, wire.NotAllowed, ""):
+			case hasServerError(err, wire.ConsumerBusy, ""), hasServerError(err, wire.NotAllowed, ""):
 				return nil, nil
 			case err != nil:
 				return nil, err

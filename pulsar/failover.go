@@ -12,16 +12,17 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 )
 
-// This file follows whose a topic of a Failover subscription is.
+// This file tracks whether a Failover consumer is active on a topic.
 //
-// The broker tells that, and its last word may be wrong. If a consumer leaves just while the others are told that the topic is
-// that one's, the broker gives the topic to the next and neither tells it nor sends it anything (seen on 4.0.7). So we do not
-// take its word alone. A while after a topic was taken away we ask for its messages again: the broker does that only for the
-// consumer that has the topic. If messages come and no word follows, the session is over, and the next begins in the clear.
+// The broker announces each change, but its last announcement can be wrong. If a consumer leaves just
+// as it is announced as active, the broker activates the next consumer without notifying it or sending
+// it messages (seen on 4.0.7). So some time after becoming inactive, the session requests a
+// redelivery, which the broker performs only for the active consumer. If messages arrive and no
+// announcement follows, the session ends and the next one starts from a known state.
 
-// wordWait is how long the broker has to tell that a topic is ours. It takes a second, by its
-// activeConsumerFailoverDelayTimeMillis, and may send messages meanwhile.
-const wordWait = 5 * time.Second
+// announceWait is how long the broker has to announce that this consumer is active. It normally takes
+// a second (activeConsumerFailoverDelayTimeMillis), and messages may arrive before that.
+const announceWait = 5 * time.Second
 
 // seniorityTick is the resolution of seniority. The value wraps every 6.8 years, which costs one takeover.
 const seniorityTick = 100 * time.Millisecond
@@ -35,41 +36,43 @@ func seniority(ctx context.Context) int {
 	return int(next.UnixNano() / int64(seniorityTick) % math.MaxInt32) // below the level of a probe
 }
 
-var errUntold = errors.New("the broker delivers messages to an inactive Failover consumer")
+var errInactiveDelivery = errors.New("the broker delivers messages to an inactive Failover consumer")
 
 // BecameActive and BecameInactive implement the library's ConsumerEventListener.
-func (c *consumer) BecameActive(_ client.Consumer, topic string, _ int32) { c.work.regain(topic) }
+func (c *consumer) BecameActive(_ client.Consumer, topic string, _ int32) { c.tracker.activate(topic) }
 
-// BecameInactive takes away all that is in work of a topic that a Failover subscription has
-// given to another consumer: the broker delivers it again, there.
+// BecameInactive revokes all in-flight deliveries of a topic. The broker redelivers them to the
+// consumer that is now active.
 func (c *consumer) BecameInactive(native client.Consumer, topic string, partition int32) {
-	taken := c.work.forfeit(topic)
-	c.redelivery.forfeit(topic)
-	c.takenAway(taken, "another Failover consumer became active")
-	c.unlessTold(topic, func() { c.askAgain(native, partition) })
+	revoked := c.tracker.deactivate(topic)
+	c.redelivery.dropTopic(topic)
+	c.reportRevoked(revoked, "another Failover consumer became active")
+	c.ifStillInactive(topic, func() { c.requestRedelivery(native, partition) })
 }
 
-// askAgain asks for all that is unsettled of a partition. On Failover a nack does that, whatever its id.
-func (c *consumer) askAgain(native client.Consumer, partition int32) {
+// requestRedelivery asks for all unsettled messages of a partition. On Failover any nack does that,
+// regardless of its ID.
+func (c *consumer) requestRedelivery(native client.Consumer, partition int32) {
 	id := client.NewMessageID(0, 0, 0, partition)
 	c.nacks.add(id)
 	native.NackID(id)
 }
 
-// fetched takes note of a message that the library has got, and returns the turn of its topic.
+// fetched records that the library has received a message, and returns the epoch of its topic.
 func (c *consumer) fetched(topic string) uint16 {
-	turn, odd := c.work.fetched(topic)
-	if odd {
-		c.unlessTold(topic, func() { c.lose(fmt.Errorf("%w: %s", errUntold, topic)) })
+	epoch, unexpected := c.tracker.fetched(topic)
+	if unexpected {
+		c.ifStillInactive(topic, func() { c.lose(fmt.Errorf("%w: %s", errInactiveDelivery, topic)) })
 	}
-	return turn
+	return epoch
 }
 
-// unlessTold calls f after wordWait, if the session lives and the broker's last word is still the one that took the topic away.
-func (c *consumer) unlessTold(topic string, f func()) {
-	turn, _ := c.work.turn(topic)
-	time.AfterFunc(wordWait, func() {
-		if now, theirs := c.work.turn(topic); theirs && now == turn && !c.isLost() {
+// ifStillInactive calls f after announceWait, unless the session has ended or the broker has made
+// another announcement for the topic.
+func (c *consumer) ifStillInactive(topic string, f func()) {
+	epoch, _ := c.tracker.epoch(topic)
+	time.AfterFunc(announceWait, func() {
+		if now, inactive := c.tracker.epoch(topic); inactive && now == epoch && !c.isLost() {
 			f()
 		}
 	})

@@ -66,9 +66,9 @@ func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
 	}
 	shut(t, other)
 	await(t, "the topic does not come back", func() bool {
-		c.work.mu.Lock()
-		defer c.work.mu.Unlock()
-		return len(c.work.theirs) == 0
+		c.tracker.mu.Lock()
+		defer c.tracker.mu.Unlock()
+		return len(c.tracker.inactive) == 0
 	})
 	publish(t, p, "last")
 	last := take(t, c, 1)[0]
@@ -89,12 +89,12 @@ func TestATopicIsOursAgainstTheBrokersWord(t *testing.T) {
 	c := open(t, s, newJournal())
 	from := take(t, c, 1)[0].Native.(*delivery).from
 	await(t, "the session goes on without the topic", func() bool {
-		if _, theirs := c.work.turn(from.topic); !theirs { // the true word may come late
+		if _, theirs := c.tracker.epoch(from.topic); !theirs { // the true word may come late
 			c.BecameInactive(from.native, from.topic, 1)
 		}
 		return c.isLost()
 	})
-	assert.ErrorIs(t, c.why, errUntold)
+	assert.ErrorIs(t, c.lostErr, errInactiveDelivery)
 	shut(t, c)
 	assert.Equal(t, "m", string(take(t, open(t, s, newJournal()), 1)[0].Body))
 }
@@ -112,7 +112,7 @@ func TestAskingAgainTakesNothingFromAnother(t *testing.T) {
 	active, waiting := consume("a"), consume("b")
 	publish(t, p, "first")
 	first := take(t, active, 1)[0]
-	waiting.askAgain(waiting.natives[0], 0)
+	waiting.requestRedelivery(waiting.natives[0], 0)
 	waiting.nacks.wait(time.Minute)
 	shut(t, waiting) // the broker has heard it then
 	publish(t, p, "second")
@@ -122,17 +122,17 @@ func TestAskingAgainTakesNothingFromAnother(t *testing.T) {
 
 // The broker may send messages before it tells that a topic is ours again.
 func TestTheBrokersWordIsWaitedFor(t *testing.T) {
-	for name, word := range map[string]func(*work){
-		"ours":                func(w *work) { w.regain("t") },
-		"another's once more": func(w *work) { w.forfeit("t") },
+	for name, word := range map[string]func(*tracker){
+		"ours":                func(w *tracker) { w.activate("t") },
+		"another's once more": func(w *tracker) { w.deactivate("t") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := &consumer{work: newWork(0, nil), redelivery: newRedelivery(0), lost: make(chan struct{}), notify: func(settle.Notice) {}}
-				c.work.forfeit("t")
+				c := &consumer{tracker: newTracker(0, nil), redelivery: newRedelivery(0), lost: make(chan struct{}), notify: func(settle.Notice) {}}
+				c.tracker.deactivate("t")
 				c.fetched("t")
-				time.Sleep(wordWait - time.Millisecond)
-				word(c.work)
+				time.Sleep(announceWait - time.Millisecond)
+				word(c.tracker)
 				time.Sleep(time.Hour)
 				assert.False(t, c.isLost())
 			})

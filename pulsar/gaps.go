@@ -11,10 +11,10 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// This file detects messages that the broker deletes before a Broadcast subscription has read them.
-// A non-durable cursor retains nothing, and the broker silently moves it past a deleted ledger.
+// This file detects messages that the broker deletes before a Broadcast subscription has read them. A
+// non-durable cursor retains nothing, and the broker silently moves it past a deleted ledger.
 //
-// Message ids cannot show that, because they do not tell where a ledger ends. So while the session
+// Message IDs cannot reveal that, because they do not show where a ledger ends. So while the session
 // is behind, it asks the broker for the last entry. If the session later leaves that entry's ledger
 // without having received the entry, there is a gap.
 

@@ -12,46 +12,43 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// This file asks a broker whether it takes us, on a connection of its own,
-// before the client library is asked for anything. The library gives the same error,
-// after its whole operation timeout, for a broker that is down, a name that does
-// not resolve, a certificate that is not trusted and a token that is wrong; and it
-// takes no context. The first frame of the protocol and its answer tell these
-// apart at once.
+// This file checks that a broker accepts our connection before the client library is used. The library
+// takes no context, and after its whole operation timeout returns the same error for a broker that is
+// down, a DNS failure, an untrusted certificate and a wrong token. A protocol handshake on a separate
+// connection distinguishes these immediately.
 
-// refusal is a broker's answer to a handshake that it does not accept: the
-// connection works, and we may not have it.
-type refusal struct {
-	code     string // of the protocol's ServerError
-	message  string
-	nameless bool // we did not say who we are
+// handshakeError is returned when the broker is reachable but rejects the handshake.
+type handshakeError struct {
+	code      string // the protocol's ServerError code
+	message   string
+	anonymous bool // no credentials were sent
 }
 
-func (r *refusal) Error() string { return "the broker rejected the connection: " + r.message }
+func (r *handshakeError) Error() string { return "the broker rejected the connection: " + r.message }
 
-// credentials reports whether what says who we are was refused.
-func (r *refusal) credentials() bool {
+// isAuth reports whether the broker rejected the credentials.
+func (r *handshakeError) isAuth() bool {
 	return r.code == wire.AuthenticationError || r.code == wire.AuthorizationError
 }
 
-// saidAway are fragments of a broker's reply when its authentication plugin cannot reach a service that
-// it depends on.
-var saidAway = []string{"imed out", "imeout", "onnection refused", "ConnectException", "UnknownHost", "navailable", "onnection reset"}
+// msgAuthUnavailable are fragments of a broker's reply when its authentication plugin cannot reach a
+// service that it depends on.
+var msgAuthUnavailable = []string{"imed out", "imeout", "onnection refused", "ConnectException", "UnknownHost", "navailable", "onnection reset"}
 
-// passing reports whether the broker could not find out who we are: what it asks
-// for that is away.
-func (r *refusal) passing() bool {
-	return r.credentials() && slices.ContainsFunc(saidAway, func(part string) bool { return strings.Contains(r.message, part) })
+// isAuthOutage reports whether the broker could not check the credentials because its authentication
+// service is unavailable.
+func (r *handshakeError) isAuthOutage() bool {
+	return r.isAuth() && slices.ContainsFunc(msgAuthUnavailable, func(part string) bool { return strings.Contains(r.message, part) })
 }
 
-// credentialsError says that what Config has for it did not say who we are.
+// credentialsError is returned when the configured provider fails to supply credentials.
 type credentialsError struct{ err error }
 
 func (e *credentialsError) Error() string { return "load credentials: " + e.err.Error() }
 func (e *credentialsError) Unwrap() error { return e.err }
 
-// greet makes the handshake with one host.
-func (b *Broker) greet(ctx context.Context, host string) error {
+// checkHost performs a handshake with one host and closes the connection.
+func (b *Broker) checkHost(ctx context.Context, host string) error {
 	conn, err := b.connect(ctx, host, "")
 	if err == nil {
 		conn.Close()
@@ -75,7 +72,7 @@ func (b *Broker) connect(ctx context.Context, host, proxyTo string) (*wire.Conn,
 	var rejected *wire.ServerError
 	switch {
 	case errors.As(err, &rejected):
-		return nil, &refusal{code: rejected.Code, message: b.provider.redact(rejected.Message), nameless: b.provider.Name() == ""}
+		return nil, &handshakeError{code: rejected.Code, message: b.provider.redact(rejected.Message), anonymous: b.provider.Name() == ""}
 	case err != nil:
 		return nil, err
 	}

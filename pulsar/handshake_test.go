@@ -111,9 +111,9 @@ func TestReach(t *testing.T) {
 	assert.NoError(t, brokerAt(t, nil, none+","+good).reached(ctx), "the next host is tried")
 
 	err := brokerAt(t, func(c *Config) { c.Token = "wrong" }, bad+","+mockServer(t, nil)).reached(ctx)
-	var refused *refusal
+	var refused *handshakeError
 	require.ErrorAs(t, err, &refused, "the mute one is not waited for")
-	assert.True(t, refused.credentials())
+	assert.True(t, refused.isAuth())
 	assert.ErrorContains(t, err, "Failed to authentication token")
 	assert.NotContains(t, err.Error(), "wrong")
 	for _, hosts := range []string{bad + "," + good, good + "," + bad} {

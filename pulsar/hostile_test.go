@@ -99,7 +99,7 @@ func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
 	assert.NotEqual(t, order.ID, refund[0].ID)
 	assert.NotEqual(t, refund[0].ID, refund[1].ID)
 	full, _ := fullName(refunds)
-	assert.Equal(t, full, read(refund[0].Native.(*delivery)).To)
+	assert.Equal(t, full, readLetter(refund[0].Native.(*delivery)).To)
 }
 
 // The counted copy of a message of one partition, if that alone is consumed,
@@ -142,9 +142,9 @@ func TestSessionOpensBesideABrokenDeadLetterTopic(t *testing.T) {
 func TestProducerThatWasCutOffIsAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSender(new(Broker), client.ProducerOptions{Topic: "t"})
-		made := &incarnation{producer: noProducer{}, open: make(map[*sends]struct{}), cancel: func() {}}
+		made := &producerState{producer: noProducer{}, pending: make(map[*sendResult]struct{}), cancel: func() {}}
 		making := make(chan struct{})
-		s.making = making
+		s.connecting = making
 		result := make(chan error, 1)
 		go func() {
 			i, err := s.ready(t.Context())
@@ -155,9 +155,9 @@ func TestProducerThatWasCutOffIsAnError(t *testing.T) {
 		}()
 		synctest.Wait() // it waits for the producer
 		s.mu.Lock()
-		s.making, s.now = nil, made
+		s.connecting, s.current = nil, made
 		s.mu.Unlock()
-		s.cutOff(made)
+		s.onDisconnect(made)
 		close(making)
 		assert.ErrorIs(t, <-result, errUnsent)
 	})
@@ -309,7 +309,7 @@ func TestOneOfABatchIsAsLargeAsItMayBe(t *testing.T) {
 		msgs = append(msgs, settle.Message{Key: fmt.Sprint("k", i), Body: []byte("small")})
 	}
 	msgs[5].Headers = settle.Headers{"h": strings.Repeat("h", 2000)}
-	msgs[5].Body = make([]byte, defaultMostMessage-2500)
+	msgs[5].Body = make([]byte, defaultMaxMessageSize-2500)
 	assert.NoError(t, p.Publish(soon(t), msgs...))
 }
 
@@ -421,7 +421,7 @@ func TestTopicGetsMorePartitions(t *testing.T) {
 	v.do(http.MethodPost, path(topic)+"/partitions", 3)
 	await(t, "the session did not end", c.isLost)
 	<-watched
-	assert.ErrorIs(t, c.why, errPartitions)
+	assert.ErrorIs(t, c.lostErr, errPartitions)
 	shut(t, c)
 
 	v.t.Cleanup(func() { v.remove(topic, 3) })

@@ -11,32 +11,33 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 )
 
-// This file finds a host of the URL that answers, and keeps clients of the library for it.
+// This file finds a reachable host of the URL and keeps the library's clients for it.
 //
-// The library takes turns with the hosts of a URL and never learns that one is down: if brokers are
-// reached by way of the URL itself, each look-up that finds a living host is followed by a
-// connection to the next, and with two of them never comes to anything. So each of its clients
-// knows one host, and we choose. What is connected stays when another host is chosen.
+// The library rotates through the hosts of a URL and never learns that one is down. If brokers are
+// reached through the URL itself, each lookup on a live host is followed by a connection to the next
+// host, so with one of two hosts down it never succeeds. Each client therefore gets a single host, and
+// this package chooses. Existing connections stay open when another host is chosen.
 
-// link is a host and the library's clients for it, which are made when it is first chosen and
-// live as long as the broker.
-type link struct {
+// hostClients holds the library's clients for one host. They are created when the host is first
+// chosen, and live as long as the Broker.
+type hostClients struct {
 	host                 string
 	consuming, producing client.Client
 }
 
-// headStart is how long the host that was good last has for its answer before another is asked too.
+// headStart is how long a host has to respond before the next host is tried concurrently.
 const headStart = 250 * time.Millisecond
 
-// secondOpinion is how long the other hosts have to accept who one has refused.
-const secondOpinion = time.Second
+// otherHostsWait is how long the other hosts have to accept credentials that one host rejected.
+const otherHostsWait = time.Second
 
-// reachGrace is how long reach waits for what tells why, once its time is over.
+// reachGrace is how long reach waits after its deadline for a more specific error.
 const reachGrace = 100 * time.Millisecond
 
-// reach returns the clients for a host that accepts us, or why none does, host by host. It
-// returns when ctx ends. The one that was good last is asked first; a mute one holds up nobody.
-func (b *Broker) reach(ctx context.Context) (*link, error) {
+// reach returns the clients for a host that accepts the handshake, or an error that lists each host's
+// failure. It returns when ctx ends. The last working host is tried first, and an unresponsive host
+// does not block the others.
+func (b *Broker) reach(ctx context.Context) (*hostClients, error) {
 	if b.ctx.Err() != nil {
 		return nil, closedError()
 	}
@@ -48,7 +49,7 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 	}
 	answers := make(chan answer, len(b.hosts))
 	errs := make([]error, len(b.hosts))
-	order := b.order()
+	order := b.hostOrder()
 	asked, left := 0, len(order)
 	ask := func() bool {
 		if asked == len(order) {
@@ -56,14 +57,14 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 		}
 		i := order[asked]
 		asked++
-		return b.start(func() { answers <- answer{i, b.greet(ctx, b.hosts[i])} })
+		return b.start(func() { answers <- answer{i, b.checkHost(ctx, b.hosts[i])} })
 	}
 	if !ask() {
 		return nil, closedError()
 	}
 	next := time.NewTicker(headStart)
 	defer next.Stop()
-	var refused error // our credentials, by the first that did
+	var refused error // the first rejection of the credentials
 	var enough <-chan time.Time
 	for left > 0 {
 		var a answer
@@ -76,7 +77,7 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 			continue
 		case <-enough:
 			return nil, refused
-		case <-ctx.Done(): // the user's TokenSource may know of no context
+		case <-ctx.Done(): // the user's TokenSource takes no context
 			select {
 			case a = <-answers:
 			case <-time.After(reachGrace):
@@ -88,7 +89,7 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 						errs[i] = fmt.Errorf("connect timed out: %w", context.Cause(ctx))
 					}
 				}
-				return nil, b.unreached(errs)
+				return nil, b.unreachable(errs)
 			}
 		}
 		if a.err == nil {
@@ -96,10 +97,10 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 		}
 		left--
 		errs[a.host] = a.err
-		var denied *refusal
-		if refused == nil && errors.As(a.err, &denied) && denied.credentials() && !denied.passing() {
-			refused = fmt.Errorf("%s: %w", b.hosts[a.host], a.err) // for good, unless another knows us: its key may be newer
-			enough = time.After(secondOpinion)
+		var denied *handshakeError
+		if refused == nil && errors.As(a.err, &denied) && denied.isAuth() && !denied.isAuthOutage() {
+			refused = fmt.Errorf("%s: %w", b.hosts[a.host], a.err) // final, unless a host with a newer key accepts
+			enough = time.After(otherHostsWait)
 		}
 		if !ask() {
 			return nil, closedError()
@@ -108,11 +109,11 @@ func (b *Broker) reach(ctx context.Context) (*link, error) {
 	if refused != nil {
 		return nil, refused
 	}
-	return nil, b.unreached(errs)
+	return nil, b.unreachable(errs)
 }
 
-// order is the order in which hosts are asked.
-func (b *Broker) order() []int {
+// hostOrder returns the host indexes in the order in which to try them.
+func (b *Broker) hostOrder() []int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	order := make([]int, len(b.hosts))
@@ -122,26 +123,27 @@ func (b *Broker) order() []int {
 	return order
 }
 
-// choose returns the clients for a host, which is asked first from now on.
-func (b *Broker) choose(i int) (*link, error) {
+// choose returns the clients for host i, and makes it the first host to try.
+func (b *Broker) choose(i int) (*hostClients, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
 		return nil, closedError()
 	}
 	b.first = i
-	if b.links[i] == nil {
-		l, err := b.link(b.hosts[i])
+	if b.clients[i] == nil {
+		l, err := b.newHostClients(b.hosts[i])
 		if err != nil {
 			return nil, err
 		}
-		b.links[i] = l
+		b.clients[i] = l
 	}
-	return b.links[i], nil
+	return b.clients[i], nil
 }
 
-// doubt has another host asked first: this one accepted us, and nothing came of it.
-func (b *Broker) doubt(l *link) {
+// demote stops trying a host first. It is called when the host accepted the handshake but the
+// following request failed.
+func (b *Broker) demote(l *hostClients) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if l != nil && b.hosts[b.first] == l.host {
@@ -149,36 +151,37 @@ func (b *Broker) doubt(l *link) {
 	}
 }
 
-// link makes the clients for a host. They do not dial.
-func (b *Broker) link(host string) (*link, error) {
-	l := &link{host: host}
+// newHostClients creates the clients for a host without connecting.
+func (b *Broker) newHostClients(host string) (*hostClients, error) {
+	l := &hostClients{host: host}
 	var err error
 	if l.consuming, err = b.client(host, b.clientLog); err != nil {
 		return nil, err
 	}
-	if l.producing, err = b.sending(host, b.refused); err != nil {
+	if l.producing, err = b.producerClient(host, b.onRejection); err != nil {
 		l.consuming.Close()
 		return nil, err
 	}
 	return l, nil
 }
 
-// sending makes a client for a host to produce with, and has refused told when the broker refuses a message of it.
-func (b *Broker) sending(host string, refused func(error)) (client.Client, error) {
+// producerClient creates a client for producers. It calls onRejected when the broker rejects one of
+// the client's messages.
+func (b *Broker) producerClient(host string, onRejected func(error)) (client.Client, error) {
 	return b.client(host, b.clientLog.WithSendErrors(func(err error) {
-		if classify(err, toProduce).kind != isAway { // otherwise the library reconnects, and everything is resent
-			refused(err)
+		if classify(err, permProduce).kind != kindUnavailable { // otherwise the library reconnects, and everything is resent
+			onRejected(err)
 		}
 	}))
 }
 
-// unreachedError says of each host why it cannot be reached.
-type unreachedError struct {
+// unreachableError lists why each host could not be reached.
+type unreachableError struct {
 	hosts []string
 	errs  []error
 }
 
-func (e *unreachedError) Error() string {
+func (e *unreachableError) Error() string {
 	parts := make([]string, len(e.errs))
 	for i, err := range e.errs {
 		parts[i] = e.hosts[i] + ": " + err.Error()
@@ -186,9 +189,9 @@ func (e *unreachedError) Error() string {
 	return strings.Join(parts, "; ")
 }
 
-func (e *unreachedError) Unwrap() []error { return e.errs }
+func (e *unreachableError) Unwrap() []error { return e.errs }
 
-func (b *Broker) unreached(errs []error) error { return &unreachedError{b.hosts, errs} }
+func (b *Broker) unreachable(errs []error) error { return &unreachableError{b.hosts, errs} }
 
-// anyHost is where a broker begins to ask: different processes spread over the hosts.
-func anyHost(hosts []string) int { return rand.IntN(len(hosts)) }
+// randomHost picks the first host to try, so that processes spread over the hosts.
+func randomHost(hosts []string) int { return rand.IntN(len(hosts)) }

@@ -158,7 +158,7 @@ func TestADoubtfulHostIsNotAskedFirst(t *testing.T) {
 	again, err := b.reach(context.Background())
 	require.NoError(t, err)
 	assert.Same(t, first, again, "the one that was good is kept")
-	b.doubt(first)
+	b.demote(first)
 	next, err := b.reach(context.Background())
 	require.NoError(t, err)
 	assert.NotEqual(t, first.host, next.host)

@@ -11,25 +11,27 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// This file looks at a message as the broker has it, for what the client library does not pass on:
-// whether its key is one of bytes. Such a key travels as base64 with a flag, and a copy without
-// the flag has another key, and on KeyShared another owner. It is looked at when a copy is due of a message
-// whose key may be base64: once a publisher and topic, as publishers have keys of one kind; what was passed on from
-// another topic, each by itself.
+// This file finds out whether a message key is binary, which the client library does not expose. A
+// binary key is sent as base64 with a flag. A copy without the flag has a different key, and on
+// KeyShared goes to a different consumer.
+//
+// The raw entry is read only when a message whose key is valid base64 must be copied. The result is
+// cached per topic and publisher, because a publisher uses one type of key. Messages that were
+// forwarded from another topic are checked individually.
 
-// keyKinds remembers which publishers have keys of bytes.
+// keyKinds caches which publishers use binary keys. It lives as long as the Broker.
 type keyKinds struct {
-	mu    sync.Mutex // guards bytes
-	bytes map[keyKindAt]bool
+	mu     sync.Mutex // guards binary
+	binary map[keySource]bool
 }
 
-type keyKindAt struct{ topic, publisher string }
+type keySource struct{ topic, publisher string }
 
-// maxKeyKinds bounds how many are remembered: publishers come and go under new names.
+// maxKeyKinds limits the cache, because publishers keep appearing under new names.
 const maxKeyKinds = 10_000
 
-// maybeBytes reports whether a key may be one of bytes: it is base64.
-func maybeBytes(key string) bool {
+// mayBeBinary reports whether a key is valid base64, and so could be binary.
+func mayBeBinary(key string) bool {
 	if key == "" || len(key)%4 != 0 {
 		return false
 	}
@@ -37,39 +39,39 @@ func maybeBytes(key string) bool {
 	return err == nil
 }
 
-// keyOfBytes reports whether a message's key is one of bytes.
-func (b *Broker) keyOfBytes(ctx context.Context, m client.Message) (bool, error) {
-	if !maybeBytes(m.Key()) {
+// hasBinaryKey reports whether a message's key is binary.
+func (b *Broker) hasBinaryKey(ctx context.Context, m client.Message) (bool, error) {
+	if !mayBeBinary(m.Key()) {
 		return false, nil
 	}
 	properties := m.Properties()
-	passedOn := properties[PropertyOriginID] != "" || properties[PropertyRealTopic] != "" || properties[PropertyKey] != ""
-	at := keyKindAt{m.Topic(), m.ProducerName()}
+	forwarded := properties[PropertyOriginID] != "" || properties[PropertyRealTopic] != "" || properties[PropertyKey] != ""
+	at := keySource{m.Topic(), m.ProducerName()}
 	b.keyKinds.mu.Lock()
-	is, known := b.keyKinds.bytes[at]
+	is, known := b.keyKinds.binary[at]
 	b.keyKinds.mu.Unlock()
-	if known && !passedOn {
+	if known && !forwarded {
 		return is, nil
 	}
-	is, err := b.peek(ctx, m.Topic(), m.ID())
+	is, err := b.readKeyFlag(ctx, m.Topic(), m.ID())
 	if err != nil {
 		return false, fmt.Errorf("pulsar: inspect message key on topic %q: %w", m.Topic(), err)
 	}
-	if passedOn {
+	if forwarded {
 		return is, nil
 	}
 	b.keyKinds.mu.Lock()
 	defer b.keyKinds.mu.Unlock()
-	if b.keyKinds.bytes == nil || len(b.keyKinds.bytes) >= maxKeyKinds {
-		b.keyKinds.bytes = make(map[keyKindAt]bool)
+	if b.keyKinds.binary == nil || len(b.keyKinds.binary) >= maxKeyKinds {
+		b.keyKinds.binary = make(map[keySource]bool)
 	}
-	b.keyKinds.bytes[at] = is
+	b.keyKinds.binary[at] = is
 	return is, nil
 }
 
-// peek reads one message by a subscription of its own, which is not stored, and says whether
-// its key is one of bytes.
-func (b *Broker) peek(ctx context.Context, topic string, id client.MessageID) (bool, error) {
+// readKeyFlag reads one raw entry through a non-durable subscription, and reports whether the
+// message's key is binary.
+func (b *Broker) readKeyFlag(ctx context.Context, topic string, id client.MessageID) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()
 	want := wire.Position{Ledger: id.LedgerID(), Entry: id.EntryID()}

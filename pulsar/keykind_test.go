@@ -68,7 +68,7 @@ func TestCopiesKeepTheKindOfAKey(t *testing.T) {
 				require.NoError(t, err)
 				require.Len(t, all, want)
 				for _, m := range all {
-					is, err := b.peek(soon(t), m.Topic(), m.ID())
+					is, err := b.readKeyFlag(soon(t), m.Topic(), m.ID())
 					require.NoError(t, err)
 					assert.Equal(t, kinds[string(m.Payload())], is, "%s on %s", m.Payload(), where)
 					assert.Equal(t, string(m.Payload()), m.Key())
@@ -91,13 +91,13 @@ func TestAKeyIsLookedAtFromADistance(t *testing.T) {
 	}.Encode()
 	k := newCopier(&consumer{broker: distant(t, 100*time.Millisecond, shown)})
 	d := deliveryOf(m, 1)
-	d.rare = new(rare)
+	d.extra = new(deliveryExtra)
 	awaitFor(t, 20*time.Second, "the key is not known", func() bool {
 		patience, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		ofBytes, err := k.keyOfBytes(patience, d)
+		ofBytes, err := k.hasBinaryKey(patience, d)
 		if err != nil {
-			assert.Equal(t, isAway, classify(err, toConsume).kind, "it is asked again: %v", err)
+			assert.Equal(t, kindUnavailable, classify(err, permConsume).kind, "it is asked again: %v", err)
 		}
 		return ofBytes
 	})
@@ -105,6 +105,6 @@ func TestAKeyIsLookedAtFromADistance(t *testing.T) {
 
 func TestMaybeBytes(t *testing.T) {
 	for key, want := range map[string]bool{"": false, "AP8D": true, "order123": true, "an order": false, "AP8": false, "AP8=": true, "AP9=": false, "é123": false} {
-		assert.Equal(t, want, maybeBytes(key), key)
+		assert.Equal(t, want, mayBeBinary(key), key)
 	}
 }

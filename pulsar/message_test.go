@@ -49,7 +49,7 @@ func deliveryOf(m client.Message, attempt int) *delivery {
 
 // originOf is that of a message in a test without a broker.
 func originOf(m client.Message) *origin {
-	o := &origin{topic: m.Topic(), copies: wholeTopic(m.Topic()), mark: markOf("billing", m.Topic())}
+	o := &origin{topic: m.Topic(), copyTopic: wholeTopic(m.Topic()), target: targetOf("billing", m.Topic())}
 	for _, c := range m.Topic() {
 		o.number = 31*o.number + c
 	}

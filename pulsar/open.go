@@ -21,10 +21,9 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// This file opens a session: it reaches the broker, makes what copies need, and
-// subscribes.
+// This file opens a session: it finds a host, prepares the producers for copies, and subscribes.
 
-// open opens a session.
+// open opens a session. It retries briefly if a short-lived subscription is in the way.
 func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 	at, err := s.Broker.reach(ctx)
 	if err != nil {
@@ -35,38 +34,38 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 			return nil, err
 		}
 	}
-	if s.seen() {
+	if s.openedBefore() {
 		if s.pattern == nil && !s.Broadcast {
-			s.tellDeleted(ctx)
+			s.reportDeleted(ctx)
 		}
 		for _, topic := range s.topics {
 			s.Broker.schemas.forget(topic)
 		}
 	}
-	if err := s.readyCopies(ctx, at); err != nil {
+	if err := s.prepareCopies(ctx, at); err != nil {
 		return nil, err
 	}
 	for tries := 1; ; tries++ {
 		began := time.Now()
 		c, err := s.session(ctx, at)
 		if err == nil {
-			s.tellWaits()
-			if !s.seen() {
+			s.warnOldKeyShared()
+			if !s.openedBefore() {
 				s.warnLiteralPatterns()
 			} else if s.Broadcast {
 				s.warn(errBroadcastGap)
 			}
 			s.opened.Store(s.deadLetter, true)
-			s.missed.Clear()
+			s.deleted.Clear()
 			return c, nil
 		}
-		if classify(err, toConsume).kind == isAway {
+		if classify(err, permConsume).kind == kindUnavailable {
 			err = s.Broker.clientLog.Explain(err, began)
-			s.Broker.doubt(at)
+			s.Broker.demote(at)
 		}
-		// Another registration's dead-letter subscription is of type Shared for the moment that it takes to make it, and
-		// one that looks whether ours was deleted has its name.
-		if !otherType(err) && !said(err, wire.NotAllowed, saidUnstored) || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
+		// Two conflicts clear by themselves. Another registration subscribes as Shared while it
+		// creates its dead-letter subscription, and a check for deletion briefly uses our name.
+		if !isTypeConflict(err) && !hasServerError(err, wire.NotAllowed, msgNonDurableExists) || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
 			return nil, s.openError("", err)
 		}
 	}
@@ -79,21 +78,21 @@ const (
 
 var errBroadcastGap = errors.New("pulsar: broadcast subscription reopened; messages that were unacknowledged, or published while it was closed, are not delivered")
 
-// tellWaits tells, once, where a message that waits keeps others from consumers.
-func (s *settings) tellWaits() {
-	if major := s.Broker.major.Load(); s.Type == KeyShared && !s.seen() && major > 0 && major < 4 {
+// warnOldKeyShared warns, once, that on brokers before 4.0 a held message stalls new consumers.
+func (s *settings) warnOldKeyShared() {
+	if major := s.Broker.major.Load(); s.Type == KeyShared && !s.openedBefore() && major > 0 && major < 4 {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New("pulsar: before Pulsar 4.0, a new KeyShared consumer receives nothing until all earlier messages are acknowledged, " +
 			"so one long RetryAfter or parked message stalls new instances, and a rolling deploy can break a key's order; " +
 			"upgrade to 4.0, or keep delays short and use Failover for strict order")})
 	}
 }
 
-// session subscribes, once.
-func (s *settings) session(ctx context.Context, at *link) (*consumer, error) {
+// session makes one attempt to subscribe, and starts the session's background goroutines.
+func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, error) {
 	c := newConsumer(s, at, s.consumerName())
-	s.Broker.clientLog.WatchConsumer(c.name, func() { c.lose(errCutOff) })
+	s.Broker.clientLog.WatchConsumer(c.name, func() { c.lose(errDisconnected) })
 	err := c.subscribe(ctx)
-	if err == nil && !s.Broker.open(c) {
+	if err == nil && !s.Broker.addSession(c) {
 		err = closedError()
 	}
 	if err != nil {
@@ -104,22 +103,22 @@ func (s *settings) session(ctx context.Context, at *link) (*consumer, error) {
 	if len(c.natives) > 0 {
 		s.Broker.inspected.Do(func() { clientlib.CheckConsumer(s.Broker.logger, c.natives[0]) })
 	}
-	s.Broker.call(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
+	s.Broker.startCall(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
 	if s.Broadcast {
 		s.Broker.start(c.watchGaps)
 	}
 	if s.pattern != nil {
-		s.Broker.call(c.discoverTopics)
+		s.Broker.startCall(c.discoverTopics)
 	}
 	return c, nil
 }
 
-// subscribe subscribes to every topic, or returns the error of one.
+// subscribe subscribes to all topics concurrently, and returns their errors joined.
 func (c *consumer) subscribe(ctx context.Context) error {
 	s := c.set
 	from := client.SubscriptionPositionEarliest
 	// A topic that first matches the pattern when a session reopens was created after the start.
-	if s.Broadcast || s.FromNow && (s.pattern == nil || !s.seen()) {
+	if s.Broadcast || s.FromNow && (s.pattern == nil || !s.openedBefore()) {
 		from = client.SubscriptionPositionLatest
 	}
 	if s.Type == Failover {
@@ -132,7 +131,7 @@ func (c *consumer) subscribe(ctx context.Context) error {
 	opening.SetLimit(maxSubscribing)
 	for i, topic := range c.topics {
 		opening.Go(func() error {
-			c.natives[i], c.parts[i], errs[i] = c.subscribeTo(ctx, c.at, topic, from)
+			c.natives[i], c.parts[i], errs[i] = c.subscribeTo(ctx, c.clients, topic, from)
 			return nil
 		})
 	}
@@ -145,7 +144,7 @@ const maxSubscribing = 32
 
 // subscribeTo subscribes to one topic. It also returns the number of partitions, which is read first
 // so that watchPartitions notices a change in between.
-func (c *consumer) subscribeTo(ctx context.Context, at *link, topic string, from client.SubscriptionInitialPosition) (client.Consumer, int, error) {
+func (c *consumer) subscribeTo(ctx context.Context, at *hostClients, topic string, from client.SubscriptionInitialPosition) (client.Consumer, int, error) {
 	var parts int
 	native, err := c.set.subscribe(ctx, at, func() (options client.ConsumerOptions, err error) {
 		parts, err = c.set.partitions(at, topic)
@@ -161,7 +160,7 @@ func (c *consumer) subscribeTo(ctx context.Context, at *link, topic string, from
 	return native, parts, nil
 }
 
-// closeAll closes the library's consumers side by side; nil is none.
+// closeAll closes the library's consumers concurrently, skipping nil elements.
 func closeAll(natives []client.Consumer) {
 	var closing sync.WaitGroup
 	for _, native := range natives {
@@ -172,8 +171,8 @@ func closeAll(natives []client.Consumer) {
 	closing.Wait()
 }
 
-// consumerName is different for each session: it is how we find the session again that
-// the library speaks of.
+// consumerName returns a name that is unique to a session, so that the library's log entries can be
+// matched to the session.
 func (s *settings) consumerName() string {
 	if s.ConsumerName == "" {
 		return rand.Text()
@@ -181,15 +180,15 @@ func (s *settings) consumerName() string {
 	return s.ConsumerName + "-" + rand.Text()
 }
 
-// readyCopies makes the producers of copies, so that what may not be written is
-// known at the start, and has the dead-letter topic keep what it is sent.
-func (s *settings) readyCopies(ctx context.Context, at *link) error {
-	if s.seen() {
-		return nil // what cannot be written now is told by who would write; the rest goes on
+// prepareCopies creates the producers for copies, so that an unwritable topic is reported at the
+// start. It also creates the subscription that retains the dead letters.
+func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
+	if s.openedBefore() {
+		return nil // on a reopen, a failed copy is reported when it is sent, and consuming continues
 	}
 	if s.CountedCopies {
 		for _, topic := range s.topics {
-			if _, err := s.Broker.copies(topic).ready(ctx); err != nil {
+			if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
 				return s.openError("CountedCopies", err)
 			}
 		}
@@ -197,16 +196,16 @@ func (s *settings) readyCopies(ctx context.Context, at *link) error {
 	if s.deadLetter == "" {
 		return nil
 	}
-	misfit, err := s.seedSchemas(ctx)
+	incompatible, err := s.seedSchemas(ctx)
 	if err != nil {
 		return err
 	}
-	to := s.Broker.copies(s.deadLetter)
+	to := s.Broker.copySender(s.deadLetter)
 	if _, err := to.ready(ctx); err != nil {
 		return s.openError("DeadLetter", err)
 	}
-	if misfit != nil {
-		if err := s.tellMisfit(misfit, to.enforced.Load()); err != nil {
+	if incompatible != nil {
+		if err := s.reportIncompatible(incompatible, to.enforced.Load()); err != nil {
 			return err
 		}
 	}
@@ -215,34 +214,38 @@ func (s *settings) readyCopies(ctx context.Context, at *link) error {
 	}
 	var native client.Consumer
 	_, err = withAllowedType(deadLetterTypes, func(t Type) (err error) {
-		native, err = s.subscribe(ctx, at, func() (client.ConsumerOptions, error) { return keeping(s.deadLetter, s.keeper(), t), nil })
+		native, err = s.subscribe(ctx, at, func() (client.ConsumerOptions, error) {
+			return retainingOptions(s.deadLetter, s.deadLetterSubscription(), t), nil
+		})
 		return err
 	})
 	switch {
 	case err == nil:
 		s.Broker.start(native.Close)
-	case !busy(err):
+	case !isConsumerBusy(err):
 		return s.openError("DeadLetterSubscription", err)
 	}
-	to.keptBy(s.keeper())
+	to.addRetainer(s.deadLetterSubscription())
 	return nil
 }
 
-// keeper is the subscription that keeps the dead letters.
-func (s *Subscription) keeper() string { return cmp.Or(s.DeadLetterSubscription, s.SubscriptionName) }
+// deadLetterSubscription returns the name of the subscription that retains the dead letters.
+func (s *Subscription) deadLetterSubscription() string {
+	return cmp.Or(s.DeadLetterSubscription, s.SubscriptionName)
+}
 
-// keeping is how a subscription is made on a dead-letter topic. Whoever reads
-// the dead letters may do so by one of another type; it is there then, and busy, and
-// that is all that is wanted.
-func keeping(topic, keeper string, t Type) client.ConsumerOptions {
+// retainingOptions returns the options for creating a subscription on a dead-letter topic. A reader of
+// the dead letters may be connected with another type. The subscription is then busy, which is fine,
+// because it only has to exist.
+func retainingOptions(topic, name string, t Type) client.ConsumerOptions {
 	none := uint(0)
 	return client.ConsumerOptions{
-		Topic: topic, SubscriptionName: keeper, Type: t.native(),
+		Topic: topic, SubscriptionName: name, Type: t.native(),
 		SubscriptionInitialPosition: client.SubscriptionPositionEarliest, ReceiverQueueSize: 1, MaxReconnectToBroker: &none,
 	}
 }
 
-// options are those of the library for one topic of this session.
+// options returns the library's consumer options for one topic of this session.
 func (c *consumer) options(topic string, from client.SubscriptionInitialPosition) client.ConsumerOptions {
 	s := c.set
 	none, exact := uint(0), int64(0)
@@ -251,40 +254,41 @@ func (c *consumer) options(topic string, from client.SubscriptionInitialPosition
 		name, mode = name+"-"+c.name, client.NonDurable
 	}
 	return client.ConsumerOptions{
-		Topic:                          topic,
-		SubscriptionName:               name,
-		SubscriptionMode:               mode,
-		Type:                           s.Type.native(),
-		SubscriptionInitialPosition:    from,
-		Name:                           c.name,
-		MessageChannel:                 c.messages,
-		ReceiverQueueSize:              s.receiverQueue(),
-		NackRedeliveryDelay:            s.retryDelay(),
-		NackPrecisionBit:               &exact, // else a retry comes too early
-		AckWithResponse:                true,
-		AckGroupingOptions:             &client.AckGroupingOptions{}, // none: it groups no ack that has a response, and would look for some ten times a second
+		Topic:                       topic,
+		SubscriptionName:            name,
+		SubscriptionMode:            mode,
+		Type:                        s.Type.native(),
+		SubscriptionInitialPosition: from,
+		Name:                        c.name,
+		MessageChannel:              c.messages,
+		ReceiverQueueSize:           s.receiverQueue(),
+		NackRedeliveryDelay:         s.retryDelay(),
+		NackPrecisionBit:            &exact, // otherwise a retry comes too early
+		AckWithResponse:             true,
+		// Grouping is off: it skips acks with a response, yet polls ten times a second.
+		AckGroupingOptions:             &client.AckGroupingOptions{},
 		EnableBatchIndexAcknowledgment: true,
 		ExpireTimeOfIncompleteChunk:    cmp.Or(s.ChunkWait, defaultChunkWait),
-		MaxPendingChunkedMessage:       -1, // no bound: beyond one the library drops the oldest in silence
-		// By default the library has an encrypted message come again for ever, in silence.
+		MaxPendingChunkedMessage:       -1, // no limit: above one, the library silently drops the oldest
+		// By default the library has an encrypted message redelivered silently and indefinitely.
 		Decryption:           &client.MessageDecryptionInfo{ConsumerCryptoFailureAction: crypto.ConsumerCryptoFailureActionConsume},
 		MaxReconnectToBroker: &none,
 		BackOffPolicyFunc:    func() backoff.Policy { return c.reconnect() },
 		Interceptors:         client.ConsumerInterceptors{c},
-		AutoDiscoveryPeriod:  clientlib.Never, // of partitions
+		AutoDiscoveryPeriod:  clientlib.Never, // watchPartitions does this instead
 		EventListener:        c,
 	}
 }
 
-// subscribe is the library's Subscribe, which takes no context: it runs aside, as does prepare,
-// and what comes too late is closed.
-func (s *settings) subscribe(ctx context.Context, at *link, prepare func() (client.ConsumerOptions, error)) (client.Consumer, error) {
+// subscribe runs prepare and the library's Subscribe in the background, because they take no context.
+// A consumer that is created after ctx has ended is closed.
+func (s *settings) subscribe(ctx context.Context, at *hostClients, prepare func() (client.ConsumerOptions, error)) (client.Consumer, error) {
 	type result struct {
 		native client.Consumer
 		err    error
 	}
 	results := make(chan result)
-	started := s.Broker.call(func() {
+	started := s.Broker.startCall(func() {
 		options, err := prepare()
 		var native client.Consumer
 		if err == nil {
@@ -309,18 +313,18 @@ func (s *settings) subscribe(ctx context.Context, at *link, prepare func() (clie
 	}
 }
 
-// openError says what an error of opening means: a ConfigError for what would be the same for
-// every message, whether it may pass or not.
+// openError converts an error from opening a session. An error that would affect every message becomes
+// a ConfigError, even if it may be temporary.
 func (s *settings) openError(setting string, err error) error {
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		return err
 	}
-	right := toConsume
+	permission := permConsume
 	if setting == "DeadLetter" || setting == "CountedCopies" {
-		right = toProduce
+		permission = permProduce
 	}
-	if config := classify(err, right).config(s.Name(), setting, err); config != nil {
+	if config := classify(err, permission).configError(s.Name(), setting, err); config != nil {
 		return config
 	}
 	return fmt.Errorf("%s: %w", s.Name(), err)

@@ -6,21 +6,21 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 )
 
-// place is where a message is stored. It is small, as there is one for each
-// message that waits here.
-type place struct {
+// messageKey identifies a message within a session. It is kept small, because each unsettled message
+// has one.
+type messageKey struct {
 	entry  entryID
-	index  int32 // in its batch
-	origin int32 // its number
+	index  int32 // the batch index
+	origin int32 // origin.number
 }
 
-// entryID is where a batch is stored. Ledger ids are unique in a cluster.
+// entryID is the storage position of a message or batch. Ledger IDs are unique in a cluster.
 type entryID struct{ ledger, entry int64 }
 
-// place also reports whether the message is one of a batch that fills a page.
-func (d *delivery) place() (at place, paged bool) {
+// key returns the key of d's message, and whether its batch is large enough to be stored in pages.
+func (d *delivery) key() (at messageKey, paged bool) {
 	id := d.native.ID()
-	return place{entry: entryOf(id), index: id.BatchIdx(), origin: d.from.number}, id.BatchSize() >= pageSize
+	return messageKey{entry: entryOf(id), index: id.BatchIdx(), origin: d.from.number}, id.BatchSize() >= pageSize
 }
 
 func (e entryID) before(other entryID) bool {
@@ -29,86 +29,87 @@ func (e entryID) before(other entryID) bool {
 
 func entryOf(id client.MessageID) entryID { return entryID{id.LedgerID(), id.EntryID()} }
 
-// owners knows which delivery a message is with. Messages of a large batch come and go
-// in its order, so it keeps them by pages and looks a page up once for a run of them.
+// owners maps each unsettled message to its current delivery. It is guarded by tracker.mu. The
+// messages of a large batch are added and removed in order, so they are stored in pages, and
+// consecutive messages share one map lookup.
 type owners struct {
-	alone map[place]*delivery
-	pages map[place]*page // by the place of their first message
-	last  *page           // that of the last call
-	first place           // of last
+	single  map[messageKey]*delivery
+	pages   map[messageKey]*page // by the key of their first message
+	last    *page                // the page that was looked up last
+	lastKey messageKey           // the key of last
 }
 
 const pageSize = 32
 
-// page is pageSize neighbours of a batch.
+// page holds pageSize consecutive messages of a batch.
 type page struct {
-	with [pageSize]*delivery
-	n    int // how many of them are there
+	slots [pageSize]*delivery
+	n     int // the number of non-nil slots
 }
 
 func newOwners() owners {
-	return owners{alone: make(map[place]*delivery), pages: make(map[place]*page)}
+	return owners{single: make(map[messageKey]*delivery), pages: make(map[messageKey]*page)}
 }
 
-// page returns the page of a place and its index there; nil if there is none.
-func (o *owners) page(at place) (*page, int) {
+// page returns the page for a key, or nil if there is none, and the key's index in the page.
+func (o *owners) page(at messageKey) (*page, int) {
 	i := int(at.index) % pageSize
 	at.index -= int32(i)
-	if o.last == nil || at != o.first {
-		o.first, o.last = at, o.pages[at]
+	if o.last == nil || at != o.lastKey {
+		o.lastKey, o.last = at, o.pages[at]
 	}
 	return o.last, i
 }
 
-// take gives a message to d and returns who had it.
-func (o *owners) take(d *delivery) (old *delivery) {
-	at, paged := d.place()
+// set makes d the owner of its message, and returns the previous owner or nil.
+func (o *owners) set(d *delivery) (old *delivery) {
+	at, paged := d.key()
 	if !paged {
-		old, o.alone[at] = o.alone[at], d
+		old, o.single[at] = o.single[at], d
 		return old
 	}
 	p, i := o.page(at)
 	if p == nil {
 		p = new(page)
-		o.last, o.pages[o.first] = p, p
+		o.last, o.pages[o.lastKey] = p, p
 	}
-	if old = p.with[i]; old == nil {
+	if old = p.slots[i]; old == nil {
 		p.n++
 	}
-	p.with[i] = d
+	p.slots[i] = d
 	return old
 }
 
-// leave ends what take began, unless another has the message by now.
-func (o *owners) leave(d *delivery) {
-	at, paged := d.place()
+// remove deletes d, unless another delivery owns the message by now.
+func (o *owners) remove(d *delivery) {
+	at, paged := d.key()
 	if !paged {
-		if o.alone[at] == d {
-			delete(o.alone, at)
+		if o.single[at] == d {
+			delete(o.single, at)
 		}
 		return
 	}
 	p, i := o.page(at)
-	if p == nil || p.with[i] != d {
+	if p == nil || p.slots[i] != d {
 		return
 	}
-	p.with[i] = nil
+	p.slots[i] = nil
 	if p.n--; p.n == 0 {
-		delete(o.pages, o.first)
+		delete(o.pages, o.lastKey)
 		o.last = nil
 	}
 }
 
-// all are the deliveries that have a message.
+// all iterates over the deliveries that own a message.
 func (o *owners) all() iter.Seq[*delivery] {
 	return func(yield func(*delivery) bool) {
-		for _, d := range o.alone {
+		for _, d := range o.single {
 			if !yield(d) {
 				return
 			}
 		}
 		for _, p := range o.pages {
-			for _, d := range p.with {
+			for _, d := range p.slots {
 				if d != nil && !yield(d) {
 					return
 				}

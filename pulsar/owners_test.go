@@ -22,15 +22,15 @@ func (id sized) BatchSize() int32 { return id.size }
 func TestOwners(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := newOwners()
-		want := make(map[place]*delivery)
+		want := make(map[messageKey]*delivery)
 		var all []*delivery
 		origins := []*origin{{number: 0}, {number: 1}}
 		size := []int32{0, 1, pageSize - 1, pageSize, 3*pageSize - 5} // of entries 0, 1 and so on
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			if len(all) > 0 && rapid.Bool().Draw(t, "leave") {
 				d := all[rapid.IntRange(0, len(all)-1).Draw(t, "which")]
-				o.leave(d)
-				if at, _ := d.place(); want[at] == d {
+				o.remove(d)
+				if at, _ := d.key(); want[at] == d {
 					delete(want, at)
 				}
 				continue
@@ -42,8 +42,8 @@ func TestOwners(t *testing.T) {
 			}
 			id := sized{client.NewMessageID(1, int64(entry), index, 0), size[entry]}
 			d := &delivery{native: &message{id: id}, from: rapid.SampledFrom(origins).Draw(t, "origin")}
-			at, _ := d.place()
-			if old := o.take(d); old != want[at] {
+			at, _ := d.key()
+			if old := o.set(d); old != want[at] {
 				t.Fatalf("%v was with another", at)
 			}
 			want[at] = d
@@ -55,9 +55,9 @@ func TestOwners(t *testing.T) {
 		}
 		assert.ElementsMatch(t, left, slices.Collect(o.all()))
 		for _, d := range left {
-			o.leave(d)
+			o.remove(d)
 		}
-		assert.Empty(t, o.alone)
+		assert.Empty(t, o.single)
 		assert.Empty(t, o.pages)
 	})
 }
@@ -83,6 +83,6 @@ func TestRuns(t *testing.T) {
 // of one batch it would send the last.
 func TestRunsAreAcknowledgedApart(t *testing.T) {
 	id := func(index int32) client.MessageID { return sized{client.NewMessageID(1, 1, index, 0), 8} }
-	all := acks{{id: id(0)}, {id: id(0), run: 1}, {id: id(5)}, {id: id(1), run: 1}}
+	all := ackList{{id: id(0)}, {id: id(0), run: 1}, {id: id(5)}, {id: id(1), run: 1}}
 	assert.Equal(t, []ackGroup{{ids: []client.MessageID{id(0), id(5)}}, {run: 1, ids: []client.MessageID{id(0), id(1)}}}, all.groups())
 }

@@ -5,23 +5,22 @@ import (
 	"time"
 )
 
-// This file notices that a topic has more partitions, or fewer, than when its
-// session was opened: the session is over then, and the next has them all. The library
-// would look by itself; but if one new partition cannot be subscribed it closes those that it has, and
-// no message comes any more, in silence.
+// This file ends a session when the partition count of a topic changes, so that the next session
+// subscribes to all partitions. The library's own discovery is not used: if it cannot subscribe to a
+// new partition, it closes the existing ones and silently stops delivering.
 
 const (
-	// partitionsEvery is how often a session looks.
+	// partitionsEvery is the interval between checks.
 	partitionsEvery = time.Minute
-	// partitionsFirst is when it looks first: while a topic is being deleted, a session may open on
-	// what is left of its partitions.
+	// partitionsFirst is the delay before the first check. It is short because a session may open on
+	// the remaining partitions of a topic that is being deleted.
 	partitionsFirst = 5 * time.Second
 )
 
 var errPartitions = errors.New("the topic's partition count changed")
 
-// partitions is how many a topic has; 0: it is no topic in partitions.
-func (s *settings) partitions(at *link, topic string) (int, error) {
+// partitions returns the partition count of a topic, or 0 if it is not partitioned.
+func (s *settings) partitions(at *hostClients, topic string) (int, error) {
 	if partitionOf(topic) >= 0 {
 		return 0, nil
 	}
@@ -35,9 +34,10 @@ func (s *settings) partitions(at *link, topic string) (int, error) {
 	return len(parts), nil
 }
 
-// watchPartitions ends the session when the number of a topic's partitions changes, and sees to the dead letters.
+// watchPartitions ends the session when the partition count of a topic changes. Each poll also checks
+// the dead-letter subscription.
 func (c *consumer) watchPartitions(first, every time.Duration) {
-	at := c.at
+	at := c.clients
 	timer := time.NewTimer(first)
 	defer timer.Stop()
 	for {
@@ -51,7 +51,7 @@ func (c *consumer) watchPartitions(first, every time.Duration) {
 		for i, topic := range topics {
 			n, err := c.set.partitions(at, topic)
 			switch {
-			case err != nil: // its host may be gone while the session lives, on other brokers
+			case err != nil: // the host may be down while the session continues on other brokers
 				if other, err := c.broker.reach(c.broker.ctx); err == nil {
 					at = other
 				}
@@ -60,6 +60,6 @@ func (c *consumer) watchPartitions(first, every time.Duration) {
 				return
 			}
 		}
-		c.keepLetters(at)
+		c.ensureDeadLetterSubscription(at)
 	}
 }

@@ -101,7 +101,7 @@ func (s *settings) resolvePattern(ctx context.Context) error {
 	if err != nil {
 		return s.openError("TopicPattern", err)
 	}
-	if s.seen() {
+	if s.openedBefore() {
 		// The last session may have ended because a topic is being deleted. It is still listed for a
 		// moment, and subscribing would create it again.
 		topics = slices.DeleteFunc(topics, func(topic string) bool {
@@ -126,7 +126,7 @@ func (s *settings) warnLiteralPatterns() {
 	if s.pattern != nil {
 		return
 	}
-	for _, topic := range s.given() {
+	for _, topic := range s.configuredTopics() {
 		switch {
 		case strings.ContainsAny(topic, `*?+|^$\[](){}`):
 			s.warn(fmt.Errorf("pulsar: topic %q looks like a pattern but is used as a literal name; set Subscription.TopicPattern to match several topics", topic))

@@ -115,7 +115,7 @@ func (b *Broker) exists(ctx context.Context, topic string) (bool, error) {
 		return true, err
 	})
 	switch {
-	case said(err, wire.TopicNotFound, ""):
+	case hasServerError(err, wire.TopicNotFound, ""):
 		return false, nil
 	case err == nil && !asked:
 		return b.subscribable(ctx, topic)
@@ -132,9 +132,9 @@ func (b *Broker) subscribable(ctx context.Context, topic string) (bool, error) {
 		case err == nil:
 			conn.Close()
 			return true, nil
-		case said(err, wire.NotAllowed, ""), said(err, wire.ConsumerBusy, ""): // only an existing topic says this
+		case hasServerError(err, wire.NotAllowed, ""), hasServerError(err, wire.ConsumerBusy, ""): // the topic exists
 			return true, nil
-		case !said(err, wire.TopicNotFound, ""):
+		case !hasServerError(err, wire.TopicNotFound, ""):
 			return false, err
 		}
 	}
@@ -147,11 +147,11 @@ func (b *Broker) subscribed(ctx context.Context, topic, name string) (bool, erro
 	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()
 	conn, err := b.joinNonDurable(ctx, topic, name, wire.Latest)
-	if said(err, wire.TopicNotFound, "") {
+	if hasServerError(err, wire.TopicNotFound, "") {
 		conn, err = b.joinNonDurable(ctx, topic+partitionMark+"0", name, wire.Latest)
 	}
 	switch {
-	case said(err, wire.NotAllowed, saidStored):
+	case hasServerError(err, wire.NotAllowed, msgDurableExists):
 		return true, nil
 	case err != nil:
 		return false, err

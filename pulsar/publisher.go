@@ -66,16 +66,16 @@ type Publisher struct {
 	Window int
 
 	once sync.Once
-	err  error // why it cannot be used
+	err  error // the result of init
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	closed  bool
 	senders map[string]*sender
 }
 
 var _ settle.Publisher = (*Publisher)(nil)
 
-// minChunkWindow is room for one message of 128 MiB.
+// minChunkWindow is the number of chunks in a message of 128 MiB.
 const minChunkWindow = 32
 
 // Message extends [settle.Message] with the fields that only Pulsar has.
@@ -182,65 +182,66 @@ func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 	return &settle.PublishError{Failed: failed, Total: len(msgs)}
 }
 
-// publishError marks what no second try can cure, and what is not known to have arrived.
+// publishError marks errors as permanent if a retry cannot succeed, and as unconfirmed if the message
+// may have arrived.
 func publishError(topic string, err error) error {
 	if err == nil {
 		return nil
 	}
-	f := classify(err, toProduce)
+	f := classify(err, permProduce)
 	switch {
 	case errors.Is(err, errUnsent):
 		return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, err)
 	case f.blocked:
 		return err
-	case f.kind == isSetUp && (f.mayPass || f.word == wire.AuthenticationError): // it would be the same for every message
-		return f.config(fmt.Sprintf("pulsar: publisher to %q", topic), "", err)
-	case f.kind != isAway:
-		return settle.Permanent(f.refusedBy(topic, err))
+	case f.kind == kindConfig && (f.temporary || f.code == wire.AuthenticationError): // affects every message
+		return f.configError(fmt.Sprintf("pulsar: publisher to %q", topic), "", err)
+	case f.kind != kindUnavailable:
+		return settle.Permanent(f.asRefused(topic, err))
 	}
 	return err
 }
 
-// init checks the settings, at the first use.
+// init validates the settings on first use.
 func (p *Publisher) init() error {
 	p.once.Do(func() {
-		refuse := func(setting, reason, fix string) {
+		invalid := func(setting, reason, fix string) {
 			p.err = &settle.ConfigError{Source: fmt.Sprintf("pulsar: publisher to %q", p.Topic), Setting: setting, Reason: reason, Fix: fix}
 		}
 		switch {
 		case p.Broker == nil || p.Broker.clientLog == nil:
-			refuse("Broker", "it is nil", "set it to the result of pulsar.New")
+			invalid("Broker", "it is nil", "set it to the result of pulsar.New")
 			return
 		case p.Batch < 0:
-			refuse("Batch", fmt.Sprintf("%d is negative", p.Batch), "use a positive value, or zero for no batching")
+			invalid("Batch", fmt.Sprintf("%d is negative", p.Batch), "use a positive value, or zero for no batching")
 		case p.BatchDelay < 0:
-			refuse("BatchDelay", fmt.Sprintf("%v is negative", p.BatchDelay), "use zero for 1 ms, or a positive value")
+			invalid("BatchDelay", fmt.Sprintf("%v is negative", p.BatchDelay), "use zero for 1 ms, or a positive value")
 		case p.Window < 0:
-			refuse("Window", fmt.Sprintf("%d is negative", p.Window), "use zero for 1000, or a positive value")
-		case p.Window > maxRoom:
-			refuse("Window", fmt.Sprintf("%d is too large: the client library preallocates that many slots", p.Window), fmt.Sprintf("use at most %d", maxRoom))
-		case p.Batch > maxRoom:
-			refuse("Batch", fmt.Sprintf("%d is too large", p.Batch), fmt.Sprintf("use at most %d", maxRoom))
+			invalid("Window", fmt.Sprintf("%d is negative", p.Window), "use zero for 1000, or a positive value")
+		case p.Window > maxSlots:
+			invalid("Window", fmt.Sprintf("%d is too large: the client library preallocates that many slots", p.Window), fmt.Sprintf("use at most %d", maxSlots))
+		case p.Batch > maxSlots:
+			invalid("Batch", fmt.Sprintf("%d is too large", p.Batch), fmt.Sprintf("use at most %d", maxSlots))
 		case p.Batch <= 1 && p.BatchDelay > 0:
-			refuse("BatchDelay", "it has no effect without Batch", "set Batch above 1, or remove BatchDelay")
+			invalid("BatchDelay", "it has no effect without Batch", "set Batch above 1, or remove BatchDelay")
 		case p.Batch <= 1 && p.BatchByKey:
-			refuse("BatchByKey", "it has no effect without Batch", "set Batch above 1, or remove BatchByKey")
+			invalid("BatchByKey", "it has no effect without Batch", "set Batch above 1, or remove BatchByKey")
 		case p.Chunks && p.Window > 0 && p.Window < minChunkWindow:
-			refuse("Window", fmt.Sprintf("%d is too small to hold all chunks of a large message", p.Window), fmt.Sprintf("use at least %d, or zero for 1000", minChunkWindow))
+			invalid("Window", fmt.Sprintf("%d is too small to hold all chunks of a large message", p.Window), fmt.Sprintf("use at least %d, or zero for 1000", minChunkWindow))
 		case p.Compression < client.NoCompression || p.Compression > client.SNAPPY:
-			refuse("Compression", fmt.Sprintf("unknown compression type %d", p.Compression), "use a CompressionType constant of the client library")
+			invalid("Compression", fmt.Sprintf("unknown compression type %d", p.Compression), "use a CompressionType constant of the client library")
 		case p.Batch > 1 && p.Chunks:
-			refuse("Chunks", "chunking cannot be combined with batching", "remove Chunks or Batch")
+			invalid("Chunks", "chunking cannot be combined with batching", "remove Chunks or Batch")
 		}
 		p.senders = make(map[string]*sender)
-		if p.err == nil && !p.Broker.publishes(p) {
+		if p.err == nil && !p.Broker.addPublisher(p) {
 			p.err = closedError()
 		}
 	})
 	return p.err
 }
 
-// sender returns the sender to a topic.
+// sender returns the sender for a topic, creating it on first use.
 func (p *Publisher) sender(topic string) (*sender, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -271,7 +272,7 @@ func (p *Publisher) sender(topic string) (*sender, error) {
 	return s, nil
 }
 
-// suspect tells every producer that the broker has refused a message.
+// suspect notifies every sender that the broker has rejected an unidentified message.
 func (p *Publisher) suspect(answer error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -280,7 +281,7 @@ func (p *Publisher) suspect(answer error) {
 	}
 }
 
-// close ends every producer; the broker is closing.
+// close closes all producers. It is called when the Broker closes.
 func (p *Publisher) close() {
 	p.mu.Lock()
 	p.closed = true
@@ -292,8 +293,7 @@ func (p *Publisher) close() {
 	closing.Wait()
 }
 
-// encode makes of a message what the library takes, and its topic, or says why
-// it cannot.
+// encode validates m, and returns it in the library's form together with its full topic name.
 func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) {
 	topic, reason := fullName(cmp.Or(m.To, p.Topic))
 	switch {
@@ -314,7 +314,7 @@ func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) 
 	if err != nil {
 		return nil, "", err
 	}
-	properties, err := textOf(m.Headers)
+	properties, err := toProperties(m.Headers)
 	if err != nil {
 		return nil, "", err
 	}
@@ -336,13 +336,13 @@ func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) 
 		properties[f.name] = f.value
 	}
 	out := &client.ProducerMessage{
-		Payload: body(bytes.Clone(m.Body)), Key: m.Key, OrderingKey: m.OrderingKey, Properties: properties,
+		Payload: nullIfEmpty(bytes.Clone(m.Body)), Key: m.Key, OrderingKey: m.OrderingKey, Properties: properties,
 		EventTime: m.EventTime, DeliverAfter: m.Delay, DeliverAt: m.DeliverAt,
 	}
 	return out, topic, nil
 }
 
-// expires is when the message expires, as its property has it; empty: never.
+// expires returns the value of the expiry property, or "" if the message does not expire.
 func (m *Message) expires(now time.Time) (string, error) {
 	plain := m.Message
 	if !m.DeliverAt.IsZero() {
@@ -357,9 +357,9 @@ func (m *Message) expires(now time.Time) (string, error) {
 	return strconv.FormatInt(lifetime.End(now, m.Expires), 10), nil
 }
 
-// textOf makes properties of headers: text and bytes as they are, numbers and
-// truth values as Go writes them.
-func textOf(all settle.Headers) (map[string]string, error) {
+// toProperties converts headers to properties. Strings and bytes are unchanged; numbers and booleans
+// use Go's formatting.
+func toProperties(all settle.Headers) (map[string]string, error) {
 	if len(all) == 0 {
 		return nil, nil
 	}
@@ -369,10 +369,11 @@ func textOf(all settle.Headers) (map[string]string, error) {
 	properties := make(map[string]string, len(all))
 	for name, value := range all {
 		switch name {
-		case settle.HeaderExpires, settle.HeaderSnoozes, PropertyRealTopic, PropertyOriginID, PropertyPublished: // of another message, whose headers were passed on
+		case settle.HeaderExpires, settle.HeaderSnoozes, PropertyRealTopic, PropertyOriginID, PropertyPublished:
+			// These were forwarded from another message.
 			continue
 		}
-		if ours(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {
+		if isReserved(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {
 			return nil, fmt.Errorf("pulsar: header %q is reserved; remove it", name)
 		}
 		switch value.(type) {

@@ -270,7 +270,7 @@ func TestPublishOnAMuteNetwork(t *testing.T) {
 // An answer that has come is an answer, also when the time is over: a copy that
 // failed would otherwise be kept as one that is under way.
 func TestAnswerComesBeforeTheDeadline(t *testing.T) {
-	c := &sends{done: make(chan struct{})}
+	c := &sendResult{done: make(chan struct{})}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	assert.False(t, c.wait(ctx))
@@ -287,12 +287,12 @@ func TestGivenUpSendsAreAnsweredAtOnce(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	b, line := v.proxied(func(c *Config) { c.OperationTimeout, c.KeepAlive = time.Minute, time.Minute })
-	s := b.copies(topic)
+	s := b.copySender(topic)
 	_, err := s.ready(soon(t))
 	require.NoError(t, err)
 	line.Blackhole()
 	sent := s.send(soon(t), []*client.ProducerMessage{{Payload: []byte("m")}})
-	s.discard(sent.by)
+	s.discard(sent.producer)
 	select {
 	case <-sent.done:
 		_, err := sent.answer(0)

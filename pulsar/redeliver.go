@@ -9,26 +9,29 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
-// This file has messages come again.
+// This file redelivers messages.
 //
-// On Shared and KeyShared a message that was published alone is nacked: the broker delivers it again,
-// to whom it likes, and counts. Elsewhere a nack does more than is asked for. That of
-// one message of a batch brings back the whole batch: also what is still with handlers or waits out a
-// delay, and, on a broker with its default settings, what is acknowledged. A message in chunks that comes
-// again would be put together again, and the library's clock for its first time, which goes on, would
-// then throw its chunks away. On Exclusive
-// and Failover it brings back all that is unsettled, and the broker may then send
-// more than the library has room for, which stops the whole connection. So there the session hands
-// the message out again itself: it stays unacknowledged, disturbs no other, and its count, if there is
-// one, is the broker's and what this session adds.
+// On Shared and KeyShared, a failed message that is neither batched nor chunked is nacked. The broker
+// redelivers it to any consumer and counts the attempt. Elsewhere a nack has side effects.
+//
+// Nacking one message of a batch redelivers the whole batch. That includes messages that are being
+// handled or wait for a delay and, with the broker's default settings, acknowledged messages.
+//
+// A redelivered chunked message is reassembled, but the library's timer from the first delivery keeps
+// running and then discards the new chunks.
+//
+// On Exclusive and Failover, a nack redelivers all unsettled messages. The broker may then send more
+// than the library can buffer, which blocks the whole connection.
+//
+// In those cases the session redelivers the message locally. It stays unacknowledged and affects no
+// other message. Its attempt count, if known, is the broker's count plus the local redeliveries.
 
-// nacks are the entries that were nacked and are not yet on their way to the
-// broker: the library sends them after RetryDelay. A close that overtakes a nack would keep the
-// broker from counting it.
+// nacks tracks a session's nacked entries until the library sends them, after RetryDelay. Close waits
+// for them, because the broker would not count an attempt whose nack was never sent.
 type nacks struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	pending map[entryID]struct{}
-	empty   chan struct{} // closed when pending is empty; nil: nobody waits
+	empty   chan struct{} // closed when pending becomes empty; nil if nobody waits
 }
 
 func (n *nacks) add(id client.MessageID) {
@@ -40,7 +43,7 @@ func (n *nacks) add(id client.MessageID) {
 	n.pending[entryOf(id)] = struct{}{}
 }
 
-// sent says that the library has sent these.
+// sent records that the library has sent the nacks for ids.
 func (n *nacks) sent(ids []client.MessageID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -53,8 +56,8 @@ func (n *nacks) sent(ids []client.MessageID) {
 	}
 }
 
-// wait waits until every nack is sent, or for the given time.
-func (n *nacks) wait(most time.Duration) {
+// wait blocks until all nacks are sent or the timeout passes.
+func (n *nacks) wait(timeout time.Duration) {
 	n.mu.Lock()
 	if len(n.pending) == 0 {
 		n.mu.Unlock()
@@ -63,7 +66,7 @@ func (n *nacks) wait(most time.Duration) {
 	empty := make(chan struct{})
 	n.empty = empty
 	n.mu.Unlock()
-	timer := time.NewTimer(most)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-empty:
@@ -71,19 +74,19 @@ func (n *nacks) wait(most time.Duration) {
 	}
 }
 
-// redelivery has the messages that this session hands out again. All wait equally
-// long, so the first is always the next.
+// redelivery is a session's queue of local redeliveries. All have the same delay, so the first is
+// always due next.
 type redelivery struct {
 	delay time.Duration
-	due   chan struct{} // a token when the first is due
+	due   chan struct{} // signalled when the first is due
 
-	mu      sync.Mutex // guards what follows
-	waiting []waiting
+	mu      sync.Mutex // guards the fields below
+	waiting []scheduledDelivery
 	timer   *time.Timer
 	ended   bool
 }
 
-type waiting struct {
+type scheduledDelivery struct {
 	d  *delivery
 	at time.Time
 }
@@ -92,46 +95,46 @@ func newRedelivery(delay time.Duration) *redelivery {
 	return &redelivery{delay: delay, due: make(chan struct{}, 1)}
 }
 
-// add has d handed out after the delay.
+// add schedules d for redelivery after the delay.
 func (r *redelivery) add(d *delivery) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ended {
 		return
 	}
-	r.waiting = append(r.waiting, waiting{d, time.Now().Add(r.delay)})
+	r.waiting = append(r.waiting, scheduledDelivery{d, time.Now().Add(r.delay)})
 	if len(r.waiting) == 1 {
 		r.arm()
 	}
 }
 
-// arm sets the timer for the first. The caller holds mu.
+// arm sets the timer for the first waiting delivery. The caller holds mu.
 func (r *redelivery) arm() {
 	if len(r.waiting) == 0 {
 		return
 	}
 	wait := time.Until(r.waiting[0].at)
 	if r.timer == nil {
-		r.timer = time.AfterFunc(wait, r.ring)
+		r.timer = time.AfterFunc(wait, r.signal)
 		return
 	}
 	r.timer.Reset(wait)
 }
 
-func (r *redelivery) ring() {
+func (r *redelivery) signal() {
 	select {
 	case r.due <- struct{}{}:
 	default:
 	}
 }
 
-// take appends to into what is due, up to most.
-func (r *redelivery) take(into []*delivery, most int) []*delivery {
+// take appends up to limit due deliveries to into.
+func (r *redelivery) take(into []*delivery, limit int) []*delivery {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
 	n := 0
-	for n < len(r.waiting) && n < most && !r.waiting[n].at.After(now) {
+	for n < len(r.waiting) && n < limit && !r.waiting[n].at.After(now) {
 		into = append(into, r.waiting[n].d)
 		n++
 	}
@@ -141,8 +144,8 @@ func (r *redelivery) take(into []*delivery, most int) []*delivery {
 	return into
 }
 
-// forfeit drops what waits of a topic.
-func (r *redelivery) forfeit(topic string) {
+// dropTopic removes the waiting deliveries of a topic.
+func (r *redelivery) dropTopic(topic string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	kept := r.waiting[:0]
@@ -164,11 +167,11 @@ func (r *redelivery) end() {
 	}
 }
 
-// giveBack has the messages of deliveries come again whose tokens are spent. A
-// failure counts as an attempt. A release or snooze is never nacked, because the broker counts every nack.
-func (c *consumer) giveBack(all []*delivery, failed bool) {
+// redeliver schedules the messages of finished deliveries for redelivery. A failure counts as an
+// attempt. A release or snooze is never nacked, because the broker counts every nack.
+func (c *consumer) redeliver(all []*delivery, failed bool) {
 	for _, d := range all {
-		if id := d.native.ID(); failed && c.set.Type.counts() && alone(id) {
+		if id := d.native.ID(); failed && c.set.Type.countsRedeliveries() && isSingleEntry(id) {
 			c.nacks.add(id)
 			d.from.native.NackID(id)
 			continue
@@ -177,11 +180,11 @@ func (c *consumer) giveBack(all []*delivery, failed bool) {
 		if failed && c.set.countsAttempts() {
 			attempt++
 		}
-		next := &delivery{from: d.from, run: d.run, turn: d.turn, tried: d.tried}
+		next := &delivery{from: d.from, run: d.run, epoch: d.epoch, ackTried: d.ackTried}
 		next.read(d.native, attempt)
 		c.redelivery.add(next)
 	}
 }
 
-// alone reports whether a message is one entry, and all of it.
-func alone(id client.MessageID) bool { return id.BatchSize() <= 1 && !clientlib.IsChunked(id) }
+// isSingleEntry reports whether a message is neither batched nor chunked.
+func isSingleEntry(id client.MessageID) bool { return id.BatchSize() <= 1 && !clientlib.IsChunked(id) }

@@ -368,10 +368,10 @@ func TestPublisherRefused(t *testing.T) {
 }
 
 func TestHeadersAreText(t *testing.T) {
-	properties, err := textOf(settle.Headers{"text": "a", "bytes": []byte("b"), "number": int64(3), "truth": true, "part": 1.5})
+	properties, err := toProperties(settle.Headers{"text": "a", "bytes": []byte("b"), "number": int64(3), "truth": true, "part": 1.5})
 	require.NoError(t, err)
 	assert.Equal(t, map[string]string{"text": "a", "bytes": "b", "number": "3", "truth": "true", "part": "1.5"}, properties)
-	properties, err = textOf(nil)
+	properties, err = toProperties(nil)
 	require.NoError(t, err)
 	assert.Nil(t, properties)
 }

@@ -14,15 +14,16 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// This file has copies keep the schema of their original. A message carries the version that its
-// schema has on its topic; on another topic the same schema has another version, and may have to be made
-// there first. So the schema is asked for by topic and version, found or made if the copy goes, and the copy
-// is labelled with its version there.
+// This file preserves the schema of a message in its copies. A message carries the version that its
+// schema has on its topic. On another topic the same schema has a different version, and may not be
+// registered yet. So the schema is fetched by topic and version, registered on the destination if
+// needed, and the copy gets the destination's version.
 
-// copiedSchema is a schema as a topic has it. Bodies are encoded already.
+// copiedSchema is a schema that was fetched from a topic. It cannot encode or decode, because the
+// bodies of copies are already encoded.
 type copiedSchema struct {
 	info    client.SchemaInfo
-	version []byte // on that topic
+	version []byte // its version on that topic
 }
 
 var errEncoded = errors.New("pulsar: the body of a copy is already encoded")
@@ -32,45 +33,45 @@ func (s *copiedSchema) Decode([]byte, any) error          { return errEncoded }
 func (s *copiedSchema) Validate([]byte) error             { return nil }
 func (s *copiedSchema) GetSchemaInfo() *client.SchemaInfo { return &s.info }
 
-// schemas keeps what was asked for. A version of a schema never changes, unless its topic is deleted, which closes
-// all that is on it.
+// schemas is a Broker's cache of schemas and their versions. A schema version changes only if its
+// topic is deleted, which closes all consumers and producers of the topic.
 type schemas struct {
-	mu     sync.Mutex // guards what follows
-	known  map[schemaAt]*copiedSchema
-	labels map[labelAt]label
+	mu       sync.Mutex // guards the fields below
+	known    map[schemaKey]*copiedSchema
+	versions map[versionKey]cachedVersion
 }
 
-// forget is called when a consumer or a producer of a topic went.
+// forget drops the cached entries of a topic. It is called after a consumer or producer was lost.
 func (s *schemas) forget(topic string) {
 	topic = wholeTopic(topic)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.known, func(at schemaAt, _ *copiedSchema) bool { return at.topic == topic })
-	maps.DeleteFunc(s.labels, func(at labelAt, _ label) bool { return wholeTopic(at.topic) == topic })
+	maps.DeleteFunc(s.known, func(at schemaKey, _ *copiedSchema) bool { return at.topic == topic })
+	maps.DeleteFunc(s.versions, func(at versionKey, _ cachedVersion) bool { return wholeTopic(at.topic) == topic })
 }
 
-// label is the version of a schema on a topic, or why it has none there.
-type label struct {
-	version []byte
-	misfit  error
-	until   time.Time // a misfit is asked for again then
+// cachedVersion is the version of a schema on a topic, or the topic's rejection of the schema.
+type cachedVersion struct {
+	version      []byte
+	incompatible error
+	until        time.Time // when a cached rejection expires
 }
 
-// misfitFor is how long a topic that does not take a schema is not asked again.
-const misfitFor = 10 * time.Second
+// incompatibleTTL is how long the rejection of a schema is cached.
+const incompatibleTTL = 10 * time.Second
 
-type schemaAt struct{ topic, version string }
+type schemaKey struct{ topic, version string }
 
-// labelAt is a schema on a topic.
-type labelAt struct {
+// versionKey identifies a schema definition on a topic.
+type versionKey struct {
 	topic, definition string
 	kind              client.SchemaType
 }
 
-// schema returns the schema of a topic, of a version or, if that is nil, its latest. It is
-// nil if there is none.
+// schema returns the given version of a topic's schema, or the latest if version is nil. It returns
+// nil if the topic has no schema.
 func (b *Broker) schema(ctx context.Context, topic string, version []byte) (*copiedSchema, error) {
-	at := schemaAt{wholeTopic(topic), string(version)}
+	at := schemaKey{wholeTopic(topic), string(version)}
 	b.schemas.mu.Lock()
 	known := b.schemas.known[at]
 	b.schemas.mu.Unlock()
@@ -94,52 +95,52 @@ func (b *Broker) schema(ctx context.Context, topic string, version []byte) (*cop
 	b.schemas.mu.Lock()
 	defer b.schemas.mu.Unlock()
 	if b.schemas.known == nil {
-		b.schemas.known = make(map[schemaAt]*copiedSchema)
+		b.schemas.known = make(map[schemaKey]*copiedSchema)
 	}
 	b.schemas.known[at] = found
 	return found, nil
 }
 
-// label returns the version of a schema on a topic, and registers the schema there if needed.
-func (b *Broker) label(ctx context.Context, topic string, schema client.Schema) ([]byte, error) {
+// registerSchema returns the version of a schema on a topic, and registers it there if needed.
+func (b *Broker) registerSchema(ctx context.Context, topic string, schema client.Schema) ([]byte, error) {
 	info := schema.GetSchemaInfo()
-	at := labelAt{topic, info.Schema, info.Type}
+	at := versionKey{topic, info.Schema, info.Type}
 	b.schemas.mu.Lock()
-	known := b.schemas.labels[at]
+	known := b.schemas.versions[at]
 	b.schemas.mu.Unlock()
 	switch {
 	case known.version != nil:
 		return known.version, nil
-	case known.misfit != nil && time.Now().Before(known.until):
-		return nil, known.misfit
+	case known.incompatible != nil && time.Now().Before(known.until):
+		return nil, known.incompatible
 	}
 	// A producer creates the topic and registers the schema, but the library does not report the version.
 	seed := newSender(b, client.ProducerOptions{Topic: topic, DisableBatching: true, Schema: schema})
 	seed.seeding = true
 	_, err := seed.ready(ctx)
 	seed.close()
-	var found label
+	var found cachedVersion
 	switch {
 	case err == nil:
 		if found.version, err = b.schemaVersion(ctx, topic, info); err != nil {
 			err = fmt.Errorf("pulsar: get schema version on topic %q: %w", topic, err)
 		}
-	case said(err, wire.IncompatibleSchema, ""):
-		found.misfit, found.until = err, time.Now().Add(misfitFor)
+	case hasServerError(err, wire.IncompatibleSchema, ""):
+		found.incompatible, found.until = err, time.Now().Add(incompatibleTTL)
 	}
-	if found.version != nil || found.misfit != nil {
+	if found.version != nil || found.incompatible != nil {
 		b.schemas.mu.Lock()
 		defer b.schemas.mu.Unlock()
-		if b.schemas.labels == nil {
-			b.schemas.labels = make(map[labelAt]label)
+		if b.schemas.versions == nil {
+			b.schemas.versions = make(map[versionKey]cachedVersion)
 		}
-		b.schemas.labels[at] = found
+		b.schemas.versions[at] = found
 	}
 	return found.version, err
 }
 
-// relabel is the version that the schema of d has on another topic; nil if it has none.
-func (b *Broker) relabel(ctx context.Context, d *delivery, topic string) ([]byte, error) {
+// translateVersion returns the version of d's schema on another topic, or nil if d has no schema.
+func (b *Broker) translateVersion(ctx context.Context, d *delivery, topic string) ([]byte, error) {
 	version := d.native.SchemaVersion()
 	if len(version) == 0 {
 		return nil, nil
@@ -148,7 +149,7 @@ func (b *Broker) relabel(ctx context.Context, d *delivery, topic string) ([]byte
 	if err != nil || schema == nil {
 		return nil, err
 	}
-	return b.label(ctx, topic, schema)
+	return b.registerSchema(ctx, topic, schema)
 }
 
 // schemaVersion asks the topic's broker for the version of a schema. Searching the topic's versions
@@ -168,10 +169,10 @@ func (b *Broker) schemaVersion(ctx context.Context, topic string, info *client.S
 	return conn.GetOrCreateSchema(parts[0], &wire.Schema{Name: info.Name, Definition: info.Schema, Type: int(info.Type), Properties: info.Properties})
 }
 
-// seedSchemas has the dead-letter topic take the schemas of what is consumed, so that whoever
-// consumes it with a schema is taken before the first dead letter. What does not fit
-// is returned as misfit.
-func (s *settings) seedSchemas(ctx context.Context) (misfit, err error) {
+// seedSchemas registers the schemas of the consumed topics on the dead-letter topic, so that a
+// consumer with a schema can subscribe before the first dead letter arrives. A schema that the topic
+// rejects is reported in incompatible.
+func (s *settings) seedSchemas(ctx context.Context) (incompatible, err error) {
 	for _, topic := range s.topics {
 		schema, err := s.Broker.schema(ctx, topic, nil)
 		if err != nil {
@@ -180,28 +181,28 @@ func (s *settings) seedSchemas(ctx context.Context) (misfit, err error) {
 		if schema == nil {
 			continue
 		}
-		_, err = s.Broker.label(ctx, s.deadLetter, schema)
+		_, err = s.Broker.registerSchema(ctx, s.deadLetter, schema)
 		switch {
 		case err == nil:
-		case said(err, wire.IncompatibleSchema, ""):
-			misfit = fmt.Errorf("schema of topic %q: %w", topic, err)
+		case hasServerError(err, wire.IncompatibleSchema, ""):
+			incompatible = fmt.Errorf("schema of topic %q: %w", topic, err)
 		default:
 			return nil, s.openError("DeadLetter", err)
 		}
 	}
-	return misfit, nil
+	return incompatible, nil
 }
 
-// tellMisfit says that dead letters do not fit the schemas of their topic: refused if that
-// takes nothing else, else a warning, as they go without.
-func (s *settings) tellMisfit(misfit error, enforced bool) error {
+// reportIncompatible handles a schema that the dead-letter topic rejects. It returns a ConfigError if
+// the topic enforces schemas. Otherwise it warns that dead letters are published without one.
+func (s *settings) reportIncompatible(incompatible error, enforced bool) error {
 	const fix = "allow the schema in its namespace (schemaCompatibilityStrategy, isAllowAutoUpdateSchema), disable schemaValidationEnforced, or use another topic"
 	if enforced {
 		return &settle.ConfigError{
-			Source: s.Name(), Setting: "DeadLetter", Err: misfit, Fix: fix,
+			Source: s.Name(), Setting: "DeadLetter", Err: incompatible, Fix: fix,
 			Reason: "the dead-letter topic has schemaValidationEnforced and rejects the schema of the consumed topic",
 		}
 	}
-	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("pulsar: dead-letter topic %q rejected the schema; dead letters are published without it: %w; %s", s.deadLetter, misfit, fix)})
+	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("pulsar: dead-letter topic %q rejected the schema; dead letters are published without it: %w; %s", s.deadLetter, incompatible, fix)})
 	return nil
 }

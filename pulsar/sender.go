@@ -19,85 +19,87 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// maxChunk is how large a chunk of a message is, in bytes. The library makes them as large as the broker's limit, 5 MiB;
-// a storage node that takes no frame above that, its own default, then has the broker write the same chunk for ever.
+// maxChunk is the size of a message chunk, in bytes. The library would use the broker's limit, 5 MiB.
+// By default a storage node rejects frames above that size, and the broker then retries the same chunk
+// indefinitely.
 const maxChunk = 4 << 20
 
-// sender sends to one topic. Its producer is made when it is first needed, and
-// another when that is of no use any more.
+// sender publishes to one topic. A Publisher or the Broker owns it until Broker.Close. It creates its
+// producer on first use, and replaces it after a failure.
 //
-// The library would connect a producer again by itself. That is off, as it is
-// for consumers: a producer whose connection or topic went is closed, which
-// answers what it had not sent with errUnsent, and whoever wants that sent sends it again. So a
-// send that was given up does not arrive hours later, and a close joins all that is under way.
+// The library's automatic reconnect is disabled, as for consumers. A producer that loses its
+// connection or topic is closed, its pending sends fail with errUnsent, and the caller decides whether
+// to resend. An abandoned send therefore cannot arrive hours later, and close can wait for all pending
+// work.
 //
-// The library's own timeout of a send is off too, because it would leave a
-// goroutine behind; each caller has a deadline instead.
+// The library's send timeout is also disabled, because it leaks a goroutine. Each caller has a
+// deadline instead.
 type sender struct {
-	broker  *Broker
-	options client.ProducerOptions
-	turn    atomic.Uint32 // of the partition that takes the next message without a key
-	copying bool          // it is for copies
-	seeding bool          // it is there to make a schema, and sends nothing
-	// enforced is true if the topic takes messages with a schema alone.
+	broker        *Broker
+	options       client.ProducerOptions
+	nextPartition atomic.Uint32 // round-robin counter for messages without a key
+	copying       bool          // it publishes copies
+	seeding       bool          // it only registers a schema, and sends nothing
+	// enforced is true if the topic accepts only messages with a schema.
 	enforced atomic.Bool
 	limit    atomic.Int64                 // the largest message that the topic's broker accepts, with its properties
-	large    atomic.Pointer[largeMessage] // nil: none was refused for its size
+	large    atomic.Pointer[largeMessage] // the last size rejection; may be nil
 
-	mu     sync.Mutex // guards what follows
-	closed bool
-	now    *incarnation  // nil: there is none
-	making chan struct{} // closes when the attempt under way ends; nil: none
-	err    error         // of the last attempt
-	made   bool          // there was one before
-	// keepers are the subscriptions that keep what the topic is sent: they are
-	// made again with each producer, as the topic may have been deleted meanwhile.
-	keepers map[string]struct{}
-	apart   *sender // for one message at a time; nil: never needed
-	// turnOfOne is full while a message has its turn: if this is a sender apart.
-	turnOfOne chan struct{}
+	mu         sync.Mutex // guards the fields below
+	closed     bool
+	current    *producerState // nil if there is no producer
+	connecting chan struct{}  // closed when the running connect ends; nil if none runs
+	err        error          // why there is no producer
+	connected  bool           // a producer has existed before
+	// retainers are the subscriptions that retain the topic's messages. They are recreated with each
+	// producer, because the topic may have been deleted in the meantime.
+	retainers map[string]struct{}
+	isolated  *sender // see isolatedSender; nil until needed
+	// isolatedSlot is full while a message is in flight. Only an isolated sender has one.
+	isolatedSlot chan struct{}
 }
 
-// errUnsent is the answer of what was handed to a producer that has gone.
+// errUnsent is the error for messages whose producer closed before it confirmed them.
 var errUnsent = errors.New("connection lost, or producer closed by the broker, before the confirmation")
 
-// incarnation is one producer of the library.
-type incarnation struct {
-	producer client.Producer
-	alone    client.Client   // its own; nil: it has none
-	ctx      context.Context // ends when it is closed
-	cancel   context.CancelFunc
-	sending  sync.WaitGroup      // calls of its SendAsync: the library does not bear a Close beside them
-	room     *semaphore.Weighted // its window, in chunks: see sender.units
+// producerState is one library producer and its pending sends. Its sender owns it until the producer
+// is discarded or closed.
+type producerState struct {
+	producer  client.Producer
+	ownClient client.Client   // set only for an isolated sender
+	ctx       context.Context // ends when the producer is closed
+	cancel    context.CancelFunc
+	sending   sync.WaitGroup      // running SendAsync calls, which must not overlap Close
+	window    *semaphore.Weighted // the send window, in chunks; see sender.units
 
-	// The sender's lock guards what follows.
-	cut     bool                // its connection or topic went
-	gone    bool                // it is closed, or about to be
-	open    map[*sends]struct{} // what was sent by it and has no answer yet
-	load    int                 // of open: its bodies, in bytes
-	given   []*sends            // those of them that a caller has given up on, and perhaps some that have answers now
-	refused error               // why it hears nothing any more, if the broker has refused a message; else nil
+	// sender.mu guards the fields below.
+	disconnected bool                     // its connection or topic was lost
+	closed       bool                     // it is closed or closing
+	pending      map[*sendResult]struct{} // sends that await a response
+	load         int                      // the body bytes of pending
+	abandoned    []*sendResult            // sends that their callers gave up on; some may be answered by now
+	rejection    error                    // set if a rejection has stopped its confirmations
 }
 
 func newSender(b *Broker, options client.ProducerOptions) *sender {
 	none := uint(0)
 	options.SendTimeout, options.MaxReconnectToBroker = -1, &none
 	s := &sender{broker: b, options: options}
-	s.limit.Store(defaultMostMessage)
+	s.limit.Store(defaultMaxMessageSize)
 	if options.DisableBatching {
 		s.options.MessageRouter = s.route
 	}
 	return s
 }
 
-// route picks the partition of a message that is published alone, as the library
-// does: its own way races if several goroutines send.
+// route picks the partition of an unbatched message with the library's algorithm. The library's own
+// router has a data race when several goroutines send.
 func (s *sender) route(m *client.ProducerMessage, topic client.TopicMetadata) int {
 	key := cmp.Or(m.OrderingKey, m.Key)
 	if key == "" {
-		return int(s.turn.Add(1) % topic.NumPartitions())
+		return int(s.nextPartition.Add(1) % topic.NumPartitions())
 	}
-	var hash uint32 // that of Java's String.hashCode, as the library takes it; the Java client clears its highest bit
+	var hash uint32 // Java's String.hashCode, as in the library; the Java client clears the top bit
 	for i := range len(key) {
 		hash = 31*hash + uint32(key[i])
 	}
@@ -106,85 +108,86 @@ func (s *sender) route(m *client.ProducerMessage, topic client.TopicMetadata) in
 
 func (s *sender) topic() string { return s.options.Topic }
 
-// ready returns the producer, made if need be. It waits until ctx ends.
-func (s *sender) ready(ctx context.Context) (*incarnation, error) {
+// ready returns the producer, creating it if needed. It waits until ctx ends.
+func (s *sender) ready(ctx context.Context) (*producerState, error) {
 	s.mu.Lock()
-	if now := s.now; now != nil {
+	if now := s.current; now != nil {
 		s.mu.Unlock()
 		return now, nil
 	}
-	making := s.making
-	if making == nil {
-		making = make(chan struct{})
-		if s.closed || !s.broker.call(func() { s.make(making) }) {
+	connecting := s.connecting
+	if connecting == nil {
+		connecting = make(chan struct{})
+		if s.closed || !s.broker.startCall(func() { s.connect(connecting) }) {
 			s.mu.Unlock()
 			return nil, closedError()
 		}
-		s.making = making
+		s.connecting = connecting
 	}
 	s.mu.Unlock()
 	select {
-	case <-making:
+	case <-connecting:
 	case <-ctx.Done():
 		return nil, fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), context.Cause(ctx))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.now == nil {
+	if s.current == nil {
 		return nil, s.err
 	}
-	return s.now, nil
+	return s.current, nil
 }
 
-// make makes the producer. It is not bound to one caller's deadline: the next
-// finds what it made.
-func (s *sender) make(done chan struct{}) {
-	made := &incarnation{open: make(map[*sends]struct{}), room: semaphore.NewWeighted(s.window())}
+// connect creates the producer. It ignores the caller's deadline, so that the next caller can use the
+// result.
+func (s *sender) connect(done chan struct{}) {
+	made := &producerState{pending: make(map[*sendResult]struct{}), window: semaphore.NewWeighted(s.window())}
 	made.ctx, made.cancel = context.WithCancel(context.Background())
 	options := s.options
-	options.BackOffPolicyFunc = func() backoff.Policy { // if the library would connect again
-		s.cutOff(made)
+	options.BackOffPolicyFunc = func() backoff.Policy { // called when the library wants to reconnect
+		s.onDisconnect(made)
 		return clientlib.NoBackoff{}
 	}
 	at, err := s.broker.reach(s.broker.ctx)
 	if err == nil {
 		began := time.Now()
 		from := at.producing
-		if s.turnOfOne != nil {
-			made.alone, err = s.broker.sending(at.host, func(answer error) { s.convict(made, answer) })
-			from = made.alone
+		if s.isolatedSlot != nil {
+			made.ownClient, err = s.broker.producerClient(at.host, func(answer error) { s.rejectIsolated(made, answer) })
+			from = made.ownClient
 		}
 		if err == nil {
 			made.producer, err = s.create(from, options)
 		}
-		if err != nil && classify(err, toProduce).kind == isAway {
+		if err != nil && classify(err, permProduce).kind == kindUnavailable {
 			err = s.broker.clientLog.Explain(err, began)
-			s.broker.doubt(at)
+			s.broker.demote(at)
 		}
 	}
 	if err == nil {
-		// After the producer: if a topic is terminated, and empty, the broker tells its consumers so, and the library
-		// closes the connection at that, with every session on it.
-		if err = s.keep(at); err == nil && !s.seeding {
+		// Subscribe only after the producer exists, which rules out a terminated topic. The broker
+		// notifies the consumers of an empty terminated topic, and the library then closes the
+		// connection with every session on it.
+		if err = s.ensureRetainers(at); err == nil && !s.seeding {
 			err = s.learnLimit()
 		}
 		if err != nil {
 			made.producer.Close()
 		}
 	}
-	if err != nil && made.alone != nil {
-		made.alone.Close()
+	if err != nil && made.ownClient != nil {
+		made.ownClient.Close()
 	}
 	s.mu.Lock()
-	s.making = nil
-	late := err == nil && (s.closed || made.cut)
+	s.connecting = nil
+	late := err == nil && (s.closed || made.disconnected)
 	switch {
 	case err != nil:
-		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), blockedOr(err))
+		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), wrapBlocked(err))
 	case late:
 		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), errUnsent)
 	default:
-		s.now, s.made = made, true
+		s.current, s.connected = made, true
 	}
 	s.mu.Unlock()
 	close(done)
@@ -203,25 +206,25 @@ func (s *sender) learnLimit() error {
 		return err
 	}
 	conn.Close()
-	s.limit.Store(cmp.Or(conn.Server.MaxMessageSize, defaultMostMessage))
+	s.limit.Store(cmp.Or(conn.Server.MaxMessageSize, defaultMaxMessageSize))
 	return nil
 }
 
-// create has the library make a producer. Copies have their originals' schemas, one by one; a
-// topic that wants one of the producer itself (schemaValidationEnforced) gets its own latest.
+// create creates the library's producer. Each copy carries the schema of its original. If the topic
+// requires the producer to have a schema (schemaValidationEnforced), it gets the topic's latest.
 func (s *sender) create(from client.Client, options client.ProducerOptions) (client.Producer, error) {
 	writer := new(clientlib.MetadataWriter)
 	if !s.seeding && (s.copying || options.Schema != nil) {
 		options.Encryption = &client.ProducerEncryptionInfo{MessageCrypto: writer}
 		if options.Schema != nil {
 			var err error
-			if writer.DefaultVersion, err = s.broker.label(s.broker.ctx, s.topic(), options.Schema); err != nil {
+			if writer.DefaultVersion, err = s.broker.registerSchema(s.broker.ctx, s.topic(), options.Schema); err != nil {
 				return nil, err
 			}
 		}
 	}
 	producer, err := from.CreateProducer(options)
-	if err == nil || !s.copying || !said(err, wire.IncompatibleSchema, "") {
+	if err == nil || !s.copying || !hasServerError(err, wire.IncompatibleSchema, "") {
 		return producer, err
 	}
 	schema, failed := s.broker.schema(s.broker.ctx, s.topic(), nil)
@@ -235,113 +238,112 @@ func (s *sender) create(from client.Client, options client.ProducerOptions) (cli
 	return producer, err
 }
 
-// keptBy notes a subscription that keeps what the topic is sent.
-func (s *sender) keptBy(keeper string) {
+// addRetainer registers a subscription that must exist to retain the topic's messages.
+func (s *sender) addRetainer(keeper string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.keepers == nil {
-		s.keepers = make(map[string]struct{})
+	if s.retainers == nil {
+		s.retainers = make(map[string]struct{})
 	}
-	s.keepers[keeper] = struct{}{}
+	s.retainers[keeper] = struct{}{}
 }
 
-// keep makes the subscriptions that keep what the topic is sent.
-func (s *sender) keep(at *link) error {
+// ensureRetainers creates the registered subscriptions that are missing.
+func (s *sender) ensureRetainers(at *hostClients) error {
 	s.mu.Lock()
-	keepers := slices.Collect(maps.Keys(s.keepers))
+	keepers := slices.Collect(maps.Keys(s.retainers))
 	s.mu.Unlock()
 	for _, keeper := range keepers {
 		var native client.Consumer
 		_, err := withAllowedType(deadLetterTypes, func(t Type) (err error) {
-			native, err = at.consuming.Subscribe(keeping(s.topic(), keeper, t))
+			native, err = at.consuming.Subscribe(retainingOptions(s.topic(), keeper, t))
 			return err
 		})
 		switch {
 		case err == nil:
 			native.Close()
-		case !busy(err):
-			return fmt.Errorf("create subscription %q: %w", keeper, &needs{toConsume, err})
+		case !isConsumerBusy(err):
+			return fmt.Errorf("create subscription %q: %w", keeper, &permissionError{permConsume, err})
 		}
 	}
 	return nil
 }
 
-// cutOff closes a producer whose connection or topic went.
-func (s *sender) cutOff(i *incarnation) {
+// onDisconnect closes a producer that has lost its connection or topic.
+func (s *sender) onDisconnect(i *producerState) {
 	s.mu.Lock()
-	i.cut = true
+	i.disconnected = true
 	s.mu.Unlock()
 	s.discard(i)
 }
 
-// discard has the next send make another producer, and closes this one: what it has
-// not sent is answered with errUnsent.
-func (s *sender) discard(i *incarnation) {
+// discard closes a producer, so that the next send creates a new one. Its pending sends fail with
+// errUnsent.
+func (s *sender) discard(i *producerState) {
 	s.mu.Lock()
-	mine := i != nil && s.now == i
+	mine := i != nil && s.current == i
 	if mine {
-		s.now, s.err = nil, s.sendError(errUnsent)
+		s.current, s.err = nil, s.sendError(errUnsent)
 	}
 	s.mu.Unlock()
-	if mine && i.alone == nil {
+	if mine && i.ownClient == nil {
 		s.broker.schemas.forget(s.topic())
 	}
 	if mine && !s.broker.start(func() { s.shut(i) }) {
-		s.shut(i) // the broker is closing, and does not know of it any more
+		s.shut(i) // the broker is closing, and no longer knows this producer
 	}
 }
 
-// shut closes a producer. What has no answer by then will have none that can be
-// relied on: it is told so before the library's Close, which may wait for a
-// broker that does not answer.
-func (s *sender) shut(i *incarnation) {
+// shut closes a producer. It fails the pending sends first, because a later response is unreliable and
+// the library's Close may block on an unresponsive broker.
+func (s *sender) shut(i *producerState) {
 	s.mu.Lock()
-	i.gone = true
+	i.closed = true
 	s.mu.Unlock()
 	i.cancel()
 	i.sending.Wait()
 	s.mu.Lock()
-	left, why := i.open, cmp.Or(i.refused, errUnsent)
-	i.open = nil
+	left, why := i.pending, cmp.Or(i.rejection, errUnsent)
+	i.pending = nil
 	s.mu.Unlock()
 	for c := range left {
 		c.fail(s.sendError(why))
 	}
 	i.producer.Close()
-	if i.alone != nil {
-		i.alone.Close()
+	if i.ownClient != nil {
+		i.ownClient.Close()
 	}
 }
 
-// enter notes that sends go to i, which is not closed before exit is called. It
-// reports false if it is closed already.
-func (s *sender) enter(i *incarnation, c *sends) bool {
+// addPending registers c with producer i, which stays open until the caller calls i.sending.Done. It
+// returns false if the producer is already closed.
+func (s *sender) addPending(i *producerState, c *sendResult) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if i.gone {
+	if i.closed {
 		return false
 	}
-	i.open[c] = struct{}{}
+	i.pending[c] = struct{}{}
 	i.load += c.size
 	c.load = i.load
 	i.sending.Add(1)
 	return true
 }
 
-// leave says that all of the sends have an answer.
-func (s *sender) leave(i *incarnation, c *sends) {
+// removePending unregisters c once all its messages have a response.
+func (s *sender) removePending(i *producerState, c *sendResult) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(i.open, c)
+	delete(i.pending, c)
 	i.load -= c.size
 }
 
-// close closes the producer; the broker is closing.
+// close closes the sender and its producer permanently.
 func (s *sender) close() {
 	s.mu.Lock()
 	s.closed = true
-	now, apart := s.now, s.apart
-	s.now, s.err = nil, closedError()
+	now, apart := s.current, s.isolated
+	s.current, s.err = nil, closedError()
 	s.mu.Unlock()
 	if apart != nil {
 		apart.close()
@@ -351,34 +353,34 @@ func (s *sender) close() {
 	}
 }
 
-// began reports whether there was a producer before.
-func (s *sender) began() bool {
+// hadProducer reports whether the sender has ever had a producer.
+func (s *sender) hadProducer() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.made
+	return s.connected
 }
 
-// unanswered says that a caller has given up on answers.
-func (s *sender) unanswered(c *sends) {
-	if c.by == nil {
+// abandon records that the caller has stopped waiting for c.
+func (s *sender) abandon(c *sendResult) {
+	if c.producer == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.by.given = append(c.by.given, c)
+	c.producer.abandoned = append(c.producer.abandoned, c)
 }
 
-// dropSilent discards a producer that has not answered for the operation
-// timeout what a caller gave up on: what waits in it holds up all that follows.
-func (s *sender) dropSilent() {
+// discardIfStalled discards the producer if an abandoned send has had no response for the operation
+// timeout. That send would block all later ones.
+func (s *sender) discardIfStalled() {
 	s.mu.Lock()
-	now, silent := s.now, false
-	for now != nil && len(now.given) > 0 && !silent {
-		if _, open := now.open[now.given[0]]; !open {
-			now.given = now.given[1:]
+	now, silent := s.current, false
+	for now != nil && len(now.abandoned) > 0 && !silent {
+		if _, open := now.pending[now.abandoned[0]]; !open {
+			now.abandoned = now.abandoned[1:]
 			continue
 		}
-		if silent = now.given[0].silent(s.broker.config.OperationTimeout); !silent {
+		if silent = now.abandoned[0].stalled(s.broker.config.OperationTimeout); !silent {
 			break
 		}
 	}

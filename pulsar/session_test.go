@@ -291,7 +291,7 @@ func TestCloseJoinsAcknowledgements(t *testing.T) {
 		c := open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, newJournal())
 		for _, d := range take(t, c, 16) {
 			native := d.Native.(*delivery)
-			c.ackAside(acks{{id: native.native.ID(), from: native.from.native}})
+			c.ackAsync(ackList{{id: native.native.ID(), from: native.from.native}})
 		}
 		shut(t, c)
 	}

@@ -56,7 +56,7 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 			topic, b, j := v.topic(p.partitions, subscriptionName), v.broker(), newJournal()
 			var options settle.Options
 			attempt := 0
-			if p.kind.counts() || p.copies {
+			if p.kind.countsRedeliveries() || p.copies {
 				options, attempt = settle.Options{MaxAttempts: 1, DeadLetter: v.topic(0, "")}, 1
 			}
 			// The last snooze is ended by the stop.
@@ -115,7 +115,7 @@ func TestSnooze_RejectedCopy(t *testing.T) {
 }
 
 func TestSnooze_CountProperty(t *testing.T) {
-	mine := markOf("billing", "persistent://public/default/orders")
+	mine := targetOf("billing", "persistent://public/default/orders")
 	for _, c := range []struct {
 		count, addressee string
 		want             int

@@ -49,15 +49,15 @@ func (t Type) String() string {
 	return fmt.Sprintf("Type(%d)", uint8(t))
 }
 
-// native is the type in the client library.
+// native returns the client library's constant for t.
 func (t Type) native() client.SubscriptionType {
 	return map[Type]client.SubscriptionType{
 		Shared: client.Shared, KeyShared: client.KeyShared, Exclusive: client.Exclusive, Failover: client.Failover,
 	}[t]
 }
 
-// counts reports whether the broker counts redeliveries on this type.
-func (t Type) counts() bool { return t == Shared || t == KeyShared }
+// countsRedeliveries reports whether the broker counts redeliveries on this type.
+func (t Type) countsRedeliveries() bool { return t == Shared || t == KeyShared }
 
 const (
 	defaultRetryDelay = 30 * time.Millisecond
@@ -66,8 +66,8 @@ const (
 	minAckTimeout     = time.Second
 	defaultMaxHeld    = 10_000
 	defaultChunkWait  = time.Hour
-	maxQueue          = 1000 // of ReceiverQueue by default; it is the library's default
-	maxRoom           = 1_000_000
+	maxQueue          = 1000 // limits the default ReceiverQueue; also the library's default
+	maxSlots          = 1_000_000
 )
 
 // Subscription is a [settle.Source] that consumes one or more topics. The subscription is created
@@ -164,23 +164,23 @@ type Subscription struct {
 	// SingleActive.
 	ConsumerName string
 
-	// opened has the dead-letter topics of registrations that have had a session,
-	// "" for none: what they miss now may come back.
+	// opened holds the dead-letter topic ("" for none) of each registration that has had a session.
+	// For those registrations, a missing resource may come back.
 	opened sync.Map
-	// missed has the topics that were found deleted, until they are there again.
-	missed sync.Map
+	// deleted holds the topics that were reported as deleted, until a session opens again.
+	deleted sync.Map
 }
 
 var _ settle.ServerSource = (*Subscription)(nil)
 
 // Name returns the name of the source in logs and errors.
 func (s *Subscription) Name() string {
-	return fmt.Sprintf(subscriptionPrefix+"%q on %q", s.SubscriptionName, strings.Join(s.given(), ", "))
+	return fmt.Sprintf(subscriptionPrefix+"%q on %q", s.SubscriptionName, strings.Join(s.configuredTopics(), ", "))
 }
 
 // Place returns the topics and the subscription name, for metric labels.
 func (s *Subscription) Place() settle.Place {
-	return settle.Place{Broker: system, Queue: strings.Join(s.given(), ","), Subscription: s.SubscriptionName, Control: s.ControlName}
+	return settle.Place{Broker: system, Queue: strings.Join(s.configuredTopics(), ","), Subscription: s.SubscriptionName, Control: s.ControlName}
 }
 
 // Server returns the first host of the broker's URL, for telemetry. It implements
@@ -189,7 +189,7 @@ func (s *Subscription) Server() settle.Server { return s.Broker.server() }
 
 const subscriptionPrefix = "pulsar: subscription "
 
-func (s *Subscription) given() []string {
+func (s *Subscription) configuredTopics() []string {
 	if s.TopicPattern != "" {
 		return []string{s.TopicPattern}
 	}
@@ -214,50 +214,50 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 	return set.open(ctx)
 }
 
-// settings are those of a subscription for one registration.
+// settings combines a Subscription with one registration. Each Open call creates its own.
 type settings struct {
 	*Subscription
 	reg        settle.Registration
 	topics     []string      // full names; with a pattern, those that matched when the session opened
-	pattern    *topicPattern // nil: none
-	deadLetter string        // full name; empty: none
+	pattern    *topicPattern // nil without TopicPattern
+	deadLetter string        // the full name; may be empty
 }
 
-// seen reports whether the registration has had a session.
-func (s *settings) seen() bool {
+// openedBefore reports whether the registration has had a session.
+func (s *settings) openedBefore() bool {
 	_, seen := s.opened.Load(s.deadLetter)
 	return seen
 }
 
-func (s *settings) refuse(setting, reason, fix string) error {
+func (s *settings) invalid(setting, reason, fix string) error {
 	return &settle.ConfigError{Source: s.Name(), Setting: setting, Reason: reason, Fix: fix}
 }
 
-// check fills in what follows from the settings and returns a ConfigError for
-// what cannot be kept whatever the broker says.
+// check fills in the derived fields. It returns a ConfigError for settings that are invalid on any
+// broker.
 func (s *settings) check() error {
 	switch {
 	case s.Broker == nil || s.Broker.clientLog == nil:
-		return s.refuse("Broker", "it is nil", "set it to the result of pulsar.New")
+		return s.invalid("Broker", "it is nil", "set it to the result of pulsar.New")
 	case s.SubscriptionName == "":
-		return s.refuse("SubscriptionName", "it is empty", "set it to the name of the subscription")
+		return s.invalid("SubscriptionName", "it is empty", "set it to the name of the subscription")
 	case s.Type > Failover:
-		return s.refuse("Type", s.Type.String()+" is not a subscription type", "use Shared, KeyShared, Exclusive or Failover")
+		return s.invalid("Type", s.Type.String()+" is not a subscription type", "use Shared, KeyShared, Exclusive or Failover")
 	case s.Topic != "" && len(s.Topics) > 0:
-		return s.refuse("Topics", "Topic is also set", "set only one of Topic, Topics and TopicPattern")
+		return s.invalid("Topics", "Topic is also set", "set only one of Topic, Topics and TopicPattern")
 	case s.TopicPattern != "" && (s.Topic != "" || len(s.Topics) > 0):
-		return s.refuse("TopicPattern", "Topic or Topics is also set", "set only one of Topic, Topics and TopicPattern")
-	case len(s.given()) == 0:
-		return s.refuse("Topic", "it is empty", "set Topic, Topics or TopicPattern")
+		return s.invalid("TopicPattern", "Topic or Topics is also set", "set only one of Topic, Topics and TopicPattern")
+	case len(s.configuredTopics()) == 0:
+		return s.invalid("Topic", "it is empty", "set Topic, Topics or TopicPattern")
 	case s.DiscoveryInterval != 0 && s.TopicPattern == "":
-		return s.refuse("DiscoveryInterval", "it has no effect without TopicPattern", "set TopicPattern, or remove DiscoveryInterval")
+		return s.invalid("DiscoveryInterval", "it has no effect without TopicPattern", "set TopicPattern, or remove DiscoveryInterval")
 	case s.DiscoveryInterval != 0 && s.DiscoveryInterval < minDiscoveryInterval:
-		return s.refuse("DiscoveryInterval", fmt.Sprintf("%v is too short", s.DiscoveryInterval),
+		return s.invalid("DiscoveryInterval", fmt.Sprintf("%v is too short", s.DiscoveryInterval),
 			fmt.Sprintf("use at least %v, or zero for %v", minDiscoveryInterval, defaultDiscoveryInterval))
 	case s.SingleActive && s.Type != Failover:
-		return s.refuse("SingleActive", "it has no effect on a "+s.Type.String()+" subscription", "set Type to Failover, or remove SingleActive")
+		return s.invalid("SingleActive", "it has no effect on a "+s.Type.String()+" subscription", "set Type to Failover, or remove SingleActive")
 	case s.Broadcast && s.CountedCopies:
-		return s.refuse("CountedCopies", "with Broadcast, every instance would receive each retry", "remove CountedCopies")
+		return s.invalid("CountedCopies", "with Broadcast, every instance would receive each retry", "remove CountedCopies")
 	}
 	if err := s.checkTopics(); err != nil {
 		return err
@@ -273,76 +273,76 @@ func (s *settings) check() error {
 		{"ChunkWait", int64(s.ChunkWait)},
 	} {
 		if n.value < 0 {
-			return s.refuse(n.name, fmt.Sprintf("%d is negative", n.value), "use zero for the default, or a positive value")
+			return s.invalid(n.name, fmt.Sprintf("%d is negative", n.value), "use zero for the default, or a positive value")
 		}
 	}
 	switch {
-	case s.ReceiverQueue > maxRoom:
-		return s.refuse("ReceiverQueue", fmt.Sprintf("%d is too large: the client library preallocates that many slots", s.ReceiverQueue), fmt.Sprintf("use at most %d", maxRoom))
+	case s.ReceiverQueue > maxSlots:
+		return s.invalid("ReceiverQueue", fmt.Sprintf("%d is too large: the client library preallocates that many slots", s.ReceiverQueue), fmt.Sprintf("use at most %d", maxSlots))
 	case s.RetryDelay > 0 && s.RetryDelay < minRetryDelay:
-		return s.refuse("RetryDelay", fmt.Sprintf("%v is too short: the client library polls three times per delay and would keep a CPU busy", s.RetryDelay),
+		return s.invalid("RetryDelay", fmt.Sprintf("%v is too short: the client library polls three times per delay and would keep a CPU busy", s.RetryDelay),
 			fmt.Sprintf("use at least %v, or zero for %v", minRetryDelay, defaultRetryDelay))
 	case s.RetryDelay > maxRetryDelay:
-		return s.refuse("RetryDelay", fmt.Sprintf("%v is too long: every shutdown waits for it", s.RetryDelay),
+		return s.invalid("RetryDelay", fmt.Sprintf("%v is too long: every shutdown waits for it", s.RetryDelay),
 			fmt.Sprintf("use at most %v, and return RetryAfter from the handler for longer delays", maxRetryDelay))
 	case s.AckTimeout > 0 && s.AckTimeout < minAckTimeout:
-		return s.refuse("AckTimeout", fmt.Sprintf("%v is too short: messages would time out before they are handled", s.AckTimeout),
+		return s.invalid("AckTimeout", fmt.Sprintf("%v is too short: messages would time out before they are handled", s.AckTimeout),
 			fmt.Sprintf("use at least %v, or zero for none", minAckTimeout))
 	case s.AckTimeout > 0 && s.AckTimeout <= 2*s.retryDelay():
-		return s.refuse("AckTimeout", fmt.Sprintf("%v is too short for RetryDelay %v: a message would time out again before it is redelivered", s.AckTimeout, s.retryDelay()),
+		return s.invalid("AckTimeout", fmt.Sprintf("%v is too short for RetryDelay %v: a message would time out again before it is redelivered", s.AckTimeout, s.retryDelay()),
 			"make AckTimeout more than twice RetryDelay")
 	case s.AckTimeout > 0 && s.reg.Timeout >= s.AckTimeout:
-		return s.refuse("Timeout", fmt.Sprintf("%v is not below AckTimeout %v: a message would be redelivered while its handler still runs", s.reg.Timeout, s.AckTimeout),
+		return s.invalid("Timeout", fmt.Sprintf("%v is not below AckTimeout %v: a message would be redelivered while its handler still runs", s.reg.Timeout, s.AckTimeout),
 			"make Timeout shorter than AckTimeout")
 	case s.AckTimeout > 0 && s.reg.BatchWait >= s.AckTimeout-s.reg.Timeout:
-		return s.refuse("BatchWait", fmt.Sprintf("%v plus Timeout %v is not below AckTimeout %v: a batch would be redelivered while its handler still runs", s.reg.BatchWait, s.reg.Timeout, s.AckTimeout),
+		return s.invalid("BatchWait", fmt.Sprintf("%v plus Timeout %v is not below AckTimeout %v: a batch would be redelivered while its handler still runs", s.reg.BatchWait, s.reg.Timeout, s.AckTimeout),
 			"make BatchWait and Timeout together shorter than AckTimeout")
 	}
-	return s.checkCap()
+	return s.checkDeadLetter()
 }
 
 func (s *settings) checkTopics() error {
 	if s.TopicPattern != "" {
 		var reason string
 		if s.pattern, reason = parsePattern(s.TopicPattern); reason != "" {
-			return s.refuse("TopicPattern", fmt.Sprintf("invalid pattern %q: %s", s.TopicPattern, reason), `use the form "tenant/namespace/orders-.*"`)
+			return s.invalid("TopicPattern", fmt.Sprintf("invalid pattern %q: %s", s.TopicPattern, reason), `use the form "tenant/namespace/orders-.*"`)
 		}
 		return nil
 	}
-	for _, topic := range s.given() {
+	for _, topic := range s.configuredTopics() {
 		name, reason := fullName(topic)
 		if reason != "" {
-			return s.refuse("Topic", fmt.Sprintf("invalid topic %q: %s", topic, reason), `use the form "persistent://tenant/namespace/name"`)
+			return s.invalid("Topic", fmt.Sprintf("invalid topic %q: %s", topic, reason), `use the form "persistent://tenant/namespace/name"`)
 		}
 		if slices.Contains(s.topics, name) {
-			return s.refuse("Topics", fmt.Sprintf("%q is listed twice", topic), "remove the duplicate")
+			return s.invalid("Topics", fmt.Sprintf("%q is listed twice", topic), "remove the duplicate")
 		}
 		s.topics = append(s.topics, name)
 	}
 	return nil
 }
 
-// checkCap refuses what cannot be kept about the cap and the dead letter.
-func (s *settings) checkCap() error {
+// checkDeadLetter validates MaxAttempts and DeadLetter.
+func (s *settings) checkDeadLetter() error {
 	attempts, dead := s.reg.MaxAttempts, s.reg.DeadLetter
 	switch {
 	case attempts > 0 && dead == "":
-		return s.refuse("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", attempts), "set DeadLetter, or remove MaxAttempts")
+		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", attempts), "set DeadLetter, or remove MaxAttempts")
 	case attempts == 0 && dead != "":
-		return s.refuse("MaxAttempts", "DeadLetter is set without an attempt limit", "set MaxAttempts, or remove DeadLetter")
+		return s.invalid("MaxAttempts", "DeadLetter is set without an attempt limit", "set MaxAttempts, or remove DeadLetter")
 	case attempts > 0 && !s.countsAttempts():
-		return s.refuse("MaxAttempts", "the broker does not count redeliveries on "+s.Type.String()+" subscriptions",
+		return s.invalid("MaxAttempts", "the broker does not count redeliveries on "+s.Type.String()+" subscriptions",
 			"set CountedCopies, use Shared or KeyShared, or remove MaxAttempts")
 	case dead == "":
 		return nil
 	}
 	name, reason := fullName(dead)
 	if reason != "" {
-		return s.refuse("DeadLetter", "invalid topic "+strconv.Quote(dead)+": "+reason, `use the form "persistent://tenant/namespace/name"`)
+		return s.invalid("DeadLetter", "invalid topic "+strconv.Quote(dead)+": "+reason, `use the form "persistent://tenant/namespace/name"`)
 	}
 	for _, topic := range s.topics {
 		if wholeTopic(topic) == wholeTopic(name) {
-			return s.refuse("DeadLetter", "the subscription consumes this topic, so dead letters would loop indefinitely", "use another topic")
+			return s.invalid("DeadLetter", "the subscription consumes this topic, so dead letters would loop indefinitely", "use another topic")
 		}
 	}
 	s.deadLetter = name
@@ -350,10 +350,10 @@ func (s *settings) checkCap() error {
 }
 
 // countsAttempts reports whether the number of an attempt is known.
-func (s *settings) countsAttempts() bool { return s.Type.counts() || s.CountedCopies }
+func (s *settings) countsAttempts() bool { return s.Type.countsRedeliveries() || s.CountedCopies }
 
-// copyTopic is where the copy of a message goes that is to be handled again: the
-// topic as it was given, so that the copy of one partition alone stays on it.
+// copyTopic returns the destination of a retry copy. That is the topic as configured, so a
+// subscription to a single partition keeps its copies on that partition.
 func (s *settings) copyTopic(topic string) string {
 	if slices.Contains(s.topics, topic) {
 		return topic
@@ -361,11 +361,11 @@ func (s *settings) copyTopic(topic string) string {
 	return wholeTopic(topic)
 }
 
-// copies reports whether any verdict needs a copy.
-func (s *settings) copies() bool { return s.deadLetter != "" || s.CountedCopies }
+// needsCopies reports whether any verdict can need a copy.
+func (s *settings) needsCopies() bool { return s.deadLetter != "" || s.CountedCopies }
 
-// receiverQueue is how far the library fetches ahead. On KeyShared it is never 1: a broker of
-// version 3.0 then stops delivering after some retries.
+// receiverQueue returns the size of the library's prefetch. On KeyShared it is at least 2, because
+// with 1 a Pulsar 3.0 broker stops delivering after some retries.
 func (s *settings) receiverQueue() int {
 	n := cmp.Or(s.ReceiverQueue, min(s.reg.Prefetch, maxQueue))
 	if s.Type == KeyShared {
@@ -386,10 +386,10 @@ func (s *settings) traits() settle.Traits {
 		UntilClose:     true, // the library cannot pause
 	}
 	if s.AckTimeout > 0 {
-		t.Prefetch = s.reg.Workers * s.reg.Batch // the time runs from the arrival: nothing waits for a worker
+		t.Prefetch = s.reg.Workers * s.reg.Batch // the timeout starts on arrival, so no message may wait for a worker
 	}
-	if s.copies() {
-		t.Settlers = 2 // one may wait for a copy while the other goes on with the acks
+	if s.needsCopies() {
+		t.Settlers = 2 // one can wait for a copy while the other sends acks
 	}
 	return t
 }

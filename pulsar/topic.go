@@ -5,11 +5,11 @@ import (
 	"strings"
 )
 
-// persistent is the scheme of topics that keep what they are sent.
+// persistent is the scheme of topics that store their messages.
 const persistent = "persistent://"
 
-// fullName returns a topic's name with its tenant and namespace. reason says
-// why it is none that can be used.
+// fullName returns a topic's name with its scheme, tenant and namespace, or the reason why the name is
+// invalid.
 func fullName(topic string) (name, reason string) {
 	if topic == "" {
 		return "", "it is empty"
@@ -47,7 +47,7 @@ func fullName(topic string) (name, reason string) {
 
 const partitionMark = "-partition-"
 
-// partitionOf returns the number of the partition that a name ends with; -1: none.
+// partitionOf returns the partition number at the end of a name, or -1 if there is none.
 func partitionOf(topic string) int {
 	i := strings.LastIndex(topic, partitionMark)
 	if i < 0 {
@@ -60,8 +60,7 @@ func partitionOf(topic string) int {
 	return int(n)
 }
 
-// wholeTopic returns the topic that a partition belongs to; the name of a topic
-// that is no partition is returned as it is.
+// wholeTopic returns the topic that a partition belongs to. Any other name is returned unchanged.
 func wholeTopic(name string) string {
 	if partitionOf(name) < 0 {
 		return name

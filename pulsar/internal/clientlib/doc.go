@@ -19,9 +19,9 @@
 //   - A nack with any ID is sent to the partition that the ID names (failover.go;
 //     TestATopicIsOursAgainstTheBrokersWord).
 //   - An ack that races with Close never returns (consumer.go; TestCloseJoinsAcknowledgements).
-//   - Chunks whose context ended keep their slots in the send window (sends.go;
+//   - Chunks whose context ended keep their slots in the send window (send.go;
 //     TestChunksGiveTheirRoomBack).
-//   - One oversized message fails its whole batch (sends.go; TestOneOfABatchIsTooLarge).
+//   - One oversized message fails its whole batch (send.go; TestOneOfABatchIsTooLarge).
 //   - An empty payload is discarded as corrupt, but a null value is delivered (copies.go;
 //     TestPublisher_EmptyMessageIsDelivered).
 //   - By default an encrypted message is redelivered indefinitely (open.go; TestEncryptedMessage).

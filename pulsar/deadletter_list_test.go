@@ -92,9 +92,9 @@ func TestDeadLetters_TimeSurvivesCountedRetry(t *testing.T) {
 	m := orders() // published in 2023
 	before := time.Now().Truncate(time.Millisecond)
 	m.properties = deadCopy(deliveryOf(m, 1), "pulsar: here", errFault).Properties
-	assert.WithinRange(t, read(deliveryOf(m, 1)).At, before, time.Now())
+	assert.WithinRange(t, readLetter(deliveryOf(m, 1)).At, before, time.Now())
 	m.properties = retryCopy(deliveryOf(m, 1)).Properties
-	assert.WithinRange(t, read(deliveryOf(m, 2)).At, before, time.Now())
+	assert.WithinRange(t, readLetter(deliveryOf(m, 2)).At, before, time.Now())
 }
 
 // A long listing starts over with a prefetch. It still visits each letter once, in order.

@@ -16,7 +16,7 @@ var (
 // It returns the last type tried and its result.
 func withAllowedType(types []Type, subscribe func(Type) error) (t Type, err error) {
 	for _, t = range types {
-		if err = subscribe(t); !said(err, wire.NotAllowed, saidType) {
+		if err = subscribe(t); !hasServerError(err, wire.NotAllowed, msgTypeNotAllowed) {
 			break
 		}
 	}

@@ -21,32 +21,32 @@ func of(topic string, entries ...int64) (all []*delivery) {
 	return all
 }
 
-func (w *work) tryClaim(d *delivery) error {
+func (w *tracker) tryClaim(d *delivery) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.claim(d)
 }
 
-func (w *work) tryLeave(d *delivery) {
+func (w *tracker) tryLeave(d *delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leave(d)
+	w.finish(d)
 }
 
 // taken admits deliveries and returns those that lost theirs by that.
-func (w *work) taken(arrived ...*delivery) []*delivery {
+func (w *tracker) taken(arrived ...*delivery) []*delivery {
 	_, taken, _ := w.admit(arrived)
 	return taken
 }
 
 func TestTokenIsSpentOnce(t *testing.T) {
-	w := newWork(0, nil)
+	w := newTracker(0, nil)
 	d := of("t", 1)[0]
 	assert.Empty(t, w.taken(d))
 	require.NoError(t, w.tryClaim(d))
 	assert.ErrorIs(t, w.tryClaim(d), settle.ErrLeaseLost, "while another settler has it in hand")
 	w.mu.Lock()
-	w.putBack(d)
+	w.unclaim(d)
 	w.mu.Unlock()
 	require.NoError(t, w.tryClaim(d), "after it was put back")
 	w.tryLeave(d)
@@ -57,7 +57,7 @@ func TestTokenIsSpentOnce(t *testing.T) {
 // What a broker gives out again belongs to the newer delivery, whatever the
 // reason; the older can settle nothing any more.
 func TestNewerDeliveryKillsTheOlder(t *testing.T) {
-	w := newWork(0, nil)
+	w := newTracker(0, nil)
 	old, other, newer := of("t", 1)[0], of("u", 1)[0], of("t", 1)[0]
 	assert.Empty(t, w.taken(old, other), "another topic's message is another")
 	assert.Equal(t, []*delivery{old}, w.taken(newer))
@@ -69,7 +69,7 @@ func TestNewerDeliveryKillsTheOlder(t *testing.T) {
 }
 
 func TestMessagesOfABatchAreApart(t *testing.T) {
-	w := newWork(0, nil)
+	w := newTracker(0, nil)
 	first := deliveryOf(&message{topic: "t", id: client.NewMessageID(1, 1, 0, 0)}, 1)
 	second := deliveryOf(&message{topic: "t", id: client.NewMessageID(1, 1, 1, 0)}, 1)
 	assert.Empty(t, w.taken(first, second))
@@ -78,20 +78,20 @@ func TestMessagesOfABatchAreApart(t *testing.T) {
 }
 
 func TestForfeitTakesOneTopicAway(t *testing.T) {
-	w := newWork(time.Minute, nil)
+	w := newTracker(time.Minute, nil)
 	gone, kept := of("t", 1, 2), of("u", 1)
 	w.admit(append(gone, kept...))
-	assert.ElementsMatch(t, gone, w.forfeit("t"))
+	assert.ElementsMatch(t, gone, w.deactivate("t"))
 	assert.ErrorIs(t, w.tryClaim(gone[0]), settle.ErrLeaseLost)
 	assert.NoError(t, w.tryClaim(kept[0]))
 
 	in, _, _ := w.admit(of("t", 3))
 	assert.Empty(t, in, "what had arrived and was not handed out yet is the other's too")
-	w.regain("t")
+	w.activate("t")
 	in, _, _ = w.admit(of("t", 3))
 	assert.Empty(t, in, "also when the topic has come back")
 	again := of("t", 3)
-	again[0].turn, _ = w.turn("t")
+	again[0].epoch, _ = w.epoch("t")
 	in, _, _ = w.admit(again)
 	assert.Len(t, in, 1, "what comes then is ours")
 	w.end()
@@ -102,7 +102,7 @@ func TestAckTimeoutTakesAway(t *testing.T) {
 		var taken []*delivery
 		var when []time.Duration
 		start := time.Now()
-		w := newWork(time.Second, func(all []*delivery) {
+		w := newTracker(time.Second, func(all []*delivery) {
 			taken = append(taken, all...)
 			when = append(when, time.Since(start))
 		})
@@ -114,7 +114,7 @@ func TestAckTimeoutTakesAway(t *testing.T) {
 		require.NoError(t, w.tryClaim(all[1]))
 
 		w.mu.Lock()
-		w.putBack(all[1]) // its settlement failed
+		w.unclaim(all[1]) // its settlement failed
 		w.mu.Unlock()
 		time.Sleep(time.Hour)
 		synctest.Wait()
@@ -150,7 +150,7 @@ func TestAgainWaitsItsTime(t *testing.T) {
 		a.add(of("t", 4)[0])
 		time.Sleep(10 * time.Millisecond)
 		a.add(of("u", 4)[0])
-		a.forfeit("t")
+		a.dropTopic("t")
 		<-a.due
 		assert.Empty(t, a.take(nil, 10), "the one that was due first is gone")
 		<-a.due
@@ -173,7 +173,7 @@ func TestAgainItIsTheSameMessage(t *testing.T) {
 		"tenant": "a", PropertyID: "id", settle.HeaderType: "order", settle.HeaderCorrelationID: "c", settle.HeaderContentType: "text/plain", settle.HeaderExpires: "4000000000000",
 	}
 	c := &consumer{set: &settings{Subscription: &Subscription{Type: Exclusive}}, redelivery: newRedelivery(0)}
-	c.giveBack([]*delivery{deliveryOf(m, 0)}, true)
+	c.redeliver([]*delivery{deliveryOf(m, 0)}, true)
 	<-c.redelivery.due
 	again := c.redelivery.take(nil, 2)
 	c.redelivery.end()

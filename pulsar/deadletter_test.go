@@ -345,7 +345,7 @@ func TestSentBackWhole(t *testing.T) {
 				assert.Equal(t, value, m.Properties()[name], name)
 			}
 			full, _ := fullName(at)
-			is, err := g.source.Broker.peek(soon(t), full, m.ID())
+			is, err := g.source.Broker.readKeyFlag(soon(t), full, m.ID())
 			require.NoError(t, err)
 			assert.Equal(t, m.Key() == ofBytes, is, "the key %q is one of bytes", m.Key())
 		}
@@ -358,12 +358,12 @@ func TestLettersFromADistance(t *testing.T) {
 	b := distant(t, stallTime/2, frame(commandStatsAnswer, withNumber(nil, statsBacklog, 3)), frame(commandLastAnswer, nil), subscribed)
 	dead := &deadLetters{broker: b, topic: "dead", subscription: "billing"}
 	for name, chunked := range map[string]bool{"alone": false, "in chunks": true} {
-		p := &partWalk{deadWalk: &deadWalk{deadLetters: dead}, topic: "dead", chunked: chunked, heard: time.Now()}
-		p.await(soon(t), t.Context())
+		p := &partWalk{deadWalk: &deadWalk{deadLetters: dead}, topic: "dead", chunked: chunked, lastArrival: time.Now()}
+		p.checkIdle(soon(t), t.Context())
 		assert.NoError(t, p.err, name)
 		assert.False(t, p.done, name)
-		assert.Greater(t, time.Since(p.heard), stallTime, "the broker was not slow")
-		assert.False(t, p.tried, "no other session is opened")
+		assert.Greater(t, time.Since(p.lastArrival), stallTime, "the broker was not slow")
+		assert.False(t, p.extraSession, "no other session is opened")
 	}
 }
 

@@ -191,18 +191,18 @@ func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true})
 		b.senders = map[string]*sender{"t": s}
 		slow := slowProducer{after: 700 * time.Millisecond}
-		for _, s := range []*sender{s, s.aside()} {
-			i := &incarnation{producer: slow, open: make(map[*sends]struct{}), room: semaphore.NewWeighted(1)}
+		for _, s := range []*sender{s, s.isolatedSender()} {
+			i := &producerState{producer: slow, pending: make(map[*sendResult]struct{}), window: semaphore.NewWeighted(1)}
 			i.ctx, i.cancel = context.WithCancel(t.Context())
-			s.now = i
+			s.current = i
 		}
-		elsewhere := &wire.ServerError{Code: wire.NotAllowed, Message: saidMessageSize}
+		elsewhere := &wire.ServerError{Code: wire.NotAllowed, Message: msgMessageSize}
 		for at := range 10 {
-			time.AfterFunc(time.Duration(at)*100*time.Millisecond, func() { b.refused(elsewhere) })
+			time.AfterFunc(time.Duration(at)*100*time.Millisecond, func() { b.onRejection(elsewhere) })
 		}
 		assert.NoError(t, errors.Join(s.deliver(t.Context(), []*client.ProducerMessage{{Payload: []byte("m")}})...))
 		time.Sleep(time.Minute)
-		b.work.Wait()
+		b.goroutines.Wait()
 	})
 }
 
@@ -212,9 +212,9 @@ func TestNobodyWaitsInTheLibrary(t *testing.T) {
 		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true, MaxPendingMessages: 10})
 		var under, most atomic.Int32
-		i := &incarnation{producer: slowProducer{after: time.Second, under: &under, most: &most}, open: make(map[*sends]struct{}), room: semaphore.NewWeighted(s.window())}
+		i := &producerState{producer: slowProducer{after: time.Second, under: &under, most: &most}, pending: make(map[*sendResult]struct{}), window: semaphore.NewWeighted(s.window())}
 		i.ctx, i.cancel = context.WithCancel(t.Context())
-		s.now = i
+		s.current = i
 		msgs := make([]*client.ProducerMessage, 35)
 		for i := range msgs {
 			msgs[i] = new(client.ProducerMessage)

@@ -28,7 +28,7 @@ func TestSendBackKilled(t *testing.T) {
 		topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
 		full, _ := fullName(topic)
 		names := numbered(100_000)
-		to := v.broker().copies(dead)
+		to := v.broker().copySender(dead)
 		for i := 0; i < len(names); i += 10_000 {
 			msgs := make([]*client.ProducerMessage, 10_000)
 			for j := range msgs {
@@ -78,7 +78,7 @@ func TestSendBackKilled(t *testing.T) {
 			assert.LessOrEqual(t, came[name], 2, name)
 		}
 		t.Logf("%d arrived twice", len(messages)-len(names))
-		assert.LessOrEqual(t, len(messages)-len(names), 2*groupsAtOnce*lettersAtOnce)
+		assert.LessOrEqual(t, len(messages)-len(names), 2*maxGroups*maxGroupLetters)
 	})
 }
 

@@ -10,25 +10,27 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// This file walks over the dead letters of a topic. The broker tells what a subscription has left by handing it out, and in no other way. So we
-// consume it, Shared, one partition after the other. What stays is held unacknowledged, without its body, until the partition is done,
-// and goes back with the end of the session, which counts nothing.
+// This file walks over the dead letters of a topic. The broker reveals a subscription's backlog only
+// by delivering it, so a walk consumes the subscription, preferably as Shared, one partition at a
+// time. Kept messages stay unacknowledged, without their bodies, until the partition is done. Closing
+// the session then returns them to the broker without counting an attempt.
 
-// deadWalk is one Walk.
+// deadWalk is the state of one Walk call, shared by its passes over the partitions.
 type deadWalk struct {
 	*deadLetters
-	query *deadletter.Query
-	visit func(*deadletter.Letter) deadletter.Action
-	after letterID
-	ids   []letterID // of query.IDs, in order
-	shown int
-	over  bool          // no other is to be shown
-	alone map[mark]bool // whether there is such a subscription
+	query        *deadletter.Query
+	visit        func(*deadletter.Letter) deadletter.Action
+	after        letterID
+	ids          []letterID // query.IDs, parsed and sorted
+	visited      int
+	stopped      bool                // visit stopped the walk, or the limit is reached
+	targetExists map[copyTarget]bool // caches whether a target subscription exists
 }
 
-// Walk implements [deadletter.Queue]. While it is under way another one in this process waits, so visit must not begin one.
+// Walk implements [deadletter.Queue]. Walks over the same queue in this process run one at a time, so
+// visit must not start another.
 func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
-	w := &deadWalk{deadLetters: q, query: &query, visit: visit, alone: make(map[mark]bool)}
+	w := &deadWalk{deadLetters: q, query: &query, visit: visit, targetExists: make(map[copyTarget]bool)}
 	if query.Newest {
 		return fmt.Errorf("%s: Pulsar can only list oldest first: %w", q.Name(), errors.ErrUnsupported)
 	}
@@ -57,13 +59,13 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(q.broker.ctx, func() { cancel(closedError()) })()
-	done, err := q.broker.turn(ctx, topic+"\n"+q.subscription)
+	done, err := q.broker.lockWalk(ctx, topic+"\n"+q.subscription)
 	if err != nil {
 		return fmt.Errorf("%s: waiting for another dead-letter operation in this process: %w", q.Name(), err)
 	}
 	defer done()
 	parts, err := q.parts(ctx, topic)
-	for i := 0; i < len(parts) && err == nil && !w.over; i++ {
+	for i := 0; i < len(parts) && err == nil && !w.stopped; i++ {
 		if !w.skips(i) {
 			err = w.walkPart(ctx, i, parts[i])
 		}
@@ -74,24 +76,24 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	return nil
 }
 
-// check returns the full name of the topic.
+// check validates the settings and returns the full name of the topic.
 func (q *deadLetters) check() (string, error) {
-	refuse := func(setting, reason, fix string) (string, error) {
+	invalid := func(setting, reason, fix string) (string, error) {
 		return "", &settle.ConfigError{Source: q.Name(), Setting: setting, Reason: reason, Fix: fix}
 	}
 	topic, reason := fullName(q.topic)
 	switch {
 	case q.broker == nil || q.broker.clientLog == nil:
-		return refuse("Broker", "it is nil", "set it to the result of pulsar.New")
+		return invalid("Broker", "it is nil", "set it to the result of pulsar.New")
 	case reason != "":
-		return refuse("DeadLetter", fmt.Sprintf("invalid topic %q: %s", q.topic, reason), `use the form "persistent://tenant/namespace/name"`)
+		return invalid("DeadLetter", fmt.Sprintf("invalid topic %q: %s", q.topic, reason), `use the form "persistent://tenant/namespace/name"`)
 	case q.subscription == "":
-		return refuse("DeadLetterSubscription", "it is empty", "name the subscription that retains the dead letters")
+		return invalid("DeadLetterSubscription", "it is empty", "name the subscription that retains the dead letters")
 	}
 	return topic, nil
 }
 
-// parts returns the names of the topic's partitions. It makes neither a topic nor a subscription.
+// parts returns the names of the topic's partitions. It creates no topic or subscription.
 func (q *deadLetters) parts(ctx context.Context, topic string) ([]string, error) {
 	stored, err := q.broker.subscribed(ctx, topic, q.subscription)
 	if err != nil {
@@ -106,46 +108,47 @@ func (q *deadLetters) parts(ctx context.Context, topic string) ([]string, error)
 	return q.broker.parts(ctx, topic)
 }
 
-// walkError says why a walk ended early.
+// walkError converts the error that ended a walk, to a ConfigError where that applies.
 func (q *deadLetters) walkError(err error) error {
 	var config *settle.ConfigError
 	switch {
 	case errors.As(err, &config):
 		return err
-	case otherType(err):
+	case isTypeConflict(err):
 		return &settle.ConfigError{
 			Source: q.Name(), Setting: "DeadLetterSubscription", MayPass: true, Err: err,
 			Reason: "the dead-letter subscription has a consumer of another type",
 			Fix:    "stop that consumer for now, or change it to Shared",
 		}
 	}
-	if config := classify(err, toConsume).config(q.Name(), "", err); config != nil {
+	if config := classify(err, permConsume).configError(q.Name(), "", err); config != nil {
 		return config
 	}
 	return fmt.Errorf("%s: %w", q.Name(), err)
 }
 
-// turn waits until no other walk over the same letters is under way in this process: each would see a part of them.
-func (b *Broker) turn(ctx context.Context, place string) (done func(), err error) {
+// lockWalk waits until no other walk over the same dead letters runs in this process. Concurrent walks
+// would each see only a part of them.
+func (b *Broker) lockWalk(ctx context.Context, queue string) (done func(), err error) {
 	b.mu.Lock()
-	if b.turns == nil {
-		b.turns = make(map[string]chan struct{})
+	if b.walkLocks == nil {
+		b.walkLocks = make(map[string]chan struct{})
 	}
-	mine := b.turns[place]
-	if mine == nil {
-		mine = make(chan struct{}, 1)
-		b.turns[place] = mine
+	lock := b.walkLocks[queue]
+	if lock == nil {
+		lock = make(chan struct{}, 1)
+		b.walkLocks[queue] = lock
 	}
 	b.mu.Unlock()
 	select {
-	case mine <- struct{}{}:
-		return func() { <-mine }, nil
+	case lock <- struct{}{}:
+		return func() { <-lock }, nil
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
 }
 
-// skips reports whether a partition has nothing that is asked for.
+// skips reports whether the query excludes a whole partition.
 func (w *deadWalk) skips(part int) bool {
 	return w.query.After != "" && part < w.after.part ||
 		w.ids != nil && !slices.ContainsFunc(w.ids, func(id letterID) bool { return id.part == part })

@@ -11,8 +11,8 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// This file reads a message of a dead-letter topic as a letter, and makes the copy that goes back. Other clients' dead letters
-// are read too: they say where they come from, and nothing else.
+// This file converts messages of a dead-letter topic to deadletter.Letter and builds the copies for a
+// redrive. It also reads the dead letters of other clients, which record only their origin.
 
 // DeadLetters returns the dead-letter queue (DLQ) on a topic, for use with package deadletter. The
 // dead letters are the unacknowledged messages of the named subscription. That is
@@ -27,12 +27,13 @@ func (s *Subscription) DeadLetters(name string) deadletter.Queue {
 }
 
 func (s *Subscription) deadLetters(name string) *deadLetters {
-	return &deadLetters{broker: s.Broker, topic: name, subscription: s.keeper()}
+	return &deadLetters{broker: s.Broker, topic: name, subscription: s.deadLetterSubscription()}
 }
 
 var _ deadletter.Source = (*Subscription)(nil)
 
-// deadLetters are what a subscription has not acknowledged on a topic.
+// deadLetters implements deadletter.Queue for the unacknowledged messages of one subscription. It
+// holds no state between calls.
 type deadLetters struct {
 	broker              *Broker
 	topic, subscription string
@@ -43,17 +44,17 @@ func (q *deadLetters) Name() string {
 	return (&Subscription{Topic: q.topic, SubscriptionName: q.subscription}).Name()
 }
 
-// travelProperties tell where a message has been, and are not its own. Other clients write all but PropertyPublished on dead letters and
-// on retries; some of them count.
-var travelProperties = []string{
+// routingProperties record where a message has been, and are not part of the message itself. Other
+// clients write all except PropertyPublished on dead letters and retries; some are counters.
+var routingProperties = []string{
 	PropertyRealTopic, PropertyOriginID, PropertyPublished, "RECONSUMETIMES", "DELAY_TIME", "RETRY_TOPIC", "REAL_SUBSCRIPTION", "ORIGIN_MESSAGE_IDY_TIME",
 }
 
-// read returns d as a letter, without its ID.
-func read(d *delivery) *deadletter.Letter {
+// readLetter converts d to a Letter, without setting its ID.
+func readLetter(d *delivery) *deadletter.Letter {
 	properties := d.native.Properties()
 	headers := d.Headers.Clone()
-	for _, name := range travelProperties {
+	for _, name := range routingProperties {
 		delete(headers, name)
 	}
 	l := deadletter.Read(settle.Message{
@@ -64,28 +65,28 @@ func read(d *delivery) *deadletter.Letter {
 		l.Message.ID = properties[PropertyOriginID]
 	}
 	if l.At.IsZero() {
-		l.At = d.Published // of the copy
+		l.At = d.Published // when the copy was published
 	}
 	// Other clients mark a dead letter only with its origin. A counted retry and a redriven message name
 	// their origin too, but are live.
-	if name, reason := fullName(properties[PropertyRealTopic]); reason == "" && !(l.Live && d.from.mark.on(properties)) {
+	if name, reason := fullName(properties[PropertyRealTopic]); reason == "" && !(l.Live && d.from.target.matches(properties)) {
 		l.Live = false
-		if l.To = name; l.Source == "" { // another client's, which names the partition whatever was consumed
+		if l.To = name; l.Source == "" { // other clients always name the partition
 			l.To = wholeTopic(name)
 		}
 	}
 	return l
 }
 
-// backCopy is the message that goes back. One for a subscription alone is a counted copy that counts nothing: others of this
-// package skip it.
-func backCopy(d *delivery, l *deadletter.Letter, alone mark) *client.ProducerMessage {
-	p := clean(d, 6)
-	forgetDeath(p.Properties)
-	for _, name := range travelProperties {
+// redriveCopy returns the message that a redrive publishes. If only is set, the message is a counted
+// copy without a count, which this package skips on other subscriptions.
+func redriveCopy(d *delivery, l *deadletter.Letter, only copyTarget) *client.ProducerMessage {
+	p := baseCopy(d, 6)
+	stripDeadProperties(p.Properties)
+	for _, name := range routingProperties {
 		delete(p.Properties, name)
 	}
-	if alone == "" {
+	if only == "" {
 		p.Properties[PropertyID] = l.Message.ID
 		return p
 	}
@@ -94,12 +95,13 @@ func backCopy(d *delivery, l *deadletter.Letter, alone mark) *client.ProducerMes
 			p.Properties[name] = value
 		}
 	}
-	p.Properties[PropertyFor] = string(alone)
+	p.Properties[PropertyFor] = string(only)
 	p.DisableReplication = true // the other cluster's subscription has the original
 	return p
 }
 
-// subscriptionOf is the subscription in the Name of a source; empty if it is none of this package.
+// subscriptionOf extracts the subscription from a source name. It returns "" if the source is not a
+// Pulsar subscription.
 func subscriptionOf(source string) string {
 	rest, ok := strings.CutPrefix(source, subscriptionPrefix)
 	if !ok {
@@ -110,11 +112,12 @@ func subscriptionOf(source string) string {
 	return name
 }
 
-// letterID names a letter by where it is stored. Its order is the one in which letters are shown: partition after partition.
+// letterID identifies a dead letter by its storage position. Dead letters are listed in the order of
+// their IDs, one partition after another.
 type letterID struct {
-	part  int // the number of the partition; 0 if there are none
+	part  int // the partition number; 0 on a non-partitioned topic
 	entry entryID
-	index int // in a batch; -1: it is in none
+	index int // the batch index; -1 outside a batch
 }
 
 func (id letterID) String() string {
@@ -125,7 +128,7 @@ func (id letterID) String() string {
 	return text
 }
 
-// parseLetterID reads what String wrote.
+// parseLetterID is the inverse of letterID.String.
 func parseLetterID(text string) (id letterID, ok bool) {
 	id.index = -1
 	var rest string
