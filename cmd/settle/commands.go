@@ -13,12 +13,12 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// defaultTable is the one in the project's own pages.
+// defaultTable is the table name that the manual uses.
 const defaultTable = "jobs"
 
-// commands is what can be typed. What a command does stands in the file of its name.
+// commands returns the command tree. The actions are in the files named after their commands.
 func (s *shell) commands() *cli.Command {
-	redrive := s.command("send-back", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changes(),
+	redrive := s.command("send-back", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changeFlags(),
 		&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead"}))
 	redrive.Aliases = []string{"redrive"}
 	schema := s.command("init", "print the SQL that creates the queue table, for a migration tool", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
@@ -63,20 +63,20 @@ func (s *shell) commands() *cli.Command {
 		EnableShellCompletion: true,
 		Writer:                s.out,
 		ErrWriter:             s.errs,
-		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // run does it
+		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // run reports errors and sets the exit code
 		Action:                s.group,
-		OnUsageError:          typedWrong,
+		OnUsageError:          onUsageError,
 		Commands: []*cli.Command{
 			s.command("queues", "list the queues of a queue table, with their job counts per state", "", s.queues, nil),
 			s.jobsCommand(),
 			s.command("dead", "list, search, edit, redrive and delete the messages of a dead-letter queue (DLQ)", "", s.group, nil,
-				s.command("list", "list dead letters, grouped by cause or one per row", "DLQ", s.deadList, append(which(),
+				s.command("list", "list dead letters, grouped by cause or one per row", "DLQ", s.deadList, append(selectionFlags(),
 					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages; -text implies it"},
 					&cli.BoolFlag{Name: "newest", Usage: "with -each: list the newest first"},
 					&cli.IntFlag{Name: "limit", Value: 20, Usage: "with -each: list at most `N`; 0 lists all"},
-					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"}, timeout())),
+					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"}, timeoutFlag())),
 				s.command("show", "print one dead letter with its headers and body", "DLQ ID", s.deadShow, []cli.Flag{
-					from(), allowLive(),
+					fromFlag(), allowLiveFlag(),
 					&cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 				}),
 				redrive,
@@ -85,9 +85,9 @@ func (s *shell) commands() *cli.Command {
 					&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead of the original queue"},
 					&cli.BoolFlag{Name: "force", Usage: "accept an empty body, or one that is no longer JSON"},
 					&cli.BoolFlag{Name: "dry-run", Usage: "check the new body; change nothing"},
-					from(), allowLive(), yes(),
+					fromFlag(), allowLiveFlag(), yesFlag(),
 				}),
-				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changes(), yes()))),
+				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changeFlags(), yesFlag()))),
 			s.command("depth", "print the message counts of queues and the age of the next message", "QUEUE...", s.depth, []cli.Flag{
 				&cli.StringFlag{Name: "dead", Usage: "count the dead letters in `DLQ` (default: QUEUE.dead)"},
 			}),
@@ -111,9 +111,9 @@ func (s *shell) commands() *cli.Command {
 			s.command("pause", "pause a queue in all processes", "QUEUE", s.pause, []cli.Flag{
 				&cli.DurationFlag{Name: "for", HideDefault: true, Usage: "resume automatically after `DURATION`, such as 30m"},
 				&cli.StringFlag{Name: "until", Usage: "resume automatically at `TIME`, such as 2026-12-17T03:00:00Z"},
-				dryRun(),
+				dryRunFlag(),
 			}),
-			s.command("resume", "resume a paused queue in all processes", "QUEUE", s.resume, []cli.Flag{dryRun()}),
+			s.command("resume", "resume a paused queue in all processes", "QUEUE", s.resume, []cli.Flag{dryRunFlag()}),
 			s.limitsCommand(),
 			s.command("outbox", "print the backlog of outboxes", "[TABLE...]", s.outbox, nil),
 			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, nil),
@@ -128,16 +128,16 @@ func (s *shell) commands() *cli.Command {
 	}
 }
 
-// command is one with its flags. Whoever types a wrong one is told that alone, not a page of help.
+// command builds a subcommand. An invalid flag prints a one-line error instead of the help page.
 func (s *shell) command(name, usage, args string, action cli.ActionFunc, flags []cli.Flag, below ...*cli.Command) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: args, Action: action, Flags: flags, Commands: below,
-		OnUsageError: typedWrong, DisableSliceFlagSeparator: true, // the value of a header may have a comma
+		OnUsageError: onUsageError, DisableSliceFlagSeparator: true, // a header value may contain a comma
 	}
 }
 
-func typedWrong(_ context.Context, cmd *cli.Command, err error, _ bool) error {
-	return misused("%w; see %s -help", err, cmd.FullName())
+func onUsageError(_ context.Context, cmd *cli.Command, err error, _ bool) error {
+	return usageErrorf("%w; see %s -help", err, cmd.FullName())
 }
 
 // group is the action of a command that only has subcommands. It also implements "help COMMAND".
@@ -148,42 +148,42 @@ func (s *shell) group(_ context.Context, cmd *cli.Command) error {
 	}
 	for _, name := range names {
 		if cmd = cmd.Command(name); cmd == nil {
-			return cmp.Or(misplacedURL(name), misused("unknown command %q; see %s -help", name, strings.Join(path, " ")))
+			return cmp.Or(misplacedURL(name), usageErrorf("unknown command %q; see %s -help", name, strings.Join(path, " ")))
 		}
 		path = append(path, name)
 	}
 	return s.commands().Run(context.Background(), append(path, "-help")) // the action's context would make it a subcommand
 }
 
-// which are the flags that say which letters are meant.
-func which() []cli.Flag {
+// selectionFlags returns the flags that select dead letters.
+func selectionFlags() []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringFlag{Name: "cause", Usage: "select causes that contain `TEXT`; … matches anything"},
 		&cli.StringFlag{Name: "cause-id", Usage: "select exactly the row of settle dead list that has this `ID`"},
-		from(),
+		fromFlag(),
 		&cli.StringFlag{Name: "since", Usage: "select those dead-lettered at or after `TIME`: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
 		&cli.StringFlag{Name: "until", Usage: "select those dead-lettered before `TIME`"},
-		allowLive(),
+		allowLiveFlag(),
 	}, searchFlags()...)
 }
 
-// changes are the flags of the commands that change dead letters.
-func changes() []cli.Flag {
-	return append(which(),
+// changeFlags returns the flags of the commands that change dead letters.
+func changeFlags() []cli.Flag {
+	return append(selectionFlags(),
 		&cli.BoolFlag{Name: "all", Usage: "select all dead letters"},
 		&cli.BoolFlag{Name: "dry-run", Usage: "count the selected dead letters; change nothing"})
 }
 
-func from() cli.Flag {
+func fromFlag() cli.Flag {
 	return &cli.StringFlag{Name: "from", Usage: "select those that came from `QUEUE`; in a group of a queue table, name their original queue"}
 }
 
-func allowLive() cli.Flag {
+func allowLiveFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "allow-live", Usage: "treat the messages of a live queue as dead letters"}
 }
 
-// moment reads a time, or how long ago it was.
-func moment(flag, text string) (time.Time, error) {
+// parseTimeFlag parses an RFC 3339 time, or a duration that means that long ago.
+func parseTimeFlag(flag, text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
@@ -193,7 +193,7 @@ func moment(flag, text string) (time.Time, error) {
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return at, misused("invalid -%s %q; write 2026-12-17T03:00:00Z, or 2h for two hours ago", flag, text)
+		return at, usageErrorf("invalid -%s %q; write 2026-12-17T03:00:00Z, or 2h for two hours ago", flag, text)
 	}
 	return at, nil
 }

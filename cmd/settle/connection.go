@@ -54,30 +54,30 @@ func parseURL(text string) (kind, address string, err error) {
 	case "sqlite", "sqlite3":
 		return kindSQLite, strings.TrimPrefix(rest, "//"), nil
 	case "jdbc":
-		return "", "", misused(`-url is a JDBC URL; remove "jdbc:" and write it as postgres://user:password@host/database, or with mysql://`)
+		return "", "", usageErrorf(`-url is a JDBC URL; remove "jdbc:" and write it as postgres://user:password@host/database, or with mysql://`)
 	case "file":
-		return "", "", misused(`-url starts with "file:"; for a SQLite database write sqlite:PATH`)
+		return "", "", usageErrorf(`-url starts with "file:"; for a SQLite database write sqlite:PATH`)
 	}
 	switch {
 	case text == "":
-		return "", "", misused("no server given; set SETTLE_URL or -url to %s", urlForms)
+		return "", "", usageErrorf("no server given; set SETTLE_URL or -url to %s", urlForms)
 	case strings.ContainsRune(`"'`, rune(text[0])):
-		return "", "", misused("-url starts with a quotation mark; remove the quotes from the value")
+		return "", "", usageErrorf("-url starts with a quotation mark; remove the quotes from the value")
 	case urlScheme.MatchString(text):
-		return "", "", misused("-url has the unsupported scheme %q; use %s", scheme, urlForms)
+		return "", "", usageErrorf("-url has the unsupported scheme %q; use %s", scheme, urlForms)
 	case semicolonPairs.MatchString(text):
-		return "", "", misused("-url is a .NET or ODBC connection string; use %s", urlForms)
+		return "", "", usageErrorf("-url is a .NET or ODBC connection string; use %s", urlForms)
 	case postgresKeyword.MatchString(text):
 		return kindPostgres, text, nil
 	case mysqlNetwork.MatchString(text):
 		return kindMySQL, text, nil
 	}
-	return "", "", misused("-url has no scheme; start it with %s", urlForms)
+	return "", "", usageErrorf("-url has no scheme; start it with %s", urlForms)
 }
 
 func withSlashes(kind, scheme, rest string) (string, string, error) {
 	if !strings.HasPrefix(rest, "//") {
-		return "", "", misused("-url must start with %s://", scheme)
+		return "", "", usageErrorf("-url must start with %s://", scheme)
 	}
 	return kind, scheme + ":" + rest, nil
 }
@@ -87,7 +87,7 @@ func withSlashes(kind, scheme, rest string) (string, string, error) {
 func mysqlDSN(rest string) (string, error) {
 	dsn, isURL := strings.CutPrefix(rest, "//")
 	if at := strings.LastIndexByte(dsn, '@'); !isURL && at > 0 && !strings.Contains(dsn[:at], ":") {
-		return "", misused("-url is ambiguous: its first word may be the scheme or the user name; write mysql://user:password@host:3306/database")
+		return "", usageErrorf("-url is ambiguous: its first word may be the scheme or the user name; write mysql://user:password@host:3306/database")
 	}
 	if !isURL || mysqlNetwork.MatchString(dsn) {
 		return dsn, nil
@@ -95,11 +95,12 @@ func mysqlDSN(rest string) (string, error) {
 	u, err := url.Parse(rest)
 	// An @ after the host means that a delimiter in the password ended the host early.
 	if err != nil || strings.Contains(rest, "#") || strings.Contains(u.EscapedPath()+u.RawQuery, "@") {
-		return "", misused("mysql: invalid URL; write mysql://user:password@host:3306/database and percent-encode special characters, such as @ : / ? # %% in the password")
+		return "", usageErrorf("mysql: invalid URL; write mysql://user:password@host:3306/database and percent-encode special characters, such as @ : / ? # %% in the password")
 	}
 	for name := range u.Query() {
-		if name = strings.ToLower(name); name == "user" || name == "password" { // the driver would send it in a SET statement
-			return "", misused("mysql: the URL has a %q parameter; write mysql://user:password@host:3306/database", name)
+		// The driver would send it in a SET statement.
+		if name = strings.ToLower(name); name == "user" || name == "password" {
+			return "", usageErrorf("mysql: the URL has a %q parameter; write mysql://user:password@host:3306/database", name)
 		}
 	}
 	c := mysqldriver.NewConfig()
@@ -122,7 +123,7 @@ func mysqlDSN(rest string) (string, error) {
 func misplacedURL(names ...string) error {
 	for _, name := range names {
 		if credentials.MatchString(name) || postgresKeyword.MatchString(name) {
-			return misused("a connection string was given in place of a name; pass it as one quoted value of -url, or in SETTLE_URL")
+			return usageErrorf("a connection string was given in place of a name; pass it as one quoted value of -url, or in SETTLE_URL")
 		}
 	}
 	return nil

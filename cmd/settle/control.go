@@ -28,17 +28,17 @@ func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
 	kind, address, err := parseURL(cmp.Or(cmd.String("control-url"), cmd.String("url")))
 	switch {
 	case err != nil && cmd.String("control-url") != "":
-		return nil, nil, misused("%s", strings.Replace(err.Error(), "-url", "-control-url", 1))
+		return nil, nil, usageErrorf("%s", strings.Replace(err.Error(), "-url", "-control-url", 1))
 	case err != nil:
 		return nil, nil, err
 	case kind == kindRabbit || kind == kindPulsar:
-		return nil, nil, misused("pauses and limits are stored in a database; set SETTLE_CONTROL_URL or -control-url to the one that has the control table")
+		return nil, nil, usageErrorf("pauses and limits are stored in a database; set SETTLE_CONTROL_URL or -control-url to the one that has the control table")
 	}
-	db, closeDB, err := database(kind, address)
+	db, closeDB, err := openEngine(kind, address)
 	if err != nil {
 		return nil, nil, err
 	}
-	return newControl(cmd, &tables{db: db}), func() { _ = closeDB() }, nil
+	return newControl(cmd, &sqlBackend{db: db}), func() { _ = closeDB() }, nil
 }
 
 func newControl(cmd *cli.Command, db control.DB) *control.Control {
@@ -50,7 +50,7 @@ func newControl(cmd *cli.Command, db control.DB) *control.Control {
 func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
 	all, err := ctl.Queues(ctx)
 	if errors.Is(err, control.ErrNoTable) {
-		err = misused("control table %q not found; create it with the SQL from settle init -control and set Runtime.Control in the service, or name it with -control-table", cmd.String("control-table"))
+		err = usageErrorf("control table %q not found; create it with the SQL from settle init -control and set Runtime.Control in the service, or name it with -control-table", cmd.String("control-table"))
 	}
 	return all, err
 }
@@ -66,7 +66,7 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 		return err
 	}
 	defer end()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	all, err := controlledQueues(ctx, cmd, ctl)
 	if err != nil {
@@ -77,7 +77,7 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 		return err
 	}
 	if !q.Known {
-		s.say("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that sets Runtime.Control", q.Name)
+		s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that sets Runtime.Control", q.Name)
 	}
 	return do(ctx, ctl, q)
 }
@@ -86,17 +86,17 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
 	place := settle.Place{Queue: name}
 	kind, _, _ := parseURL(cmd.String("url"))
-	isTable := addresses[kind] != ""
-	spelled := name // as a service stores it that names no schema, or runs release 6133a07
+	isTable := placeholderAddresses[kind] != ""
+	unqualified := name // the name that a service stores without a schema, or in release 6133a07
 	switch schema, table := splitName(cmd.String("table")); {
 	case isTable:
-		spelled = table + "/" + name
-		place.Schema, place.Queue = schema, spelled
+		unqualified = table + "/" + name
+		place.Schema, place.Queue = schema, unqualified
 	case kind == kindPulsar:
 		place.Broker, place.Subscription = kindPulsar, cmd.String("subscription")
-		spelled += "/" + place.Subscription
+		unqualified += "/" + place.Subscription
 	}
-	name, full := currentName(all, name, name), currentName(all, place.ControlName(), spelled)
+	name, full := currentName(all, name, name), currentName(all, place.ControlName(), unqualified)
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {
 		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })
@@ -105,7 +105,7 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) == 2:
-		return control.Queue{}, misused("both %q and %q exist; write %[2]q for the second, or for the first set -url to its broker and -control-url to the database", name, full)
+		return control.Queue{}, usageErrorf("both %q and %q exist; write %[2]q for the second, or for the first set -url to its broker and -control-url to the database", name, full)
 	case isTable && s.tableHas(ctx, cmd, name):
 		return control.Queue{Name: full}, nil
 	case cmd.Bool("allow-unknown") && isTable:
@@ -125,21 +125,22 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	if isTable && !strings.Contains(name, "/") {
 		fix += fmt.Sprintf(", and write a table's queue in full, as %q", full)
 	}
-	return control.Queue{}, misused("no consumer has used the name %q, so it is probably a typo (%s); if the queue is new, %s", name, hint, fix)
+	return control.Queue{}, usageErrorf("no consumer has used the name %q, so it is probably a typo (%s); if the queue is new, %s", name, hint, fix)
 }
 
-// currentName returns the name under which the control table has a queue. That is name itself, or
-// the only queue with this former name, or else spelled unless that belongs to another schema.
-func currentName(all []control.Queue, name, spelled string) string {
+// currentName returns the name under which the control table stores a queue. That is name if it is
+// known. Otherwise it is the only queue with this former name, or else unqualified, unless that
+// belongs to another schema.
+func currentName(all []control.Queue, name, unqualified string) string {
 	has := func(name string) bool {
 		return slices.ContainsFunc(all, func(q control.Queue) bool { return q.Known && q.Name == name })
 	}
-	heirs := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return !slices.Contains(q.Former, spelled) })
+	renamed := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return !slices.Contains(q.Former, unqualified) })
 	switch {
-	case !has(name) && len(heirs) == 1 && name == spelled:
-		return heirs[0].Name
-	case !has(name) && len(heirs) == 0 && has(spelled):
-		return spelled
+	case !has(name) && len(renamed) == 1 && name == unqualified:
+		return renamed[0].Name
+	case !has(name) && len(renamed) == 0 && has(unqualified):
+		return unqualified
 	}
 	return name
 }
@@ -165,12 +166,12 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 	var err error
 	switch {
 	case cmd.IsSet("for") && cmd.IsSet("until"):
-		return misused("-for and -until cannot be combined")
+		return usageErrorf("-for and -until cannot be combined")
 	case cmd.IsSet("for") && cmd.Duration("for") <= 0:
-		return misused("invalid -for %v; write a positive duration, such as 30m", cmd.Duration("for"))
+		return usageErrorf("invalid -for %v; write a positive duration, such as 30m", cmd.Duration("for"))
 	case cmd.IsSet("until"):
 		if until, err = time.Parse(time.RFC3339, cmd.String("until")); err != nil || !until.After(time.Now()) {
-			return misused("invalid -until %q; write a future time in the form 2026-12-17T03:00:00Z, or use -for 2h", cmd.String("until"))
+			return usageErrorf("invalid -until %q; write a future time in the form 2026-12-17T03:00:00Z, or use -for 2h", cmd.String("until"))
 		}
 	}
 	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
@@ -178,7 +179,7 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 			until = time.Now().Add(cmd.Duration("for"))
 		}
 		q.Paused, q.PausedUntil = true, until
-		return s.control(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, q.Name, until) })
+		return s.applyControl(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, q.Name, until) })
 	})
 }
 
@@ -190,12 +191,12 @@ func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
 			done = "not paused"
 		}
 		q.Paused, q.PausedUntil = false, time.Time{}
-		return s.control(cmd, q, done, func() error { return ctl.Resume(ctx, q.Name) })
+		return s.applyControl(cmd, q, done, func() error { return ctl.Resume(ctx, q.Name) })
 	})
 }
 
-// control makes a change unless this is a dry run, and prints it. q is the state after the change.
-func (s *shell) control(cmd *cli.Command, q control.Queue, done string, change func() error) error {
+// applyControl makes a change unless this is a dry run, and prints it. q is the state after the change.
+func (s *shell) applyControl(cmd *cli.Command, q control.Queue, done string, change func() error) error {
 	value, prefix := controlJSON(q), ""
 	if cmd.Bool("dry-run") {
 		value["dry_run"], prefix = true, "dry run: "
@@ -214,5 +215,5 @@ func pauseText(q control.Queue) string {
 	if !q.Paused {
 		return ""
 	}
-	return "until " + cmp.Or(clock(q.PausedUntil), "resumed")
+	return "until " + cmp.Or(formatTime(q.PausedUntil), "resumed")
 }

@@ -65,7 +65,7 @@ func TestControl_PausesAndLimitsByTheUsualNames(t *testing.T) {
 	must(t, "limits", "set", "-by", "header:tenant", "-key", "acme", "-concurrency", "9", "orders")
 	must(t, "limits", "remove", "-by", "header:tenant", "orders")
 	for args, code := range map[string]int{
-		"limits remove orders":                            exitNotThere,
+		"limits remove orders":                            exitNotFound,
 		"limits set orders":                               exitUsage,
 		"limits set orders -concurrency 0":                exitUsage,
 		"limits set orders -by tenant -rate 1":            exitUsage,

@@ -12,11 +12,11 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// conns is how many connections a command may have to a database.
-const conns = 4
+// maxConns limits a command's connections to a database.
+const maxConns = 4
 
-// database opens the database that parseURL returned, without connecting.
-func database(kind, address string) (*engine.Database, func() error, error) {
+// openEngine opens the database that parseURL returned, without connecting.
+func openEngine(kind, address string) (*engine.Database, func() error, error) {
 	var db interface {
 		Database() *engine.Database
 		Close() error
@@ -28,9 +28,9 @@ func database(kind, address string) (*engine.Database, func() error, error) {
 			db, err = sqlite.Open(address, sqlite.Options{})
 		}
 	case kindMySQL:
-		db, err = mysql.Open(address, mysql.Options{MaxConns: conns})
+		db, err = mysql.Open(address, mysql.Options{MaxConns: maxConns})
 	default:
-		db, err = postgres.Open(address, postgres.Options{MaxConns: conns})
+		db, err = postgres.Open(address, postgres.Options{MaxConns: maxConns})
 	}
 	if err != nil {
 		return nil, nil, err
@@ -46,9 +46,9 @@ func sqliteExists(path string) error {
 	case err == nil:
 		return nil
 	case strings.ContainsAny(path, "?@") || credentials.MatchString(path):
-		return misused("sqlite: the URL takes no parameters or credentials; %s", fix)
+		return usageErrorf("sqlite: the URL takes no parameters or credentials; %s", fix)
 	case errors.Is(err, fs.ErrNotExist):
-		return misused("sqlite: no such file %q; %s", path, fix)
+		return usageErrorf("sqlite: no such file %q; %s", path, fix)
 	}
-	return misused("sqlite: %w; %s", err, fix)
+	return usageErrorf("sqlite: %w; %s", err, fix)
 }

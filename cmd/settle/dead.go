@@ -25,16 +25,16 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case !each && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")):
-		return misused("-newest, -limit and -after need -each")
+		return usageErrorf("-newest, -limit and -after need -each")
 	case cmd.Int("limit") < 0:
-		return misused("-limit must not be negative; 0 lists all")
+		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer at.close()
-	c, err := choose(ctx, at, cmd, args[0], nil)
+	defer srv.close()
+	c, err := selectDead(ctx, srv, cmd, args[0], nil)
 	if err != nil {
 		return err
 	}
@@ -42,36 +42,36 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	if each {
 		listed, err = s.listEach(ctx, cmd, c)
 	} else {
-		listed, err = s.listCauses(ctx, cmd, c, args[0], s.total(ctx, at, args[0], c))
+		listed, err = s.listCauses(ctx, cmd, c, args[0], s.progressTotal(ctx, srv, args[0], c))
 	}
 	if err != nil || listed > 0 {
 		return err
 	}
-	if err := s.checkDeadName(ctx, cmd, at, args[0]); err != nil {
+	if err := s.checkDeadName(ctx, cmd, srv, args[0]); err != nil {
 		return err
 	}
 	switch {
 	case cmd.Bool("json"):
 	case c.all:
-		s.say("%s: no dead letters", c.queue.Name())
+		s.note("%s: no dead letters", c.queue.Name())
 	default:
-		s.say("%s: no dead letters match", c.queue.Name())
+		s.note("%s: no dead letters match", c.queue.Name())
 	}
 	return nil
 }
 
 // checkDeadName reports a misspelled dead-letter queue, after nothing was found in it.
-func (s *shell) checkDeadName(ctx context.Context, cmd *cli.Command, at server, place string) error {
-	if strings.HasPrefix(place, outboxPrefix) || strings.HasPrefix(place, tablePrefix) {
+func (s *shell) checkDeadName(ctx context.Context, cmd *cli.Command, srv server, dlq string) error {
+	if strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tablePrefix) {
 		return nil
 	}
-	return s.checkName(ctx, cmd, at, place, acceptUnknown)
+	return s.checkName(ctx, cmd, srv, dlq, acceptUnknown)
 }
 
 // listCauses prints a row for each cause, and commands that act on the first row.
-func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *choice, place string, total int) (rows int, err error) {
+func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *deadSelection, dlq string, total int) (rows int, err error) {
 	step, end := s.progress("reading", total)
-	all, err := causes(ctx, c, step)
+	all, err := groupByCause(ctx, c, step)
 	end()
 	if err != nil || len(all) == 0 {
 		return 0, err
@@ -83,28 +83,29 @@ func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *choice, pla
 		return len(all), err
 	}
 	s.printCauses(all)
-	again, target := "settle"+repeated(cmd)+" dead", ""
+	again, target := "settle"+repeatedFlags(cmd)+" dead", ""
 	if from := cmd.String("from"); from != "" {
-		target += " -from " + quoted(from)
+		target += " -from " + shellQuote(from)
 	}
 	if cmd.Bool("allow-live") {
 		target += " -allow-live"
 	}
-	if strings.HasPrefix(place, "-") || strings.HasPrefix(all[0].One, "-") {
+	if strings.HasPrefix(dlq, "-") || strings.HasPrefix(all[0].Example, "-") {
 		target += " --"
 	}
-	target += " " + quoted(place)
-	s.say("\nshow the example:      %s show%s %s", again, target, quoted(all[0].One))
-	s.say("redrive the first row: %s redrive -cause-id %s%s%s", again, all[0].ID, c.flags(cmd), target)
+	target += " " + shellQuote(dlq)
+	s.note("\nshow the example:      %s show%s %s", again, target, shellQuote(all[0].Example))
+	s.note("redrive the first row: %s redrive -cause-id %s%s%s", again, all[0].ID, c.flags(cmd), target)
 	return len(all), nil
 }
 
-// total is how many letters there are to look at, for a bar; 0 if that is not known, or nobody sees it.
-func (s *shell) total(ctx context.Context, at server, place string, c *choice) int {
-	if !s.shows || !c.all {
+// progressTotal returns the number of dead letters to read, for the progress bar. It returns 0 if the
+// number is unknown or no bar is shown.
+func (s *shell) progressTotal(ctx context.Context, srv server, dlq string, c *deadSelection) int {
+	if !s.showProgress || !c.all {
 		return 0
 	}
-	d, err := at.depth(ctx, place, "")
+	d, err := srv.depth(ctx, dlq, "")
 	if err != nil || d.Ready == nil {
 		return 0
 	}
@@ -112,7 +113,7 @@ func (s *shell) total(ctx context.Context, at server, place string, c *choice) i
 }
 
 // listEach prints a row for each dead letter: a page, or all.
-func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *choice) (listed int, err error) {
+func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection) (listed int, err error) {
 	query := deadletter.Query{Filter: c.filter, After: cmd.String("after"), Newest: cmd.Bool("newest"), Limit: cmd.Int("limit")}
 	switch {
 	case searches(cmd) && query.Limit > 0:
@@ -126,14 +127,14 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *choice) (list
 	if query.Limit > 0 {
 		letters, next, err = deadletter.List(ctx, c.queue, query)
 	} else {
-		letters, err = look(ctx, c.queue, query)
+		letters, err = collect(ctx, c.queue, query)
 	}
 	if err != nil || len(letters) == 0 {
 		return 0, err
 	}
 	s.printLetters(letters)
 	if next != "" {
-		s.say("\nfor the next page, add -after %s", quoted(next))
+		s.note("\nfor the next page, add -after %s", shellQuote(next))
 	}
 	return len(letters), nil
 }
@@ -150,14 +151,14 @@ func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue
 		s.printLetters(page.Letters)
 	}
 	if err == nil && query.Newest && !page.Newest {
-		s.say("%s: the oldest are first; the broker cannot search from the newest", q.Name())
+		s.note("%s: the oldest are first; the broker cannot search from the newest", q.Name())
 	}
 	switch {
 	case err != nil:
 	case page.Stopped:
 		err = stoppedEarly(cmd, page.Scanned, page.Next)
 	case page.Next != "":
-		s.say("\nfor the next page, add -after %s", quoted(page.Next))
+		s.note("\nfor the next page, add -after %s", shellQuote(page.Next))
 	}
 	return len(page.Letters), err
 }
@@ -165,7 +166,7 @@ func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue
 func (s *shell) printLetters(letters []*deadletter.Letter) {
 	rows := make([]table.Row, len(letters))
 	for i, l := range letters {
-		rows[i] = table.Row{line(l.ID, narrow), clock(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), pattern(l.Cause), preview(l.Message.Body, l.Size)}
+		rows[i] = table.Row{line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), causePattern(l.Cause), preview(l.Message.Body, l.Size)}
 	}
 	s.print(table.Row{"id", "failed at", "type", "attempts", "snoozes", "cause", "body"}, rows)
 }
@@ -173,7 +174,7 @@ func (s *shell) printLetters(letters []*deadletter.Letter) {
 // export prints messages as JSON with their whole bodies, holding one body at a time.
 func (s *shell) export(ctx context.Context, q deadletter.Queue, query deadletter.Query, encode func(*deadletter.Letter) *letter) (n int, err error) {
 	walked := q.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
-		if n, err = n+1, s.printJSON(encode(l)); err != nil { // nobody reads any more
+		if n, err = n+1, s.printJSON(encode(l)); err != nil { // the output is closed
 			return deadletter.ActionStop
 		}
 		return deadletter.ActionKeep
@@ -195,7 +196,7 @@ func (s *shell) exportListed(ctx context.Context, q deadletter.Queue, listed []*
 		if len(l.Message.Body) < l.Size {
 			var err error
 			if l, err = deadletter.Get(ctx, q, l.ID); errors.Is(err, deadletter.ErrNotFound) {
-				continue // taken since it was listed
+				continue // removed since it was listed
 			} else if err != nil {
 				return err
 			}
@@ -214,16 +215,16 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case len(args) < 2:
-		return misused("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
+		return usageErrorf("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
 	case cmd.Bool("raw") && cmd.Bool("json"):
-		return misused("-raw and -json cannot be combined")
+		return usageErrorf("-raw and -json cannot be combined")
 	}
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer at.close()
-	queue, err := deadQueue(ctx, at, cmd, args[0])
+	defer srv.close()
+	queue, err := deadQueue(ctx, srv, cmd, args[0])
 	if err != nil {
 		return err
 	}
@@ -240,7 +241,7 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 	return s.show(&l.Message, [][2]string{
 		{"id", l.ID},
 		{"cause", l.Cause},
-		{"failed at", clock(l.At)},
+		{"failed at", formatTime(l.At)},
 		{"attempts", nonZero(l.Attempts)},
 		{"snoozes", nonZero(l.Snoozes)},
 		{"source", l.Source},
@@ -248,8 +249,8 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 	})
 }
 
-// show prints named details and then a message for a person. The fields and the body are each cut at
-// display.Limit.
+// show prints the given details and then the message, in human-readable form. The fields and the body
+// are each cut at display.Limit.
 func (s *shell) show(m *settle.Message, details [][2]string) error {
 	var fields bytes.Buffer
 	add := func(name, value string) {
@@ -275,6 +276,6 @@ func (s *shell) show(m *settle.Message, details [][2]string) error {
 		fields.Truncate(len(display.Cut(fields.Bytes(), display.Limit)))
 		fields.WriteString("\n(truncated; -json prints every field)\n")
 	}
-	_, err := fmt.Fprintf(s.out, "%s\n%s\n", &fields, page(m.Body))
+	_, err := fmt.Fprintf(s.out, "%s\n%s\n", &fields, formatBody(m.Body))
 	return err
 }

@@ -55,7 +55,7 @@ func TestDeleteAsksFirstAndDeletesNoMoreThanItAskedAbout(t *testing.T) {
 	assert.Equal(t, 2, left())
 
 	ask := func(in io.Reader) int {
-		s := &shell{in: in, out: io.Discard, errs: io.Discard, asks: true}
+		s := &shell{in: in, out: io.Discard, errs: io.Discard, interactive: true}
 		return s.run(t.Context(), []string{"settle", "dead", "delete", "-all", "orders.dead"})
 	}
 	for _, answer := range []string{"\n", "n\n", ""} {
@@ -69,8 +69,8 @@ func TestDeleteAsksFirstAndDeletesNoMoreThanItAskedAbout(t *testing.T) {
 // If there was no letter to ask about, none that dies meanwhile is deleted.
 func TestNothingToAskAboutIsNothingToDelete(t *testing.T) {
 	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
-	c := &choice{queue: q.DeadLetters("orders.dead")}
-	n, err := (&shell{errs: io.Discard, asks: true}).ask(t.Context(), c, 0)
+	c := &deadSelection{queue: q.DeadLetters("orders.dead")}
+	n, err := (&shell{errs: io.Discard, interactive: true}).confirmDelete(t.Context(), c, 0)
 	require.NoError(t, err)
 	assert.Zero(t, n)
 	assert.False(t, c.filter.Only(&deadletter.Letter{ID: "1"}))
@@ -84,7 +84,7 @@ func TestChangesSayWhichLettersAreMeant(t *testing.T) {
 		assert.Equal(t, exitUsage, call(t, "", append(args, "orders.dead")...).code)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "-all", "-cause", "other", "orders.dead")...).code)
 		assert.Equal(t, "0 dead letters", must(t, append(args, "-cause", "other", "orders.dead")...)[:14])
-		assert.Equal(t, exitNotThere, call(t, "", append(args, "orders.dead", "4711")...).code)
+		assert.Equal(t, exitNotFound, call(t, "", append(args, "orders.dead", "4711")...).code)
 	}
 	assert.Len(t, read[letter](t, must(t, "dead", "list", "-json", "-each", "orders.dead")), 1)
 }
@@ -92,9 +92,9 @@ func TestChangesSayWhichLettersAreMeant(t *testing.T) {
 // A row does not say where it came from: nobody guesses.
 func TestAPlaceWithAnotherName(t *testing.T) {
 	file(t, sqlq.Standard("jobs", "orders"), "failed", "timeout", "timeout")
-	assert.Empty(t, read[cause](t, must(t, "dead", "list", "-json", "failed"))[0].From)
+	assert.Empty(t, read[causeGroup](t, must(t, "dead", "list", "-json", "failed"))[0].From)
 	a := call(t, "", "dead", "send-back", "-all", "failed")
-	assert.Equal(t, exitPart, a.code)
+	assert.Equal(t, exitPartial, a.code)
 	assert.Contains(t, a.errs, "add -from QUEUE")
 	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-to", "elsewhere", "-allow-unknown", "failed", "1"))
 	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-all", "-from", "orders", "failed"))
@@ -138,7 +138,7 @@ func TestATableWithNamesOfItsOwn(t *testing.T) {
 	assert.Equal(t, exitUsage, a.code)
 	assert.Contains(t, a.errs, "-column ID=")
 	named := []string{"-column", "ID=nr", "-column", "Payload=body", "-column", "Cause=why"}
-	assert.Equal(t, "timeout", read[cause](t, must(t, append(named, "dead", "list", "-json", "mail_dead")...))[0].Cause)
+	assert.Equal(t, "timeout", read[causeGroup](t, must(t, append(named, "dead", "list", "-json", "mail_dead")...))[0].Cause)
 	assert.Equal(t, "1 dead letter redriven\n", must(t, append(named, "dead", "send-back", "-all", "mail_dead")...))
 	assert.Len(t, read[letter](t, must(t, append(named, "tail", "-json", "mail")...)), 1)
 }
@@ -162,13 +162,13 @@ func TestAPatternMeansNoOthers(t *testing.T) {
 	file(t, sqlq.Standard("jobs", "orders"), "orders.dead",
 		"order 10031 by mail: timeout", "order 10032 by shop: timeout", "order 10033 by shop: timeout", "order 10034 by shop: timeout")
 	const pattern = "order … shop…: timeout"
-	db, err := openTables("sqlite", "app.db", "jobs", nil)
+	db, err := openSQL("sqlite", "app.db", "jobs", nil)
 	require.NoError(t, err)
 	defer db.close()
 	q, err := db.dead(t.Context(), "orders.dead", "")
 	require.NoError(t, err)
 	shown := 0
-	shops := deadletter.Filter{Only: func(l *deadletter.Letter) bool { return fits(l.Cause, pattern) }}
+	shops := deadletter.Filter{Only: func(l *deadletter.Letter) bool { return matchesPattern(l.Cause, pattern) }}
 	require.NoError(t, q.Walk(t.Context(), deadletter.Query{Filter: shops, Limit: 2}, func(*deadletter.Letter) deadletter.Action {
 		shown++
 		return deadletter.ActionKeep
@@ -185,13 +185,13 @@ func TestACallThatEndsEarlySaysOnlyThat(t *testing.T) {
 		s := &shell{out: &out, errs: io.Discard}
 		all := s.commands()
 		all.Command("dead").Command("send-back").Action = func(ctx context.Context, cmd *cli.Command) error {
-			return s.change(ctx, cmd, change{done: "redriven", do: func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error) {
+			return s.changeDead(ctx, cmd, deadChange{done: "redriven", do: func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error) {
 				return deadletter.Result{Done: 2, Refused: refused}, errors.New("the server is away")
 			}})
 		}
 		err := all.Run(t.Context(), []string{"settle", "dead", "send-back", "orders.dead", "1", "2", "3", "4"})
 		assert.EqualError(t, err, "the server is away")
-		assert.Equal(t, exitFailed, code(t.Context(), err))
+		assert.Equal(t, exitFailed, exitCode(t.Context(), err))
 		assert.Equal(t, "2 dead letters redriven\n", out.String())
 	}
 }

@@ -19,26 +19,26 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	if cmd.String("dead") != "" && len(queues) > 1 {
-		return misused("-dead applies to one queue; pass only %q", queues[0])
+		return usageErrorf("-dead applies to one queue; pass only %q", queues[0])
 	}
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer at.close()
+	defer srv.close()
 	rows := make([]table.Row, len(queues))
 	for i, queue := range queues {
-		d, err := measure(ctx, at, queue, cmd.String("dead"))
+		d, err := queueDepth(ctx, srv, queue, cmd.String("dead"))
 		if err != nil {
 			return err
 		}
 		if isEmpty(d) {
-			if err := s.checkName(ctx, cmd, at, queue, warnUnknown); err != nil {
+			if err := s.checkName(ctx, cmd, srv, queue, warnUnknown); err != nil {
 				return err
 			}
 		}
 		if dead := cmd.String("dead"); dead != "" && isEmpty(settle.Depth{Dead: d.Dead}) {
-			if err := s.checkDeadName(ctx, cmd, at, dead); err != nil {
+			if err := s.checkDeadName(ctx, cmd, srv, dead); err != nil {
 				return err
 			}
 		}
@@ -52,7 +52,7 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 		if d.Unsettled != nil {
 			sum = *d.Unsettled
 		}
-		rows[i] = table.Row{line(queue, wide), number(d.Ready), number(d.Delayed), number(d.InWork), sum, number(d.Dead), age}
+		rows[i] = table.Row{line(queue, wide), numberOrDash(d.Ready), numberOrDash(d.Delayed), numberOrDash(d.InWork), sum, numberOrDash(d.Dead), age}
 	}
 	if !cmd.Bool("json") {
 		s.print(table.Row{"queue", "ready", "delayed", "running", "unsettled", "dead", "age of next"}, rows)
@@ -65,20 +65,20 @@ func ageOf(d settle.Depth) (text string, seconds *float64) {
 	if d.Age == nil {
 		return "-", nil
 	}
-	return since(*d.Age), new(d.Age.Seconds())
+	return formatAge(*d.Age), new(d.Age.Seconds())
 }
 
-// measure asks for the depth of a queue. If nobody said where its dead letters are, those under the usual name are counted; that
-// there are none does not say that none lie elsewhere.
-func measure(ctx context.Context, at server, queue, dead string) (settle.Depth, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// queueDepth returns the depth of a queue. If dead is empty, it counts the dead letters in QUEUE.dead.
+// A count of zero is then reported as unknown, because the dead letters may be stored elsewhere.
+func queueDepth(ctx context.Context, srv server, queue, dead string) (settle.Depth, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	if dead != "" {
-		return at.depth(ctx, queue, dead)
+		return srv.depth(ctx, queue, dead)
 	}
-	d, err := at.depth(ctx, queue, queue+deadSuffix)
+	d, err := srv.depth(ctx, queue, queue+deadSuffix)
 	if err != nil {
-		return at.depth(ctx, queue, "")
+		return srv.depth(ctx, queue, "")
 	}
 	if d.Dead != nil && *d.Dead == 0 {
 		d.Dead = nil
@@ -91,8 +91,8 @@ func isEmpty(d settle.Depth) bool {
 	return !slices.ContainsFunc([]*int{d.Ready, d.Delayed, d.InWork, d.Unsettled, d.Dead}, func(n *int) bool { return n != nil && *n > 0 })
 }
 
-// since writes how long something took, to the minute once it is long.
-func since(d time.Duration) string {
+// formatAge formats a duration, to the second below ten minutes and to the minute from there on.
+func formatAge(d time.Duration) string {
 	if d < 10*time.Minute {
 		return d.Round(time.Second).String()
 	}

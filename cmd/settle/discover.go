@@ -34,7 +34,7 @@ const deadTableSuffix = "_dead"
 // inventory lists a database's tables that have the standard columns, sorted by name.
 type inventory struct{ queues, outboxes, schedules []string }
 
-func (t *tables) discover(ctx context.Context) (found inventory, err error) {
+func (t *sqlBackend) discover(ctx context.Context) (found inventory, err error) {
 	kind := t.db.Dialect.Name()
 	columns := make(map[string][]string)
 	rows, err := t.db.DB.Query(ctx, columnQueries[kind])
@@ -76,23 +76,24 @@ func splitName(name string) (schema, table string) {
 	return "", name
 }
 
-// openDatabase is like open, for a command that needs a database. limit says why a broker will not do.
-func (s *shell) openDatabase(cmd *cli.Command, limit string) (*tables, error) {
-	at, err := s.open(cmd)
+// openDatabase is like open, for a command that needs a database. limit is the hint that the error
+// gives for a broker.
+func (s *shell) openDatabase(cmd *cli.Command, limit string) (*sqlBackend, error) {
+	srv, err := s.open(cmd)
 	if err != nil {
 		return nil, err
 	}
-	t, ok := at.(*tables)
+	t, ok := srv.(*sqlBackend)
 	if !ok {
-		at.close()
-		return nil, misused("this command needs a database, but -url names a broker; %s", limit)
+		srv.close()
+		return nil, usageErrorf("this command needs a database, but -url names a broker; %s", limit)
 	}
 	return t, nil
 }
 
 // browser returns the queue table. If it does not exist, the error names the tables that do.
-func (t *tables) browser(ctx context.Context) (sqlq.Browser, error) {
-	err := t.read(ctx)
+func (t *sqlBackend) browser(ctx context.Context) (sqlq.Browser, error) {
+	err := t.loadColumns(ctx)
 	if missing, ok := errors.AsType[*settle.ConfigError](err); ok && missing.Reason == tableNotFound {
 		if found, _ := t.discover(ctx); len(found.queues) > 0 {
 			missing.Fix = "set -table to one of: " + strings.Join(found.queues, ", ")
@@ -116,7 +117,7 @@ func (t *tables) browser(ctx context.Context) (sqlq.Browser, error) {
 
 // isFIFO reports whether the table has the index of running rows that only FIFO queues need. Cancelling
 // a running job there must wait for its handler, or the next job of its key would start early.
-func (t *tables) isFIFO(ctx context.Context) bool {
+func (t *sqlBackend) isFIFO(ctx context.Context) bool {
 	fifo := t.table
 	if fifo.FIFO = true; fifo.Priority != "" || fifo.LockedUntil == "" {
 		return false

@@ -28,7 +28,7 @@ const (
 	pipeWait  = 5 * time.Second
 )
 
-// input says how records become messages.
+// input holds the flags that convert records to messages.
 type input struct {
 	options  records.Options
 	template settle.Message // from the flags
@@ -37,7 +37,7 @@ type input struct {
 	skip     int
 }
 
-// inputMessage is a message and where it stands in the input.
+// inputMessage is a message with its position in the input.
 type inputMessage struct {
 	settle.Message
 	line, position int
@@ -46,7 +46,7 @@ type inputMessage struct {
 func newInput(cmd *cli.Command) (*input, error) {
 	format, err := records.ParseFormat(cmd.String("format"))
 	if err != nil {
-		return nil, misused("%w", err)
+		return nil, usageErrorf("%w", err)
 	}
 	in := &input{
 		options: records.Options{Format: format, RequireJSON: cmd.Bool("messages")},
@@ -57,7 +57,7 @@ func newInput(cmd *cli.Command) (*input, error) {
 		},
 	}
 	if in.template.Delay < 0 || in.skip < 0 {
-		return nil, misused("-delay and -skip must not be negative")
+		return nil, usageErrorf("-delay and -skip must not be negative")
 	}
 	for name, value := range cmd.StringMap("header") {
 		if in.template.Headers == nil {
@@ -116,14 +116,15 @@ func (in *input) message(record []byte, first bool) (m settle.Message, err error
 	return m, err
 }
 
-// jobUnique returns what job.Unique(key) stores for a job type. other is a key from another flag.
+// jobUnique returns the unique key that job.Unique(key) stores for a job type. other is a key from
+// another flag.
 func jobUnique(name, key, other string) (_ settle.Unique, err error) {
 	if name == "" || key == "" || other != "" {
-		return settle.Unique{}, misused("-job-key needs a value and -type, and cannot be combined with another unique key")
+		return settle.Unique{}, usageErrorf("-job-key needs a value and -type, and cannot be combined with another unique key")
 	}
 	defer func() {
 		if invalid := recover(); invalid != nil { // Define panics on an invalid name
-			err = misused("-type: %v", invalid)
+			err = usageErrorf("-type: %v", invalid)
 		}
 	}()
 	m, err := job.Define[any](name).Message(nil, job.Unique(key))
@@ -133,8 +134,8 @@ func jobUnique(name, key, other string) (_ settle.Unique, err error) {
 // placeholder matches a reference to a field of a JSON body, such as {.order.id}.
 var placeholder = regexp.MustCompile(`\{\.[^{}]+\}`)
 
-// expand returns the value of -id or -unique for one body. A constant fits only the first message:
-// the others would be taken for its duplicates.
+// expand returns the value of -id or -unique for one body. A constant is valid only for the first
+// message, because later messages would count as its duplicates.
 func expand(flag, pattern string, body []byte, first bool) (value string, err error) {
 	if pattern != "" && !first && !placeholder.MatchString(pattern) {
 		return "", fmt.Errorf("-%s %q would be the same for several messages; take it from a field of the body, as in -%[1]s 'order-{.id}'", flag, pattern)
@@ -176,7 +177,7 @@ func (in *input) validate(ctx context.Context, r io.Reader) (again io.Reader, wh
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return nil, false, err
 		}
-		if n++; !seekable && (seen.Len() > pipeBytes || n >= together && time.Since(began) > pipeWait) {
+		if n++; !seekable && (seen.Len() > pipeBytes || n >= batchMessages && time.Since(began) > pipeWait) {
 			return io.MultiReader(seen, r), false, nil
 		}
 	}

@@ -55,7 +55,7 @@ func TestPublish_InvalidInputQueuesNothing(t *testing.T) {
 		want    string
 	}{
 		{"[\n  {\"a\": 1}\n]\n", nil, "line 1: input looks like a JSON array, not one message per line; use -format json"},
-		{strings.Repeat("{\"a\":1}\n", 3*together) + `{"a":`, nil, "line 601: invalid JSON"},
+		{strings.Repeat("{\"a\":1}\n", 3*batchMessages) + `{"a":`, nil, "line 601: invalid JSON"},
 		{`{"to":"ann@example.com"}`, messages, `line 1: invalid JSON message: missing "body"; remove -messages`},
 		{`{"body":null}`, messages, `missing "body"`},
 		{"{\"body\":\"x\"}\n{\"body\":\"x\",\"ttl\":5}", messages, `line 2: invalid JSON message: unknown field "ttl"`},
@@ -130,7 +130,7 @@ func TestValidate_DoesNotWaitForAnEndlessPipe(t *testing.T) {
 		require.NoError(t, err)
 		assert.False(t, whole)
 		began := time.Now()
-		replayed := make([]byte, together*len("line\n"))
+		replayed := make([]byte, batchMessages*len("line\n"))
 		_, err = io.ReadFull(r, replayed)
 		require.NoError(t, err)
 		assert.Zero(t, time.Since(began), "the validated lines are replayed")

@@ -40,12 +40,12 @@ func (s *shell) jobsCommand() *cli.Command {
 	changing := func(more ...cli.Flag) []cli.Flag {
 		return selection(append(more,
 			&cli.BoolFlag{Name: "all", Usage: "select all waiting jobs"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yes())...)
+			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yesFlag())...)
 	}
 	return s.command("jobs", "list, search, run, cancel and prioritize the jobs of a queue table", "", s.group, nil,
 		s.command("list", "list jobs, in all states or in one", "QUEUE", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
-			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeout())),
+			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
 		s.command("show", "print one job with its arguments, attempts and last error", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
@@ -73,7 +73,7 @@ func searches(cmd *cli.Command) bool {
 	return slices.ContainsFunc(searchNames, func(flag string) bool { return cmd.String(flag) != "" })
 }
 
-func timeout() cli.Flag {
+func timeoutFlag() cli.Flag {
 	return &cli.DurationFlag{
 		Name: "timeout", Value: searchTime, Usage: "stop a search after `DURATION`, and print how to continue",
 		Validator: func(d time.Duration) error {
@@ -85,18 +85,18 @@ func timeout() cli.Flag {
 	}
 }
 
-func yes() cli.Flag { return &cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation"} }
+func yesFlag() cli.Flag { return &cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation"} }
 
-// stoppedEarly is the error of a search that ran out of time.
+// stoppedEarly returns the error for a search that ran out of time.
 func stoppedEarly(cmd *cli.Command, scanned int, next string) error {
-	return partError(fmt.Sprintf("the search stopped after %v and %s, so there may be more matches; raise -timeout, or continue with -after %s",
-		cmd.Duration("timeout"), count(scanned, "row", "rows"), quoted(next)))
+	return partialError(fmt.Sprintf("the search stopped after %v and %s, so there may be more matches; raise -timeout, or continue with -after %s",
+		cmd.Duration("timeout"), count(scanned, "row", "rows"), shellQuote(next)))
 }
 
 // jobQueue is the queue that a jobs command names.
 type jobQueue struct {
 	sqlq.Browser
-	*tables
+	*sqlBackend
 	name, deadLetter string
 }
 
@@ -122,14 +122,14 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if err != nil {
 		return nil, err
 	}
-	q := &jobQueue{Browser: queue, tables: t, name: name, deadLetter: cmd.String("dead")}
+	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: cmd.String("dead")}
 	known := false
 	for _, tq := range all {
 		switch {
 		case tq.Name == queue.Table().GroupValue:
 			known, q.deadLetter = true, cmp.Or(q.deadLetter, tq.DeadLetter)
 		case tq.DeadLetter == name:
-			return nil, misused("%q is the dead-letter queue of %q; use settle dead, or settle jobs list -state dead %s", name, tq.Name, quoted(tq.Name))
+			return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle jobs list -state dead %s", name, tq.Name, shellQuote(tq.Name))
 		}
 	}
 	if t.table.Group != "" {
@@ -148,7 +148,7 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 		Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
 	}
 	if f.State != "" && !slices.Contains(sqlq.JobStates(), f.State) {
-		return f, misused("invalid -state %q; use %s", cmd.String("state"), stateNames)
+		return f, usageErrorf("invalid -state %q; use %s", cmd.String("state"), stateNames)
 	}
 	if !cmd.IsSet("job-key") {
 		return f, nil
@@ -165,7 +165,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case cmd.Int("limit") < 0:
-		return misused("-limit must not be negative; 0 lists all")
+		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
 	q, err := s.openJobs(ctx, cmd, args[0])
 	if err != nil {
@@ -180,7 +180,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		m := &job.Message
 		rows = append(rows, table.Row{
 			line(job.ID, narrow), job.Status, line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), job.Attempts, nonZero(job.Snoozes),
-			clock(cmp.Or(job.Processed, job.Due)), line(job.Cause, narrow), preview(m.Body, job.Size),
+			formatTime(cmp.Or(job.Processed, job.Due)), line(job.Cause, narrow), preview(m.Body, job.Size),
 		})
 		return nil
 	})
@@ -191,14 +191,14 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case next != "":
-		s.say("\nfor the next page, add -after %s", quoted(next))
+		s.note("\nfor the next page, add -after %s", shellQuote(next))
 	case len(rows) == 0 && !cmd.Bool("json"):
-		s.say("queue %q: no matching jobs", q.name)
+		s.note("queue %q: no matching jobs", q.name)
 	}
 	return nil
 }
 
-var errAfter = misused("invalid -after; copy it from the previous page, and keep the same -state")
+var errAfter = usageErrorf("invalid -after; copy it from the previous page, and keep the same -state")
 
 // list visits the selected jobs, one state after another, and returns the position of the next page.
 // A position is a state, a dot and the library's cursor.
@@ -290,9 +290,9 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case len(args) < 2:
-		return misused("missing ID; usage: %s (settle jobs list prints the IDs)", usage(cmd))
+		return usageErrorf("missing ID; usage: %s (settle jobs list prints the IDs)", usage(cmd))
 	case cmd.Bool("raw") && cmd.Bool("json"):
-		return misused("-raw and -json cannot be combined")
+		return usageErrorf("-raw and -json cannot be combined")
 	}
 	q, err := s.openJobs(ctx, cmd, args[0])
 	if err != nil {
@@ -321,11 +321,11 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"attempts", fmt.Sprint(job.Attempts)},
 		{"snoozes", nonZero(job.Snoozes)},
 		{"last error", job.Cause},
-		{"enqueued", clock(job.Published)},
-		{due, clock(job.Due)},
-		{"leased until", clock(job.Held)},
-		{"completed", clock(job.Processed)},
-		{"expires", clock(job.Expires)},
+		{"enqueued", formatTime(job.Published)},
+		{due, formatTime(job.Due)},
+		{"leased until", formatTime(job.Held)},
+		{"completed", formatTime(job.Processed)},
+		{"expires", formatTime(job.Expires)},
 		{"unique key", job.UniqueKey},
 	})
 }

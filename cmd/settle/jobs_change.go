@@ -12,12 +12,12 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// jobChange is the work of `settle jobs run`, `cancel` or `priority`.
+// jobChange describes the operation of `settle jobs run`, `cancel` or `priority`.
 type jobChange struct {
 	sqlq.JobChange
 	question string          // with %s for the jobs
-	done     string          // what has happened to a changed job
-	states   []sqlq.JobState // those that the action applies to
+	done     string          // the past participle for the report, such as "cancelled"
+	states   []sqlq.JobState // the states that the action applies to
 }
 
 // noSuchJob is [sqlq.ErrNotFound] in the command's terms.
@@ -40,7 +40,7 @@ func (s *shell) jobsCancel(ctx context.Context, cmd *cli.Command) error {
 
 func (s *shell) jobsPriority(ctx context.Context, cmd *cli.Command) error {
 	if !cmd.IsSet("to") {
-		return misused("missing -to N, the new priority; usage: %s", usage(cmd))
+		return usageErrorf("missing -to N, the new priority; usage: %s", usage(cmd))
 	}
 	n := cmd.Int("to")
 	c := sqlq.JobChange{Action: sqlq.JobSetPriority, Priority: n}
@@ -68,11 +68,11 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 		return err
 	}
 	defer q.close()
-	if q.unexplained != nil {
-		return errUnexplained
+	if q.roleErr != nil {
+		return errUnknownRole
 	}
 	if to.Action == sqlq.JobSetPriority && q.Table().Priority == "" {
-		return misused("table %q has no priority column; set Table.Priority in the service and migrate, or name the column with -column Priority=NAME", q.table.Name)
+		return usageErrorf("table %q has no priority column; set Table.Priority in the service and migrate, or name the column with -column Priority=NAME", q.table.Name)
 	}
 	if _, err := q.ChangeJobs(ctx, nil, to.JobChange); err != nil { // rejects an impossible change before asking
 		return err
@@ -98,16 +98,16 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0))
 }
 
-// checkJobSelection rejects a selection that could mean more jobs than it says.
+// checkJobSelection rejects a selection that could include more jobs than intended.
 func checkJobSelection(cmd *cli.Command, ids []string) error {
 	for _, flag := range append([]string{"state"}, searchNames...) {
 		if cmd.IsSet(flag) && cmd.String(flag) == "" { // an unset shell variable must not widen the selection
-			return misused("-%s is empty; give it a value or remove it", flag)
+			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
 	filters, all := searches(cmd), cmd.Bool("all")
 	if len(ids) > 0 && (filters || all) || filters && all || len(ids) == 0 && !filters && !all && cmd.String("state") == "" {
-		return misused("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all")
+		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all")
 	}
 	return nil
 }
@@ -120,9 +120,9 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 	case err != nil:
 		return nil, r, err
 	case f.State == sqlq.JobDead:
-		return nil, r, misused("dead jobs are changed with settle dead redrive, edit and delete")
+		return nil, r, usageErrorf("dead jobs are changed with settle dead redrive, edit and delete")
 	case f.State != "" && !slices.Contains(to.states, f.State):
-		return nil, r, misused("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), to.states, f.State)
+		return nil, r, usageErrorf("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), to.states, f.State)
 	case f.State != "":
 		to.states = []sqlq.JobState{f.State}
 	case len(ids) == 0: // running jobs are cancelled only on request
@@ -189,7 +189,7 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 	if cmd.Bool("json") {
 		refusals := make([]map[string]any, len(r.Errors))
 		for i, e := range r.Errors {
-			refusals[i] = map[string]any{"job": e.ID, "skipped": e.Skipped, "why": bounded(e.Err.Error())}
+			refusals[i] = map[string]any{"job": e.ID, "skipped": e.Skipped, "why": truncate(e.Err.Error())}
 		}
 		result := map[string]any{"done": r.Done, "skipped": r.Skipped, "refused": r.Failed, "refusals": refusals}
 		if dryRun {
@@ -209,7 +209,7 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 		fmt.Fprintln(s.out, summary)
 		for _, e := range r.Errors {
 			if named || !e.Skipped {
-				s.say("job %s not %s: %v", line(e.ID, wide), done, e.Err)
+				s.note("job %s not %s: %v", line(e.ID, wide), done, e.Err)
 			}
 		}
 	}
@@ -218,9 +218,9 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 	case named && r.Skipped > 0 && !found:
 		return fmt.Errorf("%s: %w; settle jobs list prints the IDs", count(r.Skipped, "ID", "IDs"), noSuchJob{})
 	case named && r.Skipped > 0:
-		return partError(fmt.Sprintf("%s could not be %s", jobs(r.Skipped+r.Failed), done))
+		return partialError(fmt.Sprintf("%s could not be %s", jobs(r.Skipped+r.Failed), done))
 	case r.Failed > 0:
-		return partError(fmt.Sprintf("%s could not be %s", jobs(r.Failed), done))
+		return partialError(fmt.Sprintf("%s could not be %s", jobs(r.Failed), done))
 	}
 	return nil
 }

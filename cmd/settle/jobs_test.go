@@ -46,19 +46,19 @@ func TestJobs_AreListedAndChangedOnEveryDatabase(t *testing.T) {
 		assert.Equal(t, "1 job made due now\n", must(t, with("jobs", "run", "-yes", "-text", "THIRD", queue)...))
 		assert.Equal(t, "2 jobs cancelled\n", must(t, with("jobs", "cancel", "-yes", "-state", "ready", queue)...))
 		assert.Equal(t, ids[1:2], jobIDs(t, with("jobs", "list", queue)...))
-		assert.Equal(t, exitNotThere, call(t, "", with("jobs", "show", queue, ids[0])...).code)
+		assert.Equal(t, exitNotFound, call(t, "", with("jobs", "show", queue, ids[0])...).code)
 
 		t.Run("discovered", func(t *testing.T) {
 			kind, address, err := parseURL(flags[1])
 			require.NoError(t, err)
-			at, err := openTables(kind, address, defaultTable, nil)
+			at, err := openSQL(kind, address, defaultTable, nil)
 			require.NoError(t, err)
 			defer at.close()
-			found, err := at.(*tables).discover(t.Context())
+			found, err := at.(*sqlBackend).discover(t.Context())
 			require.NoError(t, err)
 			assert.Contains(t, found.queues, flags[3])
 
-			db, fifo := at.(*tables).db, sqlq.Standard(unused(), queue)
+			db, fifo := at.(*sqlBackend).db, sqlq.Standard(unused(), queue)
 			fifo.FIFO = true
 			require.NoError(t, engine.NewQueue(db, fifo).CreateTable(t.Context()))
 			defer func() {
@@ -66,7 +66,7 @@ func TestJobs_AreListedAndChangedOnEveryDatabase(t *testing.T) {
 				assert.NoError(t, err)
 			}()
 			for name, want := range map[string]bool{flags[3]: false, fifo.Name: true} {
-				b, err := (&tables{db: db, table: sqlq.Standard(name, queue)}).browser(t.Context())
+				b, err := (&sqlBackend{db: db, table: sqlq.Standard(name, queue)}).browser(t.Context())
 				require.NoError(t, err)
 				assert.Equal(t, want, b.Table().FIFO, name)
 			}
@@ -93,10 +93,10 @@ func TestJobsList_PagesAcrossStatesAndSaysWhenItStops(t *testing.T) {
 	}
 	all := jobIDs(t, "jobs", "list", "-limit", "0", "orders")
 	require.Len(t, all, 301)
-	paged, calls := follow(exitDone, "-limit", "100")
+	paged, calls := follow(exitOK, "-limit", "100")
 	assert.Equal(t, all, paged)
 	assert.Equal(t, 4, calls)
-	found, calls := follow(exitPart, "-text", "job 299", "-timeout", "1ns")
+	found, calls := follow(exitPartial, "-text", "job 299", "-timeout", "1ns")
 	assert.Equal(t, all[299:300], found)
 	assert.Greater(t, calls, 1)
 }
@@ -115,11 +115,11 @@ func TestJobsCancel_ChangesOnlyWhatWasConfirmed(t *testing.T) {
 		"cancel orders -yes -state dead":     exitUsage,
 		"cancel ordres -yes -all":            exitUsage,
 		"cancel orders.dead -yes -all":       exitUsage,
-		"cancel orders -yes 99":              exitNotThere,
-		"cancel orders -yes 1":               exitPart, // it is dead
-		"cancel orders -dry-run -all":        exitDone,
+		"cancel orders -yes 99":              exitNotFound,
+		"cancel orders -yes 1":               exitPartial, // it is dead
+		"cancel orders -dry-run -all":        exitOK,
 		"priority orders -yes 2":             exitUsage,
-		"priority orders -yes -to -3 2":      exitDone,
+		"priority orders -yes -to -3 2":      exitOK,
 		"list orders -state completed":       exitUsage,
 		"list orders -after ready.nonsense!": exitUsage,
 	} {
@@ -130,13 +130,13 @@ func TestJobsCancel_ChangesOnlyWhatWasConfirmed(t *testing.T) {
 
 	answer := func(says string, before func()) int {
 		var out bytes.Buffer
-		s := &shell{in: &person{before, strings.NewReader(says)}, out: &out, errs: &out, asks: true}
+		s := &shell{in: &person{before, strings.NewReader(says)}, out: &out, errs: &out, interactive: true}
 		code := s.run(t.Context(), []string{"settle", "jobs", "cancel", "-type", "email", "orders"})
 		assert.Contains(t, out.String(), "permanently cancel 1 job?")
 		return code
 	}
 	assert.Equal(t, exitFailed, answer("n\n", nil))
-	assert.Equal(t, exitDone, answer("y\n", publish))
+	assert.Equal(t, exitOK, answer("y\n", publish))
 	assert.Equal(t, []string{"3"}, jobIDs(t, "jobs", "list", "-state", "ready", "orders"))
 }
 

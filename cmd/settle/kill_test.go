@@ -72,7 +72,7 @@ func TestSendingBackIsKilled(t *testing.T) {
 		}
 		// MySQL may still be making true what the process had sent it: those letters are told as somebody else's.
 		last := call(t, "", sendBack...)
-		assert.Contains(t, []int{exitDone, exitPart}, last.code, last.errs)
+		assert.Contains(t, []int{exitOK, exitPartial}, last.code, last.errs)
 		assert.Eventually(t, func() bool {
 			now := depth()
 			return *now.Ready == total && *now.Dead == 0

@@ -15,23 +15,23 @@ import (
 )
 
 func (s *shell) limitsCommand() *cli.Command {
-	which := func(more ...cli.Flag) []cli.Flag {
+	limitFlags := func(more ...cli.Flag) []cli.Flag {
 		return append([]cli.Flag{
 			&cli.StringFlag{Name: "by", Usage: "one limit per value of `FIELD`: key, type or header:NAME (default: one for the whole queue)"},
 			&cli.StringFlag{Name: "key", Usage: "with -by: the limit of this one `VALUE`, which replaces the general limit"},
-			dryRun(),
+			dryRunFlag(),
 		}, more...)
 	}
 	return s.command("limits", "show and change the concurrency and rate limits that all processes share", "", s.limitsList, nil,
 		s.command("list", "print pauses, limits and their current use", "[QUEUE]", s.limitsList, nil),
-		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, which(
+		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, limitFlags(
 			&cli.IntFlag{Name: "concurrency", HideDefault: true, Usage: "run at most `N` handlers at the same time"},
 			&cli.FloatFlag{Name: "rate", HideDefault: true, Usage: "start at most `N` messages per second, such as 0.5"},
 			&cli.IntFlag{Name: "burst", HideDefault: true, Usage: "with -rate: let `N` messages start together after an idle period"})),
-		s.command("remove", "remove a limit", "QUEUE", s.limitsRemove, which()))
+		s.command("remove", "remove a limit", "QUEUE", s.limitsRemove, limitFlags()))
 }
 
-func dryRun() cli.Flag {
+func dryRunFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "dry-run", Usage: "print the change; do not make it"}
 }
 
@@ -41,9 +41,10 @@ func limitOf(cmd *cli.Command) (control.Limit, error) {
 	header, byHeader := strings.CutPrefix(string(l.By), string(control.ByHeader("")))
 	switch {
 	case cmd.IsSet("by") && l.By != control.ByKey && l.By != control.ByType && (!byHeader || header == ""):
-		return l, misused("invalid -by %q; use key, type or header:NAME, or omit it for the whole queue", string(l.By))
-	case cmd.IsSet("key") && (l.Key == "" || l.By == control.ByQueue): // an unset shell variable must not change the general limit
-		return l, misused("-key needs a value and -by, as in -by header:tenant -key acme")
+		return l, usageErrorf("invalid -by %q; use key, type or header:NAME, or omit it for the whole queue", string(l.By))
+	case cmd.IsSet("key") && (l.Key == "" || l.By == control.ByQueue):
+		// An unset shell variable must not change the general limit.
+		return l, usageErrorf("-key needs a value and -by, as in -by header:tenant -key acme")
 	}
 	return l, nil
 }
@@ -61,11 +62,11 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case l.Concurrency < 0 || l.Burst < 0 || l.Rate < 0 || math.IsNaN(l.Rate) || math.IsInf(l.Rate, 0):
-		return misused("-concurrency, -rate and -burst must be positive numbers")
+		return usageErrorf("-concurrency, -rate and -burst must be positive numbers")
 	case unlimited && (l.Key == "" || !cmd.IsSet("concurrency") && !cmd.IsSet("rate")):
-		return misused("set -concurrency, -rate or both to a positive number; to stop the queue use settle pause, and to lift a limit settle limits remove")
+		return usageErrorf("set -concurrency, -rate or both to a positive number; to stop the queue use settle pause, and to lift a limit settle limits remove")
 	case l.Burst > 0 && l.Rate == 0:
-		return misused("-burst needs -rate")
+		return usageErrorf("-burst needs -rate")
 	}
 	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		done := "limit set: " + l.String()
@@ -75,7 +76,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 		} else {
 			q.Limits = append(q.Limits, l)
 		}
-		return s.control(cmd, q, done, func() error { return ctl.SetLimit(ctx, q.Name, l) })
+		return s.applyControl(cmd, q, done, func() error { return ctl.SetLimit(ctx, q.Name, l) })
 	})
 }
 
@@ -92,7 +93,7 @@ func (s *shell) limitsRemove(ctx context.Context, cmd *cli.Command) error {
 		}
 		done := "limit removed: " + q.Limits[i].String()
 		q.Limits = slices.Delete(q.Limits, i, i+1)
-		return s.control(cmd, q, done, func() error { return ctl.RemoveLimit(ctx, q.Name, l.By, l.Key) })
+		return s.applyControl(cmd, q, done, func() error { return ctl.RemoveLimit(ctx, q.Name, l.By, l.Key) })
 	})
 }
 
@@ -111,7 +112,7 @@ func (s *shell) limitsList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer end()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	all, err := controlledQueues(ctx, cmd, ctl)
 	if err != nil {
@@ -135,7 +136,7 @@ func (s *shell) printLimits(cmd *cli.Command, queues []control.Queue) error {
 	case len(rows) > 0:
 		s.print(table.Row{"queue", "paused", "by", "key", "concurrency", "rate", "burst", "running", "waiting", "note"}, rows)
 	case !cmd.Bool("json"):
-		s.say("no queues; a queue is listed once a service with Runtime.Control has consumed it")
+		s.note("no queues; a queue is listed once a service with Runtime.Control has consumed it")
 	}
 	return nil
 }

@@ -33,30 +33,30 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// The exit codes, as the command's page has them.
+// The exit codes, as documented in the package comment.
 const (
-	exitDone        = 0
+	exitOK          = 0
 	exitFailed      = 1
 	exitUsage       = 2
-	exitPart        = 3
-	exitNotThere    = 4
+	exitPartial     = 3
+	exitNotFound    = 4
 	exitInterrupted = 130
 )
 
-// shell is where a command reads and writes.
+// shell holds the input and output streams of one run. The commands are its methods.
 type shell struct {
-	in        io.Reader
-	out, errs io.Writer
-	asks      bool // there is a person at in to answer
-	shows     bool // errs is a terminal
+	in           io.Reader
+	out, errs    io.Writer
+	interactive  bool // in is a terminal, so the user can answer questions
+	showProgress bool // errs is a terminal
 }
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
 	isTerminal := func(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
-	s := &shell{in: os.Stdin, out: os.Stdout, errs: os.Stderr, shows: isTerminal(os.Stderr)}
-	s.asks = s.shows && isTerminal(os.Stdin)
+	s := &shell{in: os.Stdin, out: os.Stdout, errs: os.Stderr, showProgress: isTerminal(os.Stderr)}
+	s.interactive = s.showProgress && isTerminal(os.Stdin)
 	os.Exit(s.run(ctx, os.Args))
 }
 
@@ -64,38 +64,38 @@ func main() {
 func (s *shell) run(ctx context.Context, args []string) int {
 	err := s.commands().Run(ctx, args)
 	if err != nil {
-		s.say("settle: %s", redact(err.Error(), args[1:]))
+		s.note("settle: %s", redact(err.Error(), args[1:]))
 	}
-	return code(ctx, err)
+	return exitCode(ctx, err)
 }
 
-// usageError is about what was typed.
+// usageError reports invalid arguments, flags or input.
 type usageError struct{ error }
 
 func (e *usageError) Unwrap() error { return e.error }
 
-func misused(format string, args ...any) error { return &usageError{fmt.Errorf(format, args...)} }
+func usageErrorf(format string, args ...any) error { return &usageError{fmt.Errorf(format, args...)} }
 
-// partError says which messages stay where they are.
-type partError string
+// partialError reports that a command succeeded only in part.
+type partialError string
 
-func (e partError) Error() string { return string(e) }
+func (e partialError) Error() string { return string(e) }
 
-func code(ctx context.Context, err error) int {
+func exitCode(ctx context.Context, err error) int {
 	var usage *usageError
 	var config *settle.ConfigError
-	var part partError
+	var part partialError
 	switch {
 	case err == nil:
-		return exitDone
+		return exitOK
 	case ctx.Err() != nil:
 		return exitInterrupted
 	case errors.As(err, &usage), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.MayPass:
 		return exitUsage
 	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit):
-		return exitNotThere
+		return exitNotFound
 	case errors.As(err, &part):
-		return exitPart
+		return exitPartial
 	}
 	return exitFailed
 }

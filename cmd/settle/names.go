@@ -11,17 +11,18 @@ import (
 	"github.com/settlemq/settle/internal/spelling"
 )
 
-// This file catches mistyped queue names on backends where any name works. A table cannot tell an
-// empty queue from one that does not exist, so an unknown name is not always an error.
+// This file catches mistyped queue names on backends where any name works. A table cannot distinguish
+// an empty queue from a missing one, so an unknown name is not always an error.
 
 // lister is a server on which a queue needs no declaration.
 type lister interface {
-	// queueNames returns the existing queues, spelled as like is. Nil means that it cannot list them.
+	// queueNames returns the existing queues, in the same notation as like. It returns nil if it
+	// cannot list them.
 	queueNames(ctx context.Context, like string) ([]string, error)
 }
 
-// strictness says what happens to an unknown name that does not look like a typo. A typo is always
-// an error.
+// strictness selects how to treat an unknown name that does not look like a typo. A typo is always an
+// error.
 type strictness int
 
 const (
@@ -34,21 +35,21 @@ const (
 const maxSuggestions = 3
 
 // checkName reports a queue name that the server does not know, unless -allow-unknown is set.
-func (s *shell) checkName(ctx context.Context, cmd *cli.Command, at server, name string, strict strictness) error {
-	l, ok := at.(lister)
+func (s *shell) checkName(ctx context.Context, cmd *cli.Command, srv server, name string, strict strictness) error {
+	l, ok := srv.(lister)
 	if !ok || cmd.Bool("allow-unknown") {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	names, err := l.queueNames(ctx, name)
 	if err != nil {
-		s.say("warning: cannot check that queue %q exists: %v", name, err)
+		s.note("warning: cannot check that queue %q exists: %v", name, err)
 	}
 	if names == nil {
 		return nil
 	}
-	// A queue and its dead-letter queue vouch for each other.
+	// A name is also accepted if only its queue, or only its dead-letter queue, exists.
 	queue, isDead := strings.CutSuffix(name, deadSuffix)
 	for _, known := range names {
 		if strings.TrimSuffix(known, deadSuffix) == queue {
@@ -73,14 +74,15 @@ func (s *shell) checkName(ctx context.Context, cmd *cli.Command, at server, name
 	}
 	switch {
 	case strict == rejectUnknown || slices.ContainsFunc(candidates, func(known string) bool { return isTypo(name, known) }):
-		return misused("unknown queue %q%s; if it is new or empty, add -allow-unknown", name, closestNames)
+		return usageErrorf("unknown queue %q%s; if it is new or empty, add -allow-unknown", name, closestNames)
 	case strict == warnUnknown:
-		s.say("warning: queue %q is empty or unknown%s", name, closestNames)
+		s.note("warning: queue %q is empty or unknown%s", name, closestNames)
 	}
 	return nil
 }
 
-// variant matches what tells sibling queues apart: a number, or a short word as in "emails-eu".
+// variant matches the part in which sibling queues differ: a number, or a short word as in
+// "emails-eu".
 var variant = regexp.MustCompile(`\d+|\b\pL\pL?\b`)
 
 // isTypo reports whether name is probably a misspelling of known.

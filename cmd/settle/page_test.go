@@ -110,6 +110,6 @@ func typed(t *testing.T, screen io.Writer, command string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), deadline)
 	defer cancel()
-	s := &shell{in: io.TeeReader(strings.NewReader("y\n"), screen), out: screen, errs: screen, asks: true}
+	s := &shell{in: io.TeeReader(strings.NewReader("y\n"), screen), out: screen, errs: screen, interactive: true}
 	require.Zero(t, s.run(ctx, args), command)
 }

@@ -17,10 +17,11 @@ import (
 	"github.com/settlemq/settle/internal/reason"
 )
 
-// This file is how things look. What comes out of a message is somebody else's: it gets to a terminal as text alone, without
-// what moves the cursor or turns the direction of writing.
+// This file formats output. Message content is untrusted, so characters that move the cursor or change
+// the writing direction never reach the terminal.
 
-// narrow and wide are how many characters a column has at most. The … that stands for the rest also works in -cause.
+// narrow and wide are the maximum column widths, in characters. The … that marks a cut also works in
+// -cause.
 const (
 	narrow = 40
 	wide   = 80
@@ -29,7 +30,7 @@ const (
 // previewBytes is how much of a body a list reads: enough for a wide column.
 const previewBytes = utf8.UTFMax * wide
 
-// print writes rows under a header, and nothing around them, so that grep and awk work on it. A column that has nothing is left out.
+// print writes a table without borders, so that grep and awk work on it. Empty columns are omitted.
 func (s *shell) print(header table.Row, rows []table.Row) {
 	w := table.NewWriter()
 	w.SetOutputMirror(s.out)
@@ -44,20 +45,20 @@ func (s *shell) print(header table.Row, rows []table.Row) {
 	w.Render()
 }
 
-// printJSON writes one value a line.
+// printJSON writes a value as one line of JSON.
 func (s *shell) printJSON(value any) error {
 	e := json.NewEncoder(s.out)
 	e.SetEscapeHTML(false)
 	return e.Encode(value)
 }
 
-// say tells the person what is no output.
-func (s *shell) say(format string, args ...any) {
-	fmt.Fprintln(s.errs, printable(bounded(fmt.Sprintf(format, args...))))
+// note writes a message for the user to standard error.
+func (s *shell) note(format string, args ...any) {
+	fmt.Fprintln(s.errs, printable(truncate(fmt.Sprintf(format, args...))))
 }
 
-// bounded cuts a text at the limit of anything printed.
-func bounded(t string) string {
+// truncate cuts a text at display.Limit.
+func truncate(t string) string {
 	if len(t) <= display.Limit {
 		return t
 	}
@@ -74,27 +75,28 @@ func printable(t string) string {
 	}, t)
 }
 
-// line makes one line of text, no longer than so many characters.
-func line(t string, most int) string {
+// line converts text to a single printable line of at most width characters.
+func line(t string, width int) string {
 	clean := strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
 			return r
 		}
 		return ' '
 	}, strings.ToValidUTF8(display.Cut(t, display.Limit), "\uFFFD"))
-	return text.Snip(strings.Join(strings.Fields(clean), " "), most, reason.Gap)
+	return text.Snip(strings.Join(strings.Fields(clean), " "), width, reason.Gap)
 }
 
-// changed is what line changes in a text: all that is neither printed nor a single space.
-var changed = regexp.MustCompile(`( *[^\pL\pM\pN\pP\pS ])+ *| {2,}`)
+// changedByLine matches the text that line would alter: unprintable characters and runs of spaces.
+var changedByLine = regexp.MustCompile(`( *[^\pL\pM\pN\pP\pS ])+ *| {2,}`)
 
-// pattern makes one line of a cause, which -cause takes: … stands for what cannot be shown as it is.
-func pattern(cause string) string {
-	return line(changed.ReplaceAllLiteralString(strings.ToValidUTF8(cause, reason.Gap), reason.Gap), wide)
+// causePattern formats a cause as one line that -cause accepts. Text that cannot be shown unchanged is
+// replaced by ….
+func causePattern(cause string) string {
+	return line(changedByLine.ReplaceAllLiteralString(strings.ToValidUTF8(cause, reason.Gap), reason.Gap), wide)
 }
 
-// page makes text of a body of several lines; of one that is JSON, with a line a value.
-func page(body []byte) string {
+// formatBody returns a body as printable multi-line text. JSON is indented.
+func formatBody(body []byte) string {
 	if !isText(body) {
 		return fmt.Sprintf("(%d bytes of binary data; -raw prints them)", len(body))
 	}
@@ -108,7 +110,7 @@ func page(body []byte) string {
 	return shown
 }
 
-// preview shows how a body of size bytes begins. The slice may hold only its start.
+// preview returns the start of a body of size bytes as one line. The slice may hold only that start.
 func preview(body []byte, size int) string {
 	if size > previewBytes {
 		body = display.Cut(body, previewBytes-utf8.UTFMax) // the end may be part of a character
@@ -121,16 +123,16 @@ func preview(body []byte, size int) string {
 
 func isText(body []byte) bool { return utf8.Valid(body) && bytes.IndexByte(body, 0) < 0 }
 
-// clock writes a time so that it can be found in a log, and given to -since.
-func clock(t time.Time) string {
+// formatTime formats a time as RFC 3339 in UTC, which -since accepts. It returns "" for the zero time.
+func formatTime(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
 	return t.UTC().Format(time.RFC3339)
 }
 
-// number is n, or a dash if it is not known.
-func number(n *int) any {
+// numberOrDash returns *n, or a dash if n is nil.
+func numberOrDash(n *int) any {
 	if n == nil {
 		return "-"
 	}
@@ -140,8 +142,8 @@ func number(n *int) any {
 // nonZero formats n, and is empty for 0.
 func nonZero(n int) string { return strings.TrimPrefix(fmt.Sprint(n), "0") }
 
-// quoted makes one word of text for a shell.
-func quoted(t string) string {
+// shellQuote quotes text, if needed, so that a shell reads it as one word.
+func shellQuote(t string) string {
 	if t != "" && !strings.ContainsFunc(t, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_./:@%+,", r)
 	}) {
@@ -150,10 +152,10 @@ func quoted(t string) string {
 	return "'" + strings.ReplaceAll(t, "'", `'\''`) + "'"
 }
 
-// count is a number with its word.
-func count(n int, one, more string) string {
+// count formats n with the singular or plural noun.
+func count(n int, singular, plural string) string {
 	if n == 1 {
-		return "1 " + one
+		return "1 " + singular
 	}
-	return fmt.Sprintf("%d %s", n, more)
+	return fmt.Sprintf("%d %s", n, plural)
 }

@@ -6,13 +6,13 @@ import (
 	"github.com/jedib0t/go-pretty/v6/progress"
 )
 
-// barAfter is how long work takes before a bar shows how far it is.
+// barAfter is how long an operation runs before its progress bar appears.
 const barAfter = time.Second
 
-// progress returns what to call after each of total things, 0 if nobody knows how many there are, and when all is over. On
-// a terminal a bar appears if it takes long.
+// progress starts a progress bar, which appears only on a terminal and only after barAfter. total is
+// the number of items, or 0 if unknown. Call step after each item, and end when the operation is over.
 func (s *shell) progress(doing string, total int) (step, end func()) {
-	if !s.shows {
+	if !s.showProgress {
 		return func() {}, func() {}
 	}
 	tracker := &progress.Tracker{Message: doing, Total: int64(total), AutoStopDisabled: true, RemoveOnCompletion: true}

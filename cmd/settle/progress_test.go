@@ -18,7 +18,7 @@ func TestABarAppearsOnATerminalIfItTakesLong(t *testing.T) {
 		for _, total := range []int{0, 5} {
 			synctest.Test(t, func(t *testing.T) {
 				var screen bytes.Buffer
-				s := &shell{errs: &screen, shows: c.terminal}
+				s := &shell{errs: &screen, showProgress: c.terminal}
 				step, end := s.progress("sending back", total)
 				for range 5 {
 					time.Sleep(c.each)

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	together   = 200     // messages that are published at once
-	pile       = 4 << 20 // bytes of bodies that are enough for that too
-	sampleRows = 10      // messages that a dry run shows
-	maxListed  = 100     // rejected lines that are printed as text
+	batchMessages = 200     // messages per Publish call
+	batchBytes    = 4 << 20 // body bytes at which a batch is sent early
+	sampleRows    = 10      // messages that a dry run shows
+	maxListed     = 100     // rejected lines that are printed as text
 )
 
 // publish is `settle publish`.
@@ -35,25 +35,25 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 	if len(args) == 2 && args[1] != "-" {
 		f, err := os.Open(args[1])
 		if err != nil {
-			return misused("%w", err)
+			return usageErrorf("%w", err)
 		}
 		defer f.Close()
 		r = f
 	}
-	p := &publishing{in: in}
+	p := &publishRun{in: in}
 	if !cmd.Bool("dry-run") || cmd.String("url") != "" { // a dry run can check a file without a server
-		at, err := s.open(cmd)
+		srv, err := s.open(cmd)
 		if err != nil {
 			return err
 		}
-		defer at.close()
-		if _, isTable := at.(*tables); !isTable && cmd.String("unique")+in.jobKey != "" {
-			return misused("-unique or -job-key needs a SQL queue table; brokers have no unique keys")
+		defer srv.close()
+		if _, isTable := srv.(*sqlBackend); !isTable && cmd.String("unique")+in.jobKey != "" {
+			return usageErrorf("-unique or -job-key needs a SQL queue table; brokers have no unique keys")
 		}
-		if p.to, err = at.publisher(ctx, args[0]); err != nil {
+		if p.to, err = srv.publisher(ctx, args[0]); err != nil {
 			return err
 		}
-		if err := s.checkName(ctx, cmd, at, args[0], acceptUnknown); err != nil {
+		if err := s.checkName(ctx, cmd, srv, args[0], acceptUnknown); err != nil {
 			return err
 		}
 	}
@@ -65,7 +65,7 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 		return s.invalidInput(cmd, err)
 	}
 	if !whole {
-		s.say("the pipe is still open: publishing now, and validating the rest as it arrives")
+		s.note("the pipe is still open: publishing now, and validating the rest as it arrives")
 	}
 	step, end := s.progress("publishing", 0)
 	p.step = step
@@ -81,12 +81,12 @@ func (s *shell) invalidInput(cmd *cli.Command, err error) error {
 		return fmt.Errorf("nothing was published: %w", err)
 	}
 	if cmd.Bool("json") {
-		_ = s.printJSON(map[string]any{"published": 0, "duplicates": 0, "refused": []refusedLine{{invalid.Line, bounded(invalid.Reason)}}})
+		_ = s.printJSON(map[string]any{"published": 0, "duplicates": 0, "refused": []refusedLine{{invalid.Line, truncate(invalid.Reason)}}})
 	}
-	return misused("nothing was published: %w", err)
+	return usageErrorf("nothing was published: %w", err)
 }
 
-func (s *shell) reportPublished(cmd *cli.Command, p *publishing, err error) error {
+func (s *shell) reportPublished(cmd *cli.Command, p *publishRun, err error) error {
 	if cmd.Bool("json") {
 		err = errors.Join(err, s.printJSON(map[string]any{"published": p.done, "duplicates": p.duplicates, "refused": p.refused}))
 	} else {
@@ -96,14 +96,14 @@ func (s *shell) reportPublished(cmd *cli.Command, p *publishing, err error) erro
 		}
 		fmt.Fprintln(s.out)
 		for _, r := range p.refused[:min(len(p.refused), maxListed)] {
-			s.say("line %d: rejected: %s", r.Line, r.Why)
+			s.note("line %d: rejected: %s", r.Line, r.Why)
 		}
 	}
 	if err == nil && p.done+p.duplicates+len(p.refused) == 0 {
-		s.say("warning: the input has no messages")
+		s.note("warning: the input has no messages")
 	}
 	if err == nil && len(p.refused) > 0 {
-		err = partError(count(len(p.refused), "message was", "messages were") + " not published")
+		err = partialError(count(len(p.refused), "message was", "messages were") + " not published")
 	}
 	return err
 }
@@ -130,8 +130,8 @@ func (s *shell) publishDryRun(cmd *cli.Command, in *input, r io.Reader) error {
 	return err
 }
 
-// publishing is one call's work.
-type publishing struct {
+// publishRun is the state of one `settle publish` run.
+type publishRun struct {
 	to   settle.Publisher
 	in   *input
 	step func()
@@ -144,14 +144,14 @@ type publishing struct {
 	refused    []refusedLine
 }
 
-// refusedLine is one that will not be taken however often it is sent.
+// refusedLine is an input line that the server rejected permanently.
 type refusedLine struct {
 	Line int    `json:"line"`
 	Why  string `json:"why"`
 }
 
 // read publishes the messages of r.
-func (p *publishing) read(ctx context.Context, r io.Reader) error {
+func (p *publishRun) read(ctx context.Context, r io.Reader) error {
 	p.position = p.in.skip
 	for m, err := range p.in.messages(r) {
 		if err != nil {
@@ -161,7 +161,7 @@ func (p *publishing) read(ctx context.Context, r io.Reader) error {
 			return fmt.Errorf("%w; then resume with -skip %d", err, p.position)
 		}
 		p.batch, p.bytes, p.position = append(p.batch, m), p.bytes+len(m.Body), m.position
-		if len(p.batch) == together || p.bytes >= pile {
+		if len(p.batch) == batchMessages || p.bytes >= batchBytes {
 			if err := p.send(ctx); err != nil {
 				return err
 			}
@@ -171,7 +171,7 @@ func (p *publishing) read(ctx context.Context, r io.Reader) error {
 }
 
 // send publishes the batch. Its error says where to resume.
-func (p *publishing) send(ctx context.Context) error {
+func (p *publishRun) send(ctx context.Context) error {
 	if len(p.batch) == 0 {
 		return nil
 	}
@@ -179,7 +179,7 @@ func (p *publishing) send(ctx context.Context) error {
 	for i, m := range p.batch {
 		messages[i] = m.Message
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	err := p.to.Publish(ctx, messages...)
 	if _, some := errors.AsType[*settle.PublishError](err); err != nil && !some {
@@ -191,7 +191,7 @@ func (p *publishing) send(ctx context.Context) error {
 		case err == nil:
 			p.done++
 		case settle.IsPermanent(err):
-			p.refused = append(p.refused, refusedLine{m.line, bounded(err.Error())})
+			p.refused = append(p.refused, refusedLine{m.line, truncate(err.Error())})
 		case errors.Is(err, settle.ErrDuplicate):
 			p.duplicates++
 		case failed == nil:

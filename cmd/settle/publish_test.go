@@ -37,8 +37,8 @@ func TestPublishSaysWhereToGoOn(t *testing.T) {
 	for i := range 500 {
 		fmt.Fprintln(&lines, i+1)
 	}
-	publish := func(skip int) (*publishing, error) {
-		p := &publishing{to: broker.Queue("orders"), step: func() {}, in: &input{skip: skip}}
+	publish := func(skip int) (*publishRun, error) {
+		p := &publishRun{to: broker.Queue("orders"), step: func() {}, in: &input{skip: skip}}
 		return p, p.read(context.Background(), strings.NewReader(lines.String()))
 	}
 	p, err := publish(0)

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/pulsar"
 )
 
-// pulsarServer is a Pulsar cluster: places and queues are topics, as one subscription has them.
+// pulsarServer implements server for a Pulsar cluster. A queue is one subscription's view of a topic.
 type pulsarServer struct {
 	*pulsar.Broker
 	subscription string
@@ -26,22 +26,22 @@ func openPulsar(url, token, subscription string, logger *slog.Logger) (server, e
 	return &pulsarServer{broker, subscription}, nil
 }
 
-// named refuses to go on without the subscription.
-func (p *pulsarServer) named(topic string) error {
+// requireSubscription returns an error if -subscription is not set.
+func (p *pulsarServer) requireSubscription(topic string) error {
 	if p.subscription == "" {
-		return misused("pulsar: topic %q: each subscription has its own backlog; add -subscription NAME", topic)
+		return usageErrorf("pulsar: topic %q: each subscription has its own backlog; add -subscription NAME", topic)
 	}
 	return nil
 }
 
-func (p *pulsarServer) dead(_ context.Context, place, _ string) (deadletter.Queue, error) {
-	return p.DeadLetters(place, p.subscription), p.named(place)
+func (p *pulsarServer) dead(_ context.Context, dlq, _ string) (deadletter.Queue, error) {
+	return p.DeadLetters(dlq, p.subscription), p.requireSubscription(dlq)
 }
 
-func (p *pulsarServer) mixes(string) bool { return true }
+func (p *pulsarServer) recordsOrigin(string) bool { return true }
 
 func (p *pulsarServer) messages(_ context.Context, topic string) (deadletter.Queue, error) {
-	return p.DeadLetters(topic, p.subscription), p.named(topic)
+	return p.DeadLetters(topic, p.subscription), p.requireSubscription(topic)
 }
 
 // partitionSuffix ends the name of one partition of a topic.
@@ -58,7 +58,7 @@ func (p *pulsarServer) queueNames(ctx context.Context, like string) ([]string, e
 }
 
 func (p *pulsarServer) depth(ctx context.Context, topic, dead string) (settle.Depth, error) {
-	if err := p.named(topic); err != nil {
+	if err := p.requireSubscription(topic); err != nil {
 		return settle.Depth{}, err
 	}
 	return (&pulsar.Subscription{Broker: p.Broker, Topic: topic, SubscriptionName: p.subscription}).Depth(ctx, dead)

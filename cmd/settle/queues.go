@@ -20,13 +20,13 @@ import (
 
 // This file has the commands that summarize a database: its queues, outboxes and schedules.
 
-// brokerLimit says what the command offers for brokers in place of the job browser.
+// brokerLimit is the hint for using a job command on a broker.
 const brokerLimit = "brokers cannot list or change single jobs; use settle depth, settle tail and settle dead"
 
 // queues is `settle queues`.
 func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	if cmd.NArg() > 0 {
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), misused("unexpected argument %q; name the table with -table", cmd.Args().First()))
+		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; name the table with -table", cmd.Args().First()))
 	}
 	t, err := s.openDatabase(cmd, brokerLimit)
 	if err != nil {
@@ -78,7 +78,7 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		return nil
 	}
 	if len(rows) == 0 {
-		s.say("table %q is empty; a queue is listed while it has rows", t.table.Name)
+		s.note("table %q is empty; a queue is listed while it has rows", t.table.Name)
 	} else {
 		s.print(table.Row{"queue", "ready", "scheduled", "retrying", "running", "completed", "dead", "paused"}, rows)
 	}
@@ -88,7 +88,7 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		}
 	}
 	if len(notes) > 0 {
-		s.say("\n%s", strings.Join(notes, "\n"))
+		s.note("\n%s", strings.Join(notes, "\n"))
 	}
 	return nil
 }
@@ -106,19 +106,19 @@ func (s *shell) sharedStates(ctx context.Context, cmd *cli.Command) map[string]c
 		}
 	}
 	if err != nil && !errors.Is(err, control.ErrNoTable) {
-		s.say("warning: cannot check which queues are paused: %v", err)
+		s.note("warning: cannot check which queues are paused: %v", err)
 	}
 	return states
 }
 
 // namedOrFound returns the tables that the arguments name, or else the discovered tables of a kind.
-func (t *tables) namedOrFound(ctx context.Context, cmd *cli.Command, kind string, of func(inventory) []string) ([]string, error) {
+func (t *sqlBackend) namedOrFound(ctx context.Context, cmd *cli.Command, kind string, of func(inventory) []string) ([]string, error) {
 	if names := cmd.Args().Slice(); len(names) > 0 {
 		return names, misplacedURL(names...)
 	}
 	found, err := t.discover(ctx)
 	if err == nil && len(of(found)) == 0 {
-		err = misused("no %s table found in the default schema; name it: %s", kind, usage(cmd))
+		err = usageErrorf("no %s table found in the default schema; name it: %s", kind, usage(cmd))
 	}
 	return of(found), err
 }
@@ -141,7 +141,7 @@ func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 		age, seconds := ageOf(d)
-		rows = append(rows, table.Row{line(name, wide), number(d.Ready), number(d.InWork), number(d.Delayed), number(d.Dead), age})
+		rows = append(rows, table.Row{line(name, wide), numberOrDash(d.Ready), numberOrDash(d.InWork), numberOrDash(d.Delayed), numberOrDash(d.Dead), age})
 		if cmd.Bool("json") {
 			if err := s.printJSON(map[string]any{"outbox": name, "ready": d.Ready, "in_work": d.InWork, "delayed": d.Delayed, "dead": d.Dead, "age_seconds": seconds}); err != nil {
 				return err
@@ -155,7 +155,7 @@ func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
 }
 
 // scheduler returns a scheduler without entries, for reading a schedule table.
-func (t *tables) scheduler(name string) *schedule.Scheduler {
+func (t *sqlBackend) scheduler(name string) *schedule.Scheduler {
 	schema, table := splitName(name)
 	return &schedule.Scheduler{DB: t, TableSchema: schema, Table: table}
 }
@@ -179,7 +179,7 @@ func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 		for _, e := range entries {
-			row := table.Row{"", line(e.Name, wide), line(e.When, wide), cmp.Or(clock(e.Last), "never"), cmp.Or(clock(e.Next), "-"), ""}
+			row := table.Row{"", line(e.Name, wide), line(e.When, wide), cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), ""}
 			if len(names) > 1 {
 				row[0] = line(name, narrow)
 			}
@@ -197,11 +197,11 @@ func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
 	switch {
 	case cmd.Bool("json"):
 	case len(rows) == 0:
-		s.say("no schedules; an entry is listed once a scheduler has run it")
+		s.note("no schedules; an entry is listed once a scheduler has run it")
 	default:
 		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
 		if overdue {
-			s.say("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
+			s.note("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
 		}
 	}
 	return nil

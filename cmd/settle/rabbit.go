@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// rabbitServer is RabbitMQ: places and queues are its queues.
+// rabbitServer implements server for RabbitMQ.
 type rabbitServer struct{ *rabbit.Broker }
 
 func openRabbit(url string, logger *slog.Logger) (server, error) {
@@ -20,17 +20,17 @@ func openRabbit(url string, logger *slog.Logger) (server, error) {
 	return &rabbitServer{broker}, nil
 }
 
-func (r *rabbitServer) dead(_ context.Context, place, _ string) (deadletter.Queue, error) {
-	return r.DeadLetters(place), nil
+func (r *rabbitServer) dead(_ context.Context, dlq, _ string) (deadletter.Queue, error) {
+	return r.DeadLetters(dlq), nil
 }
 
-func (r *rabbitServer) mixes(string) bool { return true }
+func (r *rabbitServer) recordsOrigin(string) bool { return true }
 
 func (r *rabbitServer) messages(_ context.Context, queue string) (deadletter.Queue, error) {
 	return r.DeadLetters(queue), nil
 }
 
-// depth asks for a queue of either type: the question is the same.
+// depth implements [server]. The request is the same for classic and quorum queues.
 func (r *rabbitServer) depth(ctx context.Context, queue, dead string) (settle.Depth, error) {
 	return (&rabbit.QuorumQueue{Broker: r.Broker, Queue: queue}).Depth(ctx, dead)
 }

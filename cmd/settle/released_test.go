@@ -72,7 +72,7 @@ func TestReleased_Environment(t *testing.T) {
 func TestReleased_ExitCodes(t *testing.T) {
 	file(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
 	assert.Equal(t, 0, call(t, "", "depth", "failed").code)
-	declined := &shell{in: strings.NewReader("n\n"), out: io.Discard, errs: io.Discard, asks: true}
+	declined := &shell{in: strings.NewReader("n\n"), out: io.Discard, errs: io.Discard, interactive: true}
 	assert.Equal(t, 1, declined.run(t.Context(), []string{"settle", "dead", "delete", "-all", "failed"}))
 	assert.Equal(t, 2, call(t, "", "depth").code)
 	assert.Equal(t, 2, call(t, "", "depth", "-table", "absent", "orders").code)

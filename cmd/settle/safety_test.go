@@ -111,7 +111,7 @@ func TestDead_DryRunChangesNothing(t *testing.T) {
 	file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout", "declined", "timeout")
 	assert.Equal(t, "dry run: 2 dead letters would be deleted\n", must(t, "dead", "delete", "-dry-run", "-cause", "timeout", "orders.dead"))
 	assert.JSONEq(t, `{"done":0,"dry_run":true,"matched":3,"refused":0,"refusals":[]}`, must(t, "dead", "send-back", "-dry-run", "-json", "-all", "orders.dead"))
-	assert.Equal(t, exitNotThere, call(t, "", "dead", "delete", "-dry-run", "orders.dead", "1", "99").code)
+	assert.Equal(t, exitNotFound, call(t, "", "dead", "delete", "-dry-run", "orders.dead", "1", "99").code)
 	assert.Len(t, bodies(t, "dead", "list", "-each", "-json", "orders.dead"), 3)
 }
 

@@ -23,7 +23,7 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	var err error
 	switch {
 	case name != "" && cmd.Bool("control"):
-		return misused("-outbox and -control cannot be combined")
+		return usageErrorf("-outbox and -control cannot be combined")
 	case name != "":
 		up, down, err = s.outboxSchema(ctx, cmd, name)
 	case cmd.Bool("control"):
@@ -37,7 +37,7 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case dir != "":
-		return s.migration(dir, name, up, down)
+		return s.writeMigration(dir, name, up, down)
 	case cmd.Bool("down"):
 		up = down
 	}
@@ -45,8 +45,8 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	return err
 }
 
-// addresses are what lets a database be opened that nobody connects to, by its kind.
-var addresses = map[string]string{kindPostgres: "postgres://localhost/app", kindMySQL: "/app", kindSQLite: os.DevNull}
+// placeholderAddresses holds an address for each kind of database, for opening it without connecting.
+var placeholderAddresses = map[string]string{kindPostgres: "postgres://localhost/app", kindMySQL: "/app", kindSQLite: os.DevNull}
 
 // dialectOf opens, without connecting, a database of the kind that the argument or else url names.
 func dialectOf(cmd *cli.Command, url string) (*engine.Database, func() error, error) {
@@ -54,10 +54,10 @@ func dialectOf(cmd *cli.Command, url string) (*engine.Database, func() error, er
 		url = cmd.Args().First() + "://"
 	}
 	kind, _, _ := parseURL(url) // the address is not needed
-	if addresses[kind] == "" || cmd.NArg() > 1 {
-		return nil, nil, misused("name the database: settle init postgres, mysql or sqlite")
+	if placeholderAddresses[kind] == "" || cmd.NArg() > 1 {
+		return nil, nil, usageErrorf("name the database: settle init postgres, mysql or sqlite")
 	}
-	return database(kind, addresses[kind])
+	return openEngine(kind, placeholderAddresses[kind])
 }
 
 func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
@@ -66,7 +66,7 @@ func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
 		return "", "", err
 	}
 	t, err := namedTable(name, cmd.StringMap("column"))
-	return engine.NewQueue(db, t).Schema(), drop(db, t.Schema, t.Name), errors.Join(err, end())
+	return engine.NewQueue(db, t).Schema(), dropTableSQL(db, t.Schema, t.Name), errors.Join(err, end())
 }
 
 func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {
@@ -75,45 +75,46 @@ func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {
 		return "", "", err
 	}
 	schema, table := splitName(name)
-	if up = newControl(cmd, &tables{db: db}).Schema(); up == "" || table == "" {
-		err = misused("invalid -control-table; write TABLE or SCHEMA.TABLE")
+	if up = newControl(cmd, &sqlBackend{db: db}).Schema(); up == "" || table == "" {
+		err = usageErrorf("invalid -control-table; write TABLE or SCHEMA.TABLE")
 	}
-	return up, drop(db, schema, table), errors.Join(err, end())
+	return up, dropTableSQL(db, schema, table), errors.Join(err, end())
 }
 
 func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string) (up, down string, err error) {
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return "", "", err
 	}
-	defer at.close()
-	t, ok := at.(*tables)
+	defer srv.close()
+	t, ok := srv.(*sqlBackend)
 	if !ok || cmd.NArg() > 0 {
-		return "", "", misused("-outbox reads the existing tables; set -url to the database (postgres://, mysql:// or sqlite:PATH) and pass no argument")
+		return "", "", usageErrorf("-outbox reads the existing tables; set -url to the database (postgres://, mysql:// or sqlite:PATH) and pass no argument")
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	up, err = t.outbox(name).Schema(ctx)
 	schema, in := splitName(name)
-	return up, drop(t.db, schema, in+"_relay") + drop(t.db, schema, in), err
+	return up, dropTableSQL(t.db, schema, in+"_relay") + dropTableSQL(t.db, schema, in), err
 }
 
-func drop(db *engine.Database, schema, table string) string {
+func dropTableSQL(db *engine.Database, schema, table string) string {
 	return fmt.Sprintf("DROP TABLE IF EXISTS %s;\n", engine.QuotedName(db.Dialect, schema, table))
 }
 
-// numbered is how migration tools name their files.
-var numbered = regexp.MustCompile(`^([0-9]+)_`)
+// migrationNumber matches the number at the start of a migration's file name.
+var migrationNumber = regexp.MustCompile(`^([0-9]+)_`)
 
-// migration writes the next migration of a folder, numbered as those that are there: counted up, or by the time.
-func (s *shell) migration(dir, name, up, down string) error {
+// writeMigration writes the next up and down migration in dir. It follows the numbering of the
+// existing files, which is either sequential or a timestamp.
+func (s *shell) writeMigration(dir, name, up, down string) error {
 	files, err := os.ReadDir(dir)
 	if err != nil {
-		return misused("%w; -dir must be the migrations directory", err)
+		return usageErrorf("%w; -dir must be the migrations directory", err)
 	}
 	last, width := 0, 6
 	for _, f := range files {
-		if n := numbered.FindStringSubmatch(f.Name()); n != nil {
+		if n := migrationNumber.FindStringSubmatch(f.Name()); n != nil {
 			if at, err := strconv.Atoi(n[1]); err == nil && at >= last {
 				last, width = at, len(n[1])
 			}
@@ -123,7 +124,7 @@ func (s *shell) migration(dir, name, up, down string) error {
 	if stamp := "20060102150405"; width == len(stamp) {
 		now := time.Now().UTC().Format(stamp)
 		if now < number {
-			return misused("the last migration in %s (%d) is dated in the future; write the files yourself with settle init and settle init -down", dir, last)
+			return usageErrorf("the last migration in %s (%d) is dated in the future; write the files yourself with settle init and settle init -down", dir, last)
 		}
 		number = now
 	}

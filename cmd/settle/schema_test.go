@@ -59,7 +59,7 @@ func TestTheTablesOfAnOutbox(t *testing.T) {
 	require.NoError(t, tx.Commit())
 	_, err = db.SQL().Exec("UPDATE events_relay SET state = 'set aside', reason = 'no such exchange'")
 	require.NoError(t, err)
-	assert.Equal(t, "no such exchange", read[cause](t, must(t, "dead", "list", "-json", "outbox:events"))[0].Cause)
+	assert.Equal(t, "no such exchange", read[causeGroup](t, must(t, "dead", "list", "-json", "outbox:events"))[0].Cause)
 	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-all", "outbox:events"))
 	assert.Empty(t, must(t, "dead", "list", "-json", "outbox:events"))
 

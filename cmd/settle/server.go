@@ -19,15 +19,18 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 )
 
-// patience is how long a server may take to answer a question, such as how much a queue has.
-const patience = 15 * time.Second
+// requestTimeout limits one request to a server, such as a depth query.
+const requestTimeout = 15 * time.Second
 
-// server is where queues are, of whatever kind. What it cannot do is an error that is [errors.ErrUnsupported].
+// server is a broker or database that holds queues. A command opens it and closes it before it
+// returns. Unsupported operations return an error that matches [errors.ErrUnsupported].
 type server interface {
-	// dead returns the dead letters at a place. from is the queue they came from, if that was said.
+	// dead returns the named dead-letter queue. from is the original queue, or empty if -from is not
+	// set.
 	dead(ctx context.Context, place, from string) (deadletter.Queue, error)
-	// mixes reports whether the letters at a place can be of several queues and say of which, so that from leaves some out.
-	mixes(place string) bool
+	// recordsOrigin reports whether a dead-letter queue can hold messages of several queues and
+	// records the origin of each. Only then does -from act as a filter.
+	recordsOrigin(place string) bool
 	// messages returns the messages of a live queue. Walk needs Filter.AllowLive.
 	messages(ctx context.Context, queue string) (deadletter.Queue, error)
 	depth(ctx context.Context, queue, dead string) (settle.Depth, error)
@@ -35,7 +38,7 @@ type server interface {
 	close()
 }
 
-// open returns the server that -url leads to. It does not ask it anything.
+// open returns the server that -url names, without connecting.
 func (s *shell) open(cmd *cli.Command) (server, error) {
 	kind, address, err := parseURL(cmd.String("url"))
 	if err != nil {
@@ -45,11 +48,11 @@ func (s *shell) open(cmd *cli.Command) (server, error) {
 		return nil, err
 	}
 	s.warnIgnored(cmd, kind)
-	at, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column")}, s.errs)
-	if t, ok := at.(*tables); ok {
-		t.say = s.say
+	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column")}, s.errs)
+	if t, ok := srv.(*sqlBackend); ok {
+		t.warn = s.note
 	}
-	return at, err
+	return srv, err
 }
 
 // settings are the flags that a kind of server needs in addition to its address.
@@ -72,22 +75,23 @@ func connect(kind, address string, with settings, logs io.Writer) (server, error
 	case kindPulsar:
 		return openPulsar(address, with.token, with.subscription, logger)
 	}
-	return openTables(kind, address, with.table, with.columns)
+	return openSQL(kind, address, with.table, with.columns)
 }
 
 // warnIgnored names the flags that do not apply to a kind of server. The environment is exempt,
 // because it may be set for another server.
 func (s *shell) warnIgnored(cmd *cli.Command, kind string) {
 	if kind != kindPulsar && (cmd.String("token") != os.Getenv("SETTLE_TOKEN") || cmd.IsSet("subscription")) {
-		s.say("warning: -token and -subscription apply only to Pulsar and are ignored")
+		s.note("warning: -token and -subscription apply only to Pulsar and are ignored")
 	}
 	isBroker := kind == kindRabbit || kind == kindPulsar
 	if isBroker && (cmd.String("table") != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) || cmd.IsSet("column")) {
-		s.say("warning: -table and -column apply only to databases and are ignored")
+		s.note("warning: -table and -column apply only to databases and are ignored")
 	}
 }
 
-// arguments returns what was typed beside the flags: at least the first of names, and no more than all of them.
+// arguments returns the positional arguments. The first of names is required and the others are
+// optional. A last name that ends in "..." allows any number of arguments.
 func arguments(cmd *cli.Command, names ...string) ([]string, error) {
 	args := cmd.Args().Slice()
 	if err := misplacedURL(args...); err != nil {
@@ -96,9 +100,9 @@ func arguments(cmd *cli.Command, names ...string) ([]string, error) {
 	many := strings.HasSuffix(names[len(names)-1], "...")
 	switch {
 	case len(args) == 0 || args[0] == "":
-		return nil, misused("missing %s; usage: %s", strings.TrimSuffix(names[0], "..."), usage(cmd))
+		return nil, usageErrorf("missing %s; usage: %s", strings.TrimSuffix(names[0], "..."), usage(cmd))
 	case len(args) > len(names) && !many:
-		return nil, misused("unexpected argument %q; usage: %s", args[len(names)], usage(cmd))
+		return nil, usageErrorf("unexpected argument %q; usage: %s", args[len(names)], usage(cmd))
 	}
 	return args, nil
 }
@@ -107,9 +111,10 @@ func usage(cmd *cli.Command) string {
 	return fmt.Sprintf("%s [flags] %s", cmd.FullName(), cmd.ArgsUsage)
 }
 
-// repeated are the flags that another command needs as well, to name the same queues: what the environment does not say. A URL may have a
-// password, and a token is one: a word stands in their place.
-func repeated(cmd *cli.Command) (flags string) {
+// repeatedFlags returns the flags that a suggested command needs to reach the same queues. It omits
+// values that the environment supplies, and prints placeholders for the URL and the token, which can
+// hold secrets.
+func repeatedFlags(cmd *cli.Command) (flags string) {
 	if cmd.String("url") != os.Getenv("SETTLE_URL") {
 		flags = " -url URL"
 	}
@@ -117,13 +122,13 @@ func repeated(cmd *cli.Command) (flags string) {
 		flags += " -token TOKEN"
 	}
 	if table := cmd.String("table"); table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) {
-		flags += " -table " + quoted(table)
+		flags += " -table " + shellQuote(table)
 	}
 	if name := cmd.String("subscription"); name != "" {
-		flags += " -subscription " + quoted(name)
+		flags += " -subscription " + shellQuote(name)
 	}
 	for _, role := range slices.Sorted(maps.Keys(cmd.StringMap("column"))) {
-		flags += " -column " + quoted(role+"="+cmd.StringMap("column")[role])
+		flags += " -column " + shellQuote(role+"="+cmd.StringMap("column")[role])
 	}
 	return flags
 }

@@ -75,7 +75,7 @@ func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue st
 func onTable(t *testing.T, url string, test func(*testing.T, []string, string, source)) {
 	kind, address, err := parseURL(url)
 	require.NoError(t, err)
-	db, end, err := database(kind, address)
+	db, end, err := openEngine(kind, address)
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, end()) }()
 	table := unused()
@@ -153,13 +153,13 @@ func TestANightOnEveryServer(t *testing.T) {
 		settle := func(args ...string) string { return must(t, append(flags[:len(flags):len(flags)], args...)...) }
 		bury(t, q, dead, "!order 10031: timeout", "order 10032: the customer is unknown", "!order 10033: timeout")
 
-		groups := read[cause](t, settle("dead", "list", "-json", dead))
+		groups := read[causeGroup](t, settle("dead", "list", "-json", dead))
 		require.Len(t, groups, 2)
 		assert.Equal(t, "order …: timeout", groups[0].Cause)
 		assert.Equal(t, 2, groups[0].Letters)
 		assert.Contains(t, groups[0].From, queue)
 
-		one := read[letter](t, settle("dead", "show", "-json", dead, groups[1].One))[0]
+		one := read[letter](t, settle("dead", "show", "-json", dead, groups[1].Example))[0]
 		assert.Equal(t, "order 10032: the customer is unknown", one.Cause)
 		assert.Equal(t, one.Cause, *one.Body)
 		assert.Equal(t, "customer-7", one.Key)

@@ -14,12 +14,13 @@ import (
 )
 
 const (
-	lookAgain   = time.Second // between two looks of -follow
-	lookBack    = 100         // messages that such a poll reads
-	tailPreview = 16 << 10    // bytes of a body that a poll reads; -json reads larger ones again
+	followInterval = time.Second // between two polls of -follow
+	followWindow   = 100         // messages that a poll reads
+	tailPreview    = 16 << 10    // bytes of a body that a poll reads; -json reads larger ones again
 )
 
-// tail is `settle tail`: the last messages of a queue, or the next ones if the broker shows no others.
+// tail is `settle tail`. It prints the newest messages of a queue, or the next ones if the broker
+// cannot show the newest.
 func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
 	args, err := arguments(cmd, "QUEUE")
 	if err != nil {
@@ -27,26 +28,26 @@ func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
 	}
 	limit := cmd.Int("limit")
 	if limit < 1 {
-		return misused("invalid -limit %d; it must be at least 1", limit)
+		return usageErrorf("invalid -limit %d; it must be at least 1", limit)
 	}
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer at.close()
-	messages, err := at.messages(ctx, args[0])
+	defer srv.close()
+	messages, err := srv.messages(ctx, args[0])
 	if err != nil {
 		return err
 	}
 	queue := &checkedQueue{Queue: messages, allowLive: true}
-	last, err := look(ctx, queue, deadletter.Query{Newest: true, Limit: limit, Preview: tailPreview})
+	last, err := collect(ctx, queue, deadletter.Query{Newest: true, Limit: limit, Preview: tailPreview})
 	switch unsupported := errors.Is(err, errors.ErrUnsupported); {
 	case unsupported && cmd.Bool("follow"):
-		return misused("%w; remove -follow to see the next messages", err)
+		return usageErrorf("%w; remove -follow to see the next messages", err)
 	case unsupported:
 		return s.head(ctx, cmd, queue, limit)
 	case err == nil && len(last) == 0:
-		err = s.checkName(ctx, cmd, at, args[0], warnUnknown)
+		err = s.checkName(ctx, cmd, srv, args[0], warnUnknown)
 	}
 	switch {
 	case err != nil:
@@ -65,18 +66,18 @@ func (s *shell) head(ctx context.Context, cmd *cli.Command, queue deadletter.Que
 		n, err = s.export(ctx, queue, deadletter.Query{Limit: limit}, liveLetterOf)
 	} else {
 		var next []*deadletter.Letter
-		if next, err = look(ctx, queue, deadletter.Query{Limit: limit, Preview: previewBytes}); err == nil {
+		if next, err = collect(ctx, queue, deadletter.Query{Limit: limit, Preview: previewBytes}); err == nil {
 			n, err = len(next), s.printMessages(ctx, cmd, queue, next)
 		}
 	}
 	if n > 0 {
-		s.say("%s: these are the next messages; the broker cannot show the newest", queue.Name())
+		s.note("%s: these are the next messages; the broker cannot show the newest", queue.Name())
 	}
 	return err
 }
 
-// look returns what a queue shows.
-func look(ctx context.Context, queue deadletter.Queue, query deadletter.Query) (all []*deadletter.Letter, err error) {
+// collect returns all messages that a query selects.
+func collect(ctx context.Context, queue deadletter.Queue, query deadletter.Query) (all []*deadletter.Letter, err error) {
 	err = queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
 		all = append(all, l)
 		return deadletter.ActionKeep
@@ -84,12 +85,13 @@ func look(ctx context.Context, queue deadletter.Queue, query deadletter.Query) (
 	return all, err
 }
 
-// follow prints the last messages and then those that come, until ctx ends. What comes and goes between two looks is not seen.
+// follow prints the newest messages and then polls for new ones until ctx ends. It misses messages
+// that are published and consumed between two polls.
 func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Queue, limit int) error {
 	var seen map[string]bool
 	known := func(l *deadletter.Letter) bool { return seen[l.ID] }
 	for {
-		last, err := look(ctx, queue, deadletter.Query{Newest: true, Limit: max(limit, lookBack), Preview: tailPreview})
+		last, err := collect(ctx, queue, deadletter.Query{Newest: true, Limit: max(limit, followWindow), Preview: tailPreview})
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -100,7 +102,7 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 		if seen != nil {
 			fresh = last
 			for i, l := range slices.Backward(last) {
-				if known(l) { // what is older than this one was there before, beyond the last look
+				if known(l) { // older messages existed before, outside the last poll's range
 					fresh = slices.DeleteFunc(slices.Clone(last[:i]), known)
 					break
 				}
@@ -114,7 +116,7 @@ func (s *shell) follow(ctx context.Context, cmd *cli.Command, queue deadletter.Q
 		for _, l := range last {
 			seen[l.ID] = true
 		}
-		if !ctxtime.Sleep(ctx, lookAgain) {
+		if !ctxtime.Sleep(ctx, followInterval) {
 			return nil
 		}
 	}
@@ -127,7 +129,7 @@ func (s *shell) printMessages(ctx context.Context, cmd *cli.Command, queue deadl
 	}
 	var rows []table.Row
 	for _, l := range messages {
-		rows = append(rows, table.Row{line(l.ID, narrow), clock(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), line(l.Cause, narrow), preview(l.Message.Body, l.Size)})
+		rows = append(rows, table.Row{line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), line(l.Cause, narrow), preview(l.Message.Body, l.Size)})
 	}
 	if len(rows) > 0 {
 		s.print(table.Row{"id", "due", "type", "attempts", "snoozes", "last error", "body"}, rows)

@@ -26,7 +26,7 @@ const uiGrace = 2 * time.Second
 // ui is `settle ui`. The UI has no login, so it is served only to this machine.
 func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	if cmd.NArg() > 0 {
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), misused("unexpected argument %q; name the database with -url, and the address with -listen", cmd.Args().First()))
+		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; name the database with -url, and the address with -listen", cmd.Args().First()))
 	}
 	address, err := loopbackAddress(cmd.String("listen"))
 	if err != nil {
@@ -48,10 +48,10 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	}
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
-		return misused("%w; choose another port with -listen, such as 127.0.0.1:0 for any free one", err)
+		return usageErrorf("%w; choose another port with -listen, such as 127.0.0.1:0 for any free one", err)
 	}
-	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o)), ReadHeaderTimeout: patience}
-	s.say("showing %s; press Ctrl-C to stop", strings.Join(shown, ", "))
+	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o)), ReadHeaderTimeout: requestTimeout}
+	s.note("showing %s; press Ctrl-C to stop", strings.Join(shown, ", "))
 	if link := "http://" + listener.Addr().String() + "/"; cmd.Bool("json") {
 		_ = s.printJSON(map[string]any{"url": link, "read_only": o.ReadOnly})
 	} else {
@@ -74,8 +74,8 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 }
 
 // uiOptions finds the tables to show, and returns a description of each.
-func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *tables, ctl *control.Control) (o settleui.Options, shown []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, ctl *control.Control) (o settleui.Options, shown []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	o = settleui.Options{Title: "settle", ReadOnly: cmd.Bool("read-only"), Logger: slog.New(slog.NewTextHandler(s.errs, nil))}
 	if err := misplacedURL(slices.Concat(cmd.StringSlice("outbox"), cmd.StringSlice("schedules"))...); err != nil {
@@ -90,17 +90,17 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *tables, ctl 
 		found.queues = []string{cmd.String("table")}
 	}
 	for _, name := range found.queues {
-		table, err := namedTable(name, t.named)
+		table, err := namedTable(name, t.columnNames)
 		if err != nil {
 			return o, nil, err
 		}
-		one := &tables{db: t.db, table: table, named: t.named}
+		one := &sqlBackend{db: t.db, table: table, columnNames: t.columnNames}
 		if o.ReadOnly {
-			one.say = s.say
+			one.warn = s.note
 		}
 		b, err := one.browser(ctx)
 		if !o.ReadOnly {
-			err = cmp.Or(err, one.unexplained)
+			err = cmp.Or(err, one.roleErr)
 		}
 		if err == nil {
 			_, err = b.Queues(ctx)
@@ -111,7 +111,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *tables, ctl 
 		case named:
 			return o, nil, err
 		default:
-			s.say("warning: table %q is not shown: %v", name, err)
+			s.note("warning: table %q is not shown: %v", name, err)
 		}
 	}
 	for _, name := range sortedSet(found.outboxes, cmd.StringSlice("outbox")) {
@@ -124,10 +124,10 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *tables, ctl 
 	case err == nil:
 		o.Control, shown = ctl, append(shown, fmt.Sprintf("control table %q", cmd.String("control-table")))
 	case !errors.Is(err, control.ErrNoTable) || cmd.IsSet("control-table") || cmd.IsSet("control-url"):
-		s.say("warning: pauses and limits are not shown: %v", err)
+		s.note("warning: pauses and limits are not shown: %v", err)
 	}
 	if len(shown) == 0 {
-		return o, nil, misused("no queue table, outbox, schedule table or control table found in the default schema; name one with -table, -outbox, -schedules or -control-table")
+		return o, nil, usageErrorf("no queue table, outbox, schedule table or control table found in the default schema; name one with -table, -outbox, -schedules or -control-table")
 	}
 	return o, shown, nil
 }
@@ -141,9 +141,9 @@ func loopbackAddress(text string) (string, error) {
 	host, port, err := net.SplitHostPort(text)
 	switch {
 	case err != nil:
-		return "", misused("invalid -listen %q; write 127.0.0.1:8080", text)
+		return "", usageErrorf("invalid -listen %q; write 127.0.0.1:8080", text)
 	case !isLoopback(host):
-		return "", misused("-listen %q is not a loopback address, and the UI has no login; write 127.0.0.1:%s and use an SSH tunnel, or mount package settleui behind your own authentication", text, port)
+		return "", usageErrorf("-listen %q is not a loopback address, and the UI has no login; write 127.0.0.1:%s and use an SSH tunnel, or mount package settleui behind your own authentication", text, port)
 	case strings.EqualFold(host, "localhost"):
 		host = "127.0.0.1"
 	}

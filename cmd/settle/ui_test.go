@@ -66,6 +66,6 @@ func TestUI_ServesDiscoveredTablesOnlyToLocalNames(t *testing.T) {
 	assert.Equal(t, http.StatusForbidden, status)
 
 	stop()
-	assert.Equal(t, exitDone, <-code)
+	assert.Equal(t, exitOK, <-code)
 	assert.Contains(t, errs.String(), `showing queue table "tasks", outbox "events", schedule table "schedules";`)
 }

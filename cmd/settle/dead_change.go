@@ -14,60 +14,61 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// change is what `settle dead send-back` and `settle dead delete` do with the letters that are meant.
-type change struct {
+// deadChange describes the operation of `settle dead send-back` or `settle dead delete`.
+type deadChange struct {
 	doing, done string
-	asks        bool
+	confirms    bool
 	redrives    bool
 	do          func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)
 }
 
 func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
-	return s.change(ctx, cmd, change{doing: "redriving", done: "redriven", redrives: true, do: deadletter.SendBack})
+	return s.changeDead(ctx, cmd, deadChange{doing: "redriving", done: "redriven", redrives: true, do: deadletter.SendBack})
 }
 
 func (s *shell) deadDelete(ctx context.Context, cmd *cli.Command) error {
-	return s.change(ctx, cmd, change{doing: "deleting", done: "deleted", asks: !cmd.Bool("yes"), do: deadletter.Delete})
+	return s.changeDead(ctx, cmd, deadChange{doing: "deleting", done: "deleted", confirms: !cmd.Bool("yes"), do: deadletter.Delete})
 }
 
-func (s *shell) change(ctx context.Context, cmd *cli.Command, to change) error {
+func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange) error {
 	args, err := arguments(cmd, "DLQ", "ID...")
 	if err != nil {
 		return err
 	}
 	for _, flag := range append([]string{"cause", "cause-id", "since", "until"}, searchNames...) {
-		if cmd.IsSet(flag) && cmd.String(flag) == "" && !cmd.Bool("all") { // an unset shell variable must not widen the selection
-			return misused("-%s is empty; give it a value or remove it", flag)
+		// An unset shell variable must not widen the selection.
+		if cmd.IsSet(flag) && cmd.String(flag) == "" && !cmd.Bool("all") {
+			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer at.close()
+	defer srv.close()
 	var ids []string
 	if len(args) > 1 {
 		ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
 	}
-	c, err := choose(ctx, at, cmd, args[0], ids)
+	c, err := selectDead(ctx, srv, cmd, args[0], ids)
 	switch {
 	case err != nil:
 		return err
 	case c.all && !cmd.Bool("all") && cmd.String("from") != "":
-		return misused("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", c.queue.Name())
+		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", c.queue.Name())
 	case c.all != cmd.Bool("all"):
-		return misused("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone")
+		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone")
 	}
 	if to.redrives {
-		if err := s.checkDestination(ctx, cmd, at, args[0]); err != nil {
+		if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
 			return err
 		}
 	}
-	total, dryRun := cmp.Or(len(ids), s.total(ctx, at, args[0], c)), cmd.Bool("dry-run")
+	total, dryRun := cmp.Or(len(ids), s.progressTotal(ctx, srv, args[0], c)), cmd.Bool("dry-run")
 	if dryRun {
 		to.doing = "counting"
-	} else if to.asks {
-		if total, err = s.ask(ctx, c, total); err != nil {
+	} else if to.confirms {
+		if total, err = s.confirmDelete(ctx, c, total); err != nil {
 			return err
 		}
 	}
@@ -78,35 +79,36 @@ func (s *shell) change(ctx context.Context, cmd *cli.Command, to change) error {
 	end()
 	if r.Done+r.Refused == 0 {
 		if err == nil {
-			err = s.checkDeadName(ctx, cmd, at, args[0])
+			err = s.checkDeadName(ctx, cmd, srv, args[0])
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return cmp.Or(err, s.report(cmd, c.queue.Name(), to.done, r, len(ids))) // what ended early does not know what became of the rest
+	// The error comes first: after an early end, the other IDs were not checked.
+	return cmp.Or(err, s.report(cmd, c.queue.Name(), to.done, r, len(ids)))
 }
 
 // checkDestination rejects a redrive to a queue that nobody reads.
-func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, at server, place string) error {
+func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv server, dlq string) error {
 	switch to, from := cmd.String("to"), cmd.String("from"); {
-	case strings.HasPrefix(place, outboxPrefix): // its records go to a broker
+	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker
 		return nil
 	case to != "":
-		return s.checkName(ctx, cmd, at, to, rejectUnknown)
-	case from != "" && !at.mixes(place):
-		return s.checkName(ctx, cmd, at, from, warnUnknown)
+		return s.checkName(ctx, cmd, srv, to, rejectUnknown)
+	case from != "" && !srv.recordsOrigin(dlq):
+		return s.checkName(ctx, cmd, srv, from, warnUnknown)
 	}
 	return nil
 }
 
-// ask confirms a deletion and returns the number of dead letters it covers. It restricts c to those
-// that were counted, so that messages dead-lettered since then are kept.
-func (s *shell) ask(ctx context.Context, c *choice, total int) (int, error) {
-	if !s.asks {
+// confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts c
+// to those that were counted, so that messages dead-lettered since then are kept.
+func (s *shell) confirmDelete(ctx context.Context, c *deadSelection, total int) (int, error) {
+	if !s.interactive {
 		// The advice to add -yes must not be given for a live queue.
 		_, _, err := deadletter.List(ctx, c.queue, deadletter.Query{Limit: 1, Preview: 1})
-		return 0, cmp.Or(err, misused("delete needs confirmation, but the input is not a terminal; add -yes, or -dry-run to count only"))
+		return 0, cmp.Or(err, usageErrorf("delete needs confirmation, but the input is not a terminal; add -yes, or -dry-run to count only"))
 	}
 	counted := make(map[string]bool)
 	step, end := s.progress("counting", total)
@@ -120,14 +122,14 @@ func (s *shell) ask(ctx context.Context, c *choice, total int) (int, error) {
 	if err != nil || len(counted) == 0 {
 		return 0, err
 	}
-	if !s.agrees(fmt.Sprintf("%s: permanently delete %s?", c.queue.Name(), deadLetters(len(counted)))) {
+	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", c.queue.Name(), deadLetters(len(counted)))) {
 		return 0, errors.New("nothing was deleted")
 	}
 	return len(counted), nil
 }
 
-// agrees asks the user a yes-or-no question.
-func (s *shell) agrees(question string) bool {
+// askYesNo asks the user a yes-or-no question.
+func (s *shell) askYesNo(question string) bool {
 	fmt.Fprintf(s.errs, "%s [y/N] ", printable(question))
 	answer, _ := bufio.NewReader(s.in).ReadString('\n')
 	answer = strings.ToLower(strings.TrimSpace(answer))
@@ -139,16 +141,16 @@ func (s *shell) confirm(cmd *cli.Command, question string) error {
 	switch {
 	case cmd.Bool("yes"):
 		return nil
-	case !s.asks:
-		return misused("%s needs confirmation, but the input is not a terminal; add -yes, or -dry-run to change nothing", cmd.Name)
-	case !s.agrees(question):
+	case !s.interactive:
+		return usageErrorf("%s needs confirmation, but the input is not a terminal; add -yes, or -dry-run to change nothing", cmd.Name)
+	case !s.askYesNo(question):
 		return errors.New("nothing was changed")
 	}
 	return nil
 }
 
 // report prints the result of a change. Its error says which dead letters were not changed.
-func (s *shell) report(cmd *cli.Command, place, done string, r deadletter.Result, asked int) error {
+func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, asked int) error {
 	if cmd.Bool("json") {
 		type refusal struct {
 			ID  string `json:"letter"`
@@ -156,7 +158,7 @@ func (s *shell) report(cmd *cli.Command, place, done string, r deadletter.Result
 		}
 		refusals := make([]refusal, len(r.Refusals))
 		for i, refused := range r.Refusals {
-			refusals[i] = refusal{refused.ID, bounded(refused.Err.Error())}
+			refusals[i] = refusal{refused.ID, truncate(refused.Err.Error())}
 		}
 		result := map[string]any{"done": r.Done, "refused": r.Refused, "refusals": refusals}
 		if cmd.Bool("dry-run") {
@@ -172,14 +174,14 @@ func (s *shell) report(cmd *cli.Command, place, done string, r deadletter.Result
 			fmt.Fprintf(s.out, "%s %s\n", deadLetters(r.Done), done)
 		}
 		for _, refused := range r.Refusals {
-			s.say("dead letter %s not %s: %v", refused.ID, done, refused.Err)
+			s.note("dead letter %s not %s: %v", refused.ID, done, refused.Err)
 		}
 	}
 	switch gone := asked - r.Done - r.Refused; {
 	case r.Refused > 0:
-		return partError(fmt.Sprintf("%s: %s could not be %s", place, deadLetters(r.Refused), done))
+		return partialError(fmt.Sprintf("%s: %s could not be %s", dlq, deadLetters(r.Refused), done))
 	case gone > 0:
-		return fmt.Errorf("%s: %d of %d IDs: %w", place, gone, asked, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: %d of %d IDs: %w", dlq, gone, asked, deadletter.ErrNotFound)
 	}
 	return nil
 }

@@ -8,11 +8,11 @@ import (
 
 // What is shown for many causes finds each of them, and what is cut off finds the whole.
 func TestFits(t *testing.T) {
-	assert.True(t, fits("order 10031: timeout", "order …: timeout"))
-	assert.True(t, fits("a long cause, and more", "a long c…"))
-	assert.True(t, fits("", ""))
-	assert.False(t, fits("order 10031: refused", "order …: timeout"))
-	assert.False(t, fits("timeout of order 10031", "order … timeout"))
+	assert.True(t, matchesPattern("order 10031: timeout", "order …: timeout"))
+	assert.True(t, matchesPattern("a long cause, and more", "a long c…"))
+	assert.True(t, matchesPattern("", ""))
+	assert.False(t, matchesPattern("order 10031: refused", "order …: timeout"))
+	assert.False(t, matchesPattern("timeout of order 10031", "order … timeout"))
 }
 
 func TestMySQLAddresses(t *testing.T) {
@@ -31,7 +31,7 @@ func TestMySQLAddresses(t *testing.T) {
 }
 
 func TestWordsForAShell(t *testing.T) {
-	assert.Equal(t, "orders.dead", quoted("orders.dead"))
-	assert.Equal(t, `'it'\''s; rm -rf $HOME'`, quoted("it's; rm -rf $HOME"))
-	assert.Equal(t, "''", quoted(""))
+	assert.Equal(t, "orders.dead", shellQuote("orders.dead"))
+	assert.Equal(t, `'it'\''s; rm -rf $HOME'`, shellQuote("it's; rm -rf $HOME"))
+	assert.Equal(t, "''", shellQuote(""))
 }

@@ -16,20 +16,20 @@ import (
 	"github.com/settlemq/settle/internal/reason"
 )
 
-// cause is the letters that died of the same.
-type cause struct {
+// causeGroup summarizes the dead letters that share a cause. It is one row of `settle dead list`.
+type causeGroup struct {
 	Cause   string     `json:"cause"`
 	ID      string     `json:"cause_id"`
 	Letters int        `json:"letters"`
-	From    string     `json:"from,omitempty"`  // where the first came from
+	From    string     `json:"from,omitempty"`  // the original queue of the first dead letter
 	Types   []string   `json:"types,omitempty"` // the first maxTypes job types
 	First   *time.Time `json:"first,omitempty"`
 	Last    *time.Time `json:"last,omitempty"`
-	One     string     `json:"letter"` // one of them: the last that was seen
+	Example string     `json:"letter"` // the ID of the last dead letter that was seen
 }
 
-// causeID names the row of `settle dead list` that a cause belongs to. The text of a row cannot: it is
-// abridged, and may be part of another cause.
+// causeID returns the ID of the `settle dead list` row that a cause belongs to. The row's text cannot
+// identify it, because the text is abridged and may occur in another cause.
 func causeID(cause string) string {
 	sum := sha256.Sum256([]byte(reason.Of(cause)))
 	return hex.EncodeToString(sum[:5])
@@ -40,21 +40,21 @@ const maxTypes = 10
 
 var causeIDForm = regexp.MustCompile(`^[0-9a-f]{10}$`)
 
-// causes groups letters by cause, the most frequent first. step is called after each letter.
-func causes(ctx context.Context, c *choice, step func()) ([]*cause, error) {
-	byCause := make(map[string]*cause)
+// groupByCause groups dead letters by cause, the most frequent first. It calls step after each one.
+func groupByCause(ctx context.Context, c *deadSelection, step func()) ([]*causeGroup, error) {
+	byCause := make(map[string]*causeGroup)
 	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
 		text := reason.Of(l.Cause)
 		g := byCause[text]
 		if g == nil {
-			g = &cause{Cause: l.Cause, ID: causeID(l.Cause), From: l.To}
+			g = &causeGroup{Cause: l.Cause, ID: causeID(l.Cause), From: l.To}
 			byCause[text] = g
 		}
 		if g.Cause != l.Cause {
 			g.Cause = text
 		}
 		g.Letters++
-		g.One = l.ID
+		g.Example = l.ID
 		if t := l.Message.Type; t != "" && len(g.Types) < maxTypes && !slices.Contains(g.Types, t) {
 			g.Types = append(g.Types, t)
 		}
@@ -69,26 +69,26 @@ func causes(ctx context.Context, c *choice, step func()) ([]*cause, error) {
 		step()
 		return deadletter.ActionKeep
 	})
-	all := make([]*cause, 0, len(byCause))
+	all := make([]*causeGroup, 0, len(byCause))
 	for _, g := range byCause {
 		all = append(all, g)
 	}
-	slices.SortFunc(all, func(a, b *cause) int {
+	slices.SortFunc(all, func(a, b *causeGroup) int {
 		return cmp.Or(cmp.Compare(b.Letters, a.Letters), cmp.Compare(a.Cause, b.Cause))
 	})
 	return all, err
 }
 
-func (s *shell) printCauses(all []*cause) {
+func (s *shell) printCauses(all []*causeGroup) {
 	at := func(t *time.Time) string {
 		if t == nil {
 			return ""
 		}
-		return clock(*t)
+		return formatTime(*t)
 	}
 	rows := make([]table.Row, len(all))
 	for i, g := range all {
-		rows[i] = table.Row{g.Letters, cmp.Or(pattern(g.Cause), "(none recorded)"), g.ID, line(strings.Join(g.Types, ","), narrow), line(g.From, narrow), at(g.First), at(g.Last), line(g.One, narrow)}
+		rows[i] = table.Row{g.Letters, cmp.Or(causePattern(g.Cause), "(none recorded)"), g.ID, line(strings.Join(g.Types, ","), narrow), line(g.From, narrow), at(g.First), at(g.Last), line(g.Example, narrow)}
 	}
 	s.print(table.Row{"count", "cause", "cause id", "type", "from", "first failed", "last failed", "example"}, rows)
 }

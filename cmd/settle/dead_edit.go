@@ -23,21 +23,21 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case len(args) < 2:
-		return misused("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
+		return usageErrorf("missing ID; usage: %s (settle dead list -each prints the IDs)", usage(cmd))
 	case len(args) > 2 && cmd.IsSet("body"):
-		return misused("give the new body either with -body or as FILE")
+		return usageErrorf("give the new body either with -body or as FILE")
 	}
-	at, err := s.open(cmd)
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer at.close()
-	queue, err := deadQueue(ctx, at, cmd, args[0])
+	defer srv.close()
+	queue, err := deadQueue(ctx, srv, cmd, args[0])
 	if err != nil {
 		return err
 	}
 	if !deadletter.CanEdit(queue) {
-		return misused("%s: editing is not supported here; publish a corrected message and delete the dead letter", queue.Name())
+		return usageErrorf("%s: editing is not supported here; publish a corrected message and delete the dead letter", queue.Name())
 	}
 	l, err := deadletter.Get(ctx, queue, args[1])
 	if err != nil {
@@ -45,9 +45,9 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 	}
 	to := cmp.Or(cmd.String("to"), l.To)
 	if to == "" {
-		return misused("the original queue of dead letter %q is unknown; add -to QUEUE", l.ID)
+		return usageErrorf("the original queue of dead letter %q is unknown; add -to QUEUE", l.ID)
 	}
-	if err := s.checkDestination(ctx, cmd, at, args[0]); err != nil {
+	if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
 		return err
 	}
 	body, err := s.newBody(cmd, args[2:], l.Message.Body)
@@ -56,12 +56,12 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		return err
 	case cmd.Bool("force"):
 	case len(body) == 0:
-		return misused("the new body is empty; add -force to redrive it anyway")
+		return usageErrorf("the new body is empty; add -force to redrive it anyway")
 	case json.Valid(l.Message.Body) && !json.Valid(body):
-		return misused("the dead letter is JSON, but the new body is not: %v; correct it, or add -force", json.Unmarshal(body, new(any)))
+		return usageErrorf("the dead letter is JSON, but the new body is not: %v; correct it, or add -force", json.Unmarshal(body, new(any)))
 	}
 	if !cmd.Bool("dry-run") {
-		if err := s.confirm(cmd, fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", page(body), line(l.ID, wide), to)); err != nil {
+		if err := s.confirm(cmd, fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), to)); err != nil {
 			return err
 		}
 		if err := deadletter.SendBackEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: cmd.String("to")}); err != nil {
@@ -76,17 +76,17 @@ func (s *shell) newBody(cmd *cli.Command, file []string, old []byte) (body []byt
 	switch {
 	case cmd.IsSet("body"):
 		return []byte(cmd.String("body")), nil
-	case len(file) == 0 && s.asks:
+	case len(file) == 0 && s.interactive:
 		return s.inEditor(old)
 	case len(file) == 0:
-		return nil, misused("missing the new body; add -body TEXT, a FILE, or - for standard input")
+		return nil, usageErrorf("missing the new body; add -body TEXT, a FILE, or - for standard input")
 	case file[0] == "-":
 		body, err = io.ReadAll(s.in)
 	default:
 		body, err = os.ReadFile(file[0])
 	}
 	if err != nil {
-		return nil, misused("reading the new body: %w", err)
+		return nil, usageErrorf("reading the new body: %w", err)
 	}
 	return body, nil
 }
@@ -96,9 +96,9 @@ func (s *shell) inEditor(old []byte) ([]byte, error) {
 	editor := strings.Fields(cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR")))
 	switch {
 	case len(editor) == 0:
-		return nil, misused("missing the new body; add -body TEXT or a FILE, or set EDITOR")
+		return nil, usageErrorf("missing the new body; add -body TEXT or a FILE, or set EDITOR")
 	case !isText(old):
-		return nil, misused("the body is binary; save it with settle dead show -raw, and pass the changed FILE")
+		return nil, usageErrorf("the body is binary; save it with settle dead show -raw, and pass the changed FILE")
 	}
 	f, err := os.CreateTemp("", "settle-dead-letter-")
 	if err != nil {

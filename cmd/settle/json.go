@@ -16,7 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// letter is a message as programs get it, and as `settle publish -messages` reads it: what was listed so can be published again.
+// letter is the JSON form of a message. -json prints it and `settle publish -messages` reads it, so
+// listed messages can be published again.
 type letter struct {
 	ID              string         `json:"letter,omitempty"`
 	Job             string         `json:"job,omitempty"` // the row id, in place of ID
@@ -26,7 +27,7 @@ type letter struct {
 	Snoozes         int            `json:"snoozes,omitempty"`
 	From            string         `json:"from,omitempty"`
 	Died            *time.Time     `json:"died,omitempty"`
-	Due             *time.Time     `json:"due,omitempty"` // of one that lives
+	Due             *time.Time     `json:"due,omitempty"` // set for a live message
 	Enqueued        *time.Time     `json:"enqueued,omitempty"`
 	LeasedUntil     *time.Time     `json:"leased_until,omitempty"`
 	Completed       *time.Time     `json:"completed,omitempty"`
@@ -42,7 +43,7 @@ type letter struct {
 	ContentEncoding string         `json:"content_encoding,omitempty"`
 	Headers         settle.Headers `json:"headers,omitempty"`
 	Body            *string        `json:"body,omitempty"`
-	Bytes           []byte         `json:"body_base64,omitempty"` // in the place of Body if that is no text
+	Bytes           []byte         `json:"body_base64,omitempty"` // replaces Body if the body is binary
 }
 
 func letterOf(l *deadletter.Letter) *letter {
@@ -60,7 +61,7 @@ func letterOf(l *deadletter.Letter) *letter {
 	return out
 }
 
-// inputLetter is a letter with the fields that only `settle publish -messages` has.
+// inputLetter extends letter with the fields that only `settle publish -messages` reads.
 type inputLetter struct {
 	letter
 	Body   json.RawMessage `json:"body"` // a string, or JSON that is the body
@@ -70,16 +71,16 @@ type inputLetter struct {
 
 const inputFields = "body, body_base64, id, key, type, headers, priority, delay, unique, correlation_id, reply_to, content_type and content_encoding"
 
-// messageOf reads a message in JSON. Fields that it lacks are taken from like.
-func messageOf(text []byte, like settle.Message) (settle.Message, error) {
+// messageOf parses a message in JSON. Missing fields are taken from defaults.
+func messageOf(text []byte, defaults settle.Message) (settle.Message, error) {
 	l, err := decodeLetter(text)
 	if err != nil {
-		return like, fmt.Errorf("invalid JSON message: %w", err)
+		return defaults, fmt.Errorf("invalid JSON message: %w", err)
 	}
 	m := settle.Message{
-		ID: l.MessageID, Key: cmp.Or(l.Key, like.Key), Priority: l.Priority, CorrelationID: l.CorrelationID, ReplyTo: l.ReplyTo,
-		Type: cmp.Or(l.Type, like.Type), ContentType: l.ContentType, ContentEncoding: l.ContentEncoding,
-		Headers: like.Headers.Clone(), Delay: like.Delay, Unique: settle.Unique{Key: l.Unique}, Body: l.Bytes,
+		ID: l.MessageID, Key: cmp.Or(l.Key, defaults.Key), Priority: l.Priority, CorrelationID: l.CorrelationID, ReplyTo: l.ReplyTo,
+		Type: cmp.Or(l.Type, defaults.Type), ContentType: l.ContentType, ContentEncoding: l.ContentEncoding,
+		Headers: defaults.Headers.Clone(), Delay: defaults.Delay, Unique: settle.Unique{Key: l.Unique}, Body: l.Bytes,
 	}
 	if l.Delay != "" {
 		if m.Delay, err = time.ParseDuration(l.Delay); err != nil || m.Delay < 0 {

@@ -12,49 +12,49 @@ import (
 	"github.com/settlemq/settle/internal/reason"
 )
 
-// choice is the letters that flags and arguments mean, and the queue that has them.
-type choice struct {
+// deadSelection is a dead-letter queue and the filter that one command's flags and arguments set.
+type deadSelection struct {
 	queue  deadletter.Queue
 	filter deadletter.Filter
-	all    bool // nothing was said that leaves any out
+	all    bool // the filter excludes nothing
 }
 
-// choose reads which letters of a place are meant: those of ids, or those that the flags say.
-func choose(ctx context.Context, at server, cmd *cli.Command, place string, ids []string) (*choice, error) {
-	c := &choice{filter: deadletter.Filter{
+// selectDead returns the selection in the dead-letter queue dlq, from ids and the command's flags.
+func selectDead(ctx context.Context, srv server, cmd *cli.Command, dlq string, ids []string) (*deadSelection, error) {
+	c := &deadSelection{filter: deadletter.Filter{
 		IDs: ids, From: cmd.String("from"), Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
 	}}
 	var err error
-	if c.filter.Since, err = moment("since", cmd.String("since")); err != nil {
+	if c.filter.Since, err = parseTimeFlag("since", cmd.String("since")); err != nil {
 		return nil, err
 	}
-	if c.filter.Until, err = moment("until", cmd.String("until")); err != nil {
+	if c.filter.Until, err = parseTimeFlag("until", cmd.String("until")); err != nil {
 		return nil, err
 	}
-	if c.queue, err = deadQueue(ctx, at, cmd, place); err != nil {
+	if c.queue, err = deadQueue(ctx, srv, cmd, dlq); err != nil {
 		return nil, err
 	}
 	cause, id := cmd.String("cause"), strings.ToLower(cmd.String("cause-id"))
 	if id != "" && !causeIDForm.MatchString(id) {
-		return nil, misused("invalid -cause-id %q; copy it from the CAUSE ID column of settle dead list", id)
+		return nil, usageErrorf("invalid -cause-id %q; copy it from the CAUSE ID column of settle dead list", id)
 	}
 	c.filter.Cause = reason.Part(cause)
 	if id != "" || strings.Contains(cause, reason.Gap) {
 		c.filter.Only = func(l *deadletter.Letter) bool {
-			return fits(l.Cause, cause) && (id == "" || causeID(l.Cause) == id)
+			return matchesPattern(l.Cause, cause) && (id == "" || causeID(l.Cause) == id)
 		}
 	}
-	narrowed := c.filter.From != "" && at.mixes(place)
+	narrowed := c.filter.From != "" && srv.recordsOrigin(dlq)
 	c.all = ids == nil && !narrowed && !searches(cmd) && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
 	return c, nil
 }
 
 // flags repeats the selection for another command. Relative times become absolute, so that it selects
 // the same messages later.
-func (c *choice) flags(cmd *cli.Command) (flags string) {
+func (c *deadSelection) flags(cmd *cli.Command) (flags string) {
 	for _, flag := range append([]string{"cause"}, searchNames...) {
 		if value := cmd.String(flag); value != "" {
-			flags += " -" + flag + " " + quoted(value)
+			flags += " -" + flag + " " + shellQuote(value)
 		}
 	}
 	if since := c.filter.Since; !since.IsZero() {
@@ -66,8 +66,9 @@ func (c *choice) flags(cmd *cli.Command) (flags string) {
 	return flags
 }
 
-// fits reports whether a cause has the parts of a pattern in their order, with anything in the gaps between.
-func fits(cause, pattern string) bool {
+// matchesPattern reports whether cause contains the parts of pattern in order. Each reason.Gap in the
+// pattern matches any text.
+func matchesPattern(cause, pattern string) bool {
 	for part := range strings.SplitSeq(pattern, reason.Gap) {
 		_, after, found := strings.Cut(cause, part)
 		if !found {
@@ -79,10 +80,11 @@ func fits(cause, pattern string) bool {
 }
 
 // deadQueue returns the dead-letter queue that a command names.
-func deadQueue(ctx context.Context, at server, cmd *cli.Command, name string) (deadletter.Queue, error) {
-	q, err := at.dead(ctx, name, cmd.String("from"))
-	if t, ok := at.(*tables); ok && t.unexplained != nil && cmd.Bool("allow-live") { // completed jobs would pass for live ones
-		return nil, errUnexplained
+func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name string) (deadletter.Queue, error) {
+	q, err := srv.dead(ctx, name, cmd.String("from"))
+	// Completed jobs would pass for live ones.
+	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && cmd.Bool("allow-live") {
+		return nil, errUnknownRole
 	}
 	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live")}, err
 }
@@ -103,7 +105,7 @@ func (q *checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit f
 	err := q.Queue.Walk(ctx, query, visit)
 	if live, ok := errors.AsType[*deadletter.LiveQueueError](err); ok {
 		suggestion := strings.TrimSuffix(q.name, ".retry") + deadSuffix
-		return misused("%q is a live queue, not a dead-letter queue: %s; did you mean %q? Add -allow-live to treat its messages as dead letters", q.name, live.Reason, suggestion)
+		return usageErrorf("%q is a live queue, not a dead-letter queue: %s; did you mean %q? Add -allow-live to treat its messages as dead letters", q.name, live.Reason, suggestion)
 	}
 	return err
 }

@@ -1,0 +1,265 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/outbox"
+)
+
+// sqlBackend implements server for a database with a queue table. Each value of the table's Group
+// column is a queue or a dead-letter queue. A table without that column is a single queue, whose dead
+// letters are in another table.
+type sqlBackend struct {
+	db          *engine.Database
+	table       sqlq.Table
+	columnNames map[string]string // column names from -column, by role
+	loaded      bool              // table has been matched to the database's columns
+	closeDB     func() error
+
+	roleErr error                            // why job states may be wrong; set by loadColumns
+	warn    func(format string, args ...any) // warns about roleErr; nil if the caller rejects it
+}
+
+// outboxPrefix, followed by a table name, names the dead letters of an outbox.
+const outboxPrefix = "outbox:"
+
+// tablePrefix, followed by a table name, names a separate dead-letter table.
+const tablePrefix = "table:"
+
+// deadSuffix, appended to a queue's name, is the conventional name of its dead-letter queue.
+const deadSuffix = ".dead"
+
+// tableNotFound is the Reason of the error for a missing queue table.
+const tableNotFound = "table not found"
+
+// errUnknownRole follows the warning about sqlBackend.roleErr in a command that changes rows.
+var errUnknownRole = usageErrorf("nothing was changed; name the table's columns with -column")
+
+func openSQL(kind, address, table string, named map[string]string) (server, error) {
+	t, err := namedTable(table, named)
+	if err != nil {
+		return nil, err
+	}
+	db, end, err := openEngine(kind, address)
+	if err != nil {
+		return nil, err
+	}
+	return &sqlBackend{db: db, table: t, columnNames: named, closeDB: end}, nil
+}
+
+// roles returns pointers to the column names in t, keyed by their field names.
+func roles(t *sqlq.Table) map[string]*string {
+	return map[string]*string{
+		"ID": &t.ID, "Payload": &t.Payload, "Group": &t.Group, "Attempt": &t.Attempt, "RetryAfter": &t.RetryAfter, "LockedUntil": &t.LockedUntil,
+		"ProcessedAt": &t.ProcessedAt, "Priority": &t.Priority, "Headers": &t.Headers, "Key": &t.Key, "Cause": &t.Cause, "CreatedAt": &t.CreatedAt, "Unique": &t.Unique, "ExpiresAt": &t.ExpiresAt,
+		"Snoozes": &t.Snoozes,
+	}
+}
+
+// namedTable returns the standard table with the column names from -column applied.
+func namedTable(name string, named map[string]string) (sqlq.Table, error) {
+	t := sqlq.Standard(name, "queue")
+	t.Schema, t.Name = splitName(name)
+	all := roles(&t)
+	for role, column := range named {
+		if all[role] == nil {
+			return t, usageErrorf("-column %s=%s: unknown field %q; the fields are %s", role, column, role, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+		}
+		*all[role] = column
+	}
+	return t, nil
+}
+
+// loadColumns asks the database, once, which of the standard columns the table has. It also looks for
+// the optional processed_at and priority columns.
+func (t *sqlBackend) loadColumns(ctx context.Context) error {
+	if t.loaded {
+		return nil
+	}
+	source := fmt.Sprintf("%s: table %q", t.db.Dialect.Name(), t.table.Name)
+	columns, err := t.db.Dialect.Found(ctx, t.db.DB, t.table.Schema, t.table.Name)
+	switch {
+	case err != nil:
+		return t.db.Dialect.Explain(source, fmt.Errorf("reading its columns: %w", err))
+	case len(columns) == 0:
+		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with the SQL from settle init"}
+	}
+	if _, asked := t.columnNames["ProcessedAt"]; !asked {
+		t.table.ProcessedAt = cmp.Or(t.table.ProcessedAt, "processed_at")
+	}
+	t.table.Priority = cmp.Or(t.table.Priority, "priority")
+	all := roles(&t.table)
+	for _, role := range slices.Sorted(maps.Keys(all)) {
+		column := all[role]
+		there := slices.ContainsFunc(columns, func(c engine.Column) bool { return c.Name == *column })
+		if _, asked := t.columnNames[role]; there || asked {
+			continue
+		}
+		if role == "ID" || role == "Payload" {
+			return &settle.ConfigError{Source: source, Setting: role, Reason: fmt.Sprintf("column %q not found", *column), Fix: "name the column with -column " + role + "=NAME"}
+		}
+		*column = ""
+	}
+	if t.table.LockedUntil == "" {
+		// A lease needs that column, and the command claims nothing.
+		t.table.Form = sqlq.AdvisoryLock{Key: "{" + t.table.ID + "}"}
+	}
+	if t.loaded, t.roleErr = true, t.checkTimeColumns(source, columns); t.roleErr != nil && t.warn != nil {
+		t.warn("warning: %v", t.roleErr)
+	}
+	return nil
+}
+
+// checkTimeColumns returns an error if the table lacks a column that a job's state depends on, and has a
+// time column without a role, which may be that column under another name.
+func (t *sqlBackend) checkTimeColumns(source string, columns []engine.Column) error {
+	all := roles(&t.table)
+	known := slices.Collect(maps.Values(all))
+	for _, role := range []string{"RetryAfter", "LockedUntil", "ProcessedAt"} {
+		if _, asked := t.columnNames[role]; asked || *all[role] != "" {
+			continue
+		}
+		for _, c := range columns {
+			isTime := c.Kind == engine.KindTime || c.Kind == engine.KindInteger && t.db.Dialect.Name() == kindSQLite
+			if isTime && !c.ReadOnly && (!c.NotNull || role == "RetryAfter") && !slices.ContainsFunc(known, func(name *string) bool { return *name == c.Name }) {
+				return usageErrorf("%s: column %q has no known role, so job states may be wrong; if it is the %s column, add -column %[3]s=%[2]s; if the table has none, add -column %[3]s=", source, c.Name, role)
+			}
+		}
+	}
+	return nil
+}
+
+// queue returns the queue of that name, which need not have a row yet.
+func (t *sqlBackend) queue(ctx context.Context, name string) (*engine.Queue, error) {
+	if err := t.loadColumns(ctx); err != nil {
+		return nil, err
+	}
+	table := t.table
+	table.GroupValue = name
+	if table.Group == "" {
+		if table.GroupValue = ""; name != table.Name {
+			return nil, usageErrorf("unknown queue %q: table %q has no Group column, so it holds one queue with the name of the table; if it has one, add -column Group=NAME", name, table.Name)
+		}
+	}
+	return engine.NewQueue(t.db, table), nil
+}
+
+func (t *sqlBackend) dead(ctx context.Context, dlq, from string) (deadletter.Queue, error) {
+	if name, ok := strings.CutPrefix(dlq, outboxPrefix); ok {
+		return t.outbox(name).DeadLetters(), nil
+	}
+	if err := t.loadColumns(ctx); err != nil {
+		return nil, err
+	}
+	origin := from
+	if t.table.Group == "" {
+		origin = t.table.Name
+	} else if before, ok := strings.CutSuffix(dlq, deadSuffix); ok && origin == "" {
+		origin = before
+	}
+	if origin == "" && strings.HasPrefix(dlq, tablePrefix) {
+		return nil, usageErrorf("a dead-letter table can hold several queues; add -from QUEUE")
+	}
+	q, err := t.queue(ctx, cmp.Or(origin, unknownOrigin))
+	if err != nil {
+		return nil, err
+	}
+	if origin == "" {
+		return &originlessQueue{q.DeadLetters(dlq), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, dlq)}, nil
+	}
+	return q.DeadLetters(dlq), nil
+}
+
+// recordsOrigin implements [server]. A row that was moved to another group does not record its old
+// one.
+func (t *sqlBackend) recordsOrigin(dlq string) bool {
+	return strings.HasPrefix(dlq, outboxPrefix) || t.table.Group != "" && strings.HasPrefix(dlq, tablePrefix)
+}
+
+// outbox returns the outbox in the standard table NAME or SCHEMA.NAME.
+func (t *sqlBackend) outbox(name string) *outbox.Box {
+	table := outbox.Standard(name)
+	table.Schema, table.Name = splitName(name)
+	return outbox.New(t, table, outbox.Options{Logger: slog.New(slog.DiscardHandler)})
+}
+
+// Database implements [outbox.DB].
+func (t *sqlBackend) Database() *engine.Database { return t.db }
+
+func (t *sqlBackend) messages(ctx context.Context, queue string) (deadletter.Queue, error) {
+	q, err := t.queue(ctx, queue)
+	if err != nil {
+		return nil, err
+	}
+	return q.DeadLetters(queue), nil
+}
+
+// queueNames implements [lister]. Listing may scan the table, so it first looks for a row of like.
+func (t *sqlBackend) queueNames(ctx context.Context, like string) ([]string, error) {
+	if t.table.Group == "" {
+		return nil, nil
+	}
+	q, err := t.queue(ctx, like)
+	if err != nil {
+		return nil, err
+	}
+	rows, err := collect(ctx, q.DeadLetters(like), deadletter.Query{Filter: deadletter.Filter{AllowLive: true}, Limit: 1, Preview: 1})
+	if err == nil && len(rows) > 0 {
+		return []string{like}, nil
+	}
+	return q.QueueNames(ctx)
+}
+
+func (t *sqlBackend) depth(ctx context.Context, queue, dead string) (settle.Depth, error) {
+	q, err := t.queue(ctx, queue)
+	if err != nil {
+		return settle.Depth{}, err
+	}
+	return q.Depth(ctx, dead)
+}
+
+func (t *sqlBackend) publisher(ctx context.Context, queue string) (settle.Publisher, error) {
+	return t.queue(ctx, queue)
+}
+
+func (t *sqlBackend) close() { _ = t.closeDB() }
+
+// originlessQueue is a dead-letter queue whose original queue is unknown, because a row that was moved
+// to another group does not record its old one.
+type originlessQueue struct {
+	deadletter.Queue
+	name string
+}
+
+// unknownOrigin stands in for the original queue of an originlessQueue. Nothing is written to it.
+const unknownOrigin = "(unknown)"
+
+// Name implements [deadletter.Queue].
+func (h *originlessQueue) Name() string { return h.name }
+
+// CanEdit implements [deadletter.Editor].
+func (h *originlessQueue) CanEdit() bool { return deadletter.CanEdit(h.Queue) }
+
+// Walk implements [deadletter.Queue].
+func (h *originlessQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+	return h.Queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
+		l.Source, l.To = "", ""
+		action := visit(l)
+		if action == deadletter.ActionSendBack && l.To == "" {
+			query.Tell(l, errors.New("original queue unknown; add -from QUEUE"))
+			return deadletter.ActionKeep
+		}
+		return action
+	})
+}
