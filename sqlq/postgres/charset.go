@@ -8,10 +8,11 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// asIs is the encoding of a database that keeps bytes and knows of no characters.
-const asIs = "SQL_ASCII"
+// sqlASCII is the encoding of a database that stores bytes without interpreting them.
+const sqlASCII = "SQL_ASCII"
 
-// charsets are the encodings of databases that lack characters, but for those of East Asia.
+// charsets maps the single-byte server encodings to their characters. The East Asian encodings also
+// lack characters, but are not checked.
 var charsets = map[string]*charmap.Charmap{
 	"LATIN1": charmap.ISO8859_1, "LATIN2": charmap.ISO8859_2, "LATIN3": charmap.ISO8859_3, "LATIN4": charmap.ISO8859_4, "LATIN5": charmap.ISO8859_9,
 	"LATIN6": charmap.ISO8859_10, "LATIN7": charmap.ISO8859_13, "LATIN8": charmap.ISO8859_14, "LATIN9": charmap.ISO8859_15, "LATIN10": charmap.ISO8859_16,

@@ -15,17 +15,16 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// minVersion is the oldest server that has all that the SQL here asks for.
+// minVersion is the oldest server_version_num that supports all SQL in this package.
 const minVersion = 130000
 
-// Explain returns what is wrong with a database that answers with err, as a
-// ConfigError if no second try can help.
+// Explain implements engine.Dialect.
 func (dialect) Explain(source string, err error) error {
-	refusal := func(setting, reason, fix string) error {
+	configError := func(setting, reason, fix string) error {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix, Err: err}
 	}
 	var config *settle.ConfigError
-	var other *errNoTable
+	var other *notTableError
 	switch {
 	case errors.As(err, &config):
 		if config.Source == "" {
@@ -36,26 +35,26 @@ func (dialect) Explain(source string, err error) error {
 		return &settle.ConfigError{Source: source, Setting: "Name", Reason: other.Error() + ", whose rows cannot be locked and deleted", Fix: "use the underlying table"}
 	}
 	var e *pgconn.PgError
-	switch c := code(err); {
-	case c == closed && errors.As(err, &e) && over(e):
+	switch c := sqlState(err); {
+	case c == codeWrongState && errors.As(err, &e) && isFatal(e):
 		return &settle.ConfigError{
 			Source: source, Setting: "database", Reason: "it does not accept connections", Err: err, MayPass: true,
 			Fix: "ALTER DATABASE ... ALLOW_CONNECTIONS true, or correct the name",
 		}
-	case c == noRight:
-		return refusal("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call CreateTable as the owner of the schema and its tables")
-	case c == readOnly:
+	case c == codeNoPrivilege:
+		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call CreateTable as the owner of the schema and its tables")
+	case c == codeReadOnly:
 		return fmt.Errorf("%s: the database is read-only; connect to the primary, or turn off default_transaction_read_only: %w", source, err)
 	case c == "3D000":
-		return refusal("database", "there is no such database", "correct the name")
+		return configError("database", "there is no such database", "correct the name")
 	case strings.HasPrefix(c, "28"):
-		return refusal("database", "authentication failed", "correct the user and password, or pg_hba.conf")
-	case c == alreadyPrepared, c == neverPrepared:
+		return configError("database", "authentication failed", "correct the user and password, or pg_hba.conf")
+	case c == codeAlreadyPrepared, c == codeNotPrepared:
 		return &settle.ConfigError{
 			Source: source, Setting: "dsn", Reason: "a connection pooler shares server connections between clients, which breaks prepared statements", Err: err, MayPass: true,
 			Fix: "set max_prepared_statements in pgbouncer.ini (PgBouncer 1.21 or newer), or add default_query_exec_mode=exec to the DSN",
 		}
-	case c == tooMany:
+	case c == codeTooManyConns:
 		return &settle.ConfigError{
 			Source: source, Setting: "database", Reason: "the connection limit of the server, database or user is reached", Err: err, MayPass: true,
 			Fix: "raise max_connections or the CONNECTION LIMIT, or lower the pools' MaxConns",
@@ -66,40 +65,41 @@ func (dialect) Explain(source string, err error) error {
 }
 
 // Taken implements engine.Dialect.
-func (dialect) Taken(err error) bool { return code(err) == "55P03" }
+func (dialect) Taken(err error) bool { return sqlState(err) == "55P03" }
 
-// Waited implements engine.Server: the session may have a statement_timeout.
-func (dialect) Waited(err error) bool { return says(err, cancelled) }
+// Waited implements engine.Server. The session may have a statement_timeout.
+func (dialect) Waited(err error) bool { return hasCode(err, codeQueryCanceled) }
 
-// look is what a check has seen so far.
-type look struct {
-	c      *pgx.Conn
-	l      *engine.Layout
-	source string
-	weak   []error
-	hidden bool           // row level security applies to the user
-	slow   []engine.Index // that are missing
+// checker runs the start-up checks on one connection and collects their warnings. It lives for one
+// call of Check or CheckPool.
+type checker struct {
+	c              *pgx.Conn
+	l              *engine.Layout
+	source         string
+	warnings       []error
+	rowSecurity    bool // row-level security applies to the user
+	missingIndexes []engine.Index
 }
 
-func (k *look) note(format string, args ...any) {
-	k.weak = append(k.weak, fmt.Errorf("%s: "+format, append([]any{k.source}, args...)...))
+func (k *checker) warn(format string, args ...any) {
+	k.warnings = append(k.warnings, fmt.Errorf("%s: "+format, append([]any{k.source}, args...)...))
 }
 
-func (k *look) refuse(setting, reason, fix string) error {
+func (k *checker) configError(setting, reason, fix string) error {
 	return &settle.ConfigError{Source: k.source, Setting: setting, Reason: reason, Fix: fix}
 }
 
-// dead is the quoted name of the dead table, nil if there is none.
-func (k *look) dead() any {
+// deadTable returns the quoted name of the dead-letter table as a query argument, or nil.
+func (k *checker) deadTable() any {
 	if dead, _ := k.l.Dead(); dead != "" {
 		return dead
 	}
 	return nil
 }
 
-// Check sees what the server and its settings keep of what is promised, what stands in the way
-// of claims and settlements, and that an index serves the claims. It reads the catalogue, and has the server compute
-// casts and constraints of values that it is given: nothing is written, so that no trigger runs and no sequence counts.
+// Check implements engine.Dialect. It checks the server's settings, anything in the table that can
+// block claims or settlements, and the indexes. It only reads the catalog and evaluates casts and
+// constraints on sample values, so it fires no trigger and advances no sequence.
 func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, source string) ([]error, error) {
 	p, ok := db.(*pool)
 	if !ok {
@@ -110,25 +110,25 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 		return nil, d.Explain(source, err)
 	}
 	defer c.Release()
-	look := &look{c: c.Conn(), l: l, source: source}
+	k := &checker{c: c.Conn(), l: l, source: source}
 	for _, step := range []func(context.Context) error{
-		look.settings, look.timeouts, look.zone, look.kinds, look.privileges, look.policies, look.rules, look.triggers, look.references, look.identity,
-		look.uniques, look.groups, look.indexes, look.constraints,
+		k.settings, k.timeouts, k.timeZone, k.persistence, k.privileges, k.policies, k.rules, k.triggers, k.foreignKeys, k.replicaIdentity,
+		k.uniqueIndexes, k.groups, k.indexes, k.constraints,
 	} {
 		if err := step(ctx); err != nil {
 			return nil, d.Explain(source, err)
 		}
 	}
-	for _, i := range look.slow {
+	for _, i := range k.missingIndexes {
 		add, _ := d.AddIndex(l, &i)
-		look.weak = append(look.weak, i.Missing(source, add))
+		k.warnings = append(k.warnings, i.Missing(source, add))
 	}
 	if _, advisory := l.Form.(sqlq.AdvisoryLock); advisory {
-		if err := p.refuseSharing(ctx, c.Conn(), source); err != nil {
+		if err := p.checkSessionLocks(ctx, c.Conn(), source); err != nil {
 			return nil, err
 		}
 	}
-	return look.weak, nil
+	return k.warnings, nil
 }
 
 // CheckPool runs the checks that need no table, for [engine.Database.CheckPool].
@@ -137,25 +137,24 @@ func (dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]er
 	if !ok {
 		return nil, nil
 	}
-	k := &look{l: new(engine.Layout), source: source}
+	k := &checker{l: new(engine.Layout), source: source}
 	err := p.p.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
 		k.c = c.Conn()
 		return k.settings(ctx)
 	})
-	return k.weak, err
+	return k.warnings, err
 }
 
-// indexes finds those that claims need and the table does not have.
-func (k *look) indexes(ctx context.Context) (err error) {
-	k.slow, err = dialect{}.slow(ctx, k.c, k.l, k.hidden)
+// indexes records the indexes that claims need and the table lacks.
+func (k *checker) indexes(ctx context.Context) (err error) {
+	k.missingIndexes, err = dialect{}.missingIndexes(ctx, k.c, k.l, k.rowSecurity)
 	return err
 }
 
-// refuseSharing refuses locks of sessions if something between this process
-// and the server hands one of its connections to several of ours, as PgBouncer does
-// in transaction mode.
-func (p *pool) refuseSharing(ctx context.Context, c *pgx.Conn, source string) error {
-	own, err := direct(ctx, c)
+// checkSessionLocks returns a ConfigError if a pooler shares server connections between clients, as
+// PgBouncer does in transaction mode. Session-level advisory locks do not work there.
+func (p *pool) checkSessionLocks(ctx context.Context, c *pgx.Conn, source string) error {
+	own, err := isDirect(ctx, c)
 	if err != nil {
 		return dialect{}.Explain(source, err)
 	}

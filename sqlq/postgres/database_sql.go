@@ -13,30 +13,31 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is for programs that use database/sql, by themselves or by way of an ORM: what the package offers for a pgx.Tx, for a *sql.Tx.
+// This file has the *sql.Tx counterparts of the pgx.Tx API, for database/sql and ORMs.
 
-// standard are the pools of database/sql. They are made when somebody asks for one.
-type standard struct {
-	once          sync.Once
-	users, lender *sql.DB
+// sqlPools holds the database/sql pools of a DB. They are created on first use, and closed with the DB.
+type sqlPools struct {
+	once        sync.Once
+	app, lender *sql.DB
 }
 
-func (d *DB) standard() *standard {
-	d.std.once.Do(func() { d.std.users, d.std.lender = stdlib.OpenDBFromPool(d.users), newLender() })
+func (d *DB) sqlPools() *sqlPools {
+	d.std.once.Do(func() { d.std.app, d.std.lender = stdlib.OpenDBFromPool(d.appPool), newLender() })
 	return &d.std
 }
 
-// close closes them, also where nobody has asked for one yet: who does so later gets an error, and no nil.
-func (s *standard) close() error { return errors.Join(s.users.Close(), s.lender.Close()) }
+// close closes the pools. DB.Close creates them if necessary, so that a later caller gets a closed
+// pool and not nil.
+func (s *sqlPools) close() error { return errors.Join(s.app.Close(), s.lender.Close()) }
 
-// lending returns the pool whose connections lend their transactions.
-func (d *DB) lending(p pool) *lending {
-	return &lending{pool: p, lender: func() *sql.DB { return d.standard().lender }}
+// lendingPool wraps p so that handlers receive its transactions as *sql.Tx.
+func (d *DB) lendingPool(p pool) *lendingPool {
+	return &lendingPool{pool: p, lender: func() *sql.DB { return d.sqlPools().lender }}
 }
 
 // SQL returns [DB.Pool] as a *sql.DB, for database/sql and libraries such as GORM, sqlx, bun and
 // ent. It shares the pool's connections and size limit.
-func (d *DB) SQL() *sql.DB { return d.standard().users }
+func (d *DB) SQL() *sql.DB { return d.sqlPools().app }
 
 // PublishSQLTx is [Queue.PublishTx] for a database/sql transaction. Each statement costs a round
 // trip.
@@ -51,15 +52,15 @@ func SQLTx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
 // transaction: its Commit and Rollback methods return an error and send nothing to the server.
 func HandleSQLTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
-		return rt.Handle(q, nil, o) // Run says which
+		return rt.Handle(q, nil, o) // Run reports which argument is nil
 	}
 	source, h := transactionalSQL(q, handler)
 	return rt.Handle(source, h, o)
 }
 
-// transactionalSQL makes the source and the handler that HandleSQLTx registers.
+// transactionalSQL returns the source and the handler that HandleSQLTx registers.
 func transactionalSQL(q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
-	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lending(pool{p: q.db.pool, failover: q.db.failover})}, nil, handler)
+	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lendingPool(pool{p: q.db.pool, failover: q.db.failover})}, nil, handler)
 }
 
 // SQLHandlers is a [DB] whose handler transactions are *sql.Tx values. See [DB.WithSQLTx].
@@ -72,7 +73,7 @@ func (d *DB) WithSQLTx() SQLHandlers { return SQLHandlers{d} }
 
 // HandlerTx is [DB.HandlerTx] for a database/sql transaction.
 func (d SQLHandlers) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return engine.Lend[*sql.Tx](ctx, d.lending(pool{p: d.users, failover: d.failover}), isTxEnded, slices.Concat(durable, first)...)
+	return engine.Lend[*sql.Tx](ctx, d.lendingPool(pool{p: d.appPool, failover: d.failover}), isTxEnded, slices.Concat(durable, first)...)
 }
 
 func isTxEnded(err error) bool { return errors.Is(err, errTxEnded) }

@@ -52,7 +52,7 @@ func createDatabase(t testing.TB, server, name string) {
 	require.NoError(t, err)
 	defer c.Close(context.Background())
 	_, err = c.Exec(context.Background(), "CREATE DATABASE "+name+" TEMPLATE template0")
-	if exists := code(err) == "42P04" || code(err) == "23505"; !exists {
+	if exists := sqlState(err) == "42P04" || sqlState(err) == "23505"; !exists {
 		require.NoError(t, err)
 	}
 }

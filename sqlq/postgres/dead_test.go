@@ -88,7 +88,7 @@ func TestALetterIsNeverInNoTable(t *testing.T) {
 				}
 				var refused *settle.RefusedError
 				require.ErrorAs(t, err, &refused)
-				assert.Equal(t, notKept, refused.Reason)
+				assert.Equal(t, deadLetterSuppressed, refused.Reason)
 			}
 			assert.Equal(t, "odd a,b", sqltest.One[string](t, &db.db, left))
 		})

@@ -7,14 +7,14 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is about constraints and triggers that the server looks at when a transaction commits.
+// This file handles deferred constraints and triggers, which the server checks at commit.
 
 // Immediate implements engine.Server.
 func (dialect) Immediate() string { return "SET CONSTRAINTS ALL IMMEDIATE" }
 
 // Defers implements engine.Server.
 func (dialect) Defers(ctx context.Context, db engine.Execer) (bool, error) {
-	n, err := count(ctx, db, "SELECT count(*) FROM (SELECT 1 FROM pg_constraint WHERE condeferrable LIMIT 1) AS c")
+	n, err := queryCount(ctx, db, "SELECT count(*) FROM (SELECT 1 FROM pg_constraint WHERE condeferrable LIMIT 1) AS c")
 	return n > 0, err
 }
 
@@ -24,15 +24,15 @@ func (dialect) OfTable(ctx context.Context, db engine.Execer, l *engine.Layout, 
 	if e == nil {
 		return false, nil
 	}
-	in, _ := function(e)
-	n, err := count(ctx, db, `SELECT count(*) FROM (
+	in, _ := failedFunction(e)
+	n, err := queryCount(ctx, db, `SELECT count(*) FROM (
 			SELECT 1 FROM pg_constraint WHERE conname = $2::text AND to_regclass($1::text) IN (conrelid, confrelid)
 			UNION ALL SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass($1::text) AND tgfoid = to_regproc($3::text)) AS t`, l.Ref(), e.ConstraintName, in)
 	return n > 0, err
 }
 
-// count returns what a query counts.
-func count(ctx context.Context, db engine.Execer, query string, args ...any) (n int, err error) {
+// queryCount runs a query that returns one integer.
+func queryCount(ctx context.Context, db engine.Execer, query string, args ...any) (n int, err error) {
 	rows, err := db.Query(ctx, query, args...)
 	if err != nil {
 		return 0, err
@@ -45,6 +45,6 @@ func count(ctx context.Context, db engine.Execer, query string, args ...any) (n 
 
 // Spoiled implements engine.Tx.
 func (t *tx) Spoiled() bool {
-	t.c.takeBack()
-	return t.c.native.PgConn().TxStatus() == 'E' || t.c.lent != nil && t.c.lent.undone.Load()
+	t.c.reclaim()
+	return t.c.native.PgConn().TxStatus() == 'E' || t.c.lent != nil && t.c.lent.rolledBack.Load()
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// dialect is PostgreSQL's SQL. It implements engine.Server together with claim.go,
-// settle.go, schema.go and check.go. Every parameter is cast where it stands, so that its type does
-// not depend on what the server makes of its surroundings, nor on how the driver sends it.
+// dialect implements engine.Server for PostgreSQL. It has no state. Every parameter is cast where
+// it is used, so that its type depends neither on the server's inference nor on the driver.
 type dialect struct{ engine.Plain }
 
 var _ engine.Server = dialect{}
@@ -26,7 +25,7 @@ func quote(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`
 
 func (dialect) Literal(text string) string { return literal(text) }
 
-// literal is right whatever standard_conforming_strings says.
+// literal returns a string literal that is valid with any standard_conforming_strings setting.
 func literal(text string) string {
 	quoted := "'" + strings.ReplaceAll(text, "'", "''") + "'"
 	if strings.Contains(text, `\`) {
@@ -37,14 +36,14 @@ func literal(text string) string {
 
 func (dialect) Placeholder(n int) string { return "$" + strconv.Itoa(n) }
 
-// now is the database's time when a statement began. It is the same for all of the
-// statement, so that an index serves comparisons with it, and it goes on within a transaction.
+// now is the start time of the current statement. It is constant within a statement, so that
+// comparisons can use an index, and it advances within a transaction.
 const now = "statement_timestamp()"
 
-// zoned reports whether a time column has a time zone. One without holds UTC.
-func zoned(c engine.Column) bool { return c.Type != timestamp }
+// hasTimeZone reports whether a time column has a time zone. A column without one holds UTC.
+func hasTimeZone(c engine.Column) bool { return c.Type != timestamp }
 
-// The types that this package asks for by name.
+// Type names, as format_type spells them.
 const (
 	timestamp   = "timestamp without time zone"
 	timestamptz = "timestamp with time zone"
@@ -53,19 +52,19 @@ const (
 func (dialect) Now(c engine.Column) string { return nowIn(c) }
 
 func nowIn(c engine.Column) string {
-	if zoned(c) {
+	if hasTimeZone(c) {
 		return now
 	}
 	return "(" + now + " AT TIME ZONE 'UTC')"
 }
 
-// Later rounds up to what the column keeps: the server rounds to the nearest.
+// Later implements engine.Dialect. The server rounds to nearest, so half a unit is added.
 func (dialect) Later(c engine.Column, micros string) string {
-	return nowIn(c) + " + (" + cast(micros, "bigint") + " + " + strconv.FormatInt(grain(c)/2, 10) + ") * interval '1 microsecond'"
+	return nowIn(c) + " + (" + cast(micros, "bigint") + " + " + strconv.FormatInt(precisionMicros(c)/2, 10) + ") * interval '1 microsecond'"
 }
 
-// grain is how many microseconds lie between two times that a column can hold.
-func grain(c engine.Column) int64 {
+// precisionMicros returns the precision of a time column in microseconds.
+func precisionMicros(c engine.Column) int64 {
 	g := int64(1)
 	for d := c.Digits; d < 6; d++ {
 		g *= 10
@@ -75,7 +74,7 @@ func grain(c engine.Column) int64 {
 
 func cast(expr, to string) string { return "CAST(" + expr + " AS " + to + ")" }
 
-// kindOf is what this package handles the values of a column as.
+// kindOf classifies a column by its type.
 func kindOf(c engine.Column) engine.Kind {
 	switch c.Type {
 	case "bigint", "integer", "smallint":
@@ -98,16 +97,17 @@ func kindOf(c engine.Column) engine.Kind {
 func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
 	switch r {
 	case engine.RoleAttempt:
-		return cast(counted(ref, engine.MaxAttempt), "bigint")
+		return cast(clampAttempt(ref, engine.MaxAttempt), "bigint")
 	case engine.RoleRetryAfter, engine.RoleCreatedAt, engine.RoleExpiresAt:
-		return micros(ref)
+		return epochMicros(ref)
 	case engine.RoleLockedUntil:
 		return ref
 	case engine.RolePayload:
 		if c.Kind == engine.KindBytes {
 			return ref
 		}
-		// If the column becomes bytea while a statement is in use, its text would be hexadecimal.
+		// If the column is altered to bytea under a running consumer, a cast to text would yield
+		// hexadecimal.
 		text := cast(ref, "text")
 		return fmt.Sprintf("CASE WHEN pg_typeof(%s) = CAST('bytea' AS regtype) THEN convert_from(%s, 'UTF8') ELSE %s END", ref, cast(text, "bytea"), text)
 	case engine.RoleID, engine.RolePriority, engine.RoleSnoozes:
@@ -118,8 +118,9 @@ func (dialect) Out(r engine.Role, c engine.Column, ref string) string {
 	return cast(ref, "text")
 }
 
-// micros is a time as whole microseconds since 1970, also if it is infinite or NULL.
-func micros(ref string) string {
+// epochMicros converts a time to microseconds since 1970. Infinity becomes the largest bigint, and
+// -infinity and NULL the smallest.
+func epochMicros(ref string) string {
 	return fmt.Sprintf("CASE WHEN isfinite(%s) THEN CAST(extract(epoch FROM %s) * 1000000 AS bigint) WHEN %s = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END", ref, ref, ref)
 }
 
@@ -127,7 +128,8 @@ func micros(ref string) string {
 func (dialect) In(r engine.Role, c engine.Column, param string) string {
 	switch c.Kind {
 	case engine.KindInteger:
-		if r == engine.RoleID || r == engine.RoleAttempt || r == engine.RolePriority { // the others come as text
+		// Values for the other roles are passed as text.
+		if r == engine.RoleID || r == engine.RoleAttempt || r == engine.RolePriority {
 			return cast(param, "bigint")
 		}
 	case engine.KindText:
@@ -139,11 +141,11 @@ func (dialect) In(r engine.Role, c engine.Column, param string) string {
 	case engine.KindTime:
 		return cast(param, c.Type)
 	}
-	return cast(cast(param, "text"), c.Type) // by its text
+	return cast(cast(param, "text"), c.Type)
 }
 
-// counted is an attempt as a number from 1 to most.
-func counted(ref string, most int) string {
+// clampAttempt limits an attempt number to the range from 1 to most. NULL becomes 1.
+func clampAttempt(ref string, most int) string {
 	return fmt.Sprintf("least(greatest(coalesce(%s, 1), 1), %d)", ref, most)
 }
 
@@ -152,19 +154,19 @@ func (dialect) NextAttempt(c engine.Column, ref string) string {
 	if c.Type == "smallint" {
 		most = 1<<15 - 1
 	}
-	return counted(ref, most-1) + " + 1"
+	return clampAttempt(ref, most-1) + " + 1"
 }
 
 func (dialect) Join(parts []string) string { return "concat(" + strings.Join(parts, ", ") + ")" }
 
-// Advance rounds up to what the column keeps, so that what is written is what is
-// compared later, and a lease holds no shorter than it should.
+// Advance implements engine.Dialect. Rounding up makes the stored token equal to the one that later
+// statements compare with, and never shortens a lease.
 func (dialect) Advance(c engine.Column, token any, by time.Duration) any {
 	at, ok := token.(time.Time)
 	if !ok {
 		return token
 	}
-	unit := time.Duration(grain(c)) * time.Microsecond
+	unit := time.Duration(precisionMicros(c)) * time.Microsecond
 	return at.Add(by + unit - 1).Truncate(unit)
 }
 
@@ -254,8 +256,7 @@ func list[T any](values []any) []T {
 	return all
 }
 
-// Prepare implements engine.Dialect: the server parses the statement and finds the
-// types of its parameters.
+// Prepare implements engine.Dialect. The server parses the statement and infers its parameter types.
 func (dialect) Prepare(ctx context.Context, db engine.Execer, sql string, _ []any) error {
 	p, ok := db.(*pool)
 	if !ok {
@@ -270,8 +271,9 @@ func (dialect) Prepare(ctx context.Context, db engine.Execer, sql string, _ []an
 	return err
 }
 
-// Argument implements engine.Dialect: pgx sends a number or a bool to a parameter of its type alone, a time as Go prints it if the parameter
-// is text, and text to any.
+// Argument implements engine.Dialect. It converts values to text, which pgx accepts for a parameter
+// of any type. pgx sends a number or a bool only to a parameter of that type, and would send a time
+// to a text parameter in Go's default format.
 func (dialect) Argument(v any) any {
 	switch v := v.(type) {
 	case int64:

@@ -14,7 +14,7 @@ func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) str
 	start, by := "", order(l, "t")
 	switch {
 	case w.From && w.Timed(l):
-		start = fmt.Sprintf("(t.%s, %s) >= (%s, %s)", l.Q(engine.RoleRetryAfter), id, atFloor(l, cast(":floor", "bigint")), floorID)
+		start = fmt.Sprintf("(t.%s, %s) >= (%s, %s)", l.Q(engine.RoleRetryAfter), id, floorTime(l, cast(":floor", "bigint")), floorID)
 	case w.From:
 		start = id + " >= " + floorID
 	}
@@ -27,6 +27,6 @@ func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) str
 // ClaimListed implements engine.Excluder.
 func (d dialect) ClaimListed(l *engine.Layout) string {
 	id := "t." + l.Q(engine.RoleID)
-	listed := where(d.Among(l, id), checked(l.Mine("t"), due(l, "t"), free(l, "t")))
-	return take(l, query{text: fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s%s", id, l.Ref(), listed, lock)})
+	listed := where(d.Among(l, id), unindexed(l.Mine("t"), due(l, "t"), unleased(l, "t")))
+	return leaseRows(l, query{text: fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s%s", id, l.Ref(), listed, claimLock)})
 }

@@ -40,7 +40,7 @@ func (f *failover) hook(config *pgconn.Config) {
 
 // observe resets the pools if err comes from a read-only session.
 func (f *failover) observe(err error) {
-	if err != nil && movedOn(err) {
+	if err != nil && isReadOnly(err) {
 		f.reset()
 	}
 }

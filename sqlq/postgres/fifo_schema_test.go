@@ -21,7 +21,7 @@ func TestFIFOClaims_ExcludeEachOtherWithAndWithoutSchema(t *testing.T) {
 	defer conn.Close()
 	l, err := db.Database().Layout(t.Context(), conn, table, "")
 	require.NoError(t, err)
-	lock, args, err := engine.Bind(dialect{}, guard(l), engine.Args{"group": "main"})
+	lock, args, err := engine.Bind(dialect{}, fifoGuard(l), engine.Args{"group": "main"})
 	require.NoError(t, err)
 	tx, err := conn.Begin(t.Context(), engine.Step{SQL: lock, Args: args})
 	require.NoError(t, err)

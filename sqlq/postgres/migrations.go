@@ -8,10 +8,12 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file changes a table that is in use. A column takes a moment, as the server touches no row for one with a constant default; but it waits for
-// transactions that are open on the table, and others wait behind it. An index is made beside the work.
+// This file alters a table that is in use. Adding a column with a constant default rewrites no
+// rows, but it waits for open transactions on the table and blocks new ones meanwhile. Indexes are
+// built concurrently.
 
-// AddColumn implements engine.Dialect. Rows that are there were not inserted now: the default is for those that come.
+// AddColumn implements engine.Dialect. CreatedAt gets its default in a second step, so that
+// existing rows keep NULL instead of the time of the migration.
 func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 	as := engine.DefinitionOf(definitions, r)
 	if r != engine.RoleCreatedAt {
@@ -21,15 +23,16 @@ func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 	return []string{fmt.Sprintf("%s, ALTER COLUMN %s SET DEFAULT %s", t.AddColumnSQL(d, r, kind), quote(t.ColumnName(r)), filled)}
 }
 
-// AddIndex implements engine.Dialect. The server makes none beside the work for a table in partitions, and a unique one only over the column that these go by.
+// AddIndex implements engine.Dialect. A partitioned table does not support CONCURRENTLY, and its
+// unique indexes must include the partition key.
 func (dialect) AddIndex(l *engine.Layout, i *engine.Index) (text string, alone bool) {
 	if l.Column(engine.RoleID).Parted {
 		if i.Unique {
 			return "", false
 		}
-		return createIndex(&l.Table, i, nulls(l)), false
+		return createIndex(&l.Table, i, nullsOrder(l)), false
 	}
-	return strings.Replace(createIndex(&l.Table, i, nulls(l)), " IF NOT EXISTS", " CONCURRENTLY", 1), true
+	return strings.Replace(createIndex(&l.Table, i, nullsOrder(l)), " IF NOT EXISTS", " CONCURRENTLY", 1), true
 }
 
 // DropIndex implements engine.Dialect.
@@ -48,14 +51,14 @@ func (d dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i 
 		return false, false, err
 	}
 	defer c.Release()
-	if there, err = catalogued(ctx, c.Conn(), l, i); there || err != nil {
+	if there, err = hasIndex(ctx, c.Conn(), l, i); there || err != nil {
 		return there, false, err
 	}
 	err = c.QueryRow(ctx, "SELECT to_regclass($1::text) IS NOT NULL", engine.QuotedName(d, l.Schema, indexName(l.Name, i.Suffix))).Scan(&taken)
 	return false, taken, err
 }
 
-// Widen implements engine.Dialect. The server touches no row for a text.
+// Widen implements engine.Dialect. A change to text does not rewrite the table.
 func (dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string {
 	kind, _, _ := strings.Cut(engine.DefinitionOf(definitions, r), " ")
 	note := engine.Rewrites

@@ -20,50 +20,50 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// bell is the wake-up over processes: it notifies those that listen of rows that were
-// published here, and listens for those published elsewhere. It is for speed alone:
-// consumers go on polling, so a notification that is lost costs a few seconds.
+// notifier implements engine.Bell with LISTEN/NOTIFY, to wake consumers in other processes. A DB
+// with Options.Notify owns one until it is closed. It only reduces latency: consumers keep polling,
+// so a lost notification costs a few seconds.
 //
-// Publishers only note that there is something to tell. One goroutine tells it, when a queue was
-// not told of for a while; another listens, as long as a consumer is open.
-type bell struct {
-	pool   *pgxpool.Pool
-	shared *engine.Shared
-	every  time.Duration
-	polls  bool        // the user has said how often to look
-	hears  atomic.Bool // it listens
+// Publishers add to pending, and the sendLoop goroutine sends at most once per interval. The listen
+// goroutine runs while any consumer is open.
+type notifier struct {
+	pool      *pgxpool.Pool
+	shared    *engine.Shared
+	interval  time.Duration
+	fixedPoll bool        // Options.Poll is set
+	listening atomic.Bool // the listening connection is up
 
-	ctx     context.Context // ends with the database
+	ctx     context.Context // cancelled by close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	dirty   chan struct{} // a token when there is something to tell
+	dirty   chan struct{} // signals that pending has entries
 
-	mu        sync.Mutex         // guards what follows
-	within    map[note]time.Time // when a transaction was last given a notification of its own
-	tell      map[note]struct{}
-	telling   bool           // the goroutine that tells runs
-	listeners map[string]int // consumers on a channel
-	changed   chan struct{}  // closed when listeners changed; nil: nobody listens
+	mu        sync.Mutex                 // guards the fields below
+	lastInTx  map[notification]time.Time // when a caller's transaction last included a NOTIFY
+	pending   map[notification]struct{}
+	sending   bool           // sendLoop has been started
+	listeners map[string]int // the number of consumers per channel
+	changed   chan struct{}  // closed when listeners changes; nil unless listen runs
 }
 
-// note is one thing to tell: a queue of a channel.
-type note struct{ channel, group string }
+// notification is a NOTIFY channel and its payload, which names a queue of the table.
+type notification struct{ channel, group string }
 
-// others begins the payload of a transaction that tells for those as well that commit soon after it.
-const others = "\x01"
+// morePrefix marks a payload that also announces transactions that may commit soon afterwards.
+const morePrefix = "\x01"
 
-func newBell(pool *pgxpool.Pool, shared *engine.Shared, o Options) *bell {
-	b := &bell{pool: pool, shared: shared, every: o.NotifyEvery, polls: o.Poll != 0, dirty: make(chan struct{}, 1), within: make(map[note]time.Time), tell: make(map[note]struct{}), listeners: make(map[string]int)}
+func newNotifier(pool *pgxpool.Pool, shared *engine.Shared, o Options) *notifier {
+	b := &notifier{pool: pool, shared: shared, interval: o.NotifyEvery, fixedPoll: o.Poll != 0, dirty: make(chan struct{}, 1), lastInTx: make(map[notification]time.Time), pending: make(map[notification]struct{}), listeners: make(map[string]int)}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b
 }
 
-func (b *bell) close() {
+func (b *notifier) close() {
 	b.cancel()
 	b.running.Wait()
 }
 
-// channel is a name that the server does not cut.
+// channel returns the channel of a table. A name that the server would truncate is hashed.
 func channel(schema, table string) string {
 	name := "settle:" + table
 	if schema != "" {
@@ -77,10 +77,10 @@ func channel(schema, table string) string {
 	return fmt.Sprintf("settle:%016x", sum.Sum64())
 }
 
-// maxPayload is how long a payload we send may be; the server takes up to 8,000 bytes.
+// maxPayload is the longest group name sent as a payload, in bytes. The server allows 8,000.
 const maxPayload = 1000
 
-// payload names a queue; all of them if the name is too long.
+// payload returns the payload for a group. For a long name it is "", which wakes all queues.
 func payload(group string) string {
 	if len(group) > maxPayload {
 		return ""
@@ -89,21 +89,21 @@ func payload(group string) string {
 }
 
 // Ring implements engine.Bell.
-func (b *bell) Ring(schema, table, group string) {
+func (b *notifier) Ring(schema, table, group string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.ring(note{channel(schema, table), payload(group)})
+	b.schedule(notification{channel(schema, table), payload(group)})
 }
 
-// ring has a note told soon. The caller holds mu.
-func (b *bell) ring(n note) {
+// schedule queues a notification for sendLoop. The caller must hold mu.
+func (b *notifier) schedule(n notification) {
 	if b.ctx.Err() != nil {
 		return
 	}
-	b.tell[n] = struct{}{}
-	if !b.telling {
-		b.telling = true
-		b.running.Go(b.notify)
+	b.pending[n] = struct{}{}
+	if !b.sending {
+		b.sending = true
+		b.running.Go(b.sendLoop)
 	}
 	select {
 	case b.dirty <- struct{}{}:
@@ -112,84 +112,85 @@ func (b *bell) ring(n note) {
 }
 
 const (
-	sendNote = "SELECT pg_notify($1::text, $2::text)"
-	// maxWithin is for how many queues it is known when they were last told of within a transaction.
-	maxWithin = 1000
+	notifySQL = "SELECT pg_notify($1::text, $2::text)"
+	// maxLastInTx bounds the size of notifier.lastInTx.
+	maxLastInTx = 1000
 )
 
-// Within implements engine.Bell. Commits with a notification go one at a time at the server, so that not every one has it. The one that has it may be
-// rolled back, or last: for the others one goes by itself.
-func (b *bell) Within(schema, table, group string) []engine.Step {
-	n, now := note{channel(schema, table), payload(group)}, time.Now()
+// Within implements engine.Bell. The server serializes commits that contain a NOTIFY, so only one
+// transaction per interval gets one. That transaction may roll back or stay open for long, so the
+// others schedule a separate notification.
+func (b *notifier) Within(schema, table, group string) []engine.Step {
+	n, now := notification{channel(schema, table), payload(group)}, time.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if now.Sub(b.within[n]) < b.every {
-		b.ring(note{n.channel, others + n.group})
+	if now.Sub(b.lastInTx[n]) < b.interval {
+		b.schedule(notification{n.channel, morePrefix + n.group})
 		return nil
 	}
-	if len(b.within) >= maxWithin {
-		clear(b.within)
+	if len(b.lastInTx) >= maxLastInTx {
+		clear(b.lastInTx)
 	}
-	b.within[n] = now
-	return []engine.Step{{SQL: sendNote, Args: []any{n.channel, others + n.group}}}
+	b.lastInTx[n] = now
+	return []engine.Step{{SQL: notifySQL, Args: []any{n.channel, morePrefix + n.group}}}
 }
 
-// notify tells what there is to tell, at most once each b.every.
-func (b *bell) notify() {
+// sendLoop sends the pending notifications at most once per interval, until close.
+func (b *notifier) sendLoop() {
 	for {
 		select {
 		case <-b.dirty:
 		case <-b.ctx.Done():
 		}
 		if b.ctx.Err() != nil {
-			b.send(context.Background(), farewell) // what consumers gave back as they closed
+			b.send(context.Background(), finalSendTimeout) // announces messages that closing consumers released
 			return
 		}
 		b.send(b.ctx, callTimeout)
-		ctxtime.Sleep(b.ctx, b.every)
+		ctxtime.Sleep(b.ctx, b.interval)
 	}
 }
 
-// send tells what there is to tell. If that fails it is found by polling.
-func (b *bell) send(ctx context.Context, within time.Duration) {
+// send sends the pending notifications. Errors are ignored, because polling finds the messages.
+func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	b.mu.Lock()
-	notes := b.tell
-	b.tell = make(map[note]struct{})
+	notes := b.pending
+	b.pending = make(map[notification]struct{})
 	b.mu.Unlock()
 	if len(notes) == 0 {
 		return
 	}
 	var batch pgx.Batch
 	for n := range notes {
-		batch.Queue(sendNote, n.channel, n.group)
+		batch.Queue(notifySQL, n.channel, n.group)
 	}
-	ctx, cancel := context.WithTimeout(ctx, within)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := b.pool.SendBatch(ctx, &batch).Close(); err == nil || b.ctx.Err() == nil {
 		return
 	}
-	b.mu.Lock() // the end of the database has cut it off: the last call has them
+	b.mu.Lock() // close interrupted the batch; leave it to the final send
 	defer b.mu.Unlock()
-	maps.Copy(b.tell, notes)
+	maps.Copy(b.pending, notes)
 }
 
-// callTimeout bounds one call of the bell to the server.
+// callTimeout bounds each call that the notifier makes to the server.
 const callTimeout = 10 * time.Second
 
-// farewell bounds the last one.
-const farewell = 3 * time.Second
+// finalSendTimeout bounds the send during close.
+const finalSendTimeout = 3 * time.Second
 
 // Hears implements engine.Bell.
-func (b *bell) Hears() bool { return b.hears.Load() && !b.polls }
+func (b *notifier) Hears() bool { return b.listening.Load() && !b.fixedPoll }
 
 // Listen implements engine.Bell.
-func (b *bell) Listen(schema, table string) (stop func()) {
+func (b *notifier) Listen(schema, table string) (stop func()) {
 	name := channel(schema, table)
-	b.change(name, 1)
-	return sync.OnceFunc(func() { b.change(name, -1) })
+	b.addListeners(name, 1)
+	return sync.OnceFunc(func() { b.addListeners(name, -1) })
 }
 
-func (b *bell) change(name string, by int) {
+func (b *notifier) addListeners(name string, by int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.listeners[name] += by
@@ -206,9 +207,9 @@ func (b *bell) change(name string, by int) {
 	}
 }
 
-// channels returns those to listen on, and what is closed when they change. It ends
-// listening if there are none.
-func (b *bell) channels() (names []string, changed <-chan struct{}) {
+// channels returns the channels to listen on, and a Go channel that is closed when they change. If
+// there are none, it records that the listen goroutine has stopped, and the caller must return.
+func (b *notifier) channels() (names []string, changed <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name := range b.listeners {
@@ -226,8 +227,8 @@ const (
 	maxReconnect = 5 * time.Second
 )
 
-// listen keeps a connection that listens, until nobody needs it.
-func (b *bell) listen() {
+// listen keeps a listening connection open, reconnecting with backoff, while there are listeners.
+func (b *notifier) listen() {
 	for wait := minReconnect; ; wait = backoff.Next(wait, maxReconnect) {
 		began := time.Now()
 		if done := b.listenOnce(); done {
@@ -240,20 +241,21 @@ func (b *bell) listen() {
 	}
 }
 
-// listenOnce listens over one connection. It reports whether nobody listens any more.
-func (b *bell) listenOnce() (done bool) {
+// listenOnce listens on one connection until it fails. It reports whether listen should stop.
+func (b *notifier) listenOnce() (done bool) {
 	if b.ctx.Err() != nil {
 		return true
 	}
 	pool := b.pool.Config()
 	config := pool.ConnConfig
-	config.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler { // a wait that ends is no query to cancel
+	// Interrupting WaitForNotification must not send a cancel request, because no query is running.
+	config.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.DeadlineContextWatcherHandler{Conn: c.Conn()}
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, callTimeout)
 	defer cancel()
 	var err error
-	if pool.BeforeConnect != nil { // which may know the password of the hour
+	if pool.BeforeConnect != nil { // it may supply a short-lived password
 		err = pool.BeforeConnect(ctx, config)
 	}
 	var c *pgx.Conn
@@ -265,8 +267,8 @@ func (b *bell) listenOnce() (done bool) {
 		names, _ := b.channels()
 		return len(names) == 0
 	}
-	defer end(c)
-	defer b.hears.Store(false)
+	defer closeConn(c)
+	defer b.listening.Store(false)
 	on := make(map[string]bool)
 	for {
 		names, changed := b.channels()
@@ -276,15 +278,16 @@ func (b *bell) listenOnce() (done bool) {
 		if err := b.subscribe(c, on, names); err != nil {
 			return b.ctx.Err() != nil
 		}
-		b.hears.Store(true)
-		if err := b.hear(c, changed); err != nil {
+		b.listening.Store(true)
+		if err := b.receive(c, changed); err != nil {
 			return b.ctx.Err() != nil
 		}
 	}
 }
 
-// subscribe listens on the channels that are new. What was told before is not known.
-func (b *bell) subscribe(c *pgx.Conn, on map[string]bool, names []string) error {
+// subscribe makes c listen on exactly the given channels. After a new LISTEN it wakes consumers,
+// because they may have missed earlier notifications.
+func (b *notifier) subscribe(c *pgx.Conn, on map[string]bool, names []string) error {
 	ctx, cancel := context.WithTimeout(b.ctx, callTimeout)
 	defer cancel()
 	wanted := make(map[string]bool, len(names))
@@ -311,11 +314,11 @@ func (b *bell) subscribe(c *pgx.Conn, on map[string]bool, names []string) error 
 	return nil
 }
 
-// sign is how often the listening connection is asked for a sign of life.
-const sign = 30 * time.Second
+// pingInterval is how long the listening connection may be silent before it is pinged.
+const pingInterval = 30 * time.Second
 
-// hear waits for notifications until the channels change or the connection fails.
-func (b *bell) hear(c *pgx.Conn, changed <-chan struct{}) error {
+// receive handles notifications until the channels change or the connection fails.
+func (b *notifier) receive(c *pgx.Conn, changed <-chan struct{}) error {
 	listening, cancel := context.WithCancel(b.ctx)
 	b.running.Go(func() {
 		select {
@@ -326,7 +329,7 @@ func (b *bell) hear(c *pgx.Conn, changed <-chan struct{}) error {
 	})
 	defer cancel()
 	for {
-		wait, done := context.WithTimeout(listening, sign)
+		wait, done := context.WithTimeout(listening, pingInterval)
 		n, err := c.WaitForNotification(wait)
 		done()
 		switch {
@@ -347,12 +350,12 @@ func (b *bell) hear(c *pgx.Conn, changed <-chan struct{}) error {
 	}
 }
 
-// wake has the consumers of a queue look; of all queues on the channel for an empty group.
-func (b *bell) wake(name, group string) {
-	group, more := strings.CutPrefix(group, others)
+// wake makes the consumers of a queue poll. An empty group wakes all queues on the channel.
+func (b *notifier) wake(name, group string) {
+	group, more := strings.CutPrefix(group, morePrefix)
 	b.shared.WakeIf(more, func(schema, table, of string) bool {
 		return channel(schema, table) == name && (group == "" || payload(of) == group)
 	})
 }
 
-var _ engine.Bell = (*bell)(nil)
+var _ engine.Bell = (*notifier)(nil)

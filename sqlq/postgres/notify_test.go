@@ -149,7 +149,7 @@ func TestATransactionTellsOthersAtItsCommit(t *testing.T) {
 	}
 	require.LessOrEqual(t, len(told), 5)
 	slices.Sort(told)
-	assert.Equal(t, []string{others + "main", others + "other", "the last"}, slices.Compact(told))
+	assert.Equal(t, []string{morePrefix + "main", morePrefix + "other", "the last"}, slices.Compact(told))
 }
 
 // Who hears of one transaction finds those as well that commit a little later without telling.
@@ -232,15 +232,15 @@ func TestWhoListensHears(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = db.Close() })
 		q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-		assert.False(t, db.bell.Hears())
+		assert.False(t, db.notifier.Hears())
 		sqltest.Open(t, q, settle.Registration{})
-		require.Eventually(t, db.bell.hears.Load, deadline, time.Millisecond)
-		assert.Equal(t, o.Poll == 0, db.bell.Hears())
+		require.Eventually(t, db.notifier.listening.Load, deadline, time.Millisecond)
+		assert.Equal(t, o.Poll == 0, db.notifier.Hears())
 		away.Store(true)
 		sqltest.Exec(t, &h.open(t, Options{}).db, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'hearing' AND query LIKE 'LISTEN%'")
-		require.Eventually(t, func() bool { return !db.bell.hears.Load() }, deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return !db.notifier.listening.Load() }, deadline, time.Millisecond)
 		away.Store(false)
-		require.Eventually(t, db.bell.hears.Load, deadline, time.Millisecond)
+		require.Eventually(t, db.notifier.listening.Load, deadline, time.Millisecond)
 	}
 }
 

@@ -14,9 +14,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the engine's view of pgx: the pool and its connections.
+// This file adapts pgx pools and connections to the engine's interfaces.
 
-// rows is pgx.Rows as sqlq reads them.
+// rows adapts pgx.Rows to engine.Rows.
 type rows struct{ pgx.Rows }
 
 func (r rows) Close() error {
@@ -33,7 +33,7 @@ func rowsOf(r pgx.Rows, err error) (engine.Rows, error) {
 	return rows{r}, nil
 }
 
-// querier is what pools, connections and transactions of pgx have in common.
+// querier is implemented by pgx's pools, connections and transactions.
 type querier interface {
 	Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error)
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
@@ -76,12 +76,12 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	}
 	defer c.Release()
 	native := c.Conn()
-	defer engine.Connected(ctx, func(ctx context.Context) { stop(ctx, native) })()
-	delete(native.PgConn().CustomData(), aloneKey)
+	defer engine.Connected(ctx, func(ctx context.Context) { cancelQuery(ctx, native) })()
+	delete(native.PgConn().CustomData(), unreplicatedKey)
 	if err := p.batch(ctx, native, steps); err != nil || !p.durable {
 		return err
 	}
-	return standsAlone(native)
+	return checkReplicated(native)
 }
 
 func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
@@ -90,14 +90,14 @@ func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step)
 		if p.durable && len(steps) == 1 {
 			err = autocommit(ctx, native, &steps[0])
 		} else {
-			err = together(ctx, native, steps)
+			err = pipeline(ctx, native, steps)
 		}
 		if err != nil {
-			return errors.Join(commitError(err), tidy(native, err))
+			return errors.Join(commitError(err), rollbackAfter(native, err))
 		}
 		return nil
 	}
-	first := steadied(native, steps)
+	first := plannerSteps(native, steps)
 	if p.durable {
 		first = append(first, durable...)
 	}
@@ -112,13 +112,13 @@ func (p *pool) Conn(ctx context.Context) (engine.Conn, error) {
 	return &conn{c: c, native: c.Conn()}, nil
 }
 
-// conn implements engine.Conn.
+// conn implements engine.Conn. It holds a pooled connection until Close or Kill.
 type conn struct {
 	c      *pgxpool.Conn
 	native *pgx.Conn
-	lent   *lent // instead of c, if handlers get its transactions as *sql.Tx
+	lent   *lentConn // replaces c if handlers receive a *sql.Tx
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	killed bool
 	closed bool
 }
@@ -132,55 +132,56 @@ func (c *conn) Query(ctx context.Context, sql string, args ...any) (engine.Rows,
 }
 
 func (c *conn) Batch(ctx context.Context, steps []engine.Step) error {
-	if first := steadied(c.native, steps); len(first) > 0 {
+	if first := plannerSteps(c.native, steps); len(first) > 0 {
 		return transact(ctx, c.native, first, steps, nil)
 	}
-	return together(ctx, c.native, steps)
+	return pipeline(ctx, c.native, steps)
 }
 
 func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
-	first = append(steadied(c.native, first), first...)
+	first = append(plannerSteps(c.native, first), first...)
 	var b pgx.Batch
 	b.BeginTx(pgx.TxOptions{BeginQuery: begin})
-	queue(&b, first)
+	queueSteps(&b, first)
 	results := c.native.SendBatch(ctx, &b)
 	_, err := results.Exec()
 	if err == nil {
-		err = read(results, first, 0)
+		err = readResults(results, first, 0)
 	}
 	if closed := results.Close(); err == nil {
 		err = closed
 	}
 	if err != nil {
-		return nil, errors.Join(err, tidy(c.native, err))
+		return nil, errors.Join(err, rollbackAfter(c.native, err))
 	}
 	return &tx{c: c, native: results.Tx()}, nil
 }
 
 func (c *conn) Transact(ctx context.Context, steps, after []engine.Step) error {
 	if len(steps) > 0 {
-		return transact(ctx, c.native, steadied(c.native, steps), steps, after)
+		return transact(ctx, c.native, plannerSteps(c.native, steps), steps, after)
 	}
-	if err := together(ctx, c.native, after); err != nil {
+	if err := pipeline(ctx, c.native, after); err != nil {
 		return &engine.AfterError{Err: err}
 	}
 	return nil
 }
 
-// Name implements engine.Conn: the claim itself tells the name of its transaction.
+// Name implements engine.Conn. It is empty, because the claim returns the transaction id.
 func (c *conn) Name() string { return "" }
 
 func (c *conn) Ping(ctx context.Context) error { return c.native.Ping(ctx) }
 
 // Cancel implements engine.Conn.
-func (c *conn) Cancel(ctx context.Context) { stop(ctx, c.native) }
+func (c *conn) Cancel(ctx context.Context) { cancelQuery(ctx, c.native) }
 
-// stop asks the server to end what runs on a connection. If that does not reach it, the call's own context ends it later.
-func stop(ctx context.Context, c *pgx.Conn) { _ = c.PgConn().CancelRequest(ctx) }
+// cancelQuery asks the server to cancel the running statement. If the request is lost, the
+// statement's own context ends it later.
+func cancelQuery(ctx context.Context, c *pgx.Conn) { _ = c.PgConn().CancelRequest(ctx) }
 
-// Kill closes the network connection under pgx, which anybody may do at any
-// time. The server rolls back and lets go of locks when it sees that. The pool is rid of the
-// connection at once, so that its Close does not wait for a handler that still has it.
+// Kill closes the socket, which is safe from any goroutine at any time. The server then rolls back
+// and releases its locks. The connection leaves the pool immediately, so that closing the pool does
+// not wait for a handler that still holds it.
 func (c *conn) Kill() {
 	c.mu.Lock()
 	over := c.killed || c.closed
@@ -192,14 +193,13 @@ func (c *conn) Kill() {
 	if over {
 		return
 	}
-	c.cut()
+	c.closeSocket()
 	if c.lent != nil {
-		go c.takeBack() // a handler that still has it gets errors from now on
+		go c.reclaim() // a handler that still uses it gets errors from now on
 	}
 }
 
-// cut closes the network connection.
-func (c *conn) cut() { _ = c.native.PgConn().Conn().Close() }
+func (c *conn) closeSocket() { _ = c.native.PgConn().Conn().Close() }
 
 func (c *conn) Close() error {
 	c.mu.Lock()
@@ -208,28 +208,28 @@ func (c *conn) Close() error {
 	c.mu.Unlock()
 	switch {
 	case c.lent != nil:
-		c.takeBack()
+		c.reclaim()
 		c.lent.release(killed)
 	case killed:
-		end(c.native)
+		closeConn(c.native)
 	default:
-		c.c.Release() // which ends it if a transaction is still open
+		c.c.Release() // the pool closes it if a transaction is still open
 	}
 	return nil
 }
 
-// end closes a connection for good.
-func end(c *pgx.Conn) {
+// closeConn closes a connection, waiting at most one second.
+func closeConn(c *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = c.Close(ctx)
 }
 
-// tidy ends the transaction that a failed batch may have left open. A connection to a server
-// that takes no writes any more is ended: another may lead to the one that does.
-func tidy(c *pgx.Conn, why error) error {
-	if movedOn(why) {
-		end(c)
+// rollbackAfter rolls back the transaction that a failed batch may have left open. If the server is
+// read-only, it closes the connection instead, because a new one may reach the primary.
+func rollbackAfter(c *pgx.Conn, cause error) error {
+	if isReadOnly(cause) {
+		closeConn(c)
 		return nil
 	}
 	if c.IsClosed() || c.PgConn().TxStatus() == 'I' {
@@ -238,7 +238,7 @@ func tidy(c *pgx.Conn, why error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	if _, err := c.Exec(ctx, "ROLLBACK"); err != nil {
-		end(c)
+		closeConn(c)
 		return fmt.Errorf("rolling back: %w", err)
 	}
 	return nil

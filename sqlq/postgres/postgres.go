@@ -108,20 +108,20 @@ const (
 	defaultNotifyEvery = 10 * time.Millisecond
 	// defaultConnectTimeout keeps a host that has vanished from delaying the next host of the DSN.
 	defaultConnectTimeout = 10 * time.Second
-	// A query whose context ends is cancelled on the server; if that does not
-	// answer within this time the connection is given up.
-	cancelPatience = 2 * time.Second
+	// A query whose context ends is cancelled on the server. cancelTimeout is how long to wait for
+	// that before the connection is closed.
+	cancelTimeout = 2 * time.Second
 )
 
 // DB is a PostgreSQL database. It is safe for concurrent use.
 type DB struct {
-	pool   *pgxpool.Pool // of the package
-	users  *pgxpool.Pool // of its user; the same if it was wrapped
-	room   *engine.Room  // of users
-	db     engine.Database
-	shared *engine.Shared
-	bell   *bell // nil without Notify
-	std    standard
+	pool     *pgxpool.Pool // for consumers and publishers
+	appPool  *pgxpool.Pool // for the application; equal to pool after Wrap
+	room     *engine.Room  // the connection budget of appPool
+	db       engine.Database
+	shared   *engine.Shared
+	notifier *notifier // nil without Notify
+	std      sqlPools
 
 	failover *failover
 }
@@ -143,7 +143,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	d := &DB{failover: new(failover)}
 	d.failover.hook(&config.ConnConfig.Config)
-	given, err := pgx.ParseConfig(dsn) // which leaves the pool's own settings where they are
+	given, err := pgx.ParseConfig(dsn) // unlike pgxpool, keeps pool_max_conns in RuntimeParams
 	switch {
 	case o.MaxConns > 0:
 		config.MaxConns = int32(o.MaxConns)
@@ -156,33 +156,33 @@ func Open(dsn string, o Options) (*DB, error) {
 	if config.ConnConfig.RuntimeParams["application_name"] == "" {
 		config.ConnConfig.RuntimeParams["application_name"] = "settle"
 	}
-	// The driver speaks nothing else, whatever the database keeps its text in.
+	// pgx supports only UTF8, whatever the database's encoding.
 	config.ConnConfig.RuntimeParams["client_encoding"] = "UTF8"
 	// A handler whose context ends must not lose the transaction of its delivery.
 	config.ConnConfig.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
-		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: cancelPatience}
+		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: cancelTimeout}
 	}
-	config.ConnConfig.OnNotice = noteAlone
-	config.AfterConnect = plainStrings
-	users, err := pgxpool.NewWithConfig(context.Background(), config.Copy())
+	config.ConnConfig.OnNotice = noteUnreplicated
+	config.AfterConnect = setConformingStrings
+	appPool, err := pgxpool.NewWithConfig(context.Background(), config.Copy())
 	if err != nil {
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
-		return errors.Join(plainStrings(ctx, c), setSteady(ctx, c))
+		return errors.Join(setConformingStrings(ctx, c), tuneSession(ctx, c))
 	}
 	config.ShouldPing = func(ctx context.Context, p pgxpool.ShouldPingParams) bool {
-		return p.IdleDuration > time.Second && !engine.Repeated(ctx) // the time is the driver's own
+		return p.IdleDuration > time.Second && !engine.Repeated(ctx) // one second is pgxpool's default
 	}
 	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	if err != nil {
-		users.Close()
+		appPool.Close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	d.pool, d.users = pool, users
-	d.failover.watch(pool, users)
+	d.pool, d.appPool = pool, appPool
+	d.failover.watch(pool, appPool)
 	d.setUp(o)
-	d.room = roomOf(users)
+	d.room = roomOf(appPool)
 	return d, nil
 }
 
@@ -203,7 +203,7 @@ func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &DB{pool: pool, users: pool, failover: new(failover)}
+	d := &DB{pool: pool, appPool: pool, failover: new(failover)}
 	d.failover.watch(pool)
 	d.setUp(o)
 	d.db.Lent, d.room = true, d.db.Room
@@ -225,14 +225,14 @@ func (o Options) check() (Options, error) {
 	return o, nil
 }
 
-// durable are the steps that have a commit wait for the disk if the session would not.
+// durable makes a transaction's commit wait for the disk if synchronous_commit is off.
 var durable = []engine.Step{{SQL: "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'"}}
 
 func (d *DB) setUp(o Options) {
 	d.shared = &engine.Shared{}
 	d.db = engine.Database{
 		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
-		SessionsVary: o.IsolateCallers || hooked(d.pool.Config()), Logger: o.Logger,
+		SessionsVary: o.IsolateCallers || hasSessionHook(d.pool.Config()), Logger: o.Logger,
 		DB:      &pool{p: d.pool, failover: d.failover},
 		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
 		OnError: d.failover.observe,
@@ -241,13 +241,13 @@ func (d *DB) setUp(o Options) {
 		Shared:  func(context.Context) (*engine.Shared, error) { return d.shared, nil },
 	}
 	if o.Notify {
-		d.bell = newBell(d.pool, d.shared, o)
-		d.shared.Bell = d.bell
+		d.notifier = newNotifier(d.pool, d.shared, o)
+		d.shared.Bell = d.notifier
 	}
 }
 
-// hooked reports whether a hook of the pool can set up a session from the caller's context.
-func hooked(config *pgxpool.Config) bool {
+// hasSessionHook reports whether a hook of the pool can set up a session from the caller's context.
+func hasSessionHook(config *pgxpool.Config) bool {
 	//lint:ignore SA1019 the caller's pool may still use BeforeAcquire
 	return config.PrepareConn != nil || config.BeforeAcquire != nil
 }
@@ -259,7 +259,7 @@ func roomOf(p *pgxpool.Pool) *engine.Room {
 // Pool returns a pool for the application's queries and transactions. After [Open], it is separate
 // from the consumers' pool, has the same size and connects on first use. After [Wrap], it is the
 // wrapped pool.
-func (d *DB) Pool() *pgxpool.Pool { return d.users }
+func (d *DB) Pool() *pgxpool.Pool { return d.appPool }
 
 // Database returns the engine's view of the DB, for packages built on sqlq such as outbox.
 func (d *DB) Database() *engine.Database { return &d.db }
@@ -267,7 +267,7 @@ func (d *DB) Database() *engine.Database { return &d.db }
 // HandlerTx begins a READ COMMITTED transaction on [DB.Pool] and runs the given steps in it. Its
 // commit waits for the disk. It is for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[pgx.Tx], error) {
-	return engine.Lend[pgx.Tx](ctx, &pool{p: d.users, failover: d.failover}, isTxEnded, slices.Concat(durable, first)...)
+	return engine.Lend[pgx.Tx](ctx, &pool{p: d.appPool, failover: d.failover}, isTxEnded, slices.Concat(durable, first)...)
 }
 
 // HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.
@@ -275,14 +275,14 @@ func (d *DB) HandlerRoom() *engine.Room { return d.room }
 
 // Close stops background work and closes the pools that [Open] created.
 func (d *DB) Close() error {
-	if d.bell != nil {
-		d.bell.close()
+	if d.notifier != nil {
+		d.notifier.close()
 	}
-	if d.users != d.pool {
-		d.users.Close()
+	if d.appPool != d.pool {
+		d.appPool.Close()
 		d.pool.Close()
 	}
-	return d.standard().close()
+	return d.sqlPools().close()
 }
 
 // Queue is a queue in a PostgreSQL table. It is a [settle.Source] and a [settle.Publisher].
@@ -322,7 +322,7 @@ func Tx(tx pgx.Tx) engine.Execer {
 // holds the lock. Batches are not supported.
 func HandleTx(rt *settle.Runtime, q *Queue, handler func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome, o settle.Options) *settle.Subscription {
 	if q == nil || handler == nil {
-		return rt.Handle(q, nil, o) // Run says which
+		return rt.Handle(q, nil, o) // Run reports which argument is nil
 	}
 	source, h := engine.Transactional(q.Queue, engine.TxRules{}, nil, handler)
 	return rt.Handle(source, h, o)

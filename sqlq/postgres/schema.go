@@ -13,8 +13,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Create makes the table with its columns of a fixed width first, and with room in
-// its pages: a claim changes a row in its page, and no index with it. Vacuum comes often, as all rows go.
+// Create implements engine.Dialect. Fixed-width columns come first. The fill factor leaves space
+// for HOT updates, so that a claim touches no index. Autovacuum runs often, because every row is
+// eventually deleted.
 func (d dialect) Create(t *engine.Table) []string {
 	all := []string{t.CreateSQL(d, definitions)}
 	if t.ID != "" { // a queue
@@ -48,18 +49,19 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleCause, As: "text"},
 }
 
-// Follow implements engine.Dialect, in one statement: the sequence is none of the user's business.
+// Follow implements engine.Dialect. It uses one statement, so that the user needs no access to the
+// sequence.
 func (dialect) Follow(first, id, second string) []string {
 	return []string{fmt.Sprintf("WITH settle_new AS (%s RETURNING %s AS %s) %s FROM settle_new", first, id, engine.NewRowID, second)}
 }
 
-// childless is the condition that no table inherits from another, of which partitions are no case. Triggers and rules put rows there that the
-// server does not count as inserted.
+// childless returns the condition that a table has no inheritance children; partitions do not count.
+// Triggers and rules route rows to such children, and the server does not report those rows as inserted.
 func childless(table string) string {
 	return "NOT EXISTS (SELECT 1 FROM pg_inherits AS i JOIN pg_class AS p ON p.oid = i.inhparent WHERE p.oid = to_regclass(" + table + ") AND p.relkind = 'r')"
 }
 
-// createIndex makes an index. order is what it has RetryAfter in, if that is not the usual.
+// createIndex returns a CREATE INDEX statement. order is an optional sort clause for RetryAfter.
 func createIndex(t *engine.Table, i *engine.Index, order string) string {
 	columns := t.Columns()
 	return i.SQL(quote(indexName(t.Name, i.Suffix)), engine.QuotedName(dialect{}, t.Schema, t.Name), func(r engine.Role) string {
@@ -70,10 +72,11 @@ func createIndex(t *engine.Table, i *engine.Index, order string) string {
 	})
 }
 
-// maxName is how many bytes of a name the server keeps.
+// maxName is the length in bytes at which the server truncates identifiers.
 const maxName = 63
 
-// indexName makes a name that stays whole, so that no two tables share one.
+// indexName returns a name of at most maxName bytes. A long table name is shortened and hashed, so
+// that truncation cannot give two tables the same index name.
 func indexName(table, suffix string) string {
 	name := table + "_" + suffix
 	if len(name) <= maxName {
@@ -85,12 +88,12 @@ func indexName(table, suffix string) string {
 	return strings.ToValidUTF8(table[:maxName-len(tail)], "") + tail
 }
 
-// errNoTable says what stands in the place of a table.
-type errNoTable struct{ what string }
+// notTableError reports that a name denotes another kind of relation, such as a view.
+type notTableError struct{ kind string }
 
-func (e *errNoTable) Error() string { return "it is " + e.what }
+func (e *notTableError) Error() string { return "it is " + e.kind }
 
-// relkinds are the kinds of relation that are no table to lock rows of.
+// relkinds names the values of pg_class.relkind that cannot hold a queue.
 var relkinds = map[string]string{
 	"v": "a view", "m": "a materialized view", "f": "a foreign table", "S": "a sequence", "i": "an index", "I": "an index", "c": "a type",
 }
@@ -110,7 +113,7 @@ func (dialect) Home(ctx context.Context, db engine.Execer, table string) (schema
 // CheckPath returns an error if the session has set its own search_path and several schemas have a
 // table of this name.
 func (dialect) CheckPath(ctx context.Context, ex engine.Execer, table string) error {
-	n, err := count(ctx, ex, `SELECT count(*) FROM pg_class WHERE relname = $1::text AND relkind IN ('r', 'p')
+	n, err := queryCount(ctx, ex, `SELECT count(*) FROM pg_class WHERE relname = $1::text AND relkind IN ('r', 'p')
 		AND (SELECT setting <> reset_val FROM pg_settings WHERE name = 'search_path')`, table)
 	if err == nil && n > 1 {
 		err = fmt.Errorf("table %q exists in several schemas, the transaction has its own search_path, and the pool has no free connection "+
@@ -123,7 +126,7 @@ func (dialect) CheckPath(ctx context.Context, ex engine.Execer, table string) er
 func (d dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
 	// The index's table is compared by name, in the statement's snapshot. to_regclass reads the
 	// session's catalog cache, which can lack a table that another session has just created.
-	n, err := count(ctx, ex, `SELECT count(*) FROM pg_class AS x WHERE x.relname = $1::text
+	n, err := queryCount(ctx, ex, `SELECT count(*) FROM pg_class AS x WHERE x.relname = $1::text
 		AND x.relnamespace = coalesce((SELECT relnamespace FROM pg_class WHERE oid = to_regclass($2::text)),
 			(SELECT oid FROM pg_namespace WHERE nspname = coalesce(nullif($3::text, ''), current_schema())))
 		AND NOT EXISTS (SELECT 1 FROM pg_index JOIN pg_class AS own ON own.oid = indrelid WHERE indexrelid = x.oid AND own.relname = $4::text::name)`,
@@ -134,12 +137,12 @@ func (d dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine
 // CreateIndex returns the statement of Create for one index.
 func (dialect) CreateIndex(t *engine.Table, i *engine.Index) string { return createIndex(t, i, "") }
 
-// maxIndexed is how many bytes of text an index takes for sure, beside the short columns that it has as well: it has room
-// for 2,704, compressed.
+// maxIndexed is the number of bytes of text that always fit in an index entry along with its short
+// columns. The server's limit is 2,704 after compression.
 const maxIndexed = 2600
 
-// Found implements engine.Dialect. Columns of a domain have the type it is made of, however many lie
-// between. In a cast "character" is one character long, and bpchar as long as it has to be.
+// Found implements engine.Dialect. A domain, however nested, is resolved to its base type. The type
+// "character" is reported as bpchar, because a cast to character truncates to one character.
 func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table string) ([]engine.Column, error) {
 	for _, name := range []string{schema, table} {
 		if len(name) > maxName {
@@ -176,7 +179,7 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 	var relation string
 	for rows.Next() {
 		var c engine.Column
-		var labels *string // a list that database/sql can read, too
+		var labels *string // JSON, because database/sql cannot scan an array
 		err := rows.Scan(&relation, &c.Name, &c.Type, &c.NotNull, &c.Default, &c.ReadOnly, &c.Digits, &c.Length, &c.Charset, &c.Exact, &c.Bytes, &labels, &c.Unique)
 		if err == nil && labels != nil {
 			err = json.Unmarshal([]byte(*labels), &c.Labels)
@@ -185,7 +188,7 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 			return nil, errors.Join(err, rows.Close())
 		}
 		c.Digits = min(max(c.Digits, 0), 6)
-		if c.Charset == asIs { // a character is a byte to it
+		if c.Charset == sqlASCII { // lengths are in bytes
 			c.Bytes = c.Length
 		}
 		c.Kind, c.Parted = kindOf(c), relation == "p"
@@ -203,7 +206,7 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 		return nil, err
 	}
 	if what := relkinds[relation]; what != "" {
-		return nil, &errNoTable{what}
+		return nil, &notTableError{what}
 	}
 	return all, nil
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL that settles rows, and that holds them without a lease.
+// This file builds the SQL that settles rows, and that holds them without a lease.
 
-// listTypes are the types of the lists that statements about many rows take.
+// listType returns the array type of a list parameter in a multi-row statement.
 func listType(l *engine.Layout, name string) string {
 	switch name {
 	case "id":
@@ -26,13 +26,13 @@ func listType(l *engine.Layout, name string) string {
 	}
 }
 
-// Many implements engine.Server: lists side by side, joined to the rows by the fence.
+// Many implements engine.Server. It joins the parallel lists to the table on the fence.
 func (dialect) Many(l *engine.Layout, c engine.Change) string {
 	from, where := entriesOf(l, c.Lists)
 	const number = "s.settle_n - 1"
 	switch {
 	case c.Dead:
-		return bury(l, from, where)
+		return moveToDeadTable(l, from, where)
 	case len(c.Set) == 0:
 		return fmt.Sprintf("DELETE FROM %s AS t USING %s WHERE %s RETURNING %s", l.Ref(), from, where, number)
 	default:
@@ -40,14 +40,16 @@ func (dialect) Many(l *engine.Layout, c engine.Change) string {
 	}
 }
 
-// entriesOf are lists side by side, as rows s, and the condition that a row t is one of them.
+// entriesOf returns the parallel lists as a table s, and the condition that a row t matches an entry.
 //
-// They are written for one plan, whatever the statistics say: one search of an index for all ids, and a hash join with the entries. So the planner sees
-// no list; for a short one it would plan each settlement anew, which takes as long as the settlement. It takes a series whose end it does not see
-// for 1,000 rows, and so does not search for each entry: in a table that it believes empty, each search may read a whole index.
+// The SQL forces one plan regardless of statistics: one index scan for all ids, and a hash join
+// with the entries. The lists are hidden from the planner, which would otherwise replan every short
+// settlement and so double its time. The planner estimates 1,000 rows for a series with a hidden
+// end, and therefore avoids a nested loop. In a table that it believes to be empty, each iteration
+// of that loop could scan a whole index.
 func entriesOf(l *engine.Layout, lists []string) (from, fence string) {
 	var params, names []string
-	param := func(list string) string { return unseen(":"+list+"s", listType(l, list)) }
+	param := func(list string) string { return opaque(":"+list+"s", listType(l, list)) }
 	add := func(list string) {
 		params = append(params, "unnest("+param(list)+")")
 		names = append(names, "settle_"+list)
@@ -57,16 +59,16 @@ func entriesOf(l *engine.Layout, lists []string) (from, fence string) {
 		if r == engine.RoleID {
 			return l.In(r, engine.PerRow(name))
 		}
-		return engine.PerRow(name) // as its list has the type already
+		return engine.PerRow(name) // the list already has the column's type
 	})
 	for _, list := range lists {
 		add(list)
 	}
 	from = fmt.Sprintf("ROWS FROM (%s, generate_series(1, cardinality(%s))) AS s(%s, settle_n)", strings.Join(params, ", "), param("id"), strings.Join(names, ", "))
-	return from, where("t."+l.Q(engine.RoleID)+" = ANY("+listed(l, param("id"))+")", fence)
+	return from, where("t."+l.Q(engine.RoleID)+" = ANY("+idArray(l, param("id"))+")", fence)
 }
 
-// LockFree implements engine.Server. A row that is to go needs a stronger lock than one that is renewed.
+// LockFree implements engine.Server. Deleting a row needs a stronger lock than renewing its lease.
 func (dialect) LockFree(l *engine.Layout, renewal bool) string {
 	from, fence := entriesOf(l, nil)
 	locking := " FOR UPDATE SKIP LOCKED"
@@ -80,11 +82,12 @@ func (dialect) LockFree(l *engine.Layout, renewal bool) string {
 		id, l.Ref(), from, fence, id, l.Ref(), id, locking)
 }
 
-// notKept is what the server is made to say, as a number that is none, if the dead table has not taken all that are moved there.
-const notKept = "a trigger, rule or policy of the dead-letter table suppressed the insert"
+// deadLetterSuppressed is the error text for a dead-letter table that did not store all moved rows.
+// The statement raises it by casting the text to a number.
+const deadLetterSuppressed = "a trigger, rule or policy of the dead-letter table suppressed the insert"
 
-// bury moves rows to the dead table in one statement, all or none.
-func bury(l *engine.Layout, from, where string) string {
+// moveToDeadTable returns one statement that moves either all rows to the dead-letter table or none.
+func moveToDeadTable(l *engine.Layout, from, where string) string {
 	dead, columns := l.Dead()
 	var into, kept, moved []string
 	for _, c := range columns {
@@ -93,7 +96,7 @@ func bury(l *engine.Layout, from, where string) string {
 		switch {
 		case c.Name == l.ID:
 			moved = append(moved, "t."+name)
-			kept[len(kept)-1] = deadID(c, dead, "m."+name, "greatest("+highest(name, dead)+", "+highest(name, "settle_moved")+") + m.settle_n")
+			kept[len(kept)-1] = deadID(c, dead, "m."+name, "greatest("+maxID(name, dead)+", "+maxID(name, "settle_moved")+") + m.settle_n")
 		case c.Name == l.LockedUntil:
 			moved = append(moved, "NULL AS "+name)
 			kept[len(kept)-1] = "CAST(" + name + " AS " + c.Type + ")"
@@ -111,21 +114,22 @@ func bury(l *engine.Layout, from, where string) string {
 		"settle_kept AS (INSERT INTO %s (%s) OVERRIDING SYSTEM VALUE SELECT %s FROM settle_moved AS m RETURNING 1) "+
 		"SELECT CASE WHEN (SELECT count(*) FROM settle_kept) = (SELECT count(*) FROM settle_moved) THEN settle_n - 1 "+
 		"ELSE CAST('%s: ' || (SELECT count(*) FROM settle_kept) AS bigint) END FROM settle_moved",
-		l.Ref(), from, where, strings.Join(moved, ", "), dead, strings.Join(into, ", "), strings.Join(kept, ", "), notKept)
+		l.Ref(), from, where, strings.Join(moved, ", "), dead, strings.Join(into, ", "), strings.Join(kept, ", "), deadLetterSuppressed)
 }
 
 // WithIDs implements engine.Dialect.
 func (dialect) WithIDs() string { return " OVERRIDING SYSTEM VALUE" }
 
-// DeadID implements engine.Dialect. A new id comes from the sequence of the table, if there is one that the user may use: others would get it as well.
+// DeadID implements engine.Dialect. A new id comes from the table's sequence if the user may use
+// it. Otherwise the sequence could later hand out the same id.
 func (dialect) DeadID(c engine.Column, table, id string) string {
 	sequence := fmt.Sprintf("pg_get_serial_sequence(%s, %s)", literal(table), literal(c.Name))
 	return deadID(c, table, "t."+id, fmt.Sprintf("coalesce(CASE WHEN has_sequence_privilege(%s, 'USAGE') THEN nextval(CAST(%s AS regclass)) END, %s + 1)",
-		sequence, sequence, highest(id, table)))
+		sequence, sequence, maxID(id, table)))
 }
 
-// deadID is the id of a row in its dead table: a new one if the old is taken there,
-// by a row of another table. What a column of the user's own kind would take nobody knows.
+// deadID returns a row's id in the dead-letter table. If a row from another table already has that
+// id, it generates a new one. Ids of other types than integer, uuid and text never change.
 func deadID(c engine.Column, dead, id, number string) string {
 	if !renumbers(c) {
 		return id
@@ -142,35 +146,36 @@ func deadID(c engine.Column, dead, id, number string) string {
 	return fmt.Sprintf("CASE WHEN EXISTS (SELECT 1 FROM %s AS x WHERE x.%s = %s) THEN %s ELSE %s END", dead, quote(c.Name), id, made, id)
 }
 
-// renumbers reports whether a row may get a new id there, for which that of others is read.
+// renumbers reports whether a row can get a new id in the dead-letter table, which requires reading
+// the ids there.
 func renumbers(c engine.Column) bool {
 	return c.Unique && (c.Kind == engine.KindInteger || c.Kind == engine.KindUUID || c.Kind == engine.KindText)
 }
 
-func highest(id, table string) string {
+func maxID(id, table string) string {
 	return fmt.Sprintf("(SELECT max(x.%s) FROM %s AS x)", id, table)
 }
 
-// same is the condition that a row is as its claim found it, if a claim writes nothing.
-func same(l *engine.Layout) string {
+// unchanged returns the condition that a row is as its claim found it, for claims that write nothing.
+func unchanged(l *engine.Layout) string {
 	all := []string{"t." + l.Q(engine.RoleID) + " = " + l.In(engine.RoleID, ":id"), l.Mine("t")}
 	if l.Has(engine.RoleAttempt) {
-		all = append(all, counted("t."+l.Q(engine.RoleAttempt), engine.MaxAttempt)+" = "+cast(":attempt", "bigint"))
+		all = append(all, clampAttempt("t."+l.Q(engine.RoleAttempt), engine.MaxAttempt)+" = "+cast(":attempt", "bigint"))
 	}
 	return strings.Join(all, " AND ")
 }
 
-// lock is the lock that claims take on rows, without waiting. It lets others
-// insert rows that refer to these.
-const lock = " FOR NO KEY UPDATE OF t SKIP LOCKED"
+// claimLock is the locking clause of claims. It never waits, and it lets other transactions insert
+// rows with a foreign key to the locked ones.
+const claimLock = " FOR NO KEY UPDATE OF t SKIP LOCKED"
 
 // Relock implements engine.Server.
 func (dialect) Relock(l *engine.Layout) string {
-	return fmt.Sprintf("SELECT t.%s, %s FROM %s AS t WHERE %s%s", l.Q(engine.RoleID), transaction, l.Ref(), same(l), lock)
+	return fmt.Sprintf("SELECT t.%s, %s FROM %s AS t WHERE %s%s", l.Q(engine.RoleID), transactionID, l.Ref(), unchanged(l), claimLock)
 }
 
-// transaction is the number of the transaction it stands in.
-const transaction = "CAST(pg_current_xact_id() AS text)"
+// transactionID is the id of the current transaction.
+const transactionID = "CAST(pg_current_xact_id() AS text)"
 
 // Count implements engine.Server.
 func (dialect) Count(l *engine.Layout) string {
@@ -179,7 +184,7 @@ func (dialect) Count(l *engine.Layout) string {
 	}
 	attempt := l.Q(engine.RoleAttempt)
 	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s = ANY(ARRAY(SELECT t.%s FROM %s AS t WHERE %s%s))", l.Ref(), attempt,
-		dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), same(l), lock)
+		dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), unchanged(l), claimLock)
 }
 
 // Unlock implements engine.Server.
@@ -200,5 +205,5 @@ func (dialect) Purge(l *engine.Layout) string {
 		mine = " AND t." + l.Q(engine.RoleGroup) + " = " + l.In(engine.RoleGroup, ":group")
 	}
 	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(SELECT t.%s FROM %s AS t WHERE t.%s < %s - %s * interval '1 microsecond'%s LIMIT %s%s))",
-		l.Ref(), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleProcessedAt), nowIn(at), cast(":before", "bigint"), mine, cast(":limit", "bigint"), lock)
+		l.Ref(), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleProcessedAt), nowIn(at), cast(":before", "bigint"), mine, cast(":limit", "bigint"), claimLock)
 }

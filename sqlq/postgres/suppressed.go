@@ -15,6 +15,6 @@ var suppressors = `
 
 // Suppresses makes the engine verify settlements before it releases their locks.
 func (dialect) Suppresses(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
-	n, err := count(ctx, db, suppressors, l.Ref())
+	n, err := queryCount(ctx, db, suppressors, l.Ref())
 	return n > 0, err
 }

@@ -9,18 +9,21 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is the SQL about keys that one message has at a time.
+// This file builds the SQL for unique keys.
 
-// onKey is the conflict with a row that has the same key. Rows without one are in no conflict, whether the index has them or not.
+// onKey returns the ON CONFLICT target for the unique key. It matches both a full index and a
+// partial one that omits NULL keys.
 func onKey(l *engine.Layout) string {
 	return fmt.Sprintf("ON CONFLICT (%s) WHERE %s IS NOT NULL", strings.Join(l.KeyColumns(), ", "), l.Q(engine.RoleUnique))
 }
 
-// keptOut is what the server is made to say, as a number that is none, if a key would be held and its message is not there.
-const keptOut = "a trigger, rule or policy that discards inserts"
+// insertSuppressed is the error text for a key that would be held although its message was not
+// stored. The statement raises it by casting the text to a number.
+const insertSuppressed = "a trigger, rule or policy that discards inserts"
 
-// Once implements engine.Dialect, in one statement. It looks first: ON CONFLICT waits for a transaction that is deleting the row, as that of
-// a handler may for long. What it does not see is a row that was committed since it began.
+// Once implements engine.Dialect in one statement. It looks for the key first, because ON CONFLICT
+// waits for a transaction that is deleting the row, and a handler's transaction can be long. It
+// does not see a row that was committed after the statement began.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 	return keyedInsert(l, row, hold, false)
 }
@@ -55,7 +58,7 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 	return []string{fmt.Sprintf("WITH settle_held AS (%s %s DO UPDATE SET %s = excluded.%s WHERE %s RETURNING 1), settle_new AS (%s RETURNING %s) "+
 		"SELECT CASE WHEN EXISTS (SELECT 1 FROM settle_new) THEN %d ELSE CAST('%s: ' || (SELECT count(*) FROM settle_new) AS bigint) END%s FROM settle_held "+
 		"UNION ALL SELECT %d%s FROM %s AS t WHERE %s AND NOT %s",
-		into.Row(), onKey(l), until, until, over, row.Select("FROM settle_held"), field, engine.OnceDone, keptOut, newID,
+		into.Row(), onKey(l), until, until, over, row.Select("FROM settle_held"), field, engine.OnceDone, insertSuppressed, newID,
 		engine.OnceThere, noID, l.Ref(), l.HasKey(":hold_group"), over)}
 }
 
@@ -103,7 +106,8 @@ func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layou
 	return kept, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// Keyless implements engine.Dialect. The server takes no ON CONFLICT for a table with a rule of these kinds, and of those ON UPDATE not even if they are off.
+// Keyless implements engine.Dialect. The server rejects ON CONFLICT if the table has an enabled
+// INSERT rule, or any UPDATE rule even if it is disabled.
 func (dialect) Keyless(ctx context.Context, db engine.Execer, l *engine.Layout) (reason string, err error) {
 	rows, err := db.Query(ctx, `SELECT rulename::text, CASE ev_type WHEN '2' THEN 'UPDATE' ELSE 'INSERT' END FROM pg_rewrite
 		WHERE ev_class = to_regclass($1::text) AND (ev_type = '2' OR ev_type = '3' AND ev_enabled IN ('O', 'A')) ORDER BY 1 LIMIT 1`, l.Ref())
@@ -122,5 +126,5 @@ func (dialect) Keyless(ctx context.Context, db engine.Execer, l *engine.Layout) 
 func (dialect) Expire(l *engine.Layout) string {
 	return fmt.Sprintf("DELETE FROM %s WHERE %s = ANY(ARRAY(SELECT t.%s FROM %s AS t WHERE t.%s = %s AND t.%s IS NOT NULL AND t.%s <= %s LIMIT %s%s))",
 		l.Ref(), l.Q(engine.RoleID), l.Q(engine.RoleID), l.Ref(), l.Q(engine.RoleGroup), l.In(engine.RoleGroup, ":hold_group"), l.Q(engine.RoleUnique),
-		l.Q(engine.RoleRetryAfter), nowIn(l.Column(engine.RoleRetryAfter)), cast(":limit", "bigint"), lock)
+		l.Q(engine.RoleRetryAfter), nowIn(l.Column(engine.RoleRetryAfter)), cast(":limit", "bigint"), claimLock)
 }

@@ -7,10 +7,13 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// fragile finds in a plain table what may refuse a row whose values fit their columns: an encoding that lacks characters, a row security, a rule, a trigger (a foreign key is one as well), a
-// constraint, a column that is computed, or that nobody fills, or whose type or default value is the user's own, and an index that is unique or over more than
-// plain values.
-const fragile = `
+// insertRiskSQL reports whether table $1 can reject a row whose values fit their columns. That is
+// possible unless it is a plain table with none of these:
+//   - a server encoding that lacks characters;
+//   - row-level security, a rule, a trigger (including a foreign key) or a constraint;
+//   - a generated column, a required column that is not in $2, or a custom type or default;
+//   - an index on expressions or unusual types, or a unique index without a column in $3.
+const insertRiskSQL = `
 	SELECT current_setting('server_encoding') NOT IN ('UTF8', 'SQL_ASCII') OR c.relkind <> 'r' OR c.relispartition OR c.relrowsecurity
 		OR EXISTS (SELECT 1 FROM pg_rewrite AS r WHERE r.ev_class = c.oid AND r.ev_type = '3')
 		OR EXISTS (SELECT 1 FROM pg_trigger AS t WHERE t.tgrelid = c.oid AND t.tgtype & 4 <> 0 AND t.tgenabled <> 'D')
@@ -26,17 +29,19 @@ const fragile = `
 				WHERE a.attrelid = c.oid AND a.attnum = ANY (i.indkey) AND y.typcategory NOT IN ('S', 'N', 'D', 'B', 'E') AND y.typname <> 'uuid')))
 	FROM pg_class AS c WHERE c.oid = to_regclass($1::text)`
 
-// Fragility implements engine.Dialect: whatever fails aborts the transaction, so that it matters whether anything can.
-// It is asked before the first message is published, so that it also refuses sessions that would damage it.
+// Fragility implements engine.Dialect. Any error aborts a PostgreSQL transaction, so the result
+// depends only on whether an insert can fail. It runs before the first publish, and therefore also
+// rejects a client encoding that would corrupt messages.
 func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.Fragility, error) {
-	if err := damages(ctx, db); err != nil {
+	if err := checkEncoding(ctx, db); err != nil {
 		return engine.Fragile, err
 	}
-	names := func(roles ...engine.Role) array { // not a slice, which other drivers cannot send
+	names := func(roles ...engine.Role) array { // other drivers cannot send a slice
 		return array{rows: &engine.SetRows{Len: len(roles), Value: func(i, _ int) any { return l.Columns()[roles[i]] }}}
 	}
 	filled := names(engine.RoleID, engine.RoleGroup, engine.RoleAttempt, engine.RolePriority, engine.RoleRetryAfter, engine.RolePayload, engine.RoleHeaders, engine.RoleKey, engine.RoleCause)
-	rows, err := db.Query(ctx, fragile, l.Ref(), filled, names(engine.RoleID, engine.RoleUnique)) // an id is new, unless the message brings it
+	// A unique index on the id is harmless: an id is new unless the message supplies it.
+	rows, err := db.Query(ctx, insertRiskSQL, l.Ref(), filled, names(engine.RoleID, engine.RoleUnique))
 	if err != nil {
 		return engine.Fragile, err
 	}
@@ -50,18 +55,19 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 	return engine.Brittle, nil
 }
 
-// guards finds in a table what may refuse that one of its rows is deleted or updated: other tables that have its rows, a row security, a rule, a trigger (a foreign key
-// to it is one as well).
-const guards = `
+// ackRiskSQL returns 1 if table $1 can reject the UPDATE or DELETE of a row: it has partitions,
+// children, row-level security, a rule or a trigger (including a foreign key to it).
+const ackRiskSQL = `
 	SELECT count(*) FROM pg_class AS c WHERE c.oid = to_regclass($1::text) AND (c.relkind <> 'r' OR c.relispartition OR c.relhassubclass OR c.relrowsecurity OR c.relhasrules
 		OR EXISTS (SELECT 1 FROM pg_trigger AS t WHERE t.tgrelid = c.oid AND t.tgtype & (8 | 16) <> 0 AND t.tgenabled <> 'D'))`
 
 // RefusesAcks implements engine.Server.
 func (d dialect) RefusesAcks(ctx context.Context, db engine.Execer, l *engine.Layout) (bool, error) {
-	n, err := count(ctx, db, guards, l.Ref())
+	n, err := queryCount(ctx, db, ackRiskSQL, l.Ref())
 	if err != nil || n > 0 || !l.Has(engine.RoleProcessedAt) {
 		return n > 0, err
 	}
-	f, err := d.Fragility(ctx, db, l) // an ack writes the row anew, so that all is looked at that is for an insert
+	// An ack that sets ProcessedAt writes a new row version, which is checked like an insert.
+	f, err := d.Fragility(ctx, db, l)
 	return f == engine.Fragile, err
 }

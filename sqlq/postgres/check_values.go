@@ -16,17 +16,17 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file finds out whether the columns take the values that a session writes. The server itself is asked, by
-// casts and conditions over values in a query of no table: a probe that was inserted and undone would run
-// triggers, count sequences and wait for locks.
+// This file checks that the columns accept the values that the queue writes. The server evaluates
+// casts and constraints on sample values, without a table. A test insert, even if rolled back,
+// would fire triggers, advance sequences and wait for locks.
 
-// about reports whether an error says that a value is refused.
-func about(err error) bool {
-	c := code(err)
+// isValueError reports whether err is a data exception or a constraint violation.
+func isValueError(err error) bool {
+	c := sqlState(err)
 	return strings.HasPrefix(c, "22") || strings.HasPrefix(c, "23")
 }
 
-// Misfit implements engine.Dialect. What only the server can say, such as a domain's constraint, is left to it.
+// Misfit implements engine.Dialect. It skips checks that need the server, such as domain constraints.
 func (dialect) Misfit(c engine.Column, text string) string {
 	if strings.IndexByte(text, 0) >= 0 || !utf8.ValidString(text) {
 		return "takes text, but the value contains a NUL byte or is not valid UTF-8"
@@ -44,15 +44,16 @@ func (dialect) Misfit(c engine.Column, text string) string {
 		return "takes JSON, but the value is not valid JSON"
 	case c.Charset == "":
 		return ""
-	case c.Bytes > 0 && len(text) > c.Bytes && pressed(text) > c.Bytes:
+	case c.Bytes > 0 && len(text) > c.Bytes && compressedSize(text) > c.Bytes:
 		return fmt.Sprintf("is in an index that holds at most %d bytes, but the value has %d", c.Bytes, len(text))
 	}
 	c.Bytes = 0
 	return c.Misfit(text, func(r rune) int { return dialect{}.Width(c, r) })
 }
 
-// pressed is about how short a text becomes in an index, and no more than that: what has come before, in three bytes or more, counts as three.
-func pressed(text string) int {
+// compressedSize estimates a lower bound for the size of text in an index. A repeated sequence of
+// three or more bytes counts as three.
+func compressedSize(text string) int {
 	n, seen := 0, make(map[string]int, len(text))
 	for i := 0; i < len(text); n++ {
 		if i+3 > len(text) {
@@ -74,14 +75,14 @@ func pressed(text string) int {
 	return n
 }
 
-// maxDigits is how many digits a numeric has before its point.
+// maxDigits is the most digits that a numeric can have before the decimal point.
 const maxDigits = 131072
 
-// isUUID is what the server takes for one, but for single braces.
+// isUUID matches the server's uuid syntax, except that it also allows an unpaired brace.
 var isUUID = regexp.MustCompile(`^\{?[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}\}?$`)
 
-// groups refuses a group that the column does not take, or does not keep as it is.
-func (k *look) groups(ctx context.Context) error {
+// groups rejects a group name that the Group column would reject or alter.
+func (k *checker) groups(ctx context.Context) error {
 	l := k.l
 	if !l.Has(engine.RoleGroup) {
 		return nil
@@ -94,7 +95,7 @@ func (k *look) groups(ctx context.Context) error {
 		var kept string
 		err := k.c.QueryRow(ctx, fmt.Sprintf("SELECT CAST(CAST(CAST($1 AS text) AS %s) AS text)", c.Exact), value).Scan(&kept)
 		switch {
-		case about(err):
+		case isValueError(err):
 			return l.Unfit(k.source, i == 1, "does not accept", err)
 		case err != nil:
 			return err
@@ -103,13 +104,13 @@ func (k *look) groups(ctx context.Context) error {
 		}
 	}
 	type parent struct{ Table, Column string }
-	parents, err := all(ctx, k.c, pgx.RowToStructByPos[parent], `SELECT c.confrelid::regclass::text, quote_ident(p.attname) FROM pg_constraint AS c
+	parents, err := queryAll(ctx, k.c, pgx.RowToStructByPos[parent], `SELECT c.confrelid::regclass::text, quote_ident(p.attname) FROM pg_constraint AS c
 		JOIN pg_attribute AS a ON a.attrelid = c.conrelid AND a.attname = $2::text AND c.conkey = ARRAY[a.attnum]
 		JOIN pg_attribute AS p ON p.attrelid = c.confrelid AND p.attnum = c.confkey[1]
 		WHERE c.contype = 'f' AND c.conrelid = to_regclass($1::text) AND `+enforced, l.Ref(), l.Group)
 	for _, p := range parents {
 		if err == nil {
-			err = l.Named(ctx, native{k.c}, k.source, p.Table, p.Column)
+			err = l.Named(ctx, connExecer{k.c}, k.source, p.Table, p.Column)
 		}
 	}
 	if err != nil || l.Use.Dead == "" {
@@ -124,59 +125,60 @@ func (k *look) groups(ctx context.Context) error {
 	return err
 }
 
-// constraints refuses tables whose conditions no row of the queue can meet once it is claimed, settled or a dead letter, and tells of
-// those that rows which wait now do not meet.
-func (k *look) constraints(ctx context.Context) error {
-	for _, table := range []any{k.l.Ref(), k.dead()} {
+// constraints rejects CHECK constraints that no claimed, settled or dead-lettered row can meet. It
+// warns of those that rows already in the queue would violate.
+func (k *checker) constraints(ctx context.Context) error {
+	for _, table := range []any{k.l.Ref(), k.deadTable()} {
 		if table == nil {
 			continue
 		}
-		checks, err := all(ctx, k.c, pgx.RowToStructByPos[engine.Check], `SELECT c.conname::text, pg_get_expr(c.conbin, c.conrelid),
+		checks, err := queryAll(ctx, k.c, pgx.RowToStructByPos[engine.Check], `SELECT c.conname::text, pg_get_expr(c.conbin, c.conrelid),
 				(SELECT coalesce(array_agg(a.attname::text), '{}') FROM unnest(c.conkey) AS k(n) JOIN pg_attribute AS a ON a.attrelid = c.conrelid AND a.attnum = k.n)
 			FROM pg_constraint AS c WHERE c.conrelid = to_regclass($1::text) AND c.contype = 'c' AND `+enforced+` ORDER BY c.conname`, table)
 		if err != nil {
 			return err
 		}
-		weak, err := k.l.Meets(ctx, native{k.c}, k.source, checks, table != k.l.Ref(), len(k.slow) == 0)
+		warnings, err := k.l.Meets(ctx, connExecer{k.c}, k.source, checks, table != k.l.Ref(), len(k.missingIndexes) == 0)
 		if err != nil {
 			return err
 		}
-		k.weak = append(k.weak, weak...)
+		k.warnings = append(k.warnings, warnings...)
 	}
 	return k.domains(ctx)
 }
 
-// domains refuses columns whose type has a condition that no row of the queue can meet.
-func (k *look) domains(ctx context.Context) error {
+// domains rejects a column whose domain has a constraint that the queue's rows cannot meet.
+func (k *checker) domains(ctx context.Context) error {
 	rows := make([]string, 0, 8)
 	for _, s := range k.l.States() {
-		if row := k.typed(s); row != "" {
+		if row := k.domainCasts(s); row != "" {
 			rows = append(rows, row)
 		}
 	}
 	if len(rows) == 0 {
 		return nil
 	}
-	// One question for all of them; if the answer is no, it does not say about which.
+	// Check all states in one query. Only after a failure is each tried alone, to find the cause.
 	_, err := k.c.Exec(ctx, strings.Join(rows, " UNION ALL "))
-	if !about(err) {
+	if !isValueError(err) {
 		return err
 	}
 	for _, s := range k.l.States() {
 		var answer *pgconn.PgError
-		if _, err := k.c.Exec(ctx, k.typed(s)); errors.As(err, &answer) && answer.DataTypeName != "" {
+		if _, err := k.c.Exec(ctx, k.domainCasts(s)); errors.As(err, &answer) && answer.DataTypeName != "" {
 			return k.l.Violates(k.source, fmt.Sprintf("the type %q", answer.DataTypeName), fmt.Sprintf("constraint %q", answer.ConstraintName), s)
 		}
 	}
 	return nil
 }
 
-// typed is a query that makes the values of a state what the columns of a domain hold; empty: there is none.
-func (k *look) typed(s engine.State) string {
+// domainCasts returns a query that casts the values of a state to their columns' domains, or "" if
+// no such column has a domain.
+func (k *checker) domainCasts(s engine.State) string {
 	var columns []string
 	for _, r := range []engine.Role{engine.RoleGroup, engine.RoleAttempt, engine.RoleCause} {
 		c := k.l.Column(r)
-		if !k.l.Has(r) || len(c.Labels) > 0 || bounds.ReplaceAllString(c.Exact, "") == c.Type {
+		if !k.l.Has(r) || len(c.Labels) > 0 || typeModifier.ReplaceAllString(c.Exact, "") == c.Type {
 			continue
 		}
 		columns = append(columns, "CAST("+cast(k.l.Value(r, s), c.Exact)+" AS text)")
@@ -187,9 +189,9 @@ func (k *look) typed(s engine.State) string {
 	return "SELECT concat(" + strings.Join(columns, ", ") + ")"
 }
 
-var bounds = regexp.MustCompile(`\(\d+\)`)
+var typeModifier = regexp.MustCompile(`\(\d+\)`)
 
-// Narrows implements engine.Dialect: what the server turns into the column's type by itself, and what is lost thereby.
+// Narrows implements engine.Dialect. It allows the server's implicit conversions that lose nothing.
 func (dialect) Narrows(from, to engine.Column) string {
 	if from.Exact == to.Exact || from.Type == to.Type && from.Kind == engine.KindTime && to.Digits >= from.Digits {
 		return ""
@@ -198,7 +200,7 @@ func (dialect) Narrows(from, to engine.Column) string {
 	switch {
 	case width[from.Type] > 0 && (width[to.Type] >= width[from.Type] || to.Type == "numeric"):
 		return ""
-	case to.Charset != "" && to.Type != "name": // its length is looked at before
+	case to.Charset != "" && to.Type != "name": // the length is checked earlier
 		if from.Kind != engine.KindBytes {
 			return ""
 		}

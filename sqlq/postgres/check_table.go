@@ -13,11 +13,11 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file looks for what stands in the way of claims and settlements: the table's kind,
-// rights, rules, triggers, foreign keys to it, and publications.
+// This file checks for properties of the table that can block claims and settlements: its
+// persistence, privileges, rules, triggers, foreign keys, unique indexes and publications.
 
-// all reads every row of a query into values that read makes.
-func all[T any](ctx context.Context, c *pgx.Conn, read func(pgx.CollectableRow) (T, error), query string, args ...any) ([]T, error) {
+// queryAll runs a query and converts each row with read.
+func queryAll[T any](ctx context.Context, c *pgx.Conn, read func(pgx.CollectableRow) (T, error), query string, args ...any) ([]T, error) {
 	rows, err := c.Query(ctx, query, args...)
 	if err != nil {
 		return nil, err
@@ -49,45 +49,45 @@ func (d dialect) Unsafe(ctx context.Context, db engine.Execer, schema, table str
 	return "", "", false, err
 }
 
-// kinds looks at how the tables are kept.
-func (k *look) kinds(ctx context.Context) error {
+// persistence rejects a temporary queue or dead-letter table, and warns of an unlogged one.
+func (k *checker) persistence(ctx context.Context) error {
 	tables := []string{k.l.Name}
 	if dead := k.l.DeadName(); dead != "" {
 		tables = append(tables, dead)
 	}
 	for _, table := range tables {
-		reason, fix, refused, err := dialect{}.Unsafe(ctx, native{k.c}, k.l.Schema, table)
+		reason, fix, refused, err := dialect{}.Unsafe(ctx, connExecer{k.c}, k.l.Schema, table)
 		switch {
 		case err != nil:
 			return err
 		case refused:
-			return k.refuse("Name", reason, fix)
+			return k.configError("Name", reason, fix)
 		case reason != "":
-			k.note("%s; %s", reason, fix)
+			k.warn("%s; %s", reason, fix)
 		}
 	}
 	return nil
 }
 
-// native makes an Execer of a connection.
-type native struct{ *pgx.Conn }
+// connExecer adapts a pgx connection to engine.Execer.
+type connExecer struct{ *pgx.Conn }
 
-func (n native) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
+func (n connExecer) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
 	return affected(n.Conn.Exec(ctx, sql, args...))
 }
 
-func (n native) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (n connExecer) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	return rowsOf(n.Conn.Query(ctx, sql, args...))
 }
 
-func (n native) Batch(ctx context.Context, steps []engine.Step) error {
-	return together(ctx, n.Conn, steps)
+func (n connExecer) Batch(ctx context.Context, steps []engine.Step) error {
+	return pipeline(ctx, n.Conn, steps)
 }
 
-// privileges refuses a table that the user cannot work on. What is granted on the table holds for
-// all its columns; else each column that is read or written needs a grant of its own.
-func (k *look) privileges(ctx context.Context) error {
-	type need struct{ table, right, column string }
+// privileges returns an error if the user lacks a privilege that the consumer needs. Without a
+// table-level grant, each column that is read or written needs its own.
+func (k *checker) privileges(ctx context.Context) error {
+	type need struct{ table, privilege, column string }
 	var needs []need
 	l := k.l
 	for r := range engine.RoleSnoozes + 1 {
@@ -98,7 +98,7 @@ func (k *look) privileges(ctx context.Context) error {
 	for _, r := range l.Writes() {
 		needs = append(needs, need{l.Ref(), "UPDATE", l.ColumnName(r)})
 	}
-	if len(l.Writes()) == 0 { // rows are locked, at least
+	if len(l.Writes()) == 0 { // locking a row needs UPDATE too
 		needs = append(needs, need{l.Ref(), "UPDATE", ""})
 	}
 	if l.Deletes() {
@@ -112,45 +112,46 @@ func (k *look) privileges(ctx context.Context) error {
 			}
 		}
 	}
-	tables, rights, columns := make([]string, len(needs)), make([]string, len(needs)), make([]string, len(needs))
+	tables, privileges, columns := make([]string, len(needs)), make([]string, len(needs)), make([]string, len(needs))
 	for i, n := range needs {
-		tables[i], rights[i], columns[i] = n.table, n.right, n.column
+		tables[i], privileges[i], columns[i] = n.table, n.privilege, n.column
 	}
-	missing, err := all(ctx, k.c, pgx.RowTo[string], `SELECT p || CASE WHEN by_column THEN ' (' || string_agg(quote_ident(c), ', ') || ')' ELSE '' END || ' on ' || t
+	missing, err := queryAll(ctx, k.c, pgx.RowTo[string], `SELECT p || CASE WHEN by_column THEN ' (' || string_agg(quote_ident(c), ', ') || ')' ELSE '' END || ' on ' || t
 		FROM (SELECT t, p, c, CASE WHEN p = 'DELETE' THEN false ELSE has_any_column_privilege(t, p) END AS by_column FROM unnest($1::text[], $2::text[], $3::text[]) AS n(t, p, c)
 			WHERE NOT has_table_privilege(t, p)) AS m
 		WHERE CASE WHEN p = 'DELETE' OR NOT by_column THEN true WHEN c = '' THEN false ELSE NOT has_column_privilege(t, c, p) END
-		GROUP BY t, p, by_column ORDER BY t DESC, p DESC`, tables, rights, columns)
+		GROUP BY t, p, by_column ORDER BY t DESC, p DESC`, tables, privileges, columns)
 	if err == nil && len(missing) > 0 {
-		return k.refuse("database", "the user lacks "+strings.Join(missing, ", "), "grant it")
+		return k.configError("database", "the user lacks "+strings.Join(missing, ", "), "grant it")
 	}
 	return err
 }
 
-// rules refuses those that do something else instead of what is asked, and tells of those that do so with what is published.
-func (k *look) rules(ctx context.Context) error {
+// rules rejects DO INSTEAD rules that affect settlements. It warns of DO ALSO rules, and of rules
+// that affect publishing.
+func (k *checker) rules(ctx context.Context) error {
 	type rule struct {
 		Name, Table, Event string
 		Instead, Publishes bool
 	}
-	found, err := all(ctx, k.c, pgx.RowToStructByPos[rule], `SELECT r.rulename::text, c.oid::regclass::text, CASE r.ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END, r.is_instead,
+	found, err := queryAll(ctx, k.c, pgx.RowToStructByPos[rule], `SELECT r.rulename::text, c.oid::regclass::text, CASE r.ev_type WHEN '2' THEN 'UPDATE' WHEN '3' THEN 'INSERT' ELSE 'DELETE' END, r.is_instead,
 			r.ev_type = '3' AND c.oid = to_regclass($1::text)
 		FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = r.ev_class
 		WHERE r.ev_enabled IN ('O', 'A') AND (c.oid = to_regclass($1::text) AND (r.ev_type = '2' OR r.ev_type = '4' AND $3 OR r.ev_type = '3' AND (r.is_instead AND `+childless("$1::text")+` OR NOT r.is_instead AND $4))
 			OR c.oid = to_regclass($2::text) AND r.ev_type = '3')`,
-		k.l.Ref(), k.dead(), k.l.Deletes(), k.l.Has(engine.RoleUnique))
+		k.l.Ref(), k.deadTable(), k.l.Deletes(), k.l.Has(engine.RoleUnique))
 	if err != nil {
 		return err
 	}
 	for _, r := range found {
 		what := fmt.Sprintf("rule %q ON %s of table %s", r.Name, r.Event, r.Table)
 		if r.Publishes && !r.Instead {
-			k.note("%s is a DO ALSO rule, so messages with a unique key are rejected; use a trigger instead", what)
+			k.warn("%s is a DO ALSO rule, so messages with a unique key are rejected; use a trigger instead", what)
 			continue
 		}
 		if r.Publishes {
 			if !k.l.Reroutes {
-				k.weak = append(k.weak, k.l.Swallows(k.source, what+" is a DO INSTEAD rule"))
+				k.warnings = append(k.warnings, k.l.Swallows(k.source, what+" is a DO INSTEAD rule"))
 			}
 			continue
 		}
@@ -159,75 +160,76 @@ func (k *look) rules(ctx context.Context) error {
 			if r.Event == "DELETE" {
 				fix += ", or set a ProcessedAt column so that acknowledged rows are not deleted"
 			}
-			return k.refuse("Name", what+" is a DO INSTEAD rule, so messages cannot be settled", fix)
+			return k.configError("Name", what+" is a DO INSTEAD rule, so messages cannot be settled", fix)
 		}
-		k.note("%s is a DO ALSO rule, which PostgreSQL does not allow in batched settlements; use a trigger instead", what)
+		k.warn("%s is a DO ALSO rule, which PostgreSQL does not allow in batched settlements; use a trigger instead", what)
 	}
 	return nil
 }
 
 // triggers warns of each trigger that runs for the queue's changes, and of those that can discard
 // its inserts.
-func (k *look) triggers(ctx context.Context) error {
+func (k *checker) triggers(ctx context.Context) error {
 	type trigger struct {
 		Name, Table, Function string
 		Settles, Discards     bool
 	}
-	found, err := all(ctx, k.c, pgx.RowToStructByPos[trigger], `SELECT tgname::text, tgrelid::regclass::text, tgfoid::regproc::text,
+	found, err := queryAll(ctx, k.c, pgx.RowToStructByPos[trigger], `SELECT tgname::text, tgrelid::regclass::text, tgfoid::regproc::text,
 			CASE WHEN own THEN tgtype & 16 <> 0 OR tgtype & 8 <> 0 AND $3 ELSE tgtype & 4 <> 0 END, own AND tgtype & 7 = 7 AND `+childless("$1::text")+`
 		FROM pg_trigger, LATERAL (SELECT tgrelid = to_regclass($1::text) AS own) AS o
 		WHERE NOT tgisinternal AND tgenabled IN ('O', 'A') AND tgrelid IN (to_regclass($1::text), to_regclass($2::text))
-		ORDER BY tgname`, k.l.Ref(), k.dead(), k.l.Deletes())
+		ORDER BY tgname`, k.l.Ref(), k.deadTable(), k.l.Deletes())
 	for _, t := range found {
 		named := fmt.Sprintf("%q of table %s (function %s)", t.Name, t.Table, t.Function)
 		if t.Settles {
-			k.weak = append(k.weak, k.l.Triggered(k.source, named, "may reject, skip or undo a change"))
+			k.warnings = append(k.warnings, k.l.Triggered(k.source, named, "may reject, skip or undo a change"))
 		}
 		if t.Discards && !k.l.Reroutes {
-			k.weak = append(k.weak, k.l.Swallows(k.source, "trigger "+named+" may discard new rows"))
+			k.warnings = append(k.warnings, k.l.Swallows(k.source, "trigger "+named+" may discard new rows"))
 		}
 	}
 	return err
 }
 
-// enforced is a condition of constraints c that the server holds rows to; before version 18 that is all of them.
+// enforced is the condition that constraint c is enforced. Before PostgreSQL 18, all are.
 const enforced = "coalesce((to_jsonb(c) ->> 'conenforced')::bool, true)"
 
-// references tells who refers to rows that an ack deletes, or to others that go with them.
-func (k *look) references(ctx context.Context) error {
+// foreignKeys warns of foreign keys that can block an ack's DELETE, directly or through a cascade.
+func (k *checker) foreignKeys(ctx context.Context) error {
 	if !k.l.Deletes() {
 		return nil
 	}
-	who, err := all(ctx, k.c, pgx.RowTo[string], `WITH RECURSIVE refers AS (SELECT * FROM pg_constraint AS c WHERE contype = 'f' AND conparentid = 0 AND `+enforced+`),
+	who, err := queryAll(ctx, k.c, pgx.RowTo[string], `WITH RECURSIVE refers AS (SELECT * FROM pg_constraint AS c WHERE contype = 'f' AND conparentid = 0 AND `+enforced+`),
 			gone AS (SELECT to_regclass($1::text)::oid AS rel UNION SELECT conrelid FROM refers JOIN gone ON confrelid = rel WHERE confdeltype = 'c')
 		SELECT format('foreign key %I of table %s', conname, conrelid::regclass) FROM refers JOIN gone ON confrelid = rel
 		WHERE confdeltype IN ('a', 'r', 'd') OR confdeltype = 'n' AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey) AND attnotnull)
 		ORDER BY 1`, k.l.Ref())
 	if err == nil && len(who) > 0 {
-		k.weak = append(k.weak, k.l.Referred(k.source, who))
+		k.warnings = append(k.warnings, k.l.Referred(k.source, who))
 	}
 	return err
 }
 
-// uniques tells of indexes that let a dead letter collide with another. One of a part of the rows is taken to be made for that.
-func (k *look) uniques(ctx context.Context) error {
+// uniqueIndexes warns of unique indexes on which two dead letters can collide. A partial index is
+// assumed to exclude dead letters.
+func (k *checker) uniqueIndexes(ctx context.Context) error {
 	type index struct {
 		Name    string
 		Columns []string
 		Dead    bool
 	}
-	found, err := all(ctx, k.c, pgx.RowToStructByPos[index], `SELECT i.indexrelid::regclass::text, (SELECT array_agg(coalesce(a.attname::text, '()') ORDER BY k.n) FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
+	found, err := queryAll(ctx, k.c, pgx.RowToStructByPos[index], `SELECT i.indexrelid::regclass::text, (SELECT array_agg(coalesce(a.attname::text, '()') ORDER BY k.n) FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
 			LEFT JOIN pg_attribute AS a ON a.attrelid = i.indrelid AND a.attnum = k.attnum WHERE k.n <= i.indnkeyatts), i.indrelid IS NOT DISTINCT FROM to_regclass($2::text)
-		FROM pg_index AS i WHERE i.indisunique AND i.indpred IS NULL AND i.indrelid IN (to_regclass($1::text), to_regclass($2::text)) ORDER BY 1`, k.l.Ref(), k.dead())
+		FROM pg_index AS i WHERE i.indisunique AND i.indpred IS NULL AND i.indrelid IN (to_regclass($1::text), to_regclass($2::text)) ORDER BY 1`, k.l.Ref(), k.deadTable())
 	for _, i := range found {
-		k.weak = append(k.weak, k.l.Collides(k.source, i.Name, i.Columns, i.Dead)...)
+		k.warnings = append(k.warnings, k.l.Collides(k.source, i.Name, i.Columns, i.Dead)...)
 	}
 	return err
 }
 
-// identity refuses a table whose changes are published and whose rows have nothing that tells them apart there: the server then takes
-// no change, and says so if one is only planned.
-func (k *look) identity(ctx context.Context) error {
+// replicaIdentity rejects a table that is in a publication but has no usable replica identity. The
+// server then rejects every UPDATE and DELETE, even under EXPLAIN.
+func (k *checker) replicaIdentity(ctx context.Context) error {
 	column := k.l.Q(append(k.l.Writes(), engine.RoleID)[0])
 	plans := []string{fmt.Sprintf("EXPLAIN UPDATE %s SET %s = %s WHERE false", k.l.Ref(), column, column)}
 	if k.l.Deletes() {
@@ -242,9 +244,10 @@ func (k *look) identity(ctx context.Context) error {
 			}
 			continue
 		}
-		if answer.Code == "55000" || answer.Code == "42P10" { // not in the state for it; a publication that asks for columns
+		// 55000: no replica identity. 42P10: the publication needs columns that the identity lacks.
+		if answer.Code == "55000" || answer.Code == "42P10" {
 			return &settle.ConfigError{
-				Source: k.source, Setting: "Name", Reason: fmt.Sprintf("the table is in a publication, and the server rejects changes to it: %s (%s)", answer.Message, firstLine(answer.Detail, answer.Hint)),
+				Source: k.source, Setting: "Name", Reason: fmt.Sprintf("the table is in a publication, and the server rejects changes to it: %s (%s)", answer.Message, firstDetail(answer.Detail, answer.Hint)),
 				Fix: fmt.Sprintf("add a primary key that the publication includes, or run: ALTER TABLE %s REPLICA IDENTITY FULL", k.l.Ref()), Err: err,
 			}
 		}
@@ -252,7 +255,7 @@ func (k *look) identity(ctx context.Context) error {
 	return nil
 }
 
-func firstLine(all ...string) string {
+func firstDetail(all ...string) string {
 	for _, s := range all {
 		if s != "" {
 			return s

@@ -11,25 +11,25 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file sends together what goes together: a transaction of several statements is one round trip, its begin and its commit included.
+// This file pipelines statements, so that a transaction takes one round trip including BEGIN and COMMIT.
 
 const (
 	begin  = "BEGIN ISOLATION LEVEL READ COMMITTED"
 	commit = "COMMIT"
 )
 
-// together sends steps at once, behind those of head, and reads what comes back.
-func together(ctx context.Context, q querier, steps []engine.Step, head ...engine.Step) error {
+// pipeline sends head and then steps in one round trip, and reads their results.
+func pipeline(ctx context.Context, q querier, steps []engine.Step, head ...engine.Step) error {
 	if len(steps) == 0 {
 		return nil
 	}
 	var b pgx.Batch
-	queue(&b, head)
-	queue(&b, steps)
+	queueSteps(&b, head)
+	queueSteps(&b, steps)
 	results := q.SendBatch(ctx, &b)
-	err := read(results, head, -len(head))
+	err := readResults(results, head, -len(head))
 	if err == nil {
-		err = read(results, steps, 0)
+		err = readResults(results, steps, 0)
 	}
 	if closed := results.Close(); err == nil {
 		err = closed
@@ -37,8 +37,8 @@ func together(ctx context.Context, q querier, steps []engine.Step, head ...engin
 	return err
 }
 
-// autocommit is together for one step, without the cost of a pipeline. An error that follows the
-// command tag is that of the commit, and not of the step.
+// autocommit runs one step without the overhead of a pipeline. An error that follows the command
+// tag comes from the commit, not from the step.
 func autocommit(ctx context.Context, c *pgx.Conn, s *engine.Step) error {
 	result := singleResult{ctx: ctx, conn: c, step: s}
 	err := readStep(&result, s)
@@ -79,37 +79,37 @@ func (r *singleResult) Query() (_ pgx.Rows, err error) {
 	return r.rows, err
 }
 
-// transact is a transaction of its own in one round trip: begin, steps, commit, and what comes after.
+// transact sends BEGIN, first, steps, COMMIT and after in one round trip.
 func transact(ctx context.Context, c *pgx.Conn, first, steps, after []engine.Step) error {
 	head := make([]engine.Step, 0, 1+len(first))
 	head = append(append(head, engine.Step{SQL: begin}), first...)
-	return finish(ctx, c, head, steps, after)
+	return commitSteps(ctx, c, head, steps, after)
 }
 
-// finish runs steps, commits, and runs what comes after, in one round trip. No transaction is open afterwards.
-func finish(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step) error {
-	committed, err := attempt(ctx, c, head, steps, after)
+// commitSteps sends head, steps, COMMIT and after in one round trip. It leaves no transaction open.
+func commitSteps(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step) error {
+	committed, err := tryCommit(ctx, c, head, steps, after)
 	switch {
-	case err == nil, committed && len(after) == 0: // what broke after the commit, the next call finds
+	case err == nil, committed && len(after) == 0: // the next call detects a later failure
 		return nil
 	case committed:
 		return &engine.AfterError{Err: err}
 	default:
-		return errors.Join(commitError(err), tidy(c, err))
+		return errors.Join(commitError(err), rollbackAfter(c, err))
 	}
 }
 
-// attempt is finish without an end to what a step that fails leaves open.
-func attempt(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step) (committed bool, err error) {
+// tryCommit is like commitSteps, but leaves the transaction open if a step fails.
+func tryCommit(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step) (committed bool, err error) {
 	var b pgx.Batch
-	queue(&b, head)
-	queue(&b, steps)
+	queueSteps(&b, head)
+	queueSteps(&b, steps)
 	b.Queue(commit)
-	queue(&b, after)
+	queueSteps(&b, after)
 	results := c.SendBatch(ctx, &b)
-	err = read(results, head, -len(head))
+	err = readResults(results, head, -len(head))
 	if err == nil {
-		err = read(results, steps, 0)
+		err = readResults(results, steps, 0)
 	}
 	if err == nil {
 		var tag pgconn.CommandTag
@@ -119,7 +119,7 @@ func attempt(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step)
 		committed = err == nil
 	}
 	if err == nil {
-		err = read(results, after, 0)
+		err = readResults(results, after, 0)
 	}
 	if closed := results.Close(); err == nil {
 		err = closed
@@ -127,27 +127,28 @@ func attempt(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Step)
 	return committed, err
 }
 
-// commitError is what is known of a commit that was sent with others and ended with err.
+// commitError returns the error of a pipelined commit. It marks the result as unknown unless the
+// transaction has certainly not committed.
 func commitError(err error) error {
-	var refused *pgconn.PgError // the class 57 is about servers that stop, which may be after the commit
+	var refused *pgconn.PgError // class 57 includes a shutdown, which may follow the commit
 	switch {
 	case errors.Is(err, pgx.ErrTxCommitRollback), pgconn.SafeToRetry(err):
 		return err
-	case errors.As(err, &refused) && refused.SeverityUnlocalized != "PANIC" && (refused.Code == cancelled || refused.Code[:2] != "57" && refused.Code[:2] != "08"):
-		return err // the server says so itself
+	case errors.As(err, &refused) && refused.SeverityUnlocalized != "PANIC" && (refused.Code == codeQueryCanceled || refused.Code[:2] != "57" && refused.Code[:2] != "08"):
+		return err // the server reported the failure
 	default:
 		return engine.Unsure(err)
 	}
 }
 
-func queue(b *pgx.Batch, steps []engine.Step) {
+func queueSteps(b *pgx.Batch, steps []engine.Step) {
 	for i := range steps {
 		b.Queue(steps[i].SQL, steps[i].Args...)
 	}
 }
 
-// read takes the results of steps. base is added to the index of the one that fails.
-func read(results pgx.BatchResults, steps []engine.Step, base int) error {
+// readResults reads the results of steps. base is added to the index of a failed step.
+func readResults(results pgx.BatchResults, steps []engine.Step, base int) error {
 	for i := range steps {
 		if err := readStep(results, &steps[i]); err != nil {
 			return &engine.StepError{Index: max(base+i, 0), Err: err}

@@ -13,14 +13,14 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file finds out by the server's plans whether an index serves what claims look for.
+// This file checks that claims have the indexes they need, using the catalog and query plans.
 
-// slow returns the indexes that claims need and the table does not have, by what
-// the server plans to do if it would rather use an index than not.
+// missingIndexes returns the indexes that claims need and the table lacks.
 //
-// A plan may do without an index that is there, on a table that the server knows little of, and its conditions are not
-// ours alone if policies hide rows. So the catalogue is asked first, and alone in that case.
-func (d dialect) slow(ctx context.Context, c *pgx.Conn, l *engine.Layout, hidden bool) ([]engine.Index, error) {
+// It checks the catalog first, because the planner may ignore an existing index if the table has
+// poor statistics. If a recommended index is absent, the plan shows whether another serves. With
+// row-level security only the catalog counts, because policies add conditions to the plan.
+func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layout, rowSecurity bool) ([]engine.Index, error) {
 	needed := l.Indexes()
 	if len(needed) == 0 || l.Statements.Claim != "" {
 		return nil, nil
@@ -29,39 +29,40 @@ func (d dialect) slow(ctx context.Context, c *pgx.Conn, l *engine.Layout, hidden
 	if l.FIFO {
 		serve = slices.DeleteFunc(slices.Clone(needed), func(i engine.Index) bool { return i.Suffix == "processed" })
 	}
-	var lacks []engine.Index
+	var missing []engine.Index
 	for i := range serve {
-		there, err := catalogued(ctx, c, l, &serve[i])
+		there, err := hasIndex(ctx, c, l, &serve[i])
 		if err != nil {
 			return nil, err
 		}
 		if !there {
-			lacks = append(lacks, serve[i])
+			missing = append(missing, serve[i])
 		}
 	}
-	if len(lacks) == 0 || hidden {
-		return lacks, nil
+	if len(missing) == 0 || rowSecurity {
+		return missing, nil
 	}
 	heads := *l
-	heads.Runs = false // which needs the same indexes, and sorts what it has found
+	heads.Runs = false // runs need the same indexes, but add a harmless sort
 	l = &heads
 	for i := range needed {
-		if there, err := hasHeld(ctx, c, l, &needed[i]); err != nil {
+		if there, err := hasHeldIndex(ctx, c, l, &needed[i]); err != nil {
 			return nil, err
 		} else if !there {
 			return needed, nil
 		}
 	}
-	queries := []string{picked(l, free(l, "t")).String()}
+	queries := []string{pickIDs(l, unleased(l, "t")).String()}
 	switch {
 	case l.FIFO && l.Has(engine.RoleKey):
-		queries = []string{pickHeads(l), pickKeys(l)}
+		queries = []string{pickHeads(l), pickKeyHeads(l)}
 	case l.FIFO:
-		queries = []string{pickLine(l)}
+		queries = []string{pickQueueHead(l)}
 	}
 	for n, q := range queries {
-		// A scan that locks keeps what a partial index makes sure of among its conditions.
-		text, args, err := engine.Compile(d, strings.ReplaceAll(q, lock, ""))
+		// A locking scan keeps a partial index's predicate as a filter, which would look like a
+		// missing index.
+		text, args, err := engine.Compile(d, strings.ReplaceAll(q, claimLock, ""))
 		if err != nil {
 			return nil, err
 		}
@@ -69,7 +70,7 @@ func (d dialect) slow(ctx context.Context, c *pgx.Conn, l *engine.Layout, hidden
 		switch {
 		case err != nil:
 			return nil, err
-		case p.served(l, n > 0): // the second sorts a row of each key
+		case p.usesIndexes(l, n > 0): // the second query sorts one row per key
 		case l.FIFO:
 			return needed, nil
 		default:
@@ -79,30 +80,30 @@ func (d dialect) slow(ctx context.Context, c *pgx.Conn, l *engine.Layout, hidden
 	return nil, nil
 }
 
-// catalogued reports whether the table has an index as the recommended one: its columns, in its order, of
-// its rows or of all of them if it is of a part.
-func catalogued(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
+// hasIndex reports whether the table has a valid B-tree index that starts with the columns of i in
+// the same order, and has an equivalent predicate or none.
+func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
 	columns, options := make([]string, len(i.Columns)), make([]int16, len(i.Columns))
 	for n, r := range i.Columns {
 		columns[n] = l.Columns()[r]
 		switch {
 		case r == engine.RolePriority:
-			options[n] = 3 // DESC, if NULL comes first
-		case r == engine.RoleRetryAfter && nulls(l) != "":
+			options[n] = 3 // DESC NULLS FIRST
+		case r == engine.RoleRetryAfter && nullsOrder(l) != "":
 			options[n] = 2 // NULLS FIRST
 		}
 	}
-	var only []string // as the server writes it
+	var predicates []string // as pg_get_expr prints them
 	for _, conditions := range i.Alike() {
 		var all []string
 		for _, c := range conditions {
-			all = append(all, "("+c.SQL(plain(l.Columns()[c.Role]))+")")
+			all = append(all, "("+c.SQL(quoteIfNeeded(l.Columns()[c.Role]))+")")
 		}
 		text := strings.Join(all, " AND ")
 		if len(all) > 1 {
 			text = "(" + text + ")"
 		}
-		only = append(only, text)
+		predicates = append(predicates, text)
 	}
 	err = c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid JOIN pg_am AS m ON m.oid = x.relam
 		WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND m.amname = 'btree'
@@ -110,13 +111,13 @@ func catalogued(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.In
 		AND $2::text[] = (SELECT (array_agg(a.attname::text ORDER BY k.n))[1:cardinality($2::text[])] FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
 			JOIN pg_attribute AS a ON a.attrelid = i.indrelid AND a.attnum = k.attnum)
 		AND $3::int2[] = (SELECT (array_agg(o.option ORDER BY o.n))[1:cardinality($3::int2[])] FROM unnest(i.indoption) WITH ORDINALITY AS o(option, n)))`,
-		l.Ref(), columns, options, only).Scan(&there)
+		l.Ref(), columns, options, predicates).Scan(&there)
 	return there, err
 }
 
-// hasHeld reports whether the table has the index of rows in work, if that is the one: on a table with
-// few of them the server may well do without.
-func hasHeld(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
+// hasHeldIndex reports whether the table has the index of in-flight rows. It returns true if i is
+// another index. The plan cannot show this, because the planner may skip it for so few rows.
+func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
 	if i.Suffix != "held" {
 		return true, nil
 	}
@@ -130,15 +131,16 @@ func hasHeld(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index
 	return there, err
 }
 
-// explain plans a statement of so many parameters, whatever they are, with all that does
-// without an index made dear. It leaves nothing behind.
+// explain returns the generic plan of a statement with args parameters, with sequential scans,
+// bitmap scans and sorts disabled. It leaves the session unchanged.
 func explain(ctx context.Context, c *pgx.Conn, text string, args int) (*plan, error) {
 	tx, err := c.Begin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer func() {
-		// A prepared statement outlives the transaction, and behind a pooler the connection is another's then. If there is none this is an error, of no matter.
+		// A prepared statement outlives the transaction, after which a pooler may reassign the
+		// connection. DEALLOCATE fails harmlessly if nothing was prepared.
 		_, _ = tx.Exec(context.WithoutCancel(ctx), "ROLLBACK TO SAVEPOINT settle_explain; DEALLOCATE settle_explain")
 		_ = tx.Rollback(context.WithoutCancel(ctx))
 	}()
@@ -166,7 +168,7 @@ func explain(ctx context.Context, c *pgx.Conn, text string, args int) (*plan, er
 	return &all[0].Plan, nil
 }
 
-// plan is a node of a plan.
+// plan is a node in the output of EXPLAIN (FORMAT JSON).
 type plan struct {
 	Type   string `json:"Node Type"`
 	Alias  string `json:"Alias"`
@@ -175,44 +177,44 @@ type plan struct {
 	Plans  []plan `json:"Plans"`
 }
 
-// served reports whether nothing in the plan reads all of the table, or sorts, or
-// walks over rows of other queues or keys, or over processed ones.
-func (p *plan) served(l *engine.Layout, sorts bool) bool {
+// usesIndexes reports whether the plan avoids table scans, sorts (unless allowed), and filters that
+// discard processed rows or rows of other queues or keys.
+func (p *plan) usesIndexes(l *engine.Layout, allowSort bool) bool {
 	switch p.Type {
 	case "Seq Scan", "Bitmap Heap Scan":
 		return false
 	case "Sort", "Incremental Sort":
-		if !sorts {
+		if !allowSort {
 			return false
 		}
 	}
 	walks := []engine.Role{engine.RoleGroup, engine.RoleProcessedAt}
-	if strings.HasPrefix(p.Alias, "o") { // as the other rows of a line are called
+	if strings.HasPrefix(p.Alias, "o") { // the alias for other rows with the same key
 		walks = append(walks, engine.RoleKey)
 	}
-	byID := strings.HasPrefix(p.Cond, "("+plain(l.ID)+" = ") // which finds one row
+	byID := strings.HasPrefix(p.Cond, "("+quoteIfNeeded(l.ID)+" = ") // reads one row
 	for _, r := range walks {
 		if l.Has(r) && !byID && mentions(p.Filter, l.Columns()[r]) {
 			return false
 		}
 	}
 	for i := range p.Plans {
-		if !p.Plans[i].served(l, sorts) {
+		if !p.Plans[i].usesIndexes(l, allowSort) {
 			return false
 		}
 	}
 	return true
 }
 
-// mentions reports whether a condition, as the server writes it, is about the column.
+// mentions reports whether a condition in a plan refers to the column.
 func mentions(condition, column string) bool {
-	return regexp.MustCompile(`(?:^|[^\w"$])` + regexp.QuoteMeta(plain(column)) + `(?:$|[^\w"$])`).MatchString(condition)
+	return regexp.MustCompile(`(?:^|[^\w"$])` + regexp.QuoteMeta(quoteIfNeeded(column)) + `(?:$|[^\w"$])`).MatchString(condition)
 }
 
 var plainName = regexp.MustCompile(`^[a-z_][a-z0-9_$]*$`)
 
-// plain is a name as the server writes it in a plan, but for keywords.
-func plain(name string) string {
+// quoteIfNeeded spells a name as the server does in plans, except that it does not quote keywords.
+func quoteIfNeeded(name string) string {
 	if plainName.MatchString(name) {
 		return name
 	}

@@ -10,50 +10,52 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file looks at what the server is and how our sessions on it are set, by whatever sets
-// them: the server, the database, the user or the DSN.
+// This file checks the server and the effective session settings, whether those come from the
+// server, the database, the user or the DSN.
 
-// settings looks at what the server is, and at what has nothing to do with handlers.
-func (k *look) settings(ctx context.Context) error {
+// settings checks the server's version, writability, encoding and durability, and warns of a
+// nullable RetryAfter that slows claims.
+func (k *checker) settings(ctx context.Context) error {
 	var version int
-	var recovery, refuses, syncs bool
+	var recovery, readOnlyDefault, syncs bool
 	var synchronous string
 	err := k.c.QueryRow(ctx, `SELECT current_setting('server_version_num')::int, pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool,
-		current_setting('synchronous_commit'), current_setting('fsync')::bool`).Scan(&version, &recovery, &refuses, &synchronous, &syncs)
-	if recovery || refuses {
-		end(k.c) // the next try needs a new session
+		current_setting('synchronous_commit'), current_setting('fsync')::bool`).Scan(&version, &recovery, &readOnlyDefault, &synchronous, &syncs)
+	if recovery || readOnlyDefault {
+		closeConn(k.c) // a retry needs a new session
 	}
 	switch {
 	case err != nil:
 		return err
 	case version < minVersion:
-		return k.refuse("database", fmt.Sprintf("PostgreSQL %d is too old; version %d or newer is required", version/10000, minVersion/10000), "upgrade the server")
-	case recovery: // it may be the primary soon
+		return k.configError("database", fmt.Sprintf("PostgreSQL %d is too old; version %d or newer is required", version/10000, minVersion/10000), "upgrade the server")
+	case recovery: // not a ConfigError: the standby may soon be promoted
 		return fmt.Errorf("%s: the server is a read-only standby; connect to the primary (target_session_attrs=read-write)", k.source)
-	case refuses:
+	case readOnlyDefault:
 		return &settle.ConfigError{
 			Source: k.source, Setting: "default_transaction_read_only", Reason: "sessions are read-only, so messages cannot be claimed or settled",
 			Fix: "turn it off for this user and database", MayPass: true,
 		}
 	}
-	if err := damages(ctx, native{k.c}); err != nil {
+	if err := checkEncoding(ctx, connExecer{k.c}); err != nil {
 		return err
 	}
 	if !syncs {
-		k.note("fsync is off, so a crash of the server's machine can corrupt the database; turn it on")
+		k.warn("fsync is off, so a crash of the server's machine can corrupt the database; turn it on")
 	}
 	if synchronous == "off" {
-		k.note("synchronous_commit is off, so a server crash can undo the latest acks and redeliver their messages; turn it on")
+		k.warn("synchronous_commit is off, so a server crash can undo the latest acks and redeliver their messages; turn it on")
 	}
 	l := k.l
 	if l.Has(engine.RolePriority) && l.Has(engine.RoleRetryAfter) && !l.Column(engine.RoleRetryAfter).NotNull {
-		k.note("column %q is nullable in a table with priorities, so claims scan delayed rows; declare it NOT NULL", l.RetryAfter)
+		k.warn("column %q is nullable in a table with priorities, so claims scan delayed rows; declare it NOT NULL", l.RetryAfter)
 	}
 	return nil
 }
 
-// damages refuses a session whose text the server would take for that of another encoding. One that keeps bytes as they are converts nothing.
-func damages(ctx context.Context, db engine.Execer) error {
+// checkEncoding rejects a session whose client_encoding is not UTF8, because the server would
+// misread the driver's text. A SQL_ASCII database converts nothing, and is exempt.
+func checkEncoding(ctx context.Context, db engine.Execer) error {
 	rows, err := db.Query(ctx, "SELECT current_setting('client_encoding') WHERE current_setting('client_encoding') <> 'UTF8' AND current_setting('server_encoding') <> 'SQL_ASCII'")
 	if err != nil {
 		return err
@@ -72,13 +74,13 @@ func damages(ctx context.Context, db engine.Execer) error {
 }
 
 const (
-	// A connection in work is asked for a sign of life once a second.
-	minIdle = 3 * time.Second
-	// A claim, or a settlement of many rows, may take some time on a busy server.
-	minStatement = time.Second
+	// minIdleTimeout leaves a margin: a connection that holds locks is pinged once a second.
+	minIdleTimeout = 3 * time.Second
+	// minStatementTimeout allows for a claim or a large settlement on a busy server.
+	minStatementTimeout = time.Second
 )
 
-// Cuts implements [engine.Dialect]. Not every version has both.
+// Cuts implements [engine.Dialect]. Older servers lack transaction_timeout.
 func (dialect) Cuts(ctx context.Context, db engine.Execer) (all []engine.Cut, err error) {
 	rows, err := db.Query(ctx, `SELECT name, setting::bigint FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'transaction_timeout') AND setting::bigint > 0`)
 	if err != nil {
@@ -99,8 +101,8 @@ func (dialect) Cuts(ctx context.Context, db engine.Execer) (all []engine.Cut, er
 	return all, errors.Join(rows.Err(), rows.Close())
 }
 
-// timeouts looks for those that end what a delivery needs while its handler runs.
-func (k *look) timeouts(ctx context.Context) error {
+// timeouts warns of timeouts that can end a delivery's transaction, connection or statements.
+func (k *checker) timeouts(ctx context.Context) error {
 	var idle, statement time.Duration
 	err := k.c.QueryRow(ctx, `SELECT coalesce(max(setting::bigint) FILTER (WHERE name = 'idle_session_timeout'), 0) * 1000000,
 		coalesce(max(setting::bigint) FILTER (WHERE name = 'statement_timeout'), 0) * 1000000 FROM pg_settings`).Scan(&idle, &statement)
@@ -108,26 +110,26 @@ func (k *look) timeouts(ctx context.Context) error {
 		return err
 	}
 	if k.l.HoldsTx() {
-		cuts, err := dialect{}.Cuts(ctx, native{k.c})
+		cuts, err := dialect{}.Cuts(ctx, connExecer{k.c})
 		if err != nil {
 			return err
 		}
-		k.weak = append(k.weak, engine.Cuts(cuts, k.source, k.l.Use.Timeout)...)
+		k.warnings = append(k.warnings, engine.Cuts(cuts, k.source, k.l.Use.Timeout)...)
 	}
-	if k.l.HoldsConn() && idle > 0 && idle < minIdle {
-		k.note("idle_session_timeout is %v, but connections that hold locks are pinged only once a second; set it to %v or more for this user", idle, minIdle)
+	if k.l.HoldsConn() && idle > 0 && idle < minIdleTimeout {
+		k.warn("idle_session_timeout is %v, but connections that hold locks are pinged only once a second; set it to %v or more for this user", idle, minIdleTimeout)
 	}
-	if statement > 0 && statement < minStatement {
-		k.note("statement_timeout is %v, so claiming or settling a large batch can time out; set it to %v or more for this user", statement, minStatement)
+	if statement > 0 && statement < minStatementTimeout {
+		k.warn("statement_timeout is %v, so claiming or settling a large batch can time out; set it to %v or more for this user", statement, minStatementTimeout)
 	}
 	return nil
 }
 
-// zone looks whether sessions are in another time zone than UTC at any time of the year, if a
-// column has no zone of its own.
-func (k *look) zone(ctx context.Context) error {
+// timeZone warns if a time column has no time zone and the session's zone differs from UTC at any
+// time of the year.
+func (k *checker) timeZone(ctx context.Context) error {
 	for _, r := range []engine.Role{engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt, engine.RoleExpiresAt} {
-		if !k.l.Has(r) || zoned(k.l.Column(r)) {
+		if !k.l.Has(r) || hasTimeZone(k.l.Column(r)) {
 			continue
 		}
 		var name string
@@ -138,7 +140,7 @@ func (k *look) zone(ctx context.Context) error {
 			return err
 		}
 		if seconds != 0 {
-			k.note("column %q is a timestamp without time zone, which settle treats as UTC, but sessions use TimeZone %s, so now() written by other programs is off by up to %v; use timestamptz, and after that change restart every process that uses the table",
+			k.warn("column %q is a timestamp without time zone, which settle treats as UTC, but sessions use TimeZone %s, so now() written by other programs is off by up to %v; use timestamptz, and after that change restart every process that uses the table",
 				k.l.Columns()[r], name, time.Duration(seconds)*time.Second)
 		}
 		return nil

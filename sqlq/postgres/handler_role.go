@@ -1,0 +1,76 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file supports handlers that switch roles in their transaction, for example to a tenant's.
+// That role may have no access to the queue, so the settlement restores the session's earlier role.
+
+const (
+	// saveRole is an expression that records the role before a handler runs. restoreRole switches
+	// back to it.
+	saveRole    = "set_config('settle.role', current_setting('role'), true)"
+	restoreRole = "SELECT set_config('role', own, false) FROM current_setting('settle.role', true) AS own WHERE own NOT IN ('', current_setting('role'))"
+	// sentKey plus a statement's text is the CustomData key that marks it as prepared on the connection.
+	sentKey = "settle.sent "
+)
+
+// withOwnRole calls do to send the first statement after a handler, preceded by the steps in head,
+// which restore the role.
+//
+// The server checks access to a schema when it prepares a statement, and pgx prepares all new
+// statements of a batch before it runs any. For a new statement, the role is therefore restored in
+// a separate round trip.
+func (t *tx) withOwnRole(ctx context.Context, first string, do func(head []engine.Step) error) error {
+	handled := t.afterHandler
+	t.afterHandler = false
+	if !handled || strings.HasPrefix(first, "ROLLBACK") { // a rollback also restores the role
+		return do(nil)
+	}
+	head := []engine.Step{{SQL: restoreRole}}
+	connection, key := t.c.native.PgConn().CustomData(), sentKey+first
+	if connection[key] == nil {
+		if err := pipeline(ctx, t.c.native, head); err != nil {
+			return err
+		}
+		head = nil
+	}
+	err := do(head)
+	if err == nil {
+		connection[key] = true
+	} else {
+		delete(connection, key) // pgx may have evicted the statement
+	}
+	return err
+}
+
+// batchRows are the rows of the last query in a batch. Closing them closes the batch.
+type batchRows struct {
+	rows
+	sent pgx.BatchResults
+}
+
+func (b batchRows) Close() error { return errors.Join(b.rows.Close(), b.sent.Close()) }
+
+// queryAfter sends the steps in head and then a query, in one round trip.
+func queryAfter(ctx context.Context, c *pgx.Conn, head []engine.Step, sql string, args []any) (engine.Rows, error) {
+	var b pgx.Batch
+	queueSteps(&b, head)
+	b.Queue(sql, args...)
+	sent := c.SendBatch(ctx, &b)
+	err := readResults(sent, head, 0)
+	if err == nil {
+		var r pgx.Rows
+		if r, err = sent.Query(); err == nil {
+			return batchRows{rows{r}, sent}, nil
+		}
+	}
+	return nil, errors.Join(err, sent.Close())
+}

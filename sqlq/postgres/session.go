@@ -1,0 +1,89 @@
+package postgres
+
+import (
+	"context"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file sets up sessions so that claims use their index. The server plans a prepared statement
+// once, with the statistics of that moment. For a small table it chooses a sequential scan and a
+// sort, and keeps that plan after a million rows have arrived. The package's own connections are
+// therefore tuned: they disable such plans. On other connections each claim disables them for its
+// transaction. A handler's transaction gets the usual settings.
+//
+// Tuned connections also fix the isolation level and synchronous_commit. A batch then needs no
+// BEGIN and COMMIT, because the server runs everything before a Sync in one transaction; see
+// "Pipelining" in its manual.
+//
+// JIT is disabled too. Before PostgreSQL 18, a disabled but unavoidable step, such as sorting a few
+// candidates, has a huge estimated cost, so the statement would be compiled on every run.
+
+const (
+	defaultPlanner = "SELECT set_config('enable_seqscan', 'on', true), set_config('enable_bitmapscan', 'on', true), set_config('enable_sort', 'on', true)"
+	claimPlanner   = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
+	// settlePlanner is the part of claimPlanner that a settlement needs. It leaves bitmap scans on,
+	// because triggers need them to use a GIN index.
+	settlePlanner = "SELECT set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)"
+	// tunedKey is the CustomData key that marks a tuned connection. fixedKey is present while the
+	// transaction defaults are known, that is, until a handler uses the connection. Its value says
+	// whether commits wait for the disk.
+	tunedKey = "settle.steady"
+	fixedKey = "settle.fixed"
+	// keepDurable pins synchronous_commit for the session unless it is off, so that a later reload
+	// of the server's configuration cannot turn it off.
+	keepDurable = "SELECT set_config('synchronous_commit', current_setting('synchronous_commit'), false) WHERE current_setting('synchronous_commit') <> 'off'"
+)
+
+// tuneSession tunes a new connection of the package's own pool. It skips connections through a
+// pooler, whose sessions other clients may share.
+func tuneSession(ctx context.Context, c *pgx.Conn) error {
+	own, err := isDirect(ctx, c)
+	if err != nil || !own {
+		return err
+	}
+	results, err := c.PgConn().Exec(ctx, "SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off; SET jit = off; "+
+		"SET default_transaction_isolation = 'read committed'; "+keepDurable).ReadAll()
+	if err != nil {
+		return err
+	}
+	known := c.PgConn().CustomData()
+	known[tunedKey], known[fixedKey] = true, len(results[len(results)-1].Rows) > 0
+	return nil
+}
+
+// isDirect reports whether c is connected to the server itself, and not to a pooler.
+func isDirect(ctx context.Context, c *pgx.Conn) (bool, error) {
+	var backend uint32
+	err := c.QueryRow(ctx, "SELECT pg_backend_pid()", pgx.QueryExecModeSimpleProtocol).Scan(&backend)
+	return backend == c.PgConn().PID(), err
+}
+
+// plannerSteps returns the planner settings that must precede steps, if c is not tuned.
+func plannerSteps(c *pgx.Conn, steps []engine.Step) []engine.Step {
+	switch {
+	case c.PgConn().CustomData()[tunedKey] != nil:
+	case slices.ContainsFunc(steps, func(s engine.Step) bool { return s.Walk }):
+		return []engine.Step{{SQL: claimPlanner}}
+	case slices.ContainsFunc(steps, func(s engine.Step) bool { return s.ByID }):
+		return []engine.Step{{SQL: settlePlanner}}
+	}
+	return nil
+}
+
+// HandlerSettings implements engine.Dialect.
+func (dialect) HandlerSettings() []engine.Step {
+	return []engine.Step{{SQL: defaultPlanner + ", " + saveRole}}
+}
+
+// setConformingStrings turns standard_conforming_strings on. pgx relies on it, and a role may have
+// turned it off.
+func setConformingStrings(ctx context.Context, c *pgx.Conn) error {
+	if c.PgConn().ParameterStatus("standard_conforming_strings") != "off" {
+		return nil
+	}
+	return c.PgConn().Exec(ctx, "SET standard_conforming_strings = on").Close()
+}
