@@ -85,7 +85,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
 	columns, options := make([]string, len(i.Columns)), make([]int16, len(i.Columns))
 	for n, r := range i.Columns {
-		columns[n] = l.Columns()[r]
+		columns[n] = l.ColumnName(r)
 		switch {
 		case r == engine.RolePriority:
 			options[n] = 3 // DESC NULLS FIRST
@@ -97,7 +97,7 @@ func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Inde
 	for _, conditions := range i.Alike() {
 		var all []string
 		for _, c := range conditions {
-			all = append(all, "("+c.SQL(quoteIfNeeded(l.Columns()[c.Role]))+")")
+			all = append(all, "("+c.SQL(quoteIfNeeded(l.ColumnName(c.Role)))+")")
 		}
 		text := strings.Join(all, " AND ")
 		if len(all) > 1 {
@@ -123,7 +123,7 @@ func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.
 	}
 	columns := make([]string, len(i.Columns))
 	for n, r := range i.Columns {
-		columns[n] = l.Columns()[r]
+		columns[n] = l.ColumnName(r)
 	}
 	err = c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_index AS i WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND $2::text[] = (
 		SELECT (array_agg(a.attname::text ORDER BY k.n))[1:array_length($2::text[], 1)] FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
@@ -194,7 +194,7 @@ func (p *plan) usesIndexes(l *engine.Layout, allowSort bool) bool {
 	}
 	byID := strings.HasPrefix(p.Cond, "("+quoteIfNeeded(l.ID)+" = ") // reads one row
 	for _, r := range walks {
-		if l.Has(r) && !byID && mentions(p.Filter, l.Columns()[r]) {
+		if l.Has(r) && !byID && mentions(p.Filter, l.ColumnName(r)) {
 			return false
 		}
 	}

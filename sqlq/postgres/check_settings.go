@@ -141,7 +141,7 @@ func (k *checker) timeZone(ctx context.Context) error {
 		}
 		if seconds != 0 {
 			k.warn("column %q is a timestamp without time zone, which settle treats as UTC, but sessions use TimeZone %s, so now() written by other programs is off by up to %v; use timestamptz, and after that change restart every process that uses the table",
-				k.l.Columns()[r], name, time.Duration(seconds)*time.Second)
+				k.l.ColumnName(r), name, time.Duration(seconds)*time.Second)
 		}
 		return nil
 	}

@@ -90,7 +90,7 @@ func (k *checker) privileges(ctx context.Context) error {
 	type need struct{ table, privilege, column string }
 	var needs []need
 	l := k.l
-	for r := range engine.RoleSnoozes + 1 {
+	for _, r := range engine.Roles() {
 		if l.Has(r) && r != engine.RoleCause {
 			needs = append(needs, need{l.Ref(), "SELECT", l.ColumnName(r)})
 		}

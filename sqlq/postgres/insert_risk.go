@@ -37,7 +37,7 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 		return engine.Fragile, err
 	}
 	names := func(roles ...engine.Role) array { // other drivers cannot send a slice
-		return array{rows: &engine.SetRows{Len: len(roles), Value: func(i, _ int) any { return l.Columns()[roles[i]] }}}
+		return array{rows: &engine.SetRows{Len: len(roles), Value: func(i, _ int) any { return l.ColumnName(roles[i]) }}}
 	}
 	filled := names(engine.RoleID, engine.RoleGroup, engine.RoleAttempt, engine.RolePriority, engine.RoleRetryAfter, engine.RolePayload, engine.RoleHeaders, engine.RoleKey, engine.RoleCause)
 	// A unique index on the id is harmless: an id is new unless the message supplies it.

@@ -63,12 +63,11 @@ func childless(table string) string {
 
 // createIndex returns a CREATE INDEX statement. order is an optional sort clause for RetryAfter.
 func createIndex(t *engine.Table, i *engine.Index, order string) string {
-	columns := t.Columns()
 	return i.SQL(quote(indexName(t.Name, i.Suffix)), engine.QuotedName(dialect{}, t.Schema, t.Name), func(r engine.Role) string {
 		if r == engine.RoleRetryAfter {
-			return quote(columns[r]) + order
+			return quote(t.ColumnName(r)) + order
 		}
-		return quote(columns[r])
+		return quote(t.ColumnName(r))
 	})
 }
 
