@@ -82,17 +82,14 @@ func runKillable[T any](ctx context.Context, l *cancelConn, run func(context.Con
 	return result, err
 }
 
-// ExecContext implements driver.ExecerContext.
 func (l *cancelConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	return runKillable(ctx, l, func(ctx context.Context) (driver.Result, error) { return l.driverConn.ExecContext(ctx, query, args) })
 }
 
-// QueryContext implements driver.QueryerContext.
 func (l *cancelConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
 	return runKillable(ctx, l, func(ctx context.Context) (driver.Rows, error) { return l.driverConn.QueryContext(ctx, query, args) })
 }
 
-// PrepareContext implements driver.ConnPrepareContext.
 func (l *cancelConn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	return runKillable(ctx, l, func(ctx context.Context) (driver.Stmt, error) {
 		s, err := l.driverConn.PrepareContext(ctx, query)
@@ -103,12 +100,10 @@ func (l *cancelConn) PrepareContext(ctx context.Context, query string) (driver.S
 	})
 }
 
-// ExecContext implements driver.StmtExecContext.
 func (s *cancelStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
 	return runKillable(ctx, s.conn, func(ctx context.Context) (driver.Result, error) { return s.nativeStmt.ExecContext(ctx, args) })
 }
 
-// QueryContext implements driver.StmtQueryContext.
 func (s *cancelStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
 	return runKillable(ctx, s.conn, func(ctx context.Context) (driver.Rows, error) { return s.nativeStmt.QueryContext(ctx, args) })
 }

@@ -51,10 +51,8 @@ type dialResult struct{ conn net.Conn }
 
 type dialResultKey struct{}
 
-// Driver implements driver.Connector.
 func (c *connector) Driver() driver.Driver { return c.inner.Driver() }
 
-// Connect implements driver.Connector.
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	var dialed dialResult
 	conn, err := c.inner.Connect(context.WithValue(ctx, dialResultKey{}, &dialed))
@@ -131,22 +129,18 @@ func (l *driverConn) observe(err error) error {
 	return err
 }
 
-// IsValid implements driver.Validator.
 func (l *driverConn) IsValid() bool { return !l.readOnly.Load() && l.nativeConn.IsValid() }
 
-// ExecContext implements driver.ExecerContext.
 func (l *driverConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	result, err := l.nativeConn.ExecContext(ctx, query, args)
 	return result, l.observe(err)
 }
 
-// QueryContext implements driver.QueryerContext.
 func (l *driverConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
 	rows, err := l.nativeConn.QueryContext(ctx, query, args)
 	return rows, l.observe(err)
 }
 
-// PrepareContext implements driver.ConnPrepareContext.
 func (l *driverConn) PrepareContext(ctx context.Context, query string) (driver.Stmt, error) {
 	s, err := l.nativeConn.PrepareContext(ctx, query)
 	if err != nil {
@@ -165,13 +159,11 @@ type driverStmt struct {
 	conn *driverConn
 }
 
-// ExecContext implements driver.StmtExecContext.
 func (s *driverStmt) ExecContext(ctx context.Context, args []driver.NamedValue) (driver.Result, error) {
 	result, err := s.nativeStmt.ExecContext(ctx, args)
 	return result, s.conn.observe(err)
 }
 
-// QueryContext implements driver.StmtQueryContext.
 func (s *driverStmt) QueryContext(ctx context.Context, args []driver.NamedValue) (driver.Rows, error) {
 	rows, err := s.nativeStmt.QueryContext(ctx, args)
 	return rows, s.conn.observe(err)

@@ -65,7 +65,6 @@ func (c *conn) beginHandlerTx(ctx context.Context, first []engine.Step) (engine.
 	return t, nil
 }
 
-// Native implements engine.Tx.
 func (t *handlerTx) Native() any {
 	t.unverified, t.handedOut = true, true
 	t.c.inHandler.Store(true)
@@ -129,7 +128,6 @@ func (t *handlerTx) Batch(ctx context.Context, steps []engine.Step) error {
 	})
 }
 
-// Commit implements engine.Tx.
 func (t *handlerTx) Commit(ctx context.Context, last, after []engine.Step) error {
 	if err := t.Batch(ctx, last); err != nil {
 		return errors.Join(err, t.Rollback(ctx))
@@ -145,7 +143,6 @@ func (t *handlerTx) Commit(ctx context.Context, last, after []engine.Step) error
 	return nil
 }
 
-// CommitOr implements engine.Tx.
 func (t *handlerTx) CommitOr(ctx context.Context, last []engine.Step, back string) (open bool, err error) {
 	return engine.CommitOr(ctx, t, last, back)
 }

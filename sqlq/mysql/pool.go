@@ -344,7 +344,6 @@ func (c *conn) rollback(ctx context.Context) error {
 	return nil
 }
 
-// Name implements engine.Conn.
 func (c *conn) Name() string {
 	if c.id == 0 {
 		return ""
@@ -356,12 +355,10 @@ func (c *conn) Ping(ctx context.Context) error {
 	return c.call(ctx, func() error { return c.c.PingContext(ctx) })
 }
 
-// Cancel implements engine.Conn.
 func (c *conn) Cancel(ctx context.Context) {
 	_ = c.pool.killer.killQuery(ctx, c.sessionInfo) // on failure, the call's context ends it later
 }
 
-// Kill implements engine.Conn.
 func (c *conn) Kill() {
 	c.bad.Store(true)
 	c.abort()
