@@ -35,7 +35,6 @@ package control
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -47,6 +46,8 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // DefaultTable is the default of Options.Table.
@@ -92,20 +93,22 @@ var _ settle.Control = (*Control)(nil)
 // Runtime.Run, or by the first call that uses the table.
 func New(db DB, o Options) *Control {
 	c := &Control{
-		store:  store{schema: o.Schema, table: cmp.Or(o.Table, DefaultTable)},
+		store: store{Table: table.Table{
+			Schema: o.Schema, Name: cmp.Or(o.Table, DefaultTable), Kind: "control", Columns: columns, ErrMissing: ErrNoTable,
+		}},
 		lease:  cmp.Or(o.Lease, defaultLease),
 		logger: panics.Logger(cmp.Or(o.Logger, slog.Default())),
 	}
-	c.store.name = fmt.Sprintf("control: table %q", c.store.table)
+	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)
 	switch {
 	case db == nil || db.Database() == nil:
-		c.invalid = c.store.reject("db", "it is nil", "pass the result of postgres.Open, mysql.Open or sqlite.Open")
+		c.invalid = c.store.Reject("db", "it is nil", "pass the result of postgres.Open, mysql.Open or sqlite.Open")
 	case strings.ContainsRune(o.Schema+o.Table, 0):
-		c.invalid = c.store.reject("Table", "the name contains a NUL byte", "remove it")
+		c.invalid = c.store.Reject("Table", "the name contains a NUL byte", "remove it")
 	case c.lease < minLease:
-		c.invalid = c.store.reject("Lease", fmt.Sprintf("%v is too short", c.lease), fmt.Sprintf("use at least %v, or zero for %v", minLease, defaultLease))
+		c.invalid = c.store.Reject("Lease", fmt.Sprintf("%v is too short", c.lease), fmt.Sprintf("use at least %v, or zero for %v", minLease, defaultLease))
 	default:
-		c.store.db = db.Database()
+		c.store.DB = db.Database()
 	}
 	return c
 }
@@ -115,7 +118,7 @@ func (c *Control) checkPool(ctx context.Context) error {
 	if c.invalid != nil || c.checked.Load() {
 		return c.invalid
 	}
-	weak, err := c.store.db.CheckPool(ctx, c.store.name)
+	weak, err := c.store.DB.CheckPool(ctx, c.store.Source)
 	if err == nil && !c.checked.Swap(true) {
 		for _, w := range weak {
 			c.logger.Warn("control: guarantee weakened", "error", w)
@@ -137,9 +140,7 @@ func (c *Control) Migrations() sqlq.Migrations {
 	if c.invalid != nil {
 		return nil
 	}
-	s := &c.store
-	drop := "DROP TABLE " + engine.QuotedName(s.db.Dialect, s.schema, s.table)
-	return sqlq.Migrations{{Version: 1, Name: s.table, Up: []string{s.create()}, Down: []string{drop}}}
+	return c.store.Migrations(c.store.create())
 }
 
 // CreateTable creates the table if it is missing. If it exists, CreateTable needs no CREATE
@@ -148,12 +149,5 @@ func (c *Control) CreateTable(ctx context.Context) error {
 	if c.invalid != nil {
 		return c.invalid
 	}
-	s := &c.store
-	return s.explain("creating the table", s.db.Commit(ctx, func(ex engine.Execer) error {
-		err := s.check(ctx, ex)
-		if errors.Is(err, ErrNoTable) {
-			_, err = ex.Exec(ctx, s.create())
-		}
-		return err
-	}))
+	return c.store.Create(ctx, func(driver.Execer) ([]string, error) { return []string{c.store.create()}, nil })
 }

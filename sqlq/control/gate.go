@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file admits deliveries from the permits and tokens that the process has. sync.go gets them.
@@ -65,7 +65,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 		return nil, err
 	}
 	g := &queueGate{
-		control: c, member: m, id: engine.NewID(), state: state, throttle: gate.NoThrottle,
+		control: c, member: m, id: schema.NewID(), state: state, throttle: gate.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
 	}
 	if err := c.load(ctx, []*queueGate{g}); err != nil {

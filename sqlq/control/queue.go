@@ -100,7 +100,7 @@ func (s *store) decode(id string, r row, into any) error {
 		return nil
 	}
 	if err := json.Unmarshal([]byte(r.state), into); err != nil {
-		return &settle.ConfigError{Source: s.name, Setting: "Table", Reason: fmt.Sprintf("invalid state in row %q", id), Err: err, Fix: "correct or delete the row"}
+		return &settle.ConfigError{Source: s.Source, Setting: "Table", Reason: fmt.Sprintf("invalid state in row %q", id), Err: err, Fix: "correct or delete the row"}
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 	case c.invalid != nil:
 		return c.invalid
 	case queue == "":
-		return c.store.reject("queue", "the name is empty", "pass control.NameOf(source)")
+		return c.store.Reject("queue", "the name is empty", "pass control.NameOf(source)")
 	}
 	id := digest(queue)
 	for try := 1; try <= maxConflicts; try++ {
@@ -149,7 +149,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		}
 		ctxtime.Sleep(ctx, rand.N(time.Duration(try)*time.Millisecond))
 	}
-	return c.store.reject("Table", fmt.Sprintf("%d consecutive writes changed no row", maxConflicts), "remove any trigger or policy that discards them")
+	return c.store.Reject("Table", fmt.Sprintf("%d consecutive writes changed no row", maxConflicts), "remove any trigger or policy that discards them")
 }
 
 // Pause pauses the queue in all processes until [Control.Resume]. Within 2 s they start no further
@@ -167,7 +167,7 @@ func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time)
 			return nil
 		}
 		if until.Before(time.Now()) {
-			return c.store.reject("until", until.Format(time.RFC3339)+" is in the past", "pass a future time, or resume the queue")
+			return c.store.Reject("until", until.Format(time.RFC3339)+" is in the past", "pass a future time, or resume the queue")
 		}
 		q.Until = until.UnixMicro()
 		return nil

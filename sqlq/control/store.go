@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -16,7 +17,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file has the SQL. The table holds JSON documents that are changed by compare-and-swap, so no
@@ -34,11 +37,10 @@ var ErrNoTable = errors.New("table does not exist")
 
 var columns = []string{"parent", "id", "revision", "expires_at", "state"}
 
+// store is the table of one Control.
 type store struct {
-	db            *engine.Database
-	schema, table string
-	name          string                 // for errors
-	bound         atomic.Pointer[string] // the result of ref
+	table.Table
+	bound atomic.Pointer[string] // the result of ref
 }
 
 // row is a stored document. Revision 0 means that the row does not exist.
@@ -80,7 +82,7 @@ func (t *text) UnmarshalText(stored []byte) error {
 
 func (s *store) create() string {
 	document := "text"
-	if s.db.Dialect.Name() == "mysql" {
+	if s.DB.Dialect.Name() == "mysql" {
 		document = "longtext" // text holds 64 KiB
 	}
 	return fmt.Sprintf(`CREATE TABLE IF NOT EXISTS %s (
@@ -90,38 +92,7 @@ func (s *store) create() string {
     expires_at bigint NOT NULL,
     state %s NOT NULL,
     PRIMARY KEY (parent, id)
-)`, engine.QuotedName(s.db.Dialect, s.schema, s.table), document)
-}
-
-func (s *store) reject(setting, reason, fix string) error {
-	return &settle.ConfigError{Source: s.name, Setting: setting, Reason: reason, Fix: fix}
-}
-
-func (s *store) explain(doing string, err error) error {
-	if err == nil || errors.As(err, new(*settle.ConfigError)) {
-		return err
-	}
-	return s.db.Dialect.Explain(s.name, fmt.Errorf("%s: %w", doing, err))
-}
-
-// check rejects a table that is missing or is not a control table.
-func (s *store) check(ctx context.Context, ex engine.Execer) error {
-	found, err := s.db.Dialect.Found(ctx, ex, s.schema, s.table)
-	if err != nil {
-		return err
-	}
-	if len(found) == 0 {
-		return &settle.ConfigError{
-			Source: s.name, Setting: "Table", Reason: "cannot be read", Err: ErrNoTable,
-			Fix: "create it with CreateTable or the SQL from Schema, or correct the name",
-		}
-	}
-	for _, name := range columns {
-		if !slices.ContainsFunc(found, func(c engine.Column) bool { return strings.EqualFold(c.Name, name) }) {
-			return s.reject("Table", fmt.Sprintf("not a control table: no column %q", name), "set Table to another name")
-		}
-	}
-	return nil
+)`, s.Ref(), document)
 }
 
 // ref returns the table's quoted name, bound to the schema in which the pool first found it. The
@@ -130,24 +101,12 @@ func (s *store) ref(ctx context.Context) (string, error) {
 	if ref := s.bound.Load(); ref != nil {
 		return *ref, nil
 	}
-	schema, err := s.db.SchemaOf(ctx, s.db.DB, s.schema, s.table)
-	ref := engine.QuotedName(s.db.Dialect, schema, s.table)
-	if schema != "" && s.db.SessionsVary {
+	home, err := s.Locate(ctx)
+	ref := schema.QuotedName(s.DB.Dialect, home, s.Name)
+	if home != "" && s.DB.SessionsVary {
 		s.bound.CompareAndSwap(nil, &ref)
 	}
 	return ref, err
-}
-
-// clock returns an expression for the database's time in microseconds.
-func (s *store) clock() string {
-	d := s.db.Dialect
-	return d.Out(engine.RoleCreatedAt, engine.Column{}, d.Now(engine.Column{}))
-}
-
-func (s *store) step(query string, args engine.Args) (engine.Step, error) {
-	args["now"] = time.Now().UnixMicro() // SQLite uses the clock of the process
-	bound, values, err := engine.Bind(s.db.Dialect, query, args)
-	return engine.Step{SQL: bound, Args: values}, err
 }
 
 // snapshot is the result of a read: rows by id, and the database's time in microseconds.
@@ -161,7 +120,7 @@ const maxIDs = 256
 
 // read returns the rows of parent with the given ids, or all of them if there are no ids.
 func (s *store) read(ctx context.Context, parent string, ids ...string) (snapshot, error) {
-	args, condition := engine.Args{"parent": parent}, ""
+	args, condition := schema.Args{"parent": parent}, ""
 	if len(ids) > 0 {
 		// The list is padded to a power of two, which bounds the number of prepared statements.
 		names := make([]string, 1<<bits.Len(uint(len(ids)-1)))
@@ -176,41 +135,32 @@ func (s *store) read(ctx context.Context, parent string, ids ...string) (snapsho
 
 // revisions is like read for all queues, without their documents.
 func (s *store) revisions(ctx context.Context) (snapshot, error) {
-	return s.query(ctx, "''", "", engine.Args{"parent": queuesParent})
+	return s.query(ctx, "''", "", schema.Args{"parent": queuesParent})
 }
 
-func (s *store) query(ctx context.Context, state, condition string, args engine.Args) (snap snapshot, err error) {
-	defer func() {
-		if err != nil && s.db.Answered(err) {
-			if wrong := s.check(ctx, s.db.DB); errors.As(wrong, new(*settle.ConfigError)) {
-				err = wrong
-			}
-		}
-		err = s.explain("reading the table", err)
-	}()
+func (s *store) query(ctx context.Context, state, condition string, args schema.Args) (snapshot, error) {
+	snap := snapshot{rows: make(map[string]row)}
 	ref, err := s.ref(ctx)
-	if err != nil {
-		return snap, err
+	if err == nil {
+		query := fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent = :parent%s UNION ALL SELECT '', %s, ''", state, ref, condition, s.Clock())
+		err = s.Query(ctx, s.DB.DB, query, args, func(rows driver.Rows) error {
+			var id string
+			var r row
+			err := rows.Scan(&id, &r.revision, &r.state)
+			if id == "" {
+				snap.now = r.revision
+			} else {
+				snap.rows[id] = r
+			}
+			return err
+		})
 	}
-	step, err := s.step(fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent = :parent%s UNION ALL SELECT '', %s, ''", state, ref, condition, s.clock()), args)
-	if err != nil {
-		return snap, err
-	}
-	rows, err := s.db.DB.Query(ctx, step.SQL, step.Args...)
-	if err != nil {
-		return snap, err
-	}
-	snap.rows = make(map[string]row)
-	for err == nil && rows.Next() {
-		var id string
-		var r row
-		if err = rows.Scan(&id, &r.revision, &r.state); id == "" {
-			snap.now = r.revision
-		} else {
-			snap.rows[id] = r
+	if err != nil && s.DB.Answered(err) {
+		if invalid := cmp.Or(s.Check(ctx)); errors.As(invalid, new(*settle.ConfigError)) {
+			err = invalid
 		}
 	}
-	return snap, errors.Join(err, rows.Err(), rows.Close())
+	return snap, s.Explain("reading the table", err)
 }
 
 // swap applies, in one transaction, each change whose row still has the expected revision. After an
@@ -218,37 +168,37 @@ func (s *store) query(ctx context.Context, state, condition string, args engine.
 func (s *store) swap(ctx context.Context, changes []*change) error {
 	ref, err := s.ref(ctx)
 	if err != nil {
-		return s.explain("locating the table", err)
+		return s.Explain("locating the table", err)
 	}
 	slices.SortFunc(changes, func(a, b *change) int { return strings.Compare(a.id, b.id) }) // one lock order
 	const unchanged = " WHERE parent = :parent AND id = :id AND revision = :from"
-	steps := make([]engine.Step, len(changes))
+	steps := make([]driver.Step, len(changes))
 	for i, c := range changes {
 		query := "UPDATE " + ref + " SET revision = :to, expires_at = :expires, state = :state" + unchanged
 		switch {
 		case c.state == "":
 			query = "DELETE FROM " + ref + unchanged
 		case c.from == 0:
-			query = s.db.Dialect.InsertNew("INSERT INTO "+ref+" (parent, id, revision, expires_at, state) VALUES (:parent, :id, :to, :expires, :state)", "parent", "id")
+			query = s.DB.Dialect.InsertNew("INSERT INTO "+ref+" (parent, id, revision, expires_at, state) VALUES (:parent, :id, :to, :expires, :state)", "parent", "id")
 		}
 		// Revisions are random, so a row that was deleted and inserted again has a new one.
 		to := 1 + rand.Int64N(1<<62)
-		steps[i], err = s.step(query, engine.Args{"parent": c.parent, "id": c.id, "from": c.from, "to": to, "expires": c.expires, "state": c.state})
+		steps[i], err = s.Step(query, schema.Args{"parent": c.parent, "id": c.id, "from": c.from, "to": to, "expires": c.expires, "state": c.state})
 		if err != nil {
 			return err
 		}
 		steps[i].Touched = func(n int64) { c.applied = n > 0 }
 	}
-	pool := s.db.Durable
-	if s.db.OneWriter && changes[0].parent != queuesParent {
-		pool = s.db.DB // a power failure also ends every process that holds a permit
+	pool := s.DB.Durable
+	if s.DB.OneWriter && changes[0].parent != queuesParent {
+		pool = s.DB.DB // a power failure also ends every process that holds a permit
 	}
-	return s.explain("writing the table", s.db.Batch(ctx, pool, func() []engine.Step { return steps }))
+	return s.Explain("writing the table", s.DB.Batch(ctx, pool, func() []driver.Step { return steps }))
 }
 
 // sweep deletes expired rows of a queue, which killed processes and refilled buckets leave behind.
 func (s *store) sweep(ctx context.Context, queueID string) error {
-	snap, err := s.query(ctx, "''", " AND expires_at < "+s.clock(), engine.Args{"parent": queueID})
+	snap, err := s.query(ctx, "''", " AND expires_at < "+s.Clock(), schema.Args{"parent": queueID})
 	var changes []*change
 	for id, r := range snap.rows {
 		changes = append(changes, &change{parent: queueID, id: id, from: r.revision})
@@ -256,7 +206,7 @@ func (s *store) sweep(ctx context.Context, queueID string) error {
 	for part := range slices.Chunk(changes, maxIDs) {
 		if err == nil {
 			began := time.Now()
-			if err = s.swap(ctx, part); s.db.OneWriter { // other processes need the write lock for their renewals
+			if err = s.swap(ctx, part); s.DB.OneWriter { // other processes need the write lock for their renewals
 				ctxtime.Sleep(ctx, time.Since(began))
 			}
 		}

@@ -57,6 +57,8 @@ const (
 type RowErrors = schema.RowErrors
 
 // KeptOut returns the error for a message whose INSERT succeeded but stored no row.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func KeptOut(table string) error {
 	return schema.KeptOut(table)
 }
@@ -187,20 +189,28 @@ const (
 
 // MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts
 // as discarded.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 const MaxOnce = schema.MaxOnce
 
 // HoldGroup returns the group whose rows hold the timed keys (Unique.For) of a group's messages.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func HoldGroup(group string) string {
 	return schema.HoldGroup(group)
 }
 
 // CheckUnique validates the Unique field of a message, independently of any table.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func CheckUnique(m *settle.Message) error {
 	return schema.CheckUnique(m)
 }
 
 // ReadOnce reads the result of the last statement of [Dialect.Once]. A negative result means that
 // the statements must run again.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func ReadOnce(rows Rows) (found int, err error) {
 	return schema.ReadOnce(rows)
 }
@@ -231,6 +241,8 @@ func MisfitJSON(text string, digits int) string {
 }
 
 // IDText formats a row id that the driver returned. Bytes become hexadecimal.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func IDText(id any) string {
 	return schema.IDText(id)
 }
@@ -242,6 +254,8 @@ func NewID() string {
 }
 
 // CauseText returns the text of err for a Cause column, or nil if err is nil.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func CauseText(err error) any {
 	return schema.CauseText(err)
 }
@@ -256,6 +270,8 @@ func EncodeHeaders(m *settle.Message) (any, error) {
 
 // Unpack moves the fields that [EncodeHeaders] stored as headers back into m. It modifies
 // m.Headers.
+//
+// Deprecated: A database package does not need it, and settle no longer uses it.
 func Unpack(m *settle.Message) {
 	schema.Unpack(m)
 }

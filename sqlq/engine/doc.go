@@ -1,8 +1,7 @@
 // Package engine implements queues on SQL tables. Applications do not need it: they use
 // [github.com/settlemq/settle/sqlq] and one of the packages postgres, mysql and sqlite.
 //
-// The engine is for authors of another database package, and for packages such as outbox that keep
-// their own tables next to a queue. A database package supplies:
+// The engine is for authors of another database package. A database package supplies:
 //
 //   - a [Dialect], which writes the SQL, or a [Server] if the database supports concurrent writers;
 //   - a [DB], which runs statements on a driver. [SQL] implements it for database/sql.
@@ -23,6 +22,6 @@
 //   - [github.com/settlemq/settle/sqlq/internal/schema] generates them ([Dialect], [Layout]).
 //   - [github.com/settlemq/settle/sqlq/internal/consume] claims and settles rows ([Database]).
 //
-// Each layer may import those listed before it, and none imports a database driver. Other packages
+// Each layer may import those listed before it, and none imports a database driver. Database packages
 // use the layers only through the engine.
 package engine

@@ -30,6 +30,7 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 		"internal/driver":  {},
 		"internal/schema":  {"", "/sqlq", driver},
 		"internal/consume": {"", "/sqlq", driver, schema},
+		"internal/table":   {"", "/sqlq", driver, schema, consume},
 		"engine":           {"", "/sqlq", "/deadletter", driver, schema, consume},
 	} {
 		for _, path := range imports(t, dir) {
@@ -42,7 +43,7 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 
 // A database package outside this module must be able to do everything that ours do.
 func TestLayers_AreUsedOnlyThroughTheEngine(t *testing.T) {
-	for _, dir := range []string{"postgres", "mysql", "sqlite", "outbox", "inbox", "schedule", "control"} {
+	for _, dir := range []string{"postgres", "mysql", "sqlite"} {
 		for _, path := range imports(t, dir) {
 			assert.NotContains(t, path, module+"/sqlq/internal/", "sqlq/%s must use sqlq/engine", dir)
 		}

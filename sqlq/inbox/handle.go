@@ -10,7 +10,9 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/overtime"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file takes a delivery from its mark to the commit.
@@ -98,7 +100,7 @@ const (
 
 // begin begins a transaction that has the mark, or reports that there is one already: then nothing is open. It waits for a transaction
 // that has just written it, and for a database that is away, as long as ctx lasts: neither spends an attempt.
-func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx engine.HandlerTx[T], first bool, err error) {
+func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx consume.HandlerTx[T], first bool, err error) {
 	refused := 0
 	for try := 1; ; try++ {
 		var marked int64
@@ -120,17 +122,17 @@ func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx engine.Han
 			return tx, !there, nil
 		}
 		if ctx.Err() != nil {
-			return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.name, errors.Join(context.Cause(ctx), err))
+			return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.store.Source, errors.Join(context.Cause(ctx), err))
 		}
 		if w.reload(ctx, m, err) {
 			continue
 		}
 		if w.db.Refuses(err) {
 			if refused++; refused == maxRefused {
-				return tx, false, w.explain("marking a message", err)
+				return tx, false, w.store.Explain("marking a message", err)
 			}
 		} else {
-			why := w.explain("marking a message", err)
+			why := w.store.Explain("marking a message", err)
 			w.waiting.tell(why)
 			wait.tell(why)
 		}
@@ -144,7 +146,7 @@ func (w *work[T]) reload(ctx context.Context, m *mark, err error) bool {
 		return false
 	}
 	t, err := w.readAndTry(ctx)
-	if err != nil || t.Misfit(engine.RoleKey, m.id) != nil {
+	if err != nil || t.Misfit(schema.RoleKey, m.id) != nil {
 		return false
 	}
 	m.t = t
@@ -152,7 +154,7 @@ func (w *work[T]) reload(ctx context.Context, m *mark, err error) bool {
 }
 
 // run has the handler write, and ends the transaction as it says.
-func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *settle.Delivery) (o settle.Outcome, _ next) {
+func (w *work[T]) run(ctx context.Context, tx consume.HandlerTx[T], m mark, d *settle.Delivery) (o settle.Outcome, _ next) {
 	returned := false
 	defer func() {
 		if !returned { // it panicked
@@ -166,7 +168,7 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 		o = settle.Retry(why) // another process may have the permit by now
 	}
 	if o.Action() == settle.ActionEvent {
-		o = settle.Retry(fmt.Errorf("%w: %s: a redelivery would be acknowledged without running the event; use HandleTx of the database package", settle.ErrNoEvent, w.name))
+		o = settle.Retry(fmt.Errorf("%w: %s: a redelivery would be acknowledged without running the event; use HandleTx of the database package", settle.ErrNoEvent, w.store.Source))
 	}
 
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), endPatience)
@@ -178,11 +180,11 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 			w.purgeSome(end, m.t)
 			return o, over
 		}
-		o = settle.Retry(w.explain("committing the handler's transaction", err))
+		o = settle.Retry(w.store.Explain("committing the handler's transaction", err))
 		switch a, _ := w.db.Dialect.Answer(err); {
-		case engine.IsUnsure(err), w.passes(err):
+		case driver.IsUnsure(err), w.passes(err):
 			return o, again
-		case a == engine.Away:
+		case a == schema.Away:
 			w.waiting.tell(o.Cause())
 			return o, later
 		}
@@ -195,7 +197,7 @@ func (w *work[T]) run(ctx context.Context, tx engine.HandlerTx[T], m mark, d *se
 	case err != nil && tx.Ended(err):
 		return w.ended(end, m, o, err), over
 	case o.Action() == settle.ActionAck:
-		return settle.Retry(w.explain("committing the handler's transaction", err)), over
+		return settle.Retry(w.store.Explain("committing the handler's transaction", err)), over
 	}
 	return o, over
 }
@@ -218,7 +220,7 @@ func (w *work[T]) passes(err error) bool {
 		return false
 	}
 	a, reason := w.db.Dialect.Answer(err)
-	return a == engine.Away && reason != "" && !engine.IsUnsure(err)
+	return a == schema.Away && reason != "" && !driver.IsUnsure(err)
 }
 
 // ended is what becomes of a message whose handler ended its transaction itself, by a commit, a rollback or a statement that commits, and
@@ -228,7 +230,7 @@ func (w *work[T]) ended(ctx context.Context, m mark, o settle.Outcome, why error
 	if err == nil && !there { // or it was read from a replica that is behind
 		there, _ = w.there(ctx, w.db.DB, m, true)
 	}
-	why = fmt.Errorf("%s: the handler ended its own transaction: %w", w.name, errors.Join(why, err))
+	why = fmt.Errorf("%s: the handler ended its own transaction: %w", w.store.Source, errors.Join(why, err))
 	switch a := o.Action(); {
 	case a == settle.ActionDrop, !there && a != settle.ActionAck:
 		return o

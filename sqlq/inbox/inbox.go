@@ -36,7 +36,6 @@ package inbox
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -46,6 +45,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // DB is an open database, such as a *postgres.DB. T is its driver's transaction type: pgx.Tx or
@@ -89,16 +90,16 @@ type Options struct {
 // Box is an inbox in a database. It is safe for concurrent use.
 type Box[T any] struct {
 	native  DB[T]
-	db      *engine.Database
+	db      *consume.Database
 	o       Options
-	name    string
+	store   table.Table
 	invalid error // what is wrong with the options, told by whatever is called first
 	waiting waiting
 	purger  purger
 	watcher panics.Watcher // of Options.Skipped
 
 	mu    sync.Mutex // guards table
-	table *table     // nil: not read yet
+	table *layout    // nil: not read yet
 }
 
 // New returns the inbox of one consumer. It does no I/O. Invalid options and an unsuitable table
@@ -111,49 +112,37 @@ func New[T any](db DB[T], o Options) *Box[T] {
 		o.Logger = slog.Default()
 	}
 	o.Logger = panics.Logger(o.Logger)
-	b := &Box[T]{native: db, o: o, name: fmt.Sprintf("inbox %q", o.Table)}
+	b := &Box[T]{native: db, o: o, store: table.Table{Schema: o.Schema, Name: o.Table, Source: fmt.Sprintf("inbox %q", o.Table)}}
 	b.watcher.Name, b.watcher.Logger = "inbox: Options.Skipped", o.Logger
 	if db == nil {
-		b.invalid = b.refuse("db", "it is nil", "pass an open database")
+		b.invalid = b.store.Reject("db", "it is nil", "pass an open database")
 		return b
 	}
 	b.db = db.Database()
-	b.name = fmt.Sprintf("%s: inbox %q", b.db.Dialect.Name(), o.Table)
+	b.store.DB = b.db
+	b.store.Source = fmt.Sprintf("%s: inbox %q", b.db.Dialect.Name(), o.Table)
 	if o.Consumer != "" {
-		b.name += fmt.Sprintf(", consumer %q", o.Consumer)
+		b.store.Source += fmt.Sprintf(", consumer %q", o.Consumer)
 	}
-	b.waiting.log = o.Logger.With("inbox", b.name)
+	b.waiting.log = o.Logger.With("inbox", b.store.Source)
 	b.invalid = b.check()
 	return b
 }
 
 // Name returns the name of the inbox in errors and logs.
-func (b *Box[T]) Name() string { return b.name }
+func (b *Box[T]) Name() string { return b.store.Source }
 
 // check returns the first reason why no database could serve the options.
 func (b *Box[T]) check() error {
 	switch {
 	case b.o.Consumer == "":
-		return b.refuse("Consumer", "it is empty", `set a stable name for the handler, such as "billing"`)
+		return b.store.Reject("Consumer", "it is empty", `set a stable name for the handler, such as "billing"`)
 	case strings.ContainsRune(b.o.Schema+b.o.Table, 0):
-		return b.refuse("Table", "the name contains a NUL byte", "remove it")
+		return b.store.Reject("Table", "the name contains a NUL byte", "remove it")
 	case b.o.ID != nil && b.o.Header != "":
-		return b.refuse("ID", "Header is also set", "set only one of them")
+		return b.store.Reject("ID", "Header is also set", "set only one of them")
 	case b.o.Keep < 0:
-		return b.refuse("Keep", fmt.Sprintf("%v is negative", b.o.Keep), "use zero to keep ids indefinitely, or a positive value")
+		return b.store.Reject("Keep", fmt.Sprintf("%v is negative", b.o.Keep), "use zero to keep ids indefinitely, or a positive value")
 	}
 	return nil
-}
-
-func (b *Box[T]) refuse(setting, reason, fix string) *settle.ConfigError {
-	return &settle.ConfigError{Source: b.name, Setting: setting, Reason: reason, Fix: fix}
-}
-
-// explain names the inbox in what goes wrong with the database.
-func (b *Box[T]) explain(doing string, err error) error {
-	var config *settle.ConfigError
-	if err == nil || errors.As(err, &config) {
-		return err
-	}
-	return b.db.Dialect.Explain(b.name, fmt.Errorf("%s: %w", doing, err))
 }

@@ -3,14 +3,13 @@ package inbox
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 const (
@@ -27,10 +26,8 @@ const (
 // purger counts messages up to the next purge.
 type purger struct{ since atomic.Int64 }
 
-func nowMicros() int64 { return time.Now().UnixMicro() }
-
 // purgeSome deletes a few old marks now and then. What goes wrong with that is tried again after as many messages, and told.
-func (b *Box[T]) purgeSome(ctx context.Context, t *table) {
+func (b *Box[T]) purgeSome(ctx context.Context, t *layout) {
 	if b.o.Keep == 0 || b.purger.since.Add(1)%purgeEach != 0 {
 		return
 	}
@@ -96,7 +93,7 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 		return 0, err
 	}
 	if olderThan < 0 {
-		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the ids to delete")
+		return 0, b.store.Reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the ids to delete")
 	}
 	var kept error
 	for until := any(nil); ; {
@@ -106,7 +103,7 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 		if until != nil && err != nil && b.db.Refuses(err) {
 			kept = err
 		} else if until == nil || err != nil {
-			return all, b.explain("deleting old ids", cmp.Or(err, kept))
+			return all, b.store.Explain("deleting old ids", cmp.Or(err, kept))
 		}
 	}
 }
@@ -117,48 +114,26 @@ var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy o
 // purge deletes the oldest marks that are later than after, which may be nil. It finds the time of
 // the last one, deletes up to that time and returns it. An index serves both, and no list of ids is
 // sent. The time is nil if there are no such marks.
-func (b *Box[T]) purge(ctx context.Context, t *table, olderThan time.Duration, after any) (n int64, until any, err error) {
-	d, at := b.db.Dialect, t.Column(engine.RoleCreatedAt)
-	column, mine := t.Q(engine.RoleCreatedAt), t.Q(engine.RoleGroup)+" = "+t.In(engine.RoleGroup, ":consumer")
+func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (n int64, until any, err error) {
+	d, at := b.db.Dialect, t.Column(schema.RoleCreatedAt)
+	column, mine := t.Q(schema.RoleCreatedAt), t.Q(schema.RoleGroup)+" = "+t.In(schema.RoleGroup, ":consumer")
 	if after != nil {
-		mine += " AND " + column + " > " + d.In(engine.RoleLockedUntil, at, ":after")
+		mine += " AND " + column + " > " + d.In(schema.RoleLockedUntil, at, ":after")
 	}
-	args := engine.Args{"consumer": b.o.Consumer, "now": nowMicros(), "ago": -olderThan.Microseconds(), "after": after}
+	args := schema.Args{"consumer": b.o.Consumer, "ago": -olderThan.Microseconds(), "after": after}
 	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %s < %s ORDER BY %s", column, t.Ref(), mine, column, d.Later(at, ":ago"), column), purgeRows)
 	var found, left int64
-	err = b.queryRow(ctx, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(engine.RoleLockedUntil, at, "max(a)"), old), args, &until, &found)
+	_, err = b.store.QueryRow(ctx, b.db.DB, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(schema.RoleLockedUntil, at, "max(a)"), old), args, &until, &found)
 	if err != nil || until == nil {
 		return 0, nil, err
 	}
 	args["until"] = until
-	marks := fmt.Sprintf("FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(engine.RoleLockedUntil, at, ":until"))
-	text, values, err := engine.Bind(d, "DELETE "+marks, args)
-	if err != nil {
-		return 0, nil, err
-	}
-	err = b.db.Batch(ctx, b.db.DB, func() []engine.Step {
-		return []engine.Step{{SQL: text, Args: values, Touched: func(touched int64) { n = touched }}}
-	})
+	marks := fmt.Sprintf("FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(schema.RoleLockedUntil, at, ":until"))
+	n, err = b.store.Write(ctx, "DELETE "+marks, args)
 	if err == nil && n < found { // another process may have deleted the rest
-		if err = b.queryRow(ctx, "SELECT count(*) "+marks, args, &left); left > 0 {
+		if _, err = b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &left); left > 0 {
 			err = errDeleteSkipped
 		}
 	}
 	return n, until, err
-}
-
-// queryRow scans the only row of a query.
-func (b *Box[T]) queryRow(ctx context.Context, query string, args engine.Args, into ...any) error {
-	text, values, err := engine.Bind(b.db.Dialect, query, args)
-	if err != nil {
-		return err
-	}
-	rows, err := b.db.DB.Query(ctx, text, values...)
-	if err != nil {
-		return err
-	}
-	if rows.Next() {
-		err = rows.Scan(into...)
-	}
-	return errors.Join(err, rows.Err(), rows.Close())
 }

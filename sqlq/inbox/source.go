@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file is the registration: the inbox is looked at before the source is opened.
@@ -132,14 +132,14 @@ func (b *Box[T]) reserve(r settle.Registration) (leave func() error, err error) 
 		return nil, b.invalid
 	}
 	if b.db.OneWriter && r.Timeout == 0 {
-		return nil, b.refuse("Timeout", "it is not set, and a handler that hangs would block every other writer indefinitely", "set Options.Timeout")
+		return nil, b.store.Reject("Timeout", "it is not set, and a handler that hangs would block every other writer indefinitely", "set Options.Timeout")
 	}
-	return b.native.HandlerRoom().Reserve(b.name, "Workers", fmt.Sprintf("each of %d handlers holds a connection", r.Workers), ", or lower Workers", r.Workers)
+	return b.native.HandlerRoom().Reserve(b.store.Source, "Workers", fmt.Sprintf("each of %d handlers holds a connection", r.Workers), ", or lower Workers", r.Workers)
 }
 
 // ready returns why the table cannot serve, and tells of what is weaker than it should be.
 func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
-	pool, err := b.db.CheckPool(ctx, b.name)
+	pool, err := b.db.CheckPool(ctx, b.store.Source)
 	if err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
 	if err != nil {
 		return err
 	}
-	for _, weak := range slices.Concat(pool, t.weak, engine.Cuts(t.cuts, b.name, r.Timeout)) {
+	for _, weak := range slices.Concat(pool, t.weak, schema.Cuts(t.cuts, b.store.Source, r.Timeout)) {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: weak})
 	}
 	return nil

@@ -8,7 +8,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file is what an inbox knows of its table: what it looks like, how it is made, and whether one that is there can serve.
@@ -28,19 +29,19 @@ func (b *Box[T]) form() sqlq.Table {
 	}
 }
 
-// table is the table as it was found, and the statements that follow from that.
-type table struct {
-	*engine.Layout
+// layout is the table as it was found, and the statements that follow from that.
+type layout struct {
+	*schema.Layout
 	insert string  // the mark of :id for :consumer; it touches no row if there is one
 	find   string  // that mark, as the table has it
 	weak   []error // what is merely weaker than it should be
-	cuts   []engine.Cut
+	cuts   []schema.Cut
 	tried  bool // see [Box.try]
 }
 
 // open returns the table, read and tried the first time. All marks go to the one that is found then, also after a handler that has set another search
 // path, which its connection keeps.
-func (b *Box[T]) open(ctx context.Context) (*table, error) {
+func (b *Box[T]) open(ctx context.Context) (*layout, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
@@ -51,7 +52,7 @@ func (b *Box[T]) open(ctx context.Context) (*table, error) {
 }
 
 // readAndTry reads and tries the table, and remembers it.
-func (b *Box[T]) readAndTry(ctx context.Context) (*table, error) {
+func (b *Box[T]) readAndTry(ctx context.Context) (*layout, error) {
 	t, err := b.read(ctx, b.db.DB)
 	if err != nil {
 		return nil, err
@@ -65,7 +66,7 @@ func (b *Box[T]) readAndTry(ctx context.Context) (*table, error) {
 }
 
 // find returns the table for a transaction of the caller's. If nobody has opened it, it is read there, as the transaction may keep others from writing.
-func (b *Box[T]) find(ctx context.Context, tx engine.Execer) (*table, error) {
+func (b *Box[T]) find(ctx context.Context, tx driver.Execer) (*layout, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
@@ -79,14 +80,14 @@ func (b *Box[T]) find(ctx context.Context, tx engine.Execer) (*table, error) {
 	return t, err
 }
 
-func (b *Box[T]) known() *table {
+func (b *Box[T]) known() *layout {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.table
 }
 
 // keep remembers a table, unless it is one that was not tried and there is one that was.
-func (b *Box[T]) keep(t *table) {
+func (b *Box[T]) keep(t *layout) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if t.tried || b.table == nil {
@@ -102,9 +103,9 @@ func (b *Box[T]) forget() {
 }
 
 // read reads and checks the table.
-func (b *Box[T]) read(ctx context.Context, ex engine.Execer) (*table, error) {
+func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 	d := b.db.Dialect
-	l, err := b.db.Layout(ctx, ex, b.form(), b.name)
+	l, err := b.db.Layout(ctx, ex, b.form(), b.store.Source)
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		config.Setting = "Table"
@@ -112,28 +113,28 @@ func (b *Box[T]) read(ctx context.Context, ex engine.Execer) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !l.Has(engine.RoleCreatedAt) {
-		return nil, b.refuse("Table", fmt.Sprintf("the table has no column %q", atColumn), "create it with CreateTable or the SQL from Schema")
+	if !l.Has(schema.RoleCreatedAt) {
+		return nil, b.store.Reject("Table", fmt.Sprintf("the table has no column %q", atColumn), "create it with CreateTable or the SQL from Schema")
 	}
-	if err := l.Misfit(engine.RoleGroup, b.o.Consumer); err != nil {
-		return nil, b.refuse("Consumer", err.Error(), "use another name")
+	if err := l.Misfit(schema.RoleGroup, b.o.Consumer); err != nil {
+		return nil, b.store.Reject("Consumer", err.Error(), "use another name")
 	}
-	t := &table{Layout: l}
-	t.insert = d.InsertNew(fmt.Sprintf("INSERT INTO %s (%s, %s, %s) VALUES (%s, %s, %s)", l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleKey), l.Q(engine.RoleCreatedAt),
-		l.In(engine.RoleGroup, ":consumer"), l.In(engine.RoleKey, ":id"), d.Now(l.Column(engine.RoleCreatedAt))), l.Q(engine.RoleGroup), l.Q(engine.RoleKey))
-	t.find = fmt.Sprintf("SELECT t.%s, t.%s FROM %s AS t WHERE t.%s = %s AND t.%s = %s", l.Q(engine.RoleGroup), l.Q(engine.RoleKey), l.Ref(),
-		l.Q(engine.RoleGroup), l.In(engine.RoleGroup, ":consumer"), l.Q(engine.RoleKey), l.In(engine.RoleKey, ":id"))
+	t := &layout{Layout: l}
+	t.insert = d.InsertNew(fmt.Sprintf("INSERT INTO %s (%s, %s, %s) VALUES (%s, %s, %s)", l.Ref(), l.Q(schema.RoleGroup), l.Q(schema.RoleKey), l.Q(schema.RoleCreatedAt),
+		l.In(schema.RoleGroup, ":consumer"), l.In(schema.RoleKey, ":id"), d.Now(l.Column(schema.RoleCreatedAt))), l.Q(schema.RoleGroup), l.Q(schema.RoleKey))
+	t.find = fmt.Sprintf("SELECT t.%s, t.%s FROM %s AS t WHERE t.%s = %s AND t.%s = %s", l.Q(schema.RoleGroup), l.Q(schema.RoleKey), l.Ref(),
+		l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":consumer"), l.Q(schema.RoleKey), l.In(schema.RoleKey, ":id"))
 	reason, fix, refused, err := d.Unsafe(ctx, ex, l.Place(), b.o.Table)
 	switch {
 	case err != nil:
-		return nil, b.explain("checking the table's durability", err)
+		return nil, b.store.Explain("checking the table's durability", err)
 	case refused:
-		return nil, b.refuse("Table", reason, fix)
+		return nil, b.store.Reject("Table", reason, fix)
 	case reason != "":
-		t.weak = append(t.weak, fmt.Errorf("%s: %s; %s", b.name, reason, fix))
+		t.weak = append(t.weak, fmt.Errorf("%s: %s; %s", b.store.Source, reason, fix))
 	}
 	t.cuts, err = d.Cuts(ctx, ex)
-	return t, b.explain("checking transaction timeouts", err)
+	return t, b.store.Explain("checking transaction timeouts", err)
 }
 
 // errTried ends the transaction of a trial.
@@ -141,14 +142,14 @@ var errTried = errors.New("tried")
 
 // try writes marks of no message, and takes them back. It refuses a table that takes one message for another, which would
 // lose one of them, or that takes the same one twice.
-func (b *Box[T]) try(ctx context.Context, t *table) error {
-	id, free, other := "settle-"+engine.NewID(), "settle-"+engine.NewID(), "settle-trial"
+func (b *Box[T]) try(ctx context.Context, t *layout) error {
+	id, free, other := "settle-"+schema.NewID(), "settle-"+schema.NewID(), "settle-trial"
 	if b.o.Consumer == other {
 		other += "-2"
 	}
 	var wrong error
 	const fix = "recreate the table with CreateTable or the SQL from Schema"
-	err := b.db.Transact(ctx, b.db.DB, func(ex engine.Execer) error {
+	err := b.db.Transact(ctx, b.db.DB, func(ex driver.Execer) error {
 		for _, one := range []struct {
 			consumer, id string
 			touches      int64
@@ -160,18 +161,14 @@ func (b *Box[T]) try(ctx context.Context, t *table) error {
 			{other, free, 1, ""},
 			{other, id, 1, fmt.Sprintf("a unique index on %q alone makes other consumers skip a message that one has handled", idColumn)},
 		} {
-			s, err := t.mark(b.db.Dialect, one.consumer, one.id)
-			if err != nil {
-				return err
-			}
-			n, err := ex.Exec(ctx, s.SQL, s.Args...)
+			n, err := b.store.Exec(ctx, ex, t.insert, schema.Args{"consumer": one.consumer, "id": one.id})
 			switch {
 			case one.reason == "" && (err == nil && n != one.touches || err != nil && b.db.Answered(err)):
 				return errTried
 			case err != nil:
 				return err
 			case n != one.touches:
-				wrong = b.refuse("Table", one.reason, fix)
+				wrong = b.store.Reject("Table", one.reason, fix)
 				return errTried
 			}
 		}
@@ -181,11 +178,11 @@ func (b *Box[T]) try(ctx context.Context, t *table) error {
 	case errors.Is(err, errTried):
 		return wrong
 	case b.db.Refuses(err):
-		e := b.refuse("Table", "it rejects a test insert", fix)
+		e := b.store.Reject("Table", "it rejects a test insert", fix)
 		e.Err = err
 		return e
 	default:
-		return b.explain("testing the table", err)
+		return b.store.Explain("testing the table", err)
 	}
 }
 
@@ -194,7 +191,7 @@ func (b *Box[T]) Schema() string {
 	if b.invalid != nil {
 		return ""
 	}
-	return sqlq.SQL(b.db.Dialect.Create(&engine.Table{Table: b.form()}))
+	return sqlq.SQL(b.db.Dialect.Create(&schema.Table{Table: b.form()}))
 }
 
 // Migrations returns the numbered schema migrations that create the table, for use with a migration
@@ -203,8 +200,8 @@ func (b *Box[T]) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
 	}
-	table := engine.Table{Table: b.form()}
-	return sqlq.Migrations{table.First(b.db.Dialect, 1)}
+	t := schema.Table{Table: b.form()}
+	return sqlq.Migrations{t.First(b.db.Dialect, 1)}
 }
 
 // CreateTable creates the table if it is missing. It never alters an existing table, and returns a
@@ -213,24 +210,11 @@ func (b *Box[T]) CreateTable(ctx context.Context) error {
 	if b.invalid != nil {
 		return b.invalid
 	}
-	err := b.db.Commit(ctx, func(ex engine.Execer) error {
-		there, err := b.db.Dialect.Found(ctx, ex, b.o.Schema, b.o.Table)
-		if err != nil || len(there) > 0 {
-			return err
-		}
-		all, err := b.db.CreateStatements(ctx, ex, &engine.Table{Table: b.form()})
-		if err != nil {
-			return err
-		}
-		for _, text := range all {
-			if _, err := ex.Exec(ctx, text); err != nil {
-				return err
-			}
-		}
-		return nil
+	err := b.store.Create(ctx, func(ex driver.Execer) ([]string, error) {
+		return b.db.CreateStatements(ctx, ex, &schema.Table{Table: b.form()})
 	})
 	if err == nil {
 		_, err = b.open(ctx)
 	}
-	return b.explain("creating the table", err)
+	return b.store.Explain("creating the table", err)
 }

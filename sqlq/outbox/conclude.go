@@ -9,7 +9,9 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file writes down what became of records. If the database refuses that of one, it goes to the shelf:
@@ -70,7 +72,7 @@ func (s *sending) settle(ctx context.Context, records []*record) (refused, left 
 	for i, r := range records {
 		var refusal *settle.RefusedError
 		err := batch[i].Err
-		r.locked = errors.Is(err, engine.ErrForeign)
+		r.locked = errors.Is(err, consume.ErrForeign)
 		switch {
 		case err == nil, errors.Is(err, settle.ErrLeaseLost), errors.Is(err, settle.ErrSessionLost), errors.Is(err, settle.ErrCancelled), settle.IsPermanent(err):
 		case errors.As(err, &refusal) && refusal.PutOff: // it comes again
@@ -210,7 +212,7 @@ func (s *sending) markBeside(ctx context.Context, records []*record) (left []*re
 // lasts reports whether an answer of the database stays the same until somebody changes the record, the table or a right.
 func (b *Box) lasts(err error) bool {
 	a, _ := b.db.Dialect.Answer(err)
-	return a == engine.SetUp || b.db.Refuses(err)
+	return a == schema.SetUp || b.db.Refuses(err)
 }
 
 // refusal is an answer of the database about one record, with what refused it by name.
@@ -224,12 +226,12 @@ func (b *Box) refusal(err error) error {
 
 // unmarked returns those of some records that are there and have no mark.
 func (s *sending) unmarked(ctx context.Context, records []*record) (map[string]bool, error) {
-	t, args, left := s.t.records, engine.Args{}, make(map[string]bool)
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(engine.RoleID, "t"), t.Ref(), s.Box.among(t, "t", idsOf(records), args), s.t.isMarked())
-	err := s.Box.query(ctx, s.Box.db.DB, text, args, func(rows engine.Rows) error {
+	t, args, left := s.t.records, schema.Args{}, make(map[string]bool)
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(schema.RoleID, "t"), t.Ref(), s.Box.among(t, "t", idsOf(records), args), s.t.isMarked())
+	err := s.Box.store.Query(ctx, s.Box.db.DB, text, args, func(rows driver.Rows) error {
 		var id any
 		err := rows.Scan(&id)
-		left[engine.IDText(id)] = true
+		left[schema.IDText(id)] = true
 		return err
 	})
 	return left, err
@@ -243,15 +245,15 @@ func (s *sending) markSome(ctx context.Context, records []*record) (int64, error
 	case s.t.aside:
 		return s.endSome(ctx, records, ":done")
 	}
-	args := engine.Args{}
-	return s.Box.exec(ctx, s.t.markRecords(s.Box.db.Dialect, s.Box.among(s.t.records, "", idsOf(records), args)), args)
+	args := schema.Args{}
+	return s.Box.store.Write(ctx, s.t.markRecords(s.Box.db.Dialect, s.Box.among(s.t.records, "", idsOf(records), args)), args)
 }
 
 // endSome writes the end of records into the side table, but of those that have another by now.
 func (s *sending) endSome(ctx context.Context, records []*record, end string) (int64, error) {
-	args := engine.Args{"reason": nil}
+	args := schema.Args{"reason": nil}
 	which := s.Box.among(s.t.side, "", idsOf(records), args) + also(s.t.in(":waiting"))
-	return s.Box.exec(ctx, s.t.endAside(s.Box.db.Dialect, end, which), args)
+	return s.Box.store.Write(ctx, s.t.endAside(s.Box.db.Dialect, end, which), args)
 }
 
 func idsOf(records []*record) []any {

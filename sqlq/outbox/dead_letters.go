@@ -10,7 +10,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // DeadLetters returns the records that the relay or a consumer dead-lettered, for use with package
@@ -50,7 +51,7 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			return d.explain("reading dead letters", err)
 		}
 		for _, id := range page {
-			l := letters[engine.IDText(id)]
+			l := letters[schema.IDText(id)]
 			if l != nil && min(l.Size, wanted) > inlineBody {
 				large, err := d.letters(ctx, t, []any{id}, wanted)
 				if err != nil {
@@ -96,7 +97,7 @@ func (d deadLetters) sendBack(ctx context.Context, l *deadletter.Letter, to stri
 
 func (d deadLetters) delete(ctx context.Context, t *tables, id any) error {
 	n, err := d.remove(ctx, t, ended{of: t.side, which: t.in(":aside", ":dead")}, []any{id})
-	return d.changed(n, d.explain("deleting a record", err), engine.IDText(id))
+	return d.changed(n, d.explain("deleting a record", err), schema.IDText(id))
 }
 
 // changed is the error of a change that touched n letters of the one it was for.
@@ -113,7 +114,7 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 	if query.Newest {
 		way = " DESC"
 	}
-	which, args := t.in(":aside", ":dead"), engine.Args{}
+	which, args := t.in(":aside", ":dead"), schema.Args{}
 	if query.IDs != nil && len(query.IDs) <= deadPage && query.After == "" {
 		ids := side.ParseIDs(query.IDs)
 		if len(ids) == 0 {
@@ -121,16 +122,16 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 		}
 		which = d.among(side, "t", ids, args) + also(which)
 	}
-	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(engine.RoleID, "t"), side.Out(engine.RoleRetryAfter, "t"), side.Ref(),
-		which, side.Q(engine.RoleRetryAfter), way, side.Q(engine.RoleID), way)
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(schema.RoleID, "t"), side.Out(schema.RoleRetryAfter, "t"), side.Ref(),
+		which, side.Q(schema.RoleRetryAfter), way, side.Q(schema.RoleID), way)
 	after, known := query.After, deadletter.Filter{IDs: query.IDs, Since: query.Since, Until: query.Until}
-	err = d.query(ctx, d.db.DB, text, args, func(rows engine.Rows) error {
+	err = d.store.Query(ctx, d.db.DB, text, args, func(rows driver.Rows) error {
 		var id any
 		var due int64
 		if err := rows.Scan(&id, &due); err != nil {
 			return err
 		}
-		switch l := (deadletter.Letter{ID: engine.IDText(id), At: time.UnixMicro(due)}); {
+		switch l := (deadletter.Letter{ID: schema.IDText(id), At: time.UnixMicro(due)}); {
 		case after == "" && known.Match(&l):
 			all = append(all, id)
 		case l.ID == after:
@@ -155,10 +156,10 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 		reason, key, to  sql.NullString
 		payload, headers []byte
 	)
-	read := func(l *engine.Layout, roles []engine.Role, dest []any, visit func(id string)) error {
-		roles, dest = append(roles, engine.RoleID), append(dest, &id)
-		if l.Has(engine.RoleHeaders) {
-			roles, dest = append(roles, engine.RoleHeaders), append(dest, &headers)
+	read := func(l *schema.Layout, roles []schema.Role, dest []any, visit func(id string)) error {
+		roles, dest = append(roles, schema.RoleID), append(dest, &id)
+		if l.Has(schema.RoleHeaders) {
+			roles, dest = append(roles, schema.RoleHeaders), append(dest, &headers)
 		}
 		columns := make([]string, len(roles))
 		for i, r := range roles {
@@ -168,14 +169,14 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 			prefix, length := l.PayloadPrefix(limit)
 			columns, dest = append(columns, prefix, length), append(dest, &payload, &size)
 		}
-		args := engine.Args{}
+		args := schema.Args{}
 		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), l.Ref(), d.among(l, "t", ids, args))
-		return d.query(ctx, d.db.DB, text, args, func(rows engine.Rows) error {
+		return d.store.Query(ctx, d.db.DB, text, args, func(rows driver.Rows) error {
 			payload, headers = nil, nil
 			if err := rows.Scan(dest...); err != nil {
 				return err
 			}
-			visit(engine.IDText(id))
+			visit(schema.IDText(id))
 			return nil
 		})
 	}
@@ -183,15 +184,15 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 		if len(headers) == 0 {
 			return
 		}
-		m.Headers, _ = engine.DecodeHeaders(headers) // what cannot be read is a reason to be here
+		m.Headers, _ = schema.DecodeHeaders(headers) // what cannot be read is a reason to be here
 		if p, ok := m.Headers[priorityHeader].(int64); ok {
 			m.Priority = int(p)
 		}
 		delete(m.Headers, priorityHeader)
-		engine.Unpack(m)
+		schema.Unpack(m)
 	}
 	ended := make(map[string]*deadletter.Letter, len(ids))
-	err := read(t.side, []engine.Role{engine.RoleAttempt, engine.RoleRetryAfter, engine.RoleCause, engine.RoleKey}, []any{&next, &due, &reason, &key}, func(id string) {
+	err := read(t.side, []schema.Role{schema.RoleAttempt, schema.RoleRetryAfter, schema.RoleCause, schema.RoleKey}, []any{&next, &due, &reason, &key}, func(id string) {
 		l := &deadletter.Letter{ID: id, Cause: reason.String, Attempts: int(max(next-2, 0)), Source: d.Box.name, At: time.UnixMicro(due)}
 		l.Message = settle.Message{ID: id, Key: key.String}
 		unpack(&l.Message)
@@ -201,7 +202,7 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 		return nil, err
 	}
 	all := make(map[string]*deadletter.Letter, len(ended))
-	err = read(t.records, []engine.Role{engine.RoleCause}, []any{&to}, func(id string) {
+	err = read(t.records, []schema.Role{schema.RoleCause}, []any{&to}, func(id string) {
 		if l := ended[id]; l != nil {
 			l.To, l.Message.Body, l.Size = to.String, payload, size
 			unpack(&l.Message)

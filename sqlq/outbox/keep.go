@@ -9,6 +9,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file is for the person who looks after an outbox: what waits, what is
@@ -46,10 +48,10 @@ func (b *Box) Count(ctx context.Context) (Counts, error) {
 	if err != nil {
 		return c, err
 	}
-	state := t.side.Out(engine.RoleGroup, "t")
+	state := t.side.Out(schema.RoleGroup, "t")
 	text := fmt.Sprintf("SELECT %s, count(*) FROM %s AS t WHERE t.%s IN (%s, %s) GROUP BY t.%s", state, t.side.Ref(),
-		t.side.Q(engine.RoleGroup), t.side.In(engine.RoleGroup, ":waiting"), t.side.In(engine.RoleGroup, ":aside"), t.side.Q(engine.RoleGroup))
-	err = b.query(ctx, b.db.DB, text, engine.Args{}, func(rows engine.Rows) error {
+		t.side.Q(schema.RoleGroup), t.side.In(schema.RoleGroup, ":waiting"), t.side.In(schema.RoleGroup, ":aside"), t.side.Q(schema.RoleGroup))
+	err = b.store.Query(ctx, b.db.DB, text, schema.Args{}, func(rows driver.Rows) error {
 		var state string
 		var n int
 		if err := rows.Scan(&state, &n); err != nil {
@@ -82,18 +84,18 @@ func (b *Box) SetAside(ctx context.Context, limit int) ([]Aside, error) {
 	}
 	side := t.side
 	text := fmt.Sprintf("SELECT %s, coalesce(%s, ''), %s, coalesce(%s, '') FROM %s AS t WHERE t.%s = %s ORDER BY t.%s, t.%s",
-		side.Out(engine.RoleID, "t"), side.Out(engine.RoleKey, "t"), side.Out(engine.RoleAttempt, "t"), side.Out(engine.RoleCause, "t"), side.Ref(),
-		side.Q(engine.RoleGroup), side.In(engine.RoleGroup, ":aside"), side.Q(engine.RoleRetryAfter), side.Q(engine.RoleID))
+		side.Out(schema.RoleID, "t"), side.Out(schema.RoleKey, "t"), side.Out(schema.RoleAttempt, "t"), side.Out(schema.RoleCause, "t"), side.Ref(),
+		side.Q(schema.RoleGroup), side.In(schema.RoleGroup, ":aside"), side.Q(schema.RoleRetryAfter), side.Q(schema.RoleID))
 	text = b.db.Dialect.First(text, max(limit, 0))
 	var all []Aside
-	err = b.query(ctx, b.db.DB, text, engine.Args{}, func(rows engine.Rows) error {
+	err = b.store.Query(ctx, b.db.DB, text, schema.Args{}, func(rows driver.Rows) error {
 		var a Aside
 		var id any
 		var next int64
 		if err := rows.Scan(&id, &a.Key, &next, &a.Reason); err != nil {
 			return err
 		}
-		a.ID, a.Sends = engine.IDText(id), int(max(next-2, 0)) // the claim that set it aside was counted, and sent nothing
+		a.ID, a.Sends = schema.IDText(id), int(max(next-2, 0)) // the claim that set it aside was counted, and sent nothing
 		all = append(all, a)
 		return nil
 	})
@@ -113,11 +115,11 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	}
 	values := make([]any, len(ids))
 	for i, id := range ids {
-		if values[i], err = t.side.Column(engine.RoleID).ParseID(id); err != nil {
+		if values[i], err = t.side.Column(schema.RoleID).ParseID(id); err != nil {
 			return 0, fmt.Errorf("%s: invalid record id %q: %w", b.name, id, err)
 		}
 	}
-	side, args := t.side, engine.Args{}
+	side, args := t.side, schema.Args{}
 	which := t.in(":aside")
 	if len(ids) > 0 {
 		which = b.among(side, "", values, args) + also(t.in(":aside", ":dead"))
@@ -126,13 +128,13 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 		}
 	}
 	unlimited := "" // who sends it again wants it handled, whatever time it had
-	if side.Has(engine.RoleExpiresAt) {
-		unlimited = ", " + side.Q(engine.RoleExpiresAt) + " = NULL"
+	if side.Has(schema.RoleExpiresAt) {
+		unlimited = ", " + side.Q(schema.RoleExpiresAt) + " = NULL"
 	}
-	n, err = b.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = %s, %s = 1, %s = %s, %s = NULL, %s = NULL%s WHERE %s", side.Ref(),
-		side.Q(engine.RoleGroup), t.state(":waiting"), side.Q(engine.RoleAttempt),
-		side.Q(engine.RoleRetryAfter), b.db.Dialect.Now(side.Column(engine.RoleRetryAfter)),
-		side.Q(engine.RoleCause), side.Q(engine.RoleLockedUntil), unlimited, which), args)
+	n, err = b.store.Write(ctx, fmt.Sprintf("UPDATE %s SET %s = %s, %s = 1, %s = %s, %s = NULL, %s = NULL%s WHERE %s", side.Ref(),
+		side.Q(schema.RoleGroup), t.state(":waiting"), side.Q(schema.RoleAttempt),
+		side.Q(schema.RoleRetryAfter), b.db.Dialect.Now(side.Column(schema.RoleRetryAfter)),
+		side.Q(schema.RoleCause), side.Q(schema.RoleLockedUntil), unlimited, which), args)
 	if err == nil && n > 0 {
 		b.Wake()
 	}
@@ -146,30 +148,19 @@ func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
 	if t.aside {
 		return nil
 	}
-	side, records, args := t.side, t.records, engine.Args{}
-	at := records.Q(engine.RoleProcessedAt)
-	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(engine.RoleID),
-		side.Q(engine.RoleID), side.Ref(), b.among(side, "", ids, args)+also(t.in(":dead")))
+	side, records, args := t.side, t.records, schema.Args{}
+	at := records.Q(schema.RoleProcessedAt)
+	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(schema.RoleID),
+		side.Q(schema.RoleID), side.Ref(), b.among(side, "", ids, args)+also(t.in(":dead")))
 	marked := false
-	err := b.query(ctx, b.db.DB, fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(engine.Rows) error {
+	err := b.store.Query(ctx, b.db.DB, fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(driver.Rows) error {
 		marked = true
 		return nil
 	})
 	if err == nil && marked {
-		_, err = b.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL WHERE %s", records.Ref(), at, which), args)
+		_, err = b.store.Write(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL WHERE %s", records.Ref(), at, which), args)
 	}
 	return err
-}
-
-// exec runs a text in a transaction of its own and returns how many rows it touched.
-func (b *Box) exec(ctx context.Context, text string, args engine.Args) (n int64, err error) {
-	s, err := b.step(text, args, nil)
-	if err != nil {
-		return 0, err
-	}
-	s.Touched = func(touched int64) { n = touched }
-	err = b.db.Batch(ctx, b.db.DB, func() []engine.Step { return []engine.Step{s} })
-	return n, err
 }
 
 // purgeRows is how many records one transaction of Purge deletes.
@@ -185,14 +176,14 @@ func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 		return 0, err
 	}
 	if olderThan < 0 {
-		return 0, b.refuse("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the records to delete")
+		return 0, b.store.Reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the records to delete")
 	}
 	var ends []ended
 	for _, end := range []string{":done", ":dropped", ":dead", ":expired"} {
-		ends = append(ends, ended{t.side, engine.RoleRetryAfter, t.in(end)})
+		ends = append(ends, ended{t.side, schema.RoleRetryAfter, t.in(end)})
 	}
 	if !t.aside {
-		ends = append(ends, ended{t.records, engine.RoleProcessedAt, t.records.Q(engine.RoleProcessedAt) + " IS NOT NULL"})
+		ends = append(ends, ended{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"})
 	}
 	var all int64
 	var refused error // for one that the database does not delete
@@ -216,8 +207,8 @@ func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 // ended are the records that ended in one way: by a condition on the rows of one of the tables, and by the column that says when. Each end in the side
 // table is looked for by itself, because the state comes first in its index.
 type ended struct {
-	of    *engine.Layout
-	at    engine.Role
+	of    *schema.Layout
+	at    schema.Role
 	which string
 }
 
@@ -234,15 +225,15 @@ type purge struct {
 // some deletes the records of one transaction, of those that the database refuses to delete all others. It reports whether there may be more.
 func (p *purge) some(ctx context.Context) (n int64, more bool, err error) {
 	b, of, which := p.Box, p.of, p.which
-	at, id, args := "t."+of.Q(p.at), "t."+of.Q(engine.RoleID), engine.Args{"ago": -p.olderThan.Microseconds()}
+	at, id, args := "t."+of.Q(p.at), "t."+of.Q(schema.RoleID), schema.Args{"ago": -p.olderThan.Microseconds()}
 	if p.stays != nil { // go on behind it
-		this := of.In(engine.RoleID, ":stays")
+		this := of.In(schema.RoleID, ":stays")
 		args["stays"] = p.stays
 		which += fmt.Sprintf(" AND (%s > %s OR %[1]s = %[2]s AND %[3]s > %[4]s)", at,
-			fmt.Sprintf("(SELECT x.%s FROM %s AS x WHERE x.%s = %s)", of.Q(p.at), of.Ref(), of.Q(engine.RoleID), this), id, this)
+			fmt.Sprintf("(SELECT x.%s FROM %s AS x WHERE x.%s = %s)", of.Q(p.at), of.Ref(), of.Q(schema.RoleID), this), id, this)
 	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND %s < %s ORDER BY %s, %s",
-		of.Out(engine.RoleID, "t"), of.Ref(), which, at, b.db.Dialect.Later(of.Column(p.at), ":ago"), at, id)
+		of.Out(schema.RoleID, "t"), of.Ref(), which, at, b.db.Dialect.Later(of.Column(p.at), ":ago"), at, id)
 	ids, err := b.ids(ctx, b.db.DB, b.db.Dialect.First(text, purgeRows), args)
 	if err != nil || len(ids) == 0 {
 		return 0, false, err
@@ -268,8 +259,8 @@ func (p *purge) some(ctx context.Context) (n int64, more bool, err error) {
 }
 
 // ids runs a query for ids.
-func (b *Box) ids(ctx context.Context, ex engine.Execer, text string, args engine.Args) (ids []any, err error) {
-	err = b.query(ctx, ex, text, args, func(rows engine.Rows) error {
+func (b *Box) ids(ctx context.Context, ex driver.Execer, text string, args schema.Args) (ids []any, err error) {
+	err = b.store.Query(ctx, ex, text, args, func(rows driver.Rows) error {
 		var id any
 		err := rows.Scan(&id)
 		ids = append(ids, id)
@@ -289,8 +280,8 @@ func (b *Box) remove(ctx context.Context, t *tables, end ended, ids []any) (n in
 		if !errors.Is(err, errSwallowed) {
 			return 0, err
 		}
-		args := engine.Args{}
-		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(engine.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+also(end.which)), args)
+		args := schema.Args{}
+		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+also(end.which)), args)
 		if unread != nil || len(still) == len(ids) {
 			return 0, cmp.Or(unread, err)
 		}
@@ -301,18 +292,14 @@ func (b *Box) remove(ctx context.Context, t *tables, end ended, ids []any) (n in
 
 // removeAll deletes records that have ended in one way, or none of them if one does not go: then the error is errSwallowed.
 func (b *Box) removeAll(ctx context.Context, t *tables, end ended, ids []any) error {
-	return b.db.Transact(ctx, b.db.DB, func(ex engine.Execer) error {
-		for _, l := range []*engine.Layout{t.records, t.side} { // who marks a record, or takes its mark back, has its own row first
-			args := engine.Args{}
+	return b.db.Transact(ctx, b.db.DB, func(ex driver.Execer) error {
+		for _, l := range []*schema.Layout{t.records, t.side} { // who marks a record, or takes its mark back, has its own row first
+			args := schema.Args{}
 			which := b.among(l, "", ids, args)
 			if l == end.of {
 				which += also(end.which)
 			}
-			s, err := b.step(fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), which), args, nil)
-			if err != nil {
-				return err
-			}
-			gone, err := ex.Exec(ctx, s.SQL, s.Args...)
+			gone, err := b.store.Exec(ctx, ex, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), which), args)
 			if err != nil {
 				return err
 			}

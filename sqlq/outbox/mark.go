@@ -10,6 +10,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // markTimeout bounds the look at a mark and the writing of one: a handler's outcome does not wait longer for it.
@@ -99,7 +101,7 @@ func (b *Box) lookUp(ctx context.Context, id string) (done, found bool, err erro
 		return false, false, err
 	}
 	marked := 0
-	err = b.query(ctx, b.db.DB, t.marked, engine.Args{"id": value}, func(rows engine.Rows) error {
+	err = b.store.Query(ctx, b.db.DB, t.marked, schema.Args{"id": value}, func(rows driver.Rows) error {
 		found = true
 		return rows.Scan(&marked)
 	})
@@ -107,12 +109,12 @@ func (b *Box) lookUp(ctx context.Context, id string) (done, found bool, err erro
 }
 
 // recordOf returns the tables, and a record's id as they have it.
-func (b *Box) recordOf(ctx context.Context, ex engine.Execer, id string) (*tables, any, error) {
+func (b *Box) recordOf(ctx context.Context, ex driver.Execer, id string) (*tables, any, error) {
 	t, err := b.open(ctx, ex)
 	if err != nil {
 		return nil, nil, err
 	}
-	value, err := t.records.Column(engine.RoleID).ParseID(id)
+	value, err := t.records.Column(schema.RoleID).ParseID(id)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%s: header %q has the invalid record id %q: %w", b.name, b.o.Header, id, err)
 	}
@@ -183,7 +185,7 @@ func (b *Box) end(ctx context.Context, texts []string, id any, cause error) (tou
 		return 0, err
 	}
 	steps[0].Touched = func(n int64) { touched = n }
-	err = b.db.Batch(ctx, b.db.DB, func() []engine.Step { return steps })
+	err = b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps })
 	return touched, err
 }
 
@@ -213,7 +215,7 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 			return false, b.explain("marking a record", err)
 		case i == 0 && n == 0:
 			exists, ended := false, 0
-			err := b.query(ctx, tx, t.latest, engine.Args{"id": value}, func(rows engine.Rows) error { exists = true; return rows.Scan(&ended) })
+			err := b.store.Query(ctx, tx, t.latest, schema.Args{"id": value}, func(rows driver.Rows) error { exists = true; return rows.Scan(&ended) })
 			if err == nil && exists && ended == 0 {
 				err = errSwallowed
 			}
@@ -232,11 +234,11 @@ func (b *Box) idOf(d *settle.Delivery) string {
 }
 
 // marking are the steps that end a record.
-func (b *Box) marking(texts []string, id any, cause error) ([]engine.Step, error) {
-	steps := make([]engine.Step, len(texts))
+func (b *Box) marking(texts []string, id any, cause error) ([]driver.Step, error) {
+	steps := make([]driver.Step, len(texts))
 	var err error
 	for i, text := range texts {
-		if steps[i], err = b.step(text, engine.Args{"id": id, "reason": engine.CauseText(cause)}, nil); err != nil {
+		if steps[i], err = b.store.Step(text, schema.Args{"id": id, "reason": schema.CauseText(cause)}); err != nil {
 			return nil, err
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Migrations returns the numbered schema migrations that create both tables, for use with a
@@ -15,12 +15,12 @@ func (b *Box) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
 	}
-	records, side := engine.Table{Table: b.recordsTable()}, engine.Table{Table: b.sideTable(ourIDs, 0)}
+	records, side := schema.Table{Table: b.recordsTable()}, schema.Table{Table: b.sideTable(ourIDs, 0)}
 	records.IDType = ourIDs
 	d := b.db.Dialect
 	return slices.Concat(
-		sqlq.Migrations{records.First(d, 1), side.First(d, 2, engine.RoleUnique, engine.RoleExpiresAt)},
-		side.Addition(d, 3, engine.RoleUnique), side.Addition(d, 5, engine.RoleExpiresAt),
+		sqlq.Migrations{records.First(d, 1), side.First(d, 2, schema.RoleUnique, schema.RoleExpiresAt)},
+		side.Addition(d, 3, schema.RoleUnique), side.Addition(d, 5, schema.RoleExpiresAt),
 	)
 }
 

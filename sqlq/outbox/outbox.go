@@ -49,19 +49,19 @@
 package outbox
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // DefaultHeader is the default message header for a record's id.
@@ -124,10 +124,11 @@ type Options struct {
 
 // Box is an outbox in a database. It is safe for concurrent use.
 type Box struct {
-	db      *engine.Database
+	db      *consume.Database
 	table   Table
 	o       Options
 	name    string
+	store   table.Table   // runs the statements on both tables
 	waker   *engine.Queue // the side table, to wake relays
 	invalid error         // what is wrong with the table, told by whatever is called first
 	voice   voice
@@ -151,14 +152,15 @@ func New(db DB, t Table, o Options) *Box {
 	}
 	o.Logger = panics.Logger(o.Logger)
 	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), voice: voice{log: o.Logger}}
+	b.store = table.Table{Schema: t.Schema, Name: t.Name, Source: b.name, Params: stateParams}
 	b.watcher.Name, b.watcher.Logger = "outbox: Options.Observe", o.Logger
 	if db == nil {
-		b.invalid = b.refuse("db", "must not be nil", "pass the database you opened")
+		b.invalid = b.store.Reject("db", "must not be nil", "pass the database you opened")
 		return b
 	}
 	b.db = db.Database()
 	b.name = fmt.Sprintf("%s: outbox %q", b.db.Dialect.Name(), t.Name)
-	b.voice.name = b.name
+	b.store.DB, b.store.Source, b.voice.name = b.db, b.name, b.name
 	b.waker = engine.NewQueue(b.db, b.sideTable("", 0))
 	b.invalid = b.check()
 	return b
@@ -178,20 +180,13 @@ func (b *Box) Wake() {
 	}
 }
 
-func (b *Box) refuse(setting, reason, fix string) *settle.ConfigError {
-	return &settle.ConfigError{Source: b.name, Setting: setting, Reason: reason, Fix: fix}
-}
-
-// explain names the outbox in what goes wrong with the database.
+// explain is like [table.Table.Explain]. If the database rejected a statement, a table may have
+// changed, so the next call reads both tables again.
 func (b *Box) explain(doing string, err error) error {
-	var config *settle.ConfigError
-	if err == nil || errors.As(err, &config) {
-		return err
+	if err != nil && !setUp(err) && b.db.Answered(err) {
+		b.forget()
 	}
-	if b.db.Answered(err) {
-		b.forget() // a table may have changed
-	}
-	return b.db.Dialect.Explain(b.name, fmt.Errorf("%s: %w", doing, err))
+	return b.store.Explain(doing, err)
 }
 
 // check returns the first reason why no database could serve the table.
@@ -211,69 +206,35 @@ func (b *Box) check() error {
 	} {
 		switch other, ok := taken[c.name]; {
 		case c.name == "" && c.needed:
-			return b.refuse(c.role, "must not be empty", "set the column name")
+			return b.store.Reject(c.role, "must not be empty", "set the column name")
 		case c.name == "":
 		case strings.ContainsRune(c.name, 0):
-			return b.refuse(c.role, "name contains a NUL byte", "remove it")
+			return b.store.Reject(c.role, "name contains a NUL byte", "remove it")
 		case ok:
-			return b.refuse(c.role, fmt.Sprintf("column %q already has the role %s", c.name, other), "use a separate column for each role")
+			return b.store.Reject(c.role, fmt.Sprintf("column %q already has the role %s", c.name, other), "use a separate column for each role")
 		default:
 			taken[c.name] = c.role
 		}
 	}
 	switch {
 	case t.Name == "":
-		return b.refuse("Name", "must not be empty", "set the table name")
+		return b.store.Reject("Name", "must not be empty", "set the table name")
 	case strings.ContainsRune(t.Schema+t.Name+t.Side, 0):
-		return b.refuse("Name", "a name contains a NUL byte", "remove it")
+		return b.store.Reject("Name", "a name contains a NUL byte", "remove it")
 	case strings.EqualFold(t.Side, t.Name):
-		return b.refuse("Side", "same name as the records table", "use a different name for the relay table")
+		return b.store.Reject("Side", "same name as the records table", "use a different name for the relay table")
 	case slices.ContainsFunc([]string{sqlq.MessageIDHeader, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, priorityHeader},
 		func(taken string) bool { return strings.EqualFold(b.o.Header, taken) }):
-		return b.refuse("Header", fmt.Sprintf("header %q is reserved", b.o.Header), "use another name")
+		return b.store.Reject("Header", fmt.Sprintf("header %q is reserved", b.o.Header), "use another name")
 	}
 	return nil
 }
 
 // among is the condition that a row, in the alias if there is one, has one of some ids, which it adds to args.
-func (b *Box) among(l *engine.Layout, alias string, ids []any, args engine.Args) string {
+func (b *Box) among(l *schema.Layout, alias string, ids []any, args schema.Args) string {
 	args["among"] = b.db.Dialect.List(ids)
 	return l.Among(alias)
 }
 
 // also is a further condition on rows that are found by their ids. No index serves it: one by the state would lead over all rows that wait.
 func also(condition string) string { return " AND (" + condition + ") IS TRUE" }
-
-// step makes a statement of a text, which may name the process's time and the states of the side table beside args.
-func (b *Box) step(text string, args engine.Args, rows func(engine.Rows) error) (engine.Step, error) {
-	args["now"] = time.Now().UnixMicro()
-	args["waiting"], args["aside"], args["done"], args["dropped"], args["dead"], args["expired"] = stateWaiting, stateAside, stateDone, stateDropped, stateDead, stateExpired
-	query, values, err := engine.Bind(b.db.Dialect, text, args)
-	if err != nil {
-		return engine.Step{}, fmt.Errorf("%s: %w", b.name, err)
-	}
-	return engine.Step{SQL: query, Args: values, Rows: rows}, nil
-}
-
-// query runs a text and has read called with each row.
-func (b *Box) query(ctx context.Context, ex engine.Execer, text string, args engine.Args, read func(engine.Rows) error) error {
-	s, err := b.step(text, args, nil)
-	if err != nil {
-		return err
-	}
-	rows, err := ex.Query(ctx, s.SQL, s.Args...)
-	if err != nil {
-		return err
-	}
-	for rows.Next() {
-		if err := read(rows); err != nil {
-			_ = rows.Close()
-			return err
-		}
-	}
-	err = rows.Err()
-	if closed := rows.Close(); err == nil {
-		err = closed
-	}
-	return err
-}

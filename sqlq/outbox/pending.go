@@ -9,6 +9,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // In returns a publisher that records in tx, such as postgres.Tx(tx); see [Box.Record]. Pass it to
@@ -18,7 +20,7 @@ func (b *Box) In(tx engine.Execer) settle.Publisher { return txPublisher{b, tx} 
 
 type txPublisher struct {
 	b  *Box
-	tx engine.Execer
+	tx driver.Execer
 }
 
 func (p txPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
@@ -42,26 +44,26 @@ func (p publisher) Pending(ctx context.Context) ([]settle.Message, error) {
 }
 
 // pending returns the messages of all unfinished records, in the order in which they are due.
-func (b *Box) pending(ctx context.Context, ex engine.Execer) (all []settle.Message, err error) {
+func (b *Box) pending(ctx context.Context, ex driver.Execer) (all []settle.Message, err error) {
 	t, err := b.open(ctx, ex)
 	if err != nil {
 		return nil, err
 	}
 	records, side := t.records, t.side
 	var headers string
-	if records.Has(engine.RoleHeaders) {
-		headers = records.Out(engine.RoleHeaders, "t")
+	if records.Has(schema.RoleHeaders) {
+		headers = records.Out(schema.RoleHeaders, "t")
 	} else {
-		headers = side.Out(engine.RoleHeaders, "s")
+		headers = side.Out(schema.RoleHeaders, "s")
 	}
 	columns := []string{
-		records.Out(engine.RoleCause, "t"), // the destination
-		records.Out(engine.RolePayload, "t"), headers, side.Out(engine.RoleKey, "s"), side.Out(engine.RoleRetryAfter, "s"),
+		records.Out(schema.RoleCause, "t"), // the destination
+		records.Out(schema.RolePayload, "t"), headers, side.Out(schema.RoleKey, "s"), side.Out(schema.RoleRetryAfter, "s"),
 	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS s JOIN %s AS t ON t.%s = s.%s WHERE s.%s = %s ORDER BY s.%s, s.%[5]s",
-		strings.Join(columns, ", "), side.Ref(), records.Ref(), records.Q(engine.RoleID), side.Q(engine.RoleID),
-		side.Q(engine.RoleGroup), side.In(engine.RoleGroup, ":waiting"), side.Q(engine.RoleRetryAfter))
-	err = b.query(ctx, ex, text, engine.Args{}, func(rows engine.Rows) (err error) {
+		strings.Join(columns, ", "), side.Ref(), records.Ref(), records.Q(schema.RoleID), side.Q(schema.RoleID),
+		side.Q(schema.RoleGroup), side.In(schema.RoleGroup, ":waiting"), side.Q(schema.RoleRetryAfter))
+	err = b.store.Query(ctx, ex, text, schema.Args{}, func(rows driver.Rows) (err error) {
 		var m settle.Message
 		var to, key sql.NullString
 		var headers []byte
@@ -70,7 +72,7 @@ func (b *Box) pending(ctx context.Context, ex engine.Execer) (all []settle.Messa
 			return err
 		}
 		if len(headers) > 0 {
-			if m.Headers, err = engine.DecodeHeaders(headers); err != nil {
+			if m.Headers, err = schema.DecodeHeaders(headers); err != nil {
 				return err
 			}
 		}

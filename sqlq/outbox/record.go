@@ -10,6 +10,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // priorityHeader keeps Message.Priority until the record is sent.
@@ -34,7 +36,7 @@ func (b *Box) Record(ctx context.Context, tx engine.Execer, msgs ...settle.Messa
 }
 
 // record is Record; run says how often a message with a key was tried, this time included.
-func (b *Box) record(ctx context.Context, tx engine.Execer, msgs []settle.Message, run int) error {
+func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Message, run int) error {
 	t, all, err := b.insertions(ctx, tx, msgs)
 	if err == nil {
 		err = b.pin(ctx, tx, t, all)
@@ -52,11 +54,11 @@ func (b *Box) record(ctx context.Context, tx engine.Execer, msgs []settle.Messag
 	}
 	steps = append(steps, wake...)
 	keyed := slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" })
-	savepoint := keyed || len(msgs) > 1 && t.fragility == engine.Sturdy
+	savepoint := keyed || len(msgs) > 1 && t.fragility == schema.Sturdy
 	if err := b.db.Within(ctx, tx, steps, t.fragility, savepoint); err != nil {
 		if !b.db.Refuses(err) {
 			b.forget() // the tables may refuse more than they did
-		} else if run < engine.MaxOnce && b.stale(ctx, tx, t, err) {
+		} else if run < schema.MaxOnce && b.stale(ctx, tx, t, err) {
 			return b.record(ctx, tx, msgs, run+1)
 		}
 		return b.recorded(err, of)
@@ -77,7 +79,7 @@ func (b *Box) PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Me
 // recorded says which message an error of the database is about. What the database refuses of a message it refuses again.
 func (b *Box) recorded(err error, of []int) error {
 	doing := "recording messages"
-	var step *engine.StepError
+	var step *driver.StepError
 	if errors.As(err, &step) && step.Index < len(of) {
 		doing = fmt.Sprintf("recording message %d", of[step.Index])
 	}
@@ -121,8 +123,8 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*asked, msgs []se
 	if err != nil {
 		return err
 	}
-	if err = b.db.Insert(ctx, keyed, func() []engine.Step { return steps }); err != nil {
-		if run < engine.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
+	if err = b.db.Insert(ctx, keyed, func() []driver.Step { return steps }); err != nil {
+		if run < schema.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
 			return b.commit(ctx, msgs, run+1)
 		}
 		return b.recorded(err, of)
@@ -137,7 +139,7 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*asked, msgs []se
 }
 
 // insertions checks messages against the tables and returns how each is recorded.
-func (b *Box) insertions(ctx context.Context, ex engine.Execer, msgs []settle.Message) (t *tables, all []*asked, err error) {
+func (b *Box) insertions(ctx context.Context, ex driver.Execer, msgs []settle.Message) (t *tables, all []*asked, err error) {
 	if t, err = b.open(ctx, ex); err != nil {
 		return nil, nil, err
 	}
@@ -166,7 +168,7 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*asked, er
 			texts, err = b.expiring(t, m)
 		}
 		if err == nil {
-			err = engine.CheckUnique(m)
+			err = schema.CheckUnique(m)
 		}
 		if err == nil && m.Unique.Key != "" {
 			texts, err = b.key(t, m, args)
@@ -178,13 +180,13 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*asked, er
 		if answer >= 0 {
 			texts = append(slices.Clip(texts), t.keyed.record)
 		}
-		all = append(all, &asked{index: i, Unique: m.Unique, args: args, texts: texts, answer: answer, found: engine.OnceDone})
+		all = append(all, &asked{index: i, Unique: m.Unique, args: args, texts: texts, answer: answer, found: schema.OnceDone})
 	}
 	return all, nil
 }
 
 // stepsOf returns the steps that record messages, and the index of the message that each is of.
-func (b *Box) stepsOf(t *tables, all []*asked) (steps []engine.Step, of []int, err error) {
+func (b *Box) stepsOf(t *tables, all []*asked) (steps []driver.Step, of []int, err error) {
 	for _, a := range all {
 		for n := -1; n <= len(a.texts); n++ {
 			s, err := b.stepOf(t, a, n)
@@ -201,15 +203,17 @@ func (b *Box) stepsOf(t *tables, all []*asked) (steps []engine.Step, of []int, e
 
 // stepOf returns the n-th statement of a message. Its guards, which may be empty, come before the
 // first and after the last.
-func (b *Box) stepOf(t *tables, a *asked, n int) (engine.Step, error) {
+func (b *Box) stepOf(t *tables, a *asked, n int) (driver.Step, error) {
 	if n < 0 || n == len(a.texts) {
 		guard := a.guards[min(n+1, 1)]
 		if guard == "" {
-			return engine.Step{}, nil
+			return driver.Step{}, nil
 		}
-		return b.step(guard, a.args, func(engine.Rows) error { return nil })
+		s, err := b.store.Step(guard, a.args)
+		s.Rows = func(driver.Rows) error { return nil }
+		return s, err
 	}
-	s, err := b.step(a.texts[n], a.args, nil)
+	s, err := b.store.Step(a.texts[n], a.args)
 	switch last := n == len(a.texts)-1; {
 	case n == a.answer:
 		s.Rows = a.read
@@ -232,7 +236,7 @@ func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 }
 
 // args are what the statements of [tables.insertion] name.
-func (b *Box) args(t *tables, m *settle.Message) (engine.Args, error) {
+func (b *Box) args(t *tables, m *settle.Message) (schema.Args, error) {
 	all := *m
 	if m.Priority != 0 {
 		all.Headers = m.Headers.Clone()
@@ -241,13 +245,13 @@ func (b *Box) args(t *tables, m *settle.Message) (engine.Args, error) {
 		}
 		all.Headers[priorityHeader] = m.Priority
 	}
-	kept, err := engine.EncodeHeaders(&all)
+	kept, err := schema.EncodeHeaders(&all)
 	if err != nil {
 		return nil, err
 	}
-	args := engine.Args{
+	args := schema.Args{
 		"to": m.To, "headers": kept, "delay": micros(m.Delay), "expires": nil, "key": nil,
-		"payload": b.db.Dialect.Body(t.records.Column(engine.RolePayload), m.Body),
+		"payload": b.db.Dialect.Body(t.records.Column(schema.RolePayload), m.Body),
 	}
 	if m.Key != "" {
 		args["key"] = m.Key
@@ -256,7 +260,7 @@ func (b *Box) args(t *tables, m *settle.Message) (engine.Args, error) {
 		args["expires"] = micros(m.Expires)
 	}
 	if !t.counted {
-		if args["id"], err = t.records.Column(engine.RoleID).NewID(); err != nil {
+		if args["id"], err = t.records.Column(schema.RoleID).NewID(); err != nil {
 			return nil, err
 		}
 	}
@@ -270,16 +274,16 @@ func micros(d time.Duration) int64 {
 
 // keep returns what is wrong with a message that the tables would refuse, cut off or change: an error of the database would spoil the
 // caller's transaction.
-func (t *tables) keep(args engine.Args) error {
+func (t *tables) keep(args schema.Args) error {
 	for _, part := range [...]struct {
 		what string
-		role engine.Role
+		role schema.Role
 		name string
 	}{
-		{"To", engine.RoleCause, "to"}, {"Key", engine.RoleKey, "key"}, {"ID or Headers", engine.RoleHeaders, "headers"}, {"Body", engine.RolePayload, "payload"},
+		{"To", schema.RoleCause, "to"}, {"Key", schema.RoleKey, "key"}, {"ID or Headers", schema.RoleHeaders, "headers"}, {"Body", schema.RolePayload, "payload"},
 	} {
 		err := t.records.Misfit(part.role, args[part.name])
-		if err == nil && part.role != engine.RoleCause { // which is the reason there
+		if err == nil && part.role != schema.RoleCause { // which is the reason there
 			err = t.side.Misfit(part.role, args[part.name])
 		}
 		if err != nil {

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file records many messages with one statement per table. If the database rejects such a
@@ -15,30 +17,30 @@ import (
 
 // sets are the set statements of an outbox.
 type sets struct {
-	rules         engine.SetRules // the stricter of both tables
-	records, side *engine.Set
-	commits       engine.GroupCommit[struct{}, []*asked]
+	rules         schema.SetRules // the stricter of both tables
+	records, side *schema.Set
+	commits       consume.GroupCommit[struct{}, []*asked]
 }
 
 // readSets returns the set statements, or nil if the tables need a statement per message.
-func (b *Box) readSets(ctx context.Context, ex engine.Execer, t *tables, record, side *engine.Insertion) (*sets, error) {
-	d, ok := b.db.Dialect.(engine.SetDialect)
+func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record, side *schema.Insertion) (*sets, error) {
+	d, ok := b.db.Dialect.(schema.SetDialect)
 	if !ok || t.counted { // a row of the side table needs the id of its record
 		return nil, nil
 	}
-	rules, err := engine.ReadSetRules(ctx, b.db, ex, t.records)
+	rules, err := consume.ReadSetRules(ctx, b.db, ex, t.records)
 	if err != nil || rules.Rows == 0 {
 		return nil, err
 	}
-	other, err := engine.ReadSetRules(ctx, b.db, ex, t.side)
+	other, err := consume.ReadSetRules(ctx, b.db, ex, t.side)
 	if err != nil || other.Rows == 0 {
 		return nil, err
 	}
 	rules.Shares = rules.Shares && other.Shares
-	if t.fragility != engine.Fragile { // no trigger, constraint or custom index can make a row wait
+	if t.fragility != schema.Fragile { // no trigger, constraint or custom index can make a row wait
 		rules.LockTimeout = ""
 	}
-	var form engine.SetForm
+	var form schema.SetForm
 	if rules.Guard != "" { // both statements insert, or neither does
 		form.Guard = rules.Guard + " AND " + other.Guard
 	}
@@ -51,11 +53,11 @@ func (s *sets) accepts(all []*asked) bool {
 }
 
 func (a *asked) size() int {
-	return engine.RowSize(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
+	return schema.RowOverhead + schema.SizeOf(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
 }
 
 // steps returns the steps that record the messages and store the result of each in found.
-func (s *sets) steps(all []*asked) (steps []engine.Step) {
+func (s *sets) steps(all []*asked) (steps []driver.Step) {
 	var now any = time.Now().UnixMicro()
 	for len(all) > 0 {
 		n := 1
@@ -66,8 +68,8 @@ func (s *sets) steps(all []*asked) (steps []engine.Step) {
 		}
 		chunk := all[:n]
 		all = all[n:]
-		for _, set := range []*engine.Set{s.records, s.side} {
-			steps = append(steps, set.Steps(engine.SetRows{
+		for _, set := range []*schema.Set{s.records, s.side} {
+			steps = append(steps, set.Steps(schema.SetRows{
 				Len: n,
 				Value: func(row, param int) any {
 					switch name := set.Names[param]; name {
@@ -83,7 +85,7 @@ func (s *sets) steps(all []*asked) (steps []engine.Step) {
 					if a := chunk[row]; set == s.records {
 						a.found = result
 					} else if a.found != result {
-						a.found = engine.SetPartial
+						a.found = schema.SetPartial
 					}
 				},
 			})...)
@@ -94,11 +96,11 @@ func (s *sets) steps(all []*asked) (steps []engine.Step) {
 
 // recordSets is record with set statements. It returns false, having written nothing, if the
 // messages must be recorded one by one. The steps in wake run with the inserts.
-func (b *Box) recordSets(ctx context.Context, tx engine.Execer, t *tables, all []*asked, wake []engine.Step) (done bool, err error) {
+func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all []*asked, wake []driver.Step) (done bool, err error) {
 	if len(all) == 1 || !t.sets.accepts(all) {
 		return false, nil
 	}
-	err = b.db.Within(ctx, tx, append(t.sets.steps(all), wake...), t.fragility, t.fragility == engine.Sturdy)
+	err = b.db.Within(ctx, tx, append(t.sets.steps(all), wake...), t.fragility, t.fragility == schema.Sturdy)
 	switch {
 	case err == nil:
 		return b.checkSets(all)
@@ -127,10 +129,10 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 	ran := false
 	alone := func() error {
 		if ran = true; len(all) > 1 {
-			switch err := b.db.Insert(ctx, false, func() []engine.Step { return t.sets.steps(all) }); {
+			switch err := b.db.Insert(ctx, false, func() []driver.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()
-			case ctx.Err() != nil || !engine.Undone(b.db, err):
+			case ctx.Err() != nil || !consume.Undone(b.db, err):
 				return b.explain("recording messages", err)
 			}
 		}
@@ -144,9 +146,9 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 	for _, a := range all {
 		size += a.size()
 	}
-	shared, err := engine.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, engine.SharedInsert[[]*asked]{
+	shared, err := consume.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*asked]{
 		Size: size, LockTimeout: t.sets.rules.LockTimeout, Alone: alone,
-		Steps: func(parts [][]*asked) []engine.Step { return t.sets.steps(slices.Concat(parts...)) },
+		Steps: func(parts [][]*asked) []driver.Step { return t.sets.steps(slices.Concat(parts...)) },
 		Join: func() []*asked {
 			for _, a := range all {
 				if body, ok := a.args["payload"].([]byte); ok && ctx.Done() != nil {
@@ -168,11 +170,11 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 // checkSets evaluates the results of set statements that have succeeded.
 func (b *Box) checkSets(all []*asked) (done bool, err error) {
 	first := all[0].found
-	if first == engine.SetPartial || slices.ContainsFunc(all, func(a *asked) bool { return a.found != first }) {
+	if first == schema.SetPartial || slices.ContainsFunc(all, func(a *asked) bool { return a.found != first }) {
 		b.forget()
-		return true, fmt.Errorf("%s: recording messages: %w", b.name, engine.ErrSetPartial)
+		return true, fmt.Errorf("%s: recording messages: %w", b.name, schema.ErrSetPartial)
 	}
-	if first == engine.SetSkipped { // a table has a new trigger or rule
+	if first == schema.SetSkipped { // a table has a new trigger or rule
 		b.forget()
 		reset(all)
 		return false, nil
@@ -183,6 +185,6 @@ func (b *Box) checkSets(all []*asked) (done bool, err error) {
 // reset clears the results of set statements that have written nothing.
 func reset(all []*asked) {
 	for _, a := range all {
-		a.found = engine.OnceDone
+		a.found = schema.OnceDone
 	}
 }

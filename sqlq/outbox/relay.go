@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Done selects when a record is finished.
@@ -236,10 +237,10 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 	if err := s.able(ctx); err != nil {
 		return nil, err
 	}
-	table := b.sideTable("", r.Lease)
-	table.Statements.Retry = []string{parking(t.side, b.db.Dialect, true)}
-	table.Statements.Drop = []string{parking(t.side, b.db.Dialect, false)}
-	queue := engine.NewQueue(b.db, table)
+	side := b.sideTable("", r.Lease)
+	side.Statements.Retry = []string{parking(t.side, b.db.Dialect, true)}
+	side.Statements.Drop = []string{parking(t.side, b.db.Dialect, false)}
+	queue := engine.NewQueue(b.db, side)
 	queue.ReadsBeside(t.records)
 	s.c, err = queue.Open(ctx, settle.Registration{
 		Workers: lanes, Batch: r.Batch, Prefetch: lanes * r.Batch, MaxAttempts: math.MaxInt32, DeadLetter: stateAside,
@@ -258,8 +259,8 @@ func (s *sending) able(ctx context.Context) error {
 		return err
 	}
 	try := func(text func(which string) string) error {
-		args := engine.Args{}
-		_, err := b.exec(ctx, text(b.among(t.records, "", idsOf(none), args)), args)
+		args := schema.Args{}
+		_, err := b.store.Write(ctx, text(b.among(t.records, "", idsOf(none), args)), args)
 		if err = b.explain("checking the relay's privileges", err); setUp(err) {
 			return err
 		}
@@ -279,16 +280,16 @@ func (s *sending) able(ctx context.Context) error {
 // parking keeps a record that was not taken where it is, and its key with it, so that nothing of the key overtakes it. One that is
 // alone with that: for a lease's time if it was taken the last time or is new, else for as many as there were tries; the try
 // counts, so that the cap ends that. Else for :delay, and the try does not count.
-func parking(l *engine.Layout, d engine.Dialect, alone bool) string {
-	attempt := l.In(engine.RoleAttempt, ":attempt")
-	until, count := ":delay", fmt.Sprintf("%s = %s - 1, ", l.Q(engine.RoleAttempt), attempt)
+func parking(l *schema.Layout, d schema.Dialect, alone bool) string {
+	attempt := l.In(schema.RoleAttempt, ":attempt")
+	until, count := ":delay", fmt.Sprintf("%s = %s - 1, ", l.Q(schema.RoleAttempt), attempt)
 	if alone {
-		until = fmt.Sprintf("%s * CASE WHEN %s IS NULL THEN 1 ELSE %s - 1 END", l.In(engine.RoleAttempt, ":lease"), l.Q(engine.RoleCause), attempt)
+		until = fmt.Sprintf("%s * CASE WHEN %s IS NULL THEN 1 ELSE %s - 1 END", l.In(schema.RoleAttempt, ":lease"), l.Q(schema.RoleCause), attempt)
 		count = ""
 	}
 	return fmt.Sprintf("UPDATE %s SET %s%s = %s, %s = %s WHERE %s", l.Ref(), count,
-		l.Q(engine.RoleLockedUntil), d.Later(l.Column(engine.RoleLockedUntil), until),
-		l.Q(engine.RoleCause), l.In(engine.RoleCause, ":cause"), l.FencedOne())
+		l.Q(schema.RoleLockedUntil), d.Later(l.Column(schema.RoleLockedUntil), until),
+		l.Q(schema.RoleCause), l.In(schema.RoleCause, ":cause"), l.FencedOne())
 }
 
 // notify takes what the session has to tell.

@@ -13,7 +13,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file is what a relay does with one batch of records: read them, send
@@ -50,7 +51,7 @@ func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 	var row sqlq.Row
 	for i, d := range ds {
 		d.As(&row)
-		records[i] = &record{d: d, id: row.ID, text: engine.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
+		records[i] = &record{d: d, id: row.ID, text: schema.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
 	if held = s.readAll(ctx, records, false); held != nil {
 		s.unreadable(ctx, records, held)
@@ -171,17 +172,17 @@ var errLags = errors.New("the read went to a lagging replica; route the relay's 
 // dropOrphans deletes what the side table has of records that were deleted. Whether they were is for a write to find out: a read may have
 // been sent to a node of the database that does not have them yet.
 func (s *sending) dropOrphans(ctx context.Context, missing []*record) error {
-	steps := make([]engine.Step, len(missing))
+	steps := make([]driver.Step, len(missing))
 	for i, r := range missing {
 		var err error
-		if steps[i], err = s.Box.step(s.t.orphan, engine.Args{"id": r.id}, nil); err != nil {
+		if steps[i], err = s.Box.store.Step(s.t.orphan, schema.Args{"id": r.id}); err != nil {
 			return err
 		}
 		steps[i].Touched = func(n int64) { r.deleted = n > 0 }
 	}
 	db := s.Box.db
 	errs := db.Apart(len(missing), func(from, to int) error {
-		return db.Batch(ctx, db.DB, func() []engine.Step { return steps[from:to] })
+		return db.Batch(ctx, db.DB, func() []driver.Step { return steps[from:to] })
 	})
 	for i, r := range missing {
 		switch err := errs[i]; {
@@ -199,12 +200,12 @@ func (s *sending) dropOrphans(ctx context.Context, missing []*record) error {
 // read reads some records of a batch.
 func (s *sending) read(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
 	b, t := s.Box, s.t.records
-	payload := t.Out(engine.RolePayload, "t")
+	payload := t.Out(schema.RolePayload, "t")
 	size := fmt.Sprintf("coalesce(octet_length(%s), 0)", payload)
 	if !whole {
 		payload = fmt.Sprintf("CASE WHEN %s <= %d THEN %s END", size, smallBody, payload)
 	}
-	columns := []string{t.Out(engine.RoleID, "t"), t.Out(engine.RoleCause, "t"), payload, size}
+	columns := []string{t.Out(schema.RoleID, "t"), t.Out(schema.RoleCause, "t"), payload, size}
 	var (
 		id            any
 		to            sql.NullString
@@ -213,22 +214,22 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 		marked        int
 	)
 	dest := []any{&id, &to, &body, &length}
-	if t.Has(engine.RoleHeaders) {
-		columns, dest = append(columns, t.Out(engine.RoleHeaders, "t")), append(dest, &headers)
+	if t.Has(schema.RoleHeaders) {
+		columns, dest = append(columns, t.Out(schema.RoleHeaders, "t")), append(dest, &headers)
 	}
 	if !s.t.aside { // else what is marked is not claimed
 		columns, dest = append(columns, "CASE WHEN "+s.t.isMarked()+" THEN 1 ELSE 0 END"), append(dest, &marked)
 	}
-	args := engine.Args{}
+	args := schema.Args{}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), t.Ref(), b.among(t, "t", idsOf(records), args))
-	err := b.query(ctx, b.db.DB, text, args, func(rows engine.Rows) error {
+	err := b.store.Query(ctx, b.db.DB, text, args, func(rows driver.Rows) error {
 		body, headers = nil, nil
 		if err := rows.Scan(dest...); err != nil {
 			return err
 		}
-		r := byID[engine.IDText(id)]
+		r := byID[schema.IDText(id)]
 		if r == nil {
-			return fmt.Errorf("unexpected row %s", engine.IDText(id))
+			return fmt.Errorf("unexpected row %s", schema.IDText(id))
 		}
 		r.found, r.marked, r.size = true, marked > 0, length
 		r.message = settle.Message{
@@ -236,12 +237,12 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 			ContentEncoding: r.d.ContentEncoding, ReplyTo: r.d.ReplyTo,
 		}
 		if text, unreadable := r.d.Headers[sqlq.HeaderUnreadable].(string); unreadable { // in the side table
-			if _, err := engine.DecodeHeaders([]byte(text)); err != nil {
+			if _, err := schema.DecodeHeaders([]byte(text)); err != nil {
 				r.broken = fmt.Errorf("invalid headers: %w", err)
 			}
 		}
 		if len(headers) > 0 {
-			if r.message.Headers, r.broken = engine.DecodeHeaders(headers); r.broken != nil {
+			if r.message.Headers, r.broken = schema.DecodeHeaders(headers); r.broken != nil {
 				r.broken = fmt.Errorf("invalid headers: %w", r.broken)
 			}
 		}
@@ -272,7 +273,7 @@ func (s *sending) address(r *record) {
 // unpack moves the fields that a record stores in its headers back into m.
 func unpack(m *settle.Message) {
 	headers := m.Headers
-	engine.Unpack(m)
+	schema.Unpack(m)
 	if p, ok := headers[priorityHeader].(int64); ok {
 		m.Priority = int(p)
 	}
@@ -328,10 +329,10 @@ func (s *sending) tooMany(ctx context.Context, r *record, sends int) error {
 
 // refusalOf returns why a record was not taken the last time; empty if it was, or if that cannot be read.
 func (s *sending) refusalOf(ctx context.Context, r *record) (refusal string) {
-	side, args := s.t.side, engine.Args{}
-	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(engine.RoleCause, "t"), side.Ref(), s.Box.among(side, "t", []any{r.id}, args))
+	side, args := s.t.side, schema.Args{}
+	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(schema.RoleCause, "t"), side.Ref(), s.Box.among(side, "t", []any{r.id}, args))
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
-	_ = s.Box.query(call, s.Box.db.DB, text, args, func(rows engine.Rows) error { return rows.Scan(&refusal) })
+	_ = s.Box.store.Query(call, s.Box.db.DB, text, args, func(rows driver.Rows) error { return rows.Scan(&refusal) })
 	return refusal
 }

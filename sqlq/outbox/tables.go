@@ -11,7 +11,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file is what an outbox knows of its two tables: what they look like, how
@@ -28,6 +30,11 @@ const (
 	stateDropped = "dropped" // some brokers keep what is dropped as a dead letter
 	stateExpired = "expired"
 )
+
+// stateParams lets every statement refer to a state as a parameter, such as :waiting.
+var stateParams = schema.Args{
+	"waiting": stateWaiting, "aside": stateAside, "done": stateDone, "dropped": stateDropped, "dead": stateDead, "expired": stateExpired,
+}
 
 // recordsTable is the table of records by the roles that the engine knows. Cause, a
 // role for text, stands for To.
@@ -61,11 +68,11 @@ func (b *Box) sideTable(idType string, lease time.Duration) sqlq.Table {
 
 // tables are both tables as they were found, and the statements that follow from that.
 type tables struct {
-	records, side *engine.Layout
+	records, side *schema.Layout
 	counted       bool // the database makes the ids
 	aside         bool // the marks are in the side table
-	fragility     engine.Fragility
-	counts        bool // see [engine.Layout.Counts]
+	fragility     schema.Fragility
+	counts        bool // see [schema.Layout.Counts]
 
 	insert   []string    // a record and its row in the side table
 	expiring []string    // the same for a message that expires; nil: there is no column for that
@@ -81,7 +88,7 @@ type tables struct {
 }
 
 // open returns the tables, read on ex the first time.
-func (b *Box) open(ctx context.Context, ex engine.Execer) (*tables, error) {
+func (b *Box) open(ctx context.Context, ex driver.Execer) (*tables, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
@@ -110,7 +117,7 @@ func (b *Box) forget() {
 
 // stale reports whether a statement may have failed with err because a table has changed since t
 // was read. The next call then reads the tables again.
-func (b *Box) stale(ctx context.Context, ex engine.Execer, t *tables, err error) bool {
+func (b *Box) stale(ctx context.Context, ex driver.Execer, t *tables, err error) bool {
 	if !t.records.Stale(ctx, ex, err) && !t.side.Stale(ctx, ex, err) {
 		return false
 	}
@@ -119,7 +126,7 @@ func (b *Box) stale(ctx context.Context, ex engine.Execer, t *tables, err error)
 }
 
 // read reads and checks the tables.
-func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
+func (b *Box) read(ctx context.Context, ex driver.Execer) (*tables, error) {
 	t := &tables{}
 	var err error
 	if t.records, err = b.db.Layout(ctx, ex, b.recordsTable(), b.name); err != nil {
@@ -129,35 +136,35 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 	if err != nil {
 		return nil, b.explain("reading the table's columns", err)
 	}
-	id := t.records.Column(engine.RoleID)
-	t.counted = id.Default && id.Kind == engine.KindInteger
-	if id.Kind == engine.KindInteger && !t.counted {
-		return nil, b.refuse("ID", fmt.Sprintf("column %q is an integer without auto-increment", id.Name), "let the database generate its values, or use text")
+	id := t.records.Column(schema.RoleID)
+	t.counted = id.Default && id.Kind == schema.KindInteger
+	if id.Kind == schema.KindInteger && !t.counted {
+		return nil, b.store.Reject("ID", fmt.Sprintf("column %q is an integer without auto-increment", id.Name), "let the database generate its values, or use text")
 	}
 	if reason, fix := misfitting(id); reason != "" {
-		return nil, b.refuse("ID", fmt.Sprintf("column %q %s", id.Name, reason), fix)
+		return nil, b.store.Reject("ID", fmt.Sprintf("column %q %s", id.Name, reason), fix)
 	}
 	filled := []string{b.table.ID, b.table.To, b.table.Payload, b.table.Key, b.table.Headers}
 	for _, c := range all {
 		if c.NotNull && !c.Default && !c.ReadOnly && !slices.Contains(filled, c.Name) {
-			return nil, b.refuse("Name", fmt.Sprintf("column %q is NOT NULL, but Record does not write it", c.Name), "give it a default, or make it nullable")
+			return nil, b.store.Reject("Name", fmt.Sprintf("column %q is NOT NULL, but Record does not write it", c.Name), "give it a default, or make it nullable")
 		}
 	}
-	for _, r := range []engine.Role{engine.RoleKey, engine.RoleHeaders} {
+	for _, r := range []schema.Role{schema.RoleKey, schema.RoleHeaders} {
 		if t.records.Has(r) && t.records.Column(r).NotNull {
-			return nil, b.refuse(r.String(), fmt.Sprintf("column %q is NOT NULL, but the value is optional", t.records.Column(r).Name), "make it nullable")
+			return nil, b.store.Reject(r.String(), fmt.Sprintf("column %q is NOT NULL, but the value is optional", t.records.Column(r).Name), "make it nullable")
 		}
 	}
 	if t.side, err = b.db.Layout(ctx, ex, b.sideTable("", 0), b.name); err != nil {
 		return nil, inTheirs(err, b.table.Side)
 	}
-	if sideID := t.side.Column(engine.RoleID); (sideID.Kind == engine.KindInteger) != (id.Kind == engine.KindInteger) {
-		return nil, b.refuse("Side", fmt.Sprintf("the ids of table %q have the type %s, but the record ids have %s", b.table.Side, sideID.Type, id.Type), "drop it and call CreateTable")
+	if sideID := t.side.Column(schema.RoleID); (sideID.Kind == schema.KindInteger) != (id.Kind == schema.KindInteger) {
+		return nil, b.store.Reject("Side", fmt.Sprintf("the ids of table %q have the type %s, but the record ids have %s", b.table.Side, sideID.Type, id.Type), "drop it and call CreateTable")
 	}
 	if err := b.kept(ctx, ex, t); err != nil {
 		return nil, err
 	}
-	for _, l := range []*engine.Layout{t.records, t.side} {
+	for _, l := range []*schema.Layout{t.records, t.side} {
 		f, err := b.db.Dialect.Fragility(ctx, ex, l)
 		if err != nil {
 			return nil, b.explain("checking the tables' constraints", err)
@@ -165,10 +172,10 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 		t.fragility = max(t.fragility, f)
 	}
 	t.counts = t.records.Counts()
-	t.aside = !t.records.Has(engine.RoleProcessedAt)
+	t.aside = !t.records.Has(schema.RoleProcessedAt)
 	t.insert, _, _ = t.insertion(b.db.Dialect, false)
-	texts, record, side := t.insertion(b.db.Dialect, t.side.Has(engine.RoleExpiresAt))
-	if t.side.Has(engine.RoleExpiresAt) {
+	texts, record, side := t.insertion(b.db.Dialect, t.side.Has(schema.RoleExpiresAt))
+	if t.side.Has(schema.RoleExpiresAt) {
 		t.expiring = texts
 	}
 	if err := t.keys(ctx, ex, b.db.Dialect, record, side); err != nil {
@@ -182,13 +189,13 @@ func (b *Box) read(ctx context.Context, ex engine.Execer) (*tables, error) {
 }
 
 // misfitting says why a column cannot have the ids that Record makes; empty if it can.
-func misfitting(id engine.Column) (reason, fix string) {
+func misfitting(id schema.Column) (reason, fix string) {
 	kind, _, _ := strings.Cut(strings.ReplaceAll(strings.ToLower(id.Type), "(", " "), " ")
 	switch id.Kind {
-	case engine.KindInteger, engine.KindUUID, engine.KindBytes:
+	case schema.KindInteger, schema.KindUUID, schema.KindBytes:
 		return "", ""
 	}
-	switch need := len(engine.NewID()); {
+	switch need := len(schema.NewID()); {
 	case id.Length > 0 && id.Length < need:
 		return fmt.Sprintf("holds at most %d characters, but an id has %d", id.Length, need), "make it longer"
 	case slices.Contains([]string{"numeric", "decimal", "real", "float", "double"}, kind):
@@ -198,14 +205,14 @@ func misfitting(id engine.Column) (reason, fix string) {
 }
 
 // kept looks whether the tables are kept: it tells of one that may lose what is in it, and refuses one that others do not see.
-func (b *Box) kept(ctx context.Context, ex engine.Execer, t *tables) error {
-	for _, l := range []*engine.Layout{t.records, t.side} {
+func (b *Box) kept(ctx context.Context, ex driver.Execer, t *tables) error {
+	for _, l := range []*schema.Layout{t.records, t.side} {
 		reason, fix, refused, err := b.db.Dialect.Unsafe(ctx, ex, l.Place(), l.Name)
 		switch {
 		case err != nil:
 			return b.explain("checking the tables' durability", err)
 		case refused:
-			return b.refuse("Name", reason, fix)
+			return b.store.Reject("Name", reason, fix)
 		case reason != "":
 			b.voice.tell(slog.LevelWarn, "guarantee weakened", 1, "", fmt.Errorf("%s; %s", reason, fix))
 		}
@@ -215,11 +222,11 @@ func (b *Box) kept(ctx context.Context, ex engine.Execer, t *tables) error {
 
 // hidden returns why the user may not see all records, nil if it does.
 func (b *Box) hidden(ctx context.Context) (why, err error) {
-	schema, err := b.db.SchemaOf(ctx, b.db.DB, b.table.Schema, b.table.Name)
+	home, err := b.store.Locate(ctx)
 	if err != nil {
 		return nil, b.explain("looking the table up", err)
 	}
-	reason, fix, err := b.db.Dialect.Hides(ctx, b.db.DB, schema, b.table.Name)
+	reason, fix, err := b.db.Dialect.Hides(ctx, b.db.DB, home, b.table.Name)
 	if err != nil || reason == "" {
 		return nil, b.explain("checking row level security", err)
 	}
@@ -233,7 +240,7 @@ const ourIDs = "varchar(32)"
 // inOurWords names the field of [Table] that an error about a role is about.
 func inOurWords(err error) error {
 	var config *settle.ConfigError
-	if errors.As(err, &config) && config.Setting == engine.RoleCause.String() {
+	if errors.As(err, &config) && config.Setting == schema.RoleCause.String() {
 		config.Setting = "To"
 	}
 	return err
@@ -252,41 +259,41 @@ func inTheirs(err error, side string) error {
 
 // insertion makes the statements that record a message: its :id, unless the
 // database makes that, :to, :payload, :headers, :key, :delay and, if it may expire, :expires.
-func (t *tables) insertion(d engine.Dialect, expires bool) (all []string, record, beside *engine.Insertion) {
-	record, beside = &engine.Insertion{Into: t.records.Ref()}, &engine.Insertion{Into: t.side.Ref()}
+func (t *tables) insertion(d schema.Dialect, expires bool) (all []string, record, beside *schema.Insertion) {
+	record, beside = &schema.Insertion{Into: t.records.Ref()}, &schema.Insertion{Into: t.side.Ref()}
 	for _, p := range []struct {
-		role engine.Role
+		role schema.Role
 		name string
 	}{
-		{engine.RoleID, ":id"},
-		{engine.RoleCause, ":to"},
-		{engine.RoleKey, ":key"},
-		{engine.RoleHeaders, ":headers"},
-		{engine.RolePayload, ":payload"},
+		{schema.RoleID, ":id"},
+		{schema.RoleCause, ":to"},
+		{schema.RoleKey, ":key"},
+		{schema.RoleHeaders, ":headers"},
+		{schema.RolePayload, ":payload"},
 	} {
-		if !t.records.Has(p.role) || p.role == engine.RoleID && t.counted {
+		if !t.records.Has(p.role) || p.role == schema.RoleID && t.counted {
 			continue
 		}
 		record.Add(t.records.Q(p.role), t.records.In(p.role, p.name))
 	}
-	id := engine.NewRowID
+	id := schema.NewRowID
 	if !t.counted {
-		id = t.side.In(engine.RoleID, ":id")
+		id = t.side.In(schema.RoleID, ":id")
 	}
-	beside.Add(t.side.Q(engine.RoleID), id)
-	beside.Add(t.side.Q(engine.RoleGroup), t.side.In(engine.RoleGroup, ":waiting"))
-	beside.Add(t.side.Q(engine.RoleAttempt), "1")
-	beside.Add(t.side.Q(engine.RoleRetryAfter), d.Later(t.side.Column(engine.RoleRetryAfter), ":delay"))
-	beside.Add(t.side.Q(engine.RoleKey), t.side.In(engine.RoleKey, ":key"))
+	beside.Add(t.side.Q(schema.RoleID), id)
+	beside.Add(t.side.Q(schema.RoleGroup), t.side.In(schema.RoleGroup, ":waiting"))
+	beside.Add(t.side.Q(schema.RoleAttempt), "1")
+	beside.Add(t.side.Q(schema.RoleRetryAfter), d.Later(t.side.Column(schema.RoleRetryAfter), ":delay"))
+	beside.Add(t.side.Q(schema.RoleKey), t.side.In(schema.RoleKey, ":key"))
 	if expires {
-		beside.Add(t.side.Q(engine.RoleExpiresAt), d.Later(t.side.Column(engine.RoleExpiresAt), ":expires"))
+		beside.Add(t.side.Q(schema.RoleExpiresAt), d.Later(t.side.Column(schema.RoleExpiresAt), ":expires"))
 	}
-	if t.side.Has(engine.RoleHeaders) {
-		beside.Add(t.side.Q(engine.RoleHeaders), t.side.In(engine.RoleHeaders, ":headers"))
+	if t.side.Has(schema.RoleHeaders) {
+		beside.Add(t.side.Q(schema.RoleHeaders), t.side.In(schema.RoleHeaders, ":headers"))
 	}
 	second := beside.Select("")
 	if t.counted {
-		return d.Follow(record.Row(), t.records.Q(engine.RoleID), second), record, beside
+		return d.Follow(record.Row(), t.records.Q(schema.RoleID), second), record, beside
 	}
 	return []string{record.Row(), second}, record, beside
 }
@@ -302,26 +309,26 @@ const (
 
 // marks makes the statements about the end of the record :id. Columns that are read have their table's
 // alias before them: SQLite takes a quoted name that is no column for a text.
-func (t *tables) marks(d engine.Dialect) {
+func (t *tables) marks(d schema.Dialect) {
 	side, records := t.side, t.records
 	isSide := func(alias string) string {
-		return alias + side.Q(engine.RoleID) + " = " + side.In(engine.RoleID, ":id")
+		return alias + side.Q(schema.RoleID) + " = " + side.In(schema.RoleID, ":id")
 	}
 	isRecord := func(alias string) string {
-		return alias + records.Q(engine.RoleID) + " = " + records.In(engine.RoleID, ":id")
+		return alias + records.Q(schema.RoleID) + " = " + records.In(schema.RoleID, ":id")
 	}
 	t.mark[endedDropped] = []string{t.endAside(d, ":dropped", isSide(""))}
 	t.mark[endedDead] = []string{t.endAside(d, ":dead", isSide(""))}
 	done := []string{t.endAside(d, ":done", isSide(""))}
 	if t.aside {
 		t.mark[endedDone] = done
-		t.marked = fmt.Sprintf("SELECT CASE WHEN t.%s = %s THEN 1 ELSE 0 END FROM %s AS t WHERE %s", side.Q(engine.RoleGroup), t.state(":done"), side.Ref(), isSide("t."))
+		t.marked = fmt.Sprintf("SELECT CASE WHEN t.%s = %s THEN 1 ELSE 0 END FROM %s AS t WHERE %s", side.Q(schema.RoleGroup), t.state(":done"), side.Ref(), isSide("t."))
 		t.latest = t.marked
 	} else {
 		t.mark[endedDone] = []string{t.markRecords(d, isRecord("")), fmt.Sprintf("DELETE FROM %s WHERE %s AND EXISTS (SELECT 1 FROM %s AS t WHERE %s AND %s)", // a trigger may have swallowed the mark
 			side.Ref(), isSide(""), records.Ref(), isRecord("t."), t.isMarked())}
 		t.beside = done
-		state := "s." + side.Q(engine.RoleGroup)
+		state := "s." + side.Q(schema.RoleGroup)
 		t.marked = fmt.Sprintf("SELECT CASE WHEN %s = %s THEN 0 WHEN %s OR %s = %s THEN 1 ELSE 0 END FROM %s AS t LEFT JOIN %s AS s ON %s WHERE %s",
 			state, t.state(":dead"), t.isMarked(), state, t.state(":done"), records.Ref(), side.Ref(), isSide("s."), isRecord("t.")) // dead letters once had a mark
 		t.latest = fmt.Sprintf("SELECT CASE WHEN %s THEN 1 ELSE 0 END FROM %s AS t WHERE %s", t.isMarked(), records.Ref(), isRecord("t."))
@@ -332,7 +339,7 @@ func (t *tables) marks(d engine.Dialect) {
 }
 
 // state is a state as the side table's column is compared with it.
-func (t *tables) state(param string) string { return t.side.In(engine.RoleGroup, param) }
+func (t *tables) state(param string) string { return t.side.In(schema.RoleGroup, param) }
 
 // in is the condition that a row of the side table has one of some states.
 func (t *tables) in(states ...string) string {
@@ -340,36 +347,36 @@ func (t *tables) in(states ...string) string {
 	for i, state := range states {
 		all[i] = t.state(state)
 	}
-	return fmt.Sprintf("%s IN (%s)", t.side.Q(engine.RoleGroup), strings.Join(all, ", "))
+	return fmt.Sprintf("%s IN (%s)", t.side.Q(schema.RoleGroup), strings.Join(all, ", "))
 }
 
 // isMarked is the condition that a record t has its mark in its own table.
 func (t *tables) isMarked() string {
-	return "t." + t.records.Q(engine.RoleProcessedAt) + " IS NOT NULL"
+	return "t." + t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"
 }
 
 // markRecords marks those records that a condition finds and that are not marked.
-func (t *tables) markRecords(d engine.Dialect, which string) string {
-	at := t.records.Q(engine.RoleProcessedAt)
-	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", t.records.Ref(), at, d.Now(t.records.Column(engine.RoleProcessedAt)), which+also(at+" IS NULL"))
+func (t *tables) markRecords(d schema.Dialect, which string) string {
+	at := t.records.Q(schema.RoleProcessedAt)
+	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", t.records.Ref(), at, d.Now(t.records.Column(schema.RoleProcessedAt)), which+also(at+" IS NULL"))
 }
 
 // endAside writes an end, and :reason, into those rows of the side table that a condition finds and that have no mark. The lease
 // ends as well, so that the relay does not write over it.
-func (t *tables) endAside(d engine.Dialect, end, which string) string {
+func (t *tables) endAside(d schema.Dialect, end, which string) string {
 	side := t.side
 	unkey := ""
-	if side.Has(engine.RoleUnique) {
-		unkey = ", " + side.Q(engine.RoleUnique) + " = NULL"
+	if side.Has(schema.RoleUnique) {
+		unkey = ", " + side.Q(schema.RoleUnique) + " = NULL"
 	}
 	return fmt.Sprintf("UPDATE %s SET %s = %s, %s = %s, %s = %s, %s = NULL%s WHERE %s AND %s <> %s", side.Ref(),
-		side.Q(engine.RoleGroup), t.state(end), side.Q(engine.RoleRetryAfter), d.Now(side.Column(engine.RoleRetryAfter)),
-		side.Q(engine.RoleCause), side.In(engine.RoleCause, ":reason"), side.Q(engine.RoleLockedUntil), unkey,
-		which, side.Q(engine.RoleGroup), t.state(":done"))
+		side.Q(schema.RoleGroup), t.state(end), side.Q(schema.RoleRetryAfter), d.Now(side.Column(schema.RoleRetryAfter)),
+		side.Q(schema.RoleCause), side.In(schema.RoleCause, ":reason"), side.Q(schema.RoleLockedUntil), unkey,
+		which, side.Q(schema.RoleGroup), t.state(":done"))
 }
 
 // wanted are the tables as they are made, of which records is nil if it is there. The ids of the side table have the type of those of the records.
-func (b *Box) wanted(ctx context.Context, ex engine.Execer) (records, side *engine.Table, err error) {
+func (b *Box) wanted(ctx context.Context, ex driver.Execer) (records, side *schema.Table, err error) {
 	there, err := b.db.Dialect.Found(ctx, ex, b.table.Schema, b.table.Name)
 	if err != nil {
 		return nil, nil, err
@@ -377,22 +384,22 @@ func (b *Box) wanted(ctx context.Context, ex engine.Execer) (records, side *engi
 	idType := ""
 	if len(there) == 0 {
 		idType = ourIDs
-		records = &engine.Table{Table: b.recordsTable()}
+		records = &schema.Table{Table: b.recordsTable()}
 		records.IDType = idType
 	}
 	for _, c := range there {
-		if c.Name == b.table.ID && c.Kind != engine.KindInteger {
+		if c.Name == b.table.ID && c.Kind != schema.KindInteger {
 			idType = c.Type
 			if c.Length > 0 {
 				idType = fmt.Sprintf("%s(%d)", c.Type, c.Length)
 			}
 		}
 	}
-	return records, &engine.Table{Table: b.sideTable(idType, 0)}, nil
+	return records, &schema.Table{Table: b.sideTable(idType, 0)}, nil
 }
 
 // schema returns the statements that make what is missing.
-func (b *Box) schema(ctx context.Context, ex engine.Execer) ([]string, error) {
+func (b *Box) schema(ctx context.Context, ex driver.Execer) ([]string, error) {
 	records, side, err := b.wanted(ctx, ex)
 	if err != nil {
 		return nil, err
@@ -433,7 +440,7 @@ func (b *Box) Schema(ctx context.Context) (string, error) {
 
 // made reports whether there is nothing left for CreateTable to make.
 func (b *Box) made(ctx context.Context) (bool, error) {
-	if made, err := b.db.Made(ctx, &engine.Table{Table: b.sideTable("", 0)}); err != nil || !made {
+	if made, err := b.db.Made(ctx, &schema.Table{Table: b.sideTable("", 0)}); err != nil || !made {
 		return false, err
 	}
 	records, err := b.db.Dialect.Found(ctx, b.db.DB, b.table.Schema, b.table.Name)
@@ -454,15 +461,13 @@ func (b *Box) CreateTable(ctx context.Context) error {
 	if err != nil || made {
 		return b.explain("creating the tables", err)
 	}
-	return b.explain("creating the tables", b.db.Commit(ctx, func(ex engine.Execer) error {
+	return b.explain("creating the tables", b.db.Commit(ctx, func(ex driver.Execer) error {
 		all, err := b.schema(ctx, ex)
 		if err != nil {
 			return err
 		}
-		for _, text := range all {
-			if _, err := ex.Exec(ctx, text); err != nil {
-				return err
-			}
+		if err := table.ExecAll(ctx, ex, all); err != nil {
+			return err
 		}
 		_, err = b.read(ctx, ex)
 		return err

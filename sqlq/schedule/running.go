@@ -13,14 +13,14 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/throttle"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // running is a scheduler at work.
 type running struct {
 	Scheduler
-	name  string
-	db    *engine.Database
+	table table.Table
 	plans []*plan
 	clock func(context.Context) (time.Time, error) // the database's
 	// patience is how long a turn waits for an entry that somebody has locked.
@@ -147,7 +147,7 @@ func (r *running) warnAtStart(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if reason, fix, _, err := r.db.Dialect.Unsafe(ctx, r.db.DB, r.TableSchema, r.Table); err == nil && reason != "" {
+	if reason, fix, _, err := r.table.DB.Dialect.Unsafe(ctx, r.table.DB.DB, r.table.Schema, r.Table); err == nil && reason != "" {
 		r.Logger.WarnContext(ctx, "schedule: table is not durable", "reason", reason, "hint", fix)
 	}
 }
@@ -215,10 +215,10 @@ func (r *running) read(ctx context.Context) (now time.Time, known map[string]sta
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if now, err = r.clock(ctx); err != nil {
-		return now, nil, r.explain("reading the clock", err)
+		return now, nil, r.table.Explain("reading the clock", err)
 	}
 	known, err = r.last(ctx)
-	return now, known, r.explain("reading the table", err)
+	return now, known, r.table.Explain("reading the table", err)
 }
 
 // advance publishes the messages of an entry that are due, if nobody else does, and returns when to look at it again; zero: there is no next time.
@@ -254,7 +254,7 @@ func (r *running) advance(ctx context.Context, p *plan, rows map[string]stamp, n
 	case errors.Is(err, errOvertaken):
 		more = more || len(siblings) > 0 // the winner may have published other slots
 	case err != nil:
-		return next, r.explain(fmt.Sprintf("publishing %q", p.Name), err)
+		return next, r.table.Explain(fmt.Sprintf("publishing %q", p.Name), err)
 	case len(msgs) > 0:
 		p.To.Wake()
 	}
@@ -269,7 +269,7 @@ var errOvertaken = errors.New("another process advanced the entry")
 // publish applies the changes and publishes msgs in one transaction. It returns errOvertaken if a
 // row has changed since it was read.
 func (r *running) publish(ctx context.Context, p *plan, changes []change, msgs []settle.Message) error {
-	return r.db.Commit(ctx, func(ex engine.Execer) error {
+	return r.table.DB.Commit(ctx, func(ex driver.Execer) error {
 		moving, cancel := context.WithTimeout(ctx, r.patience)
 		defer cancel()
 		for _, c := range changes {

@@ -24,7 +24,6 @@ package schedule
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"strconv"
@@ -35,6 +34,8 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // DB is a database returned by postgres.Open, mysql.Open or sqlite.Open.
@@ -93,9 +94,9 @@ func (s *Scheduler) settings() (*running, error) {
 	if r.Table == "" {
 		r.Table = defaultTable
 	}
-	r.name = s.Name()
+	r.table = table.Table{Schema: r.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}
 	refuse := func(setting, reason, fix string) (*running, error) {
-		return nil, &settle.ConfigError{Source: r.name, Setting: setting, Reason: reason, Fix: fix}
+		return nil, r.table.Reject(setting, reason, fix)
 	}
 	switch {
 	case s.DB == nil || s.DB.Database() == nil:
@@ -110,7 +111,7 @@ func (s *Scheduler) settings() (*running, error) {
 		r.Logger = slog.Default()
 	}
 	r.Logger = panics.Logger(r.Logger)
-	r.db = s.DB.Database()
+	r.table.DB = s.DB.Database()
 	r.clock = r.databaseTime
 	seen := make(map[string]bool, len(s.Entries))
 	for i := range s.Entries {
@@ -130,7 +131,7 @@ func (s *Scheduler) settings() (*running, error) {
 		case e.Missed < MissedLast || e.Missed > MissedNone:
 			return refuse(at+".Missed", fmt.Sprintf("unknown value %d", e.Missed), "use MissedLast, MissedAll or MissedNone")
 		}
-		if to, ok := e.To.(DB); ok && to.Database() != r.db {
+		if to, ok := e.To.(DB); ok && to.Database() != r.table.DB {
 			return refuse(at+".To", "belongs to a different database than Scheduler.DB", "use the same DB value, or one scheduler per database")
 		}
 		if err := wrong(e.When); err != nil {
@@ -200,7 +201,7 @@ func (s *Scheduler) Migrations() sqlq.Migrations {
 	if err != nil {
 		return nil
 	}
-	return sqlq.Migrations{{Version: 1, Name: r.Table, Up: []string{r.create()}, Down: []string{"DROP TABLE " + r.ref()}}}
+	return r.table.Migrations(r.create())
 }
 
 // CreateTable creates the table if it is missing. If it exists, CreateTable needs no CREATE
@@ -210,24 +211,5 @@ func (s *Scheduler) CreateTable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.explain("creating the table", r.db.Commit(ctx, func(ex engine.Execer) error {
-		there, err := r.db.Dialect.Found(ctx, ex, r.TableSchema, r.Table)
-		switch {
-		case err != nil:
-			return err
-		case len(there) > 0: // there is no need for the right to make one
-			return r.look(ctx, ex)
-		}
-		_, err = ex.Exec(ctx, r.create())
-		return err
-	}))
-}
-
-// explain names the table, and what to do, in an error of the database.
-func (r *running) explain(doing string, err error) error {
-	var config *settle.ConfigError
-	if err == nil || errors.As(err, &config) {
-		return err
-	}
-	return r.db.Dialect.Explain(r.name, fmt.Errorf("%s: %w", doing, err))
+	return r.table.Create(ctx, func(driver.Execer) ([]string, error) { return []string{r.create()}, nil })
 }

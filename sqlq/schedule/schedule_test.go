@@ -322,10 +322,10 @@ func TestTheClockIsTheDatabases(t *testing.T) {
 		now, err := r.clock(t.Context())
 		require.NoError(t, err)
 		assert.WithinDuration(t, time.Now(), now, time.Minute)
-		if r.db.OneWriter {
+		if r.table.DB.OneWriter {
 			return // its clock is that of the machine
 		}
-		r.db = &engine.Database{Dialect: ahead{r.db.Dialect}, DB: r.db.DB}
+		r.table.DB = &engine.Database{Dialect: ahead{r.table.DB.Dialect}, DB: r.table.DB.DB}
 		now, err = r.clock(t.Context())
 		require.NoError(t, err)
 		assert.WithinDuration(t, time.Now().Add(24*time.Hour), now, time.Minute)

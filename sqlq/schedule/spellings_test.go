@@ -55,7 +55,7 @@ func (d *deployment) releasedTurn(row string) {
 	last, err := known[row].time()
 	require.NoError(d.t, err)
 	slot := d.now.Truncate(time.Hour)
-	require.NoError(d.t, r.db.Commit(ctx, func(ex engine.Execer) error {
+	require.NoError(d.t, r.table.DB.Commit(ctx, func(ex engine.Execer) error {
 		if !slot.After(last) {
 			return nil
 		}

@@ -35,16 +35,16 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := r.look(ctx, r.db.DB); err != nil {
-		return nil, err
+	if invalid, _ := r.table.Check(ctx); invalid != nil { // the next statement reports other errors
+		return nil, invalid
 	}
 	now, err := r.databaseTime(ctx)
 	if err != nil {
-		return nil, r.explain("reading the time", err)
+		return nil, r.table.Explain("reading the time", err)
 	}
 	rows, err := r.last(ctx)
 	if err != nil {
-		return nil, r.explain("reading the table", err)
+		return nil, r.table.Explain("reading the table", err)
 	}
 	var all []Status
 	for _, p := range r.plans {

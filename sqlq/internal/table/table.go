@@ -1,0 +1,176 @@
+// Package table runs SQL on a side table: a table that outbox, inbox, schedule or control keeps in
+// the application's database. It has the parts that these packages share; each writes its own SQL.
+package table
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Table is one side table. It holds no connection and caches nothing, so it is safe for concurrent
+// use while its fields do not change.
+type Table struct {
+	DB           *consume.Database
+	Schema, Name string
+	Source       string      // names the table's owner in errors
+	Params       schema.Args // parameters that every statement may use, in addition to :now
+
+	Kind       string   // the table's purpose, as in "not a control table"
+	Columns    []string // the columns that Check and Create require
+	ErrMissing error    // if set, the error for a missing table wraps it
+}
+
+// Reject returns the error for an invalid setting.
+func (t *Table) Reject(setting, reason, fix string) *settle.ConfigError {
+	return schema.ConfigError(t.Source, setting, reason, fix)
+}
+
+// Explain adds the source, the operation and the dialect's advice to a database error. It returns
+// nil and configuration errors unchanged.
+func (t *Table) Explain(doing string, err error) error {
+	if err == nil || errors.As(err, new(*settle.ConfigError)) {
+		return err
+	}
+	return t.DB.Dialect.Explain(t.Source, fmt.Errorf("%s: %w", doing, err))
+}
+
+// Ref returns the table's quoted name.
+func (t *Table) Ref() string { return schema.QuotedName(t.DB.Dialect, t.Schema, t.Name) }
+
+// Locate returns the schema that the table is bound to; see [consume.Database.SchemaOf].
+func (t *Table) Locate(ctx context.Context) (string, error) {
+	return t.DB.SchemaOf(ctx, t.DB.DB, t.Schema, t.Name)
+}
+
+// Check returns invalid if the table is missing or lacks one of Columns, and err if the catalog
+// cannot be read.
+func (t *Table) Check(ctx context.Context) (invalid, err error) {
+	found, err := t.DB.Dialect.Found(ctx, t.DB.DB, t.Schema, t.Name)
+	if err != nil {
+		return nil, err
+	}
+	return t.check(found), nil
+}
+
+func (t *Table) check(found []schema.Column) error {
+	if len(found) == 0 {
+		err := t.Reject("Table", "table does not exist", "create it with CreateTable or the SQL from Schema, or correct the name")
+		if t.ErrMissing != nil {
+			err.Reason, err.Err = "cannot be read", t.ErrMissing
+		}
+		return err
+	}
+	for _, name := range t.Columns {
+		if !slices.ContainsFunc(found, func(c schema.Column) bool { return strings.EqualFold(c.Name, name) }) {
+			return t.Reject("Table", fmt.Sprintf("not a %s table: no column %q", t.Kind, name), "set Table to another name")
+		}
+	}
+	return nil
+}
+
+
+// Create runs the statements from ddl if the table is missing. It only checks an existing table,
+// which needs no CREATE privilege.
+func (t *Table) Create(ctx context.Context, ddl func(driver.Execer) ([]string, error)) error {
+	return t.Explain("creating the table", t.DB.Commit(ctx, func(ex driver.Execer) error {
+		found, err := t.DB.Dialect.Found(ctx, ex, t.Schema, t.Name)
+		if err != nil {
+			return err
+		}
+		if len(found) > 0 {
+			return t.check(found)
+		}
+		statements, err := ddl(ex)
+		if err != nil {
+			return err
+		}
+		return ExecAll(ctx, ex, statements)
+	}))
+}
+
+// ExecAll runs statements that have no parameters, and stops at the first error.
+func ExecAll(ctx context.Context, ex driver.Execer, statements []string) error {
+	for _, text := range statements {
+		if _, err := ex.Exec(ctx, text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Migrations returns the only migration of a table that one statement creates.
+func (t *Table) Migrations(create string) sqlq.Migrations {
+	return sqlq.Migrations{{Version: 1, Name: t.Name, Up: []string{create}, Down: []string{"DROP TABLE " + t.Ref()}}}
+}
+
+// Clock returns an SQL expression for the database's time in Unix microseconds.
+func (t *Table) Clock() string {
+	d := t.DB.Dialect
+	return d.Out(schema.RoleCreatedAt, schema.Column{}, d.Now(schema.Column{}))
+}
+
+// Step binds the named parameters of a statement. It adds Params and :now to args, which must not
+// be nil.
+func (t *Table) Step(text string, args schema.Args) (driver.Step, error) {
+	args["now"] = time.Now().UnixMicro() // SQLite uses the clock of the process
+	maps.Copy(args, t.Params)
+	bound, values, err := schema.Bind(t.DB.Dialect, text, args)
+	return driver.Step{SQL: bound, Args: values}, err
+}
+
+// Exec runs a statement on ex and returns the number of affected rows.
+func (t *Table) Exec(ctx context.Context, ex driver.Execer, text string, args schema.Args) (int64, error) {
+	s, err := t.Step(text, args)
+	if err != nil {
+		return 0, err
+	}
+	return ex.Exec(ctx, s.SQL, s.Args...)
+}
+
+// Write is like Exec, but runs the statement in its own transaction.
+func (t *Table) Write(ctx context.Context, text string, args schema.Args) (n int64, err error) {
+	s, err := t.Step(text, args)
+	if err != nil {
+		return 0, err
+	}
+	s.Touched = func(touched int64) { n = touched }
+	err = t.DB.Batch(ctx, t.DB.DB, func() []driver.Step { return []driver.Step{s} })
+	return n, err
+}
+
+// Query runs a query on ex and calls scan for each row. It returns the first error.
+func (t *Table) Query(ctx context.Context, ex driver.Execer, text string, args schema.Args, scan func(driver.Rows) error) error {
+	s, err := t.Step(text, args)
+	if err != nil {
+		return err
+	}
+	rows, err := ex.Query(ctx, s.SQL, s.Args...)
+	if err != nil {
+		return err
+	}
+	for err == nil && rows.Next() {
+		err = scan(rows)
+	}
+	return cmp.Or(err, rows.Err(), rows.Close())
+}
+
+// QueryRow scans the first row of a query into dest. It returns false if there is no row.
+func (t *Table) QueryRow(ctx context.Context, ex driver.Execer, text string, args schema.Args, dest ...any) (bool, error) {
+	s, err := t.Step(text, args)
+	if err != nil {
+		return false, err
+	}
+	return driver.QueryOne(ctx, ex, s.SQL, s.Args, dest...)
+}
