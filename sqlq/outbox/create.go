@@ -10,19 +10,20 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
-// ourIDs is the type of the ids of the table that CreateTable makes, in the words of every
-// database. They are no small numbers, so that an id of another outbox is never taken for one of this.
-const ourIDs = "varchar(32)"
+// defaultIDType is the id type of a new records table, valid in every database. Unlike integers, such ids
+// cannot collide with those of another outbox.
+const defaultIDType = "varchar(32)"
 
-// wanted are the tables as they are made, of which records is nil if it is there. The ids of the side table have the type of those of the records.
-func (b *Box) wanted(ctx context.Context, ex driver.Execer) (records, side *schema.Table, err error) {
+// definitions returns the tables to create. records is nil if that table exists. The side table's ids
+// get the type of the record ids.
+func (b *Box) definitions(ctx context.Context, ex driver.Execer) (records, side *schema.Table, err error) {
 	there, err := b.db.Dialect.Found(ctx, ex, b.table.Schema, b.table.Name)
 	if err != nil {
 		return nil, nil, err
 	}
 	idType := ""
 	if len(there) == 0 {
-		idType = ourIDs
+		idType = defaultIDType
 		records = &schema.Table{Table: b.recordsTable()}
 		records.IDType = idType
 	}
@@ -37,9 +38,9 @@ func (b *Box) wanted(ctx context.Context, ex driver.Execer) (records, side *sche
 	return records, &schema.Table{Table: b.sideTable(idType, 0)}, nil
 }
 
-// schema returns the statements that make what is missing.
-func (b *Box) schema(ctx context.Context, ex driver.Execer) ([]string, error) {
-	records, side, err := b.wanted(ctx, ex)
+// createStatements returns the statements that create the missing tables and indexes.
+func (b *Box) createStatements(ctx context.Context, ex driver.Execer) ([]string, error) {
+	records, side, err := b.definitions(ctx, ex)
 	if err != nil {
 		return nil, err
 	}
@@ -56,9 +57,9 @@ func (b *Box) schema(ctx context.Context, ex driver.Execer) ([]string, error) {
 	if len(there) > 0 {
 		l, err := b.db.Layout(ctx, ex, b.sideTable("", 0), b.name)
 		if err != nil {
-			return nil, inTheirs(err, b.table.Side)
+			return nil, asSideError(err, b.table.Side)
 		}
-		side.Unique = l.Unique // no index on a column that is not there
+		side.Unique = l.Unique // no index on a missing column
 	}
 	more, err := b.db.CreateStatements(ctx, ex, side)
 	return append(all, more...), err
@@ -70,15 +71,15 @@ func (b *Box) Schema(ctx context.Context) (string, error) {
 	if b.invalid != nil {
 		return "", b.invalid
 	}
-	all, err := b.schema(ctx, b.db.DB)
+	all, err := b.createStatements(ctx, b.db.DB)
 	if err != nil {
 		return "", b.explain("reading the tables", err)
 	}
 	return strings.Join(all, ";\n\n") + ";\n", nil
 }
 
-// made reports whether there is nothing left for CreateTable to make.
-func (b *Box) made(ctx context.Context) (bool, error) {
+// isCreated reports whether both tables and the side table's indexes exist.
+func (b *Box) isCreated(ctx context.Context) (bool, error) {
 	if made, err := b.db.Made(ctx, &schema.Table{Table: b.sideTable("", 0)}); err != nil || !made {
 		return false, err
 	}
@@ -93,7 +94,7 @@ func (b *Box) CreateTable(ctx context.Context) error {
 	if b.invalid != nil {
 		return b.invalid
 	}
-	made, err := b.made(ctx)
+	made, err := b.isCreated(ctx)
 	if err == nil && made {
 		_, err = b.read(ctx, b.db.DB)
 	}
@@ -101,7 +102,7 @@ func (b *Box) CreateTable(ctx context.Context) error {
 		return b.explain("creating the tables", err)
 	}
 	return b.explain("creating the tables", b.db.Commit(ctx, func(ex driver.Execer) error {
-		all, err := b.schema(ctx, ex)
+		all, err := b.createStatements(ctx, ex)
 		if err != nil {
 			return err
 		}

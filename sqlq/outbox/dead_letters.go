@@ -29,7 +29,7 @@ const deadPage = 100
 // inlineBody is the size up to which a body is read with its page. Larger ones are read one at a time.
 const inlineBody = 64 << 10
 
-// Walk implements [deadletter.Queue]. It notes the ids of what is there first.
+// Walk implements [deadletter.Queue]. It lists the ids first, and then reads the records in pages.
 func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	t, err := d.open(ctx, d.db.DB)
 	if err != nil {
@@ -64,7 +64,7 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			}
 			to := l.To
 			action := visit(l)
-			var err error // of this letter
+			var err error // of this dead letter
 			switch action {
 			case deadletter.ActionSendBack:
 				err = d.sendBack(ctx, l, to)
@@ -96,11 +96,11 @@ func (d deadLetters) sendBack(ctx context.Context, l *deadletter.Letter, to stri
 }
 
 func (d deadLetters) delete(ctx context.Context, t *tables, id any) error {
-	n, err := d.remove(ctx, t, ended{of: t.side, which: t.in(":aside", ":dead")}, []any{id})
+	n, err := d.remove(ctx, t, finishedSet{of: t.side, which: t.in(":aside", ":dead")}, []any{id})
 	return d.changed(n, d.explain("deleting a record", err), schema.IDText(id))
 }
 
-// changed is the error of a change that touched n letters of the one it was for.
+// changed returns the error of a redrive or deletion that changed n records.
 func (d deadLetters) changed(n int64, err error, id string) error {
 	if err == nil && n == 0 {
 		err = settle.Permanent(fmt.Errorf("%s: record %s: %w", d.Box.name, id, deadletter.ErrNotFound))
@@ -108,7 +108,8 @@ func (d deadLetters) changed(n int64, err error, id string) error {
 	return err
 }
 
-// ids returns those of the records that ended so and may match, as far as the side table tells, oldest first.
+// ids returns the ids of the dead letters that match query, as far as the side table shows, in the
+// query's order.
 func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query) (all []any, err error) {
 	side, way := t.side, ""
 	if query.Newest {
@@ -120,7 +121,7 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 		if len(ids) == 0 {
 			return nil, nil
 		}
-		which = d.among(side, "t", ids, args) + also(which)
+		which = d.among(side, "t", ids, args) + andUnindexed(which)
 	}
 	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(schema.RoleID, "t"), side.Out(schema.RoleRetryAfter, "t"), side.Ref(),
 		which, side.Q(schema.RoleRetryAfter), way, side.Q(schema.RoleID), way)
@@ -145,9 +146,8 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 	return all, err
 }
 
-// letters returns the records of some ids as letters, with about limit bytes of each body.
-// It reads the two tables one after the other: a database may refuse to compare their ids, as
-// MySQL does if their collations differ.
+// letters returns the dead letters with the given ids, with about limit bytes of each body. It does
+// not join the tables, because MySQL cannot compare ids whose collations differ.
 func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit int) (map[string]*deadletter.Letter, error) {
 	var (
 		id               any
@@ -184,7 +184,7 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 		if len(headers) == 0 {
 			return
 		}
-		m.Headers, _ = schema.DecodeHeaders(headers) // what cannot be read is a reason to be here
+		m.Headers, _ = schema.DecodeHeaders(headers) // invalid headers may be why it was dead-lettered
 		if p, ok := m.Headers[priorityHeader].(int64); ok {
 			m.Priority = int(p)
 		}

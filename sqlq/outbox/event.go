@@ -42,7 +42,7 @@ type Event struct {
 	Err     error
 }
 
-func (b *Box) tell(e Event) {
+func (b *Box) emit(e Event) {
 	if b.o.Observe != nil {
 		defer b.watcher.Caught("")
 		e.Box = b.name

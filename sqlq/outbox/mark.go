@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// markTimeout bounds the look at a mark and the writing of one: a handler's outcome does not wait longer for it.
+// markTimeout limits how long reading or writing a mark can delay a delivery.
 const markTimeout = 10 * time.Second
 
 // Middleware returns consumer middleware that records each delivery's result in the outbox before
@@ -45,7 +45,7 @@ func (b *Box) Middleware() settle.Middleware {
 				return next(ctx, d)
 			}
 			if b.isDone(ctx, id) {
-				b.tell(Event{Kind: EventSkipped, Record: id})
+				b.emit(Event{Kind: EventSkipped, Record: id})
 				return settle.Ack()
 			}
 			returned := false
@@ -54,11 +54,12 @@ func (b *Box) Middleware() settle.Middleware {
 					o = settle.Retry(errors.New("the handler panicked"))
 				}
 				switch a := o.Action(); {
-				case a == settle.ActionAck, errors.Is(context.Cause(ctx), settle.ErrCancelled): // of which no copy is to run either
+				case a == settle.ActionAck, errors.Is(context.Cause(ctx), settle.ErrCancelled):
+					// No copy of a cancelled message may run either.
 					b.markAfter(ctx, id, endedDone, nil)
 				case a == settle.ActionDrop:
 					b.markAfter(ctx, id, endedDropped, o.Cause())
-				case a == settle.ActionDeadLetter, d.Final && !void(ctx):
+				case a == settle.ActionDeadLetter, d.Final && !interrupted(ctx):
 					b.markAfter(ctx, id, endedDead, o.Cause())
 				}
 			}()
@@ -72,29 +73,30 @@ func (b *Box) Middleware() settle.Middleware {
 	}
 }
 
-// void reports whether a handler's context was ended by something else than its time: then its
-// failure is not counted, and the message comes again.
-func void(ctx context.Context) bool {
+// interrupted reports whether a handler's context ended for a reason other than its timeout. Its failure
+// then does not count, and the message is redelivered.
+func interrupted(ctx context.Context) bool {
 	cause := context.Cause(ctx)
 	return cause != nil && !errors.Is(cause, settle.ErrTimeout) && !errors.Is(cause, context.DeadlineExceeded)
 }
 
-// isDone reports whether a record is marked, as far as can be found out. Most of the handler's time is left to the handler.
+// isDone reports whether a record is marked, or false if the lookup fails. It uses at most a
+// quarter of the handler's remaining time.
 func (b *Box) isDone(ctx context.Context, id string) bool {
 	limit := markTimeout
 	if end, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(end)/4)
 	}
-	look, cancel := context.WithTimeout(ctx, limit)
+	lookup, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	done, _, err := b.lookUp(look, id)
+	done, _, err := b.lookUp(lookup, id)
 	if err != nil && ctx.Err() == nil {
-		b.voice.tell(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
+		b.log.report(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
 	}
 	return done
 }
 
-// lookUp reads whether a record is there, and marked.
+// lookUp reads whether a record is marked, and whether it exists.
 func (b *Box) lookUp(ctx context.Context, id string) (done, found bool, err error) {
 	t, value, err := b.recordOf(ctx, b.db.DB, id)
 	if err != nil {
@@ -108,7 +110,7 @@ func (b *Box) lookUp(ctx context.Context, id string) (done, found bool, err erro
 	return err == nil && marked == 1, found, b.explain("reading a record's mark", err)
 }
 
-// recordOf returns the tables, and a record's id as they have it.
+// recordOf returns the tables, and a record's id converted to the type of the id column.
 func (b *Box) recordOf(ctx context.Context, ex driver.Execer, id string) (*tables, any, error) {
 	t, err := b.open(ctx, ex)
 	if err != nil {
@@ -121,31 +123,32 @@ func (b *Box) recordOf(ctx context.Context, ex driver.Execer, id string) (*table
 	return t, value, nil
 }
 
-// markAfter writes down how a record ended after its handler, on a context of its own.
+// markAfter stores a record's final state after its handler has returned, even if ctx has ended.
 func (b *Box) markAfter(ctx context.Context, id string, end ending, cause error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), markTimeout)
 	defer cancel()
-	beside, err := b.markNow(ctx, id, end, cause)
+	rejection, err := b.markNow(ctx, id, end, cause)
 	switch {
 	case err != nil:
-		b.voice.tell(levelOf(err), "marking failed; the record will be resent", 1, id, err)
-		b.tell(Event{Kind: EventMarkFailed, Record: id, Err: err})
+		b.log.report(levelOf(err), "marking failed; the record will be resent", 1, id, err)
+		b.emit(Event{Kind: EventMarkFailed, Record: id, Err: err})
 		return
-	case beside != nil:
-		b.voice.tell(slog.LevelError, "mark rejected; stored in the relay table instead", 1, id, beside)
+	case rejection != nil:
+		b.log.report(slog.LevelError, "mark rejected; stored in the relay table instead", 1, id, rejection)
 	}
-	b.tell(Event{Kind: EventMarked, Record: id, Err: beside})
+	b.emit(Event{Kind: EventMarked, Record: id, Err: rejection})
 }
 
-// markNow marks a record: in its own row, or if the database refuses that, for the reason beside, in the side table alone.
-func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (beside, err error) {
+// markNow stores a record's final state. If the records table rejects a mark, markNow stores it in
+// the side table and returns the reason as rejection.
+func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (rejection, err error) {
 	t, value, err := b.recordOf(ctx, b.db.DB, id)
 	if err != nil {
 		return nil, err
 	}
-	touched, err := b.end(ctx, t.mark[end], value, cause)
-	if err != nil && b.db.Answered(err) && !b.db.Refuses(err) { // a trigger may say that of one record: then it does so again
-		touched, err = b.end(ctx, t.mark[end], value, cause)
+	touched, err := b.runMark(ctx, t.mark[end], value, cause)
+	if err != nil && b.db.Answered(err) && !b.db.Refuses(err) { // retry: an error from a trigger recurs
+		touched, err = b.runMark(ctx, t.mark[end], value, cause)
 	}
 	if err == nil && touched == 0 {
 		done, found, err := b.lookUp(ctx, id)
@@ -154,33 +157,36 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 			return nil, err
 		case !found:
 			return nil, fmt.Errorf("%s: record %q not found: it was purged, or another outbox uses header %q", b.name, id, b.o.Header)
-		case done: // a copy was faster
+		case done: // another copy marked it first
 			return nil, nil
 		}
-		beside = errSwallowed
+		rejection = errSuppressed
 	} else if err != nil && b.db.Answered(err) {
-		if _, all := b.end(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); all == nil || b.lasts(err) { // else it is said of all records, and passes
-			beside = b.refusal(err)
+		// If the statement also fails on no rows, the error is transient and not about this record.
+		if _, noRows := b.runMark(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); noRows == nil || b.isPermanent(err) {
+			rejection = b.asRefused(err)
 		}
 	}
-	if beside == nil || end != endedDone || t.beside == nil {
-		return nil, b.explain("marking a record", cmp.Or(err, beside))
+	if rejection == nil || end != endedDone || t.sideMark == nil {
+		return nil, b.explain("marking a record", cmp.Or(err, rejection))
 	}
-	touched, again := b.end(ctx, t.beside, value, cause)
+	touched, again := b.runMark(ctx, t.sideMark, value, cause)
 	if again != nil || touched == 0 {
-		return nil, b.explain("marking a record", beside)
+		return nil, b.explain("marking a record", rejection)
 	}
-	if err != nil && !b.lasts(err) { // it may have waited for a lock on the row in the side table, as the relay has them, and that is free now
-		if touched, err := b.end(ctx, t.mark[end], value, cause); err == nil && touched > 0 {
+	// The first try may have waited for the relay's lock on the side table row, which is free now.
+	if err != nil && !b.isPermanent(err) {
+		if touched, err := b.runMark(ctx, t.mark[end], value, cause); err == nil && touched > 0 {
 			return nil, nil
 		}
 	}
-	return beside, nil
+	return rejection, nil
 }
 
-// end runs the statements that end a record in a transaction, and returns how many rows the first touched.
-func (b *Box) end(ctx context.Context, texts []string, id any, cause error) (touched int64, err error) {
-	steps, err := b.marking(texts, id, cause)
+// runMark runs the statements that finish a record in one transaction. It returns the number of rows
+// that the first one changed.
+func (b *Box) runMark(ctx context.Context, texts []string, id any, cause error) (touched int64, err error) {
+	steps, err := b.markSteps(texts, id, cause)
 	if err != nil {
 		return 0, err
 	}
@@ -204,7 +210,7 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 	if err != nil {
 		return false, err
 	}
-	steps, err := b.marking(t.mark[endedDone], value, nil)
+	steps, err := b.markSteps(t.mark[endedDone], value, nil)
 	if err != nil {
 		return false, err
 	}
@@ -217,7 +223,7 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 			exists, ended := false, 0
 			err := b.store.Query(ctx, tx, t.latest, schema.Args{"id": value}, func(rows driver.Rows) error { exists = true; return rows.Scan(&ended) })
 			if err == nil && exists && ended == 0 {
-				err = errSwallowed
+				err = errSuppressed
 			}
 			return !exists && err == nil, b.explain("marking a record", err)
 		}
@@ -225,16 +231,16 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 	return true, nil
 }
 
-// idOf returns the id of the record that a delivery is a copy of; empty: of none.
+// idOf returns the record id in a delivery's headers, or "".
 func (b *Box) idOf(d *settle.Delivery) string {
 	if id := d.Headers.Get(b.o.Header); id != "" || b.o.Header != DefaultHeader {
 		return id
 	}
-	return d.Headers.Get(formerHeader)
+	return d.Headers.Get(legacyHeader)
 }
 
-// marking are the steps that end a record.
-func (b *Box) marking(texts []string, id any, cause error) ([]driver.Step, error) {
+// markSteps binds the statements that finish a record.
+func (b *Box) markSteps(texts []string, id any, cause error) ([]driver.Step, error) {
 	steps := make([]driver.Step, len(texts))
 	var err error
 	for i, text := range texts {

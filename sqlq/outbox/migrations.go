@@ -15,8 +15,8 @@ func (b *Box) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
 	}
-	records, side := schema.Table{Table: b.recordsTable()}, schema.Table{Table: b.sideTable(ourIDs, 0)}
-	records.IDType = ourIDs
+	records, side := schema.Table{Table: b.recordsTable()}, schema.Table{Table: b.sideTable(defaultIDType, 0)}
+	records.IDType = defaultIDType
 	d := b.db.Dialect
 	return slices.Concat(
 		sqlq.Migrations{records.First(d, 1), side.First(d, 2, schema.RoleUnique, schema.RoleExpiresAt)},
@@ -30,7 +30,7 @@ func (b *Box) Diff(ctx context.Context) (string, error) {
 	if b.invalid != nil {
 		return "", b.invalid
 	}
-	records, side, err := b.wanted(ctx, b.db.DB)
+	records, side, err := b.definitions(ctx, b.db.DB)
 	if err != nil {
 		return "", b.explain("reading the tables", err)
 	}
@@ -42,7 +42,7 @@ func (b *Box) Diff(ctx context.Context) (string, error) {
 	}
 	lacks, err := b.db.Lacks(ctx, side.Table, b.name)
 	if err != nil {
-		return "", b.explain("comparing the side table", inTheirs(err, b.table.Side))
+		return "", b.explain("comparing the side table", asSideError(err, b.table.Side))
 	}
 	return sqlq.SQL(append(all, lacks...)), nil
 }

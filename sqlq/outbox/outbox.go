@@ -67,9 +67,9 @@ import (
 // DefaultHeader is the default message header for a record's id.
 const DefaultHeader = "x-settle-outbox-id"
 
-// formerHeader is what DefaultHeader was before: it is read if that is not there, so that
-// consumers mark what an older relay has sent.
-const formerHeader = "x-ruststream-outbox-id"
+// legacyHeader is the earlier value of DefaultHeader. Consumers fall back to it, so that they can
+// mark messages from an older relay.
+const legacyHeader = "x-ruststream-outbox-id"
 
 // DB is an open database, such as a *postgres.DB or a *sqlite.DB.
 type DB interface{ Database() *engine.Database }
@@ -124,18 +124,18 @@ type Options struct {
 
 // Box is an outbox in a database. It is safe for concurrent use.
 type Box struct {
-	db      *consume.Database
-	table   Table
-	o       Options
-	name    string
-	store   table.Table   // runs the statements on both tables
-	waker   *engine.Queue // the side table, to wake relays
-	invalid error         // what is wrong with the table, told by whatever is called first
-	voice   voice
-	watcher panics.Watcher // of Options.Observe
+	db        *consume.Database
+	table     Table
+	o         Options
+	name      string
+	store     table.Table   // runs the statements on both tables
+	sideQueue *engine.Queue // the side table, for wake-ups and unique keys
+	invalid   error         // the validation error, returned by every call
+	log       throttledLog
+	watcher   panics.Watcher // recovers panics of Options.Observe
 
 	mu     sync.Mutex // guards tables
-	tables *tables    // nil: not read yet
+	tables *tables    // nil until the tables are read
 }
 
 // New returns the outbox in table t. It does no I/O; the first call that uses the table reports an
@@ -151,7 +151,7 @@ func New(db DB, t Table, o Options) *Box {
 		o.Logger = slog.Default()
 	}
 	o.Logger = panics.Logger(o.Logger)
-	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), voice: voice{log: o.Logger}}
+	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), log: throttledLog{logger: o.Logger}}
 	b.store = table.Table{Schema: t.Schema, Name: t.Name, Source: b.name, Params: stateParams}
 	b.watcher.Name, b.watcher.Logger = "outbox: Options.Observe", o.Logger
 	if db == nil {
@@ -160,8 +160,8 @@ func New(db DB, t Table, o Options) *Box {
 	}
 	b.db = db.Database()
 	b.name = fmt.Sprintf("%s: outbox %q", b.db.Dialect.Name(), t.Name)
-	b.store.DB, b.store.Source, b.voice.name = b.db, b.name, b.name
-	b.waker = engine.NewQueue(b.db, b.sideTable("", 0))
+	b.store.DB, b.store.Source, b.log.name = b.db, b.name, b.name
+	b.sideQueue = engine.NewQueue(b.db, b.sideTable("", 0))
 	b.invalid = b.check()
 	return b
 }
@@ -176,20 +176,20 @@ func (b *Box) Name() string { return b.name }
 // milliseconds of the commit, and other records at the next poll.
 func (b *Box) Wake() {
 	if b.invalid == nil {
-		b.waker.Wake()
+		b.sideQueue.Wake()
 	}
 }
 
 // explain is like [table.Table.Explain]. If the database rejected a statement, a table may have
 // changed, so the next call reads both tables again.
 func (b *Box) explain(doing string, err error) error {
-	if err != nil && !setUp(err) && b.db.Answered(err) {
-		b.forget()
+	if err != nil && !isConfigError(err) && b.db.Answered(err) {
+		b.invalidate()
 	}
 	return b.store.Explain(doing, err)
 }
 
-// check returns the first reason why no database could serve the table.
+// check validates the table and the options without I/O.
 func (b *Box) check() error {
 	t := &b.table
 	taken := make(map[string]string)
@@ -230,11 +230,12 @@ func (b *Box) check() error {
 	return nil
 }
 
-// among is the condition that a row, in the alias if there is one, has one of some ids, which it adds to args.
+// among returns the condition that a row has one of ids, and adds them to args. alias may be empty.
 func (b *Box) among(l *schema.Layout, alias string, ids []any, args schema.Args) string {
 	args["among"] = b.db.Dialect.List(ids)
 	return l.Among(alias)
 }
 
-// also is a further condition on rows that are found by their ids. No index serves it: one by the state would lead over all rows that wait.
-func also(condition string) string { return " AND (" + condition + ") IS TRUE" }
+// andUnindexed returns an extra condition for rows that are selected by id. IS TRUE keeps the planner off
+// the state index, which would scan all waiting rows.
+func andUnindexed(condition string) string { return " AND (" + condition + ") IS TRUE" }

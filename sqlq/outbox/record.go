@@ -35,7 +35,7 @@ func (b *Box) Record(ctx context.Context, tx engine.Execer, msgs ...settle.Messa
 	return b.db.Through(ctx, b.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error { return b.record(ctx, tx, msgs, 1) })
 }
 
-// record is Record; run says how often a message with a key was tried, this time included.
+// record implements Record. run is the number of this try, starting at 1.
 func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Message, run int) error {
 	t, all, err := b.insertions(ctx, tx, msgs)
 	if err == nil {
@@ -44,7 +44,7 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	if err != nil {
 		return err
 	}
-	wake := b.waker.WakeOnCommit(ctx)
+	wake := b.sideQueue.WakeOnCommit(ctx)
 	if done, err := b.recordSets(ctx, tx, t, all, wake); done {
 		return err
 	}
@@ -57,18 +57,19 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	savepoint := keyed || len(msgs) > 1 && t.fragility == schema.Sturdy
 	if err := b.db.Within(ctx, tx, steps, t.fragility, savepoint); err != nil {
 		if !b.db.Refuses(err) {
-			b.forget() // the tables may refuse more than they did
+			b.invalidate() // the tables may have new constraints
 		} else if run < schema.MaxOnce && b.stale(ctx, tx, t, err) {
 			return b.record(ctx, tx, msgs, run+1)
 		}
-		return b.recorded(err, of)
+		return b.insertError(err, of)
 	}
 	for _, a := range all {
-		if lost := b.keptOut(ctx, tx, t, a, run); lost != nil { // not wrapped: who is told of a refusal may go on
+		// The error is not wrapped, because a caller may commit after a permanent error.
+		if lost := b.discardError(ctx, tx, t, a, run); lost != nil {
 			return fmt.Errorf("%s: recording message %d: %v; roll back", b.name, a.index, lost)
 		}
 	}
-	return b.taken(all, len(msgs), func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })
+	return b.resultError(all, len(msgs), func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })
 }
 
 // PublishIn is [Box.Record] under the name that queues use.
@@ -76,8 +77,9 @@ func (b *Box) PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Me
 	return b.Record(ctx, tx, msgs...)
 }
 
-// recorded says which message an error of the database is about. What the database refuses of a message it refuses again.
-func (b *Box) recorded(err error, of []int) error {
+// insertError names the message that caused a database error, and marks a rejection as permanent. of
+// is the result of stepsOf.
+func (b *Box) insertError(err error, of []int) error {
 	doing := "recording messages"
 	var step *driver.StepError
 	if errors.As(err, &step) && step.Index < len(of) {
@@ -107,7 +109,7 @@ func (p publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return p.b.db.Through(ctx, p.b.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error { return p.b.commit(ctx, msgs, 1) })
 }
 
-// commit is record in a transaction of its own.
+// commit is like record, but uses its own transaction.
 func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error {
 	t, all, err := b.insertions(ctx, b.db.DB, msgs)
 	if err != nil {
@@ -116,8 +118,8 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 	return b.commitSets(ctx, t, all, func() error { return b.commitEach(ctx, t, all, msgs, run) })
 }
 
-// commitEach is commit with separate statements for each message.
-func (b *Box) commitEach(ctx context.Context, t *tables, all []*asked, msgs []settle.Message, run int) error {
+// commitEach is like commit, but uses separate statements for each message.
+func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int) error {
 	keyed := t.probe(all)
 	steps, of, err := b.stepsOf(t, all)
 	if err != nil {
@@ -127,31 +129,31 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*asked, msgs []se
 		if run < schema.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
 			return b.commit(ctx, msgs, run+1)
 		}
-		return b.recorded(err, of)
+		return b.insertError(err, of)
 	}
 	b.Wake()
 	for _, a := range all {
-		if a.lost = b.keptOut(ctx, b.db.DB, t, a, run); settle.IsPermanent(a.lost) && a.Key != "" {
-			a.lost = errors.Join(a.lost, b.explain("taking back its key", b.unkey(ctx, t, a)))
+		if a.discarded = b.discardError(ctx, b.db.DB, t, a, run); settle.IsPermanent(a.discarded) && a.Key != "" {
+			a.discarded = errors.Join(a.discarded, b.explain("taking back its key", b.freeKey(ctx, t, a)))
 		}
 	}
-	return b.taken(all, len(msgs), func(i int) error { return b.commit(ctx, msgs[i:i+1], run+1) })
+	return b.resultError(all, len(msgs), func(i int) error { return b.commit(ctx, msgs[i:i+1], run+1) })
 }
 
-// insertions checks messages against the tables and returns how each is recorded.
-func (b *Box) insertions(ctx context.Context, ex driver.Execer, msgs []settle.Message) (t *tables, all []*asked, err error) {
+// insertions validates messages against the tables and prepares their inserts.
+func (b *Box) insertions(ctx context.Context, ex driver.Execer, msgs []settle.Message) (t *tables, all []*pendingInsert, err error) {
 	if t, err = b.open(ctx, ex); err != nil {
 		return nil, nil, err
 	}
 	msgs, err = t.side.AdoptPlainKeys(ctx, ex, msgs, func(m *settle.Message, key string) (string, string) { return stateWaiting, destinationKey(m.To, key) })
 	if err != nil {
-		b.forget()
+		b.invalidate()
 		return nil, nil, b.explain("looking up unique keys", err)
 	}
 	if all, err = b.insertionsInto(t, msgs); !settle.IsPermanent(err) || !t.records.Old() {
 		return t, all, err
 	}
-	b.forget() // a column may have more room by now
+	b.invalidate() // a column may have been widened
 	if t, err = b.open(ctx, ex); err != nil {
 		return nil, nil, err
 	}
@@ -159,7 +161,7 @@ func (b *Box) insertions(ctx context.Context, ex driver.Execer, msgs []settle.Me
 	return t, all, err
 }
 
-func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*asked, err error) {
+func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*pendingInsert, err error) {
 	for i := range msgs {
 		m := &msgs[i]
 		args, err := b.args(t, m)
@@ -180,13 +182,13 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*asked, er
 		if answer >= 0 {
 			texts = append(slices.Clip(texts), t.keyed.record)
 		}
-		all = append(all, &asked{index: i, Unique: m.Unique, args: args, texts: texts, answer: answer, found: schema.OnceDone})
+		all = append(all, &pendingInsert{index: i, Unique: m.Unique, args: args, texts: texts, resultAt: answer, found: schema.OnceDone})
 	}
 	return all, nil
 }
 
-// stepsOf returns the steps that record messages, and the index of the message that each is of.
-func (b *Box) stepsOf(t *tables, all []*asked) (steps []driver.Step, of []int, err error) {
+// stepsOf returns the steps that record messages, and for each step the index of its message.
+func (b *Box) stepsOf(t *tables, all []*pendingInsert) (steps []driver.Step, of []int, err error) {
 	for _, a := range all {
 		for n := -1; n <= len(a.texts); n++ {
 			s, err := b.stepOf(t, a, n)
@@ -203,7 +205,7 @@ func (b *Box) stepsOf(t *tables, all []*asked) (steps []driver.Step, of []int, e
 
 // stepOf returns the n-th statement of a message. Its guards, which may be empty, come before the
 // first and after the last.
-func (b *Box) stepOf(t *tables, a *asked, n int) (driver.Step, error) {
+func (b *Box) stepOf(t *tables, a *pendingInsert, n int) (driver.Step, error) {
 	if n < 0 || n == len(a.texts) {
 		guard := a.guards[min(n+1, 1)]
 		if guard == "" {
@@ -215,13 +217,13 @@ func (b *Box) stepOf(t *tables, a *asked, n int) (driver.Step, error) {
 	}
 	s, err := b.store.Step(a.texts[n], a.args)
 	switch last := n == len(a.texts)-1; {
-	case n == a.answer:
+	case n == a.resultAt:
 		s.Rows = a.read
-	case !t.counts:
-	case last && a.answer < 0:
-		s.Touched = func(n int64) { a.unsent = n == 0 }
-	case last || a.answer < 0:
-		s.Touched = func(n int64) { a.unkept = n == 0 }
+	case !t.countsRows:
+	case last && a.resultAt < 0:
+		s.Touched = func(n int64) { a.noSideRow = n == 0 }
+	case last || a.resultAt < 0:
+		s.Touched = func(n int64) { a.noRecord = n == 0 }
 	}
 	return s, err
 }
@@ -229,13 +231,13 @@ func (b *Box) stepOf(t *tables, a *asked, n int) (driver.Step, error) {
 // expiring returns the statements that record a message which expires.
 func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 	if t.expiring == nil {
-		b.forget() // it may be there the next time
+		b.invalidate() // the column may be added before the next call
 		return nil, fmt.Errorf("Message.Expires is set, but table %q has no column %q; run the SQL that Diff returns", t.side.Name, expiresColumn)
 	}
 	return t.expiring, lifetime.Check(m)
 }
 
-// args are what the statements of [tables.insertion] name.
+// args returns a message's parameters for the statements of [tables.insertion].
 func (b *Box) args(t *tables, m *settle.Message) (schema.Args, error) {
 	all := *m
 	if m.Priority != 0 {
@@ -259,22 +261,22 @@ func (b *Box) args(t *tables, m *settle.Message) (schema.Args, error) {
 	if m.Expires > 0 {
 		args["expires"] = micros(m.Expires)
 	}
-	if !t.counted {
+	if !t.autoID {
 		if args["id"], err = t.records.Column(schema.RoleID).NewID(); err != nil {
 			return nil, err
 		}
 	}
-	return args, t.keep(args)
+	return args, t.checkFit(args)
 }
 
-// micros are the microseconds of a duration, rounded up.
+// micros converts a duration to microseconds, rounded up. A negative duration becomes 0.
 func micros(d time.Duration) int64 {
 	return int64((max(d, 0) + time.Microsecond - 1) / time.Microsecond)
 }
 
-// keep returns what is wrong with a message that the tables would refuse, cut off or change: an error of the database would spoil the
-// caller's transaction.
-func (t *tables) keep(args schema.Args) error {
+// checkFit rejects a message that the tables would reject, truncate or alter. It runs before the
+// INSERT, because a database error could abort the caller's transaction.
+func (t *tables) checkFit(args schema.Args) error {
 	for _, part := range [...]struct {
 		what string
 		role schema.Role
@@ -283,7 +285,7 @@ func (t *tables) keep(args schema.Args) error {
 		{"To", schema.RoleCause, "to"}, {"Key", schema.RoleKey, "key"}, {"ID or Headers", schema.RoleHeaders, "headers"}, {"Body", schema.RolePayload, "payload"},
 	} {
 		err := t.records.Misfit(part.role, args[part.name])
-		if err == nil && part.role != schema.RoleCause { // which is the reason there
+		if err == nil && part.role != schema.RoleCause { // in the side table, that role is the reason column
 			err = t.side.Misfit(part.role, args[part.name])
 		}
 		if err != nil {

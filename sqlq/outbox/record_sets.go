@@ -15,17 +15,17 @@ import (
 // This file records many messages with one statement per table. If the database rejects such a
 // statement, the messages are recorded one by one, so that the error names the rejected message.
 
-// sets are the set statements of an outbox.
+// sets holds the statements that insert many records, and the group commit that uses them.
 type sets struct {
 	rules         schema.SetRules // the stricter of both tables
 	records, side *schema.Set
-	commits       consume.GroupCommit[struct{}, []*asked]
+	commits       consume.GroupCommit[struct{}, []*pendingInsert]
 }
 
 // readSets returns the set statements, or nil if the tables need a statement per message.
 func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record, side *schema.Insertion) (*sets, error) {
 	d, ok := b.db.Dialect.(schema.SetDialect)
-	if !ok || t.counted { // a row of the side table needs the id of its record
+	if !ok || t.autoID { // a row of the side table needs the id of its record
 		return nil, nil
 	}
 	rules, err := consume.ReadSetRules(ctx, b.db, ex, t.records)
@@ -48,16 +48,16 @@ func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record,
 }
 
 // accepts reports whether the statements can record the messages.
-func (s *sets) accepts(all []*asked) bool {
-	return s != nil && !slices.ContainsFunc(all, func(a *asked) bool { return a.Key != "" })
+func (s *sets) accepts(all []*pendingInsert) bool {
+	return s != nil && !slices.ContainsFunc(all, func(a *pendingInsert) bool { return a.Key != "" })
 }
 
-func (a *asked) size() int {
+func (a *pendingInsert) size() int {
 	return schema.RowOverhead + schema.SizeOf(a.args["id"], a.args["to"], a.args["key"], a.args["headers"], a.args["payload"])
 }
 
 // steps returns the steps that record the messages and store the result of each in found.
-func (s *sets) steps(all []*asked) (steps []driver.Step) {
+func (s *sets) steps(all []*pendingInsert) (steps []driver.Step) {
 	var now any = time.Now().UnixMicro()
 	for len(all) > 0 {
 		n := 1
@@ -96,7 +96,7 @@ func (s *sets) steps(all []*asked) (steps []driver.Step) {
 
 // recordSets is record with set statements. It returns false, having written nothing, if the
 // messages must be recorded one by one. The steps in wake run with the inserts.
-func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all []*asked, wake []driver.Step) (done bool, err error) {
+func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert, wake []driver.Step) (done bool, err error) {
 	if len(all) == 1 || !t.sets.accepts(all) {
 		return false, nil
 	}
@@ -108,13 +108,13 @@ func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all [
 		reset(all)
 		return false, nil
 	}
-	b.forget() // the tables may reject more than they did
+	b.invalidate() // the tables may reject more than they did
 	return true, b.explain("recording messages", err)
 }
 
 // commitSets is like recordSets with a transaction of its own, which concurrent calls may share.
 // single records the messages one by one.
-func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single func() error) error {
+func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, single func() error) error {
 	if !t.sets.accepts(all) {
 		return single()
 	}
@@ -146,10 +146,10 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 	for _, a := range all {
 		size += a.size()
 	}
-	shared, err := consume.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*asked]{
+	shared, err := consume.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*pendingInsert]{
 		Size: size, LockTimeout: t.sets.rules.LockTimeout, Alone: alone,
-		Steps: func(parts [][]*asked) []driver.Step { return t.sets.steps(slices.Concat(parts...)) },
-		Join: func() []*asked {
+		Steps: func(parts [][]*pendingInsert) []driver.Step { return t.sets.steps(slices.Concat(parts...)) },
+		Join: func() []*pendingInsert {
 			for _, a := range all {
 				if body, ok := a.args["payload"].([]byte); ok && ctx.Done() != nil {
 					a.args["payload"] = bytes.Clone(body)
@@ -168,14 +168,14 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*asked, single fu
 }
 
 // checkSets evaluates the results of set statements that have succeeded.
-func (b *Box) checkSets(all []*asked) (done bool, err error) {
+func (b *Box) checkSets(all []*pendingInsert) (done bool, err error) {
 	first := all[0].found
-	if first == schema.SetPartial || slices.ContainsFunc(all, func(a *asked) bool { return a.found != first }) {
-		b.forget()
+	if first == schema.SetPartial || slices.ContainsFunc(all, func(a *pendingInsert) bool { return a.found != first }) {
+		b.invalidate()
 		return true, fmt.Errorf("%s: recording messages: %w", b.name, schema.ErrSetPartial)
 	}
 	if first == schema.SetSkipped { // a table has a new trigger or rule
-		b.forget()
+		b.invalidate()
 		reset(all)
 		return false, nil
 	}
@@ -183,7 +183,7 @@ func (b *Box) checkSets(all []*asked) (done bool, err error) {
 }
 
 // reset clears the results of set statements that have written nothing.
-func reset(all []*asked) {
+func reset(all []*pendingInsert) {
 	for _, a := range all {
 		a.found = schema.OnceDone
 	}

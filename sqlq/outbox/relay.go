@@ -67,8 +67,8 @@ type Relay struct {
 	// StartTimeout is how long Run waits for the database at start. The default is 30 s.
 	StartTimeout time.Duration
 
-	standing *standing // of one Run
-	health   *health   // likewise
+	history *publishHistory // set by Serve on its copy of the Relay
+	health  *health
 }
 
 const (
@@ -82,14 +82,16 @@ const (
 	defaultBackoff = 10 * time.Second
 	defaultStart   = 30 * time.Second
 
-	lanes      = 4 // batches at once, so that neither the database nor the broker waits for the other: each is claimed, read, sent and written down
-	minWait    = 50 * time.Millisecond
-	stopGrace  = 5 * time.Second // what is under way when Run ends may take so long
-	maxPurging = time.Minute     // between two looks for records to purge
-	tryTimeout = 2 * time.Second // bounds what is tried before the first record is sent
+	// lanes is the number of concurrent batches, which keeps both the database and the broker busy.
+	// Each lane claims, reads, publishes and saves its batch.
+	lanes            = 4
+	minWait          = 50 * time.Millisecond
+	stopGrace        = 5 * time.Second // for running calls to finish after Run's context ends
+	maxPurgeInterval = time.Minute     // the longest interval between purges
+	tryTimeout       = 2 * time.Second // limits the privilege check at start
 )
 
-// settings returns the relay with its defaults filled in, or what is refused.
+// settings validates the relay and returns a copy with the defaults filled in.
 func (r Relay) settings() (Relay, error) {
 	refuse := func(setting, reason, fix string) (Relay, error) {
 		return r, &settle.ConfigError{Source: r.Name(), Setting: setting, Reason: reason, Fix: fix}
@@ -147,7 +149,7 @@ func (r Relay) settings() (Relay, error) {
 	return r, r.Box.invalid
 }
 
-// pause returns how long a record waits that was sent so often.
+// pause returns how long a record waits for its mark after the given number of sends.
 func (r *Relay) pause(sends int) time.Duration {
 	return backoff.Double(r.Pause, r.MaxPause, sends-1)
 }
@@ -167,7 +169,7 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 	if err != nil {
 		return err
 	}
-	own.standing, own.health = new(standing), &health{report: report}
+	own.history, own.health = new(publishHistory), &health{report: report}
 	began, started := time.Now(), false
 	for try := 1; ; try++ {
 		s, err := own.open(ctx)
@@ -184,42 +186,43 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 		case !started && (final || time.Since(began) >= own.StartTimeout):
 			return err
 		case final:
-			own.tellSetUp(err)
+			own.logConfigError(err)
 		default:
-			own.Box.voice.tell(slog.LevelWarn, "relay start failed; retrying", 1, "", err)
+			own.Box.log.report(slog.LevelWarn, "relay start failed; retrying", 1, "", err)
 		}
 		if !own.wait(ctx, try) {
 			return nil
 		}
-		own.Box.forget()
+		own.Box.invalidate()
 	}
 }
 
-// tellSetUp tells that the database refuses the relay as it is set up.
-func (r *Relay) tellSetUp(err error) {
-	r.Box.voice.tell(slog.LevelError, "relay blocked by a configuration error; retrying", 1, "", err)
+// logConfigError logs a configuration error that blocks the relay.
+func (r *Relay) logConfigError(err error) {
+	r.Box.log.report(slog.LevelError, "relay blocked by a configuration error; retrying", 1, "", err)
 }
 
-// wait waits out a backoff. It returns false when ctx has ended.
+// wait sleeps for the backoff of a try. It returns false if ctx has ended.
 func (r *Relay) wait(ctx context.Context, try int) bool {
 	return ctxtime.Sleep(ctx, settle.Backoff{Base: 2 * minWait, Max: r.MaxBackoff, Min: minWait}.Delay(try))
 }
 
-// sending is one session of a relay.
-type sending struct {
+// session is a relay's consumer of the side table. Serve opens a new session whenever one is lost
+// or the tables have changed.
+type session struct {
 	Relay
-	t     *tables
-	c     settle.Consumer
-	shelf shelf
-	sent  sync.WaitGroup // the lanes, and what runs beside them
-	lost  chan struct{}  // closed when the session is
-	once  sync.Once      // of lost
+	t          *tables
+	c          settle.Consumer
+	unsaved    unsavedQueue
+	goroutines sync.WaitGroup // the lanes and the background loops
+	lost       chan struct{}  // closed when the session is lost
+	once       sync.Once      // closes lost
 
-	claiming chan struct{} // has a token of each lane that claims
+	claiming chan struct{} // a semaphore for the lanes that call Receive
 }
 
-// open begins a session: a consumer of the side table.
-func (r *Relay) open(ctx context.Context) (*sending, error) {
+// open checks the tables and starts a session.
+func (r *Relay) open(ctx context.Context) (*session, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.StartTimeout)
 	defer cancel()
 	b := r.Box
@@ -227,19 +230,19 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 	if err != nil {
 		return nil, err
 	}
-	switch why, err := b.hidden(ctx); {
+	switch why, err := b.checkVisibility(ctx); {
 	case err != nil:
 		return nil, err
 	case why != nil:
-		b.voice.tell(slog.LevelWarn, "guarantee weakened", 1, "", why)
+		b.log.report(slog.LevelWarn, "guarantee weakened", 1, "", why)
 	}
-	s := &sending{Relay: *r, t: t, lost: make(chan struct{}), shelf: shelf{more: make(chan struct{}, 1)}}
-	if err := s.able(ctx); err != nil {
+	s := &session{Relay: *r, t: t, lost: make(chan struct{}), unsaved: unsavedQueue{added: make(chan struct{}, 1)}}
+	if err := s.checkPrivileges(ctx); err != nil {
 		return nil, err
 	}
 	side := b.sideTable("", r.Lease)
-	side.Statements.Retry = []string{parking(t.side, b.db.Dialect, true)}
-	side.Statements.Drop = []string{parking(t.side, b.db.Dialect, false)}
+	side.Statements.Retry = []string{parkSQL(t.side, b.db.Dialect, true)}
+	side.Statements.Drop = []string{parkSQL(t.side, b.db.Dialect, false)}
 	queue := engine.NewQueue(b.db, side)
 	queue.ReadsBeside(t.records)
 	s.c, err = queue.Open(ctx, settle.Registration{
@@ -249,24 +252,24 @@ func (r *Relay) open(ctx context.Context) (*sending, error) {
 	return s, err
 }
 
-// able tries on no record what is done to all of them, so that a right that is missing is told before anything is sent. Any other answer, and a table that
-// somebody has locked, is met again by the records.
-func (s *sending) able(ctx context.Context) error {
+// checkPrivileges runs the relay's statements on no rows, to report a missing privilege before anything is
+// sent. It ignores other errors and lock timeouts, which the real statements report later.
+func (s *session) checkPrivileges(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	none, b, t := []*record{{}}, s.Box, s.t // its id is NULL
-	if err := s.read(ctx, none, true, nil); setUp(err) {
+	if err := s.read(ctx, none, true, nil); isConfigError(err) {
 		return err
 	}
 	try := func(text func(which string) string) error {
 		args := schema.Args{}
 		_, err := b.store.Write(ctx, text(b.among(t.records, "", idsOf(none), args)), args)
-		if err = b.explain("checking the relay's privileges", err); setUp(err) {
+		if err = b.explain("checking the relay's privileges", err); isConfigError(err) {
 			return err
 		}
 		return nil
 	}
-	if s.Done == OnConfirm && !t.aside {
+	if s.Done == OnConfirm && !t.marksInSide {
 		if err := try(func(which string) string { return t.markRecords(b.db.Dialect, which) }); err != nil {
 			return err
 		}
@@ -277,13 +280,14 @@ func (s *sending) able(ctx context.Context) error {
 	return nil
 }
 
-// parking keeps a record that was not taken where it is, and its key with it, so that nothing of the key overtakes it. One that is
-// alone with that: for a lease's time if it was taken the last time or is new, else for as many as there were tries; the try
-// counts, so that the cap ends that. Else for :delay, and the try does not count.
-func parking(l *schema.Layout, d schema.Dialect, alone bool) string {
+// parkSQL returns the statement that parks an unsent record. The record keeps its position, so
+// later records with its key cannot overtake it. If atFault is true, the try counts toward
+// MaxSends, and the record waits for one lease, or for one lease per try if its previous try failed
+// too. Otherwise it waits for :delay and the try does not count.
+func parkSQL(l *schema.Layout, d schema.Dialect, atFault bool) string {
 	attempt := l.In(schema.RoleAttempt, ":attempt")
 	until, count := ":delay", fmt.Sprintf("%s = %s - 1, ", l.Q(schema.RoleAttempt), attempt)
-	if alone {
+	if atFault {
 		until = fmt.Sprintf("%s * CASE WHEN %s IS NULL THEN 1 ELSE %s - 1 END", l.In(schema.RoleAttempt, ":lease"), l.Q(schema.RoleCause), attempt)
 		count = ""
 	}
@@ -292,28 +296,29 @@ func parking(l *schema.Layout, d schema.Dialect, alone bool) string {
 		l.Q(schema.RoleCause), l.In(schema.RoleCause, ":cause"), l.FencedOne())
 }
 
-// notify takes what the session has to tell.
-func (s *sending) notify(n settle.Notice) {
+// notify receives the consumer's notices.
+func (s *session) notify(n settle.Notice) {
 	switch n.Kind {
 	case settle.NoticeWeakened:
 		s.Box.o.Logger.Warn("outbox: guarantee weakened", "outbox", s.Box.name, "error", n.Err)
 	case settle.NoticeRefused:
-		s.Box.voice.tell(slog.LevelError, "database rejected the claim of a record; retrying", 1, n.ID, n.Err)
+		s.Box.log.report(slog.LevelError, "database rejected the claim of a record; retrying", 1, n.ID, n.Err)
 	case settle.NoticeParkedFull:
-		s.Box.voice.tell(slog.LevelError, "too many unclaimable records to skip", 1, "", n.Err)
-	case settle.NoticeFailed: // the session lives on for the records that it has in work
-		s.tellSetUp(n.Err)
+		s.Box.log.report(slog.LevelError, "too many unclaimable records to skip", 1, "", n.Err)
+	case settle.NoticeFailed: // the session stays open for its in-flight records
+		s.logConfigError(n.Err)
 		s.health.setDatabase(n.Err)
 	case settle.NoticeReceiving:
-		s.health.idle(s.PublishTimeout + s.MaxBackoff + maxSpell)
+		s.health.idle(s.PublishTimeout + s.MaxBackoff + maxDeferral)
 	case settle.NoticeLost:
 		s.once.Do(func() { close(s.lost) })
 	}
-	// A lease that is lost is as a rule that of a record whose consumer was faster than its broker's confirm.
+	// A lost lease is ignored: usually the consumer marked the record before the broker confirmed
+	// it.
 }
 
-// run sends until ctx ends or the session is lost, and ends the session.
-func (s *sending) run(ctx context.Context) {
+// run sends records until ctx ends or the session is lost, and then closes the session.
+func (s *session) run(ctx context.Context) {
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	n, receivers := lanes, max(1, s.c.Traits().Receivers)
@@ -322,21 +327,21 @@ func (s *sending) run(ctx context.Context) {
 	}
 	s.claiming = make(chan struct{}, receivers)
 	for range n {
-		s.sent.Go(func() {
+		s.goroutines.Go(func() {
 			s.lane(inner)
 			cancel()
 		})
 	}
-	s.sent.Go(func() { s.tidy(inner) })
+	s.goroutines.Go(func() { s.retryUnsaved(inner) })
 	if s.Keep > 0 {
-		s.sent.Go(func() { s.purge(inner) })
+		s.goroutines.Go(func() { s.purge(inner) })
 	}
 	select {
 	case <-s.lost:
 		cancel()
 	case <-inner.Done():
 	}
-	s.sent.Wait()
+	s.goroutines.Wait()
 	ending, done := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer done()
 	if err := errors.Join(s.c.Stop(ending), s.c.Close(ending)); err != nil {
@@ -344,29 +349,29 @@ func (s *sending) run(ctx context.Context) {
 	}
 }
 
-// lane claims a batch, sends it, and goes on with the next.
-func (s *sending) lane(ctx context.Context) {
+// lane claims and sends one batch after another.
+func (s *session) lane(ctx context.Context) {
 	buf := make([]*settle.Delivery, s.Batch)
-	claims, sends := 0, 0 // that failed one after the other
+	claims, sends := 0, 0 // consecutive failures
 	for ctx.Err() == nil {
 		n, err := s.claim(ctx, buf)
 		if n > 0 {
 			s.health.setDatabase(nil)
-			moved, held := s.send(ctx, buf[:n])
+			moved, blocked := s.send(ctx, buf[:n])
 			clear(buf[:n])
 			switch {
 			case ctx.Err() != nil:
-			case s.Box.stale(ctx, s.Box.db.DB, s.t, held):
+			case s.Box.stale(ctx, s.Box.db.DB, s.t, blocked):
 				return // the next session reads the tables again
-			case held != nil:
+			case blocked != nil:
 				if moved {
 					sends = 0
 				}
 				sends++
-				s.health.setPublisher(held)
-				s.Box.tell(Event{Kind: EventHeld, Records: n, Err: held})
+				s.health.setPublisher(blocked)
+				s.Box.emit(Event{Kind: EventHeld, Records: n, Err: blocked})
 				s.wait(ctx, sends)
-			case !moved: // all of it was put off, and the next may fare no better
+			case !moved: // the whole batch was deferred, and the next may be too
 				s.wait(ctx, 1)
 			default:
 				sends = 0
@@ -380,36 +385,36 @@ func (s *sending) lane(ctx context.Context) {
 		default:
 			claims++
 			s.health.setDatabase(err)
-			s.Box.voice.tell(slog.LevelWarn, "claiming records failed; retrying", 1, "", err)
+			s.Box.log.report(slog.LevelWarn, "claiming records failed; retrying", 1, "", err)
 			s.wait(ctx, claims)
 		}
 	}
 }
 
-// claim waits for records, with no more lanes at once than the session takes.
-func (s *sending) claim(ctx context.Context, buf []*settle.Delivery) (int, error) {
-	s.claiming <- struct{}{} // who has one gives it back when ctx ends
+// claim waits for records. It limits concurrent calls to the consumer's Traits.Receivers.
+func (s *session) claim(ctx context.Context, buf []*settle.Delivery) (int, error) {
+	s.claiming <- struct{}{} // needs no select: every holder returns when ctx ends
 	defer func() { <-s.claiming }()
 	return s.c.Receive(ctx, buf)
 }
 
-// complain tells of what keeps a lane from sending.
-func (s *sending) complain(held error) {
-	s.standing.complained()
-	if setUp(held) {
-		s.Box.voice.tell(slog.LevelError, "publishing blocked by a configuration error; retrying", 1, "", held)
+// logBlocked logs the error that blocks a lane.
+func (s *session) logBlocked(blocked error) {
+	s.history.markLogged()
+	if isConfigError(blocked) {
+		s.Box.log.report(slog.LevelError, "publishing blocked by a configuration error; retrying", 1, "", blocked)
 		return
 	}
-	s.Box.voice.tell(slog.LevelWarn, "broker unavailable; retrying", 1, "", held)
+	s.Box.log.report(slog.LevelWarn, "broker unavailable; retrying", 1, "", blocked)
 }
 
-// purge deletes old marked records now and then.
-func (s *sending) purge(ctx context.Context) {
-	ticker := time.NewTicker(min(max(s.Keep/10, minWait), maxPurging))
+// purge periodically deletes the finished records that are older than Keep.
+func (s *session) purge(ctx context.Context) {
+	ticker := time.NewTicker(min(max(s.Keep/10, minWait), maxPurgeInterval))
 	defer ticker.Stop()
 	for {
 		if _, err := s.Box.Purge(ctx, s.Keep); err != nil && ctx.Err() == nil {
-			s.Box.voice.tell(slog.LevelWarn, "purge failed; retrying", 1, "", err)
+			s.Box.log.report(slog.LevelWarn, "purge failed; retrying", 1, "", err)
 		}
 		select {
 		case <-ticker.C:
@@ -419,7 +424,7 @@ func (s *sending) purge(ctx context.Context) {
 	}
 }
 
-// detached returns a context that ends after the given time, and soon after ctx has ended.
+// detached returns a context that ends after limit, or stopGrace after ctx has ended.
 func detached(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	return ctxtime.Detach(ctx, limit, stopGrace)
 }

@@ -17,66 +17,69 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is what a relay does with one batch of records: read them, send
-// them, and write down what became of each.
+// This file takes a claimed batch through its steps: read the records, publish them and save the
+// results.
 
-// record is one that was claimed.
+// record is a claimed record. It belongs to its lane until its result is saved or it moves to the
+// unsavedQueue.
 type record struct {
-	d       *settle.Delivery // its row in the side table
-	id      any
-	text    string // the id as text
-	found   bool   // in the table of records
-	deleted bool   // from there, and its row in the side table as well
-	marked  bool
-	size    int64 // of its body, in bytes
-	message settle.Message
-	broken  error // why it cannot be read
+	d          *settle.Delivery // its row in the side table
+	id         any
+	idText     string
+	found      bool // the records table has it
+	deleted    bool // it was deleted, and its row in the side table is now deleted too
+	marked     bool
+	size       int64 // of its body, in bytes
+	message    settle.Message
+	unreadable error // why it cannot be read
 
-	refusal  error // the publisher's, while it is not known what that is about (see offer), or the database's
-	repeated bool  // it was offered again because of others
-	later    bool  // it is not offered again now
-	shelved  bool  // what became of it cannot be written down yet
-	locked   bool  // because somebody else has its row locked
+	rejection error // from the publisher, until its cause is known (see publishRun), or from the database
+	repeated  bool  // it was published again after a lost confirm
+	postponed bool  // it is not published again in this batch
+	unsaved   bool  // its result could not be saved yet
+	locked    bool  // saving failed because another session has locked its row
 
-	verdict settle.Verdict // at first: given back
+	verdict settle.Verdict // ActionRelease until the record has a result
 }
 
-// expired reports whether the message is of no more use.
 func (r *record) expired() bool { return !r.d.Expires.IsZero() && !time.Now().Before(r.d.Expires) }
 
-// send sends a batch, and reports whether that got anywhere. It returns an error if it is time to wait: the
-// broker is away, or the records could not be read. They are given back then, as if they had not been claimed.
-func (s *sending) send(ctx context.Context, ds []*settle.Delivery) (moved bool, held error) {
+// send sends a batch and reports whether any record made progress. It returns an error if the lane
+// must back off, because the broker is unavailable or the records cannot be read. Unsent records
+// are then released without counting a send.
+func (s *session) send(ctx context.Context, ds []*settle.Delivery) (moved bool, blocked error) {
 	records := make([]*record, len(ds))
 	var row sqlq.Row
 	for i, d := range ds {
 		d.As(&row)
-		records[i] = &record{d: d, id: row.ID, text: schema.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
+		records[i] = &record{d: d, id: row.ID, idText: schema.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
-	if held = s.readAll(ctx, records, false); held != nil {
-		s.unreadable(ctx, records, held)
-		return false, held
+	if blocked = s.readAll(ctx, records, false); blocked != nil {
+		s.releaseUnread(ctx, records, blocked)
+		return false, blocked
 	}
-	for len(records) > 0 && held == nil && ctx.Err() == nil {
-		n, some := together(records), false
-		some, held = s.sendSome(ctx, records[:n])
+	for len(records) > 0 && blocked == nil && ctx.Err() == nil {
+		n, some := chunkLen(records), false
+		some, blocked = s.sendChunk(ctx, records[:n])
 		moved = moved || some
-		clear(records[:n]) // and with them their bodies
+		clear(records[:n]) // frees their bodies
 		records = records[n:]
 	}
-	s.conclude(ctx, records)
-	return moved, held
+	s.saveResults(ctx, records)
+	return moved, blocked
 }
 
 const (
-	// maxBodies is how many bytes of bodies a lane has in memory, unless one message alone has more.
+	// maxBodies limits the bytes of bodies that a lane holds in memory. One larger body may exceed
+	// it.
 	maxBodies = 16 << 20
-	// smallBody is how large a body may be that is read with its batch. The others are read when their turn comes.
+	// smallBody is the largest body that is read with its batch. Larger ones are read with their
+	// chunk.
 	smallBody = maxBodies / maxBatch
 )
 
-// together returns how many of some records are sent together, by the size of their bodies.
-func together(records []*record) int {
+// chunkLen returns how many leading records fit into maxBodies, and at least 1.
+func chunkLen(records []*record) int {
 	n, size := 1, records[0].size
 	for ; n < len(records); n++ {
 		if size += records[n].size; size > maxBodies {
@@ -86,24 +89,24 @@ func together(records []*record) int {
 	return n
 }
 
-// unreadable gives records back that cannot be read now.
-func (s *sending) unreadable(ctx context.Context, records []*record, err error) {
-	s.Box.voice.tell(levelOf(err), "reading records failed; retrying", len(records), records[0].text, err)
-	s.conclude(ctx, records)
+// releaseUnread logs a failed read and releases its records.
+func (s *session) releaseUnread(ctx context.Context, records []*record, err error) {
+	s.Box.log.report(levelOf(err), "reading records failed; retrying", len(records), records[0].idText, err)
+	s.saveResults(ctx, records)
 }
 
-// sendSome sends records whose bodies have room in memory together.
-func (s *sending) sendSome(ctx context.Context, records []*record) (moved bool, held error) {
+// sendChunk sends records whose bodies fit into memory together.
+func (s *session) sendChunk(ctx context.Context, records []*record) (moved bool, blocked error) {
 	var large []*record
 	for _, r := range records {
 		if r.size > smallBody {
-			r.found = false // it may be gone by now
+			r.found = false // it may have been deleted since the first read
 			large = append(large, r)
 		}
 	}
 	if len(large) > 0 {
 		if err := s.readAll(ctx, large, true); err != nil {
-			s.unreadable(ctx, records, err)
+			s.releaseUnread(ctx, records, err)
 			return false, err
 		}
 	}
@@ -113,34 +116,35 @@ func (s *sending) sendSome(ctx context.Context, records []*record) (moved bool, 
 			outgoing = append(outgoing, r)
 		}
 	}
-	s.remind(ctx, outgoing)
-	if held = s.publish(ctx, outgoing); held != nil {
-		s.complain(held)
+	s.warnUnmarked(ctx, outgoing)
+	if blocked = s.publish(ctx, outgoing); blocked != nil {
+		s.logBlocked(blocked)
 	}
-	s.report(records)
+	s.logFailures(records)
 	for _, r := range records {
-		moved = moved || r.verdict.Action != settle.ActionRelease && r.verdict.Action != putOff
+		moved = moved || r.verdict.Action != settle.ActionRelease && r.verdict.Action != actionDefer
 	}
-	s.conclude(ctx, records)
-	return moved, held
+	s.saveResults(ctx, records)
+	return moved, blocked
 }
 
-// readAll reads records, without large bodies unless whole is true. One that the database does not give is broken; an error says that it gives none.
-func (s *sending) readAll(ctx context.Context, records []*record, whole bool) error {
+// readAll reads records, and skips large bodies unless whole is true. If only some records fail, it
+// sets their unreadable field. It returns an error if the failure may affect all of them.
+func (s *session) readAll(ctx context.Context, records []*record, whole bool) error {
 	byID := make(map[string]*record, len(records))
 	for _, r := range records {
-		byID[r.text] = r
+		byID[r.idText] = r
 	}
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
 	db := s.Box.db
 	errs := db.Apart(len(records), func(from, to int) error { return s.read(call, records[from:to], whole, byID) })
-	beside := slices.Contains(errs, nil)
+	othersSucceeded := slices.Contains(errs, nil)
 	for i, err := range errs {
 		switch {
 		case err == nil:
-		case beside && db.Answered(err):
-			records[i].found, records[i].broken = true, s.Box.refusal(err)
+		case othersSucceeded && db.Answered(err):
+			records[i].found, records[i].unreadable = true, s.Box.asRefused(err)
 		default:
 			return err
 		}
@@ -154,7 +158,7 @@ func (s *sending) readAll(ctx context.Context, records []*record, whole bool) er
 	if len(missing) == 0 {
 		return nil
 	}
-	why, err := s.Box.hidden(call)
+	why, err := s.Box.checkVisibility(call)
 	if err != nil {
 		return err
 	}
@@ -162,16 +166,16 @@ func (s *sending) readAll(ctx context.Context, records []*record, whole bool) er
 		return s.dropOrphans(call, missing)
 	}
 	for _, r := range missing {
-		r.found, r.broken = true, why
+		r.found, r.unreadable = true, why
 	}
 	return nil
 }
 
-var errLags = errors.New("the read went to a lagging replica; route the relay's reads to the primary")
+var errReplicaLag = errors.New("the read went to a lagging replica; route the relay's reads to the primary")
 
-// dropOrphans deletes what the side table has of records that were deleted. Whether they were is for a write to find out: a read may have
-// been sent to a node of the database that does not have them yet.
-func (s *sending) dropOrphans(ctx context.Context, missing []*record) error {
+// dropOrphans deletes the side table rows of deleted records. The DELETE checks again that the
+// record is missing, because the read may have gone to a lagging replica.
+func (s *session) dropOrphans(ctx context.Context, missing []*record) error {
 	steps := make([]driver.Step, len(missing))
 	for i, r := range missing {
 		var err error
@@ -189,16 +193,16 @@ func (s *sending) dropOrphans(ctx context.Context, missing []*record) error {
 		case err != nil && !db.Answered(err):
 			return s.Box.explain("deleting orphaned relay rows", err)
 		case err != nil:
-			r.found, r.broken = true, s.Box.refusal(err)
+			r.found, r.unreadable = true, s.Box.asRefused(err)
 		case !r.deleted:
-			s.Box.voice.tell(slog.LevelWarn, "record not visible yet; retrying", 1, r.text, errLags)
+			s.Box.log.report(slog.LevelWarn, "record not visible yet; retrying", 1, r.idText, errReplicaLag)
 		}
 	}
 	return nil
 }
 
-// read reads some records of a batch.
-func (s *sending) read(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
+// read reads records with one query.
+func (s *session) read(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
 	b, t := s.Box, s.t.records
 	payload := t.Out(schema.RolePayload, "t")
 	size := fmt.Sprintf("coalesce(octet_length(%s), 0)", payload)
@@ -217,7 +221,7 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 	if t.Has(schema.RoleHeaders) {
 		columns, dest = append(columns, t.Out(schema.RoleHeaders, "t")), append(dest, &headers)
 	}
-	if !s.t.aside { // else what is marked is not claimed
+	if !s.t.marksInSide { // a record with a mark in the side table is never claimed
 		columns, dest = append(columns, "CASE WHEN "+s.t.isMarked()+" THEN 1 ELSE 0 END"), append(dest, &marked)
 	}
 	args := schema.Args{}
@@ -238,22 +242,22 @@ func (s *sending) read(ctx context.Context, records []*record, whole bool, byID 
 		}
 		if text, unreadable := r.d.Headers[sqlq.HeaderUnreadable].(string); unreadable { // in the side table
 			if _, err := schema.DecodeHeaders([]byte(text)); err != nil {
-				r.broken = fmt.Errorf("invalid headers: %w", err)
+				r.unreadable = fmt.Errorf("invalid headers: %w", err)
 			}
 		}
 		if len(headers) > 0 {
-			if r.message.Headers, r.broken = schema.DecodeHeaders(headers); r.broken != nil {
-				r.broken = fmt.Errorf("invalid headers: %w", r.broken)
+			if r.message.Headers, r.unreadable = schema.DecodeHeaders(headers); r.unreadable != nil {
+				r.unreadable = fmt.Errorf("invalid headers: %w", r.unreadable)
 			}
 		}
-		s.address(r)
+		s.prepareMessage(r)
 		return nil
 	})
 	return b.explain("reading records", err)
 }
 
-// address gives a message its ids, and what its headers kept for it.
-func (s *sending) address(r *record) {
+// prepareMessage restores a message's fields from its headers, and sets its ID and the record id header.
+func (s *session) prepareMessage(r *record) {
 	m := &r.message
 	headers := m.Headers.Clone()
 	if headers == nil {
@@ -261,11 +265,11 @@ func (s *sending) address(r *record) {
 	}
 	m.Headers = headers
 	unpack(m)
-	m.ID = cmp.Or(m.ID, r.text)
-	delete(headers, s.Box.o.Header) // it may have come with another message
-	delete(headers, formerHeader)
-	if s.Done == OnMark { // else a consumer would find the mark that the confirm makes
-		headers[s.Box.o.Header] = r.text
+	m.ID = cmp.Or(m.ID, r.idText)
+	delete(headers, s.Box.o.Header) // it may have been copied from another message
+	delete(headers, legacyHeader)
+	if s.Done == OnMark { // with OnConfirm, a consumer would see the relay's mark and skip it
+		headers[s.Box.o.Header] = r.idText
 	}
 	m.Headers = headers
 }
@@ -280,29 +284,30 @@ func unpack(m *settle.Message) {
 	delete(headers, priorityHeader)
 }
 
-// decide reports whether a record is to be sent, and gives its verdict to one that is not.
-func (s *sending) decide(ctx context.Context, r *record) bool {
+// decide reports whether a record must be published. Otherwise it sets the record's verdict.
+func (s *session) decide(ctx context.Context, r *record) bool {
 	switch sends := r.d.Attempt - 1; {
-	case !r.found && !r.deleted: // it goes back
-	case r.deleted, r.marked: // r.marked: its consumer was not able to delete its row
+	case !r.found && !r.deleted: // it is released
+	case r.deleted, r.marked: // if marked, its consumer could not delete its side table row
 		r.verdict = settle.Verdict{Action: settle.ActionAck}
 	case r.expired():
 		r.verdict = settle.Verdict{Action: settle.ActionAck}
-		s.standing.forget(r.text)
-		s.Box.o.Logger.Info("outbox: record expired", "outbox", s.Box.name, "record", r.text, "sends", sends)
-		s.Box.tell(Event{Kind: EventExpired, Record: r.text, Sends: sends})
-	case r.broken != nil:
-		s.setAside(r, sends, fmt.Errorf("unreadable record: %w", r.broken))
+		s.history.forget(r.idText)
+		s.Box.o.Logger.Info("outbox: record expired", "outbox", s.Box.name, "record", r.idText, "sends", sends)
+		s.Box.emit(Event{Kind: EventExpired, Record: r.idText, Sends: sends})
+	case r.unreadable != nil:
+		s.deadLetter(r, sends, fmt.Errorf("unreadable record: %w", r.unreadable))
 	case sends >= s.MaxSends:
-		s.setAside(r, sends, s.tooMany(ctx, r, sends))
+		s.deadLetter(r, sends, s.limitError(ctx, r, sends))
 	default:
 		return true
 	}
 	return false
 }
 
-// remind tells of records that were sent twice and go out again because nobody marks them: a consumer that does not gets each up to MaxSends times.
-func (s *sending) remind(ctx context.Context, records []*record) {
+// warnUnmarked warns of records that are sent a third time or more without a mark. A consumer that never
+// marks receives each record up to MaxSends times.
+func (s *session) warnUnmarked(ctx context.Context, records []*record) {
 	if s.Done != OnMark {
 		return
 	}
@@ -312,23 +317,23 @@ func (s *sending) remind(ctx context.Context, records []*record) {
 			again = append(again, r)
 		}
 	}
-	if len(again) > 0 && s.refusalOf(ctx, again[0]) == "" {
-		s.Box.voice.tell(slog.LevelWarn, "resending unmarked records", len(again), again[0].text,
+	if len(again) > 0 && s.lastError(ctx, again[0]) == "" {
+		s.Box.log.report(slog.LevelWarn, "resending unmarked records", len(again), again[0].idText,
 			fmt.Errorf("no consumer marked them, so each is sent up to %d times; if the consumer is running, add Box.Middleware or Box.MarkIn to it, or set Relay.Done to OnConfirm", s.MaxSends))
 	}
 }
 
-// tooMany is the reason of a record that has been tried often enough: with its last refusal, if
-// there was one.
-func (s *sending) tooMany(ctx context.Context, r *record, sends int) error {
-	if refusal := s.refusalOf(ctx, r); refusal != "" {
+// limitError returns the dead-letter reason for a record that has reached MaxSends.
+func (s *session) limitError(ctx context.Context, r *record, sends int) error {
+	if refusal := s.lastError(ctx, r); refusal != "" {
 		return fmt.Errorf("failed after %d tries; last error: %s", sends, refusal)
 	}
 	return fmt.Errorf("not marked after %d sends", sends)
 }
 
-// refusalOf returns why a record was not taken the last time; empty if it was, or if that cannot be read.
-func (s *sending) refusalOf(ctx context.Context, r *record) (refusal string) {
+// lastError returns the stored error of a record's last try. It returns "" if that try succeeded or
+// the error cannot be read.
+func (s *session) lastError(ctx context.Context, r *record) (refusal string) {
 	side, args := s.t.side, schema.Args{}
 	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(schema.RoleCause, "t"), side.Ref(), s.Box.among(side, "t", []any{r.id}, args))
 	call, done := detached(ctx, defaultTimeout)

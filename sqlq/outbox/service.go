@@ -18,7 +18,7 @@ func (r *Relay) Name() string {
 	return r.Box.name + ": relay"
 }
 
-// health combines the state of a relay's database and publisher into its report.
+// health combines the states of the database and the publisher into the report of one Serve call.
 type health struct {
 	report func(error)
 

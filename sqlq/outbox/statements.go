@@ -7,10 +7,10 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// insertion makes the statements that record a message: its :id, unless the
-// database makes that, :to, :payload, :headers, :key, :delay and, if it may expire, :expires.
-func (t *tables) insertion(d schema.Dialect, expires bool) (all []string, record, beside *schema.Insertion) {
-	record, beside = &schema.Insertion{Into: t.records.Ref()}, &schema.Insertion{Into: t.side.Ref()}
+// insertion builds the statements that record a message. Their parameters are :to, :payload,
+// :headers, :key, :delay, :id unless the database generates it, and :expires if expires is true.
+func (t *tables) insertion(d schema.Dialect, expires bool) (all []string, record, sideRow *schema.Insertion) {
+	record, sideRow = &schema.Insertion{Into: t.records.Ref()}, &schema.Insertion{Into: t.side.Ref()}
 	for _, p := range []struct {
 		role schema.Role
 		name string
@@ -21,45 +21,45 @@ func (t *tables) insertion(d schema.Dialect, expires bool) (all []string, record
 		{schema.RoleHeaders, ":headers"},
 		{schema.RolePayload, ":payload"},
 	} {
-		if !t.records.Has(p.role) || p.role == schema.RoleID && t.counted {
+		if !t.records.Has(p.role) || p.role == schema.RoleID && t.autoID {
 			continue
 		}
 		record.Add(t.records.Q(p.role), t.records.In(p.role, p.name))
 	}
 	id := schema.NewRowID
-	if !t.counted {
+	if !t.autoID {
 		id = t.side.In(schema.RoleID, ":id")
 	}
-	beside.Add(t.side.Q(schema.RoleID), id)
-	beside.Add(t.side.Q(schema.RoleGroup), t.side.In(schema.RoleGroup, ":waiting"))
-	beside.Add(t.side.Q(schema.RoleAttempt), "1")
-	beside.Add(t.side.Q(schema.RoleRetryAfter), d.Later(t.side.Column(schema.RoleRetryAfter), ":delay"))
-	beside.Add(t.side.Q(schema.RoleKey), t.side.In(schema.RoleKey, ":key"))
+	sideRow.Add(t.side.Q(schema.RoleID), id)
+	sideRow.Add(t.side.Q(schema.RoleGroup), t.side.In(schema.RoleGroup, ":waiting"))
+	sideRow.Add(t.side.Q(schema.RoleAttempt), "1")
+	sideRow.Add(t.side.Q(schema.RoleRetryAfter), d.Later(t.side.Column(schema.RoleRetryAfter), ":delay"))
+	sideRow.Add(t.side.Q(schema.RoleKey), t.side.In(schema.RoleKey, ":key"))
 	if expires {
-		beside.Add(t.side.Q(schema.RoleExpiresAt), d.Later(t.side.Column(schema.RoleExpiresAt), ":expires"))
+		sideRow.Add(t.side.Q(schema.RoleExpiresAt), d.Later(t.side.Column(schema.RoleExpiresAt), ":expires"))
 	}
 	if t.side.Has(schema.RoleHeaders) {
-		beside.Add(t.side.Q(schema.RoleHeaders), t.side.In(schema.RoleHeaders, ":headers"))
+		sideRow.Add(t.side.Q(schema.RoleHeaders), t.side.In(schema.RoleHeaders, ":headers"))
 	}
-	second := beside.Select("")
-	if t.counted {
-		return d.Follow(record.Row(), t.records.Q(schema.RoleID), second), record, beside
+	second := sideRow.Select("")
+	if t.autoID {
+		return d.Follow(record.Row(), t.records.Q(schema.RoleID), second), record, sideRow
 	}
-	return []string{record.Row(), second}, record, beside
+	return []string{record.Row(), second}, record, sideRow
 }
 
-// ending is how a record ended.
+// ending is the final state that a consumer gives a record.
 type ending int
 
 const (
-	endedDone ending = iota // with a mark
+	endedDone ending = iota // marked
 	endedDropped
 	endedDead
 )
 
-// marks makes the statements about the end of the record :id. Columns that are read have their table's
-// alias before them: SQLite takes a quoted name that is no column for a text.
-func (t *tables) marks(d schema.Dialect) {
+// buildMarks builds the statements that read and set the final state of the record :id. Selected columns
+// are qualified, because SQLite treats an unknown quoted name as a string.
+func (t *tables) buildMarks(d schema.Dialect) {
 	side, records := t.side, t.records
 	isSide := func(alias string) string {
 		return alias + side.Q(schema.RoleID) + " = " + side.In(schema.RoleID, ":id")
@@ -67,31 +67,33 @@ func (t *tables) marks(d schema.Dialect) {
 	isRecord := func(alias string) string {
 		return alias + records.Q(schema.RoleID) + " = " + records.In(schema.RoleID, ":id")
 	}
-	t.mark[endedDropped] = []string{t.endAside(d, ":dropped", isSide(""))}
-	t.mark[endedDead] = []string{t.endAside(d, ":dead", isSide(""))}
-	done := []string{t.endAside(d, ":done", isSide(""))}
-	if t.aside {
+	t.mark[endedDropped] = []string{t.finishInSide(d, ":dropped", isSide(""))}
+	t.mark[endedDead] = []string{t.finishInSide(d, ":dead", isSide(""))}
+	done := []string{t.finishInSide(d, ":done", isSide(""))}
+	if t.marksInSide {
 		t.mark[endedDone] = done
 		t.marked = fmt.Sprintf("SELECT CASE WHEN t.%s = %s THEN 1 ELSE 0 END FROM %s AS t WHERE %s", side.Q(schema.RoleGroup), t.state(":done"), side.Ref(), isSide("t."))
 		t.latest = t.marked
 	} else {
-		t.mark[endedDone] = []string{t.markRecords(d, isRecord("")), fmt.Sprintf("DELETE FROM %s WHERE %s AND EXISTS (SELECT 1 FROM %s AS t WHERE %s AND %s)", // a trigger may have swallowed the mark
+		// A trigger may have suppressed the mark.
+		t.mark[endedDone] = []string{t.markRecords(d, isRecord("")), fmt.Sprintf("DELETE FROM %s WHERE %s AND EXISTS (SELECT 1 FROM %s AS t WHERE %s AND %s)",
 			side.Ref(), isSide(""), records.Ref(), isRecord("t."), t.isMarked())}
-		t.beside = done
+		t.sideMark = done
 		state := "s." + side.Q(schema.RoleGroup)
+		// Early releases marked dead letters, so the dead state overrides the mark.
 		t.marked = fmt.Sprintf("SELECT CASE WHEN %s = %s THEN 0 WHEN %s OR %s = %s THEN 1 ELSE 0 END FROM %s AS t LEFT JOIN %s AS s ON %s WHERE %s",
-			state, t.state(":dead"), t.isMarked(), state, t.state(":done"), records.Ref(), side.Ref(), isSide("s."), isRecord("t.")) // dead letters once had a mark
+			state, t.state(":dead"), t.isMarked(), state, t.state(":done"), records.Ref(), side.Ref(), isSide("s."), isRecord("t."))
 		t.latest = fmt.Sprintf("SELECT CASE WHEN %s THEN 1 ELSE 0 END FROM %s AS t WHERE %s", t.isMarked(), records.Ref(), isRecord("t."))
 	}
-	t.there = fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s", records.Ref(), isRecord("t."))
-	t.orphan = fmt.Sprintf("DELETE FROM %s WHERE %s AND NOT EXISTS (%s)", side.Ref(), isSide(""), t.there)
+	t.exists = fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s", records.Ref(), isRecord("t."))
+	t.orphan = fmt.Sprintf("DELETE FROM %s WHERE %s AND NOT EXISTS (%s)", side.Ref(), isSide(""), t.exists)
 	t.latest = d.Latest(t.latest)
 }
 
-// state is a state as the side table's column is compared with it.
+// state returns the SQL for a state parameter, converted to the state column's type.
 func (t *tables) state(param string) string { return t.side.In(schema.RoleGroup, param) }
 
-// in is the condition that a row of the side table has one of some states.
+// in returns the condition that a side table row has one of the states.
 func (t *tables) in(states ...string) string {
 	all := make([]string, len(states))
 	for i, state := range states {
@@ -100,20 +102,20 @@ func (t *tables) in(states ...string) string {
 	return fmt.Sprintf("%s IN (%s)", t.side.Q(schema.RoleGroup), strings.Join(all, ", "))
 }
 
-// isMarked is the condition that a record t has its mark in its own table.
+// isMarked returns the condition that the record t is marked in the records table.
 func (t *tables) isMarked() string {
 	return "t." + t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"
 }
 
-// markRecords marks those records that a condition finds and that are not marked.
+// markRecords returns the statement that marks the unmarked records matching which.
 func (t *tables) markRecords(d schema.Dialect, which string) string {
 	at := t.records.Q(schema.RoleProcessedAt)
-	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", t.records.Ref(), at, d.Now(t.records.Column(schema.RoleProcessedAt)), which+also(at+" IS NULL"))
+	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", t.records.Ref(), at, d.Now(t.records.Column(schema.RoleProcessedAt)), which+andUnindexed(at+" IS NULL"))
 }
 
-// endAside writes an end, and :reason, into those rows of the side table that a condition finds and that have no mark. The lease
-// ends as well, so that the relay does not write over it.
-func (t *tables) endAside(d schema.Dialect, end, which string) string {
+// finishInSide returns the statement that sets the state end and :reason in the unmarked side table
+// rows matching which. It also ends the lease, so that the relay cannot overwrite the state.
+func (t *tables) finishInSide(d schema.Dialect, end, which string) string {
 	side := t.side
 	unkey := ""
 	if side.Has(schema.RoleUnique) {

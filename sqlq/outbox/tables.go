@@ -15,18 +15,18 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is what an outbox knows of its two tables: what they look like, how
-// they are made, and what is refused of the user's own.
+// This file describes the outbox's two tables, and reads and validates existing ones.
 
-// The values of the side table's state. Every statement may name them, by its word.
+// The values of the side table's state column.
 const (
-	stateWaiting = "waiting"   // to be sent, or sent and not marked: due_at says when it is sent next
-	stateAside   = "set aside" // sent no more
-	stateDone    = "done"      // marked at due_at, if the table of records has no column for that
+	stateWaiting = "waiting"   // unsent or unmarked; due_at is the next send
+	stateAside   = "set aside" // dead-lettered by the relay
+	stateDone    = "done"      // marked at due_at, if the records table cannot store the mark
 
-	// Sent no more since due_at, and not marked: whoever sends a dead letter of it back has it handled.
-	stateDead    = "dead"    // its delivery is a dead letter, because of the reason
-	stateDropped = "dropped" // some brokers keep what is dropped as a dead letter
+	// These records finished at due_at without a mark, so a copy that is redriven at the broker is
+	// handled.
+	stateDead    = "dead"    // a consumer dead-lettered it; see the reason column
+	stateDropped = "dropped" // a consumer dropped it, which some brokers treat as a dead letter
 	stateExpired = "expired"
 )
 
@@ -35,8 +35,8 @@ var stateParams = schema.Args{
 	"waiting": stateWaiting, "aside": stateAside, "done": stateDone, "dropped": stateDropped, "dead": stateDead, "expired": stateExpired,
 }
 
-// recordsTable is the table of records by the roles that the engine knows. Cause, a
-// role for text, stands for To.
+// recordsTable describes the records table as a queue table. The To column takes the text role
+// Cause.
 func (b *Box) recordsTable() sqlq.Table {
 	t := &b.table
 	return sqlq.Table{
@@ -44,14 +44,14 @@ func (b *Box) recordsTable() sqlq.Table {
 	}
 }
 
-// Columns of the side table for messages that have such a thing. An older table does without them.
+// Optional columns of the side table. Older tables lack them.
 const (
 	uniqueColumn  = "unique_key"
 	expiresColumn = "expires_at"
 )
 
-// sideTable is the queue of what is not done: its claims are the relay's leases,
-// its due times the pauses, its FIFO the order of each key.
+// sideTable describes the side table as a queue of unfinished records. Its claims are the relay's
+// leases, its due times schedule resends, and FIFO preserves the order of each key.
 func (b *Box) sideTable(idType string, lease time.Duration) sqlq.Table {
 	t := &b.table
 	side := sqlq.Table{
@@ -65,28 +65,29 @@ func (b *Box) sideTable(idType string, lease time.Duration) sqlq.Table {
 	return side
 }
 
-// tables are both tables as they were found, and the statements that follow from that.
+// tables holds the layouts of both tables and the statements built from them. A Box caches it until
+// a table may have changed.
 type tables struct {
 	records, side *schema.Layout
-	counted       bool // the database makes the ids
-	aside         bool // the marks are in the side table
+	autoID        bool // the database generates the ids
+	marksInSide   bool // the marks are in the side table
 	fragility     schema.Fragility
-	counts        bool // see [schema.Layout.Counts]
+	countsRows    bool // see [schema.Layout.Counts]
 
-	insert   []string    // a record and its row in the side table
-	expiring []string    // the same for a message that expires; nil: there is no column for that
-	keyed    *keyed      // the same for a message with a key; nil: there is no place for keys
-	sets     *sets       // the same for many messages; nil: unsupported
-	keyless  error       // why that is
-	marked   string      // 1 for a record that is marked, else 0; no row if there is none
-	latest   string      // the same, whatever the transaction has seen of it
-	mark     [3][]string // by [ending]: ends a record; the first touches a row unless it was marked before
-	beside   []string    // marks a record in the side table alone, whose own row takes no mark; nil: there is no other place
-	there    string      // a row if the record is there
-	orphan   string      // deletes a record's row in the side table if the record itself is not there
+	insert    []string    // inserts a record and its side table row
+	expiring  []string    // like insert, with an expiry; nil without that column
+	keyed     *keyed      // like insert, with a unique key; nil if unsupported
+	sets      *sets       // like insert, for many messages; nil if unsupported
+	errNoKeys error       // why keyed is nil
+	marked    string      // selects 1 if the record is marked, else 0; no row if it is missing
+	latest    string      // like marked, but ignores the transaction's snapshot
+	mark      [3][]string // by [ending]; the first statement changes no row if already marked
+	sideMark  []string    // the fallback if the records table rejects a mark, or nil
+	exists    string      // selects a row if the record exists
+	orphan    string      // deletes the side table row of a missing record
 }
 
-// open returns the tables, read on ex the first time.
+// open returns the cached tables, or reads them on ex.
 func (b *Box) open(ctx context.Context, ex driver.Execer) (*tables, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
@@ -107,8 +108,8 @@ func (b *Box) open(ctx context.Context, ex driver.Execer) (*tables, error) {
 	return t, nil
 }
 
-// forget has the tables read again: they may have changed.
-func (b *Box) forget() {
+// invalidate makes the next call of open read the tables again.
+func (b *Box) invalidate() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.tables = nil
@@ -120,27 +121,27 @@ func (b *Box) stale(ctx context.Context, ex driver.Execer, t *tables, err error)
 	if !t.records.Stale(ctx, ex, err) && !t.side.Stale(ctx, ex, err) {
 		return false
 	}
-	b.forget()
+	b.invalidate()
 	return true
 }
 
-// read reads and checks the tables.
+// read reads and validates the tables, and builds their statements.
 func (b *Box) read(ctx context.Context, ex driver.Execer) (*tables, error) {
 	t := &tables{}
 	var err error
 	if t.records, err = b.db.Layout(ctx, ex, b.recordsTable(), b.name); err != nil {
-		return nil, inOurWords(err)
+		return nil, asRecordsError(err)
 	}
 	all, err := b.db.Dialect.Found(ctx, ex, t.records.Place(), b.table.Name)
 	if err != nil {
 		return nil, b.explain("reading the table's columns", err)
 	}
 	id := t.records.Column(schema.RoleID)
-	t.counted = id.Default && id.Kind == schema.KindInteger
-	if id.Kind == schema.KindInteger && !t.counted {
+	t.autoID = id.Default && id.Kind == schema.KindInteger
+	if id.Kind == schema.KindInteger && !t.autoID {
 		return nil, b.store.Reject("ID", fmt.Sprintf("column %q is an integer without auto-increment", id.Name), "let the database generate its values, or use text")
 	}
-	if reason, fix := misfitting(id); reason != "" {
+	if reason, fix := checkIDColumn(id); reason != "" {
 		return nil, b.store.Reject("ID", fmt.Sprintf("column %q %s", id.Name, reason), fix)
 	}
 	filled := []string{b.table.ID, b.table.To, b.table.Payload, b.table.Key, b.table.Headers}
@@ -155,12 +156,12 @@ func (b *Box) read(ctx context.Context, ex driver.Execer) (*tables, error) {
 		}
 	}
 	if t.side, err = b.db.Layout(ctx, ex, b.sideTable("", 0), b.name); err != nil {
-		return nil, inTheirs(err, b.table.Side)
+		return nil, asSideError(err, b.table.Side)
 	}
 	if sideID := t.side.Column(schema.RoleID); (sideID.Kind == schema.KindInteger) != (id.Kind == schema.KindInteger) {
 		return nil, b.store.Reject("Side", fmt.Sprintf("the ids of table %q have the type %s, but the record ids have %s", b.table.Side, sideID.Type, id.Type), "drop it and call CreateTable")
 	}
-	if err := b.kept(ctx, ex, t); err != nil {
+	if err := b.checkDurability(ctx, ex, t); err != nil {
 		return nil, err
 	}
 	for _, l := range []*schema.Layout{t.records, t.side} {
@@ -170,25 +171,25 @@ func (b *Box) read(ctx context.Context, ex driver.Execer) (*tables, error) {
 		}
 		t.fragility = max(t.fragility, f)
 	}
-	t.counts = t.records.Counts()
-	t.aside = !t.records.Has(schema.RoleProcessedAt)
+	t.countsRows = t.records.Counts()
+	t.marksInSide = !t.records.Has(schema.RoleProcessedAt)
 	t.insert, _, _ = t.insertion(b.db.Dialect, false)
 	texts, record, side := t.insertion(b.db.Dialect, t.side.Has(schema.RoleExpiresAt))
 	if t.side.Has(schema.RoleExpiresAt) {
 		t.expiring = texts
 	}
-	if err := t.keys(ctx, ex, b.db.Dialect, record, side); err != nil {
+	if err := t.buildKeyed(ctx, ex, b.db.Dialect, record, side); err != nil {
 		return nil, b.explain("checking the unique key index", err)
 	}
 	if t.sets, err = b.readSets(ctx, ex, t, record, side); err != nil {
 		return nil, b.explain("checking the tables' triggers and rules", err)
 	}
-	t.marks(b.db.Dialect)
+	t.buildMarks(b.db.Dialect)
 	return t, nil
 }
 
-// misfitting says why a column cannot have the ids that Record makes; empty if it can.
-func misfitting(id schema.Column) (reason, fix string) {
+// checkIDColumn returns why a column cannot store the ids that Record generates, or "".
+func checkIDColumn(id schema.Column) (reason, fix string) {
 	kind, _, _ := strings.Cut(strings.ReplaceAll(strings.ToLower(id.Type), "(", " "), " ")
 	switch id.Kind {
 	case schema.KindInteger, schema.KindUUID, schema.KindBytes:
@@ -203,8 +204,8 @@ func misfitting(id schema.Column) (reason, fix string) {
 	return "", ""
 }
 
-// kept looks whether the tables are kept: it tells of one that may lose what is in it, and refuses one that others do not see.
-func (b *Box) kept(ctx context.Context, ex driver.Execer, t *tables) error {
+// checkDurability warns of a table that can lose rows, and rejects one that other sessions cannot see.
+func (b *Box) checkDurability(ctx context.Context, ex driver.Execer, t *tables) error {
 	for _, l := range []*schema.Layout{t.records, t.side} {
 		reason, fix, refused, err := b.db.Dialect.Unsafe(ctx, ex, l.Place(), l.Name)
 		switch {
@@ -213,14 +214,14 @@ func (b *Box) kept(ctx context.Context, ex driver.Execer, t *tables) error {
 		case refused:
 			return b.store.Reject("Name", reason, fix)
 		case reason != "":
-			b.voice.tell(slog.LevelWarn, "guarantee weakened", 1, "", fmt.Errorf("%s; %s", reason, fix))
+			b.log.report(slog.LevelWarn, "guarantee weakened", 1, "", fmt.Errorf("%s; %s", reason, fix))
 		}
 	}
 	return nil
 }
 
-// hidden returns why the user may not see all records, nil if it does.
-func (b *Box) hidden(ctx context.Context) (why, err error) {
+// checkVisibility returns why if row level security may hide records from the database user.
+func (b *Box) checkVisibility(ctx context.Context) (why, err error) {
 	home, err := b.store.Locate(ctx)
 	if err != nil {
 		return nil, b.explain("looking the table up", err)
@@ -232,8 +233,8 @@ func (b *Box) hidden(ctx context.Context) (why, err error) {
 	return fmt.Errorf("%s; %s", reason, fix), nil
 }
 
-// inOurWords names the field of [Table] that an error about a role is about.
-func inOurWords(err error) error {
+// asRecordsError makes an error about the Cause role name [Table].To, which has that role.
+func asRecordsError(err error) error {
 	var config *settle.ConfigError
 	if errors.As(err, &config) && config.Setting == schema.RoleCause.String() {
 		config.Setting = "To"
@@ -241,8 +242,8 @@ func inOurWords(err error) error {
 	return err
 }
 
-// inTheirs says of an error that it is about the side table.
-func inTheirs(err error, side string) error {
+// asSideError attributes a configuration error to the side table.
+func asSideError(err error, side string) error {
 	var config *settle.ConfigError
 	if !errors.As(err, &config) {
 		return err

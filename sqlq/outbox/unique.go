@@ -12,24 +12,25 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is about messages with a unique key. The side table keeps the keys, as any queue table does: its row comes first then, and
-// the record only if that was taken.
+// This file records messages with a unique key. The side table stores the keys, as any queue table
+// does. Its row is therefore inserted first, and the record only if that succeeded.
 
-// keyed are the statements that record a message with a key, which is held as long as its record waits, or for a time.
+// keyed holds the statements that record a message with a unique key. The key is held while the
+// record waits, or for Unique.For.
 type keyed struct {
-	waiting, timed []string // the last of them returns what became of the row in the side table
+	waiting, timed []string // the last statement of each returns the insert's result
 	record         string
 	schema.KeyGuards
 }
 
-// keys makes the statements about keys, or says why there are none.
-func (t *tables) keys(ctx context.Context, ex driver.Execer, d schema.Dialect, record, side *schema.Insertion) error {
+// buildKeyed builds t.keyed, or sets t.errNoKeys if the tables do not support unique keys.
+func (t *tables) buildKeyed(ctx context.Context, ex driver.Execer, d schema.Dialect, record, side *schema.Insertion) error {
 	switch {
-	case t.counted:
-		t.keyless = errors.New("unique keys do not work with database-generated record ids; use a table whose ids are text")
+	case t.autoID:
+		t.errNoKeys = errors.New("unique keys do not work with database-generated record ids; use a table whose ids are text")
 		return nil
 	case !t.side.Has(schema.RoleUnique):
-		t.keyless = fmt.Errorf("table %q has no column %q; add it, with a unique index on %s and that column", t.side.Name, uniqueColumn, t.side.Group)
+		t.errNoKeys = fmt.Errorf("table %q has no column %q; add it, with a unique index on %s and that column", t.side.Name, uniqueColumn, t.side.Group)
 		return nil
 	}
 	apart, err := d.KeepsApart(ctx, ex, t.side)
@@ -37,7 +38,7 @@ func (t *tables) keys(ctx context.Context, ex driver.Execer, d schema.Dialect, r
 		return err
 	}
 	if !apart {
-		t.keyless = fmt.Errorf("table %q has no unique index on %s and %s; run the SQL that Diff returns", t.side.Name, t.side.Group, uniqueColumn)
+		t.errNoKeys = fmt.Errorf("table %q has no unique index on %s and %s; run the SQL that Diff returns", t.side.Name, t.side.Group, uniqueColumn)
 		return nil
 	}
 	reason, err := d.Keyless(ctx, ex, t.side)
@@ -45,7 +46,7 @@ func (t *tables) keys(ctx context.Context, ex driver.Execer, d schema.Dialect, r
 		return err
 	}
 	if reason != "" {
-		t.keyless = errors.New(reason)
+		t.errNoKeys = errors.New(reason)
 		return nil
 	}
 	// A record that was sent is not pinned: the lock would only hold up its consumer's mark.
@@ -58,26 +59,27 @@ func (t *tables) keys(ctx context.Context, ex driver.Execer, d schema.Dialect, r
 	return nil
 }
 
-// asked is a message on its way, and what its statements told of it.
-type asked struct {
+// pendingInsert is one message of a Record or Publish call, with the results of its statements.
+type pendingInsert struct {
 	index int
 	settle.Unique
-	args   schema.Args
-	texts  []string  // its statements
-	answer int       // the index of the one that returns found; -1: it has no key
-	guards [2]string // run before and after them; empty: none
-	found  int       // see [schema.OnceDone]
-	unkept bool      // no record was inserted
-	unsent bool      // nor a row in the side table
-	lost   error     // see keptOut
+	args      schema.Args
+	texts     []string  // its statements
+	resultAt  int       // the index of the statement that sets found; -1 without a key
+	guards    [2]string // run before and after the statements, unless empty
+	found     int       // see [schema.OnceDone]
+	noRecord  bool      // no record was inserted
+	noSideRow bool      // no side table row was inserted
+	discarded error     // see discardError
 }
 
-// keptOut returns the error of a message that the database keeps out, in silence. A row in the side table that has no record the relay takes away.
-func (b *Box) keptOut(ctx context.Context, ex driver.Execer, t *tables, a *asked, run int) error {
-	lost := a.found == schema.OnceKeptOut || a.found < 0 && run >= schema.MaxOnce || a.found == schema.OnceDone && a.unsent
-	if a.found == schema.OnceDone && a.unkept && !lost { // a trigger may have put the record there itself
+// discardError returns an error if the database silently discarded a message. The relay deletes a side
+// table row that is left without its record.
+func (b *Box) discardError(ctx context.Context, ex driver.Execer, t *tables, a *pendingInsert, run int) error {
+	lost := a.found == schema.OnceKeptOut || a.found < 0 && run >= schema.MaxOnce || a.found == schema.OnceDone && a.noSideRow
+	if a.found == schema.OnceDone && a.noRecord && !lost { // a trigger may have inserted it instead
 		lost = true
-		if err := b.store.Query(ctx, ex, t.there, a.args, func(driver.Rows) error { lost = false; return nil }); err != nil {
+		if err := b.store.Query(ctx, ex, t.exists, a.args, func(driver.Rows) error { lost = false; return nil }); err != nil {
 			return b.explain("looking up a record", err)
 		}
 	}
@@ -87,8 +89,8 @@ func (b *Box) keptOut(ctx context.Context, ex driver.Execer, t *tables, a *asked
 	return settle.Permanent(schema.KeptOut(b.table.Name))
 }
 
-// unkey has a message that is kept out hold no key: what it has in the side table goes.
-func (b *Box) unkey(ctx context.Context, t *tables, a *asked) error {
+// freeKey frees the key of a discarded message by deleting its side table rows.
+func (b *Box) freeKey(ctx context.Context, t *tables, a *pendingInsert) error {
 	steps := make([]driver.Step, 0, 2)
 	for _, text := range []string{t.orphan, fmt.Sprintf("DELETE FROM %s WHERE %s = %s", t.side.Ref(), t.side.Q(schema.RoleID), t.side.In(schema.RoleID, ":hold_id"))} {
 		s, err := b.store.Step(text, a.args)
@@ -102,21 +104,21 @@ func (b *Box) unkey(ctx context.Context, t *tables, a *asked) error {
 	return b.db.DB.Batch(ctx, steps)
 }
 
-// read notes what became of the message's row.
-func (a *asked) read(rows driver.Rows) (err error) {
+// read stores the result of the side table insert.
+func (a *pendingInsert) read(rows driver.Rows) (err error) {
 	a.found, err = schema.ReadOnce(rows)
 	return err
 }
 
-// key adds to args what the statements about the message's key name, and returns those statements.
+// key returns the statements for a message with a unique key, and adds their parameters to args.
 func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, error) {
 	u := &m.Unique
 	if lifetime.WhileWaiting(u) { // even a send that failed may have arrived
 		return nil, errors.New("Unique.Scope or Unique.Replace is set, but an outbox cannot see whether a consumer has started a message; publish to a queue table, or remove the setting")
 	}
 	if t.keyed == nil {
-		b.forget() // it may be there the next time
-		return nil, fmt.Errorf("Unique.Key is set, but %w", t.keyless)
+		b.invalidate() // the index may be added before the next call
+		return nil, fmt.Errorf("Unique.Key is set, but %w", t.errNoKeys)
 	}
 	key := destinationKey(m.To, u.Key)
 	if err := t.side.Misfit(schema.RoleUnique, key); err != nil {
@@ -132,8 +134,9 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 	return t.keyed.timed, err
 }
 
-// probe has messages with a key fail instead of waiting in the database, see [schema.KeyGuards].
-func (t *tables) probe(all []*asked) (keyed bool) {
+// probe makes messages with a key fail instead of waiting for a lock; see [schema.KeyGuards]. It
+// reports whether any message has a key.
+func (t *tables) probe(all []*pendingInsert) (keyed bool) {
 	for _, a := range all {
 		switch {
 		case a.Key == "":
@@ -148,8 +151,9 @@ func (t *tables) probe(all []*asked) (keyed bool) {
 	return keyed
 }
 
-// pin has a caller's transaction hold back the unsent records that have its messages' keys.
-func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*asked) error {
+// pin makes a caller's transaction lock the unsent records with its messages' keys, so that they
+// are not sent before it ends.
+func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert) error {
 	var steps []driver.Step
 	for _, a := range all {
 		if a.Key == "" || a.For > 0 || t.keyed.Peek == "" {
@@ -177,15 +181,15 @@ func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*asked
 	return b.explain("looking up unique keys", tx.Batch(ctx, steps))
 }
 
-// taken returns what the caller is to hear of messages that were not recorded, though nothing failed, mostly because their key is taken. again
-// records one anew.
-func (b *Box) taken(all []*asked, total int, again func(int) error) error {
+// resultError returns the errors of messages that were not recorded although every statement succeeded,
+// usually because their key is in use. It calls again for a message that has no result yet.
+func (b *Box) resultError(all []*pendingInsert, total int, again func(int) error) error {
 	failed := &settle.PublishError{Total: total}
 	for _, a := range all {
 		var err error
 		switch {
-		case a.lost != nil:
-			err = fmt.Errorf("%s: recording message %d: %w", b.name, a.index, a.lost)
+		case a.discarded != nil:
+			err = fmt.Errorf("%s: recording message %d: %w", b.name, a.index, a.discarded)
 		case a.found < 0:
 			if err = settle.PublishErrors(again(a.index), 1)[0]; err == nil {
 				continue

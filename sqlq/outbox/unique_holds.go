@@ -17,7 +17,7 @@ func (b *Box) GetUniqueHold(ctx context.Context, to, key string) (until time.Tim
 	if b.invalid != nil {
 		return until, b.invalid
 	}
-	return b.waker.GetUniqueHold(ctx, destinationKey(to, key))
+	return b.sideQueue.GetUniqueHold(ctx, destinationKey(to, key))
 }
 
 // ReleaseUnique frees a key that was recorded with Unique.For for the destination to, so that the
@@ -27,7 +27,7 @@ func (b *Box) ReleaseUnique(ctx context.Context, to, key string) error {
 	if b.invalid != nil {
 		return b.invalid
 	}
-	return b.waker.ReleaseUnique(ctx, destinationKey(to, key))
+	return b.sideQueue.ReleaseUnique(ctx, destinationKey(to, key))
 }
 
 // ReleaseUniqueIn is like [Box.ReleaseUnique], but runs in the caller's transaction.
@@ -35,5 +35,5 @@ func (b *Box) ReleaseUniqueIn(ctx context.Context, tx engine.Execer, to, key str
 	if b.invalid != nil {
 		return b.invalid
 	}
-	return b.waker.ReleaseUniqueIn(ctx, tx, destinationKey(to, key))
+	return b.sideQueue.ReleaseUniqueIn(ctx, tx, destinationKey(to, key))
 }

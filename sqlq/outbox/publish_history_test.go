@@ -15,19 +15,19 @@ import (
 // However many records are in trouble, the last one is known when it is tried again.
 func TestTheLastTroubleIsKnown(t *testing.T) {
 	t.Parallel()
-	st := new(standing)
-	for n := range maxTroubles + 10 {
+	st := new(publishHistory)
+	for n := range maxFailures + 10 {
 		id := fmt.Sprint(n)
-		st.refuse(id, false)
-		st.took()
-		assert.True(t, st.passed(id), id)
+		st.recordRejection(id, false)
+		st.recordSuccess()
+		assert.True(t, st.succeededSince(id), id)
 	}
-	assert.Len(t, st.troubles, maxTroubles)
+	assert.Len(t, st.failures, maxFailures)
 }
 
 // forgetful takes what goes to "good", and has another batch's troubles take the place of the record "bad".
 type forgetful struct {
-	*standing
+	*publishHistory
 	calls int
 }
 
@@ -49,10 +49,10 @@ func (p *forgetful) Publish(_ context.Context, msgs ...settle.Message) error {
 // A record whose refusal was forgotten meanwhile is judged all the same, and nothing is sent again and again for it.
 func TestARefusalThatWasForgottenIsJudged(t *testing.T) {
 	t.Parallel()
-	p := &forgetful{standing: new(standing)}
-	s := &sending{Relay: Relay{Box: &Box{o: Options{Logger: slog.Default()}}, Publisher: p, PublishTimeout: time.Minute, standing: p.standing, health: &health{report: func(error) {}}}}
+	p := &forgetful{publishHistory: new(publishHistory)}
+	s := &session{Relay: Relay{Box: &Box{o: Options{Logger: slog.Default()}}, Publisher: p, PublishTimeout: time.Minute, history: p.publishHistory, health: &health{report: func(error) {}}}}
 	one := func(to string) *record {
-		return &record{d: &settle.Delivery{Attempt: 1}, text: to, message: settle.Message{To: to}, verdict: settle.Verdict{Action: settle.ActionRelease}}
+		return &record{d: &settle.Delivery{Attempt: 1}, idText: to, message: settle.Message{To: to}, verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
 	bad := one("bad")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -13,8 +13,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is for the person who looks after an outbox: what waits, what is
-// set aside and why, and what is deleted.
+// This file has the operator's calls: counting, listing, redriving and purging records.
 
 // Counts holds the number of unfinished records in an outbox.
 type Counts struct {
@@ -95,7 +94,7 @@ func (b *Box) SetAside(ctx context.Context, limit int) ([]Aside, error) {
 		if err := rows.Scan(&id, &a.Key, &next, &a.Reason); err != nil {
 			return err
 		}
-		a.ID, a.Sends = schema.IDText(id), int(max(next-2, 0)) // the claim that set it aside was counted, and sent nothing
+		a.ID, a.Sends = schema.IDText(id), int(max(next-2, 0)) // the dead-lettering claim counted but sent nothing
 		all = append(all, a)
 		return nil
 	})
@@ -122,12 +121,12 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	side, args := t.side, schema.Args{}
 	which := t.in(":aside")
 	if len(ids) > 0 {
-		which = b.among(side, "", values, args) + also(t.in(":aside", ":dead"))
+		which = b.among(side, "", values, args) + andUnindexed(t.in(":aside", ":dead"))
 		if err := b.unmarkDead(ctx, t, values); err != nil {
 			return 0, b.explain("clearing the processed mark of dead letters", err)
 		}
 	}
-	unlimited := "" // who sends it again wants it handled, whatever time it had
+	unlimited := "" // a redriven record no longer expires
 	if side.Has(schema.RoleExpiresAt) {
 		unlimited = ", " + side.Q(schema.RoleExpiresAt) + " = NULL"
 	}
@@ -142,16 +141,16 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 }
 
 // unmarkDead clears the processed mark that early releases set on dead letters. The relay would
-// take such a record for done and never send it. It reads first, so that redriving other records
-// needs no UPDATE privilege on the table of records.
+// treat such a record as finished and never send it. unmarkDead reads first, so that redriving
+// other records needs no UPDATE privilege on the records table.
 func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
-	if t.aside {
+	if t.marksInSide {
 		return nil
 	}
 	side, records, args := t.side, t.records, schema.Args{}
 	at := records.Q(schema.RoleProcessedAt)
 	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(schema.RoleID),
-		side.Q(schema.RoleID), side.Ref(), b.among(side, "", ids, args)+also(t.in(":dead")))
+		side.Q(schema.RoleID), side.Ref(), b.among(side, "", ids, args)+andUnindexed(t.in(":dead")))
 	marked := false
 	err := b.store.Query(ctx, b.db.DB, fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(driver.Rows) error {
 		marked = true
@@ -178,57 +177,59 @@ func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 	if olderThan < 0 {
 		return 0, b.store.Reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the records to delete")
 	}
-	var ends []ended
+	var ends []finishedSet
 	for _, end := range []string{":done", ":dropped", ":dead", ":expired"} {
-		ends = append(ends, ended{t.side, schema.RoleRetryAfter, t.in(end)})
+		ends = append(ends, finishedSet{t.side, schema.RoleRetryAfter, t.in(end)})
 	}
-	if !t.aside {
-		ends = append(ends, ended{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"})
+	if !t.marksInSide {
+		ends = append(ends, finishedSet{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"})
 	}
 	var all int64
-	var refused error // for one that the database does not delete
+	var refused error // the first rejected deletion
 	for _, end := range ends {
-		p := purge{Box: b, t: t, olderThan: olderThan, ended: end}
+		p := purge{Box: b, t: t, olderThan: olderThan, finishedSet: end}
 		for more := true; more; {
 			var n int64
-			n, more, err = p.some(ctx)
+			n, more, err = p.deletePage(ctx)
 			if all += n; err != nil {
 				return all, b.explain("purging marked records", err)
 			}
 		}
-		refused = cmp.Or(refused, p.why)
+		refused = cmp.Or(refused, p.rejection)
 	}
 	if all > 0 {
-		b.tell(Event{Kind: EventPurged, Records: int(all)})
+		b.emit(Event{Kind: EventPurged, Records: int(all)})
 	}
 	return all, b.explain("purging marked records", refused)
 }
 
-// ended are the records that ended in one way: by a condition on the rows of one of the tables, and by the column that says when. Each end in the side
-// table is looked for by itself, because the state comes first in its index.
-type ended struct {
+// finishedSet selects the records with one final state: which is a condition on the table of, and at is
+// the column with the time. Each state of the side table is queried separately, because the state
+// is the first column of its index.
+type finishedSet struct {
 	of    *schema.Layout
 	at    schema.Role
 	which string
 }
 
-// purge is one way through the records that ended in one way, the oldest first.
+// purge is one pass over a finishedSet, oldest first. It lives for one call of [Box.Purge].
 type purge struct {
 	*Box
-	ended
+	finishedSet
 	t         *tables
 	olderThan time.Duration
-	stays     any   // the id of the last one that the database did not delete
-	why       error // of that
+	after     any   // the id of the last record that could not be deleted
+	rejection error // why it could not be deleted
 }
 
-// some deletes the records of one transaction, of those that the database refuses to delete all others. It reports whether there may be more.
-func (p *purge) some(ctx context.Context) (n int64, more bool, err error) {
+// deletePage deletes one page of records, and skips those that the database rejects. It reports whether
+// there may be more.
+func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) {
 	b, of, which := p.Box, p.of, p.which
 	at, id, args := "t."+of.Q(p.at), "t."+of.Q(schema.RoleID), schema.Args{"ago": -p.olderThan.Microseconds()}
-	if p.stays != nil { // go on behind it
+	if p.after != nil { // continue after that record
 		this := of.In(schema.RoleID, ":stays")
-		args["stays"] = p.stays
+		args["stays"] = p.after
 		which += fmt.Sprintf(" AND (%s > %s OR %[1]s = %[2]s AND %[3]s > %[4]s)", at,
 			fmt.Sprintf("(SELECT x.%s FROM %s AS x WHERE x.%s = %s)", of.Q(p.at), of.Ref(), of.Q(schema.RoleID), this), id, this)
 	}
@@ -239,12 +240,12 @@ func (p *purge) some(ctx context.Context) (n int64, more bool, err error) {
 		return 0, false, err
 	}
 	errs := b.db.Apart(len(ids), func(from, to int) error {
-		some, err := b.remove(ctx, p.t, p.ended, ids[from:to])
+		some, err := b.remove(ctx, p.t, p.finishedSet, ids[from:to])
 		n += some
 		return err
 	})
-	if n == 0 { // or the next page would be the same
-		p.stays = ids[len(ids)-1]
+	if n == 0 { // otherwise the next page would be the same
+		p.after = ids[len(ids)-1]
 	}
 	for i, err := range errs {
 		switch {
@@ -252,13 +253,13 @@ func (p *purge) some(ctx context.Context) (n int64, more bool, err error) {
 		case !b.db.Answered(err):
 			return n, false, err
 		default:
-			p.stays, p.why = ids[i], b.refusal(err)
+			p.after, p.rejection = ids[i], b.asRefused(err)
 		}
 	}
 	return n, len(ids) == purgeRows, nil
 }
 
-// ids runs a query for ids.
+// ids returns the only column of a query.
 func (b *Box) ids(ctx context.Context, ex driver.Execer, text string, args schema.Args) (ids []any, err error) {
 	err = b.store.Query(ctx, ex, text, args, func(rows driver.Rows) error {
 		var id any
@@ -269,19 +270,19 @@ func (b *Box) ids(ctx context.Context, ex driver.Execer, text string, args schem
 	return ids, err
 }
 
-// remove deletes those of some records that ended in one way and still have that end: somebody may have sent them again since they were found. It
-// returns how many those were.
-func (b *Box) remove(ctx context.Context, t *tables, end ended, ids []any) (n int64, err error) {
+// remove deletes the records among ids that are still in the set end, and returns their number.
+// Some may have been redriven since they were selected.
+func (b *Box) remove(ctx context.Context, t *tables, end finishedSet, ids []any) (n int64, err error) {
 	for len(ids) > 0 {
 		err := b.removeAll(ctx, t, end, ids)
 		if err == nil {
 			return int64(len(ids)), nil
 		}
-		if !errors.Is(err, errSwallowed) {
+		if !errors.Is(err, errSuppressed) {
 			return 0, err
 		}
 		args := schema.Args{}
-		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+also(end.which)), args)
+		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+andUnindexed(end.which)), args)
 		if unread != nil || len(still) == len(ids) {
 			return 0, cmp.Or(unread, err)
 		}
@@ -290,21 +291,21 @@ func (b *Box) remove(ctx context.Context, t *tables, end ended, ids []any) (n in
 	return 0, nil
 }
 
-// removeAll deletes records that have ended in one way, or none of them if one does not go: then the error is errSwallowed.
-func (b *Box) removeAll(ctx context.Context, t *tables, end ended, ids []any) error {
+// removeAll deletes all the given records or none. It returns errSuppressed if one was not deleted.
+func (b *Box) removeAll(ctx context.Context, t *tables, end finishedSet, ids []any) error {
 	return b.db.Transact(ctx, b.db.DB, func(ex driver.Execer) error {
-		for _, l := range []*schema.Layout{t.records, t.side} { // who marks a record, or takes its mark back, has its own row first
+		for _, l := range []*schema.Layout{t.records, t.side} { // the same lock order as marking and unmarking
 			args := schema.Args{}
 			which := b.among(l, "", ids, args)
 			if l == end.of {
-				which += also(end.which)
+				which += andUnindexed(end.which)
 			}
 			gone, err := b.store.Exec(ctx, ex, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), which), args)
 			if err != nil {
 				return err
 			}
 			if l == end.of && gone < int64(len(ids)) {
-				return errSwallowed
+				return errSuppressed
 			}
 		}
 		return nil
