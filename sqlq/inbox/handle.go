@@ -15,36 +15,38 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file takes a delivery from its mark to the commit.
+// This file handles a delivery: it inserts the mark, runs the handler and commits.
 
 // Handler processes a delivery in the transaction that holds its mark. It must not commit or roll
 // back, or run a statement that commits implicitly, such as CREATE TABLE on MySQL.
 type Handler[T any] func(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome
 
 const (
-	// maxRuns is how often a handler runs for one delivery if the database ends its transaction, as it does one of two in a deadlock.
+	// maxRuns is how often a handler runs for one delivery if the database aborts its transaction,
+	// as in a deadlock.
 	maxRuns  = 5
-	runPause = 10 * time.Millisecond // the most, and so much more each time
-	// maxRefused is how often a mark is tried that the database refuses.
-	maxRefused = 3
-	// endPatience bounds what is asked of the database once a handler has returned, whatever became of its context.
-	endPatience = 10 * time.Second
+	runPause = 10 * time.Millisecond // the maximum pause grows by this with each run
+	// maxRejections is the number of tries for a mark that the database rejects.
+	maxRejections = 3
+	// finishTimeout limits the database calls after a handler has returned. They run even if its
+	// context has ended.
+	finishTimeout = 10 * time.Second
 )
 
-// waits are the pauses while the database is away.
-var waits = settle.Backoff{Base: 50 * time.Millisecond, Max: 5 * time.Second, Min: 10 * time.Millisecond}
+// outageBackoff is the backoff while the database is unavailable.
+var outageBackoff = settle.Backoff{Base: 50 * time.Millisecond, Max: 5 * time.Second, Min: 10 * time.Millisecond}
 
-// work is what one [Box.Handle] call registers.
-type work[T any] struct {
+// registration is one handler that [Box.Handle] has registered. It lives as long as its subscription.
+type registration[T any] struct {
 	*Box[T]
 	handler Handler[T]
-	timeout time.Duration // of the handler alone: the wait for the database is not its own
-	state   *state
+	timeout time.Duration // for the handler only; waiting for the database does not count
+	status  *waitStatus
 }
 
 // handle is a [settle.Handler].
-func (w *work[T]) handle(ctx context.Context, d *settle.Delivery) settle.Outcome {
-	t, err := w.open(ctx) // as it was read when the source was opened
+func (w *registration[T]) handle(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	t, err := w.open(ctx) // usually cached since the source was opened
 	if err != nil {
 		return settle.Retry(err)
 	}
@@ -52,15 +54,15 @@ func (w *work[T]) handle(ctx context.Context, d *settle.Delivery) settle.Outcome
 	if err != nil {
 		return settle.Retry(err)
 	}
-	wait := &wait{of: w.state, d: d}
-	defer wait.over()
+	wait := &deliveryWait{status: w.status, d: d}
+	defer wait.end()
 	for run, waited := 1, 0; ; {
 		tx, first, err := w.begin(ctx, &m, wait)
 		if err != nil {
 			return settle.Retry(err)
 		}
-		if waited == 0 { // else the commit has to tell
-			wait.over()
+		if waited == 0 { // after a failed commit, only the next commit shows a recovery
+			wait.end()
 		}
 		if !first {
 			w.skipped(d)
@@ -68,58 +70,60 @@ func (w *work[T]) handle(ctx context.Context, d *settle.Delivery) settle.Outcome
 		}
 		o, next := w.run(ctx, tx, m, d)
 		switch {
-		case next == over, next == again && run == maxRuns, ctx.Err() != nil:
+		case next == stepDone, next == stepRerun && run == maxRuns, ctx.Err() != nil:
 			return o
-		case next == again:
+		case next == stepRerun:
 			ctxtime.Sleep(ctx, rand.N(time.Duration(run)*runPause))
 			run++
-		case next == later:
-			wait.tell(o.Cause())
+		case next == stepWait:
+			wait.report(o.Cause())
 			waited++
-			ctxtime.Sleep(ctx, waits.Delay(waited))
+			ctxtime.Sleep(ctx, outageBackoff.Delay(waited))
 		}
 	}
 }
 
-// skipped tells of a delivery that does not reach its handler.
-func (w *work[T]) skipped(d *settle.Delivery) {
+// skipped reports a duplicate to Options.Skipped.
+func (w *registration[T]) skipped(d *settle.Delivery) {
 	if w.o.Skipped != nil {
 		defer w.watcher.Caught("")
 		w.o.Skipped(d)
 	}
 }
 
-// next is what follows a run of the handler.
-type next int
+// nextStep says how to continue after a run of the handler.
+type nextStep int
 
 const (
-	over  next = iota
-	again      // the database ended the transaction for a reason that passes, or nobody knows whether it committed, which the mark then tells
-	later      // the database commits nothing now, as if its disk is full
+	stepDone  nextStep = iota
+	stepRerun          // a transient abort, or an unknown commit result that the mark will reveal
+	stepWait           // the database cannot commit now, for example because its disk is full
 )
 
-// begin begins a transaction that has the mark, or reports that there is one already: then nothing is open. It waits for a transaction
-// that has just written it, and for a database that is away, as long as ctx lasts: neither spends an attempt.
-func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx consume.HandlerTx[T], first bool, err error) {
-	refused := 0
+// begin opens a transaction and inserts the mark. If the mark exists, first is false and no
+// transaction is open. Until ctx ends, begin waits for a transaction that has just inserted the
+// same mark, and for an unavailable database. Neither wait spends an attempt.
+func (w *registration[T]) begin(ctx context.Context, m *mark, wait *deliveryWait) (tx consume.HandlerTx[T], first bool, err error) {
+	rejections := 0
 	for try := 1; ; try++ {
 		var marked int64
-		s, err := w.step(*m, &marked)
+		s, err := w.insertStep(*m, &marked)
 		if err != nil {
 			return tx, false, err
 		}
-		there := false
+		exists := false
 		if tx, err = w.native.HandlerTx(ctx, s); err == nil && marked == 0 {
-			// A proxy may send what is read outside of the transaction to a replica that does not have the mark yet.
-			there, err = w.there(ctx, tx.Exec, *m, false)
+			// Read in the transaction: a proxy may send other reads to a replica that lacks the
+			// mark.
+			exists, err = w.exists(ctx, tx.Exec, *m, false)
 			_ = tx.Rollback()
-			if err == nil && !there {
-				err = errSwallowed // or it was purged in between, which the next try shows
+			if err == nil && !exists {
+				err = errMarkDiscarded // or the mark was just purged; the next try shows which
 			}
 		}
 		if err == nil {
-			w.waiting.over()
-			return tx, !there, nil
+			w.outages.recovered()
+			return tx, !exists, nil
 		}
 		if ctx.Err() != nil {
 			return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.store.Source, errors.Join(context.Cause(ctx), err))
@@ -128,24 +132,24 @@ func (w *work[T]) begin(ctx context.Context, m *mark, wait *wait) (tx consume.Ha
 			continue
 		}
 		if w.db.Refuses(err) {
-			if refused++; refused == maxRefused {
+			if rejections++; rejections == maxRejections {
 				return tx, false, w.store.Explain("marking a message", err)
 			}
 		} else {
 			why := w.store.Explain("marking a message", err)
-			w.waiting.tell(why)
-			wait.tell(why)
+			w.outages.report(why)
+			wait.report(why)
 		}
-		ctxtime.Sleep(ctx, waits.Delay(try))
+		ctxtime.Sleep(ctx, outageBackoff.Delay(try))
 	}
 }
 
 // reload reads the table again if a mark failed with err because the table has changed.
-func (w *work[T]) reload(ctx context.Context, m *mark, err error) bool {
+func (w *registration[T]) reload(ctx context.Context, m *mark, err error) bool {
 	if !m.t.Stale(ctx, w.db.DB, err) {
 		return false
 	}
-	t, err := w.readAndTry(ctx)
+	t, err := w.readAndProbe(ctx)
 	if err != nil || t.Misfit(schema.RoleKey, m.id) != nil {
 		return false
 	}
@@ -153,8 +157,8 @@ func (w *work[T]) reload(ctx context.Context, m *mark, err error) bool {
 	return true
 }
 
-// run has the handler write, and ends the transaction as it says.
-func (w *work[T]) run(ctx context.Context, tx consume.HandlerTx[T], m mark, d *settle.Delivery) (o settle.Outcome, _ next) {
+// run calls the handler, and commits or rolls back according to its outcome.
+func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m mark, d *settle.Delivery) (o settle.Outcome, _ nextStep) {
 	returned := false
 	defer func() {
 		if !returned { // it panicked
@@ -171,39 +175,39 @@ func (w *work[T]) run(ctx context.Context, tx consume.HandlerTx[T], m mark, d *s
 		o = settle.Retry(fmt.Errorf("%w: %s: a redelivery would be acknowledged without running the event; use HandleTx of the database package", settle.ErrNoEvent, w.store.Source))
 	}
 
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), endPatience)
+	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), finishTimeout)
 	defer cancel()
 	err := tx.Intact(end)
 	if err == nil && o.Action() == settle.ActionAck {
 		if err = tx.Commit(); err == nil {
 			committed()
-			w.purgeSome(end, m.t)
-			return o, over
+			w.purgeByCount(end, m.t)
+			return o, stepDone
 		}
 		o = settle.Retry(w.store.Explain("committing the handler's transaction", err))
 		switch a, _ := w.db.Dialect.Answer(err); {
-		case driver.IsUnsure(err), w.passes(err):
-			return o, again
+		case driver.IsUnsure(err), w.isTransient(err):
+			return o, stepRerun
 		case a == schema.Away:
-			w.waiting.tell(o.Cause())
-			return o, later
+			w.outages.report(o.Cause())
+			return o, stepWait
 		}
-		return o, over
+		return o, stepDone
 	}
 	_ = tx.Rollback()
 	switch {
-	case o.Action() == settle.ActionRetry && w.passes(o.Cause()):
-		return o, again
+	case o.Action() == settle.ActionRetry && w.isTransient(o.Cause()):
+		return o, stepRerun
 	case err != nil && tx.Ended(err):
-		return w.ended(end, m, o, err), over
+		return w.endedByHandler(end, m, o, err), stepDone
 	case o.Action() == settle.ActionAck:
-		return settle.Retry(w.store.Explain("committing the handler's transaction", err)), over
+		return settle.Retry(w.store.Explain("committing the handler's transaction", err)), stepDone
 	}
-	return o, over
+	return o, stepDone
 }
 
-// call calls the handler.
-func (w *work[T]) call(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome {
+// call calls the handler with its timeout.
+func (w *registration[T]) call(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome {
 	if w.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, w.timeout, settle.ErrTimeout)
@@ -213,9 +217,9 @@ func (w *work[T]) call(ctx context.Context, tx T, d *settle.Delivery) settle.Out
 	return w.handler(ctx, tx, d)
 }
 
-// passes reports whether err is an answer of the database that says nothing about the message: a deadlock, a serialization failure, a
-// lock that somebody else has.
-func (w *work[T]) passes(err error) bool {
+// isTransient reports whether err is a transient database error that is unrelated to the message, such
+// as a deadlock, a serialization failure or a lock timeout.
+func (w *registration[T]) isTransient(err error) bool {
 	if err == nil {
 		return false
 	}
@@ -223,23 +227,23 @@ func (w *work[T]) passes(err error) bool {
 	return a == schema.Away && reason != "" && !driver.IsUnsure(err)
 }
 
-// ended is what becomes of a message whose handler ended its transaction itself, by a commit, a rollback or a statement that commits, and
-// then returned o.
-func (w *work[T]) ended(ctx context.Context, m mark, o settle.Outcome, why error) settle.Outcome {
-	there, err := w.there(ctx, w.db.DB, m, false)
-	if err == nil && !there { // or it was read from a replica that is behind
-		there, _ = w.there(ctx, w.db.DB, m, true)
+// endedByHandler returns the final outcome for a handler that returned o after ending its own transaction,
+// with a commit, a rollback or a statement that commits implicitly.
+func (w *registration[T]) endedByHandler(ctx context.Context, m mark, o settle.Outcome, why error) settle.Outcome {
+	marked, err := w.exists(ctx, w.db.DB, m, false)
+	if err == nil && !marked { // the read may have gone to a lagging replica
+		marked, _ = w.exists(ctx, w.db.DB, m, true)
 	}
 	why = fmt.Errorf("%s: the handler ended its own transaction: %w", w.store.Source, errors.Join(why, err))
 	switch a := o.Action(); {
-	case a == settle.ActionDrop, !there && a != settle.ActionAck:
+	case a == settle.ActionDrop, !marked && a != settle.ActionAck:
 		return o
-	case !there:
+	case !marked:
 		return settle.Retry(why)
 	case a == settle.ActionAck:
-		w.waiting.log.Warn("inbox: handler ended its own transaction", "hint", "return settle.Ack() to commit", "error", why)
+		w.outages.log.Warn("inbox: handler ended its own transaction", "hint", "return settle.Ack() to commit", "error", why)
 		return o
 	}
-	// It would be acknowledged next time, without the rest of its work.
+	// A redelivery would find the mark and be acknowledged with its work incomplete.
 	return settle.DeadLetter(fmt.Errorf("%w; its partial work and the message's mark are committed, so a redrive would be skipped: complete the work manually; the handler returned %v", why, o))
 }

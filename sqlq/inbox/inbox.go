@@ -93,13 +93,13 @@ type Box[T any] struct {
 	db      *consume.Database
 	o       Options
 	store   table.Table
-	invalid error // what is wrong with the options, told by whatever is called first
-	waiting waiting
+	invalid error // the validation error, returned by every call
+	outages outageLog
 	purger  purger
-	watcher panics.Watcher // of Options.Skipped
+	watcher panics.Watcher // recovers panics of Options.Skipped
 
 	mu    sync.Mutex // guards table
-	table *layout    // nil: not read yet
+	table *layout    // nil until the table is read
 }
 
 // New returns the inbox of one consumer. It does no I/O. Invalid options and an unsuitable table
@@ -124,7 +124,7 @@ func New[T any](db DB[T], o Options) *Box[T] {
 	if o.Consumer != "" {
 		b.store.Source += fmt.Sprintf(", consumer %q", o.Consumer)
 	}
-	b.waiting.log = o.Logger.With("inbox", b.store.Source)
+	b.outages.log = o.Logger.With("inbox", b.store.Source)
 	b.invalid = b.check()
 	return b
 }
@@ -132,7 +132,7 @@ func New[T any](db DB[T], o Options) *Box[T] {
 // Name returns the name of the inbox in errors and logs.
 func (b *Box[T]) Name() string { return b.store.Source }
 
-// check returns the first reason why no database could serve the options.
+// check validates the options without I/O.
 func (b *Box[T]) check() error {
 	switch {
 	case b.o.Consumer == "":

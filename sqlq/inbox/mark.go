@@ -10,15 +10,13 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is about marks: the row that says that a consumer has handled a message.
-
-// mark is that of one message.
+// mark identifies the row which records that the consumer has handled a message.
 type mark struct {
 	t  *layout
 	id string
 }
 
-// markOf returns the mark that a delivery's message gets, or why there can be none.
+// markOf returns a delivery's mark. It fails if the message id is missing or cannot be stored.
 func (b *Box[T]) markOf(t *layout, d *settle.Delivery) (mark, error) {
 	id, from := d.ID, "set Message.ID when publishing, or set the inbox's Options.Header or Options.ID"
 	switch {
@@ -36,16 +34,16 @@ func (b *Box[T]) markOf(t *layout, d *settle.Delivery) (mark, error) {
 	return mark{t, id}, nil
 }
 
-// step writes the mark, and tells touched how many rows that were.
-func (b *Box[T]) step(m mark, touched *int64) (driver.Step, error) {
+// insertStep returns the step that inserts a mark and stores the number of new rows in touched.
+func (b *Box[T]) insertStep(m mark, touched *int64) (driver.Step, error) {
 	s, err := b.store.Step(m.t.insert, schema.Args{"consumer": b.o.Consumer, "id": m.id})
 	s.Touched = func(n int64) { *touched = n }
 	return s, err
 }
 
-// there reports whether a mark is in the table. It looks at what is written there, and not at what the database takes for the
-// same: another message's mark is an error.
-func (b *Box[T]) there(ctx context.Context, ex driver.Execer, m mark, latest bool) (bool, error) {
+// exists reports whether a mark exists. It returns an error if the collation matched the mark of
+// another message. If latest is true, it ignores the transaction's snapshot.
+func (b *Box[T]) exists(ctx context.Context, ex driver.Execer, m mark, latest bool) (bool, error) {
 	text := m.t.find
 	if latest {
 		text = b.db.Dialect.Latest(text)
@@ -61,8 +59,8 @@ func (b *Box[T]) there(ctx context.Context, ex driver.Execer, m mark, latest boo
 	return found && err == nil, err
 }
 
-// errSwallowed says that no mark was written and that there is none.
-var errSwallowed = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that discards the mark"}
+// errMarkDiscarded reports that an INSERT succeeded but the mark does not exist.
+var errMarkDiscarded = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that discards the mark"}
 
 // MarkIn marks a delivery's message as handled in the caller's transaction, such as
 // postgres.Tx(tx). Use it where [Box.Handle] does not fit, for example in a batch handler. It
@@ -75,7 +73,7 @@ func (b *Box[T]) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Deliver
 	if tx == nil {
 		return false, fmt.Errorf("%s: MarkIn needs a transaction, such as postgres.Tx(tx), but got nil", b.store.Source)
 	}
-	t, err := b.find(ctx, tx)
+	t, err := b.openIn(ctx, tx)
 	if err != nil {
 		return false, err
 	}
@@ -85,13 +83,13 @@ func (b *Box[T]) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Deliver
 	}
 	n, err := b.store.Exec(ctx, tx, t.insert, schema.Args{"consumer": b.o.Consumer, "id": m.id})
 	if err == nil && n == 0 {
-		var there bool
-		if there, err = b.there(ctx, tx, m, true); err == nil && !there {
-			err = errSwallowed
+		var exists bool
+		if exists, err = b.exists(ctx, tx, m, true); err == nil && !exists {
+			err = errMarkDiscarded
 		}
 	}
 	if err != nil && b.db.Answered(err) {
-		b.forget() // the table may have changed
+		b.invalidate() // the table may have changed
 	}
 	return n > 0, b.store.Explain("marking a message", err)
 }

@@ -11,19 +11,19 @@ import (
 	"github.com/settlemq/settle/internal/throttle"
 )
 
-// tellEvery is how often the log has a line about a database that stays away.
-const tellEvery = time.Minute
+// logInterval is the interval between log lines during an outage.
+const logInterval = time.Minute
 
-// waiting tells the log that messages wait for the database, and when that is over.
-type waiting struct {
+// outageLog logs that messages wait for the database, and that it has recovered. Each Box has one.
+type outageLog struct {
 	log    *slog.Logger
-	outage outage.Memory // that is told
+	outage outage.Memory // the outage that was logged
 	gate   throttle.Gate
 }
 
-// tell is called for each message that has to wait.
-func (w *waiting) tell(err error) {
-	if !w.gate.Allow(tellEvery) {
+// report logs, at most once per logInterval, that a message has to wait.
+func (w *outageLog) report(err error) {
+	if !w.gate.Allow(logInterval) {
 		return
 	}
 	w.outage.Begins()
@@ -35,52 +35,54 @@ func (w *waiting) tell(err error) {
 	w.log.Warn("inbox: database unavailable; messages wait", "error", err)
 }
 
-// state has the runtime know that messages of a registration wait, for its Status.
-type state struct {
-	notify  atomic.Pointer[func(settle.Notice)] // of the session that is open; nil: none is
-	waiting atomic.Int64                        // messages
+// waitStatus reports to the runtime, for its Status, whether a subscription's messages wait for the
+// database. It outlives the subscription's sessions.
+type waitStatus struct {
+	notify  atomic.Pointer[func(settle.Notice)] // the open session's callback, or nil
+	waiting atomic.Int64                        // the number of waiting messages
 }
 
-// wait is that of one message.
-type wait struct {
-	of  *state
-	d   *settle.Delivery
-	now bool
+// deliveryWait tracks whether one delivery waits for the database.
+type deliveryWait struct {
+	status  *waitStatus
+	d       *settle.Delivery
+	waiting bool
 }
 
-// tell is called each time that the message has to wait on: there may be another session by then.
-func (w *wait) tell(err error) {
-	if !w.now {
-		w.now = true
-		w.of.waiting.Add(1)
+// report reports that the delivery waits. It is called on every try, because the session may have
+// changed.
+func (w *deliveryWait) report(err error) {
+	if !w.waiting {
+		w.waiting = true
+		w.status.waiting.Add(1)
 	}
 	kind := settle.NoticeReceiveFailed
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		kind = settle.NoticeFailed
 	}
-	w.of.tell(settle.Notice{Kind: kind, Delivery: w.d, Err: err})
+	w.status.send(settle.Notice{Kind: kind, Delivery: w.d, Err: err})
 }
 
-// over is called when the message waits no more, for whatever reason.
-func (w *wait) over() {
-	if !w.now {
+// end reports that the delivery no longer waits.
+func (w *deliveryWait) end() {
+	if !w.waiting {
 		return
 	}
-	w.now = false
-	if w.of.waiting.Add(-1) == 0 {
-		w.of.tell(settle.Notice{Kind: settle.NoticeReceiving, Delivery: w.d})
+	w.waiting = false
+	if w.status.waiting.Add(-1) == 0 {
+		w.status.send(settle.Notice{Kind: settle.NoticeReceiving, Delivery: w.d})
 	}
 }
 
-func (s *state) tell(n settle.Notice) {
+func (s *waitStatus) send(n settle.Notice) {
 	if notify := s.notify.Load(); notify != nil {
 		(*notify)(n)
 	}
 }
 
-// over is called whenever the database has taken a mark.
-func (w *waiting) over() {
+// recovered logs the end of an outage. It is called after every successful mark.
+func (w *outageLog) recovered() {
 	if after := w.outage.Ends(); after > 0 {
 		w.log.Info("inbox: database recovered", "after", after.Round(time.Millisecond))
 	}

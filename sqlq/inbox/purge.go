@@ -15,10 +15,11 @@ import (
 const (
 	// purgeRows is how many marks one transaction deletes.
 	purgeRows = 500
-	// purgeEach is after how many messages the handlers of a process do so. It is less, so that the table does not grow.
+	// purgeEach is the number of messages between two purges. It is below purgeRows, so that
+	// purging keeps up.
 	purgeEach = 250
-	// purgePatience bounds that: a worker waits for it.
-	purgePatience = 5 * time.Second
+	// purgeTimeout limits a purge that blocks a worker or the start of a session.
+	purgeTimeout = 5 * time.Second
 	// The time between two purges of a subscription is Options.Keep, within these bounds.
 	minPurgeEvery, maxPurgeEvery = 100 * time.Millisecond, time.Minute
 )
@@ -26,12 +27,12 @@ const (
 // purger counts messages up to the next purge.
 type purger struct{ since atomic.Int64 }
 
-// purgeSome deletes a few old marks now and then. What goes wrong with that is tried again after as many messages, and told.
-func (b *Box[T]) purgeSome(ctx context.Context, t *layout) {
+// purgeByCount deletes one batch of old marks on every purgeEach-th call. It only logs a failure.
+func (b *Box[T]) purgeByCount(ctx context.Context, t *layout) {
 	if b.o.Keep == 0 || b.purger.since.Add(1)%purgeEach != 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgePatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgeTimeout)
 	defer cancel()
 	_, _, err := b.purge(ctx, t, b.o.Keep, nil)
 	b.purgeFailed(err)
@@ -43,7 +44,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	if b.o.Keep == 0 {
 		return func() {}
 	}
-	first, cancel := context.WithTimeout(ctx, purgePatience)
+	first, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	var n int64
 	t, err := b.open(first)
@@ -80,7 +81,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 
 func (b *Box[T]) purgeFailed(err error) {
 	if err != nil {
-		b.waiting.log.Warn("inbox: purge failed; will retry", "error", err)
+		b.outages.log.Warn("inbox: purge failed; will retry", "error", err)
 	}
 }
 

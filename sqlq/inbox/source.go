@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is the registration: the inbox is looked at before the source is opened.
+// This file wraps the source, so that the inbox is checked before the source opens.
 
 // Handle subscribes a handler to a source, with deduplication. Ack commits the handler's writes
 // together with the message's mark, and the message is acknowledged after that. Any other outcome
@@ -33,52 +33,55 @@ import (
 // A queue in the same database needs no inbox: use HandleTx of the database package.
 func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handler[T], o settle.Options) *settle.Subscription {
 	if v := reflect.ValueOf(source); handler == nil || !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
-		return rt.Handle(source, nil, o) // Run says which
+		return rt.Handle(source, nil, o) // Run reports the nil argument
 	}
-	w := &work[T]{Box: b, handler: handler, timeout: max(o.Timeout, 0), state: new(state)}
-	s := &guarded{Source: source, box: b, timeout: w.timeout, state: w.state}
-	o.Timeout = min(o.Timeout, 0) // the runtime refuses what is negative
+	w := &registration[T]{Box: b, handler: handler, timeout: max(o.Timeout, 0), status: new(waitStatus)}
+	s := &checkedSource{Source: source, box: b, timeout: w.timeout, status: w.status}
+	o.Timeout = min(o.Timeout, 0) // a negative value remains, for the runtime to reject
 	if dead, ok := source.(deadletter.Source); ok {
-		return rt.Handle(&guardedDead{s, dead}, w.handle, o)
+		return rt.Handle(&checkedDeadLetterSource{s, dead}, w.handle, o)
 	}
 	return rt.Handle(s, w.handle, o)
 }
 
-// guarded is a source that is not opened before the inbox is ready.
-type guarded struct {
+// checkedSource wraps a subscription's source. It opens the source only after the inbox has passed its
+// checks.
+type checkedSource struct {
 	settle.Source
 	box interface {
 		reserve(settle.Registration) (leave func() error, err error) // without I/O
 		ready(context.Context, settle.Registration) error
 		purgeByTime(context.Context) (stop func())
 	}
-	timeout time.Duration // of the handler, which the runtime does not know
-	state   *state
+	timeout time.Duration // the handler's timeout, which Handle hides from the runtime
+	status  *waitStatus
 }
 
-// guardedDead is one that shows its dead letters.
-type guardedDead struct {
-	*guarded
+// checkedDeadLetterSource is a checkedSource whose source also provides dead letters.
+type checkedDeadLetterSource struct {
+	*checkedSource
 	dead deadletter.Source
 }
 
 // DeadLetters implements [deadletter.Source].
-func (s *guardedDead) DeadLetters(name string) deadletter.Queue { return s.dead.DeadLetters(name) }
+func (s *checkedDeadLetterSource) DeadLetters(name string) deadletter.Queue {
+	return s.dead.DeadLetters(name)
+}
 
 // Check implements [settle.Source].
-func (s *guarded) Check(r settle.Registration) error {
+func (s *checkedSource) Check(r settle.Registration) error {
 	r.Timeout = s.timeout
-	leave, err := s.box.reserve(r)
+	release, err := s.box.reserve(r)
 	if err == nil {
-		err = leave()
+		err = release()
 	}
 	return errors.Join(err, s.Source.Check(r))
 }
 
 // Open implements [settle.Source].
-func (s *guarded) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+func (s *checkedSource) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	r.Timeout = s.timeout
-	leave, err := s.box.reserve(r)
+	release, err := s.box.reserve(r)
 	if err != nil {
 		return nil, err
 	}
@@ -87,30 +90,31 @@ func (s *guarded) Open(ctx context.Context, r settle.Registration) (settle.Consu
 		c, err = s.Source.Open(ctx, r)
 	}
 	if err != nil {
-		return nil, errors.Join(err, leave())
+		return nil, errors.Join(err, release())
 	}
-	s.state.notify.Store(&r.Notify)
+	s.status.notify.Store(&r.Notify)
 	stopPurging := s.box.purgeByTime(ctx)
-	return &seated{c, func() error {
+	return &reservedConsumer{c, func() error {
 		stopPurging()
-		s.state.notify.CompareAndSwap(&r.Notify, nil)
-		return leave()
+		s.status.notify.CompareAndSwap(&r.Notify, nil)
+		return release()
 	}}, nil
 }
 
-// seated is a consumer whose handlers have their connections reserved.
-type seated struct {
+// reservedConsumer wraps the consumer of one session, and releases its reserved connections on Close.
+type reservedConsumer struct {
 	settle.Consumer
-	leave func() error
+	release func() error
 }
 
-// Close implements [settle.Consumer]. The connections are free before the source is closed, which may hang.
-func (s *seated) Close(ctx context.Context) error {
-	return errors.Join(s.leave(), s.Consumer.Close(ctx))
+// Close implements [settle.Consumer]. It releases the connections first, because closing the source
+// may hang.
+func (s *reservedConsumer) Close(ctx context.Context) error {
+	return errors.Join(s.release(), s.Consumer.Close(ctx))
 }
 
 // Server implements [settle.ServerSource].
-func (s *guarded) Server() settle.Server {
+func (s *checkedSource) Server() settle.Server {
 	if source, ok := s.Source.(settle.ServerSource); ok {
 		return source.Server()
 	}
@@ -118,7 +122,7 @@ func (s *guarded) Server() settle.Server {
 }
 
 // Depth implements [settle.DepthSource].
-func (s *guarded) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+func (s *checkedSource) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	source, ok := s.Source.(settle.DepthSource)
 	if !ok {
 		return settle.Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", s.Name(), errors.ErrUnsupported)
@@ -126,8 +130,8 @@ func (s *guarded) Depth(ctx context.Context, deadLetter string) (settle.Depth, e
 	return source.Depth(ctx, deadLetter)
 }
 
-// reserve takes the connections that a registration's handlers keep, or returns why no table could serve it.
-func (b *Box[T]) reserve(r settle.Registration) (leave func() error, err error) {
+// reserve validates a registration and reserves a connection for each of its workers.
+func (b *Box[T]) reserve(r settle.Registration) (release func() error, err error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
@@ -137,7 +141,7 @@ func (b *Box[T]) reserve(r settle.Registration) (leave func() error, err error) 
 	return b.native.HandlerRoom().Reserve(b.store.Source, "Workers", fmt.Sprintf("each of %d handlers holds a connection", r.Workers), ", or lower Workers", r.Workers)
 }
 
-// ready returns why the table cannot serve, and tells of what is weaker than it should be.
+// ready checks the pool and the table, and reports weakened guarantees to the runtime.
 func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
 	pool, err := b.db.CheckPool(ctx, b.store.Source)
 	if err != nil {

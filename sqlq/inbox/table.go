@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is what an inbox knows of its table: what it looks like, how it is made, and whether one that is there can serve.
+// This file describes, creates and validates the inbox table.
 
 // The table's columns. The first two are its primary key.
 const (
@@ -21,91 +21,93 @@ const (
 	atColumn       = "handled_at"
 )
 
-// form is the table by the roles that the engine knows.
-func (b *Box[T]) form() sqlq.Table {
+// definition describes the inbox table with the column roles of a queue table.
+func (b *Box[T]) definition() sqlq.Table {
 	return sqlq.Table{
 		Schema: b.o.Schema, Name: b.o.Table, NoPayload: true,
 		Group: consumerColumn, GroupValue: b.o.Consumer, Key: idColumn, CreatedAt: atColumn,
 	}
 }
 
-// layout is the table as it was found, and the statements that follow from that.
+// layout holds the columns that the database reported and the statements built from them. A Box
+// caches it until the table may have changed.
 type layout struct {
 	*schema.Layout
-	insert string  // the mark of :id for :consumer; it touches no row if there is one
-	find   string  // that mark, as the table has it
-	weak   []error // what is merely weaker than it should be
+	insert string  // inserts the mark of :consumer and :id, unless it exists
+	find   string  // selects that mark as it is stored
+	weak   []error // warnings about weakened guarantees
 	cuts   []schema.Cut
-	tried  bool // see [Box.try]
+	probed bool // the table has passed [Box.probe]
 }
 
-// open returns the table, read and tried the first time. All marks go to the one that is found then, also after a handler that has set another search
-// path, which its connection keeps.
+// open returns the cached layout, or reads and probes the table. All marks go to the table found
+// then, even if a handler later changes the search path of its connection.
 func (b *Box[T]) open(ctx context.Context) (*layout, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
-	if t := b.known(); t != nil && t.tried && t.Serves(ctx, b.db.DB) {
+	if t := b.cached(); t != nil && t.probed && t.Serves(ctx, b.db.DB) {
 		return t, nil
 	}
-	return b.readAndTry(ctx)
+	return b.readAndProbe(ctx)
 }
 
-// readAndTry reads and tries the table, and remembers it.
-func (b *Box[T]) readAndTry(ctx context.Context) (*layout, error) {
+// readAndProbe reads and probes the table, and caches its layout.
+func (b *Box[T]) readAndProbe(ctx context.Context) (*layout, error) {
 	t, err := b.read(ctx, b.db.DB)
 	if err != nil {
 		return nil, err
 	}
-	if err := b.try(ctx, t); err != nil {
+	if err := b.probe(ctx, t); err != nil {
 		return nil, err
 	}
-	t.tried = true
-	b.keep(t)
+	t.probed = true
+	b.cache(t)
 	return t, nil
 }
 
-// find returns the table for a transaction of the caller's. If nobody has opened it, it is read there, as the transaction may keep others from writing.
-func (b *Box[T]) find(ctx context.Context, tx driver.Execer) (*layout, error) {
+// openIn returns the layout for a caller's transaction. If none is cached, it reads the table in tx
+// and skips the probe, because tx may block other writers.
+func (b *Box[T]) openIn(ctx context.Context, tx driver.Execer) (*layout, error) {
 	if b.invalid != nil {
 		return nil, b.invalid
 	}
-	if t := b.known(); t != nil && t.Serves(ctx, tx) {
+	if t := b.cached(); t != nil && t.Serves(ctx, tx) {
 		return t, nil
 	}
 	t, err := b.read(ctx, tx)
 	if err == nil {
-		b.keep(t)
+		b.cache(t)
 	}
 	return t, err
 }
 
-func (b *Box[T]) known() *layout {
+func (b *Box[T]) cached() *layout {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.table
 }
 
-// keep remembers a table, unless it is one that was not tried and there is one that was.
-func (b *Box[T]) keep(t *layout) {
+// cache caches a layout. One that was not probed never replaces another.
+func (b *Box[T]) cache(t *layout) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if t.tried || b.table == nil {
+	if t.probed || b.table == nil {
 		b.table = t
 	}
 }
 
-// forget has the next call read the table again.
-func (b *Box[T]) forget() {
+// invalidate makes the next call read the table again.
+func (b *Box[T]) invalidate() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.table = nil
 }
 
-// read reads and checks the table.
+// read reads and validates the table, and builds its statements.
 func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 	d := b.db.Dialect
-	l, err := b.db.Layout(ctx, ex, b.form(), b.store.Source)
+	l, err := b.db.Layout(ctx, ex, b.definition(), b.store.Source)
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		config.Setting = "Table"
@@ -137,23 +139,25 @@ func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 	return t, b.store.Explain("checking transaction timeouts", err)
 }
 
-// errTried ends the transaction of a trial.
-var errTried = errors.New("tried")
+// errProbeDone rolls back the transaction of a probe.
+var errProbeDone = errors.New("tried")
 
-// try writes marks of no message, and takes them back. It refuses a table that takes one message for another, which would
-// lose one of them, or that takes the same one twice.
-func (b *Box[T]) try(ctx context.Context, t *layout) error {
+// probe inserts test marks and rolls them back. It rejects a table that accepts a message twice, or
+// that treats different messages as equal and would lose one.
+func (b *Box[T]) probe(ctx context.Context, t *layout) error {
 	id, free, other := "settle-"+schema.NewID(), "settle-"+schema.NewID(), "settle-trial"
 	if b.o.Consumer == other {
 		other += "-2"
 	}
-	var wrong error
+	var invalid error
 	const fix = "recreate the table with CreateTable or the SQL from Schema"
 	err := b.db.Transact(ctx, b.db.DB, func(ex driver.Execer) error {
 		for _, one := range []struct {
 			consumer, id string
 			touches      int64
-			reason       string // if it touches another number of rows; empty: then the table is for certain consumers, and there is no more to try
+			// reason is the error if another number of rows is inserted. If it is empty, the table
+			// accepts only certain consumers and the probe ends.
+			reason string
 		}{
 			{b.o.Consumer, id, 1, "a trigger, rule or policy discards inserts"},
 			{b.o.Consumer, id, 0, fmt.Sprintf("it accepts the same message twice: there is no unique index on exactly %q and %q", consumerColumn, idColumn)},
@@ -164,19 +168,19 @@ func (b *Box[T]) try(ctx context.Context, t *layout) error {
 			n, err := b.store.Exec(ctx, ex, t.insert, schema.Args{"consumer": one.consumer, "id": one.id})
 			switch {
 			case one.reason == "" && (err == nil && n != one.touches || err != nil && b.db.Answered(err)):
-				return errTried
+				return errProbeDone
 			case err != nil:
 				return err
 			case n != one.touches:
-				wrong = b.store.Reject("Table", one.reason, fix)
-				return errTried
+				invalid = b.store.Reject("Table", one.reason, fix)
+				return errProbeDone
 			}
 		}
-		return errTried
+		return errProbeDone
 	})
 	switch {
-	case errors.Is(err, errTried):
-		return wrong
+	case errors.Is(err, errProbeDone):
+		return invalid
 	case b.db.Refuses(err):
 		e := b.store.Reject("Table", "it rejects a test insert", fix)
 		e.Err = err
@@ -191,7 +195,7 @@ func (b *Box[T]) Schema() string {
 	if b.invalid != nil {
 		return ""
 	}
-	return sqlq.SQL(b.db.Dialect.Create(&schema.Table{Table: b.form()}))
+	return sqlq.SQL(b.db.Dialect.Create(&schema.Table{Table: b.definition()}))
 }
 
 // Migrations returns the numbered schema migrations that create the table, for use with a migration
@@ -200,7 +204,7 @@ func (b *Box[T]) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
 	}
-	t := schema.Table{Table: b.form()}
+	t := schema.Table{Table: b.definition()}
 	return sqlq.Migrations{t.First(b.db.Dialect, 1)}
 }
 
@@ -211,7 +215,7 @@ func (b *Box[T]) CreateTable(ctx context.Context) error {
 		return b.invalid
 	}
 	err := b.store.Create(ctx, func(ex driver.Execer) ([]string, error) {
-		return b.db.CreateStatements(ctx, ex, &schema.Table{Table: b.form()})
+		return b.db.CreateStatements(ctx, ex, &schema.Table{Table: b.definition()})
 	})
 	if err == nil {
 		_, err = b.open(ctx)
