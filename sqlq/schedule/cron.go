@@ -27,7 +27,7 @@ import (
 // change, and a repeated time runs at its first occurrence. If it matches every hour, it follows
 // elapsed time instead.
 func Cron(expression, zone string) When {
-	c := &clock{text: strings.TrimSpace(expression + " " + zone)}
+	c := &cronWhen{text: strings.TrimSpace(expression + " " + zone)}
 	c.loc, c.err = time.LoadLocation(zone)
 	if c.err != nil {
 		c.err = fmt.Errorf("%w: use an IANA time zone such as Europe/Berlin, and install tzdata or import time/tzdata", c.err)
@@ -49,7 +49,8 @@ func Cron(expression, zone string) When {
 	return c
 }
 
-// parser reads expressions as cron itself does, and those for days that move. No two 29ths of February lie more than eight years apart.
+// parser accepts standard cron expressions and the extensions L, W and #. It searches eight years
+// ahead, the longest gap between leap days.
 var parser = cron.MustNewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
 	cron.DowOrDom | cron.StepWildcard | cron.LenientSteps | cron.Extended).WithMaxSearchYears(8)
 
@@ -79,49 +80,49 @@ func oddStep(expression string) string {
 	return ""
 }
 
-// clock has times that a clock on a wall shows.
-type clock struct {
+// cronWhen is the When that [Cron] returns. Its expression refers to wall-clock time in loc.
+type cronWhen struct {
 	text    string
 	loc     *time.Location
 	err     error
-	times   *cron.SpecSchedule // asked in UTC, whose clocks are never changed
+	times   *cron.SpecSchedule // evaluated in UTC, which has no offset changes
 	oddStep string             // why a step is probably a mistake; empty if none is
-	hourly  bool               // a star for the hour
+	hourly  bool               // the expression matches every hour
 }
 
-func (c *clock) String() string { return c.text }
+func (c *cronWhen) String() string { return c.text }
 
-// Next implements [When]. It looks at one stretch of time after another in which the clock is not changed.
-func (c *clock) Next(after time.Time) time.Time {
+// Next implements [When]. It searches the zone's periods of constant UTC offset in order.
+func (c *cronWhen) Next(after time.Time) time.Time {
 	if c.err != nil {
 		return time.Time{}
 	}
-	from := after.Add(1).In(c.loc) // the first moment that counts
+	from := after.Add(1).In(c.loc) // the earliest possible result
 	for {
 		begin, end := from.ZoneBounds()
-		if !end.IsZero() && !end.After(from) { // Go errs on the last day of leap years after 2037
+		if !end.IsZero() && !end.After(from) { // ZoneBounds is wrong on the last day of leap years after 2037
 			end = from.Add(24 * time.Hour)
 		}
-		shown := shows(from)
-		if before := shows(begin.Add(-1)); !c.hourly && !begin.IsZero() && before.After(shown) {
-			shown = before.Add(1) // what it showed before it was put back does not count again
+		shown := wallClock(from)
+		if before := wallClock(begin.Add(-1)); !c.hourly && !begin.IsZero() && before.After(shown) {
+			shown = before.Add(1) // skip the times that repeat after the clock was set back
 		}
 		next := c.times.Next(shown.Add(-1))
-		at := from.Add(next.Sub(shows(from)))
+		at := from.Add(next.Sub(wallClock(from)))
 		switch {
 		case next.IsZero():
 			return time.Time{}
 		case end.IsZero() || at.Before(end):
 			return at
-		case !c.hourly && next.Before(shows(end)): // skipped
+		case !c.hourly && next.Before(wallClock(end)): // the time was skipped, so it runs at the change
 			return end
 		}
 		from = end
 	}
 }
 
-// shows returns what the clock shows at a time, as if that were UTC.
-func shows(at time.Time) time.Time {
+// wallClock returns the wall-clock reading of at, as a time in UTC.
+func wallClock(at time.Time) time.Time {
 	_, offset := at.Zone()
 	return at.UTC().Add(time.Duration(offset) * time.Second)
 }

@@ -12,7 +12,7 @@ import (
 // times are those between two moments, as the zone's clock shows them.
 func times(t *testing.T, w When, from, to string) []string {
 	t.Helper()
-	require.NoError(t, wrong(w))
+	require.NoError(t, validateWhen(w))
 	at, err := time.Parse(time.RFC3339, from)
 	require.NoError(t, err)
 	end, err := time.Parse(time.RFC3339, to)
@@ -75,8 +75,8 @@ func TestExpressions(t *testing.T) {
 		"* * * *": "5 fields, found 4", "60 * * * *": "(60) above maximum (59)", "*/0 * * * *": "step", "* * * foo *": "foo",
 		"* * 30 2 *": "no such day", "@never": "@never", "@every 1h": "use Every", "TZ=Asia/Tokyo 0 6 * * *": "found 6", "": "empty",
 	} {
-		assert.ErrorContains(t, wrong(Cron(expression, "")), says, expression)
+		assert.ErrorContains(t, validateWhen(Cron(expression, "")), says, expression)
 	}
-	assert.ErrorContains(t, wrong(Cron("@daily", "Nowhere/Town")), "time/tzdata")
-	assert.Error(t, wrong(Every(time.Millisecond)))
+	assert.ErrorContains(t, validateWhen(Cron("@daily", "Nowhere/Town")), "time/tzdata")
+	assert.Error(t, validateWhen(Every(time.Millisecond)))
 }

@@ -57,12 +57,12 @@ func TestAFailureKeepsTheTime(t *testing.T) {
 	takeTurn(t, r)
 	now = now.Add(time.Hour)
 	for range 3 {
-		assert.Less(t, takeTurn(t, r), longest, "it is tried again soon")
+		assert.Less(t, takeTurn(t, r), maxPollInterval, "it is tried again soon")
 	}
 	assert.Equal(t, []string{"good"}, published(t, db.Database()))
-	assert.ErrorContains(t, r.plans[0].told, `To of entry "worse" panicked in `)
-	assert.ErrorContains(t, r.plans[1].told, "not now")
-	assert.ErrorContains(t, r.plans[2].told, ": odd")
+	assert.ErrorContains(t, r.entries[0].lastErr, `To of entry "worse" panicked in `)
+	assert.ErrorContains(t, r.entries[1].lastErr, "not now")
+	assert.ErrorContains(t, r.entries[2].lastErr, ": odd")
 	worse.err, bad.err, panics = nil, nil, false
 	takeTurn(t, r)
 	takeTurn(t, r)
@@ -82,12 +82,12 @@ func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
 	sqltest.Exec(t, db.Database(), "CREATE TRIGGER never BEFORE INSERT ON schedules BEGIN SELECT RAISE(IGNORE); END")
 	r := prepare(t, s, &now)
 	takeTurn(t, r)
-	assert.ErrorContains(t, r.plans[0].told, "discards inserts")
+	assert.ErrorContains(t, r.entries[0].lastErr, "discards inserts")
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER never")
 	takeTurn(t, r)
 	now = now.Add(time.Hour)
 	takeTurn(t, r)
-	assert.ErrorContains(t, r.plans[0].told, "discards inserts")
+	assert.ErrorContains(t, r.entries[0].lastErr, "discards inserts")
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER keeps_jobs")
 	takeTurn(t, r)
 	assert.Equal(t, []string{"a"}, published(t, db.Database()))
@@ -115,7 +115,7 @@ func TestATimeThatFailsIsToldAgain(t *testing.T) {
 	}
 	assert.Equal(t, []string{"17 13:00:00"}, published(t, db.Database()))
 	assert.Equal(t, 1, strings.Count(log.String(), "no data"))
-	r.plans[0].gate.Reset() // as after tellEvery
+	r.entries[0].gate.Reset() // as after logInterval
 	takeTurn(t, r)
 	assert.Equal(t, 2, strings.Count(log.String(), "no data"))
 }

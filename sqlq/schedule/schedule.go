@@ -85,17 +85,17 @@ type Scheduler struct {
 const (
 	defaultTable = "schedules"
 	defaultStart = 30 * time.Second
-	maxName      = 255 // characters, of the name and the times together
+	maxName      = 255 // characters in a row's id
 )
 
 // settings checks the fields and fills in the defaults.
-func (s *Scheduler) settings() (*running, error) {
-	r := &running{Scheduler: *s, patience: defaultPatience, hold: defaultHold, room: make(chan struct{}, sideBySide), report: func(error) {}}
+func (s *Scheduler) settings() (*runner, error) {
+	r := &runner{Scheduler: *s, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait, tokens: make(chan struct{}, maxConcurrent), report: func(error) {}}
 	if r.Table == "" {
 		r.Table = defaultTable
 	}
 	r.table = table.Table{Schema: r.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}
-	refuse := func(setting, reason, fix string) (*running, error) {
+	refuse := func(setting, reason, fix string) (*runner, error) {
 		return nil, r.table.Reject(setting, reason, fix)
 	}
 	switch {
@@ -134,20 +134,20 @@ func (s *Scheduler) settings() (*running, error) {
 		if to, ok := e.To.(DB); ok && to.Database() != r.table.DB {
 			return refuse(at+".To", "belongs to a different database than Scheduler.DB", "use the same DB value, or one scheduler per database")
 		}
-		if err := wrong(e.When); err != nil {
+		if err := validateWhen(e.When); err != nil {
 			return refuse(at+".When", fmt.Sprintf("%q: %v", e.When, err), "correct the expression, time zone or interval")
 		}
-		p := &plan{Entry: *e, id: idOf(e)}
+		p := &entryState{Entry: *e, id: idOf(e)}
 		if len([]rune(p.id)) > maxName || strings.ContainsRune(p.id, 0) {
 			return refuse(at+".Name", fmt.Sprintf("together with When it exceeds %d characters, or contains a NUL byte", maxName), "shorten the name")
 		}
 		seen[strings.ToLower(e.Name)] = true
-		r.plans = append(r.plans, p)
+		r.entries = append(r.entries, p)
 	}
 	return r, nil
 }
 
-// separator stands between the name and the times in the id of a row.
+// separator separates the name from the When in a row's id.
 const separator = ": "
 
 // idOf returns the id of an entry's row. Released versions use the same id, so it must not change.

@@ -26,19 +26,19 @@ func stamped(at time.Time) settle.Message {
 }
 
 // prepare makes a scheduler whose turns a test takes, at the times that it says.
-func prepare(t testing.TB, s *Scheduler, now *time.Time) *running {
+func prepare(t testing.TB, s *Scheduler, now *time.Time) *runner {
 	t.Helper()
 	s.Logger = sqltest.Quiet
 	r, err := s.settings()
 	require.NoError(t, err)
 	r.clock = func(context.Context) (time.Time, error) { return *now, nil }
-	r.hold = sqltest.Deadline
+	r.pollWait = sqltest.Deadline
 	return r
 }
 
-func takeTurn(t testing.TB, r *running) time.Duration {
+func takeTurn(t testing.TB, r *runner) time.Duration {
 	t.Helper()
-	wait, err := r.turn(t.Context())
+	wait, err := r.poll(t.Context())
 	require.NoError(t, err)
 	return wait
 }
@@ -63,7 +63,7 @@ func TestEachTimeIsPublishedOnce(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		now := noon
-		var all []*running
+		var all []*runner
 		var db *engine.Database
 		for range 3 {
 			on := open()
@@ -79,7 +79,7 @@ func TestEachTimeIsPublishedOnce(t *testing.T) {
 			var turns sync.WaitGroup
 			for _, r := range all {
 				turns.Go(func() {
-					_, err := r.turn(t.Context())
+					_, err := r.poll(t.Context())
 					assert.NoError(t, err)
 				})
 			}
@@ -97,8 +97,8 @@ func TestEachTimeIsPublishedOnce(t *testing.T) {
 			require.Equal(t, want, published(t, db))
 		}
 		for _, r := range all {
-			for _, p := range r.plans {
-				assert.NoError(t, p.told)
+			for _, p := range r.entries {
+				assert.NoError(t, p.lastErr)
 			}
 		}
 		began := time.Now() // a turn deducts its own duration from the wait
@@ -195,7 +195,7 @@ func TestASlowEntryHoldsNoTurn(t *testing.T) {
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
 	takeTurn(t, r)
-	r.hold = 10 * time.Millisecond
+	r.pollWait = 10 * time.Millisecond
 	for n := range 3 {
 		now = now.Add(time.Hour)
 		for len(published(t, db.Database())) == n {
@@ -203,7 +203,7 @@ func TestASlowEntryHoldsNoTurn(t *testing.T) {
 		}
 	}
 	close(free)
-	r.work.Wait()
+	r.goroutines.Wait()
 	assert.Equal(t, []string{"17 13:00:00", "17 14:00:00", "17 15:00:00", "slow"}, published(t, db.Database()))
 }
 
@@ -250,7 +250,7 @@ func TestTheLastTimeOfAll(t *testing.T) {
 		takeTurn(t, r)
 		now = now.Add(time.Hour + 5*time.Minute)
 		for range 2 {
-			assert.Greater(t, takeTurn(t, r), longest/2)
+			assert.Greater(t, takeTurn(t, r), maxPollInterval/2)
 			assert.Equal(t, []string{"17 13:00:00"}, published(t, db.Database()))
 		}
 	}
@@ -268,13 +268,13 @@ func TestALockedEntryIsInNobodysWay(t *testing.T) {
 	s := &Scheduler{DB: db, Entries: entries}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
-	r.patience = 100 * time.Millisecond
+	r.lockTimeout = 100 * time.Millisecond
 	takeTurn(t, r)
 	now = now.Add(time.Hour)
 	on := db.Database()
 	require.NoError(t, on.Transact(t.Context(), on.DB, func(ex engine.Execer) error {
 		_, err := ex.Exec(t.Context(), "SELECT 1 FROM schedules WHERE entry LIKE 'locked%' FOR UPDATE")
-		assert.Less(t, takeTurn(t, r), longest, "it is tried again soon")
+		assert.Less(t, takeTurn(t, r), maxPollInterval, "it is tried again soon")
 		assert.Equal(t, []string{"free"}, published(t, on))
 		return err
 	}))

@@ -23,14 +23,14 @@ type sibling struct {
 
 // siblings returns the other rows of p's name. It leaves out rows whose time is invalid or in the
 // future: a row that no scheduler uses any more must not stop the entry.
-func (p *plan) siblings(known map[string]stamp, now time.Time) (all []sibling) {
+func (p *entryState) siblings(known map[string]stamp, now time.Time) (all []sibling) {
 	prefix := escape(p.Name + separator)
 	for id, s := range known {
 		spelling, ok := strings.CutPrefix(id, prefix)
 		if !ok || id == p.id || strings.Contains(spelling, separator) { // "a: b: @daily" is not of "a"
 			continue
 		}
-		if last, err := s.time(); err == nil && last.Sub(now) <= onTime {
+		if last, err := s.time(); err == nil && last.Sub(now) <= missedAfter {
 			all = append(all, sibling{id: id, stamp: s, last: last, when: p.parse(spelling)})
 		}
 	}
@@ -38,7 +38,7 @@ func (p *plan) siblings(known map[string]stamp, now time.Time) (all []sibling) {
 }
 
 // parse restores a When of this package from its spelling in the table, or returns nil.
-func (p *plan) parse(spelling string) When {
+func (p *entryState) parse(spelling string) When {
 	if w, ok := p.parsed[spelling]; ok {
 		return w
 	}
@@ -54,7 +54,7 @@ func (p *plan) parse(spelling string) When {
 		}
 	}
 	var w When
-	if i := slices.IndexFunc(candidates, func(w When) bool { return wrong(w) == nil }); i >= 0 {
+	if i := slices.IndexFunc(candidates, func(w When) bool { return validateWhen(w) == nil }); i >= 0 {
 		w = candidates[i]
 	}
 	if p.parsed == nil {
@@ -65,8 +65,8 @@ func (p *plan) parse(spelling string) When {
 }
 
 // zones returns the likely names of a time zone that the table stores in lower case.
-func (p *plan) zones(lower string) []string {
-	if c, ok := p.When.(*clock); ok && strings.EqualFold(c.loc.String(), lower) {
+func (p *entryState) zones(lower string) []string {
+	if c, ok := p.When.(*cronWhen); ok && strings.EqualFold(c.loc.String(), lower) {
 		return []string{c.loc.String()}
 	}
 	title := []rune(lower)
@@ -92,7 +92,7 @@ func includes(w When, at time.Time) bool { return w.Next(at.Add(-1)).Equal(at) }
 
 // unpublished returns the slots that no sibling has passed. A last time that is not an instant
 // records when the sibling began, so it has passed nothing.
-func (p *plan) unpublished(slots []time.Time, siblings []sibling) []time.Time {
+func (p *entryState) unpublished(slots []time.Time, siblings []sibling) []time.Time {
 	return slices.DeleteFunc(slices.Clone(slots), func(at time.Time) bool {
 		return slices.ContainsFunc(siblings, func(s sibling) bool {
 			return !at.After(s.last) && includes(s.times(p.When), at) && includes(s.times(p.When), s.last)
@@ -110,7 +110,7 @@ type change struct {
 
 // changes advance p's own row, and each sibling to the last slot that it shares. They are sorted
 // so that all schedulers lock rows in the same order.
-func (p *plan) changes(own change, slots []time.Time, siblings []sibling) []change {
+func (p *entryState) changes(own change, slots []time.Time, siblings []sibling) []change {
 	all := []change{own}
 	for _, s := range siblings {
 		for _, at := range slices.Backward(slots) {
@@ -127,13 +127,13 @@ func (p *plan) changes(own change, slots []time.Time, siblings []sibling) []chan
 	return all
 }
 
-// compared bounds the number of instants on which two spellings are compared.
-const compared = 400
+// maxCompared bounds the number of instants on which two spellings are compared.
+const maxCompared = 400
 
 // covers reports whether the sibling's pending instants before until are all instants of p.
-func (p *plan) covers(s sibling, until time.Time) bool {
+func (p *entryState) covers(s sibling, until time.Time) bool {
 	w := s.times(p.When)
-	for at, n := w.Next(s.last), 0; !at.IsZero() && at.Before(until) && n < compared; at, n = w.Next(at), n+1 {
+	for at, n := w.Next(s.last), 0; !at.IsZero() && at.Before(until) && n < maxCompared; at, n = w.Next(at), n+1 {
 		if !includes(p.When, at) {
 			return false
 		}
@@ -143,7 +143,7 @@ func (p *plan) covers(s sibling, until time.Time) bool {
 
 // start returns the last time of a new row. A respelled entry continues where its sibling stopped.
 // An entry with new times begins now.
-func (p *plan) start(siblings []sibling, now time.Time) time.Time {
+func (p *entryState) start(siblings []sibling, now time.Time) time.Time {
 	var start time.Time
 	for _, s := range siblings {
 		if s.when != nil && s.last.After(start) && sameTimes(s.when, p.When, s.last) {
@@ -157,7 +157,7 @@ func (p *plan) start(siblings []sibling, now time.Time) time.Time {
 }
 
 func sameTimes(a, b When, after time.Time) bool {
-	for range compared {
+	for range maxCompared {
 		next := a.Next(after)
 		if !next.Equal(b.Next(after)) {
 			return false

@@ -28,17 +28,17 @@ func deploy(t *testing.T, db DB) *deployment {
 	return &deployment{t, db, sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon.Add(time.Second)}
 }
 
-func (d *deployment) release(name string, when When, missed Missed) *running {
+func (d *deployment) release(name string, when When, missed Missed) *runner {
 	return prepare(d.t, &Scheduler{DB: d.db, Entries: []Entry{{Name: name, When: when, To: d.jobs, Message: stamped, Missed: missed}}}, &d.now)
 }
 
 // turns advances the clock and lets the releases take their turns in order, twice.
-func (d *deployment) turns(by time.Duration, releases ...*running) {
+func (d *deployment) turns(by time.Duration, releases ...*runner) {
 	d.now = d.now.Add(by)
 	for range 2 {
 		for _, r := range releases {
 			takeTurn(d.t, r)
-			require.NoError(d.t, r.plans[0].told)
+			require.NoError(d.t, r.entries[0].lastErr)
 		}
 	}
 }
@@ -46,10 +46,10 @@ func (d *deployment) turns(by time.Duration, releases ...*running) {
 // releasedTurn does what 239393a does for an hourly entry: it knows its own row only.
 func (d *deployment) releasedTurn(row string) {
 	ctx, r := d.t.Context(), d.release("unused", Every(time.Hour), MissedLast)
-	known, err := r.last(ctx)
+	known, err := r.lastTimes(ctx)
 	require.NoError(d.t, err)
 	if known[row] == "" {
-		require.NoError(d.t, r.begin(ctx, &plan{id: row}, d.now))
+		require.NoError(d.t, r.insertRow(ctx, &entryState{id: row}, d.now))
 		return
 	}
 	last, err := known[row].time()
@@ -87,7 +87,7 @@ func TestSpellings_PublishEachInstantOnce(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		d := deploy(t, open())
-		var all []*running
+		var all []*runner
 		for _, when := range []When{
 			Cron("0 * * * *", ""), Cron("0 * * * *", "UTC"), Cron("0  *\t* * *", "Etc/UTC"), Cron("0 */1 * * *", ""),
 			Cron("@hourly", "Europe/Berlin"), Every(time.Hour),
@@ -101,7 +101,7 @@ func TestSpellings_PublishEachInstantOnce(t *testing.T) {
 			var turns sync.WaitGroup
 			for _, r := range all {
 				turns.Go(func() {
-					_, err := r.turn(t.Context())
+					_, err := r.poll(t.Context())
 					assert.NoError(t, err)
 				})
 			}
@@ -165,7 +165,7 @@ func TestSpellings_ChangedTimesShareOnlyCommonInstants(t *testing.T) {
 func TestSpellings_KeepSimilarNamesApart(t *testing.T) {
 	t.Parallel()
 	d := deploy(t, openFile(t))
-	all := []*running{d.release("report: eu", Every(time.Hour), MissedLast), d.release("report", Every(time.Hour), MissedLast)}
+	all := []*runner{d.release("report: eu", Every(time.Hour), MissedLast), d.release("report", Every(time.Hour), MissedLast)}
 	d.turns(0, all...)
 	d.turns(time.Hour, all...)
 	d.turns(time.Hour, all[1], all[0])
@@ -199,7 +199,7 @@ func TestScheduler_StaysBoundToItsTable(t *testing.T) {
 	d.db = open(t, sqltest.Postgres, strings.Replace(url, "search_path=", "search_path="+first+",", 1))
 	d.jobs = engine.NewQueue(d.db.Database(), d.jobs.Table())
 	r := d.release("report", Every(time.Hour), MissedLast)
-	require.NoError(t, r.try(t.Context()))
+	require.NoError(t, r.checkAtStart(t.Context()))
 	d.turns(0, r)
 	require.NoError(t, (&Scheduler{DB: tenant}).CreateTable(t.Context())) // it is now first on the path
 	d.turns(time.Hour, r)

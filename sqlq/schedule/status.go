@@ -42,19 +42,19 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	if err != nil {
 		return nil, r.table.Explain("reading the time", err)
 	}
-	rows, err := r.last(ctx)
+	rows, err := r.lastTimes(ctx)
 	if err != nil {
 		return nil, r.table.Explain("reading the table", err)
 	}
 	var all []Status
-	for _, p := range r.plans {
+	for _, p := range r.entries {
 		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now)}
 		if last, begun := rows[p.id]; begun {
 			st.fill(p.When, last, now)
 		}
 		all = append(all, st)
 	}
-	if len(r.plans) > 0 {
+	if len(r.entries) > 0 {
 		return all, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
@@ -63,7 +63,7 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 			name, spelling = id[:at], id[at+len(separator):]
 		}
 		st := Status{Name: unescape(name), When: unescape(spelling)}
-		st.fill(new(plan).parse(spelling), rows[id], now)
+		st.fill(new(entryState).parse(spelling), rows[id], now)
 		all = append(all, st)
 	}
 	return all, nil
@@ -82,7 +82,7 @@ func (st *Status) fill(w When, row stamp, now time.Time) {
 			st.Last = last
 		}
 		st.Next = w.Next(last)
-		st.Overdue = !st.Next.IsZero() && now.Sub(st.Next) > onTime
+		st.Overdue = !st.Next.IsZero() && now.Sub(st.Next) > missedAfter
 	}
 }
 

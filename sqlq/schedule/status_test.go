@@ -26,7 +26,7 @@ func TestStatus_ReadsTheTableAlone(t *testing.T) {
 		ran := time.Date(2020, 3, 2, 5, 30, 0, 0, time.UTC)
 		began := time.Now().UTC().Truncate(time.Second).Add(time.Millisecond)
 		for id, at := range map[string]time.Time{"invoices: 30 6 * * mon-fri europe/berlin": ran, "new: every 24h0m0s": began, "odd: full moon": ran} {
-			sqltest.Exec(t, db.Database(), fmt.Sprintf("INSERT INTO schedules (entry, last_at) VALUES ('%s', '%s')", id, text(at)))
+			sqltest.Exec(t, db.Database(), fmt.Sprintf("INSERT INTO schedules (entry, last_at) VALUES ('%s', '%s')", id, formatTime(at)))
 		}
 		all, err := s.Status(t.Context())
 		require.NoError(t, err)

@@ -11,37 +11,37 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file is the SQL about the table with the last time of each entry, in words that every database takes. Times are text there, in UTC:
-// exact, and to be read by people.
+// This file has the SQL for the table that stores each entry's last time. It is portable across the
+// databases. Times are stored as UTC text, which is exact and readable.
 
-func (r *running) create() string {
+func (r *runner) create() string {
 	q := r.table.DB.Dialect.Quote
 	return fmt.Sprintf("CREATE TABLE IF NOT EXISTS %s (\n    %s varchar(%d) NOT NULL PRIMARY KEY,\n    %s varchar(40) NOT NULL\n)", r.table.Ref(), q("entry"), maxName, q("last_at"))
 }
 
-// text is a time as the table has it.
-func text(at time.Time) string { return at.UTC().Format(time.RFC3339Nano) }
+// formatTime formats a time for the table.
+func formatTime(at time.Time) string { return at.UTC().Format(time.RFC3339Nano) }
 
-// databaseTime is what the database's clock says.
-func (r *running) databaseTime(ctx context.Context) (now time.Time, err error) {
+// databaseTime reads the database's clock.
+func (r *runner) databaseTime(ctx context.Context) (now time.Time, err error) {
 	var us int64
 	_, err = r.table.QueryRow(ctx, r.table.DB.DB, "SELECT "+r.table.Clock(), schema.Args{}, &us)
 	return time.UnixMicro(us), err
 }
 
-// stamp is the last time of an entry as the table has it: a person may have written it.
+// stamp is an entry's last time as it is stored. It may be invalid after a manual edit.
 type stamp string
 
 func (s stamp) time() (time.Time, error) {
 	at, err := time.Parse(time.RFC3339Nano, string(s))
 	if err != nil {
-		err = fmt.Errorf("schedule: invalid last_at %q: use the format %q, or delete the row to restart the entry", string(s), text(time.Unix(0, 0)))
+		err = fmt.Errorf("schedule: invalid last_at %q: use the format %q, or delete the row to restart the entry", string(s), formatTime(time.Unix(0, 0)))
 	}
 	return at, err
 }
 
-// last returns the last time of each entry that has begun.
-func (r *running) last(ctx context.Context) (map[string]stamp, error) {
+// lastTimes returns the last time of every row, by id.
+func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
 	q := r.table.DB.Dialect.Quote
 	all := make(map[string]stamp)
 	err := r.table.Query(ctx, r.table.DB.DB, fmt.Sprintf("SELECT %s, %s FROM %s", q("entry"), q("last_at"), r.table.Ref()), schema.Args{}, func(rows driver.Rows) error {
@@ -58,9 +58,11 @@ func (r *running) last(ctx context.Context) (map[string]stamp, error) {
 	return all, err
 }
 
-// try refuses a table that cannot serve. SQLite reads one without the columns and says nothing, and a right to update is not missed before a message is due.
-func (r *running) try(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, r.patience)
+// checkAtStart checks the pool and the table at start. Reads alone would not be enough: SQLite treats a
+// missing quoted column as a string, and a missing UPDATE privilege would show only when a message
+// is due.
+func (r *runner) checkAtStart(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, r.lockTimeout)
 	defer cancel()
 	var err error
 	if r.weak, err = r.table.DB.CheckPool(ctx, r.table.Source); err != nil {
@@ -70,12 +72,12 @@ func (r *running) try(ctx context.Context) error {
 	if err != nil {
 		return r.table.Explain("locating the table", err)
 	}
-	r.table.Schema = home // whatever search path a pooled connection has later
+	r.table.Schema = home                                 // independent of a pooled connection's later search path
 	if invalid, _ := r.table.Check(ctx); invalid != nil { // the next statement reports other errors
 		return invalid
 	}
 	err = r.table.Explain("checking the table", r.table.DB.Transact(ctx, r.table.DB.DB, func(ex driver.Execer) error {
-		_, err := r.set(ctx, ex, "", "", time.Unix(0, 0)) // which no entry is
+		_, err := r.set(ctx, ex, "", "", time.Unix(0, 0)) // matches no row
 		return err
 	}))
 	var config *settle.ConfigError
@@ -85,53 +87,53 @@ func (r *running) try(ctx context.Context) error {
 	return nil
 }
 
-// begin inserts the row of an entry. Another process may do so as well, and one of them is first.
-func (r *running) begin(ctx context.Context, p *plan, at time.Time) error {
+// insertRow inserts an entry's row. It also succeeds if another process has inserted the row first.
+func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) error {
 	q := r.table.DB.Dialect.Quote
 	err := r.table.DB.Transact(ctx, r.table.DB.Durable, func(ex driver.Execer) error {
-		n, err := r.table.Exec(ctx, ex, fmt.Sprintf("INSERT INTO %s (%s, %s) VALUES (:id, :at)", r.table.Ref(), q("entry"), q("last_at")), schema.Args{"id": p.id, "at": text(at)})
+		n, err := r.table.Exec(ctx, ex, fmt.Sprintf("INSERT INTO %s (%s, %s) VALUES (:id, :at)", r.table.Ref(), q("entry"), q("last_at")), schema.Args{"id": p.id, "at": formatTime(at)})
 		if err == nil && n == 0 {
-			return schema.KeptOut(r.Table) // or it would begin anew each time, and never publish
+			return schema.KeptOut(r.Table) // otherwise the entry would restart on every poll and never publish
 		}
 		return err
 	})
 	if err == nil {
 		return nil
 	}
-	known, unread := r.last(ctx)
+	known, readErr := r.lastTimes(ctx)
 	if _, begun := known[p.id]; begun {
 		return nil
 	}
-	return errors.Join(err, unread)
+	return errors.Join(err, readErr)
 }
 
 // move applies a change. It reports false if another process has changed the row first.
-func (r *running) move(ctx context.Context, ex driver.Execer, c change) (bool, error) {
+func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (bool, error) {
 	if c.to.IsZero() {
 		is, err := r.lock(ctx, ex, c.id)
 		return is == c.from, err
 	}
 	n, err := r.set(ctx, ex, c.id, c.from, c.to)
-	if err != nil || text(c.to) == string(c.from) {
+	if err != nil || formatTime(c.to) == string(c.from) {
 		return n > 0, err
 	}
 	is, err := r.lock(ctx, ex, c.id)
-	if err == nil && is == c.from { // or it would be published again and again, or never
+	if err == nil && is == c.from { // otherwise the instant would be published repeatedly, or never
 		err = errors.New("last_at is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
 	}
 	return n > 0 && err == nil, err
 }
 
 // lock locks a row and returns its last time.
-func (r *running) lock(ctx context.Context, ex driver.Execer, id string) (is stamp, err error) {
+func (r *runner) lock(ctx context.Context, ex driver.Execer, id string) (is stamp, err error) {
 	q := r.table.DB.Dialect.Quote
 	query := r.table.DB.Dialect.Latest(fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.table.Ref(), q("entry")))
 	_, err = r.table.QueryRow(ctx, ex, query, schema.Args{"id": id}, (*string)(&is))
 	return is, err
 }
 
-func (r *running) set(ctx context.Context, ex driver.Execer, id string, from stamp, to time.Time) (int64, error) {
+func (r *runner) set(ctx context.Context, ex driver.Execer, id string, from stamp, to time.Time) (int64, error) {
 	q := r.table.DB.Dialect.Quote
 	return r.table.Exec(ctx, ex, fmt.Sprintf("UPDATE %s SET %s = :to WHERE %s = :id AND %[2]s = :from", r.table.Ref(), q("last_at"), q("entry")),
-		schema.Args{"id": id, "from": string(from), "to": text(to)})
+		schema.Args{"id": id, "from": string(from), "to": formatTime(to)})
 }

@@ -27,7 +27,7 @@ func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
 			require.NoError(t, s.CreateTable(t.Context()))
 			r := prepare(t, s, &now)
 			takeTurn(t, r)
-			require.NoError(t, r.plans[0].told)
+			require.NoError(t, r.entries[0].lastErr)
 			assert.Len(t, published(t, db.Database()), min(i, 1), "the third is another, and begins")
 			now = now.Add(7 * 24 * time.Hour)
 		}
@@ -53,7 +53,7 @@ func TestARowThatAPersonHasWritten(t *testing.T) {
 		sqltest.Exec(t, db.Database(), "UPDATE schedules SET last_at = '2026-12-17 10:59:00' WHERE entry LIKE 'odd%'")
 		takeTurn(t, r)
 		assert.Equal(t, []string{"again 12"}, published(t, db.Database()))
-		assert.ErrorContains(t, r.plans[1].told, `"2026-12-17 10:59:00"`)
+		assert.ErrorContains(t, r.entries[1].lastErr, `"2026-12-17 10:59:00"`)
 	})
 }
 
@@ -117,14 +117,14 @@ func TestATimeThatDoesNotMove(t *testing.T) {
 		sqltest.Exec(t, db.Database(), "CREATE OR REPLACE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN "+returned+"; END'")
 		sqltest.Exec(t, db.Database(), "CREATE OR REPLACE TRIGGER keep BEFORE UPDATE ON schedules FOR EACH ROW EXECUTE FUNCTION keep()")
 		takeTurn(t, r)
-		require.ErrorContains(t, r.plans[0].told, "last_at is unchanged", returned)
+		require.ErrorContains(t, r.entries[0].lastErr, "last_at is unchanged", returned)
 		assert.Empty(t, published(t, db.Database()))
 	}
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER keep ON schedules")
 	takeTurn(t, r)
-	require.NoError(t, r.plans[0].told)
+	require.NoError(t, r.entries[0].lastErr)
 	assert.Len(t, published(t, db.Database()), 1)
 	now = now.Add(-time.Hour)
 	takeTurn(t, r)
-	assert.ErrorContains(t, r.plans[0].told, "is in the future")
+	assert.ErrorContains(t, r.entries[0].lastErr, "is in the future")
 }

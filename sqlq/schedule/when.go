@@ -31,10 +31,10 @@ func (e every) Next(after time.Time) time.Time {
 	return time.Unix(0, 0).Add(since - since%d + d).UTC()
 }
 
-// wrong says what is wrong with times of this package.
-func wrong(w When) error {
+// validateWhen returns the error of an invalid [Cron] or [Every].
+func validateWhen(w When) error {
 	switch w := w.(type) {
-	case *clock:
+	case *cronWhen:
 		return w.err
 	case every:
 		if time.Duration(w) < time.Second {
@@ -55,21 +55,22 @@ const (
 	MissedNone               // skip instants older than a minute
 )
 
-// onTime is how late a time may be and is not missed.
-const onTime = time.Minute
+// missedAfter is how late an instant may be before it counts as missed.
+const missedAfter = time.Minute
 
-// most is how many times go into one transaction.
-const most = 100
+// maxSlots is the maximum number of instants in one transaction.
+const maxSlots = 100
 
-// due returns the times since last, up to now, that are to be published, and until when that settles the matter: the zero time
-// if none has come. The most recent of many are found without a look at all of them.
+// due returns the instants to publish after last and up to now, and the entry's new last time.
+// until is zero if no instant has passed. Unless missed is MissedAll, due searches backward from
+// now, so that a long backlog is not enumerated.
 func due(w When, missed Missed, last, now time.Time) (slots []time.Time, until time.Time) {
 	next := w.Next(last)
 	if next.IsZero() || next.After(now) {
 		return nil, time.Time{}
 	}
 	if missed == MissedAll {
-		for ; !next.IsZero() && !next.After(now) && len(slots) < most; next = w.Next(next) {
+		for ; !next.IsZero() && !next.After(now) && len(slots) < maxSlots; next = w.Next(next) {
 			slots, until = append(slots, next), next
 		}
 		return slots, until
@@ -83,7 +84,7 @@ func due(w When, missed Missed, last, now time.Time) (slots []time.Time, until t
 	for ; !next.IsZero() && !next.After(now); next = w.Next(next) {
 		until = next
 	}
-	if missed == MissedNone && now.Sub(until) > onTime {
+	if missed == MissedNone && now.Sub(until) > missedAfter {
 		return nil, until
 	}
 	return []time.Time{until}, until

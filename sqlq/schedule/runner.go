@@ -17,76 +17,81 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
-// running is a scheduler at work.
-type running struct {
+// runner is a Scheduler with validated settings and its run-time state. Each method call on the
+// Scheduler creates one.
+type runner struct {
 	Scheduler
-	table table.Table
-	plans []*plan
-	clock func(context.Context) (time.Time, error) // the database's
-	// patience is how long a turn waits for an entry that somebody has locked.
-	patience time.Duration
-	// hold is how long a turn waits for its entries. The next goes without those that take longer.
-	hold   time.Duration
-	room   chan struct{}  // has a token for each entry at work
-	work   sync.WaitGroup // of entries
-	report func(error)    // see [settle.Service]
-	weak   []error        // the warnings of the start-up checks
+	table   table.Table
+	entries []*entryState
+	clock   func(context.Context) (time.Time, error) // reads the database's clock
+	// lockTimeout limits the wait for an entry's row lock, and the checks at start.
+	lockTimeout time.Duration
+	// pollWait is how long a poll waits for its entries. Slower entries continue in the background, and
+	// later polls skip them.
+	pollWait   time.Duration
+	tokens     chan struct{}  // a semaphore for running entries
+	goroutines sync.WaitGroup // the goroutines of running entries
+	report     func(error)    // see [settle.Service]
+	weak       []error        // the warnings of the start-up checks
 }
 
-// plan is an entry and how it fares.
-type plan struct {
+// entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
+// parsed and the errorThrottle.
+type entryState struct {
 	Entry
-	id     string          // its row
-	failed int             // turns, one after the other
-	parsed map[string]When // the spellings of its siblings
-	complaint
-	failure atomic.Pointer[error] // of its last turn; nil: none
-	busy    atomic.Bool           // it is at work, maybe for a turn that is over
+	id     string          // the key of its row
+	failed int             // consecutive failed polls
+	parsed map[string]When // the parsed spellings of its siblings
+	errorThrottle
+	failure atomic.Pointer[error] // the error of its last poll, or nil
+	busy    atomic.Bool           // it is running, possibly since an earlier poll
 }
 
-// complaint is what goes on failing.
-type complaint struct {
-	told error // the last time; nil: it went well
-	gate throttle.Gate
+// errorThrottle limits the log lines for an error that keeps recurring.
+type errorThrottle struct {
+	lastErr error // the last error; nil after a success
+	gate    throttle.Gate
 }
 
-// news takes the next failure and reports whether the log is to have it: it is another one, or the last line is old.
-func (c *complaint) news(err error) bool {
-	if c.told == nil || c.told.Error() != err.Error() {
+// allow records an error and reports whether to log it: either its text has changed or logInterval
+// has passed.
+func (c *errorThrottle) allow(err error) bool {
+	if c.lastErr == nil || c.lastErr.Error() != err.Error() {
 		c.gate.Reset()
 	}
-	c.told = err
-	return c.gate.Allow(tellEvery)
+	c.lastErr = err
+	return c.gate.Allow(logInterval)
 }
 
 const (
-	// longest is how long a scheduler sleeps at most: the database's clock may be set, or another take its place.
-	longest   = time.Minute
-	firstWait = 100 * time.Millisecond
-	// callTimeout bounds what a turn reads, and what it does for an entry.
-	callTimeout     = 30 * time.Second
-	sideBySide      = 4 // entries at once: one whose table is locked keeps no other waiting
-	defaultPatience = 5 * time.Second
-	defaultHold     = 100 * time.Millisecond
-	busyWait        = 500 * time.Millisecond // until the next turn if an entry is still at work
-	tellEvery       = time.Minute            // how often the log has what goes on failing
+	// maxPollInterval limits the time between polls, because the database's clock may be adjusted or change
+	// in a failover.
+	maxPollInterval = time.Minute
+	firstWait       = 100 * time.Millisecond
+	// callTimeout limits the reads of a poll, and its work for each entry.
+	callTimeout        = 30 * time.Second
+	maxConcurrent      = 4 // concurrent entries, so that one locked table blocks no others
+	defaultLockTimeout = 5 * time.Second
+	defaultPollWait    = 100 * time.Millisecond
+	busyWait           = 500 * time.Millisecond // until the next poll while an entry is still running
+	logInterval        = time.Minute            // between log lines for a recurring error
 )
 
 var backoff = settle.Backoff{Base: 2 * firstWait, Max: 5 * time.Second, Min: firstWait}
 
-func (r *running) run(ctx context.Context) error {
-	defer r.work.Wait()
+func (r *runner) run(ctx context.Context) error {
+	defer r.goroutines.Wait()
 	began, started := time.Now(), false
-	var unread outage.Memory
-	var refused complaint
+	var readOutage outage.Memory
+	var configErrors errorThrottle
 	for try := 1; ; try++ {
 		var wait time.Duration
 		var err error
 		if !started {
-			err = r.try(ctx)
+			err = r.checkAtStart(ctx)
 		}
 		if err == nil {
-			wait, err = r.turn(ctx)
+			wait, err = r.poll(ctx)
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -99,16 +104,16 @@ func (r *running) run(ctx context.Context) error {
 				r.warnAtStart(ctx)
 			}
 			started, try = true, 0
-			refused.told = nil
-			if after := unread.Ends(); after > 0 {
+			configErrors.lastErr = nil
+			if after := readOutage.Ends(); after > 0 {
 				r.Logger.InfoContext(ctx, "schedule: database recovered", "after", after)
 			}
 		case !started && (errors.As(err, &config) && !config.MayPass || time.Since(began) >= r.StartTimeout):
 			return err
 		default:
-			switch first := unread.Begins(); {
+			switch first := readOutage.Begins(); {
 			case errors.As(err, &config):
-				if refused.news(err) {
+				if configErrors.allow(err) {
 					r.Logger.ErrorContext(ctx, "schedule: blocked by a configuration error; retrying", "error", err)
 				}
 			case first:
@@ -122,10 +127,10 @@ func (r *running) run(ctx context.Context) error {
 	}
 }
 
-// health returns the error of a turn, together with those of the entries that are failing.
-func (r *running) health(turn error) error {
-	errs := []error{turn}
-	for _, p := range r.plans {
+// health joins the error of a poll with the errors of the failing entries.
+func (r *runner) health(pollErr error) error {
+	errs := []error{pollErr}
+	for _, p := range r.entries {
 		if err := p.failure.Load(); err != nil {
 			errs = append(errs, fmt.Errorf("entry %q: %w", p.Name, *err))
 		}
@@ -135,12 +140,12 @@ func (r *running) health(turn error) error {
 
 // warnAtStart warns of cron steps that are probably meant as intervals, and of a table that may lose
 // the last times: each entry would then begin again, and its missed times would never be published.
-func (r *running) warnAtStart(ctx context.Context) {
+func (r *runner) warnAtStart(ctx context.Context) {
 	for _, weak := range r.weak {
 		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
 	}
-	for _, p := range r.plans {
-		if c, ok := p.When.(*clock); ok && c.oddStep != "" {
+	for _, p := range r.entries {
+		if c, ok := p.When.(*cronWhen); ok && c.oddStep != "" {
 			r.Logger.WarnContext(ctx, "schedule: cron step is not an interval", "entry", p.Name, "cron", c.text, "reason", c.oddStep,
 				"hint", "use schedule.Every for a fixed interval, or list the values if these times are intended")
 		}
@@ -152,41 +157,42 @@ func (r *running) warnAtStart(ctx context.Context) {
 	}
 }
 
-// turn publishes what is due and returns how long there is nothing to do. It goes without entries that are still at work.
-func (r *running) turn(ctx context.Context) (time.Duration, error) {
+// poll publishes all due messages and returns the time until the next poll. It skips entries that
+// are still running.
+func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	now, known, err := r.read(ctx)
 	if err != nil {
 		return 0, err
 	}
-	waits := make(chan time.Duration, len(r.plans))
-	for _, p := range r.plans {
+	waits := make(chan time.Duration, len(r.entries))
+	for _, p := range r.entries {
 		if p.busy.Swap(true) {
 			waits <- busyWait
 			continue
 		}
-		r.work.Go(func() {
-			r.room <- struct{}{}
-			wait := r.turnOf(ctx, p, known, now)
-			<-r.room
+		r.goroutines.Go(func() {
+			r.tokens <- struct{}{}
+			wait := r.pollEntry(ctx, p, known, now)
+			<-r.tokens
 			p.busy.Store(false)
 			waits <- wait
 		})
 	}
-	wait, over := longest, time.After(r.hold)
-	for left := len(r.plans); left > 0; left-- {
+	wait, timeout := maxPollInterval, time.After(r.pollWait)
+	for left := len(r.entries); left > 0; left-- {
 		select {
 		case next := <-waits:
 			wait = min(wait, next)
-		case <-over:
+		case <-timeout:
 			wait, left = min(wait, busyWait), 0
 		}
 	}
 	return max(wait-time.Since(began), 0), ctx.Err()
 }
 
-// turnOf publishes what is due of an entry, and returns how long there is nothing more to do for it.
-func (r *running) turnOf(ctx context.Context, p *plan, known map[string]stamp, now time.Time) time.Duration {
+// pollEntry publishes an entry's due messages and returns the time until it needs the next poll.
+func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]stamp, now time.Time) time.Duration {
 	within, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var next time.Time
@@ -195,38 +201,39 @@ func (r *running) turnOf(ctx context.Context, p *plan, known map[string]stamp, n
 		return err
 	})
 	if err != nil {
-		if ctx.Err() == nil && p.news(err) {
+		if ctx.Err() == nil && p.allow(err) {
 			r.Logger.ErrorContext(ctx, "schedule: publish failed; retrying", "entry", p.Name, "error", err)
 		}
 		p.failed++
 		p.failure.Store(&err)
 		return backoff.Delay(p.failed)
 	}
-	p.failed, p.told = 0, nil
+	p.failed, p.lastErr = 0, nil
 	p.failure.Store(nil)
 	if next.IsZero() {
-		return longest
+		return maxPollInterval
 	}
 	return max(next.Sub(now), 0)
 }
 
-// read returns what the database's clock says, and the last time of each entry.
-func (r *running) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
+// read returns the database's time and the last time of each entry.
+func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if now, err = r.clock(ctx); err != nil {
 		return now, nil, r.table.Explain("reading the clock", err)
 	}
-	known, err = r.last(ctx)
+	known, err = r.lastTimes(ctx)
 	return now, known, r.table.Explain("reading the table", err)
 }
 
-// advance publishes the messages of an entry that are due, if nobody else does, and returns when to look at it again; zero: there is no next time.
-func (r *running) advance(ctx context.Context, p *plan, rows map[string]stamp, now time.Time) (next time.Time, err error) {
+// advance publishes an entry's due messages, unless another process does so first. It returns when
+// to poll the entry again, or zero if it has no further instant.
+func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) (next time.Time, err error) {
 	known, siblings := rows[p.id], p.siblings(rows, now)
 	if known == "" {
 		start := p.start(siblings, now)
-		return p.When.Next(start), r.begin(ctx, p, start)
+		return p.When.Next(start), r.insertRow(ctx, p, start)
 	}
 	last, err := known.time()
 	if err != nil {
@@ -234,12 +241,12 @@ func (r *running) advance(ctx context.Context, p *plan, rows map[string]stamp, n
 	}
 	slots, until := due(p.When, p.Missed, last, now)
 	if until.IsZero() {
-		if last.Sub(now) > onTime {
+		if last.Sub(now) > missedAfter {
 			return next, fmt.Errorf("schedule: last_at %q is in the future, so nothing is published until then; if the database's clock was wrong, write an earlier time or delete the row", string(known))
 		}
 		return p.When.Next(last), nil
 	}
-	more := len(slots) == most
+	more := len(slots) == maxSlots
 	slots = p.unpublished(slots, siblings)
 	msgs, err := p.messages(slots)
 	if err != nil {
@@ -247,7 +254,7 @@ func (r *running) advance(ctx context.Context, p *plan, rows map[string]stamp, n
 			return next, err
 		}
 		slots = slots[:len(msgs)]
-		until = slots[len(slots)-1] // the next turn begins with the one that failed
+		until = slots[len(slots)-1] // the next poll starts with the instant that failed
 	}
 	err = r.publish(ctx, p, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
@@ -268,9 +275,9 @@ var errOvertaken = errors.New("another process advanced the entry")
 
 // publish applies the changes and publishes msgs in one transaction. It returns errOvertaken if a
 // row has changed since it was read.
-func (r *running) publish(ctx context.Context, p *plan, changes []change, msgs []settle.Message) error {
+func (r *runner) publish(ctx context.Context, p *entryState, changes []change, msgs []settle.Message) error {
 	return r.table.DB.Commit(ctx, func(ex driver.Execer) error {
-		moving, cancel := context.WithTimeout(ctx, r.patience)
+		moving, cancel := context.WithTimeout(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {
 			switch moved, err := r.move(moving, ex, c); {
@@ -287,12 +294,12 @@ func (r *running) publish(ctx context.Context, p *plan, changes []change, msgs [
 	})
 }
 
-// messages makes those of some times, up to the first that fails.
-func (p *plan) messages(slots []time.Time) (msgs []settle.Message, err error) {
+// messages builds the messages for slots. It stops at the first panic.
+func (p *entryState) messages(slots []time.Time) (msgs []settle.Message, err error) {
 	err = panics.Call(fmt.Sprintf("schedule: the Message of entry %q", p.Name), func() error {
 		for _, at := range slots {
 			m := p.Message(at)
-			m.Unique.Tell = false // that the last one is still there is no failure
+			m.Unique.Tell = false // skipping a duplicate of the previous job is not an error
 			msgs = append(msgs, m)
 		}
 		return nil
