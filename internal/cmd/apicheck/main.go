@@ -11,6 +11,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"go/types"
 	"maps"
 	"os"
 	"slices"
@@ -48,7 +49,7 @@ func run(source, dir string, write bool) error {
 		return err
 	}
 	var problems []string
-	for _, path := range slices.Sorted(maps.Keys(released)) {
+	for _, path := range covered(released) {
 		pkg, err := current.importer.Import(path)
 		if err != nil {
 			problems = append(problems, path+": package removed")
@@ -68,6 +69,30 @@ func run(source, dir string, write bool) error {
 		return errors.New("the new snapshot does not match the API:\n\t" + strings.Join(problems, "\n\t"))
 	}
 	return errors.New("incompatible API changes (keep the old declaration and deprecate it):\n\t" + strings.Join(problems, "\n\t"))
+}
+
+// covered returns the public packages, and the internal ones whose types they export through aliases.
+// A program cannot name the types of the others.
+func covered(released map[string]*types.Package) []string {
+	paths := map[string]bool{}
+	for path, pkg := range released {
+		if !public(path) {
+			continue
+		}
+		paths[path] = true
+		for _, name := range pkg.Scope().Names() {
+			object, isType := pkg.Scope().Lookup(name).(*types.TypeName)
+			if !isType {
+				continue
+			}
+			if named, ok := types.Unalias(object.Type()).(*types.Named); ok && named.Obj().Pkg() != nil {
+				if target := named.Obj().Pkg().Path(); released[target] != nil {
+					paths[target] = true
+				}
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(paths))
 }
 
 // public reports whether the compatibility promise covers the package.

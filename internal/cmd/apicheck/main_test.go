@@ -94,4 +94,18 @@ func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {
 			t.Errorf("split with %s: got %v", methods, err)
 		}
 	}
+
+	// An internal type is part of the API only if an alias names it.
+	for declaration, compatible := range map[string]bool{"func Use(low.Pass) {}": true, "type Pass = low.Pass": false} {
+		write("lib.go", "package lib;"+low+declaration)
+		write("internal/moved/moved.go", "package moved")
+		write("internal/low/low.go", "package low; type Pass interface{ Release() }")
+		if err := run(source, snapshot, true); err != nil {
+			t.Fatal(err)
+		}
+		write("internal/low/low.go", "package low; type Pass interface{ Release(); Holds() }")
+		if err := run(source, snapshot, false); (err == nil) != compatible {
+			t.Errorf("a new method, with %s: got %v", declaration, err)
+		}
+	}
 }
