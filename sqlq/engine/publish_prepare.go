@@ -109,9 +109,10 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 
 // forget makes the next publish read the table again.
 func (q *Queue) forget() {
+	q.admin.Forget()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.inserts, q.single = nil, nil
+	q.inserts = nil
 }
 
 // newInsertion returns the insertion of a message's row. expires adds the expiry column.

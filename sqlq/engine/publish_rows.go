@@ -109,10 +109,10 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	case takesID && m.ID != "":
 		v.ID, kept.ID = m.ID, ""
 	case !id.Default && (takesID || id.Kind == KindUUID || id.Kind == KindBytes):
-		v.ID = newRowID(id)
+		v.ID = schema.GenerateID(id)
 	}
 	if v.Unique != nil && v.Unique.HoldFor > 0 {
-		v.Unique.ID = newRowID(id)
+		v.Unique.ID = schema.GenerateID(id)
 	}
 	if !l.Has(RoleHeaders) {
 		kept.ContentType = "" // implied by the column's type
@@ -146,14 +146,6 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		checked[part.role] = part.value
 	}
 	return v, nil
-}
-
-// newRowID generates a value for an ID column that has no default.
-func newRowID(c Column) any {
-	if id, err := c.NewID(); err == nil {
-		return id
-	}
-	return nil // an integer
 }
 
 // checkedValues holds the last value that fit each column. The messages of a call mostly differ

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
@@ -177,7 +178,7 @@ func (q *Queue) skipDuplicate(ctx context.Context, in *inserts, rows []outgoing)
 			o.found = OnceThere
 			q.reportResults(ctx, q.db.DB, in, rows)
 			return true
-		case !ctxtime.Sleep(ctx, lockPause):
+		case !ctxtime.Sleep(ctx, lookPause):
 			return false
 		}
 	}
@@ -187,3 +188,6 @@ func (q *Queue) skipDuplicate(ctx context.Context, in *inserts, rows []outgoing)
 // maxLooks is how often skipDuplicate tries a waiting row that is locked. Queueing for the lock
 // immediately would make the next publisher find it locked too.
 const maxLooks = 20
+
+// lookPause is the pause between those tries.
+const lookPause = 10 * time.Millisecond

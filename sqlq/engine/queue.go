@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -12,8 +11,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -26,12 +25,12 @@ type Queue struct {
 	key     schema.QueueKey // identifies the queue for wake-ups and locks
 	invalid error           // the validation error, returned by the first call
 	related []*Layout       // see [Queue.ReadsBeside]
+	admin   *admin.Queue
 
 	warnedOfName sync.Once
 
-	mu      sync.Mutex // guards the fields below
-	inserts *inserts   // nil until first use, like single
-	single  *messages
+	mu      sync.Mutex // guards inserts
+	inserts *inserts   // nil until first use
 }
 
 var _ sqlq.Queue = (*Queue)(nil)
@@ -47,7 +46,9 @@ func NewQueue(db *Database, table sqlq.Table) *Queue {
 	if t.GroupValue != "" {
 		name += fmt.Sprintf(", group %q", t.GroupValue)
 	}
-	return &Queue{db: db, table: t, name: name, key: schema.KeyOf(&t, db.Dialect), invalid: schema.Validate(&t, name)}
+	q := &Queue{db: db, table: t, name: name, key: schema.KeyOf(&t, db.Dialect), invalid: schema.Validate(&t, name)}
+	q.admin = admin.NewQueue(db, t, name, q.key, q.invalid, q.forget)
+	return q
 }
 
 // Database returns the database that the queue was created with.
@@ -88,7 +89,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consume
 	if err := q.Check(r); err != nil {
 		return nil, err
 	}
-	if q.table.Unique != "" && r.Logger != nil && (isInternalName(q.table.GroupValue) || isInternalName(r.DeadLetter)) {
+	if q.table.Unique != "" && r.Logger != nil && (admin.IsInternalName(q.table.GroupValue) || admin.IsInternalName(r.DeadLetter)) {
 		q.warnedOfName.Do(func() {
 			r.Logger.Warn("queue name ends like an internal group",
 				"hint", `rename it if the table also has a queue with this name before "/unique" or "/cancel", because their rows would mix`)
@@ -192,57 +193,24 @@ func (q *Queue) WakeOnCommit(ctx context.Context) []Step {
 // Len returns the number of ready, delayed and running messages. Processed rows are not counted. It
 // counts every row, which is slow for a large backlog; see [Queue.Depth].
 func (q *Queue) Len(ctx context.Context) (int, error) {
-	if q.invalid != nil {
-		return 0, q.invalid
-	}
-	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
-	if err != nil {
-		return 0, err
-	}
-	st, err := schema.CompileStatement(q.db.Dialect, fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), l.Mine("")))
-	if err != nil {
-		return 0, err
-	}
-	var n int
-	if _, err := driver.QueryOne(ctx, q.db.DB, st.SQL, st.Args(&schema.Values{Group: q.table.GroupValue}), &n); err != nil {
-		return 0, q.db.Dialect.Explain(q.name, fmt.Errorf("counting rows: %w", err))
-	}
-	return n, nil
+	return q.admin.Len(ctx)
 }
-
-// purgeRows is the number of rows that Purge deletes per transaction.
-const purgeRows = 500
 
 // Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction,
 // and returns their number. The table must have a ProcessedAt column. If a foreign key or trigger
 // protects some rows, Purge deletes the others and returns an error.
 func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
-	switch {
-	case q.invalid != nil:
-		return 0, q.invalid
-	case q.table.ProcessedAt == "":
-		return 0, schema.ConfigError(q.name, "ProcessedAt", "the table has no such column, so processed rows are already deleted", "do not call Purge, or set Table.ProcessedAt")
-	case olderThan < 0:
-		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
-	}
-	p, err := q.processedPurge(ctx, olderThan)
-	if err != nil {
-		return 0, err
-	}
-	var deleted int64
-	err = q.call(ctx, "purging processed rows", func() (err error) {
-		deleted, err = p.run(ctx)
-		return cmp.Or(err, p.rejection)
-	})
-	return deleted, err
+	return q.admin.Purge(ctx, olderThan)
 }
 
 // consumable returns the consumer's view of the queue.
 func (q *Queue) consumable() *consume.Queue {
+	table, requests := q.table, admin.CancelRequests{Queue: q.admin}
 	if q.db.SessionsVary {
-		q = &Queue{db: q.db, table: consume.PinTable(q.db, q.table.Table), name: q.name, key: q.key, invalid: q.invalid, related: q.related}
+		table = consume.PinTable(q.db, q.table.Table)
+		requests.Queue = admin.NewQueue(q.db, table, q.name, q.key, q.invalid, nil)
 	}
-	return &consume.Queue{DB: q.db, Table: q.table, Name: q.name, Key: q.key, Related: q.related, Requests: pendingRequests{q}}
+	return &consume.Queue{DB: q.db, Table: table, Name: q.name, Key: q.key, Related: q.related, Requests: requests}
 }
 
 var _ settle.ServerSource = (*Queue)(nil)

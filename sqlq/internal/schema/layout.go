@@ -89,6 +89,14 @@ func (c Column) NewID() (any, error) {
 	return c.ParseID(id)
 }
 
+// GenerateID generates a value for an ID column that has no default.
+func GenerateID(c Column) any {
+	if id, err := c.NewID(); err == nil {
+		return id
+	}
+	return nil // an integer
+}
+
 // Use describes how a consumer uses a table.
 type Use struct {
 	Dead          string        // the dead-letter group; empty for a dead-letter table or none

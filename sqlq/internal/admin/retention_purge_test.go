@@ -1,11 +1,11 @@
-package engine
+package admin
 
 import (
 	"testing"
 
-	"github.com/stretchr/testify/assert"
-
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/stretchr/testify/assert"
 )
 
 func TestRecordsDeadTime_RequiresTheClockInCustomStatements(t *testing.T) {
@@ -18,7 +18,7 @@ func TestRecordsDeadTime_RequiresTheClockInCustomStatements(t *testing.T) {
 		"UPDATE jobs SET queue = :dead, died_at = now() WHERE id = :id":                 false,
 		"UPDATE jobs SET at = created, died = now() WHERE id = :id":                     false,
 	} {
-		table := Table{Table: sqlq.Table{RetryAfter: "at", Statements: sqlq.Statements{DeadLetter: []string{text}}}}
+		table := schema.Table{Table: sqlq.Table{RetryAfter: "at", Statements: sqlq.Statements{DeadLetter: []string{text}}}}
 		assert.Equal(t, want, recordsDeadTime(&table), text)
 	}
 }

@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -10,31 +10,22 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file lists the queues of a table.
 
-// WithQueue implements [sqlq.Browser].
-func (q *Queue) WithQueue(name string) sqlq.Browser {
-	if name == q.table.GroupValue {
-		return q
-	}
-	t := q.table.Table
-	t.GroupValue = name
-	return NewQueue(q.db, t)
-}
-
 // deadGroup matches the name of a dead-letter group and captures the name of its queue.
 var deadGroup = regexp.MustCompile(`(?s)^(.+)[-._](?i:dead|dlq)$`)
 
-// Queues implements [sqlq.Browser]. It runs one index lookup per queue.
+// Queues returns the queues of the table, each with its dead-letter group.
 func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	m, err := q.messages(ctx, q.db.DB, "")
 	if err != nil {
 		return nil, err
 	}
-	if !m.l.Has(RoleGroup) {
+	if !m.l.Has(schema.RoleGroup) {
 		return []sqlq.TableQueue{{}}, nil
 	}
 	groups, err := (&jobs{messages: m, l: m.l}).groups(ctx)
@@ -58,17 +49,17 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 
 // groups returns the sorted groups that hold messages.
 func (j *jobs) groups(ctx context.Context) (all []string, err error) {
-	l, group := j.l, "t."+j.l.Q(RoleGroup)
+	l, group := j.l, "t."+j.l.Q(schema.RoleGroup)
 	parts := []string{""}
-	if l.Has(RoleProcessedAt) { // each part has its own index
-		parts = []string{" AND t." + l.Q(RoleProcessedAt) + " IS NULL", " AND t." + l.Q(RoleProcessedAt) + " IS NOT NULL"}
+	if l.Has(schema.RoleProcessedAt) { // each part has its own index
+		parts = []string{" AND t." + l.Q(schema.RoleProcessedAt) + " IS NULL", " AND t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}
 	}
 	for _, part := range parts {
 		var last string
-		for after, found := "IS NOT NULL", true; found; after = "> " + l.In(RoleGroup, ":group") {
+		for after, found := "IS NOT NULL", true; found; after = "> " + l.In(schema.RoleGroup, ":group") {
 			found = false
-			text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s %s%s ORDER BY %[3]s", l.Out(RoleGroup, "t"), l.Ref(), group, after, part)
-			err := j.query(ctx, j.q.db.Dialect.First(text, 1), Args{"group": last}, func(rows Rows) error {
+			text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s %s%s ORDER BY %[3]s", l.Out(schema.RoleGroup, "t"), l.Ref(), group, after, part)
+			err := j.query(ctx, j.q.db.Dialect.First(text, 1), schema.Args{"group": last}, func(rows driver.Rows) error {
 				found = true
 				return rows.Scan(&last)
 			})
@@ -89,7 +80,8 @@ func (j *jobs) groups(ctx context.Context) (all []string, err error) {
 	return slices.Compact(all), nil
 }
 
-func isInternalName(group string) bool {
+// IsInternalName reports whether a group is named like those of unique keys or cancel requests.
+func IsInternalName(group string) bool {
 	return strings.HasSuffix(group, schema.HoldGroup("")) || strings.HasSuffix(group, requestGroup(""))
 }
 
@@ -97,16 +89,16 @@ func isInternalName(group string) bool {
 // enough, because a queue may be named "orders/cancel".
 func (j *jobs) internal(ctx context.Context, group string) (internal bool, err error) {
 	l := j.l
-	if !l.Has(RoleUnique) || !isInternalName(group) {
+	if !l.Has(schema.RoleUnique) || !IsInternalName(group) {
 		return false, nil
 	}
 	body, _ := l.PayloadPrefix(len("null") + 1)
-	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s", l.Out(RoleUnique, "t"), body, l.Ref(), l.Mine("t"))
-	err = j.query(ctx, j.q.db.Dialect.First(text, 1), Args{"group": group}, func(rows Rows) error {
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s", l.Out(schema.RoleUnique, "t"), body, l.Ref(), l.Mine("t"))
+	err = j.query(ctx, j.q.db.Dialect.First(text, 1), schema.Args{"group": group}, func(rows driver.Rows) error {
 		var key sql.NullString
 		var body []byte
 		err := rows.Scan(&key, &body)
-		internal = key.Valid && (string(body) == "null" || !l.Has(RolePayload) || l.Column(RolePayload).ReadOnly) // see schema.HoldRow
+		internal = key.Valid && (string(body) == "null" || !l.Has(schema.RolePayload) || l.Column(schema.RolePayload).ReadOnly) // see schema.HoldRow
 		return err
 	})
 	return internal, err

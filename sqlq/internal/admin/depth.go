@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -6,20 +6,34 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // maxDepth is the most rows that are counted.
 const maxDepth = 100_000
 
-var _ settle.DepthSource = (*Queue)(nil)
+// Len counts all of the queue's unprocessed rows.
+func (q *Queue) Len(ctx context.Context) (int, error) {
+	if q.invalid != nil {
+		return 0, q.invalid
+	}
+	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
+	if err != nil {
+		return 0, err
+	}
+	st, err := schema.CompileStatement(q.db.Dialect, fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), l.Mine("")))
+	if err != nil {
+		return 0, err
+	}
+	var n int
+	if _, err := driver.QueryOne(ctx, q.db.DB, st.SQL, st.Args(&schema.Values{Group: q.table.GroupValue}), &n); err != nil {
+		return 0, q.db.Dialect.Explain(q.name, fmt.Errorf("counting rows: %w", err))
+	}
+	return n, nil
+}
 
-// Depth implements [settle.DepthSource]. Each count stops at 100,000. In-flight rows are counted
-// among the first 100,000 due rows of each priority. Age is the longest time that the next row of
-// any priority has been due.
-//
-// Only a [sqlq.Lease] records which rows are in flight. With the other forms, Ready, InWork and Age
-// are nil.
+// Depth counts the queue's rows by state, each up to maxDepth.
 func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	if q.invalid != nil {
 		return settle.Depth{}, q.invalid
@@ -36,8 +50,8 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	due, delayed := c.ranges(ctx)
 	d.Delayed = c.count(ctx, delayed, "")
 	if schema.LeaseOf(&q.table) > 0 {
-		free := fmt.Sprintf(" AND (t.%s IS NULL OR %s)", l.Q(RoleLockedUntil), c.toNow(RoleLockedUntil, "<="))
-		running := c.toNow(RoleLockedUntil, ">")
+		free := fmt.Sprintf(" AND (t.%s IS NULL OR %s)", l.Q(schema.RoleLockedUntil), c.toNow(schema.RoleLockedUntil, "<="))
+		running := c.toNow(schema.RoleLockedUntil, ">")
 		if t.FIFO && schema.CanMark(l) {
 			running += " AND NOT " + schema.Marked(l, "t.")
 			*d.Delayed = min(*d.Delayed+*c.leased(ctx, due, waitsInPlace(l)), maxDepth)
@@ -48,7 +62,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	}
 	if name, isTable := schema.DeadTarget(&q.table, deadLetter); name != "" {
 		if isTable {
-			l.Index = IndexNames{}
+			l.Index = schema.IndexNames{}
 			if c.err == nil {
 				c.err = schema.Rebind(ctx, &l.Table, c.db, name)
 			}
@@ -65,8 +79,8 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 
 // depthCounter counts the rows of a queue. It stops querying after an error.
 type depthCounter struct {
-	db  Execer
-	l   *Layout
+	db  driver.Execer
+	l   *schema.Layout
 	err error
 }
 
@@ -80,15 +94,15 @@ type indexRange struct {
 // ranges returns the ranges of due rows in claim order, and the ranges of the other rows.
 func (c *depthCounter) ranges(ctx context.Context) (due, delayed []indexRange) {
 	for _, s := range c.levels(ctx) {
-		if !c.l.Has(RoleRetryAfter) {
+		if !c.l.Has(schema.RoleRetryAfter) {
 			due = append(due, s)
 			continue
 		}
-		if !c.l.Column(RoleRetryAfter).NotNull {
-			due = append(due, indexRange{s.where + " AND t." + c.l.Q(RoleRetryAfter) + " IS NULL", s.level})
+		if !c.l.Column(schema.RoleRetryAfter).NotNull {
+			due = append(due, indexRange{s.where + " AND t." + c.l.Q(schema.RoleRetryAfter) + " IS NULL", s.level})
 		}
-		due = append(due, indexRange{s.where + " AND " + c.toNow(RoleRetryAfter, "<="), s.level})
-		delayed = append(delayed, indexRange{s.where + " AND " + c.toNow(RoleRetryAfter, ">"), s.level})
+		due = append(due, indexRange{s.where + " AND " + c.toNow(schema.RoleRetryAfter, "<="), s.level})
+		delayed = append(delayed, indexRange{s.where + " AND " + c.toNow(schema.RoleRetryAfter, ">"), s.level})
 	}
 	return due, delayed
 }
@@ -96,19 +110,19 @@ func (c *depthCounter) ranges(ctx context.Context) (due, delayed []indexRange) {
 // levels returns one range per priority, highest first. If there are many, the lowest share one
 // range.
 func (c *depthCounter) levels(ctx context.Context) (all []indexRange) {
-	if !c.l.Has(RolePriority) || c.err != nil {
+	if !c.l.Has(schema.RolePriority) || c.err != nil {
 		return []indexRange{{}}
 	}
 	var levels []any
 	levels, c.err = schema.Levels(ctx, c.l, c.db)
-	priority, param := " AND t."+c.l.Q(RolePriority), c.l.In(RolePriority, ":level")
+	priority, param := " AND t."+c.l.Q(schema.RolePriority), c.l.In(schema.RolePriority, ":level")
 	for _, level := range levels {
 		all = append(all, indexRange{priority + " = " + param, level})
 	}
 	if len(levels) == schema.MaxLevels {
 		all = append(all, indexRange{priority + " < " + param, levels[schema.MaxLevels-1]})
 	}
-	if !c.l.Column(RolePriority).NotNull {
+	if !c.l.Column(schema.RolePriority).NotNull {
 		all = append(all, indexRange{where: priority + " IS NULL"})
 	}
 	return all
@@ -142,13 +156,13 @@ func (c *depthCounter) leased(ctx context.Context, due []indexRange, condition s
 // RetryAfter or its insertion, whichever is later. It is nil if the table has no such column.
 func (c *depthCounter) age(ctx context.Context, due []indexRange, where string) *time.Duration {
 	l, since := c.l, ""
-	switch created, retry := l.Has(RoleCreatedAt), l.Has(RoleRetryAfter); {
+	switch created, retry := l.Has(schema.RoleCreatedAt), l.Has(schema.RoleRetryAfter); {
 	case created && retry:
-		since = fmt.Sprintf("CASE WHEN %[1]s > %[2]s THEN %[1]s ELSE %[2]s END", l.Out(RoleRetryAfter, "t"), l.Out(RoleCreatedAt, "t"))
+		since = fmt.Sprintf("CASE WHEN %[1]s > %[2]s THEN %[1]s ELSE %[2]s END", l.Out(schema.RoleRetryAfter, "t"), l.Out(schema.RoleCreatedAt, "t"))
 	case created:
-		since = l.Out(RoleCreatedAt, "t")
+		since = l.Out(schema.RoleCreatedAt, "t")
 	case retry:
-		since = l.Out(RoleRetryAfter, "t")
+		since = l.Out(schema.RoleRetryAfter, "t")
 	default:
 		return nil
 	}
@@ -170,14 +184,14 @@ func (c *depthCounter) first(n int, field, rest string) string {
 
 // order returns the claim order within a priority.
 func (c *depthCounter) order() string {
-	if !c.l.Has(RoleRetryAfter) {
-		return " ORDER BY t." + c.l.Q(RoleID)
+	if !c.l.Has(schema.RoleRetryAfter) {
+		return " ORDER BY t." + c.l.Q(schema.RoleID)
 	}
-	return " ORDER BY t." + c.l.Q(RoleRetryAfter) + ", t." + c.l.Q(RoleID)
+	return " ORDER BY t." + c.l.Q(schema.RoleRetryAfter) + ", t." + c.l.Q(schema.RoleID)
 }
 
 // toNow compares a time column of a row t with the database's clock.
-func (c *depthCounter) toNow(r Role, than string) string {
+func (c *depthCounter) toNow(r schema.Role, than string) string {
 	return fmt.Sprintf("t.%s %s %s", c.l.Q(r), than, schema.DialectOf(c.l).Now(c.l.Column(r)))
 }
 

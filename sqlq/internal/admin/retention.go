@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"cmp"
@@ -21,13 +21,7 @@ import (
 
 // This file is the service that purges rows by age. retention_purge.go finds and deletes the rows.
 
-// Retention returns a service that deletes this queue's old processed rows and dead letters.
-// Register it with [settle.Runtime.Add].
-//
-// The service deletes 500 rows per transaction and skips locked rows, so any number of processes
-// can run it. It never deletes a row that is new, delayed or leased. An invalid configuration stops
-// the runtime with a [*settle.ConfigError]. Later failures are logged, retried and reported to
-// [settle.Runtime.Ready].
+// Retention returns the service that deletes old processed rows and dead letters.
 func (q *Queue) Retention(r sqlq.Retention) settle.Service {
 	r.Logger = panics.Logger(cmp.Or(r.Logger, slog.Default()))
 	if r.Every == 0 {

@@ -1,6 +1,7 @@
-package engine
+package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"reflect"
@@ -12,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -20,6 +22,7 @@ import (
 // live row at the end of its range.
 
 const (
+	purgeRows    = 500              // rows deleted per transaction
 	purgeTimeout = 30 * time.Second // for one query or transaction
 	maxRejected  = 2 * purgeRows    // a purge fails after this many rejections, which cost a transaction each
 )
@@ -29,11 +32,11 @@ var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy o
 
 // purge is one pass over the rows of one kind.
 type purge struct {
-	db     *Database
-	l      *Layout
+	db     *consume.Database
+	l      *schema.Layout
 	kind   string        // for logs and errors
 	age    time.Duration // of the youngest row to delete
-	time   Role          // the column that the age is counted from
+	time   schema.Role   // the column that the age is counted from
 	index  string        // the suffix of the index on that column
 	from   string        // the table as t
 	where  string        // the condition that a row t is to be deleted
@@ -44,15 +47,36 @@ type purge struct {
 	rejected  int
 }
 
+// Purge deletes the rows that were processed more than olderThan ago.
+func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
+	switch {
+	case q.invalid != nil:
+		return 0, q.invalid
+	case q.table.ProcessedAt == "":
+		return 0, schema.ConfigError(q.name, "ProcessedAt", "the table has no such column, so processed rows are already deleted", "do not call Purge, or set Table.ProcessedAt")
+	case olderThan < 0:
+		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
+	}
+	p, err := q.processedPurge(ctx, olderThan)
+	if err != nil {
+		return 0, err
+	}
+	deleted, err := p.run(ctx)
+	if err = cmp.Or(err, p.rejection); err != nil {
+		err = q.db.Dialect.Explain(q.name, fmt.Errorf("purging processed rows: %w", err))
+	}
+	return deleted, err
+}
+
 // processedPurge returns the purge of the queue's processed rows.
 func (q *Queue) processedPurge(ctx context.Context, age time.Duration) (*purge, error) {
 	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return nil, err
 	}
-	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", ranges: []indexRange{{}}}
-	if p.where = p.old(); l.Has(RoleGroup) {
-		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(RoleGroup), l.In(RoleGroup, ":group"))
+	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: schema.RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", ranges: []indexRange{{}}}
+	if p.where = p.old(); l.Has(schema.RoleGroup) {
+		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
 	}
 	return p, nil
 }
@@ -64,22 +88,22 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (
 		return nil, err
 	}
 	l := at.l
-	if err := l.Misfit(RoleGroup, l.GroupValue); err != nil {
+	if err := l.Misfit(schema.RoleGroup, l.GroupValue); err != nil {
 		return nil, schema.ConfigError(q.name, "DeadLetter", fmt.Sprintf("%q is not a valid group: %v", name, err), "use the name in Options.DeadLetter")
 	}
 	counter := &depthCounter{db: q.db.DB, l: l}
 	l.Index, counter.err = q.db.Dialect.Index(ctx, q.db.DB, l)
-	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), ranges: counter.levels(ctx)}
+	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: schema.RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), ranges: counter.levels(ctx)}
 	if counter.err != nil {
 		return nil, at.failed("reading the priorities", counter.err)
 	}
 	// A time that is not after the epoch is a column's default, so the age is unknown.
-	p.own, p.where = q.table.GroupValue, fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(RoleRetryAfter, "t"), at.unheld("t."))
+	p.own, p.where = q.table.GroupValue, fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(schema.RoleRetryAfter, "t"), at.unheld("t."))
 	if signs := liveConditions(l); len(signs) > 0 {
 		p.where += " AND (" + strings.Join(signs, " OR ") + ") IS NOT TRUE"
 	}
 	if !at.moves { // a collation may equate the two groups
-		p.where += fmt.Sprintf(" AND (t.%s = %s) IS NOT TRUE", l.Q(RoleGroup), l.In(RoleGroup, ":own"))
+		p.where += fmt.Sprintf(" AND (t.%s = %s) IS NOT TRUE", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":own"))
 	}
 	return p, nil
 }
@@ -90,7 +114,7 @@ const sqlClock = `(:now\b|'now'|\b(now|sysdate|unixepoch)\s*\(|\b(current_|utc_|
 // recordsDeadTime reports whether dead-lettering writes its time to the RetryAfter column. A custom
 // statement must assign the clock to the column, or be an INSERT that reads the clock and lists the
 // column without copying it. A copied due time would make a new dead letter look old.
-func recordsDeadTime(t *Table) bool {
+func recordsDeadTime(t *schema.Table) bool {
 	if t.RetryAfter == "" || len(t.Statements.DeadLetter) == 0 {
 		return t.RetryAfter != ""
 	}
@@ -110,11 +134,11 @@ func (p *purge) old() string {
 // indexed reports false if the table is known to lack the index that the purge needs.
 func (p *purge) indexed(ctx context.Context) bool {
 	all := p.l.Indexes()
-	there, _, err := p.db.Dialect.Indexed(ctx, p.db.DB, p.l, &all[slices.IndexFunc(all, func(i Index) bool { return i.Suffix == p.index })])
+	there, _, err := p.db.Dialect.Indexed(ctx, p.db.DB, p.l, &all[slices.IndexFunc(all, func(i schema.Index) bool { return i.Suffix == p.index })])
 	return there || err != nil
 }
 
-func (p *purge) args(more Args) Args {
+func (p *purge) args(more schema.Args) schema.Args {
 	more["group"], more["delay"], more["now"] = p.l.GroupValue, -schema.Micros(p.age), time.Now().UnixMicro()
 	more["own"] = p.own
 	return more
@@ -160,16 +184,16 @@ type purgeCursor struct {
 func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []any, last any, err error) {
 	d, column, ref := p.db.Dialect, p.l.Column(p.time), "t."+p.l.Q(p.time)
 	if at.time != nil {
-		r.where += fmt.Sprintf(" AND %s >= %s", ref, d.In(RoleLockedUntil, column, ":from"))
+		r.where += fmt.Sprintf(" AND %s >= %s", ref, d.In(schema.RoleLockedUntil, column, ":from"))
 	}
-	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s%s ORDER BY %s", p.l.Out(RoleID, "t"), d.Out(RoleLockedUntil, column, ref), p.from, p.where, r.where, ref)
-	query, args, err := Bind(d, d.First(text, at.skip+purgeRows), p.args(Args{"level": r.level, "from": at.time}))
+	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s%s ORDER BY %s", p.l.Out(schema.RoleID, "t"), d.Out(schema.RoleLockedUntil, column, ref), p.from, p.where, r.where, ref)
+	query, args, err := schema.Bind(d, d.First(text, at.skip+purgeRows), p.args(schema.Args{"level": r.level, "from": at.time}))
 	if err != nil {
 		return nil, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	st := Step{SQL: query, Args: args, Rows: func(rows Rows) (err error) {
+	st := driver.Step{SQL: query, Args: args, Rows: func(rows driver.Rows) (err error) {
 		for err == nil && rows.Next() {
 			var id any
 			err = rows.Scan(&id, &last)
@@ -177,7 +201,7 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 		}
 		return err
 	}}
-	err = Sequence(consume.StatementContext(ctx, p.db), p.db.DB, []Step{st})
+	err = driver.Sequence(consume.StatementContext(ctx, p.db), p.db.DB, []driver.Step{st})
 	return ids[min(at.skip, len(ids)):], last, err
 }
 
@@ -221,16 +245,16 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 			texts = slices.Insert(texts, 0, d.SelectUnlocked(l, condition))
 		}
 	}
-	steps, args := make([]Step, len(texts)), p.args(Args{"among": p.db.Dialect.List(ids)})
+	steps, args := make([]driver.Step, len(texts)), p.args(schema.Args{"among": p.db.Dialect.List(ids)})
 	for i, text := range texts {
 		steps[i].ByID = true
-		if steps[i].SQL, steps[i].Args, err = Bind(p.db.Dialect, text, args); err != nil {
+		if steps[i].SQL, steps[i].Args, err = schema.Bind(p.db.Dialect, text, args); err != nil {
 			return 0, err
 		}
 	}
 	var due int64
 	if len(steps) > 1 {
-		steps[0].Rows = func(rows Rows) error {
+		steps[0].Rows = func(rows driver.Rows) error {
 			for due = 0; rows.Next(); due++ {
 			}
 			return nil
@@ -239,7 +263,7 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 	steps[len(steps)-1].Touched = func(rows int64) { n = rows }
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	if err = p.db.Batch(ctx, p.db.DB, func() []Step { return steps }); err == nil && n < due {
+	if err = p.db.Batch(ctx, p.db.DB, func() []driver.Step { return steps }); err == nil && n < due {
 		p.rejection = errDeleteSkipped
 	}
 	return n, err

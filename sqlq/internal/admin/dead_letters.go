@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -11,24 +11,16 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file lists a queue's dead letters. dead_letters_redrive.go redrives and deletes them.
 
-// DeadLetters returns the dead-letter queue that name denotes as a [settle.Options].DeadLetter: a
-// group of this table, or another table ("table:NAME").
-//
-// The time of dead-lettering is kept in the RetryAfter column. It is unknown if the table has no
-// such column, or if a custom Statements.DeadLetter does not name it.
-//
-// A row that changed its group does not record its origin, and is redriven to this queue. Give
-// each queue its own dead-letter group. A dead-letter table keeps the original groups.
+// DeadLetters returns the dead-letter group or table with the given name.
 func (q *Queue) DeadLetters(name string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{q: q, at: name}, name)
 }
-
-var _ deadletter.Source = (*Queue)(nil)
 
 type deadLetters struct {
 	q  *Queue
@@ -117,11 +109,11 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 // :dead.
 type deadStore struct {
 	*deadLetters
-	l      *Layout  // the table that holds the dead letters
-	home   *Layout  // the queue's table
-	order  []string // the columns that order dead letters by age
-	moves  bool     // a redrive moves the row between tables
-	body   any      // the new payload of redriven rows, or nil
+	l      *schema.Layout // the table that holds the dead letters
+	home   *schema.Layout // the queue's table
+	order  []string       // the columns that order dead letters by age
+	moves  bool           // a redrive moves the row between tables
+	body   any            // the new payload of redriven rows, or nil
 	back   []*schema.Statement
 	remove *schema.Statement
 	// together redrives several dead letters to one destination. Its first statement returns the
@@ -152,10 +144,10 @@ func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error)
 	}
 	at := &deadStore{deadLetters: d, home: home}
 	if body != nil {
-		if c := home.Column(RolePayload); c.Name == "" || c.ReadOnly {
+		if c := home.Column(schema.RolePayload); c.Name == "" || c.ReadOnly {
 			return nil, fmt.Errorf("%s: cannot edit: the table has no writable Payload column: %w", d.Name(), errors.ErrUnsupported)
 		}
-		at.body = db.Dialect.Body(home.Column(RolePayload), body)
+		at.body = db.Dialect.Body(home.Column(schema.RolePayload), body)
 	}
 	name, isTable := schema.DeadTarget(&d.q.table, d.at)
 	switch {
@@ -171,15 +163,15 @@ func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error)
 		l.GroupValue = name
 		at.l = &l
 	}
-	if c := at.l.Column(RoleRetryAfter); c.NotNull {
-		at.order = append(at.order, at.l.Q(RoleRetryAfter))
+	if c := at.l.Column(schema.RoleRetryAfter); c.NotNull {
+		at.order = append(at.order, at.l.Q(schema.RoleRetryAfter))
 	}
-	at.order = append(at.order, at.l.Q(RoleID))
+	at.order = append(at.order, at.l.Q(schema.RoleID))
 	return at, at.build(isTable)
 }
 
 // run runs a query on the dead letters.
-func (at *deadStore) run(ctx context.Context, text string, vs *schema.Values, scan func(Rows) error) error {
+func (at *deadStore) run(ctx context.Context, text string, vs *schema.Values, scan func(driver.Rows) error) error {
 	st, err := schema.CompileStatement(schema.DialectOf(at.l), text)
 	if err != nil {
 		return err
@@ -209,12 +201,12 @@ func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 		vs.Among = schema.DialectOf(&l).List(wanted)
 		where = schema.ListedRows(&l)
 	}
-	if query.Cause != "" && l.Has(RoleCause) {
-		where += fmt.Sprintf(" AND t.%s LIKE %s ESCAPE '!'", l.Q(RoleCause), l.In(RoleCause, ":cause"))
+	if query.Cause != "" && l.Has(schema.RoleCause) {
+		where += fmt.Sprintf(" AND t.%s LIKE %s ESCAPE '!'", l.Q(schema.RoleCause), l.In(schema.RoleCause, ":cause"))
 		vs.Cause = "%" + strings.NewReplacer("!", "!!", "%", "!%", "_", "!_").Replace(query.Cause) + "%"
 	}
-	if l.Has(RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) {
-		where += fmt.Sprintf(" AND %s BETWEEN :since AND :until", l.Out(RoleRetryAfter, "t"))
+	if l.Has(schema.RoleRetryAfter) && (!query.Since.IsZero() || !query.Until.IsZero()) {
+		where += fmt.Sprintf(" AND %s BETWEEN :since AND :until", l.Out(schema.RoleRetryAfter, "t"))
 		vs.Until = math.MaxInt64 // a time out of range imposes no bound
 		if query.Since.After(time.UnixMicro(0)) && query.Since.Before(time.UnixMicro(math.MaxInt64)) {
 			vs.Since = query.Since.UnixMicro()
@@ -235,7 +227,7 @@ func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 		where += " AND " + after
 		vs.ID, _ = schema.ParseID(&l, query.After)
 	}
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s%s", l.Out(RoleID, "t"), l.Ref(), where, strings.Join(at.order, way+", t."), way)
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s%s", l.Out(schema.RoleID, "t"), l.Ref(), where, strings.Join(at.order, way+", t."), way)
 	switch {
 	case query.Limit > 0 && query.IDs == nil && query.Cause == "" && query.Only == nil && query.Filter.Match(&deadletter.Letter{}):
 		text = schema.DialectOf(&l).First(text, query.Limit)
@@ -243,7 +235,7 @@ func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 		text = schema.DialectOf(&l).First(text, deadStep)
 	}
 	var all []any
-	err := at.run(ctx, text, &vs, func(rows Rows) error {
+	err := at.run(ctx, text, &vs, func(rows driver.Rows) error {
 		var id any
 		err := rows.Scan(&id)
 		all = append(all, id)
@@ -271,7 +263,7 @@ func (at *deadStore) after(ctx context.Context, id, than string) (string, error)
 	key, err := schema.ParseID(l, id)
 	found := 0
 	if err == nil {
-		err = at.run(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s AS t WHERE %s AND t.%s = %s", l.Ref(), l.Mine("t"), l.Q(RoleID), l.In(RoleID, ":id")), &schema.Values{ID: key}, func(rows Rows) error { return rows.Scan(&found) })
+		err = at.run(ctx, fmt.Sprintf("SELECT COUNT(*) FROM %s AS t WHERE %s AND t.%s = %s", l.Ref(), l.Mine("t"), l.Q(schema.RoleID), l.In(schema.RoleID, ":id")), &schema.Values{ID: key}, func(rows driver.Rows) error { return rows.Scan(&found) })
 		if err != nil {
 			return "", err
 		}
@@ -279,11 +271,11 @@ func (at *deadStore) after(ctx context.Context, id, than string) (string, error)
 	if found == 0 {
 		return "", fmt.Errorf("id %q: %w", id, deadletter.ErrNotFound)
 	}
-	behind := fmt.Sprintf("t.%s %s %s", l.Q(RoleID), than, l.In(RoleID, ":id"))
+	behind := fmt.Sprintf("t.%s %s %s", l.Q(schema.RoleID), than, l.In(schema.RoleID, ":id"))
 	if len(at.order) == 1 {
 		return behind, nil
 	}
-	due := fmt.Sprintf("(SELECT x.%s FROM %s AS x WHERE x.%s = %s)", at.order[0], l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"))
+	due := fmt.Sprintf("(SELECT x.%s FROM %s AS x WHERE x.%s = %s)", at.order[0], l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
 	return fmt.Sprintf("(t.%s %s %s OR t.%[1]s = %[3]s AND %[4]s)", at.order[0], than, due, behind), nil
 }
 
@@ -307,17 +299,17 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 	schema.RestrictRows(&l, l.Among("t"))
 	scan := schema.NewScanner(&l)
 	prefix, length := l.PayloadPrefix(limit)
-	fields := strings.Join(append(l.FieldsWith("t", map[Role]string{RolePayload: prefix}), length), ", ")
+	fields := strings.Join(append(l.FieldsWith("t", map[schema.Role]string{schema.RolePayload: prefix}), length), ", ")
 	var size int
 	var cause sql.NullString
 	scan.Dest = append(scan.Dest, &size)
-	if l.Has(RoleCause) {
-		fields += ", " + l.Out(RoleCause, "t")
+	if l.Has(schema.RoleCause) {
+		fields += ", " + l.Out(schema.RoleCause, "t")
 		scan.Dest = append(scan.Dest, &cause)
 	}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), schema.ListedRows(&l))
 	byID := make(map[any]*deadRow, len(ids))
-	err := at.run(ctx, text, &schema.Values{Among: schema.DialectOf(&l).List(ids)}, func(rows Rows) error {
+	err := at.run(ctx, text, &schema.Values{Among: schema.DialectOf(&l).List(ids)}, func(rows driver.Rows) error {
 		*scan, cause = schema.Scanner{Dest: scan.Dest, Roles: scan.Roles}, sql.NullString{}
 		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
@@ -341,7 +333,7 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 func (at *deadStore) letter(scan *schema.Scanner, cause string, size int) *deadletter.Letter {
 	t := &at.home.Table
 	l := &deadletter.Letter{ID: schema.IDText(scan.ID), Size: size, Cause: cause, Snoozes: scan.SnoozeCount(), Source: at.q.name, To: schema.FirstOf(t.GroupValue, t.Name)}
-	if at.l.Has(RoleAttempt) {
+	if at.l.Has(schema.RoleAttempt) {
 		l.Attempts = int(max(scan.Attempt-1, 0))
 	}
 	custom := t.Statements.DeadLetter
@@ -374,7 +366,7 @@ func (d *deadLetters) CheckLive(ctx context.Context) (reason string, err error) 
 	}
 	l := at.l
 	var id any
-	if dead := l.GroupValue + ".dead"; !at.moves && l.Misfit(RoleGroup, dead) == nil {
+	if dead := l.GroupValue + ".dead"; !at.moves && l.Misfit(schema.RoleGroup, dead) == nil {
 		id, err = at.anyRow(ctx, dead, "1 = 1")
 		reason = fmt.Sprintf("it has the dead-letter queue %q", dead)
 	}
@@ -394,29 +386,29 @@ func (d *deadLetters) CheckLive(ctx context.Context) (reason string, err error) 
 // anyRow returns the id of a row t of the group that meets the condition, or nil.
 func (at *deadStore) anyRow(ctx context.Context, group, condition string) (id any, err error) {
 	l := at.l
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s)", l.Out(RoleID, "t"), l.Ref(), l.Mine("t"), condition)
-	err = at.run(ctx, schema.DialectOf(l).First(text, 1), &schema.Values{Group: group}, func(rows Rows) error { return rows.Scan(&id) })
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND (%s)", l.Out(schema.RoleID, "t"), l.Ref(), l.Mine("t"), condition)
+	err = at.run(ctx, schema.DialectOf(l).First(text, 1), &schema.Values{Group: group}, func(rows driver.Rows) error { return rows.Scan(&id) })
 	return id, err
 }
 
 // liveConditions are conditions on a row t that no dead letter meets. A custom DeadLetter statement
 // may leave any values behind, so there are none then.
-func liveConditions(l *Layout) (signs []string) {
+func liveConditions(l *schema.Layout) (signs []string) {
 	if len(l.Statements.DeadLetter) > 0 {
 		return nil
 	}
-	if l.Has(RoleAttempt) {
-		unattempted := fmt.Sprintf("COALESCE(t.%s, 1) <= 1", l.Q(RoleAttempt))
-		if l.Has(RoleCause) {
-			unattempted += fmt.Sprintf(" AND COALESCE(t.%s, '') = ''", l.Q(RoleCause))
+	if l.Has(schema.RoleAttempt) {
+		unattempted := fmt.Sprintf("COALESCE(t.%s, 1) <= 1", l.Q(schema.RoleAttempt))
+		if l.Has(schema.RoleCause) {
+			unattempted += fmt.Sprintf(" AND COALESCE(t.%s, '') = ''", l.Q(schema.RoleCause))
 		}
 		signs = append(signs, unattempted)
 	}
-	if l.Has(RoleRetryAfter) { // the column may round the time of dead-lettering up to the next second
-		signs = append(signs, fmt.Sprintf("t.%s > %s", l.Q(RoleRetryAfter), schema.DialectOf(l).Later(l.Column(RoleRetryAfter), "1000000")))
+	if l.Has(schema.RoleRetryAfter) { // the column may round the time of dead-lettering up to the next second
+		signs = append(signs, fmt.Sprintf("t.%s > %s", l.Q(schema.RoleRetryAfter), schema.DialectOf(l).Later(l.Column(schema.RoleRetryAfter), "1000000")))
 	}
-	if l.Has(RoleLockedUntil) {
-		signs = append(signs, fmt.Sprintf("t.%s > %s", l.Q(RoleLockedUntil), schema.DialectOf(l).Now(l.Column(RoleLockedUntil))))
+	if l.Has(schema.RoleLockedUntil) {
+		signs = append(signs, fmt.Sprintf("t.%s > %s", l.Q(schema.RoleLockedUntil), schema.DialectOf(l).Now(l.Column(schema.RoleLockedUntil))))
 	}
 	return signs
 }

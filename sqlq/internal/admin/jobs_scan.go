@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -37,7 +38,7 @@ type stream struct {
 
 // sortKey is one column of a stream's order.
 type sortKey struct {
-	role       Role
+	role       schema.Role
 	descending bool
 	from, to   string // conditions that bound the start and the end of the range; may be empty
 }
@@ -100,15 +101,15 @@ func (j *jobs) listed(state sqlq.JobState, levels []int64) []*stream {
 // levels returns the highest priorities that the queue's rows have, highest first.
 func (j *jobs) levels(ctx context.Context) (all []int64, err error) {
 	l := j.l
-	if !l.Has(RolePriority) {
+	if !l.Has(schema.RolePriority) {
 		return nil, nil
 	}
-	priority := "t." + l.Q(RolePriority)
+	priority := "t." + l.Q(schema.RolePriority)
 	var level int64
-	for below, found := "IS NOT NULL", true; found && err == nil && len(all) < schema.MaxLevels; below = "< " + l.In(RolePriority, ":level") {
+	for below, found := "IS NOT NULL", true; found && err == nil && len(all) < schema.MaxLevels; below = "< " + l.In(schema.RolePriority, ":level") {
 		found = false
-		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s %s ORDER BY %[4]s DESC", l.Out(RolePriority, "t"), j.q.db.Dialect.Walked(l), l.Mine("t"), priority, below)
-		err = j.query(ctx, j.q.db.Dialect.First(text, 1), Args{"level": level}, func(rows Rows) error {
+		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s %s ORDER BY %[4]s DESC", l.Out(schema.RolePriority, "t"), j.q.db.Dialect.Walked(l), l.Mine("t"), priority, below)
+		err = j.query(ctx, j.q.db.Dialect.First(text, 1), schema.Args{"level": level}, func(rows driver.Rows) error {
 			err := rows.Scan(&level)
 			all, found = append(all, level), true
 			return err
@@ -122,9 +123,9 @@ func (j *jobs) levels(ctx context.Context) (all []int64, err error) {
 func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 	l, d := j.l, j.q.db.Dialect
 	if state == sqlq.JobCompleted {
-		processed := sortKey{role: RoleProcessedAt, descending: true, to: "t." + l.Q(RoleProcessedAt) + " IS NOT NULL"}
-		where := j.inGroup() + " AND t." + l.Q(RoleID) + " IS NOT NULL"
-		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: RoleID, descending: true}}}
+		processed := sortKey{role: schema.RoleProcessedAt, descending: true, to: "t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}
+		where := j.inGroup() + " AND t." + l.Q(schema.RoleID) + " IS NOT NULL"
+		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: schema.RoleID, descending: true}}}
 		if heap, ok := d.(schema.HeapDialect); ok && heap.IndexesOmitID() {
 			s.keys, s.byOffset = s.keys[:1], true
 		}
@@ -133,42 +134,42 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 	newest, delayed := state == sqlq.JobDead, state == sqlq.JobScheduled || state == sqlq.JobRetrying
 	add := func(where string, level int64, first ...sortKey) {
 		with := func(and string, keys ...sortKey) {
-			keys = slices.Concat(first, keys, []sortKey{{role: RoleID, descending: newest}})
+			keys = slices.Concat(first, keys, []sortKey{{role: schema.RoleID, descending: newest}})
 			all = append(all, &stream{table: d.Walked(l), where: l.Mine("t") + where + and, level: level, keys: keys})
 		}
-		if !l.Has(RoleRetryAfter) {
+		if !l.Has(schema.RoleRetryAfter) {
 			with("")
 			return
 		}
-		due, now := "t."+l.Q(RoleRetryAfter), d.Now(l.Column(RoleRetryAfter))
-		if !delayed && !l.Column(RoleRetryAfter).NotNull {
+		due, now := "t."+l.Q(schema.RoleRetryAfter), d.Now(l.Column(schema.RoleRetryAfter))
+		if !delayed && !l.Column(schema.RoleRetryAfter).NotNull {
 			with(" AND " + due + " IS NULL")
 		}
 		switch {
 		case newest:
-			with("", sortKey{role: RoleRetryAfter, descending: true, to: due + " IS NOT NULL"})
+			with("", sortKey{role: schema.RoleRetryAfter, descending: true, to: due + " IS NOT NULL"})
 		case delayed:
-			with("", sortKey{role: RoleRetryAfter, from: due + " > " + now})
+			with("", sortKey{role: schema.RoleRetryAfter, from: due + " > " + now})
 		default:
-			with("", sortKey{role: RoleRetryAfter, to: due + " <= " + now})
+			with("", sortKey{role: schema.RoleRetryAfter, to: due + " <= " + now})
 		}
 	}
-	if !l.Has(RolePriority) {
+	if !l.Has(schema.RolePriority) {
 		add("", 0)
 		return all
 	}
-	priority, param := "t."+l.Q(RolePriority), l.In(RolePriority, ":level")
+	priority, param := "t."+l.Q(schema.RolePriority), l.In(schema.RolePriority, ":level")
 	for _, level := range levels {
 		add(" AND "+priority+" = "+param, level)
 	}
 	if len(levels) == schema.MaxLevels {
-		lower := sortKey{role: RolePriority, descending: true, from: priority + " < " + param}
+		lower := sortKey{role: schema.RolePriority, descending: true, from: priority + " < " + param}
 		if newest { // the index is read backwards
-			lower = sortKey{role: RolePriority, to: lower.from}
+			lower = sortKey{role: schema.RolePriority, to: lower.from}
 		}
 		add("", levels[len(levels)-1], lower)
 	}
-	if !l.Column(RolePriority).NotNull {
+	if !l.Column(schema.RolePriority).NotNull {
 		add(" AND "+priority+" IS NULL", 0)
 	}
 	return all
@@ -177,8 +178,8 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 // selection returns a query for fields of the stream's rows. If after is not nil, the rows equal it
 // in the keys before depth, and follow it in the key at depth. One query per depth keeps each a plain
 // index range on every database, even if a million rows have the same due time.
-func (s *stream) selection(l *Layout, fields string, depth int, after []any, sorted bool) (string, Args) {
-	where, args := []string{s.where}, Args{"level": s.level}
+func (s *stream) selection(l *schema.Layout, fields string, depth int, after []any, sorted bool) (string, schema.Args) {
+	where, args := []string{s.where}, schema.Args{"level": s.level}
 	var order []string
 	for i, k := range s.keys {
 		column, name := "t."+l.Q(k.role), "key"+strconv.Itoa(i)
@@ -208,7 +209,7 @@ func (s *stream) selection(l *Layout, fields string, depth int, after []any, sor
 }
 
 // values converts the stream's position to parameters. It returns nil at the start.
-func (s *stream) values(l *Layout) (all []any, err error) {
+func (s *stream) values(l *schema.Layout) (all []any, err error) {
 	if s.After == nil {
 		return nil, nil
 	}
@@ -218,9 +219,9 @@ func (s *stream) values(l *Layout) (all []any, err error) {
 	for i, text := range s.After {
 		var value any = text
 		switch role := s.keys[i].role; {
-		case role == RoleID:
+		case role == schema.RoleID:
 			value, err = schema.ParseID(l, text)
-		case l.Column(role).Kind == KindInteger:
+		case l.Column(role).Kind == schema.KindInteger:
 			value, err = strconv.ParseInt(text, 10, 64)
 		}
 		if err != nil || schema.InvalidText(text) != "" {

@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -32,17 +33,17 @@ type requests struct{ expire, add, remove, list *schema.Statement }
 func requestGroup(group string) string { return group + "/cancel" }
 
 // newRequests compiles the statements. It returns nil if the table cannot store requests.
-func newRequests(l *Layout) (*requests, error) {
-	if !schema.SupportsHolds(l) || l.Misfit(RoleGroup, requestGroup(l.GroupValue)) != nil {
+func newRequests(l *schema.Layout) (*requests, error) {
+	if !schema.SupportsHolds(l) || l.Misfit(schema.RoleGroup, requestGroup(l.GroupValue)) != nil {
 		return nil, nil
 	}
-	group, until := fmt.Sprintf("%s = %s AND %s IS NOT NULL", l.Q(RoleGroup), l.In(RoleGroup, ":hold_group"), l.Q(RoleUnique)), l.Q(RoleRetryAfter) // matches the unique key index
-	now := schema.DialectOf(l).Now(l.Column(RoleRetryAfter))
+	group, until := fmt.Sprintf("%s = %s AND %s IS NOT NULL", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":hold_group"), l.Q(schema.RoleUnique)), l.Q(schema.RoleRetryAfter) // matches the unique key index
+	now := schema.DialectOf(l).Now(l.Column(schema.RoleRetryAfter))
 	all, err := schema.CompileAll(l, []string{
 		fmt.Sprintf("DELETE FROM %s WHERE %s AND %s <= %s", l.Ref(), group, until, now),
 		schema.HoldRow(l).Row(),
-		fmt.Sprintf("DELETE FROM %s WHERE %s AND %s = %s", l.Ref(), group, l.Q(RoleUnique), l.In(RoleUnique, ":unique")),
-		fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s > %s", l.Q(RoleUnique), l.Ref(), group, until, now),
+		fmt.Sprintf("DELETE FROM %s WHERE %s AND %s = %s", l.Ref(), group, l.Q(schema.RoleUnique), l.In(schema.RoleUnique, ":unique")),
+		fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s > %s", l.Q(schema.RoleUnique), l.Ref(), group, until, now),
 	})
 	if err != nil {
 		return nil, err
@@ -52,12 +53,12 @@ func newRequests(l *Layout) (*requests, error) {
 
 // about returns the parameters of a request.
 func (m *messages) about(request string) *schema.Values {
-	return m.values(schema.Values{Unique: &schema.UniqueKey{Key: request, Group: requestGroup(m.l.GroupValue), HoldFor: schema.Micros(6 * cancelWait), ID: newRowID(m.l.Column(RoleID))}})
+	return m.values(schema.Values{Unique: &schema.UniqueKey{Key: request, Group: requestGroup(m.l.GroupValue), HoldFor: schema.Micros(6 * cancelWait), ID: schema.GenerateID(m.l.Column(schema.RoleID))}})
 }
 
 // removeRequest deletes a request and reports whether it existed.
 func (m *messages) removeRequest(ctx context.Context, request string) (there bool, err error) {
-	err = m.q.db.Transact(ctx, m.q.db.DB, func(ex Execer) error {
+	err = m.q.db.Transact(ctx, m.q.db.DB, func(ex driver.Execer) error {
 		n, err := m.requests.remove.Exec(consume.StatementContext(ctx, m.q.db), ex, m.about(request))
 		there = n > 0
 		return err
@@ -72,7 +73,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 	if err != nil || m.requests == nil {
 		return errors.Join(busy, err)
 	}
-	info, err := q.Get(ctx, id) // for the ID as the consumer formats it
+	info, err := q.GetIn(ctx, q.db.DB, id) // for the ID as the consumer formats it
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
 		return err
@@ -80,7 +81,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 		return errors.Join(busy, err)
 	}
 	request := info.ID + " " + schema.NewID()
-	err = q.db.Transact(ctx, q.db.DB, func(ex Execer) error {
+	err = q.db.Transact(ctx, q.db.DB, func(ex driver.Execer) error {
 		vs := m.about(request)
 		if _, err := m.requests.expire.Exec(consume.StatementContext(ctx, q.db), ex, vs); err != nil {
 			return err
@@ -131,19 +132,21 @@ func (m *messages) takeBack(ctx context.Context, request string) (there bool, er
 	return m.removeRequest(ctx, request)
 }
 
-// pendingRequests gives a consumer access to the cancel requests of its queue.
-type pendingRequests struct{ q *Queue }
+// CancelRequests gives a consumer access to the cancel requests of its queue.
+type CancelRequests struct{ Queue *Queue }
 
-func (p pendingRequests) List(ctx context.Context) ([]any, error) {
-	m, err := p.q.messages(ctx, p.q.db.DB, "")
+// List returns the pending requests.
+func (c CancelRequests) List(ctx context.Context) ([]any, error) {
+	m, err := c.Queue.messages(ctx, c.Queue.db.DB, "")
 	if err != nil || m.requests == nil {
 		return nil, err
 	}
-	return m.requests.list.Column(ctx, p.q.db.DB, m.about(""))
+	return m.requests.list.Column(ctx, c.Queue.db.DB, m.about(""))
 }
 
-func (p pendingRequests) Remove(ctx context.Context, request string) (bool, error) {
-	m, err := p.q.messages(ctx, p.q.db.DB, "")
+// Remove deletes a request and reports whether it was still pending.
+func (c CancelRequests) Remove(ctx context.Context, request string) (bool, error) {
+	m, err := c.Queue.messages(ctx, c.Queue.db.DB, "")
 	if err != nil {
 		return false, err
 	}

@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -22,7 +23,7 @@ import (
 // a dead letter and not in flight.
 func (at *deadStore) build(isTable bool) (err error) {
 	l := at.l
-	free := fmt.Sprintf("%s = %s AND %s", l.Q(RoleID), l.In(RoleID, ":id"), l.Mine("")) + at.unheld("")
+	free := fmt.Sprintf("%s = %s AND %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"), l.Mine("")) + at.unheld("")
 	texts := []string{fmt.Sprintf("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), free)}
 	if at.moves = isTable; isTable {
 		into, from := at.copied()
@@ -36,7 +37,7 @@ func (at *deadStore) build(isTable bool) (err error) {
 	if err == nil && !isTable {
 		which := l.Among("t") + " AND " + schema.ListedRows(l) + at.unheld("t.")
 		at.together, err = schema.CompileAll(l, []string{
-			schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Ref(), which)),
+			schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(schema.RoleID, "t"), l.Ref(), which)),
 			fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), which),
 		})
 	}
@@ -50,31 +51,31 @@ func (at *deadStore) build(isTable bool) (err error) {
 
 // unheld returns the condition that a row is not in flight. prefix qualifies its columns.
 func (at *deadStore) unheld(prefix string) string {
-	if !at.l.Has(RoleLockedUntil) {
+	if !at.l.Has(schema.RoleLockedUntil) {
 		return ""
 	}
-	return fmt.Sprintf(" AND (%s IS NULL OR %[1]s <= %s)", prefix+at.l.Q(RoleLockedUntil), schema.DialectOf(at.l).Now(at.l.Column(RoleLockedUntil)))
+	return fmt.Sprintf(" AND (%s IS NULL OR %[1]s <= %s)", prefix+at.l.Q(schema.RoleLockedUntil), schema.DialectOf(at.l).Now(at.l.Column(schema.RoleLockedUntil)))
 }
 
 // renewed returns the value of the role's column after a redrive, or false if it is unchanged.
-func (at *deadStore) renewed(r Role) (expr string, ok bool) {
+func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
 	l := at.home
 	switch r {
-	case RoleGroup:
-		return l.In(RoleGroup, ":dead"), true
-	case RoleAttempt:
+	case schema.RoleGroup:
+		return l.In(schema.RoleGroup, ":dead"), true
+	case schema.RoleAttempt:
 		return "1", true
-	case RoleSnoozes:
+	case schema.RoleSnoozes:
 		return "0", true
-	case RoleRetryAfter:
+	case schema.RoleRetryAfter:
 		return schema.DialectOf(l).Now(l.Column(r)), true
-	case RolePayload:
+	case schema.RolePayload:
 		if at.body != nil {
 			return l.In(r, ":payload"), true
 		}
-	case RoleCause:
-		return l.Value(r, State{}), true
-	case RoleLockedUntil, RoleProcessedAt, RoleUnique, RoleExpiresAt:
+	case schema.RoleCause:
+		return l.Value(r, schema.State{}), true
+	case schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleUnique, schema.RoleExpiresAt:
 		return "NULL", true
 	}
 	return "", false
@@ -104,10 +105,10 @@ func (at *deadStore) copied() (into, from []string) {
 		}
 		quoted := schema.DialectOf(at.l).Quote(name)
 		expr := quoted
-		if r := slices.Index(roles, name); r == int(RoleID) {
+		if r := slices.Index(roles, name); r == int(schema.RoleID) {
 			expr = schema.DialectOf(at.l).DeadID(c, at.home.Ref(), quoted)
 		} else if r >= 0 {
-			if new, ok := at.renewed(Role(r)); ok {
+			if new, ok := at.renewed(schema.Role(r)); ok {
 				expr = new
 			}
 		}
@@ -155,9 +156,9 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 	db := at.q.db
 	if !at.moves {
-		return db.Batch(ctx, db.Durable, func() []Step { return at.steps(todo) })
+		return db.Batch(ctx, db.Durable, func() []driver.Step { return at.steps(todo) })
 	}
-	return db.Commit(ctx, func(ex Execer) error {
+	return db.Commit(ctx, func(ex driver.Execer) error {
 		if err := ex.Batch(consume.StatementContext(ctx, db), at.steps(todo)); err != nil {
 			return err
 		}
@@ -177,31 +178,31 @@ func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 // misfit returns why a dead letter cannot be stored at its destination.
 func (at *deadStore) misfit(b *deadRow) error {
 	to := b.letter.To
-	switch unfit := at.home.Misfit(RolePayload, at.body); {
+	switch unfit := at.home.Misfit(schema.RolePayload, at.body); {
 	case b.action != deadletter.ActionSendBack:
 		return nil
 	case unfit != nil:
 		return fmt.Errorf("%s: cannot store the new body of dead letter %q: %w", at.Name(), b.letter.ID, unfit)
-	case !at.home.Has(RoleGroup) && to != at.home.Name:
+	case !at.home.Has(schema.RoleGroup) && to != at.home.Name:
 		return fmt.Errorf("%s: cannot redrive dead letter %q to %q: the table has no Group column, so its only queue is %q", at.Name(), b.letter.ID, to, at.home.Name)
-	case !at.home.Has(RoleGroup):
+	case !at.home.Has(schema.RoleGroup):
 		return nil
 	}
-	if err := at.home.Misfit(RoleGroup, to); err != nil || to == "" {
+	if err := at.home.Misfit(schema.RoleGroup, to); err != nil || to == "" {
 		return errors.Join(fmt.Errorf("%s: cannot redrive dead letter %q to %q", at.Name(), b.letter.ID, to), err)
 	}
 	return nil
 }
 
 // steps returns the statements that apply the actions. They set gone.
-func (at *deadStore) steps(todo []*deadRow) []Step {
+func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 	alike := func(b *deadRow) bool {
 		return b.action == deadletter.ActionSendBack && b.letter.To == todo[0].letter.To
 	}
 	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
 		return at.stepsTogether(todo)
 	}
-	var all []Step
+	var all []driver.Step
 	for _, b := range todo {
 		vs := schema.Values{ID: b.id, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 		b.copied, b.gone = false, false
@@ -210,7 +211,7 @@ func (at *deadStore) steps(todo []*deadRow) []Step {
 			texts = []*schema.Statement{at.remove}
 		}
 		for i, st := range texts {
-			step := Step{SQL: st.SQL, Args: st.Args(&vs)}
+			step := driver.Step{SQL: st.SQL, Args: st.Args(&vs)}
 			switch i {
 			case len(texts) - 1:
 				step.Touched = func(n int64) { b.gone = n > 0 }
@@ -224,7 +225,7 @@ func (at *deadStore) steps(todo []*deadRow) []Step {
 }
 
 // stepsTogether returns the steps that redrive dead letters to one destination.
-func (at *deadStore) stepsTogether(todo []*deadRow) []Step {
+func (at *deadStore) stepsTogether(todo []*deadRow) []driver.Step {
 	ids := make([]any, len(todo))
 	byID := make(map[any]*deadRow, len(todo))
 	for i, b := range todo {
@@ -232,8 +233,8 @@ func (at *deadStore) stepsTogether(todo []*deadRow) []Step {
 		ids[i], byID[schema.MapKey(b.id)] = b.id, b
 	}
 	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Group: at.l.GroupValue, Dead: todo[0].letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
-	here := func(gone bool) Step {
-		return Step{SQL: at.together[0].SQL, Args: at.together[0].Args(&vs), Rows: func(rows Rows) error {
+	here := func(gone bool) driver.Step {
+		return driver.Step{SQL: at.together[0].SQL, Args: at.together[0].Args(&vs), Rows: func(rows driver.Rows) error {
 			for rows.Next() {
 				var id any
 				if err := rows.Scan(&id); err != nil {
@@ -246,14 +247,14 @@ func (at *deadStore) stepsTogether(todo []*deadRow) []Step {
 			return rows.Err()
 		}}
 	}
-	return []Step{here(true), {SQL: at.together[1].SQL, Args: at.together[1].Args(&vs)}, here(false)} // a row that remains was kept by a trigger or rule
+	return []driver.Step{here(true), {SQL: at.together[1].SQL, Args: at.together[1].Args(&vs)}, here(false)} // a row that remains was kept by a trigger or rule
 }
 
 // wake wakes the group's consumers.
 func (at *deadStore) wake(group string) {
 	if shared, err := at.q.db.Shared(context.Background()); err == nil {
 		key := at.q.key
-		if at.home.Has(RoleGroup) {
+		if at.home.Has(schema.RoleGroup) {
 			key.Group = group
 		}
 		consume.WakeQueue(shared, key, 0)

@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -20,8 +20,7 @@ import (
 // precedes the change or sees it. The wait for the lock is short, because a row lock lasts as long
 // as its handler runs.
 
-// Cancel implements [sqlq.Queue]. id is the row id, not [settle.Message].ID; see [Queue.Enqueue]
-// and [Queue.FindByMessageID].
+// Cancel cancels a message, through its consumer if only that can end it.
 func (q *Queue) Cancel(ctx context.Context, id string) error {
 	err := q.cancelNow(ctx, id)
 	if errors.Is(err, sqlq.ErrInWork) {
@@ -32,26 +31,22 @@ func (q *Queue) Cancel(ctx context.Context, id string) error {
 
 // cancelNow cancels a message without involving its consumer.
 func (q *Queue) cancelNow(ctx context.Context, id string) error {
-	return q.alter(ctx, q.cancel(id), func(s *Shared, row any) { consume.NotifyCancelled(s, q.key, row) })
+	return q.alter(ctx, q.cancel(id), func(s *consume.Shared, row any) { consume.NotifyCancelled(s, q.key, row) })
 }
 
-// CancelIn is like [Queue.Cancel], but runs in the caller's transaction and takes effect when that
-// commits. A running handler learns of it as if another process had cancelled the message. CancelIn
-// never waits for a handler. After [sqlq.ErrNotFound] or [sqlq.ErrInWork], nothing has changed and
-// the transaction remains usable.
-func (q *Queue) CancelIn(ctx context.Context, tx Execer, id string) error {
+// CancelIn cancels a message in the caller's transaction. It never waits for a handler.
+func (q *Queue) CancelIn(ctx context.Context, tx driver.Execer, id string) error {
 	_, err := q.alterIn(ctx, tx, q.cancel(id))
 	return err
 }
 
-// Reschedule implements [sqlq.Queue].
+// Reschedule changes a message's due time.
 func (q *Queue) Reschedule(ctx context.Context, id string, after time.Duration) error {
-	return q.alter(ctx, q.reschedule(id, after), func(s *Shared, _ any) { consume.WakeQueue(s, q.key, max(0, after)) })
+	return q.alter(ctx, q.reschedule(id, after), func(s *consume.Shared, _ any) { consume.WakeQueue(s, q.key, max(0, after)) })
 }
 
-// RescheduleIn is like [Queue.Reschedule], but runs in the caller's transaction. See
-// [Queue.CancelIn] for its errors, and [Queue.PublishIn] for when consumers notice the change.
-func (q *Queue) RescheduleIn(ctx context.Context, tx Execer, id string, after time.Duration) error {
+// RescheduleIn is like [Queue.Reschedule], but runs in the caller's transaction.
+func (q *Queue) RescheduleIn(ctx context.Context, tx driver.Execer, id string, after time.Duration) error {
 	if _, err := q.alterIn(ctx, tx, q.reschedule(id, after)); err != nil {
 		return err
 	}
@@ -61,14 +56,13 @@ func (q *Queue) RescheduleIn(ctx context.Context, tx Execer, id string, after ti
 	return nil
 }
 
-// SetPriority implements [sqlq.Queue].
+// SetPriority changes a message's priority.
 func (q *Queue) SetPriority(ctx context.Context, id string, priority int) error {
-	return q.alter(ctx, q.prioritize(id, priority), func(*Shared, any) {})
+	return q.alter(ctx, q.prioritize(id, priority), func(*consume.Shared, any) {})
 }
 
-// SetPriorityIn is like [Queue.SetPriority], but runs in the caller's transaction. See
-// [Queue.CancelIn] for its errors.
-func (q *Queue) SetPriorityIn(ctx context.Context, tx Execer, id string, priority int) error {
+// SetPriorityIn is like [Queue.SetPriority], but runs in the caller's transaction.
+func (q *Queue) SetPriorityIn(ctx context.Context, tx driver.Execer, id string, priority int) error {
 	_, err := q.alterIn(ctx, tx, q.prioritize(id, priority))
 	return err
 }
@@ -91,7 +85,7 @@ type setting struct{ has, write *schema.Statement }
 
 // exec returns 0 if the write did not take effect. It reads the value first, because a caller's
 // pool may count only changed rows.
-func (s *setting) exec(ctx context.Context, ex Execer, vs *schema.Values) (n int64, err error) {
+func (s *setting) exec(ctx context.Context, ex driver.Execer, vs *schema.Values) (n int64, err error) {
 	if _, err = driver.QueryOne(ctx, ex, s.has.SQL, s.has.Args(vs), &n); err != nil || n > 0 {
 		return n, err
 	}
@@ -99,23 +93,23 @@ func (s *setting) exec(ctx context.Context, ex Execer, vs *schema.Values) (n int
 }
 
 // prepare compiles the statements for a table with the given form.
-func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
-	this := fmt.Sprintf("%s = %s", l.Q(RoleID), l.In(RoleID, ":id"))
+func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
+	this := fmt.Sprintf("%s = %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))
 	text := func(format string, args ...any) *schema.Statement {
 		st, failed := schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf(format, args...))
 		err = errors.Join(err, failed)
 		return st
 	}
-	c.hold = text("%s", schema.DialectOf(l).NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(RoleID, "t"), stateCondition(l), l.Ref(), this, l.Mine("t"))))
+	c.hold = text("%s", schema.DialectOf(l).NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(schema.RoleID, "t"), stateCondition(l), l.Ref(), this, l.Mine("t"))))
 	end, _ := schema.ChangeFor(l, schema.EventDrop, schema.NamedParam)
 	switch own := l.Statements.Drop; {
 	case len(own) > 0:
 		var set []string
-		if l.Has(RoleAttempt) {
+		if l.Has(schema.RoleAttempt) {
 			set = append(set, schema.NextAttempt(l).Set...)
 		}
-		if l.Has(RoleLockedUntil) {
-			set = append(set, l.Q(RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(RoleLockedUntil), ":lease"))
+		if l.Has(schema.RoleLockedUntil) {
+			set = append(set, l.Q(schema.RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(schema.RoleLockedUntil), ":lease"))
 		}
 		if len(set) > 0 {
 			c.take = text("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(set, ", "), this)
@@ -134,26 +128,26 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 	}
 	if _, locked := form.(sqlq.RowLock); !locked && schema.MarksPredecessors(l) && schema.StoresHolds(l) {
 		_, leased := form.(sqlq.Lease)
-		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(RoleID, ""), l.Out(RoleUnique, ""), l.Ref(), this, schema.MayRun(l, leased))))
+		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), l.Ref(), this, schema.MayRun(l, leased))))
 		c.hasHold = text("SELECT 1 FROM %s AS t WHERE %s", l.Ref(), l.HasKey(":hold_group"))
 		c.addHold, c.extendHold = text("%s", schema.HoldRow(l).Row()), text("%s", schema.ExtendHold(l))
 	}
-	set := func(r Role, expr string) *setting {
+	set := func(r schema.Role, expr string) *setting {
 		to := l.Q(r) + " = " + expr
 		return &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), this, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, this)}
 	}
-	if l.Has(RoleRetryAfter) {
-		c.later = set(RoleRetryAfter, schema.DialectOf(l).Later(l.Column(RoleRetryAfter), ":delay"))
-		if l.Has(RoleExpiresAt) {
-			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND t.%s <= %s", l.Ref(), this, l.Q(RoleExpiresAt), schema.DialectOf(l).Later(l.Column(RoleExpiresAt), ":delay"))
+	if l.Has(schema.RoleRetryAfter) {
+		c.later = set(schema.RoleRetryAfter, schema.DialectOf(l).Later(l.Column(schema.RoleRetryAfter), ":delay"))
+		if l.Has(schema.RoleExpiresAt) {
+			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND t.%s <= %s", l.Ref(), this, l.Q(schema.RoleExpiresAt), schema.DialectOf(l).Later(l.Column(schema.RoleExpiresAt), ":delay"))
 		}
 	}
 	if schema.CanMark(l) {
-		to, marked := l.Q(RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(RoleLockedUntil), ":delay"), this+" AND "+schema.Marked(l, "")
+		to, marked := l.Q(schema.RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(schema.RoleLockedUntil), ":delay"), this+" AND "+schema.Marked(l, "")
 		c.laterInPlace = &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), marked, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, marked)}
 	}
-	if l.Has(RolePriority) {
-		c.priority = set(RolePriority, l.In(RolePriority, ":priority"))
+	if l.Has(schema.RolePriority) {
+		c.priority = set(schema.RolePriority, l.In(schema.RolePriority, ":priority"))
 	}
 	return err
 }
@@ -161,18 +155,18 @@ func (c *changes) prepare(l *Layout, form sqlq.Form) (err error) {
 // alteration describes a change to one message.
 type alteration struct {
 	id, doing string
-	refused   func(*messages) error                                                               // validates the change against the table; may be nil
-	busy      func(sqlq.State) bool                                                               // the states in which the change is not allowed
-	make      func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) // changes the locked row
+	refused   func(*messages) error                                                                      // validates the change against the table; may be nil
+	busy      func(sqlq.State) bool                                                                      // the states in which the change is not allowed
+	make      func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) // changes the locked row
 }
 
 func (q *Queue) cancel(id string) *alteration {
 	return &alteration{
 		id: id, doing: "cancelling",
 		busy: func(s sqlq.State) bool { return s == sqlq.StateInWork && q.table.FIFO },
-		make: func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
-			if m.l.Has(RoleCause) {
-				column := m.l.Column(RoleCause)
+		make: func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
+			if m.l.Has(schema.RoleCause) {
+				column := m.l.Column(schema.RoleCause)
 				vs.Cause = schema.TruncateText(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return schema.DialectOf(m.l).Width(column, r) })
 			}
 			if err := m.holdRunningKey(ctx, ex, *vs); err != nil {
@@ -189,7 +183,7 @@ const cancelNoticeTime = 5 * time.Second
 
 // holdRunningKey keeps the next message with a row's unique key from starting while the row's
 // handler runs. The key itself becomes free, so that such a message is not lost as a duplicate.
-func (m *messages) holdRunningKey(ctx context.Context, ex Execer, vs schema.Values) error {
+func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs schema.Values) error {
 	if m.runningKey == nil {
 		return nil
 	}
@@ -223,7 +217,7 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 			}
 			return nil
 		},
-		make: func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
+		make: func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
 			vs.Delay = schema.Micros(after)
 			if m.ends != nil {
 				switch over, err := driver.QueryOne(ctx, ex, m.ends.SQL, m.ends.Args(vs), new(int)); {
@@ -250,12 +244,12 @@ func (q *Queue) prioritize(id string, priority int) *alteration {
 			if m.priority == nil {
 				return schema.ConfigError(q.name, "Priority", "the table has no such column", "add the column and set Table.Priority")
 			}
-			if err := m.l.Misfit(RolePriority, int64(priority)); err != nil {
+			if err := m.l.Misfit(schema.RolePriority, int64(priority)); err != nil {
 				return schema.ConfigError(q.name, "priority", fmt.Sprintf("cannot store %d: %v", priority, err), "use a priority in that range")
 			}
 			return nil
 		},
-		make: func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
+		make: func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
 			vs.Priority = int64(priority)
 			return m.priority.exec(ctx, ex, vs)
 		},
@@ -263,7 +257,7 @@ func (q *Queue) prioritize(id string, priority int) *alteration {
 }
 
 // end applies a drop to a row.
-func (m *messages) end(ctx context.Context, ex Execer, vs *schema.Values) (n int64, err error) {
+func (m *messages) end(ctx context.Context, ex driver.Execer, vs *schema.Values) (n int64, err error) {
 	if m.taken != nil {
 		vs.Lease = schema.Micros(time.Minute)
 		if m.take != nil {
@@ -290,7 +284,7 @@ func (m *messages) end(ctx context.Context, ex Execer, vs *schema.Values) (n int
 }
 
 // alter applies an alteration in a new transaction and then notifies consumers.
-func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, row any)) error {
+func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *consume.Shared, row any)) error {
 	if q.invalid != nil {
 		return q.invalid
 	}
@@ -315,7 +309,7 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *Shared, r
 // index entry which a row-lock claim passed over.
 func (q *Queue) commitAlteration(ctx context.Context, a *alteration) (row any, err error) {
 	for until := time.Now().Add(cancelWait); ; {
-		err = q.db.Commit(ctx, func(ex Execer) (err error) {
+		err = q.db.Commit(ctx, func(ex driver.Execer) (err error) {
 			row, err = q.alterIn(ctx, ex, a)
 			return err
 		})
@@ -326,7 +320,7 @@ func (q *Queue) commitAlteration(ctx context.Context, a *alteration) (row any, e
 }
 
 // alterIn applies an alteration in a transaction and returns the row's id.
-func (q *Queue) alterIn(ctx context.Context, ex Execer, a *alteration) (any, error) {
+func (q *Queue) alterIn(ctx context.Context, ex driver.Execer, a *alteration) (any, error) {
 	m, err := q.messages(ctx, ex, "")
 	if err != nil {
 		return nil, err
@@ -360,14 +354,14 @@ const (
 )
 
 // lock locks a row against settlements and changes, and returns its id and state.
-func (m *messages) lock(ctx context.Context, ex Execer, vs *schema.Values) (row any, state sqlq.State, err error) {
+func (m *messages) lock(ctx context.Context, ex driver.Execer, vs *schema.Values) (row any, state sqlq.State, err error) {
 	for until := time.Now().Add(lockPatience); ; {
-		err = m.q.db.Within(ctx, ex, []Step{{SQL: m.hold.SQL, Args: m.hold.Args(vs), Rows: func(rows Rows) error {
+		err = m.q.db.Within(ctx, ex, []driver.Step{{SQL: m.hold.SQL, Args: m.hold.Args(vs), Rows: func(rows driver.Rows) error {
 			if !rows.Next() {
 				return nil
 			}
 			return rows.Scan(&row, &state)
-		}}}, Fragile, true)
+		}}}, schema.Fragile, true)
 		switch {
 		case err == nil && row == nil:
 			return nil, 0, sqlq.ErrNotFound

@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"context"
@@ -37,7 +37,7 @@ type bulkChange struct {
 	result sqlq.JobResult
 }
 
-// ChangeJobs implements [sqlq.Browser].
+// ChangeJobs applies one change to many jobs.
 func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) (sqlq.JobResult, error) {
 	ids = distinct(slices.Clone(ids))
 	j, err := q.jobs(ctx, "")
@@ -111,7 +111,7 @@ func (b *bulkChange) skip(state sqlq.JobState) error {
 }
 
 // notify reports to consumers a committed change to a row.
-func (b *bulkChange) notify(s *Shared, row any) {
+func (b *bulkChange) notify(s *consume.Shared, row any) {
 	switch b.Action {
 	case sqlq.JobRunNow:
 		consume.WakeQueue(s, b.q.key, 0)
@@ -128,7 +128,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	}
 	var changed []any
 	var outcomes map[string]error // by id; a job without an entry is gone
-	err = db.Commit(ctx, func(ex Execer) error {
+	err = db.Commit(ctx, func(ex driver.Execer) error {
 		changed, outcomes = nil, make(map[string]error, len(ids))
 		rows, err := b.lockAll(ctx, ex, keys)
 		if err != nil {
@@ -179,14 +179,14 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 }
 
 // lockAll locks the unfinished jobs among the ids, and fails if one is already locked.
-func (b *bulkChange) lockAll(ctx context.Context, ex Execer, ids []any) (all []*candidate, err error) {
+func (b *bulkChange) lockAll(ctx context.Context, ex driver.Execer, ids []any) (all []*candidate, err error) {
 	l, db := b.l, b.q.db
-	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s", l.Out(RoleID, "t"), b.statusFields(), l.Ref(), l.Among("t"), schema.ListedRows(l))
-	text, args, err := schema.Bind(db.Dialect, db.Dialect.NoWait(text), Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), l.Ref(), l.Among("t"), schema.ListedRows(l))
+	text, args, err := schema.Bind(db.Dialect, db.Dialect.NoWait(text), schema.Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
 	if err != nil {
 		return nil, err
 	}
-	err = ex.Batch(consume.StatementContext(ctx, db), []Step{{SQL: text, Args: args, ByID: true, Rows: func(rows Rows) error {
+	err = ex.Batch(consume.StatementContext(ctx, db), []driver.Step{{SQL: text, Args: args, ByID: true, Rows: func(rows driver.Rows) error {
 		for rows.Next() {
 			c := &candidate{}
 			if err := rows.Scan(&c.ID, &c.state, &c.Attempt); err != nil {
@@ -202,13 +202,13 @@ func (b *bulkChange) lockAll(ctx context.Context, ex Execer, ids []any) (all []*
 // alone changes one job in its own transaction.
 func (b *bulkChange) alone(ctx context.Context, id string) error {
 	l, a := b.l, b.alteration(id)
-	status, err := schema.CompileStatement(b.q.db.Dialect, fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", b.statusFields(), l.Ref(), l.Q(RoleID), l.In(RoleID, ":id")))
+	status, err := schema.CompileStatement(b.q.db.Dialect, fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", b.statusFields(), l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id")))
 	if err != nil {
 		return err
 	}
 	var skipped error
 	change := a.make
-	a.make = func(ctx context.Context, ex Execer, m *messages, vs *schema.Values) (int64, error) {
+	a.make = func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
 		var c candidate
 		if _, err := driver.QueryOne(ctx, ex, status.SQL, status.Args(vs), &c.state, &c.Attempt); err != nil {
 			return 0, err

@@ -1,4 +1,4 @@
-package engine
+package admin
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -29,7 +30,7 @@ const (
 	inlineText    = 8 << 10 // bytes of each body that a text search reads with its step
 )
 
-// Jobs implements [sqlq.Browser].
+// Jobs returns a page of the jobs that match a query.
 func (q *Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, error) {
 	switch {
 	case query.Limit < 0 || query.Limit > listMost:
@@ -45,8 +46,7 @@ func (q *Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, er
 	return page, s.failed(fmt.Sprintf("listing %s jobs", query.State), err)
 }
 
-// SelectJobs implements [sqlq.Browser]. Without f.AsOf, it selects among the jobs that exist when
-// the call begins.
+// SelectJobs returns the ids of all jobs that match a filter.
 func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, error) {
 	s, err := q.newSearch(ctx, f, "")
 	if err != nil {
@@ -139,17 +139,17 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 func (j *jobs) asOf(ctx context.Context) (asOf string, err error) {
 	l, d := j.l, j.q.db.Dialect
 	var text string
-	switch id := "t." + l.Q(RoleID); {
-	case l.Column(RoleID).Kind == KindInteger:
+	switch id := "t." + l.Q(schema.RoleID); {
+	case l.Column(schema.RoleID).Kind == schema.KindInteger:
 		asOf = strconv.FormatInt(math.MinInt64, 10) // the table is empty
-		text = d.First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s IS NOT NULL ORDER BY %[3]s DESC", l.Out(RoleID, "t"), l.Ref(), id), 1)
-	case l.Has(RoleCreatedAt):
-		c := l.Column(RoleCreatedAt)
-		text = "SELECT " + d.Out(RoleCreatedAt, c, d.Now(c))
+		text = d.First(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s IS NOT NULL ORDER BY %[3]s DESC", l.Out(schema.RoleID, "t"), l.Ref(), id), 1)
+	case l.Has(schema.RoleCreatedAt):
+		c := l.Column(schema.RoleCreatedAt)
+		text = "SELECT " + d.Out(schema.RoleCreatedAt, c, d.Now(c))
 	default:
 		return "", nil
 	}
-	err = j.query(ctx, text, nil, func(rows Rows) error {
+	err = j.query(ctx, text, nil, func(rows driver.Rows) error {
 		var value any
 		err := rows.Scan(&value)
 		asOf = schema.IDText(value)
@@ -163,12 +163,12 @@ func (j *jobs) parseAsOf(asOf string) (existed func(id any, created int64) bool,
 	if asOf == "" {
 		return func(any, int64) bool { return true }, true
 	}
-	if c := j.l.Column(RoleID); c.Kind == KindInteger {
+	if c := j.l.Column(schema.RoleID); c.Kind == schema.KindInteger {
 		last, err := c.ParseID(asOf)
 		return func(id any, _ int64) bool { return schema.CompareIDs(id, last) <= 0 }, err == nil
 	}
 	at, err := strconv.ParseInt(asOf, 10, 64)
-	return func(_ any, created int64) bool { return created <= at }, err == nil && j.l.Has(RoleCreatedAt)
+	return func(_ any, created int64) bool { return created <= at }, err == nil && j.l.Has(schema.RoleCreatedAt)
 }
 
 func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.JobPage, err error) {
@@ -211,7 +211,7 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	if s.filter.ID == "" {
 		return nil, nil
 	}
-	if c := s.l.Column(RoleID); !s.l.Has(RoleHeaders) || s.q.db.Dialect.TakesID(c) && !c.ReadOnly { // there is no other Message.ID
+	if c := s.l.Column(schema.RoleID); !s.l.Has(schema.RoleHeaders) || s.q.db.Dialect.TakesID(c) && !c.ReadOnly { // there is no other Message.ID
 		for _, st := range s.streams {
 			st.Done = true
 		}
@@ -328,9 +328,9 @@ func (s *jobSearch) consume(st *stream) {
 	st.rows, st.After = st.rows[1:], st.After[:0]
 	for _, k := range st.keys {
 		switch k.role {
-		case RoleID:
+		case schema.RoleID:
 			st.After = append(st.After, schema.IDText(c.ID))
-		case RolePriority:
+		case schema.RolePriority:
 			st.After = append(st.After, c.priority.String)
 		default:
 			st.After = append(st.After, c.at.String)
@@ -381,7 +381,7 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 			text, args["skip"] = text+" OFFSET :skip", st.Skip
 		}
 		before := len(st.rows)
-		err := s.query(ctx, text, args, func(rows Rows) error {
+		err := s.query(ctx, text, args, func(rows driver.Rows) error {
 			row = candidate{}
 			err := rows.Scan(dest...)
 			c := row
@@ -401,8 +401,8 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 // columns returns the select list of a stream, and the destinations in c.
 func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any) {
 	l, f := s.l, &s.filter
-	all, dest := []string{l.Out(RoleID, "t"), s.statusFields()}, []any{&c.ID, &c.state, &c.Attempt}
-	add := func(needed bool, r Role, into any) {
+	all, dest := []string{l.Out(schema.RoleID, "t"), s.statusFields()}, []any{&c.ID, &c.state, &c.Attempt}
+	add := func(needed bool, r schema.Role, into any) {
 		if needed && l.Has(r) {
 			all, dest = append(all, l.Out(r, "t")), append(dest, into)
 		}
@@ -410,20 +410,20 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 	for _, k := range st.keys {
 		into := &c.at
 		switch k.role {
-		case RoleID:
+		case schema.RoleID:
 			continue
-		case RolePriority:
+		case schema.RolePriority:
 			into = &c.priority
 		}
 		// A key is read as text, which a time column takes back unchanged.
-		all, dest = append(all, s.q.db.Dialect.Out(RoleKey, l.Column(k.role), "t."+l.Q(k.role))), append(dest, into)
+		all, dest = append(all, s.q.db.Dialect.Out(schema.RoleKey, l.Column(k.role), "t."+l.Q(k.role))), append(dest, into)
 	}
-	add(len(s.streams) > 1 && f.State != sqlq.JobReady, RoleRetryAfter, &c.Due)
-	add(l.Column(RoleID).Kind != KindInteger, RoleCreatedAt, &c.Created)
-	add(f.Type+f.ID+f.Text != "", RoleHeaders, &c.Headers)
-	add(f.Key+f.Text != "", RoleKey, &c.Key)
-	add(f.Key != "", RoleUnique, &c.unique)
-	add(f.Text != "", RoleCause, &c.cause)
+	add(len(s.streams) > 1 && f.State != sqlq.JobReady, schema.RoleRetryAfter, &c.Due)
+	add(l.Column(schema.RoleID).Kind != schema.KindInteger, schema.RoleCreatedAt, &c.Created)
+	add(f.Type+f.ID+f.Text != "", schema.RoleHeaders, &c.Headers)
+	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)
+	add(f.Key != "", schema.RoleUnique, &c.unique)
+	add(f.Text != "", schema.RoleCause, &c.cause)
 	if f.Text != "" {
 		prefix, size := l.PayloadPrefix(inlineText)
 		all, dest = append(all, prefix, size), append(dest, &c.Payload, &c.size)

@@ -1,0 +1,38 @@
+package admin
+
+import (
+	"sync/atomic"
+
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Queue administers one queue in a SQL table. An engine.Queue owns it for life, and documents the
+// methods that it forwards. It is safe for concurrent use.
+type Queue struct {
+	db      *consume.Database
+	table   schema.Table
+	name    string          // the prefix of errors
+	key     schema.QueueKey // identifies the queue for wake-ups
+	invalid error           // the table's validation error, returned by every call
+	onStale func()
+
+	cached atomic.Pointer[messages] // nil until first use
+}
+
+// NewQueue returns the Queue for a table. It does no I/O. If onStale is not nil, it is called when
+// the table may have changed, so that the owner can drop its own statements.
+func NewQueue(db *consume.Database, table schema.Table, name string, key schema.QueueKey, invalid error, onStale func()) *Queue {
+	return &Queue{db: db, table: table, name: name, key: key, invalid: invalid, onStale: onStale}
+}
+
+// Forget drops the cached statements, so that the next call reads the table's columns again.
+func (q *Queue) Forget() { q.cached.Store(nil) }
+
+// stale drops the cached statements of the queue and of its owner.
+func (q *Queue) stale() {
+	q.Forget()
+	if q.onStale != nil {
+		q.onStale()
+	}
+}
