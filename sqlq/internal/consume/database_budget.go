@@ -1,0 +1,70 @@
+package consume
+
+import (
+	"fmt"
+	"sync"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file keeps consumers within the size of the connection pool.
+
+// Room is the connection budget of a pool: its size and the connections reserved for deliveries. It
+// is safe for concurrent use.
+type Room struct {
+	// Most returns the size of the pool, or 0 if it is unlimited.
+	Most func() int
+
+	mu    sync.Mutex // guards taken
+	taken int
+}
+
+// spare is the number of connections required in addition to those of deliveries, for polling and
+// for handlers' queries.
+const spare = 2
+
+// most returns Most, or 0 if r is nil.
+func (r *Room) most() int {
+	if r == nil {
+		return 0
+	}
+	return r.Most()
+}
+
+// Reserve reserves n connections and returns a function that releases them. It returns a
+// [*settle.ConfigError] if fewer than two would remain for polls and handlers' queries. In that
+// error, what describes the need and fix lists alternatives to a larger pool.
+func (r *Room) Reserve(source, setting, what, fix string, n int) (release func() error, err error) {
+	most := r.most()
+	if most == 0 {
+		return func() error { return nil }, nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if need := r.taken + n + spare; need > most {
+		others := ""
+		if r.taken > 0 {
+			others = fmt.Sprintf(" in addition to %d for other queues", r.taken)
+		}
+		return nil, schema.ConfigError(source, setting, fmt.Sprintf("%s%s, but the pool size is %d", what, others, most),
+			fmt.Sprintf("raise the pool size to %d connections or more%s", need, fix))
+	}
+	r.taken += n
+	return sync.OnceValue(func() error {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.taken -= n
+		return nil
+	}), nil
+}
+
+// starvationWarning returns a warning if a session's handlers can exhaust the connections needed
+// for lease renewal, or nil.
+func (s *Database) starvationWarning(source string, r settle.Registration) error {
+	room, need := s.Room.most(), r.Workers+spare
+	if !s.Lent || room == 0 || room >= need {
+		return nil
+	}
+	return fmt.Errorf("%s: the pool has only %d connections, so handlers can exhaust it and block lease renewal; raise its size to %d or more", source, room, need)
+}
