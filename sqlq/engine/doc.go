@@ -15,12 +15,13 @@
 //
 // # Layers
 //
-// This package implements publishing, message lookup and dead letters. Most of its types are
+// This package implements publishing, and builds on the layers below. Most of its types are
 // aliases, whose fields and methods are documented with their definitions:
 //
 //   - [github.com/settlemq/settle/sqlq/internal/driver] runs statements ([DB], [Execer]).
 //   - [github.com/settlemq/settle/sqlq/internal/schema] generates them ([Dialect], [Layout]).
 //   - [github.com/settlemq/settle/sqlq/internal/consume] claims and settles rows ([Database]).
+//   - [github.com/settlemq/settle/sqlq/internal/admin] finds, changes, counts and purges rows.
 //
 // Each layer may import those listed before it, and none imports a database driver. Database packages
 // use the layers only through the engine.

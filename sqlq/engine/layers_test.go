@@ -26,12 +26,14 @@ func imports(t *testing.T, dir string) []string {
 
 func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
+	const admin = "/sqlq/internal/admin"
 	for dir, allowed := range map[string][]string{ // "" is the root package
 		"internal/driver":  {},
 		"internal/schema":  {"", "/sqlq", driver},
 		"internal/consume": {"", "/sqlq", driver, schema},
 		"internal/table":   {"", "/sqlq", driver, schema, consume},
-		"engine":           {"", "/sqlq", "/deadletter", driver, schema, consume},
+		"internal/admin":   {"", "/sqlq", "/deadletter", driver, schema, consume},
+		"engine":           {"", "/sqlq", "/deadletter", driver, schema, consume, admin},
 	} {
 		for _, path := range imports(t, dir) {
 			if !strings.HasPrefix(path, module+"/internal/") {
