@@ -217,8 +217,9 @@ func (b *Box[T]) CreateTable(ctx context.Context) error {
 	err := b.store.Create(ctx, func(ex driver.Execer) ([]string, error) {
 		return b.db.CreateStatements(ctx, ex, &schema.Table{Table: b.definition()})
 	})
-	if err == nil {
-		_, err = b.open(ctx)
+	if err != nil {
+		return err
 	}
+	_, err = b.open(ctx)
 	return b.store.Explain("creating the table", err)
 }
