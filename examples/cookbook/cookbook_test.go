@@ -19,7 +19,7 @@ var update = flag.Bool("update", false, "write the programs into the page")
 // TestMain has the programs make their databases in a folder that is deleted.
 func TestMain(m *testing.M) { os.Exit(inFolder(m)) }
 
-// amqpURL keeps the internal import out of the recipes, which readers copy.
+// amqpURL returns the URL of the test server. The page shows a literal URL instead; see recipe.
 func amqpURL(t *testing.T) string { return services.URL(t, services.Rabbit) }
 
 var here string
@@ -41,6 +41,13 @@ func inFolder(m *testing.M) int {
 
 var shown = regexp.MustCompile(`(?s)\(\.\./examples/cookbook/(\w+\.go)\)\n\n` + "```go\n(.*?)```\n")
 
+// recipe returns a program as the page shows it: without the call of amqpURL, which readers lack.
+func recipe(t *testing.T, name string) string {
+	program, err := os.ReadFile(filepath.Join(here, name))
+	require.NoError(t, err)
+	return strings.ReplaceAll(string(program), "amqpURL(t)", `"amqp://guest:guest@localhost:5672/"`)
+}
+
 // The page has every program as it is run here, and each has less than 40 lines.
 func TestPage(t *testing.T) {
 	page := filepath.Join(here, "../../docs/cookbook.md")
@@ -49,17 +56,13 @@ func TestPage(t *testing.T) {
 	if *update {
 		text = shown.ReplaceAllFunc(text, func(section []byte) []byte {
 			name := string(shown.FindSubmatch(section)[1])
-			program, err := os.ReadFile(filepath.Join(here, name))
-			require.NoError(t, err)
-			return []byte("(../examples/cookbook/" + name + ")\n\n```go\n" + string(program) + "```\n")
+			return []byte("(../examples/cookbook/" + name + ")\n\n```go\n" + recipe(t, name) + "```\n")
 		})
 		require.NoError(t, os.WriteFile(page, text, 0o600))
 	}
 	files := []string{"cookbook_test.go"}
 	for _, section := range shown.FindAllStringSubmatch(string(text), -1) {
-		program, err := os.ReadFile(filepath.Join(here, section[1]))
-		require.NoError(t, err)
-		assert.Equal(t, string(program), section[2], "%s: go test ./examples/cookbook -update writes it into the page", section[1])
+		assert.Equal(t, recipe(t, section[1]), section[2], "%s: go test ./examples/cookbook -update writes it into the page", section[1])
 		assert.Less(t, strings.Count(section[2], "\n"), 40, section[1])
 		files = append(files, section[1])
 	}

@@ -4,8 +4,10 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
+	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/settlemem"
@@ -13,27 +15,22 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func Example_exactlyOnce() {
-	ctx, stop := context.WithCancel(context.Background())
-	db, err := sqlite.Open("payments.db", sqlite.Options{}) // postgres and mysql have the same methods
-	if err != nil {
-		panic(err)
-	}
+func TestInbox_ExactlyOnce(t *testing.T) {
+	ctx, stop := context.WithCancel(t.Context())
+	db, err := sqlite.Open(t.TempDir()+"/payments.db", sqlite.Options{}) // postgres and mysql have the same methods
+	require.NoError(t, err)
+	defer db.Close()
 	_, err = db.SQL().ExecContext(ctx, "CREATE TABLE IF NOT EXISTS payment (id TEXT, amount TEXT)")
 	booked := inbox.New(db, inbox.Options{Consumer: "booking", Skipped: func(*settle.Delivery) { stop() }})
 	payments := new(settlemem.Broker).Queue("payments") // in your service: RabbitMQ or Pulsar
 	payment := settle.Message{ID: "payment-7", Body: []byte("30 EUR")}
-	if err := errors.Join(err, booked.CreateTable(ctx), payments.Publish(ctx, payment, payment)); err != nil { // twice
-		panic(err)
-	}
-	rt := &settle.Runtime{}
+	require.NoError(t, errors.Join(err, booked.CreateTable(ctx), payments.Publish(ctx, payment, payment))) // twice
+	rt, calls := &settle.Runtime{}, 0
 	booked.Handle(rt, payments, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		_, err := tx.ExecContext(ctx, "INSERT INTO payment VALUES (?, ?)", d.ID, string(d.Body))
-		fmt.Printf("%s: %s\n", d.ID, d.Body)
+		calls++
 		return settle.Backoff{}.Outcome(d.Attempt, err) // an Ack commits
 	}, settle.Options{MaxAttempts: 5, DeadLetter: "payments.dead", Timeout: time.Minute})
-	fmt.Println("ended:", rt.Run(ctx))
-	// Output:
-	// payment-7: 30 EUR
-	// ended: <nil>
+	require.NoError(t, rt.Run(ctx))
+	require.Equal(t, 1, calls) // the duplicate was skipped
 }

@@ -3,8 +3,10 @@ package cookbook
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -12,28 +14,22 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func Example_rateLimitPerCustomer() {
-	ctx, stop := context.WithCancel(context.Background())
-	db, err := sqlite.Open("limits.db", sqlite.Options{})
-	if err != nil {
-		panic(err)
-	}
+func TestLimit_RatePerCustomer(t *testing.T) {
+	ctx, stop := context.WithCancel(t.Context())
+	db, err := sqlite.Open(t.TempDir()+"/limits.db", sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
 	calls, ctl := db.Queue(sqlq.Standard("jobs", "calls")), control.New(db, control.Options{})
 	backlog := append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})
 	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
-	if err := errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)); err != nil {
-		panic(err)
-	}
-	rt := &settle.Runtime{Control: ctl}
+	require.NoError(t, errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)))
+	rt, called := &settle.Runtime{Control: ctl}, []string{}
 	rt.Handle(calls, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		if fmt.Println("calling for", d.Key); d.Key == "bob" {
+		if called = append(called, d.Key); d.Key == "bob" {
 			stop()
 		}
 		return settle.Ack()
 	}, settle.Options{MaxAttempts: 5, DeadLetter: "calls.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
-	// Output:
-	// calling for ann
-	// calling for bob
-	// ended: <nil>
+	require.NoError(t, rt.Run(ctx))
+	require.Equal(t, []string{"ann", "bob"}, called) // bob does not wait for ann's backlog
 }

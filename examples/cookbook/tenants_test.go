@@ -17,7 +17,7 @@ func TestLimit_PerTenantOnRabbitMQ(t *testing.T) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{amqpURL(t)}}) // your amqp:// URL
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
-	db, err := sqlite.Open("control.db", sqlite.Options{}) // in your service: a database that every instance reaches
+	db, err := sqlite.Open(t.TempDir()+"/control.db", sqlite.Options{}) // in your service: a database that every instance reaches
 	require.NoError(t, err)
 	ctl := control.New(db, control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))

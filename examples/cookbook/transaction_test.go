@@ -1,37 +1,31 @@
 package cookbook
 
 import (
-	"context"
-	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func Example_jobInTransaction() {
-	check := func(err error) {
-		if err != nil {
-			panic(err)
-		}
-	}
-	ctx := context.Background()
-	db, err := sqlite.Open("customers.db", sqlite.Options{})
-	check(err)
+func TestPublishTx_JobInTransaction(t *testing.T) {
+	ctx := t.Context()
+	db, err := sqlite.Open(t.TempDir()+"/customers.db", sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
 	emails := db.Queue(sqlq.Standard("jobs", "emails"))
-	check(emails.CreateTable(ctx))
+	require.NoError(t, emails.CreateTable(ctx))
 
 	tx, err := db.SQL().BeginTx(ctx, nil)
-	check(err)
+	require.NoError(t, err)
 	_, err = tx.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS customer (email TEXT); INSERT INTO customer VALUES ('ann@example.com')")
-	check(err)
-	check(emails.PublishTx(ctx, tx, settle.Message{Body: []byte("welcome, ann@example.com")}))
-	check(tx.Commit()) // commits both or neither
-	emails.Wake()      // consumers in this process poll immediately
+	require.NoError(t, err)
+	require.NoError(t, emails.PublishTx(ctx, tx, settle.Message{Body: []byte("welcome, ann@example.com")}))
+	require.NoError(t, tx.Commit()) // commits both or neither
 
 	depth, err := emails.Depth(ctx, "")
-	check(err)
-	fmt.Println(*depth.Ready, "email to send")
-	// Output:
-	// 1 email to send
+	require.NoError(t, err)
+	require.EqualValues(t, 1, *depth.Ready) // one email to send
 }
