@@ -1,8 +1,8 @@
 package settletest
 
-// cases returns the case of every rule.
-func cases() map[Rule]func(*trial) {
-	return map[Rule]func(*trial){
+// cases returns the test function of each rule.
+func cases() map[Rule]func(*testCase) {
+	return map[Rule]func(*testCase){
 		RuleAck:               workers(caseAck),
 		RuleDrop:              workers(caseDrop),
 		RuleRetry:             workers(caseRetry),
@@ -83,8 +83,8 @@ func cases() map[Rule]func(*trial) {
 }
 
 // workers runs a case with one worker and with eight.
-func workers(run func(c *trial, workers int)) func(*trial) {
-	return func(c *trial) {
+func workers(run func(c *testCase, workers int)) func(*testCase) {
+	return func(c *testCase) {
 		for _, n := range []int{1, 8} {
 			c.variant = plural(n, "worker")
 			run(c, n)

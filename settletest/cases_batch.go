@@ -8,19 +8,19 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The cases of batch handlers.
+// This file tests batch handlers.
 
-// batchSize is that of the batch cases, and how many messages they publish.
+// batchSize is the batch size of these cases, and the number of messages that they publish.
 const batchSize = 8
 
-// fullBatch serves a batch handler that sees more than one delivery at once:
-// its first call waits until as much is received as may be. See first.
-func (c *trial) fullBatch(handler settle.BatchHandler) *service {
+// serveFullBatch starts a batch handler whose first call blocks until the prefetch is full, so that
+// batches hold more than one delivery.
+func (c *testCase) serveFullBatch(handler settle.BatchHandler) *service {
 	c.Helper()
 	wait := c.gate()
 	options := c.options(1)
 	options.Prefetch = batchSize
-	s := c.serve(setup{options: options, batch: func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
+	s := c.serve(serviceConfig{options: options, batch: func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
 		wait.pass()
 		return handler(ctx, batch)
 	}})
@@ -33,17 +33,17 @@ func (c *trial) fullBatch(handler settle.BatchHandler) *service {
 	return s
 }
 
-func caseBatch(c *trial) {
-	spec := c.counted()
+func caseBatch(c *testCase) {
+	spec := c.countingSpec()
 	spec.Batch = batchSize
-	if !c.fixture.gap(RuleDelay) {
+	if !c.fixture.hasGap(RuleDelay) {
 		spec.Delay = c.fixture.Delay
 	}
 	c.open(spec)
 	all := names(batchSize)
 	c.publish(all...)
-	// By the last figure of the name: 0 and 1 ack, 2 fails once, 3 waits once,
-	// 4 decides nothing once, 5 is dead-lettered, 6 acks, 7 fails twice.
+	// The last digit of the name selects the outcome: 0, 1 and 6 ack, 2 fails once, 3 is delayed
+	// once, 4 returns no outcome once, 5 is dead-lettered and 7 fails twice.
 	outcome := func(name string, nth int) settle.Outcome {
 		switch last := name[len(name)-1]; {
 		case last == '2' && nth == 1, last == '7' && nth <= 2:
@@ -58,24 +58,24 @@ func caseBatch(c *trial) {
 			return settle.Ack()
 		}
 	}
-	s := c.fullBatch(inBatch(c.plan(outcome)))
+	s := c.serveFullBatch(inBatch(c.scripted(outcome)))
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message of the batches has ended")
 	s.stop()
 	for i, want := range []int{1, 1, 2, 2, 2, 1, 1, 3} {
-		c.times(want, all[i])
+		c.expectCalls(want, all[i])
 	}
-	if !c.fixture.gap(RuleDelay) {
-		c.notEarly(all[3], spec.Delay)
+	if !c.fixture.hasGap(RuleDelay) {
+		c.expectNotEarly(all[3], spec.Delay)
 	}
 	if spec.DeadLetter {
-		c.deadLetters(all[5])
+		c.expectDeadLetters(all[5])
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseBatchLength(c *trial) {
+func caseBatchLength(c *testCase) {
 	for _, more := range []int{-1, 1} {
-		c.batchFault(func(n int) []settle.Outcome {
+		c.checkBatchFailure(func(n int) []settle.Outcome {
 			outcomes := make([]settle.Outcome, n+more)
 			for i := range outcomes {
 				outcomes[i] = settle.Ack()
@@ -90,8 +90,8 @@ func caseBatchLength(c *trial) {
 	}
 }
 
-func caseBatchPanic(c *trial) {
-	c.batchFault(func(int) []settle.Outcome { panic(errFault) }, func(cause error) string {
+func caseBatchPanic(c *testCase) {
+	c.checkBatchFailure(func(int) []settle.Outcome { panic(errFault) }, func(cause error) string {
 		var p *settle.PanicError
 		if !errors.As(cause, &p) || !errors.Is(cause, errFault) {
 			return "is not a PanicError with the panic's value"
@@ -100,16 +100,15 @@ func caseBatchPanic(c *trial) {
 	})
 }
 
-// batchFault sees that a batch handler's failure brings every message again
-// that it had, with the right cause.
-func (c *trial) batchFault(fail func(n int) []settle.Outcome, wrong func(cause error) string) {
-	spec := c.counted()
+// checkBatchFailure checks that every message of a failed batch is retried with the right cause.
+func (c *testCase) checkBatchFailure(fail func(n int) []settle.Outcome, wrong func(cause error) string) {
+	spec := c.countingSpec()
 	spec.Batch = batchSize
 	c.open(spec)
 	all := names(batchSize)
 	c.publish(all...)
 	seen := c.journal
-	s := c.fullBatch(func(_ context.Context, batch []*settle.Delivery) []settle.Outcome {
+	s := c.serveFullBatch(func(_ context.Context, batch []*settle.Delivery) []settle.Outcome {
 		for _, d := range batch {
 			if seen.handled(nameOf(d.Body)) == 1 {
 				return fail(len(batch))
@@ -122,7 +121,7 @@ func (c *trial) batchFault(fail func(n int) []settle.Outcome, wrong func(cause e
 	for _, name := range all {
 		ends := c.journal.settlementsOf(name)
 		if len(ends) < 2 {
-			c.halt("message %q was settled %s, though its first batch failed. %s", name, plural(len(ends), "time"), c.journal)
+			c.fatal("message %q was settled %s, though its first batch failed. %s", name, plural(len(ends), "time"), c.journal)
 		}
 		for _, end := range ends[:len(ends)-1] {
 			if end.Verdict.Action != settle.ActionRetry {
@@ -133,5 +132,5 @@ func (c *trial) batchFault(fail func(n int) []settle.Outcome, wrong func(cause e
 			}
 		}
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }

@@ -10,15 +10,15 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The cases of a drain: what was begun ends, what was not goes back.
+// This file tests graceful shutdown: running handlers finish, and prefetched messages are released.
 
-func caseDrainInFlight(c *trial) {
-	c.open(c.counted())
+func caseDrainInFlight(c *testCase) {
+	c.open(c.countingSpec())
 	c.publish("good", "bad")
 	wait := c.gate()
 	var early atomic.Bool
 	options := c.options(2)
-	s := c.serve(setup{options: options, handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: options, handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		wait.pass()
 		if ctx.Err() != nil {
 			early.Store(true)
@@ -28,14 +28,14 @@ func caseDrainInFlight(c *trial) {
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 2 }, "two handlers are not running")
+	c.await(func() bool { return c.journal.runningHandlers() == 2 }, "two handlers are not running")
 	s.drain()
 	wait.open()
 	s.stop()
 	if early.Load() {
 		c.fail("a handler's context ended when the drain began")
 	}
-	c.times(1, "good", "bad")
+	c.expectCalls(1, "good", "bad")
 	for _, name := range []string{"good", "bad"} {
 		for _, end := range c.journal.settlementsOf(name) {
 			if end.Err != nil {
@@ -46,39 +46,40 @@ func caseDrainInFlight(c *trial) {
 	if c.journal.ended("good") != 1 {
 		c.fail("the message whose handler acknowledged it in the drain was not acknowledged. %s", c.journal)
 	}
-	c.remains(1)
-	s = c.serve(setup{options: options, handler: ack})
+	c.expectRemaining(1)
+	s = c.serve(serviceConfig{options: options, handler: ack})
 	c.await(func() bool { return c.journal.ended("bad") > 0 }, "the message whose handler failed in the drain was not redelivered")
 	s.stop()
-	c.times(1, "good")
-	c.failedOnceInDrain("bad")
-	c.remains(0)
+	c.expectCalls(1, "good")
+	c.expectOneFailureInDrain("bad")
+	c.expectRemaining(0)
 }
 
-// failedOnceInDrain checks the attempts of a message that failed once, in a session that drained, and came again in the next. The broker may have sent the
-// retry to the first session before it knew of the drain. That gives it back, which costs an attempt if the fixture says so.
-func (c *trial) failedOnceInDrain(name string) {
+// expectOneFailureInDrain checks the attempts of a message that failed during a drain and was
+// redelivered to the next session. The broker may first have sent the retry to the draining
+// session. That session releases it, which costs an attempt if RuleReleaseFree is a gap.
+func (c *testCase) expectOneFailureInDrain(name string) {
 	c.Helper()
-	givenBack := c.fixture.gap(RuleReleaseFree) && slices.Equal(c.journal.attempts(name), []int{1, 3})
-	if !c.fixture.gap(RuleAttempt) && !givenBack {
-		c.attempts(name, 1, 2)
+	released := c.fixture.hasGap(RuleReleaseFree) && slices.Equal(c.journal.attempts(name), []int{1, 3})
+	if !c.fixture.hasGap(RuleAttempt) && !released {
+		c.expectAttempts(name, 1, 2)
 	}
 }
 
-func caseDrainUnstarted(c *trial) {
+func caseDrainUnstarted(c *testCase) {
 	for _, batch := range []int{1, 2} {
-		c.times(1, c.unstarted(batch)...)
+		c.expectCalls(1, c.drainWithPrefetched(batch)...)
 	}
 }
 
-// caseReleaseFree holds both ways a delivery goes back without its handler.
-func caseReleaseFree(c *trial) {
+// caseReleaseFree tests both ways to release an unhandled delivery: a drain and ActionRelease.
+func caseReleaseFree(c *testCase) {
 	for _, batch := range []int{1, 2} {
-		for _, name := range c.unstarted(batch) {
-			c.attempts(name, 1)
+		for _, name := range c.drainWithPrefetched(batch) {
+			c.expectAttempts(name, 1)
 		}
 	}
-	c.open(c.counted())
+	c.open(c.countingSpec())
 	c.publish("m00")
 	s := c.session()
 	for range 3 {
@@ -86,25 +87,25 @@ func caseReleaseFree(c *trial) {
 		if d.Attempt != 1 {
 			c.fail("the message has attempt %d after it was released, and should have 1", d.Attempt)
 		}
-		s.settle(verdict(d, settle.ActionRelease))
+		s.settle(settlement(d, settle.ActionRelease))
 	}
 	s.end()
 }
 
-// unstarted drains while a handler, or a batch handler, is under way and other
-// deliveries wait for it, then handles the rest. It returns the names of all messages.
-func (c *trial) unstarted(batch int) []string {
+// drainWithPrefetched drains while a handler runs and other deliveries are prefetched. A second
+// service then handles the rest. It returns the names of all messages.
+func (c *testCase) drainWithPrefetched(batch int) []string {
 	c.variant = "one by one"
 	if batch > 1 {
 		c.variant = "in batches"
 	}
-	spec := c.counted()
+	spec := c.countingSpec()
 	spec.Batch = batch
 	c.open(spec)
 	all := names(10)
 	c.publish(all...)
 	wait := c.gate()
-	with := setup{options: c.options(1)}
+	with := serviceConfig{options: c.options(1)}
 	with.options.Prefetch = len(all)
 	if batch > 1 {
 		with.batch = inBatch(func(context.Context, *settle.Delivery) settle.Outcome {
@@ -125,23 +126,23 @@ func (c *trial) unstarted(batch int) []string {
 	if most <= batch {
 		c.Logf("the source takes no more than its workers can use: nothing is unstarted here")
 	}
-	c.await(func() bool { return c.journal.unsettled() >= most && c.journal.working() > 0 }, "%d deliveries are not in flight", most)
+	c.await(func() bool { return c.journal.unsettled() >= most && c.journal.runningHandlers() > 0 }, "%d deliveries are not in flight", most)
 	s.drain()
 	wait.open()
 	s.stop()
-	begun := c.journal.count()
+	begun := c.journal.callCount()
 	if begun > batch {
-		c.halt("handlers began with %d messages, and only those running when the drain began should have. %s", begun, c.journal)
+		c.fatal("handlers began with %d messages, and only those running when the drain began should have. %s", begun, c.journal)
 	}
-	c.remains(len(all) - begun)
+	c.expectRemaining(len(all) - begun)
 	s = c.serve(with)
 	c.await(func() bool { return c.journal.allEnded(all) }, "prefetched messages were not redelivered after the drain")
 	s.stop()
-	c.remains(0)
+	c.expectRemaining(0)
 	return all
 }
 
-// inBatch is a batch handler that calls a handler for each delivery.
+// inBatch returns a batch handler that calls handler for each delivery.
 func inBatch(handler settle.Handler) settle.BatchHandler {
 	return func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
 		outcomes := make([]settle.Outcome, len(batch))
@@ -152,20 +153,21 @@ func inBatch(handler settle.Handler) settle.BatchHandler {
 	}
 }
 
-func caseDrainOverstay(c *trial) {
-	c.overstay()
-	c.overstayBatch()
+func caseDrainOverstay(c *testCase) {
+	c.checkDrainTimeout()
+	c.checkBatchDrainTimeout()
 }
 
-// overstay has one handler that stays after the deadline, and one that goes.
-func (c *trial) overstay() {
-	c.open(c.counted())
+// checkDrainTimeout lets the drain time out with two handlers. One returns when its context ends,
+// and the other keeps running.
+func (c *testCase) checkDrainTimeout() {
+	c.open(c.countingSpec())
 	c.publish("stays", "obeys")
 	wait := c.gate()
 	var cause, other atomic.Pointer[error]
 	options := c.options(2)
-	s := c.serve(setup{options: options, drain: 50 * time.Millisecond, handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		c.contextEnds(ctx)
+	s := c.serve(serviceConfig{options: options, drain: 50 * time.Millisecond, handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+		c.awaitContextDone(ctx)
 		why := context.Cause(ctx)
 		if nameOf(d.Body) == "obeys" {
 			other.Store(&why)
@@ -175,33 +177,33 @@ func (c *trial) overstay() {
 		wait.pass()
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 2 }, "two handlers are not running")
+	c.await(func() bool { return c.journal.runningHandlers() == 2 }, "two handlers are not running")
 	s.cancel()
 	err := s.wait()
 	var drain *settle.DrainError
 	if !errors.As(err, &drain) || drain.Unfinished != 1 {
-		c.halt("Run returned %v, and should return a DrainError with 1 unfinished", err)
+		c.fatal("Run returned %v, and should return a DrainError with 1 unfinished", err)
 	}
 	for name, p := range map[string]*atomic.Pointer[error]{"stays": &cause, "obeys": &other} {
 		if got := p.Load(); got == nil || !errors.Is(*got, settle.ErrDraining) {
 			c.fail("the context of the handler of %q did not end with ErrDraining", name)
 		}
 	}
-	c.remains(2)
-	wait.open() // and its Ack, too late, settles nothing
-	c.await(func() bool { return c.journal.working() == 0 }, "the handler did not return")
-	c.remains(2)
-	s = c.serve(setup{options: options, handler: ack})
+	c.expectRemaining(2)
+	wait.open() // the late Ack must not settle the message
+	c.await(func() bool { return c.journal.runningHandlers() == 0 }, "the handler did not return")
+	c.expectRemaining(2)
+	s = c.serve(serviceConfig{options: options, handler: ack})
 	c.await(func() bool { return c.journal.allEnded([]string{"stays", "obeys"}) }, "messages unfinished at the drain deadline were not redelivered")
 	s.stop()
-	c.times(2, "stays", "obeys")
-	c.remains(0)
+	c.expectCalls(2, "stays", "obeys")
+	c.expectRemaining(0)
 }
 
-// overstayBatch has a batch handler that stays after the deadline.
-func (c *trial) overstayBatch() {
+// checkBatchDrainTimeout lets the drain time out while a batch handler keeps running.
+func (c *testCase) checkBatchDrainTimeout() {
 	c.variant = "in batches"
-	spec := c.counted()
+	spec := c.countingSpec()
 	spec.Batch = 4
 	c.open(spec)
 	all := names(4)
@@ -211,21 +213,21 @@ func (c *trial) overstayBatch() {
 		wait.pass()
 		return settle.Ack()
 	})
-	s := c.serve(setup{options: c.options(1), drain: 50 * time.Millisecond, batch: handler})
-	c.await(func() bool { return c.journal.working() > 0 }, "the handler is not running")
+	s := c.serve(serviceConfig{options: c.options(1), drain: 50 * time.Millisecond, batch: handler})
+	c.await(func() bool { return c.journal.runningHandlers() > 0 }, "the handler is not running")
 	s.cancel()
 	err := s.wait()
-	stay := c.journal.working()
+	stay := c.journal.runningHandlers()
 	var drain *settle.DrainError
 	if !errors.As(err, &drain) || drain.Unfinished != stay {
-		c.halt("Run returned %v, and should return a DrainError with %d unfinished", err, stay)
+		c.fatal("Run returned %v, and should return a DrainError with %d unfinished", err, stay)
 	}
-	c.remains(len(all))
+	c.expectRemaining(len(all))
 	wait.open()
-	c.await(func() bool { return c.journal.working() == 0 }, "the handler did not return")
-	c.remains(len(all))
-	s = c.serve(setup{options: c.options(1), batch: handler})
+	c.await(func() bool { return c.journal.runningHandlers() == 0 }, "the handler did not return")
+	c.expectRemaining(len(all))
+	s = c.serve(serviceConfig{options: c.options(1), batch: handler})
 	c.await(func() bool { return c.journal.allEnded(all) }, "messages unfinished at the drain deadline were not redelivered")
 	s.stop()
-	c.remains(0)
+	c.expectRemaining(0)
 }

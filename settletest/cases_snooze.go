@@ -7,30 +7,30 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// snoozeDelay returns the delay that a source must keep for a snooze.
-func (c *trial) snoozeDelay(t settle.Traits) time.Duration {
+// snoozeDelay returns the minimum time for which the source must delay a snoozed message.
+func (c *testCase) snoozeDelay(t settle.Traits) time.Duration {
 	if t.Whole && t.Delay != settle.DelayBySource || t.Delay == settle.NoDelay && t.Paces {
 		return 0 // the runtime only paces such a source
 	}
 	return c.fixture.Delay
 }
 
-// snoozesFree reports whether the source promises that a snooze spends no attempt. One that gets
-// releases instead promises that only if a release is free.
-func (c *trial) snoozesFree(t settle.Traits) bool {
-	return !c.fixture.gap(RuleAttempt) && (t.Snoozes || !c.fixture.gap(RuleReleaseFree))
+// snoozesFree reports whether the source promises that a snooze spends no attempt. A source without
+// snooze support gets a release instead, so it promises that only if a release is free.
+func (c *testCase) snoozesFree(t settle.Traits) bool {
+	return !c.fixture.hasGap(RuleAttempt) && (t.Snoozes || !c.fixture.hasGap(RuleReleaseFree))
 }
 
-func caseSnooze(c *trial) {
+func caseSnooze(c *testCase) {
 	const snoozes = 3
-	spec := c.countedTo(1) // one spent attempt dead-letters the message
-	if c.fixture.gap(RuleReleaseFree) || c.fixture.gap(RuleCapOne) {
-		spec = c.counted()
+	spec := c.countingSpecWith(1) // one spent attempt dead-letters the message
+	if c.fixture.hasGap(RuleReleaseFree) || c.fixture.hasGap(RuleCapOne) {
+		spec = c.countingSpec()
 	}
 	spec.Delay = c.fixture.Delay
 	c.open(spec)
 	c.publish("m00", "m01")
-	s := c.serve(setup{handler: c.plan(func(name string, nth int) settle.Outcome {
+	s := c.serve(serviceConfig{handler: c.scripted(func(name string, nth int) settle.Outcome {
 		if name == "m00" && nth <= snoozes {
 			return settle.Snooze(spec.Delay)
 		}
@@ -39,11 +39,11 @@ func caseSnooze(c *trial) {
 	traits := s.traits()
 	c.await(func() bool { return c.journal.allEnded(names(2)) }, "not every message ended after %d snoozes", snoozes)
 	s.stop()
-	c.times(snoozes+1, "m00")
-	c.times(1, "m01")
-	c.notEarly("m00", c.snoozeDelay(traits))
+	c.expectCalls(snoozes+1, "m00")
+	c.expectCalls(1, "m01")
+	c.expectNotEarly("m00", c.snoozeDelay(traits))
 	if c.snoozesFree(traits) {
-		c.attempts("m00", slices.Repeat([]int{1}, snoozes+1)...)
+		c.expectAttempts("m00", slices.Repeat([]int{1}, snoozes+1)...)
 	}
 	calls := c.journal.callsOf("m00")
 	if first, last := calls[0].delivery, calls[len(calls)-1].delivery; first.ID != last.ID {
@@ -52,11 +52,11 @@ func caseSnooze(c *trial) {
 	if got := s.runtime.Status()[0].Counts; got.Snooze != snoozes || got.Retry != 0 || got.Ack != 2 {
 		c.fail("the counts are %+v, and should have %d snoozes, no retry and 2 acks", got, snoozes)
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseSnoozeCount(c *trial) {
-	spec := c.counted()
+func caseSnoozeCount(c *testCase) {
+	spec := c.countingSpec()
 	spec.Delay = c.fixture.Delay
 	c.open(spec)
 	c.publish("m00")
@@ -89,42 +89,42 @@ func caseSnoozeCount(c *trial) {
 	if !slices.Equal(counts, want) && (c.fixture.CountsSnoozes || slices.Max(counts) > 0) {
 		c.fail("%s, Delivery.Snoozes was %v, and should be %v", after, counts, want)
 	}
-	if want := []int{1, 1, 1, 2, 2}; !c.fixture.gap(RuleAttempt) && !slices.Equal(attempts, want) {
+	if want := []int{1, 1, 1, 2, 2}; !c.fixture.hasGap(RuleAttempt) && !slices.Equal(attempts, want) {
 		c.fail("%s, the attempts were %v, and should be %v", after, attempts, want)
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseSnoozeRestart(c *trial) {
-	spec := c.counted()
+func caseSnoozeRestart(c *testCase) {
+	spec := c.countingSpec()
 	spec.Delay = 4 * c.fixture.Delay
 	c.open(spec)
 	c.publish("m00")
-	handler := c.plan(func(_ string, nth int) settle.Outcome {
+	handler := c.scripted(func(_ string, nth int) settle.Outcome {
 		if nth == 1 {
 			return settle.Snooze(spec.Delay)
 		}
 		return settle.Ack()
 	})
 	// A drain that is shorter than the delay ends a snooze that waits in the process.
-	s := c.serve(setup{handler: handler, drain: spec.Delay * 3 / 4})
+	s := c.serve(serviceConfig{handler: handler, drain: spec.Delay * 3 / 4})
 	traits := s.traits()
-	c.await(func() bool { return c.journal.handled("m00") > 0 && c.journal.working() == 0 }, "the message was not handled")
+	c.await(func() bool { return c.journal.handled("m00") > 0 && c.journal.runningHandlers() == 0 }, "the message was not handled")
 	s.cancel()
 	_ = s.wait() // a slow server may outlast so short a drain; the checks below show any harm
-	s = c.serve(setup{handler: handler})
+	s = c.serve(serviceConfig{handler: handler})
 	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the snoozed message was not redelivered after the restart")
 	s.stop()
 	if first := c.journal.settlementsOf("m00")[0]; first.Err != nil {
 		c.Logf("the snooze was not settled before the drain ended: %v", first.Err)
 		return
 	}
-	c.times(2, "m00")
+	c.expectCalls(2, "m00")
 	if traits.Snoozes && traits.Delay == settle.DelayBySource {
-		c.notEarly("m00", spec.Delay)
+		c.expectNotEarly("m00", spec.Delay)
 	}
 	if c.snoozesFree(traits) {
-		c.attempts("m00", 1, 1)
+		c.expectAttempts("m00", 1, 1)
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// goroutines returns the stack of every goroutine but the caller's, by its
-// first words, "goroutine 7": a number is never used again.
+// goroutines returns the stack of every goroutine except the caller's. The key is the stack's
+// header, such as "goroutine 7"; goroutine ids are never reused.
 func goroutines() map[string]string {
 	buf := make([]byte, 256<<10)
 	for {
@@ -33,12 +33,13 @@ func goroutines() map[string]string {
 	return all
 }
 
-// newGoroutines returns what lists the stacks of all goroutines that begin from now on and still run.
+// newGoroutines returns a function that lists the stacks of running goroutines that started after
+// this call.
 func newGoroutines() func() []string {
 	before := goroutines()
 	return func() (left []string) {
 		for name, stack := range goroutines() {
-			if _, ok := before[name]; !ok && !isOfTests(stack) {
+			if _, ok := before[name]; !ok && !isSystemGoroutine(stack) {
 				left = append(left, stack)
 			}
 		}
@@ -48,20 +49,22 @@ func newGoroutines() func() []string {
 
 var labels atomic.Int64
 
-// ownGoroutines is newGoroutines for those that come from the caller: a goroutine inherits the profiler's labels of the one that starts it.
+// ownGoroutines is like newGoroutines, but lists only descendants of the caller. It finds them by a
+// profiler label, which a goroutine inherits from its creator.
 func ownGoroutines() func() []string {
 	label := fmt.Sprint("settletest-", labels.Add(1))
 	pprof.SetGoroutineLabels(pprof.WithLabels(context.Background(), pprof.Labels("case", label)))
 	return func() []string {
-		pprof.SetGoroutineLabels(context.Background()) // who asks is none of them
+		pprof.SetGoroutineLabels(context.Background()) // exclude the caller
 		var profile strings.Builder
-		_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // to memory
+		_ = pprof.Lookup("goroutine").WriteTo(&profile, 1) // writing to memory cannot fail
 		return slices.DeleteFunc(strings.Split(profile.String(), "\n\n"), func(stack string) bool { return !strings.Contains(stack, strconv.Quote(label)) })
 	}
 }
 
-// leftBehind waits until none of some goroutines runs, and returns the stacks of those that still do at the deadline.
-func leftBehind(running func() []string, deadline time.Duration) string {
+// leakedStacks waits until running lists no goroutine. At the deadline it returns the remaining
+// stacks.
+func leakedStacks(running func() []string, deadline time.Duration) string {
 	end := time.Now().Add(deadline)
 	for pause := time.Millisecond; ; pause = min(2*pause, 50*time.Millisecond) {
 		if left := running(); len(left) == 0 || time.Now().After(end) {
@@ -71,9 +74,9 @@ func leftBehind(running func() []string, deadline time.Duration) string {
 	}
 }
 
-// isOfTests reports whether the goroutine is one that package testing or the
-// runtime started, which come and go by themselves.
-func isOfTests(stack string) bool {
+// isSystemGoroutine reports whether package testing, runtime or os/signal started the goroutine.
+// Such goroutines are not leaks.
+func isSystemGoroutine(stack string) bool {
 	_, creator, _ := strings.Cut(stack, "\ncreated by ")
 	for _, own := range []string{"testing.", "runtime.", "os/signal."} {
 		if strings.HasPrefix(creator, own) {

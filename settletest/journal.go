@@ -11,26 +11,25 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// journal is what was seen of one queue: each call of a handler, each
-// settlement, each notice, over every service of the case. It is the observer
-// of their runtimes.
+// journal records the handler calls, settlements and notices of one queue. It is the Observer of
+// every runtime that the case starts on that queue, and lives until the case opens another queue.
 type journal struct {
-	mu        sync.Mutex // guards what follows
-	calls     []*call
-	byName    map[string][]*call
-	running   int // handlers under way
-	peak      int // the most of them at once
-	settled   []settle.Settled
-	ends      map[string]int // settlements that ended a message, by name
-	notices   []settle.Notice
-	arrived   []string // names, in the order Receive returned them
-	inWork    int      // received and not settled for good
-	inHand    int      // received, and its handler has not ended
-	maxInHand int
+	mu           sync.Mutex // guards all fields below
+	calls        []*handlerCall
+	byName       map[string][]*handlerCall
+	running      int // handlers that are running
+	peak         int // highest value of running
+	settled      []settle.Settled
+	ends         map[string]int // successful acks, drops and dead-letterings, by name
+	notices      []settle.Notice
+	arrived      []string // names, in the order Receive returned them
+	inFlight     int      // deliveries received and not finally settled
+	unhandled    int      // deliveries received whose handler has not returned
+	maxUnhandled int
 }
 
-// call is one delivery in its handler.
-type call struct {
+// handlerCall records one call of a handler for one delivery.
+type handlerCall struct {
 	name     string
 	delivery *settle.Delivery
 	began    time.Time
@@ -38,12 +37,12 @@ type call struct {
 }
 
 func newJournal() *journal {
-	return &journal{byName: make(map[string][]*call), ends: make(map[string]int)}
+	return &journal{byName: make(map[string][]*handlerCall), ends: make(map[string]int)}
 }
 
-// begin records that a handler has a delivery, and returns what ends that.
+// begin records the start of a handler call. The returned function records its end.
 func (j *journal) begin(d *settle.Delivery) (end func()) {
-	k := &call{name: nameOf(d.Body), delivery: d, began: time.Now()}
+	k := &handlerCall{name: nameOf(d.Body), delivery: d, began: time.Now()}
 	j.mu.Lock()
 	j.calls = append(j.calls, k)
 	j.byName[k.name] = append(j.byName[k.name], k)
@@ -55,7 +54,7 @@ func (j *journal) begin(d *settle.Delivery) (end func()) {
 		j.mu.Lock()
 		k.ended = now
 		j.running--
-		j.inHand--
+		j.unhandled--
 		j.mu.Unlock()
 	}
 }
@@ -83,46 +82,46 @@ func (j *journal) Noticed(n settle.Notice) {
 	j.notices = append(j.notices, n)
 }
 
-// received records what one Receive returned.
+// received records the result of one Receive.
 func (j *journal) received(got []*settle.Delivery) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, d := range got {
 		j.arrived = append(j.arrived, nameOf(d.Body))
 	}
-	j.inWork += len(got)
-	j.inHand += len(got)
-	j.maxInHand = max(j.maxInHand, j.inHand)
+	j.inFlight += len(got)
+	j.unhandled += len(got)
+	j.maxUnhandled = max(j.maxUnhandled, j.unhandled)
 }
 
-// left records that n deliveries are the runtime's no more.
-func (j *journal) left(n int) {
+// removeInFlight records that the runtime no longer holds n deliveries.
+func (j *journal) removeInFlight(n int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.inWork -= n
+	j.inFlight -= n
 }
 
-// read returns what f makes of the journal, under its lock.
+// read calls f with the journal locked and returns its result.
 func read[T any](j *journal, f func(*journal) T) T {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return f(j)
 }
 
-// count is how many calls of handlers there were.
-func (j *journal) count() int { return read(j, func(j *journal) int { return len(j.calls) }) }
+// callCount returns the total number of handler calls.
+func (j *journal) callCount() int { return read(j, func(j *journal) int { return len(j.calls) }) }
 
-// handled is how often handlers were called with the message of that name.
+// handled returns the number of handler calls for the named message.
 func (j *journal) handled(name string) int {
 	return read(j, func(j *journal) int { return len(j.byName[name]) })
 }
 
-// ended is how many settlements have ended the message of that name.
+// ended returns how often the named message was acked, dropped or dead-lettered.
 func (j *journal) ended(name string) int {
 	return read(j, func(j *journal) int { return j.ends[name] })
 }
 
-// retried reports whether the message of that name was given back for another attempt.
+// retried reports whether a retry of the named message was settled successfully.
 func (j *journal) retried(name string) bool {
 	return read(j, func(j *journal) bool {
 		return slices.ContainsFunc(j.settled, func(s settle.Settled) bool {
@@ -131,7 +130,7 @@ func (j *journal) retried(name string) bool {
 	})
 }
 
-// allEnded reports whether every message of those names was ended.
+// allEnded reports whether every named message was acked, dropped or dead-lettered.
 func (j *journal) allEnded(names []string) bool {
 	return read(j, func(j *journal) bool {
 		for _, name := range names {
@@ -143,16 +142,16 @@ func (j *journal) allEnded(names []string) bool {
 	})
 }
 
-// working is how many handlers are under way.
-func (j *journal) working() int { return read(j, func(j *journal) int { return j.running }) }
+// runningHandlers returns the number of handlers that are running.
+func (j *journal) runningHandlers() int { return read(j, func(j *journal) int { return j.running }) }
 
-// unsettled is how many deliveries the runtimes have.
-func (j *journal) unsettled() int { return read(j, func(j *journal) int { return j.inWork }) }
+// unsettled returns the number of deliveries that the runtimes hold.
+func (j *journal) unsettled() int { return read(j, func(j *journal) int { return j.inFlight }) }
 
-// callsOf returns the calls with the message of that name, in order.
-func (j *journal) callsOf(name string) []call {
-	return read(j, func(j *journal) []call {
-		calls := make([]call, len(j.byName[name]))
+// callsOf returns the handler calls for the named message, in order.
+func (j *journal) callsOf(name string) []handlerCall {
+	return read(j, func(j *journal) []handlerCall {
+		calls := make([]handlerCall, len(j.byName[name]))
 		for i, k := range j.byName[name] {
 			calls[i] = *k
 		}
@@ -160,7 +159,7 @@ func (j *journal) callsOf(name string) []call {
 	})
 }
 
-// attempts returns the attempts with which the message of that name was handled, in order.
+// attempts returns the attempt number of each handler call for the named message.
 func (j *journal) attempts(name string) []int {
 	var all []int
 	for _, k := range j.callsOf(name) {
@@ -169,8 +168,8 @@ func (j *journal) attempts(name string) []int {
 	return all
 }
 
-// settlementsOf returns how the deliveries of the message of that name ended,
-// in the order of its calls; those that no handler had come last.
+// settlementsOf returns the settlements of the named message in the order of its handler calls.
+// Deliveries that reached no handler come last.
 func (j *journal) settlementsOf(name string) []settle.Settled {
 	return read(j, func(j *journal) []settle.Settled {
 		var all []settle.Settled
@@ -180,7 +179,7 @@ func (j *journal) settlementsOf(name string) []settle.Settled {
 			}
 		}
 		turn := func(s settle.Settled) int {
-			i := slices.IndexFunc(j.byName[name], func(k *call) bool { return k.delivery == s.Delivery })
+			i := slices.IndexFunc(j.byName[name], func(k *handlerCall) bool { return k.delivery == s.Delivery })
 			if i < 0 {
 				return len(j.byName[name])
 			}
@@ -191,7 +190,7 @@ func (j *journal) settlementsOf(name string) []settle.Settled {
 	})
 }
 
-// noticesOf returns the notices of a kind.
+// noticesOf returns the notices of the given kind.
 func (j *journal) noticesOf(kind settle.NoticeKind) []settle.Notice {
 	return read(j, func(j *journal) []settle.Notice {
 		var all []settle.Notice
@@ -204,11 +203,11 @@ func (j *journal) noticesOf(kind settle.NoticeKind) []settle.Notice {
 	})
 }
 
-// storyOf tells all that became of the message of that name, for failures.
-func (j *journal) storyOf(name string) string {
+// historyOf formats the calls and settlements of the named message for a failure report.
+func (j *journal) historyOf(name string) string {
 	var b strings.Builder
 	for _, k := range j.callsOf(name) {
-		fmt.Fprintf(&b, "\n\t\thandled as attempt %d, from %s to %s", k.delivery.Attempt, k.began.Format(clock), k.ended.Format(clock))
+		fmt.Fprintf(&b, "\n\t\thandled as attempt %d, from %s to %s", k.delivery.Attempt, k.began.Format(timeFormat), k.ended.Format(timeFormat))
 	}
 	for _, s := range j.settlementsOf(name) {
 		fmt.Fprintf(&b, "\n\t\tsettled attempt %d: %v, error: %v", s.Delivery.Attempt, s.Verdict, s.Err)
@@ -217,11 +216,11 @@ func (j *journal) storyOf(name string) string {
 }
 
 const (
-	clock    = "15:04:05.000000"
-	maxShown = 40
+	timeFormat = "15:04:05.000000"
+	maxShown   = 40
 )
 
-// String tells the end of the story, for failures.
+// String formats the most recent events for a failure report.
 func (j *journal) String() string {
 	return read(j, func(j *journal) string {
 		var b strings.Builder

@@ -215,7 +215,7 @@ var mutants = []struct {
 		return text
 	})},
 	{RuleCause, "a cause is cut in a character", "is cut in a character", causes(func(text string) string {
-		return text[:min(len(text), len(causeStart)+len(" wide \U0001F69A")-1)]
+		return text[:min(len(text), len(causePrefix)+len(" wide \U0001F69A")-1)]
 	})},
 	{RuleSetUp, "it is told as an outage", "its state is lost", mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 		c, err := m.openReal(ctx, r)

@@ -9,27 +9,27 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// setup is what a case runs on its queue.
-type setup struct {
-	source  settle.Source // nil: the queue's Source
+// serviceConfig describes a service that a case runs on its queue.
+type serviceConfig struct {
+	source  settle.Source // nil means Queue.Source
 	options settle.Options
-	handler settle.Handler      // one of handler
-	batch   settle.BatchHandler // and batch
-	drain   time.Duration       // DrainTimeout; 0: the deadline
+	handler settle.Handler      // set either handler
+	batch   settle.BatchHandler // or batch
+	drain   time.Duration       // DrainTimeout; 0 means Fixture.Deadline
 }
 
-// service is one Runtime at work on the queue of a case.
+// service is a Runtime that consumes the queue of a case. It runs until the case stops it or ends.
 type service struct {
-	c       *trial
+	c       *testCase
 	runtime *settle.Runtime
 	spy     *spy
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when Run has returned
-	err     error         // what it returned; read after done
+	err     error         // the result of Run; read only after done is closed
 }
 
-// options are those of the case's queue with so many workers.
-func (c *trial) options(workers int) settle.Options {
+// options returns the Options for the case's queue with the given number of workers.
+func (c *testCase) options(workers int) settle.Options {
 	o := settle.Options{Workers: workers, MaxAttempts: c.spec.MaxAttempts, DeadLetter: c.queue.DeadLetter}
 	if c.spec.Batch > 1 {
 		o.BatchSize = c.spec.Batch
@@ -37,9 +37,8 @@ func (c *trial) options(workers int) settle.Options {
 	return o
 }
 
-// serve runs a setup. The zero options are those of the queue with one worker.
-// A service that the case does not stop ends with it.
-func (c *trial) serve(with setup) *service {
+// serve starts a service. Zero options default to those of the queue, with one worker.
+func (c *testCase) serve(with serviceConfig) *service {
 	c.Helper()
 	source := with.source
 	if source == nil {
@@ -86,14 +85,14 @@ func (c *trial) serve(with setup) *service {
 		c.finish()
 		s.cancel()
 		if !s.returned() {
-			c.broken(RuleShutdownTwice, "Run has not returned %v after its context ended", c.fixture.Deadline)
+			c.violation(RuleShutdownTwice, "Run has not returned %v after its context ended", c.fixture.Deadline)
 		}
 	})
 	return s
 }
 
-// returned waits until Run has returned, and reports false at the deadline.
-// A drain may take its whole DrainTimeout, and the runtime's grace after it.
+// returned waits until Run returns, and reports false on a timeout. The timeout allows for a full
+// DrainTimeout and the runtime's grace period after it.
 func (s *service) returned() bool {
 	timer := time.NewTimer(2*s.c.fixture.Deadline + 3*time.Second)
 	defer timer.Stop()
@@ -105,72 +104,72 @@ func (s *service) returned() bool {
 	}
 }
 
-// wait waits until Run has returned and returns what it did.
+// wait waits until Run returns, and returns its error.
 func (s *service) wait() error {
 	s.c.Helper()
 	if !s.returned() {
-		s.c.halt("Run does not return. %s", s.c.journal)
+		s.c.fatal("Run does not return. %s", s.c.journal)
 	}
 	return s.err
 }
 
-// drain ends Run's context and waits until the runtime has asked the source to
-// stop: from then on it waits for what handlers have.
+// drain cancels Run's context and waits until the runtime has called Stop. The runtime then waits
+// for the running handlers.
 func (s *service) drain() {
 	s.c.Helper()
 	s.cancel()
 	s.c.await(s.spy.stopped.Load, "the runtime has not called Stop after the end of Run's context")
 }
 
-// stop ends the service, which must drain cleanly.
+// stop shuts the service down and ends the case if Run returns an error.
 func (s *service) stop() {
 	s.c.Helper()
 	s.cancel()
 	if err := s.wait(); err != nil {
-		s.c.halt("Run returned %q after a drain that should be clean. %s", err, s.c.journal)
+		s.c.fatal("Run returned %q after a drain that should be clean. %s", err, s.c.journal)
 	}
 }
 
-// traits waits until a session is open and returns what it can do.
+// traits waits until a session is open and returns its Traits.
 func (s *service) traits() settle.Traits {
 	s.c.Helper()
-	s.opened()
+	s.awaitOpen()
 	return *s.spy.traits.Load()
 }
 
-// opened waits until a session is open.
-func (s *service) opened() {
+// awaitOpen waits until a session is open.
+func (s *service) awaitOpen() {
 	s.c.Helper()
 	s.c.await(func() bool {
 		select {
 		case <-s.done:
-			s.c.halt("Run returned %v. %s", s.err, s.c.journal)
+			s.c.fatal("Run returned %v. %s", s.err, s.c.journal)
 		default:
 		}
 		return s.spy.traits.Load() != nil
 	}, "no session is open")
 }
 
-// gate is where handlers wait until the case lets them go on, or is over.
+// gate blocks handlers until the case opens it or ends.
 type gate struct {
-	c    *trial
-	once sync.Once
-	way  chan struct{}
+	c      *testCase
+	once   sync.Once
+	opened chan struct{}
 }
 
-func (c *trial) gate() *gate { return &gate{c: c, way: make(chan struct{})} }
+func (c *testCase) gate() *gate { return &gate{c: c, opened: make(chan struct{})} }
 
-func (g *gate) open() { g.once.Do(func() { close(g.way) }) }
+func (g *gate) open() { g.once.Do(func() { close(g.opened) }) }
 
 func (g *gate) pass() {
 	select {
-	case <-g.way:
-	case <-g.c.over:
+	case <-g.opened:
+	case <-g.c.done:
 	}
 }
 
-// ack is the handler that acknowledges all it gets.
+// ack is a handler that acknowledges every delivery.
 func ack(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
 
-// errFault is the cause that handlers of the suite give.
+// errFault is the cause with which the suite's handlers fail.
 var errFault = errors.New("settletest: this attempt is to fail")

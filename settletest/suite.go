@@ -25,11 +25,10 @@ func Run(t *testing.T, f Fixture) {
 	})
 }
 
-// run is Run by way of sub, which runs one subtest: the suite's own test has
-// one that records failures.
+// run implements Run. sub starts one subtest; the suite's own tests pass one that records failures.
 func run(t testing.TB, f Fixture, sub func(name string, fn func(testing.TB))) {
 	t.Helper()
-	if !f.ready(t) {
+	if !f.validate(t) {
 		return
 	}
 	cases := cases()
@@ -38,7 +37,7 @@ func run(t testing.TB, f Fixture, sub func(name string, fn func(testing.TB))) {
 			if reason, ok := f.Gaps[r]; ok {
 				t.Skipf("gap: %s: %s", r.Sentence(), reason)
 			}
-			try(t, f, r, cases[r])
+			runCase(t, f, r, cases[r])
 		})
 	}
 	// Subtests start from goroutines instead of calling t.Parallel, so that the limit does not
@@ -66,9 +65,8 @@ func run(t testing.TB, f Fixture, sub func(name string, fn func(testing.TB))) {
 	t.Log(f.summary())
 }
 
-// ready fills in the defaults and reports, with an error each, what is wrong
-// with the fixture.
-func (f *Fixture) ready(t testing.TB) bool {
+// validate applies the defaults and reports each invalid setting as a test error.
+func (f *Fixture) validate(t testing.TB) bool {
 	t.Helper()
 	if f.Deadline == 0 {
 		f.Deadline = defaultDeadline
@@ -77,37 +75,37 @@ func (f *Fixture) ready(t testing.TB) bool {
 		f.Delay = defaultDelay
 	}
 	ok := true
-	refuse := func(format string, args ...any) {
+	invalid := func(format string, args ...any) {
 		t.Helper()
 		t.Errorf("settletest: "+format, args...)
 		ok = false
 	}
 	if f.New == nil {
-		refuse("Fixture.New is nil: set the function that makes a queue for a case")
+		invalid("Fixture.New is nil: set the function that makes a queue for a case")
 	}
 	if f.Deadline < 0 || f.Delay < 0 {
-		refuse("Fixture.Deadline is %v and Fixture.Delay %v: use positive durations, or zero for the defaults", f.Deadline, f.Delay)
+		invalid("Fixture.Deadline is %v and Fixture.Delay %v: use positive durations, or zero for the defaults", f.Deadline, f.Delay)
 	}
 	if f.Deadline > 0 && f.Deadline < 8*f.Delay {
-		refuse("Fixture.Deadline is %v, too near to a Delay of %v: the cases wait for several delays; raise it to eight times Delay", f.Deadline, f.Delay)
+		invalid("Fixture.Deadline is %v, too near to a Delay of %v: the cases wait for several delays; raise it to eight times Delay", f.Deadline, f.Delay)
 	}
 	for r, reason := range f.Gaps {
 		switch {
 		case r.Sentence() == "":
-			refuse("Fixture.Gaps names the rule %q, which does not exist: use one of the Rule constants", r)
+			invalid("Fixture.Gaps names the rule %q, which does not exist: use one of the Rule constants", r)
 		case strings.TrimSpace(reason) == "":
-			refuse("Fixture.Gaps has the rule %q without a reason: say why the broker cannot keep it", r)
+			invalid("Fixture.Gaps has the rule %q without a reason: say why the broker cannot keep it", r)
 		}
 	}
 	// A source that counts releases cannot restart for free. One that counts nothing can.
-	countsNothing := f.gap(RuleAttempt) && f.gap(RuleCap)
-	if f.gap(RuleReleaseFree) && !countsNothing && !f.gap(RuleRestarts) {
+	countsNothing := f.hasGap(RuleAttempt) && f.hasGap(RuleCap)
+	if f.hasGap(RuleReleaseFree) && !countsNothing && !f.hasGap(RuleRestarts) {
 		f.Gaps = maps.Clone(f.Gaps)
 		f.Gaps[RuleRestarts] = f.Gaps[RuleReleaseFree]
 	}
 	// A source without ActionSnooze gets a release instead, so older fixtures need no new gap.
 	for _, r := range []Rule{RuleSnooze, RuleSnoozeRestart} {
-		if f.gap(RuleRelease) && !f.gap(r) {
+		if f.hasGap(RuleRelease) && !f.hasGap(r) {
 			f.Gaps = maps.Clone(f.Gaps)
 			f.Gaps[r] = f.Gaps[RuleRelease]
 		}
@@ -115,13 +113,13 @@ func (f *Fixture) ready(t testing.TB) bool {
 	return ok
 }
 
-// gap reports whether the fixture says that the broker cannot keep r.
-func (f *Fixture) gap(r Rule) bool {
+// hasGap reports whether the fixture lists r as unsupported.
+func (f *Fixture) hasGap(r Rule) bool {
 	_, ok := f.Gaps[r]
 	return ok
 }
 
-// summary lists the gaps, in the order of the rules.
+// summary lists the gaps in rule order.
 func (f *Fixture) summary() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "settletest: %d of %d rules were run; %d gaps", len(rules)-len(f.Gaps), len(rules), len(f.Gaps))

@@ -11,36 +11,35 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The cases of what runs beside what: workers, prefetch, lanes, timeouts, and
-// the runtime's own calls.
+// This file tests concurrency and lifecycle: workers, prefetch, lanes, timeouts, Run and Shutdown.
 
-func caseWorkers(c *trial, workers int) {
+func caseWorkers(c *testCase, workers int) {
 	c.open(Spec{})
 	all := names(2 * workers)
 	c.publish(all...)
 	wait := c.gate()
-	s := c.serve(setup{options: c.options(workers), handler: func(context.Context, *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: c.options(workers), handler: func(context.Context, *settle.Delivery) settle.Outcome {
 		wait.pass()
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() >= workers }, "not %s run concurrently", plural(workers, "handler"))
+	c.await(func() bool { return c.journal.runningHandlers() >= workers }, "not %s run concurrently", plural(workers, "handler"))
 	wait.open()
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged")
 	s.stop()
 	if peak := read(c.journal, func(j *journal) int { return j.peak }); peak != workers {
 		c.fail("%s ran concurrently", plural(peak, "handler"))
 	}
-	c.times(1, all...)
+	c.expectCalls(1, all...)
 }
 
-func casePrefetch(c *trial) {
+func casePrefetch(c *testCase) {
 	c.open(Spec{})
 	all := names(20)
 	c.publish(all...)
 	wait := c.gate()
 	options := c.options(2)
 	options.Prefetch = 5
-	s := c.serve(setup{options: options, handler: func(context.Context, *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: options, handler: func(context.Context, *settle.Delivery) settle.Outcome {
 		wait.pass()
 		return settle.Ack()
 	}})
@@ -52,18 +51,18 @@ func casePrefetch(c *trial) {
 	wait.open()
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged")
 	s.stop()
-	if most := read(c.journal, func(j *journal) int { return j.maxInHand }); most > options.Prefetch {
+	if most := read(c.journal, func(j *journal) int { return j.maxUnhandled }); most > options.Prefetch {
 		c.fail("%d deliveries waited for a worker or were with one, and the prefetch is %d", most, options.Prefetch)
 	}
-	c.times(1, all...)
+	c.expectCalls(1, all...)
 }
 
-func caseSlowHandler(c *trial) {
+func caseSlowHandler(c *testCase) {
 	c.open(Spec{})
 	all := names(20)
 	c.publish(all...)
 	wait := c.gate()
-	s := c.serve(setup{options: c.options(2), handler: func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: c.options(2), handler: func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if nameOf(d.Body) == all[0] {
 			wait.pass()
 		}
@@ -78,14 +77,14 @@ func caseSlowHandler(c *trial) {
 	}
 	wait.open()
 	s.stop()
-	c.times(1, all...)
-	c.remains(0)
+	c.expectCalls(1, all...)
+	c.expectRemaining(0)
 }
 
-func caseLanes(c *trial) {
+func caseLanes(c *testCase) {
 	c.open(Spec{})
-	// Lane "a" is short and slow; the others go on beside it. The messages of
-	// all lanes come in turn.
+	// Lane "a" is short and slow, and must not block the others. The lanes' messages are
+	// interleaved.
 	var all, others []string
 	for i := range 10 {
 		for _, lane := range []string{"a", "b", "c"} {
@@ -103,7 +102,7 @@ func caseLanes(c *trial) {
 	laneOf := func(name string) string { lane, _, _ := strings.Cut(name, "-"); return lane }
 	options := c.options(8)
 	options.Lane = func(d *settle.Delivery) string { return laneOf(nameOf(d.Body)) }
-	s := c.serve(setup{options: options, handler: func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: options, handler: func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if laneOf(nameOf(d.Body)) == "a" {
 			wait.pass()
 		}
@@ -113,10 +112,10 @@ func caseLanes(c *trial) {
 	wait.open()
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged")
 	s.stop()
-	c.times(1, all...)
+	c.expectCalls(1, all...)
 	arrived := read(c.journal, func(j *journal) []string { return slices.Clone(j.arrived) })
 	for _, lane := range []string{"a", "b", "c"} {
-		var calls []call
+		var calls []handlerCall
 		for _, name := range arrived {
 			if laneOf(name) == lane {
 				calls = append(calls, c.journal.callsOf(name)...)
@@ -133,15 +132,15 @@ func caseLanes(c *trial) {
 	}
 }
 
-func caseTimeout(c *trial) {
+func caseTimeout(c *testCase) {
 	c.open(Spec{})
 	c.publish("m00")
 	type end struct{ err, cause error }
 	ended := make(chan end, 1)
 	options := c.options(1)
 	options.Timeout = 50 * time.Millisecond
-	s := c.serve(setup{options: options, handler: func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
-		if c.contextEnds(ctx) {
+	s := c.serve(serviceConfig{options: options, handler: func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
+		if c.awaitContextDone(ctx) {
 			ended <- end{ctx.Err(), context.Cause(ctx)}
 		} else {
 			ended <- end{}
@@ -153,28 +152,28 @@ func caseTimeout(c *trial) {
 	if got := <-ended; !errors.Is(got.err, context.DeadlineExceeded) || !errors.Is(got.cause, settle.ErrTimeout) {
 		c.fail("the context's error is %v and its cause %v", got.err, got.cause)
 	}
-	c.times(1, "m00")
-	c.remains(0)
+	c.expectCalls(1, "m00")
+	c.expectRemaining(0)
 }
 
-// contextEnds waits in a handler until its context ends. It reports false at the
-// deadline, and when the case is over.
-func (c *trial) contextEnds(ctx context.Context) bool {
+// awaitContextDone blocks a handler until its context ends. It reports false if the deadline passes
+// or the case ends first.
+func (c *testCase) awaitContextDone(ctx context.Context) bool {
 	timer := time.NewTimer(c.fixture.Deadline)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
 		return true
 	case <-timer.C:
-	case <-c.over:
+	case <-c.done:
 	}
 	return false
 }
 
-func caseRunOnce(c *trial) {
+func caseRunOnce(c *testCase) {
 	c.open(Spec{})
-	s := c.serve(setup{handler: ack})
-	s.opened()
+	s := c.serve(serviceConfig{handler: ack})
+	s.awaitOpen()
 	if err := s.runtime.Run(context.Background()); !errors.Is(err, settle.ErrRunning) {
 		c.fail("a second Run beside the first returned %v", err)
 	}
@@ -184,16 +183,16 @@ func caseRunOnce(c *trial) {
 	}
 }
 
-func caseShutdownTwice(c *trial) {
+func caseShutdownTwice(c *testCase) {
 	c.open(Spec{})
 	all := names(5)
 	c.publish(all...)
-	s := c.serve(setup{handler: ack})
+	s := c.serve(serviceConfig{handler: ack})
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged")
 	results := make(chan error, 2)
 	for range 2 {
 		go func() {
-			ctx, cancel := c.soon()
+			ctx, cancel := c.deadlineContext()
 			defer cancel()
 			results <- s.runtime.Shutdown(ctx)
 		}()
@@ -206,10 +205,10 @@ func caseShutdownTwice(c *trial) {
 	if err := s.wait(); err != nil {
 		c.fail("Run returned %v after Shutdown", err)
 	}
-	ctx, cancel := c.soon()
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	if err := s.runtime.Shutdown(ctx); err != nil {
 		c.fail("Shutdown after the end of Run returned %v", err)
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }

@@ -12,12 +12,13 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// The cases of dead letters that are looked at, sent back and deleted, and of depth. A source that offers neither skips them.
+// This file tests listing, redriving and deleting dead letters, and queue depth. A case is skipped
+// if the source lacks the interface that it needs.
 
-// letters opens a queue and returns its dead letters.
-func (c *trial) letters() deadletter.Queue {
+// openDeadLetters opens a queue and returns its dead-letter queue.
+func (c *testCase) openDeadLetters() deadletter.Queue {
 	c.Helper()
-	c.open(c.capped(5))
+	c.open(c.limitSpec(5))
 	source, ok := c.queue.Source.(deadletter.Source)
 	if !ok {
 		c.Skipf("the source has no method DeadLetters")
@@ -25,7 +26,8 @@ func (c *trial) letters() deadletter.Queue {
 	return source.DeadLetters(c.queue.DeadLetter)
 }
 
-// causeOf is the cause that a message of that name dies of in these cases: one of two.
+// causeOf returns the cause with which the named message is dead-lettered. There are two causes, so
+// that filters can select by cause.
 func causeOf(name string) error {
 	if strings.HasSuffix(name, "1") || strings.HasSuffix(name, "3") {
 		return errors.New("settletest: no such customer")
@@ -33,15 +35,15 @@ func causeOf(name string) error {
 	return errors.New("settletest: timeout")
 }
 
-func die(_ context.Context, d *settle.Delivery) settle.Outcome {
+func deadLetterHandler(_ context.Context, d *settle.Delivery) settle.Outcome {
 	return settle.DeadLetter(causeOf(nameOf(d.Body)))
 }
 
-// bury publishes messages, one after the other, and has them dead-lettered in that order.
-func (c *trial) bury(all ...string) {
+// publishDead publishes the messages one at a time and dead-letters them in that order.
+func (c *testCase) publishDead(all ...string) {
 	c.Helper()
-	s := c.serve(setup{handler: die})
-	s.opened()
+	s := c.serve(serviceConfig{handler: deadLetterHandler})
+	s.awaitOpen()
 	for _, name := range all {
 		c.publish(name)
 		c.await(func() bool { return c.journal.ended(name) > 0 }, "message %q was not dead-lettered", name)
@@ -49,72 +51,73 @@ func (c *trial) bury(all ...string) {
 	s.stop()
 }
 
-// listed returns the names of all letters, read in pages of that size; 0: the default.
-func (c *trial) listed(q deadletter.Queue, query deadletter.Query) []string {
+// listDead returns the names of the dead letters on all pages of the query.
+func (c *testCase) listDead(q deadletter.Queue, query deadletter.Query) []string {
 	c.Helper()
 	var got []string
 	for more := true; more; {
-		ctx, cancel := c.soon()
+		ctx, cancel := c.deadlineContext()
 		page, next, err := deadletter.List(ctx, q, query)
 		cancel()
 		if err != nil {
-			c.halt("listing the letters after %q failed: %v", query.After, err)
+			c.fatal("listing the letters after %q failed: %v", query.After, err)
 		}
 		if query.Limit > 0 && len(page) > query.Limit {
-			c.halt("a page of %d letters has %d", query.Limit, len(page))
+			c.fatal("a page of %d letters has %d", query.Limit, len(page))
 		}
 		for _, l := range page {
 			got = append(got, nameOf(l.Message.Body))
 		}
 		if len(got) > 1000 {
-			c.halt("the pages do not end")
+			c.fatal("the pages do not end")
 		}
 		more, query.After = next != "", next
 	}
 	return got
 }
 
-// lie waits until the letters are those, in that order.
-func (c *trial) lie(q deadletter.Queue, query deadletter.Query, want ...string) {
+// expectListed waits until the query lists exactly these dead letters, in order.
+func (c *testCase) expectListed(q deadletter.Queue, query deadletter.Query, want ...string) {
 	c.Helper()
-	c.are(func() []string { return c.listed(q, query) }, want)
+	c.expectNames(func() []string { return c.listDead(q, query) }, want)
 }
 
-// lieAnyhow is lie where the order is not what the case is about: what has given letters back may have changed it.
-func (c *trial) lieAnyhow(q deadletter.Queue, want ...string) {
+// expectListedAnyOrder is like expectListed, but ignores the order, which can change when an
+// operation releases dead letters. want must be sorted.
+func (c *testCase) expectListedAnyOrder(q deadletter.Queue, want ...string) {
 	c.Helper()
-	c.are(func() []string { return slices.Sorted(slices.Values(c.listed(q, deadletter.Query{}))) }, want)
+	c.expectNames(func() []string { return slices.Sorted(slices.Values(c.listDead(q, deadletter.Query{}))) }, want)
 }
 
-// are waits until what look returns is what is wanted.
-func (c *trial) are(look func() []string, want []string) {
+// expectNames waits until list returns want.
+func (c *testCase) expectNames(list func() []string, want []string) {
 	c.Helper()
 	var got []string
-	if !c.within(func() bool { got = look(); return slices.Equal(got, want) }) {
-		c.halt("the dead letters are %q, and should be %q. %s", got, want, c.journal)
+	if !c.eventually(func() bool { got = list(); return slices.Equal(got, want) }) {
+		c.fatal("the dead letters are %q, and should be %q. %s", got, want, c.journal)
 	}
 }
 
-func caseDeadList(c *trial) {
-	q := c.letters()
+func caseDeadList(c *testCase) {
+	q := c.openDeadLetters()
 	all := names(5)
-	c.bury(all...)
+	c.publishDead(all...)
 	backwards := slices.Clone(all)
 	slices.Reverse(backwards)
-	for range 3 { // looking changes nothing
-		c.lie(q, deadletter.Query{Limit: 2}, all...)
-		c.lie(q, deadletter.Query{Limit: 2, Newest: true}, backwards...)
+	for range 3 { // listing must not change the queue
+		c.expectListed(q, deadletter.Query{Limit: 2}, all...)
+		c.expectListed(q, deadletter.Query{Limit: 2, Newest: true}, backwards...)
 	}
-	ctx, cancel := c.soon()
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	page, _, err := deadletter.List(ctx, q, deadletter.Query{})
 	if err != nil || len(page) != len(all) {
-		c.halt("a list without a limit has %d letters, and the error %v", len(page), err)
+		c.fatal("a list without a limit has %d letters, and the error %v", len(page), err)
 	}
 	for i, l := range page {
 		one, err := deadletter.Get(ctx, q, l.ID)
 		if err != nil || nameOf(one.Message.Body) != all[i] {
-			c.halt("the dead letter %q of message %q cannot be read: %v", l.ID, all[i], err)
+			c.fatal("the dead letter %q of message %q cannot be read: %v", l.ID, all[i], err)
 		}
 		if l.Attempts > 1 || l.Source != "" && l.Source != c.queue.Source.Name() {
 			c.fail("the dead letter of %q has %d attempts and came from %q, and should have 1 and come from %q", all[i], l.Attempts, l.Source, c.queue.Source.Name())
@@ -131,23 +134,23 @@ func caseDeadList(c *trial) {
 	}
 }
 
-func caseDeadFilter(c *trial) {
-	q := c.letters()
-	c.bury(names(6)...)
-	ctx, cancel := c.soon()
+func caseDeadFilter(c *testCase) {
+	q := c.openDeadLetters()
+	c.publishDead(names(6)...)
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	first, _, err := deadletter.List(ctx, q, deadletter.Query{Limit: 1})
 	if err != nil || len(first) != 1 {
-		c.halt("the first letter cannot be listed: %v", err)
+		c.fatal("the first letter cannot be listed: %v", err)
 	}
 	left := names(6)[1:]
 	change := func(f deadletter.Filter, want int, by func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)) {
 		c.Helper()
 		r, err := by(ctx, q, f, deadletter.Options{})
 		if err != nil || r.Done != want || r.Refused != 0 {
-			c.halt("%d dead letters were processed and %d rejected, with the error %v, and %d should go", r.Done, r.Refused, err, want)
+			c.fatal("%d dead letters were processed and %d rejected, with the error %v, and %d should go", r.Done, r.Refused, err, want)
 		}
-		c.lieAnyhow(q, left...)
+		c.expectListedAnyOrder(q, left...)
 	}
 	change(deadletter.Filter{IDs: []string{first[0].ID}}, 1, deadletter.Delete)
 	change(deadletter.Filter{IDs: []string{first[0].ID}}, 0, deadletter.Delete)
@@ -158,18 +161,18 @@ func caseDeadFilter(c *trial) {
 		change(deadletter.Filter{Cause: "no such customer"}, 2, deadletter.SendBack)
 	}
 	if back := 5 - len(left); c.queue.Remaining != nil {
-		c.remains(back)
+		c.expectRemaining(back)
 	}
 }
 
-func caseDeadSendBack(c *trial) {
-	q := c.letters()
+func caseDeadSendBack(c *testCase) {
+	q := c.openDeadLetters()
 	m := settle.Message{Body: body("m00")}
-	if !c.fixture.gap(RuleHeaders) {
-		m = labelled("m00")
+	if !c.fixture.hasGap(RuleHeaders) {
+		m = withMetadata("m00")
 	}
 	c.send(m)
-	s := c.serve(setup{handler: c.plan(func(_ string, nth int) settle.Outcome {
+	s := c.serve(serviceConfig{handler: c.scripted(func(_ string, nth int) settle.Outcome {
 		switch nth {
 		case 1:
 			return settle.Retry(errFault)
@@ -179,18 +182,18 @@ func caseDeadSendBack(c *trial) {
 		return settle.Ack()
 	})})
 	c.await(func() bool { return c.journal.ended("m00") == 1 }, "the message was not dead-lettered")
-	ctx, cancel := c.soon()
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	c.await(func() bool {
 		r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		if err != nil || r.Refused > 0 {
-			c.halt("the dead letter was not redriven: %v, %v", r.Refusals, err)
+			c.fatal("the dead letter was not redriven: %v, %v", r.Refusals, err)
 		}
 		return r.Done > 0
 	}, "the dead letter is not listed")
 	c.await(func() bool { return c.journal.ended("m00") == 2 }, "the message was not redelivered after it was redriven")
 	s.stop()
-	c.times(3, "m00")
+	c.expectCalls(3, "m00")
 	last := c.journal.callsOf("m00")[2].delivery
 	if last.Attempt > 1 {
 		c.fail("the redriven message has attempt %d, and should have 1", last.Attempt)
@@ -199,64 +202,64 @@ func caseDeadSendBack(c *trial) {
 		c.fail("the message came with the ID %q and the key %q, and again with %q and %q", first.ID, first.Key, last.ID, last.Key)
 	}
 	if m.Headers != nil {
-		c.sameLabels("the redriven message", last)
+		c.expectMetadata("the redriven message", last)
 	}
 	for _, name := range []string{settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt, "x-death"} {
 		if _, there := last.Headers[name]; there {
 			c.fail("the redriven message still has the header %q", name)
 		}
 	}
-	c.lie(q, deadletter.Query{})
-	c.remains(0)
+	c.expectListed(q, deadletter.Query{})
+	c.expectRemaining(0)
 }
 
-func caseDeadAgain(c *trial) {
-	q := c.letters()
+func caseDeadAgain(c *testCase) {
+	q := c.openDeadLetters()
 	all := names(30)
 	c.publish(all...)
-	s := c.serve(setup{handler: die})
-	c.await(func() bool { return c.journal.allEnded(all) && len(c.listed(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
-	ctx, cancel := c.soon()
+	s := c.serve(serviceConfig{handler: deadLetterHandler})
+	c.await(func() bool { return c.journal.allEnded(all) && len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
-		if r.Done == len(all)/2 { // what was sent has time to die again
-			c.within(func() bool { return c.journal.count() > len(all) })
+		if r.Done == len(all)/2 { // let redriven messages be dead-lettered again
+			c.eventually(func() bool { return c.journal.callCount() > len(all) })
 		}
 	}})
 	if err != nil || r.Done != len(all) || r.Refused > 0 {
-		c.halt("%d letters were redriven and %d rejected, with the error %v, and %d were queued", r.Done, r.Refused, err, len(all))
+		c.fatal("%d letters were redriven and %d rejected, with the error %v, and %d were queued", r.Done, r.Refused, err, len(all))
 	}
 	c.await(func() bool {
-		return c.journal.count() >= 2*len(all) && len(c.listed(q, deadletter.Query{})) == len(all)
+		return c.journal.callCount() >= 2*len(all) && len(c.listDead(q, deadletter.Query{})) == len(all)
 	}, "not every message was dead-lettered again")
 	s.stop()
-	c.times(2, all...)
+	c.expectCalls(2, all...)
 }
 
-func caseDeadStopped(c *trial) {
-	q := c.letters()
+func caseDeadStopped(c *testCase) {
+	q := c.openDeadLetters()
 	all := names(40)
 	c.publish(all...)
-	s := c.serve(setup{handler: die})
-	c.await(func() bool { return c.journal.allEnded(all) && len(c.listed(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
+	s := c.serve(serviceConfig{handler: deadLetterHandler})
+	c.await(func() bool { return c.journal.allEnded(all) && len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
 	s.stop()
 	for range 3 {
-		ctx, cancel := c.soon()
+		ctx, cancel := c.deadlineContext()
 		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
 			if r.Done+r.Refused == 5 {
 				cancel()
 			}
 		}})
 		if cancel(); err != nil && !errors.Is(err, context.Canceled) {
-			c.halt("a walk whose context was cancelled returned %v", err)
+			c.fatal("a walk whose context was cancelled returned %v", err)
 		}
 	}
-	s = c.serve(setup{handler: ack})
+	s = c.serve(serviceConfig{handler: ack})
 	c.await(func() bool {
-		ctx, cancel := c.soon()
+		ctx, cancel := c.deadlineContext()
 		defer cancel()
 		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
-		return err == nil && c.journal.count() >= 2*len(all) && !slices.ContainsFunc(all, func(name string) bool { return c.journal.ended(name) < 2 })
+		return err == nil && c.journal.callCount() >= 2*len(all) && !slices.ContainsFunc(all, func(name string) bool { return c.journal.ended(name) < 2 })
 	}, "not every message was redelivered")
 	s.stop()
 	for _, name := range all {
@@ -264,17 +267,17 @@ func caseDeadStopped(c *trial) {
 			c.fail("message %q came %d times after three walks that were stopped", name, n)
 		}
 	}
-	c.lie(q, deadletter.Query{})
+	c.expectListed(q, deadletter.Query{})
 }
 
-func caseDeadRefused(c *trial) {
-	q := c.letters()
-	c.needs(c.queue.Nowhere != "", "Nowhere")
+func caseDeadRefused(c *testCase) {
+	q := c.openDeadLetters()
+	c.requireField(c.queue.Nowhere != "", "Nowhere")
 	all := names(6)
-	c.bury(all...)
+	c.publishDead(all...)
 	var gone, stay []string
 	refused := func(name string) bool { return name == "m01" || name == "m04" }
-	ctx, cancel := c.soon()
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	err := q.Walk(ctx, deadletter.Query{Done: func(l *deadletter.Letter, err error) {
 		name := nameOf(l.Message.Body)
@@ -293,16 +296,16 @@ func caseDeadRefused(c *trial) {
 		return deadletter.ActionSendBack
 	})
 	if err != nil || len(gone) != 4 || len(stay) != 2 {
-		c.halt("the walk returned %v; %q went and %q stay, and the server rejects 2 of 6", err, gone, stay)
+		c.fatal("the walk returned %v; %q went and %q stay, and the server rejects 2 of 6", err, gone, stay)
 	}
-	c.lie(q, deadletter.Query{}, "m01", "m04")
+	c.expectListed(q, deadletter.Query{}, "m01", "m04")
 	if c.queue.Remaining != nil {
-		c.remains(4)
+		c.expectRemaining(4)
 	}
 }
 
-func caseDepth(c *trial) {
-	c.open(c.capped(5))
+func caseDepth(c *testCase) {
+	c.open(c.limitSpec(5))
 	source, ok := c.queue.Source.(settle.DepthSource)
 	if !ok {
 		c.Skipf("the source has no method Depth")
@@ -311,12 +314,12 @@ func caseDepth(c *trial) {
 	is := func(n *int, want int) bool { return n == nil || *n == want }
 	has := func(ready, work, dead int) {
 		c.Helper()
-		if !c.within(func() bool {
-			ctx, cancel := c.soon()
+		if !c.eventually(func() bool {
+			ctx, cancel := c.deadlineContext()
 			defer cancel()
 			var err error
 			if seen, err = source.Depth(ctx, c.queue.DeadLetter); err != nil {
-				c.halt("Depth returned %v", err)
+				c.fatal("Depth returned %v", err)
 			}
 			return is(seen.Ready, ready) && is(seen.Delayed, 0) && is(seen.InWork, work) && is(seen.Dead, dead) && is(seen.Unsettled, ready+work)
 		}) {
@@ -326,7 +329,7 @@ func caseDepth(c *trial) {
 				}
 				return fmt.Sprint(*n)
 			}
-			c.halt("%s are ready, %s delayed, %s in flight, %s unsettled and %s dead, and there are %d, 0, %d, %d and %d",
+			c.fatal("%s are ready, %s delayed, %s in flight, %s unsettled and %s dead, and there are %d, 0, %d, %d and %d",
 				text(seen.Ready), text(seen.Delayed), text(seen.InWork), text(seen.Unsettled), text(seen.Dead), ready, work, ready+work, dead)
 		}
 		if seen.Age != nil && (*seen.Age < 0 || *seen.Age > time.Hour || ready == 0 && *seen.Age != 0) {
@@ -334,19 +337,19 @@ func caseDepth(c *trial) {
 		}
 	}
 	wait := c.gate()
-	with := setup{options: c.options(1), handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	with := serviceConfig{options: c.options(1), handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		if nameOf(d.Body) == "waits" {
 			wait.pass()
 		}
-		return die(ctx, d)
+		return deadLetterHandler(ctx, d)
 	}}
 	with.options.Prefetch = 1
 	s := c.serve(with)
-	s.opened()
+	s.awaitOpen()
 	c.publish("m00", "m01")
 	c.await(func() bool { return c.journal.allEnded(names(2)) }, "not every message was dead-lettered")
-	c.publish("waits") // a queue in partitions keeps no order
-	c.await(func() bool { return c.journal.working() == 1 && c.journal.handled("waits") == 1 }, "the last handler is not running")
+	c.publish("waits") // published separately, because a partitioned queue is unordered
+	c.await(func() bool { return c.journal.runningHandlers() == 1 && c.journal.handled("waits") == 1 }, "the last handler is not running")
 	has(0, 1, 2)
 	wait.open()
 	c.await(func() bool { return c.journal.ended("waits") == 1 }, "the last message was not dead-lettered")

@@ -9,45 +9,45 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The cases of a session or lease that is lost.
+// This file tests lost sessions and lost leases.
 
-// sever takes what is in work away from the consumer.
-func (c *trial) sever() {
+// sever makes the consumer lose its in-flight deliveries.
+func (c *testCase) sever() {
 	c.Helper()
-	c.needs(c.queue.Sever != nil, "Sever")
-	ctx, cancel := c.soon()
+	c.requireField(c.queue.Sever != nil, "Sever")
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	if err := c.queue.Sever(ctx); err != nil {
 		c.Fatalf("settletest: Queue.Sever failed: %v", err)
 	}
 }
 
-func caseSever(c *trial, workers int) {
-	c.severedHandler(workers)
-	c.severedSettle()
+func caseSever(c *testCase, workers int) {
+	c.checkLossInHandler(workers)
+	c.checkSettleAfterLoss()
 }
 
-// severedHandler loses a delivery while its handler is under way.
-func (c *trial) severedHandler(workers int) {
-	c.open(c.counted())
+// checkLossInHandler loses a delivery while its handler runs.
+func (c *testCase) checkLossInHandler(workers int) {
+	c.open(c.countingSpec())
 	all := names(5)
 	c.publish(all[0])
 	wait := c.gate()
 	var lost atomic.Bool
 	seen := c.journal
-	s := c.serve(setup{options: c.options(workers), handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: c.options(workers), handler: func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		if nameOf(d.Body) == all[0] && seen.handled(all[0]) == 1 {
 			wait.pass()
-			// A source that tells must be heard first: what is written into a
-			// connection before its end is noticed counts as settled.
-			if !c.fixture.gap(RuleSeverContext) {
-				c.contextEnds(ctx)
+			// Wait until the source reports the loss, if it can. An ack that is written to a
+			// connection before the loss is noticed counts as settled.
+			if !c.fixture.hasGap(RuleSeverContext) {
+				c.awaitContextDone(ctx)
 				lost.Store(isLost(context.Cause(ctx)))
 			}
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not running")
+	c.await(func() bool { return c.journal.runningHandlers() == 1 }, "the handler is not running")
 	c.sever()
 	c.publish(all[1:]...)
 	wait.open()
@@ -60,84 +60,84 @@ func (c *trial) severedHandler(workers int) {
 	if n := c.journal.handled(all[0]); n < 2 {
 		c.fail("the message whose delivery was lost was not redelivered")
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-// severedSettle loses a delivery and settles it on the source itself.
-func (c *trial) severedSettle() {
-	c.open(c.counted())
+// checkSettleAfterLoss loses a delivery and then settles it directly on the consumer.
+func (c *testCase) checkSettleAfterLoss() {
+	c.open(c.countingSpec())
 	c.publish("m00")
 	s := c.session()
 	d := s.receive(1)[0]
 	c.sever()
-	// Either the session says that it is lost, or the message comes again on it.
+	// Either Receive reports the loss, or the message is redelivered on the same session.
 	again, err := s.tryReceive(1)
 	if err != nil && !isLost(err) {
-		c.halt("after the session was lost Receive returned %v", err)
+		c.fatal("after the session was lost Receive returned %v", err)
 	}
-	if got := s.outcome(d, settle.ActionAck); !isLost(got) {
+	if got := s.settleOne(d, settle.ActionAck); !isLost(got) {
 		c.fail("the source settled a delivery that was lost, with the error %v", got)
 	}
 	if len(again) > 0 {
 		s.settle(settle.Settlement{Delivery: again[0], Verdict: settle.Verdict{Action: settle.ActionRelease}})
 	}
 	s.close()
-	c.remains(1)
+	c.expectRemaining(1)
 	s = c.session()
 	d = s.receive(1)[0]
-	if err := s.insist(verdict(d, settle.ActionAck))[0].Err; err != nil {
+	if err := s.settleWithRetry(settlement(d, settle.ActionAck))[0].Err; err != nil {
 		c.fail("the redelivered message was not settled: %v", err)
 	}
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseSeverContext(c *trial) {
+func caseSeverContext(c *testCase) {
 	c.variant = "with room for more"
-	c.severedContext(0)
-	// Now no Receive is under way that could tell.
+	c.checkContextAfterLoss(0)
+	// With a full prefetch, no Receive is running that could report the loss.
 	c.variant = "with a full prefetch"
-	c.severedContext(1)
+	c.checkContextAfterLoss(1)
 }
 
-func (c *trial) severedContext(prefetch int) {
-	c.open(c.counted())
+func (c *testCase) checkContextAfterLoss(prefetch int) {
+	c.open(c.countingSpec())
 	c.publish("m00")
 	type end struct{ err, cause error }
 	ended := make(chan end, 1)
 	options := c.options(1)
 	options.Prefetch = prefetch
 	seen := c.journal
-	s := c.serve(setup{options: options, handler: func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{options: options, handler: func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 		if seen.handled("m00") == 1 {
-			c.contextEnds(ctx)
+			c.awaitContextDone(ctx)
 			ended <- end{ctx.Err(), context.Cause(ctx)}
 		}
 		return settle.Ack()
 	}})
-	c.await(func() bool { return c.journal.working() == 1 }, "the handler is not running")
+	c.await(func() bool { return c.journal.runningHandlers() == 1 }, "the handler is not running")
 	c.sever()
 	got := <-ended
 	if !errors.Is(got.err, context.Canceled) || !isLost(got.cause) {
-		c.halt("the error of the handler's context is %v and its cause %v", got.err, got.cause)
+		c.fatal("the error of the handler's context is %v and its cause %v", got.err, got.cause)
 	}
 	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not redelivered")
 	s.stop()
 }
 
-func caseSeverAttempt(c *trial) {
-	c.open(c.counted())
+func caseSeverAttempt(c *testCase) {
+	c.open(c.countingSpec())
 	c.publish("m00")
 	wait := c.gate()
 	seen := c.journal
-	s := c.serve(setup{handler: func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
+	s := c.serve(serviceConfig{handler: func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 		switch seen.handled("m00") {
 		case 1, 2:
 			return settle.Retry(errFault)
 		case 3:
 			wait.pass()
-			if !c.fixture.gap(RuleSeverContext) {
-				c.contextEnds(ctx)
+			if !c.fixture.hasGap(RuleSeverContext) {
+				c.awaitContextDone(ctx)
 			}
 		}
 		return settle.Ack()
@@ -146,8 +146,9 @@ func caseSeverAttempt(c *trial) {
 	c.sever()
 	wait.open()
 	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not acknowledged after the session was lost")
-	// The end of the second attempt may have been lost with the session: then that comes again as well.
-	if !c.within(func() bool {
+	// The retry of the second attempt may have been lost with the session, so that attempt can
+	// repeat.
+	if !c.eventually(func() bool {
 		later := c.journal.attempts("m00")[3:]
 		return len(later) == 0 || slices.Max(later) >= 3
 	}) {
@@ -156,21 +157,21 @@ func caseSeverAttempt(c *trial) {
 	s.stop()
 }
 
-func caseReopen(c *trial, workers int) {
-	c.open(c.counted())
+func caseReopen(c *testCase, workers int) {
+	c.open(c.countingSpec())
 	all := names(40)
-	s := c.serve(setup{options: c.options(workers), handler: ack})
-	s.opened()
+	s := c.serve(serviceConfig{options: c.options(workers), handler: ack})
+	s.awaitOpen()
 	for i := range 4 {
 		part := all[10*i : 10*i+10]
 		c.publish(part...)
-		if i%2 == 1 { // with work under way; else idle
-			c.await(func() bool { return c.endedOf(part) > 0 }, "no message was acknowledged after the session was lost %s", plural(i, "time"))
+		if i%2 == 1 { // sever a busy session in odd rounds, and an idle one otherwise
+			c.await(func() bool { return c.countEnded(part) > 0 }, "no message was acknowledged after the session was lost %s", plural(i, "time"))
 		} else {
 			c.await(func() bool { return c.journal.allEnded(part) }, "not every message was acknowledged after the session was lost %s", plural(i, "time"))
 		}
 		c.sever()
 	}
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged in the end")
-	s.stop() // what an ack did not reach in time may be in the queue again
+	s.stop() // messages whose ack was lost may remain in the queue
 }

@@ -13,7 +13,7 @@ import (
 // A broker that is slow breaks no rule, as long as its messages go on ending.
 func TestTheDeadlineCountsFromTheLastMessageThatEnded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &trial{TB: t, fixture: Fixture{Deadline: time.Minute}, journal: newJournal()}
+		c := &testCase{TB: t, fixture: Fixture{Deadline: time.Minute}, journal: newJournal()}
 		all := names(10)
 		for i, name := range all {
 			time.AfterFunc(time.Duration(i+1)*50*time.Second, func() {
@@ -21,7 +21,7 @@ func TestTheDeadlineCountsFromTheLastMessageThatEnded(t *testing.T) {
 			})
 		}
 		c.awaitEnded(all, len(all), "not every message has ended")
-		assert.Equal(t, len(all), c.endedOf(all))
+		assert.Equal(t, len(all), c.countEnded(all))
 	})
 }
 
@@ -37,9 +37,9 @@ func TestRetries_DetectsEchoes(t *testing.T) {
 		"retry at both, count reset":     {[]delivery{{2, 1}, {1, 2}, {2, 1}}, true},
 		"retry twice at the same, reset": {[]delivery{{2, 1}, {1, 2}, {1, 1}}, false},
 	} {
-		var seen retries
+		var seen retryTracker
 		for _, d := range c.deliveries {
-			seen.by(d.consumer, ack)(t.Context(), &settle.Delivery{Body: body("m00"), Attempt: d.attempt})
+			seen.track(d.consumer, ack)(t.Context(), &settle.Delivery{Body: body("m00"), Attempt: d.attempt})
 		}
 		assert.Equal(t, c.echo, seen.echo.Load() != nil, name)
 	}

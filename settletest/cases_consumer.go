@@ -9,10 +9,9 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The cases that drive a session without the runtime, and hold it to what the
-// contract says of each method.
+// This file calls a Consumer directly, without the runtime, and tests the contract of each method.
 
-func caseOpenEnds(c *trial) {
+func caseOpenEnds(c *testCase) {
 	c.open(Spec{})
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -28,42 +27,42 @@ func caseOpenEnds(c *trial) {
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-		c.halt("Open has not returned %v after its context ended", c.fixture.Deadline)
+		c.fatal("Open has not returned %v after its context ended", c.fixture.Deadline)
 	case consumer := <-done:
-		if consumer != nil { // it was quicker than its context
+		if consumer != nil { // Open finished before it noticed the cancellation
 			(&session{c: c, Consumer: consumer}).close()
 		}
 	}
 }
 
-func caseReceiveEnds(c *trial) {
-	c.open(c.counted())
+func caseReceiveEnds(c *testCase) {
+	c.open(c.countingSpec())
 	s := c.session()
 	ctx, cancel := context.WithCancel(context.Background())
-	result := s.receiveAside(ctx, 4)
+	result := s.receiveAsync(ctx, 4)
 	cancel()
-	if got := s.returned(result, "its context ended"); len(got) > 0 {
+	if got := s.awaitReceive(result, "its context ended"); len(got) > 0 {
 		c.fail("Receive brought %q from an empty queue", nameOf(got[0].Body))
 	}
-	// The end of a context and a message at the same time: either this Receive
-	// has it, or a later one.
+	// If the context ends just as a message arrives, either this Receive or a later one must return
+	// the message.
 	var arrived []string
 	take := func(got []*settle.Delivery) {
 		for _, d := range got {
 			arrived = append(arrived, nameOf(d.Body))
-			if !c.fixture.gap(RuleReleaseFree) && !s.traits.AttemptUnknown && d.Attempt != 1 {
+			if !c.fixture.hasGap(RuleReleaseFree) && !s.traits.AttemptUnknown && d.Attempt != 1 {
 				c.fail("message %q has attempt %d, and no handler had it", arrived[len(arrived)-1], d.Attempt)
 			}
-			s.settle(verdict(d, settle.ActionAck))
+			s.settle(settlement(d, settle.ActionAck))
 		}
 	}
 	all := names(20)
 	for _, name := range all {
 		ctx, cancel := context.WithCancel(context.Background())
-		result := s.receiveAside(ctx, 4)
+		result := s.receiveAsync(ctx, 4)
 		c.publish(name)
 		cancel()
-		take(s.returned(result, "its context ended"))
+		take(s.awaitReceive(result, "its context ended"))
 	}
 	// Settle each before the next: a source may limit its unsettled deliveries to the workers.
 	for len(arrived) < len(all) {
@@ -74,34 +73,34 @@ func caseReceiveEnds(c *trial) {
 		c.fail("%q arrived, and %q were published", arrived, all)
 	}
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseReceiveNone(c *trial) {
+func caseReceiveNone(c *testCase) {
 	c.open(Spec{})
 	s := c.session()
-	ctx, cancel := c.soon()
+	ctx, cancel := c.deadlineContext()
 	defer cancel()
-	result := s.receiveAside(ctx, 1)
+	result := s.receiveAsync(ctx, 1)
 	c.await(func() bool { return len(c.journal.noticesOf(settle.NoticeReceiving)) > 0 }, "the queue is empty, and no NoticeReceiving reports that the server has answered")
 	cancel()
-	s.returned(result, "the end of its context")
+	s.awaitReceive(result, "the end of its context")
 	s.end()
 }
 
-func caseReceiveRoom(c *trial) {
+func caseReceiveRoom(c *testCase) {
 	c.open(Spec{})
 	all := names(8)
 	c.publish(all...)
 	s := c.session()
 	var arrived []string
 	for _, room := range []int{1, 3, 1, 3, 1, 3, 1, 3} {
-		ctx, cancel := c.soon()
+		ctx, cancel := c.deadlineContext()
 		buf := s.buffer(min(room, len(all)-len(arrived)))
 		n, err := s.Receive(ctx, buf)
 		cancel()
 		if n <= 0 && err == nil {
-			c.halt("Receive brought nothing and no error; %d of %d messages have arrived", len(arrived), len(all))
+			c.fatal("Receive brought nothing and no error; %d of %d messages have arrived", len(arrived), len(all))
 		}
 		for _, d := range checkReceived(c, s.traits, buf, n) {
 			arrived = append(arrived, nameOf(d.Body))
@@ -115,14 +114,15 @@ func caseReceiveRoom(c *trial) {
 		c.fail("a message came twice while it was unsettled: %q", arrived)
 	}
 	s.end()
-	c.remains(len(all))
+	c.expectRemaining(len(all))
 }
 
-// errUnset is what a settlement's error is before Settle, to see that it is set.
+// errUnset is stored in Settlement.Err before Settle, to detect a source that does not overwrite
+// it.
 var errUnset = errors.New("settletest: Settle did not set this error")
 
-func caseSettleEach(c *trial) {
-	c.open(c.counted())
+func caseSettleEach(c *testCase) {
+	c.open(c.countingSpec())
 	all := names(6)
 	c.publish(all...)
 	s := c.session()
@@ -137,11 +137,11 @@ func caseSettleEach(c *trial) {
 	var batch []settle.Settlement
 	for _, d := range s.receive(len(all)) {
 		first[nameOf(d.Body)] = d.Attempt
-		v := verdict(d, actions[nameOf(d.Body)])
+		v := settlement(d, actions[nameOf(d.Body)])
 		v.Err = errUnset
 		batch = append(batch, v)
 	}
-	for part := range slices.Chunk(batch, s.most(len(batch))) {
+	for part := range slices.Chunk(batch, s.settleLimit(len(batch))) {
 		s.settle(part...)
 	}
 	var again []string
@@ -149,11 +149,11 @@ func caseSettleEach(c *trial) {
 		name := nameOf(d.Body)
 		again = append(again, name)
 		cost := map[settle.Action]int{settle.ActionRetry: 1}[actions[name]]
-		free := actions[name] == settle.ActionRelease && c.fixture.gap(RuleReleaseFree)
-		if want := first[name] + cost; !free && !c.fixture.gap(RuleAttempt) && d.Attempt != want {
+		free := actions[name] == settle.ActionRelease && c.fixture.hasGap(RuleReleaseFree)
+		if want := first[name] + cost; !free && !c.fixture.hasGap(RuleAttempt) && d.Attempt != want {
 			c.fail("after a %v message %q has attempt %d, and should have %d", actions[name], name, d.Attempt, want)
 		}
-		s.settle(verdict(d, settle.ActionAck))
+		s.settle(settlement(d, settle.ActionAck))
 	}
 	slices.Sort(again)
 	if want := []string{"m01", "m02", "m04"}; !slices.Equal(again, want) {
@@ -161,56 +161,56 @@ func caseSettleEach(c *trial) {
 	}
 	s.end()
 	if c.spec.DeadLetter {
-		c.deadLetters("m05")
+		c.expectDeadLetters("m05")
 	}
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseSettleAgain(c *trial) {
+func caseSettleAgain(c *testCase) {
 	for _, action := range []settle.Action{settle.ActionAck, settle.ActionRetry, settle.ActionRelease} {
-		c.open(c.counted())
+		c.open(c.countingSpec())
 		c.publish(names(3)...)
 		s := c.session()
 		got := s.receive(3)
-		s.settle(verdict(got[1], settle.ActionAck))
-		if err := s.outcome(got[1], action); !isLost(err) {
+		s.settle(settlement(got[1], settle.ActionAck))
+		if err := s.settleOne(got[1], action); !isLost(err) {
 			c.fail("a %v after an ack returned %v", action, err)
 		}
-		// The others are settled by their own, and only once.
-		s.settle(verdict(got[0], settle.ActionAck))
-		s.settle(verdict(got[2], settle.ActionRetry))
+		// The other deliveries are settled separately, and only once.
+		s.settle(settlement(got[0], settle.ActionAck))
+		s.settle(settlement(got[2], settle.ActionRetry))
 		again := s.receive(1)[0]
-		if err := s.outcome(got[2], settle.ActionAck); !isLost(err) {
+		if err := s.settleOne(got[2], settle.ActionAck); !isLost(err) {
 			c.fail("an ack after a retry returned %v", err)
 		}
-		s.settle(verdict(again, settle.ActionRelease))
+		s.settle(settlement(again, settle.ActionRelease))
 		s.end()
-		c.remains(1)
+		c.expectRemaining(1)
 	}
 }
 
-func caseSettleClosed(c *trial) {
-	c.open(c.counted())
+func caseSettleClosed(c *testCase) {
+	c.open(c.countingSpec())
 	c.publish("m00", "m01")
 	s := c.session()
 	got := s.receive(2)
 	s.close()
 	for i, action := range []settle.Action{settle.ActionAck, settle.ActionRetry} {
-		if err := s.outcome(got[i], action); !isLost(err) {
+		if err := s.settleOne(got[i], action); !isLost(err) {
 			c.fail("a %v after Close returned %v", action, err)
 		}
 	}
-	c.remains(2)
+	c.expectRemaining(2)
 	s = c.session()
 	for _, d := range s.receive(2) {
-		s.settle(verdict(d, settle.ActionAck))
+		s.settle(settlement(d, settle.ActionAck))
 	}
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseSettleForeign(c *trial) {
-	c.open(c.counted())
+func caseSettleForeign(c *testCase) {
+	c.open(c.countingSpec())
 	c.publish("m00", "m01")
 	s := c.session()
 	old := s.receive(2)
@@ -218,38 +218,38 @@ func caseSettleForeign(c *trial) {
 	s = c.session()
 	now := s.receive(2)
 	for i, action := range []settle.Action{settle.ActionAck, settle.ActionRelease} {
-		if err := s.outcome(old[i], action); !isLost(err) {
+		if err := s.settleOne(old[i], action); !isLost(err) {
 			c.fail("a %v of another session's delivery returned %v", action, err)
 		}
 	}
-	s.settle(verdict(now[0], settle.ActionRetry), verdict(now[1], settle.ActionRetry))
+	s.settle(settlement(now[0], settle.ActionRetry), settlement(now[1], settle.ActionRetry))
 	for _, d := range s.receive(2) {
-		s.settle(verdict(d, settle.ActionAck))
+		s.settle(settlement(d, settle.ActionAck))
 	}
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseRelease(c *trial) {
-	c.open(c.counted())
+func caseRelease(c *testCase) {
+	c.open(c.countingSpec())
 	c.publish("m00")
 	s := c.session()
 	for range 3 {
-		s.settle(verdict(s.receive(1)[0], settle.ActionRelease))
+		s.settle(settlement(s.receive(1)[0], settle.ActionRelease))
 	}
-	s.settle(verdict(s.receive(1)[0], settle.ActionAck))
+	s.settle(settlement(s.receive(1)[0], settle.ActionAck))
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseStop(c *trial) {
-	c.open(c.counted())
+func caseStop(c *testCase) {
+	c.open(c.countingSpec())
 	s := c.session()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	result := s.receiveAside(ctx, 1)
+	result := s.receiveAsync(ctx, 1)
 	s.stop()
-	if got := s.returned(result, "Stop"); len(got) > 0 {
+	if got := s.awaitReceive(result, "Stop"); len(got) > 0 {
 		c.fail("Receive brought %q from an empty queue", nameOf(got[0].Body))
 	}
 	s.close()
@@ -259,43 +259,43 @@ func caseStop(c *trial) {
 	s = c.session()
 	d := s.receive(1)[0]
 	s.stop()
-	if got := s.returned(s.receiveAside(ctx, 4), "it was called after Stop"); len(got) > 0 {
+	if got := s.awaitReceive(s.receiveAsync(ctx, 4), "it was called after Stop"); len(got) > 0 {
 		c.fail("Receive brought %q after Stop", nameOf(got[0].Body))
 	}
-	if err := s.insist(verdict(d, settle.ActionAck))[0].Err; err != nil {
+	if err := s.settleWithRetry(settlement(d, settle.ActionAck))[0].Err; err != nil {
 		c.fail("a delivery in flight did not settle after Stop: %v", err)
 	}
 	s.close()
-	c.remains(len(all) - 1)
+	c.expectRemaining(len(all) - 1)
 	s = c.session()
 	for _, d := range s.receive(len(all) - 1) {
-		if !c.fixture.gap(RuleReleaseFree) && !s.traits.AttemptUnknown && d.Attempt != 1 {
+		if !c.fixture.hasGap(RuleReleaseFree) && !s.traits.AttemptUnknown && d.Attempt != 1 {
 			c.fail("message %q has attempt %d, and was never received before Stop", nameOf(d.Body), d.Attempt)
 		}
-		s.settle(verdict(d, settle.ActionAck))
+		s.settle(settlement(d, settle.ActionAck))
 	}
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
 
-func caseClose(c *trial) {
-	c.open(c.counted())
+func caseClose(c *testCase) {
+	c.open(c.countingSpec())
 	all := names(4)
 	c.publish(all...)
 	s := c.session()
 	got := s.receive(3)
-	s.settle(verdict(got[0], settle.ActionAck))
+	s.settle(settlement(got[0], settle.ActionAck))
 	s.close()
-	c.remains(len(all) - 1)
+	c.expectRemaining(len(all) - 1)
 	s = c.session()
 	var arrived []string
 	for _, d := range s.receive(len(all) - 1) {
 		arrived = append(arrived, nameOf(d.Body))
-		s.settle(verdict(d, settle.ActionAck))
+		s.settle(settlement(d, settle.ActionAck))
 	}
 	if slices.Contains(arrived, nameOf(got[0].Body)) {
 		c.fail("%q was acknowledged before Close and was redelivered", nameOf(got[0].Body))
 	}
 	s.end()
-	c.remains(0)
+	c.expectRemaining(0)
 }
