@@ -84,9 +84,3 @@ func Undone(db *Database, err error) bool { return consume.Undone(db, err) }
 //
 // Deprecated: Use the SessionsVary field of [Database].
 func SessionsVary(db *Database) bool { return db.SessionsVary }
-
-// ReadSetRules returns the [SetRules] of a table, restricted to what the pool allows. It logs once
-// per table if they exclude a fast path.
-func ReadSetRules(ctx context.Context, db *Database, ex Execer, l *Layout) (SetRules, error) {
-	return consume.ReadSetRules(ctx, db, ex, l)
-}

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 func wrapWith(t *testing.T, dsn string, o Options) *DB {
@@ -100,7 +101,7 @@ func TestSetRules_ShareCommitsOnlyIfTriggersAreVisible(t *testing.T) {
 			require.NoError(t, db.Queue(table).Publish(t.Context(), settle.Message{}))
 			l, err := db.db.Layout(t.Context(), db.db.DB, table, "test")
 			require.NoError(t, err)
-			rules, err := engine.ReadSetRules(t.Context(), &db.db, db.db.DB, l)
+			rules, err := consume.ReadSetRules(t.Context(), &db.db, db.db.DB, l)
 			require.NoError(t, err)
 			return rules.Shares
 		}
