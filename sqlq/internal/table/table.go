@@ -80,7 +80,6 @@ func (t *Table) check(found []schema.Column) error {
 	return nil
 }
 
-
 // Create runs the statements from ddl if the table is missing. It only checks an existing table,
 // which needs no CREATE privilege.
 func (t *Table) Create(ctx context.Context, ddl func(driver.Execer) ([]string, error)) error {
