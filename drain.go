@@ -57,6 +57,7 @@ func (sub *Subscription) drain(s *session, drain *drainClock) int {
 	draining := drain.start()
 	end, _ := draining.Deadline()
 	if s.traits.Stranded != nil {
+		// This call leaves the intake open for stranded messages. Consumer.Stop runs only once.
 		s.stop(end, sub.takePrefetched)
 		sub.handleStranded(draining, s, drain)
 	}
@@ -129,7 +130,7 @@ func (sub *Subscription) closeIntake() []*Delivery {
 // releaseAll releases each delivery through its own session.
 func releaseAll(ds []*Delivery) {
 	for _, d := range ds {
-		d.state.sess.release(d)
+		d.state.sess.settleNow(d)
 	}
 }
 

@@ -77,7 +77,8 @@ type hold struct {
 	d  *Delivery
 }
 
-// add holds d for the given time. It returns false if the session will have ended by then.
+// add holds d for the given time. It returns false if the queue is closed, or if d would be due
+// after the drain deadline. Retries of failed settlements ignore that deadline.
 func (h *holdQueue) add(d *Delivery, wait time.Duration) bool {
 	at := saturatingAdd(time.Since(h.epoch), wait)
 	h.mu.Lock()
@@ -192,7 +193,7 @@ func (s *session) hold(d *Delivery, wait time.Duration) {
 	held := s.setWait(d, waitHeld) // before add, because the timer may fire immediately
 	if !s.holds.add(d, wait) {     // the session ends before d is due
 		early := d.state.settleFailures == 0 && !s.isLost.Load()
-		s.release(d)
+		s.settleNow(d)
 		if early {
 			s.reportHoldsLost(1)
 		}
@@ -221,7 +222,7 @@ func (s *session) endHoldsAfter(t time.Time) {
 		if d.state.settleFailures == 0 {
 			waits++
 		}
-		s.release(d)
+		s.settleNow(d)
 	}
 	if waits > 0 {
 		s.reportHoldsLost(waits)

@@ -134,7 +134,7 @@ func (s *session) toWorkers(ready []*Delivery, unused int) {
 		return
 	}
 	for _, d := range ready {
-		d.state.sess.release(d)
+		d.state.sess.settleNow(d)
 	}
 }
 

@@ -210,7 +210,7 @@ func (s *session) abandon() error {
 func (s *session) close() error {
 	s.closing.Store(true)
 	for _, d := range s.holds.close() {
-		s.release(d)
+		s.settleNow(d)
 	}
 	for _, d := range s.parked.close() {
 		s.releaseRejected(d)

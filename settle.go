@@ -131,8 +131,8 @@ import (
 //     that the broker cannot take back safely are handled instead (stranded.go).
 //  2. Running handlers finish, and their deliveries are settled as usual.
 //  3. At the deadline, handler contexts are cancelled. After cancelGrace, worker.revoke takes the
-//     deliveries from the handlers that still run and releases them. Run counts them in a
-//     DrainError.
+//     deliveries from the handlers that still run and releases them. A handler that is past
+//     Options.Timeout has failed its attempt instead. Run counts both in a DrainError.
 //  4. session.close stops the settlers and calls Consumer.Close, which returns all unsettled
 //     messages to the broker.
 //

@@ -6,8 +6,8 @@ import (
 )
 
 // settleQueue is the queue in which the decided deliveries of a session wait for a settler. It
-// starts settlers on demand. A settler takes all that is ready, so a single delivery never waits,
-// and batches form while a Settle call runs. If Settle is too fast for that, see [Traits.Gather].
+// starts settlers on demand. A settler takes all queued deliveries, up to MaxSettle, so batches form
+// while a Settle call runs. With [Traits.Gather] it may first wait up to 5 ms for more.
 type settleQueue struct {
 	mu           sync.Mutex // guards the fields below
 	ready        sync.Cond  // signalled when deliveries are due or the queue closes
@@ -22,14 +22,14 @@ type settleQueue struct {
 	closed       bool
 
 	gather    int         // see [Traits.Gather]
-	gathering bool        // fewer than gather deliveries wait for the timer
+	gathering bool        // settlers wait until gather deliveries are queued or the timer fires
 	lastTake  time.Time   // updated only if gather is set
 	timer     *time.Timer // nil until the first gathering
 }
 
 const (
 	gatherTime = 5 * time.Millisecond // the longest wait for more deliveries after a take
-	gatherGap  = time.Millisecond     // at this average gap or more, too few would gather
+	gatherGap  = time.Millisecond     // at this average interval or above, nothing is gathered
 )
 
 func (s *settleQueue) init(limit int) {

@@ -124,7 +124,7 @@ const (
 	stepPark                            // park it, or release it if parking has ended
 	stepLost                            // add the session's error to its own
 	stepUnfinished                      // count it in the DrainError
-	stepLeaveRejected                   // do not count it: more time would not have helped
+	stepLeaveRejected                   // leave it out of the DrainError: more time would not have helped
 )
 
 // stepAfterFailure decides what happens to a delivery whose action failed with err.
@@ -303,10 +303,10 @@ func (s *session) submit(d *Delivery, wait time.Duration) {
 	s.hold(d, wait)
 }
 
-// release settles d, or the group that starts with d, without further waiting. A delivery without a
+// settleNow settles d, or the group that starts with d, without further waiting. A delivery without a
 // verdict gets ActionRelease. An existing verdict stands, so a delayed retry is settled now and its
 // attempt counts.
-func (s *session) release(d *Delivery) {
+func (s *session) settleNow(d *Delivery) {
 	for one := d; one != nil; one = one.state.next {
 		if one.state.verdict.Action == 0 {
 			one.state.verdict = Verdict{Action: ActionRelease}

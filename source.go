@@ -77,9 +77,9 @@ type Consumer interface {
 	//
 	// These errors are final for a delivery:
 	//
-	//   - [ErrLeaseLost] or [ErrSessionLost]: the session no longer owns it, and nothing was
-	//     settled. The source must be certain, since a statement that changed no row may have been
-	//     rejected.
+	//   - [ErrLeaseLost] or [ErrSessionLost]: the session no longer owns it. The source must be
+	//     certain of that, since a statement that changed no row may have been rejected. After a
+	//     connection failure, the broker may or may not have applied the verdict.
 	//   - [ErrCancelled]: the message was removed while in flight. It is reported as a drop.
 	//   - A [*RefusedError] with PutOff: the source could not keep it unsettled and deferred it
 	//     without spending an attempt. The deferral grows each time.
@@ -222,8 +222,8 @@ type Traits struct {
 	// KeepsPosition means that Settle honors [Verdict].KeepPosition. An Ordered source without it has
 	// the runtime hold a message in memory during the delay after a panic.
 	KeepsPosition bool
-	// Stranded, if set, returns prefetched messages that the session cannot give back to the broker
-	// without harm, for example because the broker would drop them. The runtime calls it after Stop,
+	// Stranded, if set, returns prefetched messages that must be handled before Close, because the
+	// broker would otherwise drop or reorder messages. The runtime calls it after Stop,
 	// whenever no delivery is in flight, and handles what it returns before it calls Close. It stops
 	// asking when Stranded returns none, while the Breaker is open, and after half of the DrainTimeout.
 	// Each delivery must be a new one, also for a message that was released before.
@@ -274,7 +274,8 @@ const (
 	// ActionDeadLetter moves the message to the dead-letter queue. The original is removed only
 	// after the copy is stored. Without a dead-letter queue it is a drop.
 	ActionDeadLetter
-	// ActionRelease requeues the message without spending an attempt.
+	// ActionRelease requeues the message without spending an attempt. A source documents the cases
+	// in which its broker counts the return anyway.
 	ActionRelease
 	// ActionEvent settles the message with Verdict.Event, one of the custom Traits.Events.
 	ActionEvent

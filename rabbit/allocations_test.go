@@ -24,7 +24,7 @@ func TestReceiveAllocatesOnce(t *testing.T) {
 	deliveries := make(chan amqp.Delivery, group)
 	s := settings{queue: "q", state: new(sourceState)}
 	c := &consumer{policy: s.policy(version{4, 3, 0})}
-	c.intake.current.Store(&serverConsumer{deliveries: deliveries})
+	c.chain.current.Store(&serverConsumer{deliveries: deliveries})
 	d := amqp.Delivery{Headers: amqp.Table{"h": "v"}, Body: []byte("x"), RoutingKey: "q"}
 	buf := make([]*settle.Delivery, group)
 	a := testing.AllocsPerRun(100, func() {
@@ -36,7 +36,7 @@ func TestReceiveAllocatesOnce(t *testing.T) {
 		if n != group || err != nil {
 			panic(err)
 		}
-		c.open = openDeliveries{}
+		c.outstanding = openDeliveries{}
 	})
 	assert.LessOrEqual(t, a, float64(group)+1)
 }

@@ -63,16 +63,16 @@ func (c *bufferedConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (c *bufferedConn) hold() {
+func (c *bufferedConn) beginBatch() {
 	c.mu.Lock()
 	c.held = true
 	c.mu.Unlock()
 }
 
-// release flushes the buffered writes of all callers. It returns the error of this or an earlier
+// endBatch flushes the buffered writes of all callers. It returns the error of this or an earlier
 // flush, because the buffered Write calls have already returned nil. A failed flush closes the
 // socket, so that amqp091-go notices it.
-func (c *bufferedConn) release() error {
+func (c *bufferedConn) endBatch() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.held = false

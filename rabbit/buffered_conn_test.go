@@ -48,10 +48,10 @@ func TestCorkKeepsTheOrder(t *testing.T) {
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
 			switch rapid.IntRange(0, 3).Draw(t, "step") {
 			case 0:
-				c.hold()
+				c.beginBatch()
 				held = true
 			case 1:
-				c.release()
+				c.endBatch()
 				held = false
 			default:
 				p := make([]byte, rapid.SampledFrom([]int{1, 100, 5000, bufferSize - 1, bufferSize, 3 * bufferSize}).Draw(t, "size"))
@@ -72,7 +72,7 @@ func TestCorkKeepsTheOrder(t *testing.T) {
 				t.Fatalf("%d bytes are kept back", kept)
 			}
 		}
-		c.release()
+		c.endBatch()
 		if !bytes.Equal(want.Bytes(), s.got.Bytes()) {
 			t.Fatal("bytes are missing")
 		}
@@ -82,12 +82,12 @@ func TestCorkKeepsTheOrder(t *testing.T) {
 func TestCorkSavesWrites(t *testing.T) {
 	s := new(socket)
 	c := &bufferedConn{Conn: s}
-	c.hold()
+	c.beginBatch()
 	for range 100 {
 		_, err := c.Write(make([]byte, 100))
 		require.NoError(t, err)
 	}
-	c.release()
+	c.endBatch()
 	assert.Equal(t, 1, s.writes)
 	_, _ = c.Write([]byte("x"))
 	assert.Equal(t, 2, s.writes, "what is not held goes out at once")
@@ -98,15 +98,15 @@ func TestCorkSavesWrites(t *testing.T) {
 func TestCorkFails(t *testing.T) {
 	s := new(socket)
 	c := &bufferedConn{Conn: s}
-	c.hold()
+	c.beginBatch()
 	_, err := c.Write([]byte("x"))
 	require.NoError(t, err)
 	s.err = errors.New("broken")
-	c.release()
+	c.endBatch()
 	assert.True(t, s.closed)
 
 	c = &bufferedConn{Conn: s}
-	c.hold()
+	c.beginBatch()
 	_, err = c.Write(make([]byte, bufferSize-1))
 	require.NoError(t, err)
 	_, err = c.Write(make([]byte, 2))

@@ -41,8 +41,8 @@ type ClassicQueue struct {
 	// MaxHeld is how many deliveries may wait for a RetryAfter in this process. It is added to the
 	// server's prefetch. The default is Options.Prefetch. It cannot be combined with Delay.
 	MaxHeld int
-	// AckEach sends one ack frame per delivery. By default consecutive deliveries share one
-	// basic.ack with the multiple flag, which is faster.
+	// AckEach sends one ack frame per delivery. By default, deliveries that are acked together share
+	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
 	// reach it becomes an immediate retry. Keep Options.Timeout below it. The default is 30

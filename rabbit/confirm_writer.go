@@ -43,7 +43,7 @@ func (p *confirmChannel) pull(last []*publishCall) []*publishCall {
 			return calls
 		}
 		if first {
-			_ = p.conn.raw.release() // a failure closes the connection
+			_ = p.conn.raw.endBatch() // a failure closes the connection
 		}
 		if over {
 			return nil
@@ -64,7 +64,7 @@ func (p *confirmChannel) write() {
 		if calls == nil {
 			return
 		}
-		p.conn.raw.hold()
+		p.conn.raw.beginBatch()
 		for _, c := range calls {
 			for i := range c.out {
 				if !p.writeNext(c, i) {
@@ -81,7 +81,7 @@ func (p *confirmChannel) write() {
 // reports whether the call continues.
 func (p *confirmChannel) writeNext(c *publishCall, i int) bool {
 	if b := p.conn.blocked.Load(); b != nil {
-		_ = p.conn.raw.release() // a failure closes the connection
+		_ = p.conn.raw.endBatch() // a failure closes the connection
 		select {
 		case <-b.over:
 		case <-p.done:
@@ -93,10 +93,10 @@ func (p *confirmChannel) writeNext(c *publishCall, i int) bool {
 	select {
 	case p.window <- struct{}{}:
 	default:
-		_ = p.conn.raw.release() // a failure closes the connection
+		_ = p.conn.raw.endBatch() // a failure closes the connection
 		select {
 		case p.window <- struct{}{}:
-			p.conn.raw.hold()
+			p.conn.raw.beginBatch()
 		case <-p.done:
 			return false
 		case <-c.cancelled:

@@ -30,16 +30,16 @@ type consumer struct {
 	opened   time.Time
 	ordered  bool // the queue has a single active consumer, or may have; see keepsOrder
 
-	life       lifecycle
-	intake     intake
-	window     window
-	recv       receiveState
-	open       openDeliveries
-	acks       ackState
-	copies     copyState
-	snoozes    snoozeState
-	early      earlyReturns
-	background background
+	life        lifecycle
+	chain       consumerChain
+	window      window
+	recv        receiveState
+	outstanding openDeliveries
+	acks        ackState
+	copies      copyState
+	snoozes     snoozeState
+	early       earlyReturns
+	background  background
 
 	warnBadCount     sync.Once // for a count header that is not a number
 	warnNoDeadLetter sync.Once // for a dead letter without a dead-letter queue
@@ -71,7 +71,7 @@ func newConsumer(s *settings, ch *channel) *consumer {
 		opened:     time.Now(),
 		ordered:    s.ordered(ch.server),
 		life:       newLifecycle(),
-		intake:     intake{turn: make(chan struct{}, 1)},
+		chain:      consumerChain{turn: make(chan struct{}, 1)},
 		recv:       receiveState{typeUnknown: s.typeUnknown()},
 		acks:       ackState{each: s.ackEach, turn: make(chan struct{}, 1)},
 		copies:     copyState{publisher: s.publisher(), targets: newCopyTargets(s), usesWaitQueue: usesWaitQueue},
@@ -108,14 +108,14 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 
 func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
 	c.recv.batch = c.recv.batch[:0]
-	from := c.intake.current.Load()
+	from := c.chain.current.Load()
 	for len(c.recv.batch) < len(buf) {
 		if c.recv.spare == nil {
 			c.recv.spare = new(delivery)
 		}
 		open := false
 		if len(c.recv.batch) == 0 {
-			stalled := c.window.startStall(c.intake.newest.Load())
+			stalled := c.window.startStall(c.chain.newest.Load())
 			select {
 			case c.recv.spare.native, open = <-from.deliveries:
 			case <-c.life.stopping:
@@ -154,7 +154,7 @@ func (c *consumer) receive(ctx context.Context, buf []*settle.Delivery) (n int, 
 // fillChecked is fill, but fails if the queue turns out to be a stream.
 func (c *consumer) fillChecked(ctx context.Context, buf []*settle.Delivery) (int, error) {
 	if c.recv.typeUnknown && !c.recv.notStream {
-		if _, looks := c.recv.batch[0].native.Headers["x-stream-offset"]; looks {
+		if _, hasOffset := c.recv.batch[0].native.Headers["x-stream-offset"]; hasOffset {
 			if err := c.rejectStream(ctx); err != nil {
 				return 0, err
 			}
@@ -171,9 +171,9 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 		d.received = now
 		c.accept(d)
 	}
-	c.open.add(c.recv.batch)
+	c.outstanding.add(c.recv.batch)
 	c.window.noteDelivery()
-	if c.intake.nextPrefetch.Load() > 0 { // now, before a settlement frees a slot
+	if c.chain.nextPrefetch.Load() > 0 { // now, before a settlement frees a slot
 		c.replaceConsumer(c.background.ctx)
 	}
 	n := 0

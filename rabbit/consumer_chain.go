@@ -40,15 +40,16 @@ func (c *consumer) replaceable(s *serverConsumer) bool {
 	return s.full() && (!c.settings.singleActive() || s.parked.Load() >= s.prefetch)
 }
 
-// intake holds the successive consumers of a session.
-type intake struct {
+// consumerChain holds the successive consumers of a session.
+type consumerChain struct {
 	current atomic.Pointer[serverConsumer] // the one that Receive reads
 	newest  atomic.Pointer[serverConsumer] // the one that the server sends to
 	turn    chan struct{}                  // holds a token during a consume or cancel; guards count
 	count   int                            // consumers started so far
 
 	// settling is read-locked while settlement frames are written, and locked while a cancel is
-	// written. That keeps the prefetch full until the server has the cancel.
+	// written. That keeps the prefetch full until the server has the cancel. When a quorum session
+	// before 4.3 stops, the lock is also held while the prefetch fills.
 	settling sync.RWMutex
 
 	parked       atomic.Int32 // unsettled deliveries whose copy was rejected
@@ -59,8 +60,8 @@ type intake struct {
 // subscribe starts a consumer on the server.
 func (c *consumer) subscribe(ch *amqp.Channel) error {
 	tag := consumerTag
-	if c.intake.count > 0 {
-		tag = fmt.Sprintf("%s.%d", consumerTag, c.intake.count)
+	if c.chain.count > 0 {
+		tag = fmt.Sprintf("%s.%d", consumerTag, c.chain.count)
 	}
 	size := c.window.size.Load()
 	if err := ch.Qos(int(size), 0, false); err != nil {
@@ -71,10 +72,10 @@ func (c *consumer) subscribe(ch *amqp.Channel) error {
 		return err
 	}
 	next := &serverConsumer{tag: tag, prefetch: size, deliveries: deliveries, replaced: make(chan struct{})}
-	c.intake.count++
-	last := c.intake.newest.Swap(next)
+	c.chain.count++
+	last := c.chain.newest.Swap(next)
 	if last == nil {
-		c.intake.current.Store(next)
+		c.chain.current.Store(next)
 	} else {
 		last.next = next
 		close(last.replaced)
@@ -99,13 +100,13 @@ func (c *consumer) nextConsumer(closed *serverConsumer) *serverConsumer {
 			case <-c.life.lost:
 				return nil
 			case <-ticker.C:
-				if !c.intake.replacing.Load() { // otherwise the server is only slow
+				if !c.chain.replacing.Load() { // otherwise the server is only slow
 					return nil
 				}
 			}
 		}
 	}
-	c.intake.current.CompareAndSwap(closed, closed.next)
+	c.chain.current.CompareAndSwap(closed, closed.next)
 	return closed.next
 }
 
@@ -115,14 +116,14 @@ func (c *consumer) park(d *delivery) {
 	if !d.failure.parked {
 		d.failure.parked = true
 		d.from.parked.Add(1)
-		c.intake.parked.Add(1)
+		c.chain.parked.Add(1)
 	}
-	if d.from.parked.Load()*4 >= d.from.prefetch && int(c.intake.parked.Load()) <= c.settings.reg.MaxParked && d.from == c.intake.newest.Load() {
+	if d.from.parked.Load()*4 >= d.from.prefetch && int(c.chain.parked.Load()) <= c.settings.reg.MaxParked && d.from == c.chain.newest.Load() {
 		c.requestPrefetch(c.window.size.Load())
 	}
 }
 
-// freeSlot records that d is settled. The caller holds intake.settling.
+// freeSlot records that d is settled. The caller holds chain.settling.
 func (c *consumer) freeSlot(d *delivery) {
 	c.unpark(d)
 	d.from.unsettled.Add(-1)
@@ -132,7 +133,7 @@ func (c *consumer) freeSlot(d *delivery) {
 func (c *consumer) unpark(d *delivery) {
 	if d.failure != nil && d.failure.parked {
 		d.from.parked.Add(-1)
-		c.intake.parked.Add(-1)
+		c.chain.parked.Add(-1)
 	}
 }
 
@@ -142,8 +143,8 @@ func (c *consumer) requestPrefetch(size int32) {
 	if f := c.settings.state.info.Load(); f != nil && f.autoDelete {
 		return // the cancel would delete the queue
 	}
-	c.intake.nextPrefetch.Store(size)
-	if c.replaceable(c.intake.newest.Load()) {
+	c.chain.nextPrefetch.Store(size)
+	if c.replaceable(c.chain.newest.Load()) {
 		c.background.start(c.replaceConsumer)
 	}
 }
@@ -152,9 +153,9 @@ func (c *consumer) requestPrefetch(size int32) {
 // on a classic queue with a single active consumer, 3.10 sends nothing to a consumer that overlaps
 // with its predecessor.
 func (c *consumer) replaceConsumer(ctx context.Context) {
-	for c.intake.nextPrefetch.Load() > 0 && c.replaceable(c.intake.newest.Load()) && c.intake.replacing.CompareAndSwap(false, true) {
+	for c.chain.nextPrefetch.Load() > 0 && c.replaceable(c.chain.newest.Load()) && c.chain.replacing.CompareAndSwap(false, true) {
 		again := c.tryReplace(ctx)
-		c.intake.replacing.Store(false)
+		c.chain.replacing.Store(false)
 		if !again {
 			return
 		}
@@ -162,24 +163,24 @@ func (c *consumer) replaceConsumer(ctx context.Context) {
 }
 
 // errNotFull means that the consumer has free prefetch again, or was already replaced.
-var errNotFull = errors.New("the consumer has room")
+var errNotFull = errors.New("the prefetch is not full")
 
 // tryReplace makes one attempt for replaceConsumer, and reports whether another may follow.
 func (c *consumer) tryReplace(ctx context.Context) bool {
 	select {
-	case c.intake.turn <- struct{}{}:
+	case c.chain.turn <- struct{}{}:
 	case <-c.life.stopping:
 		return false
 	}
-	defer func() { <-c.intake.turn }()
+	defer func() { <-c.chain.turn }()
 	if c.stopped() {
 		return false
 	}
 	err := c.ch.do(ctx, func(ch *amqp.Channel) error {
-		if err := c.cancelFull(ch, c.intake.newest.Load()); err != nil {
+		if err := c.cancelFull(ch, c.chain.newest.Load()); err != nil {
 			return err
 		}
-		c.window.size.Store(c.intake.nextPrefetch.Swap(0))
+		c.window.size.Store(c.chain.nextPrefetch.Swap(0))
 		return c.subscribe(ch)
 	})
 	return err == nil || errors.Is(err, errNotFull) // otherwise the channel is lost, and watch reports it
@@ -188,9 +189,9 @@ func (c *consumer) tryReplace(ctx context.Context) bool {
 // cancelFull cancels a full consumer. No settlement frees a slot before the cancel is written. The
 // server processes a channel's frames in order, so there is no need to wait for its reply.
 func (c *consumer) cancelFull(ch *amqp.Channel, s *serverConsumer) error {
-	c.intake.settling.Lock()
-	defer c.intake.settling.Unlock()
-	if !c.replaceable(s) || c.intake.nextPrefetch.Load() == 0 {
+	c.chain.settling.Lock()
+	defer c.chain.settling.Unlock()
+	if !c.replaceable(s) || c.chain.nextPrefetch.Load() == 0 {
 		return errNotFull
 	}
 	return ch.Cancel(s.tag, true)

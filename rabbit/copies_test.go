@@ -96,7 +96,7 @@ func TestCopies(t *testing.T) {
 		"dead-letter":    {dead, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := policy{quorum: new(atomic.Bool), copyMaker: copyMaker{queue: "orders", countHeader: CountHeader}, counted: true, limit: -1, deadLetter: "orders.dead", delay: c.delay}
+			p := policy{quorum: new(atomic.Bool), copyMaker: copyMaker{queue: "orders", countHeader: CountHeader}, retriesByCopy: true, limit: -1, deadLetter: "orders.dead", delay: c.delay}
 			d := original()
 			begin := time.Now()
 			before := printed(outgoing{msg: amqp.Publishing{Headers: d.native.Headers}})
@@ -126,7 +126,7 @@ func golden(t *testing.T, name, got string) {
 
 // The exchange and key of the first delivery stay known over all copies.
 func TestOriginStays(t *testing.T) {
-	p := policy{quorum: new(atomic.Bool), copyMaker: copyMaker{queue: "orders", countHeader: CountHeader}, counted: true, delay: DelayedExchange{}}
+	p := policy{quorum: new(atomic.Bool), copyMaker: copyMaker{queue: "orders", countHeader: CountHeader}, retriesByCopy: true, delay: DelayedExchange{}}
 	later := settle.Verdict{Action: settle.ActionRetry, Delay: time.Second}
 	d := original()
 	assert.Equal(t, "eu.new", p.key(&d.native))

@@ -24,7 +24,7 @@ type copyFailure struct {
 	early      bool       // it returned early, see early_return.go
 	waitQueue  string     // the wait queue that it returned from; empty if unknown
 	snooze     bool       // the rejected copy was for a wait queue, and the message is snoozed
-	parked     bool       // it is counted in intake.parked
+	parked     bool       // it is counted in chain.parked
 }
 
 // effective returns v without its delay if that has passed while the copy was being rejected. The
@@ -96,11 +96,11 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 		c.park(d)
 		return
 	}
-	c.intake.settling.RLock()
+	c.chain.settling.RLock()
 	s.batch[i].Err = c.writeFrame(s, f, v, d)
-	c.intake.settling.RUnlock()
+	c.chain.settling.RUnlock()
 	if s.batch[i].Err != nil {
-		c.open.unclaim(d)
+		c.outstanding.unclaim(d)
 		return
 	}
 	s.done = append(s.done, d)

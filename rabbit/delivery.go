@@ -50,7 +50,7 @@ const (
 	unsettled deliveryState = iota
 	claimed                 // a Settle call has reserved it
 	acking                  // its ack is about to be written
-	settled                 // the frame that settles it was written
+	settled                 // its frame was written, or a retained delivery has replaced it
 )
 
 // As sets *target if target is an *amqp.Delivery. On a republished message, Exchange and RoutingKey

@@ -27,29 +27,29 @@ var (
 // handOver prepares the close of an ordered session on a quorum queue. The caller holds c.recv.mu.
 func (c *consumer) handOver(ctx context.Context) {
 	c.collect(ctx, true)
-	left, snoozed := c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
-	if c.stopPlan().handover == handoverCounted && len(snoozed) > 0 && len(snoozed) < len(left) {
+	left, snoozed := c.outstanding.unsettled(anyDelivery), c.outstanding.unsettled(isSnoozed)
+	if c.stopPlan().handover == handoverByClose && len(snoozed) > 0 && len(snoozed) < len(left) {
 		// Snoozed messages have no position to keep, so they need not pay for the ordered return.
 		c.life.enter(phaseReturning)
 		c.settleAll(ctx, settle.ActionRelease, snoozed)
 		c.collect(ctx, true)
-		left, snoozed = c.open.unsettled(anyDelivery), c.open.unsettled(isSnoozed)
+		left, snoozed = c.outstanding.unsettled(anyDelivery), c.outstanding.unsettled(isSnoozed)
 	}
 	switch c.stopPlan().returnMethod(leftovers{
 		total: len(left), snoozed: len(snoozed), atLimit: slices.ContainsFunc(left, c.policy.cannotReturn),
 		ackWithheld: c.hasWithheld(), standbyPossible: c.recv.started && c.settings.singleActive(),
 	}) {
-	case returnUnordered:
+	case returnPlain:
 		c.returnAll(ctx)
 	case returnOrdered:
 		c.returnInOrder(ctx)
-	case returnReordered:
+	case returnBreakingOrder:
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errHandoverReorders})
 		c.returnAll(ctx)
 	case returnByClose:
 		// Only closing the channel returns the messages and ends the consumer in one step.
 		c.ackWithheld(ctx)
-		if c.acks.unflushed.Load() >= maxForwarded {
+		if c.acks.framesSinceCancel.Load() >= maxForwarded {
 			_ = c.consumeBriefly(ctx, nil) // flushes the acks; it waits behind this consumer and gets nothing
 		}
 	}
@@ -63,8 +63,8 @@ func (c *consumer) handOver(ctx context.Context) {
 // long as it has an unsettled delivery, even after the other consumer has gone. So it can nack its
 // messages, and the next consumer takes over only when they are back.
 //
-// The delivery that stays unsettled is a handled message whose ack is withheld. Without one it is
-// the last prefetched message, which a waiting consumer then gets late.
+// A withheld ack keeps this consumer active. If no ack is withheld, the last prefetched message stays
+// unsettled instead, and the next consumer may receive it out of order.
 //
 // The unserved consumer must be cancelled. If its channel closes first, the server keeps it, later
 // activates it again, and the queue stops delivering.
@@ -73,7 +73,7 @@ func (c *consumer) returnInOrder(ctx context.Context) {
 		return
 	}
 	c.collect(ctx, false)
-	left := c.open.unsettled(anyDelivery)
+	left := c.outstanding.unsettled(anyDelivery)
 	if !c.hasWithheld() && len(left) > 0 {
 		left = left[:len(left)-1]
 	}
@@ -98,14 +98,15 @@ func (c *consumer) strandedInOrder(ctx context.Context) []*delivery {
 	if first {
 		c.recv.stopTag = c.recv.lastTag // a retry that arrives later does not prolong the stop
 	}
-	all := c.open.unsettled(isStranded)
-	if c.stopPlan().handover != handoverCounted {
+	all := c.outstanding.unsettled(isStranded)
+	if c.stopPlan().handover != handoverByClose {
 		if first && !c.hasWithheld() { // returnInOrder needs one handled message
 			return all[:min(len(all), 1)]
 		}
 		return nil
 	}
-	// A message is returned once at most, because a policy may set a lower limit than we know.
+	// Handle the messages that the server has requeued before, because a policy may set a delivery
+	// limit that the client cannot see.
 	for i, d := range slices.Backward(all) {
 		if c.policy.cannotReturn(d) || d.counts.server > 0 && d.native.DeliveryTag <= c.recv.stopTag {
 			return all[:i+1]

@@ -27,16 +27,16 @@ const (
 // own. Only quorum changes after the session has opened.
 type policy struct {
 	copyMaker
-	quorum       *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
-	counted      bool         // a retry is a copy that carries the count
-	limit        int          // the x-delivery-limit declared for MaxAttempts; negative if none
-	requeueLimit int          // the highest x-delivery-count that survives any requeue; negative if any
-	returnLimit  int          // how many counted returns a message survives; negative if no known limit
-	maxAttempts  int          // MaxAttempts; 0: no limit
-	before43     bool         // a quorum queue of this server counts every return
-	deadLetter   string       // the dead-letter queue; empty if none
-	delay        Delay        // nil if delays are spent in the process
-	route        route        // where the server sends rejected messages
+	quorum        *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
+	retriesByCopy bool         // a retry is a copy that carries the count
+	limit         int          // the x-delivery-limit declared for MaxAttempts; negative if none
+	requeueLimit  int          // the highest x-delivery-count that survives any requeue; negative if any
+	returnLimit   int          // how many counted returns a message survives; negative if no known limit
+	maxAttempts   int          // MaxAttempts; 0: no limit
+	before43      bool         // a quorum queue of this server counts every return
+	deadLetter    string       // the dead-letter queue; empty if none
+	delay         Delay        // nil if delays are spent in the process
+	route         route        // where the server sends rejected messages
 }
 
 // route describes the queue's own dead-letter route, as far as it is known.
@@ -60,7 +60,7 @@ func (p *policy) frame(v settle.Verdict) frame {
 	case settle.ActionSnooze:
 		return frameCopy
 	case settle.ActionRetry:
-		if p.counted || v.Delay > 0 && p.delay != nil {
+		if p.retriesByCopy || v.Delay > 0 && p.delay != nil {
 			return frameCopy
 		}
 		return frameRequeue
@@ -153,7 +153,7 @@ func (p *policy) smallerCopies(v settle.Verdict, d *delivery) (out []outgoing) {
 	if full.key == p.queue {
 		out = append(out, without(full, false, marks...)) // the consumed queue is known to exist
 	}
-	if p.counted && p.deadLetter != "" && v.Action != settle.ActionSnooze {
+	if p.retriesByCopy && p.deadLetter != "" && v.Action != settle.ActionSnooze {
 		dead := p.copy(settle.Verdict{Action: settle.ActionDeadLetter}, d)
 		out = append(out, without(dead, false, marks...))
 	}

@@ -20,7 +20,8 @@ import (
 //
 // Before RabbitMQ 4.3 the server also counts the return of a message that no handler has started. A
 // stop or pause therefore republishes prefetched messages to the end of the queue. With a single
-// active consumer they keep their order instead, and spend one attempt.
+// active consumer they keep their order instead, and spend one attempt. They are republished out of
+// order only if one is at its attempt limit and cannot be handled in time.
 type QuorumQueue struct {
 	// Broker is the connection to the server. It is required.
 	Broker *Broker
@@ -55,8 +56,8 @@ type QuorumQueue struct {
 	// MaxHeld is how many deliveries may wait for a RetryAfter in this process. It is added to the
 	// server's prefetch. The default is Options.Prefetch. It cannot be combined with Delay.
 	MaxHeld int
-	// AckEach sends one ack frame per delivery. By default consecutive deliveries share one
-	// basic.ack with the multiple flag, which is faster.
+	// AckEach sends one ack frame per delivery. By default, deliveries that are acked together share
+	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
 	// reach it becomes an immediate retry. Keep Options.Timeout below it. The default is 30

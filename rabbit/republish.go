@@ -107,7 +107,7 @@ func (c *consumer) ackCopied(s *settleCall, i int, queue string) {
 // leaveUnsettled fails the settlement at i, so that the runtime can retry it.
 func (c *consumer) leaveUnsettled(s *settleCall, i int, why error) {
 	s.batch[i].Err = why
-	c.open.unclaim(s.delivery(i))
+	c.outstanding.unclaim(s.delivery(i))
 }
 
 // copyWithFewerHeaders retries a copy that exceeds frame_max with fewer and fewer of settle's

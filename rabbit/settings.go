@@ -152,17 +152,17 @@ func (s *settings) policy(server version) policy {
 		limit = s.maxDeliveries - 1
 	}
 	return policy{
-		copyMaker:    copyMaker{queue: s.queue, countHeader: cmp.Or(s.countHeader, CountHeader)},
-		quorum:       quorum,
-		counted:      s.counted(),
-		limit:        limit,
-		requeueLimit: s.requeueLimit(server),
-		returnLimit:  s.deliveryLimit(server),
-		maxAttempts:  s.reg.MaxAttempts,
-		before43:     !server.atLeast(4, 3),
-		deadLetter:   s.reg.DeadLetter,
-		delay:        s.delay,
-		route:        s.route(),
+		copyMaker:     copyMaker{queue: s.queue, countHeader: cmp.Or(s.countHeader, CountHeader)},
+		quorum:        quorum,
+		retriesByCopy: s.counted(),
+		limit:         limit,
+		requeueLimit:  s.requeueLimit(server),
+		returnLimit:   s.deliveryLimit(server),
+		maxAttempts:   s.reg.MaxAttempts,
+		before43:      !server.atLeast(4, 3),
+		deadLetter:    s.reg.DeadLetter,
+		delay:         s.delay,
+		route:         s.route(),
 	}
 }
 

@@ -16,12 +16,13 @@ type ackState struct {
 	each bool          // AckEach: never use the multiple flag
 	turn chan struct{} // holds a token while a Settle call writes acks; guards withheld
 
-	// While withholding is set, acks are collected in withheld and ackWithheld writes them later. An
-	// unwritten ack keeps its prefetch slot, so the server sends no new message to a stopping session.
+	// While withholding is set, acks wait in withheld until ackWithheld writes them. A quorum queue
+	// before 4.3 has all acks withheld, so that the server sends no more messages. Otherwise one ack
+	// is withheld, for returnInOrder.
 	withholding atomic.Bool
 	withheld    []*delivery
 
-	unflushed atomic.Int64 // settlement frames of any kind since the last cancel; see flush
+	framesSinceCancel atomic.Int64 // settlement frames of any kind since the last cancel; see awaitSettlements
 }
 
 // settleCall is the state of one Settle call. It is pooled, so that settling allocates nothing.
@@ -65,9 +66,9 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	s := settleCalls.Get().(*settleCall)
 	defer s.recycle()
 	s.batch = batch
-	c.intake.settling.RLock()
+	c.chain.settling.RLock()
 	c.writeFrames(s)
-	c.intake.settling.RUnlock()
+	c.chain.settling.RUnlock()
 	// Notify outside the lock, because an observer may be slow.
 	if s.dropped != nil {
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: s.dropped, Err: errNoDeadLetter})
@@ -83,11 +84,11 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		if c.stopped() {
 			c.retainUncopied(s)
 		}
-		c.intake.settling.RLock()
-		defer c.intake.settling.RUnlock()
+		c.chain.settling.RLock()
+		defer c.chain.settling.RUnlock()
 		c.removeDone(s)
 		c.acknowledge(s)
-		if err := c.ch.conn.raw.release(); err != nil {
+		if err := c.ch.conn.raw.endBatch(); err != nil {
 			s.failUnwritten(s.toCopy, err)
 		}
 	}
@@ -107,10 +108,10 @@ func (s *settleCall) failUnwritten(at []int, err error) {
 // and lists the other deliveries in s.toCopy.
 func (c *consumer) writeFrames(s *settleCall) {
 	if len(s.batch) > 1 {
-		c.ch.conn.raw.hold() // send all frames in one write
+		c.ch.conn.raw.beginBatch() // send all frames in one write
 	}
 	defer func() {
-		if err := c.ch.conn.raw.release(); err != nil {
+		if err := c.ch.conn.raw.endBatch(); err != nil {
 			for i := range s.batch {
 				if s.batch[i].Err == nil {
 					s.batch[i].Err = writeError(err)
@@ -159,7 +160,7 @@ func (c *consumer) writeFrames(s *settleCall) {
 			s.snoozes = s.snoozes || isSnoozedNow(b.Verdict)
 		default:
 			if b.Err = c.writeFrame(s, f, b.Verdict, d); b.Err != nil {
-				c.open.unclaim(d)
+				c.outstanding.unclaim(d)
 				continue
 			}
 			s.done = append(s.done, d)
@@ -177,7 +178,7 @@ func (c *consumer) claim(from *settle.Delivery) (*delivery, error) {
 	if !ok || d.owner != c {
 		return nil, fmt.Errorf("rabbit: %w: the delivery belongs to another session", settle.ErrSessionLost)
 	}
-	if !c.open.claim(d) {
+	if !c.outstanding.claim(d) {
 		return nil, fmt.Errorf("rabbit: %w: the delivery is already settled", settle.ErrLeaseLost)
 	}
 	return d, nil
@@ -186,12 +187,12 @@ func (c *consumer) claim(from *settle.Delivery) (*delivery, error) {
 // removeDone removes s.done from the open deliveries.
 func (c *consumer) removeDone(s *settleCall) {
 	if len(s.done) > 0 {
-		c.open.remove(s.done)
+		c.outstanding.remove(s.done)
 		s.done = s.done[:0]
 	}
 }
 
-// writeFrame nacks or rejects one delivery. The caller holds intake.settling.
+// writeFrame nacks or rejects one delivery. The caller holds chain.settling.
 func (c *consumer) writeFrame(s *settleCall, f frame, v settle.Verdict, d *delivery) error {
 	tag := d.native.DeliveryTag
 	var err error
@@ -211,7 +212,7 @@ func (c *consumer) writeFrame(s *settleCall, f frame, v settle.Verdict, d *deliv
 	if err != nil {
 		return writeError(err)
 	}
-	c.acks.unflushed.Add(1)
+	c.acks.framesSinceCancel.Add(1)
 	c.freeSlot(d)
 	return nil
 }
@@ -223,7 +224,7 @@ var errNoDeadLetter = errors.New("rabbit: a message was dead-lettered without Op
 func writeError(err error) error { return fmt.Errorf("rabbit: %w: %w", settle.ErrSessionLost, err) }
 
 // acknowledge acks s.acks. Those that form a run at the start of the open deliveries share one
-// multiple ack, and each of the others gets its own frame. The caller holds intake.settling.
+// multiple ack, and each of the others gets its own frame. The caller holds chain.settling.
 func (c *consumer) acknowledge(s *settleCall) {
 	if len(s.acks) == 0 {
 		return
@@ -245,20 +246,20 @@ func (c *consumer) acknowledge(s *settleCall) {
 	}
 	var upTo uint64
 	var groupErr error
-	if last := c.open.markAcking(s.group); last != nil && !c.acks.each {
+	if last := c.outstanding.markAcking(s.group); last != nil && !c.acks.each {
 		upTo = last.native.DeliveryTag
 		groupErr = c.ch.Ack(upTo, true)
-		c.acks.unflushed.Add(1)
+		c.acks.framesSinceCancel.Add(1)
 	}
 	for j, d := range s.group {
 		err := groupErr
 		if tag := d.native.DeliveryTag; tag > upTo {
 			err = c.ch.Ack(tag, false)
-			c.acks.unflushed.Add(1)
+			c.acks.framesSinceCancel.Add(1)
 		}
 		if err != nil {
 			s.batch[s.acks[j]].Err = writeError(err)
-			c.open.unclaim(d)
+			c.outstanding.unclaim(d)
 			continue
 		}
 		c.freeSlot(d)

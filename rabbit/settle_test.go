@@ -268,12 +268,12 @@ func TestSettledDeliveriesLeave(t *testing.T) {
 		for i, d := range receive(t, c, len(actions)) {
 			batch[i] = settle.Settlement{Delivery: d, Verdict: settle.Verdict{Action: actions[i]}}
 		}
-		assert.Equal(t, len(actions), c.open.n)
+		assert.Equal(t, len(actions), c.outstanding.n)
 		c.Settle(within(t), batch)
 		for _, s := range batch {
 			assert.NoError(t, s.Err)
 		}
-		assert.Zero(t, c.open.n, actions)
+		assert.Zero(t, c.outstanding.n, actions)
 	}
 	require.NoError(t, c.Close(within(t)))
 	assert.Zero(t, ready(t, ch, queue))

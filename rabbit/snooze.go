@@ -75,10 +75,10 @@ func (c *consumer) snoozeUncopied(s *settleCall, i int, reason string) {
 		c.signalSnoozed()
 		return
 	}
-	c.intake.settling.RLock()
-	defer c.intake.settling.RUnlock()
+	c.chain.settling.RLock()
+	defer c.chain.settling.RUnlock()
 	if s.batch[i].Err = c.writeFrame(s, frameRelease, s.batch[i].Verdict, d); s.batch[i].Err != nil {
-		c.open.unclaim(d)
+		c.outstanding.unclaim(d)
 		return
 	}
 	s.done = append(s.done, d)
@@ -89,7 +89,7 @@ func (c *consumer) retainSnoozed(d *delivery, v settle.Verdict) {
 	c.unpark(d)
 	next := c.successor(d)
 	next.snoozed, next.Snoozes = true, d.snoozesAfter(v)
-	c.open.replace(d, next)
+	c.outstanding.replace(d, next)
 }
 
 func isSnoozed(d *delivery) bool { return d.retained && d.snoozed }
@@ -104,13 +104,13 @@ func (c *consumer) signalSnoozed() {
 
 // redeliverSnoozed fills buf with retained snoozed deliveries. The caller holds c.recv.mu.
 func (c *consumer) redeliverSnoozed(buf []*settle.Delivery) int {
-	all := c.open.unsettled(isSnoozed)
+	all := c.outstanding.unsettled(isSnoozed)
 	if len(all) > len(buf) {
 		all = all[:len(buf)]
 		c.signalSnoozed()
 	}
 	for i, d := range all {
-		c.open.handOut(d)
+		c.outstanding.handOut(d)
 		buf[i] = &d.Delivery
 	}
 	return len(all)

@@ -19,15 +19,15 @@ import (
 //  2. Settle, for the handlers that finish and to release the runtime's prefetched deliveries.
 //  3. stranded, for messages that cannot be released safely. The runtime handles those instead.
 //  4. Close, which returns the remaining deliveries, waits for the queue to apply the settlements
-//     (see flush) and closes the channel.
+//     (see awaitSettlements) and closes the channel.
 //
 // A release is a basic.nack, which costs no attempt on a classic queue, or on a quorum queue from
 // 4.3 on. Before 4.3 a quorum queue counts every return toward its delivery limit, and a policy may
 // set that limit where no client can see it. There each message is replaced by a copy, and one that
 // cannot be copied is stranded.
 //
-// A delivery is retained while it is unsettled on the server and the runtime does not have it. An
-// ordered session retains its deliveries, and does not cancel, until Close: see handover.go.
+// A delivery is retained while the session keeps it unsettled for a later release or handler call.
+// An ordered session retains its deliveries, and does not cancel, until Close: see handover.go.
 // planStop decides which case applies.
 
 const (
@@ -42,13 +42,13 @@ func (c *consumer) Stop(ctx context.Context) error {
 	c.endReceiving()
 	defer c.recv.mu.Unlock()
 	if plan := c.stopPlan(); plan.handover != noHandover {
-		c.acks.withholding.Store(plan.handover == handoverFree) // see returnInOrder
+		c.acks.withholding.Store(plan.handover == handoverByNack) // see returnInOrder
 		return nil
 	}
 	if err := c.cancel(ctx); err != nil {
 		return err
 	}
-	c.settleAll(ctx, settle.ActionRelease, c.open.unsettled(isRetained))
+	c.settleAll(ctx, settle.ActionRelease, c.outstanding.unsettled(isRetained))
 	return nil
 }
 
@@ -66,26 +66,26 @@ func (c *consumer) cancel(ctx context.Context) error {
 	}
 	c.recv.cancelSent = true
 	select {
-	case c.intake.turn <- struct{}{}:
+	case c.chain.turn <- struct{}{}:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	defer func() { <-c.intake.turn }()
+	defer func() { <-c.chain.turn }()
 	if c.policy.countsReturns() {
-		// The server itself returns, and so counts, a delivery that is on its way to a cancelled
-		// consumer. None is on its way once the prefetch is full, and it stays full without acks.
+		// The server requeues a delivery that is in transit during a cancel, and counts an attempt.
+		// So block acks and fill the prefetch first: then no delivery is in transit.
 		// The copy of a snoozed message must not arrive during the cancel either.
 		c.snoozes.publishing.Lock()
 		defer c.snoozes.publishing.Unlock()
-		c.intake.settling.Lock()
-		defer c.intake.settling.Unlock()
+		c.chain.settling.Lock()
+		defer c.chain.settling.Unlock()
 		c.collect(ctx, true)
 	}
-	c.acks.unflushed.Store(0)
-	if err := c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.intake.newest.Load().tag, false) }); err != nil {
+	c.acks.framesSinceCancel.Store(0)
+	if err := c.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(c.chain.newest.Load().tag, false) }); err != nil {
 		return err
 	}
-	for from := c.intake.current.Load(); from != nil; {
+	for from := c.chain.current.Load(); from != nil; {
 		select {
 		case native, open := <-from.deliveries:
 			from = c.retainReceived(from, &native, open)
@@ -96,18 +96,18 @@ func (c *consumer) cancel(ctx context.Context) error {
 	return nil
 }
 
-// collect retains deliveries until the prefetch is full or the queue has no more to send. served
-// says that the server still serves this consumer. The caller holds c.recv.mu.
-func (c *consumer) collect(ctx context.Context, served bool) {
+// collect retains deliveries until the prefetch is full or the queue has no more to send.
+// expectMore is true if the server may still deliver to this consumer. The caller holds c.recv.mu.
+func (c *consumer) collect(ctx context.Context, expectMore bool) {
 	quiet, limit := time.NewTimer(quietTime), time.NewTimer(maxCollect)
 	defer quiet.Stop()
 	defer limit.Stop()
-	for from := c.intake.current.Load(); from != nil && !c.intake.newest.Load().full(); quiet.Reset(quietTime) {
+	for from := c.chain.current.Load(); from != nil && !c.chain.newest.Load().full(); quiet.Reset(quietTime) {
 		select {
 		case native, open := <-from.deliveries:
 			from = c.retainReceived(from, &native, open)
 		case <-quiet.C:
-			if standby := c.ordered && c.recv.lastTag == 0; standby || !served || !c.hasBacklog(ctx) {
+			if standby := c.ordered && c.recv.lastTag == 0; standby || !expectMore || !c.hasBacklog(ctx) {
 				return
 			}
 		case <-limit.C:
@@ -126,7 +126,7 @@ func (c *consumer) retainReceived(from *serverConsumer, native *amqp.Delivery, o
 	}
 	d := &delivery{native: *native, from: from, retained: true}
 	c.accept(d)
-	c.open.add([]*delivery{d})
+	c.outstanding.add([]*delivery{d})
 	return from
 }
 
@@ -145,7 +145,7 @@ func (c *consumer) hasBacklog(ctx context.Context) bool {
 
 // retain keeps a released delivery unsettled on the server. The runtime regards d as settled, so a
 // new delivery takes its place.
-func (c *consumer) retain(d *delivery) { c.open.replace(d, c.successor(d)) }
+func (c *consumer) retain(d *delivery) { c.outstanding.replace(d, c.successor(d)) }
 
 // successor returns a retained delivery of the same message as d.
 func (c *consumer) successor(d *delivery) *delivery {
@@ -190,10 +190,10 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 	var all []*delivery
 	switch c.stopPlan().handover {
 	case noHandover:
-		if all = c.open.unsettled(isStranded); len(all) == 0 {
+		if all = c.outstanding.unsettled(isStranded); len(all) == 0 {
 			c.ackWithheld(ctx) // a pause may keep the session open for long
 		}
-	case handoverFree, handoverCounted:
+	case handoverByNack, handoverByClose:
 		all = c.strandedInOrder(ctx)
 	}
 	var got []*settle.Delivery
@@ -202,7 +202,7 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 			break // its delay is not over
 		}
 		c.acks.withholding.Store(true) // its ack would let the server send another message
-		c.open.handOut(d)
+		c.outstanding.handOut(d)
 		got = append(got, &d.Delivery)
 	}
 	return got
@@ -229,7 +229,7 @@ func (c *consumer) Close(ctx context.Context) error {
 		switch c.stopPlan().handover {
 		case noHandover:
 			c.returnAll(ctx)
-		case handoverFree, handoverCounted:
+		case handoverByNack, handoverByClose:
 			c.handOver(ctx)
 		case handoverClassic: // closing the channel is enough
 		}
@@ -253,19 +253,19 @@ func (c *consumer) returnAll(ctx context.Context) {
 	c.life.enter(phaseReturning)
 	c.replaceByCopies(ctx)
 	_ = c.ch.Nack(0, true, true) // tag 0 means all unsettled deliveries
-	c.flush(ctx)
+	c.awaitSettlements(ctx)
 }
 
 // replaceByCopies copies the unsettled deliveries that a nack would harm, and reports those that remain.
 func (c *consumer) replaceByCopies(ctx context.Context) {
-	all := c.open.unsettled(c.policy.releasesByCopy)
+	all := c.outstanding.unsettled(c.policy.releasesByCopy)
 	if len(all) == 0 {
 		return
 	}
 	copying, cancel := context.WithTimeout(ctx, copyTimeout/2) // the channel must still close
 	defer cancel()
 	c.settleAll(copying, settle.ActionRelease, all)
-	if left := c.open.unsettled(func(d *delivery) bool { return d.retained && c.policy.releasesByCopy(d) }); len(left) > 0 {
+	if left := c.outstanding.unsettled(func(d *delivery) bool { return d.retained && c.policy.releasesByCopy(d) }); len(left) > 0 {
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: left[0].ID, Err: fmt.Errorf(
 			"rabbit: %d prefetched messages could be neither republished nor handled before the stop; the server counts their return "+
 				"and drops or dead-letters those at the delivery limit; raise DrainTimeout, lower Prefetch, or use RabbitMQ 4.3 or later", len(left))})
@@ -280,7 +280,7 @@ func (c *consumer) ackWithheld(ctx context.Context) {
 	c.acks.withheld = nil
 	<-c.acks.turn
 	for _, d := range all {
-		c.open.unclaim(d)
+		c.outstanding.unclaim(d)
 	}
 	c.settleAll(ctx, settle.ActionAck, all)
 }
@@ -290,10 +290,11 @@ func (c *consumer) ackWithheld(ctx context.Context) {
 // 4.3).
 const maxForwarded = 32
 
-// flush waits until the queue has applied all settlements. AMQP has no request for that, but
-// basic.consume, basic.cancel and basic.get are answered only afterwards.
-func (c *consumer) flush(ctx context.Context) {
-	if c.acks.unflushed.Load() < maxForwarded {
+// awaitSettlements keeps the close of the channel from discarding settlements, if more than
+// maxForwarded may be buffered. AMQP has no request for that, but basic.consume, basic.cancel and
+// basic.get are answered only after the queue has applied them.
+func (c *consumer) awaitSettlements(ctx context.Context) {
+	if c.acks.framesSinceCancel.Load() < maxForwarded {
 		return
 	}
 	switch c.stopPlan().flush {
@@ -301,7 +302,7 @@ func (c *consumer) flush(ctx context.Context) {
 		_ = c.consumeBriefly(ctx, nil)
 		_ = c.ch.Nack(0, true, true) // the delivery that it may have received
 	case flushByGet:
-		d := &delivery{from: c.intake.newest.Load(), retained: true}
+		d := &delivery{from: c.chain.newest.Load(), retained: true}
 		got := false
 		err := c.ch.do(ctx, func(ch *amqp.Channel) (err error) {
 			d.native, got, err = ch.Get(c.policy.queue, false)
@@ -309,7 +310,7 @@ func (c *consumer) flush(ctx context.Context) {
 		})
 		if err == nil && got {
 			c.decode(d)
-			c.open.add([]*delivery{d})
+			c.outstanding.add([]*delivery{d})
 			c.replaceByCopies(ctx)
 		}
 	}

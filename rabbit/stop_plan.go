@@ -27,19 +27,19 @@ const (
 	// handoverClassic only closes the channel. A classic queue then requeues all messages in order,
 	// and counts nothing.
 	handoverClassic
-	// handoverFree withholds one ack, so that Close can nack in order and at no cost. If no handler
+	// handoverByNack withholds one ack, so that Close can nack in order and at no cost. If no handler
 	// is running, the runtime handles one more message to provide that ack. See returnInOrder.
-	handoverFree
-	// handoverCounted closes the channel, which keeps the order and costs each message an attempt.
+	handoverByNack
+	// handoverByClose closes the channel, which keeps the order and costs each message an attempt.
 	// The runtime first handles the messages that cannot afford that. See strandedInOrder.
-	handoverCounted
+	handoverByClose
 )
 
-// flushMethod is the request with which flush waits until the queue has applied all settlements.
+// flushMethod is the request with which awaitSettlements waits until the queue has applied all settlements.
 type flushMethod uint8
 
 const (
-	noFlush         flushMethod = iota // none is needed, or each would harm a message
+	noFlush         flushMethod = iota // no request is needed, or it would cost a message an attempt
 	flushByConsumer                    // start and cancel a consumer, and nack its delivery
 	flushByGet                         // basic.get, and replace the message by a copy
 )
@@ -54,13 +54,13 @@ func planStop(f stopFacts) stopPlan {
 
 	// A quorum queue from 4.3 on does not count a nack.
 	case !f.before43 && f.ordered:
-		return stopPlan{handoverFree, flushByConsumer}
+		return stopPlan{handoverByNack, flushByConsumer}
 	case !f.before43:
 		return stopPlan{noHandover, flushByConsumer}
 
-	// An older quorum queue counts every return, including that of a message taken by flush.
+	// An older quorum queue counts every return, including that of a message taken by awaitSettlements.
 	case f.ordered:
-		return stopPlan{handoverCounted, noFlush}
+		return stopPlan{handoverByClose, noFlush}
 	case f.copyFailed:
 		return stopPlan{noHandover, noFlush}
 	default:
@@ -98,19 +98,19 @@ type leftovers struct {
 type returnMethod uint8
 
 const (
-	returnUnordered returnMethod = iota // returnAll, because there is no order to keep
-	returnOrdered                       // returnInOrder
-	returnReordered                     // returnAll with a warning, because keeping the order would lose messages
-	returnByClose                       // close the channel, which costs each message an attempt
+	returnPlain         returnMethod = iota // returnAll, because there is no order to keep
+	returnOrdered                           // returnInOrder
+	returnBreakingOrder                     // returnAll with a warning, because keeping the order would lose messages
+	returnByClose                           // close the channel, which costs each message an attempt
 )
 
 func (p stopPlan) returnMethod(l leftovers) returnMethod {
-	counted := p.handover == handoverCounted
+	counted := p.handover == handoverByClose
 	switch {
-	case l.total == l.snoozed: // snoozed messages have no position
-		return returnUnordered
+	case l.total == l.snoozed: // none remain, or all are snoozed and have no position
+		return returnPlain
 	case counted && l.atLimit:
-		return returnReordered
+		return returnBreakingOrder
 	case counted:
 		return returnByClose
 	case l.standbyPossible && !l.ackWithheld && l.snoozed == 0 && !l.atLimit:

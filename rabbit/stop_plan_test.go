@@ -16,10 +16,10 @@ func TestStopPlan_CoversEveryQueue(t *testing.T) {
 		{false, false, either, either, stopPlan{noHandover, noFlush}},
 		{false, true, either, either, stopPlan{handoverClassic, noFlush}},
 		{true, false, no, either, stopPlan{noHandover, flushByConsumer}},
-		{true, true, no, either, stopPlan{handoverFree, flushByConsumer}},
+		{true, true, no, either, stopPlan{handoverByNack, flushByConsumer}},
 		{true, false, yes, no, stopPlan{noHandover, flushByGet}},
 		{true, false, yes, yes, stopPlan{noHandover, noFlush}},
-		{true, true, yes, either, stopPlan{handoverCounted, noFlush}},
+		{true, true, yes, either, stopPlan{handoverByClose, noFlush}},
 	} {
 		for _, before43 := range row.before43 {
 			for _, copyFailed := range row.copyFailed {
@@ -48,15 +48,15 @@ func TestStopPlan_ChoosesHowLeftoversReturn(t *testing.T) {
 		left          leftovers
 		free, counted returnMethod
 	}{
-		{leftovers{standbyPossible: true}, returnUnordered, returnUnordered},
-		{leftovers{total: 2, snoozed: 2, atLimit: true}, returnUnordered, returnUnordered},
+		{leftovers{standbyPossible: true}, returnPlain, returnPlain},
+		{leftovers{total: 2, snoozed: 2, atLimit: true}, returnPlain, returnPlain},
 		{leftovers{total: 2}, returnOrdered, returnByClose},
 		{leftovers{total: 2, standbyPossible: true}, returnByClose, returnByClose},
 		{leftovers{total: 2, standbyPossible: true, ackWithheld: true}, returnOrdered, returnByClose},
 		{leftovers{total: 2, standbyPossible: true, snoozed: 1}, returnOrdered, returnByClose},
-		{leftovers{total: 2, standbyPossible: true, atLimit: true}, returnOrdered, returnReordered},
+		{leftovers{total: 2, standbyPossible: true, atLimit: true}, returnOrdered, returnBreakingOrder},
 	} {
-		assert.Equal(t, row.free, stopPlan{handover: handoverFree}.returnMethod(row.left), "%+v", row.left)
-		assert.Equal(t, row.counted, stopPlan{handover: handoverCounted}.returnMethod(row.left), "%+v", row.left)
+		assert.Equal(t, row.free, stopPlan{handover: handoverByNack}.returnMethod(row.left), "%+v", row.left)
+		assert.Equal(t, row.counted, stopPlan{handover: handoverByClose}.returnMethod(row.left), "%+v", row.left)
 	}
 }
