@@ -70,8 +70,12 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 // which a consumer can use even if this publisher's form is Lease.
 func waitingCondition(l *Layout, prefix string) string {
 	var all []string
+	inPlace := "" // a FIFO row that waits for its retry
+	if schema.CanMark(l) {
+		inPlace = " OR " + schema.Marked(l, prefix)
+	}
 	if lease := schema.LeaseColumn(l); lease != "" {
-		all = append(all, prefix+lease+" IS NULL")
+		all = append(all, "("+prefix+lease+" IS NULL"+inPlace+")")
 	}
 	if l.Has(RoleProcessedAt) {
 		all = append(all, prefix+l.Q(RoleProcessedAt)+" IS NULL")
@@ -81,7 +85,7 @@ func waitingCondition(l *Layout, prefix string) string {
 		if l.Has(RoleLockedUntil) && l.Has(RoleRetryAfter) { // without a lease, Reschedule can delay a running row
 			idle += fmt.Sprintf(" OR %s%s > %s", prefix, l.Q(RoleRetryAfter), schema.DialectOf(l).Now(l.Column(RoleRetryAfter)))
 		}
-		all = append(all, "("+idle+")")
+		all = append(all, "("+idle+inPlace+")")
 	}
 	return "((" + strings.Join(all, " AND ") + ") IS TRUE)"
 }
@@ -109,8 +113,11 @@ func replacement(l *Layout) string {
 		}
 		keep(RoleRetryAfter, stays)
 	}
-	if l.Has(RoleCause) && !l.Column(RoleCause).NotNull {
-		row.Add(l.Q(RoleCause), "NULL")
+	if l.Has(RoleCause) && (!l.Column(RoleCause).NotNull || schema.CanMark(l)) && !slices.Contains(row.Columns, l.Q(RoleCause)) {
+		row.Add(l.Q(RoleCause), l.Value(RoleCause, schema.State{}))
+	}
+	if schema.CanMark(l) { // the row may have waited in place
+		row.Add(l.Q(RoleLockedUntil), "NULL")
 	}
 	if l.Has(RoleSnoozes) {
 		row.Add(l.Q(RoleSnoozes), "0")

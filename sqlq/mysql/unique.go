@@ -113,9 +113,12 @@ func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func
 	key, superseded := l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":superseded")
 	_, same := sameKey(l)
 	marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, waits(""), markerDuplicate, markerFreed, markerConflict)
+	// Once the key is freed, only a plain INSERT may follow. Its conflict with another index is an
+	// error, which gives the key back to the running row.
+	const freed = "(@settle_word <=> " + markerFreed + ")"
 	all := append(lockHolder(l, ":group", marker, key+" = "+superseded),
-		insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", key, marker, markerFreed, superseded)),
-		insertIf("LAST_INSERT_ID() = "+markerFreed, row, ""),
+		insertIf(inserted+" AND NOT "+freed, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, %s, %[1]s)", key, marker, markerFreed, superseded)),
+		insertIf("LAST_INSERT_ID() = "+markerFreed+" OR "+freed, row, ""),
 		findUnseen(l, " FOR UPDATE"))
 	if replace != "" {
 		all = append(all, updateHolder(l, "@settle_there", replace))

@@ -199,6 +199,7 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 		_, err = m.extendHold.Exec(ctx, ex, &vs)
 		return err
 	}
+	vs.Unique.ID = schema.GenerateID(m.l.Column(schema.RoleID))
 	_, err := m.addHold.Exec(ctx, ex, &vs)
 	return err
 }

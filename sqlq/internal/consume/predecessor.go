@@ -30,14 +30,19 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 	running, err := s.runningPredecessors(ctx, rows[0])
 	s.reportOrdering(err)
 	var withheld []settle.Settlement
+	var blocked []string // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
 	rows = slices.DeleteFunc(rows, func(r *row) bool {
 		precedes := func(key any) bool { return strings.HasPrefix(schema.IDText(key), schema.PredecessorPrefix(r.unique)) }
 		v := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: predecessorPause}
 		switch {
 		case schema.IsPredecessorKey(r.unique):
 			v = settle.Verdict{Action: settle.ActionDrop, Cause: errSuperseded}
+		case r.ordered && slices.Contains(blocked, r.Key):
+			v = settle.Verdict{Action: settle.ActionRelease}
 		case r.unique == "", err == nil && !slices.ContainsFunc(running, precedes):
 			return false
+		case r.ordered:
+			blocked = append(blocked, r.Key)
 		}
 		withheld = append(withheld, settle.Settlement{Delivery: &r.Delivery, Verdict: v})
 		return true

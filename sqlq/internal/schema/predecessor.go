@@ -54,7 +54,7 @@ func MarksPredecessors(l *Layout) bool {
 // CancelHold returns the values of the row that marks a cancelled message as a predecessor. The
 // hold lasts for the table's lease, or for noLease if the table has another form.
 func CancelHold(t *Table, key string, id any, noLease time.Duration) *UniqueKey {
-	return &UniqueKey{Key: PredecessorKey(key, IDText(id)), Group: HoldGroup(t.GroupValue), HoldFor: Micros(cmp.Or(LeaseOf(t), noLease)), ID: NewID()}
+	return &UniqueKey{Key: PredecessorKey(key, IDText(id)), Group: HoldGroup(t.GroupValue), HoldFor: Micros(cmp.Or(LeaseOf(t), noLease))}
 }
 
 // ExtendHold returns the statement that makes an existing hold last for :hold_for from now.

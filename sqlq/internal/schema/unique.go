@@ -180,7 +180,11 @@ func (l *Layout) KeyGuards(conditions ...string) KeyGuards {
 	}
 	waiting := l.HasKey(":group")
 	if c, ok := l.found[FirstOf(l.LockedUntil, l.leased)]; ok { // a lock would hold up the renewal
-		waiting += fmt.Sprintf(" AND (t.%s IS NULL OR t.%[1]s <= %s)", l.d.Quote(c.Name), l.d.Now(c))
+		free := fmt.Sprintf("t.%s IS NULL OR t.%[1]s <= %s", l.d.Quote(c.Name), l.d.Now(c))
+		if CanMark(l) {
+			free += " OR " + Marked(l, "t.")
+		}
+		waiting += " AND (" + free + ")"
 	}
 	for _, c := range conditions {
 		waiting += " AND " + c
