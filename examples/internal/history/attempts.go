@@ -9,11 +9,14 @@ import "slices"
 func checkAttempts(h *History, report report) {
 	for _, m := range h.messages {
 		for _, at := range m.events {
-			spent := h.Events[at].Attempt - 1
-			if h.Events[at].Kind == Dead && !h.deadOnPurpose(m, at) {
+			e := &h.Events[at]
+			spent := e.Attempt - 1
+			if e.Kind == Dead && !h.deadOnPurpose(m, at) {
 				spent = h.MaxAttempts
 			}
-			if spent <= 0 {
+			// These can be recorded after a redrive that has reset the count.
+			late := e.Kind == Read || e.Kind == Return || e.Kind == Settled && (e.Err != "" || e.Outcome.final())
+			if spent <= 0 || late {
 				continue
 			}
 			if allowed := h.chargeable(m, at); spent > allowed {

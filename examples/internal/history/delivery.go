@@ -82,7 +82,7 @@ func checkEndsOnce(h *History, report report) {
 			switch e := &h.Events[at]; {
 			case e.Kind == Redrive:
 				left = never
-			case e.Kind == Settled && e.Err == "" && (e.Outcome == Ack || e.Outcome == Drop):
+			case e.Kind == Settled && e.Err == "" && (e.Outcome == Ack || e.Outcome == Drop && !h.KeepsDrops):
 				if left != never && e.Outcome == Ack && !h.mayDuplicate(m, at) {
 					report(h.story(m, at), "message %d was acknowledged after it had ended", m.id)
 				}
