@@ -105,7 +105,7 @@ test-all: ## Run the long suite of one BACKEND, or of all: every server version,
 
 explore: ## Run the history checker with new seeds for EXPLORE (10m), without the race detector.
 	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
-		go test -count=1 -timeout 0 -v -run '^TestHistory$$' ./examples/internal/checker
+		go test -vet=off -count=1 -timeout 0 -v -run '^TestHistory$$' ./examples/internal/checker
 
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)

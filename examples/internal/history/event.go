@@ -53,7 +53,7 @@ const (
 	Down  Kind = "down"  // after a process has ended
 	Cut   Kind = "cut"   // before an outage begins
 	Heal  Kind = "heal"  // after the outage is over
-	Lost  Kind = "lost"  // after a worker lost its session
+	Lost  Kind = "lost"  // after a worker lost its session or a lease, or could not receive or settle
 	Info  Kind = "info"  // context for the reader, which no rule uses
 )
 

@@ -99,7 +99,7 @@ func (j *Journal) Settled(_ context.Context, s settle.Settled) {
 func (j *Journal) Noticed(n settle.Notice) {
 	e := Event{Kind: Info, Note: n.Kind.String()}
 	switch n.Kind {
-	case settle.NoticeLost:
+	case settle.NoticeLost, settle.NoticeLeaseLost, settle.NoticeSettleFailed, settle.NoticeReceiveFailed:
 		e.Kind = Lost
 	case settle.NoticePaused, settle.NoticeDrained:
 		e.Kind = Handover
