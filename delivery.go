@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"reflect"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -142,7 +141,7 @@ type deliveryState struct {
 	// the handler returns.
 	observerCtx    context.Context
 	next           *Delivery                    // the next delivery of a Whole group
-	permitWaiter   *sync.WaitGroup              // see keepPermits; usually nil
+	permitWaiter   chan<- struct{}              // see keepPermits; usually nil
 	policy         atomic.Pointer[typed.Policy] // nil unless this is a typed job
 	lane           *lane                        // nil without a lane
 	verdict        Verdict

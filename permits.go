@@ -57,20 +57,37 @@ func (w *worker) admit(from, to int) {
 	}
 }
 
-// keepPermits reports whether the worker must keep its permits until w.unsettled is done, because a
-// settlement ends a transaction or runs an event with the handler's results. If the permits have
-// expired, it turns a commit into a rollback. It is called before the deliveries go to the
-// settlers.
-func (w *worker) keepPermits(active []*Delivery) (keep bool) {
+// commitWait is a worker's wait for the settlements that must end before it releases its permits.
+type commitWait struct {
+	pending int
+	settled chan struct{} // receives one value for each
+}
+
+// wait returns when the settlements have ended, or their session has closed and abandoned them.
+func (c commitWait) wait(s *session) {
+	for range c.pending {
+		select {
+		case <-c.settled:
+		case <-s.settleCtx.Done():
+			return
+		}
+	}
+}
+
+// keepPermits returns the settlements for which the worker must keep its permits: those that end a
+// transaction or run an event with the handler's results. If the permits have expired, it turns a
+// commit into a rollback. It is called before the deliveries go to the settlers.
+func (w *worker) keepPermits(active []*Delivery) (commits commitWait) {
 	t := &active[0].state.sess.traits
 	event := func(r result) bool { return r.verdict.Action == ActionEvent }
 	if w.pass == nil || !t.Transactional && !t.Whole && !slices.ContainsFunc(w.results, event) {
-		return false
+		return commits
 	}
 	permit, lost := w.pass.Holds()
 	if !permit || t.Whole && slices.ContainsFunc(w.results, func(r result) bool { return r.hold > 0 }) {
-		return false
+		return commits
 	}
+	commits.settled = make(chan struct{}, len(active))
 	for i, d := range active {
 		r := &w.results[i]
 		// With a single writer, the transaction itself excludes other handlers and blocks the renewal.
@@ -78,11 +95,11 @@ func (w *worker) keepPermits(active []*Delivery) (keep bool) {
 			r.verdict = Verdict{Action: ActionRelease, Cause: ErrPermitLost}
 		}
 		if r.hold <= 0 {
-			w.unsettled.Add(1)
-			d.state.permitWaiter, keep = &w.unsettled, true
+			commits.pending++
+			d.state.permitWaiter = commits.settled
 		}
 	}
-	return keep
+	return commits
 }
 
 // commits reports whether settling v stores the handler's results.
@@ -92,9 +109,9 @@ func (v *Verdict) commits(t *Traits) bool {
 
 // freePermit notifies the worker that waits for d, if any, that d can no longer commit.
 func (d *Delivery) freePermit() {
-	if awaited := d.state.permitWaiter; awaited != nil {
+	if waiter := d.state.permitWaiter; waiter != nil {
 		d.state.permitWaiter = nil
-		awaited.Done()
+		waiter <- struct{}{}
 	}
 }
 

@@ -27,9 +27,8 @@ type worker struct {
 	isTrial    bool        // the active delivery is a trial of the breaker
 	breakerErr error       // set if an active delivery opened the breaker
 
-	pass      gate.Pass[*Delivery] // nil without Runtime.Control
-	requests  []*Delivery          // the buffer of admit
-	unsettled sync.WaitGroup       // the deliveries for which it keeps its permits; see keepPermits
+	pass     gate.Pass[*Delivery] // nil without Runtime.Control
+	requests []*Delivery          // the buffer of admit
 
 	active   []*Delivery  // written by the worker; read by the drain in takeOver
 	owner    atomic.Int32 // who settles the active deliveries
@@ -316,8 +315,11 @@ func (w *worker) submit() {
 	active := w.active
 	w.active = w.active[:0]
 	w.finished += len(active)
-	keep := !revoked && w.keepPermits(active)
-	if !keep {
+	var commits commitWait
+	if !revoked {
+		commits = w.keepPermits(active)
+	}
+	if commits.pending == 0 {
 		w.releasePermits()
 	}
 	if w.isTrial {
@@ -346,11 +348,12 @@ func (w *worker) submit() {
 			s.submit(d, r.hold)
 		}
 	}
-	if s := active[0].state.sess; s.traits.Whole {
+	s := active[0].state.sess
+	if s.traits.Whole {
 		s.submit(active[0], groupHold)
 	}
-	if keep {
-		w.unsettled.Wait()
+	if commits.pending > 0 {
+		commits.wait(s)
 		w.releasePermits()
 	}
 	clear(active)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -274,4 +275,38 @@ func TestConcurrency_HoldsDuringCommitRetries(t *testing.T) {
 	f.finished()
 	r.stop()
 	assert.Equal(t, []string{"handle", "settle", "settle", "settle", "handle", "settle"}, events)
+}
+
+// stuckCommit is a source whose first Settle call loses the session and ignores its context.
+type stuckCommit struct {
+	settle.Source
+	stuck   *atomic.Bool
+	release <-chan struct{}
+}
+
+func (s stuckCommit) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	return committing{s.Source, func(*settle.Settlement) error {
+		if s.stuck.Swap(true) {
+			return nil
+		}
+		r.Notify(settle.Notice{Kind: settle.NoticeLost, Err: settle.ErrSessionLost})
+		<-s.release
+		return settle.ErrSessionLost
+	}}.Open(ctx, r)
+}
+
+func TestConcurrency_AbandonedCommitReturnsItsPermit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f, release := newFleet(t, sqltest.SQLite), make(chan struct{})
+		defer close(release)
+		f.limit(Limit{Concurrency: 1})
+		f.publish(2, settle.Message{})
+		f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription {
+			ack := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
+			return rt.Handle(stuckCommit{f.queue, new(atomic.Bool), release}, ack, settle.Options{Workers: 2})
+		})
+		f.advance(time.Minute)
+		assert.Zero(t, f.queue.Len())
+	})
 }
