@@ -2,6 +2,8 @@ package sqlq_test
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -9,9 +11,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 func debounced(body string) settle.Message {
@@ -44,19 +48,53 @@ func TestDebounce_RejectedSuccessorLeavesTheRunningJob(t *testing.T) {
 	})
 }
 
+// supersede publishes two debounced messages, the second while the first seems to be running. Then
+// both are due.
+func supersede(t *testing.T, q *engine.Queue) {
+	require.NoError(t, q.Publish(t.Context(), debounced("old")))
+	sqltest.Exec(t, q.Database(), "UPDATE jobs SET attempt = 2")
+	require.NoError(t, q.Publish(t.Context(), debounced("new")))
+}
+
 func TestDebounce_KeepsTheOrderOfARun(t *testing.T) {
 	t.Parallel()
 	table := fifoTable("main")
 	table.Runs = true
-	q := sqltest.Create(t, open(t, sqltest.SQLite), table)
-	require.NoError(t, q.Publish(t.Context(), debounced("old")))
-	ran, proceed := holdFirst(t, q, settle.Options{Workers: 4, Lane: func(d *settle.Delivery) string { return d.Key }}, settle.Retry(errDeclined))
-	take(t, ran, 1)
-
-	require.NoError(t, q.Publish(t.Context(), debounced("new")))
+	q, ran := sqltest.Create(t, open(t, sqltest.SQLite), table), make(chan string, 8)
+	supersede(t, q)
 	publishKeyed(t, q, "account", "", "later")
-	proceed()
+	sqltest.Serve(t, func(rt *settle.Runtime) {
+		rt.HandleBatch(q, func(_ context.Context, batch []*settle.Delivery) (outcomes []settle.Outcome) {
+			for _, d := range batch {
+				ran <- string(d.Body)
+				outcomes = append(outcomes, settle.Ack())
+			}
+			return outcomes
+		}, settle.Options{})
+	})
 	assert.Equal(t, []string{"new", "later"}, take(t, ran, 2))
+}
+
+// The claim's rows also belong to its connection, which goes through them when it is lost.
+func TestDebounce_SurvivesALostConnectionAfterDroppingARow(t *testing.T) {
+	t.Parallel()
+	line := faults.Proxy(t, sqltest.Home(t, sqltest.Postgres))
+	db, err := postgres.Open(line.URL(), postgres.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	table := sqlq.Standard("jobs", "main")
+	table.Form = sqlq.AdvisoryLock{Key: t.Name() + "-{id}"}
+	q := sqltest.Create(t, db.Database(), table)
+	supersede(t, q)
+	publishKeyed(t, q, "account", "", "other")
+	cut := sync.OnceFunc(func() { line.Sever() })
+	sqltest.Serve(t, func(rt *settle.Runtime) {
+		rt.HandleBatch(q, func(_ context.Context, batch []*settle.Delivery) []settle.Outcome {
+			cut()
+			return slices.Repeat([]settle.Outcome{settle.Ack()}, len(batch))
+		}, settle.Options{})
+	})
+	sqltest.Eventually(t, db.Database(), 0, "SELECT count(*) FROM jobs")
 }
 
 // waitingInPlace publishes m to a FIFO queue, and returns once it has failed and waits for an hour.
