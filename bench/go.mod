@@ -21,9 +21,9 @@ require (
 	github.com/riverqueue/river/rivertype v0.51.2
 	github.com/riverqueue/rivercontrib/otelriver v0.12.0
 	github.com/robfig/cron/v3 v3.0.1
-	github.com/settlemq/settle v0.0.0-20261229153947-48935de58c6f
-	github.com/settlemq/settle/pulsar v0.0.0-20261229153947-48935de58c6f
-	github.com/settlemq/settle/settleotel v0.0.0-20261229153947-48935de58c6f
+	github.com/settlemq/settle v0.0.0-20261229232303-0c08ddc306f9
+	github.com/settlemq/settle/pulsar v0.0.0-20261229232303-0c08ddc306f9
+	github.com/settlemq/settle/settleotel v0.0.0-20261229232303-0c08ddc306f9
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/sdk v1.48.0

@@ -17,9 +17,9 @@ require (
 	github.com/pressly/goose/v3 v3.27.0
 	github.com/prometheus/client_golang v1.25.0
 	github.com/rabbitmq/amqp091-go v1.16.0
-	github.com/settlemq/settle v0.0.0-20261229153947-48935de58c6f
-	github.com/settlemq/settle/pulsar v0.0.0-20261229153947-48935de58c6f
-	github.com/settlemq/settle/settleotel v0.0.0-20261229153947-48935de58c6f
+	github.com/settlemq/settle v0.0.0-20261229232303-0c08ddc306f9
+	github.com/settlemq/settle/pulsar v0.0.0-20261229232303-0c08ddc306f9
+	github.com/settlemq/settle/settleotel v0.0.0-20261229232303-0c08ddc306f9
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel/exporters/prometheus v0.70.0
 	go.opentelemetry.io/otel/sdk/metric v1.48.0

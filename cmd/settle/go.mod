@@ -7,8 +7,8 @@ require (
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/jedib0t/go-pretty/v6 v6.9.2
 	github.com/rabbitmq/amqp091-go v1.16.0
-	github.com/settlemq/settle v0.0.0-20261229153947-48935de58c6f
-	github.com/settlemq/settle/pulsar v0.0.0-20261229153947-48935de58c6f
+	github.com/settlemq/settle v0.0.0-20261229232303-0c08ddc306f9
+	github.com/settlemq/settle/pulsar v0.0.0-20261229232303-0c08ddc306f9
 	github.com/stretchr/testify v1.12.1
 	github.com/urfave/cli/v3 v3.14.0
 	go.uber.org/goleak v1.3.0
