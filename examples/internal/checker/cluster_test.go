@@ -50,6 +50,7 @@ type process struct {
 	*sqltest.Process
 	id              int
 	outdated, ready bool
+	exited          atomic.Bool
 }
 
 var queueNumber atomic.Int64
@@ -151,7 +152,13 @@ func (cl *cluster) spawn(outdated bool) {
 	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated})
 	require.NoError(cl.t, err)
 	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
-	cl.processes = append(cl.processes, &process{Process: sqltest.Spawn(cl.t, "worker", string(args)), id: cl.spawned, outdated: outdated})
+	p := &process{Process: sqltest.Spawn(cl.t, "worker", string(args)), id: cl.spawned, outdated: outdated}
+	cl.processes = append(cl.processes, p)
+	go func() {
+		for p.Line() { // its output ends when it exits
+		}
+		p.exited.Store(true)
+	}()
 }
 
 // end records kind, which is Stop, Kill or Crash, and waits for the end of the process.
@@ -173,6 +180,7 @@ func (cl *cluster) end(p *process, kind history.Kind) {
 // read updates the history, and replaces the processes that have crashed.
 func (cl *cluster) read() {
 	known := len(cl.history.Events)
+	exited := slices.DeleteFunc(slices.Clone(cl.processes), func(p *process) bool { return !p.exited.Load() })
 	require.NoError(cl.t, cl.journal.ReadInto(cl.history))
 	for _, e := range cl.history.Events[known:] {
 		require.NotEqual(cl.t, failed, e.Note, "%v", e)
@@ -186,6 +194,9 @@ func (cl *cluster) read() {
 			cl.end(p, history.Crash)
 			cl.spawn(p.outdated)
 		}
+	}
+	for _, p := range exited {
+		require.False(cl.t, slices.Contains(cl.processes, p), "process %d ended without being stopped; see its output above", p.id)
 	}
 }
 
