@@ -108,7 +108,7 @@ func (s setup) model() history.Model {
 	m := history.Model{
 		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
 		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies),
-		KeepsDrops: c.has(onQuorum), HandoverCosts: c.has(onQuorum) && c.has(singleActive), Lane: c.has(lanes),
+		KeepsDrops: c.has(onQuorum), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
 		Fair: c.has(lease, waitQueue, queuePerDelay) && !c.has(fifo, strictOrder, singleActive, lanes),
 	}
 	switch {

@@ -40,7 +40,7 @@ const (
 	Refuse   Kind = "refuse"   // before a router gets a job whose type it lacks
 	Settled  Kind = "settled"  // after the settlement succeeded or finally failed
 	Early    Kind = "early"    // after the runtime reported that delays end early
-	Handover Kind = "handover" // after a session ended for a pause or a stop
+	Handover Kind = "handover" // after a session was paused, drained or opened
 	Tick     Kind = "tick"     // after a job of the process's probe queue started; see History.Rounds
 )
 

@@ -101,7 +101,7 @@ func (j *Journal) Noticed(n settle.Notice) {
 	switch n.Kind {
 	case settle.NoticeLost, settle.NoticeLeaseLost, settle.NoticeSettleFailed, settle.NoticeReceiveFailed:
 		e.Kind = Lost
-	case settle.NoticePaused, settle.NoticeDrained:
+	case settle.NoticePaused, settle.NoticeDrained, settle.NoticeOpened: // a short pause reports only its end
 		e.Kind = Handover
 	case settle.NoticeHoldsLost, settle.NoticeDelayTooLong:
 		e.Kind = Early
