@@ -30,7 +30,7 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 	running, err := s.runningPredecessors(ctx, rows[0])
 	s.reportOrdering(err)
 	var withheld []settle.Settlement
-	var blocked []string // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
+	var blocked []string                                             // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { // a pinned connection shares the slice
 		precedes := func(key any) bool { return strings.HasPrefix(schema.IDText(key), schema.PredecessorPrefix(r.unique)) }
 		v := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: predecessorPause}
