@@ -115,7 +115,8 @@ func TestUniqueReplace_SuccessorWaitsForTheSupersededMessage(t *testing.T) {
 			_, finish := receiveOne(t, q)
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: replace}, settle.Message{Body: []byte("new"), Unique: replace}))
 			began := time.Now()
-			time.AfterFunc(time.Minute, func() { finish(settle.Verdict{Action: action}) })
+			// Between two checks of the successor, so that the superseded message is dropped first.
+			time.AfterFunc(time.Minute+time.Nanosecond, func() { finish(settle.Verdict{Action: action}) })
 			d, _ := receiveOne(t, q)
 			assert.Equal(t, "new", string(d.Body), action)
 			assert.GreaterOrEqual(t, time.Since(began), time.Minute, action)
