@@ -56,7 +56,7 @@ func (c *testCase) expectFirstAttempts(names []string) {
 
 func caseHandover(c *testCase) {
 	if len(c.fixture.Ordered) == 0 {
-		c.Skip("Fixture.Ordered is empty: the source promises no order")
+		c.Skipf("Fixture.Ordered is empty: the source promises no order")
 	}
 	for _, kind := range slices.Sorted(maps.Keys(c.fixture.Ordered)) {
 		c.variant = kind
