@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -16,7 +17,7 @@ import (
 // still applies unless the delivery was lost or released.
 //
 // A panic or runtime.Goexit in a handler is a failed attempt with a [*PanicError] as its cause. The
-// message is retried after the delay of the zero [Backoff], or of its job type's backoff.
+// message is retried after the delay of Options.Backoff, or of its job type's backoff.
 type Handler func(ctx context.Context, d *Delivery) Outcome
 
 // BatchHandler processes several deliveries and returns one outcome for each, at the same index.
@@ -48,12 +49,13 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 	return h
 }
 
-// FromError returns a Handler that calls handle and converts its error with [Backoff.Outcome].
+// FromError returns a Handler that calls handle and converts its error with [Backoff.Outcome]. If
+// backoff is zero, it uses Options.Backoff.
 func FromError(handle func(ctx context.Context, d *Delivery) error, backoff Backoff) Handler {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, d *Delivery) Outcome {
-		return backoff.Outcome(d.Attempt, handle(ctx, d))
+		return cmp.Or(backoff, *d.backoff()).Outcome(d.Attempt, handle(ctx, d))
 	}
 }

@@ -109,7 +109,7 @@ func (sub *Subscription) reportConfigError(n Notice, reason string) {
 // checkSession returns a ConfigError if the traits of s conflict with the subscription's options.
 func (sub *Subscription) checkSession(s *session) error {
 	if !s.traits.Whole || sub.lanes.key == nil || s.traits.MaxReceive == 1 {
-		return nil
+		return sub.checkBackoff(s.traits)
 	}
 	return &ConfigError{
 		Source: sub.name, Setting: "Lane",

@@ -68,6 +68,24 @@ type Options struct {
 	// BatchMiddleware wraps the batch handler, with the first element outermost. It is valid only
 	// with HandleBatch.
 	BatchMiddleware []BatchMiddleware
+	// Backoff is the delay after a failed attempt that has no delay of its own: a [Retry], a panic,
+	// an error of a typed job without job.Backoff, or an error of [FromError] with the zero Backoff.
+	// If it is unset, Retry is immediate and the others use the zero [Backoff]. A queue that cannot
+	// apply its longest delay fails to open.
+	Backoff Backoff
+}
+
+// JobOptions returns the options for background jobs that must outlast an outage of a dependency. A
+// failing message is tried 25 times in about a day, and then moves to the dead-letter queue. The
+// delay starts at 1 to 2 s and grows to at most 4 h, with jitter. You may change the result.
+//
+// The queue should store delays on its server, as a queue table does. On RabbitMQ, set the queue's
+// Delay. On Pulsar, retries wait in memory, and Run logs a warning.
+func JobOptions(workers int, deadLetter string) Options {
+	return Options{
+		Workers: workers, MaxAttempts: 25, DeadLetter: deadLetter,
+		Backoff: Backoff{Base: 2 * time.Second, Max: 4 * time.Hour, Min: time.Second},
+	}
 }
 
 const (
@@ -96,6 +114,7 @@ func (o *Options) check(source string, batch bool) []error {
 		{"Timeout", int64(o.Timeout)},
 		{"BatchSize", int64(o.BatchSize)},
 		{"BatchWait", int64(o.BatchWait)},
+		{"Backoff", int64(min(o.Backoff.Base, o.Backoff.Max, o.Backoff.Min))},
 	} {
 		if s.value < 0 {
 			invalid(s.name, fmt.Sprintf("%d is negative", s.value), "use zero for the default, or a positive value")

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -22,24 +23,62 @@ func (t *Type[T]) Enqueue(ctx context.Context, to settle.Publisher, args T, opti
 	if err != nil {
 		return "", err
 	}
+	var ids [1]string
+	err = t.publish(ctx, to, []settle.Message{m}, ids[:])
+	return ids[0], err
+}
+
+// EnqueueMany publishes one job for each element of args in one call, and returns their ids in the
+// same order, as [Type.Enqueue] does. If a job cannot be encoded, none is published. After any other
+// error, [settle.PublishErrors] gives the result of each job.
+//
+// The options apply to every job, so different jobs that all have one [ID] or unique key are an
+// error. To give each job its own options, pass the results of [Type.Message] to Publish.
+func (t *Type[T]) EnqueueMany(ctx context.Context, to settle.Publisher, args []T, options ...Option) (ids []string, err error) {
+	if len(args) == 0 {
+		return nil, nil
+	}
+	msgs := make([]settle.Message, len(args))
+	sameID, sameKey, sameBody := true, true, true
+	for i := range args {
+		if msgs[i], err = t.Message(args[i], options...); err != nil {
+			return nil, fmt.Errorf("args[%d]: %w", i, err)
+		}
+		m, first := &msgs[i], &msgs[0]
+		sameID, sameKey = sameID && m.ID != "" && m.ID == first.ID, sameKey && m.Unique.Key != "" && m.Unique.Key == first.Unique.Key
+		sameBody = sameBody && bytes.Equal(m.Body, first.Body)
+	}
+	if (sameID || sameKey) && !sameBody {
+		return nil, settle.Permanent(fmt.Errorf("job %q: all %d jobs have the same id or unique key, so only one would run; build each with Message and pass them to Publish", t.name, len(args)))
+	}
+	ids = make([]string, len(msgs))
+	return ids, t.publish(ctx, to, msgs, ids)
+}
+
+// publish publishes msgs and stores the id of each in ids.
+func (t *Type[T]) publish(ctx context.Context, to settle.Publisher, msgs []settle.Message, ids []string) (err error) {
 	switch to := to.(type) {
 	case nil:
-		return "", settle.Permanent(fmt.Errorf("job %q: the publisher is nil; pass a queue, a publisher or an outbox", t.name))
+		err = settle.Permanent(errors.New("the publisher is nil; pass a queue, a publisher or an outbox"))
 	case sqlq.Enqueuer:
 		var receipts []sqlq.Receipt
-		if receipts, err = to.Enqueue(ctx, m); len(receipts) > 0 {
-			id = receipts[0].ID
+		receipts, err = to.Enqueue(ctx, msgs...)
+		for i := range min(len(receipts), len(ids)) {
+			ids[i] = receipts[i].ID
 		}
 	default:
-		if m.ID == "" {
-			m.ID = rand.Text()
+		for i := range msgs {
+			if msgs[i].ID == "" {
+				msgs[i].ID = rand.Text()
+			}
+			ids[i] = msgs[i].ID
 		}
-		id, err = m.ID, to.Publish(ctx, m)
+		err = to.Publish(ctx, msgs...)
 	}
 	if err != nil {
 		err = fmt.Errorf("job %q: %w", t.name, err)
 	}
-	return id, err
+	return err
 }
 
 // Message returns a job as a message without publishing it. Use it to enqueue many jobs, of any

@@ -148,7 +148,7 @@ type policy struct {
 func Timeout(d time.Duration) Setting { return func(p *policy) { p.timeout = d } }
 
 // Backoff sets the delay after an error, a panic, and a [settle.Retry] without a delay of its own. By
-// default, errors and panics use the zero [settle.Backoff] and Retry is immediate.
+// default, Options.Backoff applies.
 func Backoff(b settle.Backoff) Setting { return func(p *policy) { p.backoff = &b } }
 
 // MaxAttempts dead-letters a job when its attempt n fails. It can only lower Options.MaxAttempts,

@@ -62,7 +62,5 @@ func undecided(o settle.Outcome) bool { return o.Cause() == nil && o == settle.O
 
 // outcome converts the error of a handler.
 func (p *policy) outcome(d *settle.Delivery, err error) settle.Outcome {
-	return cmp.Or(p.backoff, &defaultBackoff).Outcome(d.Attempt, err)
+	return cmp.Or(p.backoff, typed.Backoff(d).(*settle.Backoff)).Outcome(d.Attempt, err)
 }
-
-var defaultBackoff settle.Backoff

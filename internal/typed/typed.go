@@ -18,3 +18,7 @@ var Mark func(delivery any, p *Policy)
 // AttemptLimit returns Options.MaxAttempts for a *settle.Delivery, or 0 outside a runtime. Package
 // settle sets it during initialization.
 var AttemptLimit func(delivery any) int
+
+// Backoff returns Options.Backoff for a *settle.Delivery, as a *settle.Backoff that is never nil.
+// Package settle sets it during initialization.
+var Backoff func(delivery any) any
