@@ -71,6 +71,7 @@ func cases() map[Rule]func(*testCase) {
 		RuleReleaseFree:       caseReleaseFree,
 		RuleStop:              caseStop,
 		RuleClose:             caseClose,
+		RuleOutOfOrder:        caseOutOfOrder,
 		RuleDeadList:          caseDeadList,
 		RuleDeadFilter:        caseDeadFilter,
 		RuleDeadSendBack:      caseDeadSendBack,

@@ -175,3 +175,43 @@ func caseReopen(c *testCase, workers int) {
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged in the end")
 	s.stop() // messages whose ack was lost may remain in the queue
 }
+
+// caseOutOfOrder finds a source that treats an ack as cumulative, as a committed offset is.
+func caseOutOfOrder(c *testCase) {
+	c.variant = "after Close"
+	c.checkEarlierSurvives(false)
+	if c.queue.Sever != nil && !c.fixture.hasGap(RuleSever) {
+		c.variant = "after a lost session"
+		c.checkEarlierSurvives(true)
+	}
+}
+
+// checkEarlierSurvives acknowledges the second and the fourth of four deliveries, and ends the session.
+func (c *testCase) checkEarlierSurvives(sever bool) {
+	c.open(c.countingSpec())
+	c.publish(names(4)...)
+	s := c.session()
+	got := s.receive(4)
+	missing := []string{nameOf(got[0].Body), nameOf(got[2].Body)}
+	s.settle(settlement(got[3], settle.ActionAck))
+	s.settle(settlement(got[1], settle.ActionAck))
+	if sever {
+		c.sever()
+	}
+	s.close()
+	s = c.session()
+	for len(missing) > 0 {
+		again, err := s.tryReceive(1)
+		if len(again) == 0 {
+			c.fatal("%q were unsettled when later messages were acknowledged, and were not redelivered; the last error is %v", missing, err)
+		}
+		name := nameOf(again[0].Body)
+		if i := slices.Index(missing, name); i >= 0 {
+			missing = slices.Delete(missing, i, i+1)
+		} else if !sever { // a lost session may lose its last acks
+			c.fail("%q was acknowledged before Close and was redelivered", name)
+		}
+		s.settle(settlement(again[0], settle.ActionAck))
+	}
+	s.end()
+}

@@ -60,7 +60,8 @@ type Fixture struct {
 	// output. An unknown rule or an empty reason fails the suite.
 	//
 	// For a source that counts attempts, a gap at [RuleReleaseFree] implies one at [RuleRestarts].
-	// A gap at [RuleRelease] implies gaps at [RuleSnooze] and [RuleSnoozeRestart].
+	// A gap at [RuleRelease] implies gaps at [RuleSnooze] and [RuleSnoozeRestart], and a gap at
+	// [RuleClose] implies one at [RuleOutOfOrder].
 	Gaps map[Rule]string
 
 	// Echoes declares that the broker occasionally delivers one retry to two consumers.

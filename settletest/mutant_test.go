@@ -69,7 +69,8 @@ type mutated struct {
 	mutant
 	*shared
 	registration settle.Registration
-	active       atomic.Bool // this session holds the token of shared.single
+	first        atomic.Pointer[settle.Delivery] // for mutants that remember the first delivery
+	active       atomic.Bool                     // this session holds the token of shared.single
 }
 
 // resign lets the next session of a queue with a single active consumer receive.

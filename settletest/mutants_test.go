@@ -283,6 +283,14 @@ var mutants = []struct {
 	}}},
 	{RuleClose, "Close keeps what is unsettled", "Receive brought 1 of 3 messages", mutant{close: func(*mutated, context.Context) error { return nil }}},
 	{RuleClose, "Close hangs", "Close has not returned", hangsOnClose},
+	{RuleOutOfOrder, "an ack is cumulative", "were unsettled when later messages were acknowledged", mutant{
+		arrive: func(m *mutated, d *settle.Delivery) { m.first.CompareAndSwap(nil, d) },
+		verdict: func(m *mutated, s *settle.Settlement) {
+			if first := m.first.Load(); first != s.Delivery && s.Verdict.Action == settle.ActionAck {
+				m.instead(&settle.Settlement{Delivery: first}, settle.ActionAck)
+			}
+		},
+	}},
 	{RuleDeadList, "looking takes the letters out", "the dead letters are", mutant{walk: changed(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
 		return deadletter.ActionDelete
 	})}},

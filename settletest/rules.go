@@ -74,6 +74,7 @@ const (
 	RuleReleaseFree       Rule = "release-free"
 	RuleStop              Rule = "stop"
 	RuleClose             Rule = "close"
+	RuleOutOfOrder        Rule = "out-of-order"
 	RuleDeadList          Rule = "dead-list"
 	RuleDeadFilter        Rule = "dead-filter"
 	RuleDeadSendBack      Rule = "dead-send-back"
@@ -175,6 +176,7 @@ var rules = []struct {
 	{RuleReleaseFree, "releasing an unhandled delivery, directly or in a drain, spends no attempt"},
 	{RuleStop, "Stop ends receiving, releases messages that Receive never returned, and lets deliveries in flight settle"},
 	{RuleClose, "Close returns, and unsettled messages go back to the broker"},
+	{RuleOutOfOrder, "an unsettled message is redelivered after Close or a lost session, even if later messages were acknowledged"},
 	{RuleDeadList, "dead letters are listed in pages, each once, oldest or newest first, and listing changes nothing"},
 	{RuleDeadFilter, "dead letters are redriven or deleted by ID, cause, age and origin, and the others are unchanged"},
 	{RuleDeadSendBack, "a redriven message arrives once in its source queue as a first attempt, with its published fields and without dead-letter headers"},

@@ -103,11 +103,12 @@ func (f *Fixture) validate(t testing.TB) bool {
 		f.Gaps = maps.Clone(f.Gaps)
 		f.Gaps[RuleRestarts] = f.Gaps[RuleReleaseFree]
 	}
-	// A source without ActionSnooze gets a release instead, so older fixtures need no new gap.
-	for _, r := range []Rule{RuleSnooze, RuleSnoozeRestart} {
-		if f.hasGap(RuleRelease) && !f.hasGap(r) {
+	// These rules build on older ones, so older fixtures need no new gap. A source without
+	// ActionSnooze gets a release instead.
+	for r, base := range map[Rule]Rule{RuleSnooze: RuleRelease, RuleSnoozeRestart: RuleRelease, RuleOutOfOrder: RuleClose} {
+		if f.hasGap(base) && !f.hasGap(r) {
 			f.Gaps = maps.Clone(f.Gaps)
-			f.Gaps[r] = f.Gaps[RuleRelease]
+			f.Gaps[r] = f.Gaps[base]
 		}
 	}
 	return ok
