@@ -147,11 +147,24 @@ type deliveryState struct {
 	verdict        Verdict
 	duration       time.Duration // the handler's run time; zero without an observer
 	settleFailures int
-	groupSize      int32    // the size of its group when it was held or parked
-	wait           waitKind // guarded by session.waitMu
-	predecided     bool     // the verdict was set on receipt; the handler is skipped
-	lanePanicked   bool     // Options.Lane panicked with verdict.Cause; the handler is skipped
-	unfinished     bool     // the drain ended before the handler or the settlement
+	stage          atomic.Int32 // stageQueued, stageStarted or stageWithdrawn
+	groupSize      int32        // the size of its group when it was held or parked
+	wait           waitKind     // guarded by session.waitMu
+	predecided     bool         // the verdict was set on receipt; the handler is skipped
+	lanePanicked   bool         // Options.Lane panicked with verdict.Cause; the handler is skipped
+	unfinished     bool         // the drain ended before the handler or the settlement
+}
+
+// The values of deliveryState.stage. A worker and Registration.Withdraw compete to change stageQueued.
+const (
+	stageQueued int32 = iota
+	stageStarted
+	stageWithdrawn
+)
+
+// withdraw implements Registration.Withdraw.
+func (d *Delivery) withdraw() bool {
+	return d.state.stage.CompareAndSwap(stageQueued, stageWithdrawn) || d.state.stage.Load() == stageWithdrawn
 }
 
 // observerContext returns the context that the observer returned for d, or context.Background(). It

@@ -150,10 +150,10 @@ const maxOnceKeys = 100
 // every time. Observers get every notice.
 func onceKey(n Notice) string {
 	switch {
+	case n.Err != nil && (n.Kind == NoticeWeakened || n.Kind == NoticeHoldsFull): // every new session repeats it
+		return n.Err.Error()
 	case n.Kind == NoticeDelayTooLong, n.Kind == NoticeHoldsFull:
 		return n.Kind.String()
-	case n.Kind == NoticeWeakened && n.Err != nil: // every new session repeats it
-		return n.Err.Error()
 	default:
 		return ""
 	}

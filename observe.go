@@ -65,7 +65,7 @@ const (
 	// NoticeDelayTooLong reports that the queue cannot apply the Delay requested for Delivery.
 	NoticeDelayTooLong
 	// NoticeHoldsFull reports that receiving is paused because the limit on held deliveries is
-	// reached.
+	// reached. If only one partition is paused, Err names it.
 	NoticeHoldsFull
 	// NoticeHoldsLost reports that in-process delays ended early because their session ended.
 	NoticeHoldsLost

@@ -25,7 +25,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 	var previous error // the error of the previous attempt
 	for failures := 0; ; {
 		reg, sink := sub.reg, &noticeSink{sub: sub}
-		reg.Notify = sink.notify
+		reg.Notify, reg.Withdraw = sink.notify, (*Delivery).withdraw
 		c, err := openBounded(ctx, sub.source, reg)
 		if err == nil {
 			s := newSession(sub, c)

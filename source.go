@@ -73,7 +73,9 @@ type Consumer interface {
 	Receive(ctx context.Context, buf []*Delivery) (int, error)
 
 	// Settle applies each verdict and sets each Err, to nil if the database committed or the broker
-	// was notified. Up to Traits.Settlers calls run concurrently, never two for one delivery.
+	// was notified. A source that commits offsets may set nil before its next commit, so a lost session
+	// can undo the verdict; it must bound such verdicts, and commit them in Close. Up to
+	// Traits.Settlers calls run concurrently, never two for one delivery.
 	//
 	// These errors are final for a delivery:
 	//
@@ -143,6 +145,15 @@ type Registration struct {
 	// that handlers wait for before they start, such as another server. These are not logged, and
 	// only NoticeReceiving clears the failure.
 	Notify func(Notice)
+
+	// Withdraw takes back a delivery whose handler has not started, for example because its partition
+	// moves to another consumer. If it returns true, the delivery never reaches the handler, and the
+	// source may give the message away immediately. The runtime still passes the delivery to Settle
+	// later, and the source must then ignore its verdict. To keep the order of messages, withdraw the
+	// newest delivery first.
+	//
+	// Withdraw does not block and calls no other code. It is nil outside a [Runtime].
+	Withdraw func(*Delivery) bool
 }
 
 // Traits are the capabilities of a session. The zero value describes a source with one receiver and

@@ -111,7 +111,7 @@ func (w *worker) handleEach() {
 		if w.pass != nil {
 			w.admit(w.handled, w.handled+1)
 		}
-		if w.skip(d, r) {
+		if !w.begin(d, r) {
 			w.handled++
 			continue
 		}
@@ -150,7 +150,7 @@ func (w *worker) handleBatch() {
 	batch := make([]*Delivery, 0, len(w.active))
 	at := make([]int, 0, len(w.active))
 	for i, d := range w.active {
-		if !w.skip(d, &w.results[i]) {
+		if w.begin(d, &w.results[i]) {
 			batch, at = append(batch, d), append(at, i)
 		}
 	}
@@ -215,9 +215,18 @@ func reordered(given, batch []*Delivery) bool {
 	return false
 }
 
+// begin reports whether d goes to the handler. If not, r has its decision. From this call on, the
+// source cannot withdraw d.
+func (w *worker) begin(d *Delivery, r *result) bool {
+	d.state.stage.CompareAndSwap(stageQueued, stageStarted)
+	return !w.skip(d, r)
+}
+
 // skip reports whether d must not reach the handler. If so, r has its decision.
 func (w *worker) skip(d *Delivery, r *result) bool {
 	switch {
+	case d.state.stage.Load() == stageWithdrawn:
+		r.decision = decision{verdict: Verdict{Action: ActionRelease}}
 	case r.denied:
 	case d.state.predecided:
 		r.verdict = d.state.verdict
