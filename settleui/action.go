@@ -29,6 +29,10 @@ var (
 		Do: string(sqlq.JobRunNow), Verb: "Run now", Ask: "Run %s now", Noun: "job", Did: "set to run now",
 		Effect: "The jobs become ready immediately, and run when a worker is free.",
 	}
+	runAgain = &action{
+		Do: string(sqlq.JobRunAgain), Verb: "Run again", Ask: "Run %s again", Noun: "job", Did: "enqueued again",
+		Effect: "A copy of each job is enqueued with a new ID, so its effects are repeated, even with an inbox.",
+	}
 	setPriority = &action{
 		Do: string(sqlq.JobSetPriority), Verb: "Set priority", Ask: "Set the priority of %s", Noun: "job", Did: "reprioritized",
 		Effect: "Jobs with a higher priority run first.",
@@ -55,7 +59,7 @@ func (q queue) actions(state string) (all []*action) {
 	case sqlq.JobScheduled, sqlq.JobRetrying:
 		all = append(all, runNow)
 	case sqlq.JobCompleted:
-		return nil
+		return []*action{runAgain}
 	}
 	if q.jobs.Table().Priority != "" && state != string(sqlq.JobRunning) {
 		all = append(all, setPriority)

@@ -1,11 +1,9 @@
 package settleui
 
 import (
-	"context"
 	"net/http"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 // backlog is one outbox on its page.
@@ -25,27 +23,10 @@ func (h *handler) showOutboxes(w http.ResponseWriter, r *http.Request) {
 		d := s.depth
 		view.Boxes = append(view.Boxes, backlog{
 			summary: s, Dead: optional(d.Dead), Letters: s.DeadList(),
-			Figures: []figure{{"Ready", optional(d.Ready)}, {"Sending", optional(d.InWork)}, {"Delayed", optional(d.Delayed)}, oldest(d)},
+			Figures: []figure{{"Ready", optional(d.Ready)}, {"Running", optional(d.InWork)}, {"Scheduled", optional(d.Delayed)}, oldest(d)},
 		})
 	}
 	h.render(w, http.StatusOK, "outbox", view)
-}
-
-func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
-	defer cancel()
-	view := struct {
-		frame
-		Entries []schedule.Status
-		Errs    []error
-	}{frame: h.frame("Schedules", r)}
-	for _, scheduler := range h.options.Schedulers {
-		entries, err := scheduler.Status(ctx)
-		if view.Entries = append(view.Entries, entries...); err != nil {
-			view.Errs = append(view.Errs, err)
-		}
-	}
-	h.render(w, http.StatusOK, "schedules", view)
 }
 
 func (h *handler) services() []settle.Status {

@@ -22,7 +22,7 @@ func TestOutbox_ShowsItsBacklog(t *testing.T) {
 	require.NoError(t, box.CreateTable(t.Context()))
 	require.NoError(t, box.Publisher().Publish(t.Context(), settle.Message{To: "a"}, settle.Message{To: "a"}, settle.Message{To: "a", Delay: time.Hour}))
 	page := d.standalone(settleui.Options{Outboxes: []*outbox.Box{box}}).open("").follow("Outbox")
-	assert.Contains(t, page.text(), "events sqlite Ready 2 Sending 0 Delayed 1 Oldest")
+	assert.Contains(t, page.text(), "events sqlite Ready 2 Running 0 Scheduled 1 Oldest")
 	assert.Contains(t, page.follow("0 dead letters").text(), "No dead letters.")
 }
 

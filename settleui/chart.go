@@ -88,7 +88,7 @@ func newTraffic(slots []slot) traffic {
 		took.merge(&s.took)
 		at := s.begin().Format(time.TimeOnly)
 		messages[i] = column{
-			Text: fmt.Sprintf("%s: %d handled, %d snoozed, %d retried, %d failed", at, s.handled, s.snoozed, s.retried, s.failed),
+			Text: fmt.Sprintf("%s: %d completed, %d snoozed, %d retried, %d dead", at, s.handled, s.snoozed, s.retried, s.failed),
 			Parts: []part{
 				{Kind: "handled", value: float64(s.handled)},
 				{Kind: "snoozed", value: float64(s.snoozed)},
@@ -105,7 +105,7 @@ func newTraffic(slots []slot) traffic {
 	t.Half, t.Nearly = took.under(0.5), took.under(0.95)
 	minutes := int(slotCount * slotLength / time.Minute)
 	t.Messages = newChart(messages,
-		fmt.Sprintf("Messages in the last %d minutes: %d handled, %d snoozed, %d retried, %d failed.", minutes, t.Handled, t.Snoozed, t.Retried, t.Failed),
+		fmt.Sprintf("Messages in the last %d minutes: %d completed, %d snoozed, %d retried, %d dead.", minutes, t.Handled, t.Snoozed, t.Retried, t.Failed),
 		func(n float64) string { return fmt.Sprintf("%s in %s", number(int(n)), span(slotLength)) })
 	t.Times = newChart(times,
 		fmt.Sprintf("Handler duration in the last %d minutes: p50 %s, p95 %s.", minutes, span(t.Half), span(t.Nearly)),

@@ -15,7 +15,8 @@ import (
 const (
 	// maxPicks is the most ids that a confirmation names. A larger selection is bounded by time.
 	maxPicks   = 1000
-	sampleSize = 10 // rows that a confirmation shows
+	maxTicks   = 4 * listSize // more than a page, because ticked rows outlast a refresh
+	sampleSize = 10           // rows that a confirmation shows
 )
 
 // confirmation is the page that asks before an action. Its form fixes the selection, so that the
@@ -129,8 +130,8 @@ func totalOf(ctx context.Context, q queue, at address) string {
 
 // pickJobs selects the ticked jobs that are still in the state of their list.
 func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error {
-	if len(at.Picks) > listSize {
-		return inputError{fmt.Errorf("%d jobs are selected, but a page has at most %d", len(at.Picks), listSize)}
+	if len(at.Picks) > maxTicks {
+		return inputError{fmt.Errorf("%d jobs are ticked, but at most %d can be; tick fewer, or select all that match", len(at.Picks), maxTicks)}
 	}
 	for _, id := range at.Picks {
 		j, err := q.jobs.Job(ctx, id, "")

@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -51,7 +52,7 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 		h.refuse(w, r, http.StatusNotFound, err.Error())
 		return
 	}
-	view := letters{Place: dead.Name()}
+	view := letters{Place: cmp.Or(q.deadLetter, "the outbox")}
 	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, After: at.After}
 	view.frame, view.State, view.Grouped = h.frame("Dead letters", r), string(sqlq.JobDead), true
 	view.Work = h.latestReport(q, at)

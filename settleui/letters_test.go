@@ -58,7 +58,7 @@ func TestLettersAreSentBack(t *testing.T) {
 	assert.Contains(t, view, "no longer a dead letter")
 
 	assert.Contains(t, s.finish(dead(), "send back"), "No dead letters")
-	s.shows("", "5 handled")
+	s.shows("", "5 completed")
 }
 
 func TestLettersAreDeleted(t *testing.T) {

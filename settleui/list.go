@@ -31,6 +31,10 @@ type list struct {
 	Err          error
 }
 
+// Refreshes reports whether the list is cheap enough to repeat. Listing a broker's dead letters
+// receives them, and a search that stopped early has used all of its time.
+func (l list) Refreshes() bool { return !l.Summary.IsBroker() && !l.StoppedEarly && l.Err == nil }
+
 func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at address) {
 	if err := q.checkState(at.State); err != nil {
 		h.fail(w, r, err)

@@ -28,7 +28,7 @@ func TestQueues_EachCountLinksToItsJobs(t *testing.T) {
 	d.publish(4, settle.Message{Body: []byte("finished")})
 	d.publish(5, settle.Message{Type: "invalid", Key: "bob"})
 	running := d.consume(nil)
-	running.await("", "4 handled 3 snoozed 2 retried 5 failed")
+	running.await("", "4 completed 3 snoozed 2 retried 5 dead")
 	d.await(sqlq.JobRunning, 1)
 	require.NoError(t, d.emails.WithQueue("reports").Publish(t.Context(), settle.Message{Type: "report.build"}))
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -32,7 +31,7 @@ type overview struct {
 type card struct {
 	settle.Status
 	Anchor, Form string
-	Prefix, Rest string // the source's name, split after its backend
+	Label        string
 	Traffic      traffic
 	Depth        []figure
 	Dead         string // the number of dead letters; empty if it is unknown
@@ -96,11 +95,7 @@ func summarizeWithDepth(ctx context.Context, q queue) summary {
 }
 
 func (h *handler) card(s summary, view *overview) card {
-	c := card{Status: s.sub.Status(), Anchor: s.Anchor, Form: s.Form(), Traffic: newTraffic(h.recorder.last(s.Name, time.Now()))}
-	var split bool
-	if c.Prefix, c.Rest, split = strings.Cut(s.Name, ": "); !split {
-		c.Prefix, c.Rest = "", s.Name
-	}
+	c := card{Status: s.sub.Status(), Anchor: s.Anchor, Label: s.Label, Form: s.Form(), Traffic: newTraffic(h.recorder.last(s.Name, time.Now()))}
 	switch {
 	case !view.MayChange:
 	case c.PauseAsked:
@@ -116,7 +111,7 @@ func (h *handler) card(s summary, view *overview) card {
 	case d.Unsettled != nil:
 		c.Depth = []figure{{"Backlog", optional(d.Unsettled)}, oldest(d)}
 	default:
-		c.Depth = []figure{{"Ready", optional(d.Ready)}, {"Delayed", optional(d.Delayed)}, oldest(d)}
+		c.Depth = []figure{oldest(d)} // the list of queues has the counts
 	}
 	return c
 }
@@ -128,20 +123,26 @@ func oldest(d settle.Depth) figure {
 	return figure{"Oldest", span(*d.Age)}
 }
 
-// Says returns the state in words.
+// Says returns the state in words. Since is the start of the state, not of a wait within it.
 func (c card) Says() string {
-	switch asked := c.PauseAsked || c.SharedPause; {
-	case c.State == settle.StateOpen && asked:
-		return "pausing: " + many(c.InWork, "message") + " running"
+	switch {
 	case c.State == settle.StatePaused && c.Err != nil:
 		return "paused after errors"
-	case c.State == settle.StatePaused && !asked:
-		return "resuming"
 	case c.State == settle.StatePaused && c.SharedPause:
 		return "paused in all processes"
-	case c.Limited:
-		return "open, waiting for a limit"
-	default:
-		return c.State.String()
 	}
+	return c.State.String()
+}
+
+// Doing returns the wait or transition that is under way, or "".
+func (c card) Doing() string {
+	switch asked := c.PauseAsked || c.SharedPause; {
+	case c.State == settle.StateOpen && asked:
+		return "pausing: " + many(c.InWork, "message") + " in flight"
+	case c.State == settle.StatePaused && c.Err == nil && !asked:
+		return "resuming"
+	case c.State == settle.StateOpen && c.Limited:
+		return "waiting for a limit"
+	}
+	return ""
 }

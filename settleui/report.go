@@ -66,7 +66,7 @@ func parseSummary(text string) *report {
 	}
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
-	for _, a := range []*action{runNow, setPriority, cancelJobs, redrive, deleteLetters} {
+	for _, a := range []*action{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
 		if a.Do == fields[1] && doneErr == nil && refusedErr == nil {
 			r := &report{id: fields[0], Action: a, Done: done, Refused: refused}
 			if fields[4] == "true" {

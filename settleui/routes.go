@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 // policy lets a browser load this package's assets and nothing else.
@@ -96,7 +97,7 @@ func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address
 	case at.View == "limits":
 		h.showLimits(w, r)
 	case at.View == "schedules":
-		h.showSchedules(w, r)
+		h.showSchedules(w, r, at)
 	case at.View == "outbox":
 		h.showOutboxes(w, r)
 	case at.View == "services":
@@ -136,6 +137,10 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.changeControl(w, r, at, do)
 		return
 	}
+	if at.View == "schedules" && do == "run" {
+		h.runSchedule(w, r)
+		return
+	}
 	q, err := h.find(r.Context(), at.Source)
 	switch {
 	case err != nil:
@@ -169,7 +174,7 @@ func statusOf(err error) int {
 	switch _, input := errors.AsType[inputError](err); {
 	case err == nil:
 		return http.StatusOK
-	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit):
+	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit), errors.Is(err, schedule.ErrNoEntry):
 		return http.StatusNotFound
 	case input, errors.Is(err, errors.ErrUnsupported):
 		return http.StatusBadRequest

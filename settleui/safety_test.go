@@ -107,7 +107,7 @@ func TestPost_BehindProxyThatDropsThePort(t *testing.T) {
 func TestQueues_ShowsPercentiles(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
-	s.shows("", "1 failed")
+	s.shows("", ">1 dead</span>")
 	_, view := s.get("")
 	assert.Regexp(t, `>p50 <?[\d.]+ m?s<`, html.UnescapeString(view))
 	assert.Contains(t, view, "<h1>Queues</h1>")

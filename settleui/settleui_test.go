@@ -133,10 +133,10 @@ func dead(more ...string) string {
 func TestTheFirstView(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{Title: "Shop"}, "a", "b")
-	s.shows("", "2 failed")
+	s.shows("", ">2 dead</span>")
 	code, view := s.get("")
 	assert.Equal(t, http.StatusOK, code)
-	for _, want := range []string{"Shop", `queue &#34;orders&#34;`, "open", "0 handled", "<dt>Running</dt><dd>0<", ">Ready<", ">2<span class=\"unseen\"> dead letters of"} {
+	for _, want := range []string{"Shop", `>orders <span class="chip">`, "open", "0 completed", "<dt>In flight here</dt><dd>0<", ">Ready<", ">2<span class=\"unseen\"> dead letters of"} {
 		assert.Contains(t, view, want)
 	}
 	code, _ = s.get("?source=nobody")

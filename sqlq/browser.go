@@ -151,6 +151,10 @@ const (
 	JobRunNow      JobAction = "run"      // make a scheduled or retrying job due now
 	JobCancel      JobAction = "cancel"   // cancel the job, as [Queue.Cancel] does
 	JobSetPriority JobAction = "priority" // set the priority of a waiting job
+	// JobRunAgain enqueues a copy of a completed job, which itself stays completed. The copy is a new
+	// job: it has no Message.ID, unique key or expiry, and starts at attempt 1. Repeating the call
+	// enqueues another copy.
+	JobRunAgain JobAction = "again"
 )
 
 // JobChange describes a change to jobs.

@@ -135,7 +135,7 @@ func TestSentBackFromThePage(t *testing.T) {
 		return to.bodies["2"] == 2
 	}, services.Patience(30*time.Second), time.Millisecond)
 	for query, want := range map[string]string{
-		"?view=limits": `2 of 2 running`, "?view=schedules": `sales report`, "?view=outbox": `Delayed</dt><dd>[1-9]`, "?view=services": `(?s)open.*open`,
+		"?view=limits": `2 of 2 running`, "?view=schedules": `sales report`, "?view=outbox": `Scheduled</dt><dd>[1-9]`, "?view=services": `(?s)open.*open`,
 	} {
 		assert.Eventually(t, func() bool {
 			return regexp.MustCompile(want).MatchString(view(http.Get(address + query)))

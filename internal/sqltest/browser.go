@@ -28,6 +28,7 @@ func Browser(t *testing.T, db *engine.Database, textID string, other sqlq.Form) 
 		"pages":     browsePages,
 		"stops":     browseStops,
 		"changes":   browseChanges,
+		"again":     browseRunAgain,
 		"edit":      browseEdit,
 		"old":       browseOldTable,
 		"text_ids":  func(t *testing.T, db *engine.Database, table sqlq.Table) { browseTextIDs(t, db, table, textID) },

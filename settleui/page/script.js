@@ -8,12 +8,46 @@ if (control) control.hidden = false;
 const wanted = () => !document.hidden && (!control || control.querySelector("input").checked);
 const focusable = (element) => [...element.querySelectorAll("a, button, summary, input")];
 
-// replace swaps in a fresh part of the page, and keeps the focus and any open confirmation.
+const live = (root) => root.querySelectorAll("main [data-live]:not([data-live] *)");
+const boxes = (element, filter = "") => [...element.querySelectorAll("input[name=pick]" + filter)];
+
+// keepSelection ticks in a fresh list the rows that are ticked in the old one. A ticked row that has
+// left the page stays, dimmed, so that the selection never changes unseen.
+function keepSelection(old, fresh) {
+  const all = old.querySelector("input[name=all]")?.checked;
+  if (!fresh.querySelector("tbody") && !all && boxes(old, ":checked").length > 0) {
+    fresh.replaceChildren(...old.cloneNode(true).childNodes); // the list is empty now
+    fresh.querySelector("tbody").replaceChildren();
+  }
+  for (const box of fresh.querySelectorAll("input[name=pick], input[name=all]")) box.checked = all;
+  if (all) return;
+  for (const box of boxes(old, ":checked")) {
+    const same = boxes(fresh).find((other) => other.value === box.value);
+    if (same) {
+      same.checked = true;
+      continue;
+    }
+    const row = box.closest("tr").cloneNode(true);
+    row.className = "left";
+    row.title = "No longer on this page";
+    const rows = fresh.querySelector("tbody");
+    rows.insertBefore(row, rows.children[box.closest("tr").sectionRowIndex] ?? null);
+  }
+}
+
+// replace swaps in a fresh part of the page. It keeps the selection, the focus, the scroll position
+// and any open confirmation.
 function replace(old, fresh) {
   if (old.isEqualNode(fresh) || old.querySelector("details[open]")) return;
-  const at = focusable(old).indexOf(document.activeElement);
+  const [focused, x, y] = [document.activeElement, scrollX, scrollY];
+  const at = focusable(old).indexOf(focused);
+  keepSelection(old, fresh);
   old.replaceWith(fresh);
-  if (at >= 0) focusable(fresh)[at]?.focus({ preventScroll: true });
+  enableSelection(fresh);
+  scrollTo(x, y);
+  if (at < 0) return;
+  const next = focused.name === "pick" ? boxes(fresh).find((box) => box.value === focused.value) : focusable(fresh)[at];
+  next?.focus({ preventScroll: true });
 }
 
 async function renew() {
@@ -27,8 +61,8 @@ async function renew() {
   }
   if (!answer.ok) throw new Error(answer.statusText);
   const page = new DOMParser().parseFromString(await answer.text(), "text/html");
-  const old = main.querySelectorAll("[data-live]");
-  const fresh = page.querySelectorAll("main [data-live]");
+  const old = live(document);
+  const fresh = live(page);
   if (old.length !== fresh.length) return location.replace(here);
   old.forEach((element, i) => replace(element, fresh[i]));
 }
@@ -46,8 +80,10 @@ async function run() {
 if (main) setTimeout(run, Number(main.dataset.renew));
 
 // enableSelection adds select-all, shift-click ranges and the count to a list with an action bar.
-function enableSelection(form) {
-  const rows = [...form.querySelectorAll("input[name=pick]")];
+function enableSelection(root) {
+  const form = root.querySelector("form[data-select]:has(.actions)");
+  if (!form) return;
+  const rows = boxes(form);
   const page = form.querySelector("thead input");
   const all = form.querySelector("input[name=all]");
   let last = -1;
@@ -76,9 +112,8 @@ function enableSelection(form) {
       last = i;
     }),
   );
-  window.addEventListener("pageshow", update); // the browser restores ticks after Back
+  window.onpageshow = update; // the browser restores ticks after Back
   update();
 }
 
-const list = document.querySelector("form[data-select]:has(.actions)");
-if (list) enableSelection(list);
+enableSelection(document);

@@ -33,6 +33,9 @@ func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, err
 
 // ChangeJobs implements [sqlq.Browser].
 func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) (sqlq.JobResult, error) {
+	if c.Action == sqlq.JobRunAgain {
+		return q.admin.RunAgain(ctx, ids, c, q)
+	}
 	return q.admin.ChangeJobs(ctx, ids, c)
 }
 

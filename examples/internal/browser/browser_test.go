@@ -142,7 +142,7 @@ func press(value string) chromedp.Action[chromedp.Void] {
 func TestPauseAndResume(t *testing.T) {
 	tab, s := newTab(t), open(t)
 	tab.do(chromedp.Navigate(s.url))
-	tab.reads("h3", `queue "orders"`)
+	tab.reads("h3", "orders")
 	tab.do(press("pause"))
 	tab.reads(".state", "paused")
 	assert.Equal(t, settle.StatePaused, s.sub.Status().State)
@@ -167,7 +167,7 @@ func TestADeadLetterIsSentBackAndDelivered(t *testing.T) {
 	tab.reads(".report", "1 dead letter redriven")
 	tab.reads(".reason h2", "11 no stock")
 	tab.do(chromedp.Click(".back a"))
-	tab.reads(".key.handled", "1 handled")
+	tab.reads(".key.handled", "1 completed")
 
 	tab.do(chromedp.Click(".figures a"), chromedp.Click(".reason button.danger"))
 	tab.reads("h1", "Delete 11 dead letters?")

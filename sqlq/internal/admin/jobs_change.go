@@ -70,9 +70,9 @@ func (b *bulkChange) validate() error {
 	name := b.q.name
 	switch {
 	case b.alteration("") == nil:
-		return schema.ConfigError(name, "Action", fmt.Sprintf("%q is not an action", b.Action), "use JobRunNow, JobCancel or JobSetPriority")
+		return schema.ConfigError(name, "Action", fmt.Sprintf("%q is not an action", b.Action), "use JobRunNow, JobRunAgain, JobCancel or JobSetPriority")
 	case b.IfState == sqlq.JobCompleted || b.IfState == sqlq.JobDead:
-		return fmt.Errorf("%s: %s jobs have finished and cannot be changed; package deadletter redrives dead jobs: %w", name, b.IfState, errors.ErrUnsupported)
+		return fmt.Errorf("%s: %s jobs have finished and cannot be changed; JobRunAgain repeats completed jobs, and package deadletter redrives dead jobs: %w", name, b.IfState, errors.ErrUnsupported)
 	case b.IfState != "" && !slices.Contains(sqlq.JobStates(), b.IfState):
 		return schema.ConfigError(name, "IfState", fmt.Sprintf("%q is not a job state", b.IfState), fmt.Sprintf("use one of %v", sqlq.JobStates()))
 	case b.Action == sqlq.JobRunNow && b.later == nil:

@@ -1,0 +1,30 @@
+package sqltest
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+func browseRunAgain(t *testing.T, db *engine.Database, table sqlq.Table) {
+	q := Create(t, db, table)
+	want := settle.Message{Body: []byte("pay"), Type: "charge", Priority: 3, Headers: settle.Headers{"tenant": "acme"}}
+	first := want
+	first.ID = "order-7"
+	ids := enqueue(t, q, first, settle.Message{Body: []byte("waiting")})
+	require.NoError(t, q.Cancel(t.Context(), ids[0]))
+
+	result, err := q.ChangeJobs(t.Context(), append(ids, ids[0], "nonsense"), sqlq.JobChange{Action: sqlq.JobRunAgain})
+	require.NoError(t, err)
+	assert.Equal(t, [3]int{1, 2, 0}, [3]int{result.Done, result.Skipped, result.Failed})
+	assert.Equal(t, []string{"pay"}, allJobs(t, q, inState(sqlq.JobCompleted)), "the original stays completed")
+	page, err := q.Jobs(t.Context(), inState(sqlq.JobReady))
+	require.NoError(t, err)
+	require.Len(t, page.Jobs, 2)
+	assert.Equal(t, want, page.Jobs[0].Message)
+}

@@ -1,0 +1,49 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// RunAgain applies [sqlq.JobRunAgain]. It publishes the copies one at a time, so that only one body
+// is in memory and the result counts exactly the copies that exist.
+func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to settle.Publisher) (sqlq.JobResult, error) {
+	ids = distinct(slices.Clone(ids))
+	j, err := q.jobs(ctx, "")
+	b := &bulkChange{jobs: j, JobChange: c, result: sqlq.JobResult{Total: len(ids)}}
+	if err != nil {
+		return b.result, err
+	}
+	for _, id := range ids {
+		err := b.publishCopy(ctx, id, to)
+		if err != nil && b.fatal(ctx, err) {
+			return b.result, err
+		}
+		if b.record(id, err); c.Progress != nil {
+			c.Progress(b.result)
+		}
+	}
+	return b.result, nil
+}
+
+func (b *bulkChange) publishCopy(ctx context.Context, id string, to settle.Publisher) error {
+	found, err := b.byIDs(ctx, b.l.ParseIDs([]string{id}), 0)
+	switch {
+	case err != nil:
+		return b.failed(fmt.Sprintf("job %q", id), err)
+	case len(found) == 0:
+		return sqlq.ErrNotFound
+	case found[0].Status != sqlq.JobCompleted:
+		return skipError(fmt.Sprintf("it is %s, not completed", found[0].Status))
+	}
+	if err := b.skip(sqlq.JobCompleted); err != nil {
+		return err
+	}
+	m := found[0].Message
+	m.ID = "" // an inbox would discard the copy, and a text ID column would reject it
+	return to.Publish(ctx, m)
+}
