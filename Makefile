@@ -2,7 +2,7 @@
 
 # For each backend: its packages, the servers that its tests need, and the servers that the long suite adds.
 # `scripts/services.sh list` prints all servers. A test whose server is not started is skipped.
-BACKENDS = rabbit pulsar postgres mysql mariadb sqlite shared soak
+BACKENDS = rabbit pulsar kafka postgres mysql mariadb sqlite shared soak
 
 rabbit_PKGS = ./rabbit ./examples/rabbit-...
 rabbit_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault
@@ -11,6 +11,10 @@ rabbit_LONG = rabbit-313 rabbit-42 rabbit-cluster
 pulsar_PKGS = ./pulsar/... ./examples/pulsar-...
 pulsar_SERVICES = pulsar
 pulsar_LONG = pulsar-30 pulsar-fault
+
+kafka_PKGS = ./kafka/... ./examples/kafka-...
+kafka_SERVICES = kafka
+kafka_LONG = kafka-39 kafka-cluster
 
 SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/control ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
 
@@ -29,8 +33,8 @@ mariadb_LONG = mariadb-118 mariadb-fault
 sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 
 # "shared" is every package that belongs to no single backend: the runtime, and the tests that combine backends.
-shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
-shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar chromium
+shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
+shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar kafka chromium
 shared_LONG = rabbit-cluster prometheus
 
 # The soak test runs in the long suite only.
@@ -38,7 +42,7 @@ soak_PKGS = ./examples/internal/soak
 soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
-ALL_PKGS = ./examples/internal/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
+ALL_PKGS = ./examples/internal/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./kafka ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
 	./settletest ./examples/internal/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
 
 ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
@@ -54,9 +58,9 @@ PARALLEL ?= -p 3 -parallel 3
 TIMEOUT ?= 30m
 FUZZTIME ?= 30s
 EXPLORE ?= 10m
-CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar
+CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 
-BENCH_SERVICES = rabbit postgres mysql mariadb pulsar $(if $(ONLY),pgbouncer)
+BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka $(if $(ONLY),pgbouncer)
 ROUNDS ?= 5
 
 GOFUMPT = mvdan.cc/gofumpt@v0.12.0
@@ -146,7 +150,7 @@ install-check: ## Install every published module of HEAD outside the checkout, a
 	@bash scripts/check-install.sh
 
 vulncheck: ## Check the dependencies for known vulnerabilities. Needs network access.
-	@set -e; for dir in . pulsar settleotel cmd/settle; do go -C $$dir run $(GOVULNCHECK) ./...; done
+	@set -e; for dir in . kafka pulsar settleotel cmd/settle; do go -C $$dir run $(GOVULNCHECK) ./...; done
 
 tidy: ## Run go mod tidy for every module, and complete go.work.sum.
 	@bash scripts/tidy.sh

@@ -29,6 +29,12 @@ x-pulsar-settings: &pulsar-settings
   PULSAR_PREFIX_diskUsageThreshold: "0.9999"
   PULSAR_PREFIX_diskUsageWarnThreshold: "0.9999"
 
+# services.sh writes the settings and certificates. The nodes listen on 127.0.0.1, where they also find each other.
+x-kafka: &kafka
+  network_mode: host
+  working_dir: /tmp
+  entrypoint: [sh, /srv/run.sh, /opt/kafka/libs]
+
 configs:
   prometheus:
     content: |
@@ -285,6 +291,31 @@ services:
       interval: 2s
       timeout: 10s
       retries: 60
+  kafka:
+    <<: *kafka
+    image: apache/kafka:4.4.0
+    volumes: ["${SETTLE_SERVICES:-./none}/kafka:/srv:ro"]
+    healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21740], interval: 1s, timeout: 5s, retries: 120 }
+  kafka-39:
+    <<: *kafka
+    image: apache/kafka:3.9.1
+    volumes: ["${SETTLE_SERVICES:-./none}/kafka-39:/srv:ro"]
+    healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21750], interval: 1s, timeout: 5s, retries: 120 }
+  kafka-a:
+    <<: *kafka
+    image: apache/kafka:4.4.0
+    volumes: ["${SETTLE_SERVICES:-./none}/kafka-a:/srv:ro"]
+    healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21760], interval: 1s, timeout: 5s, retries: 120 }
+  kafka-b:
+    <<: *kafka
+    image: apache/kafka:4.4.0
+    volumes: ["${SETTLE_SERVICES:-./none}/kafka-b:/srv:ro"]
+    healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21770], interval: 1s, timeout: 5s, retries: 120 }
+  kafka-c:
+    <<: *kafka
+    image: apache/kafka:4.4.0
+    volumes: ["${SETTLE_SERVICES:-./none}/kafka-c:/srv:ro"]
+    healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21780], interval: 1s, timeout: 5s, retries: 120 }
   # Its pages are those of the tests, which listen on 127.0.0.1.
   chromium:
     image: chromedp/headless-shell:latest

@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
+	mapping "github.com/settlemq/settle/internal/properties"
 )
 
 // delivery is a settle.Delivery together with the session's state for it, in a single allocation. It
@@ -155,7 +156,7 @@ func expires(properties map[string]string, mine copyTarget) time.Time {
 func userHeaders(properties map[string]string) settle.Headers {
 	var all settle.Headers
 	for name, value := range properties {
-		if isField(name) || isReserved(name) {
+		if mapping.IsField(name) || isReserved(name) {
 			continue
 		}
 		if all == nil {
@@ -164,15 +165,6 @@ func userHeaders(properties map[string]string) settle.Headers {
 		all[name] = value
 	}
 	return all
-}
-
-// isField reports whether a property carries a field of a message.
-func isField(name string) bool {
-	switch name {
-	case PropertyID, settle.HeaderCorrelationID, settle.HeaderType, settle.HeaderContentType, settle.HeaderContentEncoding, settle.HeaderReplyTo, settle.HeaderExpires:
-		return true
-	}
-	return false
 }
 
 // identity returns the ID that the publisher set. Without one, it returns the original's Pulsar ID for

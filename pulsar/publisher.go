@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/lifetime"
+	mapping "github.com/settlemq/settle/internal/properties"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -310,30 +310,22 @@ func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) 
 	case m.Delay > 0 && !m.DeliverAt.IsZero():
 		return nil, "", errors.New("pulsar: both Delay and DeliverAt are set; remove one")
 	}
-	expires, err := m.expires(time.Now())
-	if err != nil {
+	now := time.Now()
+	if err := m.checkLifetime(now); err != nil {
 		return nil, "", err
 	}
 	properties, err := toProperties(m.Headers)
 	if err != nil {
 		return nil, "", err
 	}
-	for _, f := range [...]struct{ name, value string }{
-		{PropertyID, m.ID},
-		{settle.HeaderCorrelationID, m.CorrelationID},
-		{settle.HeaderType, m.Type},
-		{settle.HeaderContentType, m.ContentType},
-		{settle.HeaderContentEncoding, m.ContentEncoding},
-		{settle.HeaderReplyTo, m.ReplyTo},
-		{settle.HeaderExpires, expires},
-	} {
-		if f.value == "" {
+	for _, f := range mapping.Fields(&m.Message, now) {
+		if f.Value == "" {
 			continue
 		}
 		if properties == nil {
 			properties = make(map[string]string, 1)
 		}
-		properties[f.name] = f.value
+		properties[f.Name] = f.Value
 	}
 	out := &client.ProducerMessage{
 		Payload: nullIfEmpty(bytes.Clone(m.Body)), Key: m.Key, OrderingKey: m.OrderingKey, Properties: properties,
@@ -342,19 +334,16 @@ func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) 
 	return out, topic, nil
 }
 
-// expires returns the value of the expiry property, or "" if the message does not expire.
-func (m *Message) expires(now time.Time) (string, error) {
+// checkLifetime validates Expires against the delay, which DeliverAt may set.
+func (m *Message) checkLifetime(now time.Time) error {
 	plain := m.Message
 	if !m.DeliverAt.IsZero() {
 		plain.Delay = m.DeliverAt.Sub(now)
 	}
 	if err := lifetime.Check(&plain); err != nil {
-		return "", fmt.Errorf("pulsar: %w", err)
+		return fmt.Errorf("pulsar: %w", err)
 	}
-	if m.Expires == 0 {
-		return "", nil
-	}
-	return strconv.FormatInt(lifetime.End(now, m.Expires), 10), nil
+	return nil
 }
 
 // toProperties converts headers to properties. Strings and bytes are unchanged; numbers and booleans
@@ -376,12 +365,11 @@ func toProperties(all settle.Headers) (map[string]string, error) {
 		if isReserved(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {
 			return nil, fmt.Errorf("pulsar: header %q is reserved; remove it", name)
 		}
-		switch value.(type) {
-		case string, []byte, bool, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64, float32, float64:
-			properties[name] = all.Get(name)
-		default:
+		text, ok := mapping.Text(value)
+		if !ok {
 			return nil, fmt.Errorf("pulsar: header %q has the unsupported type %s; Pulsar properties are strings, so convert it", name, strings.TrimPrefix(fmt.Sprintf("%T", value), "*"))
 		}
+		properties[name] = text
 	}
 	return properties, nil
 }

@@ -33,7 +33,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        backend: [rabbit, pulsar, postgres, mysql, mariadb, sqlite, shared]
+        backend: [rabbit, pulsar, kafka, postgres, mysql, mariadb, sqlite, shared]
     uses: ./.github/workflows/backend.yml
     with:
       target: check

@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        backend: [rabbit, pulsar, postgres, mysql, mariadb, sqlite, shared, soak]
+        backend: [rabbit, pulsar, kafka, postgres, mysql, mariadb, sqlite, shared, soak]
     uses: ./.github/workflows/backend.yml
     with:
       target: test-all

@@ -58,6 +58,14 @@ const (
 	Pulsar   Service = "pulsar" // asks for a token: see PulsarToken
 	Pulsar30 Service = "pulsar-30"
 
+	// Kafka has further listeners: see KafkaAddr. KafkaCluster is three nodes, as RabbitCluster is.
+	Kafka        Service = "kafka"
+	Kafka39      Service = "kafka-39"
+	KafkaCluster Service = "kafka-cluster"
+	KafkaA       Service = "kafka-a"
+	KafkaB       Service = "kafka-b"
+	KafkaC       Service = "kafka-c"
+
 	// Chromium is a browser without a window: the address is that of its debugging port.
 	Chromium Service = "chromium"
 
@@ -98,6 +106,12 @@ var variables = map[Service]string{
 	Pulsar:        "SETTLE_PULSAR_URL",
 	Pulsar30:      "SETTLE_PULSAR_30_URL",
 	PulsarFault:   "SETTLE_PULSAR_FAULT_URL",
+	Kafka:         "SETTLE_KAFKA_ADDR",
+	Kafka39:       "SETTLE_KAFKA_39_ADDR",
+	KafkaCluster:  "SETTLE_KAFKA_CLUSTER",
+	KafkaA:        "SETTLE_KAFKA_A_ADDR",
+	KafkaB:        "SETTLE_KAFKA_B_ADDR",
+	KafkaC:        "SETTLE_KAFKA_C_ADDR",
 	Chromium:      "SETTLE_CHROMIUM_URL",
 	Prometheus:    "SETTLE_PROMETHEUS_URL",
 }

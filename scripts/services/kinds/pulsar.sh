@@ -2,28 +2,11 @@
 # uses port+1 for HTTP, and tells clients of the listener "proxied" to take port+9, where a test puts a proxy),
 # and token=yes for one that asks for tokens.
 
-# Services of one version share its files.
+source "$scripts/services/lib/java.sh"
+
 service_install() {
   [[ ! -d $home/lib ]] || return 0
-  rm -rf "$home/lib.partial"
-  fetch "$cache/pulsar-$version"
-  cp -al "$cache/pulsar-$version/lib" "$home/lib.partial" && mv "$home/lib.partial" "$home/lib" || die "$name: the files of Pulsar $version could not be linked"
-}
-
-# fetch FOLDER puts Pulsar's files into lib in that folder, once.
-fetch() {
-  local folder=$1
-  [[ ! -d $folder/lib ]] || return 0
-  mkdir -p "$folder"
-  command -v java >/dev/null || packages openjdk-17-jre-headless
-  command -v mvn >/dev/null || packages maven
-  say "fetching Pulsar $version (about 200 MB)"
-  cat >"$folder/pom.xml" <<EOT
-<project>
-  <modelVersion>4.0.0</modelVersion>
-  <groupId>settle</groupId>
-  <artifactId>pulsar</artifactId>
-  <version>0</version>
+  maven_fetch "$cache/pulsar-$version" "Pulsar $version (about 200 MB)" "
   <dependencyManagement>
     <dependencies>
       <dependency><groupId>org.apache.pulsar</groupId><artifactId>pulsar</artifactId><version>$version</version><type>pom</type><scope>import</scope></dependency>
@@ -31,14 +14,7 @@ fetch() {
   </dependencyManagement>
   <dependencies>
     <dependency><groupId>org.apache.pulsar</groupId><artifactId>pulsar-broker</artifactId><version>$version</version></dependency>
-  </dependencies>
-</project>
-EOT
-  rm -rf "$folder/lib.partial"
-  mvn -B -f "$folder/pom.xml" -Dmaven.repo.local="$folder/maven" dependency:copy-dependencies -DoutputDirectory="$folder/lib.partial" >"$folder/maven.log" 2>&1 ||
-    die "$name: Maven could not fetch Pulsar $version; see $folder/maven.log"
-  rm -rf "$folder/maven"
-  mv "$folder/lib.partial" "$folder/lib"
+  </dependencies>"
 }
 
 service_start() {
@@ -46,7 +22,7 @@ service_start() {
   free "$port" "$((port + 1))"
   # Data of a broker that never came up would keep the next one from coming up.
   [[ -e $home/made ]] || rm -rf "$home/data"
-  in_place install -d -o nobody -g nogroup -m 755 /srv/data
+  "${place[@]}" install -d -o nobody -g nogroup -m 755 /srv/data
   [[ -z ${token:-} || -e $home/token ]] || make_tokens || die "$name: the tokens could not be made; see $home/tokens.log"
   write_configuration
   # Java's optimizing compiler takes more of the machine than it gives back to tests, and again after each restart.
@@ -67,13 +43,6 @@ service_start() {
   wait_for 240 broker has_default_namespace
   touch "$home/made"
 }
-
-# place goes before a command that finds the service's folder in /srv; the mount is private and ends with it.
-# shellcheck disable=SC2016 # the inner shell expands these
-place=(unshare -m --propagation private bash -c 'mount --bind "$1" /srv && cd /srv && shift && exec "$@"' place "$home")
-in_place() { "${place[@]}" "$@"; }
-
-as_nobody=(setpriv --reuid=nobody --regid=nogroup --clear-groups env -i "PATH=$PATH" HOME=/srv/data)
 
 # What Pulsar and its libraries reach for in the JDK.
 opens=()

@@ -11,6 +11,7 @@ service_install() { [[ -z ${axe:-} ]] || axe_fetched; }
 # shellcheck disable=SC2086
 service_start() {
   [[ $name != prometheus ]] || { mkdir -p "$home/files" && export SETTLE_PROMETHEUS_FILES=$home/files; }
+  [[ $name != kafka* ]] || { service_prepare && export SETTLE_SERVICES=$cache/services; }
   compose up -d --wait $containers >"$home/docker.log" 2>&1 || die "$name: the container failed to start; see $home/docker.log"
   [[ -z ${token:-} ]] || fetch_tokens || die "$name: cannot read the tokens"
 }

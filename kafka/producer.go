@@ -1,0 +1,266 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+)
+
+const (
+	// soloSize is the record size from which the library's default batch limit may reject a record that
+	// the topic accepts.
+	soloSize = 900 << 10
+	// maxSoloSize stays below the broker's default limit for a request, 100 MiB.
+	maxSoloSize = 96 << 20
+)
+
+// produce publishes records in order, waits for all in-sync replicas, and returns one error for each
+// record. It takes ownership of the records. An error is permanent only if the broker rejected that
+// record itself or its topic; see publishError.
+func (b *Broker) produce(ctx context.Context, records []*kgo.Record) []error {
+	errs := make([]error, len(records))
+	for from := 0; from < len(records); {
+		n := slices.IndexFunc(records[from:], isLarge)
+		if n < 0 {
+			n = len(records) - from
+		}
+		if n == 0 {
+			errs[from] = b.produceSolo(ctx, records[from])
+			from++
+			continue
+		}
+		b.produceBatch(ctx, records[from:from+n], errs[from:from+n])
+		from += n
+	}
+	for i, err := range errs {
+		if err != nil {
+			errs[i] = b.publishError(records[i].Topic, err)
+		}
+	}
+	return errs
+}
+
+func isLarge(r *kgo.Record) bool {
+	size := len(r.Key) + len(r.Value)
+	for _, h := range r.Headers {
+		size += len(h.Key) + len(h.Value) + 10
+	}
+	return size >= soloSize
+}
+
+// produceBatch sends records together. One record can fail all that are buffered for its partition,
+// including those of other callers, so records with such an error are resent individually.
+func (b *Broker) produceBatch(ctx context.Context, records []*kgo.Record, errs []error) {
+	b.producer.send(ctx, records, errs)
+	for i, err := range errs {
+		// A context error that is not this caller's belongs to the first record of the batch.
+		shared := isRecordError(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+		switch {
+		case !shared && !errors.Is(err, kerr.UnknownTopicID), errors.Is(err, settle.ErrUnconfirmed):
+		case ctx.Err() != nil:
+			errs[i] = b.producer.unconfirmed(ctx)
+		default:
+			errs[i] = b.produceSolo(ctx, records[i])
+		}
+	}
+}
+
+func (b *Broker) produceSolo(ctx context.Context, r *kgo.Record) error {
+	errs := make([]error, 1)
+	if b.solo.send(ctx, []*kgo.Record{r}, errs); errors.Is(errs[0], kerr.UnknownTopicID) {
+		b.solo.send(ctx, []*kgo.Record{r}, errs) // with a new client
+	}
+	return errs[0]
+}
+
+// isRecordError reports whether the broker rejected the size or content of a batch.
+func isRecordError(err error) bool {
+	code, _ := errors.AsType[*kerr.Error](err)
+	return code == kerr.MessageTooLarge || code == kerr.RecordListTooLarge || code == kerr.InvalidRecord ||
+		code == kerr.InvalidTimestamp || code == kerr.CorruptMessage
+}
+
+// producer owns a franz-go client that publishes. It creates the client on first use, and replaces it
+// after a topic was recreated, because the client remembers the old topic ID.
+type producer struct {
+	broker *Broker
+	turn   chan struct{} // if not nil, it admits one send at a time
+	// connectErr is the result of the latest connection attempt. The library retries without returning it.
+	connectErr atomic.Pointer[error]
+
+	mu      sync.Mutex // guards current
+	current *producerClient
+}
+
+type producerClient struct {
+	*kgo.Client
+	reached atomic.Bool    // a broker has answered
+	retired chan struct{}  // closed when the client is replaced
+	sends   sync.WaitGroup // the sends that use the client
+}
+
+// acquire returns the current client. The caller must call sends.Done.
+func (p *producer) acquire() (*producerClient, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.current == nil {
+		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithContext(p.broker.ctx))
+		if p.turn != nil {
+			options = append(options, kgo.ProducerBatchMaxBytes(maxSoloSize), kgo.ProducerLinger(0))
+		}
+		client, err := kgo.NewClient(options...)
+		if err != nil {
+			return nil, err
+		}
+		c := &producerClient{Client: client, retired: make(chan struct{})}
+		if !p.broker.start(func() { c.closeWhenDone(p.broker.ctx) }) {
+			client.Close()
+			return nil, kgo.ErrClientClosed
+		}
+		p.current = c
+	}
+	p.current.sends.Add(1)
+	return p.current, nil
+}
+
+// closeWhenDone closes the client when ctx ends, or when it is retired and its sends have finished.
+func (c *producerClient) closeWhenDone(ctx context.Context) {
+	closeOnce := sync.OnceFunc(c.Close)
+	defer closeOnce()
+	select {
+	case <-ctx.Done():
+	case <-c.retired:
+		defer context.AfterFunc(ctx, closeOnce)()
+		c.sends.Wait()
+	}
+}
+
+// retire makes the next send use a new client. Purging the topic instead would reset its sequence
+// numbers, and the broker could then discard a record as a duplicate.
+func (p *producer) retire(c *producerClient) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.current == c {
+		p.current = nil
+		close(c.retired)
+	}
+}
+
+// send publishes records and sets errs. It returns when ctx ends, even if records are in flight; their
+// error is then ErrUnconfirmed, and the library still owns them.
+func (p *producer) send(ctx context.Context, records []*kgo.Record, errs []error) {
+	call := &sendCall{Context: ctx, slots: make([]sendSlot, len(records))}
+	for i, r := range records {
+		call.slots[i].sendCall = call
+		r.Context = &call.slots[i]
+	}
+	var failure error
+	done := make(chan error, 1)
+	go func() { done <- p.sendSync(ctx, records) }()
+	select {
+	case failure = <-done:
+	case <-ctx.Done():
+	}
+	call.mu.Lock()
+	defer call.mu.Unlock()
+	for i, slot := range call.slots {
+		switch {
+		case slot.answered:
+			errs[i] = slot.err
+		case failure != nil:
+			errs[i] = failure
+		default:
+			errs[i] = p.unconfirmed(ctx)
+		}
+	}
+}
+
+// sendSync blocks until the library has reported every record to OnProduceRecordUnbuffered. An error
+// means that no record was sent.
+func (p *producer) sendSync(ctx context.Context, records []*kgo.Record) error {
+	if p.turn != nil {
+		select {
+		case p.turn <- struct{}{}:
+			defer func() { <-p.turn }()
+		case <-ctx.Done():
+		}
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	c, err := p.acquire()
+	if err != nil {
+		return err
+	}
+	defer c.sends.Done()
+	if !c.reached.Load() { // the library would retry a wrong address or password until ctx ends
+		if err := c.Ping(ctx); err != nil {
+			return fmt.Errorf("%w: %w", errUnreachable, err)
+		}
+		c.reached.Store(true)
+	}
+	for _, result := range c.ProduceSync(ctx, records...) {
+		if errors.Is(result.Err, kerr.UnknownTopicID) {
+			p.retire(c)
+		}
+	}
+	return nil
+}
+
+var errUnreachable = errors.New("cannot connect")
+
+// unconfirmed returns the error for a record that got no response before ctx ended.
+func (p *producer) unconfirmed(ctx context.Context) error {
+	if last := p.connectErr.Load(); last != nil && *last != nil {
+		return fmt.Errorf("%w: %w; the last connection attempt failed: %w", settle.ErrUnconfirmed, context.Cause(ctx), *last)
+	}
+	return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, context.Cause(ctx))
+}
+
+// OnBrokerConnect implements kgo.HookBrokerConnect.
+func (p *producer) OnBrokerConnect(_ kgo.BrokerMetadata, _ time.Duration, _ net.Conn, err error) {
+	p.connectErr.Store(&err)
+}
+
+// OnProduceRecordUnbuffered implements kgo.HookProduceRecordUnbuffered. ProduceSync sends a call's
+// records as one batch without lingering, but only this hook reports each result as it arrives.
+func (p *producer) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
+	if slot, ok := r.Context.Value(sendSlotKey{}).(*sendSlot); ok {
+		slot.mu.Lock()
+		slot.answered, slot.err = true, err
+		slot.mu.Unlock()
+	}
+}
+
+// sendCall collects the results of one send.
+type sendCall struct {
+	context.Context
+	mu    sync.Mutex // guards the results in slots
+	slots []sendSlot
+}
+
+// sendSlot is the context of one record, and holds its result.
+type sendSlot struct {
+	*sendCall
+	answered bool
+	err      error
+}
+
+type sendSlotKey struct{}
+
+func (s *sendSlot) Value(key any) any {
+	if key == (sendSlotKey{}) {
+		return s
+	}
+	return s.Context.Value(key)
+}

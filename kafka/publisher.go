@@ -1,0 +1,134 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/settlemq/settle"
+)
+
+// Publisher publishes messages and waits until all in-sync replicas have them. It implements
+// [settle.Publisher] and is safe for concurrent use. All publishers of a Broker share one idempotent
+// producer, so concurrent calls are batched, and a resend after a lost connection creates no duplicate.
+//
+// The fields of [settle.Message] map to Kafka as follows:
+//
+//   - To is the topic, which must exist.
+//   - Key is the record key. It selects the same partition as in the Java client. Messages without a
+//     key are spread over the partitions.
+//   - Body is the value. A nil Body is a tombstone, which deletes the key on a compacted topic.
+//   - Header values must be strings, byte slices, numbers, booleans or nil. A [HeaderValues] or a
+//     []string repeats the key.
+//   - ID, CorrelationID, Type, ContentType, ContentEncoding, ReplyTo and Expires become headers such
+//     as [HeaderID] and [settle.HeaderType].
+//   - Delay, Priority and Unique are rejected.
+type Publisher struct {
+	// Broker is required.
+	Broker *Broker
+	// Topic is the destination of messages whose To is empty.
+	Topic string
+}
+
+var _ settle.Publisher = (*Publisher)(nil)
+
+func publisherName(topic string) string { return fmt.Sprintf("kafka: publisher to %q", topic) }
+
+// Check verifies that a broker is reachable, and that Topic exists and is writable. Call it at start
+// to fail before the first Publish. A [*settle.ConfigError] names the setting or permission to fix.
+func (p *Publisher) Check(ctx context.Context) error {
+	if err := p.Broker.usable(publisherName(p.Topic)); err != nil {
+		return err
+	}
+	_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), "Topic", p.Topic, kmsg.ACLOperationWrite)
+	return err
+}
+
+// Publish sends the messages in order and blocks until all are confirmed or ctx ends. It retries
+// during an outage, so give ctx a deadline. It fails early only if no broker has been reached yet.
+//
+// Failed messages are listed in a [*settle.PublishError], each with one of these errors:
+//
+//   - [settle.ErrUnconfirmed] if the message may have arrived, or may still arrive.
+//   - A permanent error if the message is invalid or too large, or if the topic is missing or not
+//     writable.
+//   - A [*settle.ConfigError] if no message can be sent, for example because the password is wrong.
+//
+// When the broker rejects one message, the others of its batch are resent individually. Later messages
+// of the same call can then overtake them.
+func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	b := p.Broker
+	if b.usable("") != nil {
+		return b.usable(publisherName(p.Topic))
+	}
+	if len(b.config.Middleware) == 0 {
+		return p.publish(ctx, settle.Place{}, msgs)
+	}
+	to := settle.Place{Broker: system, Queue: p.Topic}
+	return settle.PublishThrough(settle.WithServer(ctx, b.server()), b.config.Middleware, to, msgs, p.publish)
+}
+
+func (p *Publisher) publish(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
+	now := time.Now()
+	records := make([]kgo.Record, len(msgs))
+	valid := make([]*kgo.Record, 0, len(msgs))
+	errs := make([]error, len(msgs))
+	for i := range msgs {
+		if err := writeRecord(&records[i], &msgs[i], cmp.Or(msgs[i].To, p.Topic), now); err != nil {
+			errs[i] = settle.Permanent(fmt.Errorf("kafka: %w", err))
+		} else {
+			valid = append(valid, &records[i])
+		}
+	}
+	results := p.Broker.produce(ctx, valid)
+	var failed []settle.FailedMessage
+	for i, err := range errs {
+		if err == nil {
+			err, results = results[0], results[1:]
+		}
+		if err != nil {
+			failed = append(failed, settle.FailedMessage{Index: i, Err: err})
+		}
+	}
+	if failed == nil {
+		return nil
+	}
+	return &settle.PublishError{Failed: failed, Total: len(msgs)}
+}
+
+// publishError classifies the error of one record. The result is a permanent RefusedError if the
+// broker rejected the record or its topic, and a ConfigError if the connection settings are at fault.
+// It is ErrUnconfirmed unless the record is known not to have arrived.
+func (b *Broker) publishError(topic string, err error) error {
+	source := publisherName(topic)
+	refused := func(reason, fix string) error {
+		return settle.Permanent(&settle.RefusedError{Reason: reason, Err: fmt.Errorf("%s: %w; %s", source, err, fix)})
+	}
+	code, _ := errors.AsType[*kerr.Error](err)
+	reason, fix := topicProblem(topic, err, kmsg.ACLOperationWrite)
+	switch {
+	case errors.Is(err, settle.ErrUnconfirmed), errors.Is(err, errUnreachable):
+	case reason != "":
+		return refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), reason+"; "+fix)
+	case code == kerr.MessageTooLarge, code == kerr.RecordListTooLarge:
+		return refused(fmt.Sprintf("the size limit of topic %q (%s)", topic, code.Message), "send a smaller message, or raise the topic's max.message.bytes")
+	case isRecordError(err):
+		return refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), "a compacted topic needs a key, and the timestamp must be within the topic's limits")
+	case code == kerr.InvalidTopicException:
+		return refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), "publish to a topic that is not internal")
+	case code == kerr.ClusterAuthorizationFailed:
+		return &settle.ConfigError{Source: source, Reason: "the broker issued no producer ID", Err: err, Fix: "grant the Write permission on the topic"}
+	default:
+		err = fmt.Errorf("%w: %w", settle.ErrUnconfirmed, err)
+	}
+	if errors.Is(err, settle.ErrUnconfirmed) && b.ctx.Err() != nil {
+		return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, closedError(source))
+	}
+	return b.connectionError(source, err)
+}

@@ -1,0 +1,166 @@
+package kafka
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/internal/properties"
+)
+
+// Names of the record headers that this package sets. They do not appear in Delivery.Headers. Dead
+// letters also carry [settle.HeaderDeadCause] and its related headers.
+const (
+	// HeaderID carries [settle.Message].ID, for which Kafka has no field.
+	HeaderID = properties.ID
+	// HeaderFor addresses a copy to one consumer group, in the form "group@topic". Other groups on
+	// that topic skip the record.
+	HeaderFor = properties.For
+	// HeaderAttempts is the number of attempts that failed before a retry copy was published.
+	HeaderAttempts = properties.Attempts
+	// HeaderDue is when a retry copy may be delivered, in Unix milliseconds.
+	HeaderDue = "x-settle-due"
+	// HeaderPublished is the timestamp of a copy's original record, in Unix milliseconds.
+	HeaderPublished = properties.Published
+	// HeaderTopic, HeaderPartition and HeaderOffset are the position of a copy's original record.
+	HeaderTopic     = "x-settle-topic"
+	HeaderPartition = "x-settle-partition"
+	HeaderOffset    = "x-settle-offset"
+)
+
+// HeaderValues is the value in Delivery.Headers of a key that occurs more than once in a record, in
+// the record's order. [settle.Headers.Get] returns the last value, as Java's lastHeader does.
+// Publishing a HeaderValues or a []string repeats the key.
+type HeaderValues []string
+
+// String returns the last value.
+func (v HeaderValues) String() string {
+	if len(v) == 0 {
+		return ""
+	}
+	return v[len(v)-1]
+}
+
+// isCopyHeader reports whether a header describes one copy of a message, and so must not be forwarded.
+func isCopyHeader(name string) bool {
+	switch name {
+	case HeaderFor, HeaderAttempts, HeaderDue, HeaderPublished, HeaderTopic, HeaderPartition, HeaderOffset, settle.HeaderSnoozes:
+		return true
+	}
+	return false
+}
+
+// lastHeader returns the last value of a header, or "".
+func lastHeader(r *kgo.Record, name string) string {
+	for _, h := range slices.Backward(r.Headers) {
+		if h.Key == name {
+			return string(h.Value)
+		}
+	}
+	return ""
+}
+
+// readRecord fills the message fields of a new Delivery from r. It leaves ID empty if the publisher
+// set none. Body is r.Value, which is nil for a tombstone.
+func readRecord(d *settle.Delivery, r *kgo.Record) {
+	d.Key, d.Body, d.Published = string(r.Key), r.Value, r.Timestamp
+	if r.Timestamp.UnixMilli() < 0 { // the producer set no timestamp
+		d.Published = time.Time{}
+	}
+	for _, h := range r.Headers {
+		if properties.IsField(h.Key) {
+			properties.SetField(d, h.Key, string(h.Value))
+			continue
+		}
+		if isCopyHeader(h.Key) {
+			continue
+		}
+		if d.Headers == nil {
+			d.Headers = make(settle.Headers)
+		}
+		earlier, repeated := d.Headers[h.Key]
+		values, listed := earlier.(HeaderValues)
+		switch {
+		case listed:
+			d.Headers[h.Key] = append(values, string(h.Value))
+		case repeated:
+			d.Headers[h.Key] = HeaderValues{d.Headers.Get(h.Key), string(h.Value)}
+		case h.Value == nil:
+			d.Headers[h.Key] = nil
+		default:
+			d.Headers[h.Key] = string(h.Value)
+		}
+	}
+}
+
+// writeRecord validates m and fills a new record for topic from it. The record shares no memory with
+// m, because the client library may keep it after Publish has returned.
+func writeRecord(r *kgo.Record, m *settle.Message, topic string, now time.Time) error {
+	switch {
+	case topic == "":
+		return errors.New("no destination topic; set Message.To or Publisher.Topic")
+	case m.Unique.Key != "":
+		return errors.New("Message.Unique is not supported; publish through an outbox, or remove the key")
+	case m.Priority != 0:
+		return fmt.Errorf("Message.Priority (%d) is not supported; remove it", m.Priority)
+	case m.Delay != 0:
+		return fmt.Errorf("Message.Delay (%v) is not supported; publish through an outbox, or remove it", m.Delay)
+	}
+	if reason := checkTopicName(topic); reason != "" {
+		return errors.New(reason)
+	}
+	if err := lifetime.Check(m); err != nil {
+		return err
+	}
+	if err := headers.Check(m.Headers); err != nil {
+		return err
+	}
+	r.Topic, r.Value, r.Timestamp = topic, bytes.Clone(m.Body), now
+	if m.Key != "" { // an empty key would put all such records into one partition
+		r.Key = []byte(m.Key)
+	}
+	for name, value := range m.Headers {
+		if isCopyHeader(name) || name == settle.HeaderExpires { // forwarded from another message
+			continue
+		}
+		if !appendHeader(r, name, value) {
+			return fmt.Errorf("header %.100q has the unsupported type %T; Kafka headers are bytes, so convert it", name, value)
+		}
+	}
+	for _, f := range properties.Fields(m, now) {
+		if f.Value != "" { // it follows a header of the same name, and so overrides it
+			r.Headers = append(r.Headers, kgo.RecordHeader{Key: f.Name, Value: []byte(f.Value)})
+		}
+	}
+	return nil
+}
+
+// appendHeader adds one header to r, or one for each item of a list. It reports whether the type of
+// value is supported.
+func appendHeader(r *kgo.Record, name string, value any) bool {
+	switch v := value.(type) {
+	case nil:
+		r.Headers = append(r.Headers, kgo.RecordHeader{Key: name})
+		return true
+	case HeaderValues:
+		return appendHeaders(r, name, v)
+	case []string:
+		return appendHeaders(r, name, v)
+	case []any: // a list that an outbox stored as JSON
+		return appendHeaders(r, name, v)
+	}
+	text, ok := properties.Text(value)
+	r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(text)})
+	return ok
+}
+
+func appendHeaders[T any](r *kgo.Record, name string, values []T) bool {
+	return !slices.ContainsFunc(values, func(value T) bool { return !appendHeader(r, name, value) })
+}

@@ -1,0 +1,34 @@
+# Servers that come from Maven Central and run on the machine's Java.
+
+# maven_fetch FOLDER TITLE XML links the dependencies that XML declares into $home/lib. It downloads them into FOLDER
+# once, so that the services of one version share their files.
+maven_fetch() {
+  local folder=$1 title=$2
+  if [[ ! -d $folder/lib ]]; then
+    mkdir -p "$folder"
+    command -v java >/dev/null || packages openjdk-17-jre-headless
+    command -v mvn >/dev/null || packages maven
+    say "fetching $title"
+    cat >"$folder/pom.xml" <<EOT
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>settle</groupId>
+  <artifactId>server</artifactId>
+  <version>0</version>$3
+</project>
+EOT
+    rm -rf "$folder/lib.partial"
+    mvn -B -f "$folder/pom.xml" -Dmaven.repo.local="$folder/maven" dependency:copy-dependencies -DoutputDirectory="$folder/lib.partial" >"$folder/maven.log" 2>&1 ||
+      die "$name: Maven could not fetch $title; see $folder/maven.log"
+    rm -rf "$folder/maven"
+    mv "$folder/lib.partial" "$folder/lib"
+  fi
+  rm -rf "$home/lib.partial"
+  cp -al "$folder/lib" "$home/lib.partial" && mv "$home/lib.partial" "$home/lib" || die "$name: cannot link the files of $title"
+}
+
+# place goes before a command that finds the service's folder in /srv; the mount is private and ends with it.
+# shellcheck disable=SC2016 # the inner shell expands these
+place=(unshare -m --propagation private bash -c 'mount --bind "$1" /srv && cd /srv && shift && exec "$@"' place "$home")
+
+as_nobody=(setpriv --reuid=nobody --regid=nogroup --clear-groups env -i "PATH=$PATH" HOME=/srv/data)
