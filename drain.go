@@ -14,6 +14,10 @@ const cancelGrace = time.Second // how long cancelled handlers and calls get to 
 // starts when the first of them begins to drain.
 type drainClock struct {
 	timeout time.Duration
+	// A child is the clock of one subscription or service. If it starts after stopping has ended, it
+	// follows shared. Otherwise it measures the drain of a removal.
+	shared   *drainClock
+	stopping context.Context
 
 	once   sync.Once
 	ctx    context.Context
@@ -31,9 +35,20 @@ func newDrainClock(timeout time.Duration) *drainClock {
 	return c
 }
 
+// child returns the clock of one subscription or service. stopping ends when the runtime drains.
+func (c *drainClock) child(stopping context.Context) *drainClock {
+	return &drainClock{timeout: c.timeout, parent: c.parent, shared: c, stopping: stopping}
+}
+
 // start starts the clock on the first call. It returns a context that ends at the drain deadline.
 func (c *drainClock) start() context.Context {
-	c.once.Do(func() { c.ctx, c.cancel = context.WithTimeout(c.parent, c.timeout) })
+	c.once.Do(func() {
+		if c.shared != nil && c.stopping.Err() != nil {
+			c.ctx = c.shared.start()
+		} else {
+			c.ctx, c.cancel = context.WithTimeout(c.parent, c.timeout)
+		}
+	})
 	return c.ctx
 }
 

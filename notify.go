@@ -161,8 +161,8 @@ func onceKey(n Notice) string {
 
 var noticeLevels = map[NoticeKind]slog.Level{
 	NoticeOpened: slog.LevelInfo, NoticeUnblocked: slog.LevelInfo, NoticeDrained: slog.LevelInfo,
-	NoticeReceiving: slog.LevelInfo,
-	NoticeFailed:    slog.LevelError, NoticeRefused: slog.LevelError,
+	NoticeReceiving: slog.LevelInfo, NoticeRemoved: slog.LevelInfo,
+	NoticeFailed: slog.LevelError, NoticeRefused: slog.LevelError,
 }
 
 // noticeMessages are the log messages of the kinds whose String is not clear by itself.
@@ -182,6 +182,7 @@ var noticeMessages = map[NoticeKind]string{
 	NoticePaused:       "subscription paused",
 	NoticeParkedFull:   "too many parked messages",
 	NoticeReceiving:    "receiving recovered",
+	NoticeRemoved:      "subscription removed",
 }
 
 const deadLetterHint = "set Options.DeadLetter, unless the queue has its own dead-letter routing"

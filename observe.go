@@ -88,6 +88,8 @@ const (
 	// NoticeReceiving reports that an open session recovered from NoticeReceiveFailed or
 	// NoticeFailed. Delay is the length of the outage.
 	NoticeReceiving
+	// NoticeRemoved reports that Subscription.Remove has drained the subscription. It is its last notice.
+	NoticeRemoved
 )
 
 var noticeWords = [...]string{
@@ -97,7 +99,7 @@ var noticeWords = [...]string{
 	NoticeDelayTooLong: "delay too long", NoticeHoldsFull: "holds full", NoticeHoldsLost: "holds lost",
 	NoticeWeakened: "weakened", NoticeDrained: "drained",
 	NoticeRefused: "refused", NoticePaused: "paused", NoticeParkedFull: "parked full",
-	NoticeCancelled: "cancelled", NoticeReceiving: "receives go well again",
+	NoticeCancelled: "cancelled", NoticeReceiving: "receives go well again", NoticeRemoved: "removed",
 }
 
 func (k NoticeKind) String() string {

@@ -139,9 +139,7 @@ func (v *pauseSwitch) end() {
 }
 
 func (v *pauseSwitch) closeQuiet() {
-	select {
-	case <-v.quiet:
-	default:
+	if !isClosed(v.quiet) {
 		close(v.quiet)
 	}
 }
@@ -193,14 +191,7 @@ func (sub *Subscription) pauseSession(ctx context.Context, s *session, pauseChan
 }
 
 // hasEnded reports whether a session that outlived a pause has ended.
-func (s *session) hasEnded() bool {
-	select {
-	case <-s.ended:
-		return true
-	default:
-		return false
-	}
-}
+func (s *session) hasEnded() bool { return isClosed(s.ended) }
 
 // closePaused settles the remaining deliveries of a paused session and closes it. Its handlers have
 // returned, or it is lost. closePaused returns false if ctx ends first.

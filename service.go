@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -26,19 +25,32 @@ type Service interface {
 
 // Add registers services. Run starts them once all sources are open, and stops them when the drain
 // begins. It waits for them until DrainTimeout and returns their errors. [Runtime.Ready] includes
-// their health. Add panics if Run has been called.
+// their health.
+//
+// While the runtime runs, Add starts the services in the background, once the sources that are opening
+// are open or StartTimeout has passed. If such a service fails, the runtime continues, and Ready reports
+// the error until [Runtime.Remove]. After the shutdown has begun, Add does nothing.
 func (rt *Runtime) Add(services ...Service) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	if rt.running {
-		panic("settle: Add was called after Run")
+	e := rt.execution
+	if e != nil && e.ctx.Err() != nil {
+		return
 	}
 	for _, s := range services {
-		added := &service{Service: s, status: Status{State: StateOpening, Since: time.Now()}}
+		added := &service{Service: s, removal: newRemoval(), done: make(chan struct{}), status: Status{State: StateOpening, Since: time.Now()}}
 		if !isNil(s) {
 			added.status.Source = s.Name()
 		}
 		rt.services = append(rt.services, added)
+		switch {
+		case e == nil:
+		case isNil(s):
+			added.end(&ConfigError{Source: "settle: Runtime", Setting: "Add", Reason: "the service is nil", Fix: "remove it"})
+		default:
+			added.failing = time.Now() // Ready tolerates the start like an outage
+			e.running.Go(func() { e.serve(added, true) })
+		}
 	}
 }
 
@@ -62,6 +74,8 @@ func (rt *Runtime) serviceList() []*service {
 // service is a registered Service and its health.
 type service struct {
 	Service
+	removal
+	done chan struct{} // closed when it has ended
 
 	mu      sync.Mutex // guards the fields below
 	status  Status
@@ -107,26 +121,25 @@ func (s *service) end(err error) {
 	defer s.mu.Unlock()
 	if s.status.State != StateEnded {
 		s.enter(StateEnded, err)
+		close(s.done)
 	}
 }
 
 // run serves until ctx ends, and then waits for the service until the drain deadline. If the
-// service ends early, run calls stop.
-func (s *service) run(ctx context.Context, stop func(), drain *drainClock, logger *slog.Logger) (err error) {
+// service ends early, run calls failed.
+func (s *service) run(ctx context.Context, failed func(error), drain *drainClock) (err error) {
 	name := s.Name()
 	result := make(chan error, 1)
 	go guard(func() { result <- s.Serve(ctx, s.report) }, func(p *PanicError) {
 		result <- fmt.Errorf("%s: panic: %v\n%s", name, p.Value, p.Stack)
 	})
-	defer func() { s.end(err) }()
 	select {
 	case err = <-result:
 		if ctx.Err() == nil {
 			if err == nil {
 				err = fmt.Errorf("%s: Serve returned before its context ended", name)
 			}
-			logger.Error("service failed: shutting down", "service", name, "error", err)
-			stop()
+			failed(err)
 			return err
 		}
 	case <-ctx.Done():

@@ -45,7 +45,8 @@ func TestService_CountsInReadyAndDrains(t *testing.T) {
 		require.NoError(t, r.stop())
 		assert.True(t, finished)
 		assert.Equal(t, StateEnded, rt.Services()[0].State)
-		assert.Panics(t, func() { rt.Add() })
+		rt.Add(serviceFunc(nil))
+		assert.Len(t, rt.Services(), 1, "the runtime has stopped")
 	})
 }
 

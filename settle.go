@@ -94,6 +94,7 @@
 package settle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -103,7 +104,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/logs"
 )
 
 // A map of the implementation
@@ -136,6 +137,7 @@ import (
 //  4. session.close stops the settlers and calls Consumer.Close, which returns all unsettled
 //     messages to the broker.
 //
+// Removing a subscription (execution.go) drains it in the same way, with its own deadline.
 // A pause (pause.go) stops the session in the same way, but has no deadline and keeps the workers.
 // A lost session can settle nothing: its handlers are cancelled, and open.go opens the next one.
 
@@ -143,7 +145,8 @@ import (
 // fields once, when it starts.
 type Runtime struct {
 	// Logger receives the runtime's logs. Message bodies are never logged, and values are truncated
-	// to 2,000 bytes. The default is slog.Default().
+	// to 2,000 bytes. Services, inboxes and the Control use it too, unless they have their own. The
+	// default is slog.Default().
 	Logger *slog.Logger
 	// Observer is notified of deliveries, settlements and notices. It may be nil.
 	Observer Observer
@@ -166,21 +169,27 @@ type Runtime struct {
 	// Control applies the pauses and limits that all processes share to every subscription. It may be
 	// nil. See package sqlq/control.
 	Control Control
+	// StartEmpty lets Run start without handlers and services, for a program that registers them later.
+	StartEmpty bool
 
 	mu        sync.Mutex // guards the fields below
 	subs      []*Subscription
 	services  []*service
 	observers []Observer // added by Observe
-	running   bool
+	execution *execution // nil until Run is called
 	stopping  bool
-	stop      context.CancelFunc // cancels the context of Run
 	clock     *drainClock
 	done      chan struct{} // closed when Run returns
-	result    error
+	result    error         // set before done is closed
 }
 
 // Handle registers a handler on a source. Run reports invalid arguments. The returned Subscription
-// offers pausing and status, and may be ignored. Handle panics if Run has been called.
+// offers pausing, status and removal, and may be ignored. Handle is safe for concurrent use.
+//
+// While the runtime runs, Handle opens the source in the background; see [Subscription.WaitOpen]. An
+// unavailable server is retried indefinitely. An invalid configuration is logged and ends only this
+// subscription, which fails [Runtime.Ready] until it is removed. After the shutdown has begun, the
+// subscription ends without opening.
 func (rt *Runtime) Handle(source Source, handler Handler, options Options) *Subscription {
 	return rt.register(newSubscription(source, handler, nil, options))
 }
@@ -193,10 +202,17 @@ func (rt *Runtime) HandleBatch(source Source, handler BatchHandler, options Opti
 }
 
 func (rt *Runtime) register(sub *Subscription) *Subscription {
+	sub.rt = rt
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	if rt.running {
-		panic("settle: Handle was called after Run")
+	switch e := rt.execution; {
+	case e == nil:
+	case e.ctx.Err() != nil:
+		sub.markEnded(nil)
+		return sub
+	default:
+		sub.downSince = time.Now() // Ready tolerates the opening like an outage
+		e.running.Go(func() { e.consume(sub, nil) })
 	}
 	rt.subs = append(rt.subs, sub)
 	return sub
@@ -206,7 +222,7 @@ func (rt *Runtime) register(sub *Subscription) *Subscription {
 func (rt *Runtime) Observe(o Observer) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
-	if rt.running {
+	if rt.execution != nil {
 		panic("settle: Observe was called after Run")
 	}
 	rt.observers = append(rt.observers, o)
@@ -223,89 +239,85 @@ func (rt *Runtime) Observe(o Observer) {
 // the start, a failed source is reopened indefinitely unless FailFast is set.
 //
 // Run may be called once. A second call returns [ErrRunning].
-func (rt *Runtime) Run(ctx context.Context) (err error) {
+func (rt *Runtime) Run(ctx context.Context) error {
 	rt.mu.Lock()
-	if rt.running {
+	if rt.execution != nil {
 		rt.mu.Unlock()
 		return ErrRunning
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	rt.init()
-	rt.running, rt.stop = true, cancel
-	subs, services, observers := rt.subs, rt.services, rt.observers
+	e := &execution{
+		rt: rt, logger: logs.For(context.Background(), rt.Logger), observers: slices.Clone(rt.observers),
+		middleware: rt.Middleware, batchMiddleware: rt.BatchMiddleware, control: rt.Control, failFast: rt.FailFast,
+		startTimeout: cmp.Or(rt.StartTimeout, defaultStartTimeout), started: make(chan struct{}),
+	}
 	if rt.Observer != nil {
-		observers = append([]Observer{rt.Observer}, observers...)
+		e.observers = slices.Insert(e.observers, 0, rt.Observer)
 	}
-	if rt.stopping {
-		cancel()
+	if e.ctx, e.stop = context.WithCancel(logs.With(ctx, rt.Logger)); rt.stopping {
+		e.stop()
 	}
+	rt.execution = e
+	subs, services := slices.Clone(rt.subs), slices.Clone(rt.services)
 	rt.mu.Unlock()
+	defer close(rt.done)
+	defer rt.clock.expire()
+	defer e.stop()
+
+	e.record(0, rt.start(e, subs, services))
+	<-e.ctx.Done()
+	rt.mu.Lock() // a registration that has seen e.ctx alive has now joined e.running
+	running := &e.running
+	rt.mu.Unlock()
+	running.Wait()
+	if e.unfinished > 0 {
+		e.errs = append(e.errs, &DrainError{Unfinished: e.unfinished})
+	}
+	if rt.result = errors.Join(e.errs...); len(e.errs) == 1 && !isClosed(e.started) {
+		rt.result = e.errs[0]
+	}
+	return rt.result
+}
+
+// start runs all registrations, or ends them all and stops the runtime.
+func (rt *Runtime) start(e *execution, subs []*Subscription, services []*service) error {
 	startErrs := make([]error, len(subs))
 	defer func() {
+		if isClosed(e.started) {
+			return
+		}
+		e.stop()
 		for i, sub := range subs {
-			if sub.Status().State != StateEnded { // the start failed
-				sub.markEnded(startErrs[i])
-			}
+			sub.markEnded(startErrs[i])
 		}
 		for _, s := range services {
 			s.end(nil)
 		}
-		rt.clock.expire()
-		rt.mu.Lock()
-		rt.result = err
-		rt.mu.Unlock()
-		close(rt.done)
 	}()
-
-	if err := rt.check(subs, services); err != nil {
-		return err
+	if err := rt.check(subs, services); err != nil || e.ctx.Err() != nil {
+		return err // nil if stopped before the start completed
 	}
-	if ctx.Err() != nil {
-		return nil // stopped before the start completed
-	}
-	logger := rt.Logger
-	if logger == nil {
-		logger = slog.Default()
-	}
-	logger = panics.Logger(logger)
-	observers = slices.DeleteFunc(slices.Clone(observers), func(o Observer) bool { return newGuardedObserver(o, logger).idle() })
-	if rt.Control != nil || len(observers) > 0 { // the web UI and the metrics are observers
-		warnOfSharedNames(subs, logger)
-	}
+	e.observers = slices.DeleteFunc(e.observers, func(o Observer) bool { return newGuardedObserver(o, e.logger).idle() })
+	e.checkNames(subs)
 	for i, sub := range subs {
-		sub.options.Middleware = slices.Concat(rt.Middleware, sub.options.Middleware)
-		sub.options.BatchMiddleware = slices.Concat(rt.BatchMiddleware, sub.options.BatchMiddleware)
-		startErrs[i] = sub.prepare(observers, logger, rt.FailFast)
+		startErrs[i] = e.prepare(sub)
 	}
 	if err := errors.Join(startErrs...); err != nil {
 		return err
 	}
-	sessions, err := rt.open(ctx, subs, startErrs)
+	sessions, err := e.open(subs, startErrs)
 	if sessions == nil {
 		return err
 	}
-
-	unfinished := make([]int, len(subs))
-	errs := make([]error, len(subs)+len(services))
-	var running sync.WaitGroup
 	for i, sub := range subs {
-		running.Go(func() {
-			unfinished[i], errs[i] = sub.run(ctx, cancel, sessions[i], rt.clock)
-		})
+		s := sessions[i]
+		e.running.Go(func() { e.consume(sub, s) })
 	}
-	for i, s := range services {
-		running.Go(func() { errs[len(subs)+i] = s.run(ctx, cancel, rt.clock, logger) })
+	for _, s := range services {
+		e.running.Go(func() { e.serve(s, false) })
 	}
-	running.Wait()
-	left := 0
-	for _, n := range unfinished {
-		left += n
-	}
-	if left > 0 {
-		errs = append(errs, &DrainError{Unfinished: left})
-	}
-	return errors.Join(errs...)
+	close(e.started)
+	return nil
 }
 
 // Shutdown starts a graceful shutdown, waits for Run to return, and returns the result of Run. If
@@ -318,11 +330,11 @@ func (rt *Runtime) Shutdown(ctx context.Context) error {
 	rt.mu.Lock()
 	rt.init()
 	rt.stopping = true
-	if !rt.running {
+	if rt.execution == nil {
 		rt.mu.Unlock()
 		return nil
 	}
-	rt.stop()
+	rt.execution.stop()
 	rt.mu.Unlock()
 	select {
 	case <-rt.done:
@@ -334,8 +346,6 @@ func (rt *Runtime) Shutdown(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	rt.mu.Lock()
-	defer rt.mu.Unlock()
 	return rt.result
 }
 
@@ -359,8 +369,8 @@ func (rt *Runtime) check(subs []*Subscription, services []*service) error {
 	if rt.StartTimeout < 0 {
 		invalid("settle: Runtime", "StartTimeout", fmt.Sprintf("%v is negative", rt.StartTimeout), "use zero for 30 s, or a positive value")
 	}
-	if len(subs) == 0 && len(services) == 0 {
-		invalid("settle: Runtime", "Handle", "no handler is registered", "call Handle before Run")
+	if len(subs) == 0 && len(services) == 0 && !rt.StartEmpty {
+		invalid("settle: Runtime", "Handle", "no handler is registered", "call Handle before Run, or set StartEmpty")
 	}
 	if rt.Control != nil && isNil(rt.Control) {
 		invalid("settle: Runtime", "Control", "it is a nil pointer", "set it to the result of control.New, or leave it unset")
@@ -371,17 +381,25 @@ func (rt *Runtime) check(subs []*Subscription, services []*service) error {
 		}
 	}
 	for i, sub := range subs {
-		if isNil(sub.source) {
-			invalid(fmt.Sprintf("settle: registration %d", i+1), "Source", "the source is nil", "pass the queue or subscription to handle")
-			continue
-		}
-		if sub.handler == nil && sub.batch == nil {
-			invalid(sub.name, "Handler", "the handler is nil", "pass a function")
-		}
-		errs = append(errs, sub.options.check(sub.name, sub.isBatch)...)
+		errs = append(errs, sub.check(fmt.Sprintf("settle: registration %d", i+1)))
 	}
 	return errors.Join(errs...)
 }
+
+// check returns every reason why the arguments of Handle are invalid. call names a nil source.
+func (sub *Subscription) check(call string) error {
+	if isNil(sub.source) {
+		return &ConfigError{Source: call, Setting: "Source", Reason: "the source is nil", Fix: "pass the queue or subscription to handle"}
+	}
+	var errs []error
+	if sub.handler == nil && sub.batch == nil {
+		errs = append(errs, &ConfigError{Source: sub.name, Setting: "Handler", Reason: "the handler is nil", Fix: "pass a function"})
+	}
+	return errors.Join(append(errs, sub.options.check(sub.name, sub.isBatch)...)...)
+}
+
+// isComparable reports whether comparing value with == cannot panic.
+func isComparable(value any) bool { return value == nil || reflect.ValueOf(value).Comparable() }
 
 // isNil reports whether value is nil or a nil pointer.
 func isNil(value any) bool {
@@ -391,18 +409,15 @@ func isNil(value any) bool {
 
 // open opens a session for every subscription, or for none. After a failure, errs has the error of
 // each subscription that could not open.
-func (rt *Runtime) open(ctx context.Context, subs []*Subscription, errs []error) ([]*session, error) {
-	timeout := rt.StartTimeout
-	if timeout == 0 {
-		timeout = defaultStartTimeout
-	}
+func (e *execution) open(subs []*Subscription, errs []error) ([]*session, error) {
+	ctx, timeout := e.ctx, e.startTimeout
 	starting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	sessions := make([]*session, len(subs))
 	var opening sync.WaitGroup
 	for i, sub := range subs {
 		opening.Go(func() {
-			if errs[i] = sub.joinControl(starting, rt.Control); errs[i] == nil {
+			if errs[i] = sub.joinControl(starting, e.control); errs[i] == nil {
 				sessions[i], errs[i] = sub.open(starting, true)
 			}
 			var config *ConfigError

@@ -206,14 +206,13 @@ func TestRunEndsWhileStarting(t *testing.T) {
 	})
 }
 
-func TestRunAndHandleOnce(t *testing.T) {
+func TestRun_IsCalledOnce(t *testing.T) {
 	rt := &Runtime{}
 	source := newFake("queue", Traits{})
 	rt.Handle(source, ackAll, Options{})
 	r := start(t, rt)
 	require.Eventually(t, func() bool { return source.session(1) != nil }, 5*time.Second, time.Millisecond)
 	assert.ErrorIs(t, rt.Run(t.Context()), ErrRunning)
-	assert.Panics(t, func() { rt.Handle(source, ackAll, Options{}) })
 	assert.NoError(t, r.stop())
 	assert.ErrorIs(t, rt.Run(t.Context()), ErrRunning)
 }

@@ -18,7 +18,7 @@ const (
 	StatePaused                   // by Subscription.Pause, by Runtime.Control or, if Err is set, by Options.Breaker
 	StateLost                     // the server is unavailable; reconnecting
 	StateRefused                  // the server rejects the configuration; retrying; Err names the fix
-	StateEnded                    // drained, or ended by Runtime.FailFast
+	StateEnded                    // drained, or failed permanently
 )
 
 var stateWords = [...]string{StateOpening: "opening", StateOpen: "open", StatePaused: "paused", StateLost: "lost", StateRefused: "refused", StateEnded: "ended"}
@@ -89,12 +89,13 @@ const unreadyAfter = 30 * time.Second
 // Ready is the readiness health check. It returns nil if every subscription is open or paused and
 // every [Service] works, and otherwise the joined errors of the others. A subscription that was open
 // for at least 5 s has 30 s to recover, so that a server restart does not make every process
-// unready. So does a service that has worked.
+// unready. So does a service that has worked, and anything that is added while the runtime runs.
 func (rt *Runtime) Ready() error {
 	var errs []error
 	for _, sub := range rt.Subscriptions() {
-		s := sub.Status()
-		errs = append(errs, s.ready(sub.unavailableSince(s.Since)))
+		if s := sub.Status(); sub.removed.Err() == nil {
+			errs = append(errs, s.ready(sub.unavailableSince(s.Since)))
+		}
 	}
 	for _, service := range rt.serviceList() {
 		s, failing := service.health()
@@ -108,7 +109,7 @@ func (s *Status) ready(failing time.Time) error {
 	switch {
 	case s.State == StateOpen || s.State == StatePaused:
 		return nil
-	case (s.State == StateLost || s.State == StateRefused) && time.Since(failing) < unreadyAfter:
+	case s.State != StateEnded && time.Since(failing) < unreadyAfter:
 		return nil
 	case s.Err != nil:
 		return fmt.Errorf("%s: %v since %s: %w", s.Source, s.State, s.Since.Format(time.RFC3339), s.Err)

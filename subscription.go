@@ -28,6 +28,12 @@ type Subscription struct {
 	done    chan struct{} // closed when the subscription has ended
 	limiter *rate.Limiter // nil without Options.Rate
 
+	removal
+	rt       *Runtime
+	opened   chan struct{} // closed when the first session is open
+	unlisted chan struct{} // closed when Remove has completed
+	drainErr error         // the result of Remove; set before done is closed
+
 	reg      Registration
 	handler  Handler      // nil if batch is set
 	batch    BatchHandler // nil if handler is set
@@ -63,6 +69,7 @@ type Subscription struct {
 // newSubscription stores the arguments of a Handle call until Run calls prepare.
 func newSubscription(source Source, handler Handler, batch BatchHandler, o Options) *Subscription {
 	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, done: make(chan struct{}), logged: make(map[string]bool)}
+	sub.removal, sub.opened, sub.unlisted = newRemoval(), make(chan struct{}), make(chan struct{})
 	if !isNil(source) {
 		sub.name, sub.place = source.Name(), source.Place() // cached, because a source may compute them
 	}
@@ -109,7 +116,6 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 // number of unfinished deliveries. If the source fails permanently, run calls stop to shut the
 // runtime down, and also returns the error.
 func (sub *Subscription) run(ctx context.Context, stop func(), s *session, drain *drainClock) (unfinished int, failed error) {
-	defer func() { sub.markEnded(failed) }()
 	for _, w := range sub.workers {
 		sub.intake.workers.unstarted = append(sub.intake.workers.unstarted, func() { sub.workerGroup.Go(w.start) })
 	}
