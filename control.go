@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // This file connects a subscription and its sessions to Runtime.Control.
@@ -36,6 +37,11 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 		Pause:    sub.pause.setShared,
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
+
+		Subscription: sub, Load: sub.load,
+	}
+	if source, ok := sub.source.(interface{ JobRoutes() typed.Routes }); ok {
+		member.Types = source.JobRoutes().Types
 	}
 	if sub.place.Control == "" {
 		member.Former, member.IsSpelling = sub.place.spelledName(), sub.place.isSpelling
@@ -58,6 +64,25 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 		if !ctxtime.Sleep(ctx, sub.reportOpenFailure(ctx, err, failures, true)) {
 			return errors.Join(err, ctx.Err())
 		}
+	}
+}
+
+// load implements [gate.Member].Load.
+func (sub *Subscription) load() (busy int, breaker bool) {
+	for _, w := range sub.workers {
+		if w.owner.Load() != ownerNone {
+			busy++
+		}
+	}
+	sub.breaker.mu.Lock()
+	defer sub.breaker.mu.Unlock()
+	return busy, sub.breaker.trips > 0
+}
+
+// countSettled adds the final result of a delivery to the reports of Runtime.Control.
+func (sub *Subscription) countSettled(d *Delivery, err error) {
+	if s := &d.state; sub.gate != nil {
+		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(s.verdict.Action), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
 	}
 }
 

@@ -145,7 +145,7 @@ type deliveryState struct {
 	policy         atomic.Pointer[typed.Policy] // nil unless this is a typed job
 	lane           *lane                        // nil without a lane
 	verdict        Verdict
-	duration       time.Duration // the handler's run time; zero without an observer
+	duration       time.Duration // the handler's run time; zero without an observer or Runtime.Control
 	settleFailures int
 	stage          atomic.Int32 // stageQueued, stageStarted or stageWithdrawn
 	groupSize      int32        // the size of its group when it was held or parked

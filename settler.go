@@ -278,6 +278,7 @@ func (s *session) resolve(d *Delivery, err error) {
 	}
 	s.freeLane(d)
 	s.sub.recordHistory(d, err)
+	s.sub.countSettled(d, err)
 	s.sub.observeSettled(d, err)
 	d.freePermit()
 }

@@ -123,6 +123,8 @@ func (w *worker) handleEach() {
 			var ctx context.Context = &d.state.handlerCtx
 			if w.sub.observer != nil {
 				ctx = w.observe(ctx, d)
+			}
+			if w.sub.observer != nil || w.pass != nil {
 				start = time.Now()
 			}
 			o = w.sub.handler(ctx, d).validate(d)
@@ -185,6 +187,8 @@ func (w *worker) handleBatch() {
 			for _, d := range batch {
 				w.observe(ctx, d)
 			}
+		}
+		if w.sub.observer != nil || w.pass != nil {
 			start = time.Now()
 		}
 		outcomes = w.sub.batch(ctx, given)

@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // Router passes each message to the handler of its type. The zero value is ready to use. Set its
@@ -42,6 +44,7 @@ func (r *Router) router() *Router { return r }
 func (r *Router) Handler() settle.Handler {
 	h := func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, nil, d) }
 	body.MarkDecoder(h)
+	typed.MarkRouter(h)
 	return h
 }
 
@@ -55,8 +58,20 @@ func (r *Router) route(name string) *route {
 	return nil
 }
 
+// types returns the names and former names that have a handler, sorted.
+func (r *Router) types() []string {
+	if routes := r.routes.Load(); routes != nil {
+		return slices.Sorted(maps.Keys(*routes))
+	}
+	return []string{}
+}
+
 // dispatch handles d. tx is nil outside a TxRouter.
 func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
+	if probe, ok := ctx.(*typed.Probe); ok {
+		probe.Types = r.types
+		return settle.Outcome{}
+	}
 	if route := r.route(d.Type); route != nil {
 		return route.run(ctx, tx, d)
 	}
@@ -78,6 +93,7 @@ func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, 
 		routes = maps.Clone(*old)
 	}
 	added := newRoute(p, handle)
+	added.marker.Types = r.types
 	for _, name := range p.names() {
 		if other := routes[name]; other != nil && other != added {
 			reject(p.name, "route", fmt.Sprintf("the router already passes %q to job %q", name, other.name), "register each name and former name once")
@@ -129,7 +145,9 @@ func NewTxRouter[Tx any]() *TxRouter[Tx] { return new(TxRouter[Tx]) }
 
 // Handler returns the handler to pass to HandleTx of a database package, or to an inbox.
 func (r *TxRouter[Tx]) Handler() func(context.Context, Tx, *settle.Delivery) settle.Outcome {
-	return func(ctx context.Context, tx Tx, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, tx, d) }
+	h := func(ctx context.Context, tx Tx, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, tx, d) }
+	typed.MarkRouter(h)
+	return h
 }
 
 // HandleTx is like [Type.Handle] for a handler that runs in the transaction. Only an Ack commits.

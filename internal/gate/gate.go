@@ -7,6 +7,8 @@ import (
 	"context"
 	"log/slog"
 	"time"
+
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // Member describes a subscription to the control that it joins. Its functions do not block.
@@ -26,6 +28,26 @@ type Member[D any] struct {
 	Throttle func(n int)
 	// Revoke cancels the context of a handler whose permit has expired.
 	Revoke func(D)
+
+	// Subscription is the *settle.Subscription, for reports.
+	Subscription any
+	// Load returns the number of workers that have a delivery, and whether the breaker is not closed.
+	Load func() (busy int, breaker bool)
+	// Types lists the job types of the handler. It is nil unless the handler is a router's.
+	Types func() []string
+}
+
+// Report makes a settle.Control report the process until stop is called. Package sqlq/control sets
+// it during initialization.
+var Report = func(control any) (stop func()) { return func() {} }
+
+// Settled is the final result of a delivery.
+type Settled struct {
+	Type     string
+	Action   uint8 // a settle.Action
+	Failed   bool  // the settlement failed
+	Duration time.Duration
+	Policy   *typed.Policy // nil unless a router had the delivery
 }
 
 // NoThrottle is the argument of Member.Throttle for no bound.
@@ -54,6 +76,8 @@ type Gate[D any] interface {
 	// Pass returns the pass of one worker.
 	Pass() Pass[D]
 	Status() Status
+	// Count adds a delivery to the next report.
+	Count(Settled)
 	// Close returns the unused permits.
 	Close()
 }

@@ -10,6 +10,8 @@ type Policy struct {
 	Backoff func(attempt int) time.Duration
 	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
 	Unknown bool
+	// Types lists all job types of the router. It is nil if Unknown is set.
+	Types func() []string
 }
 
 // Mark attaches p to a *settle.Delivery. Package settle sets it during initialization.

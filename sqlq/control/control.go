@@ -29,7 +29,13 @@
 // While the database is unavailable, queues with a limit wait and report the error in their status.
 // Other queues continue, and paused queues stay paused.
 //
-// See docs/shared-limits.md for fairness between keys.
+// # Workers and history
+//
+// Each process also reports its workers and the activity of its queues, in one write every 10 s.
+// [Control.Fleet] lists the processes and the conditions that need attention, and [Control.History]
+// returns the last hour, day or week. A failed report does not affect consuming.
+//
+// See docs/shared-limits.md for fairness between keys, and docs/fleet.md for the reports.
 package control
 
 import (
@@ -73,6 +79,11 @@ type Options struct {
 	Lease time.Duration
 	// Logger receives warnings and errors. The default is slog.Default().
 	Logger *slog.Logger
+	// Version identifies the program in [Worker]. The default is the version of the main module, which
+	// go build derives from the commit.
+	Version string
+	// DisableReports keeps this process from recording its workers and the history of its queues.
+	DisableReports bool
 }
 
 // Control reads and changes the shared state of queues, and implements [settle.Control]. It is safe
@@ -83,6 +94,7 @@ type Control struct {
 	logger  *slog.Logger
 	invalid error // the validation error, returned by every call
 	poller  poller
+	reports reports
 	checked atomic.Bool // the pool has passed its start-up checks
 	unknown sync.Map    // the unknown names that were logged
 }
@@ -99,6 +111,7 @@ func New(db DB, o Options) *Control {
 		lease:  cmp.Or(o.Lease, defaultLease),
 		logger: panics.Logger(cmp.Or(o.Logger, slog.Default())),
 	}
+	c.reports.disabled, c.reports.version = o.DisableReports, o.Version
 	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)
 	switch {
 	case db == nil || db.Database() == nil:

@@ -33,6 +33,9 @@ type queueGate struct {
 	stop    context.CancelFunc
 	stopped chan struct{}
 
+	activity activity
+	closed   bool // guarded by reports.mu
+
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
 	mu       sync.Mutex
@@ -71,6 +74,8 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if err := c.load(ctx, []*queueGate{g}); err != nil {
 		return nil, err
 	}
+	g.activity.unhandled = make(map[string]time.Time)
+	c.reports.track(g, true)
 	running, stop := context.WithCancel(context.Background())
 	g.stop = stop
 	go g.run(running)
@@ -115,6 +120,7 @@ func (e *waitError) Unwrap() error { return e.error }
 
 func (g *queueGate) Close() {
 	g.control.poller.remove(g)
+	g.control.reports.track(g, false)
 	g.stop()
 	<-g.stopped
 }

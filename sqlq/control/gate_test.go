@@ -56,7 +56,7 @@ func TestConcurrency_HoldsAcrossProcessesAndChanges(t *testing.T) {
 		for _, r := range all {
 			r.stop()
 		}
-		assert.Equal(t, 1, sqltest.One[int](t, f.db.Database(), "SELECT count(*) FROM settle_control"), "all permits are returned")
+		assert.Equal(t, 1, sqltest.One[int](t, f.db.Database(), "SELECT count(*) FROM settle_control WHERE parent NOT IN ('workers', 'history')"), "all permits are returned")
 	})
 }
 

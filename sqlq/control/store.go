@@ -25,9 +25,9 @@ import (
 // This file has the SQL. The table holds JSON documents that are changed by compare-and-swap, so no
 // lock is held while a process computes, and a frozen process blocks no other.
 //
-// A row whose parent is queuesParent is the queueState of one queue. Any other row is the
-// usageState of one limit and key, and its parent is the id of its queue. Ids are digests, which
-// compare alike in every collation.
+// A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent
+// and historyParent hold reports. Any other row is the usageState of one limit and key, and its parent
+// is the id of its queue. Names become digests in ids, which compare alike in every collation.
 
 const queuesParent = "queues"
 
@@ -41,7 +41,11 @@ var columns = []string{"parent", "id", "revision", "expires_at", "state"}
 type store struct {
 	table.Table
 	bound atomic.Pointer[string] // the result of ref
+	skew  atomic.Int64           // how far the database's clock was ahead at the last read
 }
+
+// now estimates the database's time without a query.
+func (s *store) now() time.Time { return time.Now().Round(0).Add(time.Duration(s.skew.Load())) }
 
 // row is a stored document. Revision 0 means that the row does not exist.
 type row struct {
@@ -149,6 +153,7 @@ func (s *store) query(ctx context.Context, state, condition string, args schema.
 			err := rows.Scan(&id, &r.revision, &r.state)
 			if id == "" {
 				snap.now = r.revision
+				s.skew.Store(int64(time.Until(time.UnixMicro(snap.now))))
 			} else {
 				snap.rows[id] = r
 			}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -36,7 +37,7 @@ func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handle
 		return rt.Handle(source, nil, o) // Run reports the nil argument
 	}
 	w := &registration[T]{Box: b, handler: handler, timeout: max(o.Timeout, 0), status: new(waitStatus)}
-	s := &checkedSource{Source: source, box: b, timeout: w.timeout, status: w.status}
+	s := &checkedSource{Source: source, Routes: typed.RoutesOf(handler), box: b, timeout: w.timeout, status: w.status}
 	o.Timeout = min(o.Timeout, 0) // a negative value remains, for the runtime to reject
 	if dead, ok := source.(deadletter.Source); ok {
 		return rt.Handle(&checkedDeadLetterSource{s, dead}, w.handle, o)
@@ -48,6 +49,7 @@ func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handle
 // checks.
 type checkedSource struct {
 	settle.Source
+	typed.Routes
 	box interface {
 		reserve(settle.Registration) (leave func() error, err error) // without I/O
 		ready(context.Context, settle.Registration) error

@@ -1,0 +1,43 @@
+package typed
+
+import (
+	"context"
+	"reflect"
+	"sync"
+)
+
+// This file finds the job types of a handler function, which has no methods to ask.
+
+// routers holds the code pointers of the handlers that accept a Probe.
+var routers sync.Map
+
+// Probe is the context of a call that asks a router for its Routes and handles nothing.
+type Probe struct {
+	context.Context
+	Routes
+}
+
+// Routes lists the job types of a handler. A source that replaces its handler embeds those of the
+// original.
+type Routes struct {
+	Types func() []string // nil unless the handler is a router's
+}
+
+// JobRoutes returns r.
+func (r Routes) JobRoutes() Routes { return r }
+
+// MarkRouter records that the handler function h accepts a Probe, with zero for its other arguments.
+func MarkRouter(h any) { routers.Store(reflect.ValueOf(h).Pointer(), nil) }
+
+// RoutesOf returns the Routes of the handler function h. It calls h only if MarkRouter has seen its code.
+func RoutesOf(h any) Routes {
+	f, probe := reflect.ValueOf(h), &Probe{Context: context.Background()}
+	if _, ok := routers.Load(f.Pointer()); ok {
+		args := []reflect.Value{reflect.ValueOf(probe)}
+		for i := 1; i < f.Type().NumIn(); i++ {
+			args = append(args, reflect.Zero(f.Type().In(i)))
+		}
+		f.Call(args)
+	}
+	return probe.Routes
+}

@@ -1,0 +1,100 @@
+package control
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/gate"
+)
+
+const maxUnhandled = 20 // job types per subscription
+
+// activity counts the settlements of one subscription in memory, until the reporter takes them.
+type activity struct {
+	mu        sync.Mutex // guards the fields below
+	tally     tally
+	types     func() []string      // of the router that last had a delivery, which the handler may wrap
+	unhandled map[string]time.Time // when each type without a handler last arrived
+}
+
+func (g *queueGate) Count(s gate.Settled) {
+	var c Counts
+	switch action := settle.Action(s.Action); {
+	case action == settle.ActionRelease:
+		return
+	case action == settle.ActionRetry, s.Failed:
+		c.Retried = 1
+	case action == settle.ActionSnooze:
+		c.Snoozed = 1
+	case action == settle.ActionDrop:
+		c.Dropped = 1
+	case action == settle.ActionDeadLetter:
+		c.DeadLettered = 1
+	default:
+		c.Completed = 1
+	}
+	a, name := &g.activity, storable(s.Type)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if s.Duration > 0 {
+		c.Calls, c.Time = 1, s.Duration
+		a.tally.countTime(timeClass(s.Duration), 1)
+	}
+	a.tally.count(name, c)
+	switch {
+	case s.Policy == nil:
+	case !s.Policy.Unknown:
+		a.types = s.Policy.Types
+	case len(a.unhandled) < maxUnhandled || !a.unhandled[name].IsZero():
+		a.unhandled[name] = time.Now()
+	}
+}
+
+// take returns the counts since the last call.
+func (a *activity) take() *tally {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	taken := a.tally
+	a.tally = tally{}
+	return &taken
+}
+
+func (g *queueGate) subscription() *settle.Subscription {
+	return g.member.Subscription.(*settle.Subscription)
+}
+
+// describe returns the subscription's part of a report.
+func (g *queueGate) describe() WorkerQueue {
+	status := g.subscription().Status()
+	q := WorkerQueue{Name: g.member.Queue, Workers: g.member.Workers, State: status.State.String(), Paused: status.PauseAsked}
+	if q.Busy, q.Breaker = g.member.Load(); status.Err != nil {
+		q.Err = storable(status.Err.Error())
+	}
+	if table, group, ok := strings.Cut(status.Place.Queue, "/"); ok && status.Place.Subscription == "" {
+		for _, group := range []string{group, cmp.Or(g.subscription().DeadLetter(), group)} {
+			q.Covers = append(q.Covers, table+"/"+group, settle.Place{Schema: status.Place.Schema, Queue: table + "/" + group}.ControlName())
+		}
+		q.Covers = slices.Compact(slices.Sorted(slices.Values(q.Covers)))
+	}
+	g.mu.Lock()
+	q.Busy = max(q.Busy-len(g.waiting), 0)
+	g.mu.Unlock()
+	a := &g.activity
+	a.mu.Lock()
+	maps.DeleteFunc(a.unhandled, func(_ string, at time.Time) bool { return time.Since(at) > time.Minute })
+	q.Unhandled = slices.Sorted(maps.Keys(a.unhandled))
+	types := a.types
+	a.mu.Unlock()
+	if types == nil {
+		types = g.member.Types
+	}
+	if types != nil {
+		q.Types = types()
+	}
+	return q
+}

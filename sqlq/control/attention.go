@@ -1,0 +1,140 @@
+package control
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+// Attention is one condition that an operator should look at.
+type Attention struct {
+	Kind  AttentionKind `json:"kind"`
+	Queue string        `json:"queue"` // empty for a schedule
+	Name  string        `json:"name"`  // the job type or the schedule entry, if the kind has one
+	Text  string        `json:"text"`  // sentences for a person; the wording may change
+}
+
+// AttentionKind is the type of an [Attention]. Later releases may add kinds.
+type AttentionKind string
+
+// The kinds of attention.
+const (
+	AttentionNoWorkers   AttentionKind = "no-workers"     // a backlog, and no live worker
+	AttentionFailing     AttentionKind = "failing"        // a live worker cannot receive
+	AttentionBreaker     AttentionKind = "breaker"        // an open circuit breaker
+	AttentionUnhandled   AttentionKind = "unhandled-type" // a job type that no live worker handles
+	AttentionGrowing     AttentionKind = "growing"        // see Trend.Growing
+	AttentionDeadLetters AttentionKind = "dead-letters"   // dead letters of the last 15 minutes
+	AttentionPaused      AttentionKind = "paused"         // a pause, shared or in one process
+	AttentionOverdue     AttentionKind = "overdue"        // see FleetOptions.Overdue
+)
+
+var urgency = []AttentionKind{
+	AttentionNoWorkers, AttentionFailing, AttentionBreaker, AttentionUnhandled, AttentionGrowing, AttentionDeadLetters, AttentionPaused, AttentionOverdue,
+}
+
+// unreported qualifies a statement about all workers.
+const unreported = " Processes of an older release or without Runtime.Control do not report."
+
+// evidence collects the facts about one queue during a call of Fleet.
+type evidence struct {
+	QueueHealth
+	live          []WorkerQueue
+	lost, stopped bool // such a process consumed the queue
+	running       bool // messages are in flight
+	shared        Queue
+	samples       []sample // oldest first
+	previous      sample   // the Last of the previous step that had one
+	// counted is the new dead letters that workers reported. arrived is the rise of the dead-letter
+	// queue, which includes those of other processes.
+	counted, arrived int
+}
+
+func (e *evidence) addWorker(state WorkerState, q WorkerQueue, sameProcess bool) {
+	e.lost, e.stopped = e.lost || state == WorkerLost, e.stopped || state == WorkerStopped
+	if state == WorkerLive {
+		e.live, e.Busy, e.Workers = append(e.live, q), e.Busy+q.Busy, e.Workers+q.Workers
+		if !sameProcess {
+			e.Processes++
+		}
+	}
+}
+
+func (e *evidence) addStep(t *tally, recent bool) {
+	total := t.total()
+	if recent {
+		e.Recent = e.Recent.plus(total)
+	}
+	if dead := t.Last.Dead; dead != nil {
+		if e.previous.Dead != nil && e.previous.By == t.Last.By {
+			e.arrived += max(*dead-*e.previous.Dead, 0)
+		}
+		e.counted, e.arrived, e.previous = min(e.counted, *dead), min(e.arrived, *dead), t.Last // redriven or deleted
+	}
+	e.counted += int(total.DeadLettered)
+	e.addSample(t.Last)
+}
+
+func (e *evidence) addSample(s sample) {
+	if s.Backlog != nil {
+		e.samples, e.Backlog, e.Age, e.Sampled = append(e.samples, s), s.Backlog, s.Age, s.At
+	}
+}
+
+// attention returns the conditions of the queue that need attention.
+func (e *evidence) attention(f *Fleet) (all []Attention) {
+	add := func(kind AttentionKind, name, format string, args ...any) {
+		all = append(all, Attention{kind, e.Name, name, fmt.Sprintf(format, args...)})
+	}
+	switch fresh := f.Now.Sub(e.Sampled) < lostAfter; {
+	case len(e.live) > 0, e.running && !e.lost && !e.stopped: // the latter has a worker that does not report
+	case fresh && *e.Backlog > 0:
+		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is %d.%s", *e.Backlog, unreported)
+	case !fresh && (e.lost || e.stopped && f.Workers[0].State != WorkerLive): // a deploy may remove a queue
+		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is unknown.%s", unreported)
+	}
+	some := func(kind AttentionKind, text string, has func(WorkerQueue) bool) {
+		if found := slices.DeleteFunc(slices.Clone(e.live), func(q WorkerQueue) bool { return !has(q) }); len(found) > 0 {
+			add(kind, "", "%s in %d of %d live subscriptions%s", text, len(found), len(e.live), sentenceEnd(found[0].Err))
+		}
+	}
+	some(AttentionFailing, "Receiving fails", func(q WorkerQueue) bool {
+		return q.State == settle.StateLost.String() || q.State == settle.StateRefused.String()
+	})
+	some(AttentionBreaker, "The circuit breaker is open", func(q WorkerQueue) bool { return q.Breaker })
+	var unhandled []string
+	for _, q := range e.live {
+		unhandled = append(unhandled, q.Unhandled...)
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(unhandled))) {
+		if !slices.ContainsFunc(e.live, func(q WorkerQueue) bool {
+			return slices.Contains(q.Types, name) || (q.Types == nil || name == "") && !slices.Contains(q.Unhandled, name)
+		}) {
+			add(AttentionUnhandled, name, "No live worker reports a handler for the job type %q.%s", name, unreported)
+		}
+	}
+	if e.Trend.Growing {
+		add(AttentionGrowing, "", "The backlog has reached %d and is %v.", *e.Backlog, e.Trend)
+	}
+	if n := max(e.counted, e.arrived); n > 0 {
+		add(AttentionDeadLetters, "", "New dead letters in the last 15 minutes: %d.", n)
+	}
+	switch until := e.shared.PausedUntil; {
+	case !until.IsZero():
+		add(AttentionPaused, "", "The queue is paused in all processes until %s.", until.UTC().Format(time.RFC3339))
+	case e.shared.Paused:
+		add(AttentionPaused, "", "The queue is paused in all processes until it is resumed.")
+	default:
+		some(AttentionPaused, "The queue is paused", func(q WorkerQueue) bool { return q.Paused })
+	}
+	return all
+}
+
+func sentenceEnd(err string) string {
+	if err == "" {
+		return "."
+	}
+	return ": " + err
+}

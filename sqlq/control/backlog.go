@@ -1,0 +1,91 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/panics"
+)
+
+// This file reads the depth of queues for the history. The process that wrote a queue's latest sample
+// also takes the next, so the number of queries does not grow with the number of processes.
+
+const (
+	takeOverAfter = 15 * time.Second // the age of a sample at which another process takes the next
+	sampleBudget  = time.Second      // of each report; the remaining queues go first in the next
+	sampleTimeout = 4 * time.Second
+	sampleBackoff = 30 * time.Second // after an error
+)
+
+// Watched is a queue for [Control.RecordBacklog].
+type Watched struct {
+	Source     settle.DepthSource
+	DeadLetter string // its Options.DeadLetter; may be empty
+}
+
+// watcher is one call of RecordBacklog.
+type watcher struct {
+	list func(context.Context) []Watched
+}
+
+// RecordBacklog adds the backlog of queues to the history until ctx ends. Run it in a process that
+// outlives the workers, such as the one that serves the web UI, so that the history continues while
+// they are down. It calls list every 10 s, and skips the queues whose backlog a worker records.
+func (c *Control) RecordBacklog(ctx context.Context, list func(context.Context) []Watched) {
+	defer c.hold(&watcher{list})()
+	<-ctx.Done()
+}
+
+// sample reads the depths that are this process's turn. It skips a queue whose depth is unavailable.
+func (r *reporter) sample(ctx context.Context) {
+	if ctx.Err() != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	r.reports.mu.Lock()
+	gates, holders := slices.Clone(r.reports.gates), slices.Clone(r.reports.holders)
+	r.reports.mu.Unlock()
+	sources, by := make(map[string]Watched), make(map[string]string)
+	for _, w := range slices.DeleteFunc(holders, func(w *watcher) bool { return w == nil }) {
+		listed, _ := panics.Await(ctx, "list", func() ([]Watched, error) { return w.list(ctx), nil })
+		for _, q := range listed {
+			if q.Source != nil {
+				sources[NameOf(q.Source)] = q
+			}
+		}
+	}
+	for _, g := range gates {
+		sub := g.subscription()
+		source, ok := sub.Source().(settle.DepthSource)
+		if state := sub.Status().State; ok && (state == settle.StateOpen || state == settle.StatePaused) {
+			sources[g.member.Queue], by[g.member.Queue] = Watched{source, sub.DeadLetter()}, r.worker.ID
+		}
+	}
+	_, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
+	if err != nil {
+		return
+	}
+	steps[0].add(steps[1])
+	began := time.Now()
+	maps.DeleteFunc(r.due, func(name string, _ time.Time) bool { return sources[name].Source == nil })
+	for _, name := range slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) }) {
+		last, q := cmp.Or(steps[0][name], new(tally)).Last, sources[name]
+		taken := last.By != "" && last.By != by[name] && r.store.now().Sub(last.At) < takeOverAfter
+		if taken || began.Before(r.due[name]) || time.Since(began) > sampleBudget {
+			continue
+		}
+		d, err := panics.Await(ctx, "Depth", func() (settle.Depth, error) { return q.Source.Depth(ctx, q.DeadLetter) })
+		if r.due[name] = time.Now(); err != nil {
+			r.due[name] = time.Now().Add(sampleBackoff)
+			r.logger.Debug("control: reading the backlog failed", "queue", name, "error", err)
+			continue
+		}
+		s := newSample(d, r.store.now().UTC(), by[name])
+		r.record(s.At, name, &tally{Backlog: s.Backlog, Age: s.Age, Last: s})
+	}
+}

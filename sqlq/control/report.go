@@ -1,0 +1,252 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"maps"
+	mathrand "math/rand/v2"
+	"os"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file writes the reports of a process: its Worker row and its additions to the history, in one
+// transaction.
+
+const (
+	workersParent = "workers"
+	reportEvery   = 10 * time.Second
+	stopTimeout   = 2 * time.Second // how long the last report may delay the return of Run
+	keepLost      = time.Hour
+	keepStopped   = 10 * time.Minute
+)
+
+func init() {
+	gate.Report = func(control any) (stop func()) {
+		if c, ok := control.(interface{ hold(*watcher) func() }); ok {
+			return c.hold(nil)
+		}
+		return func() {}
+	}
+}
+
+// reports runs one reporter for all runtimes and watchers of a Control.
+type reports struct {
+	disabled bool
+	version  string
+
+	mu      sync.Mutex   // guards the fields below
+	gates   []*queueGate // closed ones stay until their counts are taken
+	holders []*watcher   // nil for a runtime
+	stop    func()       // ends the reporter and waits for its last report; nil without one
+}
+
+// hold keeps reports running for a watcher, or for a runtime if w is nil.
+func (c *Control) hold(w *watcher) (release func()) {
+	change := func(edit func([]*watcher) []*watcher) {
+		r := &c.reports
+		r.mu.Lock()
+		stop, consumed := r.stop, slices.Contains(r.holders, nil)
+		r.holders = edit(r.holders)
+		if consumes := slices.Contains(r.holders, nil); len(r.holders) == 0 || r.disabled || c.invalid != nil {
+			r.stop = nil
+		} else if stop == nil || consumes != consumed {
+			r.stop = c.startReporter(consumes)
+		} else {
+			stop = nil
+		}
+		r.mu.Unlock()
+		if stop != nil {
+			stop()
+		}
+	}
+	change(func(all []*watcher) []*watcher { return append(all, w) })
+	return func() {
+		change(func(all []*watcher) []*watcher {
+			i := slices.Index(all, w)
+			return slices.Delete(all, i, i+1)
+		})
+	}
+}
+
+// track adds a gate that has joined, or removes a closed gate whose counts no reporter will take.
+func (r *reports) track(g *queueGate, joined bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if g.closed = !joined; joined {
+		r.gates = append(r.gates, g)
+	} else if r.disabled || !slices.Contains(r.holders, nil) {
+		r.gates = slices.DeleteFunc(r.gates, func(other *queueGate) bool { return other == g })
+	}
+}
+
+// reporter is the state of the goroutine that writes reports.
+type reporter struct {
+	*Control
+	worker  Worker // without an ID if the process consumes nothing
+	began   time.Time
+	pending map[slot]tallies // not yet written
+	// unsure was in a write that returned an error. It was stored if the worker's row no longer has
+	// the revision that it had then.
+	unsure   map[slot]tallies
+	revision int64
+	due      map[string]time.Time // when the depth of each queue may be read again
+}
+
+func (c *Control) startReporter(consumes bool) (stop func()) {
+	r := &reporter{Control: c, began: time.Now(), pending: make(map[slot]tallies), due: make(map[string]time.Time)}
+	if consumes {
+		host, _ := os.Hostname()
+		r.worker = Worker{ID: rand.Text()[:12], Host: host, PID: os.Getpid(), Version: cmp.Or(c.reports.version, buildVersion()), State: WorkerLive}
+	}
+	writes, abandon := context.WithCancel(context.Background())
+	running, end := context.WithCancel(writes)
+	go func() {
+		defer abandon()
+		r.run(running, writes)
+	}()
+	return func() {
+		defer abandon()
+		end()
+		ctxtime.Sleep(writes, stopTimeout)
+	}
+}
+
+// run reports until ctx ends, and once more after that. Only writes interrupts a write.
+func (r *reporter) run(ctx, writes context.Context) {
+	var failing outage.Memory
+	for r.sample(ctx); ctx.Err() == nil; r.sample(ctx) {
+		err := r.write(writes)
+		if err == nil {
+			failing.Ends()
+		} else if failing.Begins() {
+			r.logger.Warn("control: writing the worker report failed; retrying", "error", err,
+				"hint", "consuming is not affected, but this process is listed as lost")
+		}
+		next := time.Now().Add(reportEvery)
+		if len(r.pending) > 0 && err == nil { // another process writes at the same moment
+			next = next.Add(mathrand.N(time.Second))
+		}
+		// Counts are also taken at the end of each step, so that they fall into the right one.
+		now := r.store.now()
+		if left := slotAt(Hour, now).start().Add(rings[Hour].step).Sub(now); left < time.Until(next) && ctxtime.Sleep(ctx, left) {
+			r.collect(now)
+		}
+		ctxtime.Sleep(ctx, time.Until(next))
+	}
+	r.worker.State = WorkerStopped
+	for try := 1; (r.write(writes) != nil || len(r.pending) > 0) && try < 10; try++ {
+		ctxtime.Sleep(writes, mathrand.N(time.Duration(try)*20*time.Millisecond))
+	}
+}
+
+// collect moves the counts of all subscriptions to the steps that contain at. It returns the gates
+// that are still open.
+func (r *reporter) collect(at time.Time) (open []*queueGate) {
+	if r.worker.ID == "" {
+		return nil
+	}
+	r.reports.mu.Lock()
+	all := r.reports.gates
+	open = slices.DeleteFunc(slices.Clone(all), func(g *queueGate) bool { return g.closed })
+	r.reports.gates = slices.Clone(open)
+	r.reports.mu.Unlock()
+	for _, g := range all {
+		if t := g.activity.take(); len(t.Types) > 0 {
+			r.record(at, g.member.Queue, t)
+		}
+	}
+	return open
+}
+
+func (r *reporter) record(at time.Time, queue string, t *tally) {
+	for span := range rings {
+		r.keep(slotAt(span, at), tallies{queue: t})
+	}
+}
+
+func (r *reporter) keep(s slot, queues tallies) {
+	if r.pending[s] == nil {
+		r.pending[s] = tallies{}
+	}
+	r.pending[s].add(queues)
+}
+
+// write stores one report, and deletes the rows of processes that ended long ago. Counts stay pending
+// if it fails, or if another process changes their row first.
+func (r *reporter) write(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	now, w := r.store.now(), &r.worker
+	if open := r.collect(now); w.State == WorkerLive { // a stopped process keeps its last list
+		w.Queues = make([]WorkerQueue, len(open))
+		for i, g := range open {
+			w.Queues[i] = g.describe()
+		}
+		slices.SortStableFunc(w.Queues, func(a, b WorkerQueue) int { return cmp.Compare(a.Name, b.Name) })
+	}
+	maps.DeleteFunc(r.pending, func(s slot, _ tallies) bool { return slotAt(s.span, now).number-s.number >= int64(rings[s.span].steps) })
+	rows, err := r.store.query(ctx, "''", " AND (id = :id OR expires_at < "+r.store.Clock()+")", schema.Args{"parent": workersParent, "id": w.ID})
+	if err != nil {
+		return err
+	}
+	for s, queues := range r.unsure {
+		if rows.rows[w.ID].revision == r.revision {
+			r.keep(s, queues)
+		}
+	}
+	r.unsure, r.revision = nil, rows.rows[w.ID].revision
+
+	var changes []*change
+	for id, row := range rows.rows {
+		if id != w.ID && len(changes) < maxIDs {
+			changes = append(changes, &change{parent: workersParent, id: id, from: row.revision})
+		}
+	}
+	if w.ID != "" {
+		w.Seen = time.UnixMicro(rows.now).UTC()
+		w.Started = cmp.Or(w.Started, w.Seen.Add(-time.Since(r.began)))
+		keep := keepLost
+		if w.State == WorkerStopped {
+			keep = keepStopped
+		}
+		changes = append(changes, &change{parent: workersParent, id: w.ID, from: r.revision, state: encodeASCII(w), expires: w.Seen.Add(keep).UnixMicro()})
+	}
+	ids := []string{"none"}
+	for s := range r.pending {
+		ids = append(ids, s.id())
+	}
+	snap, err := r.store.read(ctx, historyParent, ids...)
+	if err != nil || len(changes)+len(r.pending) == 0 {
+		return err
+	}
+	sent := make(map[slot]*change)
+	for s, queues := range r.pending {
+		stored := s.load(snap)
+		stored.add(queues)
+		sent[s] = &change{parent: historyParent, id: s.id(), from: snap.rows[s.id()].revision, state: encodeASCII(bucket{s.number, stored})}
+		changes = append(changes, sent[s])
+	}
+	if err := r.store.swap(ctx, changes); err != nil {
+		r.unsure, r.pending = r.pending, make(map[slot]tallies)
+		return err
+	}
+	maps.DeleteFunc(r.pending, func(s slot, _ tallies) bool { return sent[s].applied })
+	return nil
+}
+
+// buildVersion returns the version of the main module, which includes the commit if it has no tag.
+func buildVersion() string {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		return info.Main.Version
+	}
+	return ""
+}

@@ -1,0 +1,75 @@
+package control
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+const (
+	staleAfter = 2 * time.Minute // an older sample does not describe the present
+	minChange  = 10              // messages; a smaller rise is noise
+	depthLimit = 100_000         // a queue table counts no further
+)
+
+// Trend is the direction of a backlog over the last 5 minutes, or since it last turned.
+type Trend struct {
+	// Known is false without two recent samples, and while a queue table has too many rows to count.
+	Known bool
+	// Growing reports a rise that is more than noise: at least 10 messages and 2%, to a backlog that
+	// takes the workers more than 10 s. If the rows are too many to count, it reports a rising age.
+	Growing bool
+	// PerMinute is the change of the backlog. It is negative while the backlog shrinks.
+	PerMinute float64
+	// EmptyIn is the time until the queue is empty at that rate. It is 0 unless the backlog shrinks.
+	EmptyIn time.Duration
+}
+
+// String describes the trend, as in "growing by 120 per minute" or "empty in about 4 min".
+func (t Trend) String() string {
+	switch {
+	case t.Growing && t.Known:
+		return fmt.Sprintf("growing by %.0f per minute", t.PerMinute)
+	case t.Growing:
+		return "growing"
+	case !t.Known:
+		return "unknown"
+	case t.EmptyIn >= 2*time.Hour:
+		return fmt.Sprintf("empty in about %.0f h", t.EmptyIn.Hours())
+	case t.EmptyIn > 0:
+		return fmt.Sprintf("empty in about %.0f min", max(t.EmptyIn.Minutes(), 1))
+	}
+	return "steady"
+}
+
+// trendOf derives a trend from samples that have a Backlog, oldest first.
+func trendOf(samples []sample, recent Counts, now time.Time) Trend {
+	if len(samples) == 0 || now.Sub(samples[len(samples)-1].At) > staleAfter {
+		return Trend{}
+	}
+	last := samples[len(samples)-1]
+	earlier := slices.DeleteFunc(slices.Clone(samples), func(s sample) bool {
+		return last.At.Sub(s.At) < reportEvery || now.Sub(s.At) > trendWindow
+	})
+	if len(earlier) == 0 {
+		return Trend{}
+	}
+	// The last minute gives the direction, and the opposite extreme of the window gives the start.
+	from := earlier[max(len(earlier)-2, 0)]
+	if *last.Backlog == depthLimit && *from.Backlog == depthLimit {
+		return Trend{Growing: last.Age != nil && from.Age != nil && *last.Age > *from.Age}
+	}
+	direction := *last.Backlog - *from.Backlog
+	for _, s := range slices.Backward(earlier) {
+		if direction > 0 && *s.Backlog < *from.Backlog || direction < 0 && *s.Backlog > *from.Backlog {
+			from = s
+		}
+	}
+	backlog, change := *last.Backlog, *last.Backlog-*from.Backlog
+	t := Trend{Known: true, PerMinute: float64(change) / last.At.Sub(from.At).Minutes()}
+	t.Growing = change >= max(minChange, backlog/50) && float64(backlog) > 10*float64(recent.settled())/trendWindow.Seconds()
+	if change < 0 {
+		t.EmptyIn = time.Duration(min(float64(backlog)/-t.PerMinute, 1e8) * float64(time.Minute))
+	}
+	return t
+}
