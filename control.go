@@ -38,7 +38,7 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
 
-		Subscription: sub, Load: sub.load,
+		Subscription: sub, Load: sub.load, Types: sub.routes.Types,
 	}
 	if source, ok := sub.source.(interface{ JobRoutes() typed.Routes }); ok {
 		member.Types = source.JobRoutes().Types

@@ -104,6 +104,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
 )
 
@@ -264,7 +265,9 @@ func (rt *Runtime) Run(ctx context.Context) error {
 	defer rt.clock.expire()
 	defer e.stop()
 
-	e.record(0, rt.start(e, subs, services))
+	if e.record(0, rt.start(e, subs, services)); isClosed(e.started) {
+		defer gate.Report(e.control)()
+	}
 	<-e.ctx.Done()
 	rt.mu.Lock() // a registration that has seen e.ctx alive has now joined e.running
 	running := &e.running

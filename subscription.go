@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // Subscription is a handler registered on a source, with its workers and its current session. Its
@@ -23,6 +24,7 @@ type Subscription struct {
 	server  Server
 	isBatch bool // registered by HandleBatch
 	options Options
+	routes  typed.Routes // of the handler, before middleware wraps it
 	pause   pauseSwitch
 	breaker breaker
 	done    chan struct{} // closed when the subscription has ended
@@ -70,6 +72,7 @@ type Subscription struct {
 func newSubscription(source Source, handler Handler, batch BatchHandler, o Options) *Subscription {
 	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, done: make(chan struct{}), logged: make(map[string]bool)}
 	sub.removal, sub.opened, sub.unlisted = newRemoval(), make(chan struct{}), make(chan struct{})
+	sub.routes = typed.RoutesOf(handler)
 	if !isNil(source) {
 		sub.name, sub.place = source.Name(), source.Place() // cached, because a source may compute them
 	}
