@@ -1,6 +1,7 @@
 package sqlq
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -65,6 +66,21 @@ type Info struct {
 	Cause string
 	// Message is the stored message, including its ID, Key, Headers, Body and Priority.
 	Message settle.Message
+
+	// The remaining fields are the job record; see [Jobs]. A page of jobs with a JobQuery.Preview
+	// omits History, Result and Steps.
+
+	// Final is how the job ended. It is empty until then, and if the process that ended the job keeps
+	// no record.
+	Final FinalState
+	// Progress is the last progress that a handler reported.
+	Progress Progress
+	// History lists the first and the latest attempts, oldest first.
+	History []Attempt
+	// Result is the result that the handler stored with its ack, or nil.
+	Result json.RawMessage
+	// Steps is the stored state of the job's durable steps, or nil.
+	Steps json.RawMessage
 }
 
 // Selection selects and pages the messages that [Queue.List] returns.

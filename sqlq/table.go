@@ -37,7 +37,8 @@ type Table struct {
 	// are still leased, so the form can change in a rolling deploy.
 	LockedUntil string
 	// ProcessedAt holds when the row was acked or dropped. Such rows are kept until [Queue.Purge].
-	// Without it, they are deleted immediately.
+	// Without it, they are deleted immediately. On a [Standard] table, a completed row also gets a due
+	// time in the far future, so that a process whose Table lacks ProcessedAt does not run it again.
 	ProcessedAt string
 	// Priority orders claims before the due time: highest first, NULL last.
 	Priority string
@@ -62,6 +63,15 @@ type Table struct {
 	// Delivery.Snoozes. It is an integer that is nullable or has a default. Without it, snoozes work
 	// but are not counted. If the column does not exist yet, the first snooze logs a warning.
 	Snoozes string
+
+	// FinalState, History, Result and Progress are the nullable text columns of the job record, which
+	// [Info] returns. Set all four or none. The record requires [Lease], Attempt and ProcessedAt, and
+	// excludes Statements. If the columns do not exist yet, the queue works and warns at start.
+	FinalState, History, Result, Progress string
+	// Steps holds the results of a job's durable steps. It requires the job record.
+	Steps string
+	// Batch holds the id of the batch that a job belongs to, or NULL. It requires the job record.
+	Batch string
 
 	// Reroutes declares that a trigger or rule stores new rows itself, so that an INSERT may report
 	// no row. Such a message then counts as published, even if it was discarded. Without Reroutes,
@@ -121,7 +131,7 @@ type Table struct {
 // and snoozes. If group is not empty, a column named queue holds it.
 //
 // The table supports every [Form]. Set further fields, such as Priority or ProcessedAt, before you
-// create the queue.
+// create the queue. [Jobs] is the preset for background jobs.
 func Standard(name, group string) Table {
 	t := Table{
 		Name: name, ID: "id", Payload: "payload", Attempt: "attempt", RetryAfter: "retry_after",
@@ -131,5 +141,20 @@ func Standard(name, group string) Table {
 	if group != "" {
 		t.Group, t.GroupValue = "queue", group
 	}
+	return t
+}
+
+// Jobs returns the recommended table for background jobs. It is a [Standard] table that also has
+// priorities, keeps completed jobs, and records the final state, attempts, result and progress of each
+// job. The additional columns are priority, processed_at, final_state, history, result, progress,
+// steps and batch_id.
+//
+// The table requires the [Lease] form. Completed jobs are kept until a [Retention] deletes them. For
+// a FIFO queue, clear Priority.
+func Jobs(name, group string) Table {
+	t := Standard(name, group)
+	t.Priority, t.ProcessedAt = "priority", "processed_at"
+	t.FinalState, t.History, t.Result, t.Progress = "final_state", "history", "result", "progress"
+	t.Steps, t.Batch = "steps", "batch_id"
 	return t
 }

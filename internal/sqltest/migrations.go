@@ -181,20 +181,20 @@ func Held(t *testing.T, dir string, all sqlq.Migrations) {
 // Migrations holds those of queue tables to what [Made.Steps] and [Held] say, for the recommended table and for what is made of it.
 func Migrations(t *testing.T, fresh func(testing.TB) *engine.Database) {
 	standard := sqlq.Standard("jobs", "main")
-	full := standard
-	full.Priority, full.ProcessedAt = "priority", "processed_at"
 	lines := standard
-	lines.FIFO, lines.ProcessedAt = true, "processed_at"
+	lines.FIFO = true
 	own := standard
 	own.Name, own.Unique, own.CreatedAt, own.Cause = `own "jobs"; x`, "the key", `in"serted`, ""
 	bare := sqlq.Standard("jobs", "")
 	bare.CreatedAt = ""
-	for name, table := range map[string]sqlq.Table{"standard": standard, "with all": full, "lines": lines, "own names": own, "without a group": bare} {
+	for name, table := range map[string]sqlq.Table{"standard": standard, "lines": lines, "own names": own, "without a group": bare} {
 		t.Run(name, func(t *testing.T) {
 			db := fresh(t)
 			q := engine.NewQueue(db, table)
 			if name == "standard" {
-				Held(t, "testdata/migrations", q.Migrations())
+				preset := engine.NewQueue(db, sqlq.Jobs("jobs", "main")).Migrations()
+				Held(t, "testdata/migrations", preset)
+				assert.Equal(t, q.Migrations(), preset[:len(q.Migrations())])
 			}
 			made := Made{
 				Tables: []string{table.Name}, Migrations: q.Migrations(),
@@ -203,4 +203,5 @@ func Migrations(t *testing.T, fresh func(testing.TB) *engine.Database) {
 			made.Steps(t, db)
 		})
 	}
+	optionalColumns(t, fresh)
 }

@@ -30,6 +30,12 @@ const (
 	RoleUnique      = schema.RoleUnique
 	RoleExpiresAt   = schema.RoleExpiresAt
 	RoleSnoozes     = schema.RoleSnoozes
+	RoleFinalState  = schema.RoleFinalState
+	RoleHistory     = schema.RoleHistory
+	RoleResult      = schema.RoleResult
+	RoleProgress    = schema.RoleProgress
+	RoleSteps       = schema.RoleSteps
+	RoleBatch       = schema.RoleBatch
 )
 
 // Roles returns every role, in the order of the constants. Later releases may add roles, so use it

@@ -159,7 +159,7 @@ func (q *Queue) fitting(ctx context.Context, ex Execer) (*Table, error) {
 		return nil, schema.ConfigError(q.name, "Group", fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
 			"set Group and GroupValue if it holds a queue name; otherwise give it a default")
 	}
-	table.Unique = l.Unique // skip the index on a missing column
+	table.Unique, table.Batch = l.Unique, l.Batch // skip the indexes on missing columns
 	return &table, nil
 }
 

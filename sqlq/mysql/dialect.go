@@ -92,6 +92,14 @@ func (dialect) Later(c engine.Column, micros string) string {
 	return at
 }
 
+// AddHours adds hours to a stored DATETIME. The range of a TIMESTAMP ends too early.
+func (dialect) AddHours(c engine.Column, ref string, hours int) string {
+	if isTimestamp(c) {
+		return ""
+	}
+	return fmt.Sprintf("IF(%s > %s, %[1]s, CAST(%[2]s AS DATETIME(6))) + INTERVAL %d HOUR", ref, epoch, hours)
+}
+
 // resolution returns the smallest step of a time column, in microseconds.
 func resolution(c engine.Column) int64 {
 	g := int64(1)

@@ -86,3 +86,28 @@ func (d dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string
 func charsetClause(c engine.Column) string {
 	return " CHARACTER SET " + c.Charset + " COLLATE " + c.Collation
 }
+
+// EnsureColumn is AddColumn for a column that may exist.
+func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
+	return unlessListed(t, "COLUMNS", "COLUMN_NAME", t.ColumnName(r), d.AddColumn(t, r)[0])
+}
+
+// EnsureIndex is AddIndex for an index that may exist.
+func (d dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
+	add, _ := d.AddIndex(l, i)
+	return unlessListed(&l.Table, "STATISTICS", "INDEX_NAME", indexName(l.Name, i.Suffix), add), false
+}
+
+// unlessListed returns statements that run ddl unless a view of information_schema lists the name for
+// the table. MySQL has no IF NOT EXISTS for columns and indexes.
+func unlessListed(t *engine.Table, view, column, name, ddl string) []string {
+	database := "DATABASE()"
+	if t.Schema != "" {
+		database = literal(t.Schema)
+	}
+	return []string{
+		fmt.Sprintf("SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s AND %s = %s), 'DO 0', %s)",
+			view, database, literal(t.Name), column, literal(name), literal(ddl)),
+		"PREPARE settle_ddl FROM @settle_ddl", "EXECUTE settle_ddl", "DEALLOCATE PREPARE settle_ddl",
+	}
+}

@@ -15,4 +15,6 @@ var (
 	_ schema.Excluder        = dialect{}
 	_ schema.HeaderReader    = dialect{}
 	_ schema.LockSkipper     = dialect{}
+	_ schema.ConditionalDDL  = dialect{}
+	_ schema.TimeShifter     = dialect{}
 )

@@ -45,6 +45,12 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleUnique, As: keyType},
 	{Role: engine.RoleHeaders, As: "JSON"},
 	{Role: engine.RoleCause, As: "TEXT CHARACTER SET utf8mb4"},
+	{Role: engine.RoleFinalState, As: "VARCHAR(16) CHARACTER SET utf8mb4"},
+	{Role: engine.RoleHistory, As: "TEXT CHARACTER SET utf8mb4"},
+	{Role: engine.RoleResult, As: "MEDIUMTEXT CHARACTER SET utf8mb4"},
+	{Role: engine.RoleProgress, As: "TEXT CHARACTER SET utf8mb4"},
+	{Role: engine.RoleSteps, As: "MEDIUMTEXT CHARACTER SET utf8mb4"},
+	{Role: engine.RoleBatch, As: "VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"},
 	{Role: engine.RolePayload, As: "LONGBLOB NOT NULL"},
 }
 
@@ -100,10 +106,9 @@ func indexColumns(t *engine.Table, i *engine.Index) string {
 }
 
 func columnsOf(t *engine.Table, i *engine.Index) []foundColumn {
-	columns := t.Columns()
 	var all []foundColumn
 	add := func(r engine.Role) {
-		all = append(all, foundColumn{name: columns[r], descending: r == engine.RolePriority, whole: true})
+		all = append(all, foundColumn{name: t.ColumnName(r), descending: r == engine.RolePriority, whole: true})
 	}
 	before := slices.DeleteFunc(slices.Clone(i.Only), func(c engine.Condition) bool { return !c.Null })
 	for _, r := range i.Columns {

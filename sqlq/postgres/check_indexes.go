@@ -27,7 +27,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 	}
 	serve := needed[:1]
 	if l.FIFO {
-		serve = slices.DeleteFunc(slices.Clone(needed), func(i engine.Index) bool { return i.Suffix == "processed" })
+		serve = slices.DeleteFunc(slices.Clone(needed), func(i engine.Index) bool { return i.Suffix == "processed" || i.Suffix == "batch" })
 	}
 	var missing []engine.Index
 	for i := range serve {

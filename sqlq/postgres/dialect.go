@@ -63,6 +63,11 @@ func (dialect) Later(c engine.Column, micros string) string {
 	return nowIn(c) + " + (" + cast(micros, "bigint") + " + " + strconv.FormatInt(precisionMicros(c)/2, 10) + ") * interval '1 microsecond'"
 }
 
+// AddHours adds hours to a stored time. The function greatest ignores NULL.
+func (dialect) AddHours(_ engine.Column, ref string, hours int) string {
+	return fmt.Sprintf("greatest(%s, 'epoch') + interval '%d hours'", ref, hours)
+}
+
 // precisionMicros returns the precision of a time column in microseconds.
 func precisionMicros(c engine.Column) int64 {
 	g := int64(1)

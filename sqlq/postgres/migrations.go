@@ -73,3 +73,13 @@ func (dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string {
 	}
 	return []string{fmt.Sprintf("%sALTER TABLE %s ALTER COLUMN %s TYPE %s", note, engine.QuotedName(dialect{}, t.Schema, t.Name), quote(c.Name), kind)}
 }
+
+// EnsureColumn is AddColumn with IF NOT EXISTS.
+func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
+	return []string{fmt.Sprintf("ALTER TABLE %s ADD COLUMN IF NOT EXISTS %s %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), engine.DefinitionOf(definitions, r))}
+}
+
+// EnsureIndex is AddIndex with IF NOT EXISTS.
+func (dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
+	return []string{strings.Replace(createIndex(&l.Table, i, ""), " IF NOT EXISTS", " CONCURRENTLY IF NOT EXISTS", 1)}, true
+}

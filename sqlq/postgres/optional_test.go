@@ -21,4 +21,6 @@ var (
 	_ schema.UnlockedSelector = dialect{}
 	_ schema.PathChecker      = dialect{}
 	_ schema.IndexNamer       = dialect{}
+	_ schema.ConditionalDDL   = dialect{}
+	_ schema.TimeShifter      = dialect{}
 )

@@ -47,6 +47,12 @@ var definitions = []engine.Definition{
 	{Role: engine.RolePayload, As: "bytea NOT NULL"},
 	{Role: engine.RoleHeaders, As: "jsonb"},
 	{Role: engine.RoleCause, As: "text"},
+	{Role: engine.RoleFinalState, As: "text"},
+	{Role: engine.RoleHistory, As: "text"},
+	{Role: engine.RoleResult, As: "text"},
+	{Role: engine.RoleProgress, As: "text"},
+	{Role: engine.RoleSteps, As: "text"},
+	{Role: engine.RoleBatch, As: "text"},
 }
 
 // Follow implements engine.Dialect. It uses one statement, so that the user needs no access to the

@@ -328,13 +328,13 @@ func hasIndexes(ctx context.Context, db engine.Execer, l *engine.Layout, needed 
 				if r == engine.RolePriority {
 					want += "-"
 				}
-				want += l.Columns()[r] + ","
+				want += l.ColumnName(r) + ","
 			}
 			ddl = strings.Join(strings.Fields(strings.NewReplacer("`", "", `"`, "", "[", "", "]", "", "(", " ", ")", " ").Replace(strings.ToLower(ddl))), " ")
 			of := slices.ContainsFunc(i.Alike(), func(conditions []engine.Condition) bool {
 				var only []string
 				for _, c := range conditions {
-					only = append(only, strings.ToLower(c.SQL(l.Columns()[c.Role])))
+					only = append(only, strings.ToLower(c.SQL(l.ColumnName(c.Role))))
 				}
 				return partial == (only != nil) && (!partial || strings.HasSuffix(ddl, " where "+strings.Join(only, " and ")))
 			})
@@ -344,7 +344,7 @@ func hasIndexes(ctx context.Context, db engine.Execer, l *engine.Layout, needed 
 	all := found[0]
 	if l.FIFO {
 		for n, i := range needed {
-			all = all && (found[n] || i.Suffix == "processed")
+			all = all && (found[n] || i.Suffix == "processed" || i.Suffix == "batch")
 		}
 	}
 	return all, errors.Join(rows.Err(), rows.Close())

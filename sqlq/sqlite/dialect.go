@@ -60,6 +60,11 @@ func (dialect) Now(engine.Column) string { return ":now" }
 
 func (dialect) Later(_ engine.Column, micros string) string { return ":now + " + micros }
 
+// AddHours adds hours to a stored time.
+func (dialect) AddHours(_ engine.Column, ref string, hours int) string {
+	return fmt.Sprintf("max(coalesce(%s, 0), 0) + %d", ref, int64(hours)*time.Hour.Microseconds())
+}
+
 func (dialect) Out(r engine.Role, _ engine.Column, ref string) string {
 	if r == engine.RoleRetryAfter || r == engine.RoleCreatedAt || r == engine.RoleExpiresAt {
 		return "coalesce(" + ref + ", -9223372036854775808)"

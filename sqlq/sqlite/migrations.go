@@ -1,8 +1,10 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -45,4 +47,28 @@ func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *e
 	}
 	taken = rows.Next()
 	return false, taken, errors.Join(rows.Err(), rows.Close())
+}
+
+// EnsureColumn is AddColumn for a column that may exist. SQLite has no conditional DDL, so it adds a
+// placeholder column, and then renames or removes that column in the table's stored definition. No row
+// has a value for the placeholder, because the savepoint makes both steps atomic. The statements are
+// one text, so that they run on one connection.
+func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
+	const placeholder = `"settle_new_column"`
+	schema, added := cmp.Or(t.Schema, "main"), placeholder+" "+engine.DefinitionOf(definitions, r)
+	return []string{strings.Join([]string{
+		"SAVEPOINT settle_column",
+		fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s", engine.QuotedName(d, t.Schema, t.Name), added),
+		"PRAGMA writable_schema = ON",
+		fmt.Sprintf("UPDATE %s.sqlite_master SET sql = CASE WHEN EXISTS (SELECT 1 FROM pragma_table_xinfo(%s, %s) AS c WHERE c.name = %s COLLATE NOCASE) "+
+			"THEN replace(sql, %s, '') ELSE replace(sql, %s, %s) END WHERE type = 'table' AND name = %[2]s COLLATE NOCASE",
+			quote(schema), literal(t.Name), literal(schema), literal(t.ColumnName(r)), literal(", "+added), literal(placeholder), literal(quote(t.ColumnName(r)))),
+		"PRAGMA writable_schema = RESET",
+		"RELEASE settle_column",
+	}, "; ")}
+}
+
+// EnsureIndex is AddIndex with IF NOT EXISTS.
+func (dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
+	return []string{createIndex(&l.Table, i)}, false
 }

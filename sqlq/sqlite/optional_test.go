@@ -12,4 +12,6 @@ var (
 	_ schema.Excluder        = dialect{}
 	_ schema.HeaderReader    = dialect{}
 	_ schema.IndexNamer      = dialect{}
+	_ schema.ConditionalDDL  = dialect{}
+	_ schema.TimeShifter     = dialect{}
 )

@@ -41,13 +41,18 @@ var definitions = []engine.Definition{
 	{Role: engine.RoleUnique, As: "TEXT"},
 	{Role: engine.RoleHeaders, As: "TEXT"},
 	{Role: engine.RoleCause, As: "TEXT"},
+	{Role: engine.RoleFinalState, As: "TEXT"},
+	{Role: engine.RoleHistory, As: "TEXT"},
+	{Role: engine.RoleResult, As: "TEXT"},
+	{Role: engine.RoleProgress, As: "TEXT"},
+	{Role: engine.RoleSteps, As: "TEXT"},
+	{Role: engine.RoleBatch, As: "TEXT"},
 	{Role: engine.RolePayload, As: "TEXT NOT NULL"},
 }
 
 // createIndex returns the statement that creates an index in the schema of its table.
 func createIndex(t *engine.Table, i *engine.Index) string {
-	columns := t.Columns()
-	return i.SQL(indexName(t, i), quote(t.Name), func(r engine.Role) string { return quoteIndexColumn(columns[r]) })
+	return i.SQL(indexName(t, i), quote(t.Name), func(r engine.Role) string { return quoteIndexColumn(t.ColumnName(r)) })
 }
 
 func indexName(t *engine.Table, i *engine.Index) string {

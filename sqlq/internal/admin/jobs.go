@@ -188,8 +188,8 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 			return err
 		}
 		job.Status, job.UniqueKey = j.status(job.State, scan.Attempt), unique.String
-		if !j.dead {
-			job.Expires = timeOf(scan.Expires)
+		if expires := timeOf(scan.Expires); !j.dead && !expires.Equal(job.Processed) { // completion sets it
+			job.Expires = expires
 		}
 		job.Message.Body = job.Message.Body[:min(preview, len(job.Message.Body))] // SQL may count characters
 		if job.Status != "" {

@@ -174,7 +174,9 @@ func stateCondition(l *schema.Layout) string {
 	if l.Has(schema.RoleGroup) {
 		when = append(when, fmt.Sprintf("WHEN t.%s <> %s THEN %d", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"), sqlq.StateElsewhere))
 	}
-	add(schema.RoleProcessedAt, "IS NOT NULL", sqlq.StateProcessed)
+	if column := schema.CompletedColumn(l); column != "" {
+		when = append(when, fmt.Sprintf("WHEN t.%s IS NOT NULL THEN %d", column, sqlq.StateProcessed))
+	}
 	if schema.CanMark(l) {
 		when = append(when, fmt.Sprintf("WHEN %s THEN %d", waitsInPlace(l), sqlq.StateDelayed))
 	}
@@ -260,6 +262,9 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
 	info.Snoozes = scan.SnoozeCount()
+	if info.State == sqlq.StateProcessed || processed > 0 {
+		info.Due = schema.DueBeforeCompletion(info.Due)
+	}
 	if info.State == sqlq.StateInWork {
 		info.Held = timeOf(held)
 	}

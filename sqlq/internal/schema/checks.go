@@ -28,16 +28,16 @@ func (l *Layout) Deletes() bool {
 // so that a consumer that never snoozes needs no privilege to update that column.
 func (l *Layout) Writes() []Role {
 	var all []Role
-	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause} {
+	for _, r := range []Role{RoleAttempt, RoleRetryAfter, RoleLockedUntil, RoleProcessedAt, RoleCause, RoleFinalState, RoleHistory, RoleResult, RoleProgress} {
 		if l.Has(r) {
 			all = append(all, r)
 		}
 	}
 	if l.Use.Dead != "" && l.Has(RoleGroup) && len(l.Statements.DeadLetter) == 0 {
 		all = append(all, RoleGroup)
-		if l.Has(RoleExpiresAt) {
-			all = append(all, RoleExpiresAt)
-		}
+	}
+	if l.Has(RoleExpiresAt) && (slices.Contains(all, RoleGroup) || len(l.hide()) > 0) {
+		all = append(all, RoleExpiresAt)
 	}
 	if l.Has(RoleUnique) && (l.Has(RoleProcessedAt) || slices.Contains(all, RoleGroup)) {
 		all = append(all, RoleUnique)

@@ -74,6 +74,9 @@ func (t *Table) Indexes() []Index {
 	if t.ProcessedAt != "" {
 		add("processed", "purges", []Condition{{RoleProcessedAt, false}}, RoleGroup, RoleProcessedAt)
 	}
+	if t.Batch != "" {
+		add("batch", "batches", []Condition{{RoleBatch, false}}, RoleBatch, RoleProcessedAt)
+	}
 	return all
 }
 
@@ -146,6 +149,9 @@ func DefinitionOf(definitions []Definition, r Role) string {
 	at := slices.IndexFunc(definitions, func(d Definition) bool { return d.Role == r })
 	if at < 0 && r == RoleSnoozes { // a dialect that predates the role
 		return "INTEGER DEFAULT 0"
+	}
+	if at < 0 && r > RoleSnoozes {
+		return "TEXT"
 	}
 	return definitions[at].As
 }

@@ -97,6 +97,10 @@ func (db Inspector) unindexed(ctx context.Context, t *Table, l *Layout, source s
 		if err == nil && !kept && l.columns() == t.columns() {
 			kept, err = db.served(ctx, l, &usual, source)
 		}
+		if other := t.reshaped(usual); err == nil && !kept && taken && other != nil { // running consumers may need the existing index
+			i = other
+			_, taken, err = d.Indexed(ctx, db.DB, whole, i)
+		}
 		switch {
 		case err != nil:
 			return nil, err
@@ -117,7 +121,7 @@ func (db Inspector) served(ctx context.Context, l *Layout, i *Index, source stri
 	switch {
 	case i.Unique:
 		return db.Dialect.KeepsApart(ctx, db.DB, l)
-	case l.ID == "" || i.Suffix == "processed": // the index for Purge
+	case l.ID == "" || i.Suffix == "processed" || i.Suffix == "batch": // no claim uses it
 		return false, nil
 	}
 	index, err := db.Dialect.Index(ctx, db.DB, l)

@@ -119,6 +119,8 @@ type Layout struct {
 	among  string     // an extra condition on the claim's rows t, or empty
 	group  string     // the expression that names the queue; empty: :group
 	read   time.Time
+
+	unnamed unnamedColumn // marks completed rows although Table.ProcessedAt is empty
 }
 
 // readAgain is the longest time until a publisher notices that a column was widened.
@@ -199,6 +201,8 @@ func (l *Layout) mine(alias, group string) string {
 	}
 	if l.Has(RoleProcessedAt) {
 		all = append(all, alias+l.Q(RoleProcessedAt)+" IS NULL")
+	} else if l.unnamed.name != "" {
+		all = append(all, l.notCompleted(alias))
 	}
 	if !l.Column(RoleID).NotNull { // a row without an id cannot be settled and must not block the queue
 		all = append(all, alias+l.Q(RoleID)+" IS NOT NULL")
@@ -337,6 +341,10 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 			l.drop(came.role)
 		}
 	}
+	if slices.ContainsFunc(recordRoles, func(r Role) bool { return !l.Has(r) }) {
+		l.FinalState, l.History, l.Result, l.Progress = "", "", "", ""
+	}
+	l.unnamed.name = l.findProcessedAt()
 	for i, name := range l.columns() {
 		if name == "" {
 			continue
@@ -344,7 +352,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		role := Role(i)
 		c, ok := l.found[name]
 		if !ok {
-			return nil, ConfigError(source, role.String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)), "correct the name, or add the column")
+			return nil, ConfigError(source, role.String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)), "correct the name, or add the column with Migrations or Diff")
 		}
 		if reason, fix := l.unusable(role, c); reason != "" {
 			return nil, ConfigError(source, role.String(), fmt.Sprintf("column %q %s", name, reason), fix)
@@ -398,6 +406,8 @@ func (l *Layout) unusable(r Role, c Column) (reason, fix string) {
 		return "is nullable, which leaves FIFO order undefined", "declare it NOT NULL"
 	case c.ReadOnly && r != RoleID && r != RolePayload && r != RoleKey && r != RoleCreatedAt:
 		return "is generated, but the queue must write it", "use a plain column"
+	case r >= RoleFinalState:
+		return l.unusableInRecord(r, c)
 	}
 	return l.d.Unusable(r, c)
 }

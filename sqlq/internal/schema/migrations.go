@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq"
@@ -26,6 +27,13 @@ var addedColumns = []struct {
 	{RoleUnique, 3, "messages with a unique key are rejected"},
 	{RoleExpiresAt, 5, "messages with Expires are rejected"},
 	{RoleSnoozes, 6, ""}, // reported at the first snooze, see [UncountedSnoozes]
+	// Versions 7 to 12 add Priority and ProcessedAt; see migrations_optional.go.
+	{RoleFinalState, 13, "jobs have no record"},
+	{RoleHistory, 13, ""},
+	{RoleResult, 13, ""},
+	{RoleProgress, 13, ""},
+	{RoleSteps, 14, "durable steps fail"},
+	{RoleBatch, 15, "jobs cannot join a batch"},
 }
 
 // QueueMigrations returns the versioned steps that build a queue table.
@@ -34,10 +42,20 @@ func QueueMigrations(t *Table, d Dialect) sqlq.Migrations {
 	for _, l := range addedColumns {
 		roles = append(roles, l.role)
 	}
-	all := sqlq.Migrations{t.First(d, 1, roles...)}
-	for _, l := range addedColumns {
-		all = append(all, t.Addition(d, l.version, l.role)...)
+	var all sqlq.Migrations
+	if conditional, ok := d.(ConditionalDDL); ok {
+		roles, all = append(roles, RolePriority, RoleProcessedAt), t.optionalMigrations(d, conditional)
 	}
+	all = append(all, t.First(d, 1, roles...))
+	for _, l := range addedColumns {
+		steps := t.Addition(d, l.version, l.role)
+		if last := &all[len(all)-1]; len(steps) > 0 && last.Version == l.version { // a further column of the record
+			last.Name, last.Up, last.Down = t.Name+"_record", append(last.Up, steps[0].Up...), append(last.Down, steps[0].Down...)
+			continue
+		}
+		all = append(all, steps...)
+	}
+	slices.SortFunc(all, func(a, b sqlq.Migration) int { return a.Version - b.Version })
 	return all
 }
 
@@ -98,8 +116,14 @@ func MigrationWarnings(ctx context.Context, t *Table, db driver.Execer, l *Layou
 		switch {
 		case name == "", came.without == "":
 		case !l.Has(came.role):
-			weak = append(weak, fmt.Errorf("%s: the table has no column %q, so %s: migration %d adds it; run: %s",
-				source, name, came.without, came.version, strings.Join(d.AddColumn(t, came.role), "; ")))
+			var names, add []string
+			for _, same := range addedColumns {
+				if _, found := l.found[t.ColumnName(same.role)]; same.version == came.version && !found {
+					names, add = append(names, strconv.Quote(t.ColumnName(same.role))), append(add, d.AddColumn(t, same.role)...)
+				}
+			}
+			weak = append(weak, fmt.Errorf("%s: the table has no column %s, so %s: migration %d adds it; run: %s",
+				source, strings.Join(names, " or "), came.without, came.version, strings.Join(add, "; ")))
 		case came.role == RoleUnique:
 			kept, err := d.KeepsApart(ctx, db, l)
 			if err != nil {

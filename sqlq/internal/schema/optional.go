@@ -211,6 +211,22 @@ type PathChecker interface {
 	CheckPath(ctx context.Context, ex driver.Execer, table string) error
 }
 
+// ConditionalDDL adds a column or an index unless it exists. Without it, the first migration creates
+// the Priority and ProcessedAt columns.
+type ConditionalDDL interface {
+	// EnsureColumn is like Dialect.AddColumn. Its statements run on one connection.
+	EnsureColumn(t *Table, r Role) []string
+	// EnsureIndex is like Dialect.AddIndex. It does nothing if the index's name is taken.
+	EnsureIndex(l *Layout, i *Index) (statements []string, alone bool)
+}
+
+// TimeShifter computes with stored times. Without it, completed rows keep their due time.
+type TimeShifter interface {
+	// AddHours returns the time in column c, referenced as ref, plus a number of hours. NULL and times
+	// before 1970 count as 1970. It returns "" if the column cannot hold times after the year 2200.
+	AddHours(c Column, ref string, hours int) string
+}
+
 // IndexNamer is for a database whose index names are unique in a schema, not in a table. A renamed
 // table keeps its indexes, and with them the names that a new table would use. CREATE INDEX IF NOT
 // EXISTS would then do nothing. Without it, indexes always get their usual names.

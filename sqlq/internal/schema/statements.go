@@ -168,7 +168,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	t := &Statements{}
 	server, _ := l.d.(Server)
 	b := &builder{Statements: t, l: l, server: server, batch: batch, source: source}
-	t.Due = b.make("", l.d.Due(l))
+	t.Due = b.make("", l.d.Due(l.forPolling()))
 	if l.Has(RoleGroup) {
 		t.DueGroups = b.make("", l.d.Stirring(l))
 	}
@@ -310,6 +310,7 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 			return c, true
 		}
 		set(RoleProcessedAt, l.d.Now(l.Column(RoleProcessedAt)), "")
+		c.Set = append(c.Set, l.hide()...)
 		unlock()
 		unkey()
 		if e == EventDrop {

@@ -48,6 +48,12 @@ const (
 	RoleUnique
 	RoleExpiresAt
 	RoleSnoozes
+	RoleFinalState
+	RoleHistory
+	RoleResult
+	RoleProgress
+	RoleSteps
+	RoleBatch
 	RoleCount
 )
 
@@ -62,6 +68,7 @@ func Roles() []Role {
 
 var roleNames = [...]string{
 	"ID", "Payload", "Group", "Attempt", "RetryAfter", "LockedUntil", "ProcessedAt", "Priority", "Headers", "Key", "Cause", "CreatedAt", "Unique", "ExpiresAt", "Snoozes",
+	"FinalState", "History", "Result", "Progress", "Steps", "Batch",
 }
 
 // String returns the name of the Table field.
@@ -76,6 +83,7 @@ func (r Role) String() string {
 func (t *Table) names() [RoleCount]*string {
 	return [...]*string{
 		&t.ID, &t.Payload, &t.Group, &t.Attempt, &t.RetryAfter, &t.LockedUntil, &t.ProcessedAt, &t.Priority, &t.Headers, &t.Key, &t.Cause, &t.CreatedAt, &t.Unique, &t.ExpiresAt, &t.Snoozes,
+		&t.FinalState, &t.History, &t.Result, &t.Progress, &t.Steps, &t.Batch,
 	}
 }
 
@@ -172,6 +180,9 @@ func Validate(t *Table, source string) error {
 		case t.Priority != "":
 			return ConfigError(source, "FIFO", "Priority conflicts with FIFO order", "set only one of them")
 		}
+	}
+	if err := t.checkRecord(source); err != nil {
+		return err
 	}
 	return t.checkEvents(source)
 }

@@ -36,18 +36,18 @@ SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 21
 SELECT RELEASE_LOCK(?);
 
 -- ack :id :attempt
-UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6) WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
+UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
 
 -- ack many :rows :rows
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE FOR UPDATE /*!80000 OF t */;
-UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `processed_at` = UTC_TIMESTAMP(6);
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR;
 
 -- drop :cause :id :attempt
-UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
+UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR, `cause` = ? WHERE `id` = ? AND (`attempt` = ?) IS TRUE;
 
 -- drop many :rows :rows
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE FOR UPDATE /*!80000 OF t */;
-UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `processed_at` = UTC_TIMESTAMP(6), `cause` = s.settle_cause;
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt) IS TRUE SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR, `cause` = s.settle_cause;
 
 -- retry :cause :id :attempt
 UPDATE `jobs` SET `cause` = ? WHERE `id` = ? AND (`attempt` = ?) IS TRUE;

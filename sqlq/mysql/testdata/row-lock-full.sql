@@ -38,18 +38,18 @@ SELECT t.`id`, CAST(CONNECTION_ID() AS CHAR) FROM `jobs` AS t WHERE t.`id` = ? A
 UPDATE `jobs` AS o JOIN (SELECT t.`id` AS settle_id FROM `jobs` AS t WHERE t.`id` = ? AND t.`queue` = ? AND t.`processed_at` IS NULL AND LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) = ? LIMIT 1 FOR UPDATE SKIP LOCKED) AS s ON o.`id` = s.settle_id SET o.`attempt` = LEAST(GREATEST(COALESCE(o.`attempt`, 1), 1), 2147483646) + 1;
 
 -- ack :id
-UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6) WHERE `id` = ?;
+UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR WHERE `id` = ?;
 
 -- ack many :rows :rows
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id FOR UPDATE /*!80000 OF t */;
-UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id SET `processed_at` = UTC_TIMESTAMP(6);
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR;
 
 -- drop :cause :id
-UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` = ?;
+UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR, `cause` = ? WHERE `id` = ?;
 
 -- drop many :rows :rows
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id FOR UPDATE /*!80000 OF t */;
-UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id SET `processed_at` = UTC_TIMESTAMP(6), `cause` = s.settle_cause;
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = IF(`retry_after` > '1970-01-01 00:00:00', `retry_after`, CAST('1970-01-01 00:00:00' AS DATETIME(6))) + INTERVAL 1752000 HOUR, `cause` = s.settle_cause;
 
 -- retry :cause :id
 UPDATE `jobs` SET `attempt` = LEAST(GREATEST(COALESCE(`attempt`, 1), 1), 2147483646) + 1, `cause` = ? WHERE `id` = ?;

@@ -1,0 +1,37 @@
+// Package record is the interface between handlers, the runtime and a queue that keeps a record of
+// each job. It also defines the stored format of that record.
+package record
+
+// MaxResult is the most bytes of a stored result.
+const MaxResult = 1 << 20
+
+// Progress is sqlq.Progress in its stored form.
+type Progress struct {
+	Done    int64  `json:"done"`
+	Total   int64  `json:"total"`
+	Message string `json:"message,omitempty"`
+}
+
+// Writer adds to the record of one delivery. Its methods do no I/O, and are safe for concurrent use.
+type Writer interface {
+	// SetResult replaces the JSON value that an ack stores. It fails if the value is invalid, or longer
+	// than MaxResult with its non-ASCII characters escaped.
+	SetResult(json []byte) error
+	// SetProgress replaces the progress. The queue writes it at most once per second, and with the
+	// settlement.
+	SetProgress(Progress)
+}
+
+// Source is implemented by the Native value of a delivery that may have a record.
+type Source interface {
+	// Record returns the delivery's Writer, or nil if its queue keeps no record.
+	Record() Writer
+}
+
+// Of returns the Writer of the delivery with the given Native value, or nil if it has no record.
+func Of(native any) Writer {
+	if s, ok := native.(Source); ok {
+		return s.Record()
+	}
+	return nil
+}

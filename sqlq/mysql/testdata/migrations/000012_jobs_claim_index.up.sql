@@ -1,0 +1,7 @@
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND INDEX_NAME = 'jobs_claim_waiting_priority'), 'DO 0', 'CREATE INDEX `jobs_claim_waiting_priority` ON `jobs` (`queue`, `processed_at`, `priority` DESC, `retry_after`, `id`) ALGORITHM=INPLACE LOCK=NONE');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;

@@ -1,0 +1,7 @@
+ALTER TABLE `jobs` DROP COLUMN `final_state`;
+
+ALTER TABLE `jobs` DROP COLUMN `history`;
+
+ALTER TABLE `jobs` DROP COLUMN `result`;
+
+ALTER TABLE `jobs` DROP COLUMN `progress`;

@@ -1,0 +1,1 @@
+DROP INDEX `jobs_batch` ON `jobs`;

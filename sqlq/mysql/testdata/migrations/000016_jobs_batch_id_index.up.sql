@@ -1,0 +1,1 @@
+CREATE INDEX `jobs_batch` ON `jobs` (`batch_id`, `processed_at`) ALGORITHM=INPLACE LOCK=NONE;

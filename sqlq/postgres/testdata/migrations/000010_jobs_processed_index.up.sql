@@ -1,0 +1,3 @@
+-- atlas:txmode none
+
+CREATE INDEX CONCURRENTLY IF NOT EXISTS "jobs_processed" ON "jobs" ("queue", "processed_at") WHERE "processed_at" IS NOT NULL;

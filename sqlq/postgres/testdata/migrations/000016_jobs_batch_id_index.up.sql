@@ -1,0 +1,3 @@
+-- atlas:txmode none
+
+CREATE INDEX CONCURRENTLY "jobs_batch" ON "jobs" ("batch_id", "processed_at") WHERE "batch_id" IS NOT NULL;
