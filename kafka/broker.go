@@ -74,6 +74,7 @@ type Broker struct {
 
 	// producer sends batches. solo sends one record at a time, so that a rejection identifies its record.
 	producer, solo producer
+	removals       sync.Map // *removals by dead-letter topic
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc
@@ -146,8 +147,8 @@ func (config *Config) check() error {
 
 func parseAddress(address string) (settle.Server, bool) {
 	host, port, err := net.SplitHostPort(address)
-	n, _ := strconv.ParseUint(port, 10, 16)
-	valid := err == nil && host != "" && n > 0 && !strings.ContainsAny(host, "@/,?= \t\n") && strings.Trim(port, "0123456789") == ""
+	n, portErr := strconv.ParseUint(port, 10, 16)
+	valid := err == nil && portErr == nil && host != "" && n > 0 && !strings.ContainsAny(host, "@/,?= \t\n")
 	return settle.Server{Address: host, Port: int(n)}, valid
 }
 

@@ -91,7 +91,7 @@ func isRecordError(err error) bool {
 }
 
 // producer owns a franz-go client that publishes. It creates the client on first use, and replaces it
-// after a topic was recreated, because the client remembers the old topic ID.
+// after errors that a client never recovers from: a recreated topic, or a denied producer ID.
 type producer struct {
 	broker *Broker
 	turn   chan struct{} // if not nil, it admits one send at a time
@@ -210,7 +210,7 @@ func (p *producer) sendSync(ctx context.Context, records []*kgo.Record) error {
 		c.reached.Store(true)
 	}
 	for _, result := range c.ProduceSync(ctx, records...) {
-		if errors.Is(result.Err, kerr.UnknownTopicID) {
+		if errors.Is(result.Err, kerr.UnknownTopicID) || errors.Is(result.Err, kerr.ClusterAuthorizationFailed) {
 			p.retire(c)
 		}
 	}

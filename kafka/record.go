@@ -164,3 +164,6 @@ func appendHeader(r *kgo.Record, name string, value any) bool {
 func appendHeaders[T any](r *kgo.Record, name string, values []T) bool {
 	return !slices.ContainsFunc(values, func(value T) bool { return !appendHeader(r, name, value) })
 }
+
+// targetOf returns the value of HeaderFor that addresses a group's subscription to a topic.
+func targetOf(group, topic string) string { return group + "@" + topic }

@@ -1,0 +1,273 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+)
+
+// A walk applies its actions in batches of this size.
+const (
+	walkBatch      = 100
+	walkBatchBytes = 4 << 20
+)
+
+// DeadLetters returns the dead-letter queue (DLQ) on a topic, for use with package deadletter.
+//
+// Kafka cannot delete one record. A redrive or deletion hides the dead letter by writing a marker to
+// the compacted topic with the suffix ".removed", which is created when it is first needed. The record
+// itself stays until retention erases it, and consumers of the dead-letter topic still receive it.
+func (b *Broker) DeadLetters(topic string) deadletter.Queue {
+	return deadletter.Guard(&deadLetters{broker: b, topic: topic}, topic)
+}
+
+// deadLetters implements deadletter.Queue for a topic. It holds no state between calls.
+type deadLetters struct {
+	broker *Broker
+	topic  string
+	// The dead letters of group are redriven through retryTopic, if that is set.
+	group, retryTopic string
+}
+
+func topicName(topic string) string { return fmt.Sprintf("kafka: topic %q", topic) }
+
+// Name implements [deadletter.Queue].
+func (q *deadLetters) Name() string { return topicName(q.topic) }
+
+// CanEdit implements [deadletter.Editor].
+func (*deadLetters) CanEdit() bool { return true }
+
+// position locates a record in its topic. Its text is the Letter.ID.
+type position struct {
+	partition int32
+	offset    int64
+}
+
+func (p position) String() string { return fmt.Sprintf("%d:%d", p.partition, p.offset) }
+
+func parsePosition(id string) (p position, ok bool) {
+	_, err := fmt.Sscanf(id, "%d:%d", &p.partition, &p.offset)
+	return p, err == nil && p.String() == id
+}
+
+// Walk implements [deadletter.Queue].
+func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+	if err := q.broker.usable(q.Name()); err != nil {
+		return err
+	}
+	log, err := q.broker.openReader(ctx, q.Name(), q.topic, kmsg.ACLOperationRead)
+	if err != nil {
+		return err
+	}
+	w := &walk{deadLetters: q, query: query, log: log, removals: q.broker.removalsOf(q.topic)}
+	hidden, err := w.removals.hiddenIn(ctx, log)
+	// Whoever reads a live topic need not have access to a companion topic that it does not have.
+	if live := query.AllowLive && !deadletter.IsQueueName(q.topic); err != nil && (!live || !errors.Is(err, kerr.TopicAuthorizationFailed)) {
+		return err
+	}
+	err = w.run(ctx, hidden, visit)
+	return cmp.Or(err, w.flush(ctx))
+}
+
+// walk is the state of one Walk call.
+type walk struct {
+	*deadLetters
+	query    deadletter.Query
+	log      *topicReader
+	removals *removals
+
+	pending      []walkAction
+	pendingBytes int
+}
+
+// walkAction is a redrive or deletion that has not been applied yet.
+type walkAction struct {
+	letter *deadletter.Letter
+	at     position
+	copy   *kgo.Record // nil for a deletion
+	err    error
+}
+
+func (w *walk) run(ctx context.Context, hidden map[position]bool, visit func(*deadletter.Letter) deadletter.Action) error {
+	skipping := w.narrow()
+	for visited := 0; w.query.Limit <= 0 || visited < w.query.Limit; {
+		r, err := w.log.next(ctx, w.query.Newest)
+		switch {
+		case ctx.Err() != nil:
+			return fmt.Errorf("%s: %w", w.Name(), errors.Join(ctx.Err(), context.Cause(ctx)))
+		case err == nil && r == nil && skipping:
+			return fmt.Errorf("%s: letter %q: %w", w.Name(), w.query.After, deadletter.ErrNotFound)
+		case r == nil:
+			return err
+		}
+		at := position{r.Partition, r.Offset}
+		if skipping {
+			skipping = at.String() != w.query.After
+			continue
+		}
+		if hidden[at] {
+			continue
+		}
+		l := readLetter(r)
+		if !w.query.Match(l) {
+			continue
+		}
+		visited++
+		action := walkAction{letter: l, at: at}
+		switch visit(l) {
+		case deadletter.ActionStop:
+			return nil
+		case deadletter.ActionSendBack:
+			action.copy, action.err = w.redriveCopy(r, l)
+		case deadletter.ActionDelete:
+		default:
+			continue
+		}
+		w.pending, w.pendingBytes = append(w.pending, action), w.pendingBytes+len(r.Value)
+		if len(w.pending) == walkBatch || w.pendingBytes >= walkBatchBytes {
+			if err := w.flush(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// narrow limits the reader to the offsets that the query can select. It reports whether the walk must
+// still skip to Query.After, whose position in other partitions only the merged order shows.
+func (w *walk) narrow() (skipping bool) {
+	after, valid := parsePosition(w.query.After)
+	switch first := &w.log.partitions[0]; {
+	case w.query.After == "":
+	case !valid || len(w.log.partitions) > 1 || after.partition != 0:
+		return true
+	case w.query.Newest:
+		first.to = min(first.to, after.offset)
+	default:
+		first.from = max(first.from, min(after.offset, first.to)+1)
+	}
+	if w.query.IDs == nil {
+		return false
+	}
+	for i := range w.log.partitions {
+		p := &w.log.partitions[i]
+		from, to := p.to, p.from
+		for _, id := range w.query.IDs {
+			if at, ok := parsePosition(id); ok && int(at.partition) == i {
+				from, to = min(from, at.offset), max(to, at.offset+1)
+			}
+		}
+		p.from, p.to = max(p.from, from), min(p.to, to)
+	}
+	return false
+}
+
+// flush applies the pending actions and reports each result. An error means that the walk must end.
+func (w *walk) flush(ctx context.Context) error {
+	if len(w.pending) == 0 {
+		return nil
+	}
+	actions := w.pending
+	w.pending, w.pendingBytes = nil, 0
+	err := w.removals.with(ctx, func() error {
+		if err := w.removals.prepare(ctx); err != nil {
+			return err
+		}
+		w.apply(ctx, actions)
+		return nil
+	})
+	ended := err
+	for _, a := range actions {
+		w.query.Tell(a.letter, cmp.Or(a.err, err))
+		if a.err != nil && !settle.IsPermanent(a.err) {
+			ended = cmp.Or(ended, a.err)
+		}
+	}
+	return ended
+}
+
+// apply publishes the copies, and then hides the dead letters whose copy is confirmed or that have
+// none. The caller holds the lock of the removals.
+func (w *walk) apply(ctx context.Context, actions []walkAction) {
+	var copies []*kgo.Record
+	var sent, done []*walkAction
+	for i := range actions {
+		switch a := &actions[i]; {
+		case w.removals.markers[marker{w.log.id, a.at}]: // by a concurrent walk
+			a.err = settle.Permanent(fmt.Errorf("%s: letter %q: %w", w.Name(), a.letter.ID, deadletter.ErrNotFound))
+		case a.copy != nil:
+			copies, sent = append(copies, a.copy), append(sent, a)
+		}
+	}
+	sending, cancel := context.WithTimeout(ctx, 3*w.broker.config.OperationTimeout)
+	defer cancel()
+	for i, err := range w.broker.produce(sending, copies) {
+		sent[i].err = err
+	}
+	var positions []position
+	for i := range actions {
+		if a := &actions[i]; a.err == nil {
+			positions, done = append(positions, a.at), append(done, a)
+		}
+	}
+	// Stopping between a copy and its marker would cause a duplicate.
+	marking, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.broker.config.OperationTimeout)
+	defer cancel()
+	for i, err := range w.removals.mark(marking, w.log, positions) {
+		if err != nil { // not wrapped: even a permanent error must end the walk, or each further copy would be a duplicate
+			done[i].err = fmt.Errorf("%s: letter %q is still listed, although any copy was sent: %v", w.Name(), done[i].letter.ID, err)
+		}
+	}
+}
+
+func readLetter(r *kgo.Record) *deadletter.Letter {
+	var d settle.Delivery
+	readRecord(&d, r)
+	l := deadletter.Read(settle.Message{
+		ID: d.ID, Key: d.Key, Headers: d.Headers, Body: d.Body, CorrelationID: d.CorrelationID, Type: d.Type,
+		ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, ReplyTo: d.ReplyTo,
+	})
+	l.ID, l.At = position{r.Partition, r.Offset}.String(), cmp.Or(l.At, d.Published)
+	if !l.Live { // a retry copy or a redriven message names its origin too
+		l.To = lastHeader(r, HeaderTopic)
+	}
+	return l
+}
+
+// redriveCopy returns the record that a redrive publishes. At the origin, it keeps HeaderFor, so that
+// only the group that dead-lettered the message receives it. Anywhere else it is an ordinary record.
+func (w *walk) redriveCopy(r *kgo.Record, l *deadletter.Letter) (*kgo.Record, error) {
+	if l.To == "" {
+		return nil, settle.Permanent(fmt.Errorf("%s: letter %q: original topic unknown; name a destination", w.Name(), l.ID))
+	}
+	if reason := checkTopicName(l.To); reason != "" {
+		return nil, settle.Permanent(fmt.Errorf("%s: %s", w.Name(), reason))
+	}
+	toOrigin := !l.Live && l.To == lastHeader(r, HeaderTopic)
+	copied := &kgo.Record{Topic: l.To, Key: r.Key, Value: r.Value, Timestamp: time.Now()}
+	if toOrigin && w.retryTopic != "" && lastHeader(r, HeaderFor) == targetOf(w.group, l.To) {
+		copied.Topic = w.retryTopic
+	}
+	if w.query.Body != nil {
+		copied.Value = slices.Clone(w.query.Body)
+	}
+	copied.Headers = slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
+		switch h.Key {
+		case settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt,
+			settle.HeaderExpires, settle.HeaderSnoozes, HeaderAttempts, HeaderDue:
+			return true
+		}
+		return !toOrigin && isCopyHeader(h.Key)
+	})
+	return copied, nil
+}
