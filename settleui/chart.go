@@ -2,26 +2,29 @@ package settleui
 
 import (
 	"fmt"
+	"math"
 	"time"
+
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // A chart is drawn on a field of this size, which the browser stretches.
 const (
 	chartWidth  = 600
 	chartHeight = 100
-	barWidth    = chartWidth / slotCount
 )
 
-// chart is columns of parts that stand on each other, one column a slot.
+// chart is a stacked bar chart that ends now.
 type chart struct {
-	Columns []column // those that have something
-	Most    string   // what the highest column reaches
-	Text    string   // the chart in words, for who does not see it
+	Columns []column // without the empty ones
+	Y, X    []string // the labels of the axes, from the top and from the left
+	Text    string   // the text alternative
 }
 
 type column struct {
 	Text  string
 	Parts []part
+	Gap   bool // nothing was measured
 }
 
 // part is a rectangle of a column. Kind names its colour.
@@ -31,31 +34,38 @@ type part struct {
 	value      float64
 }
 
-// newChart draws columns. Each part has its value and kind; the rest is filled in here.
-func newChart(columns []column, text string, show func(float64) string) chart {
+// newChart draws columns that cover the given length of time. Their values are counts or durations.
+func newChart(columns []column, length time.Duration, durations bool, text string) chart {
 	var most float64
 	for _, c := range columns {
 		most = max(most, c.sum())
 	}
-	drawn := chart{Text: text}
+	size, format := 1.0, func(n float64) string { return number(int(n)) }
+	if durations {
+		u := unitOf(time.Duration(most))
+		size, format = float64(u.size), func(n float64) string { return fmt.Sprintf("%g %s", n, u.name) }
+	}
+	step := math.Pow(10, math.Floor(math.Log10(max(most/size/2, 1))))
+	half := max(math.Ceil(most/size/2/step), 1) * step // a round number
+	u := unitOf(length / 2)
+	drawn := chart{Text: text, Y: []string{format(2 * half), format(half), "0"}}
+	drawn.X = []string{span(length) + " ago", fmt.Sprintf("%g %s ago", float64(length/2)/float64(u.size), u.name), "now"}
+	width := chartWidth / float64(len(columns))
 	for i, c := range columns {
-		if c.sum() == 0 {
-			continue
-		}
 		top := float64(chartHeight)
 		for j := range c.Parts {
-			p := &c.Parts[j]
-			if p.value == 0 {
-				continue
+			if p := &c.Parts[j]; p.value > 0 {
+				p.H = math.Ceil(p.value / (2 * half * size) * chartHeight) // one in a thousand is visible too
+				top = max(top-p.H, 0)
+				p.X, p.Y, p.W = (float64(i)+0.1)*width, top, 0.8*width
 			}
-			p.H = max(p.value/most*chartHeight, 1) // one of a thousand is seen too
-			top = max(top-p.H, 0)
-			p.X, p.Y, p.W = float64(i*barWidth)+1, top, barWidth-2
 		}
-		drawn.Columns = append(drawn.Columns, c)
-	}
-	if most > 0 {
-		drawn.Most = show(most)
+		if c.Gap {
+			c.Text, c.Parts = "not recorded", []part{{Kind: "gap", X: float64(i) * width, W: width, H: chartHeight}}
+		}
+		if c.Gap || c.sum() > 0 {
+			drawn.Columns = append(drawn.Columns, c)
+		}
 	}
 	return drawn
 }
@@ -67,48 +77,53 @@ func (c *column) sum() (n float64) {
 	return n
 }
 
-// traffic is what the charts of a source show, and their sums.
+// outcomeColumn counts dropped jobs as completed, as the list of queues does.
+func outcomeColumn(when string, n control.Counts) column {
+	done := n.Completed + n.Dropped
+	return column{
+		Text: fmt.Sprintf("%s: %d completed, %d snoozed, %d retried, %d dead", when, done, n.Snoozed, n.Retried, n.DeadLettered),
+		Parts: []part{
+			{Kind: "handled", value: float64(done)},
+			{Kind: "snoozed", value: float64(n.Snoozed)},
+			{Kind: "retried", value: float64(n.Retried)},
+			{Kind: "failed", value: float64(n.DeadLettered)},
+		},
+	}
+}
+
+func timeColumn(when string, p50, p95 time.Duration) column {
+	return column{
+		Text:  fmt.Sprintf("%s: p50 %s, p95 %s", when, span(p50), span(p95)),
+		Parts: []part{{Kind: "half", value: float64(p50)}, {Kind: "nearly", value: float64(p95 - p50)}},
+	}
+}
+
+// traffic is the last minutes of a source in this process. Its fields are named like those of
+// historyPage, because both use the same template.
 type traffic struct {
-	Messages, Times          chart
-	Handled, Retried, Failed int
-	Snoozed                  int
-	Half, Nearly             time.Duration // half of the handlers took less, and 95 of 100
+	Throughput, Time chart
+	Total            control.Counts
+	Step, P50, P95   time.Duration
 }
 
 func newTraffic(slots []slot) traffic {
-	var t traffic
+	t := traffic{Step: slotLength}
 	var took spread
-	messages, times := make([]column, len(slots)), make([]column, len(slots))
+	var throughput, times []column
 	for i := range slots {
 		s := &slots[i]
-		t.Handled += s.handled
-		t.Retried += s.retried
-		t.Failed += s.failed
-		t.Snoozed += s.snoozed
+		n := control.Counts{Completed: int64(s.handled), Snoozed: int64(s.snoozed), Retried: int64(s.retried), DeadLettered: int64(s.failed)}
+		t.Total.Completed += n.Completed
+		t.Total.Snoozed += n.Snoozed
+		t.Total.Retried += n.Retried
+		t.Total.DeadLettered += n.DeadLettered
 		took.merge(&s.took)
-		at := s.begin().Format(time.TimeOnly)
-		messages[i] = column{
-			Text: fmt.Sprintf("%s: %d completed, %d snoozed, %d retried, %d dead", at, s.handled, s.snoozed, s.retried, s.failed),
-			Parts: []part{
-				{Kind: "handled", value: float64(s.handled)},
-				{Kind: "snoozed", value: float64(s.snoozed)},
-				{Kind: "retried", value: float64(s.retried)},
-				{Kind: "failed", value: float64(s.failed)},
-			},
-		}
-		half, nearly := s.took.under(0.5), s.took.under(0.95)
-		times[i] = column{
-			Text:  fmt.Sprintf("%s: p50 %s, p95 %s", at, span(half), span(nearly)),
-			Parts: []part{{Kind: "half", value: float64(half)}, {Kind: "nearly", value: float64(nearly - half)}},
-		}
+		throughput = append(throughput, outcomeColumn(stamp(s.begin()), n))
+		times = append(times, timeColumn(stamp(s.begin()), s.took.under(0.5), s.took.under(0.95)))
 	}
-	t.Half, t.Nearly = took.under(0.5), took.under(0.95)
-	minutes := int(slotCount * slotLength / time.Minute)
-	t.Messages = newChart(messages,
-		fmt.Sprintf("Messages in the last %d minutes: %d completed, %d snoozed, %d retried, %d dead.", minutes, t.Handled, t.Snoozed, t.Retried, t.Failed),
-		func(n float64) string { return fmt.Sprintf("%s in %s", number(int(n)), span(slotLength)) })
-	t.Times = newChart(times,
-		fmt.Sprintf("Handler duration in the last %d minutes: p50 %s, p95 %s.", minutes, span(t.Half), span(t.Nearly)),
-		func(n float64) string { return span(time.Duration(n)) })
+	t.P50, t.P95 = took.under(0.5), took.under(0.95)
+	const length = slotCount * slotLength
+	t.Throughput = newChart(throughput, length, false, outcomeColumn("Jobs in the last "+span(length), t.Total).Text+".")
+	t.Time = newChart(times, length, true, timeColumn("Handler time in the last "+span(length), t.P50, t.P95).Text+".")
 	return t
 }

@@ -27,6 +27,7 @@ func TestPause_AppliesToAllReplicas(t *testing.T) {
 	d := newDatabase(t)
 	ctl := newControl(d)
 	first, second := d.consume(ctl), d.consume(newControl(d))
+	first.await("", "active Pause")
 	assert.Contains(t, first.open("").text(), "Pause and Resume apply to all processes")
 
 	assert.Contains(t, first.open("").submit().text(), "paused Resume")

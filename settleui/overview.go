@@ -16,11 +16,12 @@ import (
 // connections for the workers.
 const parallelCounts = 4
 
-// overview is the first page: the list of queues, and a card for each subscription.
+// overview is the first page: what needs attention, the queues, and a card for each subscription.
 type overview struct {
 	frame
+	fleet
 	States     []string
-	Queues     []summary
+	Rows       []summary
 	Cards      []card
 	Shared     bool // shared control is configured
 	HasBrokers bool
@@ -51,41 +52,70 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 	}
 	var shared []control.Queue
 	var sharedErr error
+	var overdue []string
 	var asking sync.WaitGroup
 	if view.Shared {
 		asking.Go(func() { shared, sharedErr = h.sharedQueues(ctx) })
+		asking.Go(func() { overdue = h.overdue(ctx) })
 	}
+	view.Rows, view.Errs = h.summaries(ctx, "", summarizeWithDepth)
+	asking.Wait()
+	if sharedErr == nil {
+		view.fleet, sharedErr = h.readFleet(r.Context(), view.Rows, overdue)
+	}
+	if sharedErr != nil {
+		view.Errs = append(view.Errs, sharedErr)
+	}
+	for _, q := range view.Queues { // such as the broker queues of other services
+		if !slices.ContainsFunc(view.Rows, func(s summary) bool { return s.Label == q.Name }) {
+			view.Rows = append(view.Rows, summary{queue: queue{Label: q.Name}})
+		}
+	}
+	for i := range view.Rows {
+		s := &view.Rows[i]
+		if s.sub != nil {
+			view.Cards = append(view.Cards, h.card(*s, &view))
+		}
+		if shared != nil || view.Known {
+			q := control.Queue{Name: s.Label}
+			if i := slices.IndexFunc(shared, func(c control.Queue) bool { return c.Name == s.Label }); i >= 0 {
+				q = shared[i]
+			}
+			s.Pause, s.Limits, s.Health = view.status(q), len(q.Limits), view.health(s.Label)
+		}
+		view.HasBrokers = view.HasBrokers || s.Key != "" && s.IsBroker()
+	}
+	h.render(w, http.StatusOK, "overview", view)
+}
+
+// summaries reads the queues concurrently. If label is not empty, it reads only that queue.
+func (h *handler) summaries(ctx context.Context, label string, read func(context.Context, queue) summary) ([]summary, []error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
+	defer cancel()
 	queues, errs := h.queues(ctx)
-	summaries, slots := make([]summary, len(queues)), make(chan struct{}, parallelCounts)
+	queues = slices.DeleteFunc(queues, func(q queue) bool { return label != "" && q.Label != label })
+	all, slots := make([]summary, len(queues)), make(chan struct{}, parallelCounts)
+	var asking sync.WaitGroup
 	for i, q := range queues {
 		asking.Go(func() {
 			if q.jobs != nil {
 				slots <- struct{}{}
 				defer func() { <-slots }()
 			}
-			summaries[i] = summarizeWithDepth(ctx, q)
+			all[i] = read(ctx, q)
 		})
 	}
 	asking.Wait()
-	if view.Errs = errs; sharedErr != nil {
-		view.Errs = append(view.Errs, sharedErr)
-	}
-	for _, s := range summaries {
-		if s.sub != nil {
-			view.Cards = append(view.Cards, h.card(s, &view))
-		}
-		if view.Shared && sharedErr == nil {
-			s.Pause = new(sharedPause)
-			if i := slices.IndexFunc(shared, func(c control.Queue) bool { return c.Name == s.Label }); i >= 0 {
-				s.Pause, s.Limits = pauseOf(shared[i]), len(shared[i].Limits)
-			}
-		}
-		view.Queues, view.HasBrokers = append(view.Queues, s), view.HasBrokers || s.IsBroker()
-	}
-	h.render(w, http.StatusOK, "overview", view)
+	return all, errs
 }
 
-// summarizeWithDepth also reads the depth of a subscribed table, which has the age of its backlog.
+// summarizeDepth reads only the depth, which stays zero after an error.
+func summarizeDepth(ctx context.Context, q queue) summary {
+	depth, _ := q.depth(ctx)
+	return summary{queue: q, depth: depth}
+}
+
+// summarizeWithDepth also reads the depth of a table, which has the age of its backlog.
 func summarizeWithDepth(ctx context.Context, q queue) summary {
 	s := summarize(ctx, q)
 	if q.jobs != nil && s.Err == "" {

@@ -14,9 +14,13 @@ import (
 type sharedPause struct {
 	Paused bool
 	Until  time.Time // zero: until it is resumed
+
+	Class, Text string // the state if it is not paused; empty if the workers are unknown
 }
 
-func pauseOf(q control.Queue) *sharedPause { return &sharedPause{q.Paused, q.PausedUntil} }
+func pauseOf(q control.Queue) *sharedPause {
+	return &sharedPause{Paused: q.Paused, Until: q.PausedUntil}
+}
 
 // pauseQueue pauses or resumes q: in all processes with shared control, and otherwise in this one.
 func (h *handler) pauseQueue(r *http.Request, q queue, do string) error {

@@ -50,6 +50,9 @@ func (q queue) DeadList() string { return q.listOf(sqlq.JobDead) }
 // Control returns the address of the queue's shared pause and limits.
 func (q queue) Control() string { return address{View: "limits", Queue: q.Label}.String() }
 
+// History returns the address of the queue's history.
+func (q queue) History() string { return address{View: "history", Queue: q.Label}.String() }
+
 // IsBroker reports whether the queue's waiting messages cannot be listed.
 func (q queue) IsBroker() bool { return q.jobs == nil && q.box == nil }
 
@@ -183,13 +186,15 @@ func (h *handler) find(ctx context.Context, key string) (queue, error) {
 	return tableQueue(jobs, ""), err
 }
 
-// depth returns the backlog of a subscription or an outbox.
+// depth returns the backlog of a subscription, a table or an outbox.
 func (q queue) depth(ctx context.Context) (settle.Depth, error) {
 	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 	defer cancel()
-	switch {
+	switch table, ok := q.jobs.(settle.DepthSource); {
 	case q.sub != nil:
 		return q.sub.Depth(ctx)
+	case ok:
+		return table.Depth(ctx, q.deadLetter)
 	case q.box != nil:
 		return q.box.Depth(ctx)
 	}

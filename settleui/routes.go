@@ -92,6 +92,10 @@ func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address
 	switch {
 	case !h.hasSection(at.View):
 		h.refuse(w, r, http.StatusNotFound, "This page is not configured in this process; see settleui.Options.")
+	case at.View == "workers":
+		h.showWorkers(w, r, at)
+	case at.View == "history":
+		h.showHistory(w, r, at)
 	case at.View == "limits" && at.Queue != "":
 		h.showControl(w, r, at, nil)
 	case at.View == "limits":
@@ -109,7 +113,7 @@ func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address
 
 func (h *handler) hasSection(view string) bool {
 	switch view {
-	case "limits":
+	case "workers", "history", "limits":
 		return h.control() != nil
 	case "schedules":
 		return len(h.options.Schedulers) > 0

@@ -36,6 +36,17 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 	return rows, errs
 }
 
+// overdue returns the names of the overdue entries. The page of the schedules reports errors.
+func (h *handler) overdue(ctx context.Context) (names []string) {
+	entries, _ := h.schedules(ctx)
+	for _, entry := range entries {
+		if entry.Overdue {
+			names = append(names, entry.Name)
+		}
+	}
+	return names
+}
+
 func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at address) {
 	view := struct {
 		frame

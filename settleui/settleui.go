@@ -1,6 +1,7 @@
 // Package settleui is a web UI and job browser for settle. It lists queues with their counts,
 // searches jobs and dead letters, and runs, cancels, reprioritizes, edits and redrives them. It also
 // pauses queues, and shows shared limits, schedules, outboxes and the throughput of subscriptions.
+// With Runtime.Control it shows what needs attention, and the workers and history of all processes.
 //
 // Mount it under any path, before the runtime runs:
 //
@@ -62,7 +63,7 @@ type Options struct {
 	// Schedulers are shown with the last and next run of each entry. They need not run in this
 	// process.
 	Schedulers []*schedule.Scheduler
-	// Control is the shared pause and limits to show and change. The default is Runtime.Control.
+	// Control has the shared pauses, limits, workers and history. The default is Runtime.Control.
 	Control *control.Control
 }
 
@@ -80,7 +81,7 @@ func New(rt *settle.Runtime, o Options) http.Handler {
 }
 
 // NewStandalone returns a web UI for the tables, outboxes, schedulers and control in o, in a process
-// that consumes nothing. It has no charts, and can pause queues only through Options.Control. It
+// that consumes nothing. Workers, history and pauses need Options.Control. It
 // panics on invalid options, as [New] does.
 func NewStandalone(o Options) http.Handler { return newHandler(o) }
 

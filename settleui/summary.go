@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // depthTimeout is how long a page waits for a broker's counts. A table gets listTimeout.
@@ -21,6 +22,7 @@ type summary struct {
 	Err     string
 	Pause   *sharedPause // nil without shared control, or if that is unavailable
 	Limits  int
+	Health  control.QueueHealth
 
 	dead  int          // the exact number of dead letters, or 0 if it is unknown
 	depth settle.Depth // set unless the queue is a table
@@ -138,7 +140,8 @@ func (h *handler) loadTabs(ctx context.Context, t *tabs, q queue) (wait func()) 
 			ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 			defer cancel()
 			if shared, err := ctl.Queue(ctx, q.Label); err == nil {
-				t.Summary.Pause = pauseOf(shared)
+				f, _ := h.readFleet(ctx, nil, nil) // the status then omits the workers
+				t.Summary.Pause = f.status(shared)
 			}
 		}
 	}()

@@ -19,23 +19,43 @@ func number(n int) string {
 	return s
 }
 
-// span says how long something takes, in one unit.
-func span(d time.Duration) string {
-	for _, u := range []struct {
-		unit time.Duration
-		name string
-	}{{24 * time.Hour, "d"}, {time.Hour, "h"}, {time.Minute, "min"}, {time.Second, "s"}, {time.Millisecond, "ms"}} {
-		switch n := float64(d) / float64(u.unit); {
-		case n >= 9.95 || n >= 1 && u.unit > time.Second:
-			return fmt.Sprintf("%.0f %s", n, u.name)
-		case n >= 1:
-			return strings.TrimSuffix(fmt.Sprintf("%.1f", n), ".0") + " " + u.name
+// unit is a unit of time.
+type unit struct {
+	size time.Duration
+	name string
+}
+
+// unitOf returns the largest unit that d reaches, or milliseconds.
+func unitOf(d time.Duration) unit {
+	for _, u := range []unit{{24 * time.Hour, "d"}, {time.Hour, "h"}, {time.Minute, "min"}, {time.Second, "s"}} {
+		if d >= u.size {
+			return u
 		}
 	}
-	if d <= 0 {
+	return unit{time.Millisecond, "ms"}
+}
+
+// span formats a duration in one unit.
+func span(d time.Duration) string {
+	u := unitOf(d)
+	switch n := float64(d) / float64(u.size); {
+	case n >= 9.95 || u.size > time.Second:
+		return fmt.Sprintf("%.0f %s", n, u.name)
+	case n >= 1:
+		return strings.TrimSuffix(fmt.Sprintf("%.1f", n), ".0") + " " + u.name
+	case d <= 0:
 		return "0 s"
 	}
 	return "<1 ms"
+}
+
+// total formats the sum of counts.
+func total(counts ...int64) string {
+	var sum int64
+	for _, n := range counts {
+		sum += n
+	}
+	return number(int(sum))
 }
 
 // size says how much a body is.

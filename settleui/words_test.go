@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 func TestWords(t *testing.T) {
@@ -50,13 +51,13 @@ func TestRecorder(t *testing.T) {
 	h.add(begin.Add(slotLength), settle.Settled{Verdict: settle.Verdict{Action: settle.ActionDeadLetter}})
 	h.add(begin.Add(slotLength), settle.Settled{Verdict: settle.Verdict{Action: settle.ActionAck}, Err: settle.ErrSessionLost})
 	seen := newTraffic(h.last(begin.Add(slotLength)))
-	assert.Equal(t, []int{100, 1, 1}, []int{seen.Handled, seen.Retried, seen.Failed})
-	assert.InEpsilon(t, 50*time.Millisecond, seen.Half, 0.2)
-	assert.InEpsilon(t, 95*time.Millisecond, seen.Nearly, 0.2)
-	assert.Equal(t, "100 in 10 s", seen.Messages.Most)
+	assert.Equal(t, control.Counts{Completed: 100, Retried: 1, DeadLettered: 1}, seen.Total)
+	assert.InEpsilon(t, 50*time.Millisecond, seen.P50, 0.2)
+	assert.InEpsilon(t, 95*time.Millisecond, seen.P95, 0.2)
+	assert.Equal(t, []string{"100", "50", "0"}, seen.Throughput.Y)
 
 	seen = newTraffic(h.last(begin.Add(slotCount * slotLength)))
-	assert.Equal(t, []int{0, 1, 1}, []int{seen.Handled, seen.Retried, seen.Failed}, "the first slot is too old")
+	assert.Equal(t, control.Counts{Retried: 1, DeadLettered: 1}, seen.Total, "the first slot is too old")
 	for _, d := range []time.Duration{0, time.Nanosecond, time.Minute, 1000 * time.Hour} {
 		var s spread
 		s.add(d)
