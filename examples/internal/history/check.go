@@ -45,6 +45,9 @@ var rules = []struct {
 	{"the rate limit holds", checkRate},
 	{"a pause holds", checkPause},
 	{"ready work is not starved", checkProgress},
+	{"the record matches the runs", checkRecord},
+	{"a stored step does not run again", checkSteps},
+	{"a job batch finishes once, after its members", checkJobBatches},
 }
 
 // Bounds of a report. One defect often breaks a rule for many messages.

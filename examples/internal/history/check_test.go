@@ -60,6 +60,7 @@ func parse(t *testing.T, m Model, text string) *History {
 
 func parseFields(t *testing.T, words []string) Event {
 	e := Event{Process: 1, Attempt: 1, Outcome: Ack, Count: 1, Message: &Message{Scope: "queue"}, Limit: new(Limit)}
+	e.Record, e.Finish = &Record{State: "succeeded", Attempts: 1, Result: "1/1", Progress: "1/1"}, &Finish{Total: 1, Succeeded: 1}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")
 		n, _ := strconv.Atoi(value)
@@ -88,6 +89,22 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Limit.Concurrency = n
 		case "rate":
 			e.Limit.Rate = float64(n)
+		case "note":
+			e.Note = value
+		case "state":
+			e.Record.State = value
+		case "attempts":
+			e.Record.Attempts = n
+		case "unended":
+			e.Record.Unended = n
+		case "result":
+			e.Record.Result, e.Record.Progress = value, value
+		case "member":
+			e.Message.JobBatch = 1
+		case "job":
+			e.Finish.Job = value
+		case "succeeded":
+			e.Finish.Succeeded = n
 		case "paused":
 			e.Limit.Paused = true
 		default:
@@ -171,6 +188,25 @@ var doctored = []struct {
 	{"ready work is not starved", "effect seen late", Model{Effects: TxEffects}, "put 1; %s; effect 1", "run 1; rounds 200", "rounds 200; run 1"},
 	{"ready work is not starved", "pause", Model{}, "put 1; limit %s; rounds 200; limit; run 1", "paused", ""},
 	{"ready work is not starved", "other scope", Model{Fair: true}, "put 1 scope=%s; put 2; rounds 60; run 1; rounds 60; run 2", "queue", "other"},
+	{"order holds", "strict on a broker", Model{Order: StrictFIFO, Broker: true}, "put 1 key=k; put 2 key=k; %s; run 2; run 1", "lost", "info"},
+	{"the record matches the runs", "cancelled", Model{}, "put 1; cancel 1; cancelled 1; recorded 1 result= state=%s", "cancelled", "succeeded"},
+	{"the record matches the runs", "missing attempt", Model{}, "put 1; run 1 p=2 o=retry; run 1 a=2; recorded 1 attempts=%s", "2", "1"},
+	{"the record matches the runs", "crash", Model{}, "put 1; start 1 p=2; kill p=2; down p=2; run 1; recorded 1 attempts=2 unended=%s", "1", "0"},
+	{"the record matches the runs", "missing end", Model{}, "put 1; run 1; recorded 1 unended=%s", "0", "1"},
+	{"the record matches the runs", "lost lease", Model{}, "put 1; start 1 p=2; run 1; end 1 p=2 err=lost; recorded 1 attempts=2 result=%s", "1/1", "2/1"},
+	{"a stored step does not run again", "retry", Model{}, "put 1; start 1; step 1; %s; end 1 o=retry; start 1 a=2; step 1; end 1", "info", "stored 1"},
+	{"a stored step does not run again", "two results", Model{}, "put 1; start 1; stored 1 note=a; stored 1 note=%s; end 1", "a", "b"},
+	{"a stored step does not run again", "two writes", Model{}, "put 1; run 1; written 1 count=%s", "1", "2"},
+	{"a stored step does not run again", "no write", Model{}, "put 1; start 1; stored 1; end 1; written 1 count=%s", "1", "0"},
+	{"a job batch finishes once, after its members", "missing", Model{}, "put 1 member; close; run 1; %s", "finished", "info"},
+	{"a job batch finishes once, after its members", "doubled", Model{}, "put 1 member; close; run 1; finished job=7; finished job=%s", "7", "8"},
+	{"a job batch finishes once, after its members", "open", Model{}, "put 1 member; run 1; %s", "close; finished", "finished; close"},
+	{
+		"a job batch finishes once, after its members", "early",
+		Model{},
+		"put 1 member; close; run 1 o=%s; finished succeeded=0; run 1", "dead-letter; dead 1; redrive 1", "snooze",
+	},
+	{"a job batch finishes once, after its members", "counts", Model{}, "put 1 member; close; run 1; finished succeeded=%s", "1", "0"},
 }
 
 func TestCheck_FindsDoctoredHistories(t *testing.T) {

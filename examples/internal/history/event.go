@@ -30,6 +30,9 @@ const (
 	Effect    Kind = "effect"    // after Count committed writes of the message's handler were seen
 	Change    Kind = "change"    // before the queue's limit and pause are set to Limit
 	Changed   Kind = "changed"   // after the call succeeded
+	Recorded  Kind = "recorded"  // after the job's record was read, when all workers had stopped
+	Close     Kind = "close"     // before the job batch with the number Count is closed
+	StepWrite Kind = "written"   // after Count committed writes of the job's durable step were seen
 )
 
 // Events of workers.
@@ -41,6 +44,10 @@ const (
 	Settled  Kind = "settled"  // after the settlement succeeded or finally failed
 	Early    Kind = "early"    // after the runtime reported that delays end early
 	Handover Kind = "handover" // after a session was paused, drained or opened
+	Remove   Kind = "remove"   // before the subscription is removed and added again
+	Step     Kind = "step"     // after the function of the job's durable step was called
+	Stored   Kind = "stored"   // after the step returned its result, which is in Note
+	Finished Kind = "finished" // after the completion job of the job batch with the number Count started
 	Tick     Kind = "tick"     // after a job of the process's probe queue started; see History.Rounds
 )
 
@@ -93,6 +100,8 @@ type Event struct {
 	Visible  []int         `json:",omitempty"` // the messages whose effects a Read saw
 	Message  *Message      `json:",omitempty"`
 	Limit    *Limit        `json:",omitempty"`
+	Record   *Record       `json:",omitempty"`
+	Finish   *Finish       `json:",omitempty"`
 }
 
 // Message holds the properties of a published message that the rules depend on.
@@ -101,6 +110,25 @@ type Message struct {
 	Scope     string `json:",omitempty"` // messages with the same scope share an allowance of the limit
 	UniqueKey string `json:",omitempty"`
 	Relayed   bool   `json:",omitempty"` // sent through an outbox, so it can be late or duplicated
+	JobBatch  int    `json:",omitempty"` // the number of the job batch that it is a member of
+}
+
+// Record is what a queue table has stored about a job.
+type Record struct {
+	State    string // a sqlq.FinalState
+	Attempts int    // the entries of its history
+	Unended  int    // those without an end
+	Result   string // the RunName of the run that set the result
+	Progress string // the RunName of the run that reported progress last
+}
+
+// RunName identifies a handler call among those of all processes.
+func RunName(process int, delivery int64) string { return fmt.Sprintf("%d/%d", process, delivery) }
+
+// Finish is what the completion job of a job batch received.
+type Finish struct {
+	Job              string // the id of the completion job, which is the same in a redelivery
+	Total, Succeeded int
 }
 
 // Limit is the shared state of the queue. It applies to each scope, and zero means no limit.
@@ -128,6 +156,8 @@ func (e Event) String() string {
 	add(e.Count != 0, "count", e.Count)
 	add(e.Message != nil, "with", e.Message)
 	add(e.Limit != nil, "limit", e.Limit)
+	add(e.Record != nil, "record", e.Record)
+	add(e.Finish != nil, "finish", e.Finish)
 	add(e.Err != "", "err", e.Err)
 	add(e.Note != "", "note", e.Note)
 	return b.String()

@@ -53,7 +53,7 @@ const (
 	ArrivalOrder        // first deliveries start in order while nothing disturbs the one process
 	HandoverOrder       // also across graceful restarts and pauses
 	FIFO                // also across faults and failures; only RetryAfter and Snooze lose the position
-	StrictFIFO          // always
+	StrictFIFO          // always; on a broker, while there is no fault
 )
 
 // Effects selects how handlers write to a database.

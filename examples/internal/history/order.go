@@ -38,13 +38,13 @@ func (h *History) positioned(m *message) bool {
 
 // keepsPosition reports whether nothing before a position allows later messages to overtake m.
 func (h *History) keepsPosition(m *message, at int) bool {
-	if h.Order < FIFO && h.disturbed(m.published, at) {
+	if (h.Order < FIFO || h.Broker) && h.disturbed(m.published, at) {
 		return false
 	}
 	if h.HandoverCosts && h.Events[at].Attempt > 1 {
 		return false
 	}
-	if h.Order == ArrivalOrder && (h.occurs(m.published, at, Up, Stop) || h.pausedBetween(m.published, at)) {
+	if h.Order == ArrivalOrder && (h.occurs(m.published, at, Up, Stop, Remove) || h.pausedBetween(m.published, at)) {
 		return false
 	}
 	return !slices.ContainsFunc(m.events, func(i int) bool {
@@ -84,7 +84,7 @@ func checkExclusion(h *History, report report) {
 	exclude(func(r *run) string {
 		switch {
 		case r.Key == "":
-		case h.Order >= FIFO, h.Order == HandoverOrder && !h.disturbed(r.published, r.end()) && !h.mayDuplicate(r.message, r.start):
+		case h.Order >= FIFO && !h.Broker, h.Order >= HandoverOrder && !h.disturbed(r.published, r.end()) && !h.mayDuplicate(r.message, r.start):
 			return fmt.Sprintf("key %q", r.Key)
 		case h.Lane:
 			return fmt.Sprintf("lane %q of process %d", r.Key, h.Events[r.start].Process)

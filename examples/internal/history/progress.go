@@ -54,7 +54,7 @@ func (h *History) queued(m *message, at int) bool {
 // restartsWait reports whether e is progress of m or of a competitor, or a reason to wait longer.
 func (h *History) restartsWait(m *message, e *Event) bool {
 	switch e.Kind {
-	case Up, Stop, Kill, Crash, Cut, Heal, Lost, Change:
+	case Up, Stop, Remove, Kill, Crash, Cut, Heal, Lost, Change:
 		return true
 	case Start, Refuse, Return:
 		other := h.byID[e.ID]

@@ -1,0 +1,143 @@
+package history
+
+import "slices"
+
+// This file has the rules for the job record, durable steps and job batches.
+
+func (h *History) runName(r *run) string {
+	return RunName(h.Events[r.start].Process, h.Events[r.start].Delivery)
+}
+
+// checkRecord compares the stored record of each job with its runs.
+func checkRecord(h *History, report report) {
+	for _, m := range h.messages {
+		if record := h.event(h.first(m, Recorded)).Record; record != nil {
+			if problem := h.recordProblem(m, record); problem != "" {
+				report(h.story(m, never), "the record of message %d %s", m.id, problem)
+			}
+		}
+	}
+}
+
+func (h *History) recordProblem(m *message, record *Record) string {
+	returned := func(o Outcome) bool {
+		return slices.ContainsFunc(m.runs, func(r *run) bool { return h.outcome(r) == o })
+	}
+	explained := map[string]bool{
+		"succeeded": returned(Ack), "dropped": returned(Drop), "cancelled": h.first(m, Cancel) != never, "dead": h.first(m, Dead) != never,
+	}
+	if !explained[record.State] || h.first(m, Cancelled) != never && record.State != "cancelled" {
+		return "has the wrong final state"
+	}
+	interrupted := 0
+	for _, r := range m.runs {
+		if r.returned == never {
+			interrupted++
+		}
+		switch name, acked := h.runName(r), h.verdict(r) == Ack; {
+		case acked && (record.State != "succeeded" || record.Result != name || record.Progress != name):
+			return "lacks the state, the result or the progress of the run that succeeded"
+		case record.Result == name && (h.outcome(r) != Ack || record.State != "succeeded"):
+			return "has the result of a run that did not succeed"
+		}
+	}
+	switch {
+	case record.Attempts < len(m.runs):
+		return "lacks an attempt"
+	case record.Unended < interrupted && record.State != "cancelled":
+		return "has an end for an attempt that crashed"
+	case record.Unended > 0 && !h.disturbed(m.published, never):
+		return "has an attempt without an end, although nothing crashed"
+	}
+	return ""
+}
+
+// checkSteps finds a durable step that runs in a delivery that started after its result was stored, or
+// that has two results or two committed writes.
+func checkSteps(h *History, report report) {
+	for _, m := range h.messages {
+		stored := h.first(m, Stored)
+		for _, at := range m.events {
+			e := &h.Events[at]
+			later := func(r *run) bool { return r.start > stored && h.runName(r) == RunName(e.Process, e.Delivery) }
+			switch {
+			case e.Kind == Step && slices.ContainsFunc(m.runs, later):
+				report(h.story(m, at), "the step of message %d ran after it was stored", m.id)
+			case e.Kind == Stored && e.Note != h.Events[stored].Note:
+				report(h.story(m, at), "the step of message %d has two results", m.id)
+			case e.Kind == StepWrite && (e.Count > 1 || e.Count == 0 && stored != never):
+				report(h.story(m, at), "the write of the step of message %d was committed %d times", m.id, e.Count)
+			}
+		}
+	}
+}
+
+// Unfinished returns the numbers of the job batches that were closed and have no completion job.
+func (h *History) Unfinished() (numbers []int) {
+	for _, e := range h.Events {
+		if e.Kind == Close && len(h.batchEvents(Finished, e.Count)) == 0 {
+			numbers = append(numbers, e.Count)
+		}
+	}
+	return numbers
+}
+
+func (h *History) batchEvents(kind Kind, number int) (positions []int) {
+	for at, e := range h.Events {
+		if e.Kind == kind && e.Count == number {
+			positions = append(positions, at)
+		}
+	}
+	return positions
+}
+
+// checkJobBatches finds a completion job that is missing, doubled or early, or that has wrong counts.
+func checkJobBatches(h *History, report report) {
+	for _, number := range h.Unfinished() {
+		report(h.batchEvents(Close, number), "job batch %d did not finish", number)
+	}
+	for at, e := range h.Events {
+		if e.Kind != Finished {
+			continue
+		}
+		switch closed, first := h.batchEvents(Close, e.Count), h.batchEvents(Finished, e.Count)[0]; {
+		case len(closed) == 0 || closed[0] > at:
+			report(append(closed, at), "job batch %d finished before it was closed", e.Count)
+		case e.Finish.Job != h.Events[first].Finish.Job:
+			report([]int{first, at}, "job batch %d has two completion jobs", e.Count)
+		case at == first:
+			h.checkMembers(at, report)
+		}
+	}
+}
+
+// checkMembers compares the Finished event at a position with the members of its job batch.
+func (h *History) checkMembers(at int, report report) {
+	e := &h.Events[at]
+	var total, surely, possibly int
+	for _, m := range h.messages {
+		if m.JobBatch != e.Count || m.result != Accepted {
+			continue
+		}
+		total++
+		redriven := h.first(m, Redrive)
+		// The handler of a cancelled job, and one that has lost its lease, may outlast the job.
+		late := func(r *run) bool {
+			return r.returned > at && r.start < redriven && h.verdict(r) != "" && h.first(m, Cancel) == never
+		}
+		if slices.ContainsFunc(m.runs, late) {
+			report(append(h.story(m, never), at), "job batch %d finished before its member %d", e.Count, m.id)
+		}
+		if slices.ContainsFunc(m.runs, func(r *run) bool { return h.outcome(r) == Ack && r.returned < at }) {
+			possibly++
+		}
+		if slices.ContainsFunc(m.runs, func(r *run) bool { return h.verdict(r) == Ack && r.returned < min(at, redriven) }) {
+			surely++
+		}
+	}
+	// A debounced job that replaces another adds no member.
+	exact := h.Unique != Debounce
+	if f := e.Finish; f.Total > total || f.Succeeded > possibly || exact && (f.Total < total || f.Succeeded < surely) {
+		report([]int{at}, "job batch %d has %d members, of which %d to %d succeeded", e.Count, total, surely, possibly)
+	}
+}
