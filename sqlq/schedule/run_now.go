@@ -24,11 +24,11 @@ func (s *Scheduler) RunNow(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(r.Entries, func(e Entry) bool { return strings.EqualFold(e.Name, name) })
+	i := slices.IndexFunc(r.entries, func(e *entryState) bool { return strings.EqualFold(e.Name, name) })
 	if i < 0 {
 		return fmt.Errorf("%s: %w: %q is not in Scheduler.Entries", s.Name(), ErrNoEntry, name)
 	}
-	entry := r.Entries[i]
+	entry := r.entries[i]
 	now, err := r.clock(ctx)
 	if err != nil {
 		return r.table.Explain("reading the clock", err)

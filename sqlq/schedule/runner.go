@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/throttle"
@@ -20,9 +20,14 @@ import (
 // runner is a Scheduler with validated settings and its run-time state. Each method call on the
 // Scheduler creates one.
 type runner struct {
-	Scheduler
+	Table        string
+	StartTimeout time.Duration
+	Logger       *slog.Logger
+
 	table   table.Table
+	mu      *sync.Mutex // Scheduler.mu; guards entries
 	entries []*entryState
+	wake    chan struct{}                            // signalled when an entry is added
 	clock   func(context.Context) (time.Time, error) // reads the database's clock
 	// lockTimeout limits the wait for an entry's row lock, and the checks at start.
 	lockTimeout time.Duration
@@ -45,6 +50,8 @@ type entryState struct {
 	errorThrottle
 	failure atomic.Pointer[error] // the error of its last poll, or nil
 	busy    atomic.Bool           // it is running, possibly since an earlier poll
+	removed atomic.Bool
+	checked bool // its cron step was checked
 }
 
 // errorThrottle limits the log lines for an error that keeps recurring.
@@ -121,8 +128,11 @@ func (r *runner) run(ctx context.Context) error {
 			}
 			wait = backoff.Delay(try)
 		}
-		if !ctxtime.Sleep(ctx, wait) {
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-r.wake:
+		case <-time.After(wait):
 		}
 	}
 }
@@ -130,7 +140,7 @@ func (r *runner) run(ctx context.Context) error {
 // health joins the error of a poll with the errors of the failing entries.
 func (r *runner) health(pollErr error) error {
 	errs := []error{pollErr}
-	for _, p := range r.entries {
+	for _, p := range r.current() {
 		if err := p.failure.Load(); err != nil {
 			errs = append(errs, fmt.Errorf("entry %q: %w", p.Name, *err))
 		}
@@ -138,17 +148,20 @@ func (r *runner) health(pollErr error) error {
 	return errors.Join(errs...)
 }
 
-// warnAtStart warns of cron steps that are probably meant as intervals, and of a table that may lose
-// the last times: each entry would then begin again, and its missed times would never be published.
+// warnOfOddStep warns once of a cron step that is probably meant as an interval.
+func (r *runner) warnOfOddStep(ctx context.Context, p *entryState) {
+	if c, ok := p.When.(*cronWhen); ok && c.oddStep != "" && !p.checked {
+		p.checked = true
+		r.Logger.WarnContext(ctx, "schedule: cron step is not an interval", "entry", p.Name, "cron", c.text, "reason", c.oddStep,
+			"hint", "use schedule.Every for a fixed interval, or list the values if these times are intended")
+	}
+}
+
+// warnAtStart warns of a table that may lose the last times: each entry would then begin again, and
+// its missed times would never be published.
 func (r *runner) warnAtStart(ctx context.Context) {
 	for _, weak := range r.weak {
 		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
-	}
-	for _, p := range r.entries {
-		if c, ok := p.When.(*cronWhen); ok && c.oddStep != "" {
-			r.Logger.WarnContext(ctx, "schedule: cron step is not an interval", "entry", p.Name, "cron", c.text, "reason", c.oddStep,
-				"hint", "use schedule.Every for a fixed interval, or list the values if these times are intended")
-		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -165,8 +178,10 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	waits := make(chan time.Duration, len(r.entries))
-	for _, p := range r.entries {
+	entries := r.current()
+	waits := make(chan time.Duration, len(entries))
+	for _, p := range entries {
+		r.warnOfOddStep(ctx, p)
 		if p.busy.Swap(true) {
 			waits <- busyWait
 			continue
@@ -180,7 +195,7 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 		})
 	}
 	wait, timeout := maxPollInterval, time.After(r.pollWait)
-	for left := len(r.entries); left > 0; left-- {
+	for left := len(entries); left > 0; left-- {
 		select {
 		case next := <-waits:
 			wait = min(wait, next)
@@ -193,6 +208,9 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 
 // pollEntry publishes an entry's due messages and returns the time until it needs the next poll.
 func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]stamp, now time.Time) time.Duration {
+	if p.removed.Load() { // after busy was set, so that Remove waits if this misses it
+		return maxPollInterval
+	}
 	within, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var next time.Time

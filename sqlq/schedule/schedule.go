@@ -28,10 +28,11 @@ import (
 	"log/slog"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -65,8 +66,8 @@ type Entry struct {
 	Missed Missed
 }
 
-// Scheduler publishes the messages of its entries. Set its fields before calling Run. Any number of
-// processes may run the same entries.
+// Scheduler publishes the messages of its entries. Set its fields before calling Run, and then change
+// the entries only with Add and Remove. Any number of processes may run the same entries.
 type Scheduler struct {
 	DB      DB
 	Entries []Entry
@@ -78,8 +79,12 @@ type Scheduler struct {
 	TableSchema string
 	// StartTimeout is how long Run waits for the database at start. The default is 30 s.
 	StartTimeout time.Duration
-	// Logger defaults to slog.Default().
+	// Logger defaults to the Logger of the runtime that runs the scheduler, or slog.Default().
 	Logger *slog.Logger
+
+	mu      sync.Mutex // guards Entries, the fields below and the entries of the runners
+	runners []*runner  // one for each call of Serve; their entries match Entries
+	changed bool       // Add or Remove has changed Entries
 }
 
 const (
@@ -90,11 +95,20 @@ const (
 
 // settings checks the fields and fills in the defaults.
 func (s *Scheduler) settings() (*runner, error) {
-	r := &runner{Scheduler: *s, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait, tokens: make(chan struct{}, maxConcurrent), report: func(error) {}}
-	if r.Table == "" {
-		r.Table = defaultTable
+	s.mu.Lock()
+	entries := s.Entries
+	s.mu.Unlock()
+	return s.settingsWith(entries)
+}
+
+// settingsWith is like settings for the given entries.
+func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
+	r := &runner{
+		Table: cmp.Or(s.Table, defaultTable), StartTimeout: cmp.Or(s.StartTimeout, defaultStart), Logger: logs.OrInherited(s.Logger),
+		mu: &s.mu, lockTimeout: defaultLockTimeout, pollWait: defaultPollWait,
+		tokens: make(chan struct{}, maxConcurrent), wake: make(chan struct{}, 1), report: func(error) {},
 	}
-	r.table = table.Table{Schema: r.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}
+	r.table = table.Table{Schema: s.TableSchema, Name: r.Table, Source: s.Name(), Kind: "schedule", Columns: []string{"entry", "last_at"}}
 	refuse := func(setting, reason, fix string) (*runner, error) {
 		return nil, r.table.Reject(setting, reason, fix)
 	}
@@ -104,18 +118,11 @@ func (s *Scheduler) settings() (*runner, error) {
 	case s.StartTimeout < 0:
 		return refuse("StartTimeout", fmt.Sprintf("%v is negative", s.StartTimeout), "use zero for the default, or a positive value")
 	}
-	if r.StartTimeout == 0 {
-		r.StartTimeout = defaultStart
-	}
-	if r.Logger == nil {
-		r.Logger = slog.Default()
-	}
-	r.Logger = panics.Logger(r.Logger)
 	r.table.DB = s.DB.Database()
 	r.clock = r.databaseTime
-	seen := make(map[string]bool, len(s.Entries))
-	for i := range s.Entries {
-		e := &s.Entries[i]
+	seen := make(map[string]bool, len(entries))
+	for i := range entries {
+		e := &entries[i]
 		at := fmt.Sprintf("Entries[%d]", i)
 		switch {
 		case e.Name == "":
@@ -177,10 +184,12 @@ func (s *Scheduler) Name() string {
 // Serve implements [settle.Service]. It is like Run, and reports an error while the database is
 // unavailable or an entry cannot be published.
 func (s *Scheduler) Serve(ctx context.Context, report func(error)) error {
-	r, err := s.settings()
+	r, err := s.join()
 	if err != nil {
 		return err
 	}
+	defer s.leave(r)
+	logs.Inherit(ctx, r.Logger)
 	r.report = report
 	return r.run(ctx)
 }

@@ -184,7 +184,7 @@ func TestCron_WarnsOfStepsThatAreNoInterval(t *testing.T) {
 		d := deploy(t, db)
 		r := d.release("report", Cron(expression, ""), MissedLast)
 		r.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		r.warnAtStart(t.Context())
+		r.warnOfOddStep(t.Context(), r.entries[0])
 		assert.Equal(t, warns, strings.Contains(log.String(), "schedule.Every"), "%s: %s", expression, &log)
 	}
 }

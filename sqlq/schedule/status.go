@@ -23,12 +23,14 @@ type Status struct {
 	// Overdue reports that Next passed more than a minute ago: no scheduler runs the entry, or
 	// publishing fails.
 	Overdue bool
+	// Defined reports that the entry is in Scheduler.Entries, and not only known from the table.
+	Defined bool
 }
 
 // Status returns the last and next run of each of s.Entries, in that order. It only reads the table,
 // so the scheduler need not be running.
 //
-// If s has no Entries, Status returns every row of the table, sorted by name. The row of an entry
+// If s never had Entries, Status returns every row of the table, sorted by name. The row of an entry
 // that was removed or given other times remains in the table, and is reported as overdue.
 func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	r, err := s.settings()
@@ -48,13 +50,16 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	}
 	var all []Status
 	for _, p := range r.entries {
-		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now)}
+		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now), Defined: true}
 		if last, begun := rows[p.id]; begun {
 			st.fill(p.When, last, now)
 		}
 		all = append(all, st)
 	}
-	if len(r.entries) > 0 {
+	s.mu.Lock()
+	changed := s.changed
+	s.mu.Unlock()
+	if len(r.entries) > 0 || changed {
 		return all, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
