@@ -57,27 +57,47 @@ type totals struct {
 	settle.Counts
 }
 
-func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
-	t.mu.Lock()
-	runtimes, depths := slices.Clone(t.runtimes), slices.Clone(t.depths)
-	t.mu.Unlock()
-
-	sums := make(map[*place]*totals)
-	var order []*place
-	for _, rt := range runtimes {
-		for _, sub := range rt.Subscriptions() {
-			now := sub.Status()
-			own := t.queues.of(now.Place, sub.Server())
-			p := own.series
-			if sums[p] == nil {
-				sums[p], order = new(totals), append(order, p)
-				if p == own && now.State != settle.StateOpening && now.State != settle.StateEnded {
-					depths = append(depths, depthQuery{place: p, read: sub.Depth})
-				}
-			}
-			sums[p].add(now)
+// track returns the subscriptions of all runtimes, and keeps the counts of those that were removed since
+// its last call. The caller holds mu.
+func (t *Telemetry) track() (subs []*settle.Subscription) {
+	gone := t.tracked
+	t.tracked = make(map[*settle.Subscription]bool, len(gone))
+	for _, rt := range t.runtimes {
+		subs = append(subs, rt.Subscriptions()...)
+	}
+	for _, sub := range subs {
+		t.tracked[sub] = true
+		delete(gone, sub)
+	}
+	for sub := range gone {
+		last := sub.Status()
+		own := t.queues.of(last.Place, sub.Server())
+		if addCounts(&own.series.removed, last.Counts); own.series != own {
+			t.queues.forget(own)
 		}
 	}
+	return subs
+}
+
+func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
+	sums := make(map[*place]*totals)
+	var order []*place
+	t.mu.Lock()
+	depths := slices.Clone(t.depths)
+	for _, sub := range t.track() {
+		now := sub.Status()
+		own := t.queues.of(now.Place, sub.Server())
+		p := own.series
+		if sums[p] == nil {
+			sums[p], order = new(totals), append(order, p)
+			addCounts(&sums[p].Counts, p.removed)
+			if p == own && now.State != settle.StateOpening && now.State != settle.StateEnded {
+				depths = append(depths, depthQuery{place: p, read: sub.Depth})
+			}
+		}
+		sums[p].add(now)
+	}
+	t.mu.Unlock()
 	// An SDK keeps the series that it sees first. So the order is stable, and the series whose
 	// number varies (publish errors, snoozes and custom events) come last.
 	destinations := t.destinations.current().ordered
@@ -110,7 +130,10 @@ func (s *totals) add(now settle.Status) {
 		s.open++
 	}
 	s.inFlight, s.held, s.parked = s.inFlight+now.InWork, s.held+now.Held, s.parked+now.Parked
-	all, c := &s.Counts, now.Counts
+	addCounts(&s.Counts, now.Counts)
+}
+
+func addCounts(all *settle.Counts, c settle.Counts) {
 	all.Ack, all.Drop, all.Retry = all.Ack+c.Ack, all.Drop+c.Drop, all.Retry+c.Retry
 	all.DeadLetter, all.Release, all.Failed = all.DeadLetter+c.DeadLetter, all.Release+c.Release, all.Failed+c.Failed
 	all.Snooze += c.Snooze

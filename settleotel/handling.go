@@ -284,5 +284,9 @@ func (t observer) Noticed(n settle.Notice) {
 		t.queues.of(n.Place, n.Server).series.lost.Add(1)
 	case settle.NoticeSettleFailed:
 		t.queues.of(n.Place, n.Server).series.settleFailures.Add(1)
+	case settle.NoticeRemoved: // no collection may have seen the subscription yet
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.track()
 	}
 }

@@ -37,6 +37,7 @@ type place struct {
 	published, received  atomic.Int64 // messages
 	lost, settleFailures atomic.Int64 // lost sessions; settlements that failed and were retried
 
+	removed    settle.Counts // of its removed subscriptions, so that counters never decrease
 	depth      depthCache
 	lastSample atomic.Int64 // the publish time of the last lag sample, in milliseconds
 
@@ -128,6 +129,16 @@ func (all *places) store(p *place) *place {
 	next.byKey[p.placeKey] = p
 	all.snapshot.Store(next)
 	return p
+}
+
+// forget removes a place that has no series of its own.
+func (all *places) forget(p *place) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	now := all.current()
+	next := &placeSnapshot{ordered: slices.DeleteFunc(slices.Clone(now.ordered), func(other *place) bool { return other == p }), byKey: maps.Clone(now.byKey)}
+	delete(next.byKey, p.placeKey)
+	all.snapshot.Store(next)
 }
 
 func (all *places) current() placeSnapshot {

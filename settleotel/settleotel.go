@@ -76,7 +76,8 @@ type Telemetry struct {
 	instruments
 	queues, destinations places // consumed from; published to
 
-	mu       sync.Mutex // guards runtimes and depths
+	mu       sync.Mutex                    // guards the fields below, and place.removed
+	tracked  map[*settle.Subscription]bool // the subscriptions at the last call of track
 	runtimes []*settle.Runtime
 	depths   []depthQuery
 }

@@ -24,7 +24,11 @@ type recorder struct {
 func (*recorder) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
 
 // Noticed implements settle.Observer.
-func (*recorder) Noticed(settle.Notice) {}
+func (r *recorder) Noticed(n settle.Notice) {
+	if n.Kind == settle.NoticeRemoved {
+		r.sources.Delete(n.Source)
+	}
+}
 
 // Settled implements settle.Observer.
 func (r *recorder) Settled(_ context.Context, s settle.Settled) {
