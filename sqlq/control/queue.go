@@ -65,6 +65,8 @@ type queueState struct {
 	Current bool   `json:"current,omitempty"` // Name is a consumer's own name, not only a former one
 	Former  []text `json:"former,omitempty"`  // see names.go
 	Resumed int64  `json:"resumed,omitempty"` // the formerRevision whose pause this queue ignores
+	// Defaults are the latest arguments of SetDefaultLimit. A limit that differs is an operator's.
+	Defaults []storedLimit `json:"defaults,omitempty"`
 
 	formerRevision int64 // the sum of the revisions of the Former rows; set for an edit
 }
@@ -133,7 +135,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		if err != nil {
 			return err
 		}
-		if !state.Known && !state.Paused && len(state.Limits) == 0 { // forget a misspelled name
+		if !state.Known && !state.Paused && len(state.Limits)+len(state.Defaults) == 0 { // forget a misspelled name
 			encoded = nil
 		}
 		if string(encoded) == was.state {
@@ -188,6 +190,31 @@ func (c *Control) Resume(ctx context.Context, queue string) error {
 // invalid limit is reported as a [*settle.ConfigError]. A queue that no consumer has used is accepted,
 // with a warning that names the closest known queue.
 func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
+	return c.setLimit(ctx, queue, l, false)
+}
+
+// SetDefaultLimit is like [Control.SetLimit] for a limit that a program sets at every start. It adds the
+// limit the first time, and applies a new value as long as the limit equals the previous default. It
+// leaves a limit alone that an operator has set to another value or removed. To return to the default,
+// pass its value to SetLimit.
+func (c *Control) SetDefaultLimit(ctx context.Context, queue string, l Limit) error {
+	return c.setLimit(ctx, queue, l, true)
+}
+
+// adopt records a default, and reports whether it applies because no operator has changed the limit.
+func (q *queueState) adopt(l storedLimit) bool {
+	i, found := q.find(By(l.By), string(l.Key))
+	d := slices.IndexFunc(q.Defaults, func(d storedLimit) bool { return d.By == l.By && d.Key == l.Key })
+	if d < 0 {
+		q.Defaults = append(q.Defaults, l)
+		return !found
+	}
+	unchanged := found && q.Limits[i] == q.Defaults[d]
+	q.Defaults[d] = l
+	return unchanged
+}
+
+func (c *Control) setLimit(ctx context.Context, queue string, l Limit, isDefault bool) error {
 	source := fmt.Sprintf("control: limit of queue %q", queue)
 	if setting, reason, fix := l.invalid(); reason != "" {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix}
@@ -195,6 +222,7 @@ func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
 	return c.change(ctx, queue, func(q *queueState) error {
 		stored := storedLimit{By: text(l.By), Key: text(l.Key), Concurrency: l.Concurrency, Rate: l.Rate, Burst: l.Burst}
 		switch i, found := q.find(l.By, l.Key); {
+		case isDefault && !q.adopt(stored):
 		case found:
 			q.Limits[i] = stored
 		case len(q.Limits) >= maxLimits:
