@@ -25,6 +25,6 @@ type Retention struct {
 	// Every is the interval between purges. The default is one minute, or the shorter age if that
 	// is less, but at least one second.
 	Every time.Duration
-	// Logger receives the number of deleted rows, and failures. The default is slog.Default().
+	// Logger receives the number of deleted rows, and failures. The default is the runtime's Logger.
 	Logger *slog.Logger
 }

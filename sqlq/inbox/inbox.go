@@ -43,6 +43,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -83,7 +84,8 @@ type Options struct {
 	// Skipped, if not nil, is called for each duplicate that is acknowledged without running the
 	// handler.
 	Skipped func(*settle.Delivery)
-	// Logger receives warnings and errors. The default is slog.Default().
+	// Logger receives warnings and errors. The default is the Logger of the runtime that is passed
+	// to Handle, or slog.Default().
 	Logger *slog.Logger
 }
 
@@ -108,10 +110,7 @@ func New[T any](db DB[T], o Options) *Box[T] {
 	if o.Table == "" {
 		o.Table = "inbox"
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
-	o.Logger = panics.Logger(o.Logger)
+	o.Logger = logs.OrInherited(o.Logger)
 	b := &Box[T]{native: db, o: o, store: table.Table{Schema: o.Schema, Name: o.Table, Source: fmt.Sprintf("inbox %q", o.Table)}}
 	b.watcher.Name, b.watcher.Logger = "inbox: Options.Skipped", o.Logger
 	if db == nil {

@@ -56,6 +56,7 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -115,7 +116,8 @@ type Options struct {
 	// Header is the message header for a record's id. The default is [DefaultHeader]. All users of
 	// an outbox must agree on it, and each outbox with integer ids needs its own.
 	Header string
-	// Logger receives warnings and errors. The default is slog.Default().
+	// Logger receives warnings and errors. The default is the Logger of the runtime that runs the
+	// relay, or slog.Default().
 	Logger *slog.Logger
 	// Observe, if set, receives an [Event] for each change to a record. It is called concurrently
 	// and must return quickly.
@@ -147,10 +149,7 @@ func New(db DB, t Table, o Options) *Box {
 	if o.Header == "" {
 		o.Header = DefaultHeader
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
-	o.Logger = panics.Logger(o.Logger)
+	o.Logger = logs.OrInherited(o.Logger)
 	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), log: throttledLog{logger: o.Logger}}
 	b.store = table.Table{Schema: t.Schema, Name: t.Name, Source: b.name, Params: stateParams}
 	b.watcher.Name, b.watcher.Logger = "outbox: Options.Observe", o.Logger

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -169,6 +170,7 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 	if err != nil {
 		return err
 	}
+	logs.Inherit(ctx, own.Box.o.Logger)
 	own.history, own.health = new(publishHistory), &health{report: report}
 	began, started := time.Now(), false
 	for try := 1; ; try++ {

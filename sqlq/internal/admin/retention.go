@@ -5,15 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -23,7 +22,7 @@ import (
 
 // Retention returns the service that deletes old processed rows and dead letters.
 func (q *Queue) Retention(r sqlq.Retention) settle.Service {
-	r.Logger = panics.Logger(cmp.Or(r.Logger, slog.Default()))
+	r.Logger = logs.OrInherited(r.Logger)
 	if r.Every == 0 {
 		r.Every = max(time.Second, min(time.Minute, cmp.Or(r.KeepProcessed, time.Minute), cmp.Or(r.KeepDead, time.Minute)))
 	}
@@ -48,6 +47,7 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 	if err := r.check(); err != nil {
 		return err
 	}
+	logs.Inherit(ctx, r.Logger)
 	var failing outage.Memory
 	for started := false; ; {
 		purges, err := r.prepare(ctx, !started)
