@@ -23,8 +23,8 @@ type cancelRequests interface {
 
 // This file detects the cancellation of in-flight messages. A message counts as cancelled if its
 // row has left the queue while no other consumer can have held it, which includes a manual DELETE.
-// A Cancel in this process notifies the consumer directly. Otherwise a lease finds out at renewal,
-// the lock forms poll periodically, and every settlement finds out.
+// A Cancel in this process notifies the consumer directly. Otherwise the consumer polls for its
+// long-running rows, and every renewal and settlement finds out.
 
 // cancelledRow returns the error of a delivery whose message was cancelled.
 func cancelledRow(source string, id any) error {

@@ -179,8 +179,18 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []drive
 	})
 }
 
-// renew is the renewal loop. It returns when no leases remain.
+// running reports whether r is leased and no settlement of it can have committed.
+func (l *lease) running(r *row) bool {
+	l.s.inFlight.mu.Lock()
+	defer l.s.inFlight.mu.Unlock()
+	return r.state == rowIdle && !r.unsure && l.ours(r)
+}
+
+// renew is the renewal loop. It also watches for cancellations, and returns when no leases remain.
 func (l *lease) renew() {
+	if l.s.layout.Statements.Claim == "" { // a custom claim may move its rows out of the queue
+		defer l.s.watchCancellations(l.running).close()
+	}
 	ctx := l.renewing
 	ticker := time.NewTicker(l.span / renewSteps)
 	defer ticker.Stop()

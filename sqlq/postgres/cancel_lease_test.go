@@ -1,0 +1,19 @@
+package postgres
+
+import (
+	"context"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {
+	t.Parallel()
+	q := fresh(t, Options{}).Queue(sqltest.LongLease())
+	sqltest.CancelBeforeRenewal(t, q.Queue, func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
+		HandleTx(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
+	})
+}

@@ -1,0 +1,12 @@
+package sqlite
+
+import (
+	"testing"
+
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {
+	t.Parallel()
+	sqltest.CancelBeforeRenewal(t, openFile(t, Options{}).Queue(sqltest.LongLease()).Queue)
+}
