@@ -46,6 +46,7 @@ func newChart(columns []column, length time.Duration, durations bool, text strin
 		size, format = float64(u.size), func(n float64) string { return fmt.Sprintf("%g %s", n, u.name) }
 	}
 	step := math.Pow(10, math.Floor(math.Log10(max(most/size/2, 1))))
+	step = max(step/2, 1)
 	half := max(math.Ceil(most/size/2/step), 1) * step // a round number
 	u := unitOf(length / 2)
 	drawn := chart{Text: text, Y: []string{format(2 * half), format(half), "0"}}

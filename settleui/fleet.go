@@ -84,8 +84,10 @@ func (f fleet) status(q control.Queue) *sharedPause {
 		s.Class, s.Text = "open", "active"
 	case f.health(q.Name).Processes > 0:
 		s.Class, s.Text = "paused", "not consuming"
-	default:
+	case slices.ContainsFunc(f.Alerts, func(a alert) bool { return a.Queue == q.Name && a.Kind == control.AttentionNoWorkers }):
 		s.Class, s.Text = "lost", "no live worker"
+	default: // the queue is empty, or a process that does not report is consuming it
+		s.Text = "no worker reports"
 	}
 	return s
 }

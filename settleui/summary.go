@@ -140,7 +140,7 @@ func (h *handler) loadTabs(ctx context.Context, t *tabs, q queue) (wait func()) 
 			ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 			defer cancel()
 			if shared, err := ctl.Queue(ctx, q.Label); err == nil {
-				f, _ := h.readFleet(ctx, nil, nil) // the status then omits the workers
+				f, _ := h.readFleet(ctx, []summary{summarizeDepth(ctx, q)}, nil) // the status then omits the workers
 				t.Summary.Pause = f.status(shared)
 			}
 		}

@@ -10,7 +10,8 @@
 // again, and it delivers the rest.
 //
 // With -ui it prints the address of the web UI and keeps running. It then also runs a sample shop
-// with typed jobs in every state, a shared limit, schedules and an outbox; see shop.go.
+// with typed jobs in every state, a shared limit, schedules and an outbox; see shop.go. The shop has
+// problems for the UI to report, such as a queue without a worker; see shop_trouble.go.
 package main
 
 import (

@@ -136,6 +136,8 @@ func TestSentBackFromThePage(t *testing.T) {
 	}, services.Patience(30*time.Second), time.Millisecond)
 	for query, want := range map[string]string{
 		"?view=limits": `2 of 2 running`, "?view=schedules": `sales report`, "?view=outbox": `Scheduled</dt><dd>[1-9]`, "?view=services": `(?s)open.*open`,
+		"?view=workers": `(?s)No live worker.*live.*payment\.charge`, "?": `(?s)Needs attention.*jobs/exports.*jobs/newsletters`,
+		"?view=history&queue=jobs/shop": `Backlog in the last hour`,
 	} {
 		assert.Eventually(t, func() bool {
 			return regexp.MustCompile(want).MatchString(view(http.Get(address + query)))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -21,12 +22,15 @@ import (
 // shop is the sample service that -ui adds, so that every page of the web UI has content. It has
 // its own temporary database.
 type shop struct {
-	dir       string
-	db        *sqlite.DB
-	jobs      *sqlite.Queue
-	control   *control.Control
-	outbox    *outbox.Box
-	scheduler *schedule.Scheduler
+	dir        string
+	db         *sqlite.DB
+	jobs       *sqlite.Queue
+	control    *control.Control
+	outbox     *outbox.Box
+	scheduler  *schedule.Scheduler
+	stopped    *schedule.Scheduler // see startTrouble
+	background sync.WaitGroup
+	stop       context.CancelFunc // ends the background goroutines
 }
 
 // startShop creates the shop with its sample jobs, and registers it with rt. Its long jobs end early
@@ -39,24 +43,28 @@ func startShop(ctx context.Context, rt *settle.Runtime) (s *shop, err error) {
 	if s.db, err = sqlite.Open(filepath.Join(s.dir, "shop.db"), sqlite.Options{}); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
-	table := sqlq.Standard("jobs", "shop")
-	table.Priority, table.ProcessedAt = "priority", "processed_at" // keeps completed jobs
-	s.jobs = s.db.Queue(table)
+	ctx, s.stop = context.WithCancel(ctx)
+	s.jobs = s.queue("shop")
 	s.control = control.New(s.db, control.Options{Logger: rt.Logger})
 	s.outbox = outbox.New(s.db, outbox.Standard("outbox"), outbox.Options{Logger: rt.Logger})
 	s.scheduler = &schedule.Scheduler{DB: s.db, Logger: rt.Logger, Entries: []schedule.Entry{
 		{Name: "sales report", When: schedule.Every(5 * time.Second), To: s.jobs, Message: buildReport.Periodic(salesReport, job.Key("acme"))},
 		{Name: "nightly report", When: schedule.Cron("0 3 * * *", "UTC"), To: s.jobs, Message: buildReport.Periodic(salesReport, job.Key("globex"))},
 	}}
-	if err := s.fill(ctx); err != nil {
+	if err = s.fill(ctx); err == nil {
+		err = s.startTrouble(ctx, rt)
+	}
+	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
 
 	rt.Control = s.control
-	rt.Handle(s.jobs, shopRouter(ctx.Done()).Handler(), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "shop.dead"})
+	rt.Handle(s.jobs, shopRouter(ctx.Done()).Handler(), settle.JobOptions(8, "shop.dead"))
 	rt.Add(s.scheduler, &outbox.Relay{Box: s.outbox, Publisher: s.jobs, Done: outbox.OnConfirm})
 	return s, nil
 }
+
+func (s *shop) queue(name string) *sqlite.Queue { return s.db.Queue(sqlq.Jobs("jobs", name)) }
 
 // fill creates the tables, a limit of two reports at a time, and the sample jobs.
 func (s *shop) fill(ctx context.Context) error {
@@ -97,7 +105,14 @@ func (s *shop) fill(ctx context.Context) error {
 
 // uiOptions names the parts that the web UI cannot find through the runtime.
 func (s *shop) uiOptions() settleui.Options {
-	return settleui.Options{Title: "quickstart", Outboxes: []*outbox.Box{s.outbox}, Schedulers: []*schedule.Scheduler{s.scheduler}}
+	return settleui.Options{
+		Title: "quickstart", Tables: []sqlq.Browser{s.jobs}, Outboxes: []*outbox.Box{s.outbox},
+		Schedulers: []*schedule.Scheduler{s.scheduler, s.stopped},
+	}
 }
 
-func (s *shop) close() error { return errors.Join(s.db.Close(), os.RemoveAll(s.dir)) }
+func (s *shop) close() error {
+	s.stop()
+	s.background.Wait()
+	return errors.Join(s.db.Close(), os.RemoveAll(s.dir))
+}

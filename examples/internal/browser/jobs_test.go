@@ -144,6 +144,7 @@ func (o *office) views() map[string]string {
 		"queues": o.url, "jobs": source + "&state=retrying", "job": source + "&job=1", "confirm": source + "&state=scheduled&ask=priority",
 		"dead": source + "&state=dead", "letters": source, "edit": source + "&letter=10&edit=",
 		"limits": o.url + "?view=limits", "control": o.url + "?view=limits&queue=jobs/emails",
+		"workers": o.url + "?view=workers", "history": o.url + "?view=history",
 		"schedules": o.url + "?view=schedules", "outbox": o.url + "?view=outbox", "services": o.url + "?view=services",
 	}
 }

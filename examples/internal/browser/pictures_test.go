@@ -1,25 +1,30 @@
 package browser
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/settlemem"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 // TestPictures takes the pictures of docs/ui.md: make screenshots runs it, with the folder in SETTLE_SCREENSHOTS.
@@ -28,85 +33,119 @@ func TestPictures(t *testing.T) {
 	if folder == "" {
 		t.Skip("make screenshots takes the pictures")
 	}
-	recorded := busyDay(t)
+	recorded := badHour(t)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		view := recorded[r.URL.Query().Get("asset")]
+		view := recorded[r.URL.Query().Get("asset")+r.URL.Query().Get("view")]
 		w.Header().Set("Content-Type", view.Header().Get("Content-Type"))
 		_, _ = w.Write(view.Body.Bytes())
 	}))
 	defer server.Close()
 	views := openOffice(t).views()
-	views["subscriptions"] = server.URL
+	views["queues"], views["workers"], views["history"] = server.URL, server.URL+"?view=workers", server.URL+"?view=history"
 	require.NoError(t, os.MkdirAll(folder, 0o755))
 	tab := newTab(t)
-	tab.emulate("light", 1100)
-	for _, name := range []string{"subscriptions", "queues", "jobs", "job", "letters", "control"} {
-		tab.do(chromedp.Navigate(views[name]))
-		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 10 min"`)
-		if name == "jobs" {
+	for _, name := range []string{"queues", "workers", "history", "phone", "jobs", "job", "letters", "control"} {
+		if tab.emulate("light", 1100); name == "phone" {
+			tab.emulate("dark", 390)
+		}
+		tab.do(chromedp.Navigate(cmp.Or(views[name], server.URL)))
+		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 1 h"`)
+		switch name {
+		case "jobs":
 			tab.run(`[1, 2].forEach(i => document.querySelectorAll("[name=pick]")[i].click())`)
+		case "workers": // all of them ran in this process
+			tab.run(`document.querySelectorAll("tbody .name").forEach((e, i) => e.firstChild.textContent = "shop-" + (i + 1) + " ")`)
 		}
 		require.NoError(t, os.WriteFile(filepath.Join(folder, name+".png"), ask(tab, chromedp.FullScreenshot(100)), 0o644))
 	}
 }
 
-// busyDay lives through ten minutes of a service, under a clock that is not real, and returns its first page and the
-// assets, by asset name.
-func busyDay(t *testing.T) map[string]*httptest.ResponseRecorder {
+// badHour simulates an hour of a service on a fake clock. The process that consumes the orders is
+// lost near the end. badHour returns the pages by view, and the assets by name.
+func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 	views := make(map[string]*httptest.ResponseRecorder)
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(time.Date(2026, 12, 1, 9, 0, 0, 0, time.UTC)))
-		var broker settlemem.Broker
-		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-		orders, emails := broker.Queue("orders"), broker.Queue("emails")
-		options := settle.Options{Workers: 1, Prefetch: 8, MaxAttempts: 4, DeadLetter: "orders.dead"}
-		rt.Handle(orders, warehouse(1), options)
-		options.DeadLetter = "emails.dead"
-		paused := rt.Handle(emails, warehouse(2), options)
-		page := settleui.New(rt, settleui.Options{Title: "Shop"})
 		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan error, 1)
-		go func() { done <- rt.Run(ctx) }()
+		quiet, path := slog.New(slog.DiscardHandler), filepath.Join(t.TempDir(), "app.db")
+		var running sync.WaitGroup
+		process := func(version, group string, workers int) (*sqlite.DB, *control.Control, *settle.Runtime) {
+			db, err := sqlite.Open(path, sqlite.Options{})
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = db.Close() }) // one is closed already
+			ctl, queue := control.New(db, control.Options{Logger: quiet, Version: version}), db.Queue(sqlq.Jobs("jobs", group))
+			require.NoError(t, errors.Join(ctl.CreateTable(ctx), queue.CreateTable(ctx)))
+			rt := &settle.Runtime{Logger: quiet, Control: ctl}
+			rt.Handle(queue, warehouse(group), settle.JobOptions(workers, group+".dead"))
+			return db, ctl, rt
+		}
+		db, ctl, web := process("v1.8.0", "emails", 4)
+		_, _, reports := process("v1.8.0", "reports", 2)
+		lost, _, worker := process("v1.7.2", "orders", 4)
+		orders := db.Queue(sqlq.Jobs("jobs", "orders"))
+		page := settleui.New(web, settleui.Options{Title: "Shop", Tables: []sqlq.Browser{orders}})
+		alive, kill := context.WithCancel(ctx)
+		defer kill()
+		running.Go(func() { _ = worker.Run(alive) }) // it fails
+		running.Go(func() { assert.NoError(t, web.Run(ctx)) })
+		running.Go(func() { assert.NoError(t, reports.Run(ctx)) })
+		running.Go(func() {
+			ctl.RecordBacklog(ctx, func(context.Context) []control.Watched { return []control.Watched{{Source: orders}} })
+		})
 		chance := rand.New(rand.NewPCG(0, 0))
-		for i := range 6000 {
-			time.Sleep(100 * time.Millisecond)
-			if i == 4800 {
-				go func() { _ = paused.Pause(ctx) }()
-			}
-			for range chance.IntN(2 + i%900/300) {
-				body := fmt.Appendf(nil, `{"order":%d,"customer":"C-%d","lines":[{"article":"A-%d","count":%d}],"total":"%d.50"}`, 40000+i, chance.IntN(9000), chance.IntN(500), 1+chance.IntN(4), chance.IntN(200))
-				m := settle.Message{ID: fmt.Sprint(40000 + i), Body: body, Headers: settle.Headers{"content-type": "application/json", "traceparent": fmt.Sprintf("00-%032x-%016x-01", chance.Uint64(), chance.Uint64())}}
-				require.NoError(t, orders.Publish(ctx, m))
-				if i%4 == 0 {
-					require.NoError(t, emails.Publish(ctx, m))
-				}
+		publish := func(group string, n int) {
+			for range n {
+				types := jobTypes[group]
+				require.NoError(t, orders.Publish(ctx, settle.Message{To: group, Type: types[chance.IntN(len(types))], Body: []byte("{}")}))
 			}
 		}
-		for _, name := range []string{"", "style.css", "script.js", "icon.svg"} {
+		for i := range 720 {
+			time.Sleep(5 * time.Second)
+			publish("orders", 1+chance.IntN(5))
+			publish("emails", chance.IntN(3))
+			switch i {
+			case 150:
+				publish("orders", 220)
+			case 570:
+				require.NoError(t, lost.Close()) // so that it cannot report its stop
+				kill()
+			case 700:
+				require.NoError(t, ctl.Pause(ctx, "jobs/reports"))
+				publish("reports", 8)
+			}
+		}
+		for name, query := range map[string]string{
+			"": "", "workers": "view=workers", "history": "view=history&queue=jobs/orders",
+			"style.css": "asset=style.css", "script.js": "asset=script.js", "icon.svg": "asset=icon.svg",
+		} {
 			views[name] = httptest.NewRecorder()
-			page.ServeHTTP(views[name], httptest.NewRequest(http.MethodGet, "/?asset="+name, nil))
+			page.ServeHTTP(views[name], httptest.NewRequest(http.MethodGet, "/?"+query, nil))
 			require.Equal(t, http.StatusOK, views[name].Code)
 		}
 		cancel()
-		require.NoError(t, <-done)
+		running.Wait()
 	})
 	return views
 }
 
-// warehouse is a handler that behaves the same in each run of one seed.
-func warehouse(seed uint64) settle.Handler {
-	chance := rand.New(rand.NewPCG(seed, 0))
-	return func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		time.Sleep(time.Duration(5+chance.ExpFloat64()*20) * time.Millisecond)
-		switch n := chance.IntN(400); {
-		case n < 1:
-			return settle.DeadLetter(fmt.Errorf("order %s: card declined", d.ID))
-		case n < 2:
-			return settle.DeadLetter(errors.New("warehouse returned 422: unknown article"))
-		case n < 40:
-			return settle.RetryAfter(time.Second, errors.New("warehouse returned 503"))
-		default:
-			return settle.Ack()
-		}
+var jobTypes = map[string][]string{
+	"orders": {"order.charge", "order.reserve", "order.ship"}, "emails": {"email.receipt", "email.welcome"}, "reports": {"report.build"},
+}
+
+// warehouse returns a router for the job types of a queue. Its jobs are slow, and some fail.
+func warehouse(group string) settle.Handler {
+	router := job.NewRouter()
+	for i, name := range jobTypes[group] {
+		job.Define[struct{}](name).Work(router, func(context.Context, struct{}, *settle.Delivery) error {
+			time.Sleep(time.Duration(1+i)*time.Second + rand.N(2*time.Second))
+			switch n := rand.IntN(100); {
+			case i == 0 && n < 4:
+				return settle.Permanent(errors.New("card declined"))
+			case n < 4+6*i:
+				return errors.New("warehouse returned 503")
+			}
+			return nil
+		})
 	}
+	return router.Handler()
 }
