@@ -1,0 +1,251 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+)
+
+// consumer is one session of a Subscription: one membership of the group, with its own client. It
+// implements settle.Consumer. Three kinds of goroutine share its partitions: the runtime's, which call
+// Receive and Settle; the client library's, which assign and revoke (group.go); and its own, which
+// fetch (fetch.go), commit (commit.go) and watch the log (watch.go).
+type consumer struct {
+	source         *Subscription
+	reg            settle.Registration
+	topics         map[string]*topicInfo
+	maxUncommitted int
+	client         *kgo.Client
+
+	ctx        context.Context // of the client and the goroutines; ends in Close
+	cancel     context.CancelFunc
+	goroutines sync.WaitGroup
+
+	commitTurn  chan struct{} // holds a value while a commit runs
+	commitTimer *time.Timer
+	joined      chan struct{} // signalled after a join or a loss
+	deliverable chan struct{} // signalled when Receive should try again
+	hungry      chan struct{} // signalled when a partition needs more records
+	quiet       chan struct{} // signalled when a partition that is being revoked may have no running handler
+	assigned    chan struct{} // signalled when the watcher has new partitions to check
+
+	mu         sync.Mutex // guards the fields below and the partitions; release it with unlock
+	reports    []func()   // logs and notices, which unlock sends
+	partitions []*partition
+	byID       map[partitionID]*partition
+	turn       int   // the index of the partition that Receive tries first
+	stopped    bool  // Stop was called
+	lost       error // why the session has ended; it wraps settle.ErrSessionLost
+	poll       *poll // the running or latest poll
+
+	ledgerLimit  int           // the longest metadata that the broker is assumed to accept
+	commitDelay  time.Duration // what commitTimer was last set to
+	sinceCommit  int           // settlements since the latest commit began
+	contact      time.Time     // when the latest commit that proved the membership was sent
+	commitFailed bool          // a failure was reported, and no commit has succeeded since
+}
+
+func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topicInfo) *consumer {
+	signal := func() chan struct{} { return make(chan struct{}, 1) }
+	c := &consumer{
+		source: s, reg: r, topics: topics, maxUncommitted: cmp.Or(s.MaxUncommitted, defaultMaxUncommitted),
+		commitTurn: signal(), joined: signal(), deliverable: signal(), hungry: signal(), quiet: signal(), assigned: signal(),
+		commitTimer: time.NewTimer(commitInterval), commitDelay: commitInterval,
+		byID: make(map[partitionID]*partition), ledgerLimit: maxLedger,
+	}
+	c.ctx, c.cancel = context.WithCancel(s.Broker.ctx)
+	return c
+}
+
+// signal wakes the goroutine that waits on ch, now or when it next waits.
+func signal(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
+// unlock releases mu, and then sends the reports that were queued under it. Those call user code.
+func (c *consumer) unlock() {
+	reports := c.reports
+	c.reports = nil
+	c.mu.Unlock()
+	for _, report := range reports {
+		report()
+	}
+}
+
+// notify queues a notice. The caller holds mu.
+func (c *consumer) notify(n settle.Notice) {
+	c.reports = append(c.reports, func() { c.reg.Notify(n) })
+}
+
+// lose ends the session. Only the first call has an effect. The caller holds mu.
+func (c *consumer) lose(cause error) {
+	if c.lost != nil {
+		return
+	}
+	c.lost = fmt.Errorf("%w: %w", settle.ErrSessionLost, cause)
+	c.notify(settle.Notice{Kind: settle.NoticeLost, Err: c.lost})
+	signal(c.deliverable)
+	signal(c.joined)
+}
+
+// capacity returns how many characters of a ledger its entries may reserve. The caller holds mu.
+func (c *consumer) capacity() int { return c.ledgerLimit - ledgerHeader }
+
+// Traits implements settle.Consumer.
+func (c *consumer) Traits() settle.Traits {
+	ordered := c.source.OrderByKey
+	t := settle.Traits{
+		Delay: settle.DelayBySource, Snoozes: true,
+		Ordered: ordered, KeepsPosition: ordered, Sequential: true, UntilClose: true,
+	}
+	if c.reg.DeadLetter != "" || c.source.RetryTopic != "" {
+		t.Settlers = 2 // one can wait for a copy while the other applies acks
+	}
+	if !ordered { // a key waits for its settlement
+		t.Gather = min(128, c.maxUncommitted/8)
+	}
+	return t
+}
+
+var errStopped = errors.New("kafka: the consumer is stopped")
+
+// Receive implements settle.Consumer.
+func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
+	for {
+		c.mu.Lock()
+		n, nextDue, err := c.deliver(buf)
+		c.unlock()
+		if n > 0 || err != nil {
+			return n, err
+		}
+		var due <-chan time.Time
+		if nextDue != math.MaxInt64 {
+			// Due times follow the wall clock, which may be set while the timer runs.
+			due = time.After(min(time.Until(time.UnixMilli(nextDue)), time.Minute))
+		}
+		select {
+		case <-c.deliverable:
+		case <-due:
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
+}
+
+// deliver fills buf from the partitions in turn. If it has no delivery, it returns when the next one
+// is due, in Unix milliseconds. The caller holds mu.
+func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err error) {
+	nextDue = math.MaxInt64
+	switch {
+	case c.lost != nil:
+		return 0, 0, c.lost
+	case c.stopped:
+		return 0, 0, errStopped
+	}
+	allowed := c.maxUncommitted
+	for _, p := range c.partitions {
+		allowed -= p.uncommitted + p.counts[entryRunning] + p.counts[entryStalled]
+	}
+	if allowed <= 0 {
+		c.commitWithin(0)
+		return 0, nextDue, nil
+	}
+	buf = buf[:min(len(buf), allowed)]
+	var maker deliveryMaker
+	for range c.partitions {
+		c.turn = (c.turn + 1) % len(c.partitions)
+		p := c.partitions[c.turn]
+		if p.phase != phaseOwned {
+			continue
+		}
+		if len(p.timers) > 0 {
+			p.wakeDue(time.Now().UnixMilli())
+		}
+		wasStocked := p.stocked()
+		for n < len(buf) {
+			e, full := p.take(c.capacity())
+			if full {
+				c.reportFull(p)
+			}
+			if e == nil {
+				break
+			}
+			buf[n] = maker.make(c, p, e, min(len(buf)-n, 1+len(p.ready)+len(p.buffer)))
+			n++
+		}
+		if wasStocked && !p.stocked() || p.paused && p.buffered < c.bufferLimit() {
+			c.refill(p)
+		}
+		if len(p.timers) > 0 {
+			nextDue = min(nextDue, p.timers[0].due)
+		}
+		if n == len(buf) {
+			break
+		}
+	}
+	return n, nextDue, nil
+}
+
+// reportFull reports, at most once a minute, that waiting records have filled a partition's ledger. A
+// ledger that is full of running records needs no report. The caller holds mu.
+func (c *consumer) reportFull(p *partition) {
+	if !p.crowded(c.capacity()) || time.Since(p.reportedFull) < time.Minute {
+		return
+	}
+	p.reportedFull = time.Now()
+	fix := "set Subscription.RetryTopic, or use shorter delays"
+	if c.source.OrderByKey || p.isRetry {
+		fix = "use shorter delays or more partitions"
+	}
+	c.notify(settle.Notice{
+		Kind: settle.NoticeHoldsFull, Count: p.counts[entryWaiting] + p.counts[entryUnsaved] + p.counts[entryBlocked],
+		Err: fmt.Errorf("kafka: %v is paused because its ledger is full of waiting records; %s", p.partitionID, fix),
+	})
+}
+
+// Stop implements settle.Consumer. The session keeps its partitions until Close, so that no other
+// consumer starts on them while handlers run.
+func (c *consumer) Stop(context.Context) error {
+	c.mu.Lock()
+	defer c.unlock()
+	c.stopped = true
+	signal(c.deliverable)
+	return nil
+}
+
+// Close implements settle.Consumer. It commits, and then leaves the group.
+func (c *consumer) Close(ctx context.Context) error {
+	c.mu.Lock()
+	if c.lost == nil {
+		c.lost = fmt.Errorf("%w: the consumer is closed", settle.ErrSessionLost)
+	} else { // the coordinator may be unreachable, and the next session is waiting
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, 2*leavePatience)
+		defer cancel()
+	}
+	c.unlock()
+	err := c.commitUntilDone(ctx)
+	c.mu.Lock()
+	c.dropAll()
+	c.unlock()
+	c.leave(ctx)
+	c.cancel()
+	c.client.Close()
+	c.goroutines.Wait()
+	c.commitTimer.Stop()
+	if err != nil {
+		return fmt.Errorf("the last commit failed, so handled records will be redelivered: %w", err)
+	}
+	return nil
+}

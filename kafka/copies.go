@@ -1,0 +1,118 @@
+package kafka
+
+import (
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/reason"
+)
+
+// This file builds the copies for the retry topic and the dead-letter topic, and reads their headers.
+
+// targetOf returns the value of HeaderFor that addresses a copy to a group on a topic.
+func targetOf(group, topic string) string { return group + "@" + topic }
+
+// addressee reports whether r is a copy for this group, or for another group. An address for another
+// topic makes it neither, as on a dead letter. The retry topic takes copies from every source topic.
+func (t *topicInfo) addressee(r *kgo.Record) (own, foreign bool) {
+	if len(r.Headers) == 0 {
+		return false, false
+	}
+	target := lastHeader(r, HeaderFor)
+	at := strings.LastIndexByte(target, '@')
+	if at < 0 || !t.isRetry && target[at+1:] != r.Topic {
+		return false, false
+	}
+	return target[:at] == t.group, target[:at] != t.group
+}
+
+// progressOf returns the state in which a record starts. wanted is false for a transaction marker, and
+// for a copy for another group.
+func (t *topicInfo) progressOf(r *kgo.Record) (state progress, wanted bool) {
+	state.offset = r.Offset
+	own, foreign := t.addressee(r)
+	if own {
+		state.failures = int32(headerNumber(r, HeaderAttempts, math.MaxInt32))
+		state.snoozes = int32(headerNumber(r, settle.HeaderSnoozes, math.MaxInt32))
+		state.due = headerNumber(r, HeaderDue, maxDelay)
+	}
+	return state, !foreign && !r.Attrs.IsControl()
+}
+
+// headerNumber returns the value of a header, or 0 unless it is a number from 0 to limit.
+func headerNumber(r *kgo.Record, name string, limit int64) int64 {
+	n, err := strconv.ParseInt(lastHeader(r, name), 10, 64)
+	if err != nil || n < 0 || n > limit {
+		return 0
+	}
+	return n
+}
+
+// copyTo returns a copy of d for a topic, with its ID and origin. It leaves out the headers of earlier
+// copies and those for which omit is true, so a record does not grow with each copy. The copy gets a
+// new timestamp, because retention would delete an old one early.
+func (d *delivery) copyTo(topic string, omit func(name string) bool) *kgo.Record {
+	from := d.record
+	r := &kgo.Record{Topic: topic, Key: from.Key, Value: from.Value, Headers: make([]kgo.RecordHeader, 0, len(from.Headers)+10)}
+	for _, h := range from.Headers {
+		if !isCopyHeader(h.Key) && h.Key != HeaderID && !omit(h.Key) {
+			r.Headers = append(r.Headers, h)
+		}
+	}
+	origin, partition, offset := from.Topic, int64(from.Partition), from.Offset
+	if own, _ := d.partition.addressee(from); own && checkTopicName(lastHeader(from, HeaderTopic)) == "" {
+		origin = lastHeader(from, HeaderTopic)
+		partition, offset = headerNumber(from, HeaderPartition, math.MaxInt32), headerNumber(from, HeaderOffset, math.MaxInt64)
+	}
+	addText(r, HeaderID, d.ID)
+	addText(r, HeaderFor, targetOf(d.partition.group, origin))
+	addText(r, HeaderTopic, origin)
+	addNumber(r, HeaderPartition, partition)
+	addNumber(r, HeaderOffset, offset)
+	if !d.Published.IsZero() {
+		addNumber(r, HeaderPublished, d.Published.UnixMilli())
+	}
+	return r
+}
+
+// retryCopy returns the copy of d that continues in the given state.
+func (d *delivery) retryCopy(state progress) *kgo.Record {
+	r := d.copyTo(d.owner.source.RetryTopic, func(string) bool { return false })
+	addNumber(r, HeaderAttempts, int64(state.failures))
+	addNumber(r, settle.HeaderSnoozes, int64(state.snoozes))
+	addNumber(r, HeaderDue, state.due)
+	return r
+}
+
+// deadCopy returns the dead letter of d, with at most causeLimit bytes of the cause. It has no counts,
+// so a redrive starts with the first attempt, and it does not expire.
+func (d *delivery) deadCopy(cause error, causeLimit int) *kgo.Record {
+	r := d.copyTo(d.owner.reg.DeadLetter, func(name string) bool {
+		switch name {
+		case settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt, settle.HeaderExpires:
+			return true
+		}
+		return false
+	})
+	addText(r, settle.HeaderDeadSource, d.owner.source.Name())
+	addNumber(r, settle.HeaderDeadAt, time.Now().UnixMilli())
+	addNumber(r, settle.HeaderDeadAttempt, int64(d.Attempt))
+	if cause != nil {
+		text := reason.Text(cause)
+		addText(r, settle.HeaderDeadCause, strings.ToValidUTF8(text[:min(len(text), causeLimit)], ""))
+	}
+	return r
+}
+
+func addText(r *kgo.Record, name, value string) {
+	r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(value)})
+}
+
+func addNumber(r *kgo.Record, name string, value int64) {
+	addText(r, name, strconv.FormatInt(value, 10))
+}

@@ -1,0 +1,198 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+)
+
+// This file moves records from the client into the partitions' buffers. The buffers are bounded,
+// whatever the handlers do.
+
+const (
+	stockSize    = 512 << 10 // bytes; a partition with a smaller buffer needs records
+	bufferBudget = 16 << 20  // bytes; see bufferLimit
+	// pollPatience is how long a partition that needs records waits for the buffers of the others to
+	// drain. That usually avoids pausing them, which discards the records that the client has read ahead.
+	pollPatience = 100 * time.Millisecond
+)
+
+// fetchOptions are defaults that Config.ClientOptions can override.
+var fetchOptions = []kgo.Opt{
+	kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	kgo.FetchMaxWait(250 * time.Millisecond), // a resumed or new partition waits for the running fetch
+	kgo.FetchMaxBytes(16 << 20),
+}
+
+var errRecreated = errors.New("a topic was deleted and created again")
+
+// poll is one call of PollFetches.
+type poll struct {
+	cancel context.CancelFunc
+	done   chan struct{} // closed when its records are in the partitions
+}
+
+func (p *partition) stocked() bool { return p.buffered >= stockSize }
+
+// runFetches polls the client until the session ends.
+func (c *consumer) runFetches() {
+	var reported time.Time
+	for c.awaitDemand() {
+		ctx, cancel := context.WithCancel(c.ctx)
+		current := &poll{cancel, make(chan struct{})}
+		c.mu.Lock()
+		c.poll = current
+		c.unlock()
+		fetches := c.client.PollFetches(ctx)
+		cancel()
+		for _, fetch := range fetches {
+			for _, t := range fetch.Topics {
+				for i := range t.Partitions {
+					c.mu.Lock()
+					if err := c.accept(t.Topic, t.TopicID, &t.Partitions[i]); err != nil && time.Since(reported) > time.Minute {
+						reported = time.Now()
+						c.notify(settle.Notice{Kind: settle.NoticeReceiveFailed, Err: err})
+					}
+					c.unlock()
+				}
+			}
+		}
+		close(current.done)
+		signal(c.deliverable)
+	}
+	c.mu.Lock()
+	defer c.unlock()
+	c.lose(closedError(c.source.Name())) // unless the session has already ended
+}
+
+// bufferLimit returns the buffer size from which a partition is not fetched. The caller holds mu.
+func (c *consumer) bufferLimit() int { return max(stockSize, bufferBudget/max(2, len(c.partitions))) }
+
+// awaitDemand waits until each partition needs records or is paused, or until one has needed records for
+// pollPatience. It returns false when the session has ended.
+func (c *consumer) awaitDemand() bool {
+	var patience <-chan time.Time
+	for overdue := false; c.ctx.Err() == nil; {
+		var needy, stocked bool
+		c.mu.Lock()
+		for _, p := range c.partitions {
+			if overdue && !p.paused && p.buffered >= c.bufferLimit() {
+				p.paused = true
+				c.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})
+			}
+			needy, stocked = needy || !p.stocked(), stocked || p.stocked() && !p.paused
+		}
+		lost := c.lost != nil
+		c.unlock()
+		if lost || overdue || !stocked {
+			return !lost
+		}
+		if needy && patience == nil {
+			patience = time.After(pollPatience)
+		}
+		select {
+		case <-c.hungry:
+		case <-patience:
+			overdue = true
+		case <-c.ctx.Done():
+		}
+	}
+	return false
+}
+
+// refill lets the client fetch p again. The caller holds mu.
+func (c *consumer) refill(p *partition) {
+	if p.paused {
+		p.paused = false
+		c.client.ResumeFetchPartitions(map[string][]int32{p.topic: {p.number}})
+	}
+	signal(c.hungry)
+}
+
+// finishPoll ends the running poll and waits for its records. It may hold records from an earlier
+// assignment of a partition, which must not reach the partition's new state.
+func (c *consumer) finishPoll() {
+	c.mu.Lock()
+	current := c.poll
+	c.unlock()
+	if current != nil {
+		current.cancel()
+		<-current.done
+	}
+}
+
+// accept adds the fetched records of one partition. It returns an error that the session survives. The
+// caller holds mu.
+func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchPartition) error {
+	p, records := c.byID[partitionID{name, fetched.Partition}], fetched.Records
+	switch {
+	case p == nil || p.phase != phaseOwned || len(records) == 0:
+		return c.fetchError(name, p, fetched.Err)
+	case topicID != p.id && topicID != [16]byte{}:
+		c.lose(c.source.groupError(errRecreated))
+		return nil
+	case !p.verified && fetched.HighWatermark < p.mark:
+		c.truncate(p, p.next)
+	}
+	p.verified = true
+	if from, to := max(p.next, p.mark), min(fetched.LogStartOffset, records[0].Offset); from >= 0 && from < to {
+		c.reportDeleted(p, from, int(to-from), true)
+	}
+	for len(records) > 0 {
+		var deleted []int64
+		if deleted, records = p.add(records); len(deleted) > 0 {
+			c.reportDeleted(p, deleted[0], len(deleted), true)
+		}
+		if len(records) > 0 {
+			c.truncate(p, records[0].Offset)
+		}
+	}
+	return c.fetchError(name, p, fetched.Err)
+}
+
+// fetchError processes the error of a fetch, which may be nil, and returns it if the session survives
+// it. p may be nil. The caller holds mu.
+func (c *consumer) fetchError(topic string, p *partition, err error) error {
+	if err == nil || errors.Is(err, context.Canceled) || errors.Is(err, kgo.ErrClientClosed) {
+		return nil
+	}
+	if loss, ok := errors.AsType[*kgo.ErrDataLoss](err); ok {
+		if p != nil {
+			c.truncate(p, loss.ResetTo)
+		}
+		return nil
+	}
+	err = c.topicError(topic, err)
+	if errors.As(err, new(*settle.ConfigError)) || errors.As(err, new(*kgo.ErrGroupSession)) {
+		c.lose(err)
+		return nil
+	}
+	if p != nil {
+		err = fmt.Errorf("%w (%v)", err, p.partitionID)
+	}
+	return err
+}
+
+// truncate continues p from an offset at which the broker has lost records. The ledger would otherwise
+// skip the new records that get their offsets. The caller holds mu.
+func (c *consumer) truncate(p *partition, offset int64) {
+	err := fmt.Errorf("kafka: the log of topic %q was truncated, so the broker has lost records and others may be repeated; "+
+		"disable unclean leader election, and publish with acks=all", p.topic)
+	for _, d := range p.truncate(offset) {
+		d.entry = nil
+		c.notify(settle.Notice{Kind: settle.NoticeLeaseLost, Delivery: &d.Delivery, Err: err})
+	}
+	if !p.stocked() {
+		c.refill(p)
+	}
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: err})
+	c.reports = append(c.reports, func() {
+		c.reg.Logger.Warn("log truncated: ledger discarded", "topic", p.topic, "partition", p.number, "offset", offset,
+			"hint", "every record from this offset on is delivered as a first attempt")
+	})
+}

@@ -1,0 +1,162 @@
+package kafka
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/settlemq/settle"
+)
+
+// This file checks a subscription's topics and permissions before it joins its group. The client
+// library would wait silently for a missing topic.
+
+// defaultRetention is Kafka's default, which is assumed for a topic whose settings are not readable.
+const defaultRetention = 7 * 24 * time.Hour
+
+// topicInfo is a session's knowledge of one topic that it consumes, as of Open.
+type topicInfo struct {
+	id      [16]byte
+	group   string
+	isRetry bool                        // it is the subscription's RetryTopic
+	ends    map[int32]kadm.ListedOffset // where a new group starts with FromNow
+
+	retention   int64 // milliseconds; negative means no limit
+	sizeLimited bool  // retention.bytes is set
+	compacted   bool
+	warned      bool // that a waiting record could be deleted; guarded by consumer.mu
+}
+
+// recordIDPrefix returns the start of the IDs that a partition gives to records without one. The topic ID
+// distinguishes a topic from an earlier one with the same name.
+func (t *topicInfo) recordIDPrefix(p partitionID) string {
+	name := p.topic
+	if t.id != [16]byte{} {
+		name = base64.RawURLEncoding.EncodeToString(t.id[:])
+	}
+	return fmt.Sprintf("%s:%d:", name, p.number)
+}
+
+// inspect returns the topics to consume by name, or a ConfigError if a topic or a permission is missing.
+func (s *Subscription) inspect(ctx context.Context, deadLetter string) (map[string]*topicInfo, error) {
+	topics := make(map[string]*topicInfo)
+	admin := kadm.NewClient(s.Broker.client)
+	for _, use := range s.topicUses(deadLetter) {
+		var needs []kmsg.ACLOperation
+		if use.consumed {
+			needs = append(needs, kmsg.ACLOperationRead)
+		}
+		if use.copies {
+			needs = append(needs, kmsg.ACLOperationWrite)
+		}
+		metadata, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, needs...)
+		if err != nil {
+			return nil, err
+		}
+		t := &topicInfo{id: metadata.TopicID, group: s.Group, isRetry: use.copies, retention: defaultRetention.Milliseconds()}
+		t.readSettings(ctx, admin, use.name)
+		if use.copies && t.compacted {
+			return nil, s.invalid(use.setting, fmt.Sprintf("topic %q is compacted, so a copy would erase earlier copies with its key", use.name),
+				"set its cleanup.policy to delete")
+		}
+		if s.FromNow && !use.copies {
+			ends, err := listed(admin.ListEndOffsets(ctx, use.name))
+			if err != nil {
+				return nil, s.groupError(err)
+			}
+			t.ends = ends[use.name]
+		}
+		if use.consumed {
+			topics[use.name] = t
+		}
+	}
+	return topics, s.checkGroup(ctx)
+}
+
+// readSettings reads the retention of a topic. That needs the DescribeConfigs permission, which is
+// optional, so an error leaves the defaults.
+func (t *topicInfo) readSettings(ctx context.Context, admin *kadm.Client, name string) {
+	described, _ := admin.DescribeTopicConfigs(ctx, name)
+	if len(described) == 0 {
+		return
+	}
+	deletes := true
+	for _, setting := range described[0].Configs {
+		switch value := setting.MaybeValue(); setting.Key {
+		case "retention.ms":
+			t.retention, _ = strconv.ParseInt(value, 10, 64)
+		case "retention.bytes":
+			t.sizeLimited = !strings.HasPrefix(value, "-")
+		case "cleanup.policy":
+			t.compacted, deletes = strings.Contains(value, "compact"), strings.Contains(value, "delete")
+		}
+	}
+	if !deletes {
+		t.retention, t.sizeLimited = -1, false
+	}
+}
+
+// checkGroup checks that the broker has the group protocol, and lets this client use the group. It
+// does not join, because that can take as long as a rebalance.
+func (s *Subscription) checkGroup(ctx context.Context) error {
+	if s.Protocol == ConsumerProtocol { // the client library would silently use the classic protocol
+		versions, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, s.Broker.client)
+		if err != nil {
+			return s.groupError(err)
+		}
+		supported := false
+		for _, api := range versions.ApiKeys {
+			supported = supported || api.ApiKey == kmsg.ConsumerGroupHeartbeat.Int16() && api.MaxVersion >= 1
+		}
+		if !supported {
+			return s.invalid("Protocol", "the broker does not support ConsumerProtocol", "use ClassicProtocol, or upgrade to Kafka 4")
+		}
+	}
+	heartbeat := kmsg.NewPtrHeartbeatRequest() // of no member; the broker checks the permission first
+	heartbeat.Group, heartbeat.Generation = s.Group, -1
+	response, err := heartbeat.RequestWith(ctx, s.Broker.client)
+	if err == nil && response.ErrorCode == kerr.GroupAuthorizationFailed.Code {
+		err = kerr.GroupAuthorizationFailed
+	}
+	return s.groupError(err)
+}
+
+// groupError adds the source to an error of the group or its coordinator. It returns a ConfigError if
+// a setting or a permission is at fault, and nil for nil.
+func (s *Subscription) groupError(err error) error {
+	config := &settle.ConfigError{Source: s.Name(), Setting: "Group", Err: err}
+	switch {
+	case errors.Is(err, kerr.GroupAuthorizationFailed):
+		config.Reason = "the permission to use the group is missing"
+		config.Fix = "grant it with kafka-acls.sh --add --allow-principal User:NAME --operation READ --group " + s.Group
+	case errors.Is(err, kerr.InconsistentGroupProtocol):
+		config.Reason = "the group has members that do not use the cooperative-sticky assignor"
+		config.Fix = "stop those consumers first, or use another group"
+		config.MayPass = true
+	case errors.Is(err, kerr.GroupMaxSizeReached):
+		config.Reason, config.Fix = "the group is full", "run fewer consumers, or raise the broker's group.max.size"
+		config.MayPass = true
+	case errors.Is(err, kerr.InvalidSessionTimeout):
+		config.Setting, config.Reason = "SessionTimeout", fmt.Sprintf("the broker rejects %v", s.sessionTimeout())
+		config.Fix = "use a value between its group.min.session.timeout.ms and group.max.session.timeout.ms"
+	default:
+		return s.Broker.connectionError(s.Name(), err)
+	}
+	return config
+}
+
+// listed returns the first error of a request for offsets, including that of any partition.
+func listed(offsets kadm.ListedOffsets, err error) (kadm.ListedOffsets, error) {
+	if err == nil {
+		err = offsets.Error()
+	}
+	return offsets, err
+}

@@ -1,0 +1,406 @@
+package kafka
+
+import (
+	"bytes"
+	"container/heap"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// partitionID names a partition.
+type partitionID struct {
+	topic  string
+	number int32
+}
+
+func (id partitionID) String() string {
+	return fmt.Sprintf("partition %d of topic %q", id.number, id.topic)
+}
+
+// partition is the state of one assigned partition: its fetched records, and an entry for each
+// unfinished record below the mark. It lives from assignment to revocation; a partition that returns
+// gets a new one. It does no I/O, and consumer.mu guards it.
+type partition struct {
+	partitionID
+	*topicInfo
+	idPrefix string // of the records that have no ID
+
+	mark  int64 // each record below it is finished or has an entry; -1 before the first record of a new group
+	epoch int32 // the leader epoch of the last record below mark, or -1
+	next  int64 // the lowest offset that was not fetched
+
+	buffer   []*kgo.Record // fetched records from mark on
+	buffered int           // their approximate size in bytes
+
+	first, last *entry // by offset
+	missing     *entry // the first entry whose record was not fetched yet; all later ones are missing too
+	unused      *entry // finished entries, for reuse
+	counts      [entryStates]int
+	reserved    int // characters of the ledger that the entries may need
+
+	ready   []*entry
+	unsaved []*entry
+	timers  dueHeap
+	keys    map[string]*entry // the newest entry of each key; nil without OrderByKey
+
+	changes, saved uint64 // the partition needs a commit while these differ
+	uncommitted    int    // settled deliveries that no commit covers
+
+	phase        partitionPhase
+	verified     bool      // the mark was compared with the end of the log
+	paused       bool      // the client does not fetch it
+	reportedFull time.Time // when a full ledger was last reported
+	deletedEnd   int64     // deleted records below this offset were reported
+}
+
+// partitionPhase is how far the revocation of a partition has come.
+type partitionPhase uint8
+
+const (
+	phaseOwned    partitionPhase = iota
+	phaseRevoking                // running handlers may finish
+	phaseExpired                 // running handlers were cancelled
+)
+
+// entry is one unfinished record of a partition.
+type entry struct {
+	progress
+	state      entryState
+	size       int         // its part of partition.reserved
+	record     *kgo.Record // nil while it is missing
+	detached   bool        // record shares no memory with a fetch
+	delivery   *delivery   // while it is running or stalled
+	prev, next *entry
+	nextOfKey  *entry
+}
+
+// entryState is the reason why an entry is unfinished.
+type entryState uint8
+
+const (
+	entryRemoved entryState = iota // it is no longer in the partition; queues skip it
+	entryMissing                   // it is known only from the ledger
+	entryBlocked                   // an earlier record with its key is unfinished
+	entryUnsaved                   // its new counts must be committed before it is redelivered
+	entryWaiting                   // it is not due yet
+	entryReady
+	entryRunning // the runtime has its delivery
+	entryStalled // the runtime has its delivery, and the last settlement failed
+	entryStates
+)
+
+// recordOverhead is the approximate memory of a fetched record, without its contents.
+const recordOverhead = 200
+
+// newPartition returns a partition that resumes from l. Fetching must start at l.offset().
+func newPartition(id partitionID, t *topicInfo, l ledger, orderByKey bool) *partition {
+	p := &partition{partitionID: id, topicInfo: t, mark: l.mark, epoch: l.epoch, next: l.offset()}
+	p.idPrefix = t.recordIDPrefix(id)
+	if orderByKey {
+		p.keys = make(map[string]*entry)
+	}
+	for _, unfinished := range l.unfinished {
+		p.setState(p.link(unfinished), entryMissing)
+	}
+	p.missing = p.first
+	return p
+}
+
+// ledger returns the state to commit.
+func (p *partition) ledger() ledger {
+	l := ledger{mark: p.mark, epoch: p.epoch}
+	for e := p.first; e != nil; e = e.next {
+		l.unfinished = append(l.unfinished, e.progress)
+	}
+	return l
+}
+
+func (p *partition) setState(e *entry, s entryState) {
+	p.counts[e.state]--
+	p.counts[s]++
+	e.state = s
+}
+
+// link appends an entry.
+func (p *partition) link(unfinished progress) *entry {
+	e := p.unused
+	if e == nil {
+		e = new(entry)
+	}
+	p.unused, e.next = e.next, nil
+	e.progress, e.prev = unfinished, p.last
+	if p.last == nil {
+		p.first = e
+	} else {
+		p.last.next = e
+	}
+	p.last = e
+	p.resize(e)
+	return e
+}
+
+// unlink removes an entry.
+func (p *partition) unlink(e *entry) {
+	if e.prev == nil {
+		p.first = e.next
+	} else {
+		e.prev.next = e.next
+	}
+	if e.next == nil {
+		p.last = e.prev
+	} else {
+		e.next.prev = e.prev
+		p.resize(e.next)
+	}
+	p.reserved -= e.size
+	p.changes++
+	p.setState(e, entryRemoved)
+	*e = entry{}
+}
+
+// resize updates the space that is reserved for e, after a change of its counts or its predecessor.
+func (p *partition) resize(e *entry) {
+	p.reserved -= e.size
+	e.size = e.sizeAfter(e.prev)
+	p.reserved += e.size
+}
+
+func (p progress) sizeAfter(previous *entry) int {
+	if previous == nil {
+		return p.reservedSize(p.offset - 1)
+	}
+	return p.reservedSize(previous.offset)
+}
+
+// add takes fetched records. It skips those that the ledger marks as finished. It returns the offsets
+// of entries whose records are no longer in the log. If it meets a record that replaces an earlier
+// one at the same offset, it returns that record and the later ones; call truncate, then add again.
+func (p *partition) add(records []*kgo.Record) (deleted []int64, diverged []*kgo.Record) {
+	for i, r := range records {
+		if r.Offset < p.next || r.Offset < p.mark && p.epoch >= 0 && r.LeaderEpoch > p.epoch {
+			return deleted, records[i:]
+		}
+		p.next = r.Offset + 1
+		if p.missing != nil {
+			deleted = p.dropMissing(r.Offset, deleted)
+		}
+		if r.Offset >= p.mark {
+			p.buffer = append(p.buffer, r)
+			p.buffered += recordSize(r)
+		} else if e := p.missing; e != nil && e.offset == r.Offset {
+			p.missing, e.record = e.next, r
+			e.detach()
+			if p.enterKey(e) {
+				p.schedule(e)
+			}
+		}
+	}
+	return deleted, nil
+}
+
+// dropMissing removes the missing entries below an offset, and appends their offsets to deleted.
+func (p *partition) dropMissing(below int64, deleted []int64) []int64 {
+	for e := p.missing; e != nil && e.offset < below; e = p.missing {
+		deleted = append(deleted, e.offset)
+		p.missing = e.next
+		p.unlink(e)
+	}
+	return deleted
+}
+
+// truncate forgets everything from an offset on, because the log has lost those records and reuses
+// their offsets. It returns the deliveries that were in flight among them.
+func (p *partition) truncate(offset int64) (revoked []*delivery) {
+	if p.missing != nil && p.missing.offset >= offset {
+		p.missing = nil
+	}
+	for p.last != nil && p.last.offset >= offset {
+		if d := p.last.delivery; d != nil {
+			revoked = append(revoked, d)
+		}
+		p.unlink(p.last)
+	}
+	for n := len(p.buffer); n > 0 && p.buffer[n-1].Offset >= offset; n-- {
+		p.buffered -= recordSize(p.buffer[n-1])
+		p.buffer = slices.Delete(p.buffer, n-1, n)
+	}
+	clear(p.keys)
+	for e := p.first; e != p.missing && p.keys != nil; e = e.next {
+		if len(e.record.Key) > 0 {
+			p.keys[string(e.record.Key)] = e
+		}
+		if e.nextOfKey != nil && e.nextOfKey.state == entryRemoved {
+			e.nextOfKey = nil
+		}
+	}
+	p.mark, p.next, p.epoch = min(p.mark, offset), min(p.next, offset), -1
+	p.changes++
+	return revoked
+}
+
+// wakeDue makes the entries ready that are due by now, in Unix milliseconds.
+func (p *partition) wakeDue(now int64) {
+	for len(p.timers) > 0 && p.timers[0].due <= now {
+		if e := heap.Pop(&p.timers).(timer).entry; e.state == entryWaiting {
+			e.due = 0
+			p.schedule(e)
+		}
+	}
+}
+
+// take returns the next entry to deliver, in the state entryRunning, or nil. Retries come before new
+// records. A new record gets an entry only if the ledger then needs at most capacity characters; if
+// that stops it, full is true.
+func (p *partition) take(capacity int) (e *entry, full bool) {
+	for len(p.ready) > 0 {
+		e, p.ready[0], p.ready = p.ready[0], nil, p.ready[1:]
+		if e.state == entryReady {
+			p.setState(e, entryRunning)
+			return e, false
+		}
+	}
+	for len(p.buffer) > 0 {
+		r := p.buffer[0]
+		state, wanted := p.progressOf(r)
+		if wanted && p.last != nil && p.reserved+state.sizeAfter(p.last) > capacity {
+			return nil, true
+		}
+		p.buffer[0], p.buffer = nil, p.buffer[1:]
+		p.buffered -= recordSize(r)
+		p.mark, p.epoch = r.Offset+1, r.LeaderEpoch
+		if !wanted {
+			p.changes++
+			continue
+		}
+		e = p.link(state)
+		e.record = r
+		switch {
+		case !p.enterKey(e):
+			e.detach()
+		case e.due != 0:
+			e.detach()
+			p.schedule(e)
+		default:
+			p.setState(e, entryRunning)
+			return e, false
+		}
+	}
+	return nil, false
+}
+
+// enterKey reports whether e is the oldest unfinished record with its key. If not, it blocks e.
+func (p *partition) enterKey(e *entry) bool {
+	if p.keys == nil || len(e.record.Key) == 0 {
+		return true
+	}
+	key := string(e.record.Key)
+	previous := p.keys[key]
+	p.keys[key] = e
+	if previous != nil {
+		previous.nextOfKey = e
+		p.setState(e, entryBlocked)
+	}
+	return previous == nil
+}
+
+// schedule queues e for delivery at its due time.
+func (p *partition) schedule(e *entry) {
+	if e.due == 0 {
+		p.setState(e, entryReady)
+		p.ready = append(p.ready, e)
+		return
+	}
+	p.setState(e, entryWaiting)
+	heap.Push(&p.timers, timer{e.due, e})
+}
+
+// finish removes the entry of a delivery that needs no more handling, and unblocks its key.
+func (p *partition) finish(e *entry) {
+	if e.nextOfKey != nil {
+		p.schedule(e.nextOfKey)
+	} else if p.keys != nil {
+		delete(p.keys, string(e.record.Key))
+	}
+	p.unlink(e)
+	p.unused, e.next = e, p.unused // no queue refers to the entry of a delivery
+}
+
+// requeue returns the entry of a delivery to the partition, with the given state. If its counts
+// change, it is not scheduled before markSaved.
+func (p *partition) requeue(e *entry, state progress) {
+	counted := state.failures != e.failures || state.snoozes != e.snoozes
+	e.progress, e.delivery = state, nil
+	e.detach()
+	p.resize(e)
+	p.changes++
+	if !counted {
+		p.schedule(e)
+		return
+	}
+	p.setState(e, entryUnsaved)
+	p.unsaved = append(p.unsaved, e)
+}
+
+// markSaved schedules the first n unsaved entries, after a commit has covered them.
+func (p *partition) markSaved(n int) {
+	for _, e := range p.unsaved[:n] {
+		if e.state == entryUnsaved {
+			p.schedule(e)
+		}
+	}
+	p.unsaved = slices.Delete(p.unsaved, 0, n)
+}
+
+// crowded reports whether records that wait for a delay, and the records that these block, take
+// about half of the capacity or more.
+func (p *partition) crowded(capacity int) bool {
+	const typicalSize = 5
+	waiting := p.counts[entryWaiting] + p.counts[entryUnsaved]
+	return waiting > 0 && 2*typicalSize*(waiting+p.counts[entryBlocked]) >= capacity
+}
+
+// detach replaces the record by a copy. A fetched record keeps its whole fetch response in memory.
+func (e *entry) detach() {
+	if e.detached {
+		return
+	}
+	r := *e.record
+	r.Key, r.Value, r.Headers = bytes.Clone(r.Key), bytes.Clone(r.Value), slices.Clone(r.Headers)
+	for i, h := range r.Headers {
+		r.Headers[i] = kgo.RecordHeader{Key: string([]byte(h.Key)), Value: bytes.Clone(h.Value)}
+	}
+	r.Context = nil
+	e.record, e.detached = &r, true
+}
+
+func recordSize(r *kgo.Record) int {
+	n := recordOverhead + len(r.Key) + len(r.Value)
+	for i := range r.Headers {
+		n += len(r.Headers[i].Value)
+	}
+	return n
+}
+
+// timer is the due time of a waiting entry. It outlives an entry that truncate removes.
+type timer struct {
+	due   int64
+	entry *entry
+}
+
+// dueHeap implements heap.Interface. The earliest timer is first.
+type dueHeap []timer
+
+func (h dueHeap) Len() int           { return len(h) }
+func (h dueHeap) Less(i, j int) bool { return h[i].due < h[j].due }
+func (h dueHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *dueHeap) Push(x any)        { *h = append(*h, x.(timer)) }
+
+func (h *dueHeap) Pop() any {
+	n := len(*h) - 1
+	last := (*h)[n]
+	*h = slices.Delete(*h, n, n+1)
+	return last
+}

@@ -1,0 +1,200 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/reason"
+)
+
+// This file applies verdicts to the partitions. The next commit makes them durable.
+
+// shortCause is the length of the cause in a dead letter that was too large with the whole cause.
+const shortCause = 64
+
+var errRevoked = fmt.Errorf("kafka: the partition has moved to another consumer, or the delivery is already settled: %w", settle.ErrLeaseLost)
+
+// pendingCopy is a settlement that needs a confirmed copy first.
+type pendingCopy struct {
+	*settle.Settlement
+	delivery *delivery
+	state    progress // of a retry copy
+}
+
+// Settle implements settle.Consumer.
+func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
+	var copies []pendingCopy
+	c.mu.Lock()
+	for i := range batch {
+		s := &batch[i]
+		d, _ := s.Delivery.Native.(*delivery)
+		if s.Err = c.checkOwner(d); s.Err != nil {
+			continue
+		}
+		if d.withdrawn {
+			d.withdrawn = false
+		} else if state, needsCopy := c.apply(d, s); needsCopy {
+			copies = append(copies, pendingCopy{s, d, state})
+		}
+	}
+	c.afterSettle()
+	c.unlock()
+	if len(copies) > 0 {
+		c.settleCopies(ctx, copies)
+	}
+}
+
+// checkOwner returns an error unless this session can settle d. The caller holds mu.
+func (c *consumer) checkOwner(d *delivery) error {
+	switch {
+	case c.lost != nil:
+		return c.lost
+	case d == nil || d.owner != c || d.entry == nil && !d.withdrawn:
+		return errRevoked
+	}
+	return nil
+}
+
+// afterSettle wakes the goroutines that settlements concern. The caller holds mu.
+func (c *consumer) afterSettle() {
+	signal(c.deliverable)
+	signal(c.quiet)
+	if 2*c.sinceCommit >= c.maxUncommitted {
+		c.commitWithin(0)
+	}
+}
+
+// apply applies the verdict of s, unless that needs a copy. The caller holds mu.
+func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, needsCopy bool) {
+	p, v := d.partition, &s.Verdict
+	p.setState(d.entry, entryRunning)
+	state = d.entry.progress
+	switch {
+	case v.Action == settle.ActionAck, v.Action == settle.ActionDrop:
+		c.finish(d)
+	case p.phase == phaseExpired: // the handler was cancelled, so its failure does not count
+		d.release()
+		s.Err = errRevoked
+	case v.Action == settle.ActionRelease:
+		d.release()
+	case v.Action == settle.ActionDeadLetter:
+		if needsCopy = c.reg.DeadLetter != ""; !needsCopy {
+			c.finish(d)
+		}
+	case v.Action == settle.ActionRetry, v.Action == settle.ActionSnooze:
+		state = state.after(v)
+		if needsCopy = c.movesToRetryTopic(d, state.due, v.Delay); !needsCopy {
+			c.postpone(d, state, v.Delay)
+		}
+	default:
+		d.release()
+		s.Err = settle.Permanent(fmt.Errorf("kafka: the action %q is not supported", v.Action))
+	}
+	return state, needsCopy
+}
+
+// after returns the state of a record after a retry or a snooze.
+func (p progress) after(v *settle.Verdict) progress {
+	switch {
+	case v.Action == settle.ActionRetry:
+		p.failures = min(p.failures, math.MaxInt32-1) + 1
+	case !v.Deferred:
+		p.snoozes = min(p.snoozes, math.MaxInt32-1) + 1
+	}
+	if v.Delay > 0 {
+		p.due = time.Now().Add(v.Delay).UnixMilli() + 1 // rounded up
+	}
+	return p
+}
+
+// movesToRetryTopic reports whether d waits in the retry topic instead of its ledger. A full ledger of
+// the retry topic is no reason, because the copy would only come back. The caller holds mu.
+func (c *consumer) movesToRetryTopic(d *delivery, due int64, delay time.Duration) bool {
+	p := d.partition
+	return c.source.RetryTopic != "" && delay > 0 &&
+		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || !p.isRetry && p.crowded(c.capacity()))
+}
+
+// finish ends a delivery and its entry. The caller holds mu.
+func (c *consumer) finish(d *delivery) {
+	d.partition.finish(d.entry)
+	d.entry = nil
+	d.partition.uncommitted++
+	c.sinceCommit++
+}
+
+// postpone ends a delivery, and keeps its entry in a new state. The caller holds mu.
+func (c *consumer) postpone(d *delivery, state progress, delay time.Duration) {
+	p := d.partition
+	c.warnOfDeletion(d.record.Topic, d.record.Timestamp, state.due, delay)
+	p.requeue(d.entry, state)
+	d.entry = nil
+	p.uncommitted++
+	c.sinceCommit++
+	if len(p.unsaved) > 0 {
+		c.commitWithin(commitSoon)
+	}
+}
+
+// release ends a delivery, and keeps its entry unchanged. The caller holds consumer.mu.
+func (d *delivery) release() {
+	d.partition.requeue(d.entry, d.entry.progress)
+	d.entry = nil
+}
+
+// settleCopies publishes the copies, and finishes each original whose copy is confirmed.
+func (c *consumer) settleCopies(ctx context.Context, copies []pendingCopy) {
+	records := make([]*kgo.Record, len(copies))
+	for i, one := range copies {
+		if one.Verdict.Action == settle.ActionDeadLetter {
+			records[i] = one.delivery.deadCopy(one.Verdict.Cause, reason.MaxText)
+		} else {
+			records[i] = one.delivery.retryCopy(one.state)
+		}
+	}
+	errs := c.source.Broker.produce(ctx, records)
+	for i, one := range copies {
+		if cause := one.Verdict.Cause; one.Verdict.Action == settle.ActionDeadLetter && errors.Is(errs[i], kerr.MessageTooLarge) &&
+			cause != nil && len(cause.Error()) > shortCause {
+			errs[i] = c.source.Broker.produce(ctx, []*kgo.Record{one.delivery.deadCopy(cause, shortCause)})[0]
+		}
+	}
+
+	c.mu.Lock()
+	defer c.unlock()
+	for i, one := range copies {
+		d, isRetry := one.delivery, one.Verdict.Action != settle.ActionDeadLetter
+		d.withdrawn = false // a drain settles some deliveries that no worker has seen
+		if one.Err = c.checkOwner(d); one.Err != nil {
+			continue
+		}
+		refused, _ := errors.AsType[*settle.RefusedError](errs[i])
+		switch {
+		case errs[i] == nil:
+			c.finish(d)
+			if isRetry {
+				c.warnOfDeletion(c.source.RetryTopic, time.Now(), one.state.due, one.Verdict.Delay)
+			}
+		case refused != nil && isRetry: // the ledger can hold it too
+			c.postpone(d, one.state, one.Verdict.Delay)
+			c.notify(settle.Notice{Kind: settle.NoticeRefused, Delivery: &d.Delivery, Err: refused})
+		case refused != nil: // without the mark of a permanent error, so that the runtime parks it
+			one.Err = refused
+		default:
+			one.Err = fmt.Errorf("cannot publish the copy: %w", errs[i])
+		}
+		if one.Err != nil {
+			d.partition.setState(d.entry, entryStalled)
+		}
+	}
+	c.commitWithin(commitSoon) // a crash before that commit duplicates the copies
+	c.afterSettle()
+}

@@ -1,0 +1,206 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle"
+)
+
+// Protocol is a consumer group protocol.
+type Protocol uint8
+
+// The group protocols. A subscription has the same guarantees with both.
+const (
+	// ClassicProtocol uses the cooperative-sticky assignor, and works with every supported broker.
+	ClassicProtocol Protocol = iota
+	// ConsumerProtocol lets the broker assign partitions (KIP-848). It needs Kafka 4.0, and franz-go
+	// recommends it from 4.3.
+	ConsumerProtocol
+)
+
+const (
+	defaultLongDelay        = time.Minute
+	defaultMaxUncommitted   = 10_000
+	defaultSessionTimeout   = 45 * time.Second
+	defaultRebalanceTimeout = time.Minute
+	minGroupTimeout         = time.Second
+	maxGroupTimeout         = 24 * time.Hour
+)
+
+// Subscription is a [settle.Source] that consumes topics as a member of a consumer group. Set the
+// fields before the first use.
+//
+// Records are settled individually and in any order. Each commit holds the offset of the partition's
+// oldest unfinished record, and a ledger of the unfinished records with their attempts and delays. So
+// attempts and delays survive restarts, but a waiting record holds the committed offset back, and lag
+// monitors overstate the backlog. Use [Subscription.Depth] instead, or set RetryTopic.
+//
+// Options.DeadLetter names the dead-letter topic, which must exist. Options.MaxAttempts needs it.
+type Subscription struct {
+	// Broker is required.
+	Broker *Broker
+	// Topic is the topic to consume. Set exactly one of Topic and Topics.
+	Topic string
+	// Topics lists several topics to consume.
+	Topics []string
+	// Group is the ID of the consumer group. It is required.
+	Group string
+	// ControlName is the name of shared pauses and limits. The default is derived from the topics and
+	// Group, so it changes when a topic is added; see [settle.Place.ControlName].
+	ControlName string
+	// FromNow starts a new group at the end of each partition. By default it starts with the oldest
+	// record. It has no effect on a partition for which the group has committed an offset.
+	FromNow bool
+	// OrderByKey handles the records with the same key one at a time and in the order of their
+	// partition, also across retries, delays, restarts and rebalances. A record that waits blocks the
+	// later records with its key. Records without a key are not ordered. It excludes RetryTopic.
+	OrderByKey bool
+
+	// RetryTopic names a topic for records that would hold the committed offset back: those with a long
+	// delay, and those that wait while their partition's ledger is half full. They are copied there, and
+	// the subscription consumes the copies. Redriven dead letters go there too. The topic must exist, must
+	// not be compacted, and belongs to this subscription alone.
+	RetryTopic string
+	// LongDelay is the shortest delay that moves a record to RetryTopic. The default is 1 min.
+	LongDelay time.Duration
+	// MaxUncommitted bounds the handler calls that a crash of this process can repeat. It limits the
+	// deliveries that are in flight, or settled and not yet committed. Commits happen every 100 ms,
+	// and earlier when half of the limit is used. The default is 10,000. A value below
+	// Options.Prefetch reduces concurrency.
+	MaxUncommitted int
+
+	// Protocol is the group protocol. The default is ClassicProtocol.
+	Protocol Protocol
+	// SessionTimeout is how long the group waits for a silent member before it reassigns its partitions.
+	// A consumer that cannot commit for two thirds of that time cancels its handlers and rejoins. The
+	// default is 45 s. With ConsumerProtocol the broker decides, so set it to the broker's
+	// group.consumer.session.timeout.ms.
+	SessionTimeout time.Duration
+	// RebalanceTimeout is how long the group waits for a member to give up a partition. Running handlers
+	// of that partition get two thirds of it, and are then cancelled. The default is 1 min.
+	RebalanceTimeout time.Duration
+}
+
+var _ settle.ServerSource = (*Subscription)(nil)
+
+// Name returns the name of the source in logs and errors.
+func (s *Subscription) Name() string {
+	return fmt.Sprintf("kafka: group %q on %q", s.Group, strings.Join(s.sourceTopics(), ", "))
+}
+
+// Place returns the topics and the group, for metric labels.
+func (s *Subscription) Place() settle.Place {
+	return settle.Place{Broker: system, Queue: strings.Join(s.sourceTopics(), ","), Subscription: s.Group, Control: s.ControlName}
+}
+
+// Server returns the first bootstrap server, for telemetry. It implements [settle.ServerSource].
+func (s *Subscription) Server() settle.Server { return s.Broker.server() }
+
+// Check validates the settings without connecting. It implements [settle.Source].
+func (s *Subscription) Check(r settle.Registration) error {
+	if err := s.Broker.usable(s.Name()); err != nil {
+		return err
+	}
+	switch {
+	case s.Group == "" || len(s.Group) > 1000 || !utf8.ValidString(s.Group):
+		return s.invalid("Group", "it is empty, too long or not UTF-8", "set it to the ID of the consumer group, in at most 1000 bytes")
+	case s.Topic != "" && len(s.Topics) > 0:
+		return s.invalid("Topics", "Topic is also set", "set only one of Topic and Topics")
+	case len(s.sourceTopics()) == 0:
+		return s.invalid("Topic", "it is empty", "set Topic or Topics")
+	case s.Protocol > ConsumerProtocol:
+		return s.invalid("Protocol", fmt.Sprintf("%d is not a group protocol", s.Protocol), "use ClassicProtocol or ConsumerProtocol")
+	case s.OrderByKey && s.RetryTopic != "":
+		return s.invalid("RetryTopic", "later records would overtake a record that moves there, which OrderByKey forbids", "remove RetryTopic or OrderByKey")
+	case s.LongDelay < 0:
+		return s.invalid("LongDelay", "it is negative", "use zero for 1m, or a positive value")
+	case s.LongDelay > 0 && s.RetryTopic == "":
+		return s.invalid("LongDelay", "it has no effect without RetryTopic", "set RetryTopic, or remove LongDelay")
+	case s.MaxUncommitted < 0:
+		return s.invalid("MaxUncommitted", "it is negative", "use zero for 10,000, or a positive value")
+	case s.sessionTimeout() < minGroupTimeout || s.SessionTimeout > maxGroupTimeout:
+		return s.invalid("SessionTimeout", fmt.Sprintf("%v is out of range", s.SessionTimeout), "use 1s to 24h, or zero for 45s")
+	case s.rebalanceTimeout() < minGroupTimeout || s.RebalanceTimeout > maxGroupTimeout:
+		return s.invalid("RebalanceTimeout", fmt.Sprintf("%v is out of range", s.RebalanceTimeout), "use 1s to 24h, or zero for 1m")
+	case r.MaxAttempts > 0 && r.DeadLetter == "":
+		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", r.MaxAttempts), "set DeadLetter, or remove MaxAttempts")
+	}
+	var seen []string
+	for _, t := range s.topicUses(r.DeadLetter) {
+		if reason := checkTopicName(t.name); reason != "" {
+			return s.invalid(t.setting, reason, "")
+		}
+		if slices.Contains(seen, t.name) {
+			return s.invalid(t.setting, fmt.Sprintf("the subscription already consumes topic %q", t.name), "name each topic once")
+		}
+		seen = append(seen, t.name)
+	}
+	return nil
+}
+
+// Open checks the topics and permissions, and joins the group. It implements [settle.Source] and is
+// called by the runtime.
+func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	if err := s.Check(r); err != nil {
+		return nil, err
+	}
+	topics, err := s.inspect(ctx, r.DeadLetter)
+	if err != nil {
+		return nil, err
+	}
+	c := newConsumer(s, r, topics)
+	if err := c.join(ctx); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func (s *Subscription) invalid(setting, reason, fix string) error {
+	return &settle.ConfigError{Source: s.Name(), Setting: setting, Reason: reason, Fix: fix}
+}
+
+// sourceTopics returns the topics of Topic and Topics.
+func (s *Subscription) sourceTopics() []string {
+	if s.Topic != "" {
+		return append([]string{s.Topic}, s.Topics...)
+	}
+	return s.Topics
+}
+
+// topicUse is a topic that a subscription names, and its purpose.
+type topicUse struct {
+	setting, name    string
+	consumed, copies bool
+}
+
+// topicUses returns every topic that the subscription needs.
+func (s *Subscription) topicUses(deadLetter string) (uses []topicUse) {
+	setting := "Topics"
+	if s.Topic != "" {
+		setting = "Topic"
+	}
+	for _, name := range s.sourceTopics() {
+		uses = append(uses, topicUse{setting: setting, name: name, consumed: true})
+	}
+	if s.RetryTopic != "" {
+		uses = append(uses, topicUse{setting: "RetryTopic", name: s.RetryTopic, consumed: true, copies: true})
+	}
+	if deadLetter != "" {
+		uses = append(uses, topicUse{setting: "DeadLetter", name: deadLetter, copies: true})
+	}
+	return uses
+}
+
+func (s *Subscription) sessionTimeout() time.Duration {
+	return cmp.Or(s.SessionTimeout, defaultSessionTimeout)
+}
+
+func (s *Subscription) rebalanceTimeout() time.Duration {
+	return cmp.Or(s.RebalanceTimeout, defaultRebalanceTimeout)
+}

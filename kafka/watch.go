@@ -1,0 +1,123 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/settlemq/settle"
+)
+
+// This file warns of records that retention can delete while they wait, and reports those that it has
+// deleted. It also notices a deleted topic, about which the client library is silent.
+
+// expiresBy reports whether retention.ms lets the broker delete a record before it is due.
+func (t *topicInfo) expiresBy(written time.Time, due int64) bool {
+	return t.retention >= 0 && written.UnixMilli() >= 0 && due-written.UnixMilli() >= t.retention
+}
+
+// warnOfDeletion warns, once per topic and session, if the broker may delete a record during its delay.
+// The caller holds mu.
+func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, delay time.Duration) {
+	t := c.topics[name]
+	long := delay >= cmp.Or(c.source.LongDelay, defaultLongDelay)
+	var cause, fix string
+	switch {
+	case t.warned || delay <= 0:
+		return
+	case t.expiresBy(written, due):
+		cause, fix = fmt.Sprintf("retention.ms (%d)", t.retention), "raise it"
+	case long && t.sizeLimited:
+		cause, fix = "retention.bytes", "remove that limit"
+	case long && t.compacted:
+		cause, fix = "compaction", "raise min.compaction.lag.ms"
+	default:
+		return
+	}
+	if c.source.RetryTopic == "" && !c.source.OrderByKey {
+		fix += ", set Subscription.RetryTopic"
+	}
+	t.warned = true
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delay: delay, Err: fmt.Errorf(
+		"kafka: %s of topic %q can delete a waiting record before it is due; %s, or use shorter delays", cause, name, fix)})
+}
+
+// runWatcher checks the topics after each assignment, and three times per session timeout.
+func (c *consumer) runWatcher() {
+	interval := c.source.sessionTimeout() / 3
+	for {
+		select {
+		case <-c.assigned:
+		case <-time.After(interval):
+		case <-c.ctx.Done():
+			return
+		}
+		for name, t := range c.topics {
+			c.checkTopic(name, t)
+		}
+	}
+}
+
+// checkTopic ends the session if the topic was deleted, and reports unfinished records that are no longer
+// in its log. It ignores an unavailable broker.
+func (c *consumer) checkTopic(name string, t *topicInfo) {
+	b := c.source.Broker
+	ctx, cancel := context.WithTimeout(c.ctx, b.config.OperationTimeout)
+	defer cancel()
+	metadata, err := b.describeTopic(ctx, c.source.Name(), "Topic", name)
+	var starts kadm.ListedOffsets
+	if err == nil {
+		starts, _ = kadm.NewClient(b.client).ListStartOffsets(ctx, name)
+	}
+	c.mu.Lock()
+	defer c.unlock()
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "Topic" {
+		c.lose(err)
+	} else if err == nil && metadata.TopicID != t.id {
+		c.lose(c.source.groupError(errRecreated))
+	}
+	for number, start := range starts[name] {
+		p := c.byID[partitionID{name, number}]
+		if p == nil || start.Err != nil || c.lost != nil {
+			continue
+		}
+		if deleted := p.dropMissing(start.Offset, nil); len(deleted) > 0 {
+			c.reportDeleted(p, deleted[0], len(deleted), true)
+			signal(c.deliverable)
+		}
+		var held []int64
+		for e := p.first; e != nil && e.offset < start.Offset; e = e.next {
+			if e.offset >= p.deletedEnd {
+				held = append(held, e.offset)
+			}
+		}
+		if len(held) > 0 {
+			p.deletedEnd = held[len(held)-1] + 1
+			c.reportDeleted(p, held[0], len(held), false)
+		}
+	}
+}
+
+// reportDeleted reports unfinished records that the broker has deleted, from an offset on. lost is false
+// if this session still has them in memory. The caller holds mu.
+func (c *consumer) reportDeleted(p *partition, offset int64, count int, lost bool) {
+	const fix = "raise the topic's retention, or use shorter delays"
+	attrs := []any{"topic", p.topic, "partition", p.number, "offset", offset, "count", count, "hint", fix}
+	result := "they are lost"
+	if !lost {
+		result = "they are lost if this consumer stops before it has handled them"
+	}
+	c.reports = append(c.reports, func() {
+		if lost {
+			c.reg.Logger.Error("unfinished records lost: the broker deleted them", attrs...)
+		} else {
+			c.reg.Logger.Warn("unfinished records exist only in memory: the broker deleted them", attrs...)
+		}
+	})
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Count: count, Err: fmt.Errorf(
+		"kafka: the broker deleted unfinished records of topic %q, so %s; %s", p.topic, result, fix)})
+}
