@@ -14,9 +14,6 @@ import (
 
 // This file builds the copies for the retry topic and the dead-letter topic, and reads their headers.
 
-// targetOf returns the value of HeaderFor that addresses a copy to a group on a topic.
-func targetOf(group, topic string) string { return group + "@" + topic }
-
 // addressee reports whether r is a copy for this group, or for another group. An address for another
 // topic makes it neither, as on a dead letter. The retry topic takes copies from every source topic.
 func (t *topicInfo) addressee(r *kgo.Record) (own, foreign bool) {

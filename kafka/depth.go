@@ -34,6 +34,11 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	default:
 		d.Unsettled = new(int(n))
 	}
+	if deadLetter != "" {
+		if n, err = s.Broker.countDeadLetters(ctx, deadLetter); err == nil {
+			d.Dead = new(int(n))
+		}
+	}
 	return d, err
 }
 
