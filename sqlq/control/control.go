@@ -49,7 +49,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -77,7 +77,8 @@ type Options struct {
 	// Lease is how long a killed process keeps its concurrency permits. Running handlers survive a
 	// database outage of at least a third of it. The default is 15 s and the minimum 500 ms.
 	Lease time.Duration
-	// Logger receives warnings and errors. The default is slog.Default().
+	// Logger receives warnings and errors. The default is the Logger of the runtime that uses the
+	// Control, or slog.Default().
 	Logger *slog.Logger
 	// Version identifies the program in [Worker]. The default is the version of the main module, which
 	// go build derives from the commit.
@@ -109,7 +110,7 @@ func New(db DB, o Options) *Control {
 			Schema: o.Schema, Name: cmp.Or(o.Table, DefaultTable), Kind: "control", Columns: columns, ErrMissing: ErrNoTable,
 		}},
 		lease:  cmp.Or(o.Lease, defaultLease),
-		logger: panics.Logger(cmp.Or(o.Logger, slog.Default())),
+		logger: logs.OrInherited(o.Logger),
 	}
 	c.reports.disabled, c.reports.version = o.DisableReports, o.Version
 	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -60,6 +61,7 @@ type queueGate struct {
 
 // Join implements [settle.Control]. Only the runtime calls it.
 func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (gate.Gate[*settle.Delivery], error) {
+	logs.Inherit(ctx, c.logger)
 	if err := c.checkPool(ctx); err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -145,6 +146,7 @@ func (b *Box[T]) reserve(r settle.Registration) (release func() error, err error
 
 // ready checks the pool and the table, and reports weakened guarantees to the runtime.
 func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
+	logs.Inherit(ctx, b.o.Logger)
 	pool, err := b.db.CheckPool(ctx, b.store.Source)
 	if err != nil {
 		return err
