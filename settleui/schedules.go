@@ -28,7 +28,7 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 			errs = append(errs, err)
 		}
 		for _, entry := range entries {
-			if rows = append(rows, scheduleRow{Status: entry}); len(scheduler.Entries) > 0 {
+			if rows = append(rows, scheduleRow{Status: entry}); entry.Defined {
 				rows[len(rows)-1].Scheduler = schedulerKey(scheduler)
 			}
 		}
