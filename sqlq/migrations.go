@@ -21,6 +21,8 @@ type Migration struct {
 	Up, Down []string
 	// Alone reports that the step's single statement cannot run in a transaction.
 	Alone bool
+
+	addedAfter *int // see [Migrations.AddedAfter]
 }
 
 // Migrations are the steps that build a table's current schema. Each step can be applied while
@@ -61,7 +63,7 @@ func (m *Migration) Files(t Tool) []File {
 
 // FS returns the files of all migrations in one directory, for tools that read an [fs.FS]. Their
 // version numbers are independent of your application's, so give the tool a separate version table
-// for them.
+// for them. [Combine] lets several tables share one.
 func (m Migrations) FS(t Tool) fs.FS {
 	var archive bytes.Buffer
 	w := zip.NewWriter(&archive) // which the standard library reads as a file system

@@ -73,13 +73,14 @@ func open(t *testing.T, kind, at string) (*sql.DB, *engine.Queue) {
 	return pool, queue
 }
 
+var gooseDialects = map[string]database.Dialect{
+	sqltest.Postgres: database.DialectPostgres, sqltest.MySQL: database.DialectMySQL, sqltest.MariaDB: database.DialectMySQL, sqltest.SQLite: database.DialectSQLite3,
+}
+
 func TestGoose(t *testing.T) {
 	each(t, func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool {
-		dialect := map[string]database.Dialect{
-			sqltest.Postgres: database.DialectPostgres, sqltest.MySQL: database.DialectMySQL, sqltest.MariaDB: database.DialectMySQL, sqltest.SQLite: database.DialectSQLite3,
-		}[kind]
 		files := queue.Migrations().FS(sqlq.Goose)
-		store, err := database.NewStore(dialect, "jobs_migrations")
+		store, err := database.NewStore(gooseDialects[kind], "jobs_migrations")
 		require.NoError(t, err)
 		provider, err := goose.NewProvider("", db, files, goose.WithStore(store))
 		require.NoError(t, err)
@@ -92,21 +93,26 @@ func TestGoose(t *testing.T) {
 
 func TestGolangMigrate(t *testing.T) {
 	each(t, func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool {
-		source, err := iofs.New(queue.Migrations().FS(sqlq.GolangMigrate), ".")
-		require.NoError(t, err)
-		var driver migratedb.Driver
-		switch kind {
-		case sqltest.Postgres:
-			driver, err = pgx.WithInstance(db, &pgx.Config{MigrationsTable: "jobs_migrations"})
-		case sqltest.SQLite:
-			driver, err = migratesqlite.WithInstance(db, &migratesqlite.Config{MigrationsTable: "jobs_migrations"})
-		default:
-			driver, err = migratemysql.WithInstance(db, &migratemysql.Config{MigrationsTable: "jobs_migrations"})
-		}
-		require.NoError(t, err)
-		m, err := migrate.NewWithInstance("iofs", source, kind, driver)
-		require.NoError(t, err)
-		t.Cleanup(func() { _, _ = m.Close() })
+		m := newMigrate(t, kind, db, queue.Migrations())
 		return tool{up: m.Up, down: m.Down}
 	})
+}
+
+func newMigrate(t *testing.T, kind string, db *sql.DB, steps sqlq.Migrations) *migrate.Migrate {
+	source, err := iofs.New(steps.FS(sqlq.GolangMigrate), ".")
+	require.NoError(t, err)
+	var driver migratedb.Driver
+	switch kind {
+	case sqltest.Postgres:
+		driver, err = pgx.WithInstance(db, &pgx.Config{MigrationsTable: "settle_migrations"})
+	case sqltest.SQLite:
+		driver, err = migratesqlite.WithInstance(db, &migratesqlite.Config{MigrationsTable: "settle_migrations"})
+	default:
+		driver, err = migratemysql.WithInstance(db, &migratemysql.Config{MigrationsTable: "settle_migrations"})
+	}
+	require.NoError(t, err)
+	m, err := migrate.NewWithInstance("iofs", source, kind, driver)
+	require.NoError(t, err)
+	t.Cleanup(func() { _, _ = m.Close() })
+	return m
 }
