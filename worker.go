@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/record"
 )
 
 // worker calls the handler. A subscription has Options.Workers of them for its whole life, across
@@ -127,6 +128,7 @@ func (w *worker) handleEach() {
 			if w.sub.observer != nil || w.pass != nil {
 				start = time.Now()
 			}
+			record.HandlerRuns(d.Native, true)
 			o = w.sub.handler(ctx, d).validate(d)
 		}, func(p *PanicError) {
 			o = Outcome{kind: outcomePanic, payload: p}
@@ -171,6 +173,7 @@ func (w *worker) handleBatch() {
 	var start time.Time
 	decideAll := func(outcome func(i int) Outcome) {
 		for i, d := range batch {
+			record.HandlerRuns(d.Native, false)
 			r := &w.results[at[i]]
 			r.decision = w.decide(d, outcome(i))
 			if !start.IsZero() {
@@ -190,6 +193,9 @@ func (w *worker) handleBatch() {
 		}
 		if w.sub.observer != nil || w.pass != nil {
 			start = time.Now()
+		}
+		for _, d := range batch {
+			record.HandlerRuns(d.Native, true)
 		}
 		outcomes = w.sub.batch(ctx, given)
 	}, func(p *PanicError) {
@@ -264,6 +270,7 @@ func (w *worker) observe(ctx context.Context, d *Delivery) context.Context {
 
 // finishCall cancels the handler's context and stores the decision for its outcome in r.
 func (w *worker) finishCall(d *Delivery, r *result, o Outcome, start time.Time) {
+	record.HandlerRuns(d.Native, false)
 	if !start.IsZero() {
 		r.duration = time.Since(start)
 	}

@@ -75,6 +75,9 @@ type JobCount struct {
 	AtLeast bool
 	// Unknown is the reason why the table cannot count or list this state, or empty.
 	Unknown string
+	// Succeeded, Dropped, Cancelled and Expired divide the N of JobCompleted by [FinalState], if the
+	// table has the job record. The remainder was completed by processes that keep no record.
+	Succeeded, Dropped, Cancelled, Expired int
 }
 
 // Job is a message with the details that a [Browser] shows. Info.Cause is its last error.
@@ -111,6 +114,8 @@ type JobFilter struct {
 	// read. It does not freeze states: an older job that has entered State since then matches. To
 	// change exactly the jobs that a user confirms, call SelectJobs before asking.
 	AsOf string
+	// Final equals Info.Final. It requires the state JobCompleted and a table with the job record.
+	Final FinalState
 }
 
 // JobQuery selects a page of jobs.

@@ -42,6 +42,6 @@ type Attempt struct {
 type Progress struct {
 	// Done counts the finished units, and Total all units. Total is 0 if it is unknown.
 	Done, Total int64
-	// Message describes the current work. It is cut at 1,000 bytes.
+	// Message describes the current work. It is cut at 500 bytes.
 	Message string
 }

@@ -35,3 +35,16 @@ func Of(native any) Writer {
 	}
 	return nil
 }
+
+// Timed is implemented by the Native value of a delivery that records when its handler runs.
+type Timed interface {
+	// HandlerRuns is called with true before the handler starts, and with false when it has returned.
+	HandlerRuns(bool)
+}
+
+// HandlerRuns calls the method of a Native value that is [Timed].
+func HandlerRuns(native any, runs bool) {
+	if t, ok := native.(Timed); ok {
+		t.HandlerRuns(runs)
+	}
+}

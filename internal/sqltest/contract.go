@@ -110,11 +110,15 @@ func Shapes(name string, f sqlq.Form) []Shape {
 	full := standard
 	full.Priority, full.ProcessedAt = "priority", "processed_at"
 	alone := sqlq.Table{Name: "bare", ID: "id", Payload: "payload", LockedUntil: "locked_until"}
-	return []Shape{
+	all := []Shape{
 		{Name: name, Table: In(standard, f), Dead: "main.dead"},
 		{Name: name + ", all columns, dead table", Table: In(full, f), Dead: "table:jobs_dead", Rare: true},
 		{Name: name + ", bare", Table: In(alone, f), Rare: true},
 	}
+	if preset := In(sqlq.Jobs("jobs", "main"), f); Leased(preset) {
+		all = append(all, Shape{Name: name + ", job record", Table: preset, Dead: "main.dead", Rare: true})
+	}
+	return all
 }
 
 // Pairs are tables in a form with some of the optional columns, so that every two of them are once

@@ -52,7 +52,7 @@ func (p *predecessor) consume(ctx context.Context, t testing.TB) {
 		}
 		if rows.Next() {
 			columns := []any{&id, &body, &attempt, &token, new(any), new(any), new(any)} // the due time, the headers and the key
-			for _, later := range []string{"created_at", "expires_at"} {
+			for _, later := range []string{"created_at", "expires_at", "snoozes"} {
 				if strings.Contains(p.text, later) {
 					columns = append(columns, new(any))
 				}

@@ -286,3 +286,8 @@ func Unpack(m *settle.Message) {
 func DecodeHeaders(text []byte) (settle.Headers, error) {
 	return schema.DecodeHeaders(text)
 }
+
+// RecordClaim returns the assignment that starts an attempt in the job record, followed by a comma. It
+// is empty if the table has no record. A claim's UPDATE must have it before the assignment of the
+// Attempt column. prefix qualifies the columns that it reads.
+func RecordClaim(l *Layout, prefix string) string { return schema.RecordClaim(l, prefix) }

@@ -46,7 +46,7 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 	}
 	c := engine.Claim{
 		Rows:  selectDue(l, ":limit", unleased(l, "t"), skipLocked, claimedFields(l)...),
-		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), mark, l.Q(engine.RoleID)),
+		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), engine.RecordClaim(l, "")+mark, l.Q(engine.RoleID)),
 	}
 	if l.FIFO {
 		addFIFO(l, &c)

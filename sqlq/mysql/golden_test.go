@@ -37,6 +37,7 @@ func goldens() []sqltest.Golden {
 		sqltest.Golden{Name: "lease-line", Table: sqltest.Needed(line, sqlq.Lease{}), Dead: "main.dead"},
 		sqltest.Golden{Name: "lease-lines", Table: sqltest.Needed(lines, sqlq.Lease{}), Dead: "main.dead"},
 		sqltest.Golden{Name: "standard", Table: standard, Dead: "main.dead"},
+		sqltest.Golden{Name: "jobs", Table: sqlq.Jobs("jobs", "main"), Dead: "main.dead"},
 		sqltest.Golden{Name: "standard-row-lock", Table: sqltest.In(standard, sqlq.RowLock{}), Dead: "main.dead"},
 		sqltest.Golden{Name: "standard-advisory", Table: sqltest.In(standard, sqlq.AdvisoryLock{}), Dead: "main.dead"},
 	)

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -12,10 +13,17 @@ import (
 // perRow lists the columns of :rows, in the order that engine.Server specifies.
 var perRow = []string{"id", "attempt", "token", "delay", "cause", "next_token"}
 
+// perRecord lists the further columns of :rows for a table with the job record.
+var perRecord = []string{"ending", "cut", "state", "result", "report"}
+
 // rowsOf reads the parameter :rows as a table s.
 func rowsOf(l *engine.Layout) string {
 	var columns []string
-	for i, name := range perRow {
+	names := perRow
+	if l.Has(engine.RoleHistory) {
+		names = slices.Concat(perRow, perRecord)
+	}
+	for i, name := range names {
 		as := "BIGINT"
 		switch {
 		case name == "id" && l.Column(engine.RoleID).Kind == engine.KindInteger && isUnsigned(l.Column(engine.RoleID)):
@@ -26,6 +34,8 @@ func rowsOf(l *engine.Layout) string {
 			as = "TEXT CHARACTER SET utf8mb4"
 		case name == "token", name == "next_token":
 			as = "VARCHAR(32)"
+		case i >= len(perRow) && name != "cut":
+			as = "MEDIUMTEXT CHARACTER SET ascii"
 		}
 		columns = append(columns, fmt.Sprintf("settle_%s %s PATH '$[%d]'", name, as, i))
 	}

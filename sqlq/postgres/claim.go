@@ -38,7 +38,7 @@ func leaseRows(l *engine.Layout, ids query) string {
 	fields := l.FieldsWith("t", map[engine.Role]string{
 		engine.RoleLockedUntil: fmt.Sprintf("CASE WHEN t.%s > %s THEN %s END", l.Q(engine.RoleLockedUntil), nowIn(l.Column(engine.RoleLockedUntil)), l.Out(engine.RoleLockedUntil, "t")),
 	})
-	return fmt.Sprintf("%sUPDATE %s AS t SET %s WHERE t.%s = ANY(ARRAY(%s)) RETURNING %s", ids.with, l.Ref(), set, l.Q(engine.RoleID), ids.text, strings.Join(fields, ", "))
+	return fmt.Sprintf("%sUPDATE %s AS t SET %s WHERE t.%s = ANY(ARRAY(%s)) RETURNING %s", ids.with, l.Ref(), engine.RecordClaim(l, "t.")+set, l.Q(engine.RoleID), ids.text, strings.Join(fields, ", "))
 }
 
 func later(l *engine.Layout, r engine.Role, micros string) string {

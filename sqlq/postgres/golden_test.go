@@ -37,6 +37,7 @@ func goldens() []sqltest.Golden {
 		{Name: "advisory-bare", Table: sqltest.Needed(bare, sqlq.AdvisoryLock{})},
 		{Name: "advisory-own", Table: sqltest.Needed(own, sqlq.AdvisoryLock{}), DDL: ddl, Dead: "old"},
 		{Name: "standard", Table: standard, Dead: "main.dead"},
+		{Name: "jobs", Table: sqlq.Jobs("jobs", "main"), Dead: "main.dead"},
 		{Name: "standard-row-lock", Table: sqltest.In(standard, sqlq.RowLock{}), Dead: "main.dead"},
 		{Name: "standard-advisory", Table: sqltest.In(standard, sqlq.AdvisoryLock{}), Dead: "main.dead"},
 	}

@@ -19,9 +19,9 @@ func listType(l *engine.Layout, name string) string {
 		return "text[]"
 	case "token", "next_token":
 		return l.Column(engine.RoleLockedUntil).Type + "[]"
-	case "cause":
+	case "cause", "ending", "state", "result", "report":
 		return "text[]"
-	default: // attempt, delay
+	default: // attempt, delay, cut
 		return "bigint[]"
 	}
 }

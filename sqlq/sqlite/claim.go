@@ -55,7 +55,7 @@ func update(l *engine.Layout, attempt, token, condition string) string {
 	if l.Has(engine.RoleAttempt) {
 		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), attempt, set)
 	}
-	return fmt.Sprintf("UPDATE %s SET %s WHERE %s %s", l.Ref(), set, l.Q(engine.RoleID), condition)
+	return fmt.Sprintf("UPDATE %s SET %s WHERE %s %s", l.Ref(), engine.RecordClaim(l, "")+set, l.Q(engine.RoleID), condition)
 }
 
 // unleased returns the condition that a row has no active lease.

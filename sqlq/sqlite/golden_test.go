@@ -38,6 +38,7 @@ func plans() []sqltest.Golden {
 		{Name: "own", Table: own, DDL: ddl + `; CREATE INDEX own_claim ON "own jobs" (due, uuid)`},
 		{Name: "own-priority", Table: ownPriority, DDL: ddl + `; CREATE INDEX own_claim ON "own jobs" (level DESC, due, uuid)`},
 		{Name: "standard", Table: standard, Dead: "main.dead"},
+		{Name: "jobs", Table: sqlq.Jobs("jobs", "main"), Dead: "main.dead"},
 		{Name: "standard-advisory", Table: sqltest.In(standard, sqlq.AdvisoryLock{}), Dead: "main.dead"},
 	}
 }

@@ -75,7 +75,7 @@ func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
 		}
 	case schema.RoleCause:
 		return l.Value(r, schema.State{}), true
-	case schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleUnique, schema.RoleExpiresAt:
+	case schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleUnique, schema.RoleExpiresAt, schema.RoleFinalState, schema.RoleResult:
 		return "NULL", true
 	}
 	return "", false

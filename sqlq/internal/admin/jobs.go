@@ -177,7 +177,7 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 	if l.Has(schema.RoleUnique) {
 		unique = l.Out(schema.RoleUnique, "t")
 	}
-	fields := append(l.FieldsWith("t", map[schema.Role]string{schema.RolePayload: prefix}), j.details, size, unique)
+	fields := append(l.FieldsWith("t", map[schema.Role]string{schema.RolePayload: prefix}), j.details+recordFields(l, preview < math.MaxInt), size, unique)
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(fields, ", "), l.Ref(), l.Among("t"))
 	var all []sqlq.Job
 	err := j.run(ctx, driver.Step{ByID: true}, text, schema.Args{"among": d.List(ids)}, func(rows driver.Rows) (err error) {
@@ -253,7 +253,12 @@ func (j *jobs) countLive(ctx context.Context, of func(sqlq.JobState) *sqlq.JobCo
 		if of(pair.state).Unknown != "" {
 			continue
 		}
-		if err := j.count(ctx, j.streams(pair.state, levels), of(pair.state), of(pair.part), pair.condition); err != nil {
+		if pair.state == sqlq.JobCompleted && l.Has(schema.RoleFinalState) {
+			err = j.countByFinalState(ctx, j.streams(pair.state, levels), of(pair.state))
+		} else {
+			err = j.count(ctx, j.streams(pair.state, levels), of(pair.state), of(pair.part), pair.condition)
+		}
+		if err != nil {
 			return err
 		}
 	}

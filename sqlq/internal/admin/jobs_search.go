@@ -105,6 +105,7 @@ type candidate struct {
 	priority, at  sql.NullString // the sort keys, as text
 	state         int64          // a [sqlq.State], in a type that drivers scan without reflection
 	unique, cause sql.NullString
+	final         sql.NullString
 	size          int
 	matches       bool
 }
@@ -121,6 +122,9 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 	}
 	j, err := q.jobs(ctx, f.DeadLetter)
 	if err != nil {
+		return nil, err
+	}
+	if err := j.checkFinal(f); err != nil {
 		return nil, err
 	}
 	s := &jobSearch{jobs: j, filter: f, text: search.New(f.Text)}
@@ -184,7 +188,7 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 		if ids, err = s.byRowID(ctx); err != nil {
 			return page, err
 		}
-		if query.Timeout == 0 && (len(ids) > 0 || f.Type+f.Key+f.ID+f.Text == "") {
+		if query.Timeout == 0 && (len(ids) > 0 || f.Type+f.Key+f.ID+f.Text+string(f.Final) == "") {
 			s.rowLimit = firstPageRows / max(1, len(s.streams))
 		}
 	}
@@ -228,10 +232,10 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	return ids, nil
 }
 
-// selects applies the filter's Type, Key and Text.
+// selects applies the filter's Type, Key, Text and Final.
 func (s *jobSearch) selects(job *sqlq.Job) bool {
 	f, m := &s.filter, &job.Message
-	return (f.Type == "" || f.Type == m.Type) &&
+	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause))
 }
@@ -351,7 +355,7 @@ func (s *jobSearch) match(c *candidate) bool {
 	if f.Text != "" && f.Type+f.ID == "" && bytes.IndexByte(c.Headers, '\\') < 0 && !s.text.In(c.Headers) {
 		c.Headers = nil // saves decoding them
 	}
-	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
 	if f.ID != "" && (f.ID != job.Message.ID || f.ID == schema.IDText(c.ID)) {
 		return false
 	}
@@ -424,6 +428,7 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)
 	add(f.Key != "", schema.RoleUnique, &c.unique)
 	add(f.Text != "", schema.RoleCause, &c.cause)
+	add(f.Final != "", schema.RoleFinalState, &c.final)
 	if f.Text != "" {
 		prefix, size := l.PayloadPrefix(inlineText)
 		all, dest = append(all, prefix, size), append(dest, &c.Payload, &c.size)

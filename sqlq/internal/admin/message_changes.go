@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -101,7 +102,7 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 		return st
 	}
 	c.hold = text("%s", schema.DialectOf(l).NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(schema.RoleID, "t"), stateCondition(l), l.Ref(), this, l.Mine("t"))))
-	end, _ := schema.ChangeFor(l, schema.EventDrop, schema.NamedParam)
+	end := schema.CancelChange(l)
 	switch own := l.Statements.Drop; {
 	case len(own) > 0:
 		var set []string
@@ -169,6 +170,8 @@ func (q *Queue) cancel(id string) *alteration {
 				column := m.l.Column(schema.RoleCause)
 				vs.Cause = schema.TruncateText(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return schema.DialectOf(m.l).Width(column, r) })
 			}
+			ending := record.Ending{End: vs.Now, Outcome: string(sqlq.FinalCancelled)}
+			vs.Record = &schema.RecordValues{schema.RecordEnding: ending.Encode(), schema.RecordState: ending.Outcome}
 			if err := m.holdRunningKey(ctx, ex, *vs); err != nil {
 				return 0, err
 			}

@@ -94,7 +94,7 @@ type messages struct {
 	l    *schema.Layout // without a form, so that LockedUntil is read whoever wrote it
 	dead bool
 
-	fields         string            // a claim's fields, then details
+	fields         string            // a claim's fields, then details and the record
 	details        string            // the state, and the columns that a claim does not read
 	byID, byUnique *schema.Statement // byUnique is nil without a unique key column
 
@@ -147,7 +147,7 @@ func (m *messages) prepare() (err error) {
 			m.details += ", " + schema.DialectOf(l).Out(schema.RoleRetryAfter, l.Column(r), "t."+l.Q(r))
 		}
 	}
-	m.fields = l.Fields("t") + ", " + m.details
+	m.fields = l.Fields("t") + ", " + m.details + recordFields(l, false)
 	if m.byID, err = schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", m.fields, l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))); err != nil {
 		return err
 	}
@@ -239,7 +239,7 @@ func (m *messages) read(ctx context.Context, ex driver.Execer, st *schema.Statem
 	return all, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// info scans a message's fields from a row, and any further columns into extra.
+// info scans a message's fields and its record from a row, and any further columns into extra.
 func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (info sqlq.Info, err error) {
 	var group, cause sql.NullString
 	var processed, held int64
@@ -252,7 +252,8 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 			scan.Dest = append(scan.Dest, more.into)
 		}
 	}
-	if err := rows.Scan(append(scan.Dest, extra...)...); err != nil {
+	var stored storedRecord
+	if err := rows.Scan(append(stored.appendDest(scan.Dest, m.l), extra...)...); err != nil {
 		return info, err
 	}
 	if m.dead && info.State < sqlq.StateProcessed {
@@ -271,6 +272,7 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	if info.State == sqlq.StateDelayed && held > scan.Due { // it waits in place
 		info.Due = timeOf(held)
 	}
+	stored.fill(&info, m.l)
 	return info, nil
 }
 

@@ -83,7 +83,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	c := &core{
 		queue: q, source: q.Name, reg: r, layout: l, stmts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.DB.DB, filtered: hidden != "",
 		fixed:      schema.Values{Group: q.Table.GroupValue, Lease: schema.Micros(schema.LeaseOf(&l.Table)), Dead: schema.DeadName(r.DeadLetter)},
-		quarantine: shared.quarantines.queue(q.rowKey), epoch: time.Now(), stopped: make(chan struct{}),
+		quarantine: shared.quarantines.queue(q.rowKey), epoch: time.Now(), stopped: make(chan struct{}), progressTurn: make(chan struct{}, 1),
 		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
 	}
 	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)

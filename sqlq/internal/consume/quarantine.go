@@ -343,7 +343,7 @@ func (s *settler) postpone(r *row, why error, by func(*schema.Statement, *schema
 	refused.PutOff = true
 	began, pause := time.Now(), s.quarantine.pause(r.id)
 	vs := s.valuesOf(r)
-	vs.Delay = schema.Micros(pause)
+	vs.Delay, vs.Record = schema.Micros(pause), r.recorder.values(schema.EventRelease, settle.Verdict{Cause: why})
 	done := false
 	for _, st := range s.stmts.DeferClaimed {
 		var ok bool

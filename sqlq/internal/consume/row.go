@@ -32,6 +32,7 @@ type row struct {
 	waits       bool            // its last settlement waited for a lock
 	failed      int64           // settler.accepted plus one when it first failed alone, or 0
 	handler     *handlerContext // the handler that has its transaction, or nil
+	recorder    *recorder       // nil unless the table has the job record
 	accepted    bool            // its cancellation request was accepted
 	ordered     bool            // it belongs to a sequence of a FIFO queue
 	occupies    bool            // it is counted in aheadGuard.busy, and guarded by that mutex
@@ -137,6 +138,9 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String,
 	}
 	r.Native = r
+	if s.stmts.Progress != nil {
+		r.recorder = &recorder{row: r}
+	}
 	r.ordered = s.layout.FIFO && (scan.Key.Valid || !s.layout.Has(schema.RoleKey))
 	r.ID = schema.IDText(scan.ID)
 	r.Key = scan.Key.String

@@ -134,7 +134,7 @@ func (s *settler) inLists(todo []*job) bool {
 // listed reports whether a batch statement covers j, or j needs no statement.
 func (s *core) listed(j *job) bool {
 	e := s.event(j)
-	return j.s.Verdict.Event == nil && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
+	return j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
 }
 
 // applyAll applies the verdicts, in batches where possible and individually otherwise.
@@ -161,6 +161,7 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	r, e := j.row, s.event(j)
 	vs := s.valuesOf(r)
 	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(r, s.markedCause(j))
+	vs.Record = r.recorder.values(e, j.s.Verdict)
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {
 		return s.suppressedError(j)
@@ -262,6 +263,13 @@ func (s *settler) applyCustomEvent(ctx context.Context, ex driver.Execer, j *job
 	if j.touched, err = s.matches(ctx, ex, s.stmts.LockClaimed, j.row); err != nil || !j.touched {
 		return err
 	}
+	vs := s.valuesOf(j.row)
+	vs.Record = j.row.recorder.values(schema.EventAck, j.s.Verdict)
+	if st := s.stmts.BeforeEvent; st != nil {
+		if _, err := st.Exec(s.statementContext(ctx), ex, &vs); err != nil {
+			return err
+		}
+	}
 	for i, text := range texts {
 		sql, values, err := schema.Bind(d, text, args)
 		if err != nil {
@@ -273,6 +281,11 @@ func (s *settler) applyCustomEvent(ctx context.Context, ex driver.Execer, j *job
 		}
 		if i == 0 && n == 0 {
 			return &settle.RefusedError{Reason: "the SQL of " + schema.EventSetting(e.Name), Err: errNothing}
+		}
+	}
+	if st := s.stmts.AfterEvent; st != nil {
+		if _, err := st.Exec(s.statementContext(ctx), ex, &vs); err != nil {
+			return err
 		}
 	}
 	if stays, err := s.matches(ctx, ex, s.stmts.StillQueued, j.row); err != nil || !stays {

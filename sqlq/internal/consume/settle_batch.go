@@ -15,6 +15,7 @@ type entries struct {
 	ids, tokens, nextTokens []any
 	attempts, delays        []any
 	causes                  []any
+	records                 []*schema.RecordValues // empty without the job record
 }
 
 // newEntries preallocates entries for n rows.
@@ -54,8 +55,29 @@ func (e *entries) packed() [][]any {
 				all[i][at] = list[i]
 			}
 		}
+		if len(e.records) > 0 {
+			all[i] = append(all[i], e.records[i][:]...)
+		}
 	}
 	return all
+}
+
+// recordLists returns the lists of record values that a statement takes, or nil without the record.
+func (e *entries) recordLists(server schema.Server, st *schema.Statement) *schema.RecordValues {
+	if len(e.records) == 0 {
+		return nil
+	}
+	lists := new(schema.RecordValues)
+	for at := range lists {
+		if st.Names(schema.ParamRecords + schema.Param(at)) {
+			values := make([]any, len(e.records))
+			for i, r := range e.records {
+				values[i] = r[at]
+			}
+			lists[at] = server.List(values)
+		}
+	}
+	return lists
 }
 
 // step returns the batch statement for all entries. It calls touched with the index of each entry
@@ -63,7 +85,7 @@ func (e *entries) packed() [][]any {
 func (s *settler) step(st *schema.Statement, e *entries, touched func(int)) driver.Step {
 	server := s.queue.DB.Dialect.(schema.Server)
 	vs := s.values()
-	vs.Lists = &schema.RowLists{}
+	vs.Lists, vs.Record = &schema.RowLists{}, e.recordLists(server, st)
 	for _, l := range []struct {
 		of    *any
 		param schema.Param
@@ -99,8 +121,12 @@ func (s *settler) step(st *schema.Statement, e *entries, touched func(int)) driv
 }
 
 // singly returns the statement that settles one job's row.
-func (s *settler) singly(st *schema.Statement, j *job) driver.Step {
+func (s *settler) singly(st *schema.Statement, in *entries) driver.Step {
+	j := in.jobs[0]
 	vs := s.valuesOf(j.row)
+	if len(in.records) > 0 {
+		vs.Record = in.records[0]
+	}
 	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(j.row, j.s.Verdict.Cause)
 	return driver.Step{SQL: st.SQL, Args: st.Args(&vs), ByID: true, Touched: func(n int64) { j.touched = n > 0 }}
 }
@@ -124,6 +150,9 @@ func (s *settler) steps(todo []*job) []driver.Step {
 		for len(in.delays) < in.len() {
 			in.delays = append(in.delays, schema.Micros(j.s.Verdict.Delay))
 			in.causes = append(in.causes, s.causeOf(j.row, j.s.Verdict.Cause))
+			if values := j.row.recorder.values(e, j.s.Verdict); values != nil {
+				in.records = append(in.records, values)
+			}
 		}
 	}
 	var all []driver.Step
@@ -131,7 +160,7 @@ func (s *settler) steps(todo []*job) []driver.Step {
 		switch {
 		case in == nil:
 		case in.len() == 1 && len(s.statementsFor(schema.Event(e)).Events[e]) == 1:
-			all = append(all, s.singly(s.statementsFor(schema.Event(e)).Events[e][0], in.jobs[0]))
+			all = append(all, s.singly(s.statementsFor(schema.Event(e)).Events[e][0], in))
 		default:
 			all = append(all, s.step(s.statementsFor(schema.Event(e)).Many[e], in, func(n int) { in.jobs[n].touched = true }))
 		}

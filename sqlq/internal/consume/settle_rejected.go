@@ -230,6 +230,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 	r := j.row
 	r.undone = true
 	vs := s.valuesOf(r)
+	vs.Record = r.recorder.values(schema.EventFree, settle.Verdict{Action: settle.ActionRetry, Cause: errors.Join(errUndone, cause)})
 	var touched bool
 	err := by(ctx, func(ex driver.Execer) (err error) {
 		touched, err = s.exec(ctx, ex, schema.EventFree, r, &vs)

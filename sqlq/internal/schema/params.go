@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -50,7 +51,13 @@ const (
 	ParamRows
 	paramAmong
 	paramGroups
-	paramUnique
+	paramStarted
+	paramRecord                                           // the first of [RecordValues]
+	ParamRecords = paramRecord + Param(len(recordParams)) // the first of their lists
+)
+
+const (
+	paramUnique = ParamRecords + Param(len(recordParams)+iota)
 	paramHoldFor
 	paramHoldGroup
 	paramHoldID
@@ -65,6 +72,7 @@ var paramNames = [paramCount]string{
 	"payload", "priority", "headers", "key", "before", "since", "until", "expires",
 	"floor", "floor_id", "floors", "levels", "transaction",
 	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups",
+	"started", "ending", "cut", "state", "result", "report", "endings", "cuts", "states", "results", "reports",
 	"unique", "hold_for", "hold_group", "hold_id", "absent", "superseded", "cutoff",
 }
 
@@ -90,10 +98,11 @@ type Values struct {
 	Floor, FloorID, Floors   any // the position of the claim cursor
 	Levels                   any // the priorities that have delayed rows
 	Transaction              any
-	Among                    any        // the ids that a claim includes or excludes
-	Groups                   string     // a JSON list of the groups that a shared poll checks
-	Lists                    *RowLists  // nil: none
-	Unique                   *UniqueKey // nil: none
+	Among                    any           // the ids that a claim includes or excludes
+	Groups                   string        // a JSON list of the groups that a shared poll checks
+	Lists                    *RowLists     // nil: none
+	Unique                   *UniqueKey    // nil: none
+	Record                   *RecordValues // the values for one row, or their lists; nil: none
 }
 
 // UniqueKey is a message's unique key, and the values of the row that holds the key for a period.
@@ -171,8 +180,12 @@ func (v *Values) of(p Param) any {
 		return v.Among
 	case paramGroups:
 		return v.Groups
+	case paramStarted:
+		return record.Start(v.Now)
 	}
 	switch {
+	case v.Record != nil && p >= paramRecord && p < ParamRecords+Param(len(v.Record)):
+		return v.Record[int(p-paramRecord)%len(v.Record)]
 	case v.Unique != nil && p >= paramUnique:
 		return v.Unique.of(p)
 	case v.Lists != nil:

@@ -86,6 +86,8 @@ type Statements struct {
 	Confirm                          *Statement // for handler transactions on a single-writer database
 	LockClaimed                      *Statement // locks a row that its delivery still owns; only with custom events
 	StillQueued                      *Statement // counts the row if it is still in the queue
+	Progress                         *Statement // writes a row's progress; only with the job record
+	BeforeEvent, AfterEvent          *Statement // complete a row around a custom event; may be nil
 	Events                           [EventCount][]*Statement
 	OnlyCause                        [EventCount]bool // the event changes only the cause
 
@@ -152,7 +154,7 @@ func (b *builder) settlement(e Event, mine []string) {
 	if len(mine) == 0 {
 		mine = b.l.settlement(e)
 		c, ok := ChangeFor(b.l, e, PerRow)
-		if ok && b.server != nil {
+		if ok && b.server != nil && (!c.Dead || !b.l.Has(RoleHistory)) {
 			b.Many[e] = b.make("", b.server.Many(b.l, c))
 		}
 		b.OnlyCause[e] = ok && len(c.Set) == 1 && slices.Equal(c.Lists, []string{"cause"})
@@ -207,6 +209,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 		t.Expire = b.make("", l.d.Expire(l))
 	}
 	b.predecessors()
+	b.record()
 	if server != nil {
 		t.Existing = b.make("", l.presenceOf())
 		t.Committed = b.make("", server.Committed())
@@ -287,7 +290,7 @@ func NamedParam(name string) string { return ":" + name }
 // ChangeFor returns the change that an event makes to a row, or false if there is none. per returns
 // the expression for a per-row value.
 func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
-	var c Change
+	c := l.recordChange(e, per)
 	set := func(r Role, expr, list string) {
 		if l.Has(r) {
 			c.Set = append(c.Set, l.Q(r)+" = "+expr)
@@ -310,7 +313,7 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 			return c, true
 		}
 		set(RoleProcessedAt, l.d.Now(l.Column(RoleProcessedAt)), "")
-		c.Set = append(c.Set, l.hide()...)
+		c.Set = append(c.Set, l.completion(e)...)
 		unlock()
 		unkey()
 		if e == EventDrop {
@@ -329,8 +332,7 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 	case EventDeadLetter:
 		switch {
 		case l.dead != nil:
-			c.Dead, c.Lists = true, []string{"cause"}
-			return c, true
+			return Change{Dead: true, Lists: []string{"cause"}}, true
 		case !l.Has(RoleGroup):
 			return c, false
 		}
@@ -343,7 +345,8 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 		cause()
 	case EventRelease, EventSnooze, EventDefer:
 		if e != EventRelease {
-			c = l.postponement(e, per)
+			later := l.postponement(e, per)
+			c.Set, c.Lists = append(c.Set, later.Set...), append(c.Lists, later.Lists...)
 		}
 		if l.Has(RoleAttempt) && !l.Locked() {
 			set(RoleAttempt, per("attempt")+" - 1", "")
@@ -372,6 +375,8 @@ func (l *Layout) settlement(e Event) []string {
 	switch {
 	case !ok:
 		return nil
+	case c.Dead && l.Has(RoleHistory):
+		return []string{l.update(l.recordChange(e, NamedParam)), l.copyToDeadTable(), remove}
 	case c.Dead:
 		return []string{l.copyToDeadTable(), remove}
 	case len(c.Set) == 0:
@@ -489,6 +494,7 @@ func (l *Layout) deferral(back bool) (c Change, ok bool) {
 			return c, false // no attempt to refund
 		}
 		c.Set = append(c.Set, l.Q(RoleAttempt)+" = :attempt - 1")
+		c.Set = append(l.recordChange(EventRelease, NamedParam).Set, c.Set...)
 	}
 	return c, true
 }
@@ -555,6 +561,10 @@ func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 	l.Add("predecessors", t.Predecessors.Running)
 	l.Add("hold of a cancelled message", t.Predecessors.Extend, t.Predecessors.Release)
 	l.Add("confirm", t.Confirm)
-	l.Add("before an event", t.LockClaimed)
+	l.Add("progress", t.Progress)
+	if t.LockClaimed != nil {
+		l.Add("before an event", t.LockClaimed, t.BeforeEvent)
+		l.Add("after an event", t.AfterEvent)
+	}
 	l.Add("committed", t.Committed)
 }

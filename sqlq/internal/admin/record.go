@@ -1,0 +1,112 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file reads the job record.
+
+// recordRoles are the columns that [storedRecord] reads. Previews read only the first two.
+var recordRoles = [...]schema.Role{schema.RoleFinalState, schema.RoleProgress, schema.RoleHistory, schema.RoleResult, schema.RoleSteps}
+
+// recordFields returns the end of a select list for [storedRecord], with a leading comma. It is empty
+// if the table has no record.
+func recordFields(l *schema.Layout, preview bool) (fields string) {
+	for i, r := range recordRoles {
+		switch {
+		case !l.Has(r):
+		case preview && i > 1:
+			fields += ", NULL"
+		default:
+			fields += ", t." + l.Q(r)
+		}
+	}
+	return fields
+}
+
+// storedRecord holds the values of recordRoles.
+type storedRecord [len(recordRoles)]sql.NullString
+
+// appendDest appends the scan destinations for recordFields.
+func (s *storedRecord) appendDest(dest []any, l *schema.Layout) []any {
+	for i, r := range recordRoles {
+		if l.Has(r) {
+			dest = append(dest, &s[i])
+		}
+	}
+	return dest
+}
+
+// fill sets the record of a message whose other fields are set.
+func (s *storedRecord) fill(info *sqlq.Info, l *schema.Layout) {
+	final, progress, history, result, steps := sqlq.FinalState(s[0].String), s[1], s[2], s[3], s[4]
+	switch completed := !info.Processed.IsZero(); { // a process without the record neither sets nor clears the state
+	case info.State == sqlq.StateDead && l.Has(schema.RoleFinalState):
+		info.Final = sqlq.FinalDead
+	case completed && final != sqlq.FinalDead, !completed && info.State == sqlq.StateElsewhere:
+		info.Final = final
+	}
+	if progress.Valid {
+		_ = json.Unmarshal([]byte(progress.String), (*record.Progress)(&info.Progress)) // an unreadable value is no progress
+	}
+	for _, a := range record.ParseHistory(history.String) {
+		info.History = append(info.History, sqlq.Attempt(a))
+	}
+	if result.Valid {
+		info.Result = json.RawMessage(result.String)
+	}
+	if steps.Valid {
+		info.Steps = json.RawMessage(steps.String)
+	}
+}
+
+// countByFinalState counts the completed jobs of a table with the record.
+func (j *jobs) countByFinalState(ctx context.Context, streams []*stream, c *sqlq.JobCount) error {
+	parts := map[sqlq.FinalState]*int{sqlq.FinalSucceeded: &c.Succeeded, sqlq.FinalDropped: &c.Dropped, sqlq.FinalCancelled: &c.Cancelled, sqlq.FinalExpired: &c.Expired}
+	for _, s := range streams {
+		text, args := s.selection(j.l, "t."+j.l.Q(schema.RoleFinalState)+" AS settle_state", 0, nil, true)
+		text = fmt.Sprintf("SELECT c.settle_state, COUNT(*) FROM (%s) AS c GROUP BY c.settle_state", j.q.db.Dialect.First(text, maxDepth))
+		err := j.query(ctx, text, args, func(rows driver.Rows) error {
+			var state sql.NullString
+			var n int
+			err := rows.Scan(&state, &n)
+			if part := parts[sqlq.FinalState(state.String)]; part != nil {
+				*part += n
+			}
+			c.N += n
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	c.AtLeast = c.N >= maxDepth
+	return nil
+}
+
+// checkFinal validates the Final field of a filter.
+func (j *jobs) checkFinal(f sqlq.JobFilter) error {
+	switch f.Final {
+	case "":
+		return nil
+	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
+		if f.State != sqlq.JobCompleted {
+			return schema.ConfigError(j.q.name, "Final", fmt.Sprintf("%s jobs have no final state to select", f.State), "use the state JobCompleted")
+		}
+	default:
+		return schema.ConfigError(j.q.name, "Final", fmt.Sprintf("%q is not a final state of completed jobs", f.Final), "use succeeded, dropped, cancelled or expired")
+	}
+	if !j.l.Has(schema.RoleFinalState) {
+		return fmt.Errorf("%s: cannot list %s jobs: the table has no job record: %w", j.q.name, f.Final, errors.ErrUnsupported)
+	}
+	return nil
+}

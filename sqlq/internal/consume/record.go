@@ -1,0 +1,205 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+const (
+	progressInterval = time.Second // the least time before each write of a row's progress
+	maxListedResult  = 16 << 10    // an ack with a longer result gets its own statement
+)
+
+// recorder collects the job record of one delivery until the settlement writes it. Only progress is
+// written earlier. It implements [record.Writer].
+type recorder struct {
+	row *row
+
+	mu                sync.Mutex // guards the fields below
+	started, returned time.Time  // of the handler; zero until then
+	result            string     // empty if there is none
+	progress          record.Progress
+	reported          bool        // the handler has set progress
+	timer             *time.Timer // non-nil while a write of progress is pending or running
+}
+
+// Record implements [record.Source].
+func (r *row) Record() record.Writer {
+	if r.recorder == nil {
+		return nil
+	}
+	return r.recorder
+}
+
+// HandlerRuns implements [record.Timed].
+func (r *row) HandlerRuns(runs bool) {
+	c := r.recorder
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if runs {
+		c.started = time.Now()
+		return
+	}
+	c.returned = time.Now()
+	if c.timer != nil {
+		c.timer.Stop()
+	}
+}
+
+func (c *recorder) SetResult(json []byte) error {
+	result, err := record.Result(json)
+	if err == nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.result = result
+	}
+	return err
+}
+
+func (c *recorder) SetProgress(p record.Progress) {
+	s := c.row.sess
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	changed := !c.reported || p != c.progress
+	c.progress, c.reported = p, true
+	if blocked := s.transactional && s.queue.DB.OneWriter; changed && c.timer == nil && c.returned.IsZero() && !blocked {
+		c.timer = time.AfterFunc(progressInterval, c.flush)
+	}
+}
+
+// flush writes the progress. It runs again if the write failed or the progress has changed since.
+func (c *recorder) flush() {
+	s := c.row.sess
+	s.progressTurn <- struct{}{}
+	c.mu.Lock()
+	p := c.progress
+	c.mu.Unlock()
+	retry, held := s.writeProgress(c.row, p)
+	<-s.progressTurn
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if held && c.returned.IsZero() && (retry || p != c.progress) {
+		c.timer.Reset(progressInterval)
+	} else {
+		c.timer = nil
+	}
+}
+
+// writeProgress stores a row's progress under its fence. The write fails if it races with a renewal.
+// held is false if the row is being settled or is no longer in flight.
+func (s *core) writeProgress(r *row, p record.Progress) (failed, held bool) {
+	s.inFlight.mu.Lock()
+	held = r.state == rowIdle || r.state == rowRenewing
+	vs, tokens := s.valuesOf(r), slices.Collect(r.tokens)
+	s.inFlight.mu.Unlock()
+	if !held {
+		return false, false
+	}
+	vs.Record = &schema.RecordValues{schema.RecordReport: p.Encode()}
+	ctx, cancel := context.WithTimeout(context.Background(), progressInterval) // the handler may have locked the row
+	defer cancel()
+	var written int64
+	err := s.queue.DB.Batch(ctx, s.queue.DB.DB, func() (steps []driver.Step) {
+		for _, vs.Token = range tokens {
+			steps = append(steps, driver.Step{SQL: s.stmts.Progress.SQL, Args: s.stmts.Progress.Args(&vs), ByID: true, Touched: func(n int64) { written += n }})
+		}
+		return steps
+	})
+	return err != nil || written == 0, true
+}
+
+// hasLongResult reports whether the row's result is too long for a batch statement.
+func (c *recorder) hasLongResult() bool {
+	if c == nil {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.result) > maxListedResult
+}
+
+// values returns the record's values for a settlement with the event e, or nil if c is nil.
+func (c *recorder) values(e schema.Event, v settle.Verdict) *schema.RecordValues {
+	if c == nil {
+		return nil
+	}
+	end := record.Ending{Outcome: outcomeOf(e, v)}
+	if v.Cause != nil {
+		end.Error = v.Cause.Error()
+		if p, ok := errors.AsType[*settle.PanicError](v.Cause); ok {
+			end.Stack = string(p.Stack)
+		}
+	}
+	withheld := withholds(e, v.Cause)
+	vs := &schema.RecordValues{schema.RecordCut: int64(0)}
+	if e == schema.EventDrop {
+		vs[schema.RecordState] = end.Outcome
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if withheld && c.started.IsZero() { // the claim's line describes no attempt
+		vs[schema.RecordCut] = int64(record.StartLen(c.row.Attempt))
+		return vs
+	}
+	returned := c.returned
+	if returned.IsZero() {
+		returned = time.Now()
+	}
+	if end.End = returned.UnixMicro(); !c.started.IsZero() {
+		end.Start = c.started.UnixMicro()
+		end.End = end.Start + returned.Sub(c.started).Microseconds() // on the monotonic clock
+	}
+	vs[schema.RecordEnding] = end.Encode()
+	if c.reported {
+		vs[schema.RecordReport] = c.progress.Encode()
+	}
+	if c.result != "" && e == schema.EventAck {
+		vs[schema.RecordResult] = c.result
+	}
+	return vs
+}
+
+// withholds reports whether the runtime or the consumer gives this verdict to a delivery that they do
+// not pass to a handler.
+func withholds(e schema.Event, cause error) bool {
+	if e == schema.EventDrop || e == schema.EventDeadLetter {
+		return errors.Is(cause, settle.ErrExpired) || errors.Is(cause, settle.ErrCancelled) || errors.Is(cause, settle.ErrTooManyAttempts) || errors.Is(cause, errSuperseded)
+	}
+	return e == schema.EventRelease || e == schema.EventDefer
+}
+
+// outcomeOf returns the [sqlq.Attempt].Outcome of a verdict.
+func outcomeOf(e schema.Event, v settle.Verdict) string {
+	switch {
+	case v.Event != nil:
+		return v.Event.Name
+	case e == schema.EventAck:
+		return string(sqlq.FinalSucceeded)
+	case e == schema.EventDeadLetter:
+		return string(sqlq.FinalDead)
+	case e == schema.EventDrop && errors.Is(v.Cause, settle.ErrCancelled):
+		return string(sqlq.FinalCancelled)
+	case e == schema.EventDrop && errors.Is(v.Cause, settle.ErrExpired):
+		return string(sqlq.FinalExpired)
+	case e == schema.EventDrop:
+		return string(sqlq.FinalDropped)
+	case v.Action == settle.ActionRetry:
+		return "retried"
+	case v.Action == settle.ActionSnooze && !v.Deferred:
+		return "snoozed"
+	}
+	return "released"
+}

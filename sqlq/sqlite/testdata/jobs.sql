@@ -1,0 +1,137 @@
+CREATE TABLE IF NOT EXISTS "jobs" (
+    "id" INTEGER PRIMARY KEY AUTOINCREMENT,
+    "queue" TEXT NOT NULL,
+    "attempt" INTEGER NOT NULL DEFAULT 1,
+    "priority" INTEGER NOT NULL DEFAULT 0,
+    "snoozes" INTEGER NOT NULL DEFAULT 0,
+    "retry_after" INTEGER NOT NULL DEFAULT (CAST(unixepoch('subsec') * 1000000 AS INTEGER)),
+    "locked_until" INTEGER,
+    "processed_at" INTEGER,
+    "created_at" INTEGER,
+    "expires_at" INTEGER,
+    "msg_key" TEXT,
+    "unique_key" TEXT,
+    "headers" TEXT,
+    "cause" TEXT,
+    "final_state" TEXT,
+    "history" TEXT,
+    "result" TEXT,
+    "progress" TEXT,
+    "steps" TEXT,
+    "batch_id" TEXT,
+    "payload" TEXT NOT NULL
+);
+
+CREATE INDEX IF NOT EXISTS "jobs_claim" ON "jobs" (`queue`, `priority` DESC, `retry_after`, `id`) WHERE `processed_at` IS NULL;
+
+CREATE INDEX IF NOT EXISTS "jobs_processed" ON "jobs" (`queue`, `processed_at`) WHERE `processed_at` IS NOT NULL;
+
+CREATE INDEX IF NOT EXISTS "jobs_batch" ON "jobs" (`batch_id`, `processed_at`) WHERE `batch_id` IS NOT NULL;
+
+CREATE UNIQUE INDEX IF NOT EXISTS "jobs_unique" ON "jobs" (`queue`, `unique_key`) WHERE `unique_key` IS NOT NULL;
+
+-- publish :group :now :delay :priority :headers :key :payload
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "priority", "headers", "msg_key", "payload", "created_at") VALUES (?1, 1, ?2 + ?3, ?4, ?5, ?6, ?7, ?2);
+
+-- publish with an id :id :group :now :delay :priority :headers :key :payload
+INSERT INTO "jobs" ("id", "queue", "attempt", "retry_after", "priority", "headers", "msg_key", "payload", "created_at") VALUES (?1, ?2, 1, ?3 + ?4, ?5, ?6, ?7, ?8, ?3);
+
+-- publish what expires :group :now :delay :expires :priority :headers :key :payload
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority", "headers", "msg_key", "payload", "created_at") VALUES (?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?8, ?2);
+
+-- publish with a key :group :now :delay :expires :priority :headers :key :payload :unique
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority", "headers", "msg_key", "payload", "created_at", "unique_key") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?8, ?2, ?9 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?9 AND "queue" = ?1);
+
+-- publish with a key :unique :group
+SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
+
+-- publish with a key for a time :unique :hold_group :now
+DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3);
+
+-- publish with a key for a time :group :now :delay :expires :priority :headers :key :payload :unique :hold_group
+INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority", "headers", "msg_key", "payload", "created_at") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?8, ?2 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?9 AND "queue" = ?10);
+
+-- publish with a key for a time :hold_group :now :hold_for :unique
+INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', 2, ?4, ?2 WHERE changes() > 0;
+
+-- publish with a key for a time :unique :hold_group
+SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
+
+-- due :now :group
+SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT coalesce(t."locked_until", 0) AS a FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?1 LIMIT +1000) UNION ALL SELECT a FROM (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT 0 AS a FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) LIMIT +1) UNION ALL SELECT a FROM (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT (SELECT t."retry_after" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" IS v.p AND t."retry_after" > ?1 ORDER BY t."retry_after", t."id" LIMIT 1) AS a FROM settle_levels AS v LIMIT 1000));
+
+-- due in which groups :groups :now :delay
+SELECT s.key FROM json_each(?1) AS s WHERE (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = s.value AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = s.value AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT 1 AS a FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = s.value AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?2 + ?3 LIMIT +1) IS NOT NULL;
+
+-- claim :started :now :lease :group :limit
+UPDATE "jobs" SET "history" = coalesce(CAST(CASE WHEN length("history") > 14337 THEN coalesce(CAST(substr("history", 1, 6144) AS TEXT), '') || '|' || coalesce(CAST(substr("history", length("history") - 8191) AS TEXT), '') ELSE "history" END AS TEXT), '') || coalesce(CAST(?1 AS TEXT), '') || coalesce(CAST(min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 - 1 AS TEXT), ''), "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?2 + ?3 WHERE "id" IN (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?4 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?4 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT t."id" AS a FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = ?4 AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?2 AND (t."locked_until" IS NULL OR t."locked_until" <= ?2) LIMIT +?5) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "priority", "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes", "unique_key";
+
+-- claim of one :group :now :lease :limit
+WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?1 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?1 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT t."id" AS a, t."payload" AS b, min(max(CAST(coalesce(t."attempt", 1) AS INTEGER), 1), 2147483646) + 1 AS c, ?2 + ?3 AS d, coalesce(t."retry_after", -9223372036854775808) AS e, t."priority" AS f, t."headers" AS g, t."msg_key" AS h, coalesce(t."created_at", -9223372036854775808) AS i, coalesce(t."expires_at", -9223372036854775808) AS j, t."snoozes" AS k, t."unique_key" AS l FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = ?1 AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?2 AND (t."locked_until" IS NULL OR t."locked_until" <= ?2) LIMIT +?4;
+
+-- mark of one :started :attempt :token :id
+UPDATE "jobs" SET "history" = coalesce(CAST(CASE WHEN length("history") > 14337 THEN coalesce(CAST(substr("history", 1, 6144) AS TEXT), '') || '|' || coalesce(CAST(substr("history", length("history") - 8191) AS TEXT), '') ELSE "history" END AS TEXT), '') || coalesce(CAST(?1 AS TEXT), '') || coalesce(CAST(min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 - 1 AS TEXT), ''), "attempt" = ?2, "locked_until" = ?3 WHERE "id" = ?4;
+
+-- renew :next_token :id :attempt :token
+UPDATE "jobs" SET "locked_until" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;
+
+-- ack :ending :report :result :now :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST("history" AS TEXT), '') || coalesce(CAST(?1 AS TEXT), ''), "progress" = COALESCE(?2, "progress"), "result" = ?3, "cause" = NULL, "processed_at" = ?4, "retry_after" = max(coalesce("retry_after", 0), 0) + 6307200000000000, "expires_at" = CASE WHEN "expires_at" < ?4 THEN "expires_at" ELSE ?4 END, "final_state" = 'succeeded', "locked_until" = NULL, "unique_key" = NULL WHERE "id" = ?5 AND ("attempt" = ?6 AND "locked_until" = ?7) IS TRUE;
+
+-- drop :cut :ending :report :state :now :cause :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "final_state" = ?4, "processed_at" = ?5, "retry_after" = max(coalesce("retry_after", 0), 0) + 6307200000000000, "expires_at" = CASE WHEN "expires_at" < ?5 THEN "expires_at" ELSE ?5 END, "locked_until" = NULL, "unique_key" = NULL, "cause" = ?6 WHERE "id" = ?7 AND ("attempt" = ?8 AND "locked_until" = ?9) IS TRUE;
+
+-- retry :cut :ending :report :cause :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "locked_until" = NULL, "cause" = ?4 WHERE "id" = ?5 AND ("attempt" = ?6 AND "locked_until" = ?7) IS TRUE;
+
+-- retryafter :cut :ending :report :now :delay :cause :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "locked_until" = NULL, "cause" = ?6 WHERE "id" = ?7 AND ("attempt" = ?8 AND "locked_until" = ?9) IS TRUE;
+
+-- deadletter :cut :ending :report :dead :now :cause :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "final_state" = 'dead', "queue" = ?4, "locked_until" = NULL, "unique_key" = NULL, "expires_at" = NULL, "retry_after" = ?5, "cause" = ?6 WHERE "id" = ?7 AND ("attempt" = ?8 AND "locked_until" = ?9) IS TRUE;
+
+-- release :cut :ending :report :attempt :id :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "attempt" = ?4 - 1, "locked_until" = NULL WHERE "id" = ?5 AND ("attempt" = ?4 AND "locked_until" = ?6) IS TRUE;
+
+-- free :cut :ending :report :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "locked_until" = NULL WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
+
+-- snooze :cut :ending :report :now :delay :attempt :id :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = ?6 - 1, "locked_until" = NULL WHERE "id" = ?7 AND ("attempt" = ?6 AND "locked_until" = ?8) IS TRUE;
+
+-- defer :cut :ending :report :now :delay :attempt :id :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "attempt" = ?6 - 1, "locked_until" = NULL WHERE "id" = ?7 AND ("attempt" = ?6 AND "locked_until" = ?8) IS TRUE;
+
+-- retry in place :cut :ending :report :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress") WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
+
+-- snooze in place :cut :ending :report :id :attempt :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress") WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
+
+-- put off :cut :ending :report :now :delay :attempt :id :token
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "locked_until" = NULL, "attempt" = ?6 - 1 WHERE "id" = ?7 AND ("attempt" = ?6 AND "locked_until" = ?8) IS TRUE;
+
+-- put off :now :delay :id :attempt :token
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL WHERE "id" = ?3 AND ("attempt" = ?4 AND "locked_until" = ?5) IS TRUE;
+
+-- set aside :now :delay :id
+UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL WHERE "id" = ?3;
+
+-- expired keys :hold_group :now :limit
+DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND "unique_key" IS NOT NULL AND "retry_after" <= ?2 LIMIT ?3);
+
+-- predecessors :group :now :hold_group
+SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND "locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
+
+-- hold of a cancelled message :now :hold_for :unique :hold_group
+UPDATE "jobs" AS t SET "retry_after" = ?1 + ?2 WHERE t."unique_key" = ?3 AND t."queue" = ?4;
+
+-- hold of a cancelled message :hold_group :unique
+DELETE FROM "jobs" WHERE "queue" = ?1 AND "unique_key" = ?2;
+
+-- confirm :id :attempt :token
+UPDATE "jobs" SET "locked_until" = "locked_until" WHERE "id" = ?1 AND ("attempt" = ?2 AND "locked_until" = ?3) IS TRUE;
+
+-- progress :report :id :attempt :token
+UPDATE "jobs" SET "progress" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;
+
