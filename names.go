@@ -11,15 +11,15 @@ import (
 
 // ControlName returns the name under which package sqlq/control stores the pause and the limits of
 // this queue. It is Control if that is set. Otherwise it is Queue, preceded by Schema and a colon,
-// or followed by a slash and Subscription. Pulsar topics are sorted and in their shortest spelling,
-// as in "orders,shop/eu/refunds/billing".
+// or followed by a slash and Subscription. Topics are sorted, and on Pulsar in their shortest
+// spelling, as in "orders,shop/eu/refunds/billing".
 func (p Place) ControlName() string {
 	switch {
 	case p.Control != "":
 		return p.Control
 	case p.Schema != "":
 		return schemaEscaper.Replace(p.Schema) + ":" + p.Queue
-	case p.Broker == "pulsar":
+	case p.Broker == "pulsar", p.Broker == "kafka":
 		p.Queue = shortTopics(p.Queue)
 	}
 	return p.spelledName()
@@ -42,7 +42,7 @@ func (p Place) isSpelling(name string) bool {
 	return ok && p.Broker == "pulsar" && shortTopics(topics) == shortTopics(p.Queue)
 }
 
-// shortTopics normalizes a comma-separated list of Pulsar topics, or a topic pattern.
+// shortTopics normalizes a comma-separated list of topics, or a Pulsar topic pattern.
 func shortTopics(list string) string {
 	topics := []string{list}
 	if !strings.ContainsAny(list, "{[(") { // in a pattern, a comma separates nothing

@@ -31,6 +31,14 @@ func (b *Broker) DeadLetters(topic string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, topic: topic}, topic)
 }
 
+// DeadLetters returns the dead-letter queue on the named topic. It implements [deadletter.Source]. If
+// RetryTopic is set, the dead letters of this group are redriven through it.
+func (s *Subscription) DeadLetters(name string) deadletter.Queue {
+	return deadletter.Guard(&deadLetters{broker: s.Broker, topic: name, group: s.Group, retryTopic: s.RetryTopic}, name)
+}
+
+var _ deadletter.Source = (*Subscription)(nil)
+
 // deadLetters implements deadletter.Queue for a topic. It holds no state between calls.
 type deadLetters struct {
 	broker *Broker

@@ -4,7 +4,7 @@
 //
 //	broker, err := kafka.New(kafka.Config{Brokers: []string{"localhost:9092"}})
 //
-// A Subscription is a consumer group whose records are settled individually: each one can be
+// A [Subscription] is a consumer group whose records are settled individually: each one can be
 // acknowledged, retried, delayed or dead-lettered, and more workers than partitions can run. A
 // [Publisher] publishes idempotently and waits for all in-sync replicas.
 //
