@@ -155,7 +155,11 @@ func newPlace(key placeKey) *place {
 	if p.name != "" {
 		p.labels = append(p.labels, semconv.MessagingDestinationName(p.name))
 	}
-	if p.Subscription != "" {
+	switch {
+	case p.Subscription == "":
+	case backends[p.Broker].consumerGroups:
+		p.labels = append(p.labels, semconv.MessagingConsumerGroupName(p.Subscription))
+	default:
 		p.labels = append(p.labels, semconv.MessagingDestinationSubscriptionName(p.Subscription))
 	}
 	if p.Schema != "" {
@@ -207,16 +211,16 @@ func (p *place) countFailure(err error) {
 }
 
 // destination returns the destination name of a message with the given To, as the conventions define
-// it: exchange and routing key on RabbitMQ, or a topic on Pulsar. For a table it is table/group.
+// it: exchange and routing key on RabbitMQ, or a topic. For a table it is table/group.
 func destination(p settle.Place, to string) string {
 	queue := p.Queue
 	switch {
 	case to == "":
-	case p.Broker == "rabbitmq", p.Broker == "pulsar", p.Broker == "memory":
-		queue = to
-	default:
+	case backends[p.Broker].table:
 		table, _, _ := strings.Cut(p.Queue, "/")
 		queue = table + "/" + to
+	default:
+		queue = to
 	}
 	if p.Exchange != "" && queue != "" {
 		return p.Exchange + ":" + queue
