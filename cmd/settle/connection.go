@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,12 +18,11 @@ import (
 const (
 	kindRabbit   = "rabbit"
 	kindPulsar   = "pulsar"
+	kindKafka    = "kafka"
 	kindPostgres = "postgres"
 	kindMySQL    = "mysql"
 	kindSQLite   = "sqlite"
 )
-
-const urlForms = "amqp://, amqps://, pulsar://, pulsar+ssl://, postgres://, mysql:// or sqlite:PATH"
 
 var (
 	// urlScheme matches the scheme of a URL. Without the slashes it could be a user name or a token.
@@ -41,11 +41,13 @@ var (
 func parseURL(text string) (kind, address string, err error) {
 	text = strings.TrimSpace(text)
 	scheme, rest, _ := strings.Cut(text, ":")
-	switch scheme = strings.ToLower(scheme); scheme {
-	case "amqp", "amqps":
-		return withSlashes(kindRabbit, scheme, rest)
-	case "pulsar", "pulsar+ssl":
-		return withSlashes(kindPulsar, scheme, rest)
+	scheme = strings.ToLower(scheme)
+	for _, b := range brokers {
+		if slices.Contains(b.schemes, scheme) {
+			return withSlashes(b.kind, scheme, rest)
+		}
+	}
+	switch scheme {
 	case "postgres", "postgresql":
 		return withSlashes(kindPostgres, scheme, rest)
 	case "mysql", "mariadb":

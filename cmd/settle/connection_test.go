@@ -104,7 +104,7 @@ func TestURL_UnescapedPasswordNeverReachesAnError(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		password := generator.Draw(t, "password")
 		for _, form := range []string{
-			"amqp://u:%s@h/", "pulsar://u:%s@h", "postgres://u:%s@h/db", "postgres://h/db?password=%s", "host=h password=%s", "mysql://u:%s@h/db",
+			"amqp://u:%s@h/", "pulsar://u:%s@h", "kafka://u:%s@h:1", "kafka+ssl://u:%s@h:1?sasl=PLAIN", "postgres://u:%s@h/db", "postgres://h/db?password=%s", "host=h password=%s", "mysql://u:%s@h/db",
 			"mysql://u:%s@tcp(h)/db", "mysql:u:%s@tcp(h)/db", "u:%s@tcp(h)/db", "u:%s@h/db", "sqlite://u:%s@h/db", "redis://:%s@h", "Server=h;Pwd=%s",
 		} {
 			kind, address, err := parseURL(fmt.Sprintf(form, password))

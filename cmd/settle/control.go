@@ -26,12 +26,13 @@ func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
 		return nil, nil, err
 	}
 	kind, address, err := parseURL(cmp.Or(cmd.String("control-url"), cmd.String("url")))
+	_, isBroker := brokerOf(kind)
 	switch {
 	case err != nil && cmd.String("control-url") != "":
 		return nil, nil, usageErrorf("%s", strings.Replace(err.Error(), "-url", "-control-url", 1))
 	case err != nil:
 		return nil, nil, err
-	case kind == kindRabbit || kind == kindPulsar:
+	case isBroker:
 		return nil, nil, usageErrorf("pauses and limits are stored in a database; set SETTLE_CONTROL_URL or -control-url to the one that has the control table")
 	}
 	db, closeDB, err := openEngine(kind, address)
@@ -87,13 +88,14 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	place := settle.Place{Queue: name}
 	kind, _, _ := parseURL(cmd.String("url"))
 	isTable := placeholderAddresses[kind] != ""
+	broker, _ := brokerOf(kind)
 	unqualified := name // the name that a service stores without a schema, or in release 6133a07
 	switch schema, table := splitName(cmd.String("table")); {
 	case isTable:
 		unqualified = table + "/" + name
 		place.Schema, place.Queue = schema, unqualified
-	case kind == kindPulsar:
-		place.Broker, place.Subscription = kindPulsar, cmd.String("subscription")
+	case broker.subscriptions:
+		place.Broker, place.Subscription = kind, cmd.String("subscription")
 		unqualified += "/" + place.Subscription
 	}
 	name, full := currentName(all, name, name), currentName(all, place.ControlName(), unqualified)

@@ -29,8 +29,10 @@ func openEngine(kind, address string) (*engine.Database, func() error, error) {
 		}
 	case kindMySQL:
 		db, err = mysql.Open(address, mysql.Options{MaxConns: maxConns})
-	default:
+	case kindPostgres:
 		db, err = postgres.Open(address, postgres.Options{MaxConns: maxConns})
+	default:
+		err = usageErrorf("%q is not a kind of database; use postgres, mysql or sqlite", kind)
 	}
 	if err != nil {
 		return nil, nil, err

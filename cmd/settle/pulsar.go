@@ -18,12 +18,12 @@ type pulsarServer struct {
 	subscription string
 }
 
-func openPulsar(url, token, subscription string, logger *slog.Logger) (server, error) {
-	broker, err := pulsar.New(pulsar.Config{URL: url, Token: token, Logger: logger})
+func openPulsar(url string, with settings, logger *slog.Logger) (server, error) {
+	broker, err := pulsar.New(pulsar.Config{URL: url, Token: with.token, Logger: logger})
 	if err != nil {
 		return nil, err
 	}
-	return &pulsarServer{broker, subscription}, nil
+	return &pulsarServer{broker, with.subscription}, nil
 }
 
 // requireSubscription returns an error if -subscription is not set.

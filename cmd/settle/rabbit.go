@@ -12,7 +12,7 @@ import (
 // rabbitServer implements server for RabbitMQ.
 type rabbitServer struct{ *rabbit.Broker }
 
-func openRabbit(url string, logger *slog.Logger) (server, error) {
+func openRabbit(url string, _ settings, logger *slog.Logger) (server, error) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}, Logger: logger})
 	if err != nil {
 		return nil, err

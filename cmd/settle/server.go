@@ -69,11 +69,8 @@ func connect(kind, address string, with settings, logs io.Writer) (server, error
 	level.Set(slog.LevelWarn)
 	defer level.Set(slog.LevelError)
 	logger := panics.Logger(slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: level})))
-	switch kind {
-	case kindRabbit:
-		return openRabbit(address, logger)
-	case kindPulsar:
-		return openPulsar(address, with.token, with.subscription, logger)
+	if b, ok := brokerOf(kind); ok {
+		return b.open(address, with, logger)
 	}
 	return openSQL(kind, address, with.table, with.columns)
 }
@@ -81,10 +78,10 @@ func connect(kind, address string, with settings, logs io.Writer) (server, error
 // warnIgnored names the flags that do not apply to a kind of server. The environment is exempt,
 // because it may be set for another server.
 func (s *shell) warnIgnored(cmd *cli.Command, kind string) {
-	if kind != kindPulsar && (cmd.String("token") != os.Getenv("SETTLE_TOKEN") || cmd.IsSet("subscription")) {
-		s.note("warning: -token and -subscription apply only to Pulsar and are ignored")
+	b, isBroker := brokerOf(kind)
+	if !b.subscriptions && (cmd.String("token") != os.Getenv("SETTLE_TOKEN") || cmd.IsSet("subscription")) {
+		s.note("warning: -token and -subscription apply only to Pulsar and Kafka, and are ignored")
 	}
-	isBroker := kind == kindRabbit || kind == kindPulsar
 	if isBroker && (cmd.String("table") != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) || cmd.IsSet("column")) {
 		s.note("warning: -table and -column apply only to databases and are ignored")
 	}

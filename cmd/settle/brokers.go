@@ -1,0 +1,41 @@
+package main
+
+import (
+	"log/slog"
+	"slices"
+)
+
+// brokerKind describes a kind of server that is not a database.
+type brokerKind struct {
+	kind    string
+	schemes []string
+	open    func(url string, with settings, logger *slog.Logger) (server, error)
+	// subscriptions reports that a queue is one subscription's view of a topic. Such a broker takes
+	// -subscription and -token, and its kind is its settle.Place.Broker.
+	subscriptions bool
+}
+
+// brokers lists every broker that the command supports.
+var brokers = []brokerKind{
+	{kind: kindRabbit, schemes: []string{"amqp", "amqps"}, open: openRabbit},
+	{kind: kindPulsar, schemes: []string{"pulsar", "pulsar+ssl"}, open: openPulsar, subscriptions: true},
+	{kind: kindKafka, schemes: []string{"kafka", "kafka+ssl"}, open: openKafka, subscriptions: true},
+}
+
+// brokerOf returns the broker of a kind. It returns false for a database or an unknown kind.
+func brokerOf(kind string) (brokerKind, bool) {
+	if i := slices.IndexFunc(brokers, func(b brokerKind) bool { return b.kind == kind }); i >= 0 {
+		return brokers[i], true
+	}
+	return brokerKind{}, false
+}
+
+// urlForms lists the forms of -url, for help and errors.
+var urlForms = func() (forms string) {
+	for _, b := range brokers {
+		for _, scheme := range b.schemes {
+			forms += scheme + "://, "
+		}
+	}
+	return forms + "postgres://, mysql:// or sqlite:PATH"
+}()

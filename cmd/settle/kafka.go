@@ -1,0 +1,110 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/kafka"
+)
+
+// kafkaServer implements server for a Kafka cluster. Only depth needs a consumer group.
+type kafkaServer struct {
+	*kafka.Broker
+	group string
+}
+
+// openKafka takes kafka[+ssl]://[user:password@]host:port[,host:port][?sasl=NAME&ca=FILE&cert=FILE&key=FILE].
+// Its errors quote no part of the URL, because an unescaped password may end up in any of them.
+func openKafka(address string, with settings, logger *slog.Logger) (server, error) {
+	scheme, rest, _ := strings.Cut(address, "://")
+	config := kafka.Config{Logger: logger}
+	at := strings.LastIndexByte(rest, '@')
+	login := rest[:max(at, 0)]
+	hosts, parameters, _ := strings.Cut(rest[at+1:], "?")
+	user, password, _ := strings.Cut(login, ":")
+	user, userErr := url.PathUnescape(user)
+	password, passwordErr := url.PathUnescape(password)
+	query, queryErr := url.ParseQuery(parameters)
+	if cmp.Or(userErr, passwordErr, queryErr) != nil || strings.ContainsAny(login, "/?#") {
+		return nil, usageErrorf("kafka: invalid URL; write kafka://user:password@host:9092?sasl=SCRAM-SHA-512 and percent-encode special characters, such as @ / ? # %% in the password")
+	}
+	secure := scheme == "kafka+ssl"
+	for name := range query {
+		if name != "sasl" && (!secure || !slices.Contains([]string{"ca", "cert", "key"}, name)) {
+			return nil, usageErrorf("kafka: the URL has an unknown parameter; it takes sasl, and with kafka+ssl:// also ca, cert and key")
+		}
+	}
+	config.Brokers, config.Username, config.Password = strings.Split(strings.TrimSuffix(hosts, "/"), ","), user, password
+	switch config.SASL = kafka.Mechanism(strings.ToUpper(query.Get("sasl"))); {
+	case config.SASL == "" && (login != "" || with.token != os.Getenv("SETTLE_TOKEN")):
+		return nil, usageErrorf("kafka: credentials need a mechanism; add ?sasl=PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER to the URL")
+	case config.SASL == kafka.OAuthBearer && with.token == "":
+		return nil, usageErrorf("kafka: OAUTHBEARER needs a token; set SETTLE_TOKEN or -token")
+	case config.SASL == kafka.OAuthBearer:
+		config.TokenSource = func(context.Context) (string, error) { return with.token, nil }
+	}
+	var err error
+	if secure {
+		if config.TLS, err = kafkaTLS(query); err != nil {
+			return nil, err
+		}
+	}
+	broker, err := kafka.New(config)
+	if err != nil {
+		return nil, err
+	}
+	return &kafkaServer{broker, with.subscription}, nil
+}
+
+// kafkaTLS loads the PEM files that a URL names.
+func kafkaTLS(query url.Values) (*tls.Config, error) {
+	config := new(tls.Config)
+	if query.Has("ca") {
+		config.RootCAs = x509.NewCertPool()
+		if pem, _ := os.ReadFile(query.Get("ca")); !config.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, usageErrorf("kafka: cannot read a certificate from the URL's ca parameter; set it to the path of a PEM file")
+		}
+	}
+	if query.Has("cert") || query.Has("key") {
+		certificate, err := tls.LoadX509KeyPair(query.Get("cert"), cmp.Or(query.Get("key"), query.Get("cert")))
+		if err != nil {
+			return nil, usageErrorf("kafka: cannot load the client certificate; set the URL's cert and key parameters to matching, unencrypted PEM files")
+		}
+		config.Certificates = []tls.Certificate{certificate}
+	}
+	return config, nil
+}
+
+func (k *kafkaServer) dead(_ context.Context, dlq, _ string) (deadletter.Queue, error) {
+	return k.DeadLetters(dlq), nil
+}
+
+func (k *kafkaServer) recordsOrigin(string) bool { return true }
+
+// messages returns all records of a topic, also those that a group has finished.
+func (k *kafkaServer) messages(_ context.Context, topic string) (deadletter.Queue, error) {
+	return k.DeadLetters(topic), nil
+}
+
+func (k *kafkaServer) depth(ctx context.Context, topic, dead string) (settle.Depth, error) {
+	if k.group == "" {
+		return settle.Depth{}, usageErrorf("kafka: topic %q: each consumer group has its own backlog; add -subscription GROUP", topic)
+	}
+	return (&kafka.Subscription{Broker: k.Broker, Topic: topic, Group: k.group}).Depth(ctx, dead)
+}
+
+func (k *kafkaServer) publisher(ctx context.Context, topic string) (settle.Publisher, error) {
+	p := &kafka.Publisher{Broker: k.Broker, Topic: topic}
+	return p, p.Check(ctx)
+}
+
+func (k *kafkaServer) close() { _ = k.Close(context.Background()) }

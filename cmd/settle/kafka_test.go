@@ -1,0 +1,106 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"io"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/kafka"
+)
+
+// onKafka creates a topic and its dead-letter topic. The source's group has the topic's name.
+func onKafka(t *testing.T) (address, topic string, q source) {
+	address, topic = services.URL(t, services.Kafka), "cli-"+rand.Text()
+	admin, err := kadm.NewOptClient(kgo.SeedBrokers(address))
+	require.NoError(t, err)
+	broker, err := kafka.New(kafka.Config{Brokers: []string{address}})
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		assert.NoError(t, broker.Close(context.Background()))
+		_, _ = admin.DeleteTopics(context.Background(), topic, topic+deadSuffix, topic+deadSuffix+".removed")
+		admin.Close()
+	})
+	for _, name := range []string{topic, topic + deadSuffix} {
+		_, err := admin.CreateTopic(t.Context(), 1, 1, nil, name)
+		require.NoError(t, err)
+		p := &kafka.Publisher{Broker: broker, Topic: name}
+		require.Eventually(t, func() bool { return p.Check(t.Context()) == nil }, deadline, deadline/1000)
+	}
+	return address, topic, struct {
+		settle.Source
+		settle.Publisher
+	}{&kafka.Subscription{Broker: broker, Topic: topic, Group: topic}, &kafka.Publisher{Broker: broker, Topic: topic}}
+}
+
+func TestKafka_ListsRedrivesTailsAndPublishes(t *testing.T) {
+	t.Parallel()
+	address, topic, q := onKafka(t)
+	dead := topic + deadSuffix
+	args := func(args ...string) []string { return slices.Concat([]string{"-url", "kafka://" + address}, args) }
+	bury(t, q, dead, "!order 10031: timeout", "order 10032: the customer is unknown", "!order 10033: timeout")
+
+	groups := read[causeGroup](t, must(t, args("dead", "list", "-json", dead)...))
+	require.Len(t, groups, 2)
+	assert.Equal(t, []any{"order …: timeout", 2}, []any{groups[0].Cause, groups[0].Letters})
+	copied := must(t, args("dead", "show", "-json", dead, groups[1].Example)...)
+	assert.Equal(t, "eu", read[letter](t, copied)[0].Headers["tenant"])
+
+	assert.Equal(t, "2 dead letters redriven\n", must(t, args("dead", "redrive", "-cause", "order …: timeout", dead)...))
+	depth := read[map[string]any](t, must(t, args("-subscription", topic, "depth", "-json", topic)...))[0]
+	assert.Equal(t, []any{2.0, 1.0}, []any{depth["unsettled"], depth["dead"]})
+	assert.Contains(t, call(t, "", args("depth", topic)...).errs, "add -subscription GROUP")
+
+	assert.Equal(t, "1 dead letter deleted\n", must(t, args("dead", "delete", "-yes", dead, groups[1].Example)...))
+	assert.Empty(t, must(t, args("dead", "list", dead)...))
+	assert.Equal(t, "1 message published\n", call(t, copied, args("publish", "-messages", topic)...).out)
+	assert.Equal(t, "order 10032: the customer is unknown", *read[letter](t, must(t, args("tail", "-json", "-limit", "1", topic)...))[0].Body)
+
+	assert.Contains(t, call(t, "", args("dead", "delete", "-all", "-yes", topic)...).errs, "live queue")
+	assert.Contains(t, call(t, "x", args("publish", topic+"-typo")...).errs, "does not exist")
+	assert.Contains(t, call(t, "", args("pause", topic)...).errs, "-control-url")
+}
+
+func TestKafka_ConnectsWithTLSAndSASL(t *testing.T) {
+	t.Parallel()
+	_, topic, _ := onKafka(t)
+	at := func(l services.KafkaListener) string { return services.KafkaAddr(t, services.Kafka, l) }
+	file := func(name string) string { return filepath.Join(services.KafkaFiles(t, services.Kafka), name) }
+	encode := func(text string) string { return base64.RawURLEncoding.EncodeToString([]byte(text)) }
+	token := encode(`{"alg":"none"}`) + "." + encode(`{"sub":"settle","exp":9999999999}`) + "."
+	for _, c := range []struct{ url, token, want string }{
+		{url: "kafka://settle:settle%2Dsecret@" + at(services.KafkaSASL) + "?sasl=plain"},
+		{url: "kafka+ssl://settle:settle-secret@" + at(services.KafkaSASLTLS) + "/?sasl=SCRAM-SHA-512&ca=" + file("ca.pem")},
+		{url: "kafka://" + at(services.KafkaSASL) + "?sasl=OAUTHBEARER", token: token},
+		{url: "kafka+ssl://" + at(services.KafkaTLS) + "?ca=" + file("ca.pem") + "&cert=" + file("guest.pem"), want: "a permission on topic"},
+		{url: "kafka+ssl://" + at(services.KafkaTLS), want: "certificate is not trusted"},
+		{url: "kafka+ssl://" + at(services.KafkaTLS) + "?ca=missing.pem", want: "cannot read a certificate"},
+		{url: "kafka://" + at(services.KafkaTLS) + "?ca=" + file("ca.pem"), want: "with kafka+ssl://"},
+		{url: "kafka://settle:s3cret@" + at(services.KafkaSASL) + "?sasl=PLAIN", want: "rejected the credentials"},
+		{url: "kafka://settle:s3cret@" + at(services.KafkaSASL), want: "add ?sasl="},
+	} {
+		args := []string{"-url", c.url, "tail", topic}
+		if c.token != "" {
+			args = append([]string{"-token", c.token}, args...)
+		}
+		a := call(t, "", args...)
+		assert.Equal(t, c.want == "", a.code == 0, "%s: %s", c.url, a.errs)
+		assert.Contains(t, a.errs, c.want)
+		assert.NotContains(t, a.errs, "s3cret")
+	}
+}
+
+func TestConnect_UnknownKindIsNoDatabase(t *testing.T) {
+	_, err := connect("nats", "postgres://db/app", settings{table: defaultTable}, io.Discard)
+	assert.ErrorContains(t, err, `"nats" is not a kind of database`)
+}
