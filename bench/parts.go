@@ -12,7 +12,7 @@ import (
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	enqueueParts(), consumeParts(), limitsParts(),
+	enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(listsSet), sqliteDatabase.listPart(listsSet)},
 	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, latencyPart},
 	[]part{mysqlDatabase.listPart(""), mariadbDatabase.listPart("")}, // too slow to fill for the headline

@@ -162,16 +162,19 @@ func reportConditions(w io.Writer, part string, c *figures.Conditions) {
 
 // peers are the modules whose versions are recorded.
 var peers = map[string]bool{
-	"maragu.dev/goqite":                          true,
-	"modernc.org/sqlite":                         true,
-	"github.com/rabbitmq/amqp091-go":             true,
-	"github.com/ThreeDotsLabs/watermill":         true,
-	"github.com/jackc/pgx/v5":                    true,
-	"github.com/riverqueue/river":                true,
-	"github.com/go-sql-driver/mysql":             true,
-	"github.com/apache/pulsar-client-go":         true,
-	"github.com/ThreeDotsLabs/watermill-amqp/v3": true,
-	"github.com/ThreeDotsLabs/watermill-sql/v4":  true,
+	"maragu.dev/goqite":                           true,
+	"modernc.org/sqlite":                          true,
+	"github.com/rabbitmq/amqp091-go":              true,
+	"github.com/ThreeDotsLabs/watermill":          true,
+	"github.com/jackc/pgx/v5":                     true,
+	"github.com/riverqueue/river":                 true,
+	"github.com/go-sql-driver/mysql":              true,
+	"github.com/apache/pulsar-client-go":          true,
+	"github.com/ThreeDotsLabs/watermill-amqp/v3":  true,
+	"github.com/ThreeDotsLabs/watermill-sql/v4":   true,
+	"github.com/ThreeDotsLabs/watermill-kafka/v3": true,
+	"github.com/IBM/sarama":                       true,
+	"github.com/twmb/franz-go":                    true,
 }
 
 // procValue returns the first value of a key in a file of /proc.
