@@ -14,14 +14,14 @@ import (
 // backend.
 type Message struct {
 	// ID identifies the message in logs and to consumers. It is the message-id on RabbitMQ and a
-	// property on Pulsar. A queue table that generates row ids stores it as a header. There it
-	// differs from the row id that Cancel and Get take.
+	// property on Pulsar. Kafka and a queue table that generates row ids store it as a header. There
+	// it differs from the row id that Cancel and Get take.
 	ID string
 	// To is the destination: a routing key, a topic, or a group in a queue table. If it is empty,
 	// the publisher's own destination is used.
 	To string
-	// Key groups messages whose order matters. It is the message key on Pulsar and the Key column
-	// of a queue table.
+	// Key groups messages whose order matters. It is the message key on Kafka and Pulsar, and the
+	// Key column of a queue table.
 	Key string
 	// Body is the payload. The publisher does not retain it after Publish returns.
 	Body []byte
@@ -110,8 +110,8 @@ const (
 const HeaderSnoozes = "x-settle-snoozes"
 
 // Headers that carry a field of a [Message] on backends that have no such field: as properties on
-// Pulsar, and in the Headers column of a queue table. A [Delivery] has these values in its own
-// fields, not in its Headers.
+// Pulsar, as record headers on Kafka, and in the Headers column of a queue table. A [Delivery] has
+// these values in its own fields, not in its Headers.
 const (
 	HeaderCorrelationID   = "x-settle-correlation-id"
 	HeaderType            = "x-settle-type"

@@ -30,7 +30,7 @@ type PublishMiddleware func(next PublishFunc) PublishFunc
 
 // Place identifies a queue or destination, in parts that are suitable as metric labels.
 type Place struct {
-	// Broker is the backend: rabbitmq, pulsar, postgres, mysql, sqlite or memory.
+	// Broker is the backend: rabbitmq, kafka, pulsar, postgres, mysql, sqlite or memory.
 	Broker string
 	// Exchange is the exchange of a RabbitMQ publisher. It is empty for the default exchange and
 	// for other backends.
@@ -38,7 +38,7 @@ type Place struct {
 	// Queue is the queue, the topic, or the table and group, such as jobs/emails. With an Exchange,
 	// it is the routing key. Message.To overrides it.
 	Queue string
-	// Subscription is the name of the Pulsar subscription.
+	// Subscription is the name of the Pulsar subscription or the Kafka consumer group.
 	Subscription string
 	// Schema is the schema or database of a table that names one.
 	Schema string

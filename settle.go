@@ -1,6 +1,6 @@
 // Package settle consumes messages and runs background jobs. A handler returns an [Outcome] (ack,
 // drop, retry, retry after a delay, snooze or dead-letter), and settle applies it on RabbitMQ, on
-// Apache Pulsar, or on a queue table in PostgreSQL, MySQL, MariaDB or SQLite.
+// Apache Kafka, Apache Pulsar, or on a queue table in PostgreSQL, MySQL, MariaDB or SQLite.
 //
 // # Consuming
 //
@@ -15,7 +15,8 @@
 //	})
 //	err := rt.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
 //
-// The queue comes from a backend package: rabbit, pulsar, sqlq/postgres, sqlq/mysql or sqlq/sqlite.
+// The queue comes from a backend package: rabbit, kafka, pulsar, sqlq/postgres, sqlq/mysql or
+// sqlq/sqlite.
 // Package settlemem has an in-memory broker for unit tests. The same handler works on all of them.
 //
 // # Handlers and outcomes

@@ -13,7 +13,7 @@ type Editor interface {
 	CanEdit() bool
 }
 
-// CanEdit reports whether [SendBackEdited] supports q. Queue tables, RabbitMQ, Pulsar and settlemem
+// CanEdit reports whether [SendBackEdited] supports q. Queue tables, the brokers and settlemem
 // do. The outbox does not.
 func CanEdit(q Queue) bool {
 	e, ok := q.(Editor)

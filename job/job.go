@@ -7,7 +7,7 @@
 //
 //	var SendEmail = job.Define[Email]("email.send", job.Timeout(time.Minute))
 //
-// [Type.Enqueue] takes any [settle.Publisher]: a queue table, a RabbitMQ or Pulsar publisher, or an
+// [Type.Enqueue] takes any [settle.Publisher]: a queue table, the publisher of a broker, or an
 // outbox. The In method of a queue table or an outbox enqueues in your own transaction:
 //
 //	id, err := SendEmail.Enqueue(ctx, emails.In(tx), Email{To: "a@example.com"}, job.Delay(time.Minute))

@@ -1,5 +1,5 @@
 // Package control pauses and limits queues across all processes of a service. It works with every
-// source, including RabbitMQ and Pulsar. Its state is one table in PostgreSQL, MySQL, MariaDB or
+// source, including the brokers. Its state is one table in PostgreSQL, MySQL, MariaDB or
 // SQLite; there is no leader and no further server.
 //
 // Give every runtime the same table:
@@ -15,8 +15,9 @@
 //	err = ctl.SetLimit(ctx, "orders", control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
 //	err = ctl.PauseUntil(ctx, "orders", time.Now().Add(time.Hour))
 //
-// [NameOf] returns a queue's name: the name of a RabbitMQ queue, "topic/subscription" on Pulsar, and
-// "table", "table/group" or "schema:table/group" for a queue table. See docs/names.md.
+// [NameOf] returns a queue's name: the name of a RabbitMQ queue, "topic/subscription" on Pulsar,
+// "topic/group" on Kafka, and "table", "table/group" or "schema:table/group" for a queue table. See
+// docs/names.md.
 //
 // # Guarantees
 //
