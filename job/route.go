@@ -50,7 +50,7 @@ func (r *route) run(ctx context.Context, tx any, d *settle.Delivery) settle.Outc
 				"hint", "set Options.MaxAttempts to at least this value")
 		})
 	}
-	o := r.handle(ctx, tx, d)
+	o := recorded(ctx, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
 	if r.backoff != nil && o.Action() == settle.ActionRetry && o.Delay() == 0 && !undecided(o) {
 		return settle.RetryAfter(r.backoff.Delay(d.Attempt), o.Cause())
 	}

@@ -76,7 +76,7 @@ func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settl
 		return route.run(ctx, tx, d)
 	}
 	if d.Type == "" && r.Untyped != nil {
-		return r.Untyped(ctx, d)
+		return recorded(ctx, d, r.Untyped)
 	}
 	return r.unknown.outcome(d, r.UnknownGrace)
 }

@@ -37,9 +37,14 @@ type database struct {
 	handleTx func(*settle.Runtime, txHandler, settle.Options)
 }
 
-func open(t *testing.T, kind string) (d database) {
-	url, table := sqltest.Home(t, kind), sqlq.Standard("jobs", "default")
+func open(t *testing.T, kind string) database {
+	table := sqlq.Standard("jobs", "default")
 	table.Form = sqlq.Lease{For: 5 * time.Minute}
+	return openTable(t, kind, table)
+}
+
+func openTable(t *testing.T, kind string, table sqlq.Table) (d database) {
+	url := sqltest.Home(t, kind)
 	var closeDB func() error
 	switch kind {
 	case sqltest.SQLite:

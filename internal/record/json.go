@@ -47,10 +47,13 @@ func appendEscape(out []byte, c rune) []byte {
 	return fmt.Appendf(out, `\u%04x`, c)
 }
 
-// Result returns the stored form of a result.
-func Result(value []byte) (string, error) {
+// ErrTooLarge reports that a value exceeds the size limit of its column.
+var ErrTooLarge = errors.New("the job record's size limit is exceeded")
+
+// Encode returns the stored form of a JSON value, which may have at most limit bytes.
+func Encode(value []byte, limit int) (string, error) {
 	if !json.Valid(value) {
-		return "", errors.New("the result is not valid JSON")
+		return "", errors.New("the value is not valid JSON")
 	}
 	out := make([]byte, 0, len(value))
 	for _, c := range string(value) {
@@ -60,8 +63,8 @@ func Result(value []byte) (string, error) {
 			out = appendEscape(out, c)
 		}
 	}
-	if len(out) > MaxResult {
-		return "", fmt.Errorf("the result has %d bytes as JSON, and the limit is %d; store it elsewhere and return a reference", len(out), MaxResult)
+	if len(out) > limit {
+		return "", fmt.Errorf("%w: %d bytes of JSON, but at most %d fit; store large values elsewhere and return a reference", ErrTooLarge, len(out), limit)
 	}
 	return string(out), nil
 }

@@ -12,6 +12,8 @@
 //	outcome := jobtest.Run(t, router, SendEmail, Email{To: "a@example.com"})
 //	// outcome.Action() == settle.ActionAck
 //
+// A [Runner] interrupts and resumes a handler with durable steps, and shows its result and progress.
+//
 // The queue may be a queue table, an outbox's Publisher, the result of their In methods, or a queue of
 // package settlemem, which stands in for RabbitMQ and Pulsar.
 package jobtest
@@ -115,7 +117,7 @@ func pending(ctx context.Context, queue settle.Publisher) (all []settle.Message,
 // as Attempt or Snoozes, and pass it to the router's Handler to test later deliveries.
 //
 // Header values have the types that a queue table delivers, such as int64 for an int. A value that a
-// table cannot store is unchanged.
+// table cannot store is unchanged. The delivery has no job record; use a [Runner] for that.
 func Delivery[T any](t testing.TB, typ *job.Type[T], args T, options ...job.Option) *settle.Delivery {
 	t.Helper()
 	m, err := typ.Message(args, options...)
@@ -141,18 +143,24 @@ func deliveryOf(m settle.Message) *settle.Delivery {
 }
 
 // Run encodes a job, passes it through the router, and returns the handler's outcome. The type's
-// timeout and backoff apply. Run fails the test if the router has no handler for the type.
+// timeout and backoff apply. Run fails the test if the router has no handler for the type. The
+// job has an empty record in memory, so the handler can set a result, report progress and run steps.
 func Run[T any](t testing.TB, router *job.Router, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
 	t.Helper()
 	requireRoute(t, router, typ.Name())
-	return router.Handler()(t.Context(), Delivery(t, typ, args, options...))
+	return router.Handler()(t.Context(), withRecord(Delivery(t, typ, args, options...)))
 }
 
 // RunTx is like [Run] for a handler that runs in tx. It neither commits nor rolls back.
 func RunTx[Tx, T any](t testing.TB, router *job.TxRouter[Tx], tx Tx, typ *job.Type[T], args T, options ...job.Option) settle.Outcome {
 	t.Helper()
 	requireRoute(t, &router.Router, typ.Name())
-	return router.Handler()(t.Context(), tx, Delivery(t, typ, args, options...))
+	return router.Handler()(t.Context(), tx, withRecord(Delivery(t, typ, args, options...)))
+}
+
+func withRecord(d *settle.Delivery) *settle.Delivery {
+	d.Native = new(memoryRecord)
+	return d
 }
 
 func requireRoute(t testing.TB, router *job.Router, name string) {

@@ -122,6 +122,11 @@ func replacement(l *Layout) string {
 	if l.Has(RoleSnoozes) {
 		row.Add(l.Q(RoleSnoozes), "0")
 	}
+	for _, r := range []Role{RoleSteps, RoleProgress} { // they belong to the replaced arguments
+		if l.Has(r) {
+			row.Add(l.Q(r), "NULL")
+		}
+	}
 	set := make([]string, len(row.Columns))
 	for i, column := range row.Columns {
 		set[i] = column + " = " + row.Values[i]

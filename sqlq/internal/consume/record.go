@@ -59,7 +59,7 @@ func (r *row) HandlerRuns(runs bool) {
 }
 
 func (c *recorder) SetResult(json []byte) error {
-	result, err := record.Result(json)
+	result, err := record.Encode(json, record.MaxResult)
 	if err == nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -1,0 +1,66 @@
+package job
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/record"
+)
+
+var (
+	// ErrNoRecord reports that a job has no record in which to store a result, progress or steps.
+	// Only queue tables such as [sqlq.Jobs] keep one. It matches [errors.ErrUnsupported].
+	ErrNoRecord = fmt.Errorf("the job has no record (%w)", errors.ErrUnsupported)
+
+	// ErrTooLarge reports that a result, or all steps of a job together, exceed 1 MiB of JSON.
+	ErrTooLarge = record.ErrTooLarge
+)
+
+// execution is the context of one call of a handler whose job has a record.
+type execution struct {
+	context.Context
+	native any                     // of the delivery
+	steps  atomic.Pointer[stepper] // nil until the first step
+}
+
+type executionKey struct{}
+
+// Value implements context.Context.
+func (x *execution) Value(key any) any {
+	if key == (executionKey{}) {
+		return x
+	}
+	return x.Context.Value(key)
+}
+
+// executionOf returns the execution that ctx descends from.
+func executionOf(ctx context.Context) (*execution, error) {
+	if x, ok := ctx.Value(executionKey{}).(*execution); ok {
+		return x, nil
+	}
+	return nil, fmt.Errorf("%w; pass the context of a job.Router's handler, and create the queue from sqlq.Jobs with all its migrations", ErrNoRecord)
+}
+
+// recorded calls handle with an execution if d has a record, and with ctx itself otherwise.
+func recorded(ctx context.Context, d *settle.Delivery, handle settle.Handler) settle.Outcome {
+	if record.Of(d.Native) == nil {
+		return handle(ctx, d)
+	}
+	x := &execution{Context: ctx, native: d.Native}
+	return x.outcome(handle(x, d))
+}
+
+// outcome returns a snooze if the handler has reached a [Sleep] that is not over, and o otherwise.
+// The handler may have wrapped, replaced or dropped Sleep's error on the way out.
+func (x *execution) outcome(o settle.Outcome) settle.Outcome {
+	if s := x.steps.Load(); s != nil {
+		if wake := s.wakeTime(); !wake.IsZero() {
+			return settle.Snooze(time.Until(wake))
+		}
+	}
+	return o
+}

@@ -1,0 +1,183 @@
+package jobtest
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// Runner delivers one job repeatedly and keeps its record in memory, to test results, progress and
+// durable steps. Call its methods from the test's goroutine.
+type Runner struct {
+	t       testing.TB
+	handler settle.Handler
+	deliver func() *settle.Delivery
+
+	attempt, snoozes int
+	last             *memoryRecord // of the latest run
+	result           []byte        // of the run that was acked
+}
+
+// NewRunner returns a runner for a job that has not run yet. handler is a router's Handler. For a
+// TxRouter, pass a function that calls its Handler with a transaction.
+func NewRunner[T any](t testing.TB, handler settle.Handler, typ *job.Type[T], args T, options ...job.Option) *Runner {
+	deliver := func() *settle.Delivery { return Delivery(t, typ, args, options...) }
+	return &Runner{t: t, handler: handler, deliver: deliver, attempt: 1, last: new(memoryRecord)}
+}
+
+// Run delivers the job and returns the handler's outcome. Steps that earlier runs stored are not run
+// again. Delivery.Attempt and Delivery.Snoozes count the earlier runs.
+func (r *Runner) Run() settle.Outcome {
+	o := r.run(new(memoryRecord))
+	switch o.Action() {
+	case settle.ActionAck:
+		r.result = r.last.result
+	case settle.ActionSnooze:
+		r.snoozes++
+	default:
+		r.attempt++
+	}
+	return o
+}
+
+// InterruptAfter delivers the job and simulates a crash directly after the named step, or the next
+// iteration of the named loop, is stored: the handler's context is cancelled, no further step starts,
+// and the outcome is discarded. It fails the test if the handler does not store that step.
+func (r *Runner) InterruptAfter(step string) {
+	r.t.Helper()
+	r.interrupt(&memoryRecord{crashAt: step, keeps: true})
+}
+
+// InterruptDuring is like [Runner.InterruptAfter], but the crash comes after the step's function has
+// returned and before its result is stored. The next run calls the function again, with the same
+// idempotency key. The transaction of a StepTx is rolled back.
+func (r *Runner) InterruptDuring(step string) {
+	r.t.Helper()
+	r.interrupt(&memoryRecord{crashAt: step})
+}
+
+func (r *Runner) interrupt(m *memoryRecord) {
+	r.t.Helper()
+	if o := r.run(m); !m.crashed {
+		r.t.Fatalf("jobtest: the handler returned %v without storing the step %q; the stored steps are %q", o, m.crashAt, r.Steps())
+	}
+	r.attempt++
+}
+
+func (r *Runner) run(m *memoryRecord) settle.Outcome {
+	ctx, cancel := context.WithCancelCause(r.t.Context())
+	defer cancel(nil)
+	m.log, m.cancel, r.last = r.last.log, cancel, m
+	d := r.deliver()
+	d.Native, d.Attempt, d.Snoozes = m, r.attempt, r.snoozes
+	return r.handler(ctx, d)
+}
+
+// Advance makes the sleeps that have begun end earlier by d, as if that time had passed.
+func (r *Runner) Advance(d time.Duration) {
+	for i := range r.last.log.Entries {
+		if e := &r.last.log.Entries[i]; e.Kind == steplog.Sleep {
+			e.Until = e.Until.Add(-d)
+		}
+	}
+}
+
+// Steps returns the names of the stored steps, loops and sleeps, in the order in which they were
+// first stored.
+func (r *Runner) Steps() (names []string) {
+	for _, e := range r.last.log.Entries {
+		names = append(names, e.Name)
+	}
+	return names
+}
+
+// Progress returns every progress report of the latest run, oldest first.
+func (r *Runner) Progress() []sqlq.Progress { return slices.Clone(r.last.progress) }
+
+// Result returns the result of the runner's job. It fails the test unless a run was acked with a
+// result that decodes into R.
+func Result[R any](r *Runner) (result R) {
+	r.t.Helper()
+	if r.result == nil {
+		r.t.Fatalf("jobtest: the job has no result; a handler must call job.SetResult and be acked")
+	}
+	if err := json.Unmarshal(r.result, &result); err != nil {
+		r.t.Fatalf("jobtest: cannot decode the result %s into %T: %v", r.result, result, err)
+	}
+	return result
+}
+
+// memoryRecord is the record of one delivery, and its Delivery.Native.
+type memoryRecord struct {
+	crashAt string // the step whose store simulates a crash, or empty
+	keeps   bool   // that store still succeeds
+	cancel  context.CancelCauseFunc
+
+	mu       sync.Mutex // guards the fields below while the handler runs
+	log      steplog.Log
+	result   []byte
+	progress []sqlq.Progress
+	crashed  bool
+}
+
+var errInterrupted = fmt.Errorf("jobtest: interrupted: %w", settle.ErrLeaseLost)
+
+func (m *memoryRecord) Record() record.Writer { return m }
+
+func (m *memoryRecord) StepStore() steplog.Store { return m }
+
+func (m *memoryRecord) SetResult(result []byte) error {
+	if _, err := record.Encode(result, record.MaxResult); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.result = result
+	return nil
+}
+
+func (m *memoryRecord) SetProgress(p record.Progress) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.progress = append(m.progress, sqlq.Progress(p))
+}
+
+func (m *memoryRecord) Load(context.Context) ([]byte, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return json.Marshal(m.log)
+}
+
+func (m *memoryRecord) Replace(_ context.Context, _ any, column []byte) error {
+	if _, err := record.Encode(column, steplog.MaxSize); err != nil {
+		return err
+	}
+	log, err := steplog.Parse(column)
+	if err != nil {
+		return err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.crashed {
+		return errInterrupted
+	}
+	before, was := m.log.Find(m.crashAt)
+	if after, is := log.Find(m.crashAt); is != was || after.Iterations != before.Iterations {
+		m.crashed = true
+		if m.cancel(errInterrupted); !m.keeps {
+			return errInterrupted
+		}
+	}
+	m.log = log
+	return nil
+}

@@ -1,0 +1,162 @@
+package job
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/sqlq"
+)
+
+var (
+	// ErrNotFinished reports that a job is still waiting, running or between retries.
+	ErrNotFinished = errors.New("the job has not finished")
+
+	// ErrNoResult reports that a job succeeded, but its handler did not call [SetResult].
+	ErrNoResult = errors.New("the job succeeded without a result")
+)
+
+// EndedError reports that a job ended without succeeding, and therefore has no result.
+type EndedError struct {
+	// State is dropped, cancelled, expired or dead. A dead job can still be redriven.
+	State sqlq.FinalState
+	// Cause is the job's last error, or empty.
+	Cause string
+}
+
+func (e *EndedError) Error() string {
+	if e.Cause == "" {
+		return fmt.Sprintf("the job ended as %s", e.State)
+	}
+	return fmt.Sprintf("the job ended as %s: %s", e.State, e.Cause)
+}
+
+// SetResult sets the result of the running job, which [Result] and [Wait] return. ctx must descend
+// from the context of a [Router]'s handler. The result is encoded as JSON immediately and stored
+// with the ack; after any other outcome it is discarded. A later call replaces it.
+//
+// SetResult returns [ErrNoRecord] if the queue keeps no record. If the result cannot be encoded or
+// is too large ([ErrTooLarge]), the error is marked with [settle.Permanent], because a retry would
+// repeat the job's work in vain. An error changes nothing.
+func SetResult(ctx context.Context, result any) error {
+	x, err := executionOf(ctx)
+	if err != nil {
+		return fmt.Errorf("job: setting the result: %w", err)
+	}
+	encoded, err := json.Marshal(result)
+	if err == nil {
+		err = record.Of(x.native).SetResult(encoded)
+	}
+	if err != nil {
+		return settle.Permanent(fmt.Errorf("job: cannot store %T as the result: %w", result, err))
+	}
+	return nil
+}
+
+// SetProgress reports that the running job has finished done of total units of work. A total of 0
+// means unknown, and message may be empty. The queue's Get method returns the latest report as
+// [sqlq.Info].Progress.
+//
+// SetProgress does no I/O, so call it as often as you like, from any goroutine. settle writes the
+// latest report at most once a second, and when the attempt ends. It returns an error if a number
+// is negative, and [ErrNoRecord] if the queue keeps no record.
+func SetProgress(ctx context.Context, done, total int64, message string) error {
+	x, err := executionOf(ctx)
+	switch {
+	case err != nil:
+		return fmt.Errorf("job: setting the progress: %w", err)
+	case done < 0 || total < 0:
+		return fmt.Errorf("job: the progress %d of %d is negative; pass 0 for an unknown total", done, total)
+	}
+	record.Of(x.native).SetProgress(record.Progress{Done: done, Total: total, Message: message})
+	return nil
+}
+
+// Result returns the result of the job with the given id, which is the id that Enqueue returned. It
+// does not wait. Its error is or matches:
+//
+//   - [ErrNotFinished] if the job has not ended yet;
+//   - an [*EndedError] if the job was dropped, was cancelled, expired or is dead;
+//   - [ErrNoResult] if the job succeeded without a result, unless R is struct{};
+//   - [sqlq.ErrNotFound] if the queue does not have the job, for example after retention purged it;
+//   - [ErrNoRecord] if the table, or the worker that finished the job, keeps no record.
+func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, err error) {
+	stored, err := storedResult(ctx, queue, id)
+	_, wantsNone := any(result).(struct{})
+	switch {
+	case err != nil, wantsNone:
+	case len(stored) == 0:
+		err = ErrNoResult
+	default:
+		result, err = decode[R](stored)
+	}
+	if err != nil {
+		err = fmt.Errorf("job %s: %w", id, err)
+	}
+	return result, err
+}
+
+// waitPolls are the pauses between the polls of Wait.
+var waitPolls = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
+
+// Wait is like [Result], but waits until the job ends, in whichever process it runs. It reads the
+// job's row with pauses that grow to at most a second, and returns if a read fails. If ctx ends
+// first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
+func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
+	for poll := 1; ; poll++ {
+		result, err := Result[R](ctx, queue, id)
+		if errors.Is(err, ErrNotFinished) && ctxtime.Sleep(ctx, waitPolls.Delay(poll)) {
+			continue
+		}
+		if err != nil && ctx.Err() != nil {
+			err = fmt.Errorf("job %s: %w: %w", id, ErrNotFinished, contextError(ctx))
+		}
+		return result, err
+	}
+}
+
+// storedResult returns the JSON result of a job that has succeeded, or why there is none.
+func storedResult(ctx context.Context, queue sqlq.Queue, id string) ([]byte, error) {
+	if queue == nil || queue.Table().Result == "" {
+		return nil, fmt.Errorf("%w; pass a queue that was created from sqlq.Jobs", ErrNoRecord)
+	}
+	info, err := queue.Get(ctx, id)
+	switch {
+	case errors.Is(err, sqlq.ErrNotFound):
+		return nil, fmt.Errorf("%w; it was purged, deleted or moved to a dead-letter table, or its transaction has not committed", err)
+	case err != nil:
+		return nil, err
+	case info.State != sqlq.StateProcessed && info.State != sqlq.StateElsewhere:
+		return nil, ErrNotFinished
+	case info.Final == sqlq.FinalSucceeded:
+		return info.Result, nil
+	case info.Final != "":
+		return nil, &EndedError{State: info.Final, Cause: info.Cause}
+	case info.State == sqlq.StateElsewhere:
+		return nil, fmt.Errorf("%w: it is in the queue %q; pass that queue, unless it holds dead letters", sqlq.ErrNotFound, info.Group)
+	}
+	return nil, fmt.Errorf("%w: its final state is unknown; apply the table's migrations, and use sqlq.Jobs in every worker", ErrNoRecord)
+}
+
+// decode returns the zero V if the JSON does not fit.
+func decode[V any](encoded []byte) (V, error) {
+	var v, zero V
+	if err := json.Unmarshal(encoded, &v); err != nil {
+		return zero, fmt.Errorf("cannot decode the stored value into %T: %w", zero, err)
+	}
+	return v, nil
+}
+
+// contextError returns nil while ctx is active, and then an error that matches ctx.Err() and its cause.
+func contextError(ctx context.Context) error {
+	err := ctx.Err()
+	if cause := context.Cause(ctx); err != nil && !errors.Is(cause, err) {
+		return fmt.Errorf("%w: %w", err, cause)
+	}
+	return err
+}
