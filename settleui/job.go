@@ -42,6 +42,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	if view.MayChange {
 		view.Actions = q.actions(view.State)
 	}
+	view.fact("Running", runningText(&j))
 	view.fact("Attempts", number(j.Attempts))
 	view.fact("Snoozes", number(j.Snoozes))
 	view.fact("Unique key", j.UniqueKey)

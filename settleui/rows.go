@@ -34,11 +34,17 @@ type row struct {
 	Attempts, Snoozes int
 	Priority          int
 	At                time.Time
+	Running           string // for how long and where; empty if it is unknown
 }
 
 // HasKeys reports whether the table needs a Key column.
 func (t table) HasKeys() bool {
 	return slices.ContainsFunc(t.Rows, func(r row) bool { return r.Key != "" })
+}
+
+// HasRunning reports whether the table needs a Running column.
+func (t table) HasRunning() bool {
+	return slices.ContainsFunc(t.Rows, func(r row) bool { return r.Running != "" })
 }
 
 // HasPriorities reports whether the table needs a Priority column.
@@ -90,10 +96,23 @@ func jobRow(at address, j *sqlq.Job) row {
 	case sqlq.JobCompleted:
 		r.At = j.Processed
 	case sqlq.JobRunning:
-		r.At = j.Held
+		r.At, r.Running = j.Held, runningText(j)
 	}
 	r.Address = address{Source: at.Source, Job: j.ID}.String()
 	return r
+}
+
+// runningText returns for how long and where a job has been running, or "" if that is not recorded.
+// A process without the record may have claimed the job after the last recorded attempt crashed.
+func runningText(j *sqlq.Job) string {
+	if j.Status != sqlq.JobRunning || len(j.History) == 0 {
+		return ""
+	}
+	last := j.History[len(j.History)-1]
+	if last.Outcome != "" || last.Number != j.Attempts {
+		return ""
+	}
+	return "for " + span(max(time.Since(last.Start).Round(time.Second), 0)) + " on " + cut(last.Worker, excerptSize)
 }
 
 func letterRow(at address, l *deadletter.Letter) row {

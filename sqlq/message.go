@@ -68,7 +68,7 @@ type Info struct {
 	Message settle.Message
 
 	// The remaining fields are the job record; see [Jobs]. A page of jobs with a JobQuery.Preview
-	// omits History, Result and Steps.
+	// omits Result and Steps, and History unless the job is running.
 
 	// Final is how the job ended. It is empty until then, and if the process that ended the job keeps
 	// no record.

@@ -322,6 +322,10 @@ func writesProgress(t *testing.T, db *engine.Database) {
 		return len(seen) > 2
 	}, Deadline, 10*time.Millisecond)
 	assert.GreaterOrEqual(t, time.Since(began), 2*time.Second, "two writes take two intervals")
+	running, err := q.Jobs(t.Context(), sqlq.JobQuery{JobFilter: sqlq.JobFilter{State: sqlq.JobRunning}, Preview: 10})
+	require.NoError(t, err)
+	require.Len(t, running.Jobs, 1)
+	assert.Len(t, running.Jobs[0].History, 1, "a preview has the history of a running job")
 	record.Of(d.Native).SetProgress(record.Progress{Done: -1})
 	require.NoError(t, Settle(c, d, Ack))
 	assert.EqualValues(t, -1, getRow(t, q, id).Progress.Done)

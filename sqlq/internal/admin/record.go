@@ -15,7 +15,8 @@ import (
 
 // This file reads the job record.
 
-// recordRoles are the columns that [storedRecord] reads. Previews read only the first two.
+// recordRoles are the columns that [storedRecord] reads. Previews read only the first two, and
+// the history of running jobs.
 var recordRoles = [...]schema.Role{schema.RoleFinalState, schema.RoleProgress, schema.RoleHistory, schema.RoleResult, schema.RoleSteps}
 
 // recordFields returns the end of a select list for [storedRecord], with a leading comma. It is empty
@@ -24,6 +25,8 @@ func recordFields(l *schema.Layout, preview bool) (fields string) {
 	for i, r := range recordRoles {
 		switch {
 		case !l.Has(r):
+		case preview && r == schema.RoleHistory:
+			fields += fmt.Sprintf(", CASE WHEN %s = %d THEN t.%s END", stateCondition(l), sqlq.StateInWork, l.Q(r))
 		case preview && i > 1:
 			fields += ", NULL"
 		default:
