@@ -83,3 +83,11 @@ func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
 func (dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
 	return []string{strings.Replace(createIndex(&l.Table, i, ""), " IF NOT EXISTS", " CONCURRENTLY IF NOT EXISTS", 1)}, true
 }
+
+// TuneForRecord sets the fill factor that Create gives a table with the job record. It applies to new
+// pages, and blocks no one.
+func (d dialect) TuneForRecord(t *engine.Table) (up, down string) {
+	const set = "ALTER TABLE %s SET (fillfactor = %d)"
+	name := engine.QuotedName(d, t.Schema, t.Name)
+	return fmt.Sprintf(set, name, recordFill), fmt.Sprintf(set, name, queueFill)
+}

@@ -23,4 +23,5 @@ var (
 	_ schema.IndexNamer       = dialect{}
 	_ schema.ConditionalDDL   = dialect{}
 	_ schema.TimeShifter      = dialect{}
+	_ schema.RecordTuner      = dialect{}
 )

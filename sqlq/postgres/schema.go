@@ -19,7 +19,11 @@ import (
 func (d dialect) Create(t *engine.Table) []string {
 	all := []string{t.CreateSQL(d, definitions)}
 	if t.ID != "" { // a queue
-		all[0] += " WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5)"
+		fill := queueFill
+		if t.History != "" {
+			fill = recordFill
+		}
+		all[0] += fmt.Sprintf(" WITH (fillfactor = %d, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5)", fill)
 	}
 	for _, i := range t.Indexes() {
 		all = append(all, createIndex(t, &i, ""))
@@ -29,6 +33,10 @@ func (d dialect) Create(t *engine.Table) []string {
 	}
 	return all
 }
+
+// The fill factors of queue tables. With the job record, a claim and an ack each write a longer
+// version of the row.
+const queueFill, recordFill = 70, 40
 
 // definitions are the columns of the recommended tables.
 var definitions = []engine.Definition{

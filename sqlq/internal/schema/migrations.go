@@ -49,6 +49,10 @@ func QueueMigrations(t *Table, d Dialect) sqlq.Migrations {
 	all = append(all, t.First(d, 1, roles...))
 	for _, l := range addedColumns {
 		steps := t.Addition(d, l.version, l.role)
+		if tuner, ok := d.(RecordTuner); ok && l.role == RoleFinalState && len(steps) > 0 {
+			up, down := tuner.TuneForRecord(t)
+			steps[0].Up, steps[0].Down = slices.Insert(steps[0].Up, 0, up), slices.Insert(steps[0].Down, 0, down)
+		}
 		if last := &all[len(all)-1]; len(steps) > 0 && last.Version == l.version { // a further column of the record
 			last.Name, last.Up, last.Down = t.Name+"_record", append(last.Up, steps[0].Up...), append(last.Down, steps[0].Down...)
 			continue

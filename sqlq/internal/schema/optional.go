@@ -220,6 +220,13 @@ type ConditionalDDL interface {
 	EnsureIndex(l *Layout, i *Index) (statements []string, alone bool)
 }
 
+// RecordTuner is for a database in which a table with the job record has other storage settings.
+// Without it, the record's migration only adds columns.
+type RecordTuner interface {
+	// TuneForRecord returns the statements that apply and revert those settings.
+	TuneForRecord(t *Table) (up, down string)
+}
+
 // TimeShifter computes with stored times. Without it, completed rows keep their due time.
 type TimeShifter interface {
 	// AddHours returns the time in column c, referenced as ref, plus a number of hours. NULL and times

@@ -20,7 +20,7 @@ CREATE TABLE IF NOT EXISTS "jobs" (
     "progress" text,
     "steps" text,
     "batch_id" text
-) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
+) WITH (fillfactor = 40, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
 
 CREATE INDEX IF NOT EXISTS "jobs_claim" ON "jobs" ("queue", "priority" DESC, "retry_after", "id") WHERE "processed_at" IS NULL;
 

@@ -1,3 +1,5 @@
+ALTER TABLE "jobs" SET (fillfactor = 70);
+
 ALTER TABLE "jobs" DROP COLUMN "final_state";
 
 ALTER TABLE "jobs" DROP COLUMN "history";
