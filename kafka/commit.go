@@ -70,7 +70,7 @@ func (c *consumer) runCommits() {
 func (c *consumer) commitUntilDone(ctx context.Context) error {
 	for {
 		err := c.commit(ctx)
-		if err == nil || ctx.Err() != nil || isEviction(err) || errors.As(err, new(*settle.ConfigError)) {
+		if err == nil || ctx.Err() != nil || isEviction(err) || endsSession(err) {
 			return err
 		}
 		ctxtime.Sleep(ctx, commitBackoff)
@@ -188,7 +188,7 @@ func (c *consumer) commitFailure(topic string, err error) error {
 	case isEviction(err):
 		c.lose(err)
 		c.dropAll()
-	case errors.As(err, new(*settle.ConfigError)):
+	case endsSession(err):
 		c.lose(err)
 	case !c.commitFailed && c.lost == nil:
 		c.commitFailed = true

@@ -20,6 +20,10 @@ const (
 	// pollPatience is how long a partition that needs records waits for the buffers of the others to
 	// drain. That usually avoids pausing them, which discards the records that the client has read ahead.
 	pollPatience = 100 * time.Millisecond
+	// A new owner seeks past finished records if they are more than minSeek, and more than seekFetches
+	// fetches would return. A seek interrupts the fetches of all partitions.
+	minSeek     = 10_000
+	seekFetches = 4
 )
 
 // fetchOptions are defaults that Config.ClientOptions can override.
@@ -27,6 +31,7 @@ var fetchOptions = []kgo.Opt{
 	kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 	kgo.FetchMaxWait(250 * time.Millisecond), // a resumed or new partition waits for the running fetch
 	kgo.FetchMaxBytes(16 << 20),
+	kgo.MetadataMaxAge(30 * time.Second), // how soon new partitions are found
 }
 
 var errRecreated = errors.New("a topic was deleted and created again")
@@ -34,7 +39,8 @@ var errRecreated = errors.New("a topic was deleted and created again")
 // poll is one call of PollFetches.
 type poll struct {
 	cancel context.CancelFunc
-	done   chan struct{} // closed when its records are in the partitions
+	done   chan struct{}                        // closed when its records are in the partitions, and its seeks are made
+	seeks  map[string]map[int32]kgo.EpochOffset // only the fetching goroutine uses it
 }
 
 func (p *partition) stocked() bool { return p.buffered >= stockSize }
@@ -44,7 +50,7 @@ func (c *consumer) runFetches() {
 	var reported time.Time
 	for c.awaitDemand() {
 		ctx, cancel := context.WithCancel(c.ctx)
-		current := &poll{cancel, make(chan struct{})}
+		current := &poll{cancel: cancel, done: make(chan struct{})}
 		c.mu.Lock()
 		c.poll = current
 		c.unlock()
@@ -62,6 +68,7 @@ func (c *consumer) runFetches() {
 				}
 			}
 		}
+		c.client.SetOffsets(current.seeks)
 		close(current.done)
 		signal(c.deliverable)
 	}
@@ -114,8 +121,8 @@ func (c *consumer) refill(p *partition) {
 	signal(c.hungry)
 }
 
-// finishPoll ends the running poll and waits for its records. It may hold records from an earlier
-// assignment of a partition, which must not reach the partition's new state.
+// finishPoll ends the running poll and waits for it. Its records and seeks for one assignment of a
+// partition must not reach the next assignment.
 func (c *consumer) finishPoll() {
 	c.mu.Lock()
 	current := c.poll
@@ -138,9 +145,15 @@ func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchParti
 		return nil
 	case !p.verified && fetched.HighWatermark < p.mark:
 		c.truncate(p, p.next)
+	case p.skippedFrom > 0 && records[0].Offset >= p.skippedFrom && p.diverges(records[0]): // at an unknown offset
+		c.truncate(p, p.skippedFrom)
+		c.seek(p, p.next)
+		p.skippedFrom = 0
+		return nil
 	}
-	p.verified = true
-	if from, to := max(p.next, p.mark), min(fetched.LogStartOffset, records[0].Offset); from >= 0 && from < to {
+	p.verified, p.skippedFrom = true, 0
+	first := records[0].Offset
+	if from, to := max(p.next, p.mark), min(fetched.LogStartOffset, first); from >= 0 && from < to {
 		c.reportDeleted(p, from, int(to-from), true)
 	}
 	for len(records) > 0 {
@@ -152,7 +165,22 @@ func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchParti
 			c.truncate(p, records[0].Offset)
 		}
 	}
+	if needed := p.nextNeeded(); needed-p.next > max(minSeek, seekFetches*(p.next-first)) {
+		p.skippedFrom = p.next
+		c.seek(p, needed)
+	}
 	return c.fetchError(name, p, fetched.Err)
+}
+
+// seek makes the next fetch of p start at an offset. The fetching goroutine calls it, and holds mu.
+func (c *consumer) seek(p *partition, offset int64) {
+	if c.poll.seeks == nil {
+		c.poll.seeks = make(map[string]map[int32]kgo.EpochOffset)
+	}
+	if c.poll.seeks[p.topic] == nil {
+		c.poll.seeks[p.topic] = make(map[int32]kgo.EpochOffset)
+	}
+	c.poll.seeks[p.topic][p.number], p.next = kgo.EpochOffset{Offset: offset, Epoch: -1}, offset
 }
 
 // fetchError processes the error of a fetch, which may be nil, and returns it if the session survives
@@ -168,7 +196,7 @@ func (c *consumer) fetchError(topic string, p *partition, err error) error {
 		return nil
 	}
 	err = c.topicError(topic, err)
-	if errors.As(err, new(*settle.ConfigError)) || errors.As(err, new(*kgo.ErrGroupSession)) {
+	if endsSession(err) || errors.As(err, new(*kgo.ErrGroupSession)) {
 		c.lose(err)
 		return nil
 	}

@@ -127,6 +127,13 @@ func (c *consumer) topicError(topic string, err error) error {
 	return c.source.groupError(err)
 }
 
+// endsSession reports whether err, a result of topicError, needs a change of the configuration. A
+// connection that a restarting broker closes does not.
+func endsSession(err error) bool {
+	config, ok := errors.AsType[*settle.ConfigError](err)
+	return ok && (!config.MayPass || config.Setting == "Topic")
+}
+
 // readCommits returns the group's commits for newly assigned partitions. After an error for one
 // partition, the client library would silently not consume it.
 func (c *consumer) readCommits(response *kmsg.OffsetFetchResponse) (map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition, error) {
@@ -219,6 +226,7 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 	if len(parts) == 0 {
 		return
 	}
+	c.finishPoll()
 	timeout := c.source.rebalanceTimeout()
 	ctx, cancel := context.WithTimeout(c.ctx, timeout*11/12)
 	defer cancel()

@@ -32,6 +32,8 @@ type partition struct {
 	epoch int32 // the leader epoch of the last record below mark, or -1
 	next  int64 // the lowest offset that was not fetched
 
+	skippedFrom int64 // the value of next before a seek that no record has followed yet, or 0
+
 	buffer   []*kgo.Record // fetched records from mark on
 	buffered int           // their approximate size in bytes
 
@@ -180,7 +182,7 @@ func (p progress) sizeAfter(previous *entry) int {
 // one at the same offset, it returns that record and the later ones; call truncate, then add again.
 func (p *partition) add(records []*kgo.Record) (deleted []int64, diverged []*kgo.Record) {
 	for i, r := range records {
-		if r.Offset < p.next || r.Offset < p.mark && p.epoch >= 0 && r.LeaderEpoch > p.epoch {
+		if p.diverges(r) {
 			return deleted, records[i:]
 		}
 		p.next = r.Offset + 1
@@ -188,7 +190,7 @@ func (p *partition) add(records []*kgo.Record) (deleted []int64, diverged []*kgo
 			deleted = p.dropMissing(r.Offset, deleted)
 		}
 		if r.Offset >= p.mark {
-			p.buffer = append(p.buffer, r)
+			p.buffer = append(slices.Grow(p.buffer, len(records)-i), r)
 			p.buffered += recordSize(r)
 		} else if e := p.missing; e != nil && e.offset == r.Offset {
 			p.missing, e.record = e.next, r
@@ -199,6 +201,20 @@ func (p *partition) add(records []*kgo.Record) (deleted []int64, diverged []*kgo
 		}
 	}
 	return deleted, nil
+}
+
+// diverges reports whether r has replaced a record that was fetched, or that the ledger covers.
+func (p *partition) diverges(r *kgo.Record) bool {
+	return r.Offset < p.next || r.Offset < p.mark && p.epoch >= 0 && r.LeaderEpoch > p.epoch
+}
+
+// nextNeeded returns the offset up to which a restored ledger lets the fetch skip. The last record below
+// the mark is needed for its epoch.
+func (p *partition) nextNeeded() int64 {
+	if p.missing != nil {
+		return p.missing.offset
+	}
+	return p.mark - 1
 }
 
 // dropMissing removes the missing entries below an offset, and appends their offsets to deleted.
@@ -372,7 +388,6 @@ func (e *entry) detach() {
 	for i, h := range r.Headers {
 		r.Headers[i] = kgo.RecordHeader{Key: string([]byte(h.Key)), Value: bytes.Clone(h.Value)}
 	}
-	r.Context = nil
 	e.record, e.detached = &r, true
 }
 

@@ -172,7 +172,7 @@ func (c *consumer) settleCopies(ctx context.Context, copies []pendingCopy) {
 	defer c.unlock()
 	for i, one := range copies {
 		d, isRetry := one.delivery, one.Verdict.Action != settle.ActionDeadLetter
-		d.withdrawn = false // a drain settles some deliveries that no worker has seen
+		d.withdrawn = false // if it was withdrawn during the copy, it now counts as revoked
 		if one.Err = c.checkOwner(d); one.Err != nil {
 			continue
 		}
