@@ -1,30 +1,44 @@
 // Command riverjobs is examples/jobs written for River, to compare their lengths. It has three job
-// types on PostgreSQL: one that is enqueued in a transaction, a unique one and a periodic one.
+// types on PostgreSQL: one that is enqueued in a transaction, a unique one that reports its progress
+// and result, and a periodic one.
 package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"log"
+	"net/http"
 	"os"
 	"os/signal"
+	"strconv"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/riverqueue/river"
 	"github.com/riverqueue/river/riverdriver/riverpgxv5"
 	"github.com/riverqueue/river/rivermigrate"
+	"github.com/riverqueue/river/rivertype"
 	"github.com/robfig/cron/v3"
 )
 
 type (
 	Email   struct{ To string }
 	Reindex struct{ Index string }
+	Indexed struct{ Shards int64 }
 	Report  struct{}
 )
 
 func (Email) Kind() string   { return "email.send" }
 func (Reindex) Kind() string { return "index.rebuild" }
 func (Report) Kind() string  { return "report.daily" }
+
+const shards = 10
+
+// rebuildShard stands for slow work.
+var rebuildShard = func(index string, shard int64) { time.Sleep(time.Second) }
 
 func sendEmail(_ context.Context, j *river.Job[Email]) error {
 	log.Println("welcome,", j.Args.To)
@@ -34,9 +48,15 @@ func sendEmail(_ context.Context, j *river.Job[Email]) error {
 func workers() *river.Workers {
 	all := river.NewWorkers()
 	river.AddWorker(all, river.WorkFunc(sendEmail))
-	river.AddWorker(all, river.WorkFunc(func(_ context.Context, j *river.Job[Reindex]) error {
-		log.Println("rebuilding", j.Args.Index)
-		return nil
+	river.AddWorker(all, river.WorkFunc(func(ctx context.Context, j *river.Job[Reindex]) error {
+		for shard := range int64(shards) {
+			rebuildShard(j.Args.Index, shard)
+			progress := &river.JobUpdateParams{Output: map[string]int64{"Done": shard + 1, "Total": shards}}
+			if _, err := river.ClientFromContext[pgx.Tx](ctx).JobUpdate(ctx, j.ID, progress); err != nil {
+				return err
+			}
+		}
+		return river.RecordOutput(ctx, Indexed{Shards: shards})
 	}))
 	river.AddWorker(all, river.WorkFunc(func(context.Context, *river.Job[Report]) error {
 		log.Println("sending the daily report")
@@ -63,30 +83,76 @@ func open(ctx context.Context, url string) (*pgxpool.Pool, *river.Client[pgx.Tx]
 	}
 	report := river.NewPeriodicJob(daily, func() (river.JobArgs, *river.InsertOpts) { return Report{}, nil }, nil)
 	client, err := river.NewClient(riverpgxv5.New(pool), &river.Config{
-		Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 8}}, MaxAttempts: 5,
+		Queues:  map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 8}},
 		Workers: workers(), PeriodicJobs: []*river.PeriodicJob{report},
 	})
 	return pool, client, err
 }
 
-// signUp enqueues the jobs for a new user in the caller's transaction.
-func signUp(ctx context.Context, client *river.Client[pgx.Tx], tx pgx.Tx, address string) error {
+// signUp enqueues the jobs for a new user in the caller's transaction, and returns the id of the
+// index job.
+func signUp(ctx context.Context, client *river.Client[pgx.Tx], tx pgx.Tx, address string) (int64, error) {
 	if _, err := client.InsertTx(ctx, tx, Email{To: address}, nil); err != nil {
-		return err
+		return 0, err
 	}
-	_, err := client.InsertTx(ctx, tx, Reindex{Index: "users"}, &river.InsertOpts{UniqueOpts: river.UniqueOpts{ByArgs: true}})
-	return err
+	inserted, err := client.InsertTx(ctx, tx, Reindex{Index: "users"}, &river.InsertOpts{UniqueOpts: river.UniqueOpts{ByArgs: true}})
+	if err != nil {
+		return 0, err
+	}
+	return inserted.Job.ID, nil
 }
 
-func run(ctx context.Context) error {
-	pool, client, err := open(ctx, os.Getenv("DATABASE_URL"))
-	if err != nil {
-		return err
+func api(pool *pgxpool.Pool, client *river.Client[pgx.Tx]) http.Handler {
+	get := func(r *http.Request) (*rivertype.JobRow, error) {
+		id, _ := strconv.ParseInt(r.PathValue("id"), 10, 64) // no job has the id 0
+		return client.JobGet(r.Context(), id)
 	}
-	defer pool.Close()
-	if err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error { return signUp(ctx, client, tx, "ann@example.com") }); err != nil {
-		return err
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST /users", func(w http.ResponseWriter, r *http.Request) {
+		var id int64
+		err := pgx.BeginFunc(r.Context(), pool, func(tx pgx.Tx) (err error) {
+			id, err = signUp(r.Context(), client, tx, r.FormValue("email"))
+			return err
+		})
+		reply(w, id, err)
+	})
+	mux.HandleFunc("GET /jobs/{id}", func(w http.ResponseWriter, r *http.Request) {
+		j, err := get(r)
+		if err != nil {
+			reply(w, nil, err)
+			return
+		}
+		reply(w, map[string]any{"state": j.State, "progress": json.RawMessage(j.Output())}, nil)
+	})
+	mux.HandleFunc("GET /jobs/{id}/result", func(w http.ResponseWriter, r *http.Request) {
+		j, err := get(r)
+		for ; err == nil && j.FinalizedAt == nil; j, err = get(r) {
+			time.Sleep(100 * time.Millisecond)
+		}
+		switch {
+		case err != nil:
+			reply(w, nil, err)
+		case j.State != rivertype.JobStateCompleted:
+			reply(w, nil, fmt.Errorf("the job ended as %s", j.State))
+		default:
+			reply(w, json.RawMessage(j.Output()), nil)
+		}
+	})
+	return mux
+}
+
+func reply(w http.ResponseWriter, value any, err error) {
+	switch {
+	case errors.Is(err, river.ErrNotFound):
+		http.Error(w, "no such job", http.StatusNotFound)
+	case err != nil:
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	default:
+		_ = json.NewEncoder(w).Encode(value)
 	}
+}
+
+func work(ctx context.Context, client *river.Client[pgx.Tx]) error {
 	if err := client.Start(context.WithoutCancel(ctx)); err != nil {
 		return err
 	}
@@ -97,7 +163,13 @@ func run(ctx context.Context) error {
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := run(ctx); err != nil {
+	pool, client, err := open(ctx, os.Getenv("DATABASE_URL"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer pool.Close()
+	go func() { log.Fatal(http.ListenAndServe("localhost:8080", api(pool, client))) }()
+	if err := work(ctx, client); err != nil {
 		log.Fatal(err)
 	}
 }

@@ -1,7 +1,12 @@
 package main
 
 import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -18,11 +23,41 @@ func TestSignUp_EnqueuesItsJobs(t *testing.T) {
 	require.NoError(t, err)
 	defer tx.Rollback(t.Context())
 
-	require.NoError(t, signUp(t.Context(), queue, tx, "ann@example.com"))
+	_, err = signUp(t.Context(), queue, tx, "ann@example.com")
+	require.NoError(t, err)
 	email := jobtest.RequireEnqueued(t, queue.In(tx), sendEmail)
 	require.Equal(t, "ann@example.com", email.Args.To)
-	require.NoError(t, signUp(t.Context(), queue, tx, "bob@example.com"))
+	_, err = signUp(t.Context(), queue, tx, "bob@example.com")
+	require.NoError(t, err)
 	jobtest.RequireEnqueued(t, queue.In(tx), reindex) // only one
 
 	require.Equal(t, settle.Ack(), jobtest.Run(t, routes(), sendEmail, email.Args))
+}
+
+func TestAPI_ShowsProgressAndResult(t *testing.T) {
+	db, queue, err := open(t.Context(), sqltest.Home(t, sqltest.Postgres))
+	require.NoError(t, err)
+	defer db.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	proceed, done := make(chan struct{}, shards), make(chan error)
+	rebuildShard = func(string, int64) {
+		select {
+		case <-proceed:
+		case <-ctx.Done():
+		}
+	}
+	go func() { done <- work(ctx, db, queue) }()
+	defer func() { stop(); require.NoError(t, <-done) }()
+	call := func(method, path string) string {
+		w := httptest.NewRecorder()
+		api(db, queue).ServeHTTP(w, httptest.NewRequest(method, path, nil))
+		return strings.TrimSpace(w.Body.String())
+	}
+
+	path := "/jobs/" + call(http.MethodPost, "/users?email=ann@example.com")
+	proceed <- struct{}{}
+	require.Eventually(t, func() bool { return strings.Contains(call(http.MethodGet, path), `"Done":1,"Total":10`) }, sqltest.Deadline, 10*time.Millisecond)
+	close(proceed)
+	require.JSONEq(t, `{"Shards": 10}`, call(http.MethodGet, path+"/result"))
+	require.Equal(t, "no such job", call(http.MethodGet, "/jobs/987654"))
 }
