@@ -67,6 +67,10 @@ func (s *shell) commands() *cli.Command {
 		Action:                s.group,
 		OnUsageError:          onUsageError,
 		Commands: []*cli.Command{
+			s.command("status", "print what needs attention, and the workers, backlog and trend of each queue", "", s.status, []cli.Flag{
+				&cli.BoolFlag{Name: "check", Usage: "exit with code 5 if something needs attention"},
+			}),
+			s.command("workers", "list the processes that consume queues", "", s.workers, nil),
 			s.command("queues", "list the queues of a queue table, with their job counts per state", "", s.queues, nil),
 			s.jobsCommand(),
 			s.command("dead", "list, search, edit, redrive and delete the messages of a dead-letter queue (DLQ)", "", s.group, nil,

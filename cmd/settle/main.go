@@ -13,6 +13,7 @@
 //	2    invalid arguments, configuration or input; the error names the fix
 //	3    partial success; each failed message is listed with its reason, or a search stopped early
 //	4    a requested message or limit was not found
+//	5    status -check found something that needs attention
 //	130  interrupted
 package main
 
@@ -40,6 +41,7 @@ const (
 	exitUsage       = 2
 	exitPartial     = 3
 	exitNotFound    = 4
+	exitAttention   = 5
 	exitInterrupted = 130
 )
 
@@ -94,6 +96,8 @@ func exitCode(ctx context.Context, err error) int {
 		return exitUsage
 	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit):
 		return exitNotFound
+	case errors.Is(err, errAttention):
+		return exitAttention
 	case errors.As(err, &part):
 		return exitPartial
 	}

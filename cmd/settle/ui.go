@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -56,6 +57,18 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 		_ = s.printJSON(map[string]any{"url": link, "read_only": o.ReadOnly})
 	} else {
 		fmt.Fprintln(s.out, link)
+	}
+	if o.Control != nil && !o.ReadOnly {
+		recording, stop := context.WithCancel(ctx)
+		var recorder sync.WaitGroup
+		recorder.Go(func() {
+			ctl.RecordBacklog(recording, func(ctx context.Context) []control.Watched {
+				queues, _ := tableQueues(ctx, o.Tables, nil) // the pages show the error
+				return queues
+			})
+		})
+		defer recorder.Wait()
+		defer stop()
 	}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -75,12 +74,7 @@ func (g *queueGate) describe() WorkerQueue {
 	if q.Busy, q.Breaker = g.member.Load(); status.Err != nil {
 		q.Err = storable(status.Err.Error())
 	}
-	if table, group, ok := strings.Cut(status.Place.Queue, "/"); ok && status.Place.Subscription == "" {
-		for _, group := range []string{group, cmp.Or(g.subscription().DeadLetter(), group)} {
-			q.Covers = append(q.Covers, table+"/"+group, settle.Place{Schema: status.Place.Schema, Queue: table + "/" + group}.ControlName())
-		}
-		q.Covers = slices.Compact(slices.Sorted(slices.Values(q.Covers)))
-	}
+	q.Covers = slices.DeleteFunc(covers(status.Place, g.subscription().DeadLetter()), func(name string) bool { return name == q.Name })
 	g.mu.Lock()
 	q.Busy = max(q.Busy-len(g.waiting), 0)
 	g.mu.Unlock()
@@ -97,4 +91,25 @@ func (g *queueGate) describe() WorkerQueue {
 		q.Types = types()
 	}
 	return q
+}
+
+// covers returns the names under which a tool may find a queue table's rows and dead letters.
+func covers(p settle.Place, deadLetter string) (names []string) {
+	table, group, grouped := strings.Cut(p.Queue, "/")
+	dead, isTable := strings.CutPrefix(deadLetter, "table:")
+	switch {
+	case dead == "" || p.Subscription != "":
+		dead = p.Queue
+	case grouped && isTable:
+		dead += "/" + group
+	case grouped:
+		if prefix, ok := strings.CutSuffix(p.Control, "/"+group); ok {
+			names = append(names, prefix+"/"+dead)
+		}
+		dead = table + "/" + dead
+	}
+	for _, queue := range []string{p.Queue, dead} {
+		names = append(names, queue, settle.Place{Schema: p.Schema, Queue: queue}.ControlName())
+	}
+	return slices.Compact(slices.Sorted(slices.Values(names)))
 }
