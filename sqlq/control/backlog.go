@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/panics"
 )
 
@@ -29,14 +30,22 @@ type Watched struct {
 
 // watcher is one call of RecordBacklog.
 type watcher struct {
+	ctx  context.Context
 	list func(context.Context) []Watched
+}
+
+// depthSource is a queue that this process can sample.
+type depthSource struct {
+	Watched
+	values context.Context // the values for its queries
+	by     string          // see sample.By
 }
 
 // RecordBacklog adds the backlog of queues to the history until ctx ends. Run it in a process that
 // outlives the workers, such as the one that serves the web UI, so that the history continues while
 // they are down. It calls list every 10 s, and skips the queues whose backlog a worker records.
 func (c *Control) RecordBacklog(ctx context.Context, list func(context.Context) []Watched) {
-	defer c.hold(&watcher{list})()
+	defer c.hold(&watcher{ctx, list})()
 	<-ctx.Done()
 }
 
@@ -50,12 +59,12 @@ func (r *reporter) sample(ctx context.Context) {
 	r.reports.mu.Lock()
 	gates, holders := slices.Clone(r.reports.gates), slices.Clone(r.reports.holders)
 	r.reports.mu.Unlock()
-	sources, by := make(map[string]Watched), make(map[string]string)
+	sources := make(map[string]depthSource)
 	for _, w := range slices.DeleteFunc(holders, func(w *watcher) bool { return w == nil }) {
-		listed, _ := panics.Await(ctx, "list", func() ([]Watched, error) { return w.list(ctx), nil })
+		listed, _ := callWith(ctx, w.ctx, func(ctx context.Context) ([]Watched, error) { return w.list(ctx), nil })
 		for _, q := range listed {
 			if q.Source != nil {
-				sources[NameOf(q.Source)] = q
+				sources[NameOf(q.Source)] = depthSource{q, w.ctx, ""}
 			}
 		}
 	}
@@ -63,7 +72,7 @@ func (r *reporter) sample(ctx context.Context) {
 		sub := g.subscription()
 		source, ok := sub.Source().(settle.DepthSource)
 		if state := sub.Status().State; ok && (state == settle.StateOpen || state == settle.StatePaused) {
-			sources[g.member.Queue], by[g.member.Queue] = Watched{source, sub.DeadLetter()}, r.worker.ID
+			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, g.values, r.worker.ID}
 		}
 	}
 	_, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
@@ -75,17 +84,24 @@ func (r *reporter) sample(ctx context.Context) {
 	maps.DeleteFunc(r.due, func(name string, _ time.Time) bool { return sources[name].Source == nil })
 	for _, name := range slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) }) {
 		last, q := cmp.Or(steps[0][name], new(tally)).Last, sources[name]
-		taken := last.By != "" && last.By != by[name] && r.store.now().Sub(last.At) < takeOverAfter
+		taken := last.By != "" && last.By != q.by && r.store.now().Sub(last.At) < takeOverAfter
 		if taken || began.Before(r.due[name]) || time.Since(began) > sampleBudget {
 			continue
 		}
-		d, err := panics.Await(ctx, "Depth", func() (settle.Depth, error) { return q.Source.Depth(ctx, q.DeadLetter) })
+		d, err := callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) { return q.Source.Depth(ctx, q.DeadLetter) })
 		if r.due[name] = time.Now(); err != nil {
 			r.due[name] = time.Now().Add(sampleBackoff)
 			r.logger.Debug("control: reading the backlog failed", "queue", name, "error", err)
 			continue
 		}
-		s := newSample(d, r.store.now().UTC(), by[name])
+		s := newSample(d, r.store.now().UTC(), q.by)
 		r.record(s.At, name, &tally{Backlog: s.Backlog, Age: s.Age, Last: s})
 	}
+}
+
+// callWith calls f with the values of another context. It returns when ctx ends, even if f does not.
+func callWith[T any](ctx, values context.Context, f func(context.Context) (T, error)) (T, error) {
+	call, cancel := ctxtime.Outlive(values, ctx, 0)
+	defer cancel()
+	return panics.Await(ctx, "reading the backlog", func() (T, error) { return f(call) })
 }

@@ -35,7 +35,8 @@ type queueGate struct {
 	stopped chan struct{}
 
 	activity activity
-	closed   bool // guarded by reports.mu
+	values   context.Context // of Run, which may select a tenant; it never ends
+	closed   bool            // guarded by reports.mu
 
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
@@ -76,7 +77,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if err := c.load(ctx, []*queueGate{g}); err != nil {
 		return nil, err
 	}
-	g.activity.unhandled = make(map[string]time.Time)
+	g.activity.unhandled, g.values = make(map[string]time.Time), context.WithoutCancel(ctx)
 	c.reports.track(g, true)
 	running, stop := context.WithCancel(context.Background())
 	g.stop = stop

@@ -374,3 +374,31 @@ func TestCount_DoesNotAllocate(t *testing.T) {
 	g, s := new(queueGate), gate.Settled{Type: "email", Action: uint8(settle.ActionAck), Duration: time.Millisecond}
 	assert.Zero(t, testing.AllocsPerRun(1000, func() { g.Count(s) }))
 }
+
+type tenantKey struct{}
+
+// tenantDepth reports the depth that its context holds, and hangs without one.
+type tenantDepth struct{ *settlemem.Queue }
+
+func (tenantDepth) Depth(ctx context.Context, _ string) (settle.Depth, error) {
+	if n, ok := ctx.Value(tenantKey{}).(int); ok {
+		return settle.Depth{Ready: &n}, nil
+	}
+	<-ctx.Done()
+	return settle.Depth{}, ctx.Err()
+}
+
+func TestBacklog_UsesTheContextOfRun(t *testing.T) {
+	t.Parallel()
+	onFakeClock(t, "sqlite", func(t *testing.T, f *fleet) {
+		f.startFaulty(tenantDepth{f.broker.Queue("hangs")})
+		rt := &settle.Runtime{Control: f.ctl, Logger: silent}
+		rt.Handle(tenantDepth{f.queue}, ack, options(1))
+		go func() { _ = rt.Run(context.WithValue(t.Context(), tenantKey{}, 42)) }()
+		f.advance(time.Minute)
+		state := f.overview(FleetOptions{})
+		assert.Equal(t, []*int{nil, new(42)}, []*int{state.Queues[0].Backlog, state.Queues[1].Backlog})
+		assert.Equal(t, 1, state.Queues[0].Processes, "a hanging query does not stop the reports")
+		assert.NoError(t, rt.Shutdown(t.Context()))
+	})
+}
