@@ -1,7 +1,6 @@
 package browser
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -44,11 +43,9 @@ func TestPictures(t *testing.T) {
 	views["queues"], views["workers"], views["history"] = server.URL, server.URL+"?view=workers", server.URL+"?view=history"
 	require.NoError(t, os.MkdirAll(folder, 0o755))
 	tab := newTab(t)
-	for _, name := range []string{"queues", "workers", "history", "phone", "jobs", "job", "letters", "control"} {
-		if tab.emulate("light", 1100); name == "phone" {
-			tab.emulate("dark", 390)
-		}
-		tab.do(chromedp.Navigate(cmp.Or(views[name], server.URL)))
+	tab.emulate("light", 1100)
+	for _, name := range []string{"queues", "workers", "history", "jobs", "job", "letters", "control"} {
+		tab.do(chromedp.Navigate(views[name]))
 		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 1 h"`)
 		switch name {
 		case "jobs":
