@@ -79,8 +79,9 @@ type Options struct {
 // failing message is tried 25 times in about a day, and then moves to the dead-letter queue. The
 // delay starts at 1 to 2 s and grows to at most 4 h, with jitter. You may change the result.
 //
-// The queue should store delays on its server, as a queue table does. On RabbitMQ, set the queue's
-// Delay. On Pulsar, retries wait in memory, and Run logs a warning.
+// The queue should store delays on its server, as a queue table does. Run fails if the queue cannot
+// wait for 4 h, and logs a warning if it does so in memory or in a RabbitMQ wait queue. Lower Backoff.Max
+// for such a queue.
 func JobOptions(workers int, deadLetter string) Options {
 	return Options{
 		Workers: workers, MaxAttempts: 25, DeadLetter: deadLetter,
@@ -185,6 +186,7 @@ func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 		BatchWait:   o.BatchWait,
 		Timeout:     o.Timeout,
 		MaxParked:   cmp.Or(o.MaxParked, defaultMaxParked),
+		Backoff:     o.Backoff,
 		Logger:      logger,
 	}
 	if r.DefaultPrefetch = r.Prefetch == 0; r.DefaultPrefetch {

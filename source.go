@@ -121,6 +121,7 @@ type Registration struct {
 	BatchWait       time.Duration // how long a batch waits to fill
 	Timeout         time.Duration // the handler timeout; 0 means none
 	MaxParked       int           // maximum parked deliveries, in addition to Prefetch
+	Backoff         Backoff       // Options.Backoff, which the runtime applies; zero if it is unset
 
 	// Done is closed when the subscription has ended permanently. A pause or a reconnect does not close
 	// it. It is nil outside a [Runtime].

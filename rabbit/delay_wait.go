@@ -49,6 +49,10 @@ func (w WaitQueue) check(s *settings) error {
 }
 
 func (w WaitQueue) open(ctx context.Context, o *opening) error {
+	if o.reg.Backoff.Max > 5*time.Minute {
+		o.warnings = append(o.warnings, "rabbit: Options.Backoff.Max is above 5m with a WaitQueue: a short retry can wait as long as the longest one, "+
+			"and PerDelay declares up to hundreds of queues; lower Backoff.Max, or use DelayedExchange")
+	}
 	switch {
 	case w.PerDelay:
 		return nil
