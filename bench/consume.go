@@ -43,6 +43,14 @@ func consumeParts() []part {
 				river(manyWorkers, 0),
 			},
 		}),
+		headlinePart(consumeSet, "postgres-jobs", pg.about, comparison{
+			name: "PostgreSQL, 2,000 workers, job presets", messages: 20_000, span: 2, base: "River",
+			work: "settle uses `sqlq.Jobs` and `settle.JobOptions`, so it keeps each job with its record. River has the same settings as above.",
+			contestants: []contestant{
+				{name: "settle", prepare: pg.consume(sqlq.Jobs("bench_jobs", "bench"), settleTable(settle.JobOptions(manyWorkers, "bench.dead"), 0))},
+				river(manyWorkers, 0),
+			},
+		}),
 		headlinePart(consumeSet, "postgres-10ms", pg.about, comparison{
 			name: "PostgreSQL, 100 workers, 10 ms handlers, rows kept", messages: 2000, span: 1.5, base: "River",
 			work:  "The ideal is 100 workers that are never idle. River has the same fetch settings.",
