@@ -17,7 +17,7 @@ func Example_cancel() {
 	if err != nil {
 		panic(err)
 	}
-	reminders := db.Queue(sqlq.Standard("jobs", "reminders"))
+	reminders := db.Queue(sqlq.Jobs("jobs", "reminders"))
 	reminder := settle.Message{Delay: 24 * time.Hour, Unique: settle.Unique{Key: "basket-7"}}
 	if err := errors.Join(reminders.CreateTable(ctx), reminders.Publish(ctx, reminder)); err != nil {
 		panic(err)

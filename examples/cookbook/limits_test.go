@@ -19,17 +19,17 @@ func TestLimit_RatePerCustomer(t *testing.T) {
 	db, err := sqlite.Open(t.TempDir()+"/limits.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	calls, ctl := db.Queue(sqlq.Standard("jobs", "calls")), control.New(db, control.Options{})
+	calls, ctl := db.Queue(sqlq.Jobs("jobs", "calls")), control.New(db, control.Options{})
 	backlog := append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})
 	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
-	require.NoError(t, errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)))
+	require.NoError(t, errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetDefaultLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)))
 	rt, called := &settle.Runtime{Control: ctl}, []string{}
 	rt.Handle(calls, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if called = append(called, d.Key); d.Key == "bob" {
 			stop()
 		}
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "calls.dead"})
+	}, settle.JobOptions(1, "calls.dead"))
 	require.NoError(t, rt.Run(ctx))
 	require.Equal(t, []string{"ann", "bob"}, called) // bob does not wait for ann's backlog
 }

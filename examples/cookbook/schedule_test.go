@@ -18,7 +18,7 @@ func Example_periodicJob() {
 	if err != nil {
 		panic(err)
 	}
-	jobs := db.Queue(sqlq.Standard("jobs", "timed"))
+	jobs := db.Queue(sqlq.Jobs("jobs", "timed"))
 	prices := schedule.Entry{Name: "prices", When: schedule.Every(time.Second), To: jobs} // or schedule.Cron("30 6 * * mon-fri", "Europe/Berlin")
 	prices.Message = func(time.Time) settle.Message { return settle.Message{Unique: settle.Unique{Key: "prices"}} }
 	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{prices}}
@@ -31,7 +31,7 @@ func Example_periodicJob() {
 		fmt.Println("time for new prices")
 		stop()
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "timed.dead"})
+	}, settle.JobOptions(1, "timed.dead"))
 	fmt.Println("ended:", rt.Run(ctx))
 	// Output:
 	// time for new prices

@@ -21,7 +21,7 @@ func TestLimit_PerTenantOnRabbitMQ(t *testing.T) {
 	require.NoError(t, err)
 	ctl := control.New(db, control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))
-	require.NoError(t, ctl.SetLimit(t.Context(), "exports", control.Limit{By: control.ByKey, Concurrency: 1}))
+	require.NoError(t, ctl.SetDefaultLimit(t.Context(), "exports", control.Limit{By: control.ByKey, Concurrency: 1}))
 	started, rt := make(chan string, 1), &settle.Runtime{Control: ctl}
 	exports := &rabbit.QuorumQueue{Broker: broker, Queue: "exports", DeclareTopology: true, Delay: rabbit.WaitQueue{}}
 	rt.Handle(exports, func(_ context.Context, d *settle.Delivery) settle.Outcome {

@@ -15,7 +15,7 @@ func TestPublishTx_JobInTransaction(t *testing.T) {
 	db, err := sqlite.Open(t.TempDir()+"/customers.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	emails := db.Queue(sqlq.Standard("jobs", "emails"))
+	emails := db.Queue(sqlq.Jobs("jobs", "emails"))
 	require.NoError(t, emails.CreateTable(ctx))
 
 	tx, err := db.SQL().BeginTx(ctx, nil)

@@ -28,10 +28,10 @@ CREATE TABLE IF NOT EXISTS stock (item text PRIMARY KEY, quantity int NOT NULL);
 CREATE TABLE IF NOT EXISTS mails (order_id text NOT NULL, customer text NOT NULL, text text NOT NULL);
 INSERT INTO stock VALUES ('book', 100), ('lamp', 0) ON CONFLICT DO NOTHING`
 
-// The warehouse's own jobs.
+// The warehouse's own jobs. They are retried for about a day.
 var (
-	packOrder = job.Define[messages.Order]("order.pack", messages.Retry)
-	sendMail  = job.Define[messages.Order]("mail.send", messages.Retry, job.Timeout(30*time.Second))
+	packOrder = job.Define[messages.Order]("order.pack")
+	sendMail  = job.Define[messages.Order]("mail.send", job.Timeout(30*time.Second))
 )
 
 func main() { service.Main("warehouse", "localhost:8082", run) }
@@ -54,8 +54,10 @@ func run(ctx context.Context, s *service.Service) error {
 
 	orders, options := messages.Queue(s.Broker, messages.Orders)
 	w.orders.Handle(s.Runtime, orders, router.Handler(), options)
-	postgres.HandleTx(s.Runtime, w.parcels, router.Handler(), settle.Options{Workers: 4, MaxAttempts: 10, DeadLetter: "parcels.dead"})
-	postgres.HandleTx(s.Runtime, w.mails, router.Handler(), settle.Options{Workers: 4, MaxAttempts: 10, DeadLetter: "mails.dead"})
+	postgres.HandleTx(s.Runtime, w.parcels, router.Handler(), settle.JobOptions(4, "parcels.dead"))
+	postgres.HandleTx(s.Runtime, w.mails, router.Handler(), settle.JobOptions(4, "mails.dead"))
+	const week = 7 * 24 * time.Hour
+	s.Runtime.Add(w.parcels.Retention(sqlq.Retention{KeepProcessed: week}), w.mails.Retention(sqlq.Retention{KeepProcessed: week}))
 
 	s.Inside.HandleFunc("PUT /stock/{item}/{quantity}", w.restock)
 	return s.Run(ctx, w.prepare)
@@ -63,7 +65,7 @@ func run(ctx context.Context, s *service.Service) error {
 
 // jobs returns a queue in the table jobs.
 func jobs(db *postgres.DB, name string) *postgres.Queue {
-	table := sqlq.Standard("jobs", name)
+	table := sqlq.Jobs("jobs", name)
 	table.Form = sqlq.Lease{For: service.Lease}
 	return db.Queue(table)
 }
