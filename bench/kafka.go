@@ -140,7 +140,7 @@ func settleKafkaSink(ctx context.Context) (sink, error) {
 	return s.replace(sendTo(&kafka.Publisher{Broker: b, Topic: topic}), func() { b.Close(context.Background()) }), nil
 }
 
-// saramaVersion replaces Watermill's default, whose requests Kafka 4 no longer accepts.
+// saramaVersion replaces Watermill's default of 1.0, which is older than Kafka 4 supports.
 var saramaVersion = sarama.V3_0_0_0
 
 func watermillKafkaSink(ctx context.Context) (sink, error) {

@@ -22,6 +22,7 @@ const (
 	soloSize = 900 << 10
 	// maxSoloSize stays below the broker's default limit for a request, 100 MiB.
 	maxSoloSize = 96 << 20
+	maxResends  = 5
 )
 
 // produce publishes records in order, waits for all in-sync replicas, and returns one error for each
@@ -39,7 +40,7 @@ func (b *Broker) produce(ctx context.Context, records []*kgo.Record) []error {
 			from++
 			continue
 		}
-		b.produceBatch(ctx, records[from:from+n], errs[from:from+n])
+		b.produceBatch(ctx, records[from:from+n], errs[from:from+n], maxResends)
 		from += n
 	}
 	for i, err := range errs {
@@ -59,18 +60,33 @@ func isLarge(r *kgo.Record) bool {
 }
 
 // produceBatch sends records together. One record can fail all that are buffered for its partition,
-// including those of other callers, so records with such an error are resent individually.
-func (b *Broker) produceBatch(ctx context.Context, records []*kgo.Record, errs []error) {
+// including those of other callers. They are resent: individually if the broker rejected one of them,
+// and otherwise together, at most resends times.
+func (b *Broker) produceBatch(ctx context.Context, records []*kgo.Record, errs []error, resends int) {
 	b.producer.send(ctx, records, errs)
+	var again []*kgo.Record
+	var at []int
 	for i, err := range errs {
-		// A context error that is not this caller's belongs to the first record of the batch.
-		shared := isRecordError(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
-		switch {
-		case !shared && !errors.Is(err, kerr.UnknownTopicID), errors.Is(err, settle.ErrUnconfirmed):
+		if err == nil || errors.Is(err, settle.ErrUnconfirmed) || errors.Is(err, errUnreachable) {
+			continue
+		}
+		// The library fails a batch when the context of its first record ends.
+		cancelled := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+		switch rejected := isRecordError(err); {
+		case !rejected && !cancelled && !errors.Is(err, kerr.UnknownTopicID):
 		case ctx.Err() != nil:
 			errs[i] = b.producer.unconfirmed(ctx)
-		default:
+		case rejected:
 			errs[i] = b.produceSolo(ctx, records[i])
+		case resends > 0:
+			again, at = append(again, records[i]), append(at, i)
+		}
+	}
+	if again != nil {
+		results := make([]error, len(again))
+		b.produceBatch(ctx, again, results, resends-1)
+		for j, i := range at {
+			errs[i] = results[j]
 		}
 	}
 }

@@ -75,12 +75,12 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 }
 
 func (p *Publisher) publish(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
-	now := time.Now()
+	w := recordWriter{now: time.Now(), left: len(msgs)}
 	records := make([]kgo.Record, len(msgs))
 	valid := make([]*kgo.Record, 0, len(msgs))
 	errs := make([]error, len(msgs))
 	for i := range msgs {
-		if err := writeRecord(&records[i], &msgs[i], cmp.Or(msgs[i].To, p.Topic), now); err != nil {
+		if err := w.write(&records[i], &msgs[i], cmp.Or(msgs[i].To, p.Topic)); err != nil {
 			errs[i] = settle.Permanent(fmt.Errorf("kafka: %w", err))
 		} else {
 			valid = append(valid, &records[i])

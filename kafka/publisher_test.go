@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -84,6 +85,27 @@ func TestPublisher_CarriesEveryField(t *testing.T) {
 	assert.Nil(t, records[1].Value)
 	assert.Equal(t, []byte{}, records[2].Value)
 	assert.Nil(t, records[2].Key)
+}
+
+func TestRecordWriter_KeepsTheRecordsOfOneCallApart(t *testing.T) {
+	const n = 3000
+	w, records := recordWriter{left: n}, make([]kgo.Record, n)
+	message := func(i int) settle.Message {
+		return settle.Message{
+			ID: fmt.Sprint("id", i), Key: fmt.Sprint(i), Body: bytes.Repeat([]byte{byte(i)}, i*i%500),
+			Headers: settle.Headers{"hop": HeaderValues(slices.Repeat([]string{fmt.Sprint(i)}, 2+i%5))},
+		}
+	}
+	for i := range records {
+		m := message(i)
+		require.NoError(t, w.write(&records[i], &m, "orders"))
+		clear(m.Body)
+	}
+	for i := range records {
+		records[i].Headers = append(records[i].Headers, kgo.RecordHeader{Key: HeaderFor}) // as a tracing hook does
+		d := deliveryOf(&records[i])
+		require.Equal(t, message(i), settle.Message{ID: d.ID, Key: d.Key, Body: d.Body, Headers: d.Headers})
+	}
 }
 
 func TestPublisher_PartitionsLikeJava(t *testing.T) {

@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -100,9 +99,27 @@ func readRecord(d *settle.Delivery, r *kgo.Record) {
 	}
 }
 
-// writeRecord validates m and fills a new record for topic from it. The record shares no memory with
-// m, because the client library may keep it after Publish has returned.
-func writeRecord(r *kgo.Record, m *settle.Message, topic string, now time.Time) error {
+// recordWriter builds the records of one Publish call. A record shares no memory with its message,
+// because the client library may keep it after Publish has returned. The copies are cut from a few
+// large allocations.
+type recordWriter struct {
+	now     time.Time
+	left    int // messages that remain to be written
+	bytes   []byte
+	headers []kgo.RecordHeader
+}
+
+// copyOf returns a copy of data that is not nil.
+func copyOf[T string | []byte](w *recordWriter, data T) []byte {
+	if w.bytes == nil || len(data) > cap(w.bytes)-len(w.bytes) {
+		w.bytes = make([]byte, 0, max(len(data), min((len(data)+64)*w.left, 64<<10)))
+	}
+	w.bytes = append(w.bytes, data...)
+	return slices.Clip(w.bytes[len(w.bytes)-len(data):])
+}
+
+// write validates m and fills a new record for topic from it.
+func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) error {
 	switch {
 	case topic == "":
 		return errors.New("no destination topic; set Message.To or Publisher.Topic")
@@ -122,47 +139,55 @@ func writeRecord(r *kgo.Record, m *settle.Message, topic string, now time.Time) 
 	if err := headers.Check(m.Headers); err != nil {
 		return err
 	}
-	r.Topic, r.Value, r.Timestamp = topic, bytes.Clone(m.Body), now
-	if m.Key != "" { // an empty key would put all such records into one partition
-		r.Key = []byte(m.Key)
+	r.Topic, r.Timestamp = topic, w.now
+	if m.Body != nil {
+		r.Value = copyOf(w, m.Body)
 	}
+	if m.Key != "" { // an empty key would put all such records into one partition
+		r.Key = copyOf(w, m.Key)
+	}
+	first := len(w.headers)
 	for name, value := range m.Headers {
 		if isCopyHeader(name) || name == settle.HeaderExpires { // forwarded from another message
 			continue
 		}
-		if !appendHeader(r, name, value) {
+		if !w.addHeader(name, value) {
 			return fmt.Errorf("header %.100q has the unsupported type %T; Kafka headers are bytes, so convert it", name, value)
 		}
 	}
-	for _, f := range properties.Fields(m, now) {
+	for _, f := range properties.Fields(m, w.now) {
 		if f.Value != "" { // it follows a header of the same name, and so overrides it
-			r.Headers = append(r.Headers, kgo.RecordHeader{Key: f.Name, Value: []byte(f.Value)})
+			w.headers = append(w.headers, kgo.RecordHeader{Key: f.Name, Value: copyOf(w, f.Value)})
 		}
+	}
+	r.Headers = slices.Clip(w.headers[first:])
+	if w.left--; cap(w.headers)-len(w.headers) < len(r.Headers) { // the next message is probably alike
+		w.headers = make([]kgo.RecordHeader, 0, min(len(r.Headers)*w.left, 1024))
 	}
 	return nil
 }
 
-// appendHeader adds one header to r, or one for each item of a list. It reports whether the type of
-// value is supported.
-func appendHeader(r *kgo.Record, name string, value any) bool {
+// addHeader adds one header, or one for each item of a list. It reports whether the type of value is
+// supported.
+func (w *recordWriter) addHeader(name string, value any) bool {
 	switch v := value.(type) {
 	case nil:
-		r.Headers = append(r.Headers, kgo.RecordHeader{Key: name})
+		w.headers = append(w.headers, kgo.RecordHeader{Key: name})
 		return true
 	case HeaderValues:
-		return appendHeaders(r, name, v)
+		return addHeaders(w, name, v)
 	case []string:
-		return appendHeaders(r, name, v)
+		return addHeaders(w, name, v)
 	case []any: // a list that an outbox stored as JSON
-		return appendHeaders(r, name, v)
+		return addHeaders(w, name, v)
 	}
 	text, ok := properties.Text(value)
-	r.Headers = append(r.Headers, kgo.RecordHeader{Key: name, Value: []byte(text)})
+	w.headers = append(w.headers, kgo.RecordHeader{Key: name, Value: copyOf(w, text)})
 	return ok
 }
 
-func appendHeaders[T any](r *kgo.Record, name string, values []T) bool {
-	return !slices.ContainsFunc(values, func(value T) bool { return !appendHeader(r, name, value) })
+func addHeaders[T any](w *recordWriter, name string, values []T) bool {
+	return !slices.ContainsFunc(values, func(value T) bool { return !w.addHeader(name, value) })
 }
 
 // targetOf returns the value of HeaderFor that addresses a group's subscription to a topic.

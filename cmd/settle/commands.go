@@ -41,8 +41,8 @@ func (s *shell) commands() *cli.Command {
 				Name: "url", Sources: cli.EnvVars("SETTLE_URL"), HideDefault: true,
 				Usage: "server `URL`: " + urlForms,
 			},
-			&cli.StringFlag{Name: "token", Sources: cli.EnvVars("SETTLE_TOKEN"), HideDefault: true, Usage: "Pulsar: authentication `TOKEN`"},
-			&cli.StringFlag{Name: "subscription", Usage: "Pulsar: subscription `NAME`"},
+			&cli.StringFlag{Name: "token", Sources: cli.EnvVars("SETTLE_TOKEN"), HideDefault: true, Usage: "Pulsar, Kafka: authentication `TOKEN`"},
+			&cli.StringFlag{Name: "subscription", Usage: "Pulsar, Kafka: `NAME` of the subscription or consumer group"},
 			&cli.StringFlag{Name: "table", Value: defaultTable, Sources: cli.EnvVars("SETTLE_TABLE"), Usage: "databases: queue `TABLE`, or SCHEMA.TABLE"},
 			&cli.StringMapFlag{
 				Name:  "column",

@@ -1,5 +1,5 @@
 // Command settle inspects queues, publishes messages, manages dead letters, and pauses and limits
-// queues, on RabbitMQ, Pulsar, PostgreSQL, MySQL, MariaDB and SQLite. For queue tables it also
+// queues, on RabbitMQ, Kafka, Pulsar, PostgreSQL, MySQL, MariaDB and SQLite. For queue tables it also
 // browses and changes jobs, in the terminal or in a web UI.
 //
 //	export SETTLE_URL=amqp://user:password@localhost:5672/

@@ -71,8 +71,10 @@ func SetField(d *settle.Delivery, name, value string) {
 // Text returns the string form of a header value. Strings and bytes are unchanged; numbers and
 // booleans use Go's formatting. It returns false for any other type.
 func Text(value any) (string, bool) {
-	switch value.(type) {
-	case string, []byte, bool, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64, float32, float64:
+	switch v := value.(type) {
+	case string:
+		return v, true
+	case []byte, bool, int, int8, int16, int32, int64, uint, uint8, uint16, uint32, uint64, float32, float64:
 		return settle.Headers{"": value}.Get(""), true
 	}
 	return "", false
