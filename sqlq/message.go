@@ -66,6 +66,8 @@ type Info struct {
 	Cause string
 	// Message is the stored message, including its ID, Key, Headers, Body and Priority.
 	Message settle.Message
+	// Batch is the id of the job batch that the message is a member of, or empty.
+	Batch string
 
 	// The remaining fields are the job record; see [Jobs]. A page of jobs with a JobQuery.Preview
 	// omits Result and Steps, and History unless the job is running.

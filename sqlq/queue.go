@@ -93,6 +93,8 @@ type Row struct {
 	Priority int64
 	// RetryAfter is when the row was due. It is zero if the column is missing or NULL.
 	RetryAfter time.Time
+	// Batch is the id of the job batch that the row is a member of, or empty.
+	Batch string
 }
 
 // MessageIDHeader is the header that stores Message.ID if the table generates its own ids.

@@ -56,7 +56,14 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 	if tx == nil {
 		return fmt.Errorf("%s: the transaction is nil; pass one, or use Publish", q.name)
 	}
+	batch, _ := tx.(*schema.BatchTx)
+	if batch != nil {
+		tx = batch.Execer
+	}
 	return q.publish(ctx, tx, msgs, receipts, func(ctx context.Context, in *inserts, rows []outgoing) error {
+		for i := 0; batch != nil && i < len(rows); i++ {
+			rows[i].Batch = batch.ID
+		}
 		if err := in.peek(ctx, tx, rows); err != nil {
 			q.forget()
 			return fmt.Errorf("%s: publishing: %w", q.name, consume.TxAborted(err))
@@ -69,6 +76,11 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 			there, err := q.insertWithin(ctx, tx, in, todo, besides)
 			if err != nil {
 				return fmt.Errorf("%s: publishing: %w", q.name, err)
+			}
+			for i := 0; batch != nil && i < len(there); i++ {
+				if o := &there[i]; o.found == OnceDone || o.inChildren > 0 {
+					batch.Added[o.Group]++
+				}
 			}
 			todo = q.reportResults(ctx, tx, in, there)
 		}

@@ -138,6 +138,7 @@ func newInsertion(l *Layout, withID, expires bool) *Insertion {
 	add(RoleHeaders, l.In(RoleHeaders, ":headers"))
 	add(RoleKey, l.In(RoleKey, ":key"))
 	add(RolePayload, l.In(RolePayload, ":payload"))
+	add(RoleBatch, l.In(RoleBatch, ":batch"))
 	schema.AddTimes(l, row)
 	return row
 }

@@ -33,7 +33,7 @@ func (in *inserts) shapeOf(o *outgoing) (shape, bool) {
 
 // size returns roughly how many bytes the row adds to a statement.
 func (o *outgoing) size() int {
-	size := schema.RowOverhead + len(o.Group) + schema.SizeOf(o.ID, o.Key, o.Headers, o.Payload)
+	size := schema.RowOverhead + len(o.Group) + schema.SizeOf(o.ID, o.Key, o.Headers, o.Payload, o.Batch)
 	if o.Unique != nil {
 		size += len(o.Unique.Key)
 	}

@@ -95,6 +95,9 @@ func waitingCondition(l *Layout, prefix string) string {
 // not postponed if it was created before :cutoff from now.
 func replacement(l *Layout) string {
 	d, row := schema.DialectOf(l), newInsertion(l, false, true)
+	if i := slices.Index(row.Columns, l.Q(RoleBatch)); i >= 0 { // the row stays in its batch
+		row.Columns, row.Values = slices.Delete(row.Columns, i, i+1), slices.Delete(row.Values, i, i+1)
+	}
 	created, due := l.Column(RoleCreatedAt), l.Column(RoleRetryAfter)
 	if l.Has(RoleCreatedAt) && created.Default && !created.ReadOnly {
 		row.Add(l.Q(RoleCreatedAt), d.Now(created))

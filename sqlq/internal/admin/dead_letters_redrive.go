@@ -131,6 +131,9 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 	if len(fit) == 0 {
 		return nil
 	}
+	if err := at.extendBatches(ctx, fit); err != nil {
+		return err
+	}
 	db := at.q.db
 	errs := db.Apart(len(fit), func(from, to int) error { return at.apply(ctx, fit[from:to]) })
 	var away error

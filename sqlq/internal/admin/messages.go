@@ -262,7 +262,7 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, schema.Unmarked(cause.String), scan.Message(m.l)
 	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
-	info.Snoozes = scan.SnoozeCount()
+	info.Snoozes, info.Batch = scan.SnoozeCount(), scan.Batch.String
 	if info.State == sqlq.StateProcessed || processed > 0 {
 		info.Due = schema.DueBeforeCompletion(info.Due)
 	}

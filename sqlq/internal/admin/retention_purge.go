@@ -40,6 +40,7 @@ type purge struct {
 	index  string        // the suffix of the index on that column
 	from   string        // the table as t
 	where  string        // the condition that a row t is to be deleted
+	spare  string        // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
 	own    string        // the group of the queue whose dead letters these are
 	ranges []indexRange  // together they contain all such rows
 
@@ -78,7 +79,7 @@ func (q *Queue) processedPurge(ctx context.Context, age time.Duration) (*purge, 
 	if p.where = p.old(); l.Has(schema.RoleGroup) {
 		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
 	}
-	return p, nil
+	return q.spareBatches(ctx, l, p)
 }
 
 // deadPurge returns the purge of the dead-letter queue with the given name.
@@ -105,7 +106,7 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (
 	if !at.moves { // a collation may equate the two groups
 		p.where += fmt.Sprintf(" AND (t.%s = %s) IS NOT TRUE", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":own"))
 	}
-	return p, nil
+	return q.spareBatches(ctx, at.home, p)
 }
 
 // sqlClock matches an expression for the current time in any dialect.
@@ -186,7 +187,7 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 	if at.time != nil {
 		r.where += fmt.Sprintf(" AND %s >= %s", ref, d.In(schema.RoleLockedUntil, column, ":from"))
 	}
-	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s%s ORDER BY %s", p.l.Out(schema.RoleID, "t"), d.Out(schema.RoleLockedUntil, column, ref), p.from, p.where, r.where, ref)
+	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s%s ORDER BY %s", p.l.Out(schema.RoleID, "t"), d.Out(schema.RoleLockedUntil, column, ref), p.from, p.where, r.where+p.spare, ref)
 	query, args, err := schema.Bind(d, d.First(text, at.skip+purgeRows), p.args(schema.Args{"level": r.level, "from": at.time}))
 	if err != nil {
 		return nil, nil, err

@@ -24,6 +24,7 @@ type row struct {
 	due         int64
 	priority    int64
 	unique      string          // its unique key at the claim
+	batch       string          // the id of its job batch, or empty
 	processLock string          // the name of its process lock, if any
 	dbLock      any             // its advisory lock in the database, if any
 	pinned      *pinned         // its dedicated connection, or nil
@@ -103,7 +104,7 @@ func (r *row) As(target any) bool {
 		return false
 	}
 	table := &r.sess.layout.Table
-	*t = sqlq.Row{ID: r.id, Table: table.Name, Group: table.GroupValue, Priority: r.priority}
+	*t = sqlq.Row{ID: r.id, Table: table.Name, Group: table.GroupValue, Priority: r.priority, Batch: r.batch}
 	if r.due > 0 {
 		t.RetryAfter = time.UnixMicro(r.due)
 	}
@@ -135,7 +136,7 @@ func (s *core) collect(into []*row, rows driver.Rows, scan *schema.Scanner) ([]*
 func (s *core) newRow(scan *schema.Scanner) *row {
 	r := &row{
 		sess: s, id: scan.ID, attempt: scan.Attempt, token: scan.Token, first: scan.Token,
-		due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String,
+		due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String, batch: scan.Batch.String,
 	}
 	r.Native = r
 	if s.stmts.Progress != nil {

@@ -214,7 +214,7 @@ func (l *Layout) mine(alias, group string) string {
 }
 
 // claimRoles lists the columns that a claim returns, in scan order.
-var claimRoles = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt, RoleSnoozes, RoleUnique}
+var claimRoles = [...]Role{RoleID, RolePayload, RoleAttempt, RoleLockedUntil, RoleRetryAfter, RolePriority, RoleHeaders, RoleKey, RoleCreatedAt, RoleExpiresAt, RoleSnoozes, RoleBatch, RoleUnique}
 
 // claims reports whether a claim returns the role's column. A custom claim returns no unique key.
 func (l *Layout) claims(r Role) bool {

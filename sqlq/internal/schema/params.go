@@ -51,6 +51,7 @@ const (
 	ParamRows
 	paramAmong
 	paramGroups
+	paramBatch
 	paramStarted
 	paramRecord                                           // the first of [RecordValues]
 	ParamRecords = paramRecord + Param(len(recordParams)) // the first of their lists
@@ -71,7 +72,7 @@ var paramNames = [paramCount]string{
 	"id", "attempt", "token", "next_token", "now", "delay", "lease", "limit", "scan", "group", "dead", "cause", "held",
 	"payload", "priority", "headers", "key", "before", "since", "until", "expires",
 	"floor", "floor_id", "floors", "levels", "transaction",
-	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups",
+	"ids", "attempts", "tokens", "next_tokens", "delays", "causes", "rows", "among", "groups", "batch",
 	"started", "ending", "cut", "state", "result", "report", "endings", "cuts", "states", "results", "reports",
 	"unique", "hold_for", "hold_group", "hold_id", "absent", "superseded", "cutoff",
 }
@@ -100,6 +101,7 @@ type Values struct {
 	Transaction              any
 	Among                    any           // the ids that a claim includes or excludes
 	Groups                   string        // a JSON list of the groups that a shared poll checks
+	Batch                    any           // the id of the batch that a new row joins; nil: none
 	Lists                    *RowLists     // nil: none
 	Unique                   *UniqueKey    // nil: none
 	Record                   *RecordValues // the values for one row, or their lists; nil: none
@@ -180,6 +182,8 @@ func (v *Values) of(p Param) any {
 		return v.Among
 	case paramGroups:
 		return v.Groups
+	case paramBatch:
+		return v.Batch
 	case paramStarted:
 		return record.Start(v.Now)
 	}

@@ -24,6 +24,7 @@ type Scanner struct {
 	Created   int64
 	Expires   int64
 	Snoozes   sql.NullInt64
+	Batch     sql.NullString
 	Unique    sql.NullString
 	TxID      sql.NullString // of the transaction
 	Dest      []any
@@ -32,7 +33,7 @@ type Scanner struct {
 
 func NewScanner(l *Layout) *Scanner {
 	s := &Scanner{Dest: make([]any, 0, len(claimRoles)+1), Roles: make([]Role, 0, len(claimRoles))}
-	into := [len(claimRoles)]any{&s.ID, &s.Payload, &s.Attempt, &s.Token, &s.Due, &s.Priority, &s.Headers, &s.Key, &s.Created, &s.Expires, &s.Snoozes, &s.Unique}
+	into := [len(claimRoles)]any{&s.ID, &s.Payload, &s.Attempt, &s.Token, &s.Due, &s.Priority, &s.Headers, &s.Key, &s.Created, &s.Expires, &s.Snoozes, &s.Batch, &s.Unique}
 	for i, r := range claimRoles {
 		if l.claims(r) {
 			s.Dest, s.Roles = append(s.Dest, into[i]), append(s.Roles, r)

@@ -1,0 +1,194 @@
+package batch
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Batch refers to one batch. It is a [settle.Publisher] whose messages become members, so pass it to
+// Enqueue or EnqueueMany of a job type. It holds only the id, and is safe for concurrent use.
+type Batch struct {
+	bs *Batches
+	id string
+}
+
+// ID returns the batch's id, which [Batches.Batch] takes.
+func (b *Batch) ID() string { return b.id }
+
+// Publish adds messages to the batch in one transaction, as a queue's Publish does. A message that
+// is skipped as a duplicate, or that replaces a waiting job, does not become a member.
+//
+// A batch accepts members until it finishes, also after Close, so a running member can add more.
+// Otherwise Publish returns [ErrFinished], [ErrCancelled] or [ErrNotFound], marked with
+// [settle.Permanent].
+func (b *Batch) Publish(ctx context.Context, msgs ...settle.Message) error {
+	return b.addAlone(ctx, func(tx engine.Execer) error { return b.bs.jobs.PublishIn(ctx, tx, msgs...) })
+}
+
+// Enqueue is like [Batch.Publish], but also returns one receipt per message.
+func (b *Batch) Enqueue(ctx context.Context, msgs ...settle.Message) (receipts []sqlq.Receipt, err error) {
+	err = b.addAlone(ctx, func(tx engine.Execer) (err error) {
+		receipts, err = b.bs.jobs.EnqueueIn(ctx, tx, msgs...)
+		return err
+	})
+	return committed(receipts, len(msgs), err), err
+}
+
+// In returns a publisher that adds members in the caller's transaction, such as postgres.Tx(tx). It
+// also implements [sqlq.Enqueuer]. Once it has added a member, the batch cannot finish until the
+// transaction ends. Roll back after an error that is not marked with [settle.Permanent].
+func (b *Batch) In(tx engine.Execer) settle.Publisher { return txPublisher{b, tx} }
+
+type txPublisher struct {
+	b  *Batch
+	tx engine.Execer
+}
+
+func (p txPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	return p.add(ctx, func(tx engine.Execer) error { return p.b.bs.jobs.PublishIn(ctx, tx, msgs...) })
+}
+
+func (p txPublisher) Enqueue(ctx context.Context, msgs ...settle.Message) (receipts []sqlq.Receipt, err error) {
+	err = p.add(ctx, func(tx engine.Execer) (err error) {
+		receipts, err = p.b.bs.jobs.EnqueueIn(ctx, tx, msgs...)
+		return err
+	})
+	return committed(receipts, len(msgs), err), err
+}
+
+func (p txPublisher) add(ctx context.Context, publish func(engine.Execer) error) error {
+	return p.b.bs.run(ctx, p.tx, p.b.doing("adding to"), func(s *store) error {
+		_, err := s.add(ctx, p.tx, p.b.id, publish)
+		return err
+	})
+}
+
+// committed returns the receipts of a call, or n empty ones if the call failed as a whole.
+func committed(receipts []sqlq.Receipt, n int, err error) []sqlq.Receipt {
+	if fatal(err) != nil {
+		return make([]sqlq.Receipt, n)
+	}
+	return receipts
+}
+
+// fatal returns the error for which the transaction of a publish must be rolled back. It is nil if
+// only single messages were rejected or skipped.
+func fatal(err error) error {
+	all, ok := errors.AsType[*settle.PublishError](err)
+	if !ok {
+		return err
+	}
+	for _, f := range all.Failed {
+		if !settle.IsPermanent(f.Err) && !errors.Is(f.Err, settle.ErrDuplicate) {
+			return f.Err
+		}
+	}
+	return nil
+}
+
+// addAlone adds members in a transaction of its own.
+func (b *Batch) addAlone(ctx context.Context, publish func(engine.Execer) error) error {
+	var added map[string]int64
+	var rejected error
+	err := b.bs.commit(ctx, b.doing("adding to"), func(s *store, tx engine.Execer) error {
+		added, rejected = s.add(ctx, tx, b.id, publish)
+		return fatal(rejected)
+	})
+	if engine.IsUnsure(err) {
+		return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, err)
+	} else if err != nil {
+		return err
+	}
+	for queue := range added {
+		b.bs.jobs.WithQueue(queue).Wake()
+	}
+	return rejected
+}
+
+// add makes the rows that publish inserts members of a batch, and returns their number by queue.
+func (s *store) add(ctx context.Context, tx engine.Execer, id string, publish func(engine.Execer) error) (map[string]int64, error) {
+	if err := s.admit(ctx, tx, id); err != nil {
+		return nil, err
+	}
+	members := &schema.BatchTx{Execer: tx, ID: id, Added: make(map[string]int64)}
+	rejected := publish(members)
+	for queue, n := range members.Added {
+		if err := s.addPart(ctx, tx, id, queue, schema.NewID(), n); err != nil {
+			return nil, cmp.Or(fatal(rejected), err)
+		}
+	}
+	return members.Added, rejected
+}
+
+func (s *store) addPart(ctx context.Context, tx engine.Execer, id, queue, key string, added int64) error {
+	_, err := s.exec(ctx, tx, "INSERT INTO "+s.parts+" (batch_id, queue, part_key, added) VALUES (:id, :queue, :key, :added)",
+		schema.Args{"id": id, "queue": queue, "key": key, "added": added})
+	return err
+}
+
+// admit keeps a batch from finishing until tx ends, or returns why the batch accepts no members.
+// A snapshot may hide a cancellation; the service then cancels the new members.
+func (s *store) admit(ctx context.Context, tx engine.Execer, id string) error {
+	var state sql.NullString
+	found, err := s.queryRow(ctx, tx, s.shared(fmt.Sprintf("SELECT (SELECT b.state FROM %s AS b WHERE b.id = :id) FROM %s", s.batches, s.guard())), schema.Args{"id": id}, &state)
+	switch {
+	case err != nil:
+		return err
+	case State(state.String) == Cancelling && found:
+		return settle.Permanent(ErrCancelled)
+	case found:
+		return nil
+	}
+	if _, err := s.state(ctx, tx, id); err != nil {
+		return err
+	}
+	return settle.Permanent(ErrFinished)
+}
+
+// state returns the state of a batch, or ErrNotFound.
+func (s *store) state(ctx context.Context, ex engine.Execer, id string) (state State, err error) {
+	found, err := s.queryRow(ctx, ex, "SELECT state FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id}, (*string)(&state))
+	if err == nil && !found {
+		err = settle.Permanent(ErrNotFound)
+	}
+	return state, err
+}
+
+// Close allows the batch to finish once all its members have ended. A closed batch without members
+// succeeds. Close does nothing if the batch is no longer open, and returns [ErrNotFound] if it does
+// not exist.
+func (b *Batch) Close(ctx context.Context) error {
+	return b.bs.commit(ctx, b.doing("closing"), func(s *store, tx engine.Execer) error {
+		_, err := s.move(ctx, tx, b.id, Closed, Open)
+		return err
+	})
+}
+
+// CloseIn is like [Batch.Close], but runs in the caller's transaction.
+func (b *Batch) CloseIn(ctx context.Context, tx engine.Execer) error {
+	return b.bs.run(ctx, tx, b.doing("closing"), func(s *store) error {
+		_, err := s.move(ctx, tx, b.id, Closed, Open)
+		return err
+	})
+}
+
+// move sets the state of a batch that is in one of the states from. It returns the resulting state.
+func (s *store) move(ctx context.Context, tx engine.Execer, id string, to State, from ...State) (State, error) {
+	// COALESCE keeps MySQL from locking a range of the index of states.
+	n, err := s.exec(ctx, tx, fmt.Sprintf("UPDATE %s SET state = '%s' WHERE id = :id AND %s", s.batches, to, in("COALESCE(state, '')", from...)), schema.Args{"id": id})
+	if err != nil || n > 0 {
+		return to, err
+	}
+	return s.state(ctx, tx, id)
+}
+
+// doing names an operation on the batch, for errors.
+func (b *Batch) doing(verb string) string { return fmt.Sprintf("%s batch %q", verb, b.id) }

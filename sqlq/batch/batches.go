@@ -1,0 +1,141 @@
+// Package batch groups jobs, and enqueues a completion job exactly once when all of them have ended.
+//
+//	batches := batch.New(jobs, batch.Options{}) // jobs is a queue of a sqlq.Jobs table
+//	err := batches.CreateTable(ctx)
+//	rt.Add(batches) // finishes batches; any number of processes may run it
+//
+//	b, err := batches.Create(ctx, batch.OnFinish(ImportDone, Import{ID: 7}))
+//	_, err = ImportRow.EnqueueMany(ctx, b, rows)
+//	err = b.Close(ctx)
+//
+// The jobs of a batch are its members. A batch finishes once it is closed and no member is waiting
+// or running. The completion job reads the counts with [Finished].
+//
+// Each member's row stores the id of its batch. Settling a member updates no counter, so members do
+// not wait for each other. See docs/batches.md for the rules on transactions, redrives and deploys.
+package batch
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+var (
+	// ErrNotFound reports that a batch does not exist. It may have been purged.
+	ErrNotFound = errors.New("batch not found")
+	// ErrFinished reports an attempt to add to a finished batch, or to cancel it.
+	ErrFinished = errors.New("batch has already finished")
+	// ErrCancelled reports an attempt to add to a batch that is being cancelled.
+	ErrCancelled = errors.New("batch was cancelled")
+	// ErrNoTable reports that a table for batches does not exist; see [Batches.CreateTable].
+	ErrNoTable = errors.New("batch table does not exist")
+)
+
+// Queue is a queue of the postgres, mysql or sqlite package.
+type Queue interface {
+	Database() *engine.Database
+	Table() sqlq.Table
+}
+
+// Options configures [Batches]. The zero value is valid.
+type Options struct {
+	// DeadTable names the table that members are dead-lettered to, if [settle.Options].DeadLetter is
+	// a table. Without it, such members count as Unknown instead of Dead. Each batch stores the
+	// value that it was created with. A dead-letter group needs no setting.
+	DeadTable string
+	// Keep is how long the service keeps a finished batch. The default is 7 days.
+	Keep time.Duration
+	// Every is the interval at which the service checks closed batches. The default is 500 ms.
+	Every time.Duration
+	// Logger receives the service's failures. The default is the runtime's logger.
+	Logger *slog.Logger
+}
+
+// Batches creates and finds the batches of one job table. It is also the [settle.Service] that
+// finishes them. It is safe for concurrent use.
+type Batches struct {
+	db      *engine.Database
+	jobs    *engine.Queue
+	options Options
+	invalid error                 // the validation error, returned by every call
+	cached  atomic.Pointer[store] // nil until first use
+}
+
+// New returns the batches of the table that jobs is in, which needs the columns of [sqlq.Jobs].
+// Members and completion jobs go to the queue jobs, unless job.To names another queue of the table.
+// New does no I/O, and invalid settings are reported by the first call. It panics if jobs is nil.
+func New(jobs Queue, o Options) *Batches {
+	bs := &Batches{db: jobs.Database(), jobs: engine.NewQueue(jobs.Database(), jobs.Table()), options: o}
+	bs.options.DeadTable = schema.DeadName(o.DeadTable)
+	bs.options.Keep, bs.options.Every = cmp.Or(o.Keep, 7*24*time.Hour), cmp.Or(o.Every, 500*time.Millisecond)
+	switch {
+	case jobs.Table().Batch == "":
+		bs.invalid = bs.reject("Table.Batch", "the job table has no column for the batch of a job", "describe the table with sqlq.Jobs")
+	case o.Keep < 0:
+		bs.invalid = bs.reject("Keep", fmt.Sprintf("%v is negative", o.Keep), "use a positive age, or zero for the default")
+	case o.Every < 0:
+		bs.invalid = bs.reject("Every", fmt.Sprintf("%v is negative", o.Every), "use a positive interval, or zero for the default")
+	case strings.EqualFold(bs.options.DeadTable, jobs.Table().Name):
+		bs.invalid = bs.reject("DeadTable", "it is the job table itself", "remove it; a dead-letter group needs no setting")
+	}
+	return bs
+}
+
+// Name implements [settle.Service].
+func (bs *Batches) Name() string { return fmt.Sprintf("batch: table %q", bs.Table().Name) }
+
+// Table returns the description of the job table.
+func (bs *Batches) Table() sqlq.Table { return bs.jobs.Table() }
+
+// Batch returns the batch with the given id. It does no I/O, so the batch need not exist.
+func (bs *Batches) Batch(id string) *Batch { return &Batch{bs, id} }
+
+// Of returns the batch that a delivery is a member of, or false if there is none. It does no I/O.
+func (bs *Batches) Of(d *settle.Delivery) (*Batch, bool) {
+	var row sqlq.Row
+	if !d.As(&row) || row.Batch == "" || row.Table != bs.Table().Name {
+		return nil, false
+	}
+	return bs.Batch(row.Batch), true
+}
+
+func (bs *Batches) reject(setting, reason, fix string) *settle.ConfigError {
+	return schema.ConfigError(bs.Name(), setting, reason, fix)
+}
+
+// run calls work on ex, and adds the table and the operation to its error.
+func (bs *Batches) run(ctx context.Context, ex engine.Execer, doing string, work func(*store) error) error {
+	if ex == nil {
+		return fmt.Errorf("%s: %s: the transaction is nil; pass one, such as postgres.Tx(tx)", bs.Name(), doing)
+	}
+	s, err := bs.open(ctx, ex)
+	if err == nil {
+		err = work(s)
+	}
+	switch {
+	case err == nil, errors.As(err, new(*settle.ConfigError)), errors.As(err, new(*settle.PublishError)):
+		return err
+	case settle.IsPermanent(err):
+		return fmt.Errorf("%s: %s: %w", bs.Name(), doing, err)
+	}
+	bs.cached.Store(nil) // a table may have changed
+	return bs.db.Dialect.Explain(bs.Name(), fmt.Errorf("%s: %w", doing, err))
+}
+
+// commit is like run, but calls work in a durable transaction of its own. It may call work again.
+func (bs *Batches) commit(ctx context.Context, doing string, work func(*store, engine.Execer) error) error {
+	return bs.run(ctx, bs.db.DB, doing, func(s *store) error {
+		return bs.db.Commit(ctx, func(tx engine.Execer) error { return work(s, tx) })
+	})
+}

@@ -1,0 +1,148 @@
+package batch
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file finishes a batch. One transaction at READ COMMITTED does all of it:
+//
+//  1. It locks the guard. No transaction is then adding members, and no other process is finishing.
+//  2. It locks the batch's row against a cancellation, and the dead letters against a redrive.
+//  3. It counts the members, and stops if one is pending.
+//  4. It stores the state, deletes the guard and inserts the completion jobs.
+//
+// It never waits for one of these locks. The next poll tries again.
+
+// The triggers of completion jobs, as they are stored.
+const (
+	onFinish  = "finish"
+	onSuccess = "success"
+	onFailure = "failure"
+	onUnknown = "unknown"
+)
+
+// completion is a completion job as its batch stores it.
+type completion struct {
+	Trigger  string        `json:"on"`
+	To       string        `json:"to,omitempty"`
+	Key      string        `json:"key,omitempty"`
+	Headers  string        `json:"headers"` // as in a job's row, so including the type
+	Body     []byte        `json:"body"`
+	Delay    time.Duration `json:"delay,omitempty"`
+	Expires  time.Duration `json:"expires,omitempty"`
+	Priority int           `json:"priority,omitempty"`
+}
+
+// finishable returns the batches that are closed or cancelling, and had no pending member when it
+// read them. It stops at the first pending member of each batch.
+func (s *store) finishable(ctx context.Context) ([]string, error) {
+	child := fmt.Sprintf("%s AS c WHERE c.parent_id = b.id AND %s", s.batches, in("c.state", Open, Closed, Cancelling))
+	return s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE %s AND NOT (%s) AND NOT (%s)",
+		s.batches, in("b.state", Closed, Cancelling), exists(s.pending("b.id")), exists(child)), schema.Args{})
+}
+
+// finish finishes a batch if it can. It returns false if the batch must wait, or another process
+// has finished it.
+func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
+	var jobs []settle.Message
+	err = s.db.Commit(ctx, func(tx engine.Execer) error {
+		st, err := s.verdict(ctx, tx, id)
+		if done = st != nil; !done {
+			return err
+		}
+		var stored string
+		var now int64
+		if _, err := s.queryRow(ctx, tx, fmt.Sprintf("SELECT completions, %s FROM %s WHERE id = :id", s.side.Clock(), s.batches), schema.Args{"id": id}, &stored, &now); err != nil {
+			return err
+		}
+		st.Finished = time.UnixMicro(now).UTC()
+		if jobs, err = completionJobs(stored, st); err != nil {
+			return fmt.Errorf("reading its completion jobs: %w", err)
+		}
+		counts, _ := json.Marshal(st.Counts)
+		args := schema.Args{"id": id, "state": string(st.State), "at": now, "counts": string(counts)}
+		for _, text := range []string{"UPDATE " + s.batches + " SET state = :state, finished_at = :at, counts = :counts WHERE id = :id", "DELETE FROM " + s.guard()} {
+			if _, err := s.exec(ctx, tx, text, args); err != nil {
+				return err
+			}
+		}
+		return s.jobs.PublishIn(ctx, tx, jobs...)
+	})
+	if err != nil || !done {
+		return false, err
+	}
+	for _, m := range jobs {
+		s.jobs.WithQueue(m.To).Wake()
+	}
+	return true, nil
+}
+
+// verdict locks a batch and returns its final status, or nil if it cannot finish now.
+func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*Status, error) {
+	if locked, err := s.queryRow(ctx, tx, s.unlocked("SELECT 1 FROM "+s.guard()), schema.Args{"id": id}, new(int)); !locked {
+		return nil, err
+	}
+	rows, err := s.rows(ctx, tx, s.unlocked(s.selectRows("id = :id")), schema.Args{"id": id})
+	if err != nil || len(rows) == 0 || rows[0].State != Closed && rows[0].State != Cancelling {
+		return nil, err
+	}
+	r, locked := rows[0], 0
+	for _, table := range slices.Compact([]string{"", r.deadTable}) {
+		// InnoDB locks the row itself only if the query reads a column that is not in the index.
+		text := s.unlocked(fmt.Sprintf("SELECT %s FROM %s", s.column(schema.RoleAttempt), s.unprocessed(table, ":id")))
+		if err := s.query(ctx, tx, text, schema.Args{"id": id}, func(driver.Rows) error { locked++; return nil }); err != nil {
+			return nil, err
+		}
+	}
+	if r.Counts, err = s.count(ctx, tx, r); err != nil || r.Pending > 0 || r.Dead != locked {
+		return nil, err
+	}
+	switch {
+	case r.State == Cancelling:
+		r.State = Cancelled
+	case r.Failures() > 0:
+		r.State = Failed
+	case r.Unknown > 0:
+		r.State = Unknown
+	default:
+		r.State = Succeeded
+	}
+	return &r.Status, nil
+}
+
+// completionJobs returns those of the stored completion jobs that apply to a finished batch.
+func completionJobs(stored string, st *Status) (jobs []settle.Message, err error) {
+	var all []completion
+	if err := json.Unmarshal([]byte(stored), &all); err != nil {
+		return nil, err
+	}
+	trigger := onFailure
+	if st.State == Succeeded {
+		trigger = onSuccess
+	} else if st.State == Unknown && slices.ContainsFunc(all, func(c completion) bool { return c.Trigger == onUnknown }) {
+		trigger = onUnknown
+	}
+	status, _ := json.Marshal(st)
+	for _, c := range all {
+		if c.Trigger != onFinish && c.Trigger != trigger {
+			continue
+		}
+		m := settle.Message{To: c.To, Key: c.Key, Body: c.Body, Delay: c.Delay, Expires: c.Expires, Priority: c.Priority}
+		if m.Headers, err = schema.DecodeHeaders([]byte(c.Headers)); err != nil {
+			return nil, err
+		}
+		m.Headers[header] = string(status)
+		schema.Unpack(&m)
+		jobs = append(jobs, m)
+	}
+	return jobs, nil
+}

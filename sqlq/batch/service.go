@@ -1,0 +1,166 @@
+package batch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+const (
+	callTimeout = time.Minute // for one poll, one finish or one round of a purge
+	purgeRows   = 100         // batches deleted per transaction
+	// pollRest is the shortest pause after a poll, in multiples of its duration. It bounds the load
+	// that very many closed batches cause.
+	pollRest = 4
+	maxRest  = 5 * time.Second // the longest such pause, and the pause after a failure
+)
+
+var _ settle.Service = (*Batches)(nil)
+
+// Serve implements [settle.Service]. It finishes batches, completes interrupted cancellations, and
+// purges batches that finished more than Options.Keep ago. Any number of processes may run it, and
+// at least one must. It returns a [*settle.ConfigError] if the tables are unusable at start. Other
+// failures are logged, reported and retried.
+func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
+	start, cancel := context.WithTimeout(ctx, callTimeout)
+	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
+	cancel()
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
+		return err
+	}
+	logger := logs.For(ctx, bs.options.Logger).With("service", bs.Name())
+	var (
+		loops sync.WaitGroup
+		mu    sync.Mutex // guards errs, and orders the reports
+		errs  [3]error
+	)
+	for i, task := range [len(errs)]func(context.Context, *store) (pause time.Duration, err error){finishAll, cancelAll, purgeOld} {
+		loops.Go(func() {
+			var failing outage.Memory
+			for pause := time.Duration(0); ctxtime.Sleep(ctx, pause); {
+				pause = min(2*bs.options.Every, maxRest) // if the tables cannot be read
+				err := bs.run(ctx, bs.db.DB, "maintaining batches", func(s *store) (err error) {
+					pause, err = task(ctx, s)
+					return err
+				})
+				if ctx.Err() != nil {
+					return
+				}
+				mu.Lock()
+				errs[i] = err
+				report(errors.Join(errs[:]...))
+				mu.Unlock()
+				if err != nil {
+					if pause = min(pause, maxRest); failing.Begins() {
+						logger.Error("batch service failed; retrying", "error", err, "hint", "no completion job is lost; it is enqueued once the error is fixed")
+					}
+				} else if lasted := failing.Ends(); lasted > 0 {
+					logger.Info("batch service recovered", "after", lasted)
+				}
+			}
+		})
+	}
+	loops.Wait()
+	return nil
+}
+
+// finishAll finishes every batch that can finish. A batch that fails does not hold up the others.
+func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
+	began := time.Now()
+	poll, cancel := context.WithTimeout(ctx, callTimeout)
+	ids, err := s.finishable(poll)
+	cancel()
+	rest := min(pollRest*time.Since(began), maxRest)
+	pause = max(s.options.Every, rest)
+	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] }) // so that processes share the work
+	for _, id := range ids {
+		call, cancel := context.WithTimeout(ctx, callTimeout)
+		done, failed := s.finish(call, id)
+		cancel()
+		if failed != nil && err == nil {
+			err = fmt.Errorf("finishing batch %q: %w", id, failed)
+		}
+		if done {
+			pause = rest // its parent may be next
+		}
+	}
+	return pause, err
+}
+
+// cancelAll cancels the members that Cancel has not reached, or that were added or redriven since.
+func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*callTimeout)
+	defer cancel()
+	ids, err := s.ids(ctx, fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling), schema.Args{})
+	for _, id := range ids {
+		if failed := s.cancelMembers(ctx, id); failed != nil && err == nil {
+			err = fmt.Errorf("cancelling batch %q: %w", id, failed)
+		}
+	}
+	return 2 * s.options.Every, err
+}
+
+func purgeOld(ctx context.Context, s *store) (time.Duration, error) {
+	_, err := s.purge(ctx, s.options.Keep)
+	return min(max(s.options.Keep, s.options.Every), time.Minute), err
+}
+
+// Purge deletes the batches that finished more than olderThan ago, and returns their number. It
+// keeps the children of unfinished batches, and deletes no jobs. The service calls it with
+// Options.Keep.
+func (bs *Batches) Purge(ctx context.Context, olderThan time.Duration) (deleted int64, err error) {
+	if olderThan < 0 {
+		return 0, bs.reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the batches to delete")
+	}
+	err = bs.run(ctx, bs.db.DB, "purging batches", func(s *store) (err error) {
+		deleted, err = s.purge(ctx, olderThan)
+		return err
+	})
+	return deleted, err
+}
+
+func (s *store) purge(ctx context.Context, age time.Duration) (deleted int64, err error) {
+	find := fmt.Sprintf("SELECT b.id FROM %s AS b WHERE b.finished_at <= %s - :age AND NOT (%s) ORDER BY b.finished_at, b.id LIMIT %d",
+		s.batches, s.side.Clock(), exists(s.batches+" AS p WHERE p.id = b.parent_id AND p.finished_at IS NULL"), purgeRows)
+	round := func() (more bool, err error) {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		ids, err := s.ids(ctx, find, schema.Args{"age": age.Microseconds()})
+		if err != nil || len(ids) == 0 {
+			return false, err
+		}
+		var total int64
+		err = s.db.Commit(ctx, func(tx driver.Execer) error {
+			total = 0
+			for _, id := range ids {
+				n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})
+				if total += n; err == nil {
+					_, err = s.exec(ctx, tx, "DELETE FROM "+s.parts+" WHERE batch_id = :id", schema.Args{"id": id})
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return false, err
+		}
+		deleted += total
+		return len(ids) == purgeRows && total > 0, nil
+	}
+	for more := true; more; {
+		more, err = round()
+	}
+	return deleted, err
+}

@@ -1,0 +1,162 @@
+package batch
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// State is the state of a batch.
+type State string
+
+// The states of a batch. The last four are final.
+const (
+	Open       State = "open"       // not closed yet, so it cannot finish
+	Closed     State = "closed"     // waiting for its members
+	Cancelling State = "cancelling" // its remaining members are being cancelled
+	Succeeded  State = "succeeded"  // every member succeeded
+	Failed     State = "failed"     // at least one member is known not to have succeeded
+	Cancelled  State = "cancelled"  // it was cancelled with Batch.Cancel
+	Unknown    State = "unknown"    // no member is known to have failed, but Counts.Unknown is not 0
+)
+
+// States returns all states in display order.
+func States() []State {
+	return []State{Open, Closed, Cancelling, Succeeded, Failed, Cancelled, Unknown}
+}
+
+// Status describes a batch. The counts of a finished batch never change.
+type Status struct {
+	ID string `json:"id"`
+	// Name is the value of the option [Name], and Parent the id of the parent batch. Both may be
+	// empty.
+	Name   string `json:"name,omitempty"`
+	Parent string `json:"parent,omitempty"`
+	State  State  `json:"state"`
+	Counts `json:"counts"`
+	// Created and Finished are by the database's clock. Finished is zero until the batch finishes.
+	Created  time.Time `json:"created"`
+	Finished time.Time `json:"finished,omitzero"`
+}
+
+// header stores the Status in a completion job, as JSON.
+const header = "x-settle-batch"
+
+// Finished returns the final status of the batch whose completion job d is, or false if d is
+// another job. It does no I/O, and also works after the batch has been purged.
+func Finished(d *settle.Delivery) (st Status, ok bool) {
+	text, _ := d.Headers[header].(string)
+	if json.Unmarshal([]byte(text), &st) != nil {
+		return Status{}, false
+	}
+	return st, true
+}
+
+// Status returns the state and progress of the batch, or [ErrNotFound]. For an unfinished batch it
+// counts the members' rows.
+func (b *Batch) Status(ctx context.Context) (st Status, err error) {
+	err = b.bs.run(ctx, b.bs.db.DB, b.doing("reading"), func(s *store) error {
+		r, err := s.row(ctx, b.id)
+		if err == nil {
+			st, err = s.status(ctx, r)
+		}
+		return err
+	})
+	return st, err
+}
+
+// Query selects a page of batches. Every field that is set must match.
+type Query struct {
+	State State
+	// Parent selects the children of the batch with this id.
+	Parent string
+	// After is the next value of the previous page. Leave it empty for the first page.
+	After string
+	// Limit is the page size. The default is 100 and the maximum 1,000.
+	Limit int
+}
+
+func pageSize(limit int) int { return min(cmp.Or(max(limit, 0), 100), 1000) }
+
+// List returns a page of batches, newest first, and the value of Query.After for the next page.
+// next is empty after the last page.
+func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next string, err error) {
+	if q.State != "" && !slices.Contains(States(), q.State) {
+		return nil, "", bs.reject("State", fmt.Sprintf("%q is not a state of a batch", q.State), fmt.Sprintf("use one of %v", States()))
+	}
+	where, limit := "1 = 1", pageSize(q.Limit)
+	for _, c := range [][2]string{{string(q.State), "state = :state"}, {q.Parent, "parent_id = :parent"}, {q.After, "id < :after"}} {
+		if c[0] != "" {
+			where += " AND " + c[1]
+		}
+	}
+	err = bs.run(ctx, bs.db.DB, "listing batches", func(s *store) error {
+		rows, err := s.rows(ctx, bs.db.DB, fmt.Sprintf("%s ORDER BY id DESC LIMIT %d", s.selectRows(where), limit+1),
+			schema.Args{"state": string(q.State), "parent": q.Parent, "after": q.After})
+		if len(rows) > limit {
+			rows, next = rows[:limit], rows[limit-1].ID
+		}
+		page = make([]Status, len(rows))
+		for i := 0; i < len(rows) && err == nil; i++ {
+			page[i], err = s.status(ctx, rows[i])
+		}
+		return err
+	})
+	if err != nil {
+		return nil, "", err
+	}
+	return page, next, nil
+}
+
+// row is the stored part of a batch, without its completion jobs. Its counts are zero until the
+// batch finishes.
+type row struct {
+	Status
+	deadTable string
+}
+
+func (s *store) selectRows(where string) string {
+	return "SELECT id, COALESCE(parent_id, ''), name, state, created_at, finished_at, dead_table, COALESCE(counts, '{}') FROM " + s.batches + " WHERE " + where
+}
+
+// rows runs a query that starts with selectRows.
+func (s *store) rows(ctx context.Context, ex driver.Execer, text string, args schema.Args) (all []row, err error) {
+	err = s.query(ctx, ex, text, args, func(rows driver.Rows) error {
+		var r row
+		var created, finished sql.NullInt64
+		var counts string
+		err := rows.Scan(&r.ID, &r.Parent, &r.Name, (*string)(&r.State), &created, &finished, &r.deadTable, &counts)
+		if r.Created = time.UnixMicro(created.Int64).UTC(); finished.Valid {
+			r.Finished = time.UnixMicro(finished.Int64).UTC()
+		}
+		err = cmp.Or(err, json.Unmarshal([]byte(counts), &r.Counts))
+		all = append(all, r)
+		return err
+	})
+	return all, err
+}
+
+// row returns one batch, or ErrNotFound.
+func (s *store) row(ctx context.Context, id string) (row, error) {
+	rows, err := s.rows(ctx, s.db.DB, s.selectRows("id = :id"), schema.Args{"id": id})
+	if err != nil || len(rows) == 0 {
+		return row{}, cmp.Or(err, settle.Permanent(ErrNotFound))
+	}
+	return rows[0], nil
+}
+
+// status adds the current counts to an unfinished batch.
+func (s *store) status(ctx context.Context, r row) (st Status, err error) {
+	if r.Finished.IsZero() {
+		r.Counts, err = s.count(ctx, s.db.DB, r)
+	}
+	return r.Status, err
+}

@@ -1,0 +1,178 @@
+package batch
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
+)
+
+// store runs SQL on the job table and the tables of its batches. It is immutable. A Batches caches
+// it until a table may have changed.
+type store struct {
+	*Batches
+	layout         *schema.Layout // of the job table
+	side           table.Table    // binds the parameters
+	batches, parts string         // the quoted names of the tables
+}
+
+// open returns the cached store, or reads the tables on ex.
+func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
+	if bs.invalid != nil {
+		return nil, bs.invalid
+	}
+	if s := bs.cached.Load(); s != nil && s.layout.Serves(ctx, ex) {
+		return s, nil
+	}
+	l, err := bs.db.Layout(ctx, ex, bs.Table(), bs.Name())
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range []schema.Role{schema.RoleBatch, schema.RoleFinalState, schema.RoleProcessedAt, schema.RoleAttempt, schema.RoleLockedUntil} {
+		if !l.Has(r) {
+			return nil, bs.reject("Table."+r.String(), "the job table has no such column", "describe the table with sqlq.Jobs, and run the SQL that Diff returns")
+		}
+	}
+	tables := bs.tables(l.Place())
+	for _, t := range tables {
+		if found, err := bs.db.Dialect.Found(ctx, ex, t.Schema, t.Name); err != nil {
+			return nil, err
+		} else if len(found) == 0 {
+			missing := bs.reject("", fmt.Sprintf("cannot read %q", t.Name), "create it with Batches.CreateTable or Batches.Migrations")
+			missing.Err = ErrNoTable
+			return nil, missing
+		}
+	}
+	s := &store{Batches: bs, layout: l, side: tables[0].Table, batches: tables[0].Ref(), parts: tables[1].Ref()}
+	if name := bs.options.DeadTable; name != "" {
+		if _, err := schema.WithDeadTable(ctx, l, ex, name, bs.Name()); err != nil {
+			return nil, err
+		}
+	}
+	bs.cached.Store(s)
+	return s, nil
+}
+
+func (s *store) exec(ctx context.Context, tx driver.Execer, text string, args schema.Args) (int64, error) {
+	return s.side.Exec(consume.StatementContext(ctx, s.db), tx, text, args)
+}
+
+func (s *store) queryRow(ctx context.Context, ex driver.Execer, text string, args schema.Args, dest ...any) (bool, error) {
+	return s.side.QueryRow(consume.StatementContext(ctx, s.db), ex, text, args, dest...)
+}
+
+// query calls scan for each row. The query uses indexes even if the statistics are outdated.
+func (s *store) query(ctx context.Context, ex driver.Execer, text string, args schema.Args, scan func(driver.Rows) error) error {
+	if !s.postgres() {
+		return s.side.Query(consume.StatementContext(ctx, s.db), ex, text, args, scan)
+	}
+	step, err := s.side.Step(text, args)
+	if err != nil {
+		return err
+	}
+	step.Walk, step.Rows = true, func(rows driver.Rows) (err error) {
+		for err == nil && rows.Next() {
+			err = scan(rows)
+		}
+		return err
+	}
+	return ex.Batch(ctx, []driver.Step{step})
+}
+
+// ids returns the only column of a query.
+func (s *store) ids(ctx context.Context, text string, args schema.Args) (all []string, err error) {
+	err = s.query(ctx, s.db.DB, text, args, func(rows driver.Rows) error {
+		all = append(all, "")
+		return rows.Scan(&all[len(all)-1])
+	})
+	return all, err
+}
+
+func (s *store) postgres() bool { return s.db.Dialect.Name() == "postgres" }
+
+// shared makes a query take shared locks, and read the latest version of its rows.
+func (s *store) shared(query string) string {
+	switch {
+	case s.db.OneWriter:
+		return query
+	case s.postgres():
+		return query + " FOR KEY SHARE"
+	}
+	return query + " LOCK IN SHARE MODE"
+}
+
+// unlocked makes a query lock its rows, and skip those that another transaction has locked.
+func (s *store) unlocked(query string) string {
+	if s.db.OneWriter {
+		return query
+	}
+	return query + " FOR UPDATE SKIP LOCKED"
+}
+
+// exists returns the condition that the query "SELECT 1 FROM from" has a row. Unlike EXISTS, it is
+// never planned as a join, which could read a whole table.
+func exists(from string) string { return "(SELECT 1 FROM " + from + " LIMIT 1) IS NOT NULL" }
+
+// guard selects the guard of the batch :id.
+func (s *store) guard() string {
+	return s.parts + " WHERE batch_id = :id AND queue = '' AND part_key = ''"
+}
+
+// column returns a column of the job row t.
+func (s *store) column(r schema.Role) string { return "t." + s.layout.Q(r) }
+
+// group returns the queue of the job row t.
+func (s *store) group() string {
+	if !s.layout.Has(schema.RoleGroup) {
+		return "''"
+	}
+	return s.column(schema.RoleGroup)
+}
+
+// members selects the rows t of a batch from the job table, or from a dead-letter table.
+func (s *store) members(deadTable, batch string) string {
+	from := s.layout.Ref()
+	if deadTable != "" {
+		from = schema.QuotedName(s.db.Dialect, s.layout.Place(), deadTable)
+	}
+	return fmt.Sprintf("%s AS t WHERE %s = %s", from, s.column(schema.RoleBatch), batch)
+}
+
+// unprocessed selects the members t that are waiting, running or dead-lettered.
+func (s *store) unprocessed(deadTable, batch string) string {
+	return s.members(deadTable, batch) + " AND " + s.column(schema.RoleProcessedAt) + " IS NULL"
+}
+
+// pending selects the members t that are waiting or running. On PostgreSQL, its order rules out
+// every index but that of batches, and starts at the newest rows, which are the last to end.
+func (s *store) pending(batch string) string {
+	from := s.unprocessed("", batch) + " AND " + s.live()
+	if s.postgres() {
+		from += " ORDER BY " + s.column(schema.RoleProcessedAt) + " DESC"
+	}
+	return from
+}
+
+// live returns the condition that an unprocessed member t is not a dead letter. It ignores the final
+// state, because older releases neither write it when they dead-letter nor clear it when they
+// redrive. A dead letter has had an attempt, has no lease, and is not in a queue of its batch.
+func (s *store) live() string {
+	if !s.layout.Has(schema.RoleGroup) {
+		return "1 = 1"
+	}
+	inQueue := exists(fmt.Sprintf("%s AS p WHERE p.batch_id = %s AND p.queue = %s", s.parts, s.column(schema.RoleBatch), s.group()))
+	return fmt.Sprintf("(%s <= 1 OR %s IS NOT NULL OR %s)", s.column(schema.RoleAttempt), s.column(schema.RoleLockedUntil), inQueue)
+}
+
+// in returns the condition that a column has one of the states.
+func in(column string, states ...State) string {
+	quoted := make([]string, len(states))
+	for i, state := range states {
+		quoted[i] = "'" + string(state) + "'"
+	}
+	return column + " IN (" + strings.Join(quoted, ", ") + ")"
+}
