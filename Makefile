@@ -16,7 +16,7 @@ kafka_PKGS = ./kafka/... ./examples/kafka-...
 kafka_SERVICES = kafka
 kafka_LONG = kafka-39 kafka-cluster
 
-SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/control ./sqlq/inbox ./sqlq/schedule ./sqlq/engine ./sqlq ./internal/compat
+SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/control ./sqlq/inbox ./sqlq/schedule ./sqlq/batch ./sqlq/engine ./sqlq ./internal/compat
 
 postgres_PKGS = ./sqlq/postgres $(SQL_PKGS) ./examples/sql-... ./examples/orms
 postgres_SERVICES = postgres pgbouncer
