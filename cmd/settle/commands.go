@@ -26,6 +26,8 @@ func (s *shell) commands() *cli.Command {
 		&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
 		&cli.BoolFlag{Name: "control", Usage: "print the SQL for the control table, which stores pauses and limits, instead"},
 		&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs.up.sql"},
+		&cli.StringFlag{Name: "tables", Usage: "one set of migrations for `LIST`: all, or some of " + tableKinds + ", each with an optional =NAME and the @VERSION of an existing table"},
+		&cli.StringFlag{Name: "tool", Usage: "with -tables and -dir: the file format of `TOOL`, golang-migrate (default) or goose"},
 	})
 	schema.Aliases = []string{"schema"}
 	return &cli.Command{

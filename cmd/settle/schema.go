@@ -13,6 +13,7 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -22,6 +23,10 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	name, up, down := cmd.String("outbox"), "", ""
 	var err error
 	switch {
+	case cmd.IsSet("tables"):
+		return s.schemaSet(cmd)
+	case cmd.IsSet("tool"):
+		return usageErrorf("-tool needs -tables, such as -tables all")
 	case name != "" && cmd.Bool("control"):
 		return usageErrorf("-outbox and -control cannot be combined")
 	case name != "":
@@ -37,7 +42,7 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case dir != "":
-		return s.writeMigration(dir, name, up, down)
+		return s.writeMigration(dir, []sqlq.File{{Name: "0_" + name + ".up.sql", Text: up}, {Name: "0_" + name + ".down.sql", Text: down}})
 	case cmd.Bool("down"):
 		up = down
 	}
@@ -105,9 +110,9 @@ func dropTableSQL(db *engine.Database, schema, table string) string {
 // migrationNumber matches the number at the start of a migration's file name.
 var migrationNumber = regexp.MustCompile(`^([0-9]+)_`)
 
-// writeMigration writes the next up and down migration in dir. It follows the numbering of the
-// existing files, which is either sequential or a timestamp.
-func (s *shell) writeMigration(dir, name, up, down string) error {
+// writeMigration writes the files of one migration to dir, under the next number. It follows the
+// numbering of the existing files, which is either sequential or a timestamp.
+func (s *shell) writeMigration(dir string, migration []sqlq.File) error {
 	files, err := os.ReadDir(dir)
 	if err != nil {
 		return usageErrorf("%w; -dir must be the migrations directory", err)
@@ -122,19 +127,19 @@ func (s *shell) writeMigration(dir, name, up, down string) error {
 	}
 	number := fmt.Sprintf("%0*d", width, last+1)
 	if stamp := "20060102150405"; width == len(stamp) {
-		now := time.Now().UTC().Format(stamp)
-		if now < number {
+		now := time.Now().UTC()
+		if now.Add(time.Hour).Format(stamp) < number { // the steps of a set run slightly ahead
 			return usageErrorf("the last migration in %s (%d) is dated in the future; write the files yourself with settle init and settle init -down", dir, last)
 		}
-		number = now
+		number = max(number, now.Format(stamp))
 	}
-	for _, way := range []struct{ name, text string }{{"up", up}, {"down", down}} {
-		path := filepath.Join(dir, fmt.Sprintf("%s_%s.%s.sql", number, name, way.name))
+	for _, file := range migration {
+		path := filepath.Join(dir, number+"_"+unnumbered(file.Name))
 		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 		if err != nil {
 			return err
 		}
-		_, err = f.WriteString(way.text)
+		_, err = f.WriteString(file.Text)
 		if err = errors.Join(err, f.Close()); err != nil {
 			return err
 		}

@@ -69,8 +69,12 @@ func roles(t *sqlq.Table) map[string]*string {
 
 // namedTable returns the standard table with the column names from -column applied.
 func namedTable(name string, named map[string]string) (sqlq.Table, error) {
-	t := sqlq.Standard(name, "queue")
-	t.Schema, t.Name = splitName(name)
+	return withColumns(sqlq.Standard(name, "queue"), named)
+}
+
+// withColumns splits the table's name from its schema, and applies the column names from -column.
+func withColumns(t sqlq.Table, named map[string]string) (sqlq.Table, error) {
+	t.Schema, t.Name = splitName(t.Name)
 	all := roles(&t)
 	for role, column := range named {
 		if all[role] == nil {

@@ -1,0 +1,124 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/inbox"
+)
+
+// This file is `settle init -tables`: the migrations of several tables as one set.
+
+const tableKinds = "queue,outbox,inbox,schedule,control"
+
+var migrationTools = map[string]sqlq.Tool{"golang-migrate": sqlq.GolangMigrate, "goose": sqlq.Goose}
+
+// schemaSet prints the migrations of the tables in -tables, or appends those that -dir lacks. A file's
+// name identifies its step, so the numbers of existing files never change.
+func (s *shell) schemaSet(cmd *cli.Command) error {
+	tool, known := migrationTools[cmp.Or(cmd.String("tool"), "golang-migrate")]
+	switch {
+	case !known:
+		return usageErrorf("-tool %s: use goose or golang-migrate", cmd.String("tool"))
+	case cmd.String("outbox") != "" || cmd.Bool("control") || cmd.Bool("down"):
+		return usageErrorf("-tables cannot be combined with -outbox, -control or -down")
+	}
+	db, end, err := dialectOf(cmd, cmd.String("url"))
+	if err != nil {
+		return err
+	}
+	defer end()
+	list := cmd.String("tables")
+	if list == "all" {
+		list = tableKinds
+	}
+	var all sqlq.Migrations
+	for item := range strings.SplitSeq(list, ",") {
+		steps, err := tableSteps(cmd, db, item)
+		if err != nil {
+			return err
+		}
+		all = append(all, steps...)
+	}
+	dir := cmd.String("dir")
+	for _, m := range all {
+		if dir == "" {
+			_, err = fmt.Fprintf(s.out, "-- %s\n%s\n", m.Name, sqlq.SQL(m.Up))
+		} else if files := m.Files(tool); !hasMigration(dir, files[0].Name) {
+			err = s.writeMigration(dir, files)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// tableSteps returns the migrations of one item of -tables: KIND[=NAME][@VERSION]. The steps up to the
+// version of an existing table do nothing; their files only record that.
+func tableSteps(cmd *cli.Command, db *engine.Database, item string) (steps sqlq.Migrations, err error) {
+	spec, at, exists := strings.Cut(item, "@")
+	version, err := strconv.Atoi(at)
+	if exists && (err != nil || version < 1) {
+		return nil, usageErrorf("-tables %s: write the version of the existing table after @, as in queue@6", item)
+	}
+	kind, name, _ := strings.Cut(spec, "=")
+	name = cmp.Or(name, map[string]string{
+		"queue": cmd.String("table"), "outbox": "outbox", "inbox": "inbox", "schedule": "schedules", "control": cmd.String("control-table"),
+	}[kind])
+	schema, table := splitName(name)
+	backend := &sqlBackend{db: db}
+	switch kind {
+	case "queue":
+		t, err := withColumns(sqlq.Jobs(name, "queue"), cmd.StringMap("column"))
+		if err != nil {
+			return nil, err
+		}
+		steps = engine.NewQueue(db, t).Migrations()
+	case "outbox":
+		steps = backend.outbox(name).Migrations()
+	case "inbox":
+		steps = inbox.New[any](inboxDB{db: db}, inbox.Options{Consumer: "settle", Schema: schema, Table: table}).Migrations()
+	case "schedule":
+		steps = backend.scheduler(name).Migrations()
+	case "control":
+		steps = control.New(backend, control.Options{Schema: schema, Table: table}).Migrations()
+	default:
+		return nil, usageErrorf("-tables %s: unknown kind; use all, or some of %s", item, tableKinds)
+	}
+	if steps == nil || table == "" {
+		return nil, usageErrorf("-tables %s: invalid table; write TABLE or SCHEMA.TABLE", item)
+	}
+	for i := range steps {
+		m := &steps[i]
+		if m.Name = fmt.Sprintf("%s_v%d", strings.TrimPrefix(schema+"_"+m.Name, "_"), m.Version); m.Version <= version {
+			m.Up, m.Down, m.Alone = []string{"SELECT 1"}, []string{"SELECT 1"}, false
+		}
+	}
+	return steps, nil
+}
+
+// hasMigration reports whether dir has a file of this name under any number.
+func hasMigration(dir, name string) bool {
+	files, _ := os.ReadDir(dir) // writeMigration reports the error
+	return slices.ContainsFunc(files, func(f os.DirEntry) bool { return unnumbered(f.Name()) == unnumbered(name) })
+}
+
+func unnumbered(file string) string { return migrationNumber.ReplaceAllString(file, "") }
+
+// inboxDB describes a database to an inbox that runs no handler.
+type inboxDB struct {
+	inbox.DB[any]
+	db *engine.Database
+}
+
+func (d inboxDB) Database() *engine.Database { return d.db }
