@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 )
 
-// Every stored value is printable ASCII, so that it fits a column of any character set, and SQL
+// Every stored value is ASCII, so that it fits a column of any character set, and SQL
 // counts its bytes as characters.
 
 const maxMessage = 500
