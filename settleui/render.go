@@ -76,7 +76,7 @@ type section struct {
 func (h *handler) frame(heading string, r *http.Request) frame {
 	f := frame{Title: h.options.Title, Heading: heading, Host: h.host, Began: h.began, MayChange: h.allows(r)}
 	current := r.URL.Query().Get("view")
-	for _, view := range []string{"", "workers", "history", "limits", "schedules", "outbox", "services"} {
+	for _, view := range []string{"", "batches", "workers", "history", "limits", "schedules", "outbox", "services"} {
 		if h.hasSection(view) {
 			f.Sections = append(f.Sections, section{title(cmp.Or(view, "queues")), address{View: view}.String(), view == current})
 		}

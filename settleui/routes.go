@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
@@ -102,6 +103,8 @@ func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address
 		h.showLimits(w, r)
 	case at.View == "schedules":
 		h.showSchedules(w, r, at)
+	case at.View == "batches":
+		h.showBatches(w, r, at)
 	case at.View == "outbox":
 		h.showOutboxes(w, r)
 	case at.View == "services":
@@ -117,6 +120,8 @@ func (h *handler) hasSection(view string) bool {
 		return h.control() != nil
 	case "schedules":
 		return len(h.options.Schedulers) > 0
+	case "batches":
+		return len(h.options.Batches) > 0
 	case "outbox":
 		return len(h.options.Outboxes) > 0
 	case "services":
@@ -143,6 +148,10 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 	}
 	if at.View == "schedules" && do == "run" {
 		h.runSchedule(w, r)
+		return
+	}
+	if at.View == "batches" && do == "cancel" {
+		h.cancelBatch(w, r, at)
 		return
 	}
 	q, err := h.find(r.Context(), at.Source)
@@ -178,7 +187,7 @@ func statusOf(err error) int {
 	switch _, input := errors.AsType[inputError](err); {
 	case err == nil:
 		return http.StatusOK
-	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit), errors.Is(err, schedule.ErrNoEntry):
+	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
 		return http.StatusNotFound
 	case input, errors.Is(err, errors.ErrUnsupported):
 		return http.StatusBadRequest

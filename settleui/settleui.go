@@ -31,6 +31,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -63,6 +64,8 @@ type Options struct {
 	// Schedulers are shown with the last and next run of each entry. They need not run in this
 	// process.
 	Schedulers []*schedule.Scheduler
+	// Batches are shown with their progress and failed members. They need not run in this process.
+	Batches []*batch.Batches
 	// Control has the shared pauses, limits, workers and history. The default is Runtime.Control.
 	Control *control.Control
 }
@@ -98,8 +101,8 @@ type handler struct {
 }
 
 func newHandler(o Options) *handler {
-	if slices.Contains(o.Tables, nil) || slices.Contains(o.Outboxes, nil) || slices.Contains(o.Schedulers, nil) {
-		panic("settleui: Options.Tables, Outboxes and Schedulers must not contain nil")
+	if slices.Contains(o.Tables, nil) || slices.Contains(o.Outboxes, nil) || slices.Contains(o.Schedulers, nil) || slices.Contains(o.Batches, nil) {
+		panic("settleui: Options.Tables, Outboxes, Schedulers and Batches must not contain nil")
 	}
 	h := &handler{options: o, began: time.Now()}
 	if o.Title == "" {

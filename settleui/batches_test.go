@@ -1,0 +1,69 @@
+package settleui_test
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+func TestBatches_ShowProgressAndFailedMembersAndCancel(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	queue := db.Queue(sqlq.Jobs("jobs", "imports"))
+	batches := batch.New(queue, batch.Options{Every: tick})
+	require.NoError(t, errors.Join(queue.CreateTable(ctx), batches.CreateTable(ctx)))
+	b, err := batches.Create(ctx, batch.Name("<b>customers.csv"))
+	require.NoError(t, err)
+	_, err = batches.Create(ctx, batch.Name("addresses"), batch.Parent(b))
+	require.NoError(t, err)
+	require.NoError(t, b.Publish(ctx, settle.Message{Body: []byte("row 1")}, settle.Message{}, settle.Message{To: "idle"}))
+
+	var log logBuffer
+	rt := &settle.Runtime{Logger: log.logger()}
+	rt.Handle(queue, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		if len(d.Body) > 0 {
+			return settle.DeadLetter(errors.New("no such customer"))
+		}
+		return settle.Ack()
+	}, settle.JobOptions(1, "imports.dead"))
+	rt.Add(batches)
+	o := settleui.Options{Batches: []*batch.Batches{batches}}
+	v := &visitor{t: t, page: settleui.New(rt, o)}
+	run(t, rt)
+
+	v.await("?view=batches", "<b>customers.csv open 2 of 4 ended 1")
+	list := v.open("?").follow("Batches")
+	assert.Contains(t, list.follow("Closed").text(), "No batches")
+	page := list.follow("Open").follow("<b>customers.csv")
+	assert.NotContains(t, page.html, "<b>")
+	assert.Contains(t, page.text(), "Pending 2 Succeeded 1 Dead 1")
+	assert.Contains(t, page.text(), "row 1 no such customer imports.dead dead")
+	assert.Contains(t, page.follow("1").text(), "Redrive")
+	assert.Contains(t, page.follow("List child").follow("addresses").follow(b.ID()).text(), "customers.csv")
+
+	o.ReadOnly = true
+	reader := &visitor{t: t, page: settleui.NewStandalone(o)}
+	assert.NotContains(t, reader.open(page.address).text(), "Cancel this batch")
+	assert.Equal(t, http.StatusForbidden, reader.post(page.address, "do", "cancel").code)
+	assert.Equal(t, http.StatusOK, page.submit().code)
+	assert.Contains(t, log.String(), "batch cancelled from web UI")
+	v.await("?view=batches&state=cancelled", "customers.csv cancelled 4 of 4 ended 3")
+
+	for address, code := range map[string]int{"id=gone": http.StatusNotFound, "queue=other": http.StatusNotFound, "state=done": http.StatusBadRequest} {
+		assert.Equal(t, code, v.open("?view=batches&"+address).code, address)
+	}
+}
