@@ -23,6 +23,7 @@ type address struct {
 	After  string // the cursor of a page
 
 	Type, Key, ID, Text string // the filters of a list
+	Final               string // with State completed: a sqlq.FinalState
 	Reason              string // the dead letters with one cause, as reason.Of returns it
 	Known               bool   // Reason is given, though it may be empty
 
@@ -61,6 +62,7 @@ func (a *address) parameters() []parameter {
 		{"key", &a.Key, nil},
 		{"id", &a.ID, nil},
 		{"text", &a.Text, nil},
+		{"final", &a.Final, nil},
 		{"reason", &a.Reason, &a.Known},
 		{"job", &a.Job, nil},
 		{"letter", &a.Letter, nil},
@@ -84,6 +86,9 @@ func readAddress(q url.Values) address {
 		}
 	}
 	a.ID = strings.TrimSpace(a.ID) // ids are usually pasted
+	if a.State != string(sqlq.JobCompleted) {
+		a.Final = ""
+	}
 	return a
 }
 
@@ -103,7 +108,7 @@ func (a address) String() string {
 
 // list returns the first page of the list that a belongs to, with its filters.
 func (a address) list() address {
-	return address{Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text}
+	return address{Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Final: a.Final}
 }
 
 // selection is like list, but keeps the cause.
@@ -118,7 +123,7 @@ func (a address) isDead() bool { return a.State == "" || a.State == string(sqlq.
 
 // filters returns the filters that are set, for display.
 func (a address) filters() (set []figure) {
-	for _, f := range []figure{{"Text", a.Text}, {"Type", a.Type}, {"Key", a.Key}, {"ID", a.ID}} {
+	for _, f := range []figure{{"Text", a.Text}, {"Type", a.Type}, {"Key", a.Key}, {"ID", a.ID}, {"Final state", a.Final}} {
 		if f.Text != "" {
 			set = append(set, f)
 		}
@@ -130,7 +135,7 @@ func (a address) filters() (set []figure) {
 }
 
 func (a address) jobFilter() sqlq.JobFilter {
-	return sqlq.JobFilter{State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text}
+	return sqlq.JobFilter{State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Final: sqlq.FinalState(a.Final)}
 }
 
 func (a address) letterFilter() deadletter.Filter {

@@ -25,6 +25,7 @@ type details struct {
 	Body           body
 	Raw            string // the address that downloads the body
 	Back, BackText string
+	Record         jobRecord
 
 	used int // bytes of text so far
 }

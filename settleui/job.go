@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -43,6 +44,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 		view.Actions = q.actions(view.State)
 	}
 	view.fact("Running", runningText(&j))
+	view.State, view.Record = cmp.Or(cut(string(j.Final), excerptSize), view.State), newRecord(&j)
 	view.fact("Attempts", number(j.Attempts))
 	view.fact("Snoozes", number(j.Snoozes))
 	view.fact("Unique key", j.UniqueKey)

@@ -75,6 +75,7 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		view.fact("Redrives to", cmp.Or(l.To, "unknown; use the settle command with -to"))
 		view.describe(at, &l.Message, l.Cause)
 		view.time("Failed", l.At)
+		view.Record = letterRecord(r.Context(), q, l.ID)
 		if readOnly == nil {
 			at.Edit = true
 			view.Edit = at.String()

@@ -34,7 +34,9 @@ type row struct {
 	Attempts, Snoozes int
 	Priority          int
 	At                time.Time
-	Running           string // for how long and where; empty if it is unknown
+	Final             string       // the final state of a completed job, if it is recorded
+	Progress          *jobProgress // nil for a job that succeeded
+	Running           string       // for how long and where; empty if it is unknown
 }
 
 // HasKeys reports whether the table needs a Key column.
@@ -97,6 +99,9 @@ func jobRow(at address, j *sqlq.Job) row {
 		r.At = j.Processed
 	case sqlq.JobRunning:
 		r.At, r.Running = j.Held, runningText(j)
+	}
+	if r.Final = cut(string(j.Final), excerptSize); j.Final != sqlq.FinalSucceeded {
+		r.Progress = newProgress(j.Progress)
 	}
 	r.Address = address{Source: at.Source, Job: j.ID}.String()
 	return r

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -34,6 +35,7 @@ type count struct {
 	Text    string // empty if the number is unknown
 	Address string // empty if the jobs cannot be listed
 	Unknown string // why a table cannot count or list them
+	Except  string // how many of the completed jobs did not succeed
 }
 
 // Title returns the state as a heading.
@@ -81,6 +83,9 @@ func summarize(ctx context.Context, q queue) summary {
 			listed = q.deadLetter != "" || q.box != nil
 		}
 		for _, n := range known {
+			if n.State == state {
+				c.Except = display.Unsuccessful(n.Dropped, n.Cancelled, n.Expired)
+			}
 			switch {
 			case n.State != state:
 			case n.Unknown != "":

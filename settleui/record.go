@@ -1,0 +1,97 @@
+package settleui
+
+import (
+	"context"
+
+	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/sqlq"
+)
+
+const maxSteps = 200 // the latest steps that a page lists
+
+// jobRecord is the record of a job, as the pages of a job and of a dead letter show it.
+type jobRecord struct {
+	Progress     *jobProgress
+	Result       *body
+	Attempts     []attempt
+	Steps        []step
+	StepsOmitted int
+	StepsErr     error
+}
+
+// jobProgress is a handler's latest report.
+type jobProgress struct {
+	Done, Total int64
+	Text        string
+}
+
+// attempt is one run of a handler, with texts that are ready to show.
+type attempt struct {
+	sqlq.Attempt
+	Ended bool
+}
+
+// step is one stored step.
+type step struct {
+	steplog.Entry
+	Excerpt string
+}
+
+func newRecord(j *sqlq.Job) jobRecord {
+	r := jobRecord{Progress: newProgress(j.Progress)}
+	if len(j.Result) > 0 {
+		r.Result = new(readBody(display.Unescape(j.Result)))
+	}
+	for i, a := range j.History {
+		ended := a.Outcome != ""
+		a.Outcome = cut(display.Outcome(a.Outcome, j.Status == sqlq.JobRunning && i == len(j.History)-1), excerptSize)
+		a.Worker, a.Error, a.Stack = cut(a.Worker, excerptSize), escapeBidi(a.Error), escapeBidi(a.Stack)
+		r.Attempts = append(r.Attempts, attempt{a, ended})
+	}
+	log, err := steplog.Parse(j.Steps)
+	r.StepsOmitted, r.StepsErr = max(len(log.Entries)-maxSteps, 0), err
+	for _, e := range log.Entries[r.StepsOmitted:] {
+		e.Name = cut(e.Name, excerptSize)
+		r.Steps = append(r.Steps, step{e, cut(string(display.Unescape(e.Value)), 4*excerptSize)})
+	}
+	return r
+}
+
+// letterRecord returns the record of a dead letter, which is empty if its queue keeps none or the
+// read fails.
+func letterRecord(ctx context.Context, q queue, id string) jobRecord {
+	if q.jobs == nil || q.jobs.Table().History == "" {
+		return jobRecord{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	j, err := q.jobs.Job(ctx, id, q.deadLetter)
+	if err != nil || j.Status != sqlq.JobDead { // a live job can have the id of a row in a dead-letter table
+		return jobRecord{}
+	}
+	return newRecord(&j)
+}
+
+// newProgress returns nil if the handler has reported nothing.
+func newProgress(p sqlq.Progress) *jobProgress {
+	if p == (sqlq.Progress{}) {
+		return nil
+	}
+	return &jobProgress{p.Done, p.Total, cut(display.Progress(p.Done, p.Total, p.Message), 2*excerptSize)}
+}
+
+// Finals returns the links that filter the list by final state, or nil if it cannot be filtered.
+func (l list) Finals() (links []section) {
+	if l.State != string(sqlq.JobCompleted) || l.Summary.jobs.Table().FinalState == "" {
+		return nil
+	}
+	for _, final := range []sqlq.FinalState{"", sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired} {
+		to, text := l.At.list(), "All"
+		if to.Final = string(final); final != "" {
+			text = title(to.Final)
+		}
+		links = append(links, section{text, to.String(), to.Final == l.At.Final})
+	}
+	return links
+}
