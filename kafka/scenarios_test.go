@@ -219,7 +219,7 @@ func TestScenario_PausedPartitionResumesAfterItReturns(t *testing.T) {
 	s := c.subscription(3)
 	s.OrderByKey = true
 	// Two partitions are paused behind a delay, and at least one of them moves.
-	const backlog = 800 + 8
+	const backlog = 800 + 10 // the large records exceed any bufferLimit
 	large := make([]byte, 900<<10)
 	for partition := range int32(2) {
 		records := make([]*kgo.Record, backlog)
