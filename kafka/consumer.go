@@ -176,7 +176,7 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 		for n < len(buf) {
 			e, full := p.take(c.capacity())
 			if full {
-				c.reportFull(p)
+				c.noteFull(p)
 			}
 			if e == nil {
 				break
@@ -197,21 +197,27 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 	return n, nextDue, nil
 }
 
-// reportFull reports, at most once a minute, that waiting records have filled a partition's ledger. A
-// ledger that is full of running records needs no report. The caller holds mu.
-func (c *consumer) reportFull(p *partition) {
-	if !p.crowded(c.capacity()) || time.Since(p.reportedFull) < time.Minute {
-		return
+// noteFull records that the ledger of p has no space for its next record. That is usual while handlers
+// are busy, so it is reported immediately only if delays are the cause. The caller holds mu.
+func (c *consumer) noteFull(p *partition) {
+	if p.fullMark != p.mark {
+		p.fullMark, p.fullSince = p.mark, time.Now()
 	}
-	p.reportedFull = time.Now()
-	fix := "set Subscription.RetryTopic, or use shorter delays"
-	if c.source.OrderByKey || p.isRetry {
-		fix = "use shorter delays or more partitions"
+	switch {
+	case !p.crowded(c.capacity()):
+	case c.source.RetryTopic == "" && !c.source.OrderByKey:
+		c.reportFull(p, "waiting records; set Subscription.RetryTopic, or use shorter delays")
+	default:
+		c.reportFull(p, "waiting records; use shorter delays or more partitions")
 	}
-	c.notify(settle.Notice{
-		Kind: settle.NoticeHoldsFull, Count: p.counts[entryWaiting] + p.counts[entryUnsaved] + p.counts[entryBlocked],
-		Err: fmt.Errorf("kafka: %v is paused because its ledger is full of waiting records; %s", p.partitionID, fix),
-	})
+}
+
+// reportFull reports a full ledger, at most once a minute. The caller holds mu.
+func (c *consumer) reportFull(p *partition, contents string) {
+	if time.Since(p.reportedFull) >= time.Minute {
+		p.reportedFull = time.Now()
+		c.notify(settle.Notice{Kind: settle.NoticeHoldsFull, Err: fmt.Errorf("kafka: %v is paused because its ledger is full of %s", p.partitionID, contents)})
+	}
 }
 
 // Stop implements settle.Consumer. The session keeps its partitions until Close, so that no other

@@ -530,3 +530,21 @@ func TestConsumer_KeepsNoFinishedRecordsBehindStuckOnes(t *testing.T) {
 	require.NoError(t, rt.Shutdown(c.ctx()))
 	require.NoError(t, <-result)
 }
+
+func TestOrderByKey_ReportsALedgerThatAHangingHandlerFills(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	s.OrderByKey, s.SessionTimeout = true, 12*time.Second // it sets the interval of the checks
+	records := make([]*kgo.Record, 900)
+	for i := range records {
+		records[i] = &kgo.Record{Topic: s.Topic, Key: []byte("account")}
+	}
+	c.produce(records...)
+	hanging := newGate()
+	defer hanging.open()
+	v := c.serve(s, settle.Options{}, hanging.acknowledge)
+	v.awaitNotice(settle.NoticeHoldsFull, "a handler that hangs")
+	hanging.open()
+	c.awaitCommitted(s, 0, 900)
+}

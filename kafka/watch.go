@@ -46,7 +46,7 @@ func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, del
 		"kafka: %s of topic %q can delete a waiting record before it is due; %s, or use shorter delays", cause, name, fix)})
 }
 
-// runWatcher checks the topics after each assignment, and three times per session timeout.
+// runWatcher checks the topics and ledgers after each assignment, and three times per session timeout.
 func (c *consumer) runWatcher() {
 	interval := c.source.sessionTimeout() / 3
 	for {
@@ -58,6 +58,18 @@ func (c *consumer) runWatcher() {
 		}
 		for name, t := range c.topics {
 			c.checkTopic(name, t)
+		}
+		c.checkLedgers(interval)
+	}
+}
+
+// checkLedgers reports the partitions that a full ledger has kept from starting a record for some time.
+func (c *consumer) checkLedgers(patience time.Duration) {
+	c.mu.Lock()
+	defer c.unlock()
+	for _, p := range c.partitions {
+		if p.mark > 0 && p.fullMark == p.mark && time.Since(p.fullSince) >= patience && !c.stopped && !p.crowded(c.capacity()) {
+			c.reportFull(p, "unfinished records; look for a handler that hangs, or for rejected dead letters")
 		}
 	}
 }
