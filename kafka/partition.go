@@ -54,8 +54,8 @@ type partition struct {
 	phase        partitionPhase
 	verified     bool      // the mark was compared with the end of the log
 	paused       bool      // the client does not fetch it
-	fullMark int64 // the mark at which the ledger was last full; 0 if it never was
-	fullSince time.Time // when it became full at that mark
+	fullMark     int64     // the mark at which the ledger was last full; 0 if it never was
+	fullSince    time.Time // when it became full at that mark
 	reportedFull time.Time // when a full ledger was last reported
 	deletedEnd   int64     // deleted records below this offset were reported
 }
