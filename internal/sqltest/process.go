@@ -80,6 +80,9 @@ func (p *Process) Stop() error {
 // Wait waits for the process to end by itself.
 func (p *Process) Wait() error { return p.cmd.Wait() }
 
+// Signal sends a signal to the process.
+func (p *Process) Signal(s os.Signal) error { return p.cmd.Process.Signal(s) }
+
 // Lines reads up to n lines of what it prints, fewer if it ends or takes too long.
 func (p *Process) Lines(n int) []string {
 	defer time.AfterFunc(Deadline, func() { _ = p.cmd.Process.Kill() }).Stop()

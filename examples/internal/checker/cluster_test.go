@@ -11,12 +11,14 @@ import (
 	"slices"
 	"strconv"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/examples/internal/history"
@@ -36,6 +38,7 @@ type cluster struct {
 
 	db      *database
 	backend backend
+	kafka   *kgo.Client // nil on other backends
 
 	proxied                  setup
 	databaseLine, brokerLine *faults.Line // nil for SQLite, and for everything but RabbitMQ
@@ -64,6 +67,8 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	switch {
 	case c.has(onPulsar):
 		s.BrokerURL, s.BrokerToken = services.URL(t, services.Pulsar), services.PulsarToken(t)
+	case c.has(onKafka):
+		s.BrokerURL = services.URLs(t, services.Kafka)[0]
 	case c.has(rabbitMQ...):
 		s.BrokerURL = services.URL(t, services.Rabbit)
 	}
@@ -76,6 +81,9 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	if c.has(rabbitMQ...) {
 		cl.brokerLine = faults.Proxy(t, s.BrokerURL)
 		cl.proxied.BrokerURL = cl.brokerLine.URL()
+	}
+	if c.has(onKafka) {
+		cl.createTopics()
 	}
 	var err error
 	cl.journal, err = history.Open(filepath.Join(s.Dir, "journal"), 0)
@@ -96,6 +104,12 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 		require.NoError(t, cl.db.createInbox(ctx))
 	}
 	sqltest.Exec(t, cl.db.Database(), "CREATE TABLE effects (message integer NOT NULL)")
+	if c.has(durableSteps) {
+		sqltest.Exec(t, cl.db.Database(), "CREATE TABLE step_effects (message integer NOT NULL)")
+	}
+	if c.has(jobBatches) {
+		require.NoError(t, s.jobBatches(cl.db).CreateTable(ctx))
+	}
 	return cl
 }
 
@@ -248,8 +262,15 @@ func (cl *cluster) kill() {
 	cl.spawn(p.outdated)
 }
 
-// cut resets the workers' connections. Pulsar tells its clients which address to dial, so it has no
-// proxy; unloading the topic disconnects its consumers instead.
+// resubscribe makes a process remove its subscription and add it again.
+func (cl *cluster) resubscribe() {
+	cl.awaitReady()                             // a process handles the signal only once it runs
+	_ = cl.anyProcess().Signal(syscall.SIGUSR1) // it may have crashed
+	cl.awaitRounds(2)
+}
+
+// cut resets the workers' connections. Pulsar and Kafka tell their clients which address to dial, so
+// they have no proxy. Unloading the topic, or emptying the group, ends their sessions instead.
 func (cl *cluster) cut() {
 	cl.record(history.Cut, 0)
 	for _, line := range []*faults.Line{cl.databaseLine, cl.brokerLine} {
@@ -260,6 +281,9 @@ func (cl *cluster) cut() {
 	if cl.Config.has(onPulsar) {
 		cl.unloaded = true
 		cl.pulsarAdmin(http.MethodPut, cl.Name+"/unload")
+	}
+	if cl.Config.has(onKafka) {
+		cl.removeMembers()
 	}
 	cl.record(history.Heal, 0)
 }

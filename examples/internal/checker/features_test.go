@@ -22,6 +22,7 @@ const (
 	onQuorum   feature = "RabbitMQ quorum queues"
 	onClassic  feature = "RabbitMQ classic queues"
 	onPulsar   feature = "Pulsar"
+	onKafka    feature = "Kafka"
 
 	lease        feature = "`Lease`"
 	rowLock      feature = "`RowLock`"
@@ -32,6 +33,8 @@ const (
 	queuePerDelay  feature = "`WaitQueue.PerDelay`"
 	noDelay        feature = "`NoDelay`"
 	countedCopies  feature = "`CountedCopies`"
+	ledger         feature = "delays in the ledger"
+	retryTopic     feature = "`RetryTopic`"
 
 	integerIDs feature = "integer ids"
 	textIDs    feature = "text ids"
@@ -41,6 +44,7 @@ const (
 	strictOrder  feature = "`StrictOrder`"
 	singleActive feature = "single active consumer"
 	keyShared    feature = "`KeyShared`"
+	orderByKey   feature = "`OrderByKey`"
 
 	handleTx feature = "`HandleTx`"
 	inboxTx  feature = "the inbox"
@@ -65,16 +69,19 @@ const (
 	claimAhead       feature = "`ClaimAhead`"
 	lanes            feature = "`Lane`"
 	typed            feature = "a job router"
+	durableSteps     feature = "durable steps"
+	jobRecord        feature = "the job record"
+	jobBatches       feature = "job batches"
 	severalWorkers   feature = "several workers"
 	severalProcesses feature = "several processes"
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.
 var dimensions = [][]feature{
-	{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onClassic, onPulsar},
-	{lease, rowLock, advisoryLock, delayInProcess, waitQueue, queuePerDelay, noDelay, countedCopies},
+	{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onClassic, onPulsar, onKafka},
+	{lease, rowLock, advisoryLock, delayInProcess, waitQueue, queuePerDelay, noDelay, countedCopies, ledger, retryTopic},
 	{integerIDs, textIDs, brokerIDs},
-	{"", fifo, strictOrder, singleActive, keyShared},
+	{"", fifo, strictOrder, singleActive, keyShared, orderByKey},
 	{"", handleTx, inboxTx, batches},
 	{"", uniqueUntilDone, uniqueWhileWaiting, uniqueFor, debounce},
 	{noLimit, concurrencyLimit, rateLimit},
@@ -82,7 +89,8 @@ var dimensions = [][]feature{
 	{"", priorities},
 	{"", claimAhead},
 	{"", lanes},
-	{"", typed},
+	{"", typed, durableSteps},
+	{"", jobRecord, jobBatches},
 	{"", severalWorkers},
 	{"", severalProcesses},
 }
@@ -90,7 +98,7 @@ var dimensions = [][]feature{
 var (
 	tables   = []feature{onPostgres, onMySQL, onMariaDB, onSQLite}
 	servers  = []feature{onPostgres, onMySQL, onMariaDB}
-	brokers  = []feature{onQuorum, onClassic, onPulsar}
+	brokers  = []feature{onQuorum, onClassic, onPulsar, onKafka}
 	rabbitMQ = []feature{onQuorum, onClassic}
 )
 
@@ -105,11 +113,13 @@ var availability = []struct {
 	}},
 	{"queue tables", tables, []feature{
 		lease, rowLock, advisoryLock, fifo, strictOrder, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
-		integerIDs, textIDs,
+		integerIDs, textIDs, jobRecord, jobBatches, durableSteps,
 	}},
-	{"RabbitMQ, Pulsar", brokers, []feature{delayInProcess, brokerIDs}},
+	{"brokers", brokers, []feature{brokerIDs}},
+	{"RabbitMQ, Pulsar", []feature{onQuorum, onClassic, onPulsar}, []feature{delayInProcess}},
 	{"RabbitMQ", rabbitMQ, []feature{waitQueue, queuePerDelay, noDelay, singleActive}},
 	{"Pulsar", []feature{onPulsar}, []feature{countedCopies, keyShared}},
+	{"Kafka", []feature{onKafka}, []feature{ledger, retryTopic, orderByKey}},
 }
 
 // conflicts lists the sets of features that cannot be used together.
@@ -133,6 +143,16 @@ var conflicts = [][]feature{
 	{handleTx, severalWorkers, onSQLite},
 	{batches, inboxTx},
 	{batches, typed},
+	{batches, durableSteps},
+	{rowLock, jobRecord},
+	{rowLock, jobBatches},
+	{rowLock, durableSteps},
+	{advisoryLock, jobRecord},
+	{advisoryLock, jobBatches},
+	{advisoryLock, durableSteps},
+	{durableSteps, handleTx, onSQLite},
+	{durableSteps, inboxTx, onSQLite},
+	{retryTopic, orderByKey},
 }
 
 // config has one feature of each dimension, in their order. While it is built, it can be shorter.
@@ -141,6 +161,12 @@ type config []feature
 func (c config) has(features ...feature) bool {
 	return slices.ContainsFunc(features, func(f feature) bool { return slices.Contains(c, f) })
 }
+
+// routed reports whether a job router runs the handlers.
+func (c config) routed() bool { return c.has(typed, durableSteps) }
+
+// recorded reports whether the queue table keeps the job record.
+func (c config) recorded() bool { return c.has(jobRecord, jobBatches, durableSteps) }
 
 func (c config) hasAll(features []feature) bool {
 	return !slices.ContainsFunc(features, func(f feature) bool { return !c.has(f) })
@@ -190,7 +216,9 @@ func manualRows() (rows []string) {
 				rows = append(rows, fmt.Sprintf("| %s | %s | %s |", f, a.name, strings.Join(excluded, "; ")))
 			}
 		}
-		rows = append(rows, fmt.Sprintf("| %s | %s | |", join(free, ", "), a.name))
+		if names := join(free, ", "); names != "" {
+			rows = append(rows, fmt.Sprintf("| %s | %s | |", names, a.name))
+		}
 	}
 	return rows
 }

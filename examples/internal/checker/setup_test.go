@@ -12,6 +12,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/examples/internal/history"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq"
@@ -29,6 +31,7 @@ const (
 	batchSize    = 3
 	rowLease     = 2 * time.Second
 	permitLease  = 3 * time.Second
+	groupSession = 6 * time.Second
 	poll         = 100 * time.Millisecond
 	retryDelay   = 150 * time.Millisecond
 	unknownGrace = 5 * time.Second
@@ -58,6 +61,10 @@ func (s setup) deadLetter() string { return s.Name + "-dead" }
 
 func (s setup) table() sqlq.Table {
 	c, t := s.Config, sqlq.Standard("jobs", s.Name)
+	if c.recorded() {
+		t = sqlq.Jobs("jobs", s.Name)
+		t.Priority = ""
+	}
 	t.Form, t.FIFO, t.StrictOrder = sqlq.Lease{For: rowLease}, c.has(fifo, strictOrder), c.has(strictOrder)
 	switch {
 	case c.has(rowLock):
@@ -79,6 +86,10 @@ func (s setup) table() sqlq.Table {
 
 func (s setup) options() settle.Options {
 	o := settle.Options{Workers: s.workers(), MaxAttempts: maxAttempts, DeadLetter: s.deadLetter()}
+	if s.Config.recorded() {
+		o = settle.JobOptions(s.workers(), s.deadLetter())
+		o.MaxAttempts, o.Backoff = maxAttempts, settle.Backoff{Min: retryDelay, Max: retryDelay}
+	}
 	if s.Config.has(batches) {
 		o.BatchSize = batchSize
 	}
@@ -120,11 +131,11 @@ func (s setup) model() history.Model {
 		m.CrashCost = history.CrashCostsClaimed
 	}
 	switch sequential := c.has(lanes) || !c.has(severalWorkers, batches); {
-	case c.has(strictOrder):
+	case c.has(strictOrder, orderByKey):
 		m.Order = history.StrictFIFO
 	case c.has(fifo):
 		m.Order = history.FIFO
-	case c.has(singleActive, keyShared) && sequential:
+	case c.has(singleActive, keyShared, ledger) && sequential:
 		m.Order = history.HandoverOrder
 	case c.has(lanes) && !c.has(severalProcesses, priorities):
 		m.Order = history.ArrivalOrder
@@ -154,6 +165,7 @@ type database struct {
 	createInbox func(context.Context) error
 	handleInbox func(*settle.Runtime, settle.Source, txHandler, settle.Options) *settle.Subscription
 	handleTx    func(*settle.Runtime, sqlq.Table, txHandler, settle.Options) *settle.Subscription
+	stepTx      func(ctx context.Context, name string, step func(context.Context, engine.Execer) (string, error)) (string, error)
 }
 
 type pool interface {
@@ -181,6 +193,9 @@ func adapt[Q, T any, DB interface {
 		},
 		handleTx: func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) *settle.Subscription {
 			return handleTx(rt, db.Queue(t), native(h), o)
+		},
+		stepTx: func(ctx context.Context, name string, step func(context.Context, engine.Execer) (string, error)) (string, error) {
+			return job.StepTx(ctx, db, name, func(ctx context.Context, tx T) (string, error) { return step(ctx, execer(tx)) })
 		},
 	}
 }
@@ -223,6 +238,13 @@ type backend struct {
 
 func (s setup) openBackend(db *database) (backend, error) {
 	switch c := s.Config; {
+	case c.has(onKafka):
+		broker, err := kafka.New(kafka.Config{Brokers: []string{s.BrokerURL}, Logger: silent, OperationTimeout: time.Minute})
+		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey), SessionTimeout: groupSession}
+		if c.has(retryTopic) {
+			source.RetryTopic, source.LongDelay = s.Name+"-retry", retryDelay
+		}
+		return backend{source, &kafka.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
 	case c.has(onPulsar):
 		broker, err := pulsar.New(pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute})
 		source := &pulsar.Subscription{Broker: broker, Topic: s.Name, SubscriptionName: "checker", CountedCopies: c.has(countedCopies)}

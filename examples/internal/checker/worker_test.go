@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,6 +27,7 @@ type script struct {
 	ID    int
 	Work  time.Duration     // how long each run takes
 	Steps []history.Outcome // the outcome of each run; the last one repeats
+	Sleep bool              // with durable steps, it sleeps after its step
 }
 
 // crash is the step that kills the worker's process.
@@ -51,6 +53,8 @@ type worker struct {
 	Outdated bool
 
 	journal *history.Journal
+	db      *database
+	sub     atomic.Pointer[settle.Subscription]
 }
 
 // workerProcess runs the worker in args until SIGTERM.
@@ -82,25 +86,45 @@ func (w *worker) run(ctx context.Context) error {
 		return err
 	}
 	rt := &settle.Runtime{Control: db.control(), Observer: w.journal, Logger: silent, StartTimeout: 2 * time.Minute, DrainTimeout: time.Minute}
-	sub := w.register(rt, db, queue.source)
+	w.db = db
+	w.sub.Store(w.register(rt, db, queue.source))
+	if w.Config.has(jobBatches) {
+		rt.Add(w.jobBatches(db))
+	}
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGUSR1)
+	go func() {
+		for range signals {
+			w.journal.Record(history.Event{Kind: history.Remove})
+			if err := w.sub.Load().Remove(ctx); ctx.Err() == nil {
+				must(err)
+				w.sub.Store(w.register(rt, db, queue.source))
+			}
+		}
+	}()
 	probed := make(chan error, 1)
-	go func() { probed <- w.probe(ctx, db, sub) }()
+	go func() { probed <- w.probe(ctx, db) }()
 	if err := rt.Run(ctx); err != nil {
 		return err
 	}
 	return errors.Join(<-probed, queue.close(context.Background()), db.Close())
 }
 
-// probe runs a queue with one job that snoozes indefinitely. The job records a tick whenever sub is
-// able to work; see history.History.Rounds.
-func (w *worker) probe(ctx context.Context, db *database, sub *settle.Subscription) error {
+// probe runs a queue with one job that snoozes indefinitely. The job records a tick whenever the
+// subscription is able to work; see history.History.Rounds. It also runs the completion jobs.
+func (w *worker) probe(ctx context.Context, db *database) error {
 	rt := &settle.Runtime{Logger: silent, StartTimeout: 2 * time.Minute}
 	rt.Handle(db.queue(probeTable(w.Process)), func(context.Context, *settle.Delivery) settle.Outcome {
-		if state := sub.Status().State; state == settle.StateOpen || state == settle.StatePaused {
+		if state := w.sub.Load().Status().State; state == settle.StateOpen || state == settle.StatePaused {
 			w.journal.Record(history.Event{Kind: history.Tick})
 		}
 		return settle.Snooze(probeEvery)
 	}, settle.Options{})
+	if w.Config.has(jobBatches) {
+		completions := w.table()
+		completions.GroupValue = completionQueue
+		rt.Handle(db.queue(completions), w.finished, settle.Options{})
+	}
 	return rt.Run(ctx)
 }
 
@@ -112,7 +136,7 @@ func probeTable(process int) sqlq.Table {
 
 func (w *worker) register(rt *settle.Runtime, db *database, source settle.Source) *settle.Subscription {
 	var handler txHandler = w.handle
-	if w.Config.has(typed) {
+	if w.Config.routed() {
 		handler = w.route()
 	}
 	switch {
@@ -169,15 +193,25 @@ func (w *worker) handleBatch(ctx context.Context, batch []*settle.Delivery) []se
 // perform takes the next step of each delivery's script, and records the run.
 func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle.Delivery) []settle.Outcome {
 	var work time.Duration
+	var err error
 	steps := make([]history.Outcome, len(batch))
 	for i, d := range batch {
 		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0])})
 		var s script
 		must(json.Unmarshal(d.Body, &s))
+		if w.Config.recorded() {
+			w.report(d)
+		}
+		if w.Config.has(durableSteps) {
+			var sleeps bool
+			if sleeps, err = w.durableSteps(ctx, d, s); sleeps {
+				w.journal.RecordDelivery(d, history.Event{Kind: history.Return, Outcome: history.Snooze})
+				return []settle.Outcome{settle.Retry(err)} // route returns the cause
+			}
+		}
 		steps[i], work = s.Steps[min(w.nextStep(s.ID), len(s.Steps)-1)], max(work, s.Work)
 	}
-	var err error
-	if tx != nil {
+	if tx != nil && err == nil {
 		err = w.write(ctx, tx, batch[0])
 	}
 	if err == nil && !ctxtime.Sleep(ctx, work) {
@@ -200,7 +234,7 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 		case panics:
 			e.Outcome = history.Panic
 		}
-		if outcomes[i] = outcomeOf(e.Outcome, err); outcomes[i].Delay() > 0 || w.Config.has(typed) && outcomes[i].Action() == settle.ActionRetry {
+		if outcomes[i] = outcomeOf(e.Outcome, err); outcomes[i].Delay() > 0 || w.Config.routed() && outcomes[i].Action() == settle.ActionRetry {
 			e.Delay = retryDelay
 		}
 		w.journal.RecordDelivery(d, e)
@@ -244,7 +278,7 @@ func (w *worker) nextStep(id int) int {
 
 // write records which effects the transaction can see, and then adds that of d.
 func (w *worker) write(ctx context.Context, tx engine.Execer, d *settle.Delivery) error {
-	visible, err := readEffects(ctx, tx)
+	visible, err := readEffects(ctx, tx, "effects")
 	if err != nil {
 		return err
 	}
@@ -253,9 +287,9 @@ func (w *worker) write(ctx context.Context, tx engine.Execer, d *settle.Delivery
 	return err
 }
 
-// readEffects returns the message id of every committed write.
-func readEffects(ctx context.Context, ex engine.Execer) (ids []int, err error) {
-	rows, err := ex.Query(ctx, "SELECT message FROM effects")
+// readEffects returns the message id of every committed write to a table.
+func readEffects(ctx context.Context, ex engine.Execer, table string) (ids []int, err error) {
+	rows, err := ex.Query(ctx, "SELECT message FROM "+table)
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/examples/internal/history"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -31,6 +32,9 @@ type workload struct {
 	poison    int // the message that crashes its process; 0 if there is none
 	effects   map[int]int
 	limit     history.Limit
+
+	jobBatch    *batch.Batch // receives the new messages; nil without job batches
+	batchNumber int
 }
 
 // backlog is the number of messages that keeps the workers busy for a while.
@@ -44,13 +48,16 @@ func (w *workload) run() {
 	}
 	loose, tight := w.limits()
 	w.change(loose)
-	w.spawn(c.has(typed))
+	w.spawn(c.routed())
 	if c.has(severalProcesses) {
 		w.spawn(false)
 	}
 	w.awaitReady() // the workers declare the queue
 	if c.has(brokers...) {
 		defer w.startRelay()()
+	}
+	if c.has(jobBatches) {
+		w.openBatch()
 	}
 	w.publish(backlog, direct)
 
@@ -62,6 +69,9 @@ func (w *workload) run() {
 		}
 	}
 
+	if c.has(jobBatches) {
+		w.closeBatch()
+	}
 	w.change(history.Limit{})
 	if w.drain() {
 		w.listDead(true)
@@ -71,6 +81,9 @@ func (w *workload) run() {
 		w.end(w.processes[0], history.Stop)
 	}
 	w.recordEffects()
+	if c.recorded() {
+		w.readRecords()
+	}
 	w.read()
 }
 
@@ -82,7 +95,7 @@ func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(l
 // because the rules are stricter without it.
 func (w *workload) operations(tight history.Limit) []func() {
 	all := []func(){w.pause, func() { w.listDead(true) }, func() { w.restart(w.anyProcess) }}
-	for _, fault := range []func(){w.kill, w.cut, w.slowDown} {
+	for _, fault := range []func(){w.kill, w.cut, w.slowDown, w.resubscribe} {
 		if w.chance(2) {
 			all = append(all, fault)
 		}
@@ -90,8 +103,12 @@ func (w *workload) operations(tight history.Limit) []func() {
 	if w.Config.has(tables...) {
 		all = append(all, w.cancel, w.cancel, w.cancel)
 	}
-	if w.Config.has(typed) {
+	if w.Config.routed() {
 		all = append(all, w.upgrade)
+	}
+	if w.Config.has(jobBatches) {
+		next := func() { w.closeBatch(); w.openBatch() }
+		all = append(all, next, next, next)
 	}
 	w.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	if !w.Config.has(noLimit) { // early, so that most of the run has the new limit
@@ -198,7 +215,7 @@ func (w *workload) listDead(redrive bool) {
 }
 
 func (w *workload) recordEffects() {
-	ids, err := readEffects(w.t.Context(), w.db.Database().DB)
+	ids, err := readEffects(w.t.Context(), w.db.Database().DB, "effects")
 	require.NoError(w.t, err)
 	counts := map[int]int{}
 	for _, id := range ids {
@@ -219,7 +236,7 @@ func (w *workload) drain() bool {
 			w.listDead(false)
 		}
 		w.read()
-		left := len(w.history.Pending())
+		left := len(w.history.Pending()) + len(w.history.Unfinished())
 		if queue, ok := w.backend.source.(*engine.Queue); ok {
 			rows, err := queue.Len(w.t.Context())
 			require.NoError(w.t, err)
@@ -280,9 +297,12 @@ func (w *workload) publish(n int, mode publishMode) {
 	switch {
 	case mode < direct:
 		err = w.db.Database().Commit(ctx, func(tx engine.Execer) (err error) {
-			if onTable {
+			switch {
+			case w.jobBatch != nil:
+				receipts, err = w.jobBatch.In(tx).(sqlq.Enqueuer).Enqueue(ctx, msgs...)
+			case onTable:
 				receipts, err = queue.EnqueueIn(ctx, tx, msgs...)
-			} else {
+			default:
 				err = w.outbox.Record(ctx, tx, msgs...)
 			}
 			if err == nil && mode == rolledBack {
@@ -290,6 +310,8 @@ func (w *workload) publish(n int, mode publishMode) {
 			}
 			return err
 		})
+	case w.jobBatch != nil:
+		receipts, err = w.jobBatch.Enqueue(ctx, msgs...)
 	case onTable:
 		receipts, err = queue.Enqueue(ctx, msgs...)
 	default:
@@ -345,21 +367,21 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	scopes := map[control.By]string{control.ByQueue: "queue", control.ByKey: key, control.ByType: m.Type, control.ByHeader("tenant"): tenant}
 	w.journal.Record(history.Event{
 		Kind: history.Publish, ID: s.ID, Delay: m.Delay, Note: fmt.Sprint(m.Type, s.Steps),
-		Message: &history.Message{Key: key, Scope: scopes[w.limitBy()], UniqueKey: m.Unique.Key, Relayed: relayed},
+		Message: &history.Message{Key: key, Scope: scopes[w.limitBy()], UniqueKey: m.Unique.Key, Relayed: relayed, JobBatch: w.batchNumber},
 	})
 	return m
 }
 
 func (w *workload) newScript(id int) script {
 	const ack, retry = history.Ack, history.Retry
-	s := script{ID: id, Work: time.Duration(w.random.IntN(8)) * time.Millisecond, Steps: []history.Outcome{ack}}
+	s := script{ID: id, Work: time.Duration(w.random.IntN(8)) * time.Millisecond, Steps: []history.Outcome{ack}, Sleep: w.chance(10)}
 	if w.chance(25) {
 		s.Work = 300 * time.Millisecond // long enough to be cancelled or killed
 	}
 	unusual := [][]history.Outcome{
 		{retry, ack}, {retry, retry, retry, ack}, {history.Panic, ack}, {history.Snooze, retry, ack}, {history.DeadLetter, ack},
 	}
-	if !w.Config.has(typed) { // a function that returns an error cannot express these
+	if !w.Config.routed() { // a function that returns an error cannot express these
 		unusual = append(unusual, []history.Outcome{history.RetryAfter, ack}, []history.Outcome{history.Drop})
 	}
 	switch {

@@ -1,0 +1,48 @@
+package checker
+
+import (
+	"context"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/settlemq/settle/internal/services"
+)
+
+// createTopics creates the Kafka topics of the run, and waits until their partitions have leaders.
+func (cl *cluster) createTopics() {
+	const partitions = 3
+	client, err := kgo.NewClient(kgo.SeedBrokers(cl.BrokerURL), kgo.MetadataMinAge(20*time.Millisecond))
+	require.NoError(cl.t, err)
+	cl.kafka = client
+	admin, topics := kadm.NewClient(client), []string{cl.Name, cl.Name + "-retry", cl.deadLetter()}
+	cl.t.Cleanup(func() {
+		_, _ = admin.DeleteTopics(context.Background(), append(topics, cl.deadLetter()+".removed")...) // a topic that remains breaks no rule
+		client.Close()
+	})
+	created, err := admin.CreateTopics(cl.t.Context(), partitions, -1, nil, topics...)
+	require.NoError(cl.t, err)
+	require.NoError(cl.t, created.Error())
+	require.Eventually(cl.t, func() bool {
+		ends, err := admin.ListEndOffsets(cl.t.Context(), topics...)
+		return err == nil && ends.Error() == nil && len(ends) == len(topics)
+	}, services.Patience(time.Minute), 20*time.Millisecond, "the topics have no leaders")
+}
+
+// removeMembers removes every consumer from the Kafka group, as a session timeout does.
+func (cl *cluster) removeMembers() {
+	groups, err := kadm.NewClient(cl.kafka).DescribeGroups(cl.t.Context(), cl.Name)
+	require.NoError(cl.t, err)
+	request := kmsg.NewPtrLeaveGroupRequest()
+	request.Group = cl.Name
+	for _, member := range groups[cl.Name].Members {
+		request.Members = append(request.Members, kmsg.LeaveGroupRequestMember{MemberID: member.MemberID})
+	}
+	if len(request.Members) > 0 {
+		_, err = request.RequestWith(cl.t.Context(), cl.kafka)
+		require.NoError(cl.t, err)
+	}
+}
