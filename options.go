@@ -24,7 +24,7 @@ type Options struct {
 	// message that arrives with a higher attempt number is dead-lettered without reaching the
 	// handler. The default of 0 means no limit.
 	MaxAttempts int
-	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a Pulsar topic, or a group in
+	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a topic, or a group in
 	// a queue table. If it is empty, dead-lettering a message drops it.
 	DeadLetter string
 	// MaxParked is how many deliveries may be parked in addition to Prefetch. A delivery is parked
