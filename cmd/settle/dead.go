@@ -229,29 +229,34 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	l, err := deadletter.Get(ctx, queue, args[1])
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	job := deadJob(ctx, srv, args[0], l)
+	switch {
 	case cmd.Bool("json"):
-		return s.printJSON(letterOf(l))
+		out := letterOf(l)
+		out.jobRecord = recordOf(job)
+		return s.printJSON(out)
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(l.Message.Body)
 		return err
 	}
-	return s.show(&l.Message, [][2]string{
+	return s.show(&l.Message, recordText(job), [][2]string{
 		{"id", l.ID},
 		{"cause", l.Cause},
 		{"failed at", formatTime(l.At)},
 		{"attempts", nonZero(l.Attempts)},
 		{"snoozes", nonZero(l.Snoozes)},
+		{"progress", progressText(job.Progress)},
 		{"source", l.Source},
 		{"redrives to", l.To},
 	})
 }
 
-// show prints the given details and then the message, in human-readable form. The fields and the body
-// are each cut at display.Limit.
-func (s *shell) show(m *settle.Message, details [][2]string) error {
+// show prints the given details, the message and its record, in human-readable form. The fields and the
+// body are each cut at display.Limit.
+func (s *shell) show(m *settle.Message, record string, details [][2]string) error {
 	var fields bytes.Buffer
 	add := func(name, value string) {
 		if value != "" && fields.Len() <= display.Limit {
@@ -276,6 +281,6 @@ func (s *shell) show(m *settle.Message, details [][2]string) error {
 		fields.Truncate(len(display.Cut(fields.Bytes(), display.Limit)))
 		fields.WriteString("\n(truncated; -json prints every field)\n")
 	}
-	_, err := fmt.Fprintf(s.out, "%s\n%s\n", &fields, formatBody(m.Body))
+	_, err := fmt.Fprintf(s.out, "%s\n%s\n%s", &fields, formatBody(m.Body), record)
 	return err
 }

@@ -24,7 +24,7 @@ const (
 	searchTime = 5 * time.Second
 	// jobsPerCall bounds the bodies that a list holds in memory.
 	jobsPerCall = 200
-	stateNames  = "ready, scheduled, retrying, running, completed or dead"
+	stateNames  = "ready, scheduled, retrying, running, completed or dead; or, with a job record, succeeded, dropped, cancelled or expired"
 )
 
 func (s *shell) jobsCommand() *cli.Command {
@@ -46,7 +46,7 @@ func (s *shell) jobsCommand() *cli.Command {
 		s.command("list", "list jobs, in all states or in one", "QUEUE", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
-		s.command("show", "print one job with its arguments, attempts and last error", "QUEUE ID", s.jobsShow, []cli.Flag{
+		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
 		s.command("run", "make scheduled or retrying jobs due now, after confirmation", "QUEUE [ID...]", s.jobsRun, changing()),
@@ -147,6 +147,10 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 		State: sqlq.JobState(strings.ToLower(cmd.String("state"))), DeadLetter: q.deadLetter,
 		Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
 	}
+	switch final := sqlq.FinalState(f.State); final {
+	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
+		f.State, f.Final = sqlq.JobCompleted, final
+	}
 	if f.State != "" && !slices.Contains(sqlq.JobStates(), f.State) {
 		return f, usageErrorf("invalid -state %q; use %s", cmd.String("state"), stateNames)
 	}
@@ -175,17 +179,17 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	var rows []table.Row
 	next, err := q.list(ctx, cmd, func(job *sqlq.Job) error {
 		if cmd.Bool("json") {
-			return s.printJob(ctx, q, job)
+			return s.printListed(ctx, q, job)
 		}
 		m := &job.Message
 		rows = append(rows, table.Row{
-			line(job.ID, narrow), job.Status, line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), job.Attempts, nonZero(job.Snoozes),
-			formatTime(cmp.Or(job.Processed, job.Due)), line(job.Cause, narrow), preview(m.Body, job.Size),
+			line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), job.Attempts, nonZero(job.Snoozes),
+			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, narrow), preview(m.Body, job.Size),
 		})
 		return nil
 	})
 	if len(rows) > 0 {
-		s.print(table.Row{"id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "last error", "body"}, rows)
+		s.print(table.Row{"id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}, rows)
 	}
 	switch {
 	case err != nil:
@@ -263,9 +267,9 @@ func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.
 	return "", nil
 }
 
-// printJob prints a listed job as JSON, with its whole body.
-func (s *shell) printJob(ctx context.Context, q *jobQueue, job *sqlq.Job) error {
-	if len(job.Message.Body) < job.Size {
+// printListed prints a listed job as JSON, with its whole body and record, which a list omits.
+func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job) error {
+	if len(job.Message.Body) < job.Size || q.table.History != "" {
 		whole, err := q.Job(ctx, job.ID, q.deadLetter)
 		if errors.Is(err, sqlq.ErrNotFound) {
 			return nil // it finished since it was listed
@@ -274,8 +278,12 @@ func (s *shell) printJob(ctx context.Context, q *jobQueue, job *sqlq.Job) error 
 		}
 		job = &whole
 	}
+	return s.printJob(job)
+}
+
+func (s *shell) printJob(job *sqlq.Job) error {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
-	out.Job, out.State, out.UniqueKey = job.ID, job.Status, job.UniqueKey
+	out.Job, out.State, out.UniqueKey, out.jobRecord = job.ID, job.Status, job.UniqueKey, recordOf(job)
 	out.Enqueued, out.LeasedUntil, out.Completed, out.Expires = utc(job.Published), utc(job.Held), utc(job.Processed), utc(job.Expires)
 	if out.Due = utc(job.Due); job.Status == sqlq.JobDead {
 		out.Died, out.Due = out.Due, nil
@@ -306,7 +314,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case cmd.Bool("json"):
-		return s.printJob(ctx, q, &job)
+		return s.printJob(&job)
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(job.Message.Body)
 		return err
@@ -315,9 +323,10 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	if job.Status == sqlq.JobDead {
 		due = "failed at"
 	}
-	return s.show(&job.Message, [][2]string{
+	return s.show(&job.Message, recordText(&job), [][2]string{
 		{"id", job.ID},
-		{"state", string(job.Status)},
+		{"state", stateText(&job)},
+		{"progress", progressText(job.Progress)},
 		{"attempts", fmt.Sprint(job.Attempts)},
 		{"snoozes", nonZero(job.Snoozes)},
 		{"last error", job.Cause},

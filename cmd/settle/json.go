@@ -44,6 +44,7 @@ type letter struct {
 	Headers         settle.Headers `json:"headers,omitempty"`
 	Body            *string        `json:"body,omitempty"`
 	Bytes           []byte         `json:"body_base64,omitempty"` // replaces Body if the body is binary
+	jobRecord
 }
 
 func letterOf(l *deadletter.Letter) *letter {

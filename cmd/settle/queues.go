@@ -13,6 +13,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -65,6 +66,12 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 				row, atLeast = append(row, fmt.Sprintf("%d+", c.N)), append(atLeast, c.State)
 			default:
 				row = append(row, fmt.Sprint(c.N))
+			}
+			if c.State == sqlq.JobCompleted && t.table.FinalState != "" {
+				value["succeeded"], value["dropped"], value["cancelled"], value["expired"] = c.Succeeded, c.Dropped, c.Cancelled, c.Expired
+			}
+			if except := display.Unsuccessful(c.Dropped, c.Cancelled, c.Expired); except != "" {
+				row[len(row)-1] = fmt.Sprintf("%s (%s)", row[len(row)-1], except)
 			}
 		}
 		value["at_least"], rows = atLeast, append(rows, append(row, pauseText(state)))

@@ -63,7 +63,7 @@ func roles(t *sqlq.Table) map[string]*string {
 	return map[string]*string{
 		"ID": &t.ID, "Payload": &t.Payload, "Group": &t.Group, "Attempt": &t.Attempt, "RetryAfter": &t.RetryAfter, "LockedUntil": &t.LockedUntil,
 		"ProcessedAt": &t.ProcessedAt, "Priority": &t.Priority, "Headers": &t.Headers, "Key": &t.Key, "Cause": &t.Cause, "CreatedAt": &t.CreatedAt, "Unique": &t.Unique, "ExpiresAt": &t.ExpiresAt,
-		"Snoozes": &t.Snoozes,
+		"Snoozes": &t.Snoozes, "FinalState": &t.FinalState, "History": &t.History, "Result": &t.Result, "Progress": &t.Progress, "Steps": &t.Steps, "Batch": &t.Batch,
 	}
 }
 
@@ -86,7 +86,7 @@ func withColumns(t sqlq.Table, named map[string]string) (sqlq.Table, error) {
 }
 
 // loadColumns asks the database, once, which of the standard columns the table has. It also looks for
-// the optional processed_at and priority columns.
+// the additional columns of [sqlq.Jobs].
 func (t *sqlBackend) loadColumns(ctx context.Context) error {
 	if t.loaded {
 		return nil
@@ -99,13 +99,12 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 	case len(columns) == 0:
 		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with the SQL from settle init"}
 	}
-	if _, asked := t.columnNames["ProcessedAt"]; !asked {
-		t.table.ProcessedAt = cmp.Or(t.table.ProcessedAt, "processed_at")
-	}
-	t.table.Priority = cmp.Or(t.table.Priority, "priority")
-	all := roles(&t.table)
+	all, preset := roles(&t.table), roles(new(sqlq.Jobs("", "")))
 	for _, role := range slices.Sorted(maps.Keys(all)) {
 		column := all[role]
+		if _, asked := t.columnNames[role]; !asked {
+			*column = cmp.Or(*column, *preset[role])
+		}
 		there := slices.ContainsFunc(columns, func(c engine.Column) bool { return c.Name == *column })
 		if _, asked := t.columnNames[role]; there || asked {
 			continue
@@ -114,6 +113,10 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 			return &settle.ConfigError{Source: source, Setting: role, Reason: fmt.Sprintf("column %q not found", *column), Fix: "name the column with -column " + role + "=NAME"}
 		}
 		*column = ""
+	}
+	if slices.Contains([]string{t.table.LockedUntil, t.table.Attempt, t.table.ProcessedAt, t.table.FinalState, t.table.History, t.table.Result, t.table.Progress}, "") {
+		// The table has no job record, so a column such as result is the application's own.
+		t.table.FinalState, t.table.History, t.table.Result, t.table.Progress, t.table.Steps, t.table.Batch = "", "", "", "", "", ""
 	}
 	if t.table.LockedUntil == "" {
 		// A lease needs that column, and the command claims nothing.

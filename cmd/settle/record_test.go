@@ -1,0 +1,74 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+)
+
+func TestJobs_ShowTheRecord(t *testing.T) {
+	q := file(t, sqlq.Jobs("jobs", "orders"), "orders.dead")
+	const hostile = "é\x1b[2J"
+	export, router := job.Define[string]("export"), job.NewRouter()
+	export.Work(router, func(ctx context.Context, plan string, d *settle.Delivery) error {
+		_, err := job.Step(ctx, "query"+hostile, func(context.Context) (int, error) { return 42, nil })
+		if plan == "fail" || d.Attempt == 1 {
+			panic("boom" + hostile)
+		}
+		return errors.Join(err, job.SetProgress(ctx, 3, 10, hostile), job.SetResult(ctx, map[string]string{"url": hostile}))
+	})
+	ids, err := export.EnqueueMany(t.Context(), q, []string{"succeed", "fail", "cancel"})
+	require.NoError(t, err)
+	must(t, "jobs", "cancel", "-yes", "orders", ids[2])
+	ctx, stop := context.WithTimeout(t.Context(), services.Patience(time.Minute))
+	defer stop()
+	rt, done := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}, make(chan error, 1)
+	rt.Handle(q, router.Handler(), settle.Options{MaxAttempts: 2, DeadLetter: "orders.dead", Backoff: settle.Backoff{Base: time.Millisecond, Max: time.Millisecond}})
+	go func() { done <- rt.Run(ctx) }()
+	for _, id := range ids {
+		_, err := job.Wait[struct{}](ctx, q, id)
+		require.NotErrorIs(t, err, job.ErrNotFinished)
+	}
+	stop()
+	require.NoError(t, <-done)
+
+	for _, c := range []struct {
+		args []string
+		want string
+	}{
+		{[]string{"jobs", "show", "orders", ids[0]}, `(?s)state +succeeded.*progress +3 of 10.*retried after.*boom.*record_test.go.*succeeded after.*queryé.*finished  42.*"url": "é`},
+		{[]string{"dead", "show", "orders.dead", ids[1]}, `(?s)history.*retried after.*dead after.*queryé`},
+		{[]string{"jobs", "list", "orders"}, `succeeded .*3 of 10`},
+		{[]string{"jobs", "list", "orders"}, ids[2] + ` +cancelled`},
+		{[]string{"queues"}, `2 \(1 cancelled\)`},
+	} {
+		out := must(t, c.args...)
+		assert.Regexp(t, c.want, out)
+		assert.NotContains(t, out, "\x1b")
+	}
+	assert.Equal(t, ids[2:], jobIDs(t, "jobs", "list", "-state", "cancelled", "orders"))
+
+	listed := must(t, "jobs", "list", "-json", "-state", "succeeded", "orders")
+	assert.Equal(t, must(t, "jobs", "show", "-json", "orders", ids[0]), listed)
+	got := read[letter](t, listed)[0]
+	assert.Equal(t, []any{sqlq.JobCompleted, sqlq.FinalSucceeded, jobProgress{3, 10, hostile}}, []any{got.State, got.Final, got.Progress})
+	assert.JSONEq(t, `{"url": "é\u001b[2J"}`, string(got.Result))
+	require.Equal(t, []int{2, 1}, []int{len(got.History), len(got.Steps)})
+	assert.Contains(t, got.History[0].Stack, "record_test.go")
+	assert.Equal(t, exitOK, call(t, listed, "publish", "-messages", "orders").code, "listed jobs can be published again")
+
+	// Its worker crashed before the last attempt had an end.
+	crashed := &sqlq.Job{Status: sqlq.JobReady, Info: sqlq.Info{History: []sqlq.Attempt{{Number: 1}}}}
+	assert.Contains(t, recordText(crashed), "no end: the worker crashed")
+	assert.Nil(t, recordOf(crashed).History[0].Seconds)
+}
