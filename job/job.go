@@ -28,6 +28,14 @@
 // A job is an ordinary message: Message.Type is the name of its type, and the body is its arguments
 // in JSON, or in the format of a [Codec]. Programs in other languages can enqueue jobs too.
 //
+// # Results, progress and steps
+//
+// A queue table that is created from sqlq.Jobs keeps a record of each job. A handler adds to it with
+// [SetResult] and [SetProgress], and any process reads the result with [Result] or [Wait].
+//
+// [Step], [StepTx], [Loop] and [Sleep] store the parts of a handler that have finished, so that they
+// are not repeated when the handler runs again.
+//
 // # Deploys
 //
 // A worker snoozes jobs of a type that it does not know, so a new type can be enqueued before every
