@@ -48,6 +48,7 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	view.fact("Attempts", number(j.Attempts))
 	view.fact("Snoozes", number(j.Snoozes))
 	view.fact("Unique key", j.UniqueKey)
+	view.fact("Batch", j.Batch)
 	view.describe(at, &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)
 	view.time("Due", j.Due)

@@ -45,9 +45,16 @@ type completion struct {
 // finishable returns the batches that are closed or cancelling, and had no pending member when it
 // read them. It stops at the first pending member of each batch.
 func (s *store) finishable(ctx context.Context) ([]string, error) {
-	child := fmt.Sprintf("%s AS c WHERE c.parent_id = b.id AND %s", s.batches, in("c.state", Open, Closed, Cancelling))
-	return s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE %s AND NOT (%s) AND NOT (%s)",
-		s.batches, in("b.state", Closed, Cancelling), exists(s.pending("b.id")), exists(child)), schema.Args{})
+	ids, err := s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE %s AND NOT (%s)", s.batches, in("b.state", Closed, Cancelling), exists(s.pending("b.id"))), schema.Args{})
+	if len(ids) == 0 || err != nil {
+		return nil, err
+	}
+	parents, err := s.ids(ctx, fmt.Sprintf("SELECT DISTINCT parent_id FROM %s WHERE %s AND COALESCE(parent_id, '') <> ''", s.batches, in("state", Open, Closed, Cancelling)), schema.Args{})
+	slices.Sort(parents)
+	return slices.DeleteFunc(ids, func(id string) bool {
+		_, waits := slices.BinarySearch(parents, id)
+		return waits
+	}), err
 }
 
 // finish finishes a batch if it can. It returns false if the batch must wait, or another process

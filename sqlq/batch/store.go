@@ -18,6 +18,7 @@ type store struct {
 	layout         *schema.Layout // of the job table
 	side           table.Table    // binds the parameters
 	batches, parts string         // the quoted names of the tables
+	hint           string         // follows the job table's alias, to force its index of batches
 }
 
 // open returns the cached store, or reads the tables on ex.
@@ -51,6 +52,16 @@ func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
 	if name := bs.options.DeadTable; name != "" {
 		if _, err := schema.WithDeadTable(ctx, l, ex, name, bs.Name()); err != nil {
 			return nil, err
+		}
+	}
+	if bs.db.Dialect.Name() == "mysql" { // with outdated statistics, it would scan the job table once per batch
+		var index string
+		found, err := s.queryRow(ctx, ex, `SELECT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = COALESCE(NULLIF(:schema, ''), DATABASE())
+			AND TABLE_NAME = :table AND COLUMN_NAME = :column AND SEQ_IN_INDEX = 1`, schema.Args{"schema": l.Place(), "table": l.Name, "column": l.Batch}, &index)
+		if err != nil {
+			return nil, err
+		} else if found {
+			s.hint = " FORCE INDEX (" + bs.db.Dialect.Quote(index) + ")"
 		}
 	}
 	bs.cached.Store(s)
@@ -135,11 +146,11 @@ func (s *store) group() string {
 
 // members selects the rows t of a batch from the job table, or from a dead-letter table.
 func (s *store) members(deadTable, batch string) string {
-	from := s.layout.Ref()
+	from, hint := s.layout.Ref(), s.hint
 	if deadTable != "" {
-		from = schema.QuotedName(s.db.Dialect, s.layout.Place(), deadTable)
+		from, hint = schema.QuotedName(s.db.Dialect, s.layout.Place(), deadTable), ""
 	}
-	return fmt.Sprintf("%s AS t WHERE %s = %s", from, s.column(schema.RoleBatch), batch)
+	return fmt.Sprintf("%s AS t%s WHERE %s = %s", from, hint, s.column(schema.RoleBatch), batch)
 }
 
 // unprocessed selects the members t that are waiting, running or dead-lettered.
