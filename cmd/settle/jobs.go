@@ -336,5 +336,6 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"completed", formatTime(job.Processed)},
 		{"expires", formatTime(job.Expires)},
 		{"unique key", job.UniqueKey},
+		{"batch", job.Batch},
 	})
 }

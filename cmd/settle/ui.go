@@ -121,6 +121,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, 
 		switch {
 		case err == nil:
 			o.Tables, shown = append(o.Tables, b), append(shown, fmt.Sprintf("queue table %q", name))
+			o.Batches = append(o.Batches, s.uiBatches(ctx, one)...)
 		case named:
 			return o, nil, err
 		default:

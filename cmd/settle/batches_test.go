@@ -1,0 +1,58 @@
+package main
+
+import (
+	"errors"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+func TestBatches_AreListedShownAndCancelled(t *testing.T) {
+	ctx, path := t.Context(), filepath.Join(t.TempDir(), "app.db")
+	t.Setenv("SETTLE_URL", "sqlite:"+path)
+	db, err := sqlite.Open(path, sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	queue := db.Queue(sqlq.Jobs("jobs", "imports"))
+	batches := batch.New(queue, batch.Options{})
+	require.NoError(t, queue.CreateTable(ctx))
+	assert.Contains(t, call(t, "", "batches", "list").errs, "batch table does not exist")
+	require.NoError(t, batches.CreateTable(ctx))
+	b, err := batches.Create(ctx, batch.Name("customers.csv"))
+	require.NoError(t, err)
+	empty, err := batches.Create(ctx)
+	require.NoError(t, err)
+	receipts, err := b.Enqueue(ctx, settle.Message{Type: "import.row", Body: []byte("row \x1b[2J1")}, settle.Message{}, settle.Message{})
+	require.NoError(t, errors.Join(err, empty.Close(ctx)))
+	require.NoError(t, queue.Cancel(ctx, receipts[0].ID))
+
+	assert.Regexp(t, b.ID()+` +customers.csv +open +3 +2 +0 +1 `, must(t, "batches", "list"))
+	open := read[batch.Status](t, must(t, "batches", "list", "-json", "-state", "open"))
+	require.Len(t, open, 1)
+	assert.Equal(t, batch.Counts{Total: 3, Pending: 2, Cancelled: 1}, open[0].Counts)
+	assert.Contains(t, call(t, "", "batches", "list", "-n", "1").errs, "-after "+empty.ID())
+	shown := must(t, "batches", "show", b.ID())
+	assert.Contains(t, shown, "1 of 3 ended")
+	assert.Regexp(t, `1 +imports +cancelled +import.row `, shown)
+	assert.NotContains(t, shown, "\x1b")
+	assert.Contains(t, must(t, "batches", "show", "-json", b.ID()), `"failed":[{"ending":"cancelled","job":"1"`)
+
+	assert.Equal(t, exitUsage, call(t, "", "batches", "cancel", b.ID()).code, "it needs confirmation")
+	assert.Contains(t, must(t, "batches", "cancel", "-dry-run", b.ID()), "2 pending members would be cancelled")
+	assert.Contains(t, must(t, "batches", "cancel", "-yes", b.ID()), "2 pending members cancelled")
+	st, err := b.Status(ctx)
+	require.NoError(t, err)
+	assert.Equal(t, batch.Counts{Total: 3, Cancelled: 3}, st.Counts)
+
+	assert.Equal(t, exitNotFound, call(t, "", "batches", "show", "gone").code)
+	for _, args := range [][]string{{"show"}, {"list", "imports"}, {"list", "-state", "done"}, {"list", "-n", "0"}} {
+		assert.Equal(t, exitUsage, call(t, "", append([]string{"batches"}, args...)...).code, args)
+	}
+}
