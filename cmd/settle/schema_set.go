@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/inbox"
@@ -18,7 +19,7 @@ import (
 
 // This file is `settle init -tables`: the migrations of several tables as one set.
 
-const tableKinds = "queue,outbox,inbox,schedule,control"
+const tableKinds = "queue,batch,outbox,inbox,schedule,control"
 
 var migrationTools = map[string]sqlq.Tool{"golang-migrate": sqlq.GolangMigrate, "goose": sqlq.Goose}
 
@@ -73,17 +74,21 @@ func tableSteps(cmd *cli.Command, db *engine.Database, item string) (steps sqlq.
 	}
 	kind, name, _ := strings.Cut(spec, "=")
 	name = cmp.Or(name, map[string]string{
-		"queue": cmd.String("table"), "outbox": "outbox", "inbox": "inbox", "schedule": "schedules", "control": cmd.String("control-table"),
+		"queue": cmd.String("table"), "batch": cmd.String("table"), // named after the job table
+		"outbox": "outbox", "inbox": "inbox", "schedule": "schedules", "control": cmd.String("control-table"),
 	}[kind])
 	schema, table := splitName(name)
 	backend := &sqlBackend{db: db}
 	switch kind {
-	case "queue":
+	case "queue", "batch":
 		t, err := withColumns(sqlq.Jobs(name, "queue"), cmd.StringMap("column"))
 		if err != nil {
 			return nil, err
 		}
-		steps = engine.NewQueue(db, t).Migrations()
+		queue := engine.NewQueue(db, t)
+		if steps = queue.Migrations(); kind == "batch" {
+			steps = batch.New(queue, batch.Options{}).Migrations()
+		}
 	case "outbox":
 		steps = backend.outbox(name).Migrations()
 	case "inbox":

@@ -40,7 +40,7 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 	lacks, err := db.Queue(sqlq.Jobs("jobs", "emails")).Diff(t.Context())
 	require.NoError(t, err)
 	assert.Empty(t, lacks)
-	for _, table := range []string{"outbox", "outbox_relay", "inbox", "schedules", "settle_control"} {
+	for _, table := range []string{"jobs_batches", "outbox", "outbox_relay", "inbox", "schedules", "settle_control"} {
 		assert.ErrorIs(t, db.SQL().QueryRow("SELECT 1 FROM "+table).Scan(new(int)), sql.ErrNoRows)
 	}
 }
