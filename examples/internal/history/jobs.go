@@ -114,12 +114,21 @@ func checkJobBatches(h *History, report report) {
 // checkMembers compares the Finished event at a position with the members of its job batch.
 func (h *History) checkMembers(at int, report report) {
 	e := &h.Events[at]
-	var total, surely, possibly int
+	var certain, total, surely, possibly int
 	for _, m := range h.messages {
-		if m.JobBatch != e.Count || m.result != Accepted {
+		// A debounced job that replaces another takes its membership, which may be in an earlier batch.
+		replaces := h.Unique == Debounce && m.UniqueKey != ""
+		if m.result != Accepted || m.JobBatch < e.Count || m.JobBatch > e.Count && !replaces {
 			continue
 		}
 		total++
+		if slices.ContainsFunc(m.runs, func(r *run) bool { return h.outcome(r) == Ack && r.returned < at }) {
+			possibly++
+		}
+		if replaces {
+			continue
+		}
+		certain++
 		redriven := h.first(m, Redrive)
 		// The handler of a cancelled job, and one that has lost its lease, may outlast the job.
 		late := func(r *run) bool {
@@ -128,16 +137,11 @@ func (h *History) checkMembers(at int, report report) {
 		if slices.ContainsFunc(m.runs, late) {
 			report(append(h.story(m, never), at), "job batch %d finished before its member %d", e.Count, m.id)
 		}
-		if slices.ContainsFunc(m.runs, func(r *run) bool { return h.outcome(r) == Ack && r.returned < at }) {
-			possibly++
-		}
 		if slices.ContainsFunc(m.runs, func(r *run) bool { return h.verdict(r) == Ack && r.returned < min(at, redriven) }) {
 			surely++
 		}
 	}
-	// A debounced job that replaces another adds no member.
-	exact := h.Unique != Debounce
-	if f := e.Finish; f.Total > total || f.Succeeded > possibly || exact && (f.Total < total || f.Succeeded < surely) {
-		report([]int{at}, "job batch %d has %d members, of which %d to %d succeeded", e.Count, total, surely, possibly)
+	if f := e.Finish; f.Total < certain || f.Total > total || f.Succeeded < surely || f.Succeeded > possibly {
+		report([]int{at}, "job batch %d has %d to %d members, of which %d to %d succeeded", e.Count, certain, total, surely, possibly)
 	}
 }
