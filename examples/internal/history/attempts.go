@@ -79,6 +79,8 @@ func (h *History) chargeable(m *message, at int) int {
 		// Only a crash in a handler shows that no worker was about to take the message.
 		case h.CrashCost == CrashCostsAll, f.kind == Kill, !f.busy, h.heldBy(m, f):
 			n++
+		case h.limitedBefore(f.from): // messages wait in the process for a shared limit
+			n++
 		case h.CrashCost == CrashCostsAhead && !waitedAhead:
 			n, waitedAhead = n+1, true
 		}
@@ -94,6 +96,11 @@ func (h *History) handovers(from, to int) (n int) {
 		}
 	}
 	return n
+}
+
+// limitedBefore reports whether a shared limit was set before a position.
+func (h *History) limitedBefore(at int) bool {
+	return slices.ContainsFunc(h.changes, func(c change) bool { return c.called < at && (c.Concurrency > 0 || c.Rate > 0) })
 }
 
 // heldBy reports whether a handler of the process that died had m, and it was not settled.

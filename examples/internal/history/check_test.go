@@ -154,6 +154,11 @@ var doctored = []struct {
 		Model{CrashCost: CrashCostsAhead},
 		"put 1; put 2; start 1; crash; down; start 1 p=2 a=2; crash p=2; down p=2; run 1 p=3 a=3; run 2 p=3 a=%s", "2", "3",
 	},
+	{
+		"only failures spend attempts", "waiting for a limit",
+		Model{CrashCost: CrashCostsClaimed},
+		"limit %s; put 1; put 2; start 1; crash; down; run 1 p=2 a=2; run 2 p=2 a=2", "rate=100", "",
+	},
 	{"retries are bounded", "not counted", Model{}, "put 1; run 1 o=retry; run 1 a=%s", "2", "1"},
 	{"retries are bounded", "above the limit", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; run 1 a=3 o=retry; %s", "dead 1", "run 1 a=4"},
 	{"no delivery is early", "delayed message", Model{}, "put 1 1s; wait %s; run 1", "1s", "900ms"},
