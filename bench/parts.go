@@ -14,7 +14,7 @@ import (
 var parts = slices.Concat(
 	enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(listsSet), sqliteDatabase.listPart(listsSet)},
-	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, latencyPart},
+	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, batchPart, latencyPart},
 	[]part{mysqlDatabase.listPart(""), mariadbDatabase.listPart("")}, // too slow to fill for the headline
 	longParts(),
 	[]part{bodiesPart, publishMemoryPart, telemetryPart},
