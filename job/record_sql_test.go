@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -20,8 +21,10 @@ import (
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/job/jobtest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 // shop is a database with a jobs table and a ledger, and a worker that runs each job's own function.
@@ -383,6 +386,31 @@ func TestStepTx_RunsOnceAfterALostCommitReply(t *testing.T) {
 	require.NoError(t, errOf(wait[struct{}](t, s, id)))
 	s.await(t, id, func(i sqlq.Info) bool { return i.Attempts == 2 && strings.Contains(string(i.Steps), `"book"`) })
 	assert.Equal(t, 1, s.booked(t, 1))
+}
+
+func TestStepTx_TakesAPgxTransaction(t *testing.T) {
+	db, err := postgres.Open(sqltest.Home(t, sqltest.Postgres), postgres.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	queue := db.Queue(sqlq.Jobs("jobs", "default"))
+	require.NoError(t, queue.CreateTable(t.Context()))
+	spoil := true
+	r := runnerOf(t, func(ctx context.Context) error {
+		return errOf(job.StepTx(ctx, db, "notify", func(ctx context.Context, tx pgx.Tx) (string, error) {
+			id, err := sendEmail.Enqueue(ctx, queue.In(tx), Email{"ann"})
+			if spoil {
+				_, _ = tx.Exec(ctx, "SELECT 1/0")
+			}
+			return id, err
+		}))
+	})
+	assert.ErrorContains(t, r.Run().Cause(), "ignore a failed statement")
+	spoil = false
+	r.InterruptDuring("notify")
+	jobtest.RequireNotEnqueued(t, queue, sendEmail)
+	r.InterruptAfter("notify")
+	assert.Equal(t, settle.Ack(), r.Run())
+	jobtest.RequireEnqueued(t, queue, sendEmail)
 }
 
 func TestStep_NamesAMissingColumn(t *testing.T) {
