@@ -154,7 +154,7 @@ func parseAddress(address string) (settle.Server, bool) {
 
 // unsafeOption returns the name of an option of client that would break a guarantee, or "".
 func unsafeOption(client *kgo.Client) string {
-	for _, name := range []string{"DisableIdempotentWrite", "ManualFlushing", "DefaultProduceTopicAlways", "ConsumeRegex"} {
+	for _, name := range []string{"DisableIdempotentWrite", "AllowIdempotentProduceCancellation", "ManualFlushing", "DefaultProduceTopicAlways", "ConsumeRegex"} {
 		if client.OptValue(name) == true {
 			return name
 		}

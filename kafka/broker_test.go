@@ -55,6 +55,7 @@ func TestNew_RejectsInvalidSettings(t *testing.T) {
 		{with(kgo.TransactionalID("t")), "kgo.TransactionalID"},
 		{with(kgo.InstanceID("i")), "InstanceID"},
 		{with(kgo.ManualFlushing()), "kgo.ManualFlushing"},
+		{with(kgo.AllowIdempotentProduceCancellation()), "kgo.AllowIdempotentProduceCancellation"},
 		{with(kgo.ConsumerGroup("g")), "kgo.ConsumerGroup"},
 	} {
 		b, err := New(one.Config)
