@@ -32,9 +32,9 @@ func (b *Broker) DeadLetters(topic string) deadletter.Queue {
 }
 
 // DeadLetters returns the dead-letter queue on the named topic. It implements [deadletter.Source]. If
-// RetryTopic is set, the dead letters of this group are redriven through it.
+// RetryTopic is set, the dead letters of this subscription are redriven through it.
 func (s *Subscription) DeadLetters(name string) deadletter.Queue {
-	return deadletter.Guard(&deadLetters{broker: s.Broker, topic: name, group: s.Group, retryTopic: s.RetryTopic}, name)
+	return deadletter.Guard(&deadLetters{broker: s.Broker, topic: name, group: s.Group, retryTopic: s.RetryTopic, origins: s.sourceTopics()}, name)
 }
 
 var _ deadletter.Source = (*Subscription)(nil)
@@ -43,8 +43,10 @@ var _ deadletter.Source = (*Subscription)(nil)
 type deadLetters struct {
 	broker *Broker
 	topic  string
-	// The dead letters of group are redriven through retryTopic, if that is set.
+	// The dead letters that group took from origins are redriven through retryTopic, if that is set.
+	// The group's other topics belong to other subscriptions, with other handlers.
 	group, retryTopic string
+	origins           []string
 }
 
 func topicName(topic string) string { return fmt.Sprintf("kafka: topic %q", topic) }
@@ -263,7 +265,7 @@ func (w *walk) redriveCopy(r *kgo.Record, l *deadletter.Letter) (*kgo.Record, er
 	}
 	toOrigin := !l.Live && l.To == lastHeader(r, HeaderTopic)
 	copied := &kgo.Record{Topic: l.To, Key: r.Key, Value: r.Value, Timestamp: time.Now()}
-	if toOrigin && w.retryTopic != "" && lastHeader(r, HeaderFor) == targetOf(w.group, l.To) {
+	if toOrigin && w.retryTopic != "" && slices.Contains(w.origins, l.To) && lastHeader(r, HeaderFor) == targetOf(w.group, l.To) {
 		copied.Topic = w.retryTopic
 	}
 	if w.query.Body != nil {

@@ -238,3 +238,15 @@ func TestDeadLetters_SkipAbortedRecordsAndTransactionMarkers(t *testing.T) {
 		assert.Equal(t, want, got)
 	}
 }
+
+func TestDeadLetters_RetryTopicTakesOnlyTheSubscriptionsOwnTopics(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	dead, refunds := c.topic(1), c.topic(1)
+	orders := &Subscription{Broker: c.broker(), Topic: "orders", Group: "billing", RetryTopic: c.topic(1)}
+	c.bury(dead, refunds, 1, 1) // by another subscription of the same group
+	_, err := deadletter.SendBack(c.ctx(), orders.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+	require.NoError(t, err)
+	assert.Empty(t, c.records(orders.RetryTopic))
+	assert.Len(t, c.records(refunds), 1)
+}
