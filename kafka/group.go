@@ -170,7 +170,9 @@ func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[p
 		for number := range numbers {
 			id := partitionID{name, number}
 			commit, l := commits[id], ledger{mark: -1, epoch: -1}
-			end, fromEnd := t.ends[number] // a partition that was added after Open has only new records
+			// A partition that was added after Open starts at 0. Unless that is committed, the next session
+			// would start at its end.
+			end, fromEnd := t.ends[number], t.ends != nil
 			if commit.Offset >= 0 {
 				l = c.restore(id, commit)
 			} else if fromEnd {

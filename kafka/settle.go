@@ -80,7 +80,7 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	switch {
 	case v.Action == settle.ActionAck, v.Action == settle.ActionDrop:
 		c.finish(d)
-	case p.phase == phaseExpired: // the handler was cancelled, so its failure does not count
+	case p.phase == phaseExpired, d.failedWithBatch(v): // the handler was cancelled, so its failure does not count
 		d.release()
 		s.Err = errRevoked
 	case v.Action == settle.ActionRelease:
@@ -99,6 +99,13 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 		s.Err = settle.Permanent(fmt.Errorf("kafka: the action %q is not supported", v.Action))
 	}
 	return state, needsCopy
+}
+
+// failedWithBatch reports whether v is a failure after the handler was cancelled for a lost lease. A
+// batch has one context, so the revocation of one partition also cancels its records of the others.
+func (d *delivery) failedWithBatch(v *settle.Verdict) bool {
+	failed := v.Action == settle.ActionRetry || v.Action == settle.ActionDeadLetter
+	return failed && errors.Is(context.Cause(d.Context()), settle.ErrLeaseLost)
 }
 
 // after returns the state of a record after a retry or a snooze.
