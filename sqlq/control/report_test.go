@@ -278,19 +278,18 @@ func TestHistory_CountsOutcomesByType(t *testing.T) {
 	})
 }
 
-func TestHistory_SteadyLoadIsFlat(t *testing.T) {
+func TestHistory_CountsFallIntoTheirStep(t *testing.T) {
 	t.Parallel()
 	onFakeClock(t, "sqlite", func(t *testing.T, f *fleet) {
-		f.advance(3500 * time.Millisecond)
-		f.start(ack, options(1))
-		for range 125 {
-			f.publish(1, settle.Message{})
-			f.advance(time.Second)
-		}
+		f.advance(5 * time.Second)
+		f.start(ack, options(1)) // reports at 25 s and 35 s
+		f.advance(23 * time.Second)
+		f.publish(2, settle.Message{})
+		f.advance(4 * time.Second)
+		f.publish(3, settle.Message{})
 		f.advance(10 * time.Second)
-		for _, p := range f.history(Hour, "jobs").Points[116:119] {
-			assert.EqualValues(t, 30, p.Completed)
-		}
+		points := f.history(Hour, "jobs").Points
+		assert.Equal(t, []int64{2, 3}, []int64{points[118].Completed, points[119].Completed})
 	})
 }
 
