@@ -179,11 +179,12 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []drive
 	})
 }
 
-// running reports whether r is leased and no settlement of it can have committed.
+// running reports whether r is leased, and no settlement by this or a later delivery can have
+// committed.
 func (l *lease) running(r *row) bool {
 	l.s.inFlight.mu.Lock()
 	defer l.s.inFlight.mu.Unlock()
-	return r.state == rowIdle && !r.unsure && l.ours(r)
+	return r.state == rowIdle && !r.unsure && !r.again && l.ours(r)
 }
 
 // renew is the renewal loop. It also watches for cancellations, and returns when no leases remain.
