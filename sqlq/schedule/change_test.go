@@ -35,7 +35,7 @@ func TestScheduler_AddsAndRemovesEntriesWhileRunning(t *testing.T) {
 		<-proceed
 		return stamped(at)
 	}}
-	require.NoError(t, s.Add(entry, Entry{Name: "odd", When: Cron("*/7 0 1 1 *", "UTC"), To: jobs, Message: stamped}))
+	require.NoError(t, s.Add(entry, Entry{Name: "odd", When: Cron("*/90 0 1 1 *", "UTC"), To: jobs, Message: stamped}))
 	assert.ErrorContains(t, s.Add(Entry{Name: "Report", When: Every(time.Hour), To: jobs, Message: stamped}), "duplicate entry name")
 	assert.ErrorContains(t, s.Add(Entry{Name: "incomplete"}), "must not be nil")
 	require.Eventually(t, func() bool { return len(building) > 0 }, sqltest.Deadline, time.Millisecond)
