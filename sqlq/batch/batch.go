@@ -44,7 +44,7 @@ func (b *Batch) Enqueue(ctx context.Context, msgs ...settle.Message) (receipts [
 
 // In returns a publisher that adds members in the caller's transaction, such as postgres.Tx(tx). It
 // also implements [sqlq.Enqueuer]. Once it has added a member, the batch cannot finish until the
-// transaction ends. Roll back after an error that is not marked with [settle.Permanent].
+// transaction ends. Its errors are those of [Batch.Publish] and [engine.Queue.PublishIn].
 func (b *Batch) In(tx engine.Execer) settle.Publisher { return txPublisher{b, tx} }
 
 type txPublisher struct {

@@ -243,6 +243,17 @@ func TestFinish_NeverGuessesAfterAWorkerWithoutTheRecord(t *testing.T) {
 	})
 }
 
+func TestFinish_DoesNotWaitForAMemberThatAnEventHasMoved(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fixture) {
+		table := sqlq.Jobs("jobs", "work")
+		table.Form = sqlq.Lease{For: time.Second}
+		table.Events = map[string][]string{"archive": {"UPDATE jobs SET queue = 'archive' WHERE id = :id"}}
+		b := f.closed("")
+		f.consume(engine.NewQueue(f.db, table), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Event("archive", nil) })
+		f.finishes(b, Failed, Counts{Total: 1, Dead: 1}, "finish", "failure")
+	})
+}
+
 // workerProcess handles members, and exits without an ack at one that says "crash".
 func workerProcess(args []string) error {
 	db, err := openDatabase(args[0], args[1])

@@ -176,7 +176,8 @@ func (s *store) live() string {
 		return "1 = 1"
 	}
 	inQueue := exists(fmt.Sprintf("%s AS p WHERE p.batch_id = %s AND p.queue = %s", s.parts, s.column(schema.RoleBatch), s.group()))
-	return fmt.Sprintf("(%s <= 1 OR %s IS NOT NULL OR %s)", s.column(schema.RoleAttempt), s.column(schema.RoleLockedUntil), inQueue)
+	now := s.db.Dialect.Now(s.layout.Column(schema.RoleLockedUntil)) // a custom event may leave an expired lease behind
+	return fmt.Sprintf("(%s <= 1 OR %s > %s OR %s)", s.column(schema.RoleAttempt), s.column(schema.RoleLockedUntil), now, inQueue)
 }
 
 // in returns the condition that a column has one of the states.
