@@ -30,13 +30,14 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 	for name, c := range map[string]struct {
 		released bool // release 6133a07 created the first table
 		diff     bool // Diff replaces the later migrations
+		adopted  bool // on SQLite, the preset's steps would add a column again, so Diff replaces them
 		tables   []sqlq.Table
 	}{
 		"preset":                        {tables: []sqlq.Table{preset}},
 		"ProcessedAt, then Priority":    {tables: []sqlq.Table{standard, kept, both}},
-		"Priority, then the preset":     {tables: []sqlq.Table{standard, ranked, preset}},
+		"Priority, then the preset":     {adopted: true, tables: []sqlq.Table{standard, ranked, preset}},
 		"FIFO":                          {tables: []sqlq.Table{fifo(standard), fifo(kept), fifo(preset)}},
-		"released with ProcessedAt":     {released: true, tables: []sqlq.Table{kept, preset}},
+		"released with ProcessedAt":     {released: true, adopted: true, tables: []sqlq.Table{kept, preset}},
 		"released with both, odd names": {released: true, tables: []sqlq.Table{odd}},
 		"Diff":                          {diff: true, tables: []sqlq.Table{standard, preset}},
 	} {
@@ -49,14 +50,16 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 				run(t, db, Statements(engine.NewQueue(db, old).Schema()))
 				version = 1
 			}
+			adopted := c.adopted && db.Dialect.Name() == SQLite
 			var q *engine.Queue
 			for i, table := range c.tables {
 				q = engine.NewQueue(db, table)
-				if c.diff && i > 0 {
+				diff := (c.diff || adopted) && table.History != ""
+				if diff {
 					run(t, db, Lacks(t, q))
 				}
 				for _, s := range q.Migrations().After(version) {
-					if !c.diff || i == 0 {
+					if !diff {
 						run(t, db, s.Up)
 					}
 					version = s.Version
@@ -80,7 +83,11 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 				return all
 			}
 			migrated := columns()
-			for _, s := range slices.Backward(q.Migrations()) {
+			steps := q.Migrations()
+			if adopted { // the steps before 13 belong to the previous Table
+				steps = append(engine.NewQueue(db, c.tables[len(c.tables)-2]).Migrations(), steps.After(12)...)
+			}
+			for _, s := range slices.Backward(steps) {
 				run(t, db, s.Down)
 			}
 			Create(t, db, table)

@@ -1,1 +1,3 @@
-SELECT 1;
+DELETE FROM "jobs" WHERE "processed_at" IS NOT NULL;
+
+ALTER TABLE "jobs" DROP COLUMN "processed_at";

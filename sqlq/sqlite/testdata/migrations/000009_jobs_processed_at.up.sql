@@ -1,1 +1,1 @@
-SAVEPOINT settle_column; ALTER TABLE "jobs" ADD COLUMN "settle_new_column" INTEGER; PRAGMA writable_schema = ON; UPDATE "main".sqlite_master SET sql = CASE WHEN EXISTS (SELECT 1 FROM pragma_table_xinfo('jobs', 'main') AS c WHERE c.name = 'processed_at' COLLATE NOCASE) THEN replace(sql, ', "settle_new_column" INTEGER', '') ELSE replace(sql, '"settle_new_column"', '"processed_at"') END WHERE type = 'table' AND name = 'jobs' COLLATE NOCASE; PRAGMA writable_schema = RESET; RELEASE settle_column;
+SELECT 1;

@@ -1,1 +1,1 @@
-SELECT 1;
+ALTER TABLE "jobs" DROP COLUMN "priority";

@@ -1,1 +1,1 @@
-SELECT 1;
+DROP INDEX "jobs_claim_waiting_priority";
