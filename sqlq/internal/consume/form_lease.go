@@ -179,18 +179,30 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []drive
 	})
 }
 
-// running reports whether r is leased, and no settlement by this or a later delivery can have
-// committed.
-func (l *lease) running(r *row) bool {
+// running returns a copy of r's fence. ok reports that r is leased, and that no settlement by this or
+// a later delivery can have committed.
+func (l *lease) running(r *row) (fence *row, ok bool) {
 	l.s.inFlight.mu.Lock()
 	defer l.s.inFlight.mu.Unlock()
-	return r.state == rowIdle && !r.unsure && !r.again && l.ours(r)
+	fence = &row{id: r.id, attempt: r.attempt, token: r.token, proposed: slices.Clone(r.proposed), claimed: r.claimed}
+	return fence, r.state == rowIdle && !r.unsure && !r.again && l.ours(r)
+}
+
+// wasCancelled reports whether a row that has left the queue has also lost its fence. A handler that
+// changes the Group or ProcessedAt of its own row keeps the fence, and continues.
+func (l *lease) wasCancelled(r *row) bool {
+	ctx, cancel := context.WithTimeout(l.renewing, PingTimeout)
+	defer cancel()
+	before, _ := l.running(r)
+	kept, err := l.s.matches(ctx, l.s.queue.DB.DB, l.s.stmts.StillFenced, before)
+	after, ok := l.running(r)
+	return err == nil && !kept && ok && after.claimed == before.claimed // not renewed meanwhile
 }
 
 // renew is the renewal loop. It also watches for cancellations, and returns when no leases remain.
 func (l *lease) renew() {
 	if l.s.layout.Statements.Claim == "" { // a custom claim may move its rows out of the queue
-		defer l.s.watchCancellations(l.running).close()
+		defer l.s.watchCancellations(l.wasCancelled).close()
 	}
 	ctx := l.renewing
 	ticker := time.NewTicker(l.span / renewSteps)

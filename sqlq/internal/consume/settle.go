@@ -195,7 +195,8 @@ tokens:
 // rowGone reports whether a row has changed since its claim. Either an unconfirmed commit took
 // effect, or another consumer settled the row.
 func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
-	vs := s.valuesOf(r)
+	vs := s.values()
+	vs.ID, vs.Attempt = r.id, r.attempt // not the token, which a renewal may be changing
 	var n int
 	_, err := driver.QueryOne(s.statementContext(ctx), s.queue.DB.DB, s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
 	if err == nil && n == 0 {

@@ -80,6 +80,7 @@ type Statements struct {
 	Due                              *Statement
 	DueGroups                        *Statement // polls many queues; if nil, each polls separately
 	StillClaimed                     *Statement // counts a row that its delivery still owns
+	StillFenced                      *Statement // like StillClaimed, also if the row has left the queue
 	Present                          *Statement // counts a row that is unchanged since its claim
 	Candidates, ClaimOne             *Statement // advisory form
 	Renew                            *Statement // lease form
@@ -176,6 +177,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	}
 	inWork := l.FencedOne() + " AND " + l.Mine("") // a custom event may have ended the message without changing the fence
 	t.StillClaimed = b.make("", fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), inWork))
+	t.StillFenced = b.make("", fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), l.FencedOne()))
 	t.Present = b.make("", l.presence())
 	b.form()
 	if server == nil {
