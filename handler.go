@@ -1,7 +1,6 @@
 package settle
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -50,12 +49,16 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 }
 
 // FromError returns a Handler that calls handle and converts its error with [Backoff.Outcome]. If
-// backoff is zero, it uses Options.Backoff.
+// backoff is zero and Options.Backoff is set, a failure is a [Retry], which waits for Options.Backoff.
 func FromError(handle func(ctx context.Context, d *Delivery) error, backoff Backoff) Handler {
 	if handle == nil {
 		return nil
 	}
 	return func(ctx context.Context, d *Delivery) Outcome {
-		return cmp.Or(backoff, *d.backoff()).Outcome(d.Attempt, handle(ctx, d))
+		o := backoff.Outcome(d.Attempt, handle(ctx, d))
+		if o.kind == outcomeRetryAfter && backoff == zeroBackoff && *d.backoff() != zeroBackoff {
+			return Retry(o.Cause()) // unlike RetryAfter, it keeps the message's position in a FIFO queue
+		}
+		return o
 	}
 }
