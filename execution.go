@@ -50,7 +50,9 @@ func newRemoval() (r removal) {
 // that follows.
 func (e *execution) scope(r removal) (context.Context, context.CancelFunc, *drainClock) {
 	ctx, cancel := context.WithCancel(e.ctx)
-	context.AfterFunc(r.removed, cancel)
+	if context.AfterFunc(r.removed, cancel); r.removed.Err() != nil {
+		cancel() // AfterFunc does not wait for its call
+	}
 	return ctx, cancel, e.rt.clock.child(e.ctx)
 }
 
@@ -83,7 +85,7 @@ func (e *execution) checkNames(subs []*Subscription) {
 }
 
 // consume runs a subscription until it has drained. s is its first session, or nil if it was
-// registered after Run began. Such a subscription ends alone if it cannot open.
+// removed before it opened or registered after Run began. The latter ends alone if it cannot open.
 func (e *execution) consume(sub *Subscription, s *session) {
 	ctx, cancel, clock := e.scope(sub.removal)
 	defer cancel()

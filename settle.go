@@ -421,8 +421,13 @@ func (e *execution) open(subs []*Subscription, errs []error) ([]*session, error)
 	var opening sync.WaitGroup
 	for i, sub := range subs {
 		opening.Go(func() {
-			if errs[i] = sub.joinControl(starting, e.control); errs[i] == nil {
-				sessions[i], errs[i] = sub.open(starting, true)
+			wanted, release := cancelOnClose(starting, sub.removed.Done())
+			defer release()
+			if errs[i] = sub.joinControl(wanted, e.control); errs[i] == nil {
+				sessions[i], errs[i] = sub.open(wanted, true)
+			}
+			if sub.removed.Err() != nil {
+				errs[i] = nil // it ends without a session
 			}
 			var config *ConfigError
 			if errors.As(errs[i], &config) {
