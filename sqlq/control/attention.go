@@ -101,7 +101,8 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		}
 	}
 	some(AttentionFailing, "Receiving fails", func(q WorkerQueue) bool {
-		return q.State == settle.StateLost.String() || q.State == settle.StateRefused.String()
+		return q.State == settle.StateLost.String() || q.State == settle.StateRefused.String() ||
+			q.State == settle.StateOpening.String() && q.Err != ""
 	})
 	some(AttentionBreaker, "The circuit breaker is open", func(q WorkerQueue) bool { return q.Breaker })
 	var unhandled []string

@@ -101,13 +101,18 @@ type reporter struct {
 	due      map[string]time.Time // when the depth of each queue may be read again
 }
 
+// startReporter starts the goroutine that writes reports. The caller holds reports.mu.
 func (c *Control) startReporter(consumes bool) (stop func()) {
 	r := &reporter{Control: c, began: time.Now(), pending: make(map[slot]tallies), due: make(map[string]time.Time)}
 	if consumes {
 		host, _ := os.Hostname()
 		r.worker = Worker{ID: rand.Text()[:12], Host: host, PID: os.Getpid(), Version: cmp.Or(c.reports.version, buildVersion()), State: WorkerLive}
 	}
-	writes, abandon := context.WithCancel(context.Background())
+	values := context.Background()
+	if !consumes { // no Join has located the table, and a watcher's context may select a tenant
+		values = context.WithoutCancel(c.reports.holders[0].ctx)
+	}
+	writes, abandon := context.WithCancel(values)
 	running, end := context.WithCancel(writes)
 	go func() {
 		defer abandon()
