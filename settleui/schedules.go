@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -40,7 +42,11 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 func (h *handler) overdue(ctx context.Context) (names []string) {
 	entries, _ := h.schedules(ctx)
 	for _, entry := range entries {
-		if entry.Overdue {
+		// An entry that was given other times leaves an overdue row in the table.
+		onTime := func(other scheduleRow) bool {
+			return !entry.Defined && strings.EqualFold(other.Name, entry.Name) && !other.Overdue
+		}
+		if entry.Overdue && !slices.ContainsFunc(entries, onTime) && !slices.Contains(names, entry.Name) {
 			names = append(names, entry.Name)
 		}
 	}
