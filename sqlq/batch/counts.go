@@ -22,8 +22,8 @@ type Counts struct {
 	Cancelled int `json:"cancelled"`
 	// FailedChildren are the child batches in the state [Failed].
 	FailedChildren int `json:"failed_children"`
-	// Unknown members ended without a record of how: their rows were deleted, or a worker without
-	// the job record acked or dropped them.
+	// Unknown members ended without a record of how: their rows were deleted, a worker without the
+	// job record acked or dropped them, or a consumer of dead letters did.
 	Unknown int `json:"unknown"`
 }
 
@@ -52,9 +52,11 @@ var finalStates = [isAdded]sqlq.FinalState{
 }
 
 // category returns the category of a member t in the job table. A processed row that says "dead"
-// was redriven and then handled by an older release, so its outcome is unknown.
+// was redriven and then handled by an older release, so its outcome is unknown. So is that of a dead
+// letter that a consumer has processed: it is outside the batch's queues, and has had two attempts.
 func (s *store) category() string {
 	text := fmt.Sprintf("CASE WHEN %s IS NULL THEN CASE WHEN %s THEN %d ELSE %d END", s.column(schema.RoleProcessedAt), s.live(), isPending, isDead)
+	text += fmt.Sprintf(" WHEN %s > 2 AND (%s) IS NOT TRUE THEN %d", s.column(schema.RoleAttempt), s.live(), isUnknown)
 	for _, c := range []int{isSucceeded, isDropped, isExpired, isCancelled} {
 		text += fmt.Sprintf(" WHEN %s = '%s' THEN %d", s.column(schema.RoleFinalState), finalStates[c], c)
 	}

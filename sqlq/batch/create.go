@@ -99,8 +99,13 @@ func (s *store) checkCompletion(m *settle.Message) error {
 		return errors.New("it could be skipped as a duplicate; remove its unique key or ID")
 	case m.To != "" && !l.Has(schema.RoleGroup):
 		return fmt.Errorf("its queue is %q, but the table has no Group column; remove job.To", m.To)
+	case m.Key != "" && !l.Has(schema.RoleKey):
+		return errors.New("it has a key, but the table has no Key column; remove job.Key")
+	case m.Expires > 0 && !l.Has(schema.RoleExpiresAt):
+		return errors.New("it expires, but the table has no ExpiresAt column; remove job.Expires")
 	}
-	return cmp.Or(lifetime.Check(m), l.Misfit(schema.RoleGroup, m.To), l.Misfit(schema.RoleKey, m.Key), l.Misfit(schema.RolePriority, int64(m.Priority)))
+	return cmp.Or(lifetime.Check(m), l.Misfit(schema.RoleGroup, m.To), l.Misfit(schema.RoleKey, m.Key), l.Misfit(schema.RolePriority, int64(m.Priority)),
+		l.Misfit(schema.RolePayload, s.db.Dialect.Body(l.Column(schema.RolePayload), m.Body)))
 }
 
 // Create creates an open batch. Add its members, and then call [Batch.Close]. A crash before Close
