@@ -1,6 +1,7 @@
 package job_test
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -30,8 +31,9 @@ import (
 // shop is a database with a jobs table and a ledger, and a worker that runs each job's own function.
 type shop struct {
 	database
-	kind  string
-	works sync.Map // from a job's argument to its jobFunc
+	kind       string
+	deadLetter string   // replaces that of shopOptions
+	works      sync.Map // from a job's argument to its jobFunc
 }
 
 type jobFunc = func(ctx context.Context, d *settle.Delivery) error
@@ -59,7 +61,8 @@ func (s *shop) start(t *testing.T, transactional bool) (stop func()) {
 		work, _ := s.works.Load(name)
 		return work.(jobFunc)(ctx, d)
 	})
-	if o := shopOptions; transactional {
+	o := shopOptions
+	if o.DeadLetter = cmp.Or(s.deadLetter, o.DeadLetter); transactional {
 		o.Workers, o.Timeout = 1, time.Minute
 		s.handleTx(rt, router.Handler(), o)
 	} else {
@@ -182,6 +185,8 @@ func TestSteps_OnEveryDatabase(t *testing.T) {
 			{"restart", sleepSurvivesRestart},
 			{"debounce", replacementForgetsSteps},
 			{"HandleTx", stepsUnderHandleTx},
+			{"unique while waiting", startedStepsDoNotAbsorbAChange},
+			{"dead-letter table", stepsSurviveADeadLetterTable},
 		} {
 			t.Run(c.name, func(t *testing.T) { c.test(t, s) })
 		}

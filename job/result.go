@@ -133,12 +133,12 @@ func storedResult(ctx context.Context, queue sqlq.Queue, id string) ([]byte, err
 		return nil, err
 	case info.State != sqlq.StateProcessed && info.State != sqlq.StateElsewhere:
 		return nil, ErrNotFinished
+	case info.State == sqlq.StateElsewhere && info.Final != sqlq.FinalDead: // the ack of a dead letter is no success
+		return nil, fmt.Errorf("%w: it is in the queue %q; pass that queue, unless it holds dead letters", sqlq.ErrNotFound, info.Group)
 	case info.Final == sqlq.FinalSucceeded:
 		return info.Result, nil
 	case info.Final != "":
 		return nil, &EndedError{State: info.Final, Cause: info.Cause}
-	case info.State == sqlq.StateElsewhere:
-		return nil, fmt.Errorf("%w: it is in the queue %q; pass that queue, unless it holds dead letters", sqlq.ErrNotFound, info.Group)
 	}
 	return nil, fmt.Errorf("%w: its final state is unknown; apply the table's migrations, and use sqlq.Jobs in every worker", ErrNoRecord)
 }

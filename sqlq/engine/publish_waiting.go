@@ -45,19 +45,22 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 	if all.unsupported != nil {
 		return all, nil
 	}
-	waits := func(prefix string) string { return waitingCondition(l, prefix) }
+	waits := [2]func(string) string{ // indexed by Unique.Replace
+		func(prefix string) string { return waitingCondition(l, prefix, false) },
+		func(prefix string) string { return waitingCondition(l, prefix, true) },
+	}
 	for i, withID := range []bool{false, true} {
 		row := newInsertion(l, withID, true)
 		row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
 		for j, replace := range []string{"", replacement(l)} {
-			if all.statements[i][j], err = schema.CompileAll(l, d.OnceWaiting(l, row, waits, replace)); err != nil {
+			if all.statements[i][j], err = schema.CompileAll(l, d.OnceWaiting(l, row, waits[j], replace)); err != nil {
 				return all, err
 			}
 		}
 	}
-	if pin := l.KeyGuards(waits("t.")).Pin; pin != "" {
+	if pin := l.KeyGuards(waits[0]("t.")).Pin; pin != "" {
 		all.look, err = schema.CompileAll(l, []string{pin, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s",
-			l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits("t."))})
+			l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits[0]("t."))})
 	}
 	return all, err
 }
@@ -68,8 +71,14 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 // An expired lease does not meet it, because its handler may still ack. A row that has had an
 // attempt meets it only during a retry delay: once due, it may be running under an advisory lock,
 // which a consumer can use even if this publisher's form is Lease.
-func waitingCondition(l *Layout, prefix string) string {
+//
+// A row with steps resumes instead of starting again, so it meets the condition only if the new
+// message replaces it, which clears the steps.
+func waitingCondition(l *Layout, prefix string, replaces bool) string {
 	var all []string
+	if l.Has(RoleSteps) && !replaces {
+		all = append(all, prefix+l.Q(RoleSteps)+" IS NULL")
+	}
 	inPlace := "" // a FIFO row that waits for its retry
 	if schema.CanMark(l) {
 		inPlace = " OR " + schema.Marked(l, prefix)

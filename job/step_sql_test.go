@@ -1,0 +1,160 @@
+package job_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/postgres"
+)
+
+// A job that has stored what it read cannot see a later change, so that change needs its own job.
+func startedStepsDoNotAbsorbAChange(t *testing.T, s *shop) {
+	work := func(ctx context.Context, _ *settle.Delivery) error {
+		return errors.Join(errOf(job.Step(ctx, "read", constant(1))), job.Sleep(ctx, "pause", time.Hour))
+	}
+	key, stop := job.UniqueWhileWaiting("changed"), s.start(t, false)
+	sleeping := s.submit(t, work, key)
+	s.await(t, sleeping, func(i sqlq.Info) bool { return i.Snoozes == 1 })
+	stop()
+	assert.Equal(t, sleeping, s.submit(t, work, job.Unique("changed")))
+	next := s.submit(t, work, key)
+	assert.NotEqual(t, sleeping, next)
+	assert.Equal(t, next, s.submit(t, work, key), "a job without steps is still waiting")
+}
+
+func stepsSurviveADeadLetterTable(t *testing.T, s *shop) {
+	require.NoError(t, engine.NewQueue(s.Database(), sqlq.Jobs("jobs_dead", "default")).CreateTable(t.Context()))
+	s.deadLetter = "table:jobs_dead"
+	defer func() { s.deadLetter = "" }()
+	keys := make(chan string, 2)
+	s.submit(t, func(ctx context.Context, _ *settle.Delivery) error {
+		if _, err := job.StepTx(ctx, s.DB, "book", book(60, nil)); err != nil {
+			return err
+		}
+		return errOf(job.Step(ctx, "charge", func(ctx context.Context) (int, error) {
+			keys <- job.IdempotencyKey(ctx)
+			return 0, settle.Permanent(errors.New("declined"))
+		}))
+	})
+	s.start(t, false)
+	sqltest.Eventually(t, s.Database(), 1, "SELECT count(*) FROM jobs_dead")
+	result, err := deadletter.SendBack(t.Context(), s.queue.DeadLetters(s.deadLetter), deadletter.Filter{}, deadletter.Options{})
+	require.NoError(t, err)
+	require.Equal(t, 1, result.Done)
+	assert.Equal(t, <-keys, <-keys)
+	assert.Equal(t, 1, s.booked(t, 60))
+}
+
+func TestWait_ReportsADroppedJob(t *testing.T) {
+	s := &shop{database: openTable(t, sqltest.SQLite, sqlq.Jobs("jobs", "default"))}
+	id, rt := s.submit(t, nil), &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt.Handle(s.queue, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Drop(errors.New("obsolete")) }, shopOptions)
+	defer runUntilStopped(t, rt)()
+	var end *job.EndedError
+	require.ErrorAs(t, errOf(wait[struct{}](t, s, id)), &end)
+	assert.Equal(t, job.EndedError{State: sqlq.FinalDropped, Cause: "obsolete"}, *end)
+}
+
+func runUntilStopped(t *testing.T, rt *settle.Runtime) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { assert.NoError(t, rt.Run(ctx)) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+func TestSleep_KeepsItsPositionOnlyWithStrictOrder(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL} {
+		for _, strict := range []bool{false, true} {
+			t.Run(fmt.Sprint(kind, " ", strict), func(t *testing.T) {
+				table := sqlq.Jobs("jobs", "default")
+				table.FIFO, table.StrictOrder, table.Priority = true, strict, ""
+				s, pause := &shop{database: openTable(t, kind, table)}, time.Hour
+				if strict {
+					pause = 200 * time.Millisecond
+				}
+				var woke atomic.Bool
+				s.submit(t, func(ctx context.Context, d *settle.Delivery) error {
+					began, err := job.Step(ctx, "began", constant(time.Now()))
+					if err = errors.Join(err, job.Sleep(ctx, "pause", pause)); err == nil {
+						assert.GreaterOrEqual(t, time.Since(began), pause)
+						assert.Equal(t, 1, d.Attempt)
+						woke.Store(true)
+					}
+					return err
+				}, job.Key("k"))
+				second := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error { return job.SetResult(ctx, woke.Load()) }, job.Key("k"))
+				s.start(t, false)
+				waited, err := wait[bool](t, s, second)
+				require.NoError(t, err)
+				assert.Equal(t, strict, waited)
+			})
+		}
+	}
+}
+
+// Every worker holds a connection, and the steps share the two that remain.
+func TestStepTx_RunsUnderHandleTxOnTheSmallestPool(t *testing.T) {
+	const workers = 4
+	config, err := pgxpool.ParseConfig(sqltest.Home(t, sqltest.Postgres))
+	require.NoError(t, err)
+	config.MaxConns = workers + 2
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer pool.Close()
+	db, err := postgres.Wrap(pool, postgres.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	queue := db.Queue(sqlq.Jobs("jobs", "default"))
+	require.NoError(t, queue.CreateTable(t.Context()))
+	require.NoError(t, errOf(order.EnqueueMany(t.Context(), queue, make([]string, workers))))
+	var started atomic.Int32
+	all := make(chan struct{})
+	router, rt := job.NewTxRouter[pgx.Tx](), &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	order.Work(router, func(ctx context.Context, _ string, _ *settle.Delivery) error {
+		if started.Add(1) == workers {
+			close(all)
+		}
+		select {
+		case <-all:
+		case <-ctx.Done():
+		}
+		return errors.Join(errOf(job.Step(ctx, "plain", constant(1))), errOf(job.StepTx(ctx, db, "tx", func(context.Context, pgx.Tx) (int, error) { return 1, nil })))
+	})
+	postgres.HandleTx(rt, queue, router.Handler(), settle.Options{Workers: workers})
+	defer runUntilStopped(t, rt)()
+	sqltest.Eventually(t, db.Database(), workers, "SELECT count(*) FROM jobs WHERE final_state = 'succeeded' AND attempt = 2")
+}
+
+func TestWait_DoesNotTakeAConsumedDeadLetterForASuccess(t *testing.T) {
+	s := &shop{database: openTable(t, sqltest.SQLite, sqlq.Jobs("jobs", "default"))}
+	id := s.submit(t, func(context.Context, *settle.Delivery) error { return settle.Permanent(errors.New("declined")) })
+	s.start(t, false)
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt.Handle(s.queue.WithQueue("default.dead"), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+	defer runUntilStopped(t, rt)()
+	s.await(t, id, func(i sqlq.Info) bool { return !i.Processed.IsZero() })
+	err := errOf(wait[struct{}](t, s, id))
+	assert.ErrorIs(t, err, sqlq.ErrNotFound)
+	assert.ErrorContains(t, err, `"default.dead"`)
+}
