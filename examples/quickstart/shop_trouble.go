@@ -50,4 +50,6 @@ func (s *shop) startTrouble(ctx context.Context, rt *settle.Runtime) error {
 		s.jobs.Publish(ctx, emptyJob("invoice.print"))) // the shop has no handler for this type
 }
 
-func emptyJob(jobType string) settle.Message { return settle.Message{Type: jobType, Body: []byte("{}")} }
+func emptyJob(jobType string) settle.Message {
+	return settle.Message{Type: jobType, Body: []byte("{}")}
+}
