@@ -16,7 +16,7 @@ import (
 // This file implements the rate limit and the circuit breaker of a subscription.
 
 // Rate is a rate limit for one subscription in one process. Messages beyond the limit stay in the
-// queue. RabbitMQ and Pulsar still send up to Prefetch messages ahead, and held messages count too,
+// queue. Brokers still send up to Prefetch messages ahead, and held messages count too,
 // so keep a custom Prefetch below ten minutes of messages.
 type Rate struct {
 	// PerSecond is the sustained number of deliveries per second. Zero means no limit.

@@ -26,7 +26,7 @@ type Message struct {
 	// Body is the payload. The publisher does not retain it after Publish returns.
 	Body []byte
 	// Headers are the message's metadata. String values work on every backend. A value may nest at
-	// most 32 lists or maps, and a message may have at most 8,000 values, counting list items and
+	// most 30 lists or maps, and a message may have at most 8,000 values, counting list items and
 	// map entries.
 	Headers Headers
 	// Delay makes this a delayed job: consumers do not receive it until this time has passed.
@@ -106,7 +106,7 @@ const (
 	HeaderDeadAt      = "x-settle-dead-at" // when it was dead-lettered, in Unix milliseconds
 )
 
-// HeaderSnoozes carries Delivery.Snoozes in the copy of a snoozed message on RabbitMQ and Pulsar.
+// HeaderSnoozes carries Delivery.Snoozes in the copy of a snoozed message on a broker.
 const HeaderSnoozes = "x-settle-snoozes"
 
 // Headers that carry a field of a [Message] on backends that have no such field: as properties on

@@ -25,7 +25,8 @@ type Options struct {
 	// handler. The default of 0 means no limit.
 	MaxAttempts int
 	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a topic, or a group in
-	// a queue table. If it is empty, dead-lettering a message drops it.
+	// a queue table. If it is empty, dead-lettering a message drops it. Kafka and queue tables
+	// require it with MaxAttempts.
 	DeadLetter string
 	// MaxParked is how many deliveries may be parked in addition to Prefetch. A delivery is parked
 	// when the server rejects its settlement, which is then retried with exponential backoff.
@@ -56,7 +57,7 @@ type Options struct {
 	// set.
 	//
 	// Lanes do not span processes. For that, use a single active consumer on RabbitMQ, Key_Shared
-	// on Pulsar, or a FIFO queue table.
+	// on Pulsar, OrderByKey on Kafka, or a FIFO queue table.
 	Lane func(*Delivery) string
 	// Rate is the rate limit of this subscription in this process. The default is no limit.
 	Rate Rate

@@ -105,8 +105,8 @@ func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, 
 var waitPolls = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
 
 // Wait is like [Result], but waits until the job ends, in whichever process it runs. It reads the
-// job's row with pauses that grow to at most a second, and returns if a read fails. If ctx ends
-// first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
+// job's row with a backoff of up to a second, and returns if a read fails. If ctx ends first,
+// the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
 func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 	for poll := 1; ; poll++ {
 		result, err := Result[R](ctx, queue, id)

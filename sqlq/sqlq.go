@@ -3,7 +3,8 @@
 //
 // # A first queue
 //
-// [Standard] describes the recommended table. One table can hold many queues, called groups:
+// [Standard] describes a basic table. [Jobs] adds priorities, completed jobs and the job record, and is
+// recommended for background jobs. One table can hold many queues, called groups:
 //
 //	db, err := sqlite.Open("app.db", sqlite.Options{})
 //	emails := db.Queue(sqlq.Standard("jobs", "emails"))
@@ -42,6 +43,6 @@
 // same columns, and the row moves there in one transaction. Package deadletter lists and redrives
 // these rows.
 //
-// The packages outbox, inbox and schedule build on the same databases. Package engine is for
-// implementing another database.
+// The packages outbox, inbox, schedule, batch and control build on the same databases. Package engine
+// is for implementing another database.
 package sqlq

@@ -15,7 +15,7 @@
 // A [Runner] interrupts and resumes a handler with durable steps, and shows its result and progress.
 //
 // The queue may be a queue table, an outbox's Publisher, the result of their In methods, or a queue of
-// package settlemem, which stands in for RabbitMQ and Pulsar.
+// package settlemem, which stands in for a broker.
 package jobtest
 
 import (

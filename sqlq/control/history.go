@@ -54,7 +54,7 @@ type Counts struct {
 	Retried      int64 `json:"retried,omitempty"` // including failed settlements
 	DeadLettered int64 `json:"dead,omitempty"`
 	// Calls is the number of these deliveries that reached a handler, and Time the sum of their handler
-	// times. Each delivery of a batch has the time of the whole batch.
+	// times. Under a batch handler, each delivery has the time of the whole call.
 	Calls int64         `json:"calls,omitempty"`
 	Time  time.Duration `json:"time,omitempty"`
 }

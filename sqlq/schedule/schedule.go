@@ -5,7 +5,7 @@
 //	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{{
 //		Name: "invoices",
 //		When: schedule.Cron("30 6 * * mon-fri", "Europe/Berlin"),
-//		To:   invoices, // a queue table, or an outbox for RabbitMQ and Pulsar
+//		To:   invoices, // a queue table, or an outbox for a broker
 //		Message: func(at time.Time) settle.Message {
 //			return settle.Message{Body: []byte(at.Format(time.DateOnly))}
 //		},
