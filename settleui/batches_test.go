@@ -67,3 +67,24 @@ func TestBatches_ShowProgressAndFailedMembersAndCancel(t *testing.T) {
 		assert.Equal(t, code, v.open("?view=batches&"+address).code, address)
 	}
 }
+
+func TestBatches_ClosedBatchWithoutPendingMembersNamesTheService(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	queue := db.Queue(sqlq.Jobs("jobs", "imports"))
+	batches := batch.New(queue, batch.Options{})
+	require.NoError(t, errors.Join(queue.CreateTable(ctx), batches.CreateTable(ctx)))
+	b, err := batches.Create(ctx)
+	require.NoError(t, err)
+	receipts, err := b.Enqueue(ctx, settle.Message{})
+	require.NoError(t, errors.Join(err, b.Close(ctx)))
+
+	v := &visitor{t: t, page: settleui.NewStandalone(settleui.Options{Batches: []*batch.Batches{batches}})}
+	address := "?view=batches&id=" + b.ID()
+	assert.NotContains(t, v.open(address).text(), "rt.Add(batches)")
+	require.NoError(t, queue.Cancel(ctx, receipts[0].ID))
+	assert.Contains(t, v.open(address).text(), "rt.Add(batches)")
+}

@@ -57,7 +57,16 @@ func (s *shell) withBatches(do func(ctx context.Context, cmd *cli.Command, bs *b
 		if err != nil {
 			return err
 		}
-		return do(ctx, cmd, bs, cmd.Args().First())
+		if bs.Table().Batch == "" {
+			return usageErrorf("table %q has no batch_id column; name another table with -table, or migrate it with the SQL from settle init -tables queue@VERSION,batch", t.table.Name)
+		}
+		switch err = do(ctx, cmd, bs, cmd.Args().First()); {
+		case errors.Is(err, batch.ErrNoTable):
+			return usageErrorf("table %q: %w; create it with the SQL from settle init -tables batch", t.table.Name, batch.ErrNoTable)
+		case errors.Is(err, batch.ErrNotFound):
+			return fmt.Errorf("%w; it may have been purged; settle batches list prints the IDs", err)
+		}
+		return err
 	}
 }
 
@@ -147,6 +156,11 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 	}
 	if next != "" {
 		s.note("\nfor more failed members, add -after %s", shellQuote(next))
+	}
+	if b.State == batch.Open {
+		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or it is cancelled")
+	} else if b.Finished.IsZero() && b.Pending == 0 {
+		s.note("\nno member is pending; if the batch does not finish, check that a process runs the batch service: rt.Add(batches)")
 	}
 	return nil
 }

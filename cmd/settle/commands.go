@@ -21,7 +21,7 @@ func (s *shell) commands() *cli.Command {
 	redrive := s.command("send-back", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changeFlags(),
 		&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead"}))
 	redrive.Aliases = []string{"redrive"}
-	schema := s.command("init", "print the SQL that creates the queue table, for a migration tool", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
+	schema := s.command("init", "print the SQL that creates a sqlq.Standard table, or with -tables a sqlq.Jobs table and the others", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
 		&cli.BoolFlag{Name: "down", Usage: "print the SQL that drops it"},
 		&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
 		&cli.BoolFlag{Name: "control", Usage: "print the SQL for the control table, which stores pauses and limits, instead"},

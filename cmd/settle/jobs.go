@@ -310,7 +310,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	job, err := q.Job(ctx, args[1], q.deadLetter)
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
-		return fmt.Errorf("%w; it may have completed; to find a message ID, use settle jobs list -id", err)
+		return fmt.Errorf("%w; it may be in another queue, or have completed and been deleted; to find a message ID, use settle jobs list -id", err)
 	case err != nil:
 		return err
 	case cmd.Bool("json"):

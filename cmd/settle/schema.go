@@ -36,7 +36,9 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 		up, down, err = controlSchema(cmd, name)
 	default:
 		name = cmd.String("table")
-		up, down, err = queueSchema(cmd, name)
+		if up, down, err = queueSchema(cmd, name); err == nil && !cmd.Bool("down") {
+			defer s.note("note: this is a sqlq.Standard table; for sqlq.Jobs use -tables queue, or -tables all for all of settle's tables")
+		}
 	}
 	switch dir := cmd.String("dir"); {
 	case err != nil:

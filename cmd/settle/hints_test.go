@@ -1,0 +1,67 @@
+package main
+
+import (
+	"errors"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// settle status prints control names, and users paste them into the other commands.
+func TestControlName_IsRejectedInPlaceOfItsQueue(t *testing.T) {
+	file(t, sqlq.Standard("jobs", "default"), "default.dead", "timeout")
+	for want, commands := range map[string][][]string{
+		`write "default"`:      {{"publish", "jobs/default"}, {"depth", "jobs/default"}, {"jobs", "list", "jobs/default"}},
+		`write "default.dead"`: {{"dead", "list", "jobs/default.dead"}},
+	} {
+		for _, args := range commands {
+			a := call(t, "body", args...)
+			assert.Equal(t, exitUsage, a.code, args)
+			assert.Contains(t, a.errs, want, args)
+		}
+	}
+	assert.Zero(t, call(t, "body", "publish", "-allow-unknown", "jobs/default").code)
+	assert.Zero(t, call(t, "", "depth", "jobs/default").code, "a queue of that name exists now")
+}
+
+func TestInit_PointsFromStandardTableToJobs(t *testing.T) {
+	a := call(t, "", "init", "sqlite")
+	assert.Contains(t, a.errs, "-tables queue")
+	assert.NotContains(t, a.out, "-tables")
+	for _, flag := range []string{"-tables=queue", "-control", "-down"} {
+		assert.Empty(t, call(t, "", "init", flag, "sqlite").errs, flag)
+	}
+}
+
+func TestBatches_NameTheFixForSetupMistakes(t *testing.T) {
+	ctx, path := t.Context(), filepath.Join(t.TempDir(), "app.db")
+	t.Setenv("SETTLE_URL", "sqlite:"+path)
+	db, err := sqlite.Open(path, sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	queue := db.Queue(sqlq.Jobs("jobs", "imports"))
+	require.NoError(t, errors.Join(queue.CreateTable(ctx), db.Queue(sqlq.Standard("plain", "imports")).CreateTable(ctx)))
+	assert.Contains(t, call(t, "", "-table", "plain", "batches", "list").errs, "settle init -tables queue@VERSION,batch")
+	assert.Contains(t, call(t, "", "batches", "list").errs, "settle init -tables batch")
+
+	batches := batch.New(queue, batch.Options{})
+	require.NoError(t, batches.CreateTable(ctx))
+	assert.Contains(t, call(t, "", "batches", "show", "customers.csv").errs, "settle batches list")
+	b, err := batches.Create(ctx)
+	require.NoError(t, err)
+	receipts, err := b.Enqueue(ctx, settle.Message{})
+	require.NoError(t, err)
+	hint := func() string { return call(t, "", "batches", "show", b.ID()).errs }
+	assert.Contains(t, hint(), "Batch.Close")
+	require.NoError(t, b.Close(ctx))
+	assert.Empty(t, hint(), "a member is pending")
+	require.NoError(t, queue.Cancel(ctx, receipts[0].ID))
+	assert.Contains(t, hint(), "rt.Add(batches)")
+}
