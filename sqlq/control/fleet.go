@@ -165,7 +165,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		f.Queues, f.Attention = append(f.Queues, e.QueueHealth), append(f.Attention, e.attention(&f)...)
 	}
 	for _, name := range o.Overdue {
-		f.Attention = append(f.Attention, Attention{AttentionOverdue, "", name, "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails."})
+		f.Attention = append(f.Attention, Attention{AttentionOverdue, "", name, "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, delete its row from the schedule table."})
 	}
 	slices.SortStableFunc(f.Attention, func(a, b Attention) int { return slices.Index(urgency, a.Kind) - slices.Index(urgency, b.Kind) })
 	return f, nil
