@@ -50,3 +50,15 @@ func TestPriority_WarnsOnceIfTheTableHasNone(t *testing.T) {
 		assert.Equal(t, c.warnings, strings.Count(log.String(), "priority ignored"), i)
 	}
 }
+
+func TestSetResult_WarnsOnceIfTheQueueKeepsNoRecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		report, r := job.Define[int]("unrecorded"), job.NewRouter()
+		report.Work(r, func(ctx context.Context, n int, _ *settle.Delivery) error { return job.SetResult(ctx, n) })
+		w := newWorker().run(t, r, settle.Options{MaxAttempts: 2})
+		enqueue(t, w.queue, report, 1)
+		enqueue(t, w.queue, report, 2)
+		synctest.Wait()
+		assert.Equal(t, 1, w.logged("keeps no job record"))
+	})
+}

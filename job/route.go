@@ -3,6 +3,7 @@ package job
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 
@@ -16,7 +17,8 @@ type route struct {
 	*policy
 	handle func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
 	marker typed.Policy
-	warned sync.Once
+
+	warned, warnedOfRecord sync.Once
 }
 
 func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) settle.Outcome) *route {
@@ -51,6 +53,12 @@ func (r *route) run(ctx context.Context, tx any, d *settle.Delivery) settle.Outc
 		})
 	}
 	o := recorded(ctx, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
+	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
+		r.warnedOfRecord.Do(func() {
+			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),
+				"hint", "create the queue from sqlq.Jobs, and apply its migrations")
+		})
+	}
 	if r.backoff != nil && o.Action() == settle.ActionRetry && o.Delay() == 0 && !undecided(o) {
 		return settle.RetryAfter(r.backoff.Delay(d.Attempt), o.Cause())
 	}
