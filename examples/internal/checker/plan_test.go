@@ -116,7 +116,7 @@ func TestPlan_CoversEveryPair(t *testing.T) {
 	}
 	// Configurations that are drawn at random do not depend on the planner's search.
 	random, valid := rand.New(rand.NewPCG(fixedSeed, 1)), 0
-	for range 50_000 {
+	for range 150_000 {
 		var c config
 		for _, d := range dimensions {
 			c = append(c, d[random.IntN(len(d))])

@@ -37,6 +37,10 @@ const (
 	unknownGrace = 5 * time.Second
 )
 
+// longRowLease is for FIFO tables on MySQL and MariaDB. A settlement there may take a tenth of the
+// lease, and one that keeps its position needs several round trips to a server that other tests load.
+const longRowLease = 6 * time.Second
+
 var silent = slog.New(slog.DiscardHandler)
 
 // setup turns a configuration into settle's types. The test passes it to its workers as JSON.
@@ -67,6 +71,8 @@ func (s setup) table() sqlq.Table {
 	}
 	t.Form, t.FIFO, t.StrictOrder = sqlq.Lease{For: rowLease}, c.has(fifo, strictOrder), c.has(strictOrder)
 	switch {
+	case t.FIFO && c.has(onMySQL, onMariaDB):
+		t.Form = sqlq.Lease{For: longRowLease}
 	case c.has(rowLock):
 		t.Form = sqlq.RowLock{}
 	case c.has(advisoryLock):
