@@ -104,7 +104,8 @@ func readRecord(d *settle.Delivery, r *kgo.Record) {
 // large allocations.
 type recordWriter struct {
 	now     time.Time
-	left    int // messages that remain to be written
+	left    int    // messages that remain to be written
+	topic   string // the last valid one
 	bytes   []byte
 	headers []kgo.RecordHeader
 }
@@ -130,8 +131,11 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 	case m.Delay != 0:
 		return fmt.Errorf("Message.Delay (%v) is not supported; publish through an outbox, or remove it", m.Delay)
 	}
-	if reason := checkTopicName(topic); reason != "" {
-		return errors.New(reason)
+	if topic != w.topic {
+		if reason := checkTopicName(topic); reason != "" {
+			return errors.New(reason)
+		}
+		w.topic = topic
 	}
 	if err := lifetime.Check(m); err != nil {
 		return err
