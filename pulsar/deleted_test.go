@@ -105,11 +105,16 @@ func TestADeletedSubscriptionIsSaid(t *testing.T) {
 				v.do(http.MethodDelete, path(part)+"/subscription/"+subscriptionName+"?force=true", nil)
 			}
 			await(t, "it does not go on", func() bool { return j.noticed(settle.NoticeOpened) > opened })
-			publish(t, &Publisher{Broker: b, Topic: topic}, "after")
-			await(t, "work does not go on", func() bool { return j.ackedOf([]string{"after"}) == 1 })
+			// The session can reopen between two deletions. With FromNow, a partition then skips messages
+			// until the session has reopened again.
+			await(t, "work does not go on", func() bool {
+				publish(t, &Publisher{Broker: b, Topic: topic}, "after")
+				return j.ackedOf([]string{"after"}) == 1
+			})
 			r.stop()
 			said := j.noticesOf(settle.NoticeWeakened)
-			require.Len(t, said, 1)
+			require.NotEmpty(t, said)
+			assert.LessOrEqual(t, len(said), len(parts))
 			assert.ErrorContains(t, said[0].Err, c.says)
 		})
 	}
