@@ -60,11 +60,15 @@ func (d *declarer) messages(ctx context.Context, queue string) (int, error) {
 }
 
 // countReady returns the number of ready messages, using do to make the request.
-func countReady(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error, queue string) (n int, err error) {
-	err = do(ctx, func(ch *amqp.Channel) error {
+func countReady(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error, queue string) (int, error) {
+	var n int
+	err := do(ctx, func(ch *amqp.Channel) error {
 		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		n = q.Messages
 		return err
 	})
-	return n, err
+	if err != nil {
+		return 0, err // an abandoned request may still write n
+	}
+	return n, nil
 }

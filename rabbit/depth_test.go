@@ -1,0 +1,32 @@
+package rabbit
+
+import (
+	"context"
+	"testing"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
+)
+
+// A request outlives its caller when the context ends. The race detector checks that they share no result.
+func TestCountReady_IgnoresAnAbandonedRequest(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	queue, _ := rawQueue(t, url, nil)
+	conn, err := amqp.Dial(url)
+	require.NoError(t, err)
+	defer conn.Close()
+	ch, err := conn.Channel()
+	require.NoError(t, err)
+	late := make(chan error, 1)
+	n, err := countReady(t.Context(), func(_ context.Context, request func(*amqp.Channel) error) error {
+		go func() { late <- request(ch) }()
+		return context.Canceled
+	}, queue)
+	assert.NoError(t, <-late)
+	assert.ErrorIs(t, err, context.Canceled)
+	assert.Zero(t, n)
+}
