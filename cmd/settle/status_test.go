@@ -94,8 +94,8 @@ func TestStatus_ReportsOverdueSchedules(t *testing.T) {
 	require.NoError(t, (&schedule.Scheduler{DB: q}).CreateTable(t.Context()))
 	for entry, last := range map[string]time.Time{
 		"invoices: 30 6 * * *": time.Now().AddDate(0, 0, -3),
-		"moved: 30 6 * * *":    time.Now().AddDate(0, 0, -3),
-		"moved: 30 7 * * *":    time.Now(),
+		"retimed: 30 6 * * *":  time.Now().AddDate(0, 0, -3),
+		"retimed: 30 7 * * *":  time.Now(),
 	} {
 		_, err := q.Database().DB.Exec(t.Context(), "INSERT INTO schedules VALUES (?, ?)", entry, last.UTC().Format(time.RFC3339))
 		require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestStatus_ReportsOverdueSchedules(t *testing.T) {
 	a := call(t, "", "status", "-check")
 	assert.Equal(t, exitAttention, a.code)
 	assert.Contains(t, a.out, "overdue: invoices: ")
-	assert.NotContains(t, a.out, "moved")
+	assert.NotContains(t, a.out, "retimed")
 	assert.Equal(t, exitUsage, call(t, "", "status", "orders").code)
 }
 
