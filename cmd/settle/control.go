@@ -56,12 +56,9 @@ func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Contro
 	return all, err
 }
 
-// withQueue calls do with the state of the queue that the command's argument names.
-func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, control.Queue) error) error {
-	args, err := arguments(cmd, "QUEUE")
-	if err != nil {
-		return err
-	}
+// withControl calls do with the control table and its queues. The context of do ends after
+// requestTimeout.
+func withControl(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, []control.Queue) error) error {
 	ctl, end, err := openControl(cmd)
 	if err != nil {
 		return err
@@ -73,14 +70,25 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 	if err != nil {
 		return err
 	}
-	q, err := s.resolve(ctx, cmd, all, args[0])
+	return do(ctx, ctl, all)
+}
+
+// withQueue calls do with the state of the queue that the command's argument names.
+func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, control.Queue) error) error {
+	args, err := arguments(cmd, "QUEUE")
 	if err != nil {
 		return err
 	}
-	if !q.Known {
-		s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that sets Runtime.Control", q.Name)
-	}
-	return do(ctx, ctl, q)
+	return withControl(ctx, cmd, func(ctx context.Context, ctl *control.Control, all []control.Queue) error {
+		q, err := s.resolve(ctx, cmd, all, args[0])
+		if err != nil {
+			return err
+		}
+		if !q.Known {
+			s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that sets Runtime.Control", q.Name)
+		}
+		return do(ctx, ctl, q)
+	})
 }
 
 // resolve finds a queue by its name in the control table, or by the name that the other commands take.

@@ -107,18 +107,9 @@ func (s *shell) limitsList(ctx context.Context, cmd *cli.Command) error {
 			return s.printLimits(cmd, []control.Queue{q})
 		})
 	}
-	ctl, end, err := openControl(cmd)
-	if err != nil {
-		return err
-	}
-	defer end()
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	all, err := controlledQueues(ctx, cmd, ctl)
-	if err != nil {
-		return err
-	}
-	return s.printLimits(cmd, all)
+	return withControl(ctx, cmd, func(_ context.Context, _ *control.Control, all []control.Queue) error {
+		return s.printLimits(cmd, all)
+	})
 }
 
 func (s *shell) printLimits(cmd *cli.Command, queues []control.Queue) error {

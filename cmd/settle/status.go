@@ -28,22 +28,13 @@ func withFleet(ctx context.Context, cmd *cli.Command, do func(*control.Control, 
 	if cmd.NArg() > 0 {
 		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; the command shows all queues", cmd.Args().First()))
 	}
-	ctl, end, err := openControl(cmd)
-	if err != nil {
-		return err
-	}
-	defer end()
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	known, err := controlledQueues(ctx, cmd, ctl)
-	if err != nil {
-		return err
-	}
-	f, err := ctl.Fleet(ctx, control.FleetOptions{})
-	if err != nil {
-		return err
-	}
-	return do(ctl, known, f)
+	return withControl(ctx, cmd, func(ctx context.Context, ctl *control.Control, known []control.Queue) error {
+		f, err := ctl.Fleet(ctx, control.FleetOptions{})
+		if err != nil {
+			return err
+		}
+		return do(ctl, known, f)
+	})
 }
 
 // workers is `settle workers`.
