@@ -259,7 +259,7 @@ func newGate() *gate {
 	return g
 }
 
-// acknowledge is a handler that waits for the gate.
+// acknowledge is a handler that blocks until g is opened.
 func (g *gate) acknowledge(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 	select {
 	case <-g.opened:
