@@ -58,24 +58,30 @@ func (w *walk) nearLimit(ctx context.Context, d *amqp.Delivery) bool {
 	if spent == 0 || !d.Redelivered {
 		return false
 	}
-	if w.limit == 0 {
-		w.limit = -1
-		ctx, cancel := w.requestContext(ctx)
-		defer cancel()
-		at := w.broker.declarer(w.broker.consuming) // on the walk's connection, replies would wait behind messages
-		defer at.close()
-		f, err := at.probeQueue(ctx, w.queue)
-		switch {
-		case err != nil:
-			w.limit = 1 // an unnecessary copy loses nothing
-		case f.kind != "" && f.kind != Quorum.String():
-		case w.ch.server.atLeast(4, 0) && (!f.limitKnown || f.limit == noLimit):
-			w.limit = defaultDeliveryLimit
-		case f.limitKnown && f.limit >= 0:
-			w.limit = max(f.limit, 1)
-		}
-	}
+	w.probeLimit(ctx)
 	return w.limit > 0 && spent >= w.limit-1
+}
+
+// probeLimit sets w.limit, unless an earlier call has.
+func (w *walk) probeLimit(ctx context.Context) {
+	if w.limit != 0 {
+		return
+	}
+	w.limit = -1
+	ctx, cancel := w.requestContext(ctx)
+	defer cancel()
+	at := w.broker.declarer(w.broker.consuming) // on the walk's connection, replies would wait behind messages
+	defer at.close()
+	f, err := at.probeQueue(ctx, w.queue)
+	switch {
+	case err != nil:
+		w.limit = 1 // an unnecessary copy loses nothing
+	case f.kind != "" && f.kind != Quorum.String():
+	case w.ch.server.atLeast(4, 0) && (!f.limitKnown || f.limit == noLimit):
+		w.limit = defaultDeliveryLimit
+	case f.limitKnown && f.limit >= 0:
+		w.limit = max(f.limit, 1)
+	}
 }
 
 // addCopy adds a copy to the next batch.

@@ -374,29 +374,13 @@ func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b, _ := testBroker(t, url, nil)
-			dead, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum"})
-			queue, consuming := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead})
-			require.NoError(t, ch.QueueBind(queue, queue+".new", "amq.topic", false, nil))
-			p := &Publisher{Broker: b, Exchange: "amq.topic", RoutingKey: queue + ".new"}
-			require.NoError(t, p.Publish(within(t), make([]settle.Message, n+1)...))
-			deliveries, err := consuming.Consume(queue, "", false, false, false, false, nil)
-			require.NoError(t, err)
-			go func() {
-				for d := range deliveries {
-					_ = d.Reject(true)
-				}
-			}()
-			eventually(t, func() bool { return ready(t, ch, dead) == n+1 }, "the server has given them up")
-			spent, _ := count(drain(t, ch, dead, 1)[0].Headers[deliveryCountHeader])
-			require.Greater(t, spent, defaultDeliveryLimit, "they bring their count along")
-
+			b, ch, queue, dead := pastTheLimit(t, url, n)
 			letters := b.DeadLetters(dead)
 			look(t, letters)
-			eventually(t, func() bool { return ready(t, ch, dead) == n }, "all of them lie there")
+			eventually(t, func() bool { return ready(t, ch, dead) >= n }, "no dead letter is lost")
 			all, _, err := deadletter.List(within(t), letters, deadletter.Query{})
 			require.NoError(t, err)
-			require.Len(t, all, n)
+			require.Equal(t, n, len(all), "no dead letter is duplicated")
 			for _, l := range all {
 				assert.Equal(t, queue, l.To)
 				assert.Equal(t, "delivery_limit", l.Cause)
@@ -404,6 +388,41 @@ func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
 			}
 		})
 	}
+}
+
+// pastTheLimit returns a queue and its dead-letter queue, which has n messages that are past its delivery limit.
+func pastTheLimit(t *testing.T, url string, n int) (b *Broker, ch *amqp.Channel, queue, dead string) {
+	t.Helper()
+	b, _ = testBroker(t, url, nil)
+	dead, ch = rawQueue(t, url, amqp.Table{"x-queue-type": "quorum"})
+	queue, consuming := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead})
+	require.NoError(t, ch.QueueBind(queue, queue+".new", "amq.topic", false, nil))
+	p := &Publisher{Broker: b, Exchange: "amq.topic", RoutingKey: queue + ".new"}
+	require.NoError(t, p.Publish(within(t), make([]settle.Message, n+1)...))
+	deliveries, err := consuming.Consume(queue, "", false, false, false, false, nil)
+	require.NoError(t, err)
+	go func() {
+		for d := range deliveries {
+			_ = d.Reject(true)
+		}
+	}()
+	eventually(t, func() bool { return ready(t, ch, dead) == n+1 }, "the server has given them up")
+	spent, _ := count(drain(t, ch, dead, 1)[0].Headers[deliveryCountHeader])
+	require.Greater(t, spent, defaultDeliveryLimit, "they bring their count along")
+
+	return b, ch, queue, dead
+}
+
+// Acks let the server send further messages, and it drops those whose consumer is cancelled before they arrive.
+func TestWalk_DeletingAPageKeepsTheRestPastTheLimit(t *testing.T) {
+	t.Parallel()
+	const n, page = 100, 16
+	b, _, _, dead := pastTheLimit(t, services.URL(t, services.Rabbit), n)
+	letters := b.DeadLetters(dead)
+	require.NoError(t, letters.Walk(within(t), deadletter.Query{Limit: page}, func(*deadletter.Letter) deadletter.Action { return deadletter.ActionDelete }))
+	rest, _, err := deadletter.List(within(t), letters, deadletter.Query{})
+	require.NoError(t, err)
+	assert.Equal(t, n-page, len(rest))
 }
 
 // Letters that cannot go back stay, and those behind them go all the same, however many they are.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -52,6 +53,12 @@ type walk struct {
 	cancelling bool        // the current consumer is being cancelled
 	window     int         // the prefetch of the current consumer
 	held       int         // dead letters held by the current consumer
+
+	credit     atomic.Int64 // deliveries that the server may still send to the current consumer
+	lastTag    uint64       // of the latest delivery
+	earlierTag uint64       // of the last delivery to an earlier consumer
+	postponed  []removal    // acks that wait for the cancellation
+	lateAcks   int          // acks since the current consumer was cancelled
 
 	heldEarlier  int  // dead letters held by earlier consumers
 	moreRequeued bool // the latest message was requeued before, so the next may be too
@@ -172,15 +179,10 @@ func (w *walk) startRequest(request func() answer) {
 func (w *walk) finishRequest(a answer) {
 	w.pending = nil
 	w.fail(a.err)
-}
-
-// cancel ends the current consumer. Its deliveries close after the last prefetched message.
-func (w *walk) cancel(ctx context.Context) {
-	tag := w.tag()
-	w.cancelling = true
-	w.startRequest(func() answer {
-		return answer{err: w.do(ctx, func(ch *amqp.Channel) error { return ch.Cancel(tag, false) })}
-	})
+	for _, r := range w.postponed {
+		w.remove(r.letter, r.tag)
+	}
+	w.postponed = nil
 }
 
 // run examines the dead letters and applies each action. It requeues the rest, however the walk
@@ -233,36 +235,12 @@ func wasRequeued(d *amqp.Delivery) bool {
 func (w *walk) requeueAll(ctx context.Context) error {
 	if w.ch.IsClosed() {
 		if w.pending != nil {
-			<-w.pending
+			w.finishRequest(<-w.pending)
 		}
 		return nil // the server has requeued them
 	}
-	for deliveries := w.deliveries; deliveries != nil || w.pending != nil; {
-		if w.pending == nil && !w.cancelling {
-			w.cancel(ctx)
-		}
-		for w.saturated() {
-			w.publish(ctx)
-			w.settle(ctx, <-w.results)
-		}
-		w.ahead.waiting()
-		select {
-		case d, open := <-deliveries:
-			if !open {
-				deliveries = nil
-				continue
-			}
-			w.ahead.took(len(d.Body))
-			w.keep(ctx, &d)
-		case a := <-w.pending:
-			w.finishRequest(a)
-			if w.ch.abandoned.Load() || w.broker.ctx.Err() != nil {
-				deliveries = nil // they may never close
-			}
-		}
-	}
-	w.ahead.waiting()
-	w.finish(ctx)
+	w.drain(ctx)
+	w.flushAcks(ctx)
 	if w.ch.IsClosed() || w.ch.abandoned.Load() {
 		return nil
 	}
@@ -294,29 +272,6 @@ func (w *walk) requeueAll(ctx context.Context) error {
 		}
 	}
 	return err
-}
-
-// tag returns the current consumer's tag. The server requeues the messages of several consumers in
-// the order of their tags.
-func (w *walk) tag() string { return fmt.Sprintf("%s.dead.%06d", consumerTag, w.consumers) }
-
-// consume starts a consumer whose prefetch suits the message sizes seen so far.
-func (w *walk) consume(ctx context.Context) error {
-	w.heldEarlier += w.held
-	w.window, w.held = min(w.idealWindow(), max(4*w.window, firstWindow)), 0
-	if w.query.Limit > 0 && w.largest == 0 {
-		w.window = min(w.query.Limit, maxWindow)
-	}
-	w.consumers++
-	w.cancelling = false
-	return w.do(ctx, func(ch *amqp.Channel) (err error) {
-		if err = ch.Qos(w.window, 0, false); err != nil {
-			return err
-		}
-		// The low priority lets the queue's regular consumers go first.
-		w.deliveries, err = ch.Consume(w.queue, w.tag(), false, false, false, false, amqp.Table{"x-priority": int32(-1)})
-		return err
-	})
 }
 
 // idealWindow returns the prefetch that fits windowBytes.
@@ -363,7 +318,7 @@ func (w *walk) next(ctx context.Context) *amqp.Delivery {
 		select {
 		case d, open := <-deliveries:
 			if open {
-				w.ahead.took(len(d.Body))
+				w.took(&d)
 				return &d
 			}
 			if w.pending != nil {
@@ -439,6 +394,9 @@ func (w *walk) examine(ctx context.Context, d *amqp.Delivery) bool {
 		w.shown++
 		action = w.visit(l)
 	}
+	if action == deadletter.ActionSendBack || action == deadletter.ActionDelete {
+		w.probeLimit(ctx) // see remove
+	}
 	switch action {
 	case deadletter.ActionStop:
 		w.keep(ctx, d)
@@ -463,15 +421,4 @@ func (w *walk) examine(ctx context.Context, d *amqp.Delivery) bool {
 	}
 	w.renew(ctx)
 	return true
-}
-
-// remove acks a dead letter, and reports the result if l is not nil.
-func (w *walk) remove(l *deadletter.Letter, tag uint64) {
-	err := w.ch.Ack(tag, false)
-	if err != nil {
-		w.fail(writeError(err))
-	}
-	if l != nil {
-		w.query.Tell(l, err)
-	}
 }
