@@ -55,7 +55,7 @@ func Spawn(t testing.TB, role string, args ...string) *Process {
 	require.NoError(t, err)
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), childRole+"="+role, childArgs+"="+string(list))
-	cmd.Stderr = os.Stderr
+	cmd.Stderr = t.Output() // so that a failure shows a panic or a data race of the process
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
