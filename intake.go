@@ -58,6 +58,7 @@ type intake struct {
 	limit        int        // the prefetch
 	inFlight     int        // reserved by receivers, queued here or in a lane, or with a worker
 	reserved     int        // the part of inFlight that is reserved for running Receive calls
+	overlap      int        // the least capacity for a Receive while another is running
 	excess       int        // held deliveries beyond Traits.MaxHeld, which lower the limit
 	throttle     int        // the bound that a shared limit imposes, if throttled
 	throttled    bool
@@ -92,6 +93,12 @@ func (q *intake) setLimit(n int) {
 	q.mu.Unlock()
 }
 
+func (q *intake) setOverlap(n int) {
+	q.mu.Lock()
+	q.overlap = n
+	q.mu.Unlock()
+}
+
 func (q *intake) setExcess(n int) {
 	q.mu.Lock()
 	q.excess = n
@@ -113,6 +120,15 @@ func (q *intake) bound() int {
 		return min(q.limit-q.excess, q.throttle)
 	}
 	return q.limit - q.excess
+}
+
+// free returns the capacity that a receiver may reserve, which may be negative. The caller holds mu.
+func (q *intake) free() int {
+	free := q.bound() - q.inFlight
+	if q.reserved > 0 && free < q.overlap {
+		return 0
+	}
+	return free
 }
 
 // setMode sets the dispatch mode and the prefetch.
@@ -160,7 +176,7 @@ func (q *intake) reserve(limit int, res *reservation, stopped func() bool) int {
 		if stopped() {
 			return 0
 		}
-		if n := min(limit, q.bound()-q.inFlight); n > 0 {
+		if n := min(limit, q.free()); n > 0 {
 			q.inFlight += n
 			q.reserved += n
 			res.n += n
@@ -240,7 +256,7 @@ func (q *intake) wakeReceivers() {
 	if q.receivers == 0 {
 		return
 	}
-	free := q.bound() - q.inFlight
+	free := q.free()
 	if free > 0 && (q.items.n == 0 || 2*free >= q.limit) {
 		q.hasCapacity.Signal()
 	}

@@ -20,12 +20,16 @@ func (s *session) receive(ctx context.Context) {
 	}
 	failures, hasToken := 0, false
 	for hasToken || s.sub.waitRate(ctx) {
-		capacity := s.sub.intake.reserve(s.receiveLimit(len(buf)), &s.reserved, stopped)
+		capacity := s.sub.intake.reserve(s.receiveLimit(s.sizer.limit(len(buf))), &s.reserved, stopped)
 		if capacity == 0 {
 			return
 		}
+		began := s.sizer.now()
 		n, err := s.consumer.Receive(ctx, buf[:capacity])
 		s.sub.intake.endReservation(capacity, &s.reserved)
+		if n == capacity {
+			s.sizer.received(began)
+		}
 		if n == capacity && s.traits.Receivers > 1 { // there may be more
 			s.addReceiver()
 		}

@@ -28,6 +28,7 @@ type session struct {
 	consumer Consumer
 	traits   Traits
 	epoch    time.Time
+	sizer    *receiveSizer // may be nil
 
 	// ctx is the parent of the handlers' contexts. It ends when the session is lost or closed, or
 	// the drain deadline passes. receiveCtx ends when receiving stops. settleCtx is the parent for
@@ -103,6 +104,7 @@ func newSession(sub *Subscription, c Consumer) *session {
 	}
 	sub.registerEvents(t.Events)
 	s := &session{sub: sub, consumer: c, traits: t, epoch: time.Now(), lost: make(chan struct{}), progress: make(chan struct{}, 1)}
+	s.sizer = newReceiveSizer(&t, &sub.reg)
 	s.ctx, s.cancel = newSessionContext(s.epoch)
 	s.receiveCtx, s.cancelReceive = context.WithCancel(context.Background())
 	if sub.gate != nil {
@@ -126,6 +128,7 @@ func (s *session) start() {
 		return
 	}
 	s.started = true
+	s.sub.intake.setOverlap(s.sizer.overlap())
 	s.sub.applyPrefetch(s.traits.Prefetch)
 	s.describeToGate()
 	// A rate limit and lanes need a single receiver. Several would each take a full burst, and

@@ -364,6 +364,7 @@ func (w *worker) submit() {
 			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)
 		}
 		s := d.state.sess
+		s.sizer.handled(d)
 		if !s.traits.Whole {
 			s.submit(d, r.hold)
 		}

@@ -50,7 +50,7 @@ func TestHistory(t *testing.T) {
 	defer runs.Wait()
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
-		for i, c := range plan(seed) {
+		for i, c := range append(plan(seed), splitClaims...) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return

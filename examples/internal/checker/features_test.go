@@ -74,6 +74,8 @@ const (
 	jobBatches       feature = "job batches"
 	severalWorkers   feature = "several workers"
 	severalProcesses feature = "several processes"
+
+	manyWorkers feature = "many workers" // in no dimension; see splitClaims
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.

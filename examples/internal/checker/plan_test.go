@@ -105,6 +105,15 @@ func plan(seed uint64) []config {
 	return configs
 }
 
+// splitClaims has a configuration for each database with enough workers that the runtime splits
+// their claims. They run in addition to the plan.
+var splitClaims = []config{
+	{onPostgres, lease, integerIDs, concurrencyLimit, byKey, jobRecord, severalWorkers, manyWorkers, severalProcesses},
+	{onMySQL, lease, integerIDs, uniqueUntilDone, noLimit, noScope, severalWorkers, manyWorkers, severalProcesses},
+	{onMariaDB, lease, textIDs, noLimit, noScope, priorities, severalWorkers, manyWorkers, severalProcesses},
+	{onSQLite, lease, integerIDs, noLimit, noScope, typed, jobRecord, severalWorkers, manyWorkers, severalProcesses},
+}
+
 func TestPlan_CoversEveryPair(t *testing.T) {
 	configs := plan(fixedSeed)
 	covered := map[pair]bool{}

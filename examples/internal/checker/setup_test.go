@@ -55,7 +55,10 @@ type setup struct {
 }
 
 func (s setup) workers() int {
-	if s.Config.has(severalWorkers) {
+	switch {
+	case s.Config.has(manyWorkers):
+		return 20
+	case s.Config.has(severalWorkers):
 		return 3
 	}
 	return 1

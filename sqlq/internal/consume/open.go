@@ -240,6 +240,9 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 		t.Delay = settle.NoDelay
 		t.Paces = (transactional || own.connections > 0) && q.Table.Statements.Claim == "" // other connections would still find the row
 	}
+	if !own.unblocks && own.connections == 0 && !transactional { // nothing waits for these acks
+		t.Gather = min(t.Prefetch/2, maxGather)
+	}
 	if q.DB.OneWriter {
 		return t
 	}
@@ -252,3 +255,6 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 // concurrentCalls is the number of batch claims, and of batch settlements, that a session runs
 // concurrently: one executing while the other is in transit.
 const concurrentCalls = 2
+
+// maxGather is the most settlements that a busy session collects for one transaction.
+const maxGather = 256
