@@ -106,6 +106,7 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 	most := partTime
 	if !in.alone || in.routine {
 		most = backoff.Double(claimTime, callTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
+		most = max(most, min(4*s.cursor.scanCost(), callTimeout))         // and a full scan may pass many dead rows
 	}
 	began := time.Now()
 	rows, err := s.holder.claim(driver.WithTimeLimit(ctx, most), n, in)
@@ -173,7 +174,7 @@ func (in *scope) scan(f *cursor, st *schema.Statement) cursorScan {
 	if in.alone {
 		return cursorScan{}
 	}
-	return f.scan(st)
+	return f.scan(st, st != in.Due)
 }
 
 // claimStatements holds the statements that find rows. They may name an index, so they are rebuilt

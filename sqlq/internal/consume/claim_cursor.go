@@ -22,7 +22,8 @@ type cursor struct {
 	mu     sync.Mutex // guards the fields below
 	levels map[int64]position
 	looked time.Time     // time of the last full scan
-	cost   time.Duration // its duration, at most maxCost
+	cost   time.Duration // its duration; see maxCost
+	began  time.Time     // when the latest periodic full scan began
 	denied bool          // an empty claim has since been denied a full scan
 	check  time.Time     // when [cursor.checks] last returned true
 	off    bool          // there are too many levels
@@ -55,8 +56,8 @@ const (
 	fullScanEvery = 500 * time.Millisecond // the interval of full scans while there is work
 	busyShare     = 20                     // full scans take at most 1/busyShare of the time
 	idleShare     = 10                     // likewise after a claim found nothing past the cursor
-	// maxCost caps the recorded cost of a scan. A scan that waited for a lock or connection does
-	// not predict the next.
+	// maxCost caps the recorded cost of a scan, because one that waited for a lock or connection does
+	// not predict the next. A cursor lets the cost exceed it by doubling, as behind an old snapshot.
 	maxCost = 250 * time.Millisecond
 )
 
@@ -69,8 +70,8 @@ type cursorScan struct {
 	at    int // the cursor's rewind count at the start
 }
 
-// scan starts a scan for the statement.
-func (f *cursor) scan(st *schema.Statement) cursorScan {
+// scan starts a scan for the statement. claims reports that it takes the rows that it finds.
+func (f *cursor) scan(st *schema.Statement, claims bool) cursorScan {
 	if !st.Names(schema.ParamFloorID) && !st.Names(schema.ParamFloors) {
 		return cursorScan{}
 	}
@@ -78,11 +79,23 @@ func (f *cursor) scan(st *schema.Statement) cursorScan {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.at = f.at
-	if len(f.levels) > 0 && l.began.Sub(f.looked) < max(fullScanEvery, busyShare*f.cost) {
+	if len(f.levels) > 0 && min(l.began.Sub(f.looked), l.began.Sub(f.began)) < max(fullScanEvery, busyShare*f.cost) {
 		l.from = maps.Clone(f.levels)
+	} else if claims {
+		f.began = l.began // concurrent claims need not repeat it
 	}
 	return l
 }
+
+// scanCost returns the duration of the last full scan.
+func (f *cursor) scanCost() time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.cost
+}
+
+// idlePause returns the time between full scans while claims find nothing else. The caller holds mu.
+func (f *cursor) idlePause() time.Duration { return idleShare * min(f.cost, maxCost) }
 
 // bind sets the cursor parameters: :floor and :floor_id, or :floors for tables with priorities.
 // :floors is a JSON list of [level, floor, id], highest level first.
@@ -115,7 +128,7 @@ func (l *cursorScan) again() bool {
 	l.f.mu.Lock()
 	defer l.f.mu.Unlock()
 	now := time.Now()
-	if now.Sub(l.f.looked) < idleShare*l.f.cost {
+	if now.Sub(l.f.looked) < l.f.idlePause() {
 		l.f.denied = true
 		return false
 	}
@@ -131,7 +144,7 @@ func (f *cursor) untilFullScan() time.Duration {
 	if !f.denied {
 		return never
 	}
-	return max(0, idleShare*f.cost-time.Since(f.looked))
+	return max(0, f.idlePause()-time.Since(f.looked))
 }
 
 // checks reports whether it is time to check all levels for rows that claims cannot take. Such rows
@@ -157,7 +170,7 @@ func (l *cursorScan) found(rows []*row) {
 	all := l.from == nil
 	if all {
 		f.looked, f.denied = time.Now(), false
-		f.cost = min(f.looked.Sub(l.began), maxCost)
+		f.cost = min(f.looked.Sub(l.began), max(maxCost, 2*f.cost))
 	}
 	if f.off {
 		return

@@ -21,16 +21,16 @@ func TestASlowLookIsNotTakenForACostlyOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var f cursor
 		st := floorClaim(schema.ParamFloorID)
-		look := f.scan(st)
+		look := f.scan(st, true)
 		time.Sleep(time.Minute)
 		look.found([]*row{rowAt(10)})
 
-		look = f.scan(st)
+		look = f.scan(st, true)
 		assert.NotEmpty(t, look.from)
 		assert.False(t, look.again(), "it looked just now")
 		assert.LessOrEqual(t, f.untilFullScan(), idleShare*maxCost, "whoever found nothing knows when to look again")
 		time.Sleep(f.untilFullScan())
-		look = f.scan(st)
+		look = f.scan(st, true)
 		assert.True(t, look.again())
 		look.found(nil)
 		assert.Equal(t, never, f.untilFullScan(), "a queue that is empty costs no more looks")
@@ -42,9 +42,9 @@ func TestACheapLookIsNotPutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var f cursor
 		st := floorClaim(schema.ParamFloorID)
-		look := f.scan(st)
+		look := f.scan(st, true)
 		look.found([]*row{rowAt(10)})
-		look = f.scan(st)
+		look = f.scan(st, true)
 		assert.NotEmpty(t, look.from)
 		assert.True(t, look.again())
 		assert.Empty(t, look.from)
@@ -55,15 +55,15 @@ func TestACheapLookIsNotPutOff(t *testing.T) {
 func TestAFreedRowLowersTheFloor(t *testing.T) {
 	var f cursor
 	st := floorClaim(schema.ParamFloorID)
-	look := f.scan(st)
+	look := f.scan(st, true)
 	look.found([]*row{rowAt(10), rowAt(20)})
 	f.lower(rowAt(15))
-	look = f.scan(st)
+	look = f.scan(st, true)
 	var vs schema.Values
 	look.bind(&vs)
 	assert.EqualValues(t, 15, vs.Floor)
 	f.lower(rowAt(30))
-	look = f.scan(st)
+	look = f.scan(st, true)
 	look.bind(&vs)
 	assert.EqualValues(t, 15, vs.Floor, "it is not raised by that")
 }
@@ -72,17 +72,17 @@ func TestAFreedRowLowersTheFloor(t *testing.T) {
 func TestAFreedRowIsNotPassedOverByAClaimUnderWay(t *testing.T) {
 	var f cursor
 	st := floorClaim(schema.ParamFloorID)
-	look := f.scan(st)
+	look := f.scan(st, true)
 	look.found([]*row{rowAt(10), rowAt(20)})
-	underWay := f.scan(st)
+	underWay := f.scan(st, true)
 	f.lower(rowAt(15))
 	underWay.found([]*row{rowAt(30)})
-	look = f.scan(st)
+	look = f.scan(st, true)
 	var vs schema.Values
 	look.bind(&vs)
 	assert.EqualValues(t, 15, vs.Floor)
 	look.found([]*row{rowAt(16), rowAt(40)})
-	look = f.scan(st)
+	look = f.scan(st, true)
 	look.bind(&vs)
 	assert.EqualValues(t, 40, vs.Floor, "one that began since has seen it")
 }
@@ -92,14 +92,46 @@ func TestManyPrioritiesDoWithoutAFloor(t *testing.T) {
 	var f cursor
 	st := floorClaim(schema.ParamFloors)
 	for i := range int64(schema.MaxLevels) {
-		look := f.scan(st)
+		look := f.scan(st, true)
 		look.found([]*row{{due: i, id: i, priority: i}})
 	}
-	look := f.scan(st)
+	look := f.scan(st, true)
 	assert.Len(t, look.from, schema.MaxLevels)
 	look.found([]*row{{due: 1, id: int64(1), priority: 1000}})
-	look = f.scan(st)
+	look = f.scan(st, true)
 	assert.Empty(t, look.from)
 	look.found([]*row{{due: 1, id: int64(1), priority: 1}})
 	assert.Empty(t, f.levels)
+}
+
+func TestCursor_OneClaimRunsTheFullScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f cursor
+		st := floorClaim(schema.ParamFloorID)
+		look := f.scan(st, true)
+		look.found([]*row{rowAt(10)})
+		time.Sleep(fullScanEvery)
+		assert.Empty(t, f.scan(st, false).from, "a poll leaves the scan to a claim")
+		assert.Empty(t, f.scan(st, true).from)
+		assert.NotEmpty(t, f.scan(st, true).from)
+	})
+}
+
+// Behind an old snapshot, every full scan is slow.
+func TestCursor_SlowFullScansKeepTheirShareOfTheTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f cursor
+		st := floorClaim(schema.ParamFloorID)
+		const cost, length = 4 * time.Second, time.Hour
+		var scanning time.Duration
+		for began := time.Now(); time.Since(began) < length; time.Sleep(time.Second) {
+			look := f.scan(st, true)
+			if len(look.from) == 0 {
+				time.Sleep(cost)
+				scanning += cost
+			}
+			look.found([]*row{rowAt(10)})
+		}
+		assert.InEpsilon(t, length/busyShare, scanning, 0.1)
+	})
 }
