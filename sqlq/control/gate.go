@@ -40,24 +40,25 @@ type queueGate struct {
 
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
-	mu       sync.Mutex
-	queueID  string // the parent of the usage rows
-	revision int64  // summed over state.ids()
-	state    queueState
-	rules    rules
-	session  gate.Session
-	scopes   map[scopeKey]*scope
-	passes   []*pass
-	waiting  []*pass // in order of arrival
-	holding  int     // passes that have started
-	excluded []*scope
-	announce bool      // the source does not know the current exclusions
-	overflow time.Time // when a key last could not be excluded
-	throttle int
-	watchdog *time.Timer
-	pollErr  error
-	syncErr  error
-	failing  time.Time // when the current outage began
+	mu        sync.Mutex
+	queueID   string // the parent of the usage rows
+	revision  int64  // summed over state.ids()
+	state     queueState
+	rules     rules
+	session   gate.Session
+	scopes    map[scopeKey]*scope
+	passes    []*pass
+	waiting   []*pass // in order of arrival
+	holding   int     // passes that have started
+	excluded  []*scope
+	announce  bool      // the source does not know the current exclusions
+	overflow  time.Time // when a key last could not be excluded
+	contested time.Time // when this process and another last wanted the same permit
+	throttle  int
+	watchdog  *time.Timer
+	pollErr   error
+	syncErr   error
+	failing   time.Time // when the current outage began
 }
 
 // Join implements [settle.Control]. Only the runtime calls it.
@@ -228,9 +229,7 @@ func (p *pass) Release() {
 	defer g.mu.Unlock()
 	for _, n := range p.needs {
 		if s := n.scope; p.holding {
-			if s.running--; s.limit.Concurrency > 0 && s.running >= s.allowed { // another process waits for this permit
-				g.syncNow(s)
-			}
+			g.release(s)
 		}
 	}
 	if p.holding {
@@ -243,6 +242,23 @@ func (p *pass) Release() {
 		g.dispatch(time.Now())
 	}
 }
+
+// release frees a permit of s, and returns it early if another process may need it. The caller holds mu.
+func (g *queueGate) release(s *scope) {
+	switch s.running--; {
+	case s.limit.Concurrency == 0:
+	case s.running >= s.allowed: // another process waits for it
+		g.syncNow(s)
+	case s.by != ByQueue && s.running+s.waiters+s.morePermits == 0 && g.competes(time.Now()):
+		s.peak, s.returning = 0, true
+		s.due = time.Now().Add(returnAfter)
+		g.wake()
+	}
+}
+
+// competes reports whether the keys of the queue have recently moved between processes. The caller
+// holds mu.
+func (g *queueGate) competes(now time.Time) bool { return now.Sub(g.contested) < contestLasts }
 
 // findNeeds lists the scopes of the deliveries that are not deferred. All processes acquire scopes in
 // this order, with the whole queue last, so none waits for another in a cycle.
@@ -374,6 +390,11 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 		}
 		if s.due.Sub(now) > 2*tick {
 			s.due = onTick(now.Add(tick))
+			g.wake()
+		}
+		// Another process has the key, and returns it when its handler ends. Poll with exponential backoff.
+		if soon := now.Add(max(2*returnAfter, now.Sub(p.since))); keyed && s.permits(now)+s.morePermits+s.running == 0 && soon.Before(s.due) {
+			s.due = soon
 			g.wake()
 		}
 		switch {

@@ -19,6 +19,11 @@ const (
 	maxCredit = 150 * time.Millisecond
 	// minTurn is how long a process keeps a scarce permit before it yields to another.
 	minTurn = 500 * time.Millisecond
+	// returnAfter is how long the last permit of a key may stay idle while processes compete for keys.
+	// The sync for the next message usually comes first, and returns it.
+	returnAfter = 5 * time.Millisecond
+	// contestLasts is how long processes are assumed to compete after one had to wait for another.
+	contestLasts = 30 * time.Second
 )
 
 // scope is one subscription's part of one limit and key. The gate's mutex guards it.
@@ -38,6 +43,7 @@ type scope struct {
 	allowed    int       // leased permits that may be used
 	validUntil time.Time // when the lease must be assumed lost
 	turn       time.Time // when allowed last rose from zero
+	returning  bool      // any sync should return the idle permits
 	stored     holder    // as last written
 	written    time.Time
 
@@ -142,6 +148,9 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 	if s.limit.Concurrency > 0 {
 		most, contended := u.share(g.id, s.limit.Concurrency, s.allowed == 0 || now.Sub(s.turn) >= minTurn, dbNow)
 		want := s.running + len(need)
+		if contended || want > most && most < s.limit.Concurrency {
+			g.contested = now
+		}
 		if !contended { // keep recently used permits, and more if there are plenty
 			want = max(want, s.peak)
 			ahead := 2 * want
@@ -149,12 +158,15 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 				ahead = g.member.Workers
 			}
 			want = max(want, min(ahead, g.member.Workers, most/2))
+			if want > 0 && !g.competes(now) { // each change would leave a dead row version
+				want = max(want, s.allowed)
+			}
 		}
 		p.allowed = min(want, most)
 		p.morePermits = max(0, most-max(p.allowed, s.running))
 		startable = min(startable, max(0, p.allowed-s.running))
 	}
-	s.allowed = min(s.allowed, p.allowed)
+	s.allowed, s.returning = min(s.allowed, p.allowed), false
 	if s.limit.Rate > 0 {
 		store = s.planTokens(u, &p, need[:startable], yield, now, dbNow)
 	} else {
@@ -246,6 +258,9 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	s.due, s.peak, s.started = onTick(now.Add(wait)), s.running, 0
 	if p.refill > 0 && p.refill < s.due.Sub(began) {
 		s.due = began.Add(p.refill)
+	}
+	if s.returning { // released during this sync
+		s.due = now.Add(returnAfter)
 	}
 }
 

@@ -99,15 +99,24 @@ func (g *queueGate) dueScopes(now time.Time) (due []*scope, next time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	next = now.Add(time.Hour)
+	var returning []*scope
 	for k, s := range g.scopes {
 		switch {
 		case s.unused(now) && g.syncErr == nil:
 			delete(g.scopes, k)
 		case !s.due.After(now) || g.syncErr != nil:
 			due = append(due, s)
-		case s.due.Before(next):
-			next = s.due
+		default:
+			if s.returning {
+				returning = append(returning, s)
+			}
+			if s.due.Before(next) {
+				next = s.due
+			}
 		}
+	}
+	if len(due) > 0 {
+		due = append(due, returning...)
 	}
 	if len(g.scopes) == 0 {
 		g.adjustThrottle(now)
