@@ -102,10 +102,8 @@ func encodePlainFields(fields [len(fieldHeaders)]*string) (string, bool) {
 		if value == "" {
 			continue
 		}
-		for n := range len(value) {
-			if c := value[n]; c < ' ' || c > '~' || c == '"' || c == '\\' {
-				return "", false
-			}
+		if !isPlain(value) {
+			return "", false
 		}
 		out = append(append(append(out, `,"`...), fieldHeaders[i]...), `":"`...)
 		out = append(append(out, value...), '"')
@@ -148,6 +146,53 @@ func StoredHeaders(text []byte) (settle.Headers, error) {
 
 // DecodeHeaders parses a Headers column. Integers become int64, and other numbers float64.
 func DecodeHeaders(text []byte) (settle.Headers, error) {
+	if h := decodePlainHeaders(string(text)); h != nil {
+		return h, nil
+	}
+	return decodeJSONHeaders(text)
+}
+
+// decodePlainHeaders is the fast path of [DecodeHeaders], for an object of strings without escapes.
+// It accepts the spaces that PostgreSQL and MySQL print, and returns nil for anything else.
+func decodePlainHeaders(text string) settle.Headers {
+	var h settle.Headers
+	for separator := "{"; text != "}"; separator = "," {
+		name, rest, ok := cutPlainString(text, separator)
+		if !ok {
+			return nil
+		}
+		value, rest, ok := cutPlainString(rest, ":")
+		if !ok {
+			return nil
+		}
+		if h == nil {
+			h = make(settle.Headers)
+		}
+		h[name], text = value, rest
+	}
+	return h
+}
+
+// cutPlainString cuts a separator, an optional space and a JSON string without escapes from text.
+func cutPlainString(text, separator string) (value, rest string, ok bool) {
+	if text, ok = strings.CutPrefix(text, separator); ok {
+		text, ok = strings.CutPrefix(strings.TrimPrefix(text, " "), `"`)
+	}
+	value, rest, closed := strings.Cut(text, `"`)
+	return value, rest, ok && closed && isPlain(value)
+}
+
+// isPlain reports whether s is ASCII that needs no escape in JSON.
+func isPlain(s string) bool {
+	for i := range len(s) {
+		if c := s[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
+			return false
+		}
+	}
+	return true
+}
+
+func decodeJSONHeaders(text []byte) (settle.Headers, error) {
 	if string(text) == "[]" { // how PHP and Lua write an empty map
 		return nil, nil
 	}
