@@ -59,9 +59,9 @@ func (p *page) chart() string {
 		}
 	}
 	var svg strings.Builder
-	fmt.Fprintf(&svg, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img">`+"\n", chartWidth, y+chartMargin)
 	const title = "Throughput of settle, relative to each alternative (longer to the right is better)"
-	fmt.Fprintf(&svg, "<title>%s</title>\n%s"+`<rect class="paper" width="100%%" height="100%%" rx="6"/>`+"\n%s", title, chartStyle, bands.String())
+	startChart(&svg, y+chartMargin, title)
+	svg.WriteString(bands.String())
 	drawText(&svg, chartMargin, 26, "heading", title)
 	for i, key := range [][2]string{{"raw", "raw client"}, {"peer", "peer library"}} {
 		x := chartMargin + i*100
@@ -77,6 +77,12 @@ func (p *page) chart() string {
 		drawText(&svg, x, chartTop+headingPitch-12, "small tick", label)
 	}
 	return svg.String() + bars.String() + "</svg>\n"
+}
+
+// startChart writes the opening tag, the title, the style and the background of a chart.
+func startChart(w *strings.Builder, height int, title string) {
+	fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img">`+"\n", chartWidth, height)
+	fmt.Fprintf(w, "<title>%s</title>\n%s"+`<rect class="paper" width="100%%" height="100%%" rx="6"/>`+"\n", title, chartStyle)
 }
 
 // drawBar draws a bar from 1× to ratio, with its label on the right.

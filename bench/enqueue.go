@@ -57,9 +57,10 @@ func enqueueParts() []part {
 				{name: "River", role: rolePeer, prepare: keyed(riverKeys, 100)},
 			},
 		}),
-		batch(mysqlDatabase, "", multiRow(mysqlDatabase), watermill(configuredMySQL.watermillSink)),
+		batch(mysqlDatabase, "Watermill's table does less work: it is a log with only a primary key. settle's also has an index for claims and one for unique keys, "+
+			"so the multi-row INSERT into that table is the fair comparison.", multiRow(mysqlDatabase), watermill(configuredMySQL.watermillSink)),
 		single(mysqlDatabase, "concurrent", "64 goroutines", 1000, 64),
-		batch(mariadbDatabase, "", multiRow(mariadbDatabase), watermill(configuredMariaDB.watermillSink)),
+		batch(mariadbDatabase, "As on MySQL, Watermill's table has two indexes fewer.", multiRow(mariadbDatabase), watermill(configuredMariaDB.watermillSink)),
 		batch(sqliteDatabase, "goqite calls `SendTx` 1,000 times in one transaction.", multiRow(sqliteDatabase), entry{"goqite", rolePeer, goqiteSink}),
 		row("rabbit", aboutRabbit, "RabbitMQ quorum queue, 1,000 per call",
 			"Messages are persistent, mandatory and confirmed. Watermill waits for each confirm, so it spreads a call over 64 channels.",

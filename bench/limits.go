@@ -11,7 +11,12 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// limitsParts returns the headline parts that measure shared limits which never bind.
+const (
+	controlTable = "bench_control"
+	tableQueue   = "bench_jobs/bench" // the control name of the benchmarks' queue
+)
+
+// limitsParts returns the headline parts that measure shared limits.
 func limitsParts() []part {
 	const none = "no limit"
 	contestants := func(prepare func(*sharedLimit) func(context.Context, int) (run, error)) []contestant {
@@ -30,6 +35,7 @@ func limitsParts() []part {
 			name: "RabbitMQ quorum queue, 16 workers", messages: 6000, base: none, contestants: contestants(limitedQuorum),
 			work: "The limits are the same, and are stored in PostgreSQL.",
 		}),
+		limitedKeysPart(),
 	}
 }
 
@@ -40,12 +46,32 @@ type sharedLimit struct {
 	queue   string
 }
 
+// newSharedLimit creates a control table in PostgreSQL.
+func newSharedLimit(ctx context.Context, limit control.Limit) (l *sharedLimit, end func(), err error) {
+	db, err := postgresWithout(ctx, controlTable, postgres.Options{})
+	if err != nil {
+		return nil, nil, err
+	}
+	l = &sharedLimit{control: control.New(db, control.Options{Table: controlTable}), limit: limit}
+	if err := l.control.CreateTable(ctx); err != nil {
+		db.Close()
+		return nil, nil, err
+	}
+	return l, func() { db.Close() }, nil
+}
+
+// set sets the limit on a queue.
+func (l *sharedLimit) set(ctx context.Context, queue string) error {
+	l.queue = queue
+	return l.control.SetLimit(ctx, queue, l.limit)
+}
+
 // drain sets the limit on a queue and consumes its n messages.
 func (l *sharedLimit) drain(ctx context.Context, queue string, n int, source settle.Source, options settle.Options) error {
 	rt := new(settle.Runtime)
 	if l != nil {
-		rt.Control, l.queue = l.control, queue
-		if err := l.control.SetLimit(ctx, queue, l.limit); err != nil {
+		rt.Control = l.control
+		if err := l.set(ctx, queue); err != nil {
 			return err
 		}
 	}
@@ -63,32 +89,27 @@ func (l *sharedLimit) check(ctx context.Context) error {
 
 // limited gives each run a new control table in PostgreSQL.
 func limited(limit control.Limit, prepare func(*sharedLimit) func(context.Context, int) (run, error)) func(context.Context, int) (run, error) {
-	const table = "bench_control"
 	return func(ctx context.Context, n int) (run, error) {
-		db, err := postgresWithout(ctx, table, postgres.Options{})
+		l, end, err := newSharedLimit(ctx, limit)
 		if err != nil {
 			return run{}, err
 		}
-		l := &sharedLimit{control: control.New(db, control.Options{Table: table}), limit: limit}
-		var r run
-		if err = l.control.CreateTable(ctx); err == nil {
-			r, err = prepare(l)(ctx, n)
-		}
+		r, err := prepare(l)(ctx, n)
 		if err != nil {
-			db.Close()
+			end()
 			return run{}, err
 		}
 		return run{
 			do:    r.do,
 			check: func(ctx context.Context) error { return errors.Join(r.check(ctx), l.check(ctx)) },
-			end:   func() { r.end(); db.Close() },
+			end:   func() { r.end(); end() },
 		}, nil
 	}
 }
 
 func limitedTable(l *sharedLimit) func(context.Context, int) (run, error) {
 	return postgresDatabase.consume(standardTable(), func(ctx context.Context, t *queueTable, n int) error {
-		return l.drain(ctx, "bench_jobs/bench", n, t.queue, settle.Options{Workers: 100})
+		return l.drain(ctx, tableQueue, n, t.queue, settle.Options{Workers: 100})
 	})
 }
 

@@ -166,7 +166,7 @@ func (c config) runIsolated(ctx context.Context, p part) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		if p.headline() {
-			limit := time.Minute + 20*time.Duration(c.rounds+1)*c.duration
+			limit := 90*time.Second + 20*time.Duration(c.rounds+1)*c.duration
 			defer time.AfterFunc(limit, func() { log.Printf("%s did not finish in %v", p.name, limit); cancel() }).Stop()
 		}
 		cmd := exec.CommandContext(ctx, program, os.Args[1:]...)

@@ -28,7 +28,8 @@ type page struct {
 	Missing            []string // parts without figures
 	Elsewhere          []string // parts from another commit
 
-	lines map[string][]line // by set
+	lines     map[string][]line // by set
+	timelines []figures.Series  // of the open-transaction parts
 }
 
 // line is one row of a headline table: a throughput of settle and those that it is compared with.
@@ -50,7 +51,7 @@ func newPage(f *figures.File) *page {
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
 	p.Conditions = commonConditions(f, headline)
 	servers := make(map[string]bool)
-	var lists [][]string
+	var lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -65,6 +66,10 @@ func newPage(f *figures.File) *page {
 		}
 		if one.set == listsSet {
 			lists = append(lists, listRow(one.extras[0].name, measured.Series))
+			continue
+		}
+		if one.set == openSet {
+			p.timelines, open = append(p.timelines, measured.Series[0]), append(open, openRow(measured.Series[0]))
 			continue
 		}
 		c := one.comparisons()[0]
@@ -82,6 +87,7 @@ func newPage(f *figures.File) *page {
 	p.Servers = slices.Sorted(maps.Keys(servers))
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
+	p.addTable(openSet, []string{"Queue", "Before", fmt.Sprintf("After %d s", openFor-openWindow/2), "Ratio"}, open)
 	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")
 	p.addTable(listsSet, append([]string{"Database"}, listColumns()...), lists)
 	return p
@@ -203,6 +209,7 @@ func (p *page) markdown() (string, error) {
 	t, err := template.New("page").Funcs(template.FuncMap{
 		"join":       strings.Join,
 		"gib":        func(bytes int64) string { return fmt.Sprintf("%.0f GiB", float64(bytes)/(1<<30)) },
+		"openMethod": func() string { return openMethod },
 		"listMethod": func() string { return listMethod },
 	}).Parse(pageTemplate)
 	if err != nil {

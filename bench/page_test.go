@@ -4,6 +4,7 @@ import (
 	"encoding/xml"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -76,5 +77,26 @@ func TestDetails_RerunReplacesOnlyItsSection(t *testing.T) {
 
 	if got, want := readFile(t, dir, detailsFile), detailsHead+"## sqlite\n\nuntouched\n\n## rabbit\n\nsecond\n"; got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+func TestPage_ShowsTheOpenTransaction(t *testing.T) {
+	dir := t.TempDir()
+	rates := slices.Concat(slices.Repeat([]float64{4000}, openWindow), slices.Repeat([]float64{3500}, openFor-openWindow), slices.Repeat([]float64{3000}, openWindow))
+	storePart(t, dir, "open-transaction-river", "", figures.Part{Series: []figures.Series{{Measurement: "River", Values: rates}}})
+
+	if page, want := readFile(t, dir, "RESULTS.md"), "| River | 4,000 | 3,000 | **0.75×** |"; !strings.Contains(page, want) {
+		t.Errorf("the page lacks %q:\n%s", want, page)
+	}
+	var chart struct {
+		Line struct {
+			Points string `xml:"points,attr"`
+		} `xml:"polyline"`
+	}
+	if err := xml.Unmarshal([]byte(readFile(t, dir, timelineFile)), &chart); err != nil {
+		t.Fatal(err)
+	}
+	if got := len(strings.Fields(chart.Line.Points)); got != len(rates) {
+		t.Errorf("the chart has %d points, want %d", got, len(rates))
 	}
 }

@@ -83,6 +83,14 @@ func insertJobs(ctx context.Context, client *river.Client[pgx.Tx], n int) error 
 	return nil
 }
 
+// riverConfig has the fetch settings of River's own benchmark.
+func riverConfig(registry *river.Workers, workers int) *river.Config {
+	return &river.Config{
+		Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}}, Workers: registry, Logger: slog.New(slog.DiscardHandler),
+		FetchCooldown: 2 * time.Millisecond, FetchPollInterval: 20 * time.Millisecond,
+	}
+}
+
 func riverRun(ctx context.Context, n, workers int, takes time.Duration) (run, error) {
 	pool, count, driver, err := riverTable(ctx)
 	if err != nil {
@@ -92,10 +100,7 @@ func riverRun(ctx context.Context, n, workers int, takes time.Duration) (run, er
 	w.left.Store(int64(n))
 	registry := river.NewWorkers()
 	river.AddWorker(registry, w)
-	client, err := river.NewClient(driver, &river.Config{
-		Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}}, Workers: registry, Logger: slog.New(slog.DiscardHandler),
-		FetchCooldown: 2 * time.Millisecond, FetchPollInterval: 20 * time.Millisecond,
-	})
+	client, err := river.NewClient(driver, riverConfig(registry, workers))
 	if err != nil {
 		return run{}, err
 	}

@@ -342,7 +342,7 @@ func (c *child) finish() (n, empty int, err error) {
 
 // beChild is what such a process does: it works from the word until its standard input ends.
 func beChild(ctx context.Context, library string) error {
-	for _, c := range append(processCrews, batchCrew) {
+	for _, c := range append(processCrews, batchCrew, keyCrew(1), keyCrew(3)) {
 		if c.name != library {
 			continue
 		}

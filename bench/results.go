@@ -14,8 +14,9 @@ import (
 
 // The files in the directory of the headline page.
 const (
-	chartFile   = "results.svg"
-	detailsFile = "DETAILS.md"
+	chartFile    = "results.svg"
+	timelineFile = openSet + ".svg"
+	detailsFile  = "DETAILS.md"
 )
 
 const detailsHead = `# Further measurements
@@ -58,7 +59,7 @@ func (c config) store(p part, section string, measured figures.Part) error {
 	return writeSection(filepath.Join(filepath.Dir(c.out), detailsFile), p.name, section)
 }
 
-// writePage writes the headline page and its chart.
+// writePage writes the headline page and its charts.
 func writePage(path string, f *figures.File) error {
 	p := newPage(f)
 	text, err := p.markdown()
@@ -67,6 +68,11 @@ func writePage(path string, f *figures.File) error {
 	}
 	if len(p.lines[enqueueSet])+len(p.lines[consumeSet]) > 0 {
 		if err := os.WriteFile(filepath.Join(filepath.Dir(path), chartFile), []byte(p.chart()), 0o644); err != nil {
+			return err
+		}
+	}
+	if len(p.timelines) > 0 {
+		if err := os.WriteFile(filepath.Join(filepath.Dir(path), timelineFile), []byte(p.timeline()), 0o644); err != nil {
 			return err
 		}
 	}
