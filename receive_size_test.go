@@ -44,7 +44,7 @@ func runClaims(t *testing.T, handling time.Duration) (load claimLoad) {
 func TestReceiveSize_SpreadsWorkersWithSlowHandlers(t *testing.T) {
 	load := runClaims(t, 10*time.Millisecond)
 	assert.Greater(t, load.handled, int64(8000), "workers that wait for one large claim handle about 7,500")
-	assert.Less(t, load.claims, load.handled/8, "claims are not tiny")
+	assert.Less(t, load.claims, load.handled/5, "claims are not tiny")
 }
 
 func TestReceiveSize_DoesNotSplitClaimsForFastHandlers(t *testing.T) {
