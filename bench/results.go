@@ -25,8 +25,8 @@ const detailsHead = `# Further measurements
 
 The [benchmark results](RESULTS.md) have the headline figures. The parts on this page take longer and run only by name:
 ` + "`make bench ONLY=rabbit`" + ` replaces that section. Each section states the commit at which it was measured, so compare
-figures only within a section. Sections are not measured again for each release, and describe that commit rather than
-the current code. [results.json](results.json) has every round and the library versions.
+figures only within a section. A part without a section has not been measured on the current design; ` + "`go run . -list`" + `
+prints all parts. [results.json](results.json) has every round and the library versions.
 
 Figures are medians, with the range in parentheses. Contestants alternate, and ratios refer to the contestant that has a
 second row, marked "(again)". The difference between its two rows shows the noise. CPU, allocations and bytes are per
