@@ -116,6 +116,7 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 	}
 	if err != nil && ctx.Err() == nil && s.waited(err) && (!s.queue.DB.Answered(err) || time.Since(began) >= most) { // an earlier error with that code may come from a trigger
 		err = fmt.Errorf("%w: %w", ErrWaited, err)
+		s.cursor.timedOut(began)
 	}
 	return rows, err
 }

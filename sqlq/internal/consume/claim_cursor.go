@@ -55,9 +55,9 @@ func (p position) before(q position) bool {
 const (
 	fullScanEvery = 500 * time.Millisecond // the interval of full scans while there is work
 	busyShare     = 20                     // full scans take at most 1/busyShare of the time
-	idleShare     = 10                     // likewise after a claim found nothing past the cursor
+	idleShare     = 10                     // the same after a claim found nothing past the cursor, up to maxCost
 	// maxCost caps the recorded cost of a scan, because one that waited for a lock or connection does
-	// not predict the next. A cursor lets the cost exceed it by doubling, as behind an old snapshot.
+	// not predict the next. Each further slow scan may double a cursor's recorded cost.
 	maxCost = 250 * time.Millisecond
 )
 
@@ -70,7 +70,7 @@ type cursorScan struct {
 	at    int // the cursor's rewind count at the start
 }
 
-// scan starts a scan for the statement. claims reports that it takes the rows that it finds.
+// scan starts a scan for the statement. claims is false for a poll.
 func (f *cursor) scan(st *schema.Statement, claims bool) cursorScan {
 	if !st.Names(schema.ParamFloorID) && !st.Names(schema.ParamFloors) {
 		return cursorScan{}
@@ -92,6 +92,15 @@ func (f *cursor) scanCost() time.Duration {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.cost
+}
+
+// timedOut raises the cost if a full scan began during a claim that has timed out.
+func (f *cursor) timedOut(claimBegan time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.levels) > 0 && !f.began.Before(claimBegan) {
+		f.cost = min(max(maxCost, 2*f.cost), callTimeout)
+	}
 }
 
 // idlePause returns the time between full scans while claims find nothing else. The caller holds mu.
@@ -175,6 +184,10 @@ func (l *cursorScan) found(rows []*row) {
 	if f.off {
 		return
 	}
+	var before map[int64]position
+	if all {
+		before = maps.Clone(f.levels)
+	}
 	for _, r := range rows {
 		level, at := l.level(r), position{r.due, r.id}
 		if known, ok := f.levels[level]; ok && !all && at.before(known) {
@@ -191,6 +204,11 @@ func (l *cursorScan) found(rows []*row) {
 		}
 		if known, ok := f.levels[w.level]; ok && w.place.before(known) {
 			f.levels[w.level] = w.place
+		}
+	}
+	for level, known := range before {
+		if at := f.levels[level]; at.before(known) { // a concurrent claim must not undo this
+			f.recordRewind(level, at)
 		}
 	}
 	if len(f.levels) > schema.MaxLevels {
@@ -212,19 +230,24 @@ func (f *cursor) lower(r *row) {
 	if len(f.levels) == 0 {
 		return
 	}
-	f.at++
-	if len(f.lows) >= maxLows {
-		f.lows = append(f.lows[:0], f.lows[maxLows/2:]...)
-	}
 	at := position{r.due, r.id}
 	for _, level := range []int64{0, r.priority} {
 		known, ok := f.levels[level]
 		if !ok {
 			continue
 		}
-		f.lows = append(f.lows, low{f.at, level, at})
+		f.recordRewind(level, at)
 		if at.before(known) {
 			f.levels[level] = at
 		}
 	}
+}
+
+// recordRewind makes running claims leave the cursor at or before a position. The caller holds mu.
+func (f *cursor) recordRewind(level int64, to position) {
+	if len(f.lows) >= maxLows {
+		f.lows = append(f.lows[:0], f.lows[maxLows/2:]...)
+	}
+	f.at++
+	f.lows = append(f.lows, low{f.at, level, to})
 }

@@ -135,3 +135,34 @@ func TestCursor_SlowFullScansKeepTheirShareOfTheTime(t *testing.T) {
 		assert.InEpsilon(t, length/busyShare, scanning, 0.1)
 	})
 }
+
+func TestCursor_ConcurrentClaimKeepsTheRewindOfAFullScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f cursor
+		st := floorClaim(schema.ParamFloorID)
+		first := f.scan(st, true)
+		first.found([]*row{rowAt(100)})
+		time.Sleep(fullScanEvery)
+		full, concurrent := f.scan(st, true), f.scan(st, true)
+		full.found([]*row{rowAt(10), rowAt(11)})
+		concurrent.found([]*row{rowAt(101)})
+		assert.EqualValues(t, 11, f.scan(st, true).from[0].due)
+	})
+}
+
+func TestCursor_FullScanThatTimesOutRaisesTheCost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var f cursor
+		st := floorClaim(schema.ParamFloorID)
+		first := f.scan(st, true)
+		first.found([]*row{rowAt(100)})
+		for _, want := range []time.Duration{maxCost, 2 * maxCost, 4 * maxCost} {
+			time.Sleep(time.Minute)
+			f.scan(st, true)
+			f.timedOut(time.Now())
+			time.Sleep(time.Millisecond)
+			f.timedOut(time.Now()) // a later claim, which used the cursor
+			assert.Equal(t, want, f.scanCost())
+		}
+	})
+}

@@ -240,7 +240,7 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 		t.Delay = settle.NoDelay
 		t.Paces = (transactional || own.connections > 0) && q.Table.Statements.Claim == "" // other connections would still find the row
 	}
-	if !own.unblocks && own.connections == 0 && !transactional { // nothing waits for these acks
+	if !own.unblocks && own.connections == 0 && !transactional { // no row or connection waits for these acks
 		t.Gather = min(t.Prefetch/2, maxGather)
 	}
 	if q.DB.OneWriter {
