@@ -251,8 +251,7 @@ func (g *queueGate) release(s *scope) {
 		g.syncNow(s)
 	case s.by != ByQueue && s.running+s.waiters+s.morePermits == 0 && g.competes(time.Now()):
 		s.peak, s.returning = 0, true
-		s.due = time.Now().Add(returnAfter)
-		g.wake()
+		g.syncBy(s, time.Now().Add(returnAfter))
 	}
 }
 
@@ -393,9 +392,8 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 			g.wake()
 		}
 		// Another process has the key, and returns it when its handler ends. Poll with exponential backoff.
-		if soon := now.Add(max(2*returnAfter, now.Sub(p.since))); keyed && s.permits(now)+s.morePermits+s.running == 0 && soon.Before(s.due) {
-			s.due = soon
-			g.wake()
+		if keyed && s.permits(now)+s.morePermits+s.running == 0 {
+			g.syncBy(s, now.Add(max(2*returnAfter, now.Sub(p.since))))
 		}
 		switch {
 		case g.session.Impatient:

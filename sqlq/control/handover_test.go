@@ -48,17 +48,29 @@ func TestPermits_StayWhileAKeyIsInUse(t *testing.T) {
 	g := &queueGate{id: "me", control: &Control{lease: time.Minute}}
 	g.member.Workers = 64
 	held := holder{Held: 4, Expires: 1}
-	plan := func() (allowed int, store bool) {
-		s := &scope{limit: Limit{Concurrency: 4}, allowed: 4, peak: 1, stored: held, written: now}
+	plan := func(started int) (allowed int, store bool) {
+		s := &scope{limit: Limit{Concurrency: 4}, allowed: 4, peak: 1, started: started, stored: held, written: now}
 		p, store := s.plan(&usageState{Holders: map[string]holder{"me": held}}, g, nil, false, now, 0)
 		return p.allowed, store
 	}
-	allowed, store := plan()
+	allowed, store := plan(1)
 	assert.Equal(t, 4, allowed)
 	assert.False(t, store)
 
+	allowed, _ = plan(0)
+	assert.Equal(t, 2, allowed, "one long handler does not keep the surplus")
+
 	g.contested = now
-	allowed, store = plan()
+	allowed, store = plan(1)
 	assert.Equal(t, 2, allowed, "while processes compete, the surplus is returned")
 	assert.True(t, store)
+}
+
+func TestPermits_ReleaseDoesNotPostponeARenewal(t *testing.T) {
+	g := &queueGate{contested: time.Now()}
+	s := &scope{scopeKey: scopeKey{ByKey, "k"}, limit: Limit{Concurrency: 2}, allowed: 2, running: 1, due: time.Now()}
+	due := s.due
+	g.release(s)
+	assert.True(t, s.returning)
+	assert.Equal(t, due, s.due)
 }

@@ -158,7 +158,7 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 				ahead = g.member.Workers
 			}
 			want = max(want, min(ahead, g.member.Workers, most/2))
-			if want > 0 && !g.competes(now) { // each change would leave a dead row version
+			if s.started > 0 && !g.competes(now) { // each change would leave a dead row version
 				want = max(want, s.allowed)
 			}
 		}

@@ -28,6 +28,14 @@ func (g *queueGate) syncNow(s *scope) {
 	g.wake()
 }
 
+// syncBy asks for a sync of s at the given time, unless one is due earlier. The caller holds mu.
+func (g *queueGate) syncBy(s *scope, due time.Time) {
+	if due.Before(s.due) {
+		s.due = due
+		g.wake()
+	}
+}
+
 // usageID returns queueID. If that changes during a sync, the swap fails on the revisions.
 func (g *queueGate) usageID() string {
 	g.mu.Lock()
