@@ -16,12 +16,6 @@ import (
 //     queue drops it if it is past the delivery limit.
 //   - A channel buffers acks while the queue is busy, and discards them when it closes.
 
-// removal is an ack that has not been sent yet.
-type removal struct {
-	letter *deadletter.Letter
-	tag    uint64
-}
-
 // tag returns the current consumer's tag. The server requeues the messages of several consumers in
 // the order of their tags.
 func (w *walk) tag() string { return fmt.Sprintf("%s.dead.%06d", consumerTag, w.consumers) }
@@ -58,13 +52,21 @@ func (w *walk) took(d *amqp.Delivery) {
 	w.lastTag = d.DeliveryTag
 }
 
-// remove acks a dead letter, and reports the result if l is not nil. On a queue with a delivery
-// limit it postpones both during a cancellation, because an ack lets the server send another message.
+// remove acks a dead letter, and reports the result if l is not nil.
 func (w *walk) remove(l *deadletter.Letter, tag uint64) {
+	err := w.ack(tag)
+	if l != nil {
+		w.query.Tell(l, err)
+	}
+}
+
+// ack sends an ack, and ends the walk if that fails. On a queue with a delivery limit it postpones the
+// ack during a cancellation, because an ack lets the server send another message.
+func (w *walk) ack(tag uint64) error {
 	switch {
 	case w.cancelling && w.pending != nil && w.limit > 0:
-		w.postponed = append(w.postponed, removal{l, tag})
-		return
+		w.postponed = append(w.postponed, tag)
+		return nil
 	case w.cancelling:
 		w.lateAcks++
 	case tag > w.earlierTag:
@@ -74,9 +76,7 @@ func (w *walk) remove(l *deadletter.Letter, tag uint64) {
 	if err != nil {
 		w.fail(writeError(err))
 	}
-	if l != nil {
-		w.query.Tell(l, err)
-	}
+	return err
 }
 
 // cancel ends the current consumer. Its deliveries close after the last prefetched message.
@@ -91,8 +91,8 @@ func (w *walk) cancel(ctx context.Context) {
 	})
 }
 
-// awaitDeliveries waits until no delivery is on its way, because the prefetch is full or the queue
-// is empty. It gives up if no message arrives for maxIdle.
+// awaitDeliveries waits until the queue has no more deliveries for the channel, because the prefetch
+// is full or the queue is empty. It gives up if no message arrives for maxIdle.
 func (w *walk) awaitDeliveries(ctx context.Context) {
 	var last int64
 	for progress := time.Now(); w.credit.Load() > 0; time.Sleep(time.Millisecond) {

@@ -57,7 +57,7 @@ type walk struct {
 	credit     atomic.Int64 // deliveries that the server may still send to the current consumer
 	lastTag    uint64       // of the latest delivery
 	earlierTag uint64       // of the last delivery to an earlier consumer
-	postponed  []removal    // acks that wait for the cancellation
+	postponed  []uint64     // acks that wait for the cancellation
 	lateAcks   int          // acks since the current consumer was cancelled
 
 	heldEarlier  int  // dead letters held by earlier consumers
@@ -179,8 +179,8 @@ func (w *walk) startRequest(request func() answer) {
 func (w *walk) finishRequest(a answer) {
 	w.pending = nil
 	w.fail(a.err)
-	for _, r := range w.postponed {
-		w.remove(r.letter, r.tag)
+	for _, tag := range w.postponed {
+		_ = w.ack(tag) // a failure ends the walk
 	}
 	w.postponed = nil
 }
@@ -395,7 +395,7 @@ func (w *walk) examine(ctx context.Context, d *amqp.Delivery) bool {
 		action = w.visit(l)
 	}
 	if action == deadletter.ActionSendBack || action == deadletter.ActionDelete {
-		w.probeLimit(ctx) // see remove
+		w.probeLimit(ctx) // see ack
 	}
 	switch action {
 	case deadletter.ActionStop:
