@@ -58,7 +58,7 @@ type intake struct {
 	limit        int        // the prefetch
 	inFlight     int        // reserved by receivers, queued here or in a lane, or with a worker
 	reserved     int        // the part of inFlight that is reserved for running Receive calls
-	overlap      int        // the least capacity for a Receive while another is running
+	overlap      int        // the least free capacity for a Receive while another is running
 	excess       int        // held deliveries beyond Traits.MaxHeld, which lower the limit
 	throttle     int        // the bound that a shared limit imposes, if throttled
 	throttled    bool

@@ -12,7 +12,8 @@ import (
 // workers as become idle during one call, which spreads them evenly. If handlers are much faster than
 // the source, that is all of them.
 //
-// A session has one if it needs it. All methods accept a nil receiver and concurrent calls.
+// It belongs to one session. Its methods are safe for concurrent use, and a nil *receiveSizer
+// limits nothing.
 type receiveSizer struct {
 	workers int
 	least   int // the lowest limit
@@ -46,8 +47,8 @@ func (z *receiveSizer) limit(capacity int) int {
 	return min(capacity, max(z.least, int(float64(z.workers)*float64(receiving)/float64(receiving+handling))))
 }
 
-// overlap returns the smallest Receive that may start while another is running. Many small claims
-// cost the server more time than they save.
+// overlap returns the least free capacity for a Receive while another is running. Many small
+// claims cost the server more time than they save.
 func (z *receiveSizer) overlap() int {
 	if z == nil {
 		return 1
