@@ -188,7 +188,7 @@ func (g graveyard) measure(ctx context.Context, w *sheet, n int) ([]string, erro
 		return nil, err
 	}
 	start := time.Now()
-	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{}, deadletter.Options{To: home})
+	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{AllowLive: true}, deadletter.Options{To: home})
 	took := time.Since(start)
 	if err == nil && result.Done != n {
 		err = fmt.Errorf("%d of %d letters were sent back, and %d refused", result.Done, n, result.Refused)
