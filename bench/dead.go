@@ -211,7 +211,7 @@ func (r reading) String() string {
 
 // readPage reads one page several times, and returns the ID to go on after. It is the zero reading if the broker does not show letters so.
 func readPage(ctx context.Context, dead deadletter.Queue, query deadletter.Query) (reading, string, error) {
-	query.Limit = letterPage
+	query.Limit, query.AllowLive = letterPage, true // bury publishes the messages directly
 	var all []time.Duration
 	var after string
 	for range pageReadings {
