@@ -202,3 +202,6 @@ func (d *Delivery) endContext(cause error) {
 		lead.state.handlerCtx.end(cause)
 	}
 }
+
+// age returns the time since d was received.
+func (d *Delivery) age() time.Duration { return time.Since(d.state.sess.epoch) - d.state.received }

@@ -3,7 +3,6 @@ package settle
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle/internal/gate"
 )
@@ -52,7 +51,7 @@ func (w *worker) admit(from, to int) {
 			r.decision, r.denied = decision{verdict: Verdict{Action: ActionRelease}}, true
 		case gate.Deferred:
 			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
-			r.decision, r.denied = postpone(limited, answer.Delay, time.Since(s.epoch)-d.state.received, s.traits), true
+			r.decision, r.denied = postpone(limited, answer.Delay, d.age(), s.traits), true
 		}
 	}
 }

@@ -75,7 +75,7 @@ func (z *receiveSizer) received(began time.Time) {
 // handled records that d no longer occupies its worker.
 func (z *receiveSizer) handled(d *Delivery) {
 	if z != nil {
-		z.handling.add(time.Since(d.state.sess.epoch) - d.state.received)
+		z.handling.add(d.age())
 	}
 }
 

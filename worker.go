@@ -292,7 +292,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
 		}
 		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
-			return decide(o, d.Attempt, time.Since(s.epoch)-d.state.received, 0, s.traits).withPosition(o, d)
+			return decide(o, d.Attempt, d.age(), 0, s.traits).withPosition(o, d)
 		}
 		if errors.Is(why, ErrPermitLost) {
 			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
@@ -310,7 +310,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	}
 	var age time.Duration
 	if o.kind != outcomeAck {
-		age = time.Since(s.epoch) - d.state.received
+		age = d.age()
 	}
 	limit := w.sub.reg.MaxAttempts
 	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
@@ -405,7 +405,7 @@ func (w *worker) takeOver() []*Delivery {
 		case d.state.predecided:
 		case d.handlerOverdue(): // it would hang in the next process too
 			s := d.state.sess
-			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, time.Since(s.epoch)-d.state.received, w.sub.reg.MaxAttempts, s.traits)
+			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.reg.MaxAttempts, s.traits)
 			d.state.verdict = made.withPosition(Outcome{}, d).verdict
 		default:
 			d.state.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
