@@ -42,6 +42,11 @@ import (
 	"github.com/settlemq/settle/internal/search"
 )
 
+// ErrMayLoseData reports that an operation was not started, because the server could lose or
+// overwrite data as a result. The error that wraps it names the cause and the fix. Filter.AllowLoss
+// overrides the check.
+var ErrMayLoseData = errors.New("the operation could lose data")
+
 // Letter is a dead-lettered message with the details of its failure.
 type Letter struct {
 	// ID identifies the dead letter for as long as it is in its queue. It is not Message.ID.
@@ -147,6 +152,8 @@ type Filter struct {
 	// AllowLive treats the messages of a live queue as dead letters, instead of failing with a
 	// [*LiveQueueError].
 	AllowLive bool
+	// AllowLoss confirms an operation that would otherwise fail with [ErrMayLoseData].
+	AllowLoss bool
 
 	// stopAtLive makes a live message match, so that Guard sees it whatever the filter selects.
 	stopAtLive bool
