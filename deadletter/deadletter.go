@@ -25,6 +25,9 @@
 // If the name belongs to a live queue, calls fail with a [*LiveQueueError] instead of treating its
 // pending messages as dead letters. Filter.AllowLive overrides the check.
 //
+// If the server could lose or overwrite data because of a listing or a redrive, the call fails with
+// [ErrMayLoseData]. Filter.AllowLoss overrides that check.
+//
 // To support this package in a custom source, implement [Source] and [Queue], and wrap the queue
 // with [Guard].
 package deadletter
@@ -105,7 +108,8 @@ type Queue interface {
 	//   - Call [Query.Tell] once for each ActionSendBack or ActionDelete: with nil on success, or with
 	//     the reason why the dead letter remains. One failure does not stop the others.
 	//   - Leave other dead letters unchanged, without spending an attempt if the broker allows that.
-	//   - Call visit and Tell on the goroutine that called Walk. The visitor may retain the Letter.
+	//   - Call visit, Tell and OnRisk on the goroutine that called Walk. The visitor may retain the
+	//     Letter.
 	//
 	// An error means that the walk ended early, for example because the server is unavailable or ctx
 	// ended. It is [ErrNotFound] if query.After no longer exists and its position is unknown. It is
@@ -196,6 +200,10 @@ type Query struct {
 	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
 	// why the dead letter remains.
 	Done func(*Letter, error)
+	// OnRisk, if set, is called for each dead letter that the visitor keeps and whose redrive to
+	// Letter.To would fail with [ErrMayLoseData]. It lets a caller warn before a redrive. A queue on
+	// which a redrive cannot lose data ignores it.
+	OnRisk func(*Letter, error)
 }
 
 // Tell reports the result for one dead letter to Done, if Done is set.

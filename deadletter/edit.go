@@ -28,6 +28,8 @@ type Edit struct {
 	To string
 	// AllowLive is like Filter.AllowLive.
 	AllowLive bool
+	// AllowLoss is like Filter.AllowLoss.
+	AllowLoss bool
 }
 
 // SendBackEdited redrives the dead letter with the given Letter.ID with a new body. The message keeps
@@ -44,7 +46,7 @@ func SendBackEdited(ctx context.Context, q Queue, id string, e Edit) error {
 	}
 	result := notFound(q, id)
 	query := Query{
-		Filter: Filter{IDs: []string{id}, AllowLive: e.AllowLive}, Limit: 1, Preview: 1,
+		Filter: Filter{IDs: []string{id}, AllowLive: e.AllowLive, AllowLoss: e.AllowLoss}, Limit: 1, Preview: 1,
 		Body: append([]byte{}, e.Body...), // not nil, even if it is empty
 		Done: func(_ *Letter, err error) { result = err },
 	}

@@ -37,7 +37,8 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 	}
 	size, filter := cmp.Or(query.Limit, defaultPage), query.Filter
 	// The visitor applies the filter, so that it sees each dead letter and can stop on time.
-	all := Query{Filter: Filter{AllowLive: filter.AllowLive}, After: query.After, Newest: query.Newest, Preview: query.Preview}
+	all := Query{After: query.After, Newest: query.Newest, Preview: query.Preview}
+	all.Filter = Filter{AllowLive: filter.AllowLive, AllowLoss: filter.AllowLoss}
 	if filter.Text != "" {
 		all.Preview = 0
 	}

@@ -23,6 +23,9 @@ const (
 // The page holds whole bodies unless query.Preview is set. RabbitMQ and Pulsar deliver only the
 // oldest first, so each page reads the queue from its head, and Query.Newest reads all of it.
 func List(ctx context.Context, q Queue, query Query) (letters []*Letter, next string, err error) {
+	if query.Limit < 0 {
+		return nil, "", fmt.Errorf("%s: limit %d is negative; use zero for the default", q.Name(), query.Limit)
+	}
 	size := cmp.Or(query.Limit, defaultPage)
 	query.Limit = size + 1 // one more shows whether there is another page
 	err = q.Walk(ctx, query, func(l *Letter) Action {
@@ -66,6 +69,7 @@ func lastBefore(ctx context.Context, q Queue, query Query) ([]*Letter, error) {
 }
 
 // Get returns the dead letter with the given Letter.ID, including its whole body, or [ErrNotFound].
+// To override a check, call [List] with Filter.IDs instead.
 func Get(ctx context.Context, q Queue, id string) (*Letter, error) {
 	var found *Letter
 	err := q.Walk(ctx, Query{Filter: Filter{IDs: []string{id}}, Limit: 1}, func(l *Letter) Action {
@@ -88,7 +92,8 @@ type Options struct {
 	// origin. Delete ignores it.
 	To string
 	// DryRun changes nothing, and counts in Result.Done the dead letters that would be changed. It does
-	// not find out whether the destination would accept them.
+	// not find out whether the destination would accept them, but it fails with [ErrMayLoseData] if
+	// the redrive of any of them would.
 	DryRun bool
 	// Preview, if positive, lets tables read only this many bytes of each body for Filter.Only. Without
 	// Filter.Only, tables do not read the bodies.
@@ -116,28 +121,36 @@ type Refusal struct {
 // An error means that the call ended early. The result is still accurate, and another call continues
 // with the rest. After a crash or an error, a few messages may arrive twice.
 func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
-	return change(ctx, q, f, o, func(l *Letter) Action {
+	query := Query{Filter: f}
+	var risk error
+	if o.DryRun {
+		query.OnRisk = func(_ *Letter, err error) { risk = cmp.Or(risk, err) }
+	}
+	r, err := change(ctx, q, query, o, func(l *Letter) Action {
 		l.To = cmp.Or(o.To, l.To)
 		return ActionSendBack
 	})
+	return r, cmp.Or(err, risk)
 }
 
 // Delete permanently deletes the dead letters that match f and are present when the call begins. It
 // reports failures as [SendBack] does.
 func Delete(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
-	return change(ctx, q, f, o, func(*Letter) Action { return ActionDelete })
+	return change(ctx, q, Query{Filter: f}, o, func(*Letter) Action { return ActionDelete })
 }
 
-func change(ctx context.Context, q Queue, f Filter, o Options, visit func(*Letter) Action) (r Result, err error) {
-	if f.IDs != nil && len(f.IDs) == 0 {
+func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Letter) Action) (r Result, err error) {
+	if query.IDs != nil && len(query.IDs) == 0 {
 		return r, nil
 	}
-	query := Query{Filter: f, Limit: len(f.IDs), Preview: o.Preview}
+	query.Limit = len(query.IDs)
 	switch {
-	case f.Text != "":
+	case query.Text != "":
 		query.Preview = 0
-	case f.Only == nil:
+	case query.Only == nil:
 		query.Preview = 1 // nothing reads the body
+	default:
+		query.Preview = o.Preview
 	}
 	query.Done = func(l *Letter, err error) {
 		if err == nil {

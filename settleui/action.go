@@ -96,6 +96,7 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 	if filter.IDs = r.PostForm["pick"]; at.Letter != "" {
 		filter = deadletter.Filter{IDs: []string{at.Letter}}
 	}
+	filter.AllowLoss = allowsLoss(r)
 	if before := r.PostFormValue("before"); before != "" {
 		if filter.Until, err = time.Parse(time.RFC3339Nano, before); err != nil {
 			return nil, inputError{fmt.Errorf("invalid time %q: confirm the action again", cut(before, excerptSize))}

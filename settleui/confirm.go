@@ -32,6 +32,7 @@ type confirmation struct {
 	Button      string
 	Count       int
 	Note        string
+	Risk        error // why the action could lose data, or nil
 
 	ids    []string // the first maxPicks matches
 	more   bool     // more than ids may match
@@ -176,6 +177,9 @@ func (h *handler) selectLetters(ctx context.Context, q queue, at address, c *con
 	dead, err := h.deadLetters(q)
 	if err != nil {
 		return inputError{err}
+	}
+	if c.Action == redrive {
+		dead = dead.reportingRisk(&c.Risk)
 	}
 	query := deadletter.Query{Filter: at.letterFilter(), Preview: previewSize, Limit: len(at.Picks)}
 	query.IDs = at.Picks

@@ -19,6 +19,8 @@ type letter struct {
 	details
 	Form string // its own address
 	Edit string // the address of the editor; empty if the dead letter cannot be edited
+	// Confirm is the address that confirms a redrive. It is empty unless the redrive could lose data.
+	Confirm string
 }
 
 // editor is the page that edits the body of a dead letter.
@@ -26,35 +28,43 @@ type editor struct {
 	frame
 	Back, Cause, Text string
 	Type              string
-	NotJSON           bool // the submitted body was rejected because it is not valid JSON
+	NotJSON           bool  // the submitted body was rejected because it is not valid JSON
+	Risk              error // why a redrive could lose data, or nil
 	Err               error
 }
 
+// foundLetter is a dead letter with its queue.
+type foundLetter struct {
+	*deadletter.Letter
+	queue checkedQueue
+	risk  error // why a redrive could lose data, or nil
+}
+
 // getLetter returns the dead letter at.Letter. If it reports false, it has answered the request.
-func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at address) (checkedQueue, *deadletter.Letter, bool) {
-	dead, err := h.deadLetters(q)
-	if err != nil {
+func (h *handler) getLetter(w http.ResponseWriter, r *http.Request, q queue, at address) (l foundLetter, ok bool) {
+	var err error
+	if l.queue, err = h.deadLetters(q); err != nil {
 		h.refuse(w, r, http.StatusNotFound, err.Error())
-		return dead, nil, false
+		return l, false
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	l, err := deadletter.Get(ctx, dead, at.Letter)
+	l.Letter, err = deadletter.Get(ctx, l.queue.reportingRisk(&l.risk), at.Letter)
 	switch {
 	case errors.Is(err, deadletter.ErrNotFound):
 		h.refuse(w, r, http.StatusNotFound, "This message is no longer a dead letter: it was redriven or deleted.")
 	case err != nil:
 		h.fail(w, r, err)
 	}
-	return dead, l, err == nil
+	return l, err == nil
 }
 
 func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at address) {
-	dead, l, ok := h.getLetter(w, r, q, at)
+	l, ok := h.getLetter(w, r, q, at)
 	if !ok {
 		return
 	}
-	switch readOnly := whyNotEditable(dead, l); {
+	switch readOnly := whyNotEditable(l); {
 	case at.Body:
 		download(w, l.Message.Body)
 	case at.Edit && !h.allows(r):
@@ -65,6 +75,9 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		h.render(w, http.StatusOK, "edit", h.editor(r, at, l, string(l.Message.Body)))
 	default:
 		view := letter{Form: at.String()}
+		if l.risk != nil {
+			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do, Picks: []string{l.ID}}.String()
+		}
 		view.frame, view.Name = h.frame("Dead letter", r), cut(l.Message.ID, excerptSize)
 		view.Back, view.BackText = at.list().String(), q.Label+": dead letters"
 		if l.Attempts > 0 {
@@ -85,19 +98,22 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 }
 
 // whyNotEditable returns nil if the body of l can be edited in a browser.
-func whyNotEditable(dead checkedQueue, l *deadletter.Letter) error {
+func whyNotEditable(l foundLetter) error {
 	switch body := l.Message.Body; {
-	case !deadletter.CanEdit(dead.Queue):
-		return inputError{errors.New(dead.Name() + ": this backend cannot edit dead letters")}
+	case !deadletter.CanEdit(l.queue):
+		return inputError{errors.New(l.queue.Name() + ": this backend cannot edit dead letters")}
 	case len(body) > display.Limit || !utf8.Valid(body) || !isText(body) || l.Message.ContentEncoding != "":
 		return inputError{errors.New("the web UI edits only unencoded text of up to 256 KiB; use the settle command")}
 	}
 	return nil
 }
 
-func (h *handler) editor(r *http.Request, at address, l *deadletter.Letter, text string) editor {
+func (h *handler) editor(r *http.Request, at address, l foundLetter, text string) editor {
 	at.Edit = false
-	return editor{frame: h.frame("Edit and redrive", r), Back: at.String(), Cause: display.Cut(l.Cause, causeSize), Text: text, Type: cut(l.Message.Type, excerptSize)}
+	return editor{
+		frame: h.frame("Edit and redrive", r), Back: at.String(), Cause: display.Cut(l.Cause, causeSize),
+		Text: text, Type: cut(l.Message.Type, excerptSize), Risk: l.risk,
+	}
 }
 
 // editLetter redrives a dead letter with the body from the form. After an error, it shows the form
@@ -107,11 +123,11 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		h.fail(w, r, inputError{errors.New(`editing needs the address of one dead letter and the form field "body"`)})
 		return
 	}
-	dead, l, ok := h.getLetter(w, r, q, at)
+	l, ok := h.getLetter(w, r, q, at)
 	if !ok {
 		return
 	}
-	if err := whyNotEditable(dead, l); err != nil {
+	if err := whyNotEditable(l); err != nil {
 		h.fail(w, r, err)
 		return
 	}
@@ -122,8 +138,9 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	} else {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 6*listTimeout)
 		defer cancel()
-		err := explainLive(deadletter.SendBackEdited(ctx, dead.Queue, l.ID, deadletter.Edit{Body: body, AllowLive: dead.allowLive}))
-		view.Err = h.logChange(ctx, err, "dead letter edited and redriven from web UI", "place", dead.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize))
+		err := deadletter.SendBackEdited(ctx, l.queue, l.ID, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)})
+		view.Err = h.logChange(ctx, err, "dead letter edited and redriven from web UI",
+			"place", l.queue.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize), "allow_loss", allowsLoss(r))
 	}
 	if view.Err != nil {
 		h.render(w, statusOf(view.Err), "edit", view)

@@ -107,8 +107,7 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 		return "", inputError{err}
 	}
 	query := deadletter.Query{Filter: view.At.list().letterFilter(), After: view.At.After, Newest: true, Limit: listSize, Preview: previewSize}
-	query.AllowLive = dead.allowLive
-	page, err := deadletter.Search(ctx, dead.Queue, query, 0)
+	page, err := deadletter.Search(ctx, dead, query, 0)
 	if errors.Is(err, deadletter.ErrNotFound) {
 		return "", inputError{errors.New("the previous page ended with a dead letter that has since been redriven or deleted; start at the first page")}
 	}
@@ -118,5 +117,5 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 	if view.StoppedEarly, view.Order = page.Stopped, "oldest first"; page.Newest {
 		view.Order = "newest first"
 	}
-	return page.Next, explainLive(err)
+	return page.Next, err
 }

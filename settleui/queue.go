@@ -217,22 +217,3 @@ func (h *handler) deadLetters(q queue) (checkedQueue, error) {
 	}
 	return checked, err
 }
-
-// checkedQueue applies Options.AllowLive, and explains a live queue in the UI's terms.
-type checkedQueue struct {
-	deadletter.Queue
-	allowLive bool
-}
-
-// Walk implements [deadletter.Queue].
-func (q checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
-	query.AllowLive = q.allowLive
-	return explainLive(q.Queue.Walk(ctx, query, visit))
-}
-
-func explainLive(err error) error {
-	if live, ok := errors.AsType[*deadletter.LiveQueueError](err); ok {
-		return fmt.Errorf("%s is a live queue, not a dead-letter queue: %s; correct the subscription's Options.DeadLetter, or set settleui.Options.AllowLive", live.Queue, live.Reason)
-	}
-	return err
-}

@@ -189,6 +189,8 @@ func statusOf(err error) int {
 		return http.StatusOK
 	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
 		return http.StatusNotFound
+	case errors.As(err, new(lossError)):
+		return http.StatusConflict
 	case input, errors.Is(err, errors.ErrUnsupported):
 		return http.StatusBadRequest
 	}

@@ -83,7 +83,7 @@ func (s *shell) commands() *cli.Command {
 					&cli.IntFlag{Name: "limit", Value: 20, Usage: "with -each: list at most `N`; 0 lists all"},
 					&cli.StringFlag{Name: "after", Usage: "with -each: start after the dead letter `ID`"}, timeoutFlag())),
 				s.command("show", "print one dead letter with its headers and body", "DLQ ID", s.deadShow, []cli.Flag{
-					fromFlag(), allowLiveFlag(),
+					fromFlag(), allowLiveFlag(), allowLossFlag(),
 					&cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 				}),
 				redrive,
@@ -92,7 +92,7 @@ func (s *shell) commands() *cli.Command {
 					&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead of the original queue"},
 					&cli.BoolFlag{Name: "force", Usage: "accept an empty body, or one that is no longer JSON"},
 					&cli.BoolFlag{Name: "dry-run", Usage: "check the new body; change nothing"},
-					fromFlag(), allowLiveFlag(), yesFlag(),
+					fromFlag(), allowLiveFlag(), allowLossFlag(), yesFlag(),
 				}),
 				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changeFlags(), yesFlag()))),
 			s.command("depth", "print the message counts of queues and the age of the next message", "QUEUE...", s.depth, []cli.Flag{
@@ -101,6 +101,7 @@ func (s *shell) commands() *cli.Command {
 			s.command("tail", "print messages without consuming them", "QUEUE", s.tail, []cli.Flag{
 				&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 10, Usage: "print at most `N` messages"},
 				&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new messages until interrupted"},
+				allowLossFlag(),
 			}),
 			s.command("publish", "publish (enqueue) messages from a file or standard input", "QUEUE [FILE]", s.publish, []cli.Flag{
 				&cli.StringFlag{Name: "format", Value: string(records.Auto), Usage: records.Usage},
@@ -171,6 +172,7 @@ func selectionFlags() []cli.Flag {
 		&cli.StringFlag{Name: "since", Usage: "select those dead-lettered at or after `TIME`: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
 		&cli.StringFlag{Name: "until", Usage: "select those dead-lettered before `TIME`"},
 		allowLiveFlag(),
+		allowLossFlag(),
 	}, searchFlags()...)
 }
 
@@ -187,6 +189,10 @@ func fromFlag() cli.Flag {
 
 func allowLiveFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "allow-live", Usage: "treat the messages of a live queue as dead letters"}
+}
+
+func allowLossFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "allow-loss", Usage: "proceed although the server could lose or overwrite data as a result"}
 }
 
 // parseTimeFlag parses an RFC 3339 time, or a duration that means that long ago.

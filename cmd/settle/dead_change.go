@@ -63,6 +63,9 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
 			return err
 		}
+		if err := rehearseRedrive(ctx, cmd, srv, c.queue, c.filter); err != nil {
+			return err
+		}
 	}
 	total, dryRun := cmp.Or(len(ids), s.progressTotal(ctx, srv, args[0], c)), cmd.Bool("dry-run")
 	if dryRun {
@@ -100,6 +103,16 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 		return s.checkName(ctx, cmd, srv, from, warnUnknown)
 	}
 	return nil
+}
+
+// rehearseRedrive rejects a whole redrive if any part of it could overwrite data. Only Kafka has that
+// risk, and other brokers may count the additional read as a delivery.
+func rehearseRedrive(ctx context.Context, cmd *cli.Command, srv server, q deadletter.Queue, f deadletter.Filter) error {
+	if _, isKafka := srv.(*kafkaServer); !isKafka || cmd.Bool("allow-loss") {
+		return nil
+	}
+	_, err := deadletter.SendBack(ctx, q, f, deadletter.Options{To: cmd.String("to"), DryRun: true, Preview: 1})
+	return err
 }
 
 // confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts c

@@ -50,6 +50,9 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 	if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
 		return err
 	}
+	if err := rehearseRedrive(ctx, cmd, srv, queue, deadletter.Filter{IDs: []string{l.ID}}); err != nil {
+		return err
+	}
 	body, err := s.newBody(cmd, args[2:], l.Message.Body)
 	switch {
 	case err != nil:

@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
 )
 
@@ -86,14 +87,15 @@ func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name string) (
 	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && cmd.Bool("allow-live") {
 		return nil, errUnknownRole
 	}
-	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live")}, err
+	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: cmd.Bool("allow-loss")}, err
 }
 
-// checkedQueue applies -allow-live, and explains a live queue in the command's terms.
+// checkedQueue applies -allow-live and -allow-loss, and explains their checks in the command's terms.
 type checkedQueue struct {
 	deadletter.Queue
 	name      string
 	allowLive bool
+	allowLoss bool
 }
 
 // CanEdit implements [deadletter.Editor].
@@ -102,10 +104,25 @@ func (q *checkedQueue) CanEdit() bool { return deadletter.CanEdit(q.Queue) }
 // Walk implements [deadletter.Queue].
 func (q *checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	query.AllowLive = q.allowLive
+	query.AllowLoss = q.allowLoss
+	if done := query.Done; done != nil {
+		query.Done = func(l *deadletter.Letter, err error) { done(l, explainLoss(err)) }
+	}
+	if onRisk := query.OnRisk; onRisk != nil {
+		query.OnRisk = func(l *deadletter.Letter, err error) { onRisk(l, explainLoss(err)) }
+	}
 	err := q.Queue.Walk(ctx, query, visit)
 	if live, ok := errors.AsType[*deadletter.LiveQueueError](err); ok {
 		suggestion := strings.TrimSuffix(q.name, ".retry") + deadSuffix
 		return usageErrorf("%q is a live queue, not a dead-letter queue: %s; did you mean %q? Add -allow-live to treat its messages as dead letters", q.name, live.Reason, suggestion)
 	}
-	return err
+	return explainLoss(err)
+}
+
+// explainLoss makes an error that matches deadletter.ErrMayLoseData name the command's override.
+func explainLoss(err error) error {
+	if !errors.Is(err, deadletter.ErrMayLoseData) {
+		return err
+	}
+	return usageErrorf("%s", display.WithOverride(err, "add -allow-loss"))
 }

@@ -39,7 +39,7 @@ func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	queue := &checkedQueue{Queue: messages, allowLive: true}
+	queue := &checkedQueue{Queue: messages, allowLive: true, allowLoss: cmd.Bool("allow-loss")}
 	last, err := collect(ctx, queue, deadletter.Query{Newest: true, Limit: limit, Preview: tailPreview})
 	switch unsupported := errors.Is(err, errors.ErrUnsupported); {
 	case unsupported && cmd.Bool("follow"):
