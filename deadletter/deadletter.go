@@ -200,6 +200,10 @@ type Query struct {
 	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
 	// why the dead letter remains.
 	Done func(*Letter, error)
+	// Destination, if set, returns where the visitor is going to redrive a dead letter, without side
+	// effects. A queue may call it before any visit, to fail with [ErrMayLoseData] before anything
+	// changes. [SendBack] sets it, except in a dry run.
+	Destination func(*Letter) string
 	// OnRisk, if set, is called for each dead letter that the visitor keeps and whose redrive to
 	// Letter.To would fail with [ErrMayLoseData]. It lets a caller warn before a redrive. A queue on
 	// which a redrive cannot lose data ignores it.

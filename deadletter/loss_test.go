@@ -77,6 +77,30 @@ func TestDryRun_ReportsRiskOfRedrive(t *testing.T) {
 	assert.NoError(t, err)
 }
 
+// announcing is a queue that records the destination that each walk announces.
+type announcing struct {
+	deadletter.Queue
+	destinations []string
+}
+
+func (q *announcing) Walk(_ context.Context, query deadletter.Query, _ func(*deadletter.Letter) deadletter.Action) error {
+	if query.Destination != nil {
+		q.destinations = append(q.destinations, query.Destination(&deadletter.Letter{To: "orders"}))
+	}
+	return nil
+}
+
+func TestSendBack_AnnouncesDestination(t *testing.T) {
+	q := new(announcing)
+	for _, o := range []deadletter.Options{{}, {To: "replays"}, {To: "unused", DryRun: true}} {
+		_, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, o)
+		require.NoError(t, err)
+		_, err = deadletter.Delete(t.Context(), q, deadletter.Filter{}, o)
+		require.NoError(t, err)
+	}
+	assert.Equal(t, []string{"orders", "replays"}, q.destinations)
+}
+
 func TestList_RejectsNegativeLimit(t *testing.T) {
 	broker, _ := lying(t, "timeout")
 	_, _, err := deadletter.List(t.Context(), broker.Queue("orders").DeadLetters("orders.dead"), deadletter.Query{Limit: -1})

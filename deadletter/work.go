@@ -122,12 +122,15 @@ type Refusal struct {
 // with the rest. After a crash or an error, a few messages may arrive twice.
 func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	query := Query{Filter: f}
+	destination := func(l *Letter) string { return cmp.Or(o.To, l.To) }
 	var risk error
 	if o.DryRun {
 		query.OnRisk = func(_ *Letter, err error) { risk = cmp.Or(risk, err) }
+	} else {
+		query.Destination = destination
 	}
 	r, err := change(ctx, q, query, o, func(l *Letter) Action {
-		l.To = cmp.Or(o.To, l.To)
+		l.To = destination(l)
 		return ActionSendBack
 	})
 	return r, cmp.Or(err, risk)
