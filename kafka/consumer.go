@@ -173,6 +173,8 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 			p.wakeDue(time.Now().UnixMilli())
 		}
 		wasStocked := p.stocked()
+		busy := c.busyKeys(p)
+		var deferred []*entry
 		for n < len(buf) {
 			e, full := p.take(c.capacity())
 			if full {
@@ -181,8 +183,16 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 			if e == nil {
 				break
 			}
+			if busy[string(e.record.Key)] {
+				deferred = append(deferred, e)
+				continue
+			}
 			buf[n] = maker.make(c, p, e, min(len(buf)-n, 1+len(p.ready)+len(p.buffer)))
 			n++
+		}
+		for _, e := range deferred { // each settlement makes Receive try them again
+			e.detach()
+			p.schedule(e)
 		}
 		if wasStocked && !p.stocked() || p.paused && p.buffered < c.bufferLimit() {
 			c.refill(p)

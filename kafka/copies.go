@@ -15,14 +15,15 @@ import (
 // This file builds the copies for the retry topic and the dead-letter topic, and reads their headers.
 
 // addressee reports whether r is a copy for this group, or for another group. An address for another
-// topic makes it neither, as on a dead letter. The retry topic takes copies from every source topic.
+// topic makes it neither, as on a dead letter. The retry topic and the redrive topic take copies from
+// every source topic.
 func (t *topicInfo) addressee(r *kgo.Record) (own, foreign bool) {
 	if len(r.Headers) == 0 {
 		return false, false
 	}
 	target := lastHeader(r, HeaderFor)
 	at := strings.LastIndexByte(target, '@')
-	if at < 0 || !t.isRetry && target[at+1:] != r.Topic {
+	if at < 0 || !t.holdsCopies && target[at+1:] != r.Topic {
 		return false, false
 	}
 	return target[:at] == t.group, target[:at] != t.group
@@ -99,6 +100,9 @@ func (d *delivery) deadCopy(cause error, causeLimit int) *kgo.Record {
 	addText(r, settle.HeaderDeadSource, d.owner.source.Name())
 	addNumber(r, settle.HeaderDeadAt, time.Now().UnixMilli())
 	addNumber(r, settle.HeaderDeadAttempt, int64(d.Attempt))
+	if topic := d.owner.source.RedriveTopic; topic != "" {
+		addText(r, headerRedriveTopic, topic)
+	}
 	if cause != nil {
 		text := reason.Text(cause)
 		addText(r, settle.HeaderDeadCause, strings.ToValidUTF8(text[:min(len(text), causeLimit)], ""))

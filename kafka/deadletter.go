@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -27,14 +25,20 @@ const (
 // Kafka cannot delete one record. A redrive or deletion hides the dead letter by writing a marker to
 // the compacted topic with the suffix ".removed", which is created when it is first needed. The record
 // itself stays until retention erases it, and consumers of the dead-letter topic still receive it.
+//
+// A redrive goes to the [Subscription].RedriveTopic that a dead letter names, or else to its original
+// topic. A redrive into a compacted topic fails with [deadletter.ErrMayLoseData].
 func (b *Broker) DeadLetters(topic string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, topic: topic}, topic)
 }
 
 // DeadLetters returns the dead-letter queue on the named topic. It implements [deadletter.Source]. If
-// RetryTopic is set, the dead letters of this subscription are redriven through it.
+// RedriveTopic or RetryTopic is set, the dead letters of this subscription are redriven through it.
 func (s *Subscription) DeadLetters(name string) deadletter.Queue {
-	return deadletter.Guard(&deadLetters{broker: s.Broker, topic: name, group: s.Group, retryTopic: s.RetryTopic, origins: s.sourceTopics()}, name)
+	return deadletter.Guard(&deadLetters{
+		broker: s.Broker, topic: name,
+		group: s.Group, origins: s.sourceTopics(), redriveTopic: cmp.Or(s.RedriveTopic, s.RetryTopic),
+	}, name)
 }
 
 var _ deadletter.Source = (*Subscription)(nil)
@@ -43,10 +47,10 @@ var _ deadletter.Source = (*Subscription)(nil)
 type deadLetters struct {
 	broker *Broker
 	topic  string
-	// The dead letters that group took from origins are redriven through retryTopic, if that is set.
+	// The dead letters that group took from origins are redriven through redriveTopic, if that is set.
 	// The group's other topics belong to other subscriptions, with other handlers.
-	group, retryTopic string
-	origins           []string
+	group, redriveTopic string
+	origins             []string
 }
 
 func topicName(topic string) string { return fmt.Sprintf("kafka: topic %q", topic) }
@@ -79,13 +83,20 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	if err != nil {
 		return err
 	}
-	w := &walk{deadLetters: q, query: query, log: log, removals: q.broker.removalsOf(q.topic)}
-	hidden, err := w.removals.hiddenIn(ctx, log)
+	w := &walk{
+		deadLetters: q, query: query, log: log, removals: q.broker.removalsOf(q.topic),
+		compacted: make(map[string]bool), missing: make(map[string]bool),
+	}
+	w.hidden, err = w.removals.hiddenIn(ctx, log)
 	// Whoever reads a live topic need not have access to a companion topic that it does not have.
 	if live := query.AllowLive && !deadletter.IsQueueName(q.topic); err != nil && (!live || !errors.Is(err, kerr.TopicAuthorizationFailed)) {
 		return err
 	}
-	err = w.run(ctx, hidden, visit)
+	skipping := w.narrow()
+	if err := w.checkAhead(ctx); err != nil {
+		return err
+	}
+	err = w.run(ctx, skipping, visit)
 	return cmp.Or(err, w.flush(ctx))
 }
 
@@ -95,6 +106,9 @@ type walk struct {
 	query    deadletter.Query
 	log      *topicReader
 	removals *removals
+	hidden   map[position]bool // the dead letters that were removed before the walk began
+
+	compacted, missing map[string]bool // by topic, the destinations that were checked
 
 	pending      []walkAction
 	pendingBytes int
@@ -108,8 +122,8 @@ type walkAction struct {
 	err    error
 }
 
-func (w *walk) run(ctx context.Context, hidden map[position]bool, visit func(*deadletter.Letter) deadletter.Action) error {
-	skipping := w.narrow()
+// run visits the dead letters. With skipping, it starts after Query.After.
+func (w *walk) run(ctx context.Context, skipping bool, visit func(*deadletter.Letter) deadletter.Action) error {
 	for visited := 0; w.query.Limit <= 0 || visited < w.query.Limit; {
 		r, err := w.log.next(ctx, w.query.Newest)
 		switch {
@@ -125,7 +139,7 @@ func (w *walk) run(ctx context.Context, hidden map[position]bool, visit func(*de
 			skipping = at.String() != w.query.After
 			continue
 		}
-		if hidden[at] {
+		if w.hidden[at] {
 			continue
 		}
 		l := readLetter(r)
@@ -138,9 +152,14 @@ func (w *walk) run(ctx context.Context, hidden map[position]bool, visit func(*de
 		case deadletter.ActionStop:
 			return nil
 		case deadletter.ActionSendBack:
-			action.copy, action.err = w.redriveCopy(r, l)
+			action.copy, action.err = w.redriveCopy(ctx, r, l)
+			if action.err != nil && !settle.IsPermanent(action.err) {
+				w.query.Tell(l, action.err)
+				return action.err
+			}
 		case deadletter.ActionDelete:
 		default:
+			w.reportRisk(ctx, r, l)
 			continue
 		}
 		w.pending, w.pendingBytes = append(w.pending, action), w.pendingBytes+len(r.Value)
@@ -221,7 +240,7 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 	}
 	sending, cancel := context.WithTimeout(ctx, 3*w.broker.config.OperationTimeout)
 	defer cancel()
-	for i, err := range w.broker.produce(sending, copies) {
+	for i, err := range w.broker.produce(toOriginalPartitions(sending), copies) {
 		sent[i].err = err
 	}
 	var positions []position
@@ -252,32 +271,4 @@ func readLetter(r *kgo.Record) *deadletter.Letter {
 		l.To = lastHeader(r, HeaderTopic)
 	}
 	return l
-}
-
-// redriveCopy returns the record that a redrive publishes. At the origin, it keeps HeaderFor, so that
-// only the group that dead-lettered the message receives it. Anywhere else it is an ordinary record.
-func (w *walk) redriveCopy(r *kgo.Record, l *deadletter.Letter) (*kgo.Record, error) {
-	if l.To == "" {
-		return nil, settle.Permanent(fmt.Errorf("%s: letter %q: original topic unknown; name a destination", w.Name(), l.ID))
-	}
-	if reason := checkTopicName(l.To); reason != "" {
-		return nil, settle.Permanent(fmt.Errorf("%s: %s", w.Name(), reason))
-	}
-	toOrigin := !l.Live && l.To == lastHeader(r, HeaderTopic)
-	copied := &kgo.Record{Topic: l.To, Key: r.Key, Value: r.Value, Timestamp: time.Now()}
-	if toOrigin && w.retryTopic != "" && slices.Contains(w.origins, l.To) && lastHeader(r, HeaderFor) == targetOf(w.group, l.To) {
-		copied.Topic = w.retryTopic
-	}
-	if w.query.Body != nil {
-		copied.Value = slices.Clone(w.query.Body)
-	}
-	copied.Headers = slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
-		switch h.Key {
-		case settle.HeaderDeadCause, settle.HeaderDeadAttempt, settle.HeaderDeadSource, settle.HeaderDeadAt,
-			settle.HeaderExpires, settle.HeaderSnoozes, HeaderAttempts, HeaderDue:
-			return true
-		}
-		return !toOrigin && isCopyHeader(h.Key)
-	})
-	return copied, nil
 }

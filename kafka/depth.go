@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -16,9 +17,10 @@ var _ settle.DepthSource = (*Subscription)(nil)
 // Depth returns the backlog of the group, and of the dead-letter topic if one is named. It implements
 // [settle.DepthSource].
 //
-// Unsettled counts the unfinished records of the topics and of RetryTopic, as of the latest commit.
-// Unlike consumer lag, it leaves out finished records behind a waiting one. Records that no consumer
-// has reached are counted by their offsets, so transaction markers and gaps from compaction count too.
+// Unsettled counts the unfinished records of the topics, RetryTopic and RedriveTopic, as of the latest
+// commit. Unlike consumer lag, it leaves out finished records behind a waiting one. Records that no
+// consumer has reached are counted by their offsets, so transaction markers and gaps from compaction
+// count too.
 // The other counts are set only when Unsettled would be zero.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	var d settle.Depth
@@ -68,7 +70,7 @@ func (s *Subscription) countUnfinished(ctx context.Context) (n int64, err error)
 		l := ledger{mark: start}
 		if commit, ok := commits.Lookup(end.Topic, end.Partition); ok && commit.At >= 0 {
 			l, _ = decodeLedger(commit.At, commit.Metadata)
-		} else if s.FromNow && end.Topic != s.RetryTopic {
+		} else if s.FromNow && slices.Contains(s.sourceTopics(), end.Topic) {
 			return
 		}
 		n += max(0, end.Offset-max(l.mark, start))

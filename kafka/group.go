@@ -35,7 +35,7 @@ func (c *consumer) join(ctx context.Context) (err error) {
 	options := slices.Concat(fetchOptions, s.Broker.clientOptions(
 		kgo.WithContext(c.ctx), kgo.WithHooks(c),
 		kgo.ConsumerGroup(s.Group), kgo.ConsumeTopics(slices.Collect(maps.Keys(c.topics))...),
-		kgo.Balancers(kgo.CooperativeStickyBalancer()), kgo.DisableAutoCommit(), kgo.KeepControlRecords(),
+		kgo.Balancers(s.balancer()), kgo.DisableAutoCommit(), kgo.KeepControlRecords(),
 		kgo.SessionTimeout(s.sessionTimeout()), kgo.RebalanceTimeout(s.rebalanceTimeout()),
 		kgo.HeartbeatInterval(min(time.Second, s.sessionTimeout()/10)),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.RewindOffset(time.Minute)),

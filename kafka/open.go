@@ -1,10 +1,13 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"log/slog"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -24,10 +27,11 @@ const defaultRetention = 7 * 24 * time.Hour
 
 // topicInfo is a session's knowledge of one topic that it consumes, as of Open.
 type topicInfo struct {
-	id      [16]byte
-	group   string
-	isRetry bool                        // it is the subscription's RetryTopic
-	ends    map[int32]kadm.ListedOffset // where a new group starts with FromNow
+	id          [16]byte
+	group       string
+	partitions  int
+	holdsCopies bool                        // it is the subscription's RetryTopic or RedriveTopic
+	ends        map[int32]kadm.ListedOffset // where a new group starts with FromNow
 
 	retention   int64 // milliseconds; negative means no limit
 	sizeLimited bool  // retention.bytes is set
@@ -46,10 +50,10 @@ func (t *topicInfo) recordIDPrefix(p partitionID) string {
 }
 
 // inspect returns the topics to consume by name, or a ConfigError if a topic or a permission is missing.
-func (s *Subscription) inspect(ctx context.Context, deadLetter string) (map[string]*topicInfo, error) {
+func (s *Subscription) inspect(ctx context.Context, r settle.Registration) (map[string]*topicInfo, error) {
 	topics := make(map[string]*topicInfo)
 	admin := kadm.NewClient(s.Broker.client)
-	for _, use := range s.topicUses(deadLetter) {
+	for _, use := range s.topicUses(r.DeadLetter) {
 		var needs []kmsg.ACLOperation
 		if use.consumed {
 			needs = append(needs, kmsg.ACLOperationRead)
@@ -61,8 +65,13 @@ func (s *Subscription) inspect(ctx context.Context, deadLetter string) (map[stri
 		if err != nil {
 			return nil, err
 		}
-		t := &topicInfo{id: metadata.TopicID, group: s.Group, isRetry: use.copies, retention: defaultRetention.Milliseconds()}
-		t.readSettings(ctx, admin, use.name)
+		t := &topicInfo{
+			id: metadata.TopicID, group: s.Group, partitions: len(metadata.Partitions),
+			holdsCopies: use.copies, retention: defaultRetention.Milliseconds(),
+		}
+		if err := t.readSettings(ctx, admin, use.name); err != nil && use.copies && ctx.Err() == nil {
+			s.Broker.warnUnchecked(r.Logger, use.name, "compaction would erase all but the latest copy of each key", err)
+		}
 		if use.copies && t.compacted {
 			return nil, s.invalid(use.setting, fmt.Sprintf("topic %q is compacted, so a copy would erase earlier copies with its key", use.name),
 				"set its cleanup.policy to delete")
@@ -78,30 +87,49 @@ func (s *Subscription) inspect(ctx context.Context, deadLetter string) (map[stri
 			topics[use.name] = t
 		}
 	}
+	s.checkRedrivePartitions(topics, r)
 	return topics, s.checkGroup(ctx)
 }
 
-// readSettings reads the retention of a topic. That needs the DescribeConfigs permission, which is
-// optional, so an error leaves the defaults.
-func (t *topicInfo) readSettings(ctx context.Context, admin *kadm.Client, name string) {
-	described, _ := admin.DescribeTopicConfigs(ctx, name)
-	if len(described) == 0 {
-		return
+var errNoCleanupPolicy = errors.New("the broker did not report cleanup.policy")
+
+// readSettings reads the retention and the cleanup policy of a topic. That needs the DescribeConfigs
+// permission, which is optional. An error means that the cleanup policy is unknown.
+func (t *topicInfo) readSettings(ctx context.Context, admin *kadm.Client, name string) error {
+	described, err := admin.DescribeTopicConfigs(ctx, name)
+	if err != nil {
+		return err
 	}
-	deletes := true
-	for _, setting := range described[0].Configs {
+	topic, err := described.On(name, nil)
+	if err := cmp.Or(err, topic.Err); err != nil {
+		return err
+	}
+	var policy string
+	for _, setting := range topic.Configs {
 		switch value := setting.MaybeValue(); setting.Key {
 		case "retention.ms":
 			t.retention, _ = strconv.ParseInt(value, 10, 64)
 		case "retention.bytes":
 			t.sizeLimited = !strings.HasPrefix(value, "-")
 		case "cleanup.policy":
-			t.compacted, deletes = strings.Contains(value, "compact"), strings.Contains(value, "delete")
+			policy = value
 		}
 	}
-	if !deletes {
-		t.retention, t.sizeLimited = -1, false
+	if !slices.ContainsFunc(topic.Configs, func(c kadm.Config) bool { return c.Key == "cleanup.policy" }) {
+		return errNoCleanupPolicy
 	}
+	t.compacted = strings.Contains(policy, "compact")
+	if !strings.Contains(policy, "delete") {
+		t.retention = -1
+		t.sizeLimited = false
+	}
+	return nil
+}
+
+// warnUnchecked logs that readSettings failed, and what compaction of the topic would do.
+func (b *Broker) warnUnchecked(logger *slog.Logger, topic, risk string, err error) {
+	logger.Warn("kafka: cannot check whether the topic is compacted", "topic", topic, "risk", risk, "error", b.redact(err),
+		"hint", "grant the DescribeConfigs permission on the topic, or make sure that its cleanup.policy is delete")
 }
 
 // checkGroup checks that the broker has the group protocol, and lets this client use the group. It

@@ -130,7 +130,7 @@ func (p *producer) acquire() (*producerClient, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.current == nil {
-		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithContext(p.broker.ctx))
+		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithContext(p.broker.ctx), kgo.RecordPartitioner(p.broker.partitioner()))
 		if p.turn != nil {
 			options = append(options, kgo.ProducerBatchMaxBytes(maxSoloSize), kgo.ProducerLinger(0))
 		}

@@ -18,6 +18,7 @@ import (
 const (
 	readBytes  = 256 << 10 // per fetch; the broker always returns at least one batch
 	readWindow = 100       // offsets per step of a backward read
+	readWait   = 500       // milliseconds that the broker may take to find records, as in tiered storage
 )
 
 // topicReader reads a topic without a consumer group, up to the end that it had when it was opened.
@@ -66,8 +67,15 @@ func (b *Broker) openReader(ctx context.Context, source, topic string, needs ...
 	return r, nil
 }
 
-// retry repeats a request while it fails with an error that a change of leaders causes, for at most
-// OperationTimeout.
+// clone returns an independent reader for the same range. r must not have been read yet.
+func (r *topicReader) clone() *topicReader {
+	other := *r
+	other.partitions = slices.Clone(r.partitions)
+	return &other
+}
+
+// retry repeats a request while it fails with a temporary error, such as a change of leaders causes,
+// for at most OperationTimeout.
 func (b *Broker) retry(ctx context.Context, request func() error) error {
 	for deadline := time.Now().Add(b.config.OperationTimeout); ; {
 		err := request()
@@ -153,6 +161,8 @@ func (r *topicReader) fetchOnce(ctx context.Context, partition int32, offset int
 	want.Partition, want.FetchOffset, want.PartitionMaxBytes = partition, offset, readBytes
 	request := kmsg.NewPtrFetchRequest()
 	request.IsolationLevel = 1 // read committed
+	request.MinBytes = 1
+	request.MaxWaitMillis = readWait
 	request.Topics = []kmsg.FetchRequestTopic{{Topic: r.topic, TopicID: r.id, Partitions: []kmsg.FetchRequestTopicPartition{want}}}
 	response, err := request.RequestWith(ctx, r.broker.client.Broker(int(p.leader)))
 	if err != nil {
@@ -167,10 +177,11 @@ func (r *topicReader) fetchOnce(ctx context.Context, partition int32, offset int
 	switch {
 	case result.Err != nil:
 		return 0, result.Err
-	case next <= offset && raw.LastStableOffset < p.to: // a new leader is still catching up
-		return 0, kerr.OffsetNotAvailable
-	case next <= offset: // compaction has emptied the rest of the range
-		return p.to, nil
+	case next <= offset:
+		// A new leader is catching up, or storage is slow. Compaction cannot be the cause, because it keeps
+		// the last batch of the range that it cleans, even if that batch is empty.
+		return 0, fmt.Errorf("%v returned no records from offset %d, although it ends at %d; try again, or raise Config.OperationTimeout: %w",
+			partitionID{r.topic, partition}, offset, p.to, kerr.OffsetNotAvailable)
 	}
 	p.fetched = append(p.fetched, slices.DeleteFunc(result.Records, func(record *kgo.Record) bool { return record.Offset >= p.to })...)
 	return next, nil

@@ -34,6 +34,9 @@ const (
 	HeaderOffset    = "x-settle-offset"
 )
 
+// headerRedriveTopic is the RedriveTopic of the subscription that wrote a dead letter.
+const headerRedriveTopic = "x-settle-redrive-topic"
+
 // HeaderValues is the value in Delivery.Headers of a key that occurs more than once in a record, in
 // the record's order. [settle.Headers.Get] returns the last value, as Java's lastHeader does.
 // Publishing a HeaderValues or a []string repeats the key.
@@ -50,7 +53,8 @@ func (v HeaderValues) String() string {
 // isCopyHeader reports whether a header describes one copy of a message, and so must not be forwarded.
 func isCopyHeader(name string) bool {
 	switch name {
-	case HeaderFor, HeaderAttempts, HeaderDue, HeaderPublished, HeaderTopic, HeaderPartition, HeaderOffset, settle.HeaderSnoozes:
+	case HeaderFor, HeaderAttempts, HeaderDue, HeaderPublished, HeaderTopic, HeaderPartition, HeaderOffset,
+		headerRedriveTopic, settle.HeaderSnoozes:
 		return true
 	}
 	return false

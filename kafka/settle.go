@@ -127,7 +127,7 @@ func (p progress) after(v *settle.Verdict) progress {
 func (c *consumer) movesToRetryTopic(d *delivery, due int64, delay time.Duration) bool {
 	p := d.partition
 	return c.source.RetryTopic != "" && delay > 0 &&
-		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || !p.isRetry && p.crowded(c.capacity()))
+		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || p.topic != c.source.RetryTopic && p.crowded(c.capacity()))
 }
 
 // finish ends a delivery and its entry. The caller holds mu.

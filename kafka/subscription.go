@@ -64,9 +64,15 @@ type Subscription struct {
 
 	// RetryTopic names a topic for records that would hold the committed offset back: those with a long
 	// delay, and those that wait while their partition's ledger is half full. They are copied there, and
-	// the subscription consumes the copies. Redriven dead letters go there too. The topic must exist, must
-	// not be compacted, and belongs to this subscription alone.
+	// the subscription consumes the copies. Without RedriveTopic, redriven dead letters go there too. The
+	// topic must exist, must not be compacted, and belongs to this subscription alone.
 	RetryTopic string
+	// RedriveTopic names a topic that takes redriven dead letters in place of their original topic, and
+	// that the subscription consumes too. Set it if the original topic is compacted, or has consumers that
+	// use another library. Each dead letter names it, so every tool redrives there. The topic must exist,
+	// must not be compacted, and belongs to this subscription alone. With OrderByKey, give it as many
+	// partitions as the original topic; a redriven record then never runs alongside another with its key.
+	RedriveTopic string
 	// LongDelay is the shortest delay that moves a record to RetryTopic. The default is 1 min.
 	LongDelay time.Duration
 	// MaxUncommitted bounds the handler calls that a crash of this process can repeat. It limits the
@@ -117,7 +123,8 @@ func (s *Subscription) Check(r settle.Registration) error {
 	case s.Protocol > ConsumerProtocol:
 		return s.invalid("Protocol", fmt.Sprintf("%d is not a group protocol", s.Protocol), "use ClassicProtocol or ConsumerProtocol")
 	case s.OrderByKey && s.RetryTopic != "":
-		return s.invalid("RetryTopic", "later records would overtake a record that moves there, which OrderByKey forbids", "remove RetryTopic or OrderByKey")
+		return s.invalid("RetryTopic", "later records would overtake a record that moves there, which OrderByKey forbids",
+			"remove RetryTopic or OrderByKey; for redrives, set RedriveTopic")
 	case s.LongDelay < 0:
 		return s.invalid("LongDelay", "it is negative", "use zero for 1m, or a positive value")
 	case s.LongDelay > 0 && s.RetryTopic == "":
@@ -150,7 +157,7 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 	if err := s.Check(r); err != nil {
 		return nil, err
 	}
-	topics, err := s.inspect(ctx, r.DeadLetter)
+	topics, err := s.inspect(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -190,6 +197,9 @@ func (s *Subscription) topicUses(deadLetter string) (uses []topicUse) {
 	}
 	if s.RetryTopic != "" {
 		uses = append(uses, topicUse{setting: "RetryTopic", name: s.RetryTopic, consumed: true, copies: true})
+	}
+	if s.RedriveTopic != "" {
+		uses = append(uses, topicUse{setting: "RedriveTopic", name: s.RedriveTopic, consumed: true, copies: true})
 	}
 	if deadLetter != "" {
 		uses = append(uses, topicUse{setting: "DeadLetter", name: deadLetter, copies: true})
