@@ -103,6 +103,9 @@ var errEncrypted = &settle.RefusedError{
 	Err:    errors.New("end-to-end encryption is not supported; publish without it, or consume the topic with the client library"),
 }
 
+// errCorrupt is reported to a walk for a message that the client library cannot decode.
+var errCorrupt = errors.New("the message is corrupt, or unbatched with no body and no properties")
+
 // lose ends the session and notifies the runtime, once. No delivery can be settled afterwards. It does
 // not block and is safe to call from any goroutine.
 func (c *consumer) lose(err error) {
@@ -246,7 +249,13 @@ func (c *consumer) arrive(m client.ConsumerMessage) {
 	run := from.runOf(m.ID())
 	switch {
 	case from.target.isForeign(properties):
-		c.foreign = append(c.foreign, ackItem{id: m.ID(), from: m.Consumer, run: run})
+		browsing := c.set.browsing
+		if browsing != nil {
+			browsing.foreign.Add(1)
+		}
+		if browsing == nil || !browsing.live {
+			c.foreign = append(c.foreign, ackItem{id: m.ID(), from: m.Consumer, run: run})
+		}
 		return
 	case m.GetEncryptionContext() != nil:
 		c.notify(settle.Notice{Kind: settle.NoticeRefused, ID: messageID(m.ID()), Err: errEncrypted})

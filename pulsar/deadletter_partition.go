@@ -56,9 +56,10 @@ type partWalk struct {
 
 	unacked      map[entryID]int // received and unacknowledged messages, by entry
 	latest       entryID         // the entry that arrived most recently
-	received     int             // entries received
+	received     int             // entries of the initial backlog received
 	chunked      bool            // some message spans an unknown number of entries
-	unreadable   atomic.Int32    // messages that were received but cannot be read
+	browsing     browsing        // shared with the sessions
+	abandoned    int             // entries that had not arrived when the pass gave up waiting
 	later        int             // messages dead-lettered after the start
 	done         bool            // no more dead letters are to be visited
 	lastArrival  time.Time       // when the last message arrived
@@ -75,6 +76,16 @@ type partWalk struct {
 	err      error      // ends the walk
 }
 
+// browsing marks a session that belongs to a walk. The session counts the messages that it does not
+// deliver.
+type browsing struct {
+	// live means that the subscription may have a consumer of its own, which decides what to do with
+	// copies for other subscriptions. Otherwise they are acknowledged, because they are no dead letters.
+	live       bool
+	foreign    atomic.Int32 // copies for other subscriptions
+	unreadable atomic.Int32 // encrypted or corrupt messages, which stay unacknowledged
+}
+
 // arrival is the result of one Receive call.
 type arrival struct {
 	letters []*settle.Delivery
@@ -83,7 +94,7 @@ type arrival struct {
 
 // walkPart walks over one partition.
 func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) error {
-	first := &partWalk{deadWalk: w, part: part, topic: topic, prefetch: w.query.Done != nil} // a redrive or a delete
+	first := &partWalk{deadWalk: w, part: part, topic: topic, prefetch: w.changes}
 	if err := first.walk(ctx, nil); err != nil || first.sampled == nil {
 		return err
 	}
@@ -105,6 +116,7 @@ func (p *partWalk) walk(ctx context.Context, last *entryID) (err error) {
 	p.backlog, p.last, p.stop = now.left, *cmp.Or(last, &now.last), stop
 	p.unacked, p.batches = make(map[entryID]int), make(map[entryID]*letterBatch)
 	p.arrived, p.results = make(chan arrival), make(chan []*removal, maxGroups)
+	p.browsing.live = p.query.AllowLive
 	for _, id := range p.ids {
 		if id.part == p.part {
 			p.final = id
@@ -114,7 +126,22 @@ func (p *partWalk) walk(ctx context.Context, last *entryID) (err error) {
 	if err = p.openSession(ctx, receiving); err == nil {
 		err = p.run(ctx, receiving)
 	}
+	p.missed += p.unexamined()
 	return err
+}
+
+// unexamined returns how many entries of the initial backlog a finished pass has not seen.
+func (p *partWalk) unexamined() int {
+	n := p.abandoned
+	if p.later > 0 && !p.chunked { // a newer entry ended the pass
+		n = max(n, p.outstanding())
+	}
+	return n + int(p.browsing.unreadable.Load())
+}
+
+// outstanding returns how many entries of the initial backlog have not arrived.
+func (p *partWalk) outstanding() int {
+	return p.backlog - p.received - int(p.browsing.unreadable.Load()+p.browsing.foreign.Load())
 }
 
 // openSession opens a session and forwards its deliveries to p.arrived.
@@ -124,9 +151,13 @@ func (p *partWalk) openSession(ctx, receiving context.Context) error {
 		ahead, buffered = lettersAhead, lettersAhead
 	}
 	source := &Subscription{Broker: p.broker, Topic: p.topic, SubscriptionName: p.subscription, Type: p.kind, ReceiverQueue: ahead}
-	session, err := source.Open(ctx, settle.Registration{
+	set := &settings{Subscription: source, browsing: &p.browsing, reg: settle.Registration{
 		Workers: 1, Batch: 1, Prefetch: buffered, Logger: p.broker.logger, Notify: p.notify,
-	})
+	}}
+	if err := set.check(); err != nil {
+		return err
+	}
+	session, err := set.open(ctx)
 	if err != nil {
 		return err
 	}
@@ -152,7 +183,7 @@ func (p *partWalk) openSession(ctx, receiving context.Context) error {
 // by Receive instead.
 func (p *partWalk) notify(n settle.Notice) {
 	if n.Kind == settle.NoticeRefused {
-		p.unreadable.Add(1)
+		p.browsing.unreadable.Add(1)
 		p.broker.logger.Warn("pulsar: unreadable dead letter skipped", "source", p.Name(), "id", n.ID, "error", n.Err)
 	}
 }
@@ -245,6 +276,7 @@ func (p *partWalk) checkIdle(ctx, receiving context.Context) {
 		p.fail(fmt.Errorf("maxUnackedMessagesPerSubscription reached after %d dead letters, with %d unread; redrive or delete some first", len(p.unacked), rest))
 	case abandoned:
 		p.done = true
+		p.abandoned = rest
 		p.broker.logger.Warn("pulsar: some dead letters were not read", "source", p.Name(), "entries", rest,
 			"hint", "another consumer holds them, or the broker's unacked message limit is reached")
 	}
@@ -253,12 +285,15 @@ func (p *partWalk) checkIdle(ctx, receiving context.Context) {
 // unseen returns how many entries of the subscription have not arrived. Only Shared admits the second
 // consumer that asks the broker; other types rely on the count from the start of the walk.
 func (p *partWalk) unseen(ctx context.Context) (int, error) {
-	unread := int(p.unreadable.Load())
 	if p.kind != Shared {
-		return p.backlog - p.received - unread, nil
+		return p.outstanding(), nil
+	}
+	skipped := p.browsing.unreadable.Load()
+	if p.browsing.live {
+		skipped += p.browsing.foreign.Load()
 	}
 	now, err := p.broker.backlog(ctx, p.topic, p.subscription, Shared)
-	return now.left - len(p.unacked) - unread, err
+	return now.left - len(p.unacked) - int(skipped), err
 }
 
 // receive processes the dead letters of one arrival.
@@ -290,7 +325,9 @@ func (p *partWalk) process(ctx context.Context, d *delivery) {
 	if p.latest != at.entry {
 		p.finish(ctx, p.latest)
 		p.latest = at.entry
-		p.received++
+		if !p.last.before(at.entry) {
+			p.received++
+		}
 	}
 	p.unacked[at.entry]++
 	p.chunked = p.chunked || clientlib.IsChunked(id)
@@ -335,7 +372,9 @@ func (p *partWalk) visitLetter(ctx context.Context, d *delivery, at letterID) {
 		p.add(ctx, &removal{letter: l, d: d})
 	case deadletter.ActionStop:
 		p.done, p.stopped = true, true
+		p.keep(d)
 	default:
+		p.reportRisk(ctx, d, l)
 		p.keep(d)
 	}
 	if p.visited == p.query.Limit {

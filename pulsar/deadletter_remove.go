@@ -1,10 +1,10 @@
 package pulsar
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -39,38 +39,20 @@ type removal struct {
 // redrive queues a dead letter for publishing to l.To. from is its original topic. A message that
 // returns there is addressed to its original subscription, if that still exists.
 func (p *partWalk) redrive(ctx context.Context, d *delivery, l *deadletter.Letter, from string) {
-	to, reason := fullName(l.To)
-	switch {
-	case l.To == "":
-		reason = "the original topic is unknown; set Options.To"
-	case reason != "":
-		reason = fmt.Sprintf("invalid destination topic %q: %s", l.To, reason)
+	c := &removal{letter: l, d: d}
+	var err error
+	if c.to, err = p.destination(ctx, d, l); err == nil && c.to == from {
+		c.only, err = p.target(ctx, l, c.to)
 	}
-	if reason != "" {
-		p.keep(d)
-		p.query.Tell(l, errors.New("pulsar: "+reason))
+	if err == nil {
+		p.add(ctx, c)
 		return
 	}
-	c := &removal{letter: l, d: d, to: to}
-	if name := subscriptionOf(l.Source); name != "" && to == from {
-		c.only = targetOf(name, to)
-		exists, known := p.targetExists[c.only]
-		if !known {
-			var err error
-			exists, err = p.broker.subscribed(ctx, to, name)
-			if err != nil && classify(err, permConsume).kind == kindUnavailable {
-				p.keep(d)
-				p.fail(err)
-				p.query.Tell(l, err)
-				return
-			}
-			p.targetExists[c.only] = exists
-		}
-		if !exists { // no subscription would accept the copy
-			c.only = ""
-		}
+	if !settle.IsPermanent(err) {
+		p.fail(err)
 	}
-	p.add(ctx, c)
+	p.keep(d)
+	p.query.Tell(l, err)
 }
 
 // add queues a removal, and flushes the group when it is full.
@@ -125,9 +107,7 @@ func (p *partWalk) report(ctx context.Context, group []*removal) {
 			p.fail(c.err)
 		}
 		if c.letter == nil {
-			if c.err != nil {
-				p.broker.logger.Warn("pulsar: batch of dead letters only partly removed; removed ones may be listed again", "source", p.Name(), "error", c.err)
-			}
+			p.batchErr = cmp.Or(p.batchErr, c.err)
 			continue
 		}
 		b := p.batchOf(c.d)

@@ -18,19 +18,22 @@ import (
 // deadWalk is the state of one Walk call, shared by its passes over the partitions.
 type deadWalk struct {
 	*deadLetters
-	query        *deadletter.Query
-	visit        func(*deadletter.Letter) deadletter.Action
-	after        letterID
-	ids          []letterID // query.IDs, parsed and sorted
-	visited      int
-	stopped      bool                // visit stopped the walk, or the limit is reached
-	targetExists map[copyTarget]bool // caches whether a target subscription exists
+	query    *deadletter.Query
+	visit    func(*deadletter.Letter) deadletter.Action
+	after    letterID
+	ids      []letterID // query.IDs, parsed and sorted
+	visited  int
+	changes  bool              // the walk redrives or deletes, or is a dry run of that
+	stopped  bool              // visit stopped the walk, or the limit is reached
+	answers  map[question]bool // what is known of the destinations
+	missed   int               // entries of the backlog that were not examined
+	batchErr error             // why the rest of a partly removed batch was not republished
 }
 
 // Walk implements [deadletter.Queue]. Walks over the same queue in this process run one at a time, so
 // visit must not start another.
 func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
-	w := &deadWalk{deadLetters: q, query: &query, visit: visit, targetExists: make(map[copyTarget]bool)}
+	w := &deadWalk{deadLetters: q, query: &query, visit: visit, changes: query.Done != nil, answers: make(map[question]bool)}
 	if query.Newest {
 		return fmt.Errorf("%s: Pulsar can only list oldest first: %w", q.Name(), errors.ErrUnsupported)
 	}
@@ -66,12 +69,24 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	defer done()
 	parts, err := q.parts(ctx, topic)
 	for i := 0; i < len(parts) && err == nil && !w.stopped; i++ {
-		if !w.skips(i) {
-			err = w.walkPart(ctx, i, parts[i])
+		if part := parts[i]; !w.skips(part.number) {
+			err = w.walkPart(ctx, part.number, part.topic)
 		}
 	}
 	if err != nil {
 		return q.walkError(err)
+	}
+	return w.incomplete()
+}
+
+// incomplete returns an error if a redrive or a deletion may have left selected dead letters behind.
+func (w *deadWalk) incomplete() error {
+	switch {
+	case w.batchErr != nil:
+		return fmt.Errorf("%s: a producer batch was only partly removed, so its removed dead letters may be listed again: %w", w.Name(), w.batchErr)
+	case w.missed > 0 && w.changes && !w.stopped:
+		return fmt.Errorf("%s: incomplete: %d entries were not examined, because another consumer holds them or they are delayed or unreadable; "+
+			"stop the subscription's other consumers and try again", w.Name(), w.missed)
 	}
 	return nil
 }
@@ -93,19 +108,16 @@ func (q *deadLetters) check() (string, error) {
 	return topic, nil
 }
 
-// parts returns the names of the topic's partitions. It creates no topic or subscription.
-func (q *deadLetters) parts(ctx context.Context, topic string) ([]string, error) {
-	stored, err := q.broker.subscribed(ctx, topic, q.subscription)
-	if err != nil {
-		return nil, err
-	}
-	if !stored {
+// parts returns the partitions that have the subscription. It creates no topic or subscription.
+func (q *deadLetters) parts(ctx context.Context, topic string) ([]topicPart, error) {
+	parts, err := q.broker.subscribedParts(ctx, topic, q.subscription)
+	if err == nil && len(parts) == 0 {
 		return nil, &settle.ConfigError{
 			Source: q.Name(), Setting: "DeadLetterSubscription", Reason: "there is no such subscription on the topic",
 			Fix: "name the subscription that retains the dead letters; a service that dead-letters to the topic creates it at start",
 		}
 	}
-	return q.broker.parts(ctx, topic)
+	return parts, err
 }
 
 // walkError converts the error that ended a walk, to a ConfigError where that applies.

@@ -62,21 +62,17 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 func (b *Broker) countUnacked(ctx context.Context, subscription string, types []Type, topics ...string) (*int, error) {
 	sum := 0
 	for _, topic := range topics {
-		stored, err := b.subscribed(ctx, topic, subscription)
-		if hasServerError(err, wire.TopicNotFound, "") || err == nil && !stored {
+		parts, err := b.subscribedParts(ctx, topic, subscription)
+		if hasServerError(err, wire.TopicNotFound, "") || err == nil && len(parts) == 0 {
 			return nil, nil
 		}
-		if err != nil {
-			return nil, err
-		}
-		parts, err := b.parts(ctx, topic)
 		if err != nil {
 			return nil, err
 		}
 		for _, part := range parts {
 			var now backlog
 			_, err := withAllowedType(types, func(t Type) (err error) {
-				now, err = b.backlog(ctx, part, subscription, t)
+				now, err = b.backlog(ctx, part.topic, subscription, t)
 				return err
 			})
 			switch {

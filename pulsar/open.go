@@ -91,6 +91,11 @@ func (s *settings) warnOldKeyShared() {
 func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, error) {
 	c := newConsumer(s, at, s.consumerName())
 	s.Broker.clientLog.WatchConsumer(c.name, func() { c.lose(errDisconnected) })
+	if s.browsing != nil {
+		s.Broker.clientLog.KeepUnreadable(c.name, func(id string) {
+			c.notify(settle.Notice{Kind: settle.NoticeRefused, ID: id, Err: errCorrupt})
+		})
+	}
 	err := c.subscribe(ctx)
 	if err == nil && !s.Broker.addSession(c) {
 		err = closedError()
@@ -190,6 +195,9 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 		for _, topic := range s.topics {
 			if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
 				return s.openError("CountedCopies", err)
+			}
+			if compacted, _ := s.Broker.subscribed(ctx, topic, compactionSubscription); compacted {
+				s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; remove CountedCopies", topic))
 			}
 		}
 	}

@@ -174,6 +174,37 @@ func (b *Broker) parts(ctx context.Context, topic string) ([]string, error) {
 	return all, nil
 }
 
+// topicPart is one partition of a topic, or a whole non-partitioned topic with the number 0.
+type topicPart struct {
+	number int
+	topic  string
+}
+
+// subscribedParts returns the partitions that have a durable subscription with the given name. Joining
+// the subscription on another partition would create it there, and it would then retain messages.
+func (b *Broker) subscribedParts(ctx context.Context, topic, name string) (found []topicPart, err error) {
+	stored, err := b.subscribed(ctx, topic, name) // first, because parts can create a missing topic
+	if err != nil {
+		return nil, err
+	}
+	parts, err := b.parts(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	for i, part := range parts {
+		if i > 0 {
+			stored, err = b.subscribed(ctx, part, name)
+		}
+		if err != nil && !hasServerError(err, wire.TopicNotFound, "") { // a partition can be created lazily
+			return nil, err
+		}
+		if stored {
+			found = append(found, topicPart{i, part})
+		}
+	}
+	return found, nil
+}
+
 // backlog is the state of a subscription on one partition or non-partitioned topic.
 type backlog struct {
 	left int     // unacknowledged entries, including those that consumers hold

@@ -221,6 +221,7 @@ type settings struct {
 	topics     []string      // full names; with a pattern, those that matched when the session opened
 	pattern    *topicPattern // nil without TopicPattern
 	deadLetter string        // the full name; may be empty
+	browsing   *browsing     // nil unless the session belongs to a walk
 }
 
 // openedBefore reports whether the registration has had a session.

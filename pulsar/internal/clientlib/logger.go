@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar/log"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -26,6 +29,7 @@ const (
 	consumerField = "name"
 	hostField     = "remote_addr"
 	causeField    = "error"
+	messageField  = "msgID"
 )
 
 // maxFailures is how many connection failures are remembered.
@@ -41,15 +45,18 @@ type Logger struct {
 	onSendError func(error) // nil: not watched
 
 	// From the fields of this entry.
-	onClosed    func() // of the consumer that it is about; nil: none, or not watched
-	host, cause string
+	onClosed     func()          // of the consumer that it is about; nil: none, or not watched
+	onUnreadable func(id string) // likewise
+	messageID    proto.Message   // of the message that it is about; may be nil
+	host, cause  string
 }
 
 // logState is shared by all loggers derived from one NewLogger.
 type logState struct {
-	mu       sync.Mutex // guards the fields below
-	onClosed map[string]func()
-	failures []connectFailure // the most recent
+	mu           sync.Mutex // guards the fields below
+	onClosed     map[string]func()
+	onUnreadable map[string]func(id string)
+	failures     []connectFailure // the most recent
 }
 
 type connectFailure struct {
@@ -60,7 +67,8 @@ type connectFailure struct {
 // NewLogger returns a Logger that writes to the given logger. A broker's reason for rejecting a
 // connection passes through redact, because it can quote the credentials.
 func NewLogger(to *slog.Logger, redact func(string) string) *Logger {
-	return &Logger{to: to.With("by", "pulsar-client-go"), redact: redact, shared: &logState{onClosed: make(map[string]func())}}
+	shared := &logState{onClosed: make(map[string]func()), onUnreadable: make(map[string]func(string))}
+	return &Logger{to: to.With("by", "pulsar-client-go"), redact: redact, shared: shared}
 }
 
 // WatchConsumer calls closed when the broker closes the named consumer, as it does when a topic is
@@ -75,11 +83,40 @@ func (l *Logger) WatchConsumer(name string, closed func()) {
 	l.shared.onClosed[name] = closed
 }
 
-// UnwatchConsumer undoes [Logger.WatchConsumer].
+// KeepUnreadable leaves the messages that the named consumer cannot read unacknowledged, and calls
+// report with the ID of each. Call it before subscribing, and [Logger.UnwatchConsumer] afterwards.
+//
+// Client gap: the library always acks such a message. It first logs the ID that it then sends, so the
+// logger can replace it with one that the broker ignores. Delete this when the ack is optional.
+func (l *Logger) KeepUnreadable(name string, report func(id string)) {
+	l.shared.mu.Lock()
+	defer l.shared.mu.Unlock()
+	l.shared.onUnreadable[name] = report
+}
+
+// invalidate moves a MessageIdData before the start of every topic, and returns its former position.
+// It returns false if id is of another type.
+func invalidate(id proto.Message) (position string, ok bool) {
+	if id == nil {
+		return "", false
+	}
+	m := id.ProtoReflect()
+	ledger := m.Descriptor().Fields().ByName("ledgerId")
+	entry := m.Descriptor().Fields().ByName("entryId")
+	if ledger == nil || entry == nil {
+		return "", false
+	}
+	position = fmt.Sprintf("%v:%v", m.Get(ledger), m.Get(entry))
+	m.Set(ledger, protoreflect.ValueOfUint64(math.MaxUint64)) // the broker reads it as -1
+	return position, true
+}
+
+// UnwatchConsumer undoes [Logger.WatchConsumer] and [Logger.KeepUnreadable].
 func (l *Logger) UnwatchConsumer(name string) {
 	l.shared.mu.Lock()
 	defer l.shared.mu.Unlock()
 	delete(l.shared.onClosed, name)
+	delete(l.shared.onUnreadable, name)
 }
 
 // WithSendErrors returns a logger that calls report when the broker rejects a message.
@@ -141,7 +178,11 @@ func (l *Logger) with(fields map[string]any) *Logger {
 	if name, ok := fields[consumerField].(string); ok {
 		l.shared.mu.Lock()
 		derived.onClosed = l.shared.onClosed[name]
+		derived.onUnreadable = l.shared.onUnreadable[name]
 		l.shared.mu.Unlock()
+	}
+	if id, ok := fields[messageField].(proto.Message); ok {
+		derived.messageID = id
 	}
 	return &derived
 }
@@ -201,12 +242,18 @@ func (l *Logger) Warnf(format string, args ...any) {
 	}
 }
 
-// Error reports a discarded message at error level.
+// Error reports a discarded message at error level, unless [Logger.KeepUnreadable] saves it.
 //
 // Client gap: the library acks a message that it cannot read, and has no hook for that. Delete the
 // special case when it has one.
 func (l *Logger) Error(args ...any) {
 	if len(args) == 1 && args[0] == discardedLine {
+		if l.onUnreadable != nil {
+			if position, ok := invalidate(l.messageID); ok {
+				l.onUnreadable(position)
+				return
+			}
+		}
 		l.to.Error("pulsar: client library discarded an unreadable message",
 			"hint", "it is corrupt, or unbatched with no body and no properties; have its producer set a body or a property")
 		return

@@ -1,0 +1,103 @@
+package pulsar
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/pulsar/internal/wire"
+)
+
+// This file decides where a dead letter is redriven, and rejects a destination where data could be lost.
+
+// compactionSubscription is the subscription that the broker keeps on a topic that it compacts. It is
+// the only sign of compaction that needs no admin API.
+const compactionSubscription = "__compaction"
+
+// destination returns the full name of l.To. A permanent error concerns only this dead letter.
+func (w *deadWalk) destination(ctx context.Context, d *delivery, l *deadletter.Letter) (string, error) {
+	to, reason := fullName(l.To)
+	switch {
+	case l.To == "":
+		return "", settle.Permanent(errors.New("pulsar: the original topic is unknown; set Options.To"))
+	case reason != "":
+		return "", settle.Permanent(fmt.Errorf("pulsar: invalid destination topic %q: %s", l.To, reason))
+	case w.query.AllowLoss:
+		return to, nil
+	}
+	exists, err := w.ask(question{topic: to, assumed: true, warning: "pulsar: cannot check whether the topic exists"}, func() (bool, error) {
+		return w.broker.exists(ctx, to)
+	})
+	switch {
+	case err != nil:
+		return "", err
+	case !exists:
+		return "", settle.Permanent(fmt.Errorf("%w: topic %q does not exist, and a new topic has no subscription that retains the message; "+
+			"create the topic and its subscription, name another destination, or set Filter.AllowLoss", deadletter.ErrMayLoseData, to))
+	case d.native.Key() == "": // compaction replaces only messages with a key
+		return to, nil
+	}
+	compacted, err := w.ask(question{topic: to, warning: "pulsar: cannot check whether the topic is compacted"}, func() (bool, error) {
+		parts, err := w.broker.subscribedParts(ctx, to, compactionSubscription)
+		return len(parts) > 0, err
+	})
+	if compacted {
+		err = fmt.Errorf("%w: topic %q is compacted, so a redriven message would replace any newer message with its key; "+
+			"redrive to a topic without compaction (Options.To), or set Filter.AllowLoss", deadletter.ErrMayLoseData, to)
+	}
+	return to, err
+}
+
+// reportRisk calls Query.OnRisk if a redrive of a dead letter would fail with ErrMayLoseData.
+func (w *deadWalk) reportRisk(ctx context.Context, d *delivery, l *deadletter.Letter) {
+	if w.query.OnRisk == nil {
+		return
+	}
+	if _, err := w.destination(ctx, d, l); errors.Is(err, deadletter.ErrMayLoseData) {
+		w.query.OnRisk(l, fmt.Errorf("%s: %w", w.Name(), err))
+	}
+}
+
+// target returns the address of the subscription that dead-lettered l on its original topic. It is
+// empty if that subscription is unknown or gone, because no other would accept the copy.
+func (w *deadWalk) target(ctx context.Context, l *deadletter.Letter, origin string) (copyTarget, error) {
+	name := subscriptionOf(l.Source)
+	if name == "" {
+		return "", nil
+	}
+	q := question{topic: origin, subscription: name, assumed: true, warning: "pulsar: cannot check whether the original subscription exists"}
+	exists, err := w.ask(q, func() (bool, error) { return w.broker.subscribed(ctx, origin, name) })
+	if !exists {
+		return "", err
+	}
+	return targetOf(name, origin), nil
+}
+
+// question is something that a walk needs to know about a destination.
+type question struct {
+	topic, subscription string
+	// If the broker rejects the probe, the warning is logged and the answer is assumed.
+	warning string
+	assumed bool
+}
+
+// ask returns the answer of probe, which it calls once per walk. A missing topic makes the answer
+// false. It returns an error if the broker is unavailable.
+func (w *deadWalk) ask(q question, probe func() (bool, error)) (bool, error) {
+	if answer, known := w.answers[q]; known {
+		return answer, nil
+	}
+	answer, err := probe()
+	switch {
+	case err == nil, hasServerError(err, wire.TopicNotFound, ""):
+	case classify(err, permConsume).kind == kindUnavailable:
+		return false, err
+	default:
+		answer = q.assumed
+		w.broker.logger.Warn(q.warning, "topic", q.topic, "assumed", answer, "error", err, "hint", `grant the role "consume" on the topic`)
+	}
+	w.answers[q] = answer
+	return answer, nil
+}
