@@ -111,7 +111,7 @@ func ExecAll(ctx context.Context, ex driver.Execer, statements []string) error {
 
 // Migrations returns the only migration of a table that one statement creates.
 func (t *Table) Migrations(create string) sqlq.Migrations {
-	return sqlq.Migrations{{Version: 1, Name: t.Name, Up: []string{create}, Down: []string{"DROP TABLE " + t.Ref()}}}
+	return sqlq.Migrations{{Version: 1, Name: t.Name, Up: []string{create}, Down: []string{"DROP TABLE IF EXISTS " + t.Ref()}}}
 }
 
 // Clock returns an SQL expression for the database's time in Unix microseconds.

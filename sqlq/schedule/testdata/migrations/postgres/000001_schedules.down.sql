@@ -1,1 +1,1 @@
-DROP TABLE "schedules";
+DROP TABLE IF EXISTS "schedules";
