@@ -97,7 +97,7 @@ type Control struct {
 	invalid error // the validation error, returned by every call
 	poller  poller
 	reports reports
-	checked atomic.Bool // the pool has passed its start-up checks
+	checked atomic.Bool // the warnings about the pool were logged
 	unknown sync.Map    // the unknown names that were logged
 }
 
@@ -126,20 +126,6 @@ func New(db DB, o Options) *Control {
 		c.store.DB = db.Database()
 	}
 	return c
-}
-
-// checkPool runs the start-up checks of the pool until they pass, and logs their warnings once.
-func (c *Control) checkPool(ctx context.Context) error {
-	if c.invalid != nil || c.checked.Load() {
-		return c.invalid
-	}
-	weak, err := c.store.DB.CheckPool(ctx, c.store.Source)
-	if err == nil && !c.checked.Swap(true) {
-		for _, w := range weak {
-			c.logger.Warn("control: guarantee weakened", "error", w)
-		}
-	}
-	return err
 }
 
 // Schema returns the SQL that CreateTable runs. It is empty if the options are invalid.

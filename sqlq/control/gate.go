@@ -64,12 +64,21 @@ type queueGate struct {
 // Join implements [settle.Control]. Only the runtime calls it.
 func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (gate.Gate[*settle.Delivery], error) {
 	logs.Inherit(ctx, c.logger)
-	if err := c.checkPool(ctx); err != nil {
-		return nil, err
+	if c.invalid != nil {
+		return nil, c.invalid
+	}
+	var warnings []error
+	if !c.checked.Load() {
+		warnings = c.store.PoolWarnings(ctx)
 	}
 	state, err := c.register(ctx, m)
 	if err != nil {
 		return nil, err
+	}
+	if !c.checked.Swap(true) {
+		for _, w := range warnings {
+			c.logger.Warn("control: guarantee weakened", "error", w)
+		}
 	}
 	g := &queueGate{
 		control: c, member: m, id: schema.NewID(), state: state, throttle: gate.NoThrottle,

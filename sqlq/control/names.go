@@ -101,11 +101,9 @@ func (c *Control) inherit(ctx context.Context, q *queueState) (usageID string, r
 	return cmp.Or(usageID, ids[0]), revision, err
 }
 
-// register records that a runtime consumes the member's queue, and returns the queue's state.
+// register records that a runtime consumes the member's queue, and returns the queue's state. The
+// write may fail if the queue is already known, so that a consumer with read access obeys its pause.
 func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery]) (own queueState, err error) {
-	if c.invalid != nil {
-		return own, c.invalid
-	}
 	all, _, err := c.states(ctx)
 	if err != nil {
 		return own, err
@@ -118,16 +116,23 @@ func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery])
 			former = append(former, q.Name)
 		}
 	}
-	err = c.update(ctx, m.Queue, func(q *queueState) error {
+	writeErr := c.update(ctx, m.Queue, func(q *queueState) error {
 		q.addFormer(former...)
 		q.Known, q.Current = true, true
 		own = *q
 		return nil
 	})
+	if writeErr != nil && (isNew || !own.Known) {
+		return own, writeErr
+	}
+	all, _, err = c.states(ctx) // of two queues that register concurrently, at least one sees the other
 	if err != nil {
 		return own, err
 	}
-	all, _, err = c.states(ctx) // of two queues that register concurrently, at least one sees the other
+	if writeErr != nil {
+		c.logger.Warn("control: recording the queue's name failed", "queue", m.Queue, "error", writeErr,
+			"hint", "pauses apply, but limits and worker reports need write access to the control table")
+	}
 	inUse := slices.ContainsFunc(all, func(q queueState) bool { return own.obeys(q.Name) && (q.Current || q.Paused || len(q.Limits) > 0) })
 	if i := slices.IndexFunc(all, own.shares); i >= 0 && (inUse || all[i].obeys(own.Name)) {
 		c.logger.Warn("control: a former name applies to several queues", "queue", m.Queue, "other", string(all[i].Name),
@@ -138,7 +143,7 @@ func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery])
 			c.warnUnknown(q.Name, m.Queue)
 		}
 	}
-	return own, err
+	return own, nil
 }
 
 var errHasFormer = errors.New("control: the queue has former names")

@@ -134,7 +134,7 @@ func (r *reporter) run(ctx, writes context.Context) {
 			failing.Ends()
 		} else if failing.Begins() {
 			r.logger.Warn("control: writing the worker report failed; retrying", "error", err,
-				"hint", "consuming is not affected, but this process is listed as lost")
+				"hint", "consuming is not affected, but this process is listed as lost; reports need INSERT, UPDATE and DELETE, or set Options.DisableReports")
 		}
 		next := time.Now().Add(reportEvery)
 		if len(r.pending) > 0 && err == nil { // another process writes at the same moment

@@ -147,10 +147,7 @@ func (b *Box[T]) reserve(r settle.Registration) (release func() error, err error
 // ready checks the pool and the table, and reports weakened guarantees to the runtime.
 func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
 	logs.Inherit(ctx, b.o.Logger)
-	pool, err := b.db.CheckPool(ctx, b.store.Source)
-	if err != nil {
-		return err
-	}
+	pool := b.store.PoolWarnings(ctx)
 	t, err := b.open(ctx)
 	if err != nil {
 		return err

@@ -30,6 +30,10 @@ type pool struct {
 	failover   *failover
 	wrapped    bool     // db is the caller's
 	overridden []string // warnings about DSN settings that Open replaced
+
+	// noAutocommit is set once CheckPool has found that the sessions of a wrapped pool have autocommit
+	// off. Each query then starts a transaction, whose snapshot hides later changes until it ends.
+	noAutocommit atomic.Bool
 }
 
 const (
@@ -52,6 +56,9 @@ func (p *pool) Exec(ctx context.Context, text string, args ...any) (int64, error
 }
 
 func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+	if p.noAutocommit.Load() {
+		return p.queryInTx(ctx, text, args)
+	}
 	return query(ctx, p.db, p.multi, text, args)
 }
 
@@ -255,6 +262,9 @@ func (c *conn) closeOnCancel(ctx context.Context, do func(context.Context) error
 func (c *conn) begin() []string {
 	if c.driverConn != nil && !c.pool.forHandlers {
 		return []string{start}
+	}
+	if c.pool.noAutocommit.Load() { // the application's last query may have left a transaction open
+		return []string{commit, setIsolation, start}
 	}
 	return []string{setIsolation, start}
 }

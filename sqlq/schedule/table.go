@@ -64,10 +64,7 @@ func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
 func (r *runner) checkAtStart(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.lockTimeout)
 	defer cancel()
-	var err error
-	if r.weak, err = r.table.DB.CheckPool(ctx, r.table.Source); err != nil {
-		return err
-	}
+	r.weak = r.table.PoolWarnings(ctx)
 	home, err := r.table.Locate(ctx)
 	if err != nil {
 		return r.table.Explain("locating the table", err)

@@ -54,6 +54,17 @@ func (t *Table) Locate(ctx context.Context) (string, error) {
 	return t.DB.SchemaOf(ctx, t.DB.DB, t.Schema, t.Name)
 }
 
+// PoolWarnings runs the start-up checks of the pool, and returns every finding as a warning. A side
+// table works under most settings that a queue rejects, and its own statements fail under the others.
+// Report the warnings only once those have succeeded, because an outage also fails the checks.
+func (t *Table) PoolWarnings(ctx context.Context) []error {
+	warnings, err := t.DB.CheckPool(ctx, t.Source)
+	if err != nil {
+		return []error{err}
+	}
+	return warnings
+}
+
 // Check returns invalid if the table is missing or lacks one of Columns, and err if the catalog
 // cannot be read.
 func (t *Table) Check(ctx context.Context) (invalid, err error) {
