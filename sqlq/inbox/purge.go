@@ -34,7 +34,7 @@ func (b *Box[T]) purgeByCount(ctx context.Context, t *layout) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgeTimeout)
 	defer cancel()
-	_, _, err := b.purge(ctx, t, b.o.Keep, nil)
+	_, err := b.purge(ctx, t, b.o.Keep, nil)
 	b.purgeFailed(err)
 }
 
@@ -46,10 +46,10 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	}
 	first, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	var n int64
+	var batch purged
 	t, err := b.open(first)
 	if err == nil {
-		n, _, err = b.purge(first, t, b.o.Keep, nil)
+		batch, err = b.purge(first, t, b.o.Keep, nil)
 	}
 	if ctx.Err() == nil {
 		b.purgeFailed(err)
@@ -60,7 +60,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	loop.Go(func() {
 		ticker := time.NewTicker(min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery))
 		defer ticker.Stop()
-		for due := n >= purgeRows; ; due = true {
+		for due := batch.deleted >= purgeRows || batch.skipped > 0; ; due = true {
 			if due {
 				if _, err := b.Purge(ctx, b.o.Keep); ctx.Err() == nil {
 					b.purgeFailed(err)
@@ -86,8 +86,10 @@ func (b *Box[T]) purgeFailed(err error) {
 }
 
 // Purge deletes this consumer's ids that are older than olderThan, about 500 per transaction, and
-// returns their number. A message that is redelivered afterwards is handled again. If a trigger
-// protects some ids, Purge continues with later ones and returns an error.
+// returns their number. A message that is redelivered afterwards is handled again.
+//
+// If a trigger protects some ids, Purge continues with later ones. It returns an error if the trigger
+// raises one, or skips 500 ids or more. It logs a warning about fewer.
 func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64, err error) {
 	t, err := b.open(ctx)
 	if err != nil {
@@ -96,26 +98,44 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 	if olderThan < 0 {
 		return 0, b.store.Reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the ids to delete")
 	}
-	var kept error
-	for until := any(nil); ; {
-		var n int64
-		n, until, err = b.purge(ctx, t, olderThan, until)
-		all += n
-		if until != nil && err != nil && b.db.Refuses(err) {
-			kept = err
-		} else if until == nil || err != nil {
-			return all, b.store.Explain("deleting old ids", cmp.Or(err, kept))
+	var batch purged
+	var skipped int64
+	var rejected error
+	for {
+		batch, err = b.purge(ctx, t, olderThan, batch.until)
+		all += batch.deleted
+		skipped += batch.skipped
+		if batch.until != nil && err != nil && b.db.Refuses(err) {
+			rejected = err
+		} else if batch.until == nil || err != nil {
+			break
 		}
 	}
+	err = cmp.Or(err, rejected)
+	switch {
+	case err != nil, skipped == 0:
+	case skipped >= purgeRows:
+		err = errDeleteSkipped
+	default:
+		b.outages.log.Warn("inbox: purge skipped protected ids", "source", b.store.Source, "ids", skipped,
+			"hint", "a trigger, rule or policy of the table skips their deletion")
+	}
+	return all, b.store.Explain("deleting old ids", err)
 }
 
 // errDeleteSkipped reports a deletion that left marks behind without an error.
 var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that skips the deletion"}
 
+// purged is the result of deleting one batch of marks.
+type purged struct {
+	deleted int64
+	skipped int64 // marks that the DELETE left behind without an error
+	until   any   // the time of the last mark; nil if there were none
+}
+
 // purge deletes the oldest marks that are later than after, which may be nil. It finds the time of
-// the last one, deletes up to that time and returns it. An index serves both, and no list of ids is
-// sent. The time is nil if there are no such marks.
-func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (n int64, until any, err error) {
+// the last one and deletes up to that time. An index serves both, and no list of ids is sent.
+func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (batch purged, err error) {
 	d, at := b.db.Dialect, t.Column(schema.RoleCreatedAt)
 	column, mine := t.Q(schema.RoleCreatedAt), t.Q(schema.RoleGroup)+" = "+t.In(schema.RoleGroup, ":consumer")
 	if after != nil {
@@ -123,18 +143,16 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 	}
 	args := schema.Args{"consumer": b.o.Consumer, "ago": -olderThan.Microseconds(), "after": after}
 	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %s < %s ORDER BY %s", column, t.Ref(), mine, column, d.Later(at, ":ago"), column), purgeRows)
-	var found, left int64
-	_, err = b.store.QueryRow(ctx, b.db.DB, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(schema.RoleLockedUntil, at, "max(a)"), old), args, &until, &found)
-	if err != nil || until == nil {
-		return 0, nil, err
+	var found int64
+	_, err = b.store.QueryRow(ctx, b.db.DB, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(schema.RoleLockedUntil, at, "max(a)"), old), args, &batch.until, &found)
+	if err != nil || batch.until == nil {
+		return purged{}, err
 	}
-	args["until"] = until
+	args["until"] = batch.until
 	marks := fmt.Sprintf("FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(schema.RoleLockedUntil, at, ":until"))
-	n, err = b.store.Write(ctx, "DELETE "+marks, args)
-	if err == nil && n < found { // another process may have deleted the rest
-		if _, err = b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &left); left > 0 {
-			err = errDeleteSkipped
-		}
+	batch.deleted, err = b.store.Write(ctx, "DELETE "+marks, args)
+	if err == nil && batch.deleted < found { // another process may have deleted the rest
+		_, err = b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &batch.skipped)
 	}
-	return n, until, err
+	return batch, err
 }

@@ -1,6 +1,8 @@
 package inbox_test
 
 import (
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -21,5 +23,27 @@ func TestPurge_ContinuesPastKeptMarks(t *testing.T) {
 		assert.Error(t, err)
 		assert.EqualValues(t, 1, n)
 		assert.Equal(t, 500, db.count(t, "inbox"))
+	})
+}
+
+func TestPurge_WarnsOfFewSkippedMarks(t *testing.T) {
+	t.Parallel()
+	everyKind(t, func(t *testing.T, db *database) {
+		var log strings.Builder
+		o := billing()
+		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		b := db.make(t, o)
+		db.mark(t, b, "first", "kept", "last")
+		db.age(t)
+		sqltest.KeepRows(t, db.Database, "inbox", "OLD.id = 'kept'")
+		n, err := b.Purge(t.Context(), time.Microsecond)
+		if db.Dialect.Name() == "mysql" { // a trigger can keep a row only by raising an error
+			assert.Error(t, err)
+			return
+		}
+		assert.NoError(t, err)
+		assert.EqualValues(t, 2, n)
+		assert.Contains(t, log.String(), "purge skipped protected ids")
+		assert.Contains(t, log.String(), "ids=1")
 	})
 }
