@@ -38,8 +38,9 @@ type Config struct {
 	// Token is the authentication token. Set at most one of Token, TokenSource and Authentication.
 	Token string
 	// TokenSource returns the token for each new connection, and again whenever the broker asks for
-	// a refresh. Use it to rotate credentials. It must be safe for concurrent use. A call that
-	// outlasts ConnectTimeout is abandoned, and counts as an error.
+	// a refresh. Use it to rotate credentials. It must be safe for concurrent use. [New] waits up to
+	// 15 minutes for the first call. A later call that outlasts ConnectTimeout is abandoned, and
+	// counts as an error.
 	TokenSource func() (string, error)
 	// Authentication is any other authentication provider of the client library, such as OAuth 2 or
 	// a TLS client certificate.
@@ -116,7 +117,8 @@ func New(config Config) (*Broker, error) {
 		return nil, err
 	}
 	b := &Broker{
-		config: config, hosts: hosts, provider: &credentials{Provider: provider, setting: "Config.Authentication", timeout: config.ConnectTimeout}, logger: config.Logger, first: randomHost(hosts), clients: make([]*hostClients, len(hosts)),
+		config: config, hosts: hosts, logger: config.Logger, first: randomHost(hosts), clients: make([]*hostClients, len(hosts)),
+		provider: &credentials{Provider: provider, setting: "Config.Authentication", timeout: config.ConnectTimeout, logger: config.Logger},
 		sessions: make(map[*consumer]struct{}), senders: make(map[string]*sender), pubs: make(map[*Publisher]struct{}),
 	}
 	if config.TokenSource != nil {

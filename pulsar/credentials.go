@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,7 @@ type credentials struct {
 	auth.Provider
 	setting string // the field of Config that supplies the provider
 	timeout time.Duration
+	logger  *slog.Logger
 
 	once sync.Once
 	err  error
@@ -29,16 +31,25 @@ type credentials struct {
 // load runs a callback that loads credentials, and abandons it after the timeout. The client library
 // passes no context, and would wait indefinitely.
 func load[T any](setting string, timeout time.Duration, call func() (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), timeout, fmt.Errorf("ConnectTimeout of %v exceeded", timeout))
+	ctx, cancel := context.WithTimeoutCause(context.Background(), timeout, fmt.Errorf("timeout of %v exceeded", timeout))
 	defer cancel()
 	return panics.Await(ctx, setting, call)
 }
+
+// initTimeout limits the first call for credentials. It is not part of a connection attempt, and may
+// wait for a sidecar or for a person to log in.
+const initTimeout = 15 * time.Minute
 
 // Init initializes the provider for the first client only. A later failure would be an outage, not
 // a configuration error.
 func (c *credentials) Init() error {
 	c.once.Do(func() {
-		_, c.err = load(c.setting, c.timeout, func() (any, error) { return nil, c.Provider.Init() })
+		slow := time.AfterFunc(c.timeout, func() {
+			c.logger.Warn("pulsar: still waiting for the first credentials", "setting", c.setting,
+				"hint", "later calls must return within ConnectTimeout")
+		})
+		defer slow.Stop()
+		_, c.err = load(c.setting, max(c.timeout, initTimeout), func() (any, error) { return nil, c.Provider.Init() })
 	})
 	return c.err
 }
