@@ -29,8 +29,8 @@ var (
 	systemVariable = regexp.MustCompile(`(\w=|\w\(|',)@@`)
 )
 
-// parseDSN parses a DSN of the driver. It rejects a DSN that the driver would misread or partly
-// ignore. overridden has a warning for each setting that Open replaces.
+// parseDSN parses a DSN of the driver. It rejects a DSN that the driver would misread. overridden
+// has a warning for each setting that the driver ignores or Open replaces.
 func parseDSN(dsn string) (config *mysqldriver.Config, overridden []string, err error) {
 	params, err := checkStructure(dsn)
 	if err != nil {
@@ -41,7 +41,7 @@ func parseDSN(dsn string) (config *mysqldriver.Config, overridden []string, err 
 		switch lower := strings.ToLower(name); {
 		case param == "":
 		case !hasValue:
-			return nil, nil, dsnError(fmt.Sprintf("parameter %q has no value, so the driver would ignore it", name), "write it as name=value")
+			overridden = append(overridden, fmt.Sprintf("the DSN parameter %q has no value, so the driver ignores it; write it as name=value", name))
 		case name == "strict": // the driver panics
 			return nil, nil, dsnError("the driver no longer has the strict parameter", "remove it")
 		case name == "clientFoundRows" && isOff(value):

@@ -45,7 +45,6 @@ func TestDSN_RejectedWithItsCause(t *testing.T) {
 		"mariadb://u:p@db.test:3306/app":         "starts with mariadb://",
 		"u:p@db.test:3306/app":                   "tcp(host:port)",
 		"u:p@tcp(db.test)":                       "no slash",
-		"u:p@tcp(db.test)/app?parseTime":         `"parseTime" has no value`,
 		"u:p@tcp(db.test)/app?strict=true":       "strict",
 		"u:p@tcp(db.test)/app?loc=Europe/Berlin": "%2F",
 		"u@tcp(db.test)/app?password=p":          "cannot be passed as parameters",
@@ -72,6 +71,7 @@ func TestDSN_OverriddenSettingIsReported(t *testing.T) {
 	for name, off := range map[string]string{"clientFoundRows": "false", "autocommit": "0"} {
 		sqltest.AtStart(t, openDSN(t, with(h.dsn, name, off), Options{}).Queue(table), "", "turns "+name+" off", "")
 	}
+	sqltest.AtStart(t, openDSN(t, h.dsn+"?parseTime", Options{}).Queue(table), "", `"parseTime" has no value`, "")
 }
 
 // Driver settings that change how results are returned must not change how a queue works.
