@@ -13,22 +13,6 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-func TestParseURL_RejectsSchemeThatMayBeUserName(t *testing.T) {
-	t.Parallel()
-	for _, text := range []string{"mysql:s3cret@tcp(h)/db", "MariaDB:s3cret@tcp(h:3306)/db", "mysql:s3cret@unix(/run/s)/db", "mysql:s3cret@/db", "mysql:a@s3cret@tcp(h:1)/db"} {
-		_, _, err := parseURL(text)
-		require.ErrorContains(t, err, "ambiguous", text)
-		assert.NotContains(t, err.Error(), "s3cret")
-	}
-	for text, want := range map[string]string{
-		"mysql:u:p@tcp(h)/db": "u:p@tcp(h)/db", "mysql:u:@tcp(h)/db": "u:@tcp(h)/db", "mysql://u@tcp(h)/db": "u@tcp(h)/db", "mysql:tcp(h)/db": "tcp(h)/db",
-	} {
-		_, dsn, err := parseURL(text)
-		require.NoError(t, err, text)
-		assert.Equal(t, want, dsn)
-	}
-}
-
 func TestHelp_IsACommand(t *testing.T) {
 	t.Parallel()
 	for typed, same := range map[string]string{

@@ -88,9 +88,6 @@ func withSlashes(kind, scheme, rest string) (string, string, error) {
 // is a DSN already, with or without the slashes, is kept.
 func mysqlDSN(rest string) (string, error) {
 	dsn, isURL := strings.CutPrefix(rest, "//")
-	if at := strings.LastIndexByte(dsn, '@'); !isURL && at > 0 && !strings.Contains(dsn[:at], ":") {
-		return "", usageErrorf("-url is ambiguous: its first word may be the scheme or the user name; write mysql://user:password@host:3306/database")
-	}
 	if !isURL || mysqlNetwork.MatchString(dsn) {
 		return dsn, nil
 	}
@@ -143,4 +140,16 @@ func redact(text string, args []string) string {
 		}
 	}
 	return text
+}
+
+// rejectedUser matches the user name in MySQL's error for a rejected login.
+var rejectedUser = regexp.MustCompile(`(?s)(\(28000\): [^']*)'.*'@`)
+
+// hideUser removes the user name from the error for a MySQL login without a password. The name is a
+// password if the DSN of a user named mysql or mariadb was read as a scheme and a shorter DSN.
+func hideUser(text string) string {
+	if !rejectedUser.MatchString(text) || strings.Contains(text, "(using password: YES)") {
+		return text
+	}
+	return rejectedUser.ReplaceAllString(text, "${1}(redacted)@") + "; if the user is named mysql or mariadb, write mysql://user:password@host/database"
 }

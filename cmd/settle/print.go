@@ -54,7 +54,7 @@ func (s *shell) printJSON(value any) error {
 
 // note writes a message for the user to standard error.
 func (s *shell) note(format string, args ...any) {
-	fmt.Fprintln(s.errs, printable(truncate(fmt.Sprintf(format, args...))))
+	fmt.Fprintln(s.errs, printable(truncate(hideUser(fmt.Sprintf(format, args...)))))
 }
 
 // truncate cuts a text at display.Limit.

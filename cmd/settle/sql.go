@@ -122,28 +122,8 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 		// A lease needs that column, and the command claims nothing.
 		t.table.Form = sqlq.AdvisoryLock{Key: "{" + t.table.ID + "}"}
 	}
-	if t.loaded, t.roleErr = true, t.checkTimeColumns(source, columns); t.roleErr != nil && t.warn != nil {
-		t.warn("warning: %v", t.roleErr)
-	}
-	return nil
-}
-
-// checkTimeColumns returns an error if the table lacks a column that a job's state depends on, and has a
-// time column without a role, which may be that column under another name.
-func (t *sqlBackend) checkTimeColumns(source string, columns []engine.Column) error {
-	all := roles(&t.table)
-	known := slices.Collect(maps.Values(all))
-	for _, role := range []string{"RetryAfter", "LockedUntil", "ProcessedAt"} {
-		if _, asked := t.columnNames[role]; asked || *all[role] != "" {
-			continue
-		}
-		for _, c := range columns {
-			isTime := c.Kind == engine.KindTime || c.Kind == engine.KindInteger && t.db.Dialect.Name() == kindSQLite
-			if isTime && !c.ReadOnly && (!c.NotNull || role == "RetryAfter") && !slices.ContainsFunc(known, func(name *string) bool { return *name == c.Name }) {
-				return usageErrorf("%s: column %q has no known role, so job states may be wrong; if it is the %s column, add -column %[3]s=%[2]s; if the table has none, add -column %[3]s=", source, c.Name, role)
-			}
-		}
-	}
+	t.loaded = true
+	t.checkTimeColumns(ctx, source, columns)
 	return nil
 }
 
