@@ -28,6 +28,7 @@ func (n *node) tlsConfig(given *tls.Config) (*tls.Config, error) {
 		return nil, &settle.ConfigError{
 			Source: "rabbit: " + n.addr, Setting: "URLs", Reason: "cannot load " + parameters,
 			Fix: "use the path of a readable, unencrypted PEM file", Err: err,
+			MayPass: errors.Is(err, os.ErrNotExist), // a sidecar may not have written it yet
 		}
 	}
 	config := &tls.Config{ServerName: cmp.Or(n.uri.ServerName, n.uri.Host)}

@@ -128,8 +128,13 @@ func TestTLS_FilesAreReadAtEachDial(t *testing.T) {
 		_, err := b.consuming.get(within(t))
 		return err
 	}
+	var config *settle.ConfigError
+	require.ErrorAs(t, dial(), &config)
+	assert.True(t, config.MayPass, "the start waits for a missing file")
 	require.NoError(t, os.WriteFile(ca, []byte("not PEM"), 0o600))
-	require.ErrorContains(t, dial(), "cannot load cacertfile")
+	require.ErrorAs(t, dial(), &config)
+	require.ErrorContains(t, config, "cannot load cacertfile")
+	assert.False(t, config.MayPass)
 	writePEM(t, ca, server)
 	require.ErrorContains(t, dial(), "cannot load certfile and keyfile")
 	writePEM(t, client, expired)

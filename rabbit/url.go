@@ -50,6 +50,7 @@ func parseNode(raw string, config *Config) (node, *urlProblem) {
 	if problem := checkURLSyntax(raw); problem != nil {
 		return node{}, problem
 	}
+	raw, _, hasFragment := strings.Cut(raw, "#")
 	address, query, _ := strings.Cut(raw, "?")
 	u, err := url.Parse(address)
 	if err != nil {
@@ -78,6 +79,9 @@ func parseNode(raw string, config *Config) (node, *urlProblem) {
 	if problem := n.readQuery(query, config); problem != nil {
 		return node{}, problem
 	}
+	if hasFragment {
+		n.ignore("URL fragment", "the URL ends at an unescaped #", "remove the rest, or write # as %23")
+	}
 	n.noteConflicts(config, hasPassword)
 	return n, nil
 }
@@ -89,15 +93,16 @@ func checkURLSyntax(raw string) *urlProblem {
 		return &urlProblem{`the URL does not begin with "amqp://" or "amqps://"`, urlForm}
 	}
 	lower := strings.ToLower(rest)
+	beforeFragment, fragment, _ := strings.Cut(rest, "#")
 	switch {
 	case strings.Contains(lower, "amqp://"), strings.Contains(lower, "amqps://"):
 		return &urlProblem{"the string contains several URLs", "split it and put one URL per node in Config.URLs"}
 	case strings.ContainsFunc(rest, func(r rune) bool { return r == ' ' || unicode.IsControl(r) }):
 		return &urlProblem{"not a valid URL: it contains a space, a line break or a control character", "remove the character or percent-encode it"}
-	case strings.Contains(rest, "#"):
+	case strings.Contains(fragment, "@"):
 		return &urlProblem{"the URL contains an unescaped #", urlEscapes}
 	}
-	address, query, _ := strings.Cut(rest, "?")
+	address, query, _ := strings.Cut(beforeFragment, "?")
 	authority, path, _ := strings.Cut(address, "/")
 	misplaced := strings.Contains(path, "@")
 	for parameter := range strings.SplitSeq(query, "&") {
@@ -160,7 +165,10 @@ func (n *node) setParameter(name, value string, config *Config) (problem *urlPro
 			n.ignore("Config.Heartbeat", "the URL parameter heartbeat overrides it", overridden)
 		}
 	case "connection_timeout":
-		if ms := number(0, math.MaxInt32, "milliseconds"); ms > 0 {
+		ms, err := strconv.ParseUint(value, 10, 31)
+		if err != nil {
+			n.ignore(name, "the value is invalid", "use a whole number of milliseconds")
+		} else if ms > 0 {
 			n.dialTimeout = time.Duration(ms) * time.Millisecond
 		}
 		if config.DialTimeout != 0 && config.DialTimeout != n.dialTimeout {
@@ -169,10 +177,13 @@ func (n *node) setParameter(name, value string, config *Config) (problem *urlPro
 	case "channel_max":
 		n.uri.ChannelMax = uint16(number(0, math.MaxUint16, "channels"))
 	case "frame_max":
-		if value == "0" { // whatever the server offers
+		switch size, err := strconv.ParseUint(value, 10, 31); {
+		case err == nil && size == 0: // whatever the server offers
 			n.frameMax = amqp.FrameSizeUnlimited
-		} else {
-			n.frameMax = int(number(minFrameMax+headroom, math.MaxInt32, "bytes"))
+		case err == nil && size >= minFrameMax+headroom:
+			n.frameMax = int(size)
+		default:
+			n.ignore(name, "the value is invalid or too small", fmt.Sprintf("use 0, or a whole number of bytes from %d", minFrameMax+headroom))
 		}
 	case "auth_mechanism":
 		if newMechanism(value, Credentials{}, nil) == nil {

@@ -38,9 +38,7 @@ func TestURL_AmbiguousIsRejected(t *testing.T) {
 		"amqp://h/?heartbeat=5;Kx7=1":     "malformed query",
 		"amqps://h/?certfile=%Kx7":        "malformed query",
 		"amqp://h/?heartbeat=10s":         "invalid heartbeat",
-		"amqp://h/?connection_timeout=-1": "invalid connection_timeout",
 		"amqp://h/?channel_max=70000":     "invalid channel_max",
-		"amqp://h/?frame_max=100":         "invalid frame_max",
 	} {
 		_, err := New(Config{URLs: []string{raw}})
 		var config *settle.ConfigError
@@ -83,6 +81,10 @@ func TestURL_IgnoredSettingIsLogged(t *testing.T) {
 		{"amqps://h?cacertfile=ca.pem", withTLS, "cacertfile", "Config.TLS"},
 		{"amqps://h?certfile=c.pem", nil, "certfile", "keyfile"},
 		{"amqps://h?verify=verify_none", nil, "verify", "always verified"},
+		{"amqp://h?frame_max=4096", nil, "frame_max", "8192"},
+		{"amqp://h?frame_max=0x1000", nil, "frame_max", "whole number"},
+		{"amqp://h?connection_timeout=-1", nil, "connection_timeout", "milliseconds"},
+		{"amqp://u:p@h/vhost?heartbeat=5#Kx7", nil, `"URL fragment"`, "%23"},
 		{"amqp://h?heartbeet=5", nil, "heartbeet", "heartbeat"},
 		{"amqp://h?heartbeat=5&heartbeat=6", nil, "heartbeat", "repeated"},
 		{"amqp://h?heartbeat=5", func(c *Config) { c.Heartbeat = time.Second }, "Config.Heartbeat", "overrides"},
