@@ -6,6 +6,8 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
+	"math"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +24,10 @@ import (
 
 // DeadLetters returns the dead-letter queue with the given name, for use with package deadletter.
 // It reads messages that were dead-lettered by this package, by the server or by other programs.
+//
+// Reading a classic queue needs the read permission. Reading a quorum queue also needs the write
+// permission on amq.default, because messages that the server might drop at a requeue are replaced with
+// copies. Without it, calls fail with [deadletter.ErrMayLoseData].
 func (b *Broker) DeadLetters(queue string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, queue: queue, countHeader: CountHeader}, queue)
 }
@@ -106,34 +112,40 @@ func applyDeath(l *deadletter.Letter, last Death) {
 	}
 }
 
-// movedHeader is on a dead letter that a listing has moved to the end of its queue. Its value is the
-// original identity, moveMark and the number of moves.
+// movedHeader is on a message that a walk has moved to the end of its queue. Its value is the original
+// identity, moveMark and a positive number by which the walk recognizes its copies.
 const movedHeader, moveMark = "x-settle-moved", "."
 
-// moves returns the two parts of movedHeader, or zero values.
-func moves(d *amqp.Delivery) (first string, n int) {
+// newMark returns a number for movedHeader.
+func newMark() int { return 1 + rand.IntN(math.MaxInt32) }
+
+// moved returns the two parts of movedHeader, or zero values.
+func moved(d *amqp.Delivery) (first string, mark int) {
 	first, number, _ := strings.Cut(text(d.Headers[movedHeader]), moveMark)
-	n, _ = strconv.Atoi(number)
-	return first, n
+	mark, _ = strconv.Atoi(number)
+	return first, mark
 }
 
-// replacement returns the copy that replaces a dead letter close to its queue's delivery limit. l
-// and back are the results of read.
-func replacement(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) amqp.Publishing {
-	p := baseCopy(d, 6)
-	maps.Copy(p.Headers, back.Headers) // includes the origin, which may have been only in x-death
-	delete(p.Headers, settle.HeaderExpires)
-	_, n := moves(d)
-	p.Headers[movedHeader] = identity(d) + moveMark + strconv.Itoa(n+1)
-	if l.Source != "" {
-		p.Headers[settle.HeaderDeadSource] = l.Source
+// replacement returns the copy that takes the place of d in its queue. It reads as the same dead
+// letter, and has no delivery count.
+func (q *deadLetters) replacement(d *amqp.Delivery, mark int) amqp.Publishing {
+	p := baseCopy(d, 5)
+	p.Expiration = d.Expiration
+	for name, v := range d.Headers {
+		if recordsDeath(name) || name == dueHeader || name == settle.HeaderSnoozes {
+			p.Headers[name] = v
+		}
 	}
-	if l.Cause != "" {
-		p.Headers[settle.HeaderDeadCause] = l.Cause
+	p.Headers[movedHeader] = identity(d) + moveMark + strconv.Itoa(mark)
+	if l, _ := q.read(d); !l.Live {
+		return p
 	}
-	delete(p.Headers, settle.HeaderDeadAt)
-	if !l.At.IsZero() {
-		p.Headers[settle.HeaderDeadAt] = l.At.UnixMilli()
+	// The consumer of a live message needs its routing key and its attempts.
+	maker := copyMaker{queue: q.queue, countHeader: q.countHeader}
+	maker.keepOrigin(d, p.Headers)
+	if c, _ := countsOf(d, q.queue, q.countHeader, true, -1); c.server > 0 {
+		p.Headers[q.countHeader] = int64(c.attempt() - 1)
+		p.Headers[countQueueHeader] = q.queue
 	}
 	return p
 }
@@ -141,7 +153,7 @@ func replacement(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) a
 // identity hashes the parts of a dead letter that do not change while it is queued, because AMQP has
 // no ID for a queued message. Identical dead letters have the same identity.
 func identity(d *amqp.Delivery) string {
-	if first, n := moves(d); n > 0 {
+	if first, mark := moved(d); mark > 0 {
 		return first
 	}
 	h := sha256.New()

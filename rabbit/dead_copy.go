@@ -1,10 +1,12 @@
 package rabbit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -13,158 +15,158 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// This file publishes the copies that a walk makes: to redrive a dead letter, or to replace one that
-// is close to its queue's delivery limit. The original is acked after its copy is confirmed.
+// This file publishes the copies that a walk makes: to redrive a dead letter, or to move a message to
+// the end of its queue. The original is acked after its copy is confirmed.
 
 const (
-	batchCopies = 64 // copies that are published together
-	maxBatches  = 4  // concurrent batches; a crash may duplicate their messages
-	batchWait   = time.Millisecond
-	copyTries   = 4                      // retries of a copy that fails without being rejected
-	copyPause   = 250 * time.Millisecond // before the first retry; it grows linearly
+	copyTries = 4                      // retries of a copy that fails without being rejected
+	copyPause = 250 * time.Millisecond // before the first retry; it grows linearly
 )
 
 // deadCopy is the copy of a dead letter, from its creation until it is confirmed or has failed.
 type deadCopy struct {
-	letter   *deadletter.Letter // nil for a replacement, which the caller did not request
+	letter   *deadletter.Letter // nil for a move, which the caller did not request
 	original *amqp.Delivery
 	to       string
 	msg      amqp.Publishing
-	tries    int
 	err      error // of the last try
 }
 
-// keep ensures that a dead letter is still in the queue after the walk. Usually it is held and
-// requeued. If the server might drop it at the requeue, a copy replaces it.
-//
-// A copy goes to the end of the queue, so paging would skip or repeat dead letters. All later ones
-// are therefore moved too. They include every dead letter that was listed before, and so every
-// cursor.
-func (w *walk) keep(ctx context.Context, d *amqp.Delivery) {
-	if w.moving = w.moving || w.nearLimit(ctx, d); !w.moving {
-		w.held++
+// addRedrive redrives d at the next flush. l and back are the results of read.
+func (w *walk) addRedrive(d *amqp.Delivery, l *deadletter.Letter, back amqp.Publishing) {
+	if l.To == "" {
+		w.keep(d)
+		w.query.Tell(l, errors.New("rabbit: the dead letter has no source queue; name a destination (Options.To)"))
 		return
 	}
-	l, back := w.read(d)
-	w.addCopy(ctx, &deadCopy{original: d, to: w.queue, msg: replacement(d, l, back)})
+	if w.query.Body != nil {
+		back.Body = w.query.Body
+	}
+	w.redrives = append(w.redrives, &deadCopy{letter: l, original: d, to: l.To, msg: back})
 }
 
-// nearLimit reports whether requeuing d could soon exceed the delivery limit of a quorum queue,
-// either a declared limit or the server's default. Before 4.3 every walk counts toward it, and from
-// 4.3 on every interrupted walk. From 4.3 on a dead letter may also arrive with a count past the
-// limit from its source queue, and the first requeue would drop it.
-func (w *walk) nearLimit(ctx context.Context, d *amqp.Delivery) bool {
-	spent, _ := count(d.Headers[deliveryCountHeader])
-	if spent == 0 || !d.Redelivered {
-		return false
-	}
-	w.probeLimit(ctx)
-	return w.limit > 0 && spent >= w.limit-1
-}
-
-// probeLimit sets w.limit, unless an earlier call has.
-func (w *walk) probeLimit(ctx context.Context) {
-	if w.limit != 0 {
-		return
-	}
-	w.limit = -1
-	ctx, cancel := w.requestContext(ctx)
-	defer cancel()
-	at := w.broker.declarer(w.broker.consuming) // on the walk's connection, replies would wait behind messages
-	defer at.close()
-	f, err := at.probeQueue(ctx, w.queue)
-	switch {
-	case err != nil:
-		w.limit = 1 // an unnecessary copy loses nothing
-	case f.kind != "" && f.kind != Quorum.String():
-	case w.ch.server.atLeast(4, 0) && (!f.limitKnown || f.limit == noLimit):
-		w.limit = defaultDeliveryLimit
-	case f.limitKnown && f.limit >= 0:
-		w.limit = max(f.limit, 1)
+// flush publishes the pending copies, and acks the removed messages unless a consumer is active.
+func (w *walk) flush(ctx context.Context) {
+	w.flushRedrives(ctx)
+	w.flushMoves(ctx)
+	if w.deliveries == nil {
+		w.commit(ctx)
 	}
 }
 
-// addCopy adds a copy to the next batch.
-func (w *walk) addCopy(ctx context.Context, c *deadCopy) {
-	w.batch = append(w.batch, c)
-	w.copying += len(c.msg.Body)
-	if len(w.batch) >= batchCopies {
-		w.publish(ctx)
-	}
-}
-
-// publish sends the current batch in the background. The end of ctx does not stop it, because a dead
-// letter may depend on its copy.
-func (w *walk) publish(ctx context.Context) {
-	if len(w.batch) == 0 {
-		return
-	}
-	batch, tries := w.batch, 0
-	w.batch = nil
-	out := make([]outgoing, len(batch))
-	for i, c := range batch {
-		out[i] = outgoing{key: c.to, mandatory: true, msg: c.msg}
-		out[i].msg.Headers = maps.Clone(c.msg.Headers) // an abandoned write may still read the old map
-		tries = max(tries, c.tries)
-	}
-	w.inFlight++
-	go func() { // finish waits for its result
-		time.Sleep(time.Duration(tries) * copyPause)
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), copyTimeout)
-		defer cancel()
-		errs := w.copies.publish(ctx, out, fromSource)
-		for i, c := range batch {
-			c.err = nil
-			if errs != nil {
-				c.err = errs[i]
-			}
+// flushRedrives publishes the redriven dead letters, and keeps those whose copy fails.
+func (w *walk) flushRedrives(ctx context.Context) {
+	redrives := w.redrives
+	w.redrives = nil
+	if w.ch.IsClosed() { // the originals can no longer be acked
+		for _, c := range redrives {
+			c.err = w.ch.lost()
 		}
-		w.results <- batch
-	}()
-}
-
-// settle acks the dead letters whose copies are confirmed. It retries or keeps the others.
-func (w *walk) settle(ctx context.Context, batch []*deadCopy) {
-	w.inFlight--
-	for _, c := range batch {
-		w.copying -= len(c.msg.Body)
-		err, ends := c.err, true
-		var config *settle.ConfigError
-		switch {
-		case err == nil:
-			w.remove(c.letter, c.original.DeliveryTag)
+	} else {
+		w.publish(ctx, redrives)
+	}
+	for _, c := range redrives {
+		if c.err == nil {
+			w.remove(c.original, c.letter)
 			continue
-		case errors.As(err, &config):
-		case settle.IsPermanent(err), errors.Is(err, errNack), errors.Is(err, settle.ErrUnroutable):
-			err, ends = unclassified(err), false
-		case c.tries < copyTries && (w.err == nil || c.letter == nil && !w.ch.IsClosed()):
-			c.tries++
-			w.copying += len(c.msg.Body)
-			w.batch = append(w.batch, c)
-			continue
-		default:
+		}
+		err := c.err
+		if isRejected(err) {
+			err = unclassified(err)
+		} else {
 			err = copyError(err)
-		}
-		if c.letter == nil {
-			w.held++
-			w.fail(fmt.Errorf("cannot replace a dead letter that is at its queue's delivery limit, so the server may drop it: %w", err))
-			continue
-		}
-		if ends {
 			w.fail(err)
 		}
 		w.query.Tell(c.letter, err)
-		w.keep(ctx, c.original)
+		w.keep(c.original)
 	}
 }
 
-// saturated reports whether copies must be confirmed before the walk takes another message.
-func (w *walk) saturated() bool { return w.inFlight >= maxBatches || w.copying >= windowBytes }
+// flushMoves publishes the copies of moved messages. Those that a full queue rejects remain pending.
+func (w *walk) flushMoves(ctx context.Context) {
+	if w.ch.IsClosed() {
+		// The server has requeued the originals, and may have dropped the counted ones.
+		w.abort(w.ch.lost())
+		w.moves = slices.DeleteFunc(w.moves, func(c *deadCopy) bool { return !isCounted(*c.original) })
+	}
+	slices.SortFunc(w.moves, func(a, b *deadCopy) int { return cmp.Compare(a.original.DeliveryTag, b.original.DeliveryTag) })
+	for newChannel := false; len(w.moves) > 0; {
+		part := w.moves[:min(len(w.moves), maxWindow)]
+		w.publish(ctx, part)
+		var rejected []*deadCopy
+		for _, c := range part {
+			switch {
+			case c.err == nil:
+				w.remove(c.original, nil)
+			case errors.Is(c.err, errNack):
+				rejected = append(rejected, c)
+			default:
+				w.giveUp(c)
+			}
+		}
+		w.moves = slices.Concat(rejected, w.moves[len(part):])
+		if len(rejected) < len(part) {
+			w.stalled = time.Time{}
+		} else if newChannel {
+			if w.stalled.IsZero() || w.left > 0 {
+				w.stalled = time.Now()
+			}
+			return
+		}
+		// A full quorum queue rejects a channel until it is down to 80 % of its length, but accepts a
+		// new channel as soon as it has room.
+		newChannel = len(rejected) > 0
+		if newChannel {
+			w.closeSender()
+			w.copies = newSender(w.broker, defaultWindow)
+		}
+	}
+}
 
-// finish publishes the remaining copies and waits for all results.
-func (w *walk) finish(ctx context.Context) {
-	for w.inFlight > 0 || len(w.batch) > 0 {
-		w.publish(ctx)
-		w.settle(ctx, <-w.results)
+// giveUp holds a message that cannot be moved, and ends the walk.
+func (w *walk) giveUp(c *deadCopy) {
+	w.held = append(w.held, c.original.DeliveryTag)
+	w.abort(fmt.Errorf("cannot replace message %q with a copy, so it is requeued, and the server drops it if it is past the queue's delivery limit: %w",
+		identity(c.original), unclassified(c.err)))
+}
+
+// publish sends copies and sets their results. It retries those that fail without being rejected. The
+// end of ctx does not stop it, because a message may depend on its copy.
+func (w *walk) publish(ctx context.Context, copies []*deadCopy) {
+	for try := 0; len(copies) > 0 && try <= copyTries; try++ {
+		time.Sleep(time.Duration(try) * copyPause)
+		out := make([]outgoing, len(copies))
+		for i, c := range copies {
+			out[i] = outgoing{key: c.to, mandatory: true, msg: c.msg}
+			out[i].msg.Headers = maps.Clone(c.msg.Headers) // an abandoned write may still read the old map
+		}
+		sending, cancel := context.WithTimeout(context.WithoutCancel(ctx), copyTimeout)
+		w.copies.publish(sending, out, fromSource)
+		cancel()
+		var again []*deadCopy
+		for i, c := range copies {
+			c.err = out[i].err
+			_, misconfigured := errors.AsType[*settle.ConfigError](c.err)
+			wanted := c.letter == nil || ctx.Err() == nil
+			if c.err != nil && !isRejected(c.err) && !misconfigured && wanted {
+				again = append(again, c)
+			}
+		}
+		copies = again
+	}
+}
+
+// isRejected reports whether err concerns only one copy, so that others may succeed.
+func isRejected(err error) bool {
+	if _, misconfigured := errors.AsType[*settle.ConfigError](err); misconfigured {
+		return false
+	}
+	return settle.IsPermanent(err) || errors.Is(err, errNack) || errors.Is(err, settle.ErrUnroutable)
+}
+
+// closeSender closes the channel on which copies are published.
+func (w *walk) closeSender() {
+	if p, ok := w.copies.channels.current(); ok {
+		p.discard()
 	}
 }

@@ -55,15 +55,6 @@ func (q *deadLetters) CheckLive(ctx context.Context) (reason string, err error) 
 	return "", nil
 }
 
-// countConsumers sets w.hasConsumers. It runs before the walk consumes.
-func (w *walk) countConsumers(ctx context.Context) error {
-	return w.do(ctx, func(ch *amqp.Channel) error {
-		q, err := ch.QueueDeclarePassive(w.queue, true, false, false, false, nil)
-		w.hasConsumers = q.Consumers > 0
-		return err
-	})
-}
-
 // onlyExpired reports whether d was never dead-lettered for a reason other than its TTL. In a queue
 // with consumers, such a message has come through a custom delay queue.
 func onlyExpired(d *amqp.Delivery) bool {

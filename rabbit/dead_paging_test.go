@@ -3,7 +3,6 @@ package rabbit
 import (
 	"bytes"
 	"context"
-	"errors"
 	"net"
 	"slices"
 	"strconv"
@@ -37,35 +36,18 @@ func limitedDeadQueue(t *testing.T, limit, n int) (deadletter.Queue, []string) {
 	return b.DeadLetters(dead), ids
 }
 
-func TestDeadLetters_PagingIsCompleteOrReportsMovedCursor(t *testing.T) {
+func TestDeadLetters_PagingIsCompleteWhileMessagesMove(t *testing.T) {
 	t.Parallel()
 	for name, newest := range map[string]bool{"oldest first": false, "newest first": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			q, want := limitedDeadQueue(t, 8, 7)
-			var complete, reported int
-			for range 8 {
-				var got []string
-				query := deadletter.Query{Limit: 3, Newest: newest}
-				var err error
-				for more := true; more && len(got) <= len(want); more = query.After != "" {
-					var page []*deadletter.Letter
-					page, query.After, err = deadletter.List(within(t), q, query)
-					for _, l := range page {
-						got = append(got, l.Message.ID)
-					}
-				}
-				if errors.Is(err, deadletter.ErrNotFound) {
-					reported++
-					continue
-				}
-				require.NoError(t, err)
-				slices.Sort(got)
-				require.Equal(t, want, got)
-				complete++
+			if newest {
+				slices.Reverse(want)
 			}
-			assert.Positive(t, complete)
-			assert.Positive(t, reported)
+			for range 4 {
+				require.Equal(t, want, pagedIDs(t, q, deadletter.Query{Limit: 3, Newest: newest}))
+			}
 		})
 	}
 }
@@ -92,6 +74,7 @@ type busyQueue struct {
 	net.Conn
 	queue           string
 	armed, requeued *atomic.Bool
+	commits         *atomic.Int32
 }
 
 func (c busyQueue) Read(p []byte) (int, error) {
@@ -100,6 +83,11 @@ func (c busyQueue) Read(p []byte) (int, error) {
 	if _, count, found := bytes.Cut(p[:n], declareOK); found && len(count) >= 4 && c.armed.Swap(false) {
 		clear(count[:4])
 		ctxtime.Sleep(context.Background(), countTime)
+	}
+	// The client does not expect the reply to the commit that Write adds.
+	commitOK := []byte{1, 0, 1, 0, 0, 0, 4, 0, 90, 0, 21, 0xce}
+	if at := bytes.Index(p[:n], commitOK); at >= 0 && c.commits.Add(1) == 2 {
+		n = at + copy(p[at:], p[at+len(commitOK):n])
 	}
 	return n, err
 }
@@ -110,7 +98,8 @@ func (c busyQueue) Write(p []byte) (int, error) {
 	if at < 0 {
 		return c.Conn.Write(p)
 	}
-	nack := slices.Clone(p[at : at+frameLength])
+	commit := []byte{1, 0, 1, 0, 0, 0, 4, 0, 90, 0, 20, 0xce}
+	nack := slices.Concat(p[at:at+frameLength], commit)
 	time.AfterFunc(time.Second, func() {
 		c.requeued.Store(true)
 		_, _ = c.Conn.Write(nack)
@@ -127,13 +116,11 @@ func TestDeadLetters_ListWaitsForRequeueAfterFalseCount(t *testing.T) {
 	b, _ := testBroker(t, url, func(c *Config) {
 		c.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, network, address)
-			return busyQueue{conn, dead, &armed, &requeued}, err
+			return busyQueue{conn, dead, &armed, &requeued, new(atomic.Int32)}, err
 		}
 	})
-	looked := 0
-	err := b.DeadLetters(dead).Walk(within(t), deadletter.Query{Limit: 2}, func(*deadletter.Letter) deadletter.Action {
-		looked++
-		armed.Store(looked == 2)
+	err := b.DeadLetters(dead).Walk(within(t), deadletter.Query{Limit: 1}, func(*deadletter.Letter) deadletter.Action {
+		armed.Store(true)
 		return deadletter.ActionKeep
 	})
 	require.NoError(t, err)

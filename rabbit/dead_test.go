@@ -101,18 +101,20 @@ func TestAWalkIsNotHurried(t *testing.T) {
 	})
 }
 
-// The copy that takes the place of a dead letter says all that the letter said, though it has no x-death.
-func TestACopyInThePlaceOfADeadLetter(t *testing.T) {
+func TestReplacement_ReadsAsTheSameDeadLetter(t *testing.T) {
 	t.Parallel()
 	q := &deadLetters{queue: "dead", countHeader: CountHeader}
-	d := amqp.Delivery{Headers: amqp.Table{"x-delivery-count": int64(21), "x-death": []any{amqp.Table{
+	d := amqp.Delivery{Expiration: "60000", Headers: amqp.Table{"x-delivery-count": int64(21), "x-death": []any{amqp.Table{
 		"queue": "orders", "reason": "delivery_limit", "exchange": "shop", "routing-keys": []any{"eu.new"}, "time": time.Unix(7, 0),
 	}}}}
-	l, back := q.read(&d)
-	p := replacement(&d, l, back)
-	assert.NotContains(t, p.Headers, deathHeader)
+	l, _ := q.read(&d)
+	p := q.replacement(&d, newMark())
+	assert.Equal(t, d.Headers[deathHeader], p.Headers[deathHeader])
+	assert.Equal(t, d.Expiration, p.Expiration)
 	assert.NotContains(t, p.Headers, deliveryCountHeader)
-	again, back := q.read(&amqp.Delivery{Headers: p.Headers})
+	replaced := amqp.Delivery{RoutingKey: "dead", Headers: p.Headers}
+	assert.Equal(t, identity(&d), identity(&replaced))
+	again, back := q.read(&replaced)
 	assert.Equal(t, l, again)
 	assert.Equal(t, "orders", again.To)
 	assert.Equal(t, "eu.new", again.Message.Key)

@@ -5,9 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -17,75 +16,72 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 )
 
-// This file walks a dead-letter queue with a consumer on a separate connection. AMQP cannot show a
-// message without delivering it. A dead letter that is to stay is therefore held unacked, without
-// its body, and requeued when the walk ends. If it were requeued immediately, it would be the next
-// delivery.
+// This file walks a dead-letter queue on a separate connection. AMQP cannot show a message without
+// delivering it, so a message that is to stay is kept in one of two ways:
+//   - It is held unacked, without its body, and requeued when the walk ends.
+//   - It is moved: a copy at the end of the queue replaces it.
+//
+// A quorum queue drops a requeued message whose delivery count is past the limit. A policy can set
+// any limit, also on a queue that was declared without one, and AMQP does not show policies. A
+// message is therefore held only if its count is zero and the requeue is free. Once one message is
+// moved, all later ones are moved too, which restores the order.
 
 const (
-	firstWindow = 16                     // the initial prefetch
-	maxWindow   = 10_000                 // the largest prefetch, for small messages
-	windowBytes = 32 << 20               // the memory budget for bodies
-	idleTime    = 200 * time.Millisecond // time without a delivery before the queue's length is checked
-	requeueTime = 100 * time.Microsecond // the time allowed for requeuing one message
-	maxIdle     = 5 * time.Second        // how long a queue with messages may deliver none
-	countTime   = 250 * time.Millisecond // the server's timeout for counting a quorum queue
-	maxBehind   = 40 * time.Second       // how long a reply may wait behind windowBytes on a slow link
+	maxWindow     = 256     // the most messages that are taken together; a crash may duplicate as many
+	countedWindow = 64      // the same after a counted message, which a crash may drop
+	windowBytes   = 4 << 20 // the memory budget for bodies
+
+	orderGrace  = 5 * time.Second  // how long a cancelled walk continues to restore the queue's order
+	maxFullTime = 10 * time.Second // how long a drained queue may reject every copy
 )
 
-// walk is the state of one Walk call. Only the calling goroutine changes it. Requests and copies run
-// in the background, and report through pending and results.
+// walk is the state of one Walk call. Only the calling goroutine uses it.
 type walk struct {
 	*deadLetters
 	query  *deadletter.Query
 	visit  func(*deadletter.Letter) deadletter.Action
 	link   *link
-	ch     *channel
+	ch     *channel // in transaction mode; see commit
 	ahead  *readAhead
 	copies *sender
-	limit  int // the queue's delivery limit; 0 until probed, negative if none
 
-	hasConsumers bool // other than this walk, when it began
+	// inspect sets these before the first message is taken.
+	quorum       bool // it is a quorum queue, or its type is unknown
+	mayMove      bool // it is a quorum queue, and copies can be published
+	useGet       bool // a consumer could delete the queue
+	hasConsumers bool // other than this walk; the order of such a queue is not restored
 
-	deliveries <-chan amqp.Delivery
-	pending    chan answer // receives the answer to the request in flight; nil: there is none
-	consumers  int         // started so far
-	cancelling bool        // the current consumer is being cancelled
-	window     int         // the prefetch of the current consumer
-	held       int         // dead letters held by the current consumer
+	deliveries <-chan amqp.Delivery // of the current consumer; nil if there is none
+	expected   int                  // deliveries that the current consumer still waits for
+	consumers  int                  // started so far
+	window     int                  // the upper bound of the latest window
+	largest    int                  // the largest body so far
 
-	credit     atomic.Int64 // deliveries that the server may still send to the current consumer
-	lastTag    uint64       // of the latest delivery
-	earlierTag uint64       // of the last delivery to an earlier consumer
-	postponed  []uint64     // acks that wait for the cancellation
-	lateAcks   int          // acks since the current consumer was cancelled
-
-	heldEarlier  int  // dead letters held by earlier consumers
-	moreRequeued bool // the latest message was requeued before, so the next may be too
-	left         int  // how many of the initial messages are still to be examined
-	shown        int
+	left         int  // how many of the initial messages are still to be taken
+	visiting     bool // the visitor wants more dead letters
 	found        bool // query.After has been passed
-	largest      int  // the largest body so far
+	shown        int
+	skipped      int
 	occurrences  map[string]int
 	filterIDs    map[string]string // the IDs in the filter, by their part before moveMark
-	moving       bool              // one was replaced by a copy, so all later ones are too; see keep
+	moreRequeued bool              // the latest message was requeued before, so the next may be too
 
-	batch    []*deadCopy // not yet published
-	inFlight int         // batches being published
-	copying  int         // body bytes in batch and in flight
-	results  chan []*deadCopy
-	err      error // ends the walk
-	timer    *time.Timer
-}
+	moving      bool // every kept message is moved
+	mark        int  // identifies the copies that this walk is making
+	refreshMark int  // identifies the copies that refresh made; 0 before it
 
-// answer is the result of a request that runs alongside the walk.
-type answer struct {
-	ready int // messages in the queue, if the request was for that
-	err   error
+	held     []uint64    // the delivery tags to requeue
+	redrives []*deadCopy // not yet published
+	moves    []*deadCopy // not yet confirmed
+	removals []removal   // not yet committed
+	stalled  time.Time   // since when a full queue has rejected every copy, or zero
+
+	err    error // the first failure; it ends the visits
+	broken bool  // no more messages may be taken
 }
 
 // Walk implements [deadletter.Queue].
-func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) (err error) {
+func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	if query.Newest {
 		return fmt.Errorf("%s: RabbitMQ can list only the oldest first: %w", q.Name(), errors.ErrUnsupported)
 	}
@@ -106,319 +102,216 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 		return fmt.Errorf("%s: %w", q.Name(), err)
 	}
 	w := &walk{
-		deadLetters: q, query: &query, visit: visit, link: own, ch: ch, ahead: limitReadAhead(ch.conn), copies: newSender(q.broker, defaultWindow),
-		found: query.After == "", occurrences: make(map[string]int), results: make(chan []*deadCopy), timer: time.NewTimer(idleTime),
+		deadLetters: q, query: &query, visit: visit, link: own, ch: ch, ahead: limitReadAhead(ch.conn),
+		copies: newSender(q.broker, defaultWindow), mark: newMark(), visiting: true, found: query.After == "",
+		occurrences: make(map[string]int), filterIDs: make(map[string]string),
 	}
-	w.filterIDs = make(map[string]string)
 	for _, id := range append([]string{query.ID}, query.IDs...) {
-		base, _, _ := strings.Cut(id, moveMark)
-		w.filterIDs[base] = id
+		w.filterIDs[withoutMark(id)] = id
 	}
-	defer w.timer.Stop()
 	defer w.ahead.waiting()
-	defer func() {
-		if p, ok := w.copies.channels.current(); ok {
-			p.discard()
-		}
-	}()
-	if w.left, err = w.ready(ctx, w.do); err == nil && w.left > 0 {
-		err = w.countConsumers(ctx)
-	}
+	defer w.closeSender()
+	err = w.inspect(ctx)
 	if err == nil && w.left > 0 {
 		err = w.run(ctx)
 	}
 	switch {
+	case errors.Is(err, deadletter.ErrMayLoseData):
+		return err
 	case err != nil:
 		return declareError(q.Name(), "listing its dead letters", err)
 	case !w.found:
-		return fmt.Errorf("%s: dead letter %q was removed, or moved because of the queue's delivery limit; start again from the first page: %w", q.Name(), query.After, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: dead letter %q was removed; start again from the first page: %w", q.Name(), query.After, deadletter.ErrNotFound)
 	}
 	return nil
 }
 
-// ready returns the number of ready messages. The server reports zero for a quorum queue that does
-// not answer within countTime (measured on 4.3). A slow zero is therefore checked again, but only
-// until maxIdle, because the network may be the cause.
-func (w *walk) ready(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error) (int, error) {
-	for began := time.Now(); ; {
-		asked := time.Now()
-		n, err := countReady(ctx, do, w.queue)
-		if n > 0 || err != nil || time.Since(asked) < countTime || time.Since(began) > maxIdle {
-			return n, err
-		}
-		if ctx.Err() != nil {
-			return 0, context.Cause(ctx)
-		}
-	}
+// withoutMark removes the suffix that earlier releases added to the ID of a moved dead letter.
+func withoutMark(id string) string {
+	base, _, _ := strings.Cut(id, moveMark)
+	return base
 }
 
-// requestContext returns a context for requests whose replies arrive behind all prefetched messages.
-// It outlives ctx by maxBehind.
-func (w *walk) requestContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	return ctxtime.Outlive(w.broker.ctx, ctx, maxBehind)
-}
-
-// do makes a request on the walk's channel. The end of ctx does not abandon the request, because
-// that would close the channel and cost each held message an attempt.
-func (w *walk) do(ctx context.Context, request func(*amqp.Channel) error) error {
-	ctx, cancel := w.requestContext(ctx)
-	defer cancel()
-	return w.ch.do(ctx, request)
-}
-
-// startRequest makes a request in the background. Its reply arrives behind all prefetched messages,
-// so the walk has to keep taking those, or their bodies would pile up in memory. No other request
-// may be pending.
-func (w *walk) startRequest(request func() answer) {
-	pending := make(chan answer, 1)
-	w.pending = pending
-	go func() { pending <- request() }()
-}
-
-// finishRequest records the result of the pending request.
-func (w *walk) finishRequest(a answer) {
-	w.pending = nil
-	w.fail(a.err)
-	for _, tag := range w.postponed {
-		_ = w.ack(tag) // a failure ends the walk
-	}
-	w.postponed = nil
-}
-
-// run examines the dead letters and applies each action. It requeues the rest, however the walk
-// ends.
+// run examines the dead letters and applies each action. It requeues the held messages, however the
+// walk ends.
 func (w *walk) run(ctx context.Context) error {
-	if err := w.consume(ctx); err != nil {
+	if err := w.do(ctx, (*amqp.Channel).Tx); err != nil {
 		return err
 	}
-	for w.left > 0 && w.err == nil {
-		d := w.next(ctx)
-		if d == nil || !w.examine(ctx, d) {
-			break
-		}
-	}
-	w.takeRequeued(ctx)
-	w.finish(ctx)
-	err := w.requeueAll(ctx)
-	return errors.Join(w.err, err)
-}
-
-// takeRequeued takes the remaining messages that an earlier, longer walk requeued. A quorum queue
-// delivers those first and appends newly requeued messages to them, so they keep their order only if
-// all are requeued together.
-func (w *walk) takeRequeued(ctx context.Context) {
-	w.query.Limit = 0
-	for w.moreRequeued && w.left > 0 && w.err == nil {
-		w.renew(ctx)
-		d := w.next(ctx)
-		if d == nil {
-			return
-		}
-		w.left--
-		w.keep(ctx, d)
-		w.moreRequeued = wasRequeued(d)
-	}
-}
-
-// wasRequeued reports whether a quorum queue has delivered d before.
-func wasRequeued(d *amqp.Delivery) bool {
-	_, counted := d.Headers[deliveryCountHeader]
-	_, acquired := d.Headers[acquiredCountHeader]
-	return d.Redelivered && (counted || acquired)
-}
-
-// requeueAll requeues the held and prefetched messages. It waits until they are ready again, so that
-// the next walk sees them.
-//
-// From 4.3 on it nacks them, which costs no attempt on a quorum queue. On 3.10 a nack costs an
-// attempt and moves them to the end. Closing the channel costs the same there, and keeps the order.
-func (w *walk) requeueAll(ctx context.Context) error {
-	if w.ch.IsClosed() {
-		if w.pending != nil {
-			w.finishRequest(<-w.pending)
-		}
-		return nil // the server has requeued them
-	}
-	w.drain(ctx)
-	w.flushAcks(ctx)
-	if w.ch.IsClosed() || w.ch.abandoned.Load() {
-		return nil
-	}
-	back := w.heldEarlier + w.held
-	// A busy server can take seconds to requeue. Other consumers may take the dead letters first, and
-	// then the count never arrives, so the wait is short if there are any.
-	patience := maxIdle
-	if w.hasConsumers {
-		patience = idleTime
-	}
-	patience += time.Duration(back) * requeueTime
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer+maxIdle+patience)
+	grace, cancel := ctxtime.Outlive(w.broker.ctx, ctx, orderGrace)
 	defer cancel()
-	at := w.broker.declarer(w.link)
-	defer at.close()
-	others, err := w.ready(ctx, at.do)
-	if err != nil || back == 0 {
-		return err
-	}
-	if w.ch.server.atLeast(4, 3) {
-		err = w.ch.Nack(0, true, true) // tag 0 means all unsettled deliveries
-	} else {
-		err = w.ch.close(ctx)
-	}
-	for until := time.Now().Add(patience); err == nil && time.Now().Before(until); time.Sleep(time.Millisecond) {
-		var n int
-		if n, err = at.messages(ctx, w.queue); n >= others+back {
-			break
+	w.moving = w.mayMove && w.countsReturns()
+	for w.needsMore(ctx, grace) {
+		batch := w.take(ctx)
+		if w.mayMove && !w.hasConsumers && w.refreshMark == 0 && slices.ContainsFunc(batch, isCounted) {
+			w.refresh(ctx, grace, batch)
+			continue
 		}
+		for i := range batch {
+			w.examine(ctx, &batch[i])
+		}
+		w.flush(ctx)
 	}
-	return err
+	for _, c := range w.moves {
+		w.giveUp(c)
+	}
+	return errors.Join(w.err, w.release(ctx))
 }
 
-// idealWindow returns the prefetch that fits windowBytes.
-func (w *walk) idealWindow() int { return max(1, min(maxWindow, windowBytes/max(w.largest, 1))) }
+// countsReturns reports whether every requeue counts toward the delivery limit.
+func (w *walk) countsReturns() bool { return w.quorum && !w.ch.server.atLeast(4, 3) }
 
-// renew cancels the consumer if held messages occupy much of its prefetch, or if the prefetch no
-// longer suits the message sizes. next starts the successor once the deliveries are drained.
-func (w *walk) renew(ctx context.Context) {
-	need := min(w.idealWindow(), w.left)
-	if w.query.Limit > 0 {
-		need = min(need, w.query.Limit-w.shown)
+// isCounted reports whether d has a delivery count, and so may be at the limit of a quorum queue.
+// From 4.3 on, a message that the server dead-lettered keeps the count from its source queue.
+func isCounted(d amqp.Delivery) bool {
+	n, _ := count(d.Headers[deliveryCountHeader])
+	return d.Redelivered && n > 0
+}
+
+// needsMore reports whether to take more messages. After the last visit that serves to keep the
+// queue's order, until grace ends.
+func (w *walk) needsMore(ctx, grace context.Context) bool {
+	switch {
+	case w.deliveries != nil: // the server has already sent them
+		return true
+	case w.broken:
+		return false
+	case len(w.moves) > 0: // the queue is full, and unacked messages do not count toward its length
+		return time.Since(w.stalled) < maxFullTime
+	case w.left == 0:
+		return false
+	case w.visiting && ctx.Err() == nil:
+		return true
+	case w.visiting:
+		w.fail(context.Cause(ctx))
 	}
-	free := w.window - w.held
-	if w.cancelling || w.pending != nil || free*2 >= need && w.window <= 2*w.idealWindow() {
+	// A quorum queue delivers requeued messages first and appends newly requeued ones to them, so they
+	// keep their order only if all are requeued together.
+	unordered := !w.hasConsumers && (w.moving || w.moreRequeued)
+	if unordered && grace.Err() != nil {
+		w.abort(context.Cause(ctx))
+		w.err = fmt.Errorf("%w; the order of the queue has changed", w.err)
+		return false
+	}
+	return unordered
+}
+
+// refresh moves batch and all messages behind it without visiting them. The walk then continues with
+// their copies, whose count is zero. A process that is killed in its visitor therefore holds no message
+// that the server would drop.
+func (w *walk) refresh(ctx, grace context.Context, batch []amqp.Delivery) {
+	visiting := w.visiting
+	heldBefore := len(w.held)
+	w.visiting = false
+	w.moving = true
+	w.mark = newMark()
+	w.refreshMark = w.mark
+	for {
+		for i := range batch {
+			w.examine(ctx, &batch[i])
+		}
+		w.flush(ctx)
+		if !w.needsMore(ctx, grace) {
+			break
+		}
+		batch = w.take(ctx)
+	}
+	if visiting && ctx.Err() != nil {
+		w.fail(context.Cause(ctx))
+	}
+	if !visiting || w.err != nil || len(w.moves) > 0 {
 		return
 	}
-	w.cancel(ctx)
+	// The walk holds some of the copies if it had to make room in a full queue.
+	if err := w.requeue(ctx, w.held[heldBefore:]); err != nil {
+		w.abort(err)
+		return
+	}
+	w.held = w.held[:heldBefore]
+	state, err := w.state(ctx, w.do)
+	if err != nil {
+		w.abort(err)
+		return
+	}
+	w.left = state.Messages
+	w.visiting = true
+	w.moving = w.countsReturns()
+	w.mark = newMark()
+	w.window = 0
 }
 
+// fail ends the visits. The walk still restores the queue's order.
 func (w *walk) fail(err error) {
-	if w.err == nil {
-		w.err = err
-	}
+	w.err = cmp.Or(w.err, err)
+	w.visiting = false
 }
 
-// next returns the next message, and processes replies and confirms while it waits. It returns nil
-// if there are no more messages or the walk has failed.
-func (w *walk) next(ctx context.Context) *amqp.Delivery {
-	began := time.Now()
-	var counted time.Time // when this call last asked how many are ready
-	empty := false        // the server had none, but some may still be in transit
-	for w.err == nil {
-		if len(w.batch) > 0 {
-			w.timer.Reset(batchWait)
-		} else {
-			w.timer.Reset(idleTime)
-		}
-		deliveries := w.deliveries
-		if w.saturated() {
-			deliveries = nil
-		} else {
-			w.ahead.waiting()
-		}
-		select {
-		case d, open := <-deliveries:
-			if open {
-				w.took(&d)
-				return &d
-			}
-			if w.pending != nil {
-				w.finishRequest(<-w.pending)
-			}
-			switch {
-			case w.ch.err() != nil:
-				w.err = w.ch.lost() // more informative than the error of a failed request
-			case w.err != nil:
-			case empty:
-				return nil // others took them
-			case w.cancelling:
-				w.fail(w.consume(ctx))
-			default:
-				w.fail(errCancelled)
-			}
-		case a := <-w.pending:
-			w.finishRequest(a)
-			switch {
-			case w.cancelling || a.err != nil:
-			case !counted.IsZero() && a.ready == 0:
-				empty = true
-				w.cancel(ctx)
-			case counted.Sub(began) > maxIdle:
-				w.fail(fmt.Errorf("the server delivers none of its %d messages: the queue has a single active consumer elsewhere, or is a stream", a.ready))
-			default:
-				w.renew(ctx)
-			}
-		case r := <-w.results:
-			w.settle(ctx, r)
-			w.renew(ctx) // messages with a rejected copy occupy the prefetch too
-			began = time.Now()
-		case <-ctx.Done():
-			w.fail(context.Cause(ctx))
-		case <-w.timer.C:
-			if w.inFlight > 0 || len(w.batch) > 0 {
-				w.publish(ctx)
-			} else if w.pending == nil && !w.cancelling {
-				counted = time.Now()
-				w.startRequest(func() (a answer) {
-					a.ready, a.err = w.ready(ctx, w.do)
-					return a
-				})
-			}
-		}
-	}
-	return nil
+// abort ends the walk as soon as possible.
+func (w *walk) abort(err error) {
+	w.fail(err)
+	w.broken = true
 }
 
-// examine passes d to visit if it matches the query, and starts the chosen action. It reports
-// whether the walk continues.
-func (w *walk) examine(ctx context.Context, d *amqp.Delivery) bool {
-	w.left--
-	w.moreRequeued = wasRequeued(d)
-	w.largest = max(w.largest, len(d.Body))
+// examine applies the visitor's action to d, or keeps d if it is not to be visited.
+func (w *walk) examine(ctx context.Context, d *amqp.Delivery) {
+	_, mark := moved(d)
+	if mark == w.mark { // moving it again would never end
+		w.held = append(w.held, d.DeliveryTag)
+		return
+	}
+	initial := w.left > 0 && (w.refreshMark == 0 || mark == w.refreshMark)
+	w.left = max(w.left-1, 0)
+	_, acquired := d.Headers[acquiredCountHeader]
+	w.moreRequeued = w.quorum && d.Redelivered && (acquired || isCounted(*d))
+	if w.visiting && ctx.Err() != nil {
+		w.fail(context.Cause(ctx))
+	}
+	if w.ch.IsClosed() {
+		w.abort(w.ch.lost())
+	}
+	if !w.visiting || !initial {
+		w.keep(d)
+		return
+	}
 	l, back := w.read(d)
 	l.Live = l.Live || w.hasConsumers && onlyExpired(d)
-	l.ID = identity(d)
-	if w.occurrences[l.ID]++; w.occurrences[l.ID] > 1 {
-		l.ID = fmt.Sprintf("%s-%d", l.ID, w.occurrences[l.ID])
-	}
-	// A move changes the ID, which invalidates cursors. A filter still matches the old ID.
-	asked, current := w.filterIDs[l.ID], l.ID
-	if _, n := moves(d); n > 0 {
-		current += moveMark + strconv.Itoa(n)
-	}
-	l.ID = cmp.Or(asked, current)
-	action := deadletter.ActionKeep
-	switch {
-	case !w.found:
-		w.found = current == w.query.After
-	case w.query.Match(l):
-		w.shown++
-		action = w.visit(l)
-	}
-	if action == deadletter.ActionSendBack || action == deadletter.ActionDelete {
-		w.probeLimit(ctx) // see ack
-	}
-	switch action {
-	case deadletter.ActionStop:
-		w.keep(ctx, d)
-		return false
+	switch w.choose(l, identity(d)) {
 	case deadletter.ActionSendBack:
-		if l.To == "" {
-			w.keep(ctx, d)
-			w.query.Tell(l, errors.New("rabbit: the dead letter has no source queue; name a destination (Options.To)"))
-			break
-		}
-		if w.query.Body != nil {
-			back.Body = w.query.Body
-		}
-		w.addCopy(ctx, &deadCopy{letter: l, original: d, to: l.To, msg: back})
+		w.addRedrive(d, l, back)
 	case deadletter.ActionDelete:
-		w.remove(l, d.DeliveryTag)
+		w.remove(d, l)
+	case deadletter.ActionStop:
+		w.visiting = false
+		w.keep(d)
 	default:
-		w.keep(ctx, d)
+		w.keep(d)
 	}
-	if w.shown == w.query.Limit && w.shown > 0 {
-		return false
+}
+
+// choose sets the ID of l, and returns the visitor's action if the query selects l.
+func (w *walk) choose(l *deadletter.Letter, id string) deadletter.Action {
+	w.occurrences[id]++
+	if n := w.occurrences[id]; n > 1 {
+		id = fmt.Sprintf("%s-%d", id, n)
 	}
-	w.renew(ctx)
-	return true
+	l.ID = cmp.Or(w.filterIDs[id], id)
+	if !w.found || !w.query.Match(l) {
+		w.found = w.found || id == withoutMark(w.query.After)
+		w.skipped++
+		return deadletter.ActionKeep
+	}
+	w.shown++
+	if w.shown == w.query.Limit {
+		w.visiting = false
+	}
+	return w.visit(l)
+}
+
+// keep ensures that d is still in the queue after the walk.
+func (w *walk) keep(d *amqp.Delivery) {
+	if w.moving || w.mayMove && isCounted(*d) {
+		w.moves = append(w.moves, &deadCopy{original: d, to: w.queue, msg: w.replacement(d, w.mark)})
+		return
+	}
+	w.held = append(w.held, d.DeliveryTag)
 }

@@ -56,19 +56,19 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 
 // messages returns the number of ready messages in a queue.
 func (d *declarer) messages(ctx context.Context, queue string) (int, error) {
-	return countReady(ctx, d.do, queue)
+	state, err := queueState(ctx, d.do, queue)
+	return state.Messages, err
 }
 
-// countReady returns the number of ready messages, using do to make the request.
-func countReady(ctx context.Context, do func(context.Context, func(*amqp.Channel) error) error, queue string) (int, error) {
-	var n int
-	err := do(ctx, func(ch *amqp.Channel) error {
-		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-		n = q.Messages
+// queueState returns the numbers of ready messages and consumers, using do to make the request.
+func queueState(ctx context.Context, do requestFunc, queue string) (amqp.Queue, error) {
+	var state amqp.Queue
+	err := do(ctx, func(ch *amqp.Channel) (err error) {
+		state, err = ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		return err
 	})
 	if err != nil {
-		return 0, err // an abandoned request may still write n
+		return amqp.Queue{}, err // an abandoned request may still write state
 	}
-	return n, nil
+	return state, nil
 }

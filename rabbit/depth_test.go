@@ -12,7 +12,7 @@ import (
 )
 
 // A request outlives its caller when the context ends. The race detector checks that they share no result.
-func TestCountReady_IgnoresAnAbandonedRequest(t *testing.T) {
+func TestQueueState_IgnoresAnAbandonedRequest(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, url, nil)
@@ -22,11 +22,11 @@ func TestCountReady_IgnoresAnAbandonedRequest(t *testing.T) {
 	ch, err := conn.Channel()
 	require.NoError(t, err)
 	late := make(chan error, 1)
-	n, err := countReady(t.Context(), func(_ context.Context, request func(*amqp.Channel) error) error {
+	state, err := queueState(t.Context(), func(_ context.Context, request func(*amqp.Channel) error) error {
 		go func() { late <- request(ch) }()
 		return context.Canceled
 	}, queue)
 	assert.NoError(t, <-late)
 	assert.ErrorIs(t, err, context.Canceled)
-	assert.Zero(t, n)
+	assert.Zero(t, state)
 }
