@@ -24,39 +24,78 @@ const (
 //
 // The versions of a set never change, and a step that a later release adds comes after all of them.
 // They depend on the order of the arguments, so never reorder or remove one. To add a table to a set
-// that is in use, append it with [Migrations.AddedAfter]. A step that an earlier argument has is left
-// out, so several queues of one table are harmless.
+// that is in use, append it with [Migrations.AddedAfter].
+//
+// Several queues can share a table, if they spell its name alike. The steps of a later argument then
+// add only what the table lacks, build their indexes online, and revert only that.
 //
 // Combine fails if an argument is nil, which Migrations returns for a table with invalid settings.
 func Combine(tables ...Migrations) (Migrations, error) {
 	if len(tables) > maxSetTables {
 		return nil, fmt.Errorf("sqlq: Combine: %d tables are too many; make sets of at most %d", len(tables), maxSetTables)
 	}
-	var all Migrations
+	set := migrationSet{owners: owners{}, baselines: map[string]int{}}
 	for i, steps := range tables {
-		if steps == nil {
-			return nil, fmt.Errorf("sqlq: Combine: table %d has invalid settings; its CreateTable method reports them", i+1)
+		if err := checkArgument(steps, i+1); err != nil {
+			return nil, err
 		}
-		for _, m := range steps {
-			if m.Version < 1 || m.Version >= setPosition {
-				return nil, errors.New("sqlq: Combine: an argument is not the Migrations of one table; pass all tables in one call")
-			}
-			if slices.ContainsFunc(all, func(had Migration) bool { return had.Version%setPosition == m.Version && slices.Equal(had.Up, m.Up) }) {
-				continue
-			}
-			generation := m.Version
-			if m.addedAfter != nil {
-				if *m.addedAfter/setBase != 1 {
-					return nil, fmt.Errorf("sqlq: Combine: table %d: AddedAfter(%d) is not a version of a set; pass the last version that the migration tool has applied", i+1, *m.addedAfter)
-				}
-				generation = max(generation, *m.addedAfter%setBase/setGeneration)
-			}
-			m.Version += setBase + generation*setGeneration + (i+1)*setPosition
-			all = append(all, m)
+		if err := set.add(steps, i+1); err != nil {
+			return nil, err
 		}
 	}
-	slices.SortFunc(all, func(a, b Migration) int { return cmp.Compare(a.Version, b.Version) })
-	return all, nil
+	slices.SortFunc(set.all, func(a, b Migration) int { return cmp.Compare(a.Version, b.Version) })
+	for i := range set.all {
+		position := set.all[i].Version % setGeneration / setPosition
+		set.owners.restrict(&set.all[i], position)
+	}
+	return set.all, nil
+}
+
+// checkArgument validates an argument of Combine.
+func checkArgument(steps Migrations, position int) error {
+	if steps == nil {
+		return fmt.Errorf("sqlq: Combine: table %d has invalid settings; its CreateTable method reports them", position)
+	}
+	for _, m := range steps {
+		if m.Version < 1 || m.Version >= setPosition {
+			return errors.New("sqlq: Combine: an argument is not the Migrations of one table; pass all tables in one call")
+		}
+	}
+	return nil
+}
+
+// migrationSet collects the steps of Combine.
+type migrationSet struct {
+	all       Migrations
+	seen      Migrations // the steps of all under their own numbers, with baselines expanded
+	owners    owners
+	baselines map[string]int // the generation of each table's baseline
+}
+
+// add numbers the steps of an argument, and appends those that no earlier argument has.
+func (s *migrationSet) add(steps Migrations, position int) error {
+	for _, m := range s.owners.register(steps, position) {
+		if slices.ContainsFunc(s.seen, func(had Migration) bool { return had.Version == m.Version && slices.Equal(had.Up, m.Up) }) {
+			continue
+		}
+		s.seen = append(s.seen, Migrations{m}.withoutBaselines()...)
+		generation := m.Version
+		if m.addedAfter != nil {
+			if *m.addedAfter/setBase != 1 {
+				return fmt.Errorf("sqlq: Combine: table %d: AddedAfter(%d) is not a version of a set; pass the last version that the migration tool has applied", position, *m.addedAfter)
+			}
+			generation = max(generation, *m.addedAfter%setBase/setGeneration)
+		}
+		if m.replaced != nil {
+			s.baselines[m.step.Table] = generation
+		}
+		if m.step != nil { // no step can precede the creation of its table
+			generation = max(generation, s.baselines[m.step.Table])
+		}
+		m.Version += setBase + generation*setGeneration + position*setPosition
+		s.all = append(s.all, m)
+	}
+	return nil
 }
 
 // AddedAfter marks a table that joins a set of [Combine] later, so that its steps come after those that

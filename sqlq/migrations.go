@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/settlemq/settle/internal/migration"
 )
 
 // Migration is one versioned step of a table's schema.
@@ -17,12 +19,51 @@ type Migration struct {
 	Version int
 	// Name describes the step, such as jobs_created_at.
 	Name string
-	// Up applies the step, and Down reverts it.
+	// Up applies the step, and Down reverts it. They may fail if they are repeated after an
+	// interruption; see [Migration.Resumable].
 	Up, Down []string
 	// Alone reports that the step's single statement cannot run in a transaction.
 	Alone bool
 
-	addedAfter *int // see [Migrations.AddedAfter]
+	addedAfter *int            // see [Migrations.AddedAfter]
+	step       *migration.Step // what Up and Down were made from; nil if unknown
+	replaced   Migrations      // see [Migrations.Baseline]
+}
+
+func init() {
+	migration.Export = func(s migration.Step) any { return newMigration(s) }
+}
+
+func newMigration(s migration.Step) Migration {
+	plain := s.Plain()
+	return Migration{Version: s.Version, Name: s.Name, Up: plain.Up, Down: plain.Down, Alone: s.Alone, step: &s}
+}
+
+// hasOriginalUp reports whether Up is still that of m.step. Callers may edit Up and Down.
+func (m *Migration) hasOriginalUp() bool {
+	return m.step != nil && slices.Equal(m.Up, m.step.Plain().Up)
+}
+
+// hasOriginalDown is like hasOriginalUp, for Down.
+func (m *Migration) hasOriginalDown() bool {
+	return m.step != nil && slices.Equal(m.Down, m.step.Plain().Down)
+}
+
+// Resumable returns statements that have the effect of Up and Down, and that also complete a run which
+// was interrupted. It is for a custom migration runner; [Migration.Files] already uses them.
+//
+// Send the statements one at a time on one connection. Run them in a transaction unless the step is
+// Alone. On SQLite, a step that adds or drops a column relies on that transaction, so record the
+// step in it.
+func (m *Migration) Resumable() (up, down []string) {
+	up, down = m.Up, m.Down
+	if m.hasOriginalUp() {
+		up = m.step.Resumable().Up
+	}
+	if m.hasOriginalDown() {
+		down = m.step.Resumable().Down
+	}
+	return up, down
 }
 
 // Migrations are the steps that build a table's current schema. Each step can be applied while
@@ -41,24 +82,40 @@ const (
 // File is a migration file.
 type File struct{ Name, Text string }
 
-// Files returns the migration's files in the tool's format.
+// Files returns the migration's files in the tool's format, with the statements of
+// [Migration.Resumable].
+//
+// golang-migrate sends a file as one query, so the file of an Alone step cannot first drop the invalid
+// index that a failed run has left. Revert such a step before you repeat it.
 func (m *Migration) Files(t Tool) []File {
 	name := plainName(m.Name)
+	up, down := m.Resumable()
 	if t == Goose {
-		text := "-- +goose Up\n" + SQL(m.Up) + "\n-- +goose Down\n" + SQL(m.Down)
+		text := "-- +goose Up\n" + SQL(up) + "\n-- +goose Down\n" + SQL(down)
 		if m.Alone {
 			text = "-- +goose NO TRANSACTION\n" + text
 		}
 		return []File{{fmt.Sprintf("%05d_%s.sql", m.Version, name), text}}
 	}
 	head := ""
-	if m.Alone { // golang-migrate has a transaction around several statements alone
+	if m.Alone {
 		head = "-- atlas:txmode none\n\n"
+		up = m.singleUp()
 	}
 	return []File{
-		{fmt.Sprintf("%06d_%s.up.sql", m.Version, name), head + SQL(m.Up)},
-		{fmt.Sprintf("%06d_%s.down.sql", m.Version, name), head + SQL(m.Down)},
+		{fmt.Sprintf("%06d_%s.up.sql", m.Version, name), head + SQL(up)},
+		{fmt.Sprintf("%06d_%s.down.sql", m.Version, name), head + SQL(down)},
 	}
+}
+
+// singleUp returns the Up of an Alone step as one statement. The resumable build accepts an existing
+// index even if it is invalid, so it is used only if a later step checks the index.
+func (m *Migration) singleUp() []string {
+	if !m.hasOriginalUp() || !m.step.Verified {
+		return m.Up
+	}
+	up := m.step.Resumable().Up
+	return up[len(up)-1:]
 }
 
 // FS returns the files of all migrations in one directory, for tools that read an [fs.FS]. Their

@@ -50,6 +50,9 @@ func anatomy(t testing.TB, db *engine.Database, table string) []string {
 	return all
 }
 
+// Anatomy describes a table in sorted lines, one for each column, index and option.
+func Anatomy(t testing.TB, db *engine.Database, table string) []string { return anatomy(t, db, table) }
+
 func run(t testing.TB, db *engine.Database, statements []string) {
 	t.Helper()
 	for _, text := range statements {
@@ -154,28 +157,43 @@ func Statements(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, ";\n"), ";\n\n")
 }
 
-// Held holds the text of migrations to the files of a folder, where a new one is written with -update. Those that are there never change, since
-// somebody has run them.
+// Held compares migrations with the files in dir. The numbered files hold the released Up and Down, and
+// resumable.sql holds what tools run. -update writes new numbered files and resumable.sql.
 func Held(t *testing.T, dir string, all sqlq.Migrations) {
-	names, err := fs.Glob(all.FS(sqlq.GolangMigrate), "*")
+	var plain sqlq.Migrations
+	var resumable strings.Builder
+	for _, m := range all {
+		plain = append(plain, sqlq.Migration{Version: m.Version, Name: m.Name, Up: m.Up, Down: m.Down, Alone: m.Alone})
+		file := m.Files(sqlq.Goose)[0]
+		fmt.Fprintf(&resumable, "-- %s\n%s\n", file.Name, file.Text)
+	}
+	files := plain.FS(sqlq.GolangMigrate)
+	names, err := fs.Glob(files, "*")
 	require.NoError(t, err)
 	require.NotEmpty(t, names)
 	for _, name := range names {
-		text, err := fs.ReadFile(all.FS(sqlq.GolangMigrate), name)
+		text, err := fs.ReadFile(files, name)
 		require.NoError(t, err)
 		file := filepath.Join(dir, name)
-		held, err := os.ReadFile(file)
-		if os.IsNotExist(err) && *update {
-			require.NoError(t, os.MkdirAll(dir, 0o755))
-			require.NoError(t, os.WriteFile(file, text, 0o644))
-			continue
-		}
-		require.NoError(t, err, "a new migration is written by go test with -update")
-		assert.Equal(t, string(held), string(text), "%s: a migration does not change, as somebody has run it: add one. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
+		_, err = os.Stat(file)
+		compareMigration(t, file, string(text), *update && os.IsNotExist(err))
 	}
-	there, err := filepath.Glob(filepath.Join(dir, "*"))
+	compareMigration(t, filepath.Join(dir, "resumable.sql"), resumable.String(), *update)
+	there, err := filepath.Glob(filepath.Join(dir, "[0-9]*"))
 	require.NoError(t, err)
-	assert.Len(t, there, len(names), "%s has migrations that are no more", dir)
+	assert.Len(t, there, len(names), "%s has migrations that no longer exist", dir)
+}
+
+// compareMigration compares text with a file, or writes the file.
+func compareMigration(t *testing.T, file, text string, write bool) {
+	if write {
+		require.NoError(t, os.MkdirAll(filepath.Dir(file), 0o755))
+		require.NoError(t, os.WriteFile(file, []byte(text), 0o644))
+		return
+	}
+	held, err := os.ReadFile(file)
+	require.NoError(t, err, "run go test with -update to write a new migration")
+	assert.Equal(t, string(held), text, "%s: a released migration must not change. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
 }
 
 // Migrations holds those of queue tables to what [Made.Steps] and [Held] say, for the recommended table and for what is made of it.

@@ -89,25 +89,57 @@ func charsetClause(c engine.Column) string {
 
 // EnsureColumn is AddColumn for a column that may exist.
 func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
-	return unlessListed(t, "COLUMNS", "COLUMN_NAME", t.ColumnName(r), d.AddColumn(t, r)[0])
+	add := d.AddColumn(t, r)
+	return append(either(columnExists(t, r), doNothing, add[0]), add[1:]...)
+}
+
+// RemoveColumn drops a column if it exists.
+func (d dialect) RemoveColumn(t *engine.Table, r engine.Role) []string {
+	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)))
+	return either(columnExists(t, r), drop, doNothing)
 }
 
 // EnsureIndex is AddIndex for an index that may exist.
 func (d dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
 	add, _ := d.AddIndex(l, i)
-	return unlessListed(&l.Table, "STATISTICS", "INDEX_NAME", indexName(l.Name, i.Suffix), add), false
+	return either(indexExists(&l.Table, i), doNothing, add), false
 }
 
-// unlessListed returns statements that run ddl unless a view of information_schema lists the name for
-// the table. MySQL has no IF NOT EXISTS for columns and indexes.
-func unlessListed(t *engine.Table, view, column, name, ddl string) []string {
+// RemoveIndex is DropIndex for an index that may be missing.
+func (d dialect) RemoveIndex(t *engine.Table, i *engine.Index) []string {
+	return either(indexExists(t, i), d.DropIndex(t, i), doNothing)
+}
+
+// IndexName returns the quoted name of an index.
+func (dialect) IndexName(t *engine.Table, i *engine.Index) string {
+	return quote(indexName(t.Name, i.Suffix))
+}
+
+const doNothing = "DO 0"
+
+// either returns statements that run one of two statements, depending on a condition. MySQL has no IF
+// EXISTS or IF NOT EXISTS for columns and indexes.
+func either(condition, then, otherwise string) []string {
+	return []string{
+		fmt.Sprintf("SET @settle_ddl = IF(%s, %s, %s)", condition, literal(then), literal(otherwise)),
+		"PREPARE settle_ddl FROM @settle_ddl", "EXECUTE settle_ddl", "DEALLOCATE PREPARE settle_ddl",
+	}
+}
+
+func columnExists(t *engine.Table, r engine.Role) string {
+	return listed(t, "COLUMNS", "COLUMN_NAME", t.ColumnName(r))
+}
+
+func indexExists(t *engine.Table, i *engine.Index) string {
+	return listed(t, "STATISTICS", "INDEX_NAME", indexName(t.Name, i.Suffix))
+}
+
+// listed returns the condition that a view of information_schema lists the name for the table.
+func listed(t *engine.Table, view, column, name string) string {
 	database := "DATABASE()"
 	if t.Schema != "" {
 		database = literal(t.Schema)
 	}
-	return []string{
-		fmt.Sprintf("SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s AND %s = %s), 'DO 0', %s)",
-			view, database, literal(t.Name), column, literal(name), literal(ddl)),
-		"PREPARE settle_ddl FROM @settle_ddl", "EXECUTE settle_ddl", "DEALLOCATE PREPARE settle_ddl",
-	}
+	return fmt.Sprintf("EXISTS (SELECT 1 FROM information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s AND %s = %s)",
+		view, database, literal(t.Name), column, literal(name))
 }

@@ -6,6 +6,12 @@ import (
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+var (
+	_ schema.ResumableDDL  = dialect{}
+	_ schema.ColumnRemover = dialect{}
 )
 
 func TestMigrations(t *testing.T) {

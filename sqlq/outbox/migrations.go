@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"slices"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -18,10 +17,7 @@ func (b *Box) Migrations() sqlq.Migrations {
 	records, side := schema.Table{Table: b.recordsTable()}, schema.Table{Table: b.sideTable(defaultIDType, 0)}
 	records.IDType = defaultIDType
 	d := b.db.Dialect
-	return slices.Concat(
-		sqlq.Migrations{records.First(d, 1), side.First(d, 2, schema.RoleUnique, schema.RoleExpiresAt)},
-		side.Addition(d, 3, schema.RoleUnique), side.Addition(d, 5, schema.RoleExpiresAt),
-	)
+	return append(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, d)...)
 }
 
 // Diff returns the SQL that brings the tables up to date: missing tables, and missing columns and

@@ -36,8 +36,8 @@ func (dialect) AddIndex(l *engine.Layout, i *engine.Index) (text string, alone b
 }
 
 // DropIndex implements engine.Dialect.
-func (d dialect) DropIndex(t *engine.Table, i *engine.Index) string {
-	return "DROP INDEX CONCURRENTLY " + engine.QuotedName(d, t.Schema, indexName(t.Name, i.Suffix))
+func (dialect) DropIndex(t *engine.Table, i *engine.Index) string {
+	return "DROP INDEX CONCURRENTLY " + qualifiedIndex(t, i)
 }
 
 // Indexed implements engine.Dialect.
@@ -76,12 +76,59 @@ func (dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string {
 
 // EnsureColumn is AddColumn with IF NOT EXISTS.
 func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
-	return []string{fmt.Sprintf("ALTER TABLE %s ADD COLUMN IF NOT EXISTS %s %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), engine.DefinitionOf(definitions, r))}
+	add := "ALTER TABLE " + engine.QuotedName(d, t.Schema, t.Name) + " ADD COLUMN "
+	return []string{strings.Replace(d.AddColumn(t, r)[0], add, add+"IF NOT EXISTS ", 1)}
+}
+
+// RemoveColumn drops a column if it exists.
+func (d dialect) RemoveColumn(t *engine.Table, r engine.Role) []string {
+	return []string{fmt.Sprintf("ALTER TABLE %s DROP COLUMN IF EXISTS %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)))}
 }
 
 // EnsureIndex is AddIndex with IF NOT EXISTS.
 func (dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
 	return []string{strings.Replace(createIndex(&l.Table, i, ""), " IF NOT EXISTS", " CONCURRENTLY IF NOT EXISTS", 1)}, true
+}
+
+// RemoveIndex is DropIndex with IF EXISTS.
+func (dialect) RemoveIndex(t *engine.Table, i *engine.Index) []string {
+	return []string{"DROP INDEX CONCURRENTLY IF EXISTS " + qualifiedIndex(t, i)}
+}
+
+// IndexName returns the quoted name of an index.
+func (dialect) IndexName(t *engine.Table, i *engine.Index) string {
+	return quote(indexName(t.Name, i.Suffix))
+}
+
+func qualifiedIndex(t *engine.Table, i *engine.Index) string {
+	return engine.QuotedName(dialect{}, t.Schema, indexName(t.Name, i.Suffix))
+}
+
+// DropInvalidIndex drops the index if an interrupted build has left it invalid. Like a new column,
+// that locks the table briefly.
+func (dialect) DropInvalidIndex(t *engine.Table, i *engine.Index) string {
+	return ifInvalid(t, i, "DROP INDEX "+qualifiedIndex(t, i))
+}
+
+// maxBlockingRebuild is the size in bytes up to which a table may be locked to rebuild an index.
+const maxBlockingRebuild = 32 << 20
+
+// VerifyIndex rebuilds an invalid index of a small table. For a large table it fails, because a
+// transaction cannot rebuild an index online.
+func (d dialect) VerifyIndex(t *engine.Table, i *engine.Index) string {
+	table, index := engine.QuotedName(d, t.Schema, t.Name), qualifiedIndex(t, i)
+	message := fmt.Sprintf("index %s is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY %[1]s and repeat this migration", index)
+	return ifInvalid(t, i, fmt.Sprintf("IF pg_relation_size(%s) > %d THEN RAISE USING MESSAGE = %s; END IF; REINDEX INDEX %s",
+		literal(table), maxBlockingRebuild, literal(message), index))
+}
+
+// ifInvalid returns a statement that runs PL/pgSQL code if an index of the table is invalid. Its
+// semicolons are escaped, because the multi-statement mode of golang-migrate splits a file at each one.
+func ifInvalid(t *engine.Table, i *engine.Index, code string) string {
+	table := engine.QuotedName(dialect{}, t.Schema, t.Name)
+	block := fmt.Sprintf("BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(%s) AND indrelid = to_regclass(%s) AND NOT indisvalid) THEN %s; END IF; END",
+		literal(qualifiedIndex(t, i)), literal(table), code)
+	return "DO E'" + strings.NewReplacer(`\`, `\\`, "'", "''", ";", `\073`).Replace(block) + "'"
 }
 
 // TuneForRecord sets the fill factor that Create gives a table with the job record. It applies to new

@@ -9,6 +9,13 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+var (
+	_ schema.ResumableDDL  = dialect{}
+	_ schema.ColumnRemover = dialect{}
+	_ schema.IndexRepairer = dialect{}
 )
 
 func database(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }

@@ -72,3 +72,13 @@ func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
 func (dialect) EnsureIndex(l *engine.Layout, i *engine.Index) (statements []string, alone bool) {
 	return []string{createIndex(&l.Table, i)}, false
 }
+
+// RemoveIndex is DropIndex with IF EXISTS.
+func (dialect) RemoveIndex(t *engine.Table, i *engine.Index) []string {
+	return []string{"DROP INDEX IF EXISTS " + indexName(t, i)}
+}
+
+// IndexName returns the quoted name of an index.
+func (dialect) IndexName(t *engine.Table, i *engine.Index) string {
+	return quote(t.Name + "_" + i.Suffix)
+}

@@ -5,7 +5,10 @@ import (
 
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
+
+var _ schema.ResumableDDL = dialect{}
 
 func database(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }
 

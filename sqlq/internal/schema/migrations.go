@@ -3,7 +3,6 @@ package schema
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -16,8 +15,8 @@ import (
 // and no version number is stored.
 
 // addedColumns lists the roles added after the first version of the standard tables. Append a new
-// role with the next free number. Released migrations never change; the files in
-// testdata/migrations pin them.
+// role with the next free number, which is above those of sharedIndexVersions. Released migrations
+// never change; the files in testdata/migrations pin them.
 var addedColumns = []struct {
 	role    Role
 	version int    // the migration that adds the column; the next one adds its index, which some databases build separately
@@ -36,65 +35,55 @@ var addedColumns = []struct {
 	{RoleBatch, 15, "jobs cannot join a batch"},
 }
 
+// sharedIndexVersions numbers the steps that build the indexes of migration 1 for a queue that joins
+// an existing table. They occur only in a set of [sqlq.Combine].
+var sharedIndexVersions = map[string]int{"claim": 17, "line": 18, "held": 19}
+
 // QueueMigrations returns the versioned steps that build a queue table.
 func QueueMigrations(t *Table, d Dialect) sqlq.Migrations {
-	var roles []Role
-	for _, l := range addedColumns {
-		roles = append(roles, l.role)
+	var later []Role
+	rolesOf := map[int][]Role{}
+	for _, added := range addedColumns {
+		later = append(later, added.role)
+		rolesOf[added.version] = append(rolesOf[added.version], added.role)
 	}
-	var all sqlq.Migrations
-	if conditional, ok := d.(ConditionalDDL); ok {
-		roles, all = append(roles, RolePriority, RoleProcessedAt), t.optionalMigrations(d, conditional)
+	_, conditional := d.(ConditionalDDL)
+	if conditional {
+		later = append(later, RolePriority, RoleProcessedAt)
 	}
-	all = append(all, t.First(d, 1, roles...))
-	for _, l := range addedColumns {
-		steps := t.Addition(d, l.version, l.role)
-		if tuner, ok := d.(RecordTuner); ok && l.role == RoleFinalState && len(steps) > 0 {
-			up, down := tuner.TuneForRecord(t)
-			steps[0].Up, steps[0].Down = slices.Insert(steps[0].Up, 0, up), slices.Insert(steps[0].Down, 0, down)
+	p := newPlan(t, d, later...)
+	p.create(1)
+	for version := 2; version <= addedColumns[len(addedColumns)-1].version; version++ {
+		if version == firstOptionalVersion && conditional {
+			p.addOptionalColumns()
 		}
-		if last := &all[len(all)-1]; len(steps) > 0 && last.Version == l.version { // a further column of the record
-			last.Name, last.Up, last.Down = t.Name+"_record", append(last.Up, steps[0].Up...), append(last.Down, steps[0].Down...)
-			continue
-		}
-		all = append(all, steps...)
+		p.addColumns(version, rolesOf[version]...)
 	}
-	slices.SortFunc(all, func(a, b sqlq.Migration) int { return a.Version - b.Version })
-	return all
+	return p.migrations()
+}
+
+// SideMigrations returns the versioned steps that build the side table of an outbox.
+func SideMigrations(t *Table, d Dialect) sqlq.Migrations {
+	p := newPlan(t, d, RoleUnique, RoleExpiresAt)
+	p.create(2)
+	p.addColumns(3, RoleUnique)
+	p.addColumns(5, RoleExpiresAt)
+	return p.migrations()
 }
 
 // First returns the migration that creates the table without the columns of the roles in before.
 func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
-	first := *t
-	for _, r := range before {
-		first.drop(r)
-	}
-	return sqlq.Migration{Version: version, Name: t.Name, Up: d.Create(&first), Down: []string{"DROP TABLE " + QuotedName(d, t.Schema, t.Name)}}
+	p := newPlan(t, d, before...)
+	p.create(version)
+	return p.migrations()[0]
 }
 
 // Addition returns the migration that adds a role's column, followed by one for each index that the
 // column needs. It returns nil if the table has no column for the role.
 func (t *Table) Addition(d Dialect, version int, r Role) sqlq.Migrations {
-	column := t.ColumnName(r)
-	if column == "" {
-		return nil
-	}
-	name, l := t.Name+"_"+column, t.assumed(d)
-	all := sqlq.Migrations{{
-		Version: version, Name: name, Up: d.AddColumn(t, r),
-		Down: []string{fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", l.Ref(), d.Quote(column))},
-	}}
-	before := *t
-	before.drop(r)
-	for _, i := range t.allIndexes() {
-		if slices.ContainsFunc(before.allIndexes(), func(b Index) bool { return b.Suffix == i.Suffix }) {
-			continue
-		}
-		version++
-		add, alone := d.AddIndex(l, &i)
-		all = append(all, sqlq.Migration{Version: version, Name: name + "_index", Up: []string{add}, Down: []string{d.DropIndex(t, &i)}, Alone: alone})
-	}
-	return all
+	p := newPlan(t, d, r)
+	p.addColumns(version, r)
+	return p.migrations()
 }
 
 // allIndexes returns the indexes that CreateTable creates.

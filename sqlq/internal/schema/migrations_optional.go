@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/internal/migration"
 )
 
 // This file builds migrations 7 to 12, which add the Priority and ProcessedAt columns.
@@ -17,77 +17,98 @@ import (
 // SQLite can add a column conditionally only by editing its catalog, which a connection in defensive
 // mode rejects. A table with the job record, which no program for 6133a07 has, gets plain steps there.
 
-// optionalMigrations returns the steps that the table needs.
-func (t *Table) optionalMigrations(d Dialect, ensure ConditionalDDL) (all sqlq.Migrations) {
-	_, server := d.(Server)
-	plain, table := !server && t.History != "", QuotedName(d, t.Schema, t.Name)
-	add := func(name string, up, down []string, alone bool) {
-		all = append(all, sqlq.Migration{Version: 7 + len(all), Name: t.Name + "_" + name, Up: orNothing(up), Down: orNothing(down), Alone: alone})
-	}
-	columns := func(name string, roles ...Role) {
-		var up, down []string
-		for _, r := range roles {
-			switch column := t.ColumnName(r); {
-			case column == "":
-			case !plain:
-				up = append(up, ensure.EnsureColumn(t, r)...)
-			case r == RoleProcessedAt: // without the column, completed rows would count as waiting
-				down = append(down, fmt.Sprintf("DELETE FROM %s WHERE %s IS NOT NULL", table, d.Quote(column)))
-				fallthrough
-			default:
-				up, down = append(up, d.AddColumn(t, r)...), append(down, fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", table, d.Quote(column)))
-			}
-		}
-		add(name, up, down, false)
-	}
-	index := func(suffix string) {
-		indexes := t.Indexes()
-		if at := slices.IndexFunc(indexes, func(i Index) bool { return i.Suffix == suffix }); at >= 0 {
-			i := &indexes[at]
-			if other := t.reshaped(*i); other != nil {
-				i = other
-			}
-			var down []string
-			if plain {
-				down = append(down, d.DropIndex(t, i))
-			}
-			up, alone := ensure.EnsureIndex(t.assumed(d), i)
-			add(suffix+"_index", up, down, alone)
-		}
-	}
-	if t.Priority == "" && t.ProcessedAt == "" {
-		return nil
-	}
-	if plain { // each column and index is added once
-		columns("optional_columns", RoleProcessedAt)
-		if t.Priority == "" {
-			index("claim")
-		} else {
-			add("claim_index", nil, nil, false)
-		}
-		columns(t.ProcessedAt)
-	} else {
-		columns("optional_columns", RolePriority, RoleProcessedAt)
-		if index("claim"); t.ProcessedAt == "" {
-			return all
-		}
-		columns(t.ProcessedAt, RoleProcessedAt)
-	}
-	index("processed")
-	index("line") // only with FIFO, which excludes Priority
-	if t.Priority != "" {
-		columns(t.Priority, RolePriority)
-		index("claim")
-	}
-	return all
+const firstOptionalVersion = 7
+
+// optionalSteps adds steps to a plan under consecutive numbers.
+type optionalSteps struct {
+	*plan
+	version int // of the next step
 }
 
-// orNothing returns the statements, or one without effect if there are none.
-func orNothing(statements []string) []string {
-	if len(statements) == 0 {
-		return []string{"SELECT 1"}
+// addOptionalColumns adds the steps that the table needs. The dialect must be a [ConditionalDDL].
+func (p *plan) addOptionalColumns() {
+	if p.table.Priority == "" && p.table.ProcessedAt == "" {
+		return
 	}
-	return statements
+	steps := optionalSteps{p, firstOptionalVersion}
+	if _, server := p.dialect.(Server); server || p.table.History == "" {
+		steps.addConditional()
+	} else {
+		steps.addPlain()
+	}
+	p.current.Priority = p.table.Priority
+	p.current.ProcessedAt = p.table.ProcessedAt
+	p.markBaseline()
+}
+
+// addConditional adds steps that accept existing columns and indexes, and are not reverted.
+func (s *optionalSteps) addConditional() {
+	t := s.table
+	s.next("optional_columns", s.ensureColumns(RolePriority, RoleProcessedAt)...)
+	s.nextIndex("claim", s.ensureIndex)
+	if t.ProcessedAt == "" {
+		return
+	}
+	s.next(t.ProcessedAt, s.ensureColumns(RoleProcessedAt)...)
+	s.nextIndex("processed", s.ensureIndex)
+	s.nextIndex("line", s.ensureIndex) // only with FIFO, which excludes Priority
+	if t.Priority != "" {
+		s.next(t.Priority, s.ensureColumns(RolePriority)...)
+		s.nextIndex("claim", s.ensureIndex)
+	}
+}
+
+// addPlain adds each column and index once. Empty steps keep the numbers of addConditional.
+func (s *optionalSteps) addPlain() {
+	t := s.table
+	s.next("optional_columns", s.addProcessedAt()...)
+	if t.Priority == "" {
+		s.nextIndex("claim", s.ownIndex)
+	} else {
+		s.next("claim_index")
+	}
+	s.next(t.ProcessedAt)
+	s.nextIndex("processed", s.ownIndex)
+	s.nextIndex("line", s.ownIndex)
+	if t.Priority != "" {
+		s.next(t.Priority, s.addColumn(RolePriority))
+		s.nextIndex("claim", s.ownIndex)
+	}
+}
+
+// addProcessedAt returns the change that adds the ProcessedAt column, if the table has one. Its Down
+// deletes the completed rows, which would count as waiting without the column.
+func (s *optionalSteps) addProcessedAt() []migration.Change {
+	if s.table.ProcessedAt == "" {
+		return nil
+	}
+	c := s.addColumn(RoleProcessedAt)
+	purge := fmt.Sprintf("DELETE FROM %s WHERE %s IS NOT NULL", s.quotedTable(), s.dialect.Quote(s.table.ProcessedAt))
+	c.Plain.Down = append([]string{purge}, c.Plain.Down...)
+	c.Resumable = c.Plain
+	return []migration.Change{c}
+}
+
+// next adds a step under the next number.
+func (s *optionalSteps) next(name string, changes ...migration.Change) {
+	s.add(s.step(s.version, name, changes...))
+	s.version++
+}
+
+// nextIndex adds a step for the index with this suffix, if the table needs that index.
+func (s *optionalSteps) nextIndex(suffix string, build func(*Index) indexChange) {
+	indexes := s.table.Indexes()
+	at := slices.IndexFunc(indexes, func(i Index) bool { return i.Suffix == suffix })
+	if at < 0 {
+		return
+	}
+	c := build(&indexes[at])
+	if reshaped := s.table.reshaped(indexes[at]); reshaped != nil {
+		c = build(reshaped)
+		c.Supersedes = indexObject(&indexes[at])
+	}
+	s.addIndexStep(s.version, suffix, c)
+	s.version++
 }
 
 // reshaped returns an index under the name that it gets when Priority or ProcessedAt is added to an

@@ -1,0 +1,76 @@
+// Package migration describes what each step of a table's schema changes. Package sqlq needs that to
+// repeat a step, to merge steps, and to combine the steps of queues that share a table.
+package migration
+
+// Export returns the sqlq.Migration for a step. Package sqlq sets it.
+var Export func(Step) any
+
+// TableObject is the [Change.Object] of the table itself.
+const TableObject = "table"
+
+// Script holds the statements that apply and revert something.
+type Script struct{ Up, Down []string }
+
+// Change creates one object: a table, a column or an index.
+type Change struct {
+	// Object identifies the object within its table. It is empty for a check.
+	Object string
+	// Supersedes is the object of an index that this index makes unnecessary.
+	Supersedes string
+	// Plain is the released SQL, which never changes.
+	Plain Script
+	// Resumable has the same effect, and can run again after an interruption.
+	Resumable Script
+	// Undo is for a change that is not reverted, because its object may be older. It replaces both
+	// Downs in a set that shows the object to be new.
+	Undo []string
+}
+
+// Step is a numbered group of changes to one table.
+type Step struct {
+	Version int
+	Name    string
+	Alone   bool
+	// Table is the table's canonical name.
+	Table   string
+	Changes []Change
+	// Creates reports whether the step creates the table.
+	Creates bool
+	// Objects lists the objects that exist before the step, or those that it creates with the table.
+	Objects []string
+	// Indexes build the indexes of a step that creates the table, if the table is already in use.
+	Indexes []Step
+	// Verified reports whether a later step rebuilds this step's index if it is invalid.
+	Verified bool
+	// Baseline creates the table as it is after this step. It is nil if a column still lacks its
+	// index.
+	Baseline *Step
+}
+
+// Plain returns the released SQL of the step.
+func (s *Step) Plain() Script {
+	return s.join(func(c Change) Script { return c.Plain })
+}
+
+// Resumable returns the SQL that can run again after an interruption.
+func (s *Step) Resumable() Script {
+	return s.join(func(c Change) Script { return c.Resumable })
+}
+
+func (s *Step) join(script func(Change) Script) Script {
+	var up, down []string
+	for _, c := range s.Changes {
+		up = append(up, script(c).Up...)
+		down = append(down, script(c).Down...)
+	}
+	return Script{orNothing(up), orNothing(down)}
+}
+
+// orNothing returns the statements, or one without effect if there are none. Tools reject an empty
+// file.
+func orNothing(statements []string) []string {
+	if len(statements) == 0 {
+		return []string{"SELECT 1"}
+	}
+	return statements
+}

@@ -1,0 +1,161 @@
+package schema
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/internal/migration"
+)
+
+// This file writes the SQL that creates and drops one table, column or index, in its plain and its
+// resumable form.
+
+// ResumableDDL is for a database whose index migrations can be repeated. Without it, an interrupted
+// migration may fail on its next run.
+type ResumableDDL interface {
+	ConditionalDDL
+	// RemoveIndex is like Dialect.DropIndex. It does nothing if the index is missing.
+	RemoveIndex(t *Table, i *Index) []string
+	// IndexName returns the name of an index as Dialect.Create quotes it.
+	IndexName(t *Table, i *Index) string
+}
+
+// ColumnRemover is for a database whose column migrations can be repeated. Without it, they rely on
+// the transaction of the migration tool.
+type ColumnRemover interface {
+	ConditionalDDL
+	// RemoveColumn drops the column of a role. It does nothing if the column is missing.
+	RemoveColumn(t *Table, r Role) []string
+}
+
+// IndexRepairer is for a database in which an interrupted build leaves an invalid index. Its
+// statements do nothing if the index is valid or missing.
+type IndexRepairer interface {
+	// DropInvalidIndex returns a statement that drops the index.
+	DropInvalidIndex(t *Table, i *Index) string
+	// VerifyIndex returns a statement that rebuilds the index in a transaction. If that would block
+	// writers for long, it fails and names the fix.
+	VerifyIndex(t *Table, i *Index) string
+}
+
+func columnObject(t *Table, r Role) string { return "column " + t.ColumnName(r) }
+
+func indexObject(i *Index) string { return "index " + i.Suffix }
+
+// objectsOf returns the objects of a table that has these indexes.
+func objectsOf(t *Table, indexes []Index) []string {
+	all := []string{migration.TableObject}
+	for _, r := range Roles() {
+		if t.ColumnName(r) != "" {
+			all = append(all, columnObject(t, r))
+		}
+	}
+	for _, i := range indexes {
+		all = append(all, indexObject(&i))
+	}
+	return all
+}
+
+// createTable returns the change that creates the table with statements that can be repeated.
+func (p *plan) createTable(statements []string) migration.Change {
+	return migration.Change{
+		Object:    migration.TableObject,
+		Plain:     migration.Script{Up: statements, Down: []string{"DROP TABLE " + p.quotedTable()}},
+		Resumable: migration.Script{Up: statements, Down: []string{"DROP TABLE IF EXISTS " + p.quotedTable()}},
+	}
+}
+
+// requireColumns returns a statement that fails if the table lacks one of its current columns. The
+// names are qualified, because SQLite reads an unknown quoted name as a string.
+func (p *plan) requireColumns() string {
+	var columns []string
+	for _, r := range Roles() {
+		if name := p.current.ColumnName(r); name != "" {
+			columns = append(columns, "t."+p.dialect.Quote(name))
+		}
+	}
+	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE 1 = 0", strings.Join(columns, ", "), p.quotedTable())
+}
+
+// addColumn returns the change that adds the column of a role.
+func (p *plan) addColumn(r Role) migration.Change {
+	t, d := p.table, p.dialect
+	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", p.quotedTable(), d.Quote(t.ColumnName(r)))
+	plain := migration.Script{Up: d.AddColumn(t, r), Down: []string{drop}}
+	c := migration.Change{Object: columnObject(t, r), Plain: plain, Resumable: plain}
+	if ddl, ok := d.(ColumnRemover); ok {
+		c.Resumable = migration.Script{Up: ddl.EnsureColumn(t, r), Down: ddl.RemoveColumn(t, r)}
+	}
+	return c
+}
+
+// ensureColumns returns changes that add the table's columns for the roles unless they exist. They
+// are not reverted.
+func (p *plan) ensureColumns(roles ...Role) []migration.Change {
+	var all []migration.Change
+	for _, r := range roles {
+		if p.table.ColumnName(r) == "" {
+			continue
+		}
+		script := migration.Script{Up: p.dialect.(ConditionalDDL).EnsureColumn(p.table, r)}
+		all = append(all, migration.Change{Object: columnObject(p.table, r), Plain: script, Resumable: script})
+	}
+	return all
+}
+
+// tuneForRecord returns the change of storage settings. It belongs to the owner of FinalState.
+func (p *plan) tuneForRecord(tuner RecordTuner) migration.Change {
+	up, down := tuner.TuneForRecord(p.table)
+	script := migration.Script{Up: []string{up}, Down: []string{down}}
+	return migration.Change{Object: columnObject(p.table, RoleFinalState), Plain: script, Resumable: script}
+}
+
+// indexChange is a change that builds an index.
+type indexChange struct {
+	migration.Change
+	index *Index
+	alone bool // it cannot run in a transaction
+}
+
+// addIndex returns the change that builds an index on a new column.
+func (p *plan) addIndex(i *Index) indexChange {
+	add, alone := p.dialect.AddIndex(p.table.assumed(p.dialect), i)
+	plain := migration.Script{Up: []string{add}, Down: []string{p.dialect.DropIndex(p.table, i)}}
+	c := indexChange{migration.Change{Object: indexObject(i), Plain: plain, Resumable: plain}, i, alone}
+	if _, ok := p.dialect.(ResumableDDL); ok {
+		c.Resumable = p.ownIndex(i).Resumable
+	}
+	return c
+}
+
+// ensureIndex returns a change that builds an index unless it exists. Its Down drops only the remains
+// of an interrupted build.
+func (p *plan) ensureIndex(i *Index) indexChange {
+	t, d := p.table, p.dialect
+	build, alone := d.(ConditionalDDL).EnsureIndex(t.assumed(d), i)
+	script := migration.Script{Up: build}
+	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: []string{d.DropIndex(t, i)}}
+	if ddl, ok := d.(ResumableDDL); ok {
+		c.Undo = ddl.RemoveIndex(t, i)
+	}
+	if repairer, ok := d.(IndexRepairer); ok {
+		drop := repairer.DropInvalidIndex(t, i)
+		c.Resumable = migration.Script{Up: append([]string{drop}, build...), Down: []string{drop}}
+	}
+	return indexChange{c, i, alone}
+}
+
+// ownIndex is like ensureIndex, but its Down drops the index.
+func (p *plan) ownIndex(i *Index) indexChange {
+	c := p.ensureIndex(i)
+	c.Plain.Down = []string{p.dialect.DropIndex(p.table, i)}
+	c.Resumable.Down = c.Undo
+	return c
+}
+
+// replaceAll replaces a text in each statement.
+func replaceAll(statements []string, old, replacement string) {
+	for i, text := range statements {
+		statements[i] = strings.ReplaceAll(text, old, replacement)
+	}
+}

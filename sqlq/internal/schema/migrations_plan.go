@@ -1,0 +1,158 @@
+package schema
+
+import (
+	"slices"
+
+	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// plan collects the steps that build a table, in the order of their versions.
+type plan struct {
+	dialect Dialect
+	table   *Table // after the last step
+	current Table  // after the steps so far
+	steps   []migration.Step
+
+	objects    []string // what the steps so far have created
+	unverified []*Index // built by the Alone steps at the end of steps
+}
+
+// newPlan returns a plan that starts from t without the columns of the roles in later.
+func newPlan(t *Table, d Dialect, later ...Role) *plan {
+	p := &plan{dialect: d, table: t, current: *t}
+	for _, r := range later {
+		p.current.drop(r)
+	}
+	p.objects = objectsOf(&p.current, p.current.allIndexes())
+	return p
+}
+
+// migrations returns the steps, or nil if there are none.
+func (p *plan) migrations() sqlq.Migrations {
+	var all sqlq.Migrations
+	for _, s := range p.steps {
+		all = append(all, migration.Export(s).(sqlq.Migration))
+	}
+	return all
+}
+
+// step returns a step that is named after the table and what it changes.
+func (p *plan) step(version int, what string, changes ...migration.Change) migration.Step {
+	return migration.Step{
+		Version: version,
+		Name:    p.table.Name + "_" + what,
+		Table:   p.canonicalName(),
+		Changes: changes,
+		Objects: slices.Clone(p.objects),
+	}
+}
+
+func (p *plan) canonicalName() string {
+	schema, name := p.dialect.OneName(p.table.Schema, p.table.Name)
+	return QuotedName(p.dialect, schema, name)
+}
+
+func (p *plan) quotedTable() string { return QuotedName(p.dialect, p.table.Schema, p.table.Name) }
+
+// add appends a step. The first step after an Alone step verifies the index of that step.
+func (p *plan) add(s migration.Step) {
+	for _, c := range s.Changes {
+		p.objects = append(p.objects, c.Object)
+	}
+	if repairer, ok := p.dialect.(IndexRepairer); ok && !s.Alone && len(p.unverified) > 0 {
+		var check migration.Change
+		for n, i := range p.unverified {
+			check.Resumable.Up = append(check.Resumable.Up, repairer.VerifyIndex(p.table, i))
+			p.steps[len(p.steps)-1-n].Verified = true
+		}
+		s.Changes = slices.Insert(s.Changes, 0, check)
+		p.unverified = nil
+	}
+	p.steps = append(p.steps, s)
+}
+
+// indexStep returns the step that builds one index.
+func (p *plan) indexStep(version int, what string, c indexChange) migration.Step {
+	s := p.step(version, what+"_index", c.Change)
+	s.Alone = c.alone
+	return s
+}
+
+// addIndexStep appends the step that builds one index.
+func (p *plan) addIndexStep(version int, what string, c indexChange) {
+	p.add(p.indexStep(version, what, c))
+	if c.alone {
+		p.unverified = append(p.unverified, c.index)
+	}
+}
+
+// create appends the step that creates the table.
+func (p *plan) create(version int) {
+	s := p.step(version, "", p.createTable(p.dialect.Create(&p.current)))
+	s.Name = p.table.Name
+	s.Creates = true
+	if _, ok := p.dialect.(ConditionalDDL); ok {
+		for _, i := range p.current.Indexes() {
+			if shared, ok := sharedIndexVersions[i.Suffix]; ok {
+				s.Indexes = append(s.Indexes, p.indexStep(shared, i.Suffix, p.ensureIndex(&i)))
+			}
+		}
+	}
+	p.add(s)
+}
+
+// addColumns appends the step that adds the table's columns for the roles, and then one step for each
+// index that they need.
+func (p *plan) addColumns(version int, roles ...Role) {
+	before := p.current.allIndexes()
+	var changes []migration.Change
+	name := ""
+	for _, r := range roles {
+		column := p.table.ColumnName(r)
+		if column == "" {
+			continue
+		}
+		name = column
+		if len(changes) > 0 { // only the record has several columns
+			name = "record"
+		}
+		if tuner, ok := p.dialect.(RecordTuner); ok && r == RoleFinalState {
+			changes = append(changes, p.tuneForRecord(tuner))
+		}
+		changes = append(changes, p.addColumn(r))
+		*p.current.names()[r] = column
+	}
+	if len(changes) == 0 {
+		return
+	}
+	p.add(p.step(version, name, changes...))
+	for _, i := range p.current.allIndexes() {
+		if !slices.ContainsFunc(before, func(b Index) bool { return b.Suffix == i.Suffix }) {
+			version++
+			p.addIndexStep(version, name, p.addIndex(&i))
+		}
+	}
+	p.markBaseline()
+}
+
+// markBaseline gives the last step the baseline that creates the current table. Its indexes have the
+// names that the steps give them, so that later steps recognize them.
+func (p *plan) markBaseline() {
+	statements := p.dialect.Create(&p.current)
+	indexes := p.current.allIndexes()
+	for n, usual := range indexes {
+		ddl, ok := p.dialect.(ResumableDDL)
+		if reshaped := p.current.reshaped(usual); ok && reshaped != nil {
+			replaceAll(statements, ddl.IndexName(p.table, &usual), ddl.IndexName(p.table, reshaped))
+			indexes[n] = *reshaped
+		}
+	}
+	statements = slices.Insert(statements, 1, p.requireColumns())
+
+	last := &p.steps[len(p.steps)-1]
+	baseline := p.step(last.Version, "baseline", p.createTable(statements))
+	baseline.Creates = true
+	baseline.Objects = objectsOf(&p.current, indexes)
+	last.Baseline = &baseline
+}

@@ -1,0 +1,104 @@
+package sqlq
+
+import (
+	"slices"
+
+	"github.com/settlemq/settle/internal/migration"
+)
+
+// This file adapts the migrations of queues that share a table. Each table, column and index belongs
+// to one argument of Combine, and only the steps of that argument create and drop it.
+
+// object is a table, or one of its columns or indexes.
+type object struct{ table, name string }
+
+// owners maps each object to the position of the argument that owns it.
+type owners map[object]int
+
+// register gives an argument the tables that no earlier argument has, and returns its steps. If it
+// shares a table, they include steps that build the indexes of its first step online.
+func (o owners) register(steps Migrations, position int) Migrations {
+	for _, m := range steps {
+		if m.step == nil || o[object{m.step.Table, migration.TableObject}] != 0 {
+			continue
+		}
+		for _, name := range m.step.Objects {
+			o[object{m.step.Table, name}] = position
+		}
+	}
+	var all Migrations
+	for _, m := range steps {
+		if !o.shares(m, position) || !m.step.Creates {
+			all = append(all, m)
+			continue
+		}
+		originals := Migrations{m}.withoutBaselines()
+		all = append(all, originals...)
+		all = append(all, o.missingIndexes(originals[0], steps.withoutBaselines())...)
+	}
+	return all
+}
+
+// shares reports whether a step changes a table that another argument owns.
+func (o owners) shares(m Migration, position int) bool {
+	return m.step != nil && o[object{m.step.Table, migration.TableObject}] != position
+}
+
+// missingIndexes returns a step for each index of creation that the table lacks, unless one of steps
+// supersedes it.
+func (o owners) missingIndexes(creation Migration, steps Migrations) Migrations {
+	var all Migrations
+	for _, s := range creation.step.Indexes {
+		index := object{s.Table, s.Changes[0].Object}
+		if o[index] != 0 || steps.supersede(index) {
+			continue
+		}
+		m := newMigration(s)
+		m.addedAfter = creation.addedAfter
+		all = append(all, m)
+	}
+	return all
+}
+
+// supersede reports whether one of the steps makes an index unnecessary.
+func (m Migrations) supersede(index object) bool {
+	return slices.ContainsFunc(m, func(s Migration) bool {
+		return s.step != nil && s.step.Table == index.table &&
+			slices.ContainsFunc(s.step.Changes, func(c migration.Change) bool { return c.Supersedes == index.name })
+	})
+}
+
+// restrict removes the changes to objects of other arguments from a step, and gives its argument the
+// new objects. The caller passes the steps of a set in the order of their versions.
+func (o owners) restrict(m *Migration, position int) {
+	if m.step == nil {
+		return
+	}
+	own := *m.step
+	own.Changes = nil
+	for _, c := range m.step.Changes {
+		key := object{own.Table, c.Object}
+		switch owner := o[key]; {
+		case c.Object == "", owner == position:
+		case own.Creates && own.Indexes == nil: // no other step builds its indexes
+			c.Plain.Down = nil
+			c.Resumable.Down = nil
+		case owner != 0:
+			continue
+		default:
+			o[key] = position
+			if c.Undo != nil && o.shares(*m, position) {
+				c.Plain.Down = c.Undo
+				c.Resumable.Down = c.Undo
+			}
+		}
+		own.Changes = append(own.Changes, c)
+	}
+	if m.hasOriginalUp() {
+		m.Up = own.Plain().Up
+	}
+	if m.hasOriginalDown() {
+		m.Down = own.Plain().Down
+	}
+	m.step = &own
+}

@@ -1,0 +1,91 @@
+-- 00001_outbox.sql
+-- +goose Up
+CREATE TABLE IF NOT EXISTS `outbox` (
+    `id` varchar(32) NOT NULL PRIMARY KEY,
+    `processed_at` DATETIME(6),
+    `msg_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    `headers` JSON,
+    `name` TEXT CHARACTER SET utf8mb4,
+    `payload` LONGBLOB NOT NULL,
+    KEY `outbox_claim` (`processed_at`, `id`),
+    KEY `outbox_processed` (`processed_at`)
+) ENGINE=InnoDB;
+
+-- +goose Down
+DROP TABLE IF EXISTS `outbox`;
+
+-- 00002_outbox_relay.sql
+-- +goose Up
+CREATE TABLE IF NOT EXISTS `outbox_relay` (
+    `id` varchar(32) NOT NULL PRIMARY KEY,
+    `due_at` DATETIME(6) NOT NULL DEFAULT (UTC_TIMESTAMP(6)),
+    `locked_until` DATETIME(6),
+    `next_send` INT NOT NULL DEFAULT 1,
+    `state` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL,
+    `msg_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin,
+    `reason` TEXT CHARACTER SET utf8mb4,
+    KEY `outbox_relay_claim` (`state`, `due_at`, `id`),
+    KEY `outbox_relay_line` (`state`, `msg_key`, `due_at`, `id`),
+    KEY `outbox_relay_held` (`state`, `msg_key`, `locked_until`)
+) ENGINE=InnoDB;
+
+-- +goose Down
+DROP TABLE IF EXISTS `outbox_relay`;
+
+-- 00003_outbox_relay_unique_key.sql
+-- +goose Up
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key'), 'DO 0', 'ALTER TABLE `outbox_relay` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+-- +goose Down
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key'), 'ALTER TABLE `outbox_relay` DROP COLUMN `unique_key`', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+-- 00004_outbox_relay_unique_key_index.sql
+-- +goose Up
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND INDEX_NAME = 'outbox_relay_unique'), 'DO 0', 'CREATE UNIQUE INDEX `outbox_relay_unique` ON `outbox_relay` (`state`, `unique_key`) ALGORITHM=INPLACE LOCK=NONE');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+-- +goose Down
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND INDEX_NAME = 'outbox_relay_unique'), 'DROP INDEX `outbox_relay_unique` ON `outbox_relay`', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+-- 00005_outbox_relay_expires_at.sql
+-- +goose Up
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at'), 'DO 0', 'ALTER TABLE `outbox_relay` ADD COLUMN `expires_at` DATETIME(6), ALGORITHM=INSTANT');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+-- +goose Down
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at'), 'ALTER TABLE `outbox_relay` DROP COLUMN `expires_at`', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+

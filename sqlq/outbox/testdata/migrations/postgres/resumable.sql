@@ -1,0 +1,65 @@
+-- 00001_outbox.sql
+-- +goose Up
+CREATE TABLE IF NOT EXISTS "outbox" (
+    "id" varchar(32) NOT NULL PRIMARY KEY,
+    "processed_at" timestamptz,
+    "msg_key" text,
+    "payload" bytea NOT NULL,
+    "headers" jsonb,
+    "name" text
+) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
+
+CREATE INDEX IF NOT EXISTS "outbox_claim" ON "outbox" ("id") WHERE "processed_at" IS NULL;
+
+CREATE INDEX IF NOT EXISTS "outbox_processed" ON "outbox" ("processed_at") WHERE "processed_at" IS NOT NULL;
+
+-- +goose Down
+DROP TABLE IF EXISTS "outbox";
+
+-- 00002_outbox_relay.sql
+-- +goose Up
+CREATE TABLE IF NOT EXISTS "outbox_relay" (
+    "id" varchar(32) NOT NULL PRIMARY KEY,
+    "due_at" timestamptz NOT NULL DEFAULT statement_timestamp(),
+    "locked_until" timestamptz,
+    "next_send" integer NOT NULL DEFAULT 1,
+    "state" text NOT NULL,
+    "msg_key" text,
+    "reason" text
+) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
+
+CREATE INDEX IF NOT EXISTS "outbox_relay_claim" ON "outbox_relay" ("state", "due_at", "id");
+
+CREATE INDEX IF NOT EXISTS "outbox_relay_line" ON "outbox_relay" ("state", "msg_key", "due_at", "id") WHERE "msg_key" IS NOT NULL;
+
+CREATE INDEX IF NOT EXISTS "outbox_relay_held" ON "outbox_relay" ("state", "msg_key", "locked_until") WHERE "locked_until" IS NOT NULL AND "msg_key" IS NOT NULL;
+
+-- +goose Down
+DROP TABLE IF EXISTS "outbox_relay";
+
+-- 00003_outbox_relay_unique_key.sql
+-- +goose Up
+ALTER TABLE "outbox_relay" ADD COLUMN IF NOT EXISTS "unique_key" text;
+
+-- +goose Down
+ALTER TABLE "outbox_relay" DROP COLUMN IF EXISTS "unique_key";
+
+-- 00004_outbox_relay_unique_key_index.sql
+-- +goose NO TRANSACTION
+-- +goose Up
+DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"outbox_relay_unique"'') AND indrelid = to_regclass(''"outbox_relay"'') AND NOT indisvalid) THEN DROP INDEX "outbox_relay_unique"\073 END IF\073 END';
+
+CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS "outbox_relay_unique" ON "outbox_relay" ("state", "unique_key") WHERE "unique_key" IS NOT NULL;
+
+-- +goose Down
+DROP INDEX CONCURRENTLY IF EXISTS "outbox_relay_unique";
+
+-- 00005_outbox_relay_expires_at.sql
+-- +goose Up
+DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"outbox_relay_unique"'') AND indrelid = to_regclass(''"outbox_relay"'') AND NOT indisvalid) THEN IF pg_relation_size(''"outbox_relay"'') > 33554432 THEN RAISE USING MESSAGE = ''index "outbox_relay_unique" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "outbox_relay_unique" and repeat this migration''\073 END IF\073 REINDEX INDEX "outbox_relay_unique"\073 END IF\073 END';
+
+ALTER TABLE "outbox_relay" ADD COLUMN IF NOT EXISTS "expires_at" timestamptz;
+
+-- +goose Down
+ALTER TABLE "outbox_relay" DROP COLUMN IF EXISTS "expires_at";
+
