@@ -28,6 +28,7 @@ func (s *shell) commands() *cli.Command {
 		&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs.up.sql"},
 		&cli.StringFlag{Name: "tables", Usage: "one set of migrations for `LIST`: all, or some of " + tableKinds + ", each with an optional =NAME and the @VERSION of an existing table"},
 		&cli.StringFlag{Name: "tool", Usage: "with -tables and -dir: the file format of `TOOL`, golang-migrate (default) or goose"},
+		&cli.BoolFlag{Name: "baseline", Usage: "with -tables, for a new database: create each table in one step"},
 	})
 	schema.Aliases = []string{"schema"}
 	return &cli.Command{

@@ -8,7 +8,9 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -27,6 +29,8 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 		return s.schemaSet(cmd)
 	case cmd.IsSet("tool"):
 		return usageErrorf("-tool needs -tables, such as -tables all")
+	case cmd.Bool("baseline"):
+		return usageErrorf("-baseline needs -tables, such as -tables all")
 	case name != "" && cmd.Bool("control"):
 		return usageErrorf("-outbox and -control cannot be combined")
 	case name != "":
@@ -44,6 +48,9 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case dir != "":
+		if cmd.String("outbox") == "" && createsTable(dir, name) { // only the earlier file may drop it
+			down = noStatement
+		}
 		return s.writeMigration(dir, []sqlq.File{{Name: "0_" + name + ".up.sql", Text: up}, {Name: "0_" + name + ".down.sql", Text: down}})
 	case cmd.Bool("down"):
 		up = down
@@ -100,13 +107,35 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	up, err = t.outbox(name).Schema(ctx)
-	schema, in := splitName(name)
-	return up, dropTableSQL(t.db, schema, in+"_relay") + dropTableSQL(t.db, schema, in), err
+	if up, err = t.outbox(name).Schema(ctx); err != nil {
+		return "", "", err
+	}
+	schema, records := splitName(name)
+	for _, table := range []string{records + "_relay", records} {
+		columns, err := t.db.Dialect.Found(ctx, t.db.DB, schema, table)
+		if err != nil {
+			return "", "", err
+		}
+		if len(columns) == 0 || cmd.String("dir") == "" { // a down file drops only what its up file creates
+			down += dropTableSQL(t.db, schema, table)
+		}
+	}
+	return up, cmp.Or(down, noStatement), nil
 }
 
 func dropTableSQL(db *engine.Database, schema, table string) string {
 	return fmt.Sprintf("DROP TABLE IF EXISTS %s;\n", engine.QuotedName(db.Dialect, schema, table))
+}
+
+// noStatement is a migration file without effect. Tools reject an empty file.
+const noStatement = "SELECT 1;\n"
+
+// createsTable reports whether settle init has written a file to dir that creates the table.
+func createsTable(dir, name string) bool {
+	inSet := regexp.QuoteMeta(strings.Replace(name, ".", "_", 1))
+	creation := regexp.MustCompile(`^[0-9]+_` + inSet + `_(v1|baseline_v[0-9]+)(\.up)?\.sql$`)
+	files, _ := os.ReadDir(dir) // writeMigration reports the error
+	return hasMigration(dir, name+".up.sql") || slices.ContainsFunc(files, func(f os.DirEntry) bool { return creation.MatchString(f.Name()) })
 }
 
 // migrationNumber matches the number at the start of a migration's file name.

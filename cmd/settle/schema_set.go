@@ -42,15 +42,15 @@ func (s *shell) schemaSet(cmd *cli.Command) error {
 	if list == "all" {
 		list = tableKinds
 	}
+	dir := cmd.String("dir")
 	var all sqlq.Migrations
 	for item := range strings.SplitSeq(list, ",") {
-		steps, err := tableSteps(cmd, db, item)
+		table, err := parseTableItem(cmd, db, item)
 		if err != nil {
 			return err
 		}
-		all = append(all, steps...)
+		all = append(all, table.stepsFor(dir, cmd.Bool("baseline"))...)
 	}
-	dir := cmd.String("dir")
 	for _, m := range all {
 		if dir == "" {
 			_, err = fmt.Fprintf(s.out, "-- %s\n%s\n", m.Name, sqlq.SQL(m.Up))
@@ -64,9 +64,14 @@ func (s *shell) schemaSet(cmd *cli.Command) error {
 	return nil
 }
 
-// tableSteps returns the migrations of one item of -tables: KIND[=NAME][@VERSION]. The steps up to the
-// version of an existing table do nothing; their files only record that.
-func tableSteps(cmd *cli.Command, db *engine.Database, item string) (steps sqlq.Migrations, err error) {
+// tableItem is one item of -tables: KIND[=NAME][@VERSION].
+type tableItem struct {
+	kind, name string
+	version    int // of the existing table, or 0
+	steps      sqlq.Migrations
+}
+
+func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableItem, error) {
 	spec, at, exists := strings.Cut(item, "@")
 	version, err := strconv.Atoi(at)
 	if exists && (err != nil || version < 1) {
@@ -79,6 +84,7 @@ func tableSteps(cmd *cli.Command, db *engine.Database, item string) (steps sqlq.
 	}[kind])
 	schema, table := splitName(name)
 	backend := &sqlBackend{db: db}
+	var steps sqlq.Migrations
 	switch kind {
 	case "queue", "batch":
 		t, err := withColumns(sqlq.Jobs(name, "queue"), cmd.StringMap("column"))
@@ -103,13 +109,65 @@ func tableSteps(cmd *cli.Command, db *engine.Database, item string) (steps sqlq.
 	if steps == nil || table == "" {
 		return nil, usageErrorf("-tables %s: invalid table; write TABLE or SCHEMA.TABLE", item)
 	}
+	return &tableItem{kind: kind, name: name, version: version, steps: steps}, nil
+}
+
+// plainVersions holds the highest version that settle init creates without -tables, for each kind.
+var plainVersions = map[string]int{"queue": 6, "outbox": 5, "control": 1}
+
+// stepsFor returns the steps that dir should have. Those up to the version of an existing table do
+// nothing; their files only record that.
+func (t *tableItem) stepsFor(dir string, baseline bool) sqlq.Migrations {
+	// A file of settle init without -tables has created the table, so only that file may drop it.
+	created := 0
+	if hasMigration(dir, t.name+".up.sql") {
+		created = plainVersions[t.kind]
+	}
+	baseline = baseline && t.version == 0 && created == 0
+	steps := t.named(t.steps.Baseline(t.baselineVersion(dir, baseline)))
+	nothing := []string{"SELECT 1"}
 	for i := range steps {
 		m := &steps[i]
-		if m.Name = fmt.Sprintf("%s_v%d", strings.TrimPrefix(schema+"_"+m.Name, "_"), m.Version); m.Version <= version {
-			m.Up, m.Down, m.Alone = []string{"SELECT 1"}, []string{"SELECT 1"}, false
+		if m.Version <= max(t.version, created) {
+			m.Down = nothing
+		}
+		if m.Version <= t.version {
+			m.Up = nothing
+			m.Alone = false
 		}
 	}
-	return steps, nil
+	return steps
+}
+
+// baselineVersion returns the version of the table's baseline, or 0 for none. A directory that has
+// steps of the table keeps the baseline that it started with.
+func (t *tableItem) baselineVersion(dir string, wanted bool) int {
+	has := func(m sqlq.Migration) bool {
+		return hasMigration(dir, m.Files(sqlq.Goose)[0].Name) || hasMigration(dir, m.Files(sqlq.GolangMigrate)[0].Name)
+	}
+	plain := t.named(t.steps)
+	for _, step := range t.steps {
+		for _, m := range t.named(t.steps.Baseline(step.Version)) {
+			isBaseline := !slices.ContainsFunc(plain, func(p sqlq.Migration) bool { return p.Name == m.Name })
+			if isBaseline && has(m) {
+				return m.Version
+			}
+		}
+	}
+	if !wanted || slices.ContainsFunc(plain, has) {
+		return 0
+	}
+	return t.steps[len(t.steps)-1].Version
+}
+
+// named returns the steps under the names of their files, which include the schema and the version.
+func (t *tableItem) named(steps sqlq.Migrations) sqlq.Migrations {
+	schema, _ := splitName(t.name)
+	steps = slices.Clone(steps)
+	for i, m := range steps {
+		steps[i].Name = fmt.Sprintf("%s_v%d", strings.TrimPrefix(schema+"_"+m.Name, "_"), m.Version)
+	}
+	return steps
 }
 
 // hasMigration reports whether dir has a file of this name under any number.
