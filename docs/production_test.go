@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -19,25 +20,42 @@ import (
 
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	t.Parallel()
-	env := append(os.Environ(), "INTERNAL_ADDR=127.0.0.1:0", "DATABASE_URL="+sqltest.Home(t, sqltest.Postgres))
+	url := sqltest.Home(t, sqltest.Postgres)
+	env := append(os.Environ(), "INTERNAL_ADDR=127.0.0.1:0", "DATABASE_URL="+url)
 	dir := t.TempDir()
 	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
 		if first, _, _ := strings.Cut(block[2], "\n"); block[1] == "go" {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(block[2]), 0o600))
 		}
 	}
+	appendBatchTables(t, dir)
 	build(t, dir)
-	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(time.Minute))
+	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(2*time.Minute))
 	defer cancel()
-	migrate, service := exec.CommandContext(ctx, filepath.Join(dir, "program"), "migrate"), exec.CommandContext(ctx, filepath.Join(dir, "program"))
-	migrate.Env, service.Env = env, env
-	out, err := migrate.CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	migrate := func(env []string) {
+		command := exec.CommandContext(ctx, filepath.Join(dir, "program"), "migrate")
+		command.Env = env
+		out, err := command.CombinedOutput()
+		assert.NoError(t, err, "%s", out)
+	}
+	var replicas sync.WaitGroup
+	for range 3 {
+		replicas.Go(func() { migrate(env) })
+	}
+	replicas.Wait()
+	migrate(append(env, "WITH_BATCHES=1"))
+	db, err := postgres.Open(url, postgres.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM jobs_batch_parts"))
 
+	service := exec.CommandContext(ctx, filepath.Join(dir, "program"))
+	service.Env = env
 	stdout, err := service.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, service.Start())
@@ -69,3 +87,30 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	await("subscription drained")
 	assert.NoError(t, service.Wait())
 }
+
+// appendBatchTables gives Combine a last argument, which has the batch tables if WITH_BATCHES is set.
+func appendBatchTables(t *testing.T, dir string) {
+	path := filepath.Join(dir, "tables.go")
+	const last = "t.control.Migrations()"
+	text := read(t, path)
+	require.Contains(t, text, last)
+	require.NoError(t, os.WriteFile(path, []byte(strings.Replace(text, last, last+", t.batchTables()", 1)), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "batches.go"), []byte(batchTables), 0o600))
+}
+
+const batchTables = `package main
+
+import (
+	"os"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
+)
+
+func (t tables) batchTables() sqlq.Migrations {
+	if os.Getenv("WITH_BATCHES") == "" {
+		return sqlq.Migrations{}
+	}
+	return batch.New(t.emails, batch.Options{}).Migrations()
+}
+`
