@@ -6,5 +6,5 @@ CREATE TABLE IF NOT EXISTS "schedules" (
 );
 
 -- +goose Down
-DROP TABLE "schedules";
+DROP TABLE IF EXISTS "schedules";
 
