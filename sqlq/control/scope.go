@@ -211,7 +211,7 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now 
 	if yield {
 		available = 0
 	}
-	p.credit = max(0, time.Duration(float64(dbNow)-u.Full)*time.Microsecond)
+	p.credit = time.Duration(max(0, float64(dbNow)-u.Full)) * time.Microsecond
 	take, next, short := 0, 1, false
 	for _, n := range need {
 		if take+n > available && (take > 0 || available < burst) { // a full bucket serves a batch of any size
