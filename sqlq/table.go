@@ -39,6 +39,7 @@ type Table struct {
 	// ProcessedAt holds when the row was acked or dropped. Such rows are kept until [Queue.Purge].
 	// Without it, they are deleted immediately. On a [Standard] table, a completed row also gets a due
 	// time in the far future, so that a process whose Table lacks ProcessedAt does not run it again.
+	// If SQL sets the column back to NULL, the row runs again within a minute.
 	ProcessedAt string
 	// Priority orders claims before the due time: highest first, NULL last.
 	Priority string
@@ -74,8 +75,9 @@ type Table struct {
 	Batch string
 
 	// Reroutes declares that a trigger or rule stores new rows itself, so that an INSERT may report
-	// no row. Such a message then counts as published, even if it was discarded. Without Reroutes,
-	// publishing it fails with a permanent error, unless its row is in a PostgreSQL child table.
+	// no row. Such a message then counts as published, even if it was discarded. Without Reroutes, it
+	// counts as published only if the trigger or rule has written a row, which takes two more queries
+	// to find out. Otherwise publishing it fails with a permanent error.
 	Reroutes bool
 
 	// FIFO delivers the rows of each key in order and one at a time, across all processes. Rows

@@ -21,6 +21,17 @@ func Unescape(name, stored string) (plain string, ok bool) {
 	return plain, ok && prefix != "" && strings.HasPrefix(plain, name+":")
 }
 
+// Name returns the type's name in an escaped key. It reports false for any other key.
+func Name(stored string) (name string, ok bool) {
+	digits, plain, _ := strings.Cut(strings.TrimPrefix(stored, ":"), ":")
+	length, err := strconv.Atoi(digits)
+	if err != nil || length < 0 || length > len(plain) {
+		return "", false
+	}
+	_, ok = Unescape(plain[:length], stored)
+	return plain[:length], ok
+}
+
 func escape(name string) string {
 	if !strings.Contains(name, ":") {
 		return ""

@@ -58,8 +58,8 @@ func (q *Queue) FindByMessageIDIn(ctx context.Context, tx Execer, id string) ([]
 }
 
 // QueueNames returns the sorted names of all queues that have messages in this queue's table,
-// including dead-letter queues. An empty queue is not listed. The result is nil if the table
-// has no Group column. QueueNames runs one index lookup per queue.
+// including dead-letter queues. An empty queue is listed only while it has held unique keys. The
+// result is nil if the table has no Group column. QueueNames runs one index lookup per queue.
 func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
 	return q.admin.QueueNames(ctx)
 }

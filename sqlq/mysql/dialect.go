@@ -92,12 +92,17 @@ func (dialect) Later(c engine.Column, micros string) string {
 	return at
 }
 
-// AddHours adds hours to a stored DATETIME. The range of a TIMESTAMP ends too early.
-func (dialect) AddHours(c engine.Column, ref string, hours int) string {
+// Epoch returns the start of 1970 as a DATETIME. The range of a TIMESTAMP is too short.
+func (dialect) Epoch(c engine.Column) string {
 	if isTimestamp(c) {
 		return ""
 	}
-	return fmt.Sprintf("IF(%s > %s, %[1]s, CAST(%[2]s AS DATETIME(6))) + INTERVAL %d HOUR", ref, epoch, hours)
+	return "CAST(" + epoch + " AS DATETIME(6))"
+}
+
+// AddHours adds hours to a time.
+func (dialect) AddHours(time string, hours int) string {
+	return fmt.Sprintf("(%s + INTERVAL %d HOUR)", time, hours)
 }
 
 // resolution returns the smallest step of a time column, in microseconds.

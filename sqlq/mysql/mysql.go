@@ -83,8 +83,8 @@ type Options struct {
 	// its caller's context. Set it if sessions are set up from that context, for example with a
 	// tenant. After [Wrap], each call then also looks up a table that has no Schema.
 	IsolateCallers bool
-	// Logger reports once that a table needs slower inserts or ignores priorities. The default is
-	// [slog.Default].
+	// Logger receives the warnings of calls outside a runtime, such as that a table needs slower
+	// inserts or ignores priorities. The default is [slog.Default].
 	Logger *slog.Logger
 }
 

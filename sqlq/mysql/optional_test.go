@@ -16,5 +16,6 @@ var (
 	_ schema.HeaderReader    = dialect{}
 	_ schema.LockSkipper     = dialect{}
 	_ schema.ConditionalDDL  = dialect{}
+	_ schema.ColumnInspector = dialect{}
 	_ schema.TimeShifter     = dialect{}
 )

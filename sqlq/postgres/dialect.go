@@ -63,9 +63,12 @@ func (dialect) Later(c engine.Column, micros string) string {
 	return nowIn(c) + " + (" + cast(micros, "bigint") + " + " + strconv.FormatInt(precisionMicros(c)/2, 10) + ") * interval '1 microsecond'"
 }
 
-// AddHours adds hours to a stored time. The function greatest ignores NULL.
-func (dialect) AddHours(_ engine.Column, ref string, hours int) string {
-	return fmt.Sprintf("greatest(%s, 'epoch') + interval '%d hours'", ref, hours)
+// Epoch returns the start of 1970 in the type of a time column.
+func (dialect) Epoch(c engine.Column) string { return cast("'epoch'", c.Type) }
+
+// AddHours adds hours to a time.
+func (dialect) AddHours(time string, hours int) string {
+	return fmt.Sprintf("(%s + interval '%d hours')", time, hours)
 }
 
 // precisionMicros returns the precision of a time column in microseconds.

@@ -5,23 +5,25 @@ import "github.com/settlemq/settle/sqlq/internal/schema"
 // The optional interfaces of this dialect. The engine detects them at run time, so only these
 // assertions notice a signature that no longer matches.
 var (
-	_ schema.Server           = dialect{}
-	_ schema.SetDialect       = dialect{}
-	_ schema.StatementClock   = dialect{}
-	_ schema.IDReturner       = dialect{}
-	_ schema.WaitingInserter  = dialect{}
-	_ schema.KeyGuarder       = dialect{}
-	_ schema.PayloadGuard     = dialect{}
-	_ schema.RowErrors        = dialect{}
-	_ schema.Excluder         = dialect{}
-	_ schema.Suppressor       = dialect{}
-	_ schema.HeaderReader     = dialect{}
-	_ schema.HeapDialect      = dialect{}
-	_ schema.LockSkipper      = dialect{}
-	_ schema.UnlockedSelector = dialect{}
-	_ schema.PathChecker      = dialect{}
-	_ schema.IndexNamer       = dialect{}
-	_ schema.ConditionalDDL   = dialect{}
-	_ schema.TimeShifter      = dialect{}
-	_ schema.RecordTuner      = dialect{}
+	_ schema.Server             = dialect{}
+	_ schema.SetDialect         = dialect{}
+	_ schema.StatementClock     = dialect{}
+	_ schema.IDReturner         = dialect{}
+	_ schema.WaitingInserter    = dialect{}
+	_ schema.KeyGuarder         = dialect{}
+	_ schema.PayloadGuard       = dialect{}
+	_ schema.RowErrors          = dialect{}
+	_ schema.Excluder           = dialect{}
+	_ schema.Suppressor         = dialect{}
+	_ schema.HeaderReader       = dialect{}
+	_ schema.HeapDialect        = dialect{}
+	_ schema.LockSkipper        = dialect{}
+	_ schema.UnlockedSelector   = dialect{}
+	_ schema.PathChecker        = dialect{}
+	_ schema.IndexNamer         = dialect{}
+	_ schema.ConditionalDDL     = dialect{}
+	_ schema.ColumnInspector    = dialect{}
+	_ schema.DefaultPathChecker = dialect{}
+	_ schema.TimeShifter        = dialect{}
+	_ schema.RecordTuner        = dialect{}
 )

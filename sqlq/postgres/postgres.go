@@ -97,8 +97,8 @@ type Options struct {
 	// tenant. After [Wrap], each call then also looks up a table that has no Schema. A pool with
 	// PrepareConn or BeforeAcquire implies it.
 	IsolateCallers bool
-	// Logger reports once that a table needs slower inserts or ignores priorities. The default is
-	// [slog.Default].
+	// Logger receives the warnings of calls outside a runtime, such as that a table needs slower
+	// inserts or ignores priorities. The default is [slog.Default].
 	Logger *slog.Logger
 }
 

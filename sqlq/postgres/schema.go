@@ -135,6 +135,14 @@ func (dialect) CheckPath(ctx context.Context, ex engine.Execer, table string) er
 	return err
 }
 
+// HasDefaultPath reports whether the session has its initial role, and a search_path that is its
+// initial one, empty or public.
+func (dialect) HasDefaultPath(ctx context.Context, ex engine.Execer) (bool, error) {
+	n, err := queryCount(ctx, ex, `SELECT count(*) FROM pg_settings
+		WHERE name = 'search_path' AND setting IN (reset_val, '', '""', 'public', '"public"') AND current_user = session_user`)
+	return n > 0, err
+}
+
 // IndexNameTaken reports whether a relation other than an index of t has the name of i.
 func (d dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
 	// The index's table is compared by name, in the statement's snapshot. to_regclass reads the

@@ -60,9 +60,12 @@ func (dialect) Now(engine.Column) string { return ":now" }
 
 func (dialect) Later(_ engine.Column, micros string) string { return ":now + " + micros }
 
-// AddHours adds hours to a stored time.
-func (dialect) AddHours(_ engine.Column, ref string, hours int) string {
-	return fmt.Sprintf("max(coalesce(%s, 0), 0) + %d", ref, int64(hours)*time.Hour.Microseconds())
+// Epoch returns the start of 1970 in microseconds.
+func (dialect) Epoch(engine.Column) string { return "0" }
+
+// AddHours adds hours to a time.
+func (dialect) AddHours(micros string, hours int) string {
+	return fmt.Sprintf("(%s + %d)", micros, int64(hours)*time.Hour.Microseconds())
 }
 
 func (dialect) Out(r engine.Role, _ engine.Column, ref string) string {

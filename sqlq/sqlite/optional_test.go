@@ -13,5 +13,6 @@ var (
 	_ schema.HeaderReader    = dialect{}
 	_ schema.IndexNamer      = dialect{}
 	_ schema.ConditionalDDL  = dialect{}
+	_ schema.ColumnInspector = dialect{}
 	_ schema.TimeShifter     = dialect{}
 )

@@ -69,8 +69,8 @@ type Options struct {
 	// IsolateCallers turns group commit off for publishers, so that each publish runs in its own
 	// transaction.
 	IsolateCallers bool
-	// Logger reports once that a table needs slower inserts or ignores priorities. The default is
-	// [slog.Default].
+	// Logger receives the warnings of calls outside a runtime, such as that a table needs slower
+	// inserts or ignores priorities. The default is [slog.Default].
 	Logger *slog.Logger
 }
 

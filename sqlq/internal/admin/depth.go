@@ -110,20 +110,13 @@ func (c *depthCounter) ranges(ctx context.Context) (due, delayed []indexRange) {
 // levels returns one range per priority, highest first. If there are many, the lowest share one
 // range.
 func (c *depthCounter) levels(ctx context.Context) (all []indexRange) {
-	if !c.l.Has(schema.RolePriority) || c.err != nil {
+	if c.err != nil {
 		return []indexRange{{}}
 	}
-	var levels []any
-	levels, c.err = schema.Levels(ctx, c.l, c.db)
-	priority, param := " AND t."+c.l.Q(schema.RolePriority), c.l.In(schema.RolePriority, ":level")
-	for _, level := range levels {
-		all = append(all, indexRange{priority + " = " + param, level})
-	}
-	if len(levels) == schema.MaxLevels {
-		all = append(all, indexRange{priority + " < " + param, levels[schema.MaxLevels-1]})
-	}
-	if !c.l.Column(schema.RolePriority).NotNull {
-		all = append(all, indexRange{where: priority + " IS NULL"})
+	var ranges []schema.PriorityRange
+	ranges, c.err = schema.PriorityRanges(ctx, c.l, c.db)
+	for _, r := range ranges {
+		all = append(all, indexRange{r.Where, r.Level})
 	}
 	return all
 }

@@ -188,7 +188,7 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 			return err
 		}
 		job.Status, job.UniqueKey = j.status(job.State, scan.Attempt), unique.String
-		if expires := timeOf(scan.Expires); !j.dead && !expires.Equal(job.Processed) { // completion sets it
+		if expires := timeOf(schema.ExpiryBeforeCompletion(scan.Expires)); !j.dead && !expires.Equal(job.Processed) { // as bac4fa6 sets it
 			job.Expires = expires
 		}
 		job.Message.Body = job.Message.Body[:min(preview, len(job.Message.Body))] // SQL may count characters

@@ -28,7 +28,7 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	if !m.l.Has(schema.RoleGroup) {
 		return []sqlq.TableQueue{{}}, nil
 	}
-	groups, err := (&jobs{messages: m, l: m.l}).groups(ctx)
+	groups, _, err := (&jobs{messages: m, l: m.l}).groups(ctx)
 	if err != nil {
 		return nil, m.failed("listing queues", err)
 	}
@@ -47,8 +47,9 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	return all, nil
 }
 
-// groups returns the sorted groups that hold messages.
-func (j *jobs) groups(ctx context.Context) (all []string, err error) {
+// groups returns the sorted groups that hold messages, and the queues that have held keys or cancel
+// requests.
+func (j *jobs) groups(ctx context.Context) (all, holding []string, err error) {
 	l, group := j.l, "t."+j.l.Q(schema.RoleGroup)
 	parts := []string{""}
 	if l.Has(schema.RoleProcessedAt) { // each part has its own index
@@ -64,20 +65,23 @@ func (j *jobs) groups(ctx context.Context) (all []string, err error) {
 				return rows.Scan(&last)
 			})
 			if err != nil {
-				return nil, err
+				return nil, nil, err
 			}
 			if !found || last == "" {
 				continue
 			}
-			if internal, err := j.internal(ctx, last); err != nil {
-				return nil, err
-			} else if !internal {
+			switch internal, err := j.internal(ctx, last); {
+			case err != nil:
+				return nil, nil, err
+			case internal:
+				holding = append(holding, last[:strings.LastIndexByte(last, '/')])
+			default:
 				all = append(all, last)
 			}
 		}
 	}
 	slices.Sort(all)
-	return slices.Compact(all), nil
+	return slices.Compact(all), holding, nil
 }
 
 // IsInternalName reports whether a group is named like those of unique keys or cancel requests.

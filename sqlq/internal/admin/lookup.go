@@ -56,15 +56,17 @@ func (m *messages) byMessageID(ctx context.Context, ex driver.Execer, id string)
 	return m.read(ctx, ex, st, &schema.Values{Key: id})
 }
 
-// QueueNames returns the sorted groups of the table that hold messages.
+// QueueNames returns the sorted groups of the table that have messages or held keys.
 func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
 	m, err := q.messages(ctx, q.db.DB, "")
 	if err != nil || !m.l.Has(schema.RoleGroup) {
 		return nil, err
 	}
-	names, err := (&jobs{messages: m, l: m.l}).groups(ctx)
+	names, holding, err := (&jobs{messages: m, l: m.l}).groups(ctx)
 	if err != nil {
 		return nil, m.failed("listing queue names", err)
 	}
-	return names, nil
+	names = append(names, holding...)
+	slices.Sort(names)
+	return slices.Compact(names), nil
 }

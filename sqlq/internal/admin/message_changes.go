@@ -140,7 +140,7 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 	if l.Has(schema.RoleRetryAfter) {
 		c.later = set(schema.RoleRetryAfter, schema.DialectOf(l).Later(l.Column(schema.RoleRetryAfter), ":delay"))
 		if l.Has(schema.RoleExpiresAt) {
-			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND t.%s <= %s", l.Ref(), this, l.Q(schema.RoleExpiresAt), schema.DialectOf(l).Later(l.Column(schema.RoleExpiresAt), ":delay"))
+			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND %s", l.Ref(), this, schema.ExpiresWithin(l))
 		}
 	}
 	if schema.CanMark(l) {
@@ -185,7 +185,8 @@ func (q *Queue) cancel(id string) *alteration {
 const cancelNoticeTime = 5 * time.Second
 
 // holdRunningKey keeps the next message with a row's unique key from starting while the row's
-// handler runs. The key itself becomes free, so that such a message is not lost as a duplicate.
+// handler runs. The key itself becomes free, so that such a message is not lost as a duplicate. If
+// the database rejects the hold, the cancellation continues without it.
 func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs schema.Values) error {
 	if m.runningKey == nil {
 		return nil
@@ -196,15 +197,23 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 	}
 	vs.Unique = schema.CancelHold(&m.q.table, key.String, vs.ID, cancelNoticeTime)
 	// An earlier message with the same id may have left a hold. MySQL would lock the gap of an absent one.
-	if found, err := driver.QueryOne(ctx, ex, m.hasHold.SQL, m.hasHold.Args(&vs), new(int)); err != nil {
-		return err
-	} else if found {
-		_, err = m.extendHold.Exec(ctx, ex, &vs)
+	found, err := driver.QueryOne(ctx, ex, m.hasHold.SQL, m.hasHold.Args(&vs), new(int))
+	if err != nil {
 		return err
 	}
-	vs.Unique.ID = schema.GenerateID(m.l.Column(schema.RoleID))
-	_, err := m.addHold.Exec(ctx, ex, &vs)
-	return err
+	write := m.extendHold
+	if !found {
+		write = m.addHold
+		vs.Unique.ID = schema.GenerateID(m.l.Column(schema.RoleID))
+	}
+	db := m.q.db
+	err = db.Within(ctx, ex, []driver.Step{{SQL: write.SQL, Args: write.Args(&vs)}}, schema.Fragile, true)
+	if answer, _ := consume.Classify(db, err); err == nil || answer == schema.Away || !db.Answered(err) {
+		return err
+	}
+	consume.WarnOnce(db, m.l.Ref(), "a cancelled job may overlap with the next job of its unique key", "error", err,
+		"hint", fmt.Sprintf("grant the INSERT privilege, and allow rows in the group %q", vs.Unique.Group))
+	return nil
 }
 
 func inFlightError(s sqlq.State) bool { return s == sqlq.StateInWork }

@@ -27,8 +27,23 @@ func (q *Queue) GetIn(ctx context.Context, tx driver.Execer, id string) (sqlq.In
 	})
 }
 
-// GetUniqueIn returns the message that has a unique key.
+// GetUniqueIn returns the message that has a unique key. It also finds a job whose key an earlier
+// release has stored without escaping.
 func (q *Queue) GetUniqueIn(ctx context.Context, tx driver.Execer, key string) (sqlq.Info, error) {
+	info, err := q.findUnique(ctx, tx, key)
+	plain, name, escaped := schema.PlainKey(key)
+	if !escaped || !errors.Is(err, sqlq.ErrNotFound) {
+		return info, err
+	}
+	earlier, failed := q.findUnique(ctx, tx, plain)
+	if errors.Is(failed, sqlq.ErrNotFound) || failed == nil && earlier.Message.Type != name {
+		return info, err
+	}
+	return earlier, failed
+}
+
+// findUnique returns the message whose Unique column has the key.
+func (q *Queue) findUnique(ctx context.Context, tx driver.Execer, key string) (sqlq.Info, error) {
 	return q.find(ctx, tx, fmt.Sprintf("unique key %q", key), func(m *messages) (*schema.Statement, *schema.Values, error) {
 		switch {
 		case m.byUnique == nil:
@@ -125,6 +140,11 @@ func (q *Queue) messages(ctx context.Context, ex driver.Execer, deadLetter strin
 	l, err := schema.LoadLayout(ctx, ex, q.db.Dialect, t, q.name)
 	if err != nil {
 		return nil, err
+	}
+	if deadLetter == "" { // a cancellation completes its row
+		if err := schema.ReadRestrictions(ctx, ex, l); err != nil {
+			return nil, q.db.Dialect.Explain(q.name, err)
+		}
 	}
 	m := &messages{q: q, l: l, dead: deadLetter != ""}
 	if err := m.prepare(); err != nil || m.dead {

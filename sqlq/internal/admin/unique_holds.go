@@ -19,7 +19,7 @@ func (q *Queue) GetUniqueHoldIn(ctx context.Context, tx driver.Execer, key strin
 	if err != nil {
 		return until, err
 	}
-	_, until, err = m.findHold(ctx, tx, key)
+	_, until, err = m.findHolds(ctx, tx, key)
 	return until, m.failed(fmt.Sprintf("held unique key %q", key), err)
 }
 
@@ -41,35 +41,57 @@ func (q *Queue) ReleaseUniqueIn(ctx context.Context, tx driver.Execer, key strin
 	return m.failed(fmt.Sprintf("releasing unique key %q", key), m.releaseHold(ctx, tx, key))
 }
 
-// findHold returns the id of the row that holds a key, and when the hold ends.
-func (m *messages) findHold(ctx context.Context, ex driver.Execer, key string) (id any, until time.Time, err error) {
-	l, group := m.l, schema.HoldGroup(m.l.GroupValue)
-	switch {
-	case !schema.SupportsHolds(l):
+// findHolds returns the ids of the rows that hold a key, and when the last of them ends. An escaped job
+// key has a second row if an earlier release has stored it too.
+func (m *messages) findHolds(ctx context.Context, ex driver.Execer, key string) (ids []any, until time.Time, err error) {
+	l := m.l
+	if !schema.SupportsHolds(l) {
 		m.q.stale() // the column may be added
 		return nil, until, schema.ConfigError(m.q.name, "Unique", "Unique.For needs the Unique, Group and RetryAfter columns, and the table lacks one", "add the column, or use GetUnique for a key without For")
-	case l.Misfit(schema.RoleUnique, key) != nil, l.Misfit(schema.RoleGroup, group) != nil:
+	}
+	conditions := map[string]string{key: ""} // by stored key
+	if plain, _, escaped := schema.PlainKey(key); escaped && l.Has(schema.RoleAttempt) {
+		conditions[plain] = " AND " + schema.EarlierHold(l)
+	}
+	var latest int64
+	for stored, condition := range conditions {
+		id, ends, err := m.findHold(ctx, ex, stored, condition)
+		if err != nil {
+			return nil, until, err
+		}
+		if id != nil {
+			ids = append(ids, id)
+			latest = max(latest, ends)
+		}
+	}
+	if len(ids) == 0 {
 		return nil, until, sqlq.ErrNotFound
 	}
-	d := schema.DialectOf(l)
-	st, err := schema.CompileStatement(d, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND t.%s > %s",
-		l.Out(schema.RoleID, "t"), l.Out(schema.RoleRetryAfter, "t"), l.Ref(), l.HasKey(":hold_group"), l.Q(schema.RoleRetryAfter), d.Now(l.Column(schema.RoleRetryAfter))))
-	if err != nil {
-		return nil, until, err
-	}
-	var micros int64
-	vs := m.values(schema.Values{Unique: &schema.UniqueKey{Key: key, Group: group}})
-	found, err := driver.QueryOne(consume.StatementContext(ctx, m.q.db), ex, st.SQL, st.Args(vs), &id, &micros)
-	if err == nil && !found {
-		err = sqlq.ErrNotFound
-	}
-	return id, timeOf(micros), err
+	return ids, timeOf(latest), nil
 }
 
-// releaseHold deletes the row that holds a key. It deletes by id, because MySQL would lock the
+// findHold returns the id of the row t that holds a stored key and meets a further condition, or nil.
+// ends is the end of the hold in microseconds.
+func (m *messages) findHold(ctx context.Context, ex driver.Execer, key, condition string) (id any, ends int64, err error) {
+	l, group := m.l, schema.HoldGroup(m.l.GroupValue)
+	if l.Misfit(schema.RoleUnique, key) != nil || l.Misfit(schema.RoleGroup, group) != nil {
+		return nil, 0, nil
+	}
+	d := schema.DialectOf(l)
+	st, err := schema.CompileStatement(d, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND t.%s > %s%s",
+		l.Out(schema.RoleID, "t"), l.Out(schema.RoleRetryAfter, "t"), l.Ref(), l.HasKey(":hold_group"), l.Q(schema.RoleRetryAfter), d.Now(l.Column(schema.RoleRetryAfter)), condition))
+	if err != nil {
+		return nil, 0, err
+	}
+	vs := m.values(schema.Values{Unique: &schema.UniqueKey{Key: key, Group: group}})
+	_, err = driver.QueryOne(consume.StatementContext(ctx, m.q.db), ex, st.SQL, st.Args(vs), &id, &ends)
+	return id, ends, err
+}
+
+// releaseHold deletes the rows that hold a key. It deletes by id, because MySQL would lock the
 // index gap around a key that is absent.
 func (m *messages) releaseHold(ctx context.Context, ex driver.Execer, key string) error {
-	id, _, err := m.findHold(ctx, ex, key)
+	ids, _, err := m.findHolds(ctx, ex, key)
 	if err != nil {
 		return err
 	}
@@ -78,9 +100,16 @@ func (m *messages) releaseHold(ctx context.Context, ex driver.Execer, key string
 	if err != nil {
 		return err
 	}
-	n, err := st.Exec(consume.StatementContext(ctx, m.q.db), ex, &schema.Values{ID: id})
-	if err == nil && n == 0 {
-		err = sqlq.ErrNotFound
+	var deleted int64
+	for _, id := range ids {
+		n, err := st.Exec(consume.StatementContext(ctx, m.q.db), ex, &schema.Values{ID: id})
+		if err != nil {
+			return err
+		}
+		deleted += n
 	}
-	return err
+	if deleted == 0 {
+		return sqlq.ErrNotFound
+	}
+	return nil
 }

@@ -46,11 +46,12 @@ type Database struct {
 	// SessionsVary is true if a session may be set up from its caller's context, for example with a
 	// tenant. Callers then share no transaction and, if Lent is true, no table binding.
 	SessionsVary bool
-	// Logger reports that a table cannot use a fast path. Nil means [slog.Default].
+	// Logger reports what a table cannot do, such as a fast path. Nil means [slog.Default].
 	Logger *slog.Logger
 
 	homes       sync.Map // from the name of a table without a schema to the schema it is bound to
-	reported    sync.Map // the tables for which Logger has reported a slower path
+	tenants     sync.Map // like homes, if sessions vary; the schema is empty once there are several
+	reported    sync.Map // what Logger reports only once
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
 }

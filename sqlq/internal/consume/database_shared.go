@@ -87,15 +87,25 @@ func ReadSetRules(ctx context.Context, db *Database, ex driver.Execer, l *schema
 		return rules, err
 	}
 	if _, known := db.reported.LoadOrStore(l.Ref(), true); !known {
-		panics.Logger(cmp.Or(db.Logger, slog.Default())).Info("publishing uses slower inserts for this table", "table", l.Ref(), "hint", rules.Limit)
+		Logger(db).Info("publishing uses slower inserts for this table", "table", l.Ref(), "hint", rules.Limit)
 	}
 	return rules, nil
+}
+
+// Logger returns the logger of a database.
+func Logger(db *Database) *slog.Logger { return panics.Logger(cmp.Or(db.Logger, slog.Default())) }
+
+// WarnOnce logs a warning once per table.
+func WarnOnce(db *Database, table, message string, args ...any) {
+	if _, known := db.reported.LoadOrStore([2]string{table, message}, true); !known {
+		Logger(db).Warn(message, append([]any{"table", table}, args...)...)
+	}
 }
 
 // WarnOfIgnoredPriority logs once per table that it stores no priorities.
 func WarnOfIgnoredPriority(db *Database, l *schema.Layout) {
 	if _, known := db.reported.LoadOrStore([2]string{l.Schema, l.Name}, true); !known {
-		panics.Logger(cmp.Or(db.Logger, slog.Default())).Warn("priority ignored: the table has no Priority column", "table", l.Ref(),
+		Logger(db).Warn("priority ignored: the table has no Priority column", "table", l.Ref(),
 			"hint", "set Table.Priority, and run the SQL that Diff returns")
 	}
 }

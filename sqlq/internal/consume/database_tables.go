@@ -80,20 +80,50 @@ func (c dbCatalog) SchemaOf(ctx context.Context, ex driver.Execer, schema, table
 	}
 	if !c.Binds() {
 		home, err := c.Dialect.Home(ctx, ex, table)
-		if err != nil || home != "" && !strings.HasPrefix(home, "pg_temp_") {
-			return home, err
+		if err == nil && (home == "" || strings.HasPrefix(home, "pg_temp_")) {
+			home, err = c.resolve(ctx, ex, table) // a transaction has left the pool's search path
 		}
-		return c.resolve(ctx, ex, table) // a transaction has left the pool's search path
+		if err != nil {
+			return "", err
+		}
+		return c.orOnlyTenant(ctx, ex, table, home)
 	}
 	if known, ok := c.bound.Load(table); ok {
 		return known.(string), nil
 	}
 	home, err := c.resolve(ctx, ex, table)
+	if err == nil && c.SessionsVary {
+		home, err = c.orOnlyTenant(ctx, ex, table, home)
+	}
 	if err != nil || home == "" {
 		return "", err
 	}
 	known, _ := c.bound.LoadOrStore(table, home)
 	return known.(string), nil
+}
+
+// orOnlyTenant returns home, the schema in which a session has found a table. If the session has found
+// none and selects no tenant, it returns the only schema in which the pool has found the table so far.
+// A process that serves one tenant then works with any context.
+func (db *Database) orOnlyTenant(ctx context.Context, ex driver.Execer, table, home string) (string, error) {
+	if home != "" {
+		if first, _ := db.tenants.LoadOrStore(table, home); first != home && first != "" {
+			db.tenants.Store(table, "")
+		}
+		return home, nil
+	}
+	known, _ := db.tenants.Load(table)
+	only, _ := known.(string)
+	d, ok := db.Dialect.(schema.DefaultPathChecker)
+	if !ok || only == "" {
+		return "", nil
+	}
+	if unset, err := d.HasDefaultPath(ctx, ex); err != nil || !unset {
+		return "", err
+	}
+	WarnOnce(db, schema.QuotedName(db.Dialect, only, table), "the context selects no tenant; using the only known table",
+		"hint", "set Table.Schema, or pass the tenant in the context; such calls fail once the pool has served a second tenant")
+	return only, nil
 }
 
 // resolve looks a table up as the pool's connections do.

@@ -111,6 +111,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, err
 	}
 	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
+	c.watchRevived(ctx)
 	for _, w := range weak {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}
@@ -158,6 +159,7 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 	if l.ClaimAhead > 0 && r.MaxAttempts == 1 {
 		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
 	}
+	weak = append(weak, schema.RestrictionWarnings(l, q.Name)...)
 	old, err := schema.MigrationWarnings(ctx, &q.Table, q.DB.DB, l, q.Name)
 	return t, append(weak, old...), err
 }
@@ -216,6 +218,9 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 		return nil, err
 	}
 	if l.Index, err = q.DB.Dialect.Index(ctx, q.DB.DB, l); err != nil {
+		return nil, q.DB.Dialect.Explain(q.Name, err)
+	}
+	if err := schema.ReadRestrictions(ctx, q.DB.DB, l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter)

@@ -150,8 +150,8 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 	if scan.Created > 0 && scan.Created < math.MaxInt64 {
 		r.Published = time.UnixMicro(scan.Created)
 	}
-	if scan.Expires > 0 && scan.Expires < math.MaxInt64 {
-		r.Expires = time.UnixMicro(scan.Expires)
+	if expires := schema.ExpiryBeforeCompletion(scan.Expires); expires > 0 && expires < math.MaxInt64 {
+		r.Expires = time.UnixMicro(expires)
 	}
 	if s.layout.Has(schema.RoleAttempt) {
 		r.Attempt = int(scan.Attempt)

@@ -36,7 +36,7 @@ func (l *Layout) Writes() []Role {
 	if l.Use.Dead != "" && l.Has(RoleGroup) && len(l.Statements.DeadLetter) == 0 {
 		all = append(all, RoleGroup)
 	}
-	if l.Has(RoleExpiresAt) && (slices.Contains(all, RoleGroup) || len(l.hide()) > 0) {
+	if l.Has(RoleExpiresAt) && (slices.Contains(all, RoleGroup) || l.mayShift(RoleRetryAfter) && l.mayShift(RoleExpiresAt)) {
 		all = append(all, RoleExpiresAt)
 	}
 	if l.Has(RoleUnique) && (l.Has(RoleProcessedAt) || slices.Contains(all, RoleGroup)) {
@@ -171,7 +171,7 @@ func (l *Layout) Triggered(source, trigger, may string) error {
 
 // Swallows returns the warning for a trigger, rule or clause that may silently discard inserts.
 func (l *Layout) Swallows(source, what string) error {
-	return fmt.Errorf("%s: %s: publishing an affected message fails; make sure it allows this queue's inserts, or set Table.Reroutes if it stores the rows itself", source, what)
+	return fmt.Errorf("%s: %s: publishing an affected message fails, unless it writes a row itself; make sure it allows this queue's inserts, or set Table.Reroutes if it stores every row", source, what)
 }
 
 // Cut is a server setting that ends a handler's open transaction after some time.

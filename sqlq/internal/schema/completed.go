@@ -1,17 +1,21 @@
 package schema
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file keeps a process whose Table lacks ProcessedAt from running completed rows again.
 //
 // A released process cannot learn of the column, but every claim form respects the due time. A
 // completed row is therefore postponed by hiddenHours, which also sorts it behind the waiting rows of
-// its FIFO key. It expires as well, so that an operator with a released tool cannot make it due.
+// its FIFO key. Its expiry moves back as far, or to 1970 if it has none. Released tools refuse to make
+// such a row due, while claims take the value for no expiry. revived.go undoes both changes.
 //
 // Release 6133a07 completes rows without postponing them, so this release also looks for the column.
 
@@ -25,22 +29,94 @@ func (l *Layout) isStandard() bool {
 	return l.RetryAfter == s.RetryAfter && l.Headers == s.Headers && l.Cause == s.Cause
 }
 
-// hide returns the assignments that hide a completed row, or nil if the table does not hide them.
-func (l *Layout) hide() (set []string) {
+// shifts reports whether the table hides completed rows, and the role's column can hold the shifted
+// times.
+func (l *Layout) shifts(r Role) bool {
 	d, ok := l.d.(TimeShifter)
-	due := l.Column(RoleRetryAfter)
-	if !ok || !l.Has(RoleProcessedAt) || !l.Has(RoleRetryAfter) || due.Parted || !l.isStandard() && !l.Has(RoleFinalState) {
-		return nil // a partitioned table may have no partition for that time
+	switch {
+	case !ok, !l.Has(RoleProcessedAt), !l.Has(r), !l.isStandard() && !l.Has(RoleFinalState):
+		return false
+	case l.Column(r).Parted: // there may be no partition for that time
+		return false
 	}
-	later := d.AddHours(due, l.Q(RoleRetryAfter), hiddenHours)
-	if later == "" {
+	return d.Epoch(l.Column(r)) != ""
+}
+
+// mayShift is like shifts, but also requires that nothing restricts the column.
+func (l *Layout) mayShift(r Role) bool { return l.shifts(r) && !slices.Contains(l.restricted, r) }
+
+// ReadRestrictions finds the columns that completion must leave unchanged, because the database may
+// reject their shifted times. Call it before building statements that complete rows.
+func ReadRestrictions(ctx context.Context, ex driver.Execer, l *Layout) error {
+	d, ok := l.d.(ColumnInspector)
+	if !ok || !l.shifts(RoleRetryAfter) {
 		return nil
 	}
-	set = append(set, l.Q(RoleRetryAfter)+" = "+later)
-	if l.Has(RoleExpiresAt) {
-		set = append(set, fmt.Sprintf("%s = CASE WHEN %[1]s < %s THEN %[1]s ELSE %[2]s END", l.Q(RoleExpiresAt), l.d.Now(l.Column(RoleExpiresAt))))
+	for _, r := range []Role{RoleRetryAfter, RoleExpiresAt} {
+		if !l.shifts(r) {
+			continue
+		}
+		restricts, err := d.RestrictsUpdate(ctx, ex, l, l.ColumnName(r))
+		if err != nil {
+			return fmt.Errorf("checking the constraints on column %q: %w", l.ColumnName(r), err)
+		}
+		if restricts {
+			l.restricted = append(l.restricted, r)
+		}
+	}
+	return nil
+}
+
+// RestrictionWarnings returns the warning for a table in which [ReadRestrictions] has found a column.
+func RestrictionWarnings(l *Layout, source string) []error {
+	if len(l.restricted) == 0 {
+		return nil
+	}
+	return []error{fmt.Errorf("%s: a constraint, a trigger or a missing privilege restricts column %q, so completed rows are not hidden "+
+		"from every process whose Table lacks ProcessedAt; set ProcessedAt in all processes", source, l.ColumnName(l.restricted[0]))}
+}
+
+// hide returns the assignments that hide a completed row, or nil if the table does not hide them.
+func (l *Layout) hide() []string {
+	if !l.mayShift(RoleRetryAfter) {
+		return nil
+	}
+	d := l.d.(TimeShifter)
+	due := l.Q(RoleRetryAfter)
+	from := fmt.Sprintf("CASE WHEN %s > %s THEN %[1]s ELSE %[2]s END", due, d.Epoch(l.Column(RoleRetryAfter)))
+	set := []string{due + " = " + d.AddHours(from, hiddenHours)}
+	if l.mayShift(RoleExpiresAt) {
+		expires := l.Q(RoleExpiresAt)
+		set = append(set, fmt.Sprintf("%s = CASE WHEN %[1]s > %s THEN %s ELSE COALESCE(%[1]s, %[2]s) END",
+			expires, d.Epoch(l.Column(RoleExpiresAt)), d.AddHours(expires, -hiddenHours)))
 	}
 	return set
+}
+
+// ExpiryBeforeCompletion returns the expiry that a row had before it was hidden. Both values are
+// microseconds since 1970, and a result that is not positive means no expiry.
+func ExpiryBeforeCompletion(expires int64) int64 {
+	if expires < 0 {
+		return expires + Micros(hiddenHours*time.Hour)
+	}
+	return expires
+}
+
+// ExpiresWithin returns the condition that a row t expires within :delay microseconds. A hidden row
+// meets it, unless the layout can tell that the row is no longer completed.
+func ExpiresWithin(l *Layout) string {
+	expires := "t." + l.Q(RoleExpiresAt)
+	column := l.Column(RoleExpiresAt)
+	if l.shifts(RoleExpiresAt) {
+		expires = l.restoredExpiry(expires, "CASE WHEN "+expires+" > "+l.d.(TimeShifter).Epoch(column)+" THEN "+expires+" END")
+	}
+	return expires + " <= " + l.d.Later(column, ":delay")
+}
+
+// restoredExpiry returns the original value of an expiry that was moved back, or otherwise if it was not.
+func (l *Layout) restoredExpiry(expires, otherwise string) string {
+	d := l.d.(TimeShifter)
+	return fmt.Sprintf("CASE WHEN %s < %s THEN %s ELSE %s END", expires, d.Epoch(l.Column(RoleExpiresAt)), d.AddHours(expires, hiddenHours), otherwise)
 }
 
 // DueBeforeCompletion returns the due time that a completed row had before it was hidden.
@@ -58,18 +134,29 @@ type unnamedColumn struct {
 	polling bool   // the condition is for [Dialect.Due]
 }
 
-// findProcessedAt returns the name of the table's [unnamedColumn], or "".
-func (l *Layout) findProcessedAt() string {
-	c, ok := l.found[sqlq.Jobs("", "").ProcessedAt]
-	if !ok || l.Has(RoleProcessedAt) || !l.isStandard() || c.NotNull || c.Default || c.ReadOnly {
-		return ""
+// findProcessedAt returns the name of the table's [unnamedColumn], or "". An application may have a
+// column of that name too. The column is settle's if the table has the job record, or a claim index
+// that involves the column, as every release creates it.
+func (l *Layout) findProcessedAt(ctx context.Context, ex driver.Execer) (string, error) {
+	preset := sqlq.Jobs("", "")
+	c, ok := l.found[preset.ProcessedAt]
+	roles := l.columns()
+	if !ok || l.Has(RoleProcessedAt) || !l.isStandard() || c.NotNull || c.Default || c.ReadOnly || slices.Contains(roles[:], c.Name) {
+		return "", nil
 	}
-	for _, name := range l.columns() {
-		if name == c.Name {
-			return ""
-		}
+	_, hasState := l.found[preset.FinalState]
+	_, hasHistory := l.found[preset.History]
+	if hasState && hasHistory {
+		return c.Name, nil
 	}
-	return c.Name
+	d, ok := l.d.(ColumnInspector)
+	if !ok {
+		return "", nil
+	}
+	if indexed, err := d.HasIndexOn(ctx, ex, l, c.Name, l.RetryAfter, l.ID); err != nil || !indexed {
+		return "", err
+	}
+	return c.Name, nil
 }
 
 // notCompleted returns the condition that the unnamed column does not mark a row. A poll accepts any

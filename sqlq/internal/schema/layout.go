@@ -120,7 +120,8 @@ type Layout struct {
 	group  string     // the expression that names the queue; empty: :group
 	read   time.Time
 
-	unnamed unnamedColumn // marks completed rows although Table.ProcessedAt is empty
+	unnamed    unnamedColumn // marks completed rows although Table.ProcessedAt is empty
+	restricted []Role        // see [ReadRestrictions]
 }
 
 // readAgain is the longest time until a publisher notices that a column was widened.
@@ -344,7 +345,9 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 	if slices.ContainsFunc(recordRoles, func(r Role) bool { return !l.Has(r) }) {
 		l.FinalState, l.History, l.Result, l.Progress = "", "", "", ""
 	}
-	l.unnamed.name = l.findProcessedAt()
+	if l.unnamed.name, err = l.findProcessedAt(ctx, db); err != nil {
+		return nil, d.Explain(source, fmt.Errorf("reading the table's indexes: %w", err))
+	}
 	for i, name := range l.columns() {
 		if name == "" {
 			continue
@@ -576,9 +579,7 @@ func (l *Layout) HasRows(ctx context.Context, db driver.Execer, many int) (bool,
 func (l *Layout) Counts() bool { return l.d.Missing(l) != "" }
 
 // Lacks reports whether a successful INSERT that affected no row has lost its message. It returns
-// false if that cannot happen, or if the table declares that it reroutes rows.
-//
-// Deprecated: Use [Layout.Counts] and the table's Reroutes field, which need no query.
+// false if that cannot happen, or if a trigger or rule may have stored the row elsewhere.
 func (l *Layout) Lacks(ctx context.Context, ex driver.Execer) (bool, error) {
 	if !l.Counts() || l.Reroutes {
 		return false, nil
@@ -603,6 +604,33 @@ func Levels(ctx context.Context, l *Layout, db driver.Execer) (all []any, err er
 		all = append(all, level)
 	}
 	return all, nil
+}
+
+// PriorityRange selects adjacent rows t of the claim index by their priority.
+type PriorityRange struct {
+	Where string // empty, or a condition that is preceded by AND
+	Level any    // the value of :level
+}
+
+// PriorityRanges returns one range per level, highest first. If there are many levels, the lowest
+// share one range.
+func PriorityRanges(ctx context.Context, l *Layout, db driver.Execer) (all []PriorityRange, err error) {
+	if !l.Has(RolePriority) {
+		return []PriorityRange{{}}, nil
+	}
+	levels, err := Levels(ctx, l, db)
+	priority := " AND t." + l.Q(RolePriority)
+	param := l.In(RolePriority, ":level")
+	for _, level := range levels {
+		all = append(all, PriorityRange{priority + " = " + param, level})
+	}
+	if len(levels) == MaxLevels {
+		all = append(all, PriorityRange{priority + " < " + param, levels[MaxLevels-1]})
+	}
+	if !l.Column(RolePriority).NotNull {
+		all = append(all, PriorityRange{Where: priority + " IS NULL"})
+	}
+	return all, err
 }
 
 // DelayedLevels returns the levels that have delayed rows.

@@ -211,6 +211,13 @@ type PathChecker interface {
 	CheckPath(ctx context.Context, ex driver.Execer, table string) error
 }
 
+// DefaultPathChecker recognizes a session in which no tenant is selected. Without it, such a session
+// finds only the tables that its own settings lead to.
+type DefaultPathChecker interface {
+	// HasDefaultPath reports whether the session's settings select no particular schema.
+	HasDefaultPath(ctx context.Context, ex driver.Execer) (bool, error)
+}
+
 // ConditionalDDL adds a column or an index unless it exists. Without it, the first migration creates
 // the Priority and ProcessedAt columns.
 type ConditionalDDL interface {
@@ -229,9 +236,22 @@ type RecordTuner interface {
 
 // TimeShifter computes with stored times. Without it, completed rows keep their due time.
 type TimeShifter interface {
-	// AddHours returns the time in column c, referenced as ref, plus a number of hours. NULL and times
-	// before 1970 count as 1970. It returns "" if the column cannot hold times after the year 2200.
-	AddHours(c Column, ref string, hours int) string
+	// Epoch returns the start of 1970 in the type of c. It returns "" if the column cannot hold the
+	// times from the year 1770 to 2500.
+	Epoch(c Column) string
+	// AddHours returns an expression for a time plus a number of hours, which may be negative.
+	AddHours(time string, hours int) string
+}
+
+// ColumnInspector reads what depends on the columns of a table. Without it, a processed_at column that
+// the Table does not name counts only in a table with the job record, and no column counts as
+// restricted.
+type ColumnInspector interface {
+	// HasIndexOn reports whether one index involves all the columns, in its key or in its condition.
+	HasIndexOn(ctx context.Context, ex driver.Execer, l *Layout, columns ...string) (bool, error)
+	// RestrictsUpdate reports whether the database may reject an update of the column: the user lacks
+	// the privilege, or a CHECK constraint or a trigger that raises errors refers to the column.
+	RestrictsUpdate(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)
 }
 
 // IndexNamer is for a database whose index names are unique in a schema, not in a table. A renamed

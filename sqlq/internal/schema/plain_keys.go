@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -15,6 +17,26 @@ import (
 // be a key of another type. A message tells its type by a header. A hold does not, so new holds have
 // this attempt, and only the others count for an escaped key.
 const holdAttempt = "2"
+
+// PlainKey returns the plain form of an escaped job key, and the name of its type. It reports false
+// for any other key. An outbox stores the quoted destination and a space before each key.
+func PlainKey(stored string) (plain, name string, ok bool) {
+	key := stored
+	if destination, err := strconv.QuotedPrefix(stored); err == nil {
+		key = strings.TrimPrefix(stored, destination+" ")
+	}
+	if name, ok = jobkey.Name(key); !ok {
+		return "", "", false
+	}
+	plain, _ = jobkey.Unescape(name, key)
+	return strings.TrimSuffix(stored, key) + plain, name, true
+}
+
+// EarlierHold returns the condition that an earlier release has written the hold t. The table must
+// have an Attempt column.
+func EarlierHold(l *Layout) string {
+	return fmt.Sprintf("COALESCE(t.%s, 1) <> %s", l.Q(RoleAttempt), holdAttempt)
+}
 
 // AdoptPlainKeys returns msgs with the plain form of each escaped job key that an earlier release
 // holds in the table. stored returns the group and the column's value for a key of a message. msgs
@@ -35,8 +57,8 @@ func (l *Layout) AdoptPlainKeys(ctx context.Context, ex driver.Execer, msgs []se
 		var text string
 		if m.Unique.For > 0 && SupportsHolds(l) && l.Has(RoleAttempt) {
 			group = HoldGroup(group)
-			text = fmt.Sprintf("SELECT NULL FROM %s AS t WHERE %s AND t.%s > %s AND COALESCE(t.%s, 1) <> %s",
-				l.Ref(), l.HasKey(":group"), l.Q(RoleRetryAfter), l.d.Now(l.Column(RoleRetryAfter)), l.Q(RoleAttempt), holdAttempt)
+			text = fmt.Sprintf("SELECT NULL FROM %s AS t WHERE %s AND t.%s > %s AND %s",
+				l.Ref(), l.HasKey(":group"), l.Q(RoleRetryAfter), l.d.Now(l.Column(RoleRetryAfter)), EarlierHold(l))
 		} else if m.Unique.For == 0 && l.Has(RoleUnique) && l.Has(RoleHeaders) {
 			text = fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(RoleHeaders, "t"), l.Ref(), l.HasKey(":group"))
 		}

@@ -40,16 +40,16 @@ UPDATE "settle_golden"."jobs" AS t SET "attempt" = least(greatest(coalesce(t."at
 SELECT pg_advisory_unlock(CAST($1 AS bigint));
 
 -- ack :id :attempt
-UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours' WHERE "id" = CAST($1 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
+UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours') WHERE "id" = CAST($1 AS bigint) AND ("attempt" = CAST($2 AS bigint)) IS TRUE;
 
 -- ack many :ids :attempts
-UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours' FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours') FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- drop :cause :id :attempt
-UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours', "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint) AND ("attempt" = CAST($3 AS bigint)) IS TRUE;
+UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours'), "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint) AND ("attempt" = CAST($3 AS bigint)) IS TRUE;
 
 -- drop many :ids :attempts :causes
-UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours', "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours'), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- retry :cause :id :attempt
 UPDATE "settle_golden"."jobs" SET "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint) AND ("attempt" = CAST($3 AS bigint)) IS TRUE;

@@ -40,16 +40,16 @@ SELECT t."id", CAST(pg_current_xact_id() AS text) FROM "settle_golden"."jobs" AS
 UPDATE "settle_golden"."jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1 WHERE "id" = ANY(ARRAY(SELECT t."id" FROM "settle_golden"."jobs" AS t WHERE t."id" = CAST($1 AS bigint) AND t."queue" = CAST($2 AS text) AND t."processed_at" IS NULL AND least(greatest(coalesce(t."attempt", 1), 1), 2147483647) = CAST($3 AS bigint) FOR NO KEY UPDATE OF t SKIP LOCKED));
 
 -- ack :id
-UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours' WHERE "id" = CAST($1 AS bigint);
+UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours') WHERE "id" = CAST($1 AS bigint);
 
 -- ack many :ids
-UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours' FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours') FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- drop :cause :id
-UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours', "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint);
+UPDATE "settle_golden"."jobs" SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours'), "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint);
 
 -- drop many :ids :causes
-UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = greatest("retry_after", 'epoch') + interval '1752000 hours', "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
+UPDATE "settle_golden"."jobs" AS t SET "processed_at" = statement_timestamp(), "retry_after" = (CASE WHEN "retry_after" > CAST('epoch' AS timestamp with time zone) THEN "retry_after" ELSE CAST('epoch' AS timestamp with time zone) END + interval '1752000 hours'), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) RETURNING s.settle_n - 1;
 
 -- retry :cause :id
 UPDATE "settle_golden"."jobs" SET "attempt" = least(greatest(coalesce("attempt", 1), 1), 2147483646) + 1, "cause" = CAST($1 AS text) WHERE "id" = CAST($2 AS bigint);

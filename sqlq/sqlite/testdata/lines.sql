@@ -41,10 +41,10 @@ UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1
 UPDATE "jobs" SET "locked_until" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;
 
 -- ack :now :id :attempt :token
-UPDATE "jobs" SET "processed_at" = ?1, "retry_after" = max(coalesce("retry_after", 0), 0) + 6307200000000000, "locked_until" = NULL WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;
+UPDATE "jobs" SET "processed_at" = ?1, "retry_after" = (CASE WHEN "retry_after" > 0 THEN "retry_after" ELSE 0 END + 6307200000000000), "locked_until" = NULL WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;
 
 -- drop :now :cause :id :attempt :token
-UPDATE "jobs" SET "processed_at" = ?1, "retry_after" = max(coalesce("retry_after", 0), 0) + 6307200000000000, "locked_until" = NULL, "cause" = ?2 WHERE "id" = ?3 AND ("attempt" = ?4 AND "locked_until" = ?5) IS TRUE;
+UPDATE "jobs" SET "processed_at" = ?1, "retry_after" = (CASE WHEN "retry_after" > 0 THEN "retry_after" ELSE 0 END + 6307200000000000), "locked_until" = NULL, "cause" = ?2 WHERE "id" = ?3 AND ("attempt" = ?4 AND "locked_until" = ?5) IS TRUE;
 
 -- retry :cause :id :attempt :token
 UPDATE "jobs" SET "locked_until" = NULL, "cause" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3 AND "locked_until" = ?4) IS TRUE;

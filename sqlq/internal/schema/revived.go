@@ -1,0 +1,73 @@
+package schema
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// This file finds and restores revived rows: completed rows whose ProcessedAt was cleared by SQL, and
+// which are still hidden as completed.go describes.
+
+// HidesCompleted reports whether the table can have revived rows.
+func HidesCompleted(l *Layout) bool { return l.shifts(RoleRetryAfter) }
+
+// revived returns the condition that a row t is revived, and would be due if it were not hidden. Only
+// the expiry tells it from a message that was published with such a delay.
+func (l *Layout) revived() string {
+	d := l.d.(TimeShifter)
+	due := l.Column(RoleRetryAfter)
+	condition := fmt.Sprintf("%s AND t.%s BETWEEN %s AND %s", l.Mine("t"), l.Q(RoleRetryAfter), d.AddHours(d.Epoch(due), hiddenHours), d.AddHours(l.d.Now(due), hiddenHours))
+	if l.mayShift(RoleExpiresAt) {
+		condition += fmt.Sprintf(" AND t.%s <= %s", l.Q(RoleExpiresAt), l.d.Now(l.Column(RoleExpiresAt)))
+	}
+	return condition
+}
+
+// FindRevived returns the ids of up to limit revived rows. It reads one range of the claim index per
+// priority, and takes no locks.
+func FindRevived(ctx context.Context, l *Layout, db driver.Execer, limit int) (ids []any, err error) {
+	ranges, err := PriorityRanges(ctx, l, db)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range ranges {
+		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s%s", l.Out(RoleID, "t"), l.d.Walked(l), l.revived(), r.Where)
+		step := driver.Step{Rows: func(rows driver.Rows) error {
+			for len(ids) < limit && rows.Next() {
+				var id any
+				if err := rows.Scan(&id); err != nil {
+					return err
+				}
+				ids = append(ids, id)
+			}
+			return nil
+		}}
+		step.SQL, step.Args, err = Bind(l.d, l.d.First(text, limit), Args{"group": l.GroupValue, "now": time.Now().UnixMicro(), "level": r.Level})
+		if err != nil {
+			return nil, err
+		}
+		if err := driver.Sequence(ctx, db, []driver.Step{step}); err != nil {
+			return nil, err
+		}
+	}
+	return ids, nil
+}
+
+// RestoreRevived returns the step that gives revived rows their original due time and expiry. Release
+// bac4fa6 replaced the expiry with the time of completion, so its rows get none.
+func RestoreRevived(l *Layout, ids []any) (step driver.Step, err error) {
+	due := l.Q(RoleRetryAfter)
+	set := []string{due + " = " + l.d.(TimeShifter).AddHours(due, -hiddenHours)}
+	if l.mayShift(RoleExpiresAt) {
+		set = append(set, l.Q(RoleExpiresAt)+" = "+l.restoredExpiry(l.Q(RoleExpiresAt), "NULL"))
+	}
+	// No index serves IS TRUE, so the rows are found by id.
+	text := fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s AND (%s) IS TRUE", l.Ref(), strings.Join(set, ", "), l.Among("t"), l.revived())
+	step.ByID = true
+	step.SQL, step.Args, err = Bind(l.d, text, Args{"group": l.GroupValue, "now": time.Now().UnixMicro(), "among": l.d.List(ids)})
+	return step, err
+}
