@@ -145,7 +145,7 @@ func publishing(t *testing.T, q *engine.Queue, begin Begin) map[string]func(...s
 }
 
 // PutElsewhere checks that a message counts as published, once, which a trigger puts into another table, whether the trigger was there before the first
-// message or not, but only if the table declares that.
+// message or not, and whether or not the table declares that.
 func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
 	declared := sqlq.Standard("jobs", "main")
 	declared.Reroutes = true
@@ -163,14 +163,10 @@ func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
 			}
 		}
 	}
-	// The same trigger could be one that logs a row and discards it.
 	for name, publish := range publishing(t, engine.NewQueue(db, sqlq.Standard("jobs", "main")), begin) {
-		errs := settle.PublishErrors(publish(settle.Message{}, settle.Message{Key: "odd"}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), 3)
-		assert.NoError(t, errs[0], name)
-		for _, err := range errs[1:] {
-			assert.ErrorContains(t, err, "set Table.Reroutes", name)
-			assert.True(t, settle.IsPermanent(err), name)
-		}
+		assert.NoError(t, publish(settle.Message{}, settle.Message{Key: "odd"}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), name)
+		there += 2
+		assert.Equal(t, there, One[int](t, db, "SELECT count(*) FROM elsewhere"), "%s, without Reroutes", name)
 	}
 }
 

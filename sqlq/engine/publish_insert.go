@@ -105,8 +105,8 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets boo
 		case o.probes:
 			steps = o.guard(steps, in.guards.probe)
 		}
-		o.inChildren = 0
-		steps = o.countChildren(in, steps, -1)
+		o.written = 0
+		steps = o.countWritten(in, steps, -1)
 		switch {
 		case o.Unique != nil && o.Unique.Waiting:
 			steps = o.whileWaiting(in, steps)
@@ -120,7 +120,7 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets boo
 			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
 			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
 		}
-		steps = o.countChildren(in, steps, 1)
+		steps = o.countWritten(in, steps, 1)
 		if o.pins == 1 && n == 1 {
 			steps = o.guard(steps, in.guards.pin)
 		}
@@ -212,7 +212,18 @@ const longTexts = 2000
 
 // reportResults sets the results of messages that were not inserted although nothing failed. It
 // returns those that must be inserted again.
-func (q *Queue) reportResults(_ context.Context, _ Execer, in *inserts, rows []outgoing) (again []outgoing) {
+func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows []outgoing) (again []outgoing) {
+	var asked, reroutes, discarded bool
+	rerouted := func(o *outgoing) bool {
+		if in.rules.ChildInserts != "" {
+			return o.written > 0
+		}
+		if !asked { // the trigger is new, or its rows cannot be counted
+			asked = true
+			reroutes = q.warnIfReroutes(ctx, ex, in.layout)
+		}
+		return reroutes
+	}
 	for i := range rows {
 		o := &rows[i]
 		o.runs++
@@ -230,7 +241,10 @@ func (q *Queue) reportResults(_ context.Context, _ Execer, in *inserts, rows []o
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
 		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
-		case o.found == OnceThere || !in.lacks || o.inChildren > 0:
+		case o.found == OnceThere || !in.lacks || rerouted(o):
+			if o.Unique == nil {
+				o.found = OnceDone
+			}
 			o.acknowledge()
 			if o.tell {
 				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))
@@ -238,13 +252,25 @@ func (q *Queue) reportResults(_ context.Context, _ Execer, in *inserts, rows []o
 		case o.found == schema.OnceUnseen && o.runs < MaxOnce:
 			again = append(again, *o)
 		default:
-			if in.rules.Rows > 0 || in.layout.Old() { // the table may have gained a trigger or child tables
-				q.forget()
-			}
+			discarded = true
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w; if it stores the row elsewhere, set Table.Reroutes", q.name, schema.KeptOut(in.layout.Name))))
 		}
 	}
+	if (reroutes || discarded) && (in.rules.Rows > 0 || in.layout.Old()) { // the table may have gained a trigger or child tables
+		q.forget()
+	}
 	return again
+}
+
+// warnIfReroutes reports whether a trigger or rule may store new rows elsewhere, and logs that once. It
+// returns false after an error, so that no message counts as published without a reason.
+func (q *Queue) warnIfReroutes(ctx context.Context, ex Execer, l *Layout) bool {
+	if lacks, err := l.Lacks(consume.StatementContext(ctx, q.db), ex); lacks || err != nil {
+		return false
+	}
+	consume.WarnOnce(q.db, l.Ref(), "a trigger or rule may store new rows in another table",
+		"hint", "a message counts as published if it writes any row; set Table.Reroutes if it stores every message")
+	return true
 }
 
 // noted makes an INSERT step record in o whether it inserted a row.
@@ -260,16 +286,16 @@ func (o *outgoing) noted(s Step, lacks bool) Step {
 	return s
 }
 
-// countChildren adds a step that adds the counter of [SetRules].ChildInserts, times sign, to
-// o.inChildren.
-func (o *outgoing) countChildren(in *inserts, steps []Step, sign int64) []Step {
+// countWritten adds a step that adds the counter of [SetRules].ChildInserts, times sign, to
+// o.written.
+func (o *outgoing) countWritten(in *inserts, steps []Step, sign int64) []Step {
 	if in.rules.ChildInserts == "" || !in.lacks {
 		return steps
 	}
 	return append(steps, Step{SQL: in.rules.ChildInserts, Rows: func(rows Rows) error {
 		var n int64
 		err := driver.ScanOne(rows, &n)
-		o.inChildren += sign * n
+		o.written += sign * n
 		return err
 	}})
 }

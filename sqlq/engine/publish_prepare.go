@@ -87,6 +87,9 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	if in.rules, err = consume.ReadSetRules(ctx, q.db, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
+	if in.lacks && in.rules.ChildInserts != "" {
+		q.warnIfReroutes(ctx, db, l)
+	}
 	if in.fragility != Fragile { // no trigger, constraint or custom index can make a row wait
 		in.rules.LockTimeout = ""
 	}

@@ -20,7 +20,7 @@ type outgoing struct {
 	found int    // the outcome, such as OnceDone
 	runs  int    // number of insert attempts
 
-	inChildren int64 // the rows that its INSERT has added to child tables
+	written int64 // the rows that its INSERT has written; see [SetRules].ChildInserts
 
 	single bool  // the row must not be part of a set
 	probes bool  // see [KeyGuards]

@@ -24,27 +24,27 @@ func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layou
 	rules := engine.SetRules{Bytes: 1 << 20, Guard: keepsRows(l), IDs: true, Shares: true}
 	// A set finds repeated keys by comparing their bytes, so the collation must do the same.
 	rows, err := db.Query(ctx, "SELECT "+rules.Guard+`, NOT EXISTS (SELECT 1 FROM pg_attribute AS a JOIN pg_collation AS c ON c.oid = a.attcollation
-		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic),
-		EXISTS (SELECT 1 FROM pg_class WHERE oid = to_regclass($1::text) AND relkind = 'r' AND relhassubclass)`, l.Ref(), l.Unique, l.Group)
+		WHERE a.attrelid = to_regclass($1::text) AND a.attname IN ($2::text, $3::text) AND NOT c.collisdeterministic)`, l.Ref(), l.Unique, l.Group)
 	if err != nil {
 		return rules, err
 	}
-	var keeps, exact, children bool
+	var keeps, exact bool
 	if rows.Next() {
-		err = rows.Scan(&keeps, &exact, &children)
+		err = rows.Scan(&keeps, &exact)
 	}
-	if keeps {
-		rules.Rows = 1000
-	} else {
-		rules.Limit = "each message needs its own INSERT, because a BEFORE INSERT trigger or a rule could discard rows"
-	}
-	if !keeps && children {
-		rules.ChildInserts = "SELECT CAST(sum(pg_stat_get_xact_tuples_inserted(id)) AS bigint) FROM unnest(" + family("to_regclass("+literal(l.Ref())+")") + ") AS id"
+	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil {
+		return rules, err
 	}
 	text := func(r engine.Role) bool { return !l.Has(r) || l.Column(r).Kind == engine.KindText }
 	rules.Keys = exact && text(engine.RoleUnique) && text(engine.RoleGroup)
 	rules.LockTimeout = d.KeyGuards(l, "").Probe
-	return rules, errors.Join(err, rows.Err(), rows.Close())
+	if keeps {
+		rules.Rows = 1000
+		return rules, nil
+	}
+	rules.Limit = "each message needs its own INSERT, because a BEFORE INSERT trigger or a rule could discard rows"
+	rules.ChildInserts, err = rerouteCounter(ctx, db, l)
+	return rules, err
 }
 
 // keepsRows returns the condition that an INSERT into the table either fails or stores all its

@@ -21,19 +21,22 @@ const setRows = 32
 // SetRules implements engine.SetDialect. An integer id without a DEFAULT clause is the rowid.
 func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
 	rules := engine.SetRules{Bytes: 1 << 20, Guard: "NOT EXISTS (SELECT 1 " + insertHooks(l) + ")", Shares: true}
-	rows, err := db.Query(ctx, fmt.Sprintf("SELECT %s, EXISTS (SELECT 1 FROM pragma_table_info(?1, nullif(?2, '')) WHERE name = ?3 COLLATE NOCASE AND pk = 1 AND dflt_value IS NULL)",
-		rules.Guard), l.Name, l.Place(), l.ID)
+	rows, err := db.Query(ctx, fmt.Sprintf("SELECT %s, %s, EXISTS (SELECT 1 FROM pragma_table_info(?1, nullif(?2, '')) WHERE name = ?3 COLLATE NOCASE AND pk = 1 AND dflt_value IS NULL)",
+		rules.Guard, reroutes(l)), l.Name, l.Place(), l.ID)
 	if err != nil {
 		return rules, err
 	}
-	var keeps, rowid bool
+	var keeps, rerouted, rowid bool
 	if rows.Next() {
-		err = rows.Scan(&keeps, &rowid)
+		err = rows.Scan(&keeps, &rerouted, &rowid)
 	}
 	if keeps {
 		rules.Rows = setRows
 	} else {
 		rules.Limit = "each message needs its own INSERT, because a trigger or an ON CONFLICT clause could discard rows"
+	}
+	if rerouted {
+		rules.ChildInserts = "SELECT total_changes()"
 	}
 	rules.IDs = rowid && strings.EqualFold(l.Column(engine.RoleID).Type, "INTEGER")
 	return rules, errors.Join(err, rows.Err(), rows.Close())

@@ -25,11 +25,19 @@ func (dialect) Fragility(ctx context.Context, db engine.Execer, l *engine.Layout
 	return engine.Sturdy, nil
 }
 
-// insertHooks returns the FROM and WHERE clauses that find the table's triggers and possible
-// conflict clauses. The catalog does not list the events of a trigger, so each one counts.
+// insertHooks returns the FROM and WHERE clauses that find the table's possible INSERT triggers and
+// conflict clauses. The catalog does not list the event of a trigger, but its text names it.
 func insertHooks(l *engine.Layout) string {
-	return fmt.Sprintf("FROM %s WHERE tbl_name = %s COLLATE NOCASE AND (type = 'trigger' OR type = 'table' AND sql LIKE '%%conflict%%')",
+	return fmt.Sprintf("FROM %s WHERE tbl_name = %s COLLATE NOCASE AND (type = 'trigger' AND sql LIKE '%%insert%%' OR type = 'table' AND sql LIKE '%%conflict%%')",
 		masterOf(l), literal(l.Name))
+}
+
+// Missing implements engine.Dialect.
+func (dialect) Missing(l *engine.Layout) string { return "SELECT 1 WHERE NOT " + reroutes(l) }
+
+// reroutes returns the condition that a trigger of the table can both write a row and ignore its own.
+func reroutes(l *engine.Layout) string {
+	return "EXISTS (SELECT 1 " + insertHooks(l) + " AND sql LIKE '%raise%ignore%' AND (sql LIKE '%into%' OR sql LIKE '%update%set%'))"
 }
 
 // masterOf returns the catalog table of the schema of l.

@@ -178,8 +178,8 @@ func (r *retention) run(ctx context.Context, p *purge) error {
 	switch {
 	case err != nil:
 		return r.q.db.Dialect.Explain(r.Name(), fmt.Errorf("deleting %s: %w", p.kind, err))
-	case p.rejection != nil:
-		r.Logger.Warn("retention skipped rows that the database would not delete", "service", r.Name(), "kind", p.kind, "error", p.rejection)
+	case p.rejection != nil, p.skipped > 0:
+		r.Logger.Warn("retention skipped rows that the database would not delete", "service", r.Name(), "kind", p.kind, "error", cmp.Or[error](p.rejection, errDeleteSkipped))
 	}
 	return nil
 }

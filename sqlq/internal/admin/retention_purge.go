@@ -44,8 +44,9 @@ type purge struct {
 	own    string        // the group of the queue whose dead letters these are
 	ranges []indexRange  // together they contain all such rows
 
-	rejection error // why the database has rejected or skipped the deletion of a row, or nil
+	rejection error // why the database has rejected the deletion of a row, or nil
 	rejected  int
+	skipped   int64 // deletions that left their row behind without an error
 }
 
 // Purge deletes the rows that were processed more than olderThan ago.
@@ -63,10 +64,14 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 		return 0, err
 	}
 	deleted, err := p.run(ctx)
-	if err = cmp.Or(err, p.rejection); err != nil {
-		err = q.db.Dialect.Explain(q.name, fmt.Errorf("purging processed rows: %w", err))
+	err = cmp.Or(err, p.rejection)
+	switch {
+	case err != nil, p.skipped >= purgeRows:
+		return deleted, q.db.Dialect.Explain(q.name, fmt.Errorf("purging processed rows: %w", cmp.Or[error](err, errDeleteSkipped)))
+	case p.skipped > 0: // a trigger may protect a few rows on purpose
+		consume.Logger(q.db).Warn("purge skipped rows that the database would not delete", "table", p.l.Ref(), "rows", p.skipped, "error", errDeleteSkipped)
 	}
-	return deleted, err
+	return deleted, nil
 }
 
 // processedPurge returns the purge of the queue's processed rows.
@@ -265,7 +270,7 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	if err = p.db.Batch(ctx, p.db.DB, func() []driver.Step { return steps }); err == nil && n < due {
-		p.rejection = errDeleteSkipped
+		p.skipped += due - n
 	}
 	return n, err
 }

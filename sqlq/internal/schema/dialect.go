@@ -170,8 +170,9 @@ type Dialect interface {
 	Savepoint(name string) (set, back, let string)
 	// Fragility returns the effect of a failed INSERT into the table on its transaction.
 	Fragility(ctx context.Context, db driver.Execer, l *Layout) (Fragility, error)
-	// Missing returns an empty string if a successful INSERT always stores its row. Otherwise it
-	// returns a query with one row, and an INSERT that affects no row counts as discarded.
+	// Missing returns a query to run after an INSERT succeeds without affecting a row. It returns a
+	// row if the message is lost, and none if a trigger or rule may have stored it. It is empty if
+	// a successful INSERT always stores its row.
 	Missing(l *Layout) string
 	// Follow returns statements that run two inserts on one connection. first inserts one row.
 	// second is an INSERT .. SELECT without FROM, in which [NewRowID] stands for the column id of

@@ -28,8 +28,9 @@ type SetRules struct {
 
 	// Limit tells the user which fast path the table cannot use, and why. It is empty if none.
 	Limit string
-	// ChildInserts, if set, is a query for a counter of the rows that the session has inserted into
-	// child tables. It proves that a row was stored although its INSERT reported none.
+	// ChildInserts, if set, is a query for a counter of the rows that the session has written to the
+	// tables that a trigger or rule may reroute rows to. It shows that a row was stored although its
+	// INSERT reported none. Without it, [Dialect.Missing] decides.
 	ChildInserts string
 }
 
