@@ -41,6 +41,7 @@ const tenant = "müller & 'sons'"
 type fixture struct {
 	db      outbox.DB
 	version int
+	dump    string // the SQL that created the tables
 	markIn  func(context.Context, engine.Execer, *settle.Delivery) (bool, error)
 }
 
@@ -60,22 +61,22 @@ func load(t *testing.T, kind string, version int) fixture {
 		restore("sqlite", dsn)
 		db, err := sqlite.Open(dsn, sqlite.Options{})
 		require.NoError(t, err)
-		return newFixture(t, db, db.Close, version)
+		return newFixture(t, db, db.Close, version, dump)
 	case sqltest.Postgres:
 		restore("pgx", dsn)
 		db, err := postgres.Open(dsn, postgres.Options{})
 		require.NoError(t, err)
-		return newFixture(t, db, db.Close, version)
+		return newFixture(t, db, db.Close, version, dump)
 	}
 	restore("mysql", dsn+"?multiStatements=true")
 	db, err := mysql.Open(dsn, mysql.Options{})
 	require.NoError(t, err)
-	return newFixture(t, db, db.Close, version)
+	return newFixture(t, db, db.Close, version, dump)
 }
 
-func newFixture[T any](t *testing.T, db inbox.DB[T], closeDB func() error, version int) fixture {
+func newFixture[T any](t *testing.T, db inbox.DB[T], closeDB func() error, version int, dump []byte) fixture {
 	t.Cleanup(func() { assert.NoError(t, closeDB()) })
-	return fixture{db, version, inbox.New(db, inbox.Options{Consumer: "billing", Logger: sqltest.Quiet}).MarkIn}
+	return fixture{db, version, string(dump), inbox.New(db, inbox.Options{Consumer: "billing", Logger: sqltest.Quiet}).MarkIn}
 }
 
 func (f fixture) queue(group string) *engine.Queue {
@@ -123,15 +124,15 @@ func (l *log) await(t *testing.T, bodies int) {
 	}, sqltest.Deadline, 5*time.Millisecond)
 }
 
-// Version 3 exists only between two migrations: cfe31aa released versions 3 and 4 together.
+// Versions 3 and 7 to 15 exist only between migrations: each was released together with a later one.
 func TestReleasedTables_Open(t *testing.T) {
 	for _, kind := range kinds {
-		for _, version := range []int{1, 2, 4, 5, 6} {
+		for _, version := range []int{1, 2, 4, 5, 6, 16} {
 			for _, mode := range []string{"unchanged", "migrated"} {
 				t.Run(fmt.Sprintf("%s/v%d/%s", kind, version, mode), func(t *testing.T) {
 					t.Parallel()
-					if kind != sqltest.SQLite && version != 1 && (version != 6 || mode == "migrated") {
-						services.TestAll(t) // make test has the oldest and the newest format on each server
+					if kind != sqltest.SQLite && version != 1 && (version < 6 || mode == "migrated") {
+						services.TestAll(t) // CI has the oldest and the two newest formats on each server
 					}
 					f := load(t, kind, version)
 					if mode == "migrated" && !f.migrate(t) {
@@ -146,6 +147,12 @@ func TestReleasedTables_Open(t *testing.T) {
 					if version >= 6 {
 						t.Run("typed jobs", f.testTypedJobs)
 						t.Run("control", f.testControl)
+					}
+					if version >= 16 {
+						t.Run("job records", f.testRecords)
+						t.Run("steps", f.testSteps)
+						t.Run("batches", f.testBatches)
+						t.Run("worker reports", f.testReports)
 					}
 				})
 			}

@@ -119,7 +119,7 @@ func (f fixture) testPauseAndPermits(t *testing.T, ctl *control.Control) {
 	require.NoError(t, stop())
 }
 
-// The release took all 1,000 tokens of a bucket that regains three a year.
+// The release took all tokens of a large bucket that regains three a year.
 func testTokenBucket(t *testing.T, ctl *control.Control) {
 	q := new(settlemem.Broker).Queue("drained")
 	require.NoError(t, q.Publish(t.Context(), make([]settle.Message, 300)...))

@@ -30,8 +30,8 @@ func dump(db *sql.DB, driver string) {
 			fmt.Printf("INSERT INTO %s (%s) VALUES (%s);\n", table, strings.Join(names, ", "), values)
 		}
 		check(rows.Err())
-	}
-	if driver == "pgx" {
-		fmt.Println("SELECT setval(pg_get_serial_sequence('jobs', 'id'), max(id)) FROM jobs;")
+		if driver == "pgx" && (table == "jobs" || table == "tasks") {
+			fmt.Printf("SELECT setval(pg_get_serial_sequence('%s', 'id'), max(id)) FROM %[1]s;\n", table)
+		}
 	}
 }

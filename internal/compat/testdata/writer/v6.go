@@ -63,7 +63,7 @@ func writeControl() {
 	}
 
 	// This token bucket is emptied, and takes three centuries to refill.
-	const burst = 1000
+	const burst = 900 // bac4fa6 stalls once a bucket needs over 292 years to refill
 	check(ctl.SetLimit(ctx, "drained", control.Limit{Rate: 1e-7, Burst: burst}))
 	drained := new(settlemem.Broker).Queue("drained")
 	check(drained.Publish(ctx, make([]settle.Message, burst)...))
