@@ -1,0 +1,49 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+)
+
+// exceptions holds the lines of the file of accepted differences for one package.
+type exceptions struct {
+	reasons map[string]string // why a test's result may differ
+	renamed map[string]string // the current name of a private identifier
+}
+
+var acceptedLine = regexp.MustCompile(`^(\S+) (\S+) (\S+) (corrected|wording|renamed): (.+)$`)
+
+// readAccepted returns the accepted differences from a release, by package.
+func readAccepted(path, release string) (map[string]exceptions, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	all := map[string]exceptions{}
+	for i, line := range strings.Split(string(text), "\n") {
+		line = strings.Join(strings.Fields(line), " ")
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		match := acceptedLine.FindStringSubmatch(line)
+		if match == nil {
+			return nil, fmt.Errorf(`%s:%d: expected RELEASE PACKAGE NAME, then "corrected:", "wording:" or "renamed:" and its text`, path, i+1)
+		}
+		if match[1] != release {
+			continue
+		}
+		pkg, name := match[2], match[3]
+		kind, value := match[4], match[5]
+		if _, ok := all[pkg]; !ok {
+			all[pkg] = exceptions{reasons: map[string]string{}, renamed: map[string]string{}}
+		}
+		if kind == "renamed" {
+			all[pkg].renamed[name] = value
+		} else {
+			all[pkg].reasons[name] = kind + ": " + value
+		}
+	}
+	return all, nil
+}
