@@ -127,6 +127,7 @@ func (p profile) fixture(t *testing.T) settletest.Fixture {
 			settletest.RuleReceiveNone:    "a Receive that fails ends its session",
 		},
 		CountsSnoozes: true,
+		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Concurrency:   6,
 		Parallel:      true,
 		Deadline:      patience,

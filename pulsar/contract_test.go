@@ -49,6 +49,7 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 		},
 		Gaps:          p.gaps(),
 		CountsSnoozes: p.copies,
+		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Concurrency:   6,
 		Echoes:        p.kind == Shared, // see duplicates.go
 		Deadline:      services.Patience(15 * time.Second),

@@ -118,6 +118,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 		},
 		Gaps:          withAnswers(gaps),
 		CountsSnoozes: true,
+		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Deadline:      services.Patience(15 * time.Second),
 		Concurrency:   6,
 	}

@@ -36,6 +36,7 @@ func TestContract(t *testing.T) {
 func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 	return settletest.Fixture{
 		CountsSnoozes: true,
+		Lease:         50 * time.Millisecond, // deliveries have no lease
 		New: func(_ testing.TB, spec settletest.Spec) *settletest.Queue {
 			broker := newBroker()
 			server := memtest.Serve(broker)

@@ -3,6 +3,7 @@ package settletest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 
@@ -19,6 +20,34 @@ func (c *testCase) sever() {
 	defer cancel()
 	if err := c.queue.Sever(ctx); err != nil {
 		c.Fatalf("settletest: Queue.Sever failed: %v", err)
+	}
+}
+
+// canSever reports whether the fixture supports sever.
+func (c *testCase) canSever() bool { return c.queue.Sever != nil && !c.fixture.hasGap(RuleSever) }
+
+// endedAfterLoss is like mayHaveEnded for a message whose nth delivery was severed. The broker cannot
+// have applied the verdict of that delivery, so a lost verdict counts only for a later one.
+func (c *testCase) endedAfterLoss(name string, nth int) bool {
+	return c.journal.hasEnded(name) || c.journal.handled(name) > nth && c.journal.mayHaveEnded(name)
+}
+
+// allMayHaveEnded reports whether mayHaveEnded is true for every message.
+func (c *testCase) allMayHaveEnded(names []string) bool {
+	return count(names, c.journal.mayHaveEnded) == len(names)
+}
+
+// expectOnlyUnconfirmed checks that the queue holds no more messages than the named ones whose final
+// verdict was lost. No consumer may be open.
+func (c *testCase) expectOnlyUnconfirmed(names []string) {
+	c.Helper()
+	unconfirmed := len(names) - c.countEnded(names)
+	if unconfirmed == 0 {
+		c.expectRemaining(0)
+	} else if c.queue.Remaining != nil {
+		if got, ok := c.awaitRemaining(func(n int) bool { return n <= unconfirmed }); !ok {
+			c.fatal("%d messages are in the queue, and at most %d should be. %s", got, unconfirmed, c.journal)
+		}
 	}
 }
 
@@ -51,7 +80,7 @@ func (c *testCase) checkLossInHandler(workers int) {
 	c.sever()
 	c.publish(all[1:]...)
 	wait.open()
-	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged after the session was lost")
+	c.await(func() bool { return c.endedAfterLoss(all[0], 1) && c.allMayHaveEnded(all[1:]) }, "not every message was acknowledged after the session was lost")
 	s.stop()
 	first := c.journal.settlementsOf(all[0])[0]
 	if !isLost(first.Err) {
@@ -60,7 +89,7 @@ func (c *testCase) checkLossInHandler(workers int) {
 	if n := c.journal.handled(all[0]); n < 2 {
 		c.fail("the message whose delivery was lost was not redelivered")
 	}
-	c.expectRemaining(0)
+	c.expectOnlyUnconfirmed(all)
 }
 
 // checkSettleAfterLoss loses a delivery and then settles it directly on the consumer.
@@ -121,7 +150,7 @@ func (c *testCase) checkContextAfterLoss(prefetch int) {
 	if !errors.Is(got.err, context.Canceled) || !isLost(got.cause) {
 		c.fatal("the error of the handler's context is %v and its cause %v", got.err, got.cause)
 	}
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not redelivered")
+	c.await(func() bool { return c.endedAfterLoss("m00", 1) }, "the message was not redelivered")
 	s.stop()
 }
 
@@ -145,7 +174,7 @@ func caseSeverAttempt(c *testCase) {
 	c.await(func() bool { return c.journal.handled("m00") == 3 }, "the message was not handled a third time")
 	c.sever()
 	wait.open()
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not acknowledged after the session was lost")
+	c.await(func() bool { return c.endedAfterLoss("m00", 3) }, "the message was not acknowledged after the session was lost")
 	// The retry of the second attempt may have been lost with the session, so that attempt can
 	// repeat.
 	if !c.eventually(func() bool {
@@ -166,21 +195,40 @@ func caseReopen(c *testCase, workers int) {
 		part := all[10*i : 10*i+10]
 		c.publish(part...)
 		if i%2 == 1 { // sever a busy session in odd rounds, and an idle one otherwise
-			c.await(func() bool { return c.countEnded(part) > 0 }, "no message was acknowledged after the session was lost %s", plural(i, "time"))
+			c.await(func() bool { return count(part, c.journal.mayHaveEnded) > 0 }, "no message was acknowledged after the session was lost %s", plural(i, "time"))
 		} else {
-			c.await(func() bool { return c.journal.allEnded(part) }, "not every message was acknowledged after the session was lost %s", plural(i, "time"))
+			c.await(func() bool { return c.allMayHaveEnded(part) }, "not every message was acknowledged after the session was lost %s", plural(i, "time"))
 		}
 		c.sever()
 	}
-	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was acknowledged in the end")
+	c.await(func() bool { return c.allMayHaveEnded(all) }, "not every message was acknowledged in the end")
+	c.expectConfirmedAck()
 	s.stop() // messages whose ack was lost may remain in the queue
+}
+
+// expectConfirmedAck publishes one message after another until the source confirms an ack. It finds a
+// source that reports every ack as lost once it has lost a session.
+func (c *testCase) expectConfirmedAck() {
+	c.Helper()
+	var probes []string
+	c.await(func() bool {
+		if c.countEnded(probes) > 0 {
+			return true
+		}
+		if c.allMayHaveEnded(probes) {
+			name := fmt.Sprintf("probe-%d", len(probes))
+			probes = append(probes, name)
+			c.publish(name)
+		}
+		return false
+	}, "no ack of a new message succeeded after the last lost session")
 }
 
 // caseOutOfOrder finds a source that treats an ack as cumulative, as a committed offset is.
 func caseOutOfOrder(c *testCase) {
 	c.variant = "after Close"
 	c.checkEarlierSurvives(false)
-	if c.queue.Sever != nil && !c.fixture.hasGap(RuleSever) {
+	if c.canSever() {
 		c.variant = "after a lost session"
 		c.checkEarlierSurvives(true)
 	}

@@ -134,7 +134,7 @@ func casePauseSever(c *testCase) {
 		c.fail("a message came in a pause. %s", c.journal)
 	}
 	s.subscription().Resume()
-	c.await(func() bool { return c.journal.allEnded([]string{"m00", "m01"}) }, "not every message was acknowledged after Resume")
+	c.await(func() bool { return c.endedAfterLoss("m00", 1) && c.journal.mayHaveEnded("m01") }, "not every message was acknowledged after Resume")
 	s.stop()
-	c.expectRemaining(0)
+	c.expectOnlyUnconfirmed(names(2))
 }

@@ -65,21 +65,32 @@ func (c *testCase) scriptHandler(scripts map[string]script) settle.Handler {
 	})
 }
 
-// countEnded returns how many of the messages were acked, dropped or dead-lettered.
-func (c *testCase) countEnded(names []string) int {
+// count returns the number of names for which match is true.
+func count(names []string, match func(name string) bool) int {
 	n := 0
 	for _, name := range names {
-		n += min(c.journal.ended(name), 1)
+		if match(name) {
+			n++
+		}
 	}
 	return n
 }
 
-// awaitEnded waits until want of the messages have ended. The deadline restarts whenever one ends,
-// because a slow source may need longer than one deadline for all of them.
+// countEnded returns how many of the messages were acked, dropped or dead-lettered.
+func (c *testCase) countEnded(names []string) int { return count(names, c.journal.hasEnded) }
+
+// awaitEnded waits until want of the messages have ended.
 func (c *testCase) awaitEnded(names []string, want int, missing string) {
 	c.Helper()
-	for ended := c.countEnded(names); ended < want; ended = c.countEnded(names) {
-		c.await(func() bool { return c.countEnded(names) > ended }, "%s: %d of %d have, and no other follows", missing, ended, len(names))
+	c.awaitCount(names, c.journal.hasEnded, want, missing)
+}
+
+// awaitCount waits until done is true for want of the messages. The deadline restarts whenever their
+// number grows, because a slow source may need longer than one deadline for all of them.
+func (c *testCase) awaitCount(names []string, done func(name string) bool, want int, missing string) {
+	c.Helper()
+	for n := count(names, done); n < want; n = count(names, done) {
+		c.await(func() bool { return count(names, done) > n }, "%s: %d of %d have, and no other follows", missing, n, len(names))
 	}
 }
 
@@ -194,16 +205,16 @@ func caseGoroutines(c *testCase) {
 	spec := c.countingSpec()
 	spec.Delay = c.fixture.Delay
 	c.open(spec)
-	for round := range 3 {
-		all := names(20 * (round + 1))[20*round:]
-		scripts, _ := c.randomScripts(all)
-		c.publish(all...)
+	all := names(60)
+	scripts, _ := c.randomScripts(all) // a message whose ack was lost can reappear in a later round
+	for part := range slices.Chunk(all, 20) {
+		c.publish(part...)
 		s := c.serve(serviceConfig{options: c.options(8), handler: c.scriptHandler(scripts)})
-		c.awaitEnded(all, len(all)/2, "half of the messages have not ended")
+		c.awaitCount(part, c.journal.mayHaveEnded, len(part)/2, "half of the messages have not ended")
 		if c.queue.Sever != nil {
 			c.sever()
 		}
-		c.awaitEnded(all, len(all), "not every message has ended")
+		c.awaitCount(part, c.journal.mayHaveEnded, len(part), "not every message has ended")
 		s.stop()
 	}
 }

@@ -42,7 +42,7 @@ func (c *testCase) injectFault(field string, change func(context.Context) (func(
 	}
 }
 
-// rejectedName is the one message among twenty for which the server rejects an action.
+// rejectedName is the one message for which the server rejects an action.
 const rejectedName = "m06"
 
 func caseRefusedAck(c *testCase, workers int) {
@@ -51,7 +51,12 @@ func caseRefusedAck(c *testCase, workers int) {
 	c.expectNoDeadLetters()
 }
 
-func caseRefusedRetry(c *testCase, workers int) {
+func caseRefusedRetry(c *testCase) {
+	workers((*testCase).checkRejectedRetry)(c)
+	c.checkOriginalSurvives(c.countingSpec(), settle.ActionRetry, settle.Retry(errFault))
+}
+
+func (c *testCase) checkRejectedRetry(workers int) {
 	c.checkRejection(workers, c.countingSpec(), settle.ActionRetry, func(seen *journal) settle.Outcome {
 		if seen.retried(rejectedName) {
 			return settle.Ack()
@@ -61,7 +66,12 @@ func caseRefusedRetry(c *testCase, workers int) {
 	c.expectNoDeadLetters()
 }
 
-func caseRefusedDeadLetter(c *testCase, workers int) {
+func caseRefusedDeadLetter(c *testCase) {
+	workers((*testCase).checkRejectedDeadLetter)(c)
+	c.checkOriginalSurvives(c.limitSpec(5), settle.ActionDeadLetter, settle.DeadLetter(errFault))
+}
+
+func (c *testCase) checkRejectedDeadLetter(workers int) {
 	c.checkRejection(workers, c.limitSpec(5), settle.ActionDeadLetter, func(*journal) settle.Outcome { return settle.DeadLetter(errFault) })
 	if cause := c.expectDeadLetters(rejectedName)[rejectedName].Cause; cause != "" && !strings.Contains(cause, errFault.Error()) {
 		c.fail("the dead letter carries the cause %q, and the handler gave %q", cause, errFault)

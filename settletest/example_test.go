@@ -3,6 +3,7 @@ package settletest_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/settlemem"
@@ -38,6 +39,7 @@ func ExampleRun() {
 				}
 				return queue
 			},
+			Lease: 50 * time.Millisecond, // settlemem has no leases
 			Refused: func(testing.TB) (settle.Source, settle.Options) {
 				return new(settlemem.Broker).Queue("orders"), settle.Options{MaxAttempts: 3, DeadLetter: "orders"}
 			},

@@ -1,24 +1,3 @@
-// Package settletest is the contract test suite for implementations of [settle.Source]. To unit
-// test a service that uses settle, see package settlemem instead.
-//
-// Describe the backend with a [Fixture] and call [Run]. Each [Rule] runs as a subtest on a new
-// queue:
-//
-//	func TestContract(t *testing.T) {
-//		settletest.Run(t, settletest.Fixture{
-//			New: func(t testing.TB, spec settletest.Spec) *settletest.Queue {
-//				q := createQueue(t, spec)
-//				return &settletest.Queue{Source: q, Publish: q.Publish, DeadLetter: q.DeadLetter}
-//			},
-//			Gaps: map[settletest.Rule]string{
-//				settletest.RuleSever: "the broker cannot drop a connection on request",
-//			},
-//		})
-//	}
-//
-// A failure states the broken rule and the events that the suite observed. A rule that needs an
-// optional field of [Queue] fails until the field is set or the rule is listed in Fixture.Gaps. A
-// source that promises order across consumers should also set Fixture.Ordered.
 package settletest
 
 import (
@@ -76,6 +55,12 @@ type Fixture struct {
 	// the broker's clock. The default is 250 ms.
 	Delay time.Duration
 
+	// Lease is the shortest lease (visibility timeout, ack deadline) that New can give a queue.
+	// [RuleLease] requests it in Spec.Lease and runs handlers for three times as long. If New cannot
+	// change the lease, set Lease to the one that it uses. A backend without leases may set any short
+	// duration. The default is 2 s.
+	Lease time.Duration
+
 	// Parallel declares that other tests run alongside the suite. The leak check then considers
 	// only goroutines that descend from the test. It misses those started by [time.AfterFunc], so
 	// run one fixture without Parallel.
@@ -104,6 +89,9 @@ type Spec struct {
 	Delay time.Duration
 	// Batch is the BatchSize of a test that uses HandleBatch, and otherwise 1.
 	Batch int
+	// Lease is the lease duration that [RuleLease] needs: Fixture.Lease, or a multiple of it. A shorter
+	// lease is allowed. It is zero for the other rules, which accept any lease.
+	Lease time.Duration
 }
 
 // Queue is a test queue: the source that consumes it and the operations that the suite performs
@@ -144,6 +132,9 @@ type Queue struct {
 	// with a trigger or a full dead-letter queue. Action 0 rejects its delivery. Other messages
 	// must be unaffected. The returned function ends the rejection. Refuse is called before a
 	// consumer opens, possibly for several messages.
+	//
+	// If the source applies the action with a copy of the message, reject the write of the copy and
+	// not the removal of the original. The suite can then detect a source that removes it too early.
 	//
 	// List actions that cannot be rejected in Gaps: [RuleRefusedAck], [RuleRefusedRetry],
 	// [RuleRefusedDeadLetter] and [RuleRefusedReceive]. If the first three are all gaps, so is

@@ -20,7 +20,9 @@ type journal struct {
 	running      int // handlers that are running
 	peak         int // highest value of running
 	settled      []settle.Settled
-	ends         map[string]int // successful acks, drops and dead-letterings, by name
+	ends         map[string]int            // successful acks, drops and dead-letterings, by name
+	submitted    map[*settle.Delivery]bool // deliveries that the runtime passed to Settle
+	unconfirmed  map[*settle.Delivery]bool // those whose ack, drop or dead-lettering was reported as lost
 	notices      []settle.Notice
 	arrived      []string // names, in the order Receive returned them
 	inFlight     int      // deliveries received and not finally settled
@@ -37,7 +39,12 @@ type handlerCall struct {
 }
 
 func newJournal() *journal {
-	return &journal{byName: make(map[string][]*handlerCall), ends: make(map[string]int)}
+	return &journal{
+		byName:      make(map[string][]*handlerCall),
+		ends:        make(map[string]int),
+		submitted:   make(map[*settle.Delivery]bool),
+		unconfirmed: make(map[*settle.Delivery]bool),
+	}
 }
 
 // begin records the start of a handler call. The returned function records its end.
@@ -71,6 +78,8 @@ func (j *journal) Settled(_ context.Context, s settle.Settled) {
 	case settle.ActionAck, settle.ActionDrop, settle.ActionDeadLetter:
 		if s.Err == nil {
 			j.ends[nameOf(s.Delivery.Body)]++
+		} else if isLost(s.Err) && j.submitted[s.Delivery] {
+			j.unconfirmed[s.Delivery] = true
 		}
 	}
 }
@@ -92,6 +101,15 @@ func (j *journal) received(got []*settle.Delivery) {
 	j.inFlight += len(got)
 	j.unhandled += len(got)
 	j.maxUnhandled = max(j.maxUnhandled, j.unhandled)
+}
+
+// submit records the start of a Settle call.
+func (j *journal) submit(batch []settle.Settlement) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, s := range batch {
+		j.submitted[s.Delivery] = true
+	}
 }
 
 // removeInFlight records that the runtime no longer holds n deliveries.
@@ -119,6 +137,19 @@ func (j *journal) handled(name string) int {
 // ended returns how often the named message was acked, dropped or dead-lettered.
 func (j *journal) ended(name string) int {
 	return read(j, func(j *journal) int { return j.ends[name] })
+}
+
+// hasEnded reports whether the named message was acked, dropped or dead-lettered.
+func (j *journal) hasEnded(name string) bool { return j.ended(name) > 0 }
+
+// mayHaveEnded reports whether the named message has ended, or the source reported the final verdict
+// of its latest delivery as lost. The broker may have applied that verdict, and then never redelivers
+// the message. Cases that sever a session wait for this instead of ended.
+func (j *journal) mayHaveEnded(name string) bool {
+	return read(j, func(j *journal) bool {
+		calls := j.byName[name]
+		return j.ends[name] > 0 || len(calls) > 0 && j.unconfirmed[calls[len(calls)-1].delivery]
+	})
 }
 
 // retried reports whether a retry of the named message was settled successfully.

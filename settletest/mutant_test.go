@@ -3,6 +3,7 @@ package settletest
 import (
 	"context"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -70,6 +71,8 @@ type mutated struct {
 	*shared
 	registration settle.Registration
 	first        atomic.Pointer[settle.Delivery] // for mutants that remember the first delivery
+	stopped      atomic.Bool                     // Stop was called
+	held         sync.Map                        // what a mutant keeps for each *settle.Delivery of this session
 	active       atomic.Bool                     // this session holds the token of shared.single
 }
 
@@ -91,6 +94,8 @@ type shared struct {
 	unsettled atomic.Int64
 	single    chan struct{} // the active session holds its token; nil: all sessions receive
 	once      atomic.Bool   // for what goes wrong once
+	severed   atomic.Bool   // set by Queue.Sever
+	lease     time.Duration // Spec.Lease
 }
 
 func (m *mutated) Check(r settle.Registration) error {
@@ -171,6 +176,7 @@ func (m *mutated) Settle(ctx context.Context, batch []settle.Settlement) {
 }
 
 func (m *mutated) Stop(ctx context.Context) error {
+	m.stopped.Store(true)
 	if m.stop != nil {
 		return m.stop(m, ctx)
 	}
@@ -213,14 +219,17 @@ func (b mutant) fixture(t testing.TB, deadline time.Duration) Fixture {
 	f := Fixture{
 		Deadline: deadline,
 		Delay:    50 * time.Millisecond,
+		Lease:    50 * time.Millisecond,
 		New: func(t testing.TB, spec Spec) *Queue {
 			m := source(t)
+			m.lease = spec.Lease
 			q := &Queue{
 				Source:    m,
 				Publish:   m.queue.Publish,
 				Remaining: func(context.Context) (int, error) { return m.queue.Len(), nil },
 				Sever: func(context.Context) error {
 					m.broker.Sever()
+					m.severed.Store(true)
 					return nil
 				},
 				PublishAttempt: func(_ context.Context, attempt int, msg settle.Message) error {

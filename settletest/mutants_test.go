@@ -133,6 +133,7 @@ var mutants = []struct {
 	{RuleWorkers, "one delivery at a time", "not 8 handlers run concurrently", oneByOne},
 	{RulePrefetch, "one delivery at a time", "5 deliveries are not in flight", oneByOne},
 	{RuleSlowHandler, "one delivery at a time", "the others do not go on", oneByOne},
+	{RuleLease, "a late ack is rejected", "failed with settle: lease lost", rejectsLateAcks},
 	{RuleLanes, "one delivery at a time", "the other lanes do not go on", oneByOne},
 	{RuleDrainInFlight, "Stop gives back what is in flight", "was not settled", mutant{stop: func(m *mutated, ctx context.Context) error {
 		return m.Consumer.Close(ctx)

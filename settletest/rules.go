@@ -40,6 +40,7 @@ const (
 	RuleWorkers           Rule = "workers"
 	RulePrefetch          Rule = "prefetch"
 	RuleSlowHandler       Rule = "slow-handler"
+	RuleLease             Rule = "lease"
 	RuleLanes             Rule = "lanes"
 	RuleDrainInFlight     Rule = "drain-in-flight"
 	RuleDrainUnstarted    Rule = "drain-unstarted"
@@ -142,6 +143,7 @@ var rules = []struct {
 	{RuleWorkers, "handlers run concurrently, up to Options.Workers"},
 	{RulePrefetch, "at most Options.Prefetch deliveries are in flight"},
 	{RuleSlowHandler, "a slow handler does not hold up the others"},
+	{RuleLease, "a handler that outlasts the lease keeps its delivery, also during a drain, and no other handler gets the message"},
 	{RuleLanes, "the deliveries of one lane are handled one at a time and in order, while other lanes continue"},
 	{RuleDrainInFlight, "at shutdown a running handler finishes and its outcome is applied"},
 	{RuleDrainUnstarted, "at shutdown prefetched messages are released to the queue"},
@@ -158,8 +160,8 @@ var rules = []struct {
 	{RuleSeverAttempt, "the attempt does not decrease when a session is lost"},
 	{RuleReopen, "after a lost session the consumer recovers and handles both queued and new messages"},
 	{RuleRefusedAck, "a message whose ack is rejected is reported with the reason, blocks no other, is neither looped nor dead-lettered, and is acknowledged once the server allows it"},
-	{RuleRefusedRetry, "a message whose retry is rejected is reported with the reason, blocks no other, does not loop, and is retried once the server allows it"},
-	{RuleRefusedDeadLetter, "a message whose dead letter is rejected is reported with the reason, blocks no other, does not loop, and is dead-lettered once the server allows it"},
+	{RuleRefusedRetry, "a message whose retry is rejected is reported with the reason, blocks no other, does not loop, survives the end of its session, and is retried once the server allows it"},
+	{RuleRefusedDeadLetter, "a message whose dead letter is rejected is reported with the reason, blocks no other, does not loop, survives the end of its session, and is dead-lettered once the server allows it"},
 	{RuleRefusedReceive, "a message that the server does not deliver is reported with the reason, blocks no other, and arrives once the server allows it"},
 	{RuleRefusedSettle, "a rejected settlement returns a RefusedError whose reason is the same for every message, and the rest of the batch is settled"},
 	{RuleCause, "a cause of any length and any characters settles, and the dead letter has the beginning of it"},

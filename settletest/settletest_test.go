@@ -200,6 +200,7 @@ func TestAFixtureThatIsWrongRunsNothing(t *testing.T) {
 	}{
 		{func(f *Fixture) { f.New = nil }, "Fixture.New is nil"},
 		{func(f *Fixture) { f.Deadline = -1 }, "Fixture.Deadline is -1ns"},
+		{func(f *Fixture) { f.Lease = -1 }, "Fixture.Lease is -1ns"},
 		{func(f *Fixture) { f.Delay = time.Hour }, "too near to a Delay of 1h0m0s"},
 		{func(f *Fixture) { f.Gaps = map[Rule]string{"of thumb": "why not"} }, `"of thumb", which does not exist`},
 		{func(f *Fixture) { f.Gaps = map[Rule]string{RuleAck: " "} }, `"ack" without a reason`},

@@ -72,6 +72,7 @@ func (s *spyConsumer) Settle(ctx context.Context, batch []settle.Settlement) {
 			s.spy.c.Errorf("settletest: a defect of the runtime: it asked for %v on message %q", a, nameOf(batch[i].Delivery.Body))
 		}
 	}
+	s.spy.journal.submit(batch)
 	s.Consumer.Settle(ctx, batch)
 	finished := 0
 	for i := range batch {

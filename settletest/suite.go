@@ -13,6 +13,7 @@ import (
 const (
 	defaultDeadline = 15 * time.Second
 	defaultDelay    = 250 * time.Millisecond
+	defaultLease    = 2 * time.Second
 )
 
 // Run tests the fixture's source against every rule, each in a subtest named after the rule. It
@@ -86,6 +87,9 @@ func (f *Fixture) validate(t testing.TB) bool {
 	if f.Deadline < 0 || f.Delay < 0 {
 		invalid("Fixture.Deadline is %v and Fixture.Delay %v: use positive durations, or zero for the defaults", f.Deadline, f.Delay)
 	}
+	if f.Lease < 0 {
+		invalid("Fixture.Lease is %v: use a positive duration, or zero for the default", f.Lease)
+	}
 	if f.Deadline > 0 && f.Deadline < 8*f.Delay {
 		invalid("Fixture.Deadline is %v, too near to a Delay of %v: the cases wait for several delays; raise it to eight times Delay", f.Deadline, f.Delay)
 	}
@@ -128,6 +132,9 @@ func (f *Fixture) summary() string {
 		if reason, ok := f.Gaps[r]; ok {
 			fmt.Fprintf(&b, "\n\tgap %q (%s): %s", r, r.Sentence(), reason)
 		}
+	}
+	if f.Lease == 0 && !f.hasGap(RuleLease) {
+		fmt.Fprintf(&b, "\n\tFixture.Lease is not set, so the rule %q tests only leases of up to %v", RuleLease, defaultLease)
 	}
 	return b.String()
 }

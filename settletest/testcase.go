@@ -201,20 +201,26 @@ func (c *testCase) expectRemaining(want int) {
 		}
 		return
 	}
-	var got int
+	if got, ok := c.awaitRemaining(func(n int) bool { return n == want }); !ok {
+		c.fatal("%d messages are in the queue, and %d should be. %s", got, want, c.journal)
+	}
+}
+
+// awaitRemaining waits until accept is true for the result of Queue.Remaining. It returns the last
+// result, and false at the deadline.
+func (c *testCase) awaitRemaining(accept func(n int) bool) (got int, ok bool) {
+	c.Helper()
 	var err error
-	ok := c.eventually(func() bool {
+	ok = c.eventually(func() bool {
 		ctx, cancel := c.deadlineContext()
 		defer cancel()
 		got, err = c.queue.Remaining(ctx)
-		return err == nil && got == want
+		return err == nil && accept(got)
 	})
-	switch {
-	case err != nil:
+	if err != nil {
 		c.Fatalf("settletest: Queue.Remaining failed: %v", err)
-	case !ok:
-		c.fatal("%d messages are in the queue, and %d should be. %s", got, want, c.journal)
 	}
+	return got, ok
 }
 
 // expectNothingBefore checks that a queue without Remaining is empty. It publishes a final message
@@ -222,12 +228,13 @@ func (c *testCase) expectRemaining(want int) {
 func (c *testCase) expectNothingBefore(name string) {
 	c.Helper()
 	c.publish(name)
-	s := c.serve(serviceConfig{handler: func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }})
-	earlier := c.journal.callCount()
-	c.await(func() bool { return c.journal.ended(name) > 0 }, "the last message %q did not come", name)
+	otherCalls := func() int { return c.journal.callCount() - c.journal.handled(name) }
+	earlier := otherCalls()
+	s := c.serve(serviceConfig{handler: ack})
+	c.await(func() bool { return c.journal.mayHaveEnded(name) }, "the last message %q did not come", name)
 	s.stop()
-	if n := c.journal.callCount() - earlier; n > 1 {
-		c.fatal("%d messages were left in the queue. %s", n-1, c.journal)
+	if n := otherCalls() - earlier; n > 0 {
+		c.fatal("%d messages were left in the queue. %s", n, c.journal)
 	}
 }
 

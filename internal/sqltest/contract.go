@@ -203,6 +203,7 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 			CountsSnoozes: s.Table.Snoozes != "" && (s.DDL == "" || strings.Contains(s.DDL, s.Table.Snoozes)),
 
 			Delay:    200 * time.Millisecond,
+			Lease:    time.Second,
 			Parallel: s.Rare,
 			Deadline: services.Patience(15 * time.Second),
 		})
@@ -230,6 +231,9 @@ func (b *Broker) refusedCap(t testing.TB, s *Shape) (settle.Source, settle.Optio
 func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.Queue {
 	if lock, ok := s.Table.Form.(sqlq.AdvisoryLock); ok { // on PostgreSQL all schemas share the lock names
 		s.Table.Form = sqlq.AdvisoryLock{Key: rand.Text() + lock.Key}
+	}
+	if Leased(s.Table) && spec.Lease > 0 {
+		s.Table.Form = sqlq.Lease{For: spec.Lease}
 	}
 	var open func() *engine.Database
 	var db, user *engine.Database // db sets up the case, and user runs it
