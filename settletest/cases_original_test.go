@@ -75,15 +75,19 @@ var rejectionRules = map[settle.Action]Rule{
 
 func TestRejectionRules_FailSourceThatRemovesOriginalFirst(t *testing.T) {
 	for action, rule := range rejectionRules {
-		for variant, source := range map[string]removesFirst{
-			"after a shutdown":     {action: action},
-			"after Close":          {action: action, restoreOnRelease: true},
-			"after a lost session": {action: action, restoreOnRelease: true, restoreOnClose: true},
+		for _, tt := range []struct {
+			variant string
+			source  removesFirst
+			change  func(*Fixture)
+		}{
+			{"after a shutdown", removesFirst{action: action}, nil},
+			{"after a lost session", removesFirst{action: action, restoreOnRelease: true, restoreOnClose: true}, nil},
+			{"after Close", removesFirst{action: action, restoreOnRelease: true}, changeQueues(func(q *Queue) { q.Sever = nil })},
 		} {
-			t.Run(string(rule)+"/"+variant, func(t *testing.T) {
-				failures, _ := recordInBubble(t, source.mutant(), rule, nil)
+			t.Run(string(rule)+"/"+tt.variant, func(t *testing.T) {
+				failures, _ := recordInBubble(t, tt.source.mutant(), rule, tt.change)
 				assert.Contains(t, failures, "the message is lost")
-				assert.Contains(t, failures, "("+variant+")")
+				assert.Contains(t, failures, "("+tt.variant+")")
 				assert.Equal(t, 1, strings.Count(failures, "broken rule"), failures)
 			})
 		}
@@ -104,13 +108,32 @@ func TestRejectionRules_WorkWithoutOptionalQueueFields(t *testing.T) {
 	}
 }
 
-func TestRejectionRules_PassSourceThatHidesMessageAfterRejectedRelease(t *testing.T) {
-	hides := mutant{verdict: func(_ *mutated, s *settle.Settlement) {
-		if s.Verdict.Action == settle.ActionRelease {
+func TestRejectionRules_PassSourceThatDefersMessageBeyondDeadline(t *testing.T) {
+	defers := mutant{delay: settle.DelayBySource, verdict: func(_ *mutated, s *settle.Settlement) {
+		if s.Verdict.Action == settle.ActionRelease && nameOf(s.Delivery.Body) == rejectedName {
 			s.Verdict = settle.Verdict{Action: settle.ActionSnooze, Delay: longDelay}
 		}
 	}}
-	hides.delay = settle.DelayBySource
-	failures, _ := recordInBubble(t, hides, RuleRefusedRetry, nil)
+	failures, _ := recordInBubble(t, defers, RuleRefusedRetry, nil)
+	assert.Empty(t, failures)
+}
+
+// A RabbitMQ quorum queue takes over a rejected dead letter when it is released. If the dead-letter
+// queue still rejects it, the message is in neither queue for minutes.
+func TestRejectionRules_PassSourceThatLeavesDeadLetterToBroker(t *testing.T) {
+	leavesToBroker := mutant{verdict: func(m *mutated, s *settle.Settlement) {
+		switch s.Verdict.Action {
+		case settle.ActionDeadLetter:
+			m.held.Store(s.Delivery, s.Verdict)
+		case settle.ActionRelease:
+			if v, ok := m.held.Load(s.Delivery); ok {
+				s.Verdict = v.(settle.Verdict)
+				if m.broker.FailSettle(s.Delivery, s.Verdict) != nil {
+					s.Verdict.Action = settle.ActionAck
+				}
+			}
+		}
+	}}
+	failures, _ := recordInBubble(t, leavesToBroker, RuleRefusedDeadLetter, nil)
 	assert.Empty(t, failures)
 }

@@ -53,7 +53,7 @@ func caseRefusedAck(c *testCase, workers int) {
 
 func caseRefusedRetry(c *testCase) {
 	workers((*testCase).checkRejectedRetry)(c)
-	c.checkOriginalSurvives(c.countingSpec(), settle.ActionRetry, settle.Retry(errFault))
+	c.checkOriginalSurvives(c.countingSpec(), settle.ActionRetry)
 }
 
 func (c *testCase) checkRejectedRetry(workers int) {
@@ -68,7 +68,7 @@ func (c *testCase) checkRejectedRetry(workers int) {
 
 func caseRefusedDeadLetter(c *testCase) {
 	workers((*testCase).checkRejectedDeadLetter)(c)
-	c.checkOriginalSurvives(c.limitSpec(5), settle.ActionDeadLetter, settle.DeadLetter(errFault))
+	c.checkOriginalSurvives(c.limitSpec(5), settle.ActionDeadLetter)
 }
 
 func (c *testCase) checkRejectedDeadLetter(workers int) {

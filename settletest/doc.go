@@ -69,7 +69,8 @@
 // original unsettled and return a [*settle.RefusedError].
 //
 // [RuleRefusedDeadLetter] and [RuleRefusedRetry] end the session after a rejected copy, and then look
-// for the original. They need Queue.Refuse; no other rule checks the order of the two steps.
+// for the message. They need Queue.Refuse, and use Queue.Sever to imitate a crash. No other rule checks
+// the order of the two steps.
 //
 // # IDs that survive a redrive
 //
