@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // ErrNotFound reports that no dead letter has the requested ID. It may have been redriven or deleted.
@@ -119,7 +120,8 @@ type Refusal struct {
 // letter that cannot be sent remains in the queue and is counted in the result; the others continue.
 //
 // An error means that the call ended early. The result is still accurate, and another call continues
-// with the rest. After a crash or an error, a few messages may arrive twice.
+// with the rest. After a crash or an error, a few messages may arrive twice. If ctx is cancelled, a
+// table gives its current transaction 5 s to finish, so that it is counted.
 func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	query := Query{Filter: f}
 	destination := func(l *Letter) string { return cmp.Or(o.To, l.To) }
@@ -169,17 +171,19 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 		}
 	}
 	if o.DryRun {
-		visit = dryRun(&query, visit)
+		visit = dryRun(q, &query, visit)
 	}
 	err = q.Walk(ctx, query, visit)
 	return r, err
 }
 
 // dryRun returns a visitor that reports what visit would do, and keeps every dead letter.
-func dryRun(query *Query, visit func(*Letter) Action) func(*Letter) Action {
+func dryRun(q Queue, query *Query, visit func(*Letter) Action) func(*Letter) Action {
 	return func(l *Letter) Action {
 		var err error
-		if visit(l) == ActionSendBack && l.To == "" {
+		// An outbox is the source of its own dead letters, and its records may omit the destination.
+		ownSource := l.Source != "" && strings.HasPrefix(q.Name(), l.Source+":")
+		if visit(l) == ActionSendBack && l.To == "" && !ownSource {
 			err = errors.New("deadletter: original queue unknown; name a destination")
 		}
 		query.Tell(l, err)

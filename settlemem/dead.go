@@ -57,10 +57,7 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			}
 			query.Tell(l, d.redrive(m, l))
 		case deadletter.ActionDelete:
-			if d.queue.remove(m) {
-				d.queue.countRemoved()
-			}
-			query.Tell(l, nil)
+			query.Tell(l, d.delete(m, l))
 		case deadletter.ActionStop:
 			return nil
 		}
@@ -95,6 +92,14 @@ func (d deadLetters) redrive(m positioned, l *deadletter.Letter) error {
 		return fmt.Errorf("%s: dead letter %q: %w", d.Name(), l.ID, deadletter.ErrNotFound)
 	}
 	to.add(back, 0)
+	d.queue.countRemoved()
+	return nil
+}
+
+func (d deadLetters) delete(m positioned, l *deadletter.Letter) error {
+	if !d.queue.remove(m) {
+		return fmt.Errorf("%s: dead letter %q: %w", d.Name(), l.ID, deadletter.ErrNotFound)
+	}
 	d.queue.countRemoved()
 	return nil
 }

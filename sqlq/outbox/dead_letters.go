@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -62,21 +63,15 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			if l == nil || !query.Match(l) {
 				continue
 			}
-			to := l.To
-			action := visit(l)
-			var err error // of this dead letter
-			switch action {
-			case deadletter.ActionSendBack:
-				err = d.sendBack(ctx, l, to)
-			case deadletter.ActionDelete:
-				err = d.delete(ctx, t, id)
+			to := l.To // the visitor may change it
+			switch action := visit(l); action {
 			case deadletter.ActionStop:
 				return nil
-			}
-			if err != nil && !d.db.Answered(err) && !settle.IsPermanent(err) {
-				return err
-			}
-			if action != deadletter.ActionKeep {
+			case deadletter.ActionSendBack, deadletter.ActionDelete:
+				err := ctxtime.Finish(ctx, func(ctx context.Context) error { return d.apply(ctx, t, action, id, l, to) })
+				if err != nil && !d.db.Answered(err) && !settle.IsPermanent(err) {
+					return err
+				}
 				query.Tell(l, err)
 			}
 			if shown++; shown == query.Limit {
@@ -85,6 +80,20 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 		}
 	}
 	return ctx.Err()
+}
+
+// apply redrives or deletes a dead letter whose record has the destination to. It spares a record that
+// was redriven and has failed again since it was read.
+func (d deadLetters) apply(ctx context.Context, t *tables, action deadletter.Action, id any, l *deadletter.Letter, to string) error {
+	unchanged := deadletter.Filter{IDs: []string{l.ID}, Until: l.At.Add(time.Nanosecond)}
+	found, err := d.ids(ctx, t, &deadletter.Query{Filter: unchanged})
+	switch {
+	case err != nil || len(found) == 0:
+		return d.changed(0, d.explain("reading dead letters", err), l.ID)
+	case action == deadletter.ActionDelete:
+		return d.delete(ctx, t, id)
+	}
+	return d.sendBack(ctx, l, to)
 }
 
 func (d deadLetters) sendBack(ctx context.Context, l *deadletter.Letter, to string) error {

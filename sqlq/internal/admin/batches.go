@@ -63,6 +63,9 @@ func (at *deadStore) extendBatches(ctx context.Context, todo []*deadRow) error {
 	if member == "" {
 		return err
 	}
+	if found, err := at.anyMember(ctx, column, todo); !found {
+		return err
+	}
 	db := at.q.db
 	_, parts := schema.BatchTables(at.home.Name)
 	text := fmt.Sprintf("INSERT INTO %s (batch_id, queue, part_key, added) SELECT DISTINCT %s, %s, %s, 0 FROM %s AS t WHERE %s AND %s",
@@ -76,4 +79,19 @@ func (at *deadStore) extendBatches(ctx context.Context, todo []*deadRow) error {
 		steps = append(steps, step)
 	}
 	return db.Batch(ctx, db.Durable, func() []driver.Step { return steps })
+}
+
+// anyMember reports whether one of the dead letters belongs to a batch. Redriving the others needs no
+// privilege on the tables of batches.
+func (at *deadStore) anyMember(ctx context.Context, column string, todo []*deadRow) (found bool, err error) {
+	ids := make([]any, len(todo))
+	for i, b := range todo {
+		ids[i] = b.id
+	}
+	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s AND COALESCE(%s, %[3]s) IS NOT NULL", at.l.Ref(), at.l.Among("t"), column) // COALESCE rules out the index of batches
+	err = at.run(ctx, text, &schema.Values{Among: at.q.db.Dialect.List(ids)}, func(driver.Rows) error {
+		found = true
+		return nil
+	})
+	return found, err
 }

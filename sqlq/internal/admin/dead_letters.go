@@ -124,6 +124,7 @@ type deadStore struct {
 // deadRow is one dead letter and the action to apply to it.
 type deadRow struct {
 	id     any
+	due    int64 // RetryAfter when the row was read, in microseconds
 	letter *deadletter.Letter
 	action deadletter.Action
 	copied bool // inserted into the queue's table
@@ -314,7 +315,7 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
 		}
-		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, letter: at.letter(scan, cause.String, size)}
+		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, due: scan.Due, letter: at.letter(scan, cause.String, size)}
 		return nil
 	})
 	if err != nil {

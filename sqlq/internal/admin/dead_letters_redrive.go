@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -20,10 +21,10 @@ import (
 // in exactly one queue.
 
 // build compiles the statements that change a dead letter. They match a row only while it is still
-// a dead letter and not in flight.
+// the dead letter that was read, and not in flight.
 func (at *deadStore) build(isTable bool) (err error) {
 	l := at.l
-	free := fmt.Sprintf("%s = %s AND %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"), l.Mine("")) + at.unheld("")
+	free := fmt.Sprintf("%s = %s AND %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"), l.Mine("")) + at.unheld("") + at.notFailedAgain("")
 	texts := []string{fmt.Sprintf("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), free)}
 	if at.moves = isTable; isTable {
 		into, from := at.copied()
@@ -35,7 +36,7 @@ func (at *deadStore) build(isTable bool) (err error) {
 	}
 	all, err := schema.CompileAll(l, append(texts, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), free)))
 	if err == nil && !isTable {
-		which := l.Among("t") + " AND " + schema.ListedRows(l) + at.unheld("t.")
+		which := l.Among("t") + " AND " + schema.ListedRows(l) + at.unheld("t.") + at.notFailedAgain("t")
 		at.together, err = schema.CompileAll(l, []string{
 			schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(schema.RoleID, "t"), l.Ref(), which)),
 			fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), which),
@@ -55,6 +56,15 @@ func (at *deadStore) unheld(prefix string) string {
 		return ""
 	}
 	return fmt.Sprintf(" AND (%s IS NULL OR %[1]s <= %s)", prefix+at.l.Q(schema.RoleLockedUntil), schema.DialectOf(at.l).Now(at.l.Column(schema.RoleLockedUntil)))
+}
+
+// notFailedAgain returns the condition that a row was last dead-lettered no later than :until. A row
+// keeps its id when it is redriven and fails again. alias qualifies the column and may be empty.
+func (at *deadStore) notFailedAgain(alias string) string {
+	if !at.l.Has(schema.RoleRetryAfter) {
+		return ""
+	}
+	return " AND " + at.l.Out(schema.RoleRetryAfter, alias) + " <= :until"
 }
 
 // renewed returns the value of the role's column after a redrive, or false if it is unchanged.
@@ -135,7 +145,9 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 		return err
 	}
 	db := at.q.db
-	errs := db.Apart(len(fit), func(from, to int) error { return at.apply(ctx, fit[from:to]) })
+	errs := db.Apart(len(fit), func(from, to int) error {
+		return ctxtime.Finish(ctx, func(ctx context.Context) error { return at.apply(ctx, fit[from:to]) })
+	})
 	var away error
 	for i, b := range fit {
 		switch err := errs[i]; {
@@ -207,7 +219,7 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 	}
 	var all []driver.Step
 	for _, b := range todo {
-		vs := schema.Values{ID: b.id, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
+		vs := schema.Values{ID: b.id, Until: b.due, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 		b.copied, b.gone = false, false
 		texts := at.back
 		if b.action == deadletter.ActionDelete {
@@ -231,11 +243,13 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 func (at *deadStore) stepsTogether(todo []*deadRow) []driver.Step {
 	ids := make([]any, len(todo))
 	byID := make(map[any]*deadRow, len(todo))
+	latest := todo[0].due
 	for i, b := range todo {
+		latest = max(latest, b.due)
 		b.gone = false
 		ids[i], byID[schema.MapKey(b.id)] = b.id, b
 	}
-	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Group: at.l.GroupValue, Dead: todo[0].letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
+	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Until: latest, Group: at.l.GroupValue, Dead: todo[0].letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 	here := func(gone bool) driver.Step {
 		return driver.Step{SQL: at.together[0].SQL, Args: at.together[0].Args(&vs), Rows: func(rows driver.Rows) error {
 			for rows.Next() {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -45,5 +46,5 @@ func (b *bulkChange) publishCopy(ctx context.Context, id string, to settle.Publi
 	}
 	m := found[0].Message
 	m.ID = "" // an inbox would discard the copy, and a text ID column would reject it
-	return to.Publish(ctx, m)
+	return ctxtime.Finish(ctx, func(ctx context.Context) error { return to.Publish(ctx, m) })
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -128,7 +129,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	}
 	var changed []any
 	var outcomes map[string]error // by id; a job without an entry is gone
-	err = db.Commit(ctx, func(ex driver.Execer) error {
+	change := func(ctx context.Context, ex driver.Execer) error {
 		changed, outcomes = nil, make(map[string]error, len(ids))
 		rows, err := b.lockAll(ctx, ex, keys)
 		if err != nil {
@@ -152,11 +153,16 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 			changed = append(changed, row.ID)
 		}
 		return nil
+	}
+	err = ctxtime.Finish(ctx, func(ctx context.Context) error {
+		return db.Commit(ctx, func(ex driver.Execer) error { return change(ctx, ex) })
 	})
 	switch {
 	case err == nil:
 	case ctx.Err() == nil && errors.Is(err, errOneByOne), !b.fatal(ctx, err):
 		return ids, nil
+	case errors.Is(err, context.Cause(ctx)):
+		return nil, b.failed("changing jobs", err)
 	default:
 		return nil, b.failed("changing jobs", errors.Join(context.Cause(ctx), err))
 	}
