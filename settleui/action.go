@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"time"
@@ -92,6 +93,9 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 	if err != nil {
 		return nil, inputError{err}
 	}
+	if err := checkLetterAddress(r.URL.Query()); err != nil {
+		return nil, inputError{err}
+	}
 	filter := at.letterFilter()
 	if filter.IDs = r.PostForm["pick"]; at.Letter != "" {
 		filter = deadletter.Filter{IDs: []string{at.Letter}}
@@ -107,17 +111,41 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 		change = deadletter.Delete
 	}
 	return func(ctx context.Context, update func(tally)) error {
-		count := func(r deadletter.Result) {
-			t := tally{done: r.Done, refused: r.Refused}
-			for _, refusal := range r.Refusals {
-				t.reasons = append(t.reasons, refusal.Err)
-			}
-			update(t)
+		progress := func(r deadletter.Result) { update(letterTally(r, 0)) }
+		result, err := change(ctx, dead, filter, deadletter.Options{Preview: 1, Progress: progress})
+		missing := 0
+		if err == nil {
+			missing = max(len(filter.IDs)-result.Done-result.Refused, 0)
 		}
-		result, err := change(ctx, dead, filter, deadletter.Options{Preview: 1, Progress: count})
-		count(result)
+		update(letterTally(result, missing))
 		return err
 	}, nil
+}
+
+// checkLetterAddress rejects an address that looks like a selection of dead letters, but whose
+// selection would be ignored.
+func checkLetterAddress(query url.Values) error {
+	if query.Has("job") || query.Has("pick") {
+		return errors.New(`nothing was changed: select dead letters with "letter" in the address, or with "pick" in the form`)
+	}
+	at := readAddress(query)
+	for _, f := range []figure{{"letter", at.Letter}, {"type", at.Type}, {"key", at.Key}, {"id", at.ID}, {"text", at.Text}} {
+		if query.Has(f.Name) && f.Text == "" {
+			return fmt.Errorf("nothing was changed: %q is empty in the address; give it a value or remove it", f.Name)
+		}
+	}
+	return nil
+}
+
+var errLetterGone = errors.New("the dead letter had already been redriven or deleted")
+
+// letterTally counts a result, and the selected dead letters that were missing from the queue.
+func letterTally(r deadletter.Result, missing int) tally {
+	t := tally{done: r.Done, refused: r.Refused + missing, reasons: slices.Repeat([]error{errLetterGone}, missing)}
+	for _, refusal := range r.Refusals {
+		t.reasons = append(t.reasons, refusal.Err)
+	}
+	return t
 }
 
 // jobTask returns the task that changes the jobs that a confirmation selected: by their ids, or by

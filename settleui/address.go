@@ -89,6 +89,9 @@ func readAddress(q url.Values) address {
 	if a.State != string(sqlq.JobCompleted) {
 		a.Final = ""
 	}
+	if !a.isDead() {
+		a.Reason, a.Known = "", false
+	}
 	return a
 }
 

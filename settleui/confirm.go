@@ -62,6 +62,10 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 		h.fail(w, r, err)
 		return
 	}
+	if len(at.Picks) > maxTicks {
+		h.fail(w, r, inputError{fmt.Errorf("%d %ss are ticked, but at most %d can be; tick fewer, or select all that match", len(at.Picks), a.Noun, maxTicks)})
+		return
+	}
 	from := at.selection()
 	view := confirmation{Action: a, Label: q.Label, Back: from.String(), Form: from.String(), Filters: at.filters()}
 	view.TimeTitle = timeTitle(at.State)
@@ -131,9 +135,6 @@ func totalOf(ctx context.Context, q queue, at address) string {
 
 // pickJobs selects the ticked jobs that are still in the state of their list.
 func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error {
-	if len(at.Picks) > maxTicks {
-		return inputError{fmt.Errorf("%d jobs are ticked, but at most %d can be; tick fewer, or select all that match", len(at.Picks), maxTicks)}
-	}
 	for _, id := range at.Picks {
 		j, err := q.jobs.Job(ctx, id, "")
 		switch {
@@ -202,12 +203,15 @@ func (h *handler) selectLetters(ctx context.Context, q queue, at address, c *con
 		c.more, err = true, nil
 	}
 	// The newest match gives a bound by the backend's own clock. A broker shows that match last.
-	bound := latest.Add(time.Nanosecond)
 	if c.more && !newest {
-		bound = began
+		latest = began.Add(-time.Nanosecond)
 	}
 	if timed {
-		c.before = bound.UTC().Format(time.RFC3339Nano)
+		c.before = boundAfter(latest)
 	}
 	return err
 }
+
+// boundAfter returns the value of the form field "before" that excludes the dead letters that failed
+// after t.
+func boundAfter(t time.Time) string { return t.Add(time.Nanosecond).UTC().Format(time.RFC3339Nano) }

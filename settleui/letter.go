@@ -19,6 +19,9 @@ type letter struct {
 	details
 	Form string // its own address
 	Edit string // the address of the editor; empty if the dead letter cannot be edited
+	// Before keeps an action from a message that was redriven and has failed again. It is empty if the
+	// dead letter has no time.
+	Before string
 	// Confirm is the address that confirms a redrive. It is empty unless the redrive could lose data.
 	Confirm string
 }
@@ -75,6 +78,9 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		h.render(w, http.StatusOK, "edit", h.editor(r, at, l, string(l.Message.Body)))
 	default:
 		view := letter{Form: at.String()}
+		if !l.At.IsZero() {
+			view.Before = boundAfter(l.At)
+		}
 		if l.risk != nil {
 			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do, Picks: []string{l.ID}}.String()
 		}
