@@ -180,7 +180,7 @@ func (s *shell) batchesCancel(ctx context.Context, cmd *cli.Command, bs *batch.B
 			return err
 		}
 		if err := bs.Batch(id).Cancel(ctx); err != nil {
-			return err
+			return explainIncompleteCancel(ctx, bs.Batch(id), b.Pending, err)
 		}
 		done = "%s cancelled\n"
 	}
@@ -189,6 +189,19 @@ func (s *shell) batchesCancel(ctx context.Context, cmd *cli.Command, bs *batch.B
 	}
 	_, err = fmt.Fprintf(s.out, done, object)
 	return err
+}
+
+// explainIncompleteCancel adds to the error of a cancellation how far it got. pending is the number of
+// members that were pending before it.
+func explainIncompleteCancel(ctx context.Context, b *batch.Batch, pending int, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	defer cancel()
+	now, unread := b.Status(ctx)
+	if unread != nil || now.State != batch.Cancelling {
+		return err
+	}
+	return fmt.Errorf("%w; the batch is being cancelled, and %d of %d pending members have ended; run the command again, or let the batch service cancel the rest",
+		err, max(pending-now.Pending, 0), pending)
 }
 
 // uiBatches returns the batches of the queue table if it has their tables.

@@ -206,7 +206,7 @@ func parseTimeFlag(flag, text string) (time.Time, error) {
 		return time.Now().Add(-ago), nil
 	}
 	at, err := time.Parse(time.RFC3339, text)
-	if err != nil {
+	if err != nil || at.IsZero() { // the zero time would set no bound
 		return at, usageErrorf("invalid -%s %q; write 2026-12-17T03:00:00Z, or 2h for two hours ago", flag, text)
 	}
 	return at, nil

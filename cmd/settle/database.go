@@ -1,9 +1,12 @@
 package main
 
 import (
+	"database/sql"
 	"errors"
 	"io/fs"
+	"net/url"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -24,9 +27,7 @@ func openEngine(kind, address string) (*engine.Database, func() error, error) {
 	var err error
 	switch kind {
 	case kindSQLite:
-		if err = sqliteExists(address); err == nil {
-			db, err = sqlite.Open(address, sqlite.Options{})
-		}
+		return openSQLite(address)
 	case kindMySQL:
 		db, err = mysql.Open(address, mysql.Options{MaxConns: maxConns})
 	case kindPostgres:
@@ -40,7 +41,33 @@ func openEngine(kind, address string) (*engine.Database, func() error, error) {
 	return db.Database(), db.Close, nil
 }
 
-// sqliteExists returns an error if there is no file at path: the first statement would create one.
+// openSQLite opens an existing file. It avoids sqlite.Open, which would convert the file to WAL mode
+// even for a command that only reads.
+func openSQLite(path string) (*engine.Database, func() error, error) {
+	if err := sqliteExists(path); err != nil {
+		return nil, nil, err
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return nil, nil, err
+	}
+	dsn := url.URL{
+		Scheme:   "file",
+		Path:     "/" + strings.TrimPrefix(filepath.ToSlash(path), "/"), // also before a drive letter
+		RawQuery: "mode=rw&_pragma=busy_timeout(5000)",
+	}
+	pool, err := sql.Open("sqlite", dsn.String())
+	if err != nil {
+		return nil, nil, err
+	}
+	db, err := sqlite.Wrap(pool, sqlite.Options{})
+	if err != nil {
+		return nil, nil, errors.Join(err, pool.Close())
+	}
+	return db.Database(), pool.Close, nil
+}
+
+// sqliteExists returns an error that names the fix if there is no file at path.
 func sqliteExists(path string) error {
 	const fix = "give the path of the database file, as in sqlite:/var/lib/app/app.db"
 	_, err := os.Stat(path)

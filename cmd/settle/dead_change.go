@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v3"
 
@@ -35,7 +36,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 	if err != nil {
 		return err
 	}
-	for _, flag := range append([]string{"cause", "cause-id", "since", "until"}, searchNames...) {
+	for _, flag := range append([]string{"cause", "cause-id", "from", "since", "until"}, searchNames...) {
 		// An unset shell variable must not widen the selection.
 		if cmd.IsSet(flag) && cmd.String(flag) == "" && !cmd.Bool("all") {
 			return usageErrorf("-%s is empty; give it a value or remove it", flag)
@@ -58,22 +59,23 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", c.queue.Name())
 	case c.all != cmd.Bool("all"):
 		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone")
+	case !to.redrives && !c.all && c.filter.From != "" && !srv.recordsOrigin(args[0]):
+		s.note("warning: -from does not filter here, because a row does not record its original queue")
 	}
 	if to.redrives {
 		if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
 			return err
 		}
-		if err := rehearseRedrive(ctx, cmd, srv, c.queue, c.filter); err != nil {
-			return err
-		}
 	}
 	total, dryRun := cmp.Or(len(ids), s.progressTotal(ctx, srv, args[0], c)), cmd.Bool("dry-run")
+	asked := len(ids)
 	if dryRun {
 		to.doing = "counting"
 	} else if to.confirms {
 		if total, err = s.confirmDelete(ctx, c, total); err != nil {
 			return err
 		}
+		asked = max(asked, total)
 	}
 	step, end := s.progress(to.doing, total)
 	r, err := to.do(ctx, c.queue, c.filter, deadletter.Options{
@@ -89,12 +91,14 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		}
 	}
 	// The error comes first: after an early end, the other IDs were not checked.
-	return cmp.Or(err, s.report(cmd, c.queue.Name(), to.done, r, len(ids)))
+	return cmp.Or(err, s.report(cmd, c.queue.Name(), to.done, r, asked))
 }
 
 // checkDestination rejects a redrive to a queue that nobody reads.
 func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv server, dlq string) error {
 	switch to, from := cmd.String("to"), cmd.String("from"); {
+	case to == "" && cmd.IsSet("to"): // an unset shell variable must not select the original queue
+		return usageErrorf("-to is empty; give it a value or remove it")
 	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker
 		return nil
 	case to != "":
@@ -105,40 +109,36 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 	return nil
 }
 
-// rehearseRedrive rejects a whole redrive if any part of it could overwrite data. Only Kafka has that
-// risk, and other brokers may count the additional read as a delivery.
-func rehearseRedrive(ctx context.Context, cmd *cli.Command, srv server, q deadletter.Queue, f deadletter.Filter) error {
-	if _, isKafka := srv.(*kafkaServer); !isKafka || cmd.Bool("allow-loss") {
-		return nil
-	}
-	_, err := deadletter.SendBack(ctx, q, f, deadletter.Options{To: cmd.String("to"), DryRun: true, Preview: 1})
-	return err
-}
-
 // confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts c
-// to those that were counted, so that messages dead-lettered since then are kept.
+// to those that were counted, so that messages dead-lettered since then are kept, even under a
+// counted ID.
 func (s *shell) confirmDelete(ctx context.Context, c *deadSelection, total int) (int, error) {
 	if !s.interactive {
 		// The advice to add -yes must not be given for a live queue.
 		_, _, err := deadletter.List(ctx, c.queue, deadletter.Query{Limit: 1, Preview: 1})
 		return 0, cmp.Or(err, usageErrorf("delete needs confirmation, but the input is not a terminal; add -yes, or -dry-run to count only"))
 	}
-	counted := make(map[string]bool)
+	counted := make(map[string]time.Time) // when each was dead-lettered, by ID
+	n := 0                                // identical messages may share an ID
 	step, end := s.progress("counting", total)
 	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
-		counted[l.ID] = true
+		counted[l.ID] = l.At
+		n++
 		step()
 		return deadletter.ActionKeep
 	})
 	end()
-	c.filter.Only = func(l *deadletter.Letter) bool { return counted[l.ID] }
-	if err != nil || len(counted) == 0 {
+	c.filter.Only = func(l *deadletter.Letter) bool {
+		at, ok := counted[l.ID]
+		return ok && at.Equal(l.At)
+	}
+	if err != nil || n == 0 {
 		return 0, err
 	}
-	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", c.queue.Name(), deadLetters(len(counted)))) {
+	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", c.queue.Name(), deadLetters(n))) {
 		return 0, errors.New("nothing was deleted")
 	}
-	return len(counted), nil
+	return n, nil
 }
 
 // askYesNo asks the user a yes-or-no question.

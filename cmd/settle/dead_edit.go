@@ -39,18 +39,14 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 	if !deadletter.CanEdit(queue) {
 		return usageErrorf("%s: editing is not supported here; publish a corrected message and delete the dead letter", queue.Name())
 	}
-	l, err := deadletter.Get(ctx, queue, args[1])
+	l, err := letterToEdit(ctx, queue, args[1], cmd.String("to"))
 	if err != nil {
 		return err
 	}
-	to := cmp.Or(cmd.String("to"), l.To)
-	if to == "" {
+	if l.To == "" {
 		return usageErrorf("the original queue of dead letter %q is unknown; add -to QUEUE", l.ID)
 	}
 	if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
-		return err
-	}
-	if err := rehearseRedrive(ctx, cmd, srv, queue, deadletter.Filter{IDs: []string{l.ID}}); err != nil {
 		return err
 	}
 	body, err := s.newBody(cmd, args[2:], l.Message.Body)
@@ -64,7 +60,7 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		return usageErrorf("the dead letter is JSON, but the new body is not: %v; correct it, or add -force", json.Unmarshal(body, new(any)))
 	}
 	if !cmd.Bool("dry-run") {
-		if err := s.confirm(cmd, fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), to)); err != nil {
+		if err := s.confirm(cmd, fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), l.To)); err != nil {
 			return err
 		}
 		if err := deadletter.SendBackEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: cmd.String("to")}); err != nil {
@@ -72,6 +68,24 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		}
 	}
 	return s.report(cmd, queue.Name(), "edited and redriven", deadletter.Result{Done: 1}, 1)
+}
+
+// letterToEdit returns a dead letter, with the destination to unless that is empty. It fails if the
+// redrive could lose data, so that the user does not edit in vain.
+func letterToEdit(ctx context.Context, q deadletter.Queue, id, to string) (*deadletter.Letter, error) {
+	var found *deadletter.Letter
+	var risk error
+	query := deadletter.Query{Filter: deadletter.Filter{IDs: []string{id}}, Limit: 1}
+	query.OnRisk = func(_ *deadletter.Letter, err error) { risk = err }
+	err := q.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
+		l.To = cmp.Or(to, l.To)
+		found = l
+		return deadletter.ActionKeep
+	})
+	if err == nil && found == nil {
+		err = fmt.Errorf("%s: letter %q: %w", q.Name(), id, deadletter.ErrNotFound)
+	}
+	return found, cmp.Or(err, risk)
 }
 
 // newBody reads the new body from -body, a file, standard input or the user's editor.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -87,7 +88,22 @@ func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name string) (
 	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && cmd.Bool("allow-live") {
 		return nil, errUnknownRole
 	}
-	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: cmd.Bool("allow-loss")}, err
+	allowLoss := cmd.Bool("allow-loss") || confirmsNewTopic(ctx, srv, cmd)
+	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: allowLoss}, err
+}
+
+// confirmsNewTopic reports whether -allow-unknown accepts a Pulsar topic in -to that does not exist. That
+// is the only risk of such a redrive, so it needs no second override.
+func confirmsNewTopic(ctx context.Context, srv server, cmd *cli.Command) bool {
+	p, isPulsar := srv.(*pulsarServer)
+	to := cmd.String("to")
+	if !isPulsar || to == "" || !cmd.Bool("allow-unknown") {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	topics, err := p.queueNames(ctx, to)
+	return err == nil && !slices.Contains(topics, to)
 }
 
 // checkedQueue applies -allow-live and -allow-loss, and explains their checks in the command's terms.
@@ -124,5 +140,6 @@ func explainLoss(err error) error {
 	if !errors.Is(err, deadletter.ErrMayLoseData) {
 		return err
 	}
-	return usageErrorf("%s", display.WithOverride(err, "add -allow-loss"))
+	text := display.WithOverride(err, "add -allow-loss")
+	return usageErrorf("%s", strings.ReplaceAll(text, "Options.To", "-to"))
 }

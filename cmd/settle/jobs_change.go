@@ -95,7 +95,9 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 		}
 		err = s.applyChange(ctx, q, to.JobChange, selected, total, &r)
 	}
-	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0))
+	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
+	skipFails := len(ids) > 0 || to.Action != sqlq.JobRunNow
+	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0, skipFails))
 }
 
 // checkJobSelection rejects a selection that could include more jobs than intended.
@@ -138,18 +140,20 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 			case err != nil:
 				return nil, r, err
 			case slices.Contains(to.states, job.Status):
-				named.ids = append(named.ids, id)
+				named.ids = append(named.ids, job.ID)
 				continue
 			default:
 				err = fmt.Errorf("it is %s", job.Status)
 			}
 			r.Skipped, r.Errors = r.Skipped+1, append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
 		}
+		named.ids = slices.Compact(slices.Sorted(slices.Values(named.ids))) // "7" and "07" are one job
 		return []selectedJobs{named}, r, nil
 	}
-	// A job that changes its state between two scans is selected once.
+	// A job that changes its state between two scans is selected once. Ready jobs are scanned last, so
+	// that a job that becomes due meanwhile is not missed.
 	seen := make(map[string]bool)
-	for _, f.State = range to.states {
+	for _, f.State = range slices.Backward(to.states) {
 		ids, err := q.SelectJobs(ctx, f)
 		if err != nil && (len(to.states) == 1 || !errors.Is(err, errors.ErrUnsupported)) {
 			return nil, r, err
@@ -167,6 +171,7 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, selected []selectedJobs, total int, sum *sqlq.JobResult) error {
 	step, end := s.progress("changing", total)
 	defer end()
+	left := total
 	for _, part := range selected {
 		shown := 0
 		c.IfState, c.Progress = part.state, func(r sqlq.JobResult) {
@@ -176,15 +181,18 @@ func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, 
 		}
 		r, err := q.ChangeJobs(ctx, part.ids, c)
 		sum.Done, sum.Skipped, sum.Failed = sum.Done+r.Done, sum.Skipped+r.Skipped, sum.Failed+r.Failed
-		if sum.Errors = append(sum.Errors, r.Errors...); err != nil {
-			return err
+		sum.Errors = append(sum.Errors, r.Errors...)
+		left -= r.Done + r.Skipped + r.Failed
+		if err != nil {
+			return fmt.Errorf("%w; run the command again for the remaining %s", err, jobs(left))
 		}
 	}
 	return nil
 }
 
-// reportJobs prints the result of a change. Skipping a job is an error only if it was named by ID.
-func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, named bool) error {
+// reportJobs prints the result of a change. named reports that the jobs were given by ID, and skipFails
+// that a skipped job makes the change incomplete.
+func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, named, skipFails bool) error {
 	dryRun := cmd.Bool("dry-run")
 	if cmd.Bool("json") {
 		refusals := make([]map[string]any, len(r.Errors))
@@ -208,7 +216,7 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 		}
 		fmt.Fprintln(s.out, summary)
 		for _, e := range r.Errors {
-			if named || !e.Skipped {
+			if skipFails || !e.Skipped {
 				s.note("job %s not %s: %v", line(e.ID, wide), done, e.Err)
 			}
 		}
@@ -217,7 +225,7 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 	switch {
 	case named && r.Skipped > 0 && !found:
 		return fmt.Errorf("%s: %w; settle jobs list prints the IDs", count(r.Skipped, "ID", "IDs"), noSuchJob{})
-	case named && r.Skipped > 0:
+	case skipFails && r.Skipped > 0:
 		return partialError(fmt.Sprintf("%s could not be %s", jobs(r.Skipped+r.Failed), done))
 	case r.Failed > 0:
 		return partialError(fmt.Sprintf("%s could not be %s", jobs(r.Failed), done))

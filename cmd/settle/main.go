@@ -9,7 +9,7 @@
 // docs/command-line.md describes every command. The exit codes are:
 //
 //	0    success
-//	1    the server is unavailable or returned an error; the printed counts are accurate
+//	1    the server is unavailable or returned an error
 //	2    invalid arguments, configuration or input; the error names the fix
 //	3    partial success; each failed message is listed with its reason, or a search stopped early
 //	4    a requested message or limit was not found

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/records"
 )
 
@@ -179,9 +180,11 @@ func (p *publishRun) send(ctx context.Context) error {
 	for i, m := range p.batch {
 		messages[i] = m.Message
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	err := p.to.Publish(ctx, messages...)
+	err := ctxtime.Finish(ctx, func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		return p.to.Publish(ctx, messages...)
+	})
 	if _, some := errors.AsType[*settle.PublishError](err); err != nil && !some {
 		return fmt.Errorf("%w; fix that and resume with -skip %d", err, p.batch[0].position-1)
 	}

@@ -63,11 +63,13 @@ type settings struct {
 
 // connect returns the server that parseURL named. It dials only when the server is used.
 func connect(kind, address string, with settings, logs io.Writer) (server, error) {
-	// Warnings about the URL, such as an ignored parameter, are shown. Later ones would only repeat the
-	// command's own error.
+	// Warnings about the URL, such as an ignored parameter, are shown. RabbitMQ's later ones would only
+	// repeat the command's own error.
 	level := new(slog.LevelVar)
 	level.Set(slog.LevelWarn)
-	defer level.Set(slog.LevelError)
+	if kind == kindRabbit {
+		defer level.Set(slog.LevelError)
+	}
 	logger := panics.Logger(slog.New(slog.NewTextHandler(logs, &slog.HandlerOptions{Level: level})))
 	if b, ok := brokerOf(kind); ok {
 		return b.open(address, with, logger)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 // source is a queue that a test consumes and publishes to.
@@ -57,7 +59,9 @@ func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue st
 	t.Run("sqlite", func(t *testing.T) {
 		t.Parallel()
 		file := filepath.Join(t.TempDir(), "app.db")
-		require.NoError(t, os.WriteFile(file, nil, 0o600))
+		db, err := sqlite.Open(file, sqlite.Options{}) // creates the file in WAL mode
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(db.SQL().Ping(), db.Close()))
 		onTable(t, "sqlite:"+file, test)
 	})
 	for _, s := range []services.Service{services.Postgres, services.MySQL, services.MariaDB} {

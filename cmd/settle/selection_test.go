@@ -1,0 +1,127 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+)
+
+// postpone moves a time column of all rows by one second, as if they had failed again.
+func (s *site) postpone(table, column string) {
+	second := map[string]string{kindSQLite: "1000000", kindPostgres: "INTERVAL '1 second'", kindMySQL: "INTERVAL 1 SECOND"}[s.kind]
+	s.exec("UPDATE %s SET %s = %[2]s + %s", table, column, second)
+}
+
+// A row keeps its id when it is redriven and fails again, but it is another dead letter then.
+func TestWalk_SparesRowThatFailedAgainSinceItWasRead(t *testing.T) {
+	t.Parallel()
+	eachSite(t, func(t *testing.T, s *site) {
+		s.enqueue(s.orders, 2, settle.Message{To: "orders.dead"})
+		s.enqueue(s.deadTable(), 2, settle.Message{})
+		s.setAside(2, "event")
+		for _, c := range []struct {
+			queue         deadletter.Queue
+			table, column string
+		}{
+			{s.orders.DeadLetters("orders.dead"), "jobs", "retry_after"},
+			{s.orders.DeadLetters("table:jobs_dead"), "jobs_dead", "retry_after"},
+			{s.box.DeadLetters(), "outbox_relay", "due_at"},
+		} {
+			for _, change := range []func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error){
+				deadletter.SendBack, deadletter.Delete,
+			} {
+				var before snapshot
+				r, err := change(t.Context(), c.queue, deadletter.Filter{Only: func(*deadletter.Letter) bool {
+					s.postpone(c.table, c.column)
+					before = s.snapshot()
+					return true
+				}}, deadletter.Options{})
+				require.NoError(t, err)
+				assert.Equal(t, 2, r.Refused, c.table)
+				assert.Empty(t, s.changedSince(before), c.table)
+			}
+		}
+	})
+}
+
+// confirmAfter runs a command on a terminal. It calls meanwhile before it answers yes.
+func (s *site) confirmAfter(command string, meanwhile func()) answer {
+	var out, errs bytes.Buffer
+	sh := &shell{in: &person{meanwhile, strings.NewReader("y\n")}, out: &out, errs: &errs, interactive: true}
+	code := sh.run(s.t.Context(), append([]string{"settle", "-url", s.url}, strings.Fields(command)...))
+	return answer{out.String(), errs.String(), code}
+}
+
+func TestDeadDelete_SparesAndReportsRowsThatChangedSinceConfirmation(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	ids := s.enqueue(s.orders, 2, settle.Message{To: "orders.dead"})
+	a := s.confirmAfter("dead delete -all orders.dead", func() {
+		s.exec("UPDATE jobs SET cause = 'charged twice', retry_after = retry_after + 1 WHERE id = %s", ids[0])
+	})
+	assert.Equal(t, "1 dead letter deleted\n", a.out)
+	assert.Equal(t, exitNotFound, a.code)
+	assert.Contains(t, a.errs, "1 of 2")
+	var cause sql.NullString
+	require.NoError(t, s.db.SQL().QueryRow("SELECT cause FROM jobs").Scan(&cause))
+	assert.Equal(t, "charged twice", cause.String)
+}
+
+func TestJobsChange_FailsIfSelectedJobWasMissed(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	for command, code := range map[string]int{"cancel": exitPartial, "priority -to 3": exitPartial, "run": exitOK} {
+		s.exec("DELETE FROM jobs")
+		ids := s.enqueue(s.orders, 2, settle.Message{Delay: time.Hour})
+		a := s.confirmAfter("jobs "+command+" -all orders", func() {
+			require.NoError(t, s.orders.Reschedule(t.Context(), ids[0], 0))
+		})
+		assert.Contains(t, a.out, "1 skipped", command)
+		assert.Equal(t, code, a.code, command)
+	}
+}
+
+func TestJobsChange_CountsEachJobOnce(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.enqueue(s.orders, 1, settle.Message{})
+	assert.Equal(t, "1 job cancelled\n", must(t, "-url", s.url, "jobs", "cancel", "-yes", "orders", "1", "01"))
+}
+
+func TestDeadChange_RejectsValuesThatWouldBeIgnored(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	id := s.enqueue(s.orders, 1, settle.Message{To: "orders.dead", Type: "email"})[0]
+	s.setAside(1, "email")
+	before := s.snapshot()
+	for _, args := range [][]string{
+		{"delete", "-yes", "-type", "email", "-from", "", "outbox:outbox"},
+		{"delete", "-yes", "-type", "email", "-until", "0001-01-01T00:00:00Z", "orders.dead"},
+		{"redrive", "-all", "-to", "", "orders.dead"},
+		{"edit", "-yes", "-body", "new", "-to", "", "orders.dead", id},
+	} {
+		assert.Equal(t, exitUsage, call(t, "", slices.Concat([]string{"-url", s.url, "dead"}, args)...).code, args)
+	}
+	a := call(t, "", "-url", s.url, "dead", "delete", "-dry-run", "-type", "email", "-from", "emails", "orders.dead")
+	assert.Contains(t, a.errs, "warning: -from does not filter here")
+	assert.Empty(t, s.changedSince(before))
+}
+
+func TestDryRun_CountsOutboxRecordWithoutDestination(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.setAside(1, "event")
+	s.exec("UPDATE outbox SET name = ''")
+	assert.Equal(t, "dry run: 1 dead letter would be redriven\n", s.operate("dead redrive -dry-run -all outbox:outbox").out)
+	assert.Equal(t, "1 dead letter redriven\n", s.operate("dead redrive -all outbox:outbox").out)
+}
