@@ -14,7 +14,7 @@
 source "$scripts/services/lib/java.sh"
 
 service_install() {
-  [[ ! -d $home/lib ]] || return 0
+  needs_install kafka_2.13 || return 0
   command -v openssl >/dev/null || packages openssl
   maven_fetch "$cache/kafka-$version" "Kafka $version (about 50 MB)" "
   <dependencies>

@@ -5,7 +5,7 @@
 source "$scripts/services/lib/java.sh"
 
 service_install() {
-  [[ ! -d $home/lib ]] || return 0
+  needs_install pulsar-broker || return 0
   maven_fetch "$cache/pulsar-$version" "Pulsar $version (about 200 MB)" "
   <dependencyManagement>
     <dependencies>

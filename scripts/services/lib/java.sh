@@ -1,7 +1,16 @@
 # Servers that come from Maven Central and run on the machine's Java.
 
-# maven_fetch FOLDER TITLE XML links the dependencies that XML declares into $home/lib. It downloads them into FOLDER
-# once, so that the services of one version share their files.
+# needs_install ARTIFACT succeeds if the service lacks $version of its Maven artifact. A server that runs with another
+# version keeps its files until it is stopped.
+needs_install() {
+  [[ ! -e $home/lib/$1-$version.jar ]] || return 1
+  running broker || return 0
+  say "$name is running with another version than $version; run make stop, and the next start upgrades it"
+  return 1
+}
+
+# maven_fetch FOLDER TITLE XML links the dependencies that XML declares into $home/lib, in place of those of another
+# version. It downloads them into FOLDER once, so that the services of one version share their files.
 maven_fetch() {
   local folder=$1 title=$2
   if [[ ! -d $folder/lib ]]; then
@@ -23,7 +32,8 @@ EOT
     rm -rf "$folder/maven"
     mv "$folder/lib.partial" "$folder/lib"
   fi
-  rm -rf "$home/lib.partial"
+  rm -f "$home/made" # the next start discards the data of the other version
+  rm -rf "$home/lib" "$home/lib.partial"
   cp -al "$folder/lib" "$home/lib.partial" && mv "$home/lib.partial" "$home/lib" || die "$name: cannot link the files of $title"
 }
 
