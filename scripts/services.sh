@@ -52,13 +52,27 @@ fast() {
   [[ -z ${SETTLE_DURABLE:-}${conda:-} && $name != *-fault && $name != *-soak ]] && touch "$home/fast"
 }
 
-# possible: this machine can provide services in one of our two ways; if not, it says what is missing.
-possible() {
-  [[ $docker == no && -z ${conda:-} ]] || return 0
-  [[ $(id -u) == 0 ]] && grep -qE '^ID(_LIKE)?=.*debian' /etc/os-release 2>/dev/null && command -v apt-get >/dev/null ||
-    die "cannot provide $name: this needs a Docker engine (check docker info) or root on Debian. Alternatively, set $variable to the address of a running server"
-  unshare -m true 2>/dev/null ||
-    die "cannot provide $name: mounting is not permitted in this container. Grant it CAP_SYS_ADMIN, or set $variable to the address of a running server"
+# needs_root SERVICE prints the service's variable if the service has to be installed from packages.
+needs_root() (
+  load "$1"
+  [[ -n $given || $docker == yes || -n ${conda:-} ]] || echo "$variable"
+)
+
+# check_machine SERVICE... ends with one message if this machine cannot provide the services.
+check_machine() {
+  local name variables=() need
+  for name in "$@"; do variables+=($(needs_root "$name")) || exit 1; done
+  ((${#variables[@]})) || return 0
+  if ! { [[ $(id -u) == 0 ]] && grep -qE '^ID(_LIKE)?=.*debian' /etc/os-release 2>/dev/null && command -v apt-get >/dev/null; }; then
+    need="a Docker engine (check docker info) or root on Debian"
+  elif ! unshare -m true 2>/dev/null; then
+    need="permission to mount file systems; grant this container CAP_SYS_ADMIN"
+  else
+    return 0
+  fi
+  say "the test servers need $need"
+  say "to use servers that are already running, set ${variables[*]}"
+  die "to run the tests that need no server, run make quick"
 }
 
 # installed SERVICE installs it where it is not, unless it is given; one at a time.
@@ -66,7 +80,6 @@ installed() (
   load "$1"
   [[ -z $given ]] || exit 0
   [[ -z ${unavailable:-} ]] || { say "skipping $name: $unavailable" && exit 0; }
-  possible
   exec {lock}>"$cache/lock" && flock "$lock"
   service_install
 )
@@ -100,6 +113,16 @@ all() {
   done
   for job in "${jobs[@]}"; do wait "$job" || result=1; done
   return "$result"
+}
+
+# start_all SERVICE... installs and starts the services, and ends the script if one fails.
+start_all() {
+  local began=$SECONDS
+  (($#)) || return 0
+  check_machine "$@"
+  say "preparing $*"
+  all up "$@" || die "some services failed to start; see above"
+  say "ready after $((SECONDS - began)) seconds"
 }
 
 # exported SERVICE prints what to put into the environment, ready for a shell.
@@ -154,7 +177,7 @@ with() {
       exec {fd}>&-
     done
   }
-  all up "${names[@]}" || die "some services failed to start; see above"
+  start_all "${names[@]}"
   for name in "${names[@]}"; do
     lines=$(exported "$name") || exit 1
     eval "$lines"
@@ -169,10 +192,10 @@ docker=no
 [[ ${SETTLE_DOCKER:-} != no ]] && command -v docker >/dev/null && timeout 10 docker info >/dev/null 2>&1 && docker=yes
 mkdir -p "$cache/services" && chmod 755 "$cache" || die "cannot write to $cache; set SETTLE_CACHE to a writable directory"
 case $verb in
-install) all installed "$@" ;;
+install) check_machine "$@" && all installed "$@" ;;
 list) for name in $(every); do (load "$name" && echo "$name $variable"); done ;;
 keep)
-  all up "$@" || die "some services failed to start; see above"
+  start_all "$@"
   for name in "$@"; do touch "$cache/services/$name/keep" && exported "$name"; done
   ;;
 with) with "$@" ;;

@@ -197,7 +197,7 @@ func PrometheusFiles(t testing.TB) string {
 // All reports whether this is `make test-all`.
 func All() bool { return os.Getenv("SETTLE_TEST_ALL") == "1" }
 
-// TestAll skips a test that only `make test-all` runs: a long one, or one of a version or a pair that the gate leaves out.
+// TestAll skips a test that only `make test-all` runs: a long one, or one of a version or a pair that CI leaves out.
 func TestAll(t testing.TB) {
 	t.Helper()
 	if !All() {
