@@ -37,16 +37,27 @@ step "go doc" go doc ./rabbit
 step "go doc" go doc settle.Runtime
 git diff --exit-code || die "go list or go doc changed a fresh clone; run make tidy"
 
-# A module cache of its own keeps unpublished commits out of the developer's. Its path is fixed, so that the build cache
-# stays valid for the dependencies.
-cache=${SETTLE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/settle}/install
-mkdir -p "$cache"
-if command -v flock >/dev/null; then exec {lock}>"$cache/lock" && flock "$lock"; fi
-GOPROXY=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY)
-export GOPROXY GOMODCACHE=$cache/modules GOBIN=$scratch/bin GOFLAGS="-modcacherw -buildvcs=false"
+# The directory of a dependency is part of its key in the build cache, so another module cache would compile everything
+# again. The check uses the developer's, and removes this project's modules from it before and after each install: they
+# must come from the source under test, and unpublished commits must not stay.
+GOMODCACHE=$(go env GOMODCACHE)
+mkdir -p "$GOMODCACHE/cache"
+if command -v flock >/dev/null; then exec {lock}>"$GOMODCACHE/cache/settle-install.lock" && flock "$lock"; fi
+GOPROXY=file://$GOMODCACHE/cache/download,$(go env GOPROXY)
+export GOPROXY GOMODCACHE GOBIN=$scratch/bin GOFLAGS=-buildvcs=false
 hint="If a nested module needs newer code than its pin, merge that code to main and run make pin"
 
-forget() { rm -rf "$GOMODCACHE/${root%/*}" "$GOMODCACHE/cache/download/${root%/*}" "$GOMODCACHE/cache/vcs" "$GOBIN" "$scratch/users"; }
+forget() {
+  local path
+  # The go command describes each of its git clones in a file beside it.
+  for path in "$GOMODCACHE"/cache/vcs/*.info; do
+    if grep -qsE "://$root\$" "$path"; then rm -rf "${path%.info}" "$path"; fi
+  done
+  for path in "$GOMODCACHE/$root" "$GOMODCACHE/$root"@* "$GOMODCACHE/cache/download/$root" "$GOBIN" "$scratch/users"; do
+    if [[ -e $path ]]; then chmod -R u+w "$path" && rm -rf "$path"; fi
+  done
+}
+trap 'forget; remove_scratch' EXIT
 
 install_all() {
   local dir path user pinned
@@ -102,5 +113,4 @@ for dir in $(published); do
 done
 forget
 GOPROXY=file://$scratch/zips,file://$GOMODCACHE/cache/download GONOPROXY=none GOVCS='*:off' GOSUMDB=off install_all
-forget
 echo "all modules install"

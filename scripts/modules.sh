@@ -5,7 +5,8 @@ root=$(sed -n 's/^module //p' go.mod)
 die() { echo "$(basename "$0"): $*" >&2 && exit 1; }
 
 scratch=$(mktemp -d)
-trap 'chmod -R u+w "$scratch"; rm -rf "$scratch"' EXIT
+remove_scratch() { chmod -R u+w "$scratch"; rm -rf "$scratch"; }
+trap remove_scratch EXIT
 
 # published prints the directory of each published module: those in go.work.
 published() { sed -nE 's#^\t(\.[^ ]*)$#\1#p' go.work; }
