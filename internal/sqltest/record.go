@@ -318,7 +318,9 @@ func writesProgress(t *testing.T, db *engine.Database) {
 	require.Eventually(t, func() bool {
 		done++
 		record.Of(d.Native).SetProgress(record.Progress{Done: done})
-		seen[getRow(t, q, id).Progress.Done] = true
+		if done%10 == 0 { // each lookup also reads the catalog
+			seen[getRow(t, q, id).Progress.Done] = true
+		}
 		return len(seen) > 2
 	}, Deadline, 10*time.Millisecond)
 	assert.GreaterOrEqual(t, time.Since(began), 2*time.Second, "two writes take two intervals")

@@ -52,7 +52,7 @@ func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 			var err error
 			depth, err = q.Depth(t.Context(), "")
 			return err != nil || *depth.Ready == 1
-		}, Deadline, 10*time.Millisecond)
+		}, Deadline, 50*time.Millisecond)
 		require.NotNil(t, depth.Age)
 		assert.Less(t, *depth.Age, time.Since(began)-delay/2)
 	})
