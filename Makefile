@@ -53,6 +53,10 @@ PKGS ?= $(if $(BACKEND),$($(BACKEND)_PKGS),$(ALL_PKGS))
 SERVICES ?= $(sort $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_SERVICES)))
 LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_LONG)))
 
+# make test-extended runs the tests in this list, and make test all others. Only the listed tests use these servers.
+EXTENDED_TESTS = internal/cmd/testlist/extended.txt
+EXTENDED_SERVICES = rabbit-310 rabbit-40 chromium
+
 # Most tests wait for a server or a timer, so more run concurrently than there are cores.
 PARALLEL ?= -p 3 -parallel 3
 TIMEOUT ?= 30m
@@ -75,19 +79,19 @@ TOOL_MODULES = bench internal/cmd/apicheck
 UNWATCHED = modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory
 RACE = -race $(foreach p,$(UNWATCHED),'-gcflags=$(p)=-race=false')
 
-APART = $(if $(wildcard /proc/self/autogroup),-exec "bash '$(CURDIR)/scripts/apart.sh'")
+APART = $(if $(wildcard /proc/self/autogroup),-exec="bash '$(CURDIR)/scripts/apart.sh'")
 
 # make lint runs go vet.
 TESTLIST = go run ./internal/cmd/testlist -vet=off
 
 # $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests with the race detector and stops the servers.
-# By default the race detector sleeps for a second when a process exits.
+# It saves the time of each test in .cache/TARGET.tsv. By default the race detector sleeps for a second when a process exits.
 suite = GORACE="atexit_sleep_ms=0 $$GORACE" SETTLE_REQUIRE_SERVICES="$(or $(1),none)" bash scripts/services.sh with $(1) -- \
-	$(TESTLIST) -count=1 $(RACE) $(APART) $(2)
+	$(TESTLIST) -times=.cache/$@.tsv -count=1 $(RACE) $(APART) $(2)
 
 .DEFAULT_GOAL := help
-.PHONY: help quick check test test-all explore services stop clean lint api api-snapshot install-check vulncheck tidy pin format \
-	fuzz screenshots bench bench-compare
+.PHONY: help quick check test test-extended test-all explore services service-names stop clean lint api api-snapshot install-check \
+	vulncheck tidy pin format fuzz screenshots bench bench-compare
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -97,12 +101,15 @@ quick: ## Run the tests that need no server, without the race detector.
 	@unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p'); \
 		$(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
 
-check: ## Run the tests of one BACKEND with the race detector, starting only its servers.
+check: ## Run the tests of make test and make test-extended for one BACKEND, starting only its servers.
 	@$(if $(BACKEND),,$(error make check needs BACKEND, one of: $(BACKENDS)))
 	@$(call suite,$(SERVICES),$(PARALLEL) -timeout $(TIMEOUT) $(PKGS))
 
-test: ## Run the tests of all backends with the race detector. The first run installs the servers.
-	@$(call suite,$(SERVICES),$(PARALLEL) -timeout $(TIMEOUT) $(PKGS))
+test: ## Test every backend on its current server, with the race detector. The first run installs the servers.
+	@$(call suite,$(filter-out $(EXTENDED_SERVICES),$(SERVICES)),-except=$(EXTENDED_TESTS) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
+
+test-extended: ## Run what make test leaves out: older servers, repeats, most checker runs and the expensive tests.
+	@$(call suite,$(SERVICES),-only=$(EXTENDED_TESTS) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
 
 test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
 	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m $(PKGS))
@@ -113,6 +120,9 @@ explore: ## Run the history checker with new seeds for EXPLORE (10m), without th
 
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)
+
+service-names:
+	@echo $(SERVICES)
 
 stop: ## Stop all test servers.
 	@bash scripts/services.sh stop

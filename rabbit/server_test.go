@@ -25,12 +25,14 @@ var patience = services.Patience(20 * time.Second)
 
 // eachServer runs a test on the newest server, and in the long suite also on the oldest.
 func eachServer(t *testing.T, test func(t *testing.T, url string)) {
-	eachVersion(t, func(t *testing.T, url string) {
-		if serverOf(t) == services.Rabbit310 {
-			services.TestAll(t)
-		}
-		test(t, url)
-	})
+	for _, s := range []services.Service{services.Rabbit, services.Rabbit310} {
+		t.Run(string(s), func(t *testing.T) {
+			if s == services.Rabbit310 {
+				services.TestAll(t)
+			}
+			test(t, services.URL(t, s))
+		})
+	}
 }
 
 // eachVersion runs a test on the newest and the oldest server. It is for behaviour that differs between them.

@@ -25,14 +25,20 @@ func TestMain(m *testing.M) {
 }
 
 const (
-	// fixedSeed selects the runs of make test.
+	// fixedSeed selects the runs of make test and make test-extended.
 	fixedSeed = 1
 	// concurrentRuns is independent of -parallel, because a run mostly waits.
 	concurrentRuns = 4
 )
 
+// backendNames are the backends in the names of runs.
+var backendNames = map[feature]string{
+	onPostgres: "postgres", onMySQL: "mysql", onMariaDB: "mariadb", onSQLite: "sqlite",
+	onQuorum: "quorum", onClassic: "classic", onPulsar: "pulsar", onKafka: "kafka",
+}
+
 // TestHistory runs the plan of one seed. With SETTLE_EXPLORE, it runs the plans of new seeds for that
-// long.
+// long. A run is named SEED.BACKEND.NUMBER.
 func TestHistory(t *testing.T) {
 	seed := uint64(fixedSeed)
 	if text := os.Getenv("SETTLE_SEED"); text != "" {
@@ -50,15 +56,19 @@ func TestHistory(t *testing.T) {
 	defer runs.Wait()
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
+		numbers := make(map[feature]int)
 		for i, c := range append(plan(seed), splitClaims...) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return
 			}
 			seed := seed
+			backend := c[0]
+			numbers[backend]++
+			name := fmt.Sprintf("%d.%s.%d", seed, backendNames[backend], numbers[backend])
 			runs.Go(func() {
 				defer func() { <-slots }()
-				t.Run(fmt.Sprintf("%d.%d", seed, i), func(t *testing.T) { checkRun(t, c, seed, i) })
+				t.Run(name, func(t *testing.T) { checkRun(t, c, seed, i) })
 			})
 		}
 		if deadline.IsZero() {
@@ -72,7 +82,7 @@ func checkRun(t *testing.T, c config, seed uint64, index int) {
 	w := workload{cluster: newCluster(t, c, rand.New(rand.NewPCG(seed, uint64(index)+1)))}
 	defer func() {
 		if t.Failed() {
-			t.Logf("to repeat this run: SETTLE_SEED=%d go test ./examples/internal/checker -run '^TestHistory$/^%[1]d.%d$'", seed, index)
+			t.Logf("to repeat this run: SETTLE_SEED=%d go test ./examples/internal/checker -run '^%s$'", seed, t.Name())
 			t.Logf("all events: %s", keepEvents(t, w.history))
 		}
 	}()

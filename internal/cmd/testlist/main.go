@@ -1,18 +1,43 @@
-// Command testlist runs go test with the given arguments and prints a summary: one line for each
-// package, the output of failed tests, the skipped tests, the slowest tests and the counts. It fails
-// if go test fails, or if a test was skipped for a server that SETTLE_REQUIRE_SERVICES requires.
+// Command testlist runs go test and prints a summary: one line for each package, the output of failed
+// tests, the progress, the slowest tests and the counts. It fails if go test fails, or if a test was
+// skipped for a server that SETTLE_REQUIRE_SERVICES requires.
+//
+// Usage:
+//
+//	testlist [-except=LIST | -only=LIST] [-times=FILE] [go test flags] [--] packages
+//
+// -except leaves out the tests that the file LIST names, and -only runs exactly those. Both need "--"
+// before the packages. With -only, an entry that matches no test fails the run. extended.txt explains
+// the format of a list.
+//
+// -times writes the result and duration of every test to FILE, and the CPU time of every package.
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
+	"strings"
+	"time"
 )
 
+// progressInterval is the time between two progress lines.
+const progressInterval = 30 * time.Second
+
 func main() {
-	code, err := run(os.Args[1:], os.Stdout)
+	var code int
+	var err error
+	if len(os.Args) > 1 && os.Args[1] == wrapFlag {
+		code, err = wrap(os.Args[2:])
+	} else {
+		// An interrupt also reaches go test, and its last events are still reported.
+		signal.Ignore(os.Interrupt)
+		code, err = run(os.Args[1:], os.Stdout)
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "testlist:", err)
 		code = 1
@@ -20,33 +45,115 @@ func main() {
 	os.Exit(code)
 }
 
+// options are the parsed arguments.
+type options struct {
+	list     string // the path of -except or -only
+	only     bool
+	times    string
+	exec     string   // the value of go test's -exec
+	flags    []string // the other arguments before "--"
+	packages []string
+}
+
+func parseOptions(args []string) (options, error) {
+	var o options
+	if i := slices.Index(args, "--"); i >= 0 {
+		o.packages = args[i+1:]
+		args = args[:i]
+	}
+	for _, arg := range args {
+		switch name, value, hasValue := strings.Cut(arg, "="); {
+		case !hasValue:
+			o.flags = append(o.flags, arg)
+		case name == "-except" || name == "-only":
+			o.list = value
+			o.only = name == "-only"
+		case name == "-times":
+			o.times = value
+		case name == "-exec":
+			o.exec = value
+		default:
+			o.flags = append(o.flags, arg)
+		}
+	}
+	if o.list != "" && len(o.packages) == 0 {
+		return o, errors.New(`-except and -only need packages after "--"`)
+	}
+	return o, nil
+}
+
 func run(args []string, out io.Writer) (int, error) {
+	o, err := parseOptions(args)
+	if err != nil {
+		return 1, err
+	}
+	r := report{out: out}
+	selected := selection{packages: o.packages}
+	if o.list != "" {
+		if selected, err = selectTests(o); err != nil {
+			return 1, err
+		}
+		if len(selected.packages) == 0 {
+			fmt.Fprintf(out, "no test of these packages belongs to this run; see %s\n", o.list)
+			r.finish()
+			return 0, nil
+		}
+	}
+	// The wrapper is optional, because -exec disables the test cache.
+	if o.list != "" || o.times != "" {
+		wrapper, remove, err := newWrapper(selected.filters)
+		if err != nil {
+			return 1, err
+		}
+		defer remove()
+		o.exec += " " + wrapper
+	}
+	if o.exec != "" {
+		o.flags = append([]string{"-exec=" + o.exec}, o.flags...)
+	}
+
+	code, err := goTest(slices.Concat(o.flags, selected.packages), &r)
+	if err != nil {
+		return 1, err
+	}
+	if o.only {
+		r.problems = append(r.problems, selected.staleEntries(r.results)...)
+	}
+	if o.times != "" {
+		if err := writeTimes(o.times, r.results); err != nil {
+			r.problems = append(r.problems, err.Error())
+		} else {
+			r.timesFile = o.times
+		}
+	}
+	if !r.finish() && code == 0 {
+		code = 1
+	}
+	return code, nil
+}
+
+// goTest runs go test, passes its events to r, and returns its exit code.
+func goTest(args []string, r *report) (int, error) {
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
 	cmd.Stderr = os.Stderr
 	events, err := cmd.StdoutPipe()
 	if err != nil {
 		return 1, err
 	}
-	// An interrupt reaches go test by itself; we stay for what it still says.
-	signal.Ignore(os.Interrupt)
 	if err := cmd.Start(); err != nil {
 		return 1, err
 	}
-	r := report{out: out}
-	if err := r.read(events); err != nil {
+	stop := r.showProgress(progressInterval)
+	err = r.read(events)
+	stop()
+	if err != nil {
 		_, _ = io.Copy(io.Discard, events)
 		_ = cmd.Wait()
-		return 1, fmt.Errorf("the output of go test: %w", err)
+		return 1, fmt.Errorf("reading the output of go test: %w", err)
 	}
-	failed := cmd.Wait()
-	ok := r.finish()
-	switch {
-	case failed != nil && cmd.ProcessState.ExitCode() > 0:
-		return cmd.ProcessState.ExitCode(), nil
-	case failed != nil:
-		return 1, failed
-	case !ok:
+	if err := cmd.Wait(); err != nil && cmd.ProcessState.ExitCode() <= 0 {
+		r.problems = append(r.problems, "go test: "+err.Error())
 		return 1, nil
 	}
-	return 0, nil
+	return cmd.ProcessState.ExitCode(), nil
 }

@@ -2,16 +2,15 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
-	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
-
-	"github.com/settlemq/settle/internal/services"
+	"sync"
+	"time"
 )
 
 // event is one line of go test -json, as `go doc test2json` describes it.
@@ -23,42 +22,41 @@ type event struct {
 	Elapsed float64 // seconds
 }
 
-// test names one test of one package.
+// test names one test of one package. The name is empty for the package itself.
 type test struct{ pkg, name string }
 
-// report collects what a run of go test says.
-type report struct {
-	out io.Writer
-
-	printed                 map[test]*strings.Builder   // output of tests that have not ended
-	packages                map[string]*strings.Builder // what is to be said of packages that have not ended: they run side by side
-	skips                   []skip
-	durations               []duration // of tests without subtests
-	parents                 map[test]bool
-	passed, failed, skipped int
-	missing                 []skip // those that a service should have been there for
-}
-
-// slowest is the number of tests in the list of the slowest. Tests that take less than a second are
-// never listed. Neither are tests with subtests: their time can include the wait for a parallel slot.
-const slowest = 15
-
-type duration struct {
+// result is how a test or a package ended.
+type result struct {
 	test
+	action  string // pass, fail or skip
 	seconds float64
+	cpu     float64 // of a package that ran in the wrapper, in seconds
+	parent  bool    // the test has subtests
+	reason  string  // of a skip
 }
 
-type skip struct {
-	test
-	reason string
+// report collects the events of a run of go test.
+type report struct {
+	out       io.Writer
+	problems  []string // reasons to fail the run, other than failed tests
+	timesFile string
+
+	mu       sync.Mutex                  // guards out and the fields below while the progress is shown
+	printed  map[test]*strings.Builder   // output of tests that have not ended
+	packages map[string]*strings.Builder // output of packages that have not ended
+	running  []string                    // packages
+	parents  map[test]bool
+	cpu      map[string]float64
+	results  []result
 }
 
-// read takes every event and prints the output of a test when it has failed, and a package's own lines when it ends. Only top-level
-// tests are counted; every skip is listed.
+// read takes every event. It prints the output of a test when the test fails, and a package's own
+// lines when the package ends.
 func (r *report) read(events io.Reader) error {
 	r.printed = make(map[test]*strings.Builder)
 	r.packages = make(map[string]*strings.Builder)
 	r.parents = make(map[test]bool)
+	r.cpu = make(map[string]float64)
 	lines := bufio.NewReader(events)
 	for {
 		line, err := lines.ReadString('\n')
@@ -75,64 +73,64 @@ func (r *report) read(events io.Reader) error {
 }
 
 func (r *report) line(line string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	var e event
 	if json.Unmarshal([]byte(line), &e) != nil {
 		fmt.Fprint(r.out, line) // not an event: a message of the go command
 		return
 	}
-	t := test{e.Package, e.Test}
-	top := e.Test != "" && !strings.Contains(e.Test, "/")
-	if e.Test == "" && (e.Action == "pass" || e.Action == "fail" || e.Action == "skip") {
-		r.endPackage(e.Package)
+	switch e.Action {
+	case "build-output":
+		fmt.Fprint(r.out, e.Output)
+	case "start":
+		r.running = append(r.running, shortName(e.Package))
+	case "output":
+		r.output(e)
+	case "pass", "fail", "skip":
+		r.end(e)
+	}
+}
+
+func (r *report) output(e event) {
+	if seconds, ok := strings.CutPrefix(e.Output, cpuPrefix); ok {
+		r.cpu[e.Package], _ = strconv.ParseFloat(strings.TrimSpace(seconds), 64)
 		return
 	}
+	switch {
+	case e.Test != "":
+		builder(r.printed, test{e.Package, e.Test}).WriteString(e.Output)
+	case e.Output != "PASS\n" && !strings.Contains(e.Output, "[no test files]"):
+		builder(r.packages, e.Package).WriteString(e.Output)
+	}
+}
+
+// end records the result of a test or a package.
+func (r *report) end(e event) {
+	t := test{e.Package, e.Test}
 	for i, c := range e.Test {
 		if c == '/' {
 			r.parents[test{e.Package, e.Test[:i]}] = true
 		}
 	}
-	if e.Elapsed >= 1 && !r.parents[t] {
-		r.durations = append(r.durations, duration{t, e.Elapsed})
-	}
-	switch e.Action {
-	case "build-output":
-		fmt.Fprint(r.out, e.Output)
-	case "output":
-		if e.Test == "" {
-			r.packageLine(e.Package, e.Output)
-			return
-		}
-		builder(r.printed, t).WriteString(e.Output)
-	case "pass":
-		if top {
-			r.passed++
-		}
-		delete(r.printed, t)
-	case "fail":
+	ended := result{test: t, action: e.Action, seconds: e.Elapsed, parent: r.parents[t]}
+	switch {
+	case e.Test == "":
+		ended.cpu = r.cpu[e.Package]
+		r.endPackage(e.Package)
+	case e.Action == "fail":
+		// The parent may run for many more minutes, so the failure is printed now.
 		r.flush(t)
-		if top {
-			r.failed++
-		}
-		fmt.Fprintf(r.out, "failed: %s %s\n", t.pkg, t.name) // at once: the test that it is a part of may go on for half an hour
+		fmt.Fprintf(r.out, "failed: %s %s\n", t.pkg, t.name)
 		r.print(t.pkg)
-	case "skip":
-		if top {
-			r.skipped++
-		}
-		r.skip(t)
-		delete(r.printed, t)
+	case e.Action == "skip":
+		ended.reason = r.skipReason(t)
 	}
+	delete(r.printed, t)
+	r.results = append(r.results, ended)
 }
 
-// packageLine keeps what a package says itself: its result, a panic, a leak; not that it passed before its result.
-func (r *report) packageLine(pkg, output string) {
-	if output == "PASS\n" || strings.Contains(output, "[no test files]") {
-		return
-	}
-	builder(r.packages, pkg).WriteString(output)
-}
-
-// flush hands a test's output on to its package.
+// flush appends a test's output to that of its package.
 func (r *report) flush(t test) {
 	if b := r.printed[t]; b != nil {
 		builder(r.packages, t.pkg).WriteString(b.String())
@@ -140,7 +138,8 @@ func (r *report) flush(t test) {
 	}
 }
 
-// endPackage prints what is to be said of a package. A test that never ended (a crash, a time-out) has its story told here.
+// endPackage prints the output of a package, and of its tests that never ended because of a crash or
+// a timeout.
 func (r *report) endPackage(pkg string) {
 	for t := range r.printed {
 		if t.pkg == pkg {
@@ -148,9 +147,10 @@ func (r *report) endPackage(pkg string) {
 		}
 	}
 	r.print(pkg)
+	r.running = slices.DeleteFunc(r.running, func(name string) bool { return name == shortName(pkg) })
 }
 
-// print prints what has been kept of a package.
+// print prints the buffered output of a package.
 func (r *report) print(pkg string) {
 	if b := r.packages[pkg]; b != nil {
 		fmt.Fprint(r.out, b.String())
@@ -158,7 +158,7 @@ func (r *report) print(pkg string) {
 	}
 }
 
-// builder is the text under this key, begun if need be.
+// builder returns the buffer for a key, and creates it if necessary.
 func builder[K comparable](all map[K]*strings.Builder, key K) *strings.Builder {
 	if all[key] == nil {
 		all[key] = new(strings.Builder)
@@ -169,56 +169,53 @@ func builder[K comparable](all map[K]*strings.Builder, key K) *strings.Builder {
 // announcements are the lines that go test itself writes around a test's output.
 var announcements = regexp.MustCompile(`^\s*(=== |--- )`)
 
-// skip keeps the reason a test gave. Output before it is not told apart from it: the last line is the reason.
-func (r *report) skip(t test) {
-	s := skip{test: t, reason: "no reason given"}
-	if b := r.printed[t]; b != nil {
-		for line := range strings.Lines(b.String()) {
-			if !announcements.MatchString(line) && strings.TrimSpace(line) != "" {
-				s.reason = strings.TrimSpace(line)
+// skipReason returns the last line that a skipped test has logged.
+func (r *report) skipReason(t test) string {
+	reason := "no reason given"
+	for line := range strings.Lines(builder(r.printed, t).String()) {
+		if !announcements.MatchString(line) && strings.TrimSpace(line) != "" {
+			reason = strings.TrimSpace(line)
+		}
+	}
+	return reason
+}
+
+// showProgress prints a line at each interval, until stop is called.
+func (r *report) showProgress(interval time.Duration) (stop func()) {
+	began := time.Now()
+	done := make(chan struct{})
+	var printer sync.WaitGroup
+	printer.Go(func() {
+		for ticks := time.Tick(interval); ; {
+			select {
+			case <-ticks:
+				r.printProgress(time.Since(began))
+			case <-done:
+				return
 			}
 		}
-	}
-	r.skips = append(r.skips, s)
-	if wanted, ok := services.Wanted(s.reason); ok && services.Required(wanted) {
-		r.missing = append(r.missing, s)
+	})
+	return func() {
+		close(done)
+		printer.Wait()
 	}
 }
 
-// printSkips lists the skipped tests. Those that only belong to another suite are counted, not named.
-func (r *report) printSkips() {
-	counts := map[string]int{}
-	for _, s := range r.skips {
-		if server, ok := services.Wanted(s.reason); ok {
-			counts[s.reason[strings.Index(s.reason, "no service "+string(server)):]]++
-		} else if _, suite, ok := strings.Cut(s.reason, "runs in make test-all"); ok {
-			counts["runs in make test-all"+suite]++
-		} else {
-			fmt.Fprintf(r.out, "skipped: %s %s: %s\n", s.pkg, s.name, s.reason)
+func (r *report) printProgress(elapsed time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	activity := "building"
+	if len(r.running) > 0 {
+		activity = "running " + strings.Join(r.running, ", ")
+	}
+	var ended int
+	for _, result := range r.results {
+		if result.name != "" {
+			ended++
 		}
 	}
-	for _, reason := range slices.Sorted(maps.Keys(counts)) {
-		fmt.Fprintf(r.out, "skipped %d: %s\n", counts[reason], reason)
-	}
+	fmt.Fprintf(r.out, "[%v] %d tests and subtests done; %s\n", elapsed.Round(time.Second), ended, activity)
 }
 
-// finish prints the skipped tests, the slowest tests and the counts, and reports whether the run may pass.
-func (r *report) finish() bool {
-	// Where go test itself was ended, packages have not.
-	for t := range r.printed {
-		r.flush(t)
-	}
-	for pkg := range r.packages {
-		r.endPackage(pkg)
-	}
-	r.printSkips()
-	slices.SortStableFunc(r.durations, func(a, b duration) int { return cmp.Compare(b.seconds, a.seconds) })
-	for _, d := range r.durations[:min(slowest, len(r.durations))] {
-		fmt.Fprintf(r.out, "slow: %6.1fs %s %s\n", d.seconds, d.pkg, d.name)
-	}
-	for _, s := range r.missing {
-		fmt.Fprintf(r.out, "FAIL: %s %s was skipped for a server that SETTLE_REQUIRE_SERVICES requires\n", s.pkg, s.name)
-	}
-	fmt.Fprintf(r.out, "%d passed, %d failed, %d skipped\n", r.passed, r.failed, r.skipped)
-	return len(r.missing) == 0
-}
+// shortName returns an import path relative to the repository.
+func shortName(pkg string) string { return strings.TrimPrefix(pkg, "github.com/settlemq/settle/") }

@@ -2,15 +2,23 @@ package main
 
 import (
 	"encoding/json"
+	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && os.Args[1] == wrapFlag {
+		main()
+	}
+	goleak.VerifyTestMain(m)
+}
 
 func events(t *testing.T, all ...event) string {
 	t.Helper()
@@ -25,7 +33,7 @@ func events(t *testing.T, all ...event) string {
 
 func output(test, text string) event { return event{"output", "p", test, text, 0} }
 
-func TestSkipsAreListedWithTheirReason(t *testing.T) {
+func TestReport_CountsSkipsByCause(t *testing.T) {
 	t.Setenv("SETTLE_REQUIRE_SERVICES", "") // make test sets it
 	var out strings.Builder
 	r := report{out: &out}
@@ -44,8 +52,8 @@ func TestSkipsAreListedWithTheirReason(t *testing.T) {
 	))))
 	assert.True(t, r.finish())
 	assert.Equal(t, "ok  \tp\t0.1s\n"+
-		"skipped: p TestB/sub: no reason given\n"+
 		"skipped 1: no service rabbit: not set\n"+
+		"skipped 1: other reasons, such as a rule that does not apply to a backend\n"+
 		"1 passed, 0 failed, 1 skipped\n", out.String())
 }
 
@@ -117,4 +125,22 @@ func TestReport_ListsTheSlowestTestsFirst(t *testing.T) {
 	))))
 	r.finish()
 	assert.Equal(t, "slow:   30.0s q TestSlower/group/sub\nslow:    2.0s p TestSlow\n3 passed, 0 failed, 0 skipped\n", out.String())
+}
+
+func TestReport_ShowsProgressWhileTestsAreSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		r := report{out: &out}
+		stop := r.showProgress(time.Minute)
+		require.NoError(t, r.read(strings.NewReader(events(
+			t,
+			event{"start", "p", "", "", 0},
+			event{"start", "q", "", "", 0},
+			event{"pass", "p", "TestA", "", 0},
+			event{"pass", "p", "", "", 0},
+		))))
+		time.Sleep(2*time.Minute + time.Second)
+		stop()
+		assert.Equal(t, "[1m0s] 1 tests and subtests done; running q\n[2m0s] 1 tests and subtests done; running q\n", out.String())
+	})
 }

@@ -1,0 +1,5 @@
+package whole
+
+import "testing"
+
+func TestSerial(*testing.T) {}
