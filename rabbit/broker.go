@@ -76,6 +76,7 @@ type Broker struct {
 	declared              declarations                 // redeclared after a reconnect
 	rejections            rejectionCache               // recent rejections of published messages
 	channelLimit          atomic.Pointer[channelLimit] // the server's channel limit; nil until it is hit
+	walking               sync.Map                     // the names of the queues whose dead letters are being read
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc

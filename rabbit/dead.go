@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -28,6 +27,9 @@ import (
 // Reading a classic queue needs the read permission. Reading a quorum queue also needs the write
 // permission on amq.default, because messages that the server might drop at a requeue are replaced with
 // copies. Without it, calls fail with [deadletter.ErrMayLoseData].
+//
+// Calls for the same queue take turns, and each waits for at most a minute. Between processes that
+// needs the configure permission on the name queue + ".settle-lock".
 func (b *Broker) DeadLetters(queue string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, queue: queue, countHeader: CountHeader}, queue)
 }
@@ -116,8 +118,9 @@ func applyDeath(l *deadletter.Letter, last Death) {
 // identity, moveMark and a positive number by which the walk recognizes its copies.
 const movedHeader, moveMark = "x-settle-moved", "."
 
-// newMark returns a number for movedHeader.
-func newMark() int { return 1 + rand.IntN(math.MaxInt32) }
+// newMark returns a number for movedHeader. It always has ten digits, so that the copy of a copy is
+// no larger.
+func newMark() int { return 1e9 + rand.IntN(1e9) }
 
 // moved returns the two parts of movedHeader, or zero values.
 func moved(d *amqp.Delivery) (first string, mark int) {

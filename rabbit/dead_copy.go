@@ -92,7 +92,7 @@ func (w *walk) flushMoves(ctx context.Context) {
 	slices.SortFunc(w.moves, func(a, b *deadCopy) int { return cmp.Compare(a.original.DeliveryTag, b.original.DeliveryTag) })
 	for newChannel := false; len(w.moves) > 0; {
 		part := w.moves[:min(len(w.moves), maxWindow)]
-		w.publish(ctx, part)
+		w.publishMoves(ctx, part)
 		var rejected []*deadCopy
 		for _, c := range part {
 			switch {
@@ -120,6 +120,33 @@ func (w *walk) flushMoves(ctx context.Context) {
 			w.closeSender()
 			w.copies = newSender(w.broker, defaultWindow)
 		}
+	}
+}
+
+// publishMoves publishes the copies of moved messages, and ends the walk if they displace others. From
+// 4.3 on headers count toward max-length-bytes, which a policy can set unseen, and a copy has more
+// headers than its original. Each further copy would drop more of a full drop-head queue.
+func (w *walk) publishMoves(ctx context.Context, moves []*deadCopy) {
+	if !w.ch.server.atLeast(4, 3) || w.query.AllowLoss || w.hasConsumers || w.deliveries != nil {
+		w.publish(ctx, moves)
+		return
+	}
+	before, errBefore := w.state(ctx, w.do)
+	w.publish(ctx, moves)
+	after, errAfter := w.state(ctx, w.do)
+	if err := cmp.Or(errBefore, errAfter); err != nil {
+		w.abort(err)
+		return
+	}
+	missing := before.Messages - after.Messages
+	for _, c := range moves {
+		if c.err == nil {
+			missing++
+		}
+	}
+	if missing > 0 {
+		w.abort(fmt.Errorf("%d messages left the queue while others were replaced with larger copies; "+
+			"if a policy sets max-length-bytes, the server dropped them: raise that limit before you try again", missing))
 	}
 }
 

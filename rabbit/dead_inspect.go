@@ -15,8 +15,13 @@ import (
 // This file decides how a walk reads its queue, and refuses a walk that could lose messages. It takes
 // no message.
 
-// inspect counts the messages and sets the walk's facts about the queue.
+// inspect locks the queue, counts its messages and sets the walk's facts about it.
 func (w *walk) inspect(ctx context.Context) error {
+	at := w.broker.declarer(w.link)
+	defer at.close()
+	if err := w.lockOnServer(ctx, at); err != nil {
+		return err
+	}
 	state, err := w.state(ctx, w.ch.do)
 	if err != nil || state.Messages == 0 {
 		return err
@@ -24,8 +29,6 @@ func (w *walk) inspect(ctx context.Context) error {
 	w.left = state.Messages
 	w.hasConsumers = state.Consumers > 0
 
-	at := w.broker.declarer(w.link)
-	defer at.close()
 	kind, err := at.probeKind(ctx, w.queue)
 	if err != nil {
 		return err

@@ -367,6 +367,21 @@ func TestDeadLetters_DropHeadByteLimitIsRefused(t *testing.T) {
 	}
 }
 
+// A policy hides the byte limit. Copying the whole queue would displace a third of it.
+func TestDeadLetters_HiddenByteLimitStopsTheWalk(t *testing.T) {
+	t.Parallel()
+	const counted, plain = 5, 500
+	f := newDeadFixture(t, services.Rabbit, defaultOnly)
+	q := f.movedQueue(t, "bytes", counted, quorumArgs())
+	publishTo(t, q.admin, q.name, slices.Repeat([]amqp.Publishing{{Body: make([]byte, 100)}}, plain)...)
+	f.ctl("eval", fmt.Sprintf(`ok = rabbit_policy:set(<<%q>>, <<"bytes">>, <<"^bytes">>,
+		[{<<"max-length-bytes">>, 52000}], 0, <<"queues">>, <<"test">>).`, f.vhost))
+	q.awaitLength(t, counted+plain)
+	_, _, err := deadletter.List(within(t), q, deadletter.Query{Limit: 2})
+	assert.ErrorContains(t, err, "max-length-bytes")
+	q.awaitLength(t, plain*9/10)
+}
+
 // A long walk starts more consumers than the server can requeue for in order.
 func TestDeadLetters_LongWalkKeepsOrder(t *testing.T) {
 	services.TestAll(t)

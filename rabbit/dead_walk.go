@@ -91,6 +91,10 @@ func (q *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(q.broker.ctx, cancel)()
+	if err := q.lockInBroker(ctx); err != nil {
+		return fmt.Errorf("%s: %w", q.Name(), err)
+	}
+	defer q.broker.walking.Delete(q.queue)
 	own := newLink(q.broker, "dead letters")
 	defer func() {
 		closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxCloseAnswer)
