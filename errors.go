@@ -34,8 +34,8 @@ var (
 	// taken by another consumer. The delivery was not settled.
 	ErrLeaseLost = errors.New("settle: lease lost")
 
-	// ErrSessionLost reports that the session of a delivery has ended. The delivery was not
-	// settled, and the broker redelivers the message.
+	// ErrSessionLost reports that the session of a delivery has ended. The broker redelivers the
+	// message, unless the connection failed after the broker had applied the verdict.
 	ErrSessionLost = errors.New("settle: session lost")
 
 	// ErrCancelled reports that a message was cancelled while in flight. It is the cause of the

@@ -8,7 +8,8 @@ import (
 )
 
 // Source is a queue, subscription or table that delivers messages. Register a handler on one with
-// [Runtime.Handle]. Implement Source to add a backend, and check it with package settletest.
+// [Runtime.Handle]. Implement Source to add a backend. Package settletest has a guide and the
+// contract test suite.
 type Source interface {
 	// Name identifies the source in logs and errors, such as `rabbit: queue "orders"`.
 	Name() string
@@ -40,6 +41,9 @@ type Source interface {
 //
 // Receive, Settle and Stop may be called concurrently. Close is called after every Receive and
 // Settle has returned.
+//
+// If the broker leases messages, the session must renew the lease of every unsettled delivery until
+// Close, also after Stop.
 //
 // A source classifies each server error as one of three kinds:
 //
