@@ -38,12 +38,12 @@ shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariad
 shared_LONG = rabbit-cluster prometheus
 
 # The soak test runs in the long suite only.
-soak_PKGS = ./examples/internal/soak
+soak_PKGS = ./internal/e2e/soak
 soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
-ALL_PKGS = ./examples/internal/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./kafka ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
-	./settletest ./examples/internal/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
+ALL_PKGS = ./internal/e2e/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./kafka ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
+	./settletest ./internal/e2e/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
 
 ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
 $(error unknown BACKEND "$(BACKEND)"; use one of: $(BACKENDS))
@@ -72,7 +72,7 @@ STATICCHECK = honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOVULNCHECK = golang.org/x/vuln/cmd/govulncheck@v1.11.0
 APICHECK = GOWORK=off go -C internal/cmd/apicheck
 
-# Modules that are not published, and therefore not in go.work.
+# Unpublished modules that are not in go.work.
 TOOL_MODULES = bench internal/cmd/apicheck
 
 # SQLite is translated C with its own heap. The race detector cannot see into it and would slow it down 30 times.
@@ -116,7 +116,7 @@ test-all: ## Run the long suite of one BACKEND, or of all: every server version,
 
 explore: ## Run the history checker with new seeds for EXPLORE (10m), without the race detector.
 	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
-		go test -vet=off -count=1 -timeout 0 -v -run '^TestHistory$$' ./examples/internal/checker
+		go test -vet=off -count=1 -timeout 0 -v -run '^TestHistory$$' ./internal/e2e/checker
 
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)
@@ -179,7 +179,7 @@ fuzz: ## Run each fuzz target for FUZZTIME (30s).
 
 screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
-		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./examples/internal/browser
+		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./internal/e2e/browser
 
 bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and 15 minutes. ONLY=latency runs one part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Who takes all modules to a new version finds them on one page.
+// versions.md lists every published module: those in go.work, except under internal/.
 func TestVersionsNamesEachModule(t *testing.T) {
 	work, err := os.ReadFile("../go.work")
 	require.NoError(t, err)
@@ -21,6 +21,9 @@ func TestVersionsNamesEachModule(t *testing.T) {
 	modules := regexp.MustCompile(`(?m)^\t\./(.+)$`).FindAllStringSubmatch(string(work), -1)
 	require.NotEmpty(t, modules)
 	for _, m := range modules {
+		if strings.HasPrefix(m[1], "internal/") {
+			continue
+		}
 		assert.Contains(t, string(page), "| `github.com/settlemq/settle/"+m[1]+"` |")
 	}
 }

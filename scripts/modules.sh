@@ -8,8 +8,8 @@ scratch=$(mktemp -d)
 remove_scratch() { chmod -R u+w "$scratch"; rm -rf "$scratch"; }
 trap remove_scratch EXIT
 
-# published prints the directory of each published module: those in go.work.
-published() { sed -nE 's#^\t(\.[^ ]*)$#\1#p' go.work; }
+# published prints the directory of each published module: those in go.work, except under internal/.
+published() { sed -nE '\#^\t\./internal/#d; s#^\t(\.[^ ]*)$#\1#p' go.work; }
 
 # module_files prints the path of every go.mod, published or not.
 module_files() { find . -name go.mod -not -path '*/.*/*' | sort; }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Releases every module in go.work, all with the same version:
+# Releases every module in go.work except internal/e2e, all with the same version:
 #
 #   scripts/release.sh v0.4.0          dry run in a temporary clone
 #   scripts/release.sh v0.4.0 --push   the release

@@ -21,7 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"

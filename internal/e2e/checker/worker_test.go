@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"

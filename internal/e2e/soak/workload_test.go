@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -82,7 +82,7 @@ func checkRun(t *testing.T, c config, seed uint64, index int) {
 	w := workload{cluster: newCluster(t, c, rand.New(rand.NewPCG(seed, uint64(index)+1)))}
 	defer func() {
 		if t.Failed() {
-			t.Logf("to repeat this run: SETTLE_SEED=%d go test ./examples/internal/checker -run '^%s$'", seed, t.Name())
+			t.Logf("to repeat this run: SETTLE_SEED=%d go test ./internal/e2e/checker -run '^%s$'", seed, t.Name())
 			t.Logf("all events: %s", keepEvents(t, w.history))
 		}
 	}()

@@ -1,7 +1,7 @@
 // Package soak runs one service on all backends for a long time, injects faults in random order, and
 // applies the rules of package history to each backend's record.
 //
-//	SETTLE_TEST_ALL=1 go test -v ./examples/internal/soak
+//	SETTLE_TEST_ALL=1 go test -v ./internal/e2e/soak
 //
 // SETTLE_SOAK=5m makes it shorter, SETTLE_SOAK_SEED=7 repeats the order of a run.
 package soak
@@ -28,7 +28,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/services"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/batch"

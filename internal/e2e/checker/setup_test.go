@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/examples/internal/history"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/kafka"
