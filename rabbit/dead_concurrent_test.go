@@ -13,52 +13,49 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// eachReaderPair runs a test with two readers of a queue: on one broker whose user has no configure
-// permission, and on two brokers whose user has it.
-func eachReaderPair(t *testing.T, test func(t *testing.T, q *testDeadQueue, first, second deadletter.Queue)) {
+func TestDeadLetters_ConcurrentReadersTakeTurns(t *testing.T) {
 	eachDeadFixture(t, defaultOnly, func(t *testing.T, f deadFixture) {
-		t.Run("one broker", func(t *testing.T) {
+		t.Run("one broker without the configure permission", func(t *testing.T) {
 			q := f.queue(t, "limit0.one", 30, quorumArgs())
-			test(t, q, q.Queue, q.Queue)
+			assertTakeTurns(t, q, q.Queue, q.Queue)
 		})
 		t.Run("two brokers", func(t *testing.T) {
 			q := f.queue(t, "limit0.two", 30, quorumArgs())
 			first, _ := testBroker(t, f.guest(), nil)
 			second, _ := testBroker(t, f.guest(), nil)
-			test(t, q, first.DeadLetters(q.name), second.DeadLetters(q.name))
+			assertTakeTurns(t, q, first.DeadLetters(q.name), second.DeadLetters(q.name))
 		})
 	})
 }
 
-func TestDeadLetters_ConcurrentReadersTakeTurns(t *testing.T) {
-	eachReaderPair(t, func(t *testing.T, q *testDeadQueue, first, second deadletter.Queue) {
-		ctx := within(t)
-		var readers sync.WaitGroup
-		for _, reader := range []deadletter.Queue{first, second} {
-			readers.Go(func() {
-				var ids []string
-				assert.NoError(t, reader.Walk(ctx, deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
-					ids = append(ids, l.Message.ID)
-					return deadletter.ActionKeep
-				}))
-				assert.Equal(t, q.ids, ids)
-			})
-		}
-		readers.Wait()
+// assertTakeTurns checks that neither reader of q misses or repeats a message because of the other.
+func assertTakeTurns(t *testing.T, q *testDeadQueue, first, second deadletter.Queue) {
+	ctx := within(t)
+	var readers sync.WaitGroup
+	for _, reader := range []deadletter.Queue{first, second} {
+		readers.Go(func() {
+			var ids []string
+			assert.NoError(t, reader.Walk(ctx, deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
+				ids = append(ids, l.Message.ID)
+				return deadletter.ActionKeep
+			}))
+			assert.Equal(t, q.ids, ids)
+		})
+	}
+	readers.Wait()
 
-		// A redrive does not succeed while a listing holds a message.
-		require.NoError(t, first.Walk(within(t), deadletter.Query{Limit: 1}, func(*deadletter.Letter) deadletter.Action {
-			short, cancel := context.WithTimeout(t.Context(), 2*idleTime)
-			defer cancel()
-			result, err := deadletter.SendBack(short, second, deadletter.Filter{}, deadletter.Options{})
-			assert.Error(t, err)
-			assert.Zero(t, result.Done)
-			return deadletter.ActionKeep
-		}))
-		_, err := deadletter.SendBack(within(t), second, deadletter.Filter{}, deadletter.Options{})
-		require.NoError(t, err)
-		assert.Equal(t, q.ids, q.takeIDs(t, q.source))
-	})
+	// A redrive does not succeed while a listing holds a message.
+	require.NoError(t, first.Walk(within(t), deadletter.Query{Limit: 1}, func(*deadletter.Letter) deadletter.Action {
+		short, cancel := context.WithTimeout(t.Context(), 2*idleTime)
+		defer cancel()
+		result, err := deadletter.SendBack(short, second, deadletter.Filter{}, deadletter.Options{})
+		assert.Error(t, err)
+		assert.Zero(t, result.Done)
+		return deadletter.ActionKeep
+	}))
+	_, err := deadletter.SendBack(within(t), second, deadletter.Filter{}, deadletter.Options{})
+	require.NoError(t, err)
+	assert.Equal(t, q.ids, q.takeIDs(t, q.source))
 }
 
 // Two messages arrive for each one that is visited.
