@@ -64,6 +64,10 @@ FUZZTIME ?= 30s
 EXPLORE ?= 10m
 CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 
+# make compat runs the tests of the last release.
+RELEASE ?= bac4fa6
+COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
+
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka $(if $(ONLY),pgbouncer)
 ROUNDS ?= 5
 
@@ -90,8 +94,8 @@ suite = GORACE="atexit_sleep_ms=0 $$GORACE" SETTLE_REQUIRE_SERVICES="$(or $(1),n
 	$(TESTLIST) -times=.cache/$@.tsv -count=1 $(RACE) $(APART) $(2)
 
 .DEFAULT_GOAL := help
-.PHONY: help quick check test test-extended test-all explore services service-names stop clean lint api api-snapshot install-check \
-	vulncheck tidy pin format fuzz screenshots bench bench-compare
+.PHONY: help quick check test test-extended test-all explore compat services service-names stop clean lint api api-snapshot \
+	install-check vulncheck tidy pin format fuzz screenshots bench bench-compare
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -117,6 +121,9 @@ test-all: ## Run the long suite of one BACKEND, or of all: every server version,
 explore: ## Run the history checker with new seeds for EXPLORE (10m), without the race detector.
 	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
 		go test -vet=off -count=1 -timeout 0 -v -run '^TestHistory$$' ./internal/e2e/checker
+
+compat: ## Run the tests of RELEASE against the current code, and list those whose result differs. Accepts ONLY and RUN.
+	@bash scripts/services.sh with $(COMPAT_SERVICES) -- go run ./internal/cmd/compatcheck -release $(RELEASE) -run '$(value RUN)' $(ONLY)
 
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)
