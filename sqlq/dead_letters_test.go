@@ -83,7 +83,8 @@ func TestDeadLetters_HaveNoTimeIfNoneWasRecorded(t *testing.T) {
 			table.Statements.DeadLetter = []string{"UPDATE jobs SET queue = :dead, locked_until = NULL WHERE id = :id AND attempt = :attempt AND locked_until = :token"}
 		},
 	} {
-		db, table := open(t, sqltest.SQLite), sqlq.Standard("jobs", "main")
+		db := open(t, sqltest.SQLite)
+		table := sqlq.Standard("jobs", "main")
 		change(&table)
 		q := sqltest.Create(t, db, table)
 		sqltest.Publish(t, q, "a")

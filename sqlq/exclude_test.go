@@ -107,7 +107,8 @@ func TestExclude_CustomTableShapes(t *testing.T) {
 		assert.Equal(t, want, sqltest.Drain(t, c, len(want)))
 		sqltest.Nothing(t, c, "only excluded rows remain")
 
-		table.Priority, table.RetryAfter = "", ""
+		table.Priority = ""
+		table.RetryAfter = ""
 		sqltest.Exec(t, db, "INSERT INTO jobs (id, payload) VALUES ('z', 'last')")
 		c = sqltest.Open(t, engine.NewQueue(db, table), settle.Registration{})
 		exclude(c, settle.Exclusion{Header: "tenant", Values: []string{"big"}})
@@ -157,7 +158,8 @@ func TestExclude_ReadsBacklogOnce(t *testing.T) {
 	}
 	assert.Less(t, counter.rows.Load(), int64(3<<doublings), "one pass, and at most two sweep pages per claim")
 
-	before, began := counter.queries.Load(), time.Now()
+	before := counter.queries.Load()
+	began := time.Now()
 	sqltest.Nothing(t, c, "only excluded rows remain")
 	assert.Less(t, counter.queries.Load()-before, 10+time.Since(began).Milliseconds()/2, "an idle consumer does not spin")
 }

@@ -55,7 +55,8 @@ func take(t *testing.T, ch <-chan string, n int) (all []string) {
 func failingOnce(ran chan<- string, fail func() settle.Outcome) settle.Handler {
 	var failed atomic.Bool
 	return func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		if ran <- string(d.Body); !failed.Swap(true) {
+		ran <- string(d.Body)
+		if !failed.Swap(true) {
 			return fail()
 		}
 		return settle.Ack()
@@ -69,7 +70,8 @@ func TestFIFO_OrderAfterADelay(t *testing.T) {
 	retryAfter := func() settle.Outcome { return settle.RetryAfter(delay, errDeclined) }
 	snooze := func() settle.Outcome { return settle.Snooze(delay) }
 	panics := func() settle.Outcome { panic("bug") }
-	first, behind := []string{"1", "1", "2", "3"}, []string{"1", "2", "3", "1"}
+	first := []string{"1", "1", "2", "3"}
+	behind := []string{"1", "2", "3", "1"}
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		for _, c := range []struct {
 			name                 string
@@ -88,15 +90,20 @@ func TestFIFO_OrderAfterADelay(t *testing.T) {
 			{name: "strict snooze", strict: true, fail: snooze, want: first},
 		} {
 			t.Run(c.name, func(t *testing.T) {
-				table, key := fifoTable(c.name), "account"
-				if table.StrictOrder = c.strict; c.noKey {
-					table.Key, key = "", ""
+				table := fifoTable(c.name)
+				key := "account"
+				table.StrictOrder = c.strict
+				if c.noKey {
+					table.Key = ""
+					key = ""
 				}
-				q, ran := sqltest.Create(t, db, table), make(chan string, 8)
+				q := sqltest.Create(t, db, table)
+				ran := make(chan string, 8)
 				publishKeyed(t, q, key, step.Name(), "1", "2", "3")
 				handler := failingOnce(ran, c.fail)
 				if c.typed {
-					router, inner := job.NewRouter(), handler
+					router := job.NewRouter()
+					inner := handler
 					step.Handle(router, func(ctx context.Context, _ int, d *settle.Delivery) settle.Outcome { return inner(ctx, d) })
 					handler = router.Handler()
 				}
@@ -109,7 +116,8 @@ func TestFIFO_OrderAfterADelay(t *testing.T) {
 
 func TestFIFO_PacedRetryStaysFirst(t *testing.T) {
 	t.Parallel()
-	q, ran := sqltest.Create(t, open(t, sqltest.SQLite), fifoTable("main")), make(chan string, 16)
+	q := sqltest.Create(t, open(t, sqltest.SQLite), fifoTable("main"))
+	ran := make(chan string, 16)
 	publishKeyed(t, q, "account", "", "1", "2")
 	sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -129,7 +137,8 @@ func TestFIFO_TransactionalJobStaysFirst(t *testing.T) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			db, handleTx := openTx(t, kind)
-			q, ran := sqltest.Create(t, db, fifoTable("main")), make(chan string, 8)
+			q := sqltest.Create(t, db, fifoTable("main"))
+			ran := make(chan string, 8)
 			publishKeyed(t, q, "account", step.Name(), "1", "2")
 			router := job.NewTxRouter[engine.Execer]()
 			job.WorkTx(router, step, func(_ context.Context, _ engine.Execer, n int, d *settle.Delivery) error {
@@ -151,9 +160,11 @@ func TestFIFO_TransactionalJobStaysFirst(t *testing.T) {
 }
 
 func TestFIFO_UnknownTypeStaysFirst(t *testing.T) {
-	known, added := job.Define[string]("known"), job.Define[string]("added")
+	known := job.Define[string]("known")
+	added := job.Define[string]("added")
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		q, ran := sqltest.Create(t, db, fifoTable("main")), make(chan string, 8)
+		q := sqltest.Create(t, db, fifoTable("main"))
+		ran := make(chan string, 8)
 		publishKeyed(t, q, "order", known.Name(), `"open"`)
 		publishKeyed(t, q, "order", added.Name(), `"change-address"`)
 		publishKeyed(t, q, "order", known.Name(), `"ship"`)
@@ -183,7 +194,8 @@ func inPlace(v settle.Verdict) settle.Verdict {
 
 func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		q, ctx := sqltest.Create(t, db, fifoTable("main")), t.Context()
+		q := sqltest.Create(t, db, fifoTable("main"))
+		ctx := t.Context()
 		publishKeyed(t, q, "account", "", "1", "2")
 		c := sqltest.Open(t, q, settle.Registration{})
 		// requireState checks how every reader reports row 1.

@@ -62,9 +62,11 @@ func TestSnooze_KeepsAttemptAndCauseOnEveryForm(t *testing.T) {
 			table.Form = f
 			tables[name] = table
 		}
-		fifo, runs := sqlq.Standard("lines", "fifo"), sqlq.Standard("lines", "runs")
+		fifo := sqlq.Standard("lines", "fifo")
+		runs := sqlq.Standard("lines", "runs")
 		fifo.FIFO, runs.FIFO, runs.Runs = true, true, true
-		tables["fifo"], tables["runs"] = fifo, runs
+		tables["fifo"] = fifo
+		tables["runs"] = runs
 		for name, table := range tables {
 			q := sqltest.Create(t, db, table)
 			sqltest.Publish(t, q, "a", "b")

@@ -57,7 +57,8 @@ func TestCustomClaim_AcceptsBothShapes(t *testing.T) {
 			assert.Equal(t, n == 7, warned, "the short shape cannot enforce expiry")
 
 			c := sqltest.Open(t, q, settle.Registration{})
-			a, b := sqltest.Receive(t, c, 1)[0], sqltest.Receive(t, c, 1)[0]
+			a := sqltest.Receive(t, c, 1)[0]
+			b := sqltest.Receive(t, c, 1)[0]
 			assert.Equal(t, []any{"a", "k", 1}, []any{string(a.Body), a.Key, a.Attempt})
 			assert.Zero(t, a.Expires)
 			if n == 9 {

@@ -36,7 +36,8 @@ func TestDebounce_RejectedSuccessorLeavesTheRunningJob(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		table := sqlq.Standard("jobs", "main")
 		table.IDType = "varchar(64)"
-		q, m := sqltest.Create(t, db, table), debounced("old")
+		q := sqltest.Create(t, db, table)
+		m := debounced("old")
 		m.ID = "same"
 		require.NoError(t, q.Publish(t.Context(), m))
 		ran, proceed := holdFirst(t, q, limited, settle.Retry(errDeclined))
@@ -60,7 +61,8 @@ func TestDebounce_KeepsTheOrderOfARun(t *testing.T) {
 	t.Parallel()
 	table := fifoTable("main")
 	table.Runs = true
-	q, ran := sqltest.Create(t, open(t, sqltest.SQLite), table), make(chan string, 8)
+	q := sqltest.Create(t, open(t, sqltest.SQLite), table)
+	ran := make(chan string, 8)
 	supersede(t, q)
 	publishKeyed(t, q, "account", "", "later")
 	sqltest.Serve(t, func(rt *settle.Runtime) {

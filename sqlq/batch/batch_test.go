@@ -28,7 +28,8 @@ func (f *fixture) failures(b *Batch) (endings []string) {
 		for _, m := range page {
 			endings = append(endings, fmt.Sprintf("%s %s", m.Final, m.Message.Body))
 		}
-		if after = next; next == "" {
+		after = next
+		if next == "" {
 			return endings
 		}
 	}
@@ -64,7 +65,8 @@ func TestBatch_CountsEveryEnding(t *testing.T) {
 func TestBatch_FinishesOnlyAfterClose(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
 		ctx := t.Context()
-		b, empty := f.open("ok"), f.open()
+		b := f.open("ok")
+		empty := f.open()
 		f.consume(f.jobs, handle)
 		f.awaitCounts(b, Counts{Total: 1, Succeeded: 1})
 		f.waits(b)
@@ -105,7 +107,9 @@ func TestBatch_FinishesOnlyAfterClose(t *testing.T) {
 
 func TestBatch_JoinsOnEveryInsertPathButNotAsDuplicate(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
-		ctx, b, other := t.Context(), f.open(), f.open()
+		ctx := t.Context()
+		b := f.open()
+		other := f.open()
 		forms := func(key string) []settle.Message {
 			return []settle.Message{
 				{Unique: settle.Unique{Key: key + "a"}},
@@ -173,7 +177,8 @@ func TestBatch_GrowsFromRunningMembers(t *testing.T) {
 
 func TestBatch_WaitsForChildren(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
-		ctx, parent := t.Context(), f.closed("ok")
+		ctx := t.Context()
+		parent := f.closed("ok")
 		var children []*Batch
 		for _, how := range []string{"ok", "dead", "later"} {
 			require.NoError(t, f.db.Commit(ctx, func(tx engine.Execer) error {
@@ -214,14 +219,16 @@ func TestBatch_WaitsForChildren(t *testing.T) {
 
 func TestCancel_EndsMembersAndChildrenOfAnOpenBatch(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
-		ctx, b := t.Context(), f.open("running")
+		ctx := t.Context()
+		b := f.open("running")
 		_, err := member.EnqueueMany(ctx, b, make([]string, 3), job.To("idle"))
 		require.NoError(t, err)
 		child, err := f.Create(ctx, Parent(b), OnFailure(done, "child"))
 		require.NoError(t, err)
 		_, err = member.Enqueue(ctx, child, "", job.To("idle"))
 		require.NoError(t, err)
-		started, cause := make(chan struct{}), make(chan error, 1)
+		started := make(chan struct{})
+		cause := make(chan error, 1)
 		f.consume(f.jobs, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 			close(started)
 			<-ctx.Done()
@@ -306,7 +313,8 @@ func TestBatches_RejectInvalidSettings(t *testing.T) {
 
 func TestBatch_WorksOnATableWithTextIDsAndNoGroup(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
-		ctx, table := t.Context(), sqlq.Jobs("solo", "")
+		ctx := t.Context()
+		table := sqlq.Jobs("solo", "")
 		table.IDType = "varchar(64)"
 		q := engine.NewQueue(f.db, table)
 		bs := New(q, Options{Every: 10 * time.Millisecond})

@@ -17,7 +17,8 @@ func TestCreate_RejectsACompletionJobThatTheTableCannotStore(t *testing.T) {
 	each(t, func(t *testing.T, f *fixture) {
 		f.sql("ALTER TABLE jobs ALTER payload TYPE varchar(20) USING ''")
 		table := f.Table()
-		table.Key, table.ExpiresAt = "", ""
+		table.Key = ""
+		table.ExpiresAt = ""
 		batches := New(engine.NewQueue(f.db, table), Options{})
 		for want, option := range map[string]Option{
 			`"payload"`: OnFinish(done, strings.Repeat("x", 20)),

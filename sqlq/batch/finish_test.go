@@ -71,7 +71,9 @@ func TestFinish_WaitsForUncommittedMembers(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), services.Patience(10*time.Second))
 			defer cancel()
 			b := f.open()
-			first, second, third := f.begin(level), f.begin(level), f.begin(level)
+			first := f.begin(level)
+			second := f.begin(level)
+			third := f.begin(level)
 			for _, tx := range []transaction{first, second} {
 				_, err := member.Enqueue(ctx, b.In(tx.in), "ok")
 				require.NoError(t, err)
@@ -177,7 +179,8 @@ func TestRedrive_ExcludesTheFinish(t *testing.T) {
 			f.waits(b)
 			require.NoError(t, redrive.Rollback())
 
-			finish, redrive := f.begin(sql.LevelReadCommitted), f.begin(sql.LevelReadCommitted)
+			finish := f.begin(sql.LevelReadCommitted)
+			redrive = f.begin(sql.LevelReadCommitted)
 			st, err := f.store().verdict(t.Context(), finish.in, b.id)
 			require.NoError(t, err)
 			require.NotNil(t, st)
@@ -191,7 +194,9 @@ func TestRedrive_ExcludesTheFinish(t *testing.T) {
 
 func TestRetention_KeepsMembersUntilTheFinish(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
-		ctx, b, failing := t.Context(), f.open("ok", "ok"), f.open("dead")
+		ctx := t.Context()
+		b := f.open("ok", "ok")
+		failing := f.open("dead")
 		plain, err := member.EnqueueMany(ctx, f.jobs, []string{"ok", "dead"})
 		require.NoError(t, err)
 		stop := f.start(func(rt *settle.Runtime) {
@@ -222,7 +227,9 @@ func TestFinish_NeverGuessesAfterAWorkerWithoutTheRecord(t *testing.T) {
 		for _, processedAt := range []string{"", "processed_at"} {
 			old := sqlq.Standard("jobs", "work")
 			old.ProcessedAt = processedAt
-			acked, rejected, waiting := f.closed("ok", "retry"), f.closed("ok", "dead"), f.closed("later")
+			acked := f.closed("ok", "retry")
+			rejected := f.closed("ok", "dead")
+			waiting := f.closed("later")
 			own, err := f.Create(ctx, OnSuccess(done, "success"), OnFailure(done, "failure"), OnUnknown(done, "unknown"))
 			require.NoError(t, err)
 			_, err = member.Enqueue(ctx, own, "drop")
@@ -262,7 +269,8 @@ func workerProcess(args []string) error {
 	}
 	table := sqlq.Jobs("jobs", "work")
 	table.Form = sqlq.Lease{For: time.Second}
-	q, rt := engine.NewQueue(db.Database, table), &settle.Runtime{Logger: silent}
+	q := engine.NewQueue(db.Database, table)
+	rt := &settle.Runtime{Logger: silent}
 	rt.Add(New(q, Options{Every: time.Millisecond}))
 	rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if how, _ := member.Decode(d); how == "crash" {

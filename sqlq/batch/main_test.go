@@ -54,7 +54,8 @@ func openDatabase(kind, url string) (database, error) {
 			return database{}, err
 		}
 		return database{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
-			o.Workers, o.Timeout = 1, 14*time.Second
+			o.Workers = 1
+			o.Timeout = 14 * time.Second
 			sqlite.HandleTx(rt, db.Queue(t), adapt(h, sqlite.Tx), o)
 		}}, nil
 	case sqltest.Postgres:
@@ -241,7 +242,9 @@ func (f *fixture) completions() (all []*settle.Delivery) {
 	require.NoError(f.t, err)
 	for _, info := range page {
 		d := new(settle.Delivery)
-		d.Type, d.Body, d.Headers = info.Message.Type, info.Message.Body, info.Message.Headers
+		d.Type = info.Message.Type
+		d.Body = info.Message.Body
+		d.Headers = info.Message.Headers
 		all = append(all, d)
 	}
 	return all
@@ -271,9 +274,11 @@ type transaction struct {
 // begin starts a transaction on a pool of its own, and takes its snapshot.
 func (f *fixture) begin(level sql.IsolationLevel) transaction {
 	f.t.Helper()
-	driver, execer := "mysql", mysql.Tx
+	driver := "mysql"
+	execer := mysql.Tx
 	if f.kind == sqltest.Postgres {
-		driver, execer = "pgx", postgres.SQLTx
+		driver = "pgx"
+		execer = postgres.SQLTx
 	}
 	pool, err := sql.Open(driver, f.url)
 	require.NoError(f.t, err)

@@ -122,10 +122,13 @@ func TestAttention_JobTypeWithoutAHandler(t *testing.T) {
 func TestWorkers_ListJobTypes(t *testing.T) {
 	t.Parallel()
 	onFakeClock(t, "sqlite", func(t *testing.T, f *fleet) {
-		db, o := f.db.(*sqlite.DB), settle.Options{Workers: 1, Timeout: time.Second}
-		table, marks := db.Queue(sqlq.Standard("jobs", "tx")), inbox.New(db, inbox.Options{Consumer: "c", Logger: silent})
+		db := f.db.(*sqlite.DB)
+		o := settle.Options{Workers: 1, Timeout: time.Second}
+		table := db.Queue(sqlq.Standard("jobs", "tx"))
+		marks := inbox.New(db, inbox.Options{Consumer: "c", Logger: silent})
 		require.NoError(t, errors.Join(table.CreateTable(t.Context()), marks.CreateTable(t.Context())))
-		tx, wrapped := job.NewTxRouter[*sql.Tx](), routerOf(reportJob).Handler()
+		tx := job.NewTxRouter[*sql.Tx]()
+		wrapped := routerOf(reportJob).Handler()
 		job.WorkTx(tx, emailJob, func(context.Context, *sql.Tx, int, *settle.Delivery) error { return nil })
 		f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription {
 			rt.Handle(f.broker.Queue("router"), routerOf(reportJob, emailJob).Handler(), o)

@@ -43,7 +43,8 @@ func (f *fleet) handleTx(table sqlq.Table, h txHandler, o settle.Options) func(*
 		case *mysql.DB:
 			return mysql.HandleTx(rt, db.Queue(table), withSQL, o)
 		default:
-			o.Workers, o.Timeout = 1, 10*time.Second
+			o.Workers = 1
+			o.Timeout = 10 * time.Second
 			return sqlite.HandleTx(rt, db.(*sqlite.DB).Queue(table), withSQL, o)
 		}
 	}
@@ -195,7 +196,9 @@ func (s committing) Open(ctx context.Context, r settle.Registration) (settle.Con
 
 func (c committingConsumer) Traits() settle.Traits {
 	t := c.Consumer.Traits()
-	t.Transactional, t.Delay, t.LongestDelay = true, settle.DelayInProcess, 0
+	t.Transactional = true
+	t.Delay = settle.DelayInProcess
+	t.LongestDelay = 0
 	return t
 }
 
@@ -298,7 +301,8 @@ func (s stuckCommit) Open(ctx context.Context, r settle.Registration) (settle.Co
 func TestConcurrency_AbandonedCommitReturnsItsPermit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		f, release := newFleet(t, sqltest.SQLite), make(chan struct{})
+		f := newFleet(t, sqltest.SQLite)
+		release := make(chan struct{})
 		defer close(release)
 		f.limit(Limit{Concurrency: 1})
 		f.publish(2, settle.Message{})

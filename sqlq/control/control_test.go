@@ -115,7 +115,8 @@ func TestControl_ReadsVersion1(t *testing.T) {
 func TestPause_AppliesToAllProcessesAndSurvivesRestarts(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fleet) {
 		paused := func(r *replica) bool { s := r.Status(); return s.State == settle.StatePaused && s.SharedPause }
-		a, b := f.start(ack, options(2)), f.start(ack, options(2))
+		a := f.start(ack, options(2))
+		b := f.start(ack, options(2))
 		require.NoError(t, f.ctl.Pause(t.Context(), "jobs"))
 		f.await("both to pause", func() bool { return paused(a) && paused(b) })
 		f.publish(5, settle.Message{})

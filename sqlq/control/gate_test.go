@@ -87,7 +87,8 @@ func TestWaiting_EndsBeforeTheBrokersTimeout(t *testing.T) {
 	g, err := f.ctl.Join(t.Context(), gate.Member[*settle.Delivery]{Queue: "jobs", Workers: 2, Batch: 1, Logger: silent, Pause: func(bool) {}})
 	require.NoError(t, err)
 	defer g.Close()
-	old, batch := time.Now().Add(-maxHold), []*settle.Delivery{{}}
+	old := time.Now().Add(-maxHold)
+	batch := []*settle.Delivery{{}}
 	running := g.Pass()
 	defer running.Release()
 	assert.Equal(t, gate.Admitted, running.Acquire(t.Context(), batch, old)[0].Kind)
@@ -98,8 +99,10 @@ func TestTables_KeepTheirOrderUnderALimit(t *testing.T) {
 	t.Parallel()
 	for _, fifo := range []bool{false, true} {
 		f := newFleet(t, sqltest.SQLite)
-		table, o := sqlq.Standard("jobs", ""), settle.Options{Workers: 2}
-		if table.FIFO = fifo; !fifo {
+		table := sqlq.Standard("jobs", "")
+		o := settle.Options{Workers: 2}
+		table.FIFO = fifo
+		if !fifo {
 			o.Lane = func(d *settle.Delivery) string { return d.Key }
 		}
 		queue := sqltest.Create(t, f.db.Database(), table)
@@ -125,7 +128,8 @@ func TestTables_KeepTheirOrderUnderALimit(t *testing.T) {
 
 func TestConcurrency_ALowerLimitAppliesAsHandlersFinish(t *testing.T) {
 	t.Parallel()
-	f, m := newFleet(t, sqltest.SQLite), newMeter()
+	f := newFleet(t, sqltest.SQLite)
+	m := newMeter()
 	f.limit(Limit{Concurrency: 3})
 	r := f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription { return rt.Handle(f.queue, m.handle, options(4)) })
 	f.publish(10, settle.Message{})
@@ -151,7 +155,8 @@ func TestConcurrency_PerKeyLetsOtherKeysPass(t *testing.T) {
 	for _, by := range []By{ByKey, ByType, ByHeader("tenant")} {
 		t.Run(string(by), func(t *testing.T) {
 			t.Parallel()
-			f, m := newFleet(t, sqltest.SQLite), newMeter()
+			f := newFleet(t, sqltest.SQLite)
+			m := newMeter()
 			f.limit(Limit{By: by, Concurrency: 1})
 			f.limit(Limit{By: by, Key: "large", Concurrency: 2})
 			f.limit(Limit{By: by, Key: "free"})
@@ -166,7 +171,8 @@ func TestConcurrency_PerKeyLetsOtherKeysPass(t *testing.T) {
 				snoozes.Store(d.Snoozes, true)
 				return m.handle(ctx, d)
 			}
-			a, b := f.start(handle, options(4)), f.start(handle, options(4))
+			a := f.start(handle, options(4))
+			b := f.start(handle, options(4))
 			f.await("the last key to finish", func() bool { return m.get(m.done, "free") == 20 })
 			f.await("the large key", m.runs("large", 2))
 			f.await("the small key", m.runs("small", 1))
@@ -229,7 +235,8 @@ func TestRate_ARaisedRateAppliesImmediately(t *testing.T) {
 
 func TestBatch_CountsOnceForConcurrencyAndEachMessageForRate(t *testing.T) {
 	t.Parallel()
-	f, m := newFleet(t, sqltest.SQLite), newMeter()
+	f := newFleet(t, sqltest.SQLite)
+	m := newMeter()
 	close(m.proceed)
 	const messages, rate, size = 40, 50, 8
 	f.limit(Limit{Concurrency: 1, Rate: rate, Burst: 2}) // a burst below the batch size
@@ -248,7 +255,8 @@ func TestBatch_CountsOnceForConcurrencyAndEachMessageForRate(t *testing.T) {
 
 func TestOutage_LimitedQueuesWaitAndOthersContinue(t *testing.T) {
 	t.Parallel()
-	f, m := newFleet(t, sqltest.Postgres), newMeter()
+	f := newFleet(t, sqltest.Postgres)
+	m := newMeter()
 	line := faults.Proxy(t, f.url)
 	f.limit(Limit{Concurrency: 1})
 	other := f.broker.Queue("other")

@@ -29,7 +29,10 @@ func jobsTable(db DB, lease time.Duration) *engine.Queue {
 
 // workerProcess consumes the table and appends each start and end of a handler to a shared file.
 func workerProcess(args []string) error {
-	kind, url, path, name := args[0], args[1], args[2], args[3]
+	kind := args[0]
+	url := args[1]
+	path := args[2]
+	name := args[3]
 	lease, err := time.ParseDuration(args[4])
 	if err != nil {
 		return err
@@ -83,7 +86,8 @@ func replay(t *testing.T, path string) history {
 			delete(h.running, [2]string{f[1], f[3]})
 			h.ended[f[3]] = true
 		case !killed[f[1]]:
-			h.running[[2]string{f[1], f[3]}], h.busy = f[2], f[1]
+			h.running[[2]string{f[1], f[3]}] = f[2]
+			h.busy = f[1]
 			now := map[string]int{"": len(h.running)}
 			for _, key := range h.running {
 				now[key]++
@@ -103,7 +107,8 @@ func TestConcurrency_HoldsWhileProcessesAreKilled(t *testing.T) {
 		if services.All() {
 			kills = 30
 		}
-		jobs, lease := step*(kills+2), services.Patience(2*time.Second)
+		jobs := step * (kills + 2)
+		lease := services.Patience(2 * time.Second)
 		queue := jobsTable(f.db, lease)
 		require.NoError(t, queue.CreateTable(t.Context()))
 		require.NoError(t, f.ctl.SetLimit(t.Context(), "jobs/work", Limit{Concurrency: total}))
@@ -121,7 +126,8 @@ func TestConcurrency_HoldsWhileProcessesAreKilled(t *testing.T) {
 			require.NoError(t, queue.Publish(t.Context(), msgs...))
 			published += n
 		}
-		workers, spawned := map[string]*sqltest.Process{}, 0
+		workers := map[string]*sqltest.Process{}
+		spawned := 0
 		spawn := func() {
 			spawned++
 			name := strconv.Itoa(spawned)

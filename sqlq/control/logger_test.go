@@ -20,7 +20,8 @@ func TestControl_UsesTheRuntimesLoggerUnlessItHasOne(t *testing.T) {
 		var log strings.Builder
 		ctl := New(f.db, Options{Logger: own})
 		rt := &settle.Runtime{Control: ctl, Logger: slog.New(slog.NewTextHandler(&log, nil))}
-		sub, done := rt.Handle(f.queue, ack, options(1)), make(chan error)
+		sub := rt.Handle(f.queue, ack, options(1))
+		done := make(chan error)
 		go func() { done <- rt.Run(context.Background()) }()
 		require.NoError(t, sub.WaitOpen(t.Context()))
 		require.NoError(t, rt.Shutdown(t.Context()))

@@ -18,7 +18,8 @@ import (
 // except where docs/names.md lists an ambiguity.
 func TestNameOf_IsEqualExactlyForTheSameQueue(t *testing.T) {
 	t.Parallel()
-	db, random := newFleet(t, sqltest.SQLite).db.Database(), rand.New(rand.NewPCG(1, 2))
+	db := newFleet(t, sqltest.SQLite).db.Database()
+	random := rand.New(rand.NewPCG(1, 2))
 	word := func(letters ...string) (s string) {
 		for range 1 + random.IntN(2) {
 			s += letters[random.IntN(len(letters))]
@@ -51,11 +52,13 @@ func TestNameOf_IsEqualExactlyForTheSameQueue(t *testing.T) {
 		return thing + p.Subscription, p.ControlName()
 	}
 	for _, generate := range []func() (string, string){table, subscription} {
-		names, things := make(map[string]string), make(map[string]string)
+		names := make(map[string]string)
+		things := make(map[string]string)
 		for range 20_000 {
 			thing, name := generate()
 			if names[thing] == "" && things[name] == "" {
-				names[thing], things[name] = name, thing
+				names[thing] = name
+				things[name] = thing
 			}
 			require.Equal(t, names[thing], name, "two names for %s", thing)
 			require.Equal(t, things[name], thing, "two queues named %s", name)

@@ -91,7 +91,9 @@ func (w *warnings) String() string {
 
 func TestSchemas_HaveSeparatePausesAndObeyTheFormerName(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fleet) {
-		ctx, a, b := t.Context(), inSchema("a").ControlName(), inSchema("b").ControlName()
+		ctx := t.Context()
+		a := inSchema("a").ControlName()
+		b := inSchema("b").ControlName()
 		f.released("jobs/emails", pause)
 		both := []*replica{f.startAt(inSchema("a"), f.ctl, ack), f.startAt(inSchema("b"), f.ctl, ack)}
 		f.awaitPauses(both, true, true)
@@ -116,7 +118,9 @@ func TestSchemas_HaveSeparatePausesAndObeyTheFormerName(t *testing.T) {
 
 func TestFormerName_OfOneQueueIsSharedWithTheOlderRelease(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fleet) {
-		ctx, name, m := t.Context(), inSchema("a").ControlName(), newMeter()
+		ctx := t.Context()
+		name := inSchema("a").ControlName()
+		m := newMeter()
 		f.released("jobs/emails", func(*queueState) {})
 		current := f.startAt(inSchema("a"), f.ctl, m.handle)
 		require.NoError(t, f.ctl.Pause(ctx, name))
@@ -147,8 +151,11 @@ func TestFormerName_OfOneQueueIsSharedWithTheOlderRelease(t *testing.T) {
 
 func TestSchemas_HaveSeparateLimits(t *testing.T) {
 	t.Parallel()
-	f, log, m := newFleet(t, sqltest.SQLite), new(warnings), newMeter()
-	ctx, ctl := t.Context(), New(f.db, Options{Logger: log.logger()})
+	f := newFleet(t, sqltest.SQLite)
+	log := new(warnings)
+	m := newMeter()
+	ctx := t.Context()
+	ctl := New(f.db, Options{Logger: log.logger()})
 	f.released("jobs/emails", func(q *queueState) { q.Limits = []storedLimit{{Concurrency: 1, Rate: 1000}} })
 	for _, schema := range []string{"a", "b"} {
 		require.NoError(t, f.ctl.SetLimit(ctx, inSchema(schema).ControlName(), Limit{Concurrency: 2}))
@@ -169,7 +176,10 @@ func TestTopics_KeepTheirStateInEverySpelling(t *testing.T) {
 	spellings := []string{"a,t/n/b", "t/n/b,a", "persistent://t/n/b,public/default/a", "persistent://public/default/a,t/n/b"}
 	for _, before := range spellings {
 		f := newFleet(t, sqltest.SQLite)
-		f.released(before+"/billing", func(q *queueState) { q.Paused, q.Limits = true, []storedLimit{{Concurrency: 3}} })
+		f.released(before+"/billing", func(q *queueState) {
+			q.Paused = true
+			q.Limits = []storedLimit{{Concurrency: 3}}
+		})
 		var all []*replica
 		for _, after := range spellings {
 			all = append(all, f.startAt(onTopics(after), f.ctl, ack))
@@ -192,7 +202,8 @@ func TestTopics_IgnoreTheStateOfAnAbandonedSpelling(t *testing.T) {
 
 func TestControlName_ThatIsChosenHasNoFormerName(t *testing.T) {
 	t.Parallel()
-	f, place := newFleet(t, sqltest.SQLite), inSchema("a")
+	f := newFleet(t, sqltest.SQLite)
+	place := inSchema("a")
 	f.released("jobs/emails", pause)
 	place.Control = "tenant-a/emails"
 	r := f.startAt(place, f.ctl, ack)
@@ -204,7 +215,8 @@ func TestControlName_ThatIsChosenHasNoFormerName(t *testing.T) {
 func TestUnknownName_IsReportedWithTheClosest(t *testing.T) {
 	t.Parallel()
 	for _, early := range []bool{false, true} {
-		f, log := newFleet(t, sqltest.SQLite), new(warnings)
+		f := newFleet(t, sqltest.SQLite)
+		log := new(warnings)
 		ctl := New(f.db, Options{Logger: log.logger()})
 		set := func(name string) { require.NoError(t, ctl.SetLimit(t.Context(), name, Limit{Concurrency: 1})) }
 		set("a:jobs/emails")

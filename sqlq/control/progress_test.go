@@ -87,7 +87,8 @@ func TestRate_ChangeAppliesUnderABacklog(t *testing.T) {
 		{{Rate: 1.0 / 3600}, {Rate: 5}},
 		{{By: ByKey, Rate: 10, Burst: 600}, {By: ByKey, Key: "k", Rate: 2}},
 	} {
-		from, to := c[0], c[1]
+		from := c[0]
+		to := c[1]
 		onFakeClock(t, fmt.Sprint(from, " to ", to), func(t *testing.T, f *fleet) {
 			f.limit(from)
 			f.publish(1200, settle.Message{Key: "k"})
@@ -119,7 +120,8 @@ func TestRate_IsReachedWithASlowDatabase(t *testing.T) {
 			onFakeClock(t, fmt.Sprintf("table=%v,workers=%d", table, workers), func(t *testing.T, f *fleet) {
 				f.limit(Limit{Rate: rate})
 				var source settle.Source = f.queue
-				if f.publish(200, settle.Message{}); table {
+				f.publish(200, settle.Message{})
+				if table {
 					queue := sqltest.Create(t, f.db.Database(), sqlq.Standard("jobs", ""))
 					require.NoError(t, queue.Publish(t.Context(), make([]settle.Message, 200)...))
 					source = queue

@@ -59,7 +59,8 @@ type faultyConn struct {
 type lostReplyTx struct{ driver.Tx }
 
 func (db *faultyDB) Conn(ctx context.Context) (driver.Conn, error) {
-	if db.writes.Add(1); db.hang.Load() {
+	db.writes.Add(1)
+	if db.hang.Load() {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
@@ -370,7 +371,8 @@ func TestReports_UseTheClockOfTheDatabase(t *testing.T) {
 }
 
 func TestCount_DoesNotAllocate(t *testing.T) {
-	g, s := new(queueGate), gate.Settled{Type: "email", Action: uint8(settle.ActionAck), Duration: time.Millisecond}
+	g := new(queueGate)
+	s := gate.Settled{Type: "email", Action: uint8(settle.ActionAck), Duration: time.Millisecond}
 	assert.Zero(t, testing.AllocsPerRun(1000, func() { g.Count(s) }))
 }
 

@@ -34,7 +34,8 @@ func TestShare(t *testing.T) {
 }
 
 func TestBucket(t *testing.T) {
-	l, now := &Limit{Rate: 3, Burst: 4}, time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()
+	l := &Limit{Rate: 3, Burst: 4}
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()
 	var u usageState
 	assert.Equal(t, 4, u.available(l, 0, 0, now))
 	u.take(4)

@@ -121,7 +121,8 @@ func TestOfTwoAtOnceOneIsHandled(t *testing.T) {
 			b := db.make(t, billing())
 			var broker settlemem.Broker
 			one, two := broker.Queue("one"), broker.Queue("two") // two consumers that have the same message
-			inWork, goOn := make(chan struct{}), make(chan struct{})
+			inWork := make(chan struct{})
+			goOn := make(chan struct{})
 			var second atomic.Int64
 			o := settle.Options{MaxAttempts: 1, DeadLetter: "dead"}
 			serve(t, b, one, db.writer(func(*settle.Delivery) settle.Outcome {
@@ -262,9 +263,12 @@ func TestACommitWaitsForTheDisk(t *testing.T) {
 func TestWhereIDsComeFrom(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		header, function := billing(), billing()
-		header.Header, header.Consumer = "event", "by header"
-		function.ID, function.Consumer = func(d *settle.Delivery) string { return string(d.Body[:1]) }, "by function"
+		header := billing()
+		function := billing()
+		header.Header = "event"
+		header.Consumer = "by header"
+		function.ID = func(d *settle.Delivery) string { return string(d.Body[:1]) }
+		function.Consumer = "by function"
 		for _, b := range []box{db.make(t, header), db.make(t, function)} {
 			var broker settlemem.Broker
 			q := broker.Queue("orders")
@@ -373,7 +377,8 @@ func TestAnEventOfAQueueTable(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	table := sqlq.Standard("jobs", "orders")
 	table.Events = map[string][]string{"archived": {"DELETE FROM jobs WHERE id = :id"}}
-	orders, b := db.Queue(table), inbox.New(db, billing())
+	orders := db.Queue(table)
+	b := inbox.New(db, billing())
 	require.NoError(t, orders.CreateTable(t.Context()))
 	require.NoError(t, b.CreateTable(t.Context()))
 	require.NoError(t, orders.Publish(t.Context(), settle.Message{ID: "m"}))
@@ -398,7 +403,8 @@ func TestWhatIsPublishedIsSeenAtOnce(t *testing.T) {
 	require.NoError(t, next.CreateTable(context.Background()))
 	b := inbox.New(db, billing())
 	require.NoError(t, b.CreateTable(context.Background()))
-	q, came := new(settlemem.Broker).Queue("orders"), make(chan string, 1)
+	q := new(settlemem.Broker).Queue("orders")
+	came := make(chan string, 1)
 	sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(next, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			came <- string(d.Body)

@@ -185,7 +185,8 @@ func (l *line) finish(t *testing.T, n int) {
 		}
 		for now := -1; now != 0 || sub.Status().InWork > 0; time.Sleep(sqltest.Recount(now)) {
 			if now = left(); now != before {
-				since, before = time.Now(), now
+				since = time.Now()
+				before = now
 			}
 			require.Less(t, time.Since(since), sqltest.Deadline, "nothing goes on: %d messages are left", now)
 		}
@@ -220,14 +221,17 @@ func TestAProcessIsKilledInEachGap(t *testing.T) {
 // Processes are killed again and again, at any line, while messages are delivered twice each.
 func TestProcessesAreKilledAllTheTime(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
-		n, kills := 300, 3
+		n := 300
+		kills := 3
 		if services.All() {
-			n, kills = 20000, 30
+			n = 20000
+			kills = 30
 		}
 		l := newLine(t, db)
 		l.twice(t, n)
 		for i := range kills {
-			one, two := l.spawn(t, "consumer", nowhere, "0"), l.spawn(t, "consumer", nowhere, "0")
+			one := l.spawn(t, "consumer", nowhere, "0")
+			two := l.spawn(t, "consumer", nowhere, "0")
 			was := db.count(t, "effects")
 			for since := time.Now(); db.count(t, "effects") < min(was+n/kills/3, n) && time.Since(since) < 5*time.Second; {
 				time.Sleep(sqltest.Recount(n/kills) + time.Duration(i%7)*time.Millisecond)
@@ -250,7 +254,9 @@ func (l *line) outbox() *outbox.Box {
 
 // chain is a runtime that consumes, writes and publishes in one transaction, relays that, and consumes it.
 func (l *line) chain() *settle.Runtime {
-	out, first, second := l.outbox(), billing(), billing()
+	out := l.outbox()
+	first := billing()
+	second := billing()
 	second.Consumer = "shipping"
 	rt := &settle.Runtime{Logger: sqltest.Quiet}
 	l.db.inbox(first).handle(rt, &rabbit.ClassicQueue{Broker: l.broker, Queue: l.queue}, func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {

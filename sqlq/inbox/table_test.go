@@ -24,7 +24,8 @@ func TestWhatIsRefusedAtTheStart(t *testing.T) {
 		at := map[string]string{sqltest.SQLite: "INTEGER", sqltest.Postgres: "timestamptz"}[db.kind]
 		folds := "varchar(100) COLLATE NOCASE"
 		if at == "" {
-			at, folds = "datetime(6)", "varchar(100) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci"
+			at = "datetime(6)"
+			folds = "varchar(100) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci"
 		}
 		exact := "varchar(100)"
 		if at == "datetime(6)" {
@@ -120,7 +121,8 @@ func TestRegistrationsShareThePool(t *testing.T) {
 		if db.kind == sqltest.SQLite {
 			return // handlers go one at a time
 		}
-		b, broker := db.make(t, billing()), new(settlemem.Broker)
+		b := db.make(t, billing())
+		broker := new(settlemem.Broker)
 		orders := broker.Queue("orders")
 		first := serve(t, b, orders, db.writer(ack), settle.Options{Workers: 8})
 		publish(t, orders, "a")
@@ -182,7 +184,8 @@ func TestPurge(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		other := billing()
 		other.Consumer = "shipping"
-		b, beside := db.make(t, billing()), db.make(t, other)
+		b := db.make(t, billing())
+		beside := db.make(t, other)
 		assert.Equal(t, 1200, db.mark(t, b, ids(0, 1200)...))
 		db.mark(t, beside, "m1")
 		db.age(t)

@@ -318,7 +318,8 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 		if db.kind == sqltest.SQLite {
 			t.Skip("SQLite has no search path")
 		}
-		other, set := home+"_other", "USE "
+		other := home + "_other"
+		set := "USE "
 		if db.kind == sqltest.Postgres {
 			set = "SET search_path = "
 		}
@@ -353,7 +354,8 @@ func TestAHandlerThatHangsCounts(t *testing.T) {
 		b := db.make(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
-		begun, goOn := make(chan struct{}), make(chan struct{})
+		begun := make(chan struct{})
+		goOn := make(chan struct{})
 		rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 1500 * time.Millisecond}
 		b.handle(rt, q, func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome {
 			close(begun)
@@ -378,7 +380,8 @@ func TestAHandlerThatHangsCounts(t *testing.T) {
 func TestTheStateSaysThatMessagesWait(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b, q := db.make(t, billing()), new(settlemem.Broker).Queue("orders")
+		b := db.make(t, billing())
+		q := new(settlemem.Broker).Queue("orders")
 		var sub *settle.Subscription
 		sqltest.Serve(t, func(rt *settle.Runtime) {
 			sub = b.handle(rt, q, db.writer(ack), settle.Options{Prefetch: 10, Timeout: sqltest.Deadline})

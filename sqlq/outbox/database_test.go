@@ -129,7 +129,8 @@ func TestAConsumerWhoseDatabaseIsAway(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	proxy := faults.Proxy(t, s.url)
-	db, log := store{s.kind, proxy.URL()}.open(t), new(events)
+	db := store{s.kind, proxy.URL()}.open(t)
+	log := new(events)
 	box := newBox(t, db, outbox.Standard("outbox"), log)
 	d := sentOne(t, db, box)
 	proxy.Refuse()
@@ -181,7 +182,8 @@ func TestARelayThatLacksARightIsRefused(t *testing.T) {
 			db.exec(t, "REVOKE "+right+" ON outbox FROM "+sqltest.One[string](t, db.Database(), "SELECT current_schema()::text"))
 			db.record(t, box, text("m"))
 			p := &script{}
-			r.Box, r.Publisher = outbox.New(theirs, outbox.Standard("outbox"), new(events).options()), p
+			r.Box = outbox.New(theirs, outbox.Standard("outbox"), new(events).options())
+			r.Publisher = p
 			ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 			defer cancel()
 			var config *settle.ConfigError
@@ -203,7 +205,8 @@ func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newStore(t, inPostgres)
 			db, box, _ := standard(t, s)
-			theirs, log := db.as(t, s, "ALL").open(t), new(events)
+			theirs := db.as(t, s, "ALL").open(t)
+			log := new(events)
 			consumer := outbox.New(theirs, outbox.Standard("outbox"), log.options())
 			d := sentOne(t, db, box)
 			p := &script{}
@@ -238,7 +241,8 @@ func TestARecordThatIsHiddenIsNotLost(t *testing.T) {
 	db.exec(t, "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON outbox USING (name <> 'secret')")
 	db.record(t, box, text("seen"), settle.Message{To: "secret", Body: []byte("hidden")})
 
-	theirs, log := other.open(t), new(events)
+	theirs := other.open(t)
+	log := new(events)
 	p := &script{}
 	start(t, &outbox.Relay{Box: outbox.New(theirs, outbox.Standard("outbox"), log.options()), Publisher: p, Done: outbox.OnConfirm})
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})

@@ -143,7 +143,8 @@ func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
 			t.Run(raise.Name, func(t *testing.T) {
 				db, box, log := standard(t, newStore(t, s.kind))
 				allow := db.refuse(t, "outbox", "UPDATE", "NEW.processed_at IS NOT NULL", raise)
-				d, calls := sentOne(t, db, box), 0
+				d := sentOne(t, db, box)
+				calls := 0
 				handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { calls++; return settle.Ack() })
 				for range 2 {
 					assert.Equal(t, settle.Ack(), handler(context.Background(), d))
@@ -295,7 +296,8 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 		for _, ids := range []string{"text", "counted"} {
 			for _, c := range []struct{ table, column string }{{"outbox", "name"}, {"outbox_relay", "msg_key"}} {
 				t.Run(kind+", "+ids+", "+c.table, func(t *testing.T) {
-					db, log := newStore(t, kind).open(t), new(events)
+					db := newStore(t, kind).open(t)
+					log := new(events)
 					if ids == "counted" {
 						id := map[string]string{inPostgres: "bigserial PRIMARY KEY", inSQLite: "INTEGER PRIMARY KEY"}[kind]
 						db.exec(t, "CREATE TABLE outbox (id "+id+", name text, payload text, headers text, msg_key text, processed_at "+map[string]string{inPostgres: "timestamptz", inSQLite: "INTEGER"}[kind]+")")

@@ -97,7 +97,8 @@ func TestDeadLettersOfATableWithAnotherCollation(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
-			db, log := newStore(t, kind).open(t), new(events)
+			db := newStore(t, kind).open(t)
+			log := new(events)
 			db.exec(t, "CREATE TABLE events (id varchar(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci PRIMARY KEY, name text, payload text)")
 			box := newBox(t, db, outbox.Table{Name: "events", ID: "id", To: "name", Payload: "payload"}, log)
 			db.exec(t, "ALTER TABLE events_relay MODIFY id varchar(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci NOT NULL")

@@ -179,7 +179,8 @@ func nameOf(box *outbox.Box) string { return strings.Split(box.Name(), `"`)[1] }
 
 func standard(t testing.TB, s store) (*database, *outbox.Box, *events) {
 	t.Helper()
-	db, log := s.open(t), new(events)
+	db := s.open(t)
+	log := new(events)
 	return db, newBox(t, db, outbox.Standard("outbox"), log), log
 }
 

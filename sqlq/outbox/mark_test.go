@@ -38,11 +38,13 @@ func eachTable(t *testing.T, test func(t *testing.T, db *database, box *outbox.B
 			test(t, db, box, log)
 		})
 		t.Run("marked beside it", func(t *testing.T) {
-			db, log := s.open(t), new(events)
+			db := s.open(t)
+			log := new(events)
 			test(t, db, newBox(t, db, outbox.Table{Name: "bare", ID: "id", To: "name", Payload: "payload"}, log), log)
 		})
 		t.Run("counted", func(t *testing.T) {
-			db, log := s.open(t), new(events)
+			db := s.open(t)
+			log := new(events)
 			ids := map[string]string{inSQLite: "INTEGER PRIMARY KEY", inPostgres: "serial PRIMARY KEY", inMySQL: "int AUTO_INCREMENT PRIMARY KEY", inMariaDB: "int AUTO_INCREMENT PRIMARY KEY"}[s.kind]
 			at := map[string]string{inSQLite: "INTEGER", inPostgres: "timestamptz", inMySQL: "datetime(6)", inMariaDB: "datetime(6)"}[s.kind]
 			db.exec(t, "CREATE TABLE counted (id "+ids+", name text, payload text, processed_at "+at+")")
@@ -84,7 +86,8 @@ func TestWhatAHandlersOutcomeMarks(t *testing.T) {
 			d.Final = c.final
 			calls := 0
 			handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome {
-				if calls++; c.panics {
+				calls++
+				if c.panics {
 					panic("oops")
 				}
 				return c.outcome

@@ -28,7 +28,8 @@ func (c careless) Publish(ctx context.Context, msgs ...settle.Message) error {
 // A relay outlives what panics in the user's code. What panics for one record keeps no other back.
 func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
 	t.Parallel()
-	db, log := newStore(t, inSQLite).open(t), new(events)
+	db := newStore(t, inSQLite).open(t)
+	log := new(events)
 	told := func(outbox.Event) { panic("no metrics") }
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: told, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, box.CreateTable(t.Context()))
@@ -63,7 +64,8 @@ func (m miscounting) Publish(ctx context.Context, msgs ...settle.Message) error 
 // What the broker has is sent, whatever panics behind it.
 func TestAPanicBehindTheBrokerHasNothingSentAgain(t *testing.T) {
 	t.Parallel()
-	db, log := newStore(t, inSQLite).open(t), new(events)
+	db := newStore(t, inSQLite).open(t)
+	log := new(events)
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, box.CreateTable(t.Context()))
 	db.record(t, box, settle.Message{To: "orders", Body: []byte("a")}, settle.Message{To: "orders", Body: []byte("b")})

@@ -109,7 +109,8 @@ func TestNoAnswerStopsTheOthersOrTheirOrder(t *testing.T) {
 		}
 		return len(first) == len(msgs)-bad
 	}, 2*sqltest.Deadline, 10*time.Millisecond)
-	last, seen := make(map[string]int), make(map[string]bool)
+	last := make(map[string]int)
+	seen := make(map[string]bool)
 	for _, c := range p.copies() {
 		var n int
 		_, err := fmt.Sscan(string(c.Body), &n)

@@ -138,7 +138,8 @@ func (l *line) allMarked(t *testing.T, n int) {
 	marked := 0
 	for since := time.Now(); marked < n; time.Sleep(sqltest.Recount(n - marked)) {
 		if now := count("SELECT count(*) + " + beside + " FROM outbox WHERE processed_at IS NOT NULL"); now > marked {
-			marked, since = now, time.Now()
+			marked = now
+			since = time.Now()
 		}
 		if time.Since(since) > sqltest.Deadline {
 			require.FailNow(t, "nothing is marked any more", "%d of %d records are; %d copies were sent, %d skipped, %d marks failed\n%s", marked, n,

@@ -95,7 +95,8 @@ func TestATransactionOutlivesWhatTheDatabaseRefuses(t *testing.T) {
 		db, box, _ := standard(t, s)
 		sqltest.RefuseInserts(t, db.Database(), "outbox", "msg_key", sqltest.Raises(db.Database())[1])
 		sqltest.RefuseInserts(t, db.Database(), "outbox_relay", "msg_key", sqltest.Raises(db.Database())[1]) // for those with a unique key, whose row there comes first
-		fine, odd := text("fine"), text("odd")
+		fine := text("fine")
+		odd := text("odd")
 		odd.Key = "odd"
 		unique := odd
 		unique.Unique = settle.Unique{Key: "k"}

@@ -324,7 +324,8 @@ func TestOnConfirmARecordIsDoneWhenTheBrokerHasIt(t *testing.T) {
 	eachStore(t, func(t *testing.T, s store) {
 		for _, table := range []outbox.Table{outbox.Standard("outbox"), {Name: "bare", ID: "id", To: "name", Payload: "payload"}} {
 			t.Run(table.Name, func(t *testing.T) {
-				db, log := s.open(t), new(events)
+				db := s.open(t)
+				log := new(events)
 				box := newBox(t, db, table, log)
 				db.record(t, box, texts(30, "m")...)
 				p := &script{answer: func(m settle.Message) error {
@@ -392,7 +393,8 @@ func TestADelayedRecordIsSentNoSooner(t *testing.T) {
 		p := &script{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		began := time.Now()
-		tomorrow, later := text("tomorrow"), text("later")
+		tomorrow := text("tomorrow")
+		later := text("later")
 		tomorrow.Delay, later.Delay = 24*time.Hour, 300*time.Millisecond
 		db.record(t, box, tomorrow, text("now"), later) // on a busy server, later is already due at the first poll
 		got := p.await(t, 2)

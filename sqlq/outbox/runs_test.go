@@ -19,14 +19,17 @@ func TestARunIsTheBeginningOfItsKey(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		table := sqlq.Standard("jobs", "main")
-		table.FIFO, table.Runs, table.Form = true, true, sqlq.Lease{For: time.Minute}
+		table.FIFO = true
+		table.Runs = true
+		table.Form = sqlq.Lease{For: time.Minute}
 		q := sqltest.Create(t, s.open(t).Database(), table)
 		for i := range 4 {
 			for _, key := range []string{"a", "b", ""} {
 				require.NoError(t, q.Publish(context.Background(), settle.Message{Key: key, Body: fmt.Append(nil, key, i)}))
 			}
 		}
-		mine, theirs := sqltest.Open(t, q, settle.Registration{}), sqltest.Open(t, q, settle.Registration{})
+		mine := sqltest.Open(t, q, settle.Registration{})
+		theirs := sqltest.Open(t, q, settle.Registration{})
 		receive := func(c settle.Consumer, n int) []*settle.Delivery {
 			buf := make([]*settle.Delivery, n)
 			ctx, cancel := context.WithTimeout(context.Background(), sqltest.Deadline)

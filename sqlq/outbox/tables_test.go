@@ -47,7 +47,9 @@ func TestTablesOfTheUsersOwn(t *testing.T) {
 	t.Parallel()
 	bare := outbox.Table{Name: "my events", ID: "nr", To: "topic", Payload: "data", Side: "my side"}
 	full := bare
-	full.Headers, full.Key, full.ProcessedAt = "meta", "customer", "done at"
+	full.Headers = "meta"
+	full.Key = "customer"
+	full.ProcessedAt = "done at"
 	for name, c := range map[string]struct {
 		kind, create string
 		table        outbox.Table
@@ -66,7 +68,8 @@ func TestTablesOfTheUsersOwn(t *testing.T) {
 		"mariadb, uuid":      {inMariaDB, "CREATE TABLE `my events` (nr uuid PRIMARY KEY, topic varchar(40), data mediumblob, meta json, customer varchar(40), `done at` datetime(6))", full},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, log := newStore(t, c.kind).open(t), new(events)
+			db := newStore(t, c.kind).open(t)
+			log := new(events)
 			db.exec(t, c.create)
 			box := newBox(t, db, c.table, log)
 			roundTrip(t, db, box, log)
@@ -79,7 +82,8 @@ func TestTablesOfTheUsersOwn(t *testing.T) {
 func TestTextIDsKeepTheOrder(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
-		db, log := s.open(t), new(events)
+		db := s.open(t)
+		log := new(events)
 		db.exec(t, `CREATE TABLE events (id varchar(64) PRIMARY KEY NOT NULL, name text, payload text)`)
 		box := newBox(t, db, outbox.Table{Name: "events", ID: "id", To: "name", Payload: "payload"}, log)
 		msgs := texts(300, "m")
@@ -158,7 +162,8 @@ func TestIDsThatDoNotFitAreRefused(t *testing.T) {
 	} {
 		for _, as := range types {
 			t.Run(kind+", "+as, func(t *testing.T) {
-				db, log := newStore(t, kind).open(t), new(events)
+				db := newStore(t, kind).open(t)
+				log := new(events)
 				db.exec(t, "CREATE TABLE events (id "+as+" PRIMARY KEY, topic varchar(40), data text)")
 				var config *settle.ConfigError
 				require.ErrorAs(t, outbox.New(db, outbox.Table{Name: "events", ID: "id", To: "topic", Payload: "data"}, log.options()).CreateTable(t.Context()), &config)
@@ -235,7 +240,8 @@ func TestBadMessagesAreRefusedWhole(t *testing.T) {
 func TestSchemaMakesTheTables(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
-		db, log := s.open(t), new(events)
+		db := s.open(t)
+		log := new(events)
 		box := outbox.New(db, outbox.Standard("outbox"), log.options())
 		schema, err := box.Schema(context.Background())
 		require.NoError(t, err)

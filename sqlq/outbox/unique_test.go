@@ -23,7 +23,8 @@ func TestUniqueKeys(t *testing.T) {
 			return settle.Message{To: "orders", Body: []byte("keyed"), Unique: u}
 		}
 		publish := func(u settle.Unique) error { return box.Publisher().Publish(ctx, message(u)) }
-		key, hour := settle.Unique{Key: "k"}, settle.Unique{Key: "k", For: time.Hour}
+		key := settle.Unique{Key: "k"}
+		hour := settle.Unique{Key: "k", For: time.Hour}
 
 		tx, err := db.begin(ctx)
 		require.NoError(t, err)

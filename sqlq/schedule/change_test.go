@@ -29,7 +29,8 @@ func TestScheduler_AddsAndRemovesEntriesWhileRunning(t *testing.T) {
 		}), nil))
 		rt.Add(s)
 	})
-	building, proceed := make(chan struct{}, 100), make(chan struct{})
+	building := make(chan struct{}, 100)
+	proceed := make(chan struct{})
 	entry := Entry{Name: "report", When: Every(time.Second), To: jobs, Message: func(at time.Time) settle.Message {
 		building <- struct{}{}
 		<-proceed

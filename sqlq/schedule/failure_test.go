@@ -37,7 +37,8 @@ var errPanic = errors.New("no metrics")
 func TestAFailureKeepsTheTime(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
-	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
 	bad := &broken{jobs, errors.New("not now")}
 	worse := &broken{jobs, errPanic}
 	panics := true
@@ -73,7 +74,8 @@ func TestAFailureKeepsTheTime(t *testing.T) {
 func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
-	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
 	s := &Scheduler{DB: db, Entries: []Entry{
 		{Name: "odd", When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message { return settle.Message{Key: "odd", Body: []byte("a")} }},
 	}}
@@ -96,7 +98,8 @@ func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
 // With MissedAll a time whose message cannot be made holds up those after it, not those before it, and the log says so again and again.
 func TestATimeThatFailsIsToldAgain(t *testing.T) {
 	t.Parallel()
-	db, now := openFile(t), noon
+	db := openFile(t)
+	now := noon
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: jobs, Missed: MissedAll, Message: func(at time.Time) settle.Message {
 		if at.Hour() == 14 {
@@ -146,10 +149,12 @@ func TestAnOutageIsToldOnce(t *testing.T) {
 			cancel()
 		}
 	}), nil))
-	away, refused := errors.New("nobody answers"), &settle.ConfigError{Reason: "no right to read it", MayPass: true}
+	away := errors.New("nobody answers")
+	refused := &settle.ConfigError{Reason: "no right to read it", MayPass: true}
 	answers := []error{away, away, refused, refused, nil}
 	r.clock = func(context.Context) (_ time.Time, err error) {
-		err, answers = answers[0], answers[1:]
+		err = answers[0]
+		answers = answers[1:]
 		return now, err
 	}
 	require.NoError(t, r.run(ctx))

@@ -128,7 +128,8 @@ func TestMissedTimes(t *testing.T) {
 	} {
 		t.Run(fmt.Sprint(c.missed, c.after), func(t *testing.T) {
 			db := openFile(t)
-			jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+			jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+			now := noon
 			when := Every(time.Hour)
 			if c.minutes {
 				when = Cron("* * * * *", "")
@@ -148,7 +149,8 @@ func TestMissedTimes(t *testing.T) {
 	}
 	t.Run("more than go into a transaction", func(t *testing.T) {
 		db := openFile(t)
-		jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+		now := noon
 		s := &Scheduler{DB: db, Entries: []Entry{{Name: "each minute", When: Every(time.Minute), To: jobs, Message: stamped, Missed: MissedAll}}}
 		require.NoError(t, s.CreateTable(t.Context()))
 		r := prepare(t, s, &now)
@@ -165,7 +167,8 @@ func TestMissedTimes(t *testing.T) {
 func TestEntriesGoSideBySide(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
-	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
 	begun := make(chan struct{}, 2)
 	s := &Scheduler{DB: db}
 	for _, name := range []string{"a", "b"} {
@@ -187,7 +190,9 @@ func TestEntriesGoSideBySide(t *testing.T) {
 func TestASlowEntryHoldsNoTurn(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
-	jobs, now, free := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon, make(chan struct{})
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
+	free := make(chan struct{})
 	s := &Scheduler{DB: db, Entries: []Entry{
 		{Name: "slow", When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message { <-free; return settle.Message{Body: []byte("slow")} }},
 		{Name: "quick", When: Every(time.Hour), To: jobs, Message: stamped},
@@ -211,7 +216,8 @@ func TestASlowEntryHoldsNoTurn(t *testing.T) {
 func TestAMessageThatWaitsIsEnough(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
-	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "report", When: Every(time.Hour), To: jobs, Message: func(at time.Time) settle.Message {
 		m := stamped(at)
 		m.Unique = settle.Unique{Key: "report", Tell: true}
@@ -243,7 +249,8 @@ func TestTheLastTimeOfAll(t *testing.T) {
 	t.Parallel()
 	for _, missed := range []Missed{MissedLast, MissedAll} {
 		db := openFile(t)
-		jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+		now := noon
 		s := &Scheduler{DB: db, Entries: []Entry{{Name: "once", When: until(noon.Add(time.Hour)), To: jobs, Message: stamped, Missed: missed}}}
 		require.NoError(t, s.CreateTable(t.Context()))
 		r := prepare(t, s, &now)
@@ -260,7 +267,8 @@ func TestTheLastTimeOfAll(t *testing.T) {
 func TestALockedEntryIsInNobodysWay(t *testing.T) {
 	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
-	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
 	var entries []Entry
 	for _, name := range []string{"locked", "free"} {
 		entries = append(entries, Entry{Name: name, When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message { return settle.Message{Body: []byte(name)} }})
@@ -286,7 +294,8 @@ func TestALockedEntryIsInNobodysWay(t *testing.T) {
 func TestThroughAnOutbox(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
-		db, now := open(), noon
+		db := open()
+		now := noon
 		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
 		require.NoError(t, box.CreateTable(t.Context()))
 		s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: box, Message: stamped}}}
@@ -362,7 +371,8 @@ func TestRun(t *testing.T) {
 // A message is published in the scheduler's transaction, which reaches no other database.
 func TestATargetInAnotherDatabaseIsRefused(t *testing.T) {
 	t.Parallel()
-	here, there := openFile(t), openFile(t)
+	here := openFile(t)
+	there := openFile(t)
 	for _, to := range []Target{engine.NewQueue(there.Database(), sqlq.Standard("jobs", "main")), outbox.New(there, outbox.Standard("outbox"), outbox.Options{})} {
 		s := &Scheduler{DB: here, Entries: []Entry{{Name: "a", When: Every(time.Hour), To: to, Message: stamped}}}
 		var config *settle.ConfigError

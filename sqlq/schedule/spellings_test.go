@@ -45,7 +45,8 @@ func (d *deployment) turns(by time.Duration, releases ...*runner) {
 
 // releasedTurn does what 239393a does for an hourly entry: it knows its own row only.
 func (d *deployment) releasedTurn(row string) {
-	ctx, r := d.t.Context(), d.release("unused", Every(time.Hour), MissedLast)
+	ctx := d.t.Context()
+	r := d.release("unused", Every(time.Hour), MissedLast)
 	known, err := r.lastTimes(ctx)
 	require.NoError(d.t, err)
 	if known[row] == "" {
@@ -154,7 +155,8 @@ func TestSpellings_ContinueAcrossDowntime(t *testing.T) {
 func TestSpellings_ChangedTimesShareOnlyCommonInstants(t *testing.T) {
 	t.Parallel()
 	d := deploy(t, openFile(t))
-	hourly, halves := d.release("report", Every(time.Hour), MissedAll), d.release("report", Every(30*time.Minute), MissedAll)
+	hourly := d.release("report", Every(time.Hour), MissedAll)
+	halves := d.release("report", Every(30*time.Minute), MissedAll)
 	d.turns(0, hourly)
 	d.turns(45*time.Minute, halves) // new times begin now: 12:30 is not missed
 	d.turns(90*time.Minute, hourly, halves)

@@ -39,7 +39,8 @@ func TestStatus_ReadsTheTableAlone(t *testing.T) {
 			{Name: "odd", When: "full moon", Last: ran},
 		}, all)
 
-		to, message := engine.NewQueue(db.Database(), sqlq.Standard("jobs", "main")), func(time.Time) settle.Message { return settle.Message{} }
+		to := engine.NewQueue(db.Database(), sqlq.Standard("jobs", "main"))
+		message := func(time.Time) settle.Message { return settle.Message{} }
 		s.Entries = []Entry{
 			{Name: "Unstarted", When: Every(time.Hour), To: to, Message: message},
 			{Name: "Invoices", When: Cron("30 6 * * mon-fri", "Europe/Berlin"), To: to, Message: message},

@@ -19,10 +19,12 @@ import (
 func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
-		db, now := open(), noon
+		db := open()
+		now := noon
 		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 		for i, e := range []Entry{{Name: "Café", When: Cron("0 12 * * THU", "")}, {Name: "café", When: Cron("0 12 * * thu", "")}, {Name: "cafe", When: Cron("0 12 * * thu", "")}} {
-			e.To, e.Message = jobs, stamped
+			e.To = jobs
+			e.Message = stamped
 			s := &Scheduler{DB: db, Entries: []Entry{e}}
 			require.NoError(t, s.CreateTable(t.Context()))
 			r := prepare(t, s, &now)
@@ -38,7 +40,8 @@ func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
 func TestARowThatAPersonHasWritten(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
-		db, now := open(), noon
+		db := open()
+		now := noon
 		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 		s := &Scheduler{DB: db}
 		for _, name := range []string{"again", "odd"} {
@@ -107,7 +110,8 @@ func TestATableThatCannotServeIsRefused(t *testing.T) {
 func TestATimeThatDoesNotMove(t *testing.T) {
 	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
-	jobs, now := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main")), noon
+	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+	now := noon
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: jobs, Message: stamped}}}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)

@@ -31,7 +31,9 @@ func (answering) Answer(err error) (schema.Answer, string) {
 // What is at fault is found, whatever its code, and each of the others is done once.
 func TestApart(t *testing.T) {
 	db := &Database{Dialect: answering{}}
-	refused, deadlock, gone := said{schema.Refused, "a constraint"}, said{schema.Away, "a deadlock"}, said{}
+	refused := said{schema.Refused, "a constraint"}
+	deadlock := said{schema.Away, "a deadlock"}
+	gone := said{}
 	for _, c := range []struct {
 		name string
 		n    int
@@ -48,7 +50,8 @@ func TestApart(t *testing.T) {
 		{"one alone", 1, []int{0}, refused, []int{0}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			done, calls := make([]int, c.n), 0
+			done := make([]int, c.n)
+			calls := 0
 			errs := db.bisect(c.n, c.err, func(from, to int) error {
 				calls++
 				if slices.ContainsFunc(c.bad, func(i int) bool { return i >= from && i < to }) {

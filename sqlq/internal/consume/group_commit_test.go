@@ -65,7 +65,9 @@ func withHeldCommits(t *testing.T, test func(*testing.T, *heldCommits)) {
 func TestGroupCommit_GroupsCallsThatArriveDuringACommit(t *testing.T) {
 	withHeldCommits(t, func(t *testing.T, h *heldCommits) {
 		began := time.Now()
-		first, second, third := h.call(t.Context(), 1), h.call(t.Context(), 2), h.call(t.Context(), 3)
+		first := h.call(t.Context(), 1)
+		second := h.call(t.Context(), 2)
+		third := h.call(t.Context(), 3)
 		require.Len(t, h.started, 1)
 		(<-h.started).end <- nil
 		require.NoError(t, <-first)
@@ -85,7 +87,9 @@ func TestGroupCommit_CancelledCallerLeavesTheOthers(t *testing.T) {
 		early, cancelEarly := context.WithCancel(t.Context())
 		late, cancelLate := context.WithCancel(t.Context())
 		h.call(t.Context(), 1)
-		unsent, sent, stays := h.call(early, 2), h.call(late, 3), h.call(t.Context(), 4)
+		unsent := h.call(early, 2)
+		sent := h.call(late, 3)
+		stays := h.call(t.Context(), 4)
 		cancelEarly()
 		err := <-unsent
 		assert.ErrorIs(t, err, context.Canceled)

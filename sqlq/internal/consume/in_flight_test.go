@@ -21,11 +21,13 @@ func TestASettlementWaitsForOneRenewal(t *testing.T) {
 		const renewal = time.Second
 		s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
 		l := &lease{s: s, span: 2 * renewal}
-		rows, batch := make([]*row, 100), make([]settle.Settlement, 100)
+		rows := make([]*row, 100)
+		batch := make([]settle.Settlement, 100)
 		for i := range rows {
 			r := &row{sess: s.core, id: int64(i)}
 			r.Native = r
-			rows[i], batch[i].Delivery = r, &r.Delivery
+			rows[i] = r
+			batch[i].Delivery = &r.Delivery
 		}
 		s.inFlight.add(rows, 0)
 		ctx, cancel := context.WithTimeout(t.Context(), 15*renewal)
@@ -62,10 +64,12 @@ func TestRowsInWorkAreFoundByID(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
-			l, w := &lease{s: s, span: time.Minute}, &s.inFlight
+			l := &lease{s: s, span: time.Minute}
+			w := &s.inFlight
 			claim := func(n byte, attempt int) *row {
 				r := &row{sess: s.core, id: id(n)}
-				r.Native, r.Attempt = r, attempt
+				r.Native = r
+				r.Attempt = attempt
 				w.add([]*row{r}, 0)
 				return r
 			}
@@ -73,7 +77,8 @@ func TestRowsInWorkAreFoundByID(t *testing.T) {
 				jobs, _ := w.begin(t.Context(), s.core, []settle.Settlement{{Delivery: &r.Delivery}})
 				w.end(jobs)
 			}
-			renewed, lost := claim(1, 1), claim(2, 1)
+			renewed := claim(1, 1)
+			lost := claim(2, 1)
 			l.renewedRows(w.due(0), []bool{true, false}, make([]error, 2), make([]any, 2), 0)
 			assert.True(t, w.find(id(1)) == renewed, "a row that was renewed")
 			assert.True(t, w.find(lost.id) == nil, "a row that is lost")

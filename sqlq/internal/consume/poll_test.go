@@ -24,7 +24,8 @@ func (h *hearing) Hears() bool { return h.hears }
 // Looks are rare as long as others tell of what they put there. One that finds what nobody told of has them come often again for a while.
 func TestLooksAreRareWhileOthersTell(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db, bell := &Database{Poll: 500 * time.Millisecond}, &hearing{hears: true}
+		db := &Database{Poll: 500 * time.Millisecond}
+		bell := &hearing{hears: true}
 		shared := &Shared{Bell: bell}
 		assert.Equal(t, db.Poll, db.pollInterval(&Shared{}), "nobody tells")
 		assert.Equal(t, notifiedPoll, db.pollInterval(shared))
@@ -123,7 +124,9 @@ func TestTheRestOfARoundBeginsWithItsEnd(t *testing.T) {
 // A session that no round looks for hears by itself that something may have been missed.
 func TestWhoLooksAloneHearsOfWhatWasMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		shared, s, began := &Shared{}, newSleeper(), time.Now()
+		shared := &Shared{}
+		s := newSleeper()
+		began := time.Now()
 		s.alone = true
 		defer shared.join(schema.QueueKey{Table: "t"}, s)()
 		time.AfterFunc(time.Second, shared.Missed)

@@ -14,7 +14,8 @@ import (
 func TestUntriedToken_WaitsForARunningRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(core)
-		w, r := &s.inFlight, &row{sess: s, id: int64(1), token: int64(10)}
+		w := &s.inFlight
+		r := &row{sess: s, id: int64(1), token: int64(10)}
 		w.add([]*row{r}, 0)
 		w.due(0)
 		go func() {

@@ -36,7 +36,8 @@ func TestASleeperSleepsUntilItsTimeOrUntilItIsTold(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var h hub
-				s, l := newSleeper(), schema.QueueKey{Table: "t"}
+				s := newSleeper()
+				l := schema.QueueKey{Table: "t"}
 				h.join(l, s)
 				for at, after := range c.wakes {
 					time.AfterFunc(at, func() { h.wake(l, after) })
@@ -54,7 +55,8 @@ func TestASleeperSleepsUntilItsTimeOrUntilItIsTold(t *testing.T) {
 func TestASleeperThatIsAlwaysToldToLookEnds(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	s, later := newSleeper(), time.Now().Add(time.Hour)
+	s := newSleeper()
+	later := time.Now().Add(time.Hour)
 	s.pollNow()
 	_, err := s.sleep(ended, nil, later)
 	assert.ErrorIs(t, err, context.Canceled)
@@ -66,7 +68,8 @@ func TestASleeperThatIsAlwaysToldToLookEnds(t *testing.T) {
 func TestASleeperDoesNotMissWhatItIsToldWhileAwake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hub
-		s, l := newSleeper(), schema.QueueKey{Table: "t"}
+		s := newSleeper()
+		l := schema.QueueKey{Table: "t"}
 		h.join(l, s)
 		s.clear()
 		h.wake(l, 0) // while a claim is under way
@@ -108,7 +111,8 @@ func TestARowThatIsNotCommittedYetIsLookedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poll = 500 * time.Millisecond
 		var h hub
-		s, l := newSleeper(), schema.QueueKey{Table: "t"}
+		s := newSleeper()
+		l := schema.QueueKey{Table: "t"}
 		h.join(l, s)
 		put := time.Now().Add(200 * time.Millisecond)
 		time.AfterFunc(time.Until(put), func() { h.expect(l) })
@@ -127,7 +131,8 @@ func TestARowThatIsNotCommittedYetIsLookedFor(t *testing.T) {
 func TestTransactionsDoNotPutOffTheLookForThoseBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hub
-		s, l := newSleeper(), schema.QueueKey{Table: "t"}
+		s := newSleeper()
+		l := schema.QueueKey{Table: "t"}
 		h.join(l, s)
 		go func() {
 			for range 1000 {
@@ -181,7 +186,8 @@ func TestLooksForATransactionEnd(t *testing.T) {
 		s := newSleeper()
 		s.expectFor = notifiedPoll
 		s.expect(time.Now())
-		looks, ctx := 0, t.Context()
+		looks := 0
+		ctx := t.Context()
 		for began := time.Now(); time.Since(began) < 24*time.Hour; looks++ {
 			_, err := s.sleep(ctx, nil, time.Now().Add(24*time.Hour))
 			assert.NoError(t, err)

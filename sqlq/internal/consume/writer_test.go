@@ -106,7 +106,8 @@ func TestUnitsThatMeetShareATransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &tape{}
 		w := &writer{db: d, gate: driver.NewGate()}
-		inside, goOn := make(chan struct{}), make(chan struct{})
+		inside := make(chan struct{})
+		goOn := make(chan struct{})
 		var all sync.WaitGroup
 		all.Go(func() {
 			assert.NoError(t, w.run(t.Context(), func(ex driver.Execer) error {
@@ -135,7 +136,8 @@ func TestAUnitThatFailsDoesNotTakeTheOthersWithIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &tape{}
 		w := &writer{db: d}
-		inside, goOn := make(chan struct{}), make(chan struct{})
+		inside := make(chan struct{})
+		goOn := make(chan struct{})
 		boom := errors.New("boom")
 		var all sync.WaitGroup
 		var once sync.Once
@@ -164,7 +166,8 @@ func TestACommitWithoutAnAnswerIsUnknownToAll(t *testing.T) {
 		lost := errors.New("lost")
 		d := &tape{commit: func() error { return lost }}
 		w := &writer{db: d}
-		inside, goOn := make(chan struct{}), make(chan struct{})
+		inside := make(chan struct{})
+		goOn := make(chan struct{})
 		runs := 0
 		var all sync.WaitGroup
 		all.Go(func() {

@@ -170,7 +170,8 @@ func startFlow(t *testing.T, p path) *flow {
 
 func (f *flow) sendOne(n int64) {
 	f.mu.Lock()
-	round, rest := f.round, len(f.streak) == streak && f.allowance <= 0
+	round := f.round
+	rest := len(f.streak) == streak && f.allowance <= 0
 	f.mu.Unlock()
 	if rest {
 		return
@@ -203,7 +204,8 @@ func (f *flow) restartStreak() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.round++
-	f.streak, f.allowance = nil, 0
+	f.streak = nil
+	f.allowance = 0
 }
 
 func (f *flow) allow(messages int) {

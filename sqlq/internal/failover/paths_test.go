@@ -177,7 +177,9 @@ func (s *site) consumer(t *testing.T) path {
 }
 
 func (s *site) handleTx(t *testing.T) path {
-	c, table, o := s.connect(t), sqltest.In(jobs("tx"), sqlq.RowLock{}), settle.Options{Workers: 2}
+	c := s.connect(t)
+	table := sqltest.In(jobs("tx"), sqlq.RowLock{})
+	o := settle.Options{Workers: 2}
 	sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.StartTimeout = services.Patience(time.Minute)
 		switch db := c.(type) {

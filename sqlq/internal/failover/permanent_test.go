@@ -30,7 +30,8 @@ func TestPublishError_PermanentOnlyIfAboutTheRow(t *testing.T) {
 			}
 			s := newSite(t, kind, kind.shared, false)
 			c := s.connect(t)
-			db, box := c.Database(), newOutbox(c)
+			db := c.Database()
+			box := newOutbox(c)
 			q := sqltest.Create(t, db, jobs("main"))
 			require.NoError(t, box.CreateTable(t.Context()))
 			m := settle.Message{To: "main", Key: "odd"}
