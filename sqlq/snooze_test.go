@@ -64,7 +64,9 @@ func TestSnooze_KeepsAttemptAndCauseOnEveryForm(t *testing.T) {
 		}
 		fifo := sqlq.Standard("lines", "fifo")
 		runs := sqlq.Standard("lines", "runs")
-		fifo.FIFO, runs.FIFO, runs.Runs = true, true, true
+		fifo.FIFO = true
+		runs.FIFO = true
+		runs.Runs = true
 		tables["fifo"] = fifo
 		tables["runs"] = runs
 		for name, table := range tables {
@@ -175,7 +177,8 @@ func TestSnooze_CustomStatements(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, []any{sqlq.StateDelayed, 0, 1, "released"}, []any{page[0].State, page[0].Attempts, page[0].Snoozes, page[0].Message.Key})
 
-		table.RetryAfter, table.Statements.RetryAfter = "", []string{"UPDATE jobs SET locked_until = NULL" + fence}
+		table.RetryAfter = ""
+		table.Statements.RetryAfter = []string{"UPDATE jobs SET locked_until = NULL" + fence}
 		traits := sqltest.Open(t, engine.NewQueue(db, table), settle.Registration{}).Traits()
 		assert.False(t, traits.Snoozes, "only the custom statement can delay a row")
 		assert.Nil(t, traits.Exclude)

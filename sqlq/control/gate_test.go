@@ -194,7 +194,8 @@ func TestConcurrency_KeepsTheOrderOfALane(t *testing.T) {
 	f.limit(Limit{By: ByType, Rate: 50, Burst: 1})
 	f.publish(10, settle.Message{Key: "k", Type: "t"})
 	o := options(1)
-	o.Prefetch, o.Lane = 10, func(d *settle.Delivery) string { return d.Key }
+	o.Prefetch = 10
+	o.Lane = func(d *settle.Delivery) string { return d.Key }
 	var order []string
 	r := f.start(func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		order = append(order, d.ID)

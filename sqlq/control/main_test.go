@@ -54,7 +54,8 @@ type fleet struct {
 
 func newFleet(t *testing.T, kind string) *fleet {
 	f := &fleet{t: t, kind: kind, url: sqltest.Home(t, kind), broker: &settlemem.Broker{Delay: settle.DelayBySource}}
-	f.db, f.queue = f.open(f.url), f.broker.Queue("jobs")
+	f.db = f.open(f.url)
+	f.queue = f.broker.Queue("jobs")
 	f.ctl = New(f.db, Options{Logger: silent})
 	require.NoError(t, f.ctl.CreateTable(t.Context()))
 	return f

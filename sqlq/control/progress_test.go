@@ -198,7 +198,8 @@ func overtaking(takes time.Duration) (settle.Handler, *atomic.Int64) {
 	var started, before atomic.Int64
 	before.Store(-1)
 	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		if n := started.Add(1); d.Key == "quiet" {
+		n := started.Add(1)
+		if d.Key == "quiet" {
 			before.Store(n - 1)
 		}
 		ctxtime.Sleep(ctx, takes)

@@ -24,8 +24,8 @@ import (
 
 var errOops = errors.New("oops")
 
-// An ack keeps the mark and what the handler wrote, and all else nothing.
-func TestWhatEachOutcomeKeeps(t *testing.T) {
+// An ack commits the mark and the handler's writes. Every other outcome rolls both back.
+func TestHandle_CommitsOnlyOnAck(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		var snoozed atomic.Bool
@@ -55,16 +55,16 @@ func TestWhatEachOutcomeKeeps(t *testing.T) {
 				return settle.Ack()
 			}, effects: 1, marks: 1, calls: 2},
 		} {
-			b := db.make(t, billing())
+			b := db.newInbox(t, billing())
 			var broker settlemem.Broker
 			q := broker.Queue("orders")
 			var calls atomic.Int64
 			stop := serve(t, b, q, db.writer(func(d *settle.Delivery) settle.Outcome { calls.Add(1); return c.outcome(d) }),
 				settle.Options{MaxAttempts: 2, DeadLetter: "dead"})
 			publish(t, q, name)
-			empty(t, q)
+			awaitEmpty(t, q)
 			publish(t, q, name)
-			empty(t, q)
+			awaitEmpty(t, q)
 			require.NoError(t, stop())
 			assert.Equal(t, c.effects, db.count(t, "effects"), name)
 			assert.Equal(t, c.marks, db.count(t, "inbox"), name)
@@ -76,30 +76,28 @@ func TestWhatEachOutcomeKeeps(t *testing.T) {
 	})
 }
 
-// Who is told of skipped messages has no say in them.
-func TestSkippedThatPanicsChangesNothing(t *testing.T) {
+func TestHandle_IgnoresPanicInSkipped(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Skipped = func(*settle.Delivery) { panic("no metrics") }
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
-		serve(t, db.make(t, o), q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
+		serve(t, db.newInbox(t, o), q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 		publish(t, q, "m", "m", "m")
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, 1, db.count(t, "effects"))
 		assert.Zero(t, broker.Queue("dead").Len())
 	})
 }
 
-// It is the same with pools of the user's own.
-func TestAWrappedDatabase(t *testing.T) {
+func TestHandle_WorksWithWrappedPool(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		wrapped, err := wrap(db.way, db.url)
+		wrapped, err := wrap(db.variant, db.url)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, wrapped.close()) })
-		b := wrapped.make(t, billing())
+		b := wrapped.newInbox(t, billing())
 		q := new(settlemem.Broker).Queue("orders")
 		serve(t, b, q, wrapped.writer(func(d *settle.Delivery) settle.Outcome {
 			if d.Attempt == 1 {
@@ -108,26 +106,28 @@ func TestAWrappedDatabase(t *testing.T) {
 			return settle.Ack()
 		}), settle.Options{Workers: 2})
 		publish(t, q, slices.Concat(ids(0, 20), ids(0, 20))...)
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, 20, db.count(t, "effects"))
 	})
 }
 
-// Of two deliveries of a message at once the second waits: it is acknowledged without its handler if the first commits, and has it if not.
-func TestOfTwoAtOnceOneIsHandled(t *testing.T) {
+// The second delivery waits for the first. Its handler runs only if the first rolls back.
+func TestHandle_SerializesConcurrentDuplicates(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		for _, commits := range []bool{true, false} {
-			b := db.make(t, billing())
+			b := db.newInbox(t, billing())
 			var broker settlemem.Broker
-			one, two := broker.Queue("one"), broker.Queue("two") // two consumers that have the same message
-			inWork := make(chan struct{})
-			goOn := make(chan struct{})
+			// Two consumers receive the same message.
+			one := broker.Queue("one")
+			two := broker.Queue("two")
+			started := make(chan struct{})
+			proceed := make(chan struct{})
 			var second atomic.Int64
 			o := settle.Options{MaxAttempts: 1, DeadLetter: "dead"}
 			serve(t, b, one, db.writer(func(*settle.Delivery) settle.Outcome {
-				close(inWork)
-				<-goOn
+				close(started)
+				<-proceed
 				if commits {
 					return settle.Ack()
 				}
@@ -135,24 +135,24 @@ func TestOfTwoAtOnceOneIsHandled(t *testing.T) {
 			}), o)
 			serve(t, b, two, db.writer(func(*settle.Delivery) settle.Outcome { second.Add(1); return settle.Ack() }), o)
 			publish(t, one, "m")
-			<-inWork
+			<-started
 			publish(t, two, "m")
-			time.Sleep(300 * time.Millisecond) // time in which it would go wrong
-			assert.Equal(t, 1, two.Len(), "it waits")
+			time.Sleep(300 * time.Millisecond) // long enough for the second handler to start by mistake
+			assert.Equal(t, 1, two.Len(), "the second delivery waits")
 			assert.Zero(t, second.Load())
-			close(goOn)
-			empty(t, one)
-			empty(t, two)
+			close(proceed)
+			awaitEmpty(t, one)
+			awaitEmpty(t, two)
 			assert.Equal(t, 1, db.count(t, "effects"))
 			assert.Equal(t, !commits, second.Load() == 1)
-			assert.Equal(t, !commits, broker.Queue("dead").Len() == 1, "waiting has spent no attempt")
+			assert.Equal(t, !commits, broker.Queue("dead").Len() == 1, "waiting uses no attempt")
 			db.exec(t, "DELETE FROM effects")
 			db.exec(t, "DELETE FROM inbox")
 		}
 	})
 }
 
-// Each consumer handles a message once; they do not keep it from each other.
+// Consumers with different names each handle the same message once.
 func TestConsumersShareATable(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
@@ -160,60 +160,60 @@ func TestConsumersShareATable(t *testing.T) {
 		for _, consumer := range []string{"billing", "Billing", "shipping"} {
 			o := billing()
 			o.Consumer = consumer
-			b := db.make(t, o)
+			b := db.newInbox(t, o)
 			q := broker.Queue(consumer)
 			serve(t, b, q, db.writer(ack), settle.Options{})
 			publish(t, q, "m", "M", "m")
-			empty(t, q)
+			awaitEmpty(t, q)
 		}
 		assert.Equal(t, 6, db.count(t, "effects"))
 	})
 }
 
-// What has no id that can be kept is a failure that is counted, and a dead letter that says so.
-func TestAMessageWithoutAnID(t *testing.T) {
+// An empty or unstorable id counts as a failed attempt, and the dead letter names the reason.
+func TestHandle_DeadLettersMessageWithUnusableID(t *testing.T) {
 	t.Parallel()
 	var long strings.Builder
 	for range 200 {
 		long.WriteString(engine.NewID())
 	}
 	everyKind(t, func(t *testing.T, db *database) {
-		for _, c := range []struct{ id, says string }{
+		for _, c := range []struct{ id, wantErr string }{
 			{"", "the message has no id"},
 			{long.String(), "cannot store the message id: column \"id\""},
 			{"a\x00b", "NUL byte"},
 		} {
 			if db.kind == sqltest.SQLite && len(c.id) > 1000 {
-				continue // it keeps any
+				continue // SQLite has no length limit
 			}
-			b := db.make(t, billing())
+			b := db.newInbox(t, billing())
 			var broker settlemem.Broker
 			q := broker.Queue("orders")
 			calls := 0
 			stop := serve(t, b, q, func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome { calls++; return settle.Ack() },
 				settle.Options{MaxAttempts: 3, DeadLetter: "dead"})
 			publish(t, q, c.id)
-			empty(t, q)
+			awaitEmpty(t, q)
 			require.NoError(t, stop())
 			assert.Zero(t, calls)
 			dead := broker.Queue("dead").Messages()
 			require.Len(t, dead, 1)
-			assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), c.says)
+			assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), c.wantErr)
 			assert.Equal(t, "3", dead[0].Headers.Get(settle.HeaderDeadAttempt))
 		}
 	})
 }
 
-// MySQL takes a text for the same with a space behind it. A message is not lost by that.
-func TestAnIDThatIsTakenForAnother(t *testing.T) {
+// MySQL compares "a" and "a " as equal. The second message is dead-lettered, not skipped.
+func TestHandle_IDWithTrailingSpaceIsNotLost(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		stop := serve(t, b, q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 		publish(t, q, "a", "a ", "a")
-		empty(t, q)
+		awaitEmpty(t, q)
 		require.NoError(t, stop())
 		dead := broker.Queue("dead").Messages()
 		assert.Equal(t, 2, db.count(t, "effects")+len(dead))
@@ -225,8 +225,8 @@ func TestAnIDThatIsTakenForAnother(t *testing.T) {
 	})
 }
 
-// A message is acknowledged once its effect is on the disk, whatever the settings of the session.
-func TestACommitWaitsForTheDisk(t *testing.T) {
+// A message is acked only once its writes are durable, regardless of the session's settings.
+func TestHandle_ForcesSynchronousCommit(t *testing.T) {
 	t.Parallel()
 	for kind, look := range map[string]struct{ setting, want string }{
 		sqltest.SQLite: {"PRAGMA synchronous", "2"}, sqltest.Postgres: {"SHOW synchronous_commit", "on"},
@@ -239,7 +239,7 @@ func TestACommitWaitsForTheDisk(t *testing.T) {
 			db, err := open(kind, url)
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.close()) })
-			b := db.make(t, billing())
+			b := db.newInbox(t, billing())
 			var broker settlemem.Broker
 			q := broker.Queue("orders")
 			var is string
@@ -252,15 +252,14 @@ func TestACommitWaitsForTheDisk(t *testing.T) {
 				return settle.Ack()
 			}, settle.Options{})
 			publish(t, q, "m")
-			empty(t, q)
+			awaitEmpty(t, q)
 			require.NoError(t, stop())
 			assert.Equal(t, look.want, is)
 		})
 	}
 }
 
-// An id comes from the message, a header or a function.
-func TestWhereIDsComeFrom(t *testing.T) {
+func TestOptions_HeaderAndIDSelectMessageID(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		header := billing()
@@ -269,7 +268,7 @@ func TestWhereIDsComeFrom(t *testing.T) {
 		header.Consumer = "by header"
 		function.ID = func(d *settle.Delivery) string { return string(d.Body[:1]) }
 		function.Consumer = "by function"
-		for _, b := range []box{db.make(t, header), db.make(t, function)} {
+		for _, b := range []box{db.newInbox(t, header), db.newInbox(t, function)} {
 			var broker settlemem.Broker
 			q := broker.Queue("orders")
 			stop := serve(t, b, q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
@@ -280,7 +279,7 @@ func TestWhereIDsComeFrom(t *testing.T) {
 			} {
 				require.NoError(t, q.Publish(context.Background(), m))
 			}
-			empty(t, q)
+			awaitEmpty(t, q)
 			require.NoError(t, stop())
 			assert.Equal(t, 2, db.count(t, "effects"), b.Name())
 			db.exec(t, "DELETE FROM effects")
@@ -288,14 +287,13 @@ func TestWhereIDsComeFrom(t *testing.T) {
 	})
 }
 
-// If the database ends a transaction for a deadlock the handler is called again, and no attempt is spent.
-func TestADeadlockSpendsNoAttempt(t *testing.T) {
+func TestHandle_RetriesDeadlockWithoutUsingAttempt(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		if db.kind == sqltest.SQLite {
-			t.Skip("it has one writer, and no deadlocks")
+			t.Skip("SQLite has one writer and no deadlocks")
 		}
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		db.exec(t, "CREATE TABLE accounts (id int PRIMARY KEY, n int NOT NULL)")
 		db.exec(t, "INSERT INTO accounts VALUES (1, 0), (2, 0)")
 		var broker settlemem.Broker
@@ -319,21 +317,21 @@ func TestADeadlockSpendsNoAttempt(t *testing.T) {
 			return settle.Ack()
 		}, settle.Options{Workers: 2, MaxAttempts: 1, DeadLetter: "dead"})
 		publish(t, q, "a", "b")
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Zero(t, broker.Queue("dead").Len())
 		assert.Equal(t, 4, sqltest.One[int](t, db.Database, "SELECT sum(n) FROM accounts"))
 		assert.Equal(t, 2, db.count(t, "inbox"))
-		assert.EqualValues(t, 5, calls.Load(), "one of them began again")
+		assert.EqualValues(t, 5, calls.Load(), "one handler ran again")
 	})
 }
 
-// What a handler passed over has undone its transaction: the message is not taken for done.
-func TestAnAckOfAFailedTransaction(t *testing.T) {
+// The handler ignores an SQL error that aborted its transaction. The message must not be marked.
+func TestHandle_AckOfAbortedTransactionFails(t *testing.T) {
 	t.Parallel()
 	db, err := open(sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.close()) })
-	b := db.make(t, billing())
+	b := db.newInbox(t, billing())
 	var broker settlemem.Broker
 	q := broker.Queue("orders")
 	serve(t, b, q, func(ctx context.Context, tx engine.Execer, _ *settle.Delivery) settle.Outcome {
@@ -341,16 +339,16 @@ func TestAnAckOfAFailedTransaction(t *testing.T) {
 		return settle.Ack()
 	}, settle.Options{MaxAttempts: 2, DeadLetter: "dead"})
 	publish(t, q, "m")
-	empty(t, q)
+	awaitEmpty(t, q)
 	assert.Zero(t, db.count(t, "inbox"))
 	require.Equal(t, 1, broker.Queue("dead").Len())
 	assert.Contains(t, broker.Queue("dead").Messages()[0].Headers.Get(settle.HeaderDeadCause), "handler transaction aborted")
 }
 
-// A handler's Timeout ends its context, and what it wrote is undone.
+// Timeout cancels the handler's context and rolls back its writes.
 func TestTimeout(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		var cause atomic.Value
@@ -363,14 +361,15 @@ func TestTimeout(t *testing.T) {
 			return settle.Retry(ctx.Err())
 		}, settle.Options{Timeout: 100 * time.Millisecond})
 		publish(t, q, "m")
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, settle.ErrTimeout, cause.Load())
 		assert.Equal(t, 1, db.count(t, "effects"))
 	})
 }
 
-// A mark would have a second delivery acknowledged without the event, so an event of a queue table is a failure that says what to use.
-func TestAnEventOfAQueueTable(t *testing.T) {
+// After the mark is committed, a redelivery would be acked without running the event. An event
+// outcome therefore fails with an error that recommends HandleTx.
+func TestHandle_RejectsQueueTableEvent(t *testing.T) {
 	t.Parallel()
 	db, err := sqlite.Open(sqltest.Home(t, sqltest.SQLite), sqlite.Options{})
 	require.NoError(t, err)
@@ -393,8 +392,8 @@ func TestAnEventOfAQueueTable(t *testing.T) {
 	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM inbox"))
 }
 
-// What a handler publishes in its transaction is looked for when that is committed, without a call.
-func TestWhatIsPublishedIsSeenAtOnce(t *testing.T) {
+// The poll interval is an hour, so only a wake-up can deliver the published message in time.
+func TestHandle_CommitWakesLocalConsumers(t *testing.T) {
 	url := sqltest.Home(t, sqltest.SQLite)
 	db, err := sqlite.Open(url, sqlite.Options{Poll: time.Hour})
 	require.NoError(t, err)
@@ -417,12 +416,12 @@ func TestWhatIsPublishedIsSeenAtOnce(t *testing.T) {
 			return settle.Ack()
 		}, settle.Options{Timeout: sqltest.Deadline})
 	})
-	time.Sleep(100 * time.Millisecond) // until the consumer of the table has found nothing, and waits
+	time.Sleep(100 * time.Millisecond) // let the table's consumer poll once and go idle
 	publish(t, q, "m")
 	select {
 	case body := <-came:
 		assert.Equal(t, "m", body)
 	case <-time.After(sqltest.Deadline):
-		t.Fatal("nobody looked")
+		t.Fatal("the consumer was not woken")
 	}
 }

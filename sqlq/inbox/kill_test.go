@@ -21,39 +21,39 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file has the whole on real servers: RabbitMQ, a database, and processes that are killed with kill -9.
+// This file has end-to-end tests with RabbitMQ, a database, and child processes that get SIGKILL.
 
-// roles are what another process can be. Its arguments are those of [line.spawn].
+// roles are the programs that a child process can run. [pipeline.spawn] passes the arguments.
 var roles = map[string]func(args []string) error{
 	"consumer": consumer,
 	"chain": func(args []string) error {
-		return inLine(args, func(l *line) error { return l.chain().Run(context.Background()) })
+		return withPipeline(args, func(l *pipeline) error { return l.chain().Run(context.Background()) })
 	},
 }
 
-// The gaps that a consumer can be killed in.
+// The points at which a consumer can be killed.
 const (
 	nowhere   = ""
-	received  = "received"  // nothing is begun
-	marked    = "marked"    // nothing is written yet
-	written   = "written"   // and not committed
-	committed = "committed" // and not acknowledged
-	skipped   = "skipped"   // found done, and not acknowledged
+	received  = "received"  // before the transaction begins
+	marked    = "marked"    // before the handler writes
+	written   = "written"   // before the commit
+	committed = "committed" // before the ack
+	skipped   = "skipped"   // before the ack of a duplicate
 )
 
-// line is a queue of RabbitMQ and a database.
-type line struct {
+// pipeline is a RabbitMQ queue and the database that its consumers write to.
+type pipeline struct {
 	db            *database
 	broker        *rabbit.Broker
 	server, queue string
 }
 
-var lines atomic.Int64
+var pipelines atomic.Int64
 
-// newLine makes the tables, and two queues: the second is for what handlers of the first publish.
-func newLine(t *testing.T, db *database) *line {
+// newPipeline creates the tables and two queues. Handlers of the first queue publish to the second.
+func newPipeline(t *testing.T, db *database) *pipeline {
 	t.Helper()
-	l := &line{db: db, server: services.URL(t, services.Rabbit), queue: fmt.Sprintf("settle-inbox-%d-%d", os.Getpid(), lines.Add(1))}
+	l := &pipeline{db: db, server: services.URL(t, services.Rabbit), queue: fmt.Sprintf("settle-inbox-%d-%d", os.Getpid(), pipelines.Add(1))}
 	var err error
 	l.broker, err = openBroker(l.server)
 	require.NoError(t, err)
@@ -67,7 +67,7 @@ func newLine(t *testing.T, db *database) *line {
 		queues = append(queues, rabbit.Queue{Name: name, Kind: rabbit.Classic, Expires: 10 * time.Minute})
 	}
 	require.NoError(t, l.broker.Declare(context.Background(), rabbit.Topology{Queues: queues}))
-	db.make(t, billing())
+	db.newInbox(t, billing())
 	return l
 }
 
@@ -75,15 +75,15 @@ func openBroker(server string) (*rabbit.Broker, error) {
 	return rabbit.New(rabbit.Config{URLs: []string{server}, Logger: slog.New(slog.DiscardHandler)})
 }
 
-func (l *line) next() string { return l.queue + "-next" }
+func (l *pipeline) next() string { return l.queue + "-next" }
 
-func (l *line) spawn(t *testing.T, role string, more ...string) *sqltest.Process {
+func (l *pipeline) spawn(t *testing.T, role string, more ...string) *sqltest.Process {
 	t.Helper()
-	return sqltest.Spawn(t, role, append([]string{l.db.way, l.db.url, l.server, l.queue}, more...)...)
+	return sqltest.Spawn(t, role, append([]string{l.db.variant, l.db.url, l.server, l.queue}, more...)...)
 }
 
-// inLine does something with a line in another process.
-func inLine(args []string, do func(*line) error) error {
+// withPipeline opens the pipeline in a child process and calls do.
+func withPipeline(args []string, do func(*pipeline) error) error {
 	db, err := open(args[0], args[1])
 	if err != nil {
 		return err
@@ -92,11 +92,11 @@ func inLine(args []string, do func(*line) error) error {
 	if err != nil {
 		return err
 	}
-	return do(&line{db: db, broker: b, server: args[2], queue: args[3]})
+	return do(&pipeline{db: db, broker: b, server: args[2], queue: args[3]})
 }
 
 // twice publishes n messages, and all of them a second time.
-func (l *line) twice(t *testing.T, n int) {
+func (l *pipeline) publishTwice(t *testing.T, n int) {
 	t.Helper()
 	p := &rabbit.Publisher{Broker: l.broker, RoutingKey: l.queue}
 	for range 2 {
@@ -110,17 +110,18 @@ func (l *line) twice(t *testing.T, n int) {
 	}
 }
 
-// consumer is a role: it handles messages, and stops for ever in a gap at the n-th that gets there.
+// consumer is a child process that handles messages. It hangs when the n-th message reaches the
+// chosen kill point.
 func consumer(args []string) error {
-	return inLine(args, func(l *line) error {
+	return withPipeline(args, func(l *pipeline) error {
 		n, err := strconv.Atoi(args[5])
 		if err != nil {
 			return err
 		}
 		var passed atomic.Int64
 		rt := &settle.Runtime{Logger: sqltest.Quiet}
-		l.handle(rt, func(gap string) {
-			if gap == args[4] && passed.Add(1) == int64(n) {
+		l.handle(rt, func(point string) {
+			if point == args[4] && passed.Add(1) == int64(n) {
 				fmt.Println("here")
 				select {}
 			}
@@ -129,10 +130,10 @@ func consumer(args []string) error {
 	})
 }
 
-// watched is a queue that tells of each message before it is settled.
+// watched is a queue that calls at before it settles each message.
 type watched struct {
 	*rabbit.ClassicQueue
-	at func(gap string)
+	at func(point string)
 }
 
 func (w *watched) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
@@ -145,7 +146,7 @@ func (w *watched) Open(ctx context.Context, r settle.Registration) (settle.Consu
 
 type watchedConsumer struct {
 	settle.Consumer
-	at func(gap string)
+	at func(point string)
 }
 
 func (w watchedConsumer) Settle(ctx context.Context, batch []settle.Settlement) {
@@ -155,8 +156,8 @@ func (w watchedConsumer) Settle(ctx context.Context, batch []settle.Settlement) 
 	w.Consumer.Settle(ctx, batch)
 }
 
-// handle registers a handler that has the effect of a message, and calls at in each gap.
-func (l *line) handle(rt *settle.Runtime, at func(gap string)) *settle.Subscription {
+// handle registers a handler that writes to the table effects, and calls at at each kill point.
+func (l *pipeline) handle(rt *settle.Runtime, at func(point string)) *settle.Subscription {
 	o := billing()
 	o.ID = func(d *settle.Delivery) string { at(received); return d.ID }
 	o.Skipped = func(*settle.Delivery) { at(skipped) }
@@ -170,10 +171,12 @@ func (l *line) handle(rt *settle.Runtime, at func(gap string)) *settle.Subscript
 	}, settle.Options{Workers: 4, Timeout: time.Minute})
 }
 
-// finish handles what is left, until nothing is, and holds that each of n messages had its effect once.
-func (l *line) finish(t *testing.T, n int) {
+// finish handles the remaining messages and asserts that each of the n messages took effect once.
+func (l *pipeline) finish(t *testing.T, n int) {
 	t.Helper()
-	for since, before := time.Now(), -1; ; { // what is in work when a runtime ends may be given back
+	since := time.Now()
+	before := -1
+	for { // a runtime that stops may release messages, so repeat until none is left
 		var sub *settle.Subscription
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) { sub = l.handle(rt, func(string) {}) })
 		left := func() int {
@@ -188,7 +191,7 @@ func (l *line) finish(t *testing.T, n int) {
 				since = time.Now()
 				before = now
 			}
-			require.Less(t, time.Since(since), sqltest.Deadline, "nothing goes on: %d messages are left", now)
+			require.Less(t, time.Since(since), sqltest.Deadline, "no progress: %d messages are left", now)
 		}
 		require.NoError(t, stop())
 		if left() == 0 {
@@ -200,14 +203,13 @@ func (l *line) finish(t *testing.T, n int) {
 	assert.Equal(t, n, l.db.count(t, "inbox"))
 }
 
-// Wherever a process is killed, each message has its effect once, however often it is delivered.
-func TestAProcessIsKilledInEachGap(t *testing.T) {
+func TestKill_AtEachStepTakesEffectOnce(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
-		for _, gap := range []string{received, marked, written, committed, skipped} {
-			t.Run(gap, func(t *testing.T) {
-				l := newLine(t, db)
-				l.twice(t, 30)
-				p := l.spawn(t, "consumer", gap, "10")
+		for _, point := range []string{received, marked, written, committed, skipped} {
+			t.Run(point, func(t *testing.T) {
+				l := newPipeline(t, db)
+				l.publishTwice(t, 30)
+				p := l.spawn(t, "consumer", point, "10")
 				require.Equal(t, []string{"here"}, p.Lines(1))
 				p.Kill()
 				l.finish(t, 30)
@@ -218,8 +220,8 @@ func TestAProcessIsKilledInEachGap(t *testing.T) {
 	})
 }
 
-// Processes are killed again and again, at any line, while messages are delivered twice each.
-func TestProcessesAreKilledAllTheTime(t *testing.T) {
+// Every message is published twice, and the consumers are killed repeatedly.
+func TestKill_AtRandomTimesTakesEffectOnce(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		n := 300
 		kills := 3
@@ -227,8 +229,8 @@ func TestProcessesAreKilledAllTheTime(t *testing.T) {
 			n = 20000
 			kills = 30
 		}
-		l := newLine(t, db)
-		l.twice(t, n)
+		l := newPipeline(t, db)
+		l.publishTwice(t, n)
 		for i := range kills {
 			one := l.spawn(t, "consumer", nowhere, "0")
 			two := l.spawn(t, "consumer", nowhere, "0")
@@ -243,17 +245,18 @@ func TestProcessesAreKilledAllTheTime(t *testing.T) {
 	})
 }
 
-// outboxDB is a database as package outbox takes it.
+// outboxDB adapts a database to outbox.DB.
 type outboxDB struct{ db *engine.Database }
 
 func (o outboxDB) Database() *engine.Database { return o.db }
 
-func (l *line) outbox() *outbox.Box {
+func (l *pipeline) outbox() *outbox.Box {
 	return outbox.New(outboxDB{l.db.Database}, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
 }
 
-// chain is a runtime that consumes, writes and publishes in one transaction, relays that, and consumes it.
-func (l *line) chain() *settle.Runtime {
+// chain returns a runtime with two stages. The first writes a row and records an outbox message in
+// one transaction. A relay sends that message to the second stage.
+func (l *pipeline) chain() *settle.Runtime {
 	out := l.outbox()
 	first := billing()
 	second := billing()
@@ -279,15 +282,14 @@ func (l *line) chain() *settle.Runtime {
 	return rt
 }
 
-// With the outbox in the same transaction, what is consumed, written, published and consumed again has each effect once, wherever
-// the processes are killed.
-func TestConsumeWriteAndPublish(t *testing.T) {
+// Both stages of the chain take effect once per message, although the process is killed repeatedly.
+func TestKill_InboxWithOutboxTakesEffectOnce(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		const n = 60
-		l := newLine(t, db)
+		l := newPipeline(t, db)
 		require.NoError(t, l.outbox().CreateTable(context.Background()))
 		db.exec(t, "CREATE TABLE shipped (id varchar(100) NOT NULL)")
-		l.twice(t, n)
+		l.publishTwice(t, n)
 		for at := n / 6; at <= n; at += n / 6 {
 			p := l.spawn(t, "chain")
 			require.Eventually(t, func() bool { return db.count(t, "shipped") >= at }, sqltest.Deadline, time.Millisecond, "%d", at)

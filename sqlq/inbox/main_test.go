@@ -24,12 +24,12 @@ import (
 
 func TestMain(m *testing.M) { sqltest.Main(m, roles) }
 
-// everyKind runs a test on a database of its own, of each kind.
+// everyKind runs a test on a fresh database of each kind.
 func everyKind(t *testing.T, test func(t *testing.T, db *database)) {
-	for _, way := range []string{sqltest.SQLite, sqltest.Postgres, postgresSQL, sqltest.MySQL, sqltest.MariaDB} {
-		t.Run(way, func(t *testing.T) {
+	for _, variant := range []string{sqltest.SQLite, sqltest.Postgres, postgresSQL, sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(variant, func(t *testing.T) {
 			t.Parallel() // most of a test is waiting
-			db, err := open(way, sqltest.Home(t, kindOf(way)))
+			db, err := open(variant, sqltest.Home(t, kindOf(variant)))
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.close()) })
 			test(t, db)
@@ -37,18 +37,19 @@ func everyKind(t *testing.T, test func(t *testing.T, db *database)) {
 	}
 }
 
-// postgresSQL is the way into PostgreSQL for handlers with a *sql.Tx. Every other way has the name of its database's kind.
+// postgresSQL is the variant for PostgreSQL handlers that take a *sql.Tx. The other variants are
+// named after their kind of database.
 const postgresSQL = "postgres by database-sql"
 
-func kindOf(way string) string {
-	kind, _, _ := strings.Cut(way, " ")
+func kindOf(variant string) string {
+	kind, _, _ := strings.Cut(variant, " ")
 	return kind
 }
 
-// handler is a handler of any database: what it writes goes through the engine.
+// handler is a handler for any database. It writes through engine.Execer.
 type handler func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome
 
-// box is an inbox of any database.
+// box is an inbox.Box with any transaction type.
 type box interface {
 	Name() string
 	Schema() string
@@ -68,46 +69,46 @@ func (b boxOf[T]) handle(rt *settle.Runtime, source settle.Source, h handler, o 
 	return b.Handle(rt, source, func(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome { return h(ctx, b.exec(tx), d) }, o)
 }
 
-// database is one that is open.
+// database is an open test database.
 type database struct {
 	*engine.Database
-	way, kind, url string
-	close          func() error
-	inbox          func(inbox.Options) box
+	variant, kind, url string
+	close              func() error
+	inbox              func(inbox.Options) box
 }
 
-func open(way, url string) (*database, error) {
-	switch kindOf(way) {
+func open(variant, url string) (*database, error) {
+	switch kindOf(variant) {
 	case sqltest.SQLite:
 		db, err := sqlite.Open(url, sqlite.Options{BusyTimeout: sqltest.Deadline})
 		if err != nil {
 			return nil, err
 		}
-		return databaseOf(way, url, db, sqlite.Tx, db.Close), nil
+		return databaseOf(variant, url, db, sqlite.Tx, db.Close), nil
 	case sqltest.Postgres:
 		db, err := postgres.Open(url, postgres.Options{})
 		if err != nil {
 			return nil, err
 		}
-		return ofPostgres(way, url, db, db.Close), nil
+		return ofPostgres(variant, url, db, db.Close), nil
 	}
 	db, err := mysql.Open(url, mysql.Options{})
 	if err != nil {
 		return nil, err
 	}
-	return databaseOf(way, url, db, mysql.Tx, db.Close), nil
+	return databaseOf(variant, url, db, mysql.Tx, db.Close), nil
 }
 
-// wrap is open with pools of the user's own.
-func wrap(way, url string) (*database, error) {
-	kind := kindOf(way)
+// wrap is like open, but wraps a pool that the caller created.
+func wrap(variant, url string) (*database, error) {
+	kind := kindOf(variant)
 	if kind == sqltest.Postgres {
 		pool, err := pgxpool.New(context.Background(), url)
 		if err != nil {
 			return nil, err
 		}
 		db, err := postgres.Wrap(pool, postgres.Options{})
-		return ofPostgres(way, url, db, func() error {
+		return ofPostgres(variant, url, db, func() error {
 			defer pool.Close()
 			return db.Close()
 		}), err
@@ -123,31 +124,31 @@ func wrap(way, url string) (*database, error) {
 	pool.SetMaxOpenConns(4)
 	if kind == sqltest.SQLite {
 		db, err := sqlite.Wrap(pool, sqlite.Options{})
-		return databaseOf(way, url, db, sqlite.Tx, pool.Close), err
+		return databaseOf(variant, url, db, sqlite.Tx, pool.Close), err
 	}
 	db, err := mysql.Wrap(pool, mysql.Options{})
-	return databaseOf(way, url, db, mysql.Tx, pool.Close), err
+	return databaseOf(variant, url, db, mysql.Tx, pool.Close), err
 }
 
-func ofPostgres(way, url string, db *postgres.DB, end func() error) *database {
-	if way == postgresSQL {
-		return databaseOf(way, url, db.WithSQLTx(), postgres.SQLTx, end)
+func ofPostgres(variant, url string, db *postgres.DB, end func() error) *database {
+	if variant == postgresSQL {
+		return databaseOf(variant, url, db.WithSQLTx(), postgres.SQLTx, end)
 	}
-	return databaseOf(way, url, db, postgres.Tx, end)
+	return databaseOf(variant, url, db, postgres.Tx, end)
 }
 
-func databaseOf[T any](way, url string, db inbox.DB[T], exec func(T) engine.Execer, end func() error) *database {
+func databaseOf[T any](variant, url string, db inbox.DB[T], exec func(T) engine.Execer, end func() error) *database {
 	return &database{
-		Database: db.Database(), way: way, kind: kindOf(way), url: url, close: end,
+		Database: db.Database(), variant: variant, kind: kindOf(variant), url: url, close: end,
 		inbox: func(o inbox.Options) box { return boxOf[T]{inbox.New(db, o), exec} },
 	}
 }
 
-// billing are the options of most tests.
+// billing returns the options that most tests use.
 func billing() inbox.Options { return inbox.Options{Consumer: "billing", Logger: sqltest.Quiet} }
 
-// make makes an inbox and its table, and the table effects.
-func (db *database) make(t testing.TB, o inbox.Options) box {
+// newInbox creates an inbox, its table and the table effects.
+func (db *database) newInbox(t testing.TB, o inbox.Options) box {
 	t.Helper()
 	b := db.inbox(o)
 	require.NoError(t, b.CreateTable(context.Background()))
@@ -165,13 +166,13 @@ func (db *database) count(t testing.TB, from string) int {
 	return sqltest.One[int](t, db.Database, "SELECT count(*) FROM "+from)
 }
 
-// write is the effect of a message.
+// write inserts the message's id into the table effects.
 func (db *database) write(ctx context.Context, tx engine.Execer, d *settle.Delivery) error {
 	_, err := tx.Exec(ctx, "INSERT INTO effects (id) VALUES ("+db.Dialect.Placeholder(1)+")", d.ID)
 	return err
 }
 
-// writer is a handler that has the effect and returns what then says.
+// writer returns a handler that calls write and then returns the outcome of then.
 func (db *database) writer(then func(*settle.Delivery) settle.Outcome) handler {
 	return func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
 		if err := db.write(ctx, tx, d); err != nil {
@@ -187,7 +188,7 @@ func ack(*settle.Delivery) settle.Outcome { return settle.Ack() }
 func serve(t testing.TB, b box, q settle.Source, h handler, o settle.Options) (stop func() error) {
 	t.Helper()
 	if o.Timeout == 0 {
-		o.Timeout = 2 * sqltest.Deadline // SQLite asks for one
+		o.Timeout = 2 * sqltest.Deadline // SQLite requires a timeout
 	}
 	return sqltest.Serve(t, func(rt *settle.Runtime) { b.handle(rt, q, h, o) })
 }
@@ -199,7 +200,7 @@ func publish(t testing.TB, q *settlemem.Queue, ids ...string) {
 	}
 }
 
-func empty(t testing.TB, q *settlemem.Queue) {
+func awaitEmpty(t testing.TB, q *settlemem.Queue) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), sqltest.Deadline)
 	defer cancel()

@@ -14,7 +14,7 @@ import (
 func TestPurge_ContinuesPastKeptMarks(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		db.mark(t, b, ids(0, 500)...)
 		db.age(t)
 		db.mark(t, b, "later")
@@ -32,7 +32,7 @@ func TestPurge_WarnsOfFewSkippedMarks(t *testing.T) {
 		var log strings.Builder
 		o := billing()
 		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		b := db.make(t, o)
+		b := db.newInbox(t, o)
 		db.mark(t, b, "first", "kept", "last")
 		db.age(t)
 		sqltest.KeepRows(t, db.Database, "inbox", "OLD.id = 'kept'")

@@ -17,8 +17,8 @@ import (
 	"github.com/settlemq/settle/sqlq/inbox"
 )
 
-// Run refuses a table that would take one message for another, or one twice, and says what to do.
-func TestWhatIsRefusedAtTheStart(t *testing.T) {
+// Among other things, Run rejects a table that would confuse two ids or store one id twice.
+func TestRun_ValidatesTableAndOptions(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		at := map[string]string{sqltest.SQLite: "INTEGER", sqltest.Postgres: "timestamptz"}[db.kind]
@@ -33,24 +33,24 @@ func TestWhatIsRefusedAtTheStart(t *testing.T) {
 		}
 		const consumer = "CREATE TABLE inbox (consumer varchar(50) NOT NULL, "
 		for name, c := range map[string]struct {
-			make, says string
-			o          inbox.Options
-			workers    int
-			endless    bool // its handlers have no Timeout
-			only       func(kind string) bool
+			make, wantErr string
+			o             inbox.Options
+			workers       int
+			endless       bool // its handlers have no Timeout
+			only          func(kind string) bool
 		}{
-			"no table":          {says: "there is no such table"},
-			"no time":           {make: consumer + "id varchar(100) NOT NULL, PRIMARY KEY (consumer, id))", says: `no column "handled_at"`},
-			"no key":            {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ")", says: "recreate the table"},
-			"an id alone":       {make: consumer + "id " + exact + " NOT NULL UNIQUE, handled_at " + at + ", PRIMARY KEY (consumer, id))", says: "recreate the table"},
-			"folded":            {make: consumer + "id " + folds + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", says: "case-insensitive", only: func(kind string) bool { return kind != sqltest.Postgres }},
+			"no table":          {wantErr: "there is no such table"},
+			"no time":           {make: consumer + "id varchar(100) NOT NULL, PRIMARY KEY (consumer, id))", wantErr: `no column "handled_at"`},
+			"no key":            {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ")", wantErr: "recreate the table"},
+			"an id alone":       {make: consumer + "id " + exact + " NOT NULL UNIQUE, handled_at " + at + ", PRIMARY KEY (consumer, id))", wantErr: "recreate the table"},
+			"folded":            {make: consumer + "id " + folds + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", wantErr: "case-insensitive", only: func(kind string) bool { return kind != sqltest.Postgres }},
 			"a good one":        {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))"},
 			"for billing alone": {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id), CHECK (consumer = 'billing'))"},
-			"no consumer":       {o: inbox.Options{Table: "inbox"}, says: "Consumer: it is empty"},
-			"two ways":          {o: inbox.Options{Consumer: "c", Header: "h", ID: func(*settle.Delivery) string { return "" }}, says: "Header is also set"},
-			"too many":          {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", workers: 15, says: "each of 15 handlers holds a connection", only: func(kind string) bool { return kind != sqltest.SQLite }},
-			"no timeout":        {endless: true, says: "would block every other writer", only: func(kind string) bool { return kind == sqltest.SQLite }},
-			"negative age":      {o: inbox.Options{Consumer: "c", Keep: -1}, says: "is negative"},
+			"no consumer":       {o: inbox.Options{Table: "inbox"}, wantErr: "Consumer: it is empty"},
+			"two ways":          {o: inbox.Options{Consumer: "c", Header: "h", ID: func(*settle.Delivery) string { return "" }}, wantErr: "Header is also set"},
+			"too many":          {make: consumer + "id " + exact + " NOT NULL, handled_at " + at + ", PRIMARY KEY (consumer, id))", workers: 15, wantErr: "each of 15 handlers holds a connection", only: func(kind string) bool { return kind != sqltest.SQLite }},
+			"no timeout":        {endless: true, wantErr: "would block every other writer", only: func(kind string) bool { return kind == sqltest.SQLite }},
+			"negative age":      {o: inbox.Options{Consumer: "c", Keep: -1}, wantErr: "is negative"},
 		} {
 			if c.only != nil && !c.only(db.kind) {
 				continue
@@ -68,14 +68,14 @@ func TestWhatIsRefusedAtTheStart(t *testing.T) {
 			rt := &settle.Runtime{Logger: sqltest.Quiet}
 			ctx, cancel := context.WithTimeout(context.Background(), sqltest.Deadline)
 			db.inbox(c.o).handle(rt, new(settlemem.Broker).Queue("orders"), func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: c.workers, Timeout: timeout})
-			if c.says == "" {
+			if c.wantErr == "" {
 				time.AfterFunc(100*time.Millisecond, cancel)
 				assert.NoError(t, rt.Run(ctx), name)
 			} else {
 				err := rt.Run(ctx)
 				var config *settle.ConfigError
 				assert.ErrorAs(t, err, &config, name)
-				assert.ErrorContains(t, err, c.says, name)
+				assert.ErrorContains(t, err, c.wantErr, name)
 			}
 			cancel()
 			if c.make != "" {
@@ -85,28 +85,28 @@ func TestWhatIsRefusedAtTheStart(t *testing.T) {
 	})
 }
 
-// A server that ends a handler's transaction after a while is told of, unless the handler's own time is over before.
-func TestWhatEndsATransactionIsToldAtTheStart(t *testing.T) {
+// There is no warning if the handler's Timeout is shorter than the server's.
+func TestOpen_WarnsOfServerTransactionTimeout(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		setting := map[string]string{sqltest.Postgres: "idle_in_transaction_session_timeout=5s", sqltest.MySQL: "wait_timeout=5", sqltest.MariaDB: "idle_transaction_timeout=5"}[db.kind]
 		if setting == "" {
 			return
 		}
-		db.make(t, billing())
+		db.newInbox(t, billing())
 		sep := "?"
 		if strings.Contains(db.url, sep) {
 			sep = "&"
 		}
-		short, err := open(db.way, db.url+sep+setting)
+		short, err := open(db.variant, db.url+sep+setting)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, short.close()) })
 		b := short.inbox(billing())
-		for timeout, told := range map[time.Duration]int{0: 1, 8 * time.Second: 1, time.Second: 0} {
+		for timeout, warnings := range map[time.Duration]int{0: 1, 8 * time.Second: 1, time.Second: 0} {
 			sub := b.handle(new(settle.Runtime), new(settlemem.Broker).Queue("orders"), db.writer(ack), settle.Options{Timeout: timeout})
 			all := sqltest.Weakened(t, sub.Source(), settle.Options{})
-			require.Len(t, all, told, "%v", timeout)
-			if told > 0 {
+			require.Len(t, all, warnings, "%v", timeout)
+			if warnings > 0 {
 				name, _, _ := strings.Cut(setting, "=")
 				assert.Contains(t, all[0], name+" is 5s")
 			}
@@ -114,19 +114,20 @@ func TestWhatEndsATransactionIsToldAtTheStart(t *testing.T) {
 	})
 }
 
-// Handlers of all registrations together leave room in the pool for what they ask outside of their transactions.
+// The workers of all subscriptions together must leave connections free for queries outside their
+// transactions.
 func TestRegistrationsShareThePool(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		if db.kind == sqltest.SQLite {
-			return // handlers go one at a time
+			return // SQLite runs one handler at a time
 		}
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		broker := new(settlemem.Broker)
 		orders := broker.Queue("orders")
 		first := serve(t, b, orders, db.writer(ack), settle.Options{Workers: 8})
 		publish(t, orders, "a")
-		empty(t, orders)
+		awaitEmpty(t, orders)
 		rt := &settle.Runtime{Logger: sqltest.Quiet}
 		b.handle(rt, broker.Queue("payments"), func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 8})
 		assert.ErrorContains(t, rt.Run(t.Context()), "in addition to 8 for other")
@@ -136,7 +137,7 @@ func TestRegistrationsShareThePool(t *testing.T) {
 	})
 }
 
-// Schema is the SQL that CreateTable runs; both leave alone what is there.
+// The SQL of Schema and CreateTable are both idempotent.
 func TestSchema(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
@@ -147,7 +148,7 @@ func TestSchema(t *testing.T) {
 		for range 2 {
 			require.NoError(t, b.CreateTable(context.Background()))
 		}
-		assert.Zero(t, db.count(t, "inbox"), "what tried the table is gone")
+		assert.Zero(t, db.count(t, "inbox"), "the table check leaves no rows")
 	})
 }
 
@@ -178,16 +179,16 @@ func (db *database) mark(t testing.TB, b box, ids ...string) (firsts int) {
 	return firsts
 }
 
-// Purge deletes the old marks of its consumer, however many, and no others.
+// Purge deletes all old marks of its own consumer, and no other marks.
 func TestPurge(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		other := billing()
 		other.Consumer = "shipping"
-		b := db.make(t, billing())
-		beside := db.make(t, other)
+		b := db.newInbox(t, billing())
+		otherBox := db.newInbox(t, other)
 		assert.Equal(t, 1200, db.mark(t, b, ids(0, 1200)...))
-		db.mark(t, beside, "m1")
+		db.mark(t, otherBox, "m1")
 		db.age(t)
 		assert.Equal(t, 100, db.mark(t, b, ids(1150, 1300)...))
 		n, err := b.Purge(context.Background(), 3*time.Hour)
@@ -202,22 +203,22 @@ func TestPurge(t *testing.T) {
 	})
 }
 
-// With Keep the handlers delete old marks as they go.
+// With Keep set, old marks are deleted while messages are handled.
 func TestKeep(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Keep = time.Hour
-		b := db.make(t, o)
+		b := db.newInbox(t, o)
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		serve(t, b, q, db.writer(ack), settle.Options{Workers: 4})
 		publish(t, q, "first") // the purge at startup is over once this is handled
-		empty(t, q)
+		awaitEmpty(t, q)
 		db.mark(t, b, ids(0, 400)...)
 		db.age(t)
 		publish(t, q, ids(1000, 1260)...)
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, 260, db.count(t, "inbox"))
 	})
 }
@@ -227,13 +228,13 @@ func TestKeep_PurgesInShortLivedProcess(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		o := billing()
 		o.Keep = time.Hour
-		db.mark(t, db.make(t, o), ids(0, 30)...)
+		db.mark(t, db.newInbox(t, o), ids(0, 30)...)
 		db.age(t)
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		stop := serve(t, db.inbox(o), q, db.writer(ack), settle.Options{})
 		publish(t, q, "new")
-		empty(t, q)
+		awaitEmpty(t, q)
 		require.NoError(t, stop())
 		assert.Equal(t, 1, db.count(t, "inbox"))
 	})
@@ -246,19 +247,20 @@ func TestKeep_PurgesWhileIdle(t *testing.T) {
 		o.Keep = 200 * time.Millisecond
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
-		serve(t, db.make(t, o), q, db.writer(ack), settle.Options{})
+		serve(t, db.newInbox(t, o), q, db.writer(ack), settle.Options{})
 		publish(t, q, "only")
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, 1, db.count(t, "effects"))
 		sqltest.Eventually(t, db.Database, 0, "SELECT count(*) FROM inbox")
 	})
 }
 
-// In a transaction of the caller's the mark goes with it, and of two the second waits for the first.
+// A mark commits or rolls back with the caller's transaction. A concurrent MarkIn of the same id
+// waits for that transaction.
 func TestMarkIn(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		db.make(t, billing())
+		db.newInbox(t, billing())
 		b := db.inbox(billing()) // as in another process: it sees the table for the first time in the transaction
 		undone := db.Transact(context.Background(), db.DB, func(tx engine.Execer) error {
 			first, err := b.MarkIn(context.Background(), tx, &settle.Delivery{ID: "m"})
@@ -292,9 +294,9 @@ func TestMarkIn(t *testing.T) {
 func TestMarkIn_StaysBoundToItsTable(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		db.make(t, billing())
+		db.newInbox(t, billing())
 		enter := sqltest.Shadow(t, db.Database, "inbox")
-		other, err := open(db.way, db.url) // the transaction leaves its settings on a connection
+		other, err := open(db.variant, db.url) // the transaction leaves its settings on a connection
 		require.NoError(t, err)
 		defer func() { require.NoError(t, other.close()) }()
 		require.NoError(t, other.inbox(billing()).CreateTable(t.Context()))

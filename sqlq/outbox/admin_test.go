@@ -15,17 +15,16 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// confirmed has n records recorded and done.
+// confirmed records n messages and relays them with OnConfirm, so that all of them are marked.
 func confirmed(t *testing.T, db *database, box *outbox.Box, n int) {
 	t.Helper()
 	db.record(t, box, texts(n, "m")...)
-	stop := start(t, &outbox.Relay{Box: box, Publisher: &script{}, Done: outbox.OnConfirm})
+	stop := start(t, &outbox.Relay{Box: box, Publisher: &fakePublisher{}, Done: outbox.OnConfirm})
 	awaitCounts(t, box, outbox.Counts{})
 	stop()
 }
 
-// Purge deletes what was marked long enough ago, all of it, and nothing else.
-func TestPurgeDeletesWhatIsMarkedAndOld(t *testing.T) {
+func TestPurge_DeletesOnlyOldMarkedRecords(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		confirmed(t, db, box, 503)
@@ -49,8 +48,8 @@ func TestPurgeDeletesWhatIsMarkedAndOld(t *testing.T) {
 	})
 }
 
-// Who may read and delete may purge, also where row level security lets nobody update.
-func TestAPurgeNeedsNoRightToUpdate(t *testing.T) {
+// SELECT and DELETE are enough, even if row level security forbids all updates.
+func TestPurge_NeedsNoUpdatePrivilege(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
@@ -62,12 +61,12 @@ func TestAPurgeNeedsNoRightToUpdate(t *testing.T) {
 	assert.EqualValues(t, 510, n)
 }
 
-// A relay that keeps marked records for a while deletes them afterwards, what was set aside and then marked too.
-func TestTheRelayPurgesWhatIsOld(t *testing.T) {
+// This includes a record that was dead-lettered and marked later.
+func TestRelay_PurgesRecordsOlderThanKeep(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		db.record(t, box, texts(20, "m")...)
-		p := &script{answer: func(m settle.Message) error {
+		p := &fakePublisher{answer: func(m settle.Message) error {
 			if string(m.Body) == "m0" {
 				return settle.Permanent(errBroken)
 			}
@@ -78,7 +77,7 @@ func TestTheRelayPurgesWhatIsOld(t *testing.T) {
 		stop()
 		aside, err := box.SetAside(context.Background(), 1)
 		require.NoError(t, err)
-		// Somebody has processed it by other means.
+		// The application has processed the dead letter by other means.
 		first, err := box.MarkIn(context.Background(), db.Database().DB, &settle.Delivery{Headers: settle.Headers{outbox.DefaultHeader: aside[0].ID}})
 		require.NoError(t, err)
 		assert.True(t, first)
@@ -94,9 +93,8 @@ func TestTheRelayPurgesWhatIsOld(t *testing.T) {
 	})
 }
 
-// What is done costs nothing more: however many such records are kept, all that claims, sends,
-// marks and purges finds its rows by indexes.
-func TestNothingReadsWhatIsDone(t *testing.T) {
+// With 30,000 marked records in the table, claims, sends, marks and purges must all use indexes.
+func TestRelay_DoesNotScanMarkedRecords(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
@@ -112,7 +110,7 @@ func TestNothingReadsWhatIsDone(t *testing.T) {
 	same := outbox.New(other, outbox.Standard("outbox"), new(events).options())
 	db.record(t, box, texts(100, "m")...)
 	handler := same.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
-	p := &script{answer: func(m settle.Message) error {
+	p := &fakePublisher{answer: func(m settle.Message) error {
 		if len(m.Body) == 2 { // ten of them
 			handler(context.Background(), &settle.Delivery{Headers: m.Headers})
 		}
@@ -121,15 +119,14 @@ func TestNothingReadsWhatIsDone(t *testing.T) {
 	stop := start(t, &outbox.Relay{Box: same, Publisher: p, Pause: 10 * time.Millisecond, MaxSends: 2, Keep: time.Hour})
 	awaitCounts(t, box, outbox.Counts{SetAside: 90})
 	stop()
-	require.NoError(t, other.close()) // which has its connections tell what they read
+	require.NoError(t, other.close()) // closing the connections flushes their statistics
 	require.Eventually(t, func() bool {
 		return sqltest.One[int](t, db.Database(), "SELECT n_tup_upd::int FROM pg_stat_user_tables WHERE relname = 'outbox' AND schemaname = current_schema()") == 10
 	}, sqltest.Deadline, 10*time.Millisecond)
 	assert.Less(t, read()-before, done)
 }
 
-// What metrics show of an outbox: what the relay has to send and since when, and what it gave up.
-func TestDepthOfAnOutbox(t *testing.T) {
+func TestDepth_CountsReadyDelayedAndDeadRecords(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		assert.Equal(t, settle.Place{Broker: db.Database().Dialect.Name(), Queue: nameOf(box)}, box.Place())
@@ -144,7 +141,7 @@ func TestDepthOfAnOutbox(t *testing.T) {
 		require.Eventually(t, func() bool { return *depth().Age >= 10*time.Millisecond }, time.Minute, 10*time.Millisecond)
 		d := depth()
 		assert.Equal(t, []int{3, 1, 0, 0}, []int{*d.Ready, *d.Delayed, *d.InWork, *d.Dead})
-		start(t, &outbox.Relay{Box: box, Done: outbox.OnConfirm, Publisher: &script{answer: func(m settle.Message) error {
+		start(t, &outbox.Relay{Box: box, Done: outbox.OnConfirm, Publisher: &fakePublisher{answer: func(m settle.Message) error {
 			if string(m.Body) == "m1" {
 				return settle.Permanent(errBroken)
 			}
@@ -157,30 +154,30 @@ func TestDepthOfAnOutbox(t *testing.T) {
 	})
 }
 
-// meanwhile is a database in which something happens once a query has found rows.
-type meanwhile struct {
+// hookedDB calls do once, after the first query that returns rows.
+type hookedDB struct {
 	engine.DB
 	do func()
 }
 
-func (m *meanwhile) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (m *hookedDB) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	rows, err := m.DB.Query(ctx, sql, args...)
-	return &found{Rows: rows, m: m}, err
+	return &hookedRows{Rows: rows, m: m}, err
 }
 
-type found struct {
+type hookedRows struct {
 	engine.Rows
-	m    *meanwhile
+	m    *hookedDB
 	some bool
 }
 
-func (f *found) Next() bool {
+func (f *hookedRows) Next() bool {
 	next := f.Rows.Next()
 	f.some = f.some || next
 	return next
 }
 
-func (f *found) Close() error {
+func (f *hookedRows) Close() error {
 	err := f.Rows.Close()
 	if do := f.m.do; f.some && do != nil {
 		f.m.do = nil
@@ -189,8 +186,9 @@ func (f *found) Close() error {
 	return err
 }
 
-// What is sent again while it is about to be deleted stays, whoever deletes it.
-func TestWhatIsSentAgainMeanwhileIsNotDeleted(t *testing.T) {
+// SendAgain runs between the SELECT and the DELETE, first of deadletter.Delete and then of Purge.
+// The record must survive both.
+func TestDelete_KeepsConcurrentlyResentRecord(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
@@ -210,7 +208,7 @@ func TestWhatIsSentAgainMeanwhileIsNotDeleted(t *testing.T) {
 		awaitCounts(t, box, outbox.Counts{Waiting: 1})
 
 		end()
-		db.Database().DB = &meanwhile{db.Database().DB, again}
+		db.Database().DB = &hookedDB{db.Database().DB, again}
 		n, err := box.Purge(t.Context(), 0)
 		require.NoError(t, err)
 		assert.Zero(t, n)

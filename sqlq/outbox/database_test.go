@@ -16,10 +16,10 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file has the database in trouble, and changed by others' hands.
+// This file tests database outages, missing privileges and changes made by other programs.
 
-// What somebody marked or deleted by other means is not sent, and leaves nothing behind.
-func TestWhatOthersMarkOrDeleteIsNotSent(t *testing.T) {
+// Their rows in the side table are removed too.
+func TestRelay_SkipsExternallyMarkedOrDeletedRecords(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -33,7 +33,7 @@ func TestWhatOthersMarkOrDeleteIsNotSent(t *testing.T) {
 		}
 		db.exec(t, "UPDATE outbox SET processed_at = "+at+" WHERE id = "+id("min"))
 		db.exec(t, "DELETE FROM outbox WHERE id = "+id("max"))
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		p.await(t, 1)
 		awaitCounts(t, box, outbox.Counts{Waiting: 1})
@@ -41,22 +41,22 @@ func TestWhatOthersMarkOrDeleteIsNotSent(t *testing.T) {
 	})
 }
 
-// Rows that were in the user's table before are taken up by a row in the side table.
-func TestRowsThatWereThereBeforeAreTakenUp(t *testing.T) {
+// A row that predates the outbox is sent once it has a row in the side table.
+func TestRelay_SendsBackfilledRows(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		db.exec(t, "INSERT INTO outbox (id, name, payload) VALUES ('1', 'orders', 'old')")
 		db.record(t, box, text("new"))
 		db.exec(t, "INSERT INTO outbox_relay (id, state) SELECT id, 'waiting' FROM outbox AS e WHERE processed_at IS NULL AND NOT EXISTS (SELECT 1 FROM outbox_relay AS r WHERE r.id = e.id)")
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		assert.ElementsMatch(t, []string{"old", "new"}, bodies(p.await(t, 2)))
 	})
 }
 
-// unmarkable has no record of an outbox in SQLite take a mark, in neither of its tables, until the returned function is called.
-func (db *database) unmarkable(t testing.TB) (allow func()) {
+// blockMarks makes marks fail in both tables of a SQLite outbox until allow is called.
+func (db *database) blockMarks(t testing.TB) (allow func()) {
 	db.exec(t, "CREATE TRIGGER never BEFORE UPDATE OF processed_at ON outbox BEGIN SELECT RAISE(ABORT, 'not now'); END")
 	db.exec(t, "CREATE TRIGGER nowhere BEFORE UPDATE ON outbox_relay WHEN NEW.state = 'done' BEGIN SELECT RAISE(ABORT, 'not now'); END")
 	return func() {
@@ -65,29 +65,27 @@ func (db *database) unmarkable(t testing.TB) (allow func()) {
 	}
 }
 
-// What the broker confirmed and the database cannot mark is marked when it can be, and is not sent again meanwhile.
-func TestAConfirmThatCannotBeMarkedIsNotForgotten(t *testing.T) {
+func TestRelay_RetriesFailedMarkWithoutResending(t *testing.T) {
 	db, box, log := standard(t, newStore(t, inSQLite))
-	allow := db.unmarkable(t)
+	allow := db.blockMarks(t)
 	db.record(t, box, texts(5, "m")...)
-	p := &script{}
+	p := &fakePublisher{}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond, Lease: time.Second})
 	require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
-	time.Sleep(1500 * time.Millisecond) // longer than a lease: they are renewed
+	time.Sleep(1500 * time.Millisecond) // longer than a lease, so the relay must renew
 	awaitCounts(t, box, outbox.Counts{Waiting: 5})
 	allow()
 	awaitCounts(t, box, outbox.Counts{})
 	assert.Len(t, p.copies(), 5)
 }
 
-// A relay that stops while the database does not take the mark leaves the record to be sent again.
-func TestAConfirmThatIsNeverMarkedIsSentAgain(t *testing.T) {
+func TestRelay_ResendsRecordLeftUnmarkedAtStop(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inSQLite)
 	db, box, log := standard(t, s)
-	allow := db.unmarkable(t)
+	allow := db.blockMarks(t)
 	db.record(t, box, text("m"))
-	p := &script{}
+	p := &fakePublisher{}
 	r := &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond}
 	stop := start(t, r)
 	require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
@@ -99,33 +97,32 @@ func TestAConfirmThatIsNeverMarkedIsSentAgain(t *testing.T) {
 	assert.Len(t, p.copies(), 2)
 }
 
-// A database that is down at first is waited for, for so long; what settings it has wrong is told at once.
-func TestADatabaseThatIsDownAtFirst(t *testing.T) {
+// Run waits up to StartTimeout for the database. An outage after the start does not end it.
+func TestRelay_WaitsForUnavailableDatabase(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	db.record(t, box, text("m"))
 	proxy := faults.Proxy(t, s.url)
 	proxy.Refuse()
-	away := store{s.kind, proxy.URL()}.open(t)
-	far := outbox.New(away, outbox.Standard("outbox"), new(events).options())
-	p := &script{}
+	proxied := store{s.kind, proxy.URL()}.open(t)
+	proxiedBox := outbox.New(proxied, outbox.Standard("outbox"), new(events).options())
+	p := &fakePublisher{}
 	began := time.Now()
-	require.Error(t, (&outbox.Relay{Box: far, Publisher: p, StartTimeout: 300 * time.Millisecond}).Run(context.Background()))
+	require.Error(t, (&outbox.Relay{Box: proxiedBox, Publisher: p, StartTimeout: 300 * time.Millisecond}).Run(context.Background()))
 	assert.GreaterOrEqual(t, time.Since(began), 300*time.Millisecond)
 
-	start(t, &outbox.Relay{Box: far, Publisher: p, StartTimeout: time.Minute, MaxBackoff: 100 * time.Millisecond})
+	start(t, &outbox.Relay{Box: proxiedBox, Publisher: p, StartTimeout: time.Minute, MaxBackoff: 100 * time.Millisecond})
 	proxy.Restore()
 	p.await(t, 1)
-	proxy.Refuse() // before: what a connection that lives for a moment has claimed comes again when its lease ends
+	proxy.Refuse() // first, or a short-lived connection could claim the record and hold it for a lease
 	proxy.Sever()
 	db.record(t, box, text("while it is away"))
 	proxy.Restore()
-	assert.Equal(t, "while it is away", string(p.await(t, 2)[1].Body), "a database that breaks meanwhile does not end the relay")
+	assert.Equal(t, "while it is away", string(p.await(t, 2)[1].Body), "the relay survives the outage")
 }
 
-// While the database is away handlers are called, and their outcomes stand.
-func TestAConsumerWhoseDatabaseIsAway(t *testing.T) {
+func TestMiddleware_RunsHandlerDuringDatabaseOutage(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	proxy := faults.Proxy(t, s.url)
@@ -146,16 +143,18 @@ func TestAConsumerWhoseDatabaseIsAway(t *testing.T) {
 	awaitCounts(t, box, outbox.Counts{Waiting: 1})
 }
 
-// as returns a store in PostgreSQL for a user who has some rights alone on the tables of an outbox.
-func (db *database) as(t testing.TB, s store, rights string) store {
+// as creates a PostgreSQL role with only the given privileges on the outbox tables, and returns a
+// store that logs in with it.
+func (db *database) as(t testing.TB, s store, privileges string) store {
 	role := sqltest.One[string](t, db.Database(), "SELECT current_schema()::text")
-	db.exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT %s ON outbox, outbox_relay TO %[1]s", role, rights))
+	db.exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT %s ON outbox, outbox_relay TO %[1]s", role, privileges))
 	t.Cleanup(func() { db.exec(t, "DROP OWNED BY "+role+"; DROP ROLE "+role) })
 	return store{s.kind, strings.Replace(s.url, "://settle:settle@", "://"+role+":settle@", 1)}
 }
 
-// A process that starts makes nothing that is there: it needs no right for that, and waits for no transaction that has recorded something.
-func TestAStartDisturbsNobody(t *testing.T) {
+// If the tables exist, CreateTable needs no DDL privilege and does not wait for an open transaction
+// that has recorded a message.
+func TestCreateTable_SkipsExistingTables(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
@@ -171,32 +170,30 @@ func TestAStartDisturbsNobody(t *testing.T) {
 	require.NoError(t, open.commit())
 }
 
-// A relay that lacks a right on the table of records is refused, and sends nothing.
-func TestARelayThatLacksARightIsRefused(t *testing.T) {
+func TestRelay_FailsToStartWithoutPrivilege(t *testing.T) {
 	t.Parallel()
-	for right, r := range map[string]outbox.Relay{"SELECT": {}, "UPDATE": {Done: outbox.OnConfirm}, "DELETE": {Keep: time.Hour}} {
-		t.Run(right, func(t *testing.T) {
+	for privilege, r := range map[string]outbox.Relay{"SELECT": {}, "UPDATE": {Done: outbox.OnConfirm}, "DELETE": {Keep: time.Hour}} {
+		t.Run(privilege, func(t *testing.T) {
 			s := newStore(t, inPostgres)
 			db, box, _ := standard(t, s)
 			theirs := db.as(t, s, "SELECT, UPDATE, DELETE").open(t)
-			db.exec(t, "REVOKE "+right+" ON outbox FROM "+sqltest.One[string](t, db.Database(), "SELECT current_schema()::text"))
+			db.exec(t, "REVOKE "+privilege+" ON outbox FROM "+sqltest.One[string](t, db.Database(), "SELECT current_schema()::text"))
 			db.record(t, box, text("m"))
-			p := &script{}
+			p := &fakePublisher{}
 			r.Box = outbox.New(theirs, outbox.Standard("outbox"), new(events).options())
 			r.Publisher = p
 			ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 			defer cancel()
 			var config *settle.ConfigError
 			require.ErrorAs(t, r.Run(ctx), &config)
-			assert.ErrorContains(t, config, right)
+			assert.ErrorContains(t, config, privilege)
 			assert.ErrorContains(t, config, "permission denied for table outbox")
 			assert.Empty(t, p.copies())
 		})
 	}
 }
 
-// A mark that the table of records takes from nobody is kept in the side table, as that of a single record is.
-func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
+func TestMark_FallsBackToSideTableWhenUpdatesAreDenied(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ refuse, allow string }{
 		"a right":            {"REVOKE UPDATE ON outbox FROM %s", "SELECT '%s'"},
@@ -209,7 +206,7 @@ func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
 			log := new(events)
 			consumer := outbox.New(theirs, outbox.Standard("outbox"), log.options())
 			d := sentOne(t, db, box)
-			p := &script{}
+			p := &fakePublisher{}
 			start(t, &outbox.Relay{Box: consumer, Publisher: p, Done: outbox.OnConfirm})
 			db.record(t, box, text("before"))
 			p.await(t, 1)
@@ -232,8 +229,8 @@ func TestAMarkThatNoRecordTakesIsKeptBeside(t *testing.T) {
 	}
 }
 
-// A record that row level security hides from the relay's user looks as if it was deleted: it is set aside, and sent once the user sees it.
-func TestARecordThatIsHiddenIsNotLost(t *testing.T) {
+// A hidden record looks deleted. The relay dead-letters it, so it can be sent once it is visible.
+func TestRelay_DeadLettersRecordHiddenByRowSecurity(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
@@ -243,7 +240,7 @@ func TestARecordThatIsHiddenIsNotLost(t *testing.T) {
 
 	theirs := other.open(t)
 	log := new(events)
-	p := &script{}
+	p := &fakePublisher{}
 	start(t, &outbox.Relay{Box: outbox.New(theirs, outbox.Standard("outbox"), log.options()), Publisher: p, Done: outbox.OnConfirm})
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	assert.Equal(t, []string{"seen"}, bodies(p.copies()))

@@ -15,14 +15,13 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// What was set aside is listed with its reason, sent back once the reason is gone, or deleted.
-func TestDeadLettersOfAnOutbox(t *testing.T) {
+func TestDeadLetters_ListRedriveAndDelete(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		db.record(t, box, texts(6, "m")...)
-		var mended atomic.Bool
-		p := &script{answer: func(m settle.Message) error {
-			if body := string(m.Body); !mended.Load() && (body == "m1" || body == "m3" || body == "m4") {
+		var fixed atomic.Bool
+		p := &fakePublisher{answer: func(m settle.Message) error {
+			if body := string(m.Body); !fixed.Load() && (body == "m1" || body == "m3" || body == "m4") {
 				return settle.Permanent(errBroken)
 			}
 			return nil
@@ -55,9 +54,9 @@ func TestDeadLettersOfAnOutbox(t *testing.T) {
 		assert.Equal(t, 1, r.Done)
 		r, err = deadletter.SendBack(t.Context(), dead, deadletter.Filter{IDs: []string{letters[1].ID}}, deadletter.Options{To: "elsewhere"})
 		require.NoError(t, err)
-		assert.Equal(t, 1, r.Refused, "a record goes where it says")
+		assert.Equal(t, 1, r.Refused, "a record cannot be redriven to another destination")
 
-		mended.Store(true)
+		fixed.Store(true)
 		r, err = deadletter.SendBack(t.Context(), dead, deadletter.Filter{Cause: errBroken.Error()}, deadletter.Options{})
 		require.NoError(t, err)
 		assert.Equal(t, 2, r.Done)
@@ -66,8 +65,8 @@ func TestDeadLettersOfAnOutbox(t *testing.T) {
 	})
 }
 
-// Who asks for a record by its id, or for those of some time, has no other read.
-func TestDeadLettersThatAreNotMeantAreNotRead(t *testing.T) {
+// With 500 dead letters, a lookup by id or time range must not read the other records.
+func TestDeadLetters_FilterByIDAndTimeInSQL(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -92,8 +91,8 @@ func TestDeadLettersThatAreNotMeantAreNotRead(t *testing.T) {
 	})
 }
 
-// The ids of a table of the user's own may be compared by other rules than those of the side table.
-func TestDeadLettersOfATableWithAnotherCollation(t *testing.T) {
+// The id columns of the records table and the side table have different collations.
+func TestDeadLetters_AllowDifferentIDCollations(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
@@ -103,7 +102,7 @@ func TestDeadLettersOfATableWithAnotherCollation(t *testing.T) {
 			box := newBox(t, db, outbox.Table{Name: "events", ID: "id", To: "name", Payload: "payload"}, log)
 			db.exec(t, "ALTER TABLE events_relay MODIFY id varchar(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci NOT NULL")
 			db.record(t, box, text("m"))
-			start(t, &outbox.Relay{Box: box, Publisher: &script{answer: func(settle.Message) error { return settle.Permanent(errBroken) }}})
+			start(t, &outbox.Relay{Box: box, Publisher: &fakePublisher{answer: func(settle.Message) error { return settle.Permanent(errBroken) }}})
 			awaitCounts(t, box, outbox.Counts{SetAside: 1})
 			letters, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{})
 			require.NoError(t, err)
@@ -124,13 +123,13 @@ func TestDeadLetters_HaveTheirTimeAndReadPreviews(t *testing.T) {
 			longAgo = "1"
 		}
 		db.exec(t, "UPDATE outbox_relay SET due_at = "+longAgo)
-		stop := start(t, &outbox.Relay{Box: box, Publisher: &script{answer: func(settle.Message) error { return settle.Permanent(errBroken) }}})
+		stop := start(t, &outbox.Relay{Box: box, Publisher: &fakePublisher{answer: func(settle.Message) error { return settle.Permanent(errBroken) }}})
 		awaitCounts(t, box, outbox.Counts{SetAside: 1})
 		stop()
 
 		recent := deadletter.Filter{Since: time.Now().Add(-time.Hour)}
 		for preview, want := range map[int][]byte{0: body, 10: body[:10], 100_000: body[:100_000]} {
-			longest := 0 // Only sees what was read from the table
+			longest := 0 // Filter.Only sees the body as it was read from the table
 			recent.Only = func(l *deadletter.Letter) bool { longest = len(l.Message.Body); return true }
 			letters, _, err := deadletter.List(t.Context(), box.DeadLetters(), deadletter.Query{Filter: recent, Preview: preview})
 			require.NoError(t, err)

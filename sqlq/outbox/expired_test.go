@@ -13,14 +13,14 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// A record that has expired was not processed. The broker may have a copy of it as a dead letter: if somebody sends that back it is handled,
-// and marked then.
-func TestACopyOfAnExpiredRecordIsHandled(t *testing.T) {
+// An expired record was never processed. If an operator redrives a copy from the broker's
+// dead-letter queue, the handler runs and the record is marked.
+func TestMiddleware_HandlesCopyOfExpiredRecord(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		db.record(t, box, settle.Message{To: "orders", Body: []byte("30 CHF"), Expires: time.Millisecond})
-		time.Sleep(5 * time.Millisecond) // its time passes
-		stop := start(t, &outbox.Relay{Box: box, Publisher: &script{}})
+		time.Sleep(5 * time.Millisecond) // let the record expire
+		stop := start(t, &outbox.Relay{Box: box, Publisher: &fakePublisher{}})
 		require.Eventually(t, func() bool { return log.count(outbox.EventExpired) == 1 }, sqltest.Deadline, time.Millisecond)
 		awaitCounts(t, box, outbox.Counts{})
 		stop()
@@ -38,13 +38,12 @@ func TestACopyOfAnExpiredRecordIsHandled(t *testing.T) {
 	})
 }
 
-// What has expired is purged as what was processed is.
-func TestExpiredRecordsArePurged(t *testing.T) {
+func TestPurge_DeletesExpiredRecords(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		db.record(t, box, settle.Message{To: "orders", Expires: time.Millisecond})
-		time.Sleep(5 * time.Millisecond) // its time passes
-		start(t, &outbox.Relay{Box: box, Publisher: &script{}})
+		time.Sleep(5 * time.Millisecond) // let the record expire
+		start(t, &outbox.Relay{Box: box, Publisher: &fakePublisher{}})
 		require.Eventually(t, func() bool { return log.count(outbox.EventExpired) == 1 }, sqltest.Deadline, time.Millisecond)
 		awaitCounts(t, box, outbox.Counts{})
 		n, err := box.Purge(t.Context(), 0)

@@ -15,10 +15,10 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file kills other processes with kill -9 at each gap of a record's way:
-// recorded and not sent, sent and not marked as sent, handled and not marked, marked and not acknowledged.
+// This file kills child processes with SIGKILL between the steps of a record: before the send,
+// after the send, before the mark, and between the mark and the ack.
 
-// roles are what another process can be. Its arguments are those of [line.spawn].
+// roles are the programs that a child process can run. [pipeline.spawn] passes the arguments.
 var roles = map[string]func(args []string) error{
 	"relay that never sends":        func(args []string) error { return childRelay(args, false) },
 	"relay that never knows":        func(args []string) error { return childRelay(args, true) },
@@ -26,12 +26,12 @@ var roles = map[string]func(args []string) error{
 	"consumer that never ends that": func(args []string) error { return childConsumer(args, true) },
 }
 
-func (l *line) spawn(t *testing.T, role string) *sqltest.Process {
+func (l *pipeline) spawn(t *testing.T, role string) *sqltest.Process {
 	t.Helper()
 	return sqltest.Spawn(t, role, l.store.kind, l.store.url, l.server, l.queue)
 }
 
-// child opens what a line is made of, in another process.
+// child opens the pipeline's database and broker in a child process.
 func child(args []string) (*database, *rabbit.Broker, error) {
 	db, err := connect(store{args[0], args[1]})
 	if err != nil {
@@ -41,13 +41,13 @@ func child(args []string) (*database, *rabbit.Broker, error) {
 	return db, b, err
 }
 
-// stuck is a publisher that stops for ever before, or after, it sends.
-type stuck struct {
+// hangingPublisher blocks forever, before or after it publishes.
+type hangingPublisher struct {
 	settle.Publisher
 	after bool
 }
 
-func (s stuck) Publish(ctx context.Context, msgs ...settle.Message) error {
+func (s hangingPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	if s.after {
 		if err := s.Publisher.Publish(ctx, msgs...); err != nil {
 			return err
@@ -63,7 +63,7 @@ func childRelay(args []string, after bool) error {
 		return err
 	}
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
-	relay := outbox.Relay{Box: box, Publisher: stuck{&rabbit.Publisher{Broker: b}, after}, Lease: time.Second, PublishTimeout: time.Minute}
+	relay := outbox.Relay{Box: box, Publisher: hangingPublisher{&rabbit.Publisher{Broker: b}, after}, Lease: time.Second, PublishTimeout: time.Minute}
 	return relay.Run(context.Background())
 }
 
@@ -93,7 +93,7 @@ func childConsumer(args []string, marked bool) error {
 	return rt.Run(context.Background())
 }
 
-func TestAProcessIsKilledAtEachGap(t *testing.T) {
+func TestKill_LosesNoRecordAtAnyStep(t *testing.T) {
 	t.Parallel()
 	const records = 40
 	for role, relays := range map[string]bool{
@@ -103,7 +103,7 @@ func TestAProcessIsKilledAtEachGap(t *testing.T) {
 		t.Run(role, func(t *testing.T) {
 			t.Parallel()
 			eachStore(t, func(t *testing.T, s store) {
-				l := newLine(t, s)
+				l := newPipeline(t, s)
 				l.record(t, 0, records)
 				b := newBroker(t, l.server)
 				if relays {
@@ -117,17 +117,17 @@ func TestAProcessIsKilledAtEachGap(t *testing.T) {
 					require.Eventually(t, func() bool { return l.log.count(outbox.EventSent) >= records }, sqltest.Deadline, 5*time.Millisecond)
 				}
 				l.consume(t, b, 1)
-				l.allMarked(t, records)
+				l.awaitAllMarked(t, records)
 				handled := sqltest.One[int](t, l.db.Database(), "SELECT count(*) FROM handled")
 				switch role {
 				case "consumer that never marks":
-					assert.Equal(t, records+1, handled, "what was handled and not marked is handled once more, and nothing else")
+					assert.Equal(t, records+1, handled, "only the handled but unmarked record is handled twice")
 				default:
 					assert.Equal(t, records, handled, "copies are not handled again")
 				}
 				switch role {
 				case "relay that never knows", "consumer that never ends that":
-					require.Eventually(t, func() bool { return l.log.count(outbox.EventSkipped) > 0 }, sqltest.Deadline, 5*time.Millisecond, "a copy came, and its handler was not called")
+					require.Eventually(t, func() bool { return l.log.count(outbox.EventSkipped) > 0 }, sqltest.Deadline, 5*time.Millisecond, "the duplicate must be skipped")
 				}
 			})
 		})

@@ -27,10 +27,10 @@ import (
 
 func TestMain(m *testing.M) { sqltest.Main(m, roles) }
 
-// store is a database that a test has to itself: its kind and how to open it.
+// store is the kind and URL of a database that is private to one test.
 type store struct{ kind, url string }
 
-// database is a store that is open.
+// database is an open store.
 type database struct {
 	outbox.DB
 	kind  string
@@ -38,7 +38,7 @@ type database struct {
 	begin func(ctx context.Context) (transaction, error)
 }
 
-// transaction is one of a user's own driver.
+// transaction wraps a driver transaction, as the application would begin it.
 type transaction struct {
 	engine.Execer
 	commit, rollback func() error
@@ -51,10 +51,11 @@ const (
 	inMariaDB  = sqltest.MariaDB
 )
 
-// lease is for a test that waits for what is parked and counts tries: longer than a busy machine keeps a relay from its work.
+// lease is for tests that count the attempts of parked records. It is long enough not to expire on
+// a busy machine.
 const lease = 2 * time.Second
 
-// eachStore runs a test on a database of one writer and on one of several; in make test-all on every kind.
+// eachStore runs a test on SQLite and PostgreSQL. In make test-all it adds MySQL and MariaDB.
 func eachStore(t *testing.T, test func(t *testing.T, s store)) {
 	kinds := []string{inSQLite, inPostgres}
 	if services.All() {
@@ -77,7 +78,7 @@ func onStores(t *testing.T, kinds []string, test func(t *testing.T, s store)) {
 	}
 }
 
-// some is how many records a test has: fewer if the race detector makes the database itself slow.
+// some scales a record count down for SQLite, which is slow under the race detector.
 func (s store) some(n int) int {
 	if s.kind == inSQLite {
 		return n / 5
@@ -85,7 +86,7 @@ func (s store) some(n int) int {
 	return n
 }
 
-// newStore makes a database of a kind.
+// newStore creates an empty database of the given kind.
 func newStore(t testing.TB, kind string) store {
 	t.Helper()
 	return store{kind, sqltest.Home(t, kind)}
@@ -113,7 +114,7 @@ func connect(s store) (*database, error) {
 		}
 		var begun atomic.Int64
 		return &database{db, s.kind, db.Close, func(ctx context.Context) (transaction, error) {
-			if begun.Add(1)%2 == 0 { // users have either kind, and here they take turns
+			if begun.Add(1)%2 == 0 { // alternate between database/sql and pgx transactions
 				tx, err := db.SQL().BeginTx(ctx, nil)
 				if err != nil {
 					return transaction{}, err
@@ -153,7 +154,7 @@ func (db *database) exec(t testing.TB, sql string, args ...any) {
 	sqltest.Exec(t, db.Database(), sql, args...)
 }
 
-// record records messages in a transaction of the test's.
+// record records messages in one transaction, commits it and wakes the relay.
 func (db *database) record(t testing.TB, box *outbox.Box, msgs ...settle.Message) {
 	t.Helper()
 	tx, err := db.begin(context.Background())
@@ -166,7 +167,7 @@ func (db *database) record(t testing.TB, box *outbox.Box, msgs ...settle.Message
 	box.Wake()
 }
 
-// quiet is a box of the standard table whose events go to log.
+// newBox creates an outbox and its tables. Its events and log output go to log.
 func newBox(t testing.TB, db *database, table outbox.Table, log *events) *outbox.Box {
 	t.Helper()
 	box := outbox.New(db, table, log.options())
@@ -184,9 +185,9 @@ func standard(t testing.TB, s store) (*database, *outbox.Box, *events) {
 	return db, newBox(t, db, outbox.Standard("outbox"), log), log
 }
 
-// events keeps what a box tells, and what it logs.
+// events collects the events and the log output of an outbox.
 type events struct {
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // guards the fields below
 	seen map[outbox.EventKind][]outbox.Event
 	text strings.Builder
 }
@@ -204,7 +205,7 @@ func (e *events) observe(event outbox.Event) {
 	e.seen[event.Kind] = append(e.seen[event.Kind], event)
 }
 
-// count is how many events of a kind there were.
+// count returns the number of events of a kind.
 func (e *events) count(kind outbox.EventKind) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -244,32 +245,32 @@ func start(t testing.TB, r *outbox.Relay) (stop func()) {
 	return stop
 }
 
-// copyOf is one message as a broker got it.
-type copyOf struct {
+// sentCopy is a message that the fake broker accepted.
+type sentCopy struct {
 	settle.Message
 	id string // the record's
 	at time.Time
 }
 
-// publishFunc is a function as a publisher.
+// publishFunc adapts a function to settle.Publisher.
 type publishFunc func(context.Context, ...settle.Message) error
 
 func (f publishFunc) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return f(ctx, msgs...)
 }
 
-// script is a publisher that does as a test says, for what no real broker does when
-// it is asked to; the tests with a server are in rabbit_test.go.
-type script struct {
-	answer func(settle.Message) error // of each message; nil: it is taken
+// fakePublisher simulates failures that a real broker cannot produce on demand. The tests against a
+// real broker are in rabbit_test.go.
+type fakePublisher struct {
+	answer func(settle.Message) error // called for each message; a nil result accepts it
 
-	mu     sync.Mutex // guards what follows
-	taken  []copyOf
+	mu     sync.Mutex // guards the fields below
+	taken  []sentCopy
 	calls  int
 	offers int
 }
 
-func (s *script) Publish(_ context.Context, msgs ...settle.Message) error {
+func (s *fakePublisher) Publish(_ context.Context, msgs ...settle.Message) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.calls++
@@ -284,7 +285,7 @@ func (s *script) Publish(_ context.Context, msgs ...settle.Message) error {
 			failed.Failed = append(failed.Failed, settle.FailedMessage{Index: i, Err: err})
 			continue
 		}
-		s.taken = append(s.taken, copyOf{m, m.Headers.Get(outbox.DefaultHeader), time.Now()})
+		s.taken = append(s.taken, sentCopy{m, m.Headers.Get(outbox.DefaultHeader), time.Now()})
 	}
 	if len(failed.Failed) > 0 {
 		return failed
@@ -292,21 +293,21 @@ func (s *script) Publish(_ context.Context, msgs ...settle.Message) error {
 	return nil
 }
 
-// copies are the messages that were taken so far.
-func (s *script) copies() []copyOf {
+// copies returns the messages accepted so far.
+func (s *fakePublisher) copies() []sentCopy {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return append([]copyOf(nil), s.taken...)
+	return append([]sentCopy(nil), s.taken...)
 }
 
-// await waits until n messages were taken.
-func (s *script) await(t testing.TB, n int) []copyOf {
+// await waits until n messages have been accepted.
+func (s *fakePublisher) await(t testing.TB, n int) []sentCopy {
 	t.Helper()
 	require.Eventually(t, func() bool { return len(s.copies()) >= n }, sqltest.Deadline, time.Millisecond, "%d messages", n)
 	return s.copies()
 }
 
-func bodies(all []copyOf) []string {
+func bodies(all []sentCopy) []string {
 	var texts []string
 	for _, c := range all {
 		texts = append(texts, string(c.Body))
@@ -314,7 +315,7 @@ func bodies(all []copyOf) []string {
 	return texts
 }
 
-// awaitCounts waits until the box has so many records.
+// awaitCounts waits until Box.Count returns want.
 func awaitCounts(t testing.TB, box *outbox.Box, want outbox.Counts) {
 	t.Helper()
 	var got outbox.Counts

@@ -18,19 +18,19 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// sentOne records a message, has it sent and returns its delivery.
+// sentOne records and relays one message, and returns it as a delivery.
 func sentOne(t *testing.T, db *database, box *outbox.Box) *settle.Delivery {
 	t.Helper()
 	db.record(t, box, text("m"))
-	p := &script{}
+	p := &fakePublisher{}
 	stop := start(t, &outbox.Relay{Box: box, Publisher: p})
 	sent := p.await(t, 1)[0]
 	stop()
 	return &settle.Delivery{Body: sent.Body, Headers: sent.Headers, Attempt: 1}
 }
 
-// eachTable runs a test on a table with a column for the mark, on one without, where the mark is in the side table, and on one whose
-// ids the database counts.
+// eachTable runs a test on three layouts: a table with a ProcessedAt column, one without it (the
+// mark is in the side table), and one with auto-increment ids.
 func eachTable(t *testing.T, test func(t *testing.T, db *database, box *outbox.Box, log *events)) {
 	eachStore(t, func(t *testing.T, s store) {
 		t.Run("marked in the table", func(t *testing.T) {
@@ -53,13 +53,14 @@ func eachTable(t *testing.T, test func(t *testing.T, db *database, box *outbox.B
 	})
 }
 
-// What a handler is done with is sent no more. Only an ack keeps copies from the handler: what failed or was dropped has been sent back by somebody.
-func TestWhatAHandlersOutcomeMarks(t *testing.T) {
+// Any final outcome stops the relay from resending. Only an ack also makes later copies skip the
+// handler, because a copy of a dead-lettered or dropped message may be a deliberate redrive.
+func TestMiddleware_MarksByOutcome(t *testing.T) {
 	t.Parallel()
 	const (
-		goesOn = iota // the relay sends it again
-		ended         // it does not
-		done          // nor does a copy reach the handler
+		resent = iota // the relay resends the record
+		ended         // the relay stops resending
+		done          // the relay stops, and copies skip the handler
 	)
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		for name, c := range map[string]struct {
@@ -98,17 +99,17 @@ func TestWhatAHandlersOutcomeMarks(t *testing.T) {
 				assert.Equal(t, c.outcome.At(d), handler(context.Background(), d), name)
 			}
 			waiting := 0
-			if c.want == goesOn {
+			if c.want == resent {
 				waiting = 1
 			}
 			awaitCounts(t, box, outbox.Counts{Waiting: waiting})
-			mended := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { calls++; return settle.Ack() })
+			fixed := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { calls++; return settle.Ack() })
 			want := 2
 			if c.want == done {
 				want = 1
 			}
 			for range 2 {
-				assert.Equal(t, settle.Ack(), mended(context.Background(), d), name)
+				assert.Equal(t, settle.Ack(), fixed(context.Background(), d), name)
 				assert.Equal(t, want, calls, name)
 			}
 			awaitCounts(t, box, outbox.Counts{})
@@ -116,19 +117,20 @@ func TestWhatAHandlersOutcomeMarks(t *testing.T) {
 	})
 }
 
-// A dead letter is sent back at the broker, or by way of its record: then a new copy is sent. Who does both has it handled once.
-func TestADeadLetterIsSentBack(t *testing.T) {
+// A dead letter can be redriven at the broker or with SendAgain. If both happen, it is handled
+// once.
+func TestSendAgain_RedrivesDeadLetter(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		d := sentOne(t, db, box)
 		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errBroken) })(context.Background(), d)
 		n, err := box.SendAgain(context.Background())
 		require.NoError(t, err)
-		assert.Zero(t, n, "without ids dead letters stay what they are")
+		assert.Zero(t, n, "without ids, SendAgain ignores records that a handler dead-lettered")
 		n, err = box.SendAgain(context.Background(), d.Headers.Get(outbox.DefaultHeader))
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, n)
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		again := p.await(t, 1)[0]
 		awaitCounts(t, box, outbox.Counts{Waiting: 1})
@@ -141,8 +143,7 @@ func TestADeadLetterIsSentBack(t *testing.T) {
 	})
 }
 
-// In a transaction of the handler's own it is the same: the record of a dead letter has no mark.
-func TestADeadLetterThatIsSentBackIsNewToMarkIn(t *testing.T) {
+func TestMarkIn_TreatsRedrivenDeadLetterAsFirst(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		for _, o := range []settle.Outcome{settle.DeadLetter(errBroken), settle.Drop(errBroken)} {
@@ -160,14 +161,15 @@ func TestADeadLetterThatIsSentBackIsNewToMarkIn(t *testing.T) {
 	})
 }
 
-// A failure that is none, because the handler was cut off, marks nothing: the message comes again. One that ran out of its own time is the last.
-func TestAHandlerThatIsCutOffMarksNothing(t *testing.T) {
+// A handler that is interrupted by a drain or a lost lease has not failed, so its message is
+// redelivered. A timeout on the final attempt is a real failure and ends the record.
+func TestMiddleware_DoesNotMarkInterruptedHandler(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		for cause, marks := range map[error]bool{
 			settle.ErrDraining: false, settle.ErrLeaseLost: false, settle.ErrSessionLost: false, context.Canceled: false,
 			settle.ErrTimeout: true, context.DeadlineExceeded: true,
-			settle.ErrCancelled: true, // no copy of it is to run either
+			settle.ErrCancelled: true, // copies of a cancelled job must not run either
 		} {
 			d := sentOne(t, db, box)
 			d.Final = true
@@ -184,9 +186,9 @@ func TestAHandlerThatIsCutOffMarksNothing(t *testing.T) {
 	})
 }
 
-// Of two transactions with copies of one record one is the first, whatever the isolation: the second waits, and finds the mark
-// or fails.
-func TestTwoTransactionsAreNotBothTheFirst(t *testing.T) {
+// Two REPEATABLE READ transactions mark the same record. The second sees the mark on MySQL, and
+// gets a serialization failure on PostgreSQL.
+func TestMarkIn_OnlyOneTransactionIsFirst(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{inPostgres, inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
@@ -204,7 +206,7 @@ func TestTwoTransactionsAreNotBothTheFirst(t *testing.T) {
 			}
 			one, commitOne := begin()
 			two, commitTwo := begin()
-			for _, tx := range []engine.Execer{one, two} { // from here on they see what is there now
+			for _, tx := range []engine.Execer{one, two} { // the first query takes the snapshot
 				rows, err := tx.Query(context.Background(), "SELECT count(*) FROM outbox")
 				require.NoError(t, err)
 				require.NoError(t, rows.Close())
@@ -225,8 +227,8 @@ func TestTwoTransactionsAreNotBothTheFirst(t *testing.T) {
 	}
 }
 
-// A delivery that carries no id, or none that can be one of the table's, is the handler's.
-func TestForeignDeliveriesAreHandled(t *testing.T) {
+// The record id is missing, malformed or unknown. The handler runs in each case.
+func TestMiddleware_HandlesDeliveriesWithoutKnownRecord(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		for _, headers := range []settle.Headers{nil, {outbox.DefaultHeader: "no number"}, {outbox.DefaultHeader: "4711"}} {
@@ -248,8 +250,7 @@ func TestForeignDeliveriesAreHandled(t *testing.T) {
 	})
 }
 
-// A mark that fails keeps the outcome, and is told.
-func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
+func TestMiddleware_KeepsOutcomeWhenMarkFails(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
@@ -272,7 +273,7 @@ func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
 		assert.Equal(t, d.Headers.Get(outbox.DefaultHeader), failed[0].Record)
 		assert.Contains(t, log.log(), "marking failed")
 
-		handled = false // and if the mark cannot be read the handler is called
+		handled = false // the handler also runs if the mark cannot be read
 		box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { handled = true; return settle.Retry(nil) })(context.Background(), d)
 		assert.True(t, handled)
 		for table, column := range columns {
@@ -281,8 +282,7 @@ func TestAMarkThatFailsKeepsTheOutcome(t *testing.T) {
 	})
 }
 
-// A handler's context that has ended does not keep the mark from being written.
-func TestTheMarkOutlivesTheHandlersContext(t *testing.T) {
+func TestMiddleware_MarksAfterContextIsCancelled(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
@@ -292,8 +292,7 @@ func TestTheMarkOutlivesTheHandlersContext(t *testing.T) {
 	})
 }
 
-// In a handler's own transaction the mark is there if that commits, and says whether it is the first.
-func TestTheMarkInATransactionGoesWithIt(t *testing.T) {
+func TestMarkIn_CommitsAndRollsBackWithTransaction(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		d := sentOne(t, db, box)
@@ -317,13 +316,12 @@ func TestTheMarkInATransactionGoesWithIt(t *testing.T) {
 	})
 }
 
-// A consumer that is faster than the relay's own settlement changes nothing, and a record marked
-// while it waits is not sent again.
-func TestAMarkBeforeTheRelayKnowsEndsTheRecord(t *testing.T) {
+// The consumer marks each record before the relay has stored the result of the send.
+func TestRelay_DoesNotResendRecordMarkedDuringPublish(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
-		p := &script{answer: func(m settle.Message) error {
+		p := &fakePublisher{answer: func(m settle.Message) error {
 			handler(context.Background(), &settle.Delivery{Headers: m.Headers})
 			return nil
 		}}
@@ -336,8 +334,8 @@ func TestAMarkBeforeTheRelayKnowsEndsTheRecord(t *testing.T) {
 	})
 }
 
-// What an older relay sent carries the id in the header's former name: it is marked all the same, but if an outbox has a name of its own.
-func TestTheFormerHeaderIsRead(t *testing.T) {
+// Older relays sent the record id under another header name.
+func TestMiddleware_ReadsLegacyHeader(t *testing.T) {
 	t.Parallel()
 	const former = "x-ruststream-outbox-id"
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
@@ -349,12 +347,12 @@ func TestTheFormerHeaderIsRead(t *testing.T) {
 		handle(context.Background(), d)
 		awaitCounts(t, box, outbox.Counts{})
 		handle(context.Background(), d)
-		assert.Equal(t, 1, calls, "the second copy is known by its mark")
+		assert.Equal(t, 1, calls, "the second copy is skipped")
 	})
 }
 
-// A database that does not answer leaves the handler most of its time.
-func TestTheLookAtAMarkLeavesTheHandlerItsTime(t *testing.T) {
+// The lookup blocks on a table lock. The handler must still get most of its timeout.
+func TestMiddleware_LimitsMarkLookupTime(t *testing.T) {
 	db, box, log := standard(t, newStore(t, inPostgres))
 	d := sentOne(t, db, box)
 	tx, err := db.begin(context.Background())

@@ -24,8 +24,8 @@ func TestMigrations(t *testing.T) {
 	})
 }
 
-// The side table of records in a table of the user's own has ids of the same type, whoever makes it.
-func TestTheDiffOfATableOfYourOwn(t *testing.T) {
+// The side table in the diff must use the id type of the custom table.
+func TestDiff_CreatesSideTableForCustomTable(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db := s.open(t)

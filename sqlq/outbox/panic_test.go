@@ -15,25 +15,25 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// careless is a publisher that panics if a message has no key.
-type careless struct{ *script }
+// keyRequiredPublisher panics if a message has no key.
+type keyRequiredPublisher struct{ *fakePublisher }
 
-func (c careless) Publish(ctx context.Context, msgs ...settle.Message) error {
+func (c keyRequiredPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	for _, m := range msgs {
 		_ = m.Key[0]
 	}
-	return c.script.Publish(ctx, msgs...)
+	return c.fakePublisher.Publish(ctx, msgs...)
 }
 
-// A relay outlives what panics in the user's code. What panics for one record keeps no other back.
-func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
+// Observe always panics, and the publisher panics for one record. The other records are sent.
+func TestRelay_SurvivesPanicsInCallbacks(t *testing.T) {
 	t.Parallel()
 	db := newStore(t, inSQLite).open(t)
 	log := new(events)
-	told := func(outbox.Event) { panic("no metrics") }
-	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: told, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	observe := func(outbox.Event) { panic("no metrics") }
+	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: observe, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, box.CreateTable(t.Context()))
-	p := careless{new(script)}
+	p := keyRequiredPublisher{new(fakePublisher)}
 	db.record(t, box, settle.Message{To: "orders", Key: "a", Body: []byte("a")}, settle.Message{To: "orders", Body: []byte("odd")}, settle.Message{To: "orders", Key: "b", Body: []byte("b")})
 	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
 	assert.ElementsMatch(t, []string{"a", "b"}, bodies(p.await(t, 2)))
@@ -46,10 +46,10 @@ func TestARelayOutlivesPanicsOfTheUsersCode(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(log.log(), "callback panicked"))
 }
 
-// miscounting is a publisher whose middleware panics when the broker has the messages.
-type miscounting struct{ *script }
+// panicMiddlewarePublisher has a middleware that panics after the broker accepts the messages.
+type panicMiddlewarePublisher struct{ *fakePublisher }
 
-func (m miscounting) Publish(ctx context.Context, msgs ...settle.Message) error {
+func (m panicMiddlewarePublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	counts := func(next settle.PublishFunc) settle.PublishFunc {
 		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
 			_ = next(ctx, to, msgs)
@@ -57,19 +57,18 @@ func (m miscounting) Publish(ctx context.Context, msgs ...settle.Message) error 
 		}
 	}
 	return settle.PublishThrough(ctx, []settle.PublishMiddleware{counts}, settle.Place{}, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
-		return m.script.Publish(ctx, msgs...)
+		return m.fakePublisher.Publish(ctx, msgs...)
 	})
 }
 
-// What the broker has is sent, whatever panics behind it.
-func TestAPanicBehindTheBrokerHasNothingSentAgain(t *testing.T) {
+func TestRelay_DoesNotResendAfterMiddlewarePanic(t *testing.T) {
 	t.Parallel()
 	db := newStore(t, inSQLite).open(t)
 	log := new(events)
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, box.CreateTable(t.Context()))
 	db.record(t, box, settle.Message{To: "orders", Body: []byte("a")}, settle.Message{To: "orders", Body: []byte("b")})
-	p := miscounting{new(script)}
+	p := panicMiddlewarePublisher{new(fakePublisher)}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 	awaitCounts(t, box, outbox.Counts{})
 	assert.ElementsMatch(t, []string{"a", "b"}, bodies(p.copies()))
@@ -77,22 +76,21 @@ func TestAPanicBehindTheBrokerHasNothingSentAgain(t *testing.T) {
 	assert.Contains(t, log.log(), "panic_test.go", "its stack")
 }
 
-// vain is a publisher that panics with all it has sent, and nobody can tell that it has.
-type vain struct{ *script }
+// panicAfterSendPublisher publishes and then panics, so the relay cannot know the result.
+type panicAfterSendPublisher struct{ *fakePublisher }
 
-func (v vain) Publish(ctx context.Context, msgs ...settle.Message) error {
-	_ = v.script.Publish(ctx, msgs...)
+func (v panicAfterSendPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	_ = v.fakePublisher.Publish(ctx, msgs...)
 	panic("no counter")
 }
 
-// A publisher that panics with every record sends none for ever.
-func TestAPublisherThatPanicsWithAll(t *testing.T) {
+func TestRelay_LimitsSendsWhenPublisherAlwaysPanics(t *testing.T) {
 	t.Parallel()
 	db := newStore(t, inSQLite).open(t)
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, box.CreateTable(t.Context()))
 	db.record(t, box, settle.Message{To: "orders", Body: []byte("a")})
-	p := vain{new(script)}
+	p := panicAfterSendPublisher{new(fakePublisher)}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 2})
 	awaitCounts(t, box, outbox.Counts{SetAside: 1})
 	assert.Len(t, p.copies(), 2)

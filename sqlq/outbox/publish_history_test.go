@@ -12,8 +12,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// However many records are in trouble, the last one is known when it is tried again.
-func TestTheLastTroubleIsKnown(t *testing.T) {
+func TestPublishHistory_KeepsNewestFailureWhenFull(t *testing.T) {
 	t.Parallel()
 	st := new(publishHistory)
 	for n := range maxFailures + 10 {
@@ -25,13 +24,14 @@ func TestTheLastTroubleIsKnown(t *testing.T) {
 	assert.Len(t, st.failures, maxFailures)
 }
 
-// forgetful takes what goes to "good", and has another batch's troubles take the place of the record "bad".
-type forgetful struct {
+// evictingPublisher rejects the messages to "bad". It also evicts that record from the history, as
+// the failures of a concurrent batch would.
+type evictingPublisher struct {
 	*publishHistory
 	calls int
 }
 
-func (p *forgetful) Publish(_ context.Context, msgs ...settle.Message) error {
+func (p *evictingPublisher) Publish(_ context.Context, msgs ...settle.Message) error {
 	p.calls++
 	failed := &settle.PublishError{Total: len(msgs)}
 	for i, m := range msgs {
@@ -46,10 +46,10 @@ func (p *forgetful) Publish(_ context.Context, msgs ...settle.Message) error {
 	return nil
 }
 
-// A record whose refusal was forgotten meanwhile is judged all the same, and nothing is sent again and again for it.
-func TestARefusalThatWasForgottenIsJudged(t *testing.T) {
+// The eviction must not cause an endless loop of publishes.
+func TestPublish_DeadLettersRecordEvictedFromHistory(t *testing.T) {
 	t.Parallel()
-	p := &forgetful{publishHistory: new(publishHistory)}
+	p := &evictingPublisher{publishHistory: new(publishHistory)}
 	s := &session{Relay: Relay{Box: &Box{o: Options{Logger: slog.Default()}}, Publisher: p, PublishTimeout: time.Minute, history: p.publishHistory, health: &health{report: func(error) {}}}}
 	one := func(to string) *record {
 		return &record{d: &settle.Delivery{Attempt: 1}, idText: to, message: settle.Message{To: to}, verdict: settle.Verdict{Action: settle.ActionRelease}}

@@ -18,20 +18,20 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file has how the relay finds out what a refusal is about.
+// This file tests how the relay decides whether a publish error is the fault of one record.
 
-var errRight = settle.Permanent(&settle.RefusedError{Reason: "a right"})
+var errPermission = settle.Permanent(&settle.RefusedError{Reason: "a right"})
 
-// The only record there is is set aside if it is refused a few times; the next ones, while nothing else is taken, may all have the
-// same trouble, and are tried on until another is taken.
-func TestALoneRefusalIsBelievedOnce(t *testing.T) {
+// A lone record that is rejected repeatedly is dead-lettered. If the next one is rejected too, the
+// broker may be at fault, so that record is retried until another record succeeds.
+func TestRelay_DeadLettersOnlyFirstLoneRejection(t *testing.T) {
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inSQLite))
-	p := &script{answer: func(m settle.Message) error {
+	p := &fakePublisher{answer: func(m settle.Message) error {
 		if string(m.Body) == "good" {
 			return nil
 		}
-		return errRight
+		return errPermission
 	}}
 	start(t, &outbox.Relay{Box: box, Publisher: p})
 	db.record(t, box, text("first"))
@@ -44,11 +44,11 @@ func TestALoneRefusalIsBelievedOnce(t *testing.T) {
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 2})
 }
 
-// A destination that never answers counts against its record as soon as others are taken, whether or not they are sent with it.
-func TestADestinationThatNeverAnswersIsSetAside(t *testing.T) {
+// Timeouts count against a record only after another record succeeds, even in a separate batch.
+func TestRelay_DeadLettersTimeoutsOnceOthersSucceed(t *testing.T) {
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inSQLite))
-	p := &script{answer: func(m settle.Message) error {
+	p := &fakePublisher{answer: func(m settle.Message) error {
 		if string(m.Body) == "good" {
 			return nil
 		}
@@ -62,9 +62,9 @@ func TestADestinationThatNeverAnswersIsSetAside(t *testing.T) {
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 1})
 }
 
-// Whatever the publisher answers, in whatever order: what is refused for good is set aside, and all others are taken, those
-// of one key in their order.
-func TestNoAnswerStopsTheOthersOrTheirOrder(t *testing.T) {
+// The publisher returns random transient errors, and permanent errors for some records. Those
+// records are dead-lettered. All others are sent, in order per key.
+func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
 	const records, keys = 80, 4
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -74,8 +74,8 @@ func TestNoAnswerStopsTheOthersOrTheirOrder(t *testing.T) {
 		errors.New("nack"), settle.ErrBlocked, settle.ErrSessionLost, context.DeadlineExceeded, settle.ErrUnconfirmed,
 		&settle.ConfigError{Source: "p", Reason: "a limit", MayPass: true}, fmt.Errorf("%w: %w", settle.ErrSessionLost, settle.ErrUnconfirmed),
 	}
-	final := []error{errRight, settle.ErrUnroutable, settle.Permanent(errBroken), &settle.ConfigError{Source: "p", Reason: "no exchange"}}
-	p := &script{answer: func(m settle.Message) error { // under the script's lock
+	final := []error{errPermission, settle.ErrUnroutable, settle.Permanent(errBroken), &settle.ConfigError{Source: "p", Reason: "no exchange"}}
+	p := &fakePublisher{answer: func(m settle.Message) error { // called with the publisher's lock held
 		var n int
 		_, _ = fmt.Sscan(string(m.Body), &n)
 		switch {
@@ -96,7 +96,7 @@ func TestNoAnswerStopsTheOthersOrTheirOrder(t *testing.T) {
 		}
 		msgs = append(msgs, m)
 	}
-	msgs = append(msgs, settle.Message{To: "good", Body: fmt.Append(nil, records)}) // there is one that is taken
+	msgs = append(msgs, settle.Message{To: "good", Body: fmt.Append(nil, records)}) // at least one record succeeds
 	db.record(t, box, msgs...)
 	for range 2 {
 		start(t, &outbox.Relay{Box: box, Publisher: p, Batch: 20, Lease: time.Second, MaxSends: 1000, MaxBackoff: 100 * time.Millisecond})
@@ -124,25 +124,25 @@ func TestNoAnswerStopsTheOthersOrTheirOrder(t *testing.T) {
 			last[c.Key] = n
 		}
 	}
-	assert.LessOrEqual(t, strings.Count(log.log(), "\n"), 30, "a reason is told once: %s", log.log())
+	assert.LessOrEqual(t, strings.Count(log.log(), "\n"), 30, "each reason is logged once: %s", log.log())
 }
 
-// Nothing that a database answers ends a relay that has begun, though the table that its next session finds cannot serve.
-func TestARelayOutlivesItsTable(t *testing.T) {
+// No database error ends a running relay, even if its next session finds an unusable table.
+func TestRelay_SurvivesReplacedSideTable(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, MaxBackoff: 100 * time.Millisecond})
 		db.record(t, box, text("before"))
 		p.await(t, 1)
 		db.exec(t, "ALTER TABLE outbox_relay RENAME TO elsewhere")
-		db.exec(t, "CREATE TABLE outbox_relay (id varchar(32))") // without the index that MySQL's claims name: that ends the session
-		told := "retrying"
+		db.exec(t, "CREATE TABLE outbox_relay (id varchar(32))") // MySQL claims name an index that is now missing, which ends the session
+		wantLog := "retrying"
 		if s.kind == inMySQL || s.kind == inMariaDB {
-			told = "relay blocked by a configuration error"
+			wantLog = "relay blocked by a configuration error"
 		}
-		require.Eventually(t, func() bool { return strings.Contains(log.log(), told) }, sqltest.Deadline, time.Millisecond)
+		require.Eventually(t, func() bool { return strings.Contains(log.log(), wantLog) }, sqltest.Deadline, time.Millisecond)
 		db.exec(t, "DROP TABLE outbox_relay")
 		db.exec(t, "ALTER TABLE elsewhere RENAME TO outbox_relay")
 		db.record(t, box, text("after"))
@@ -150,15 +150,16 @@ func TestARelayOutlivesItsTable(t *testing.T) {
 	})
 }
 
-// A session that has a record in work does not end when its table goes. The relay says what is wrong all the same.
-func TestARelayWithARecordInWorkTellsOfItsTable(t *testing.T) {
+// A session with a record in flight stays open when its table disappears. It must still log why it
+// is blocked.
+func TestRelay_LogsMissingTableWithRecordInFlight(t *testing.T) {
 	t.Parallel()
 	onStores(t, []string{inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		var offered atomic.Bool
 		held, letGo := context.WithCancel(t.Context())
 		defer letGo()
-		p := &script{answer: func(settle.Message) error {
+		p := &fakePublisher{answer: func(settle.Message) error {
 			offered.Store(true)
 			<-held.Done()
 			return nil

@@ -24,10 +24,10 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file has the whole way on real servers: a database, a relay, RabbitMQ, a consumer that marks.
+// This file has end-to-end tests on real servers: a database, a relay, RabbitMQ and a consumer.
 
-// line is an outbox and the queue that it leads to.
-type line struct {
+// pipeline is an outbox and the RabbitMQ queue that it is relayed to.
+type pipeline struct {
 	store store
 	db    *database
 	box   *outbox.Box
@@ -39,11 +39,11 @@ type line struct {
 
 var queues atomic.Int64
 
-// newLine makes the tables and the queue. What is handled is written to the table handled, and
-// each mark, by a trigger, to the table marks.
-func newLine(t *testing.T, s store) *line {
+// newPipeline creates the tables and the queue. Handlers write to the table handled, and a trigger
+// logs each mark in the table marks.
+func newPipeline(t *testing.T, s store) *pipeline {
 	t.Helper()
-	l := &line{store: s, server: services.URL(t, services.Rabbit), queue: fmt.Sprintf("settle-outbox-%d-%d", os.Getpid(), queues.Add(1))}
+	l := &pipeline{store: s, server: services.URL(t, services.Rabbit), queue: fmt.Sprintf("settle-outbox-%d-%d", os.Getpid(), queues.Add(1))}
 	l.db, l.box, l.log = standard(t, s)
 	l.db.exec(t, "CREATE TABLE handled (id varchar(64) NOT NULL)")
 	l.db.exec(t, "CREATE TABLE marks (id varchar(64) NOT NULL)")
@@ -78,13 +78,13 @@ func openBroker(server string) (*rabbit.Broker, error) {
 	return rabbit.New(rabbit.Config{URLs: []string{server}, Logger: slog.New(slog.DiscardHandler)})
 }
 
-// message is the n-th of a line.
-func (l *line) message(n int) settle.Message {
+// message returns the n-th test message.
+func (l *pipeline) message(n int) settle.Message {
 	return settle.Message{To: l.queue, Key: fmt.Sprint(n % 7), Body: fmt.Append(nil, n)}
 }
 
 // record records messages, a few in each transaction.
-func (l *line) record(t *testing.T, from, to int) {
+func (l *pipeline) record(t *testing.T, from, to int) {
 	t.Helper()
 	for from < to {
 		var msgs []settle.Message
@@ -95,17 +95,17 @@ func (l *line) record(t *testing.T, from, to int) {
 	}
 }
 
-// maxPause brings a record whose mark has failed again before a test of the long run gives up on it.
+// maxPause makes the relay resend a record whose mark failed before a long test times out.
 const maxPause = time.Minute
 
 // relay starts a relay in this process.
-func (l *line) relay(t *testing.T, b *rabbit.Broker) (stop func()) {
+func (l *pipeline) relay(t *testing.T, b *rabbit.Broker) (stop func()) {
 	t.Helper()
 	return start(t, &outbox.Relay{Box: l.box, Publisher: &rabbit.Publisher{Broker: b}, Lease: time.Second, MaxPause: maxPause})
 }
 
-// consume starts a consumer whose handler writes down what it got.
-func (l *line) consume(t *testing.T, b *rabbit.Broker, workers int) (stop func() error) {
+// consume starts a consumer that logs each record in the table handled.
+func (l *pipeline) consume(t *testing.T, b *rabbit.Broker, workers int) (stop func() error) {
 	t.Helper()
 	return sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(&rabbit.ClassicQueue{Broker: b, Queue: l.queue}, handle(l.db, nil), settle.Options{
@@ -129,11 +129,12 @@ func handle(db *database, after func()) settle.Handler {
 	}
 }
 
-// allMarked waits until every record is marked, and holds that each is exactly once.
-func (l *line) allMarked(t *testing.T, n int) {
+// awaitAllMarked waits until all n records are marked, and asserts that each was marked once.
+func (l *pipeline) awaitAllMarked(t *testing.T, n int) {
 	t.Helper()
 	count := func(sql string) int { return sqltest.One[int](t, l.db.Database(), sql) }
-	// On a busy MySQL a mark may wait too long for a lock, time and again. Then it is kept in the side table.
+	// On a busy MySQL server a mark can time out on a lock repeatedly. It then goes to the side
+	// table.
 	const beside = "(SELECT count(*) FROM outbox_relay WHERE state = 'done')"
 	marked := 0
 	for since := time.Now(); marked < n; time.Sleep(sqltest.Recount(n - marked)) {
@@ -142,7 +143,7 @@ func (l *line) allMarked(t *testing.T, n int) {
 			since = time.Now()
 		}
 		if time.Since(since) > sqltest.Deadline {
-			require.FailNow(t, "nothing is marked any more", "%d of %d records are; %d copies were sent, %d skipped, %d marks failed\n%s", marked, n,
+			require.FailNow(t, "marking has stalled", "%d of %d records are; %d copies were sent, %d skipped, %d marks failed\n%s", marked, n,
 				l.log.count(outbox.EventSent), l.log.count(outbox.EventSkipped), l.log.count(outbox.EventMarkFailed), l.log.log())
 		}
 	}
@@ -158,16 +159,16 @@ func (l *line) allMarked(t *testing.T, n int) {
 	awaitCounts(t, l.box, outbox.Counts{})
 }
 
-// Two relays and two consumers, while records are written and some transactions are rolled back: every record that was
-// committed is marked once, and none is lost. In the long run it is 50,000.
-func TestEveryRecordIsMarkedOnce(t *testing.T) {
+// Two relays and two consumers run while writers commit and roll back. Each committed record must
+// be marked exactly once. make test-all uses 50,000 records.
+func TestRabbit_MarksEveryRecordOnce(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		records := 400
 		if services.All() {
 			records = 50000
 		}
-		l := newLine(t, s)
+		l := newPipeline(t, s)
 		other := s.open(t)
 		second := outbox.New(other, outbox.Standard("outbox"), l.log.options())
 		for range 2 {
@@ -176,11 +177,10 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 		l.relay(t, newBroker(t, l.server))
 		p := &rabbit.Publisher{Broker: newBroker(t, l.server)}
 		start(t, &outbox.Relay{Box: second, MaxPause: maxPause, Publisher: publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
-			_ = p.Publish(ctx, msgs[0]) // a copy that races with the one that counts
+			_ = p.Publish(ctx, msgs[0]) // a duplicate that races with the real send
 			return p.Publish(ctx, msgs...)
 		})})
-		// SQLite gives its one lock to whoever asks next, not to who has waited longest: a
-		// writer beside that many others tries again, as its user must.
+		// SQLite's write lock is not fair, so a writer must retry under this much contention.
 		begin := func() (transaction, error) {
 			for since := time.Now(); ; {
 				tx, err := l.db.begin(context.Background())
@@ -189,18 +189,18 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 				}
 			}
 		}
-		// The writers keep near the consumers. A record that waits longer than the relay's pause is sent again and again, and on
-		// a busy machine the queue would hold little else than such copies.
+		// Throttle the writers. A record that waits longer than the relay's pause is resent
+		// repeatedly, and on a busy machine these duplicates would fill the queue.
 		const writers = 4
 		ahead := s.some(1000)
-		var turn sync.Mutex // they wait in turn: else one may lose all room to the others, until its deadline
+		var turn sync.Mutex // writers queue up, so that none starves until its deadline
 		var written atomic.Int64
 		room := func(n int64) bool {
 			turn.Lock()
 			defer turn.Unlock()
 			defer written.Add(n)
 			near := func() bool { return int(written.Load())-l.log.count(outbox.EventMarked) < ahead }
-			return assert.Eventually(t, near, sqltest.Deadline, 20*time.Millisecond, "the consumers stand still")
+			return assert.Eventually(t, near, sqltest.Deadline, 20*time.Millisecond, "the consumers have stalled")
 		}
 		var writing sync.WaitGroup
 		for w := range writers {
@@ -229,28 +229,28 @@ func TestEveryRecordIsMarkedOnce(t *testing.T) {
 			})
 		}
 		writing.Wait()
-		l.allMarked(t, records)
+		l.awaitAllMarked(t, records)
 		t.Logf("%d records, %d copies, %d of them skipped", records, l.log.count(outbox.EventSent), l.log.count(outbox.EventSkipped))
 	})
 }
 
-// The broker is down for the whole of the first ten seconds: nothing is lost, nothing counted, nothing set aside.
-func TestTheBrokerIsDownAtFirst(t *testing.T) {
+// The broker is down for the first ten seconds. No record is lost, and no send is counted.
+func TestRabbit_SurvivesBrokerOutageAtStart(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		records := 60
-		l := newLine(t, s)
+		l := newPipeline(t, s)
 		proxy := faults.Proxy(t, l.server)
 		proxy.Refuse()
 		start(t, &outbox.Relay{Box: l.box, Publisher: &rabbit.Publisher{Broker: newBroker(t, proxy.URL())}, PublishTimeout: 2 * time.Second})
 		l.consume(t, newBroker(t, l.server), 4)
 		l.record(t, 0, records/2)
-		time.Sleep(10 * time.Second) // the fault itself, not a wait for something
+		time.Sleep(10 * time.Second) // the length of the outage
 		assert.Zero(t, l.log.count(outbox.EventSent))
 		assert.NotEmpty(t, l.log.of(outbox.EventHeld))
 		proxy.Restore()
 		l.record(t, records/2, records)
-		l.allMarked(t, records)
+		l.awaitAllMarked(t, records)
 		for _, e := range l.log.of(outbox.EventSent) {
 			assert.Equal(t, 1, e.Sends, "record %s", e.Record)
 		}
@@ -258,12 +258,11 @@ func TestTheBrokerIsDownAtFirst(t *testing.T) {
 	})
 }
 
-// The connection is cut again and again while the relay sends.
-func TestTheConnectionIsCut(t *testing.T) {
+func TestRabbit_SurvivesRepeatedDisconnects(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		records := 120
-		l := newLine(t, s)
+		l := newPipeline(t, s)
 		proxy := faults.Proxy(t, l.server)
 		b := newBroker(t, proxy.URL())
 		start(t, &outbox.Relay{Box: l.box, Publisher: &rabbit.Publisher{Broker: b}, Lease: 300 * time.Millisecond, Batch: 20})
@@ -272,15 +271,16 @@ func TestTheConnectionIsCut(t *testing.T) {
 			l.record(t, n, n+records/6)
 			proxy.Sever()
 		}
-		l.allMarked(t, records)
+		l.awaitAllMarked(t, records)
 	})
 }
 
-// A message that no queue takes is set aside with the server's reason; a queue that is full holds up only its own keys.
-func TestWhatTheServerRefuses(t *testing.T) {
+// An unroutable record is dead-lettered with the server's reason. A full queue blocks only the keys
+// of its own records.
+func TestRabbit_HandlesUnroutableRecordAndFullQueue(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
-		l := newLine(t, s)
+		l := newPipeline(t, s)
 		b := newBroker(t, l.server)
 		full := l.queue + "-full"
 		require.NoError(t, b.Declare(context.Background(), rabbit.Topology{Queues: []rabbit.Queue{{

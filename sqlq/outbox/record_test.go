@@ -16,8 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// What the tables would refuse, cut off or change is refused before anything is written, by a permanent error: the caller's transaction lives on.
-func TestATransactionOutlivesWhatCannotBeRecorded(t *testing.T) {
+// A message that the table would reject, truncate or alter fails with a permanent error before
+// anything is written.
+func TestRecord_InvalidMessageKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
@@ -56,8 +57,7 @@ func TestATransactionOutlivesWhatCannotBeRecorded(t *testing.T) {
 	})
 }
 
-// A column that gets more room has it for those who record already.
-func TestAColumnThatGrows(t *testing.T) {
+func TestRecord_NoticesWidenedColumn(t *testing.T) {
 	t.Parallel()
 	onStores(t, []string{inPostgres, inMySQL}, func(t *testing.T, s store) {
 		db, _, log := standard(t, s)
@@ -69,7 +69,7 @@ func TestAColumnThatGrows(t *testing.T) {
 	})
 }
 
-// What is recorded passes the database's middleware, and is sent as that made it.
+// Recorded messages pass through the database's publish middleware, and are sent with its changes.
 func TestPublishMiddleware(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
@@ -80,7 +80,7 @@ func TestPublishMiddleware(t *testing.T) {
 		require.NoError(t, box.Publisher().Publish(context.Background(), text("by itself")))
 		place := settle.Place{Broker: db.Database().Dialect.Name(), Queue: "outbox"}
 		assert.Equal(t, []settle.Place{place, place}, log.Places())
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		for _, m := range p.await(t, 2) {
 			assert.Equal(t, "yes", m.Headers.Get(publishlog.Header))
@@ -88,13 +88,14 @@ func TestPublishMiddleware(t *testing.T) {
 	})
 }
 
-// What only the database can refuse of a message costs the caller's transaction none of its work: no message of the call is there.
-func TestATransactionOutlivesWhatTheDatabaseRefuses(t *testing.T) {
+// A trigger rejects one message. The call records none of its messages, and the transaction keeps
+// its earlier work.
+func TestRecord_RejectedInsertKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		sqltest.RefuseInserts(t, db.Database(), "outbox", "msg_key", sqltest.Raises(db.Database())[1])
-		sqltest.RefuseInserts(t, db.Database(), "outbox_relay", "msg_key", sqltest.Raises(db.Database())[1]) // for those with a unique key, whose row there comes first
+		sqltest.RefuseInserts(t, db.Database(), "outbox_relay", "msg_key", sqltest.Raises(db.Database())[1]) // a message with a unique key is inserted here first
 		fine := text("fine")
 		odd := text("odd")
 		odd.Key = "odd"

@@ -23,8 +23,8 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// What is recorded in a transaction is sent as it was given once that commits, and never if it does not.
-func TestWhatIsCommittedIsSentAndNothingElse(t *testing.T) {
+// The messages arrive unchanged, except for the header with the record id.
+func TestRelay_SendsOnlyCommittedRecords(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
@@ -38,7 +38,7 @@ func TestWhatIsCommittedIsSentAndNothingElse(t *testing.T) {
 			Headers: settle.Headers{"tenant": "a", "count": int64(3), outbox.DefaultHeader: "of another"},
 		}
 		db.record(t, box, full, settle.Message{To: "plain", Body: []byte("plain")})
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		got := p.await(t, 2)
 
@@ -49,20 +49,20 @@ func TestWhatIsCommittedIsSentAndNothingElse(t *testing.T) {
 		assert.Equal(t, full, got[0].Message)
 		assert.Equal(t, settle.Message{
 			ID: got[1].id, To: "plain", Body: []byte("plain"), Headers: settle.Headers{outbox.DefaultHeader: got[1].id},
-		}, got[1].Message, "without an ID of its own it has the record's")
+		}, got[1].Message, "a message without an ID gets the record's id")
 		require.Eventually(t, func() bool { return log.count(outbox.EventSent) == 2 }, sqltest.Deadline, time.Millisecond)
-		assert.Empty(t, log.log(), "there is nothing to complain about")
+		assert.Empty(t, log.log(), "nothing is logged")
 	})
 }
 
-// What is left of a message's time goes with it. One whose time is over before it was sent is done, and told.
-func TestARecordExpires(t *testing.T) {
+// A message is sent with its remaining TTL. An expired record is finished and reported, not sent.
+func TestRelay_AppliesExpiry(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		db.record(t, box, settle.Message{To: "orders", Body: []byte("old"), Expires: time.Millisecond}, settle.Message{To: "orders", Body: []byte("fresh"), Expires: time.Hour})
-		time.Sleep(5 * time.Millisecond) // its time passes
-		p := &script{}
+		time.Sleep(5 * time.Millisecond) // let the first record expire
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 		got := p.await(t, 1)
 		assert.Equal(t, []string{"fresh"}, bodies(got))
@@ -72,8 +72,7 @@ func TestARecordExpires(t *testing.T) {
 	})
 }
 
-// The publisher is for those without a transaction: it records all messages or none.
-func TestThePublisherRecordsBeforeAnythingIsSent(t *testing.T) {
+func TestPublisher_RecordsAllMessagesOrNone(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		_, box, _ := standard(t, s)
@@ -86,7 +85,7 @@ func TestThePublisherRecordsBeforeAnythingIsSent(t *testing.T) {
 		assert.True(t, settle.IsPermanent(err))
 		awaitCounts(t, box, outbox.Counts{Waiting: 3})
 
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		assert.Equal(t, []string{"m0", "m1", "m2"}, bodies(p.await(t, 3)))
 		require.NoError(t, box.Publisher().Publish(context.Background(), text("late")))
@@ -94,28 +93,28 @@ func TestThePublisherRecordsBeforeAnythingIsSent(t *testing.T) {
 	})
 }
 
-// A relay in the same process does not wait for its next look at the table.
-func TestTheRelayIsWokenByWhatIsRecordedHere(t *testing.T) {
+// The poll interval is an hour, so only a wake-up can deliver the records in time.
+func TestRelay_WakesOnRecordInSameProcess(t *testing.T) {
 	raw, err := sqlite.Open(filepath.Join(t.TempDir(), "outbox.db"), sqlite.Options{Poll: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, raw.Close()) })
 	box := outbox.New(raw, outbox.Standard("outbox"), new(events).options())
 	require.NoError(t, box.CreateTable(context.Background()))
-	p := &script{}
+	p := &fakePublisher{}
 	start(t, &outbox.Relay{Box: box, Publisher: p})
 	for n := range 3 {
 		require.NoError(t, box.Publisher().Publish(context.Background(), text("m")))
 		p.await(t, n+1)
 	}
 
-	// Nobody has to tell of the commit of a transaction.
+	// A commit needs no call of Wake.
 	tx, err := raw.SQL().BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 	require.NoError(t, box.Record(t.Context(), sqlite.Tx(tx), text("m")))
 	require.NoError(t, tx.Commit())
 	p.await(t, 4)
 
-	// A handler with a transaction does not live to see its commit, and does not have to.
+	// Nor does a transactional handler, which returns before its commit and could not call Wake.
 	jobs := raw.Queue(sqlq.Standard("jobs", "jobs"))
 	require.NoError(t, jobs.CreateTable(context.Background()))
 	sqltest.Serve(t, func(rt *settle.Runtime) {
@@ -128,17 +127,17 @@ func TestTheRelayIsWokenByWhatIsRecordedHere(t *testing.T) {
 		sqltest.Publish(t, jobs, "job")
 		p.await(t, n+5)
 	}
-	assert.Less(t, time.Since(began), sqltest.Deadline*2/3, "a relay looks each 30 s by itself")
+	assert.Less(t, time.Since(began), sqltest.Deadline*2/3, "the relay must not wait for its 30 s fallback poll")
 }
 
-// While consumers are down the copies stay few: each pause is twice the one before it, up to the longest.
-func TestAConsumerThatIsDownIsNoStorm(t *testing.T) {
+// No consumer runs. The pause between resends doubles up to MaxPause.
+func TestRelay_BacksOffResendsOfUnmarkedRecords(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		const records, first, most = 20, 50 * time.Millisecond, 400 * time.Millisecond
 		db, box, log := standard(t, s)
 		db.record(t, box, texts(records, "m")...)
-		p := &script{}
+		p := &fakePublisher{}
 		stop := start(t, &outbox.Relay{Box: box, Publisher: p, Pause: first, MaxPause: most, MaxSends: 5})
 		awaitCounts(t, box, outbox.Counts{SetAside: records})
 		stop()
@@ -149,7 +148,7 @@ func TestAConsumerThatIsDownIsNoStorm(t *testing.T) {
 		}
 		require.Len(t, sent, records)
 		for id, at := range sent {
-			require.Len(t, at, 5, "record %s is sent as often as the cap says", id)
+			require.Len(t, at, 5, "record %s is sent MaxSends times", id)
 			for i, pause := range []time.Duration{first, 2 * first, 4 * first, most} {
 				assert.GreaterOrEqual(t, at[i+1].Sub(at[i]), pause, "record %s, pause %d", id, i+1)
 			}
@@ -161,13 +160,12 @@ func TestAConsumerThatIsDownIsNoStorm(t *testing.T) {
 	})
 }
 
-// What the publisher refuses for good is set aside with the reason at once, and
-// the others go on, those of its key among them.
-func TestWhatIsRefusedForGoodIsInNobodysWay(t *testing.T) {
+// The other records are sent, including those with the same key.
+func TestRelay_DeadLettersPermanentFailureImmediately(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
-		p := &script{answer: func(m settle.Message) error {
+		p := &fakePublisher{answer: func(m settle.Message) error {
 			switch string(m.Body) {
 			case "large":
 				return settle.Permanent(errors.New("too large"))
@@ -195,7 +193,7 @@ func TestWhatIsRefusedForGoodIsInNobodysWay(t *testing.T) {
 		assert.Len(t, log.of(outbox.EventSetAside), 2)
 		assert.Contains(t, log.log(), "records dead-lettered")
 
-		// Once its cause is gone a person sends it again.
+		// Fix the cause and redrive the records.
 		p.mu.Lock()
 		p.answer = nil
 		p.mu.Unlock()
@@ -210,8 +208,8 @@ func TestWhatIsRefusedForGoodIsInNobodysWay(t *testing.T) {
 	})
 }
 
-// A message that the broker refuses for now keeps its place: its key waits for it, other keys do not. At the cap it is set aside.
-func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
+// The failing record keeps its position within its key, and is dead-lettered after MaxSends.
+func TestRelay_TransientFailureBlocksOnlyItsKey(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
@@ -222,7 +220,7 @@ func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
 		}
 		refusals := map[string]int{"0-1": 2, "1-0": 1 << 20}
 		tries := make(map[string][]time.Time)
-		p := &script{answer: func(m settle.Message) error {
+		p := &fakePublisher{answer: func(m settle.Message) error {
 			if refusals[string(m.Body)] > 0 {
 				refusals[string(m.Body)]--
 				tries[string(m.Body)] = append(tries[string(m.Body)], time.Now())
@@ -246,7 +244,7 @@ func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
 		at := tries["1-0"]
 		require.Len(t, at, 3)
 		assert.GreaterOrEqual(t, at[1].Sub(at[0]), lease)
-		assert.GreaterOrEqual(t, at[2].Sub(at[1]), 2*lease, "it asks ever less often")
+		assert.GreaterOrEqual(t, at[2].Sub(at[1]), 2*lease, "the pause doubles")
 		assert.Len(t, log.of(outbox.EventParked), 5)
 		aside, err := box.SetAside(context.Background(), 1)
 		require.NoError(t, err)
@@ -255,15 +253,16 @@ func TestWhatIsRefusedForNowKeepsItsPlace(t *testing.T) {
 	})
 }
 
-// A message that alone is not taken in time, or has nowhere to go, is refused like any other: the broker, which takes the rest, is not away.
-func TestOneDestinationThatDoesNotAnswerIsInNobodysWay(t *testing.T) {
+// One record times out or has no destination while the others succeed. The failure counts against
+// that record, not as a broker outage.
+func TestRelay_OneFailingDestinationIsNoOutage(t *testing.T) {
 	t.Parallel()
 	for name, alone := range map[string]error{"late": context.DeadlineExceeded, "nowhere": &settle.ConfigError{Source: "pulsar", Reason: "no topic"}} {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, s store) {
 				db, box, log := standard(t, s)
 				db.record(t, box, append(texts(20, "m"), text("alone"))...)
-				p := &script{answer: func(m settle.Message) error {
+				p := &fakePublisher{answer: func(m settle.Message) error {
 					if string(m.Body) == "alone" {
 						return alone
 					}
@@ -278,10 +277,10 @@ func TestOneDestinationThatDoesNotAnswerIsInNobodysWay(t *testing.T) {
 	}
 }
 
-// While the broker is away nothing is counted, nothing loses its place, and the relay asks ever less often.
-func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
+// During an outage the relay backs off, counts no sends and keeps the order.
+func TestRelay_BrokerOutageCountsNoSends(t *testing.T) {
 	t.Parallel()
-	for name, away := range map[string]error{
+	for name, outage := range map[string]error{
 		"blocked": fmt.Errorf("rabbit: %w", settle.ErrBlocked), "lost": settle.ErrSessionLost, "in time": context.DeadlineExceeded,
 		"settings": &settle.ConfigError{Source: "rabbit", Reason: "no exchange"},
 	} {
@@ -295,10 +294,11 @@ func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
 				}
 				db.record(t, box, msgs...)
 				var tries []time.Time
-				p := &script{answer: func(settle.Message) error {
-					// Five tries, and fewer on a slow machine: settings have 5 s to be put right.
+				p := &fakePublisher{answer: func(settle.Message) error {
+					// Fail five tries, or fewer on a slow machine: a configuration error is
+					// tolerated for 5 s.
 					if tries = append(tries, time.Now()); len(tries) <= 5 && tries[len(tries)-1].Sub(tries[0]) < time.Second {
-						return away
+						return outage
 					}
 					return nil
 				}}
@@ -318,8 +318,7 @@ func TestABrokerThatIsAwayCostsNothing(t *testing.T) {
 	}
 }
 
-// By choice a record is done when the broker has it.
-func TestOnConfirmARecordIsDoneWhenTheBrokerHasIt(t *testing.T) {
+func TestOnConfirm_MarksConfirmedRecords(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, table := range []outbox.Table{outbox.Standard("outbox"), {Name: "bare", ID: "id", To: "name", Payload: "payload"}} {
@@ -328,7 +327,7 @@ func TestOnConfirmARecordIsDoneWhenTheBrokerHasIt(t *testing.T) {
 				log := new(events)
 				box := newBox(t, db, table, log)
 				db.record(t, box, texts(30, "m")...)
-				p := &script{answer: func(m settle.Message) error {
+				p := &fakePublisher{answer: func(m settle.Message) error {
 					if string(m.Body) == "m3" {
 						return settle.Permanent(errBroken)
 					}
@@ -347,14 +346,13 @@ func TestOnConfirmARecordIsDoneWhenTheBrokerHasIt(t *testing.T) {
 
 const minBackoff = 50 * time.Millisecond
 
-// Two relays share an outbox: each record is sent by one of them, those of a key in order.
-func TestTwoRelaysKeepTheOrderOfEachKey(t *testing.T) {
+func TestRelay_TwoRelaysKeepKeyOrder(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		const keys, each = 5, 20
 		tries := 0
-		p := &script{answer: func(settle.Message) error {
+		p := &fakePublisher{answer: func(settle.Message) error {
 			if tries++; tries%7 == 0 {
 				return settle.ErrBlocked
 			}
@@ -385,34 +383,35 @@ func TestTwoRelaysKeepTheOrderOfEachKey(t *testing.T) {
 	})
 }
 
-// A delay counts from the recording.
-func TestADelayedRecordIsSentNoSooner(t *testing.T) {
+// The delay starts when the message is recorded.
+func TestRelay_AppliesDelay(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		began := time.Now()
 		tomorrow := text("tomorrow")
 		later := text("later")
-		tomorrow.Delay, later.Delay = 24*time.Hour, 300*time.Millisecond
+		tomorrow.Delay = 24 * time.Hour
+		later.Delay = 300 * time.Millisecond
 		db.record(t, box, tomorrow, text("now"), later) // on a busy server, later is already due at the first poll
 		got := p.await(t, 2)
 		assert.Equal(t, []string{"now", "later"}, bodies(got))
 		assert.GreaterOrEqual(t, got[1].at.Sub(began), later.Delay)
-		assert.Zero(t, got[1].Delay, "the broker is not asked for it again")
+		assert.Zero(t, got[1].Delay, "the broker must not delay the message again")
 	})
 }
 
-// What is done when the broker has it carries no id of a record, nor one that came with another message: a consumer that marks would find the
-// relay's own mark, and never call its handler.
-func TestOnConfirmAConsumerHandlesWhatItGets(t *testing.T) {
+// Otherwise a consumer's middleware would find the relay's own mark and skip the handler. Ids that
+// were copied from another message are stripped too.
+func TestOnConfirm_StripsRecordIDHeaders(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {
 		m := text("m")
 		m.Headers = settle.Headers{outbox.DefaultHeader: "of another", "x-ruststream-outbox-id": "of another", "tenant": "a"}
 		db.record(t, box, m)
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 		sent := p.await(t, 1)[0]
 		awaitCounts(t, box, outbox.Counts{})
@@ -424,13 +423,13 @@ func TestOnConfirmAConsumerHandlesWhatItGets(t *testing.T) {
 	})
 }
 
-// A record that the broker does not take for now waits for a lease's time, however often it was sent before.
-func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
+// The first transient failure parks a record for one lease, even after 20 successful sends.
+func TestRelay_FailureBackoffIgnoresEarlierSends(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		const sends = 20
-		var mu sync.Mutex  // guards what follows
+		var mu sync.Mutex  // guards at and refused
 		var at []time.Time // when m was offered
 		refused := 0       // which of these offers was refused
 		p := publishFunc(func(_ context.Context, msgs ...settle.Message) error {
@@ -440,7 +439,7 @@ func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
 			if i < 0 {
 				return nil
 			}
-			if at = append(at, time.Now()); len(at) <= sends || refused > 0 || len(msgs) == 1 { // it takes others to show that the broker is there
+			if at = append(at, time.Now()); len(at) <= sends || refused > 0 || len(msgs) == 1 { // other records must succeed to rule out an outage
 				return nil
 			}
 			refused = len(at) - 1
@@ -461,23 +460,22 @@ func TestTheFirstRefusalAfterManySendsIsAShortOne(t *testing.T) {
 	})
 }
 
-// heavy is a script that knows how many bytes it got at most in one call.
-type heavy struct {
-	script
+// sizePublisher records the largest total body size of one Publish call.
+type sizePublisher struct {
+	fakePublisher
 	most atomic.Int64
 }
 
-func (h *heavy) Publish(ctx context.Context, msgs ...settle.Message) error {
+func (h *sizePublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	sum := 0
 	for _, m := range msgs {
 		sum += len(m.Body)
 	}
 	h.most.Store(max(h.most.Load(), int64(sum)))
-	return h.script.Publish(ctx, msgs...)
+	return h.fakePublisher.Publish(ctx, msgs...)
 }
 
-// A backlog of large records is read in parts that have room in memory.
-func TestLargeRecordsAreReadInParts(t *testing.T) {
+func TestRelay_LimitsBatchSizeInBytes(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -487,7 +485,7 @@ func TestLargeRecordsAreReadInParts(t *testing.T) {
 			large = "REPEAT('x', 11000000)"
 		}
 		db.exec(t, "UPDATE outbox SET payload = "+large)
-		p := &heavy{}
+		p := &sizePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 		awaitCounts(t, box, outbox.Counts{})
 		assert.Len(t, p.copies(), 5)
@@ -495,12 +493,11 @@ func TestLargeRecordsAreReadInParts(t *testing.T) {
 	})
 }
 
-// Who never marks what it gets is told so before it has got it thirty times.
-func TestAConsumerThatNeverMarksIsTold(t *testing.T) {
+func TestRelay_WarnsWhenConsumerNeverMarks(t *testing.T) {
 	t.Parallel()
 	_, box, log := standard(t, newStore(t, inSQLite))
 	require.NoError(t, box.Publisher().Publish(t.Context(), text("m")))
-	p := &script{}
+	p := &fakePublisher{}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Pause: time.Millisecond})
 	p.await(t, 2)
 	require.Eventually(t, func() bool { return strings.Contains(log.log(), "resending unmarked records") }, sqltest.Deadline, time.Millisecond)

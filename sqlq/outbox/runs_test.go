@@ -14,8 +14,9 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// What the relay asks of every dialect: a claim of runs takes the beginning of a key, in order, or nothing of it.
-func TestARunIsTheBeginningOfItsKey(t *testing.T) {
+// The relay needs this from every dialect: with Table.Runs, a claim takes the first rows of a key
+// in order, or no row of that key.
+func TestRuns_ClaimTakesPrefixOfKey(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		table := sqlq.Standard("jobs", "main")
@@ -41,16 +42,16 @@ func TestARunIsTheBeginningOfItsKey(t *testing.T) {
 		first := receive(mine, 5)
 		require.Equal(t, []string{"a0", "b0", "0", "a1", "b1"}, sqltest.Bodies(first))
 		rest := receive(theirs, 10)
-		assert.Equal(t, []string{"1", "2", "3"}, sqltest.Bodies(rest), "both keys have rows in work, so nothing more of them")
-		sqltest.Nothing(t, theirs, "all that waits is behind what is in work")
+		assert.Equal(t, []string{"1", "2", "3"}, sqltest.Bodies(rest), "both keys have rows in flight, so only rows without a key are claimed")
+		sqltest.Nothing(t, theirs, "all waiting rows are behind rows in flight")
 
 		require.NoError(t, sqltest.Settle(mine, first[0], sqltest.Ack))
 		require.NoError(t, sqltest.Settle(mine, first[4], sqltest.Ack))
-		sqltest.Nothing(t, theirs, "one of each key is still in work")
+		sqltest.Nothing(t, theirs, "each key still has a row in flight")
 		require.NoError(t, sqltest.Settle(mine, first[3], sqltest.Retry))
 		require.NoError(t, sqltest.Settle(mine, first[1], sqltest.Release))
 		byKey := make(map[string][]string)
-		for n := 0; n < 6; { // one claim may see more of it than another
+		for n := 0; n < 6; { // the rows may take several claims
 			got := receive(theirs, 10)
 			for _, d := range got {
 				byKey[d.Key] = append(byKey[d.Key], string(d.Body))
@@ -60,6 +61,6 @@ func TestARunIsTheBeginningOfItsKey(t *testing.T) {
 			}
 			n += len(got)
 		}
-		assert.Equal(t, map[string][]string{"a": {"a1", "a2", "a3"}, "b": {"b0", "b2", "b3"}}, byKey, "what was given back is first again")
+		assert.Equal(t, map[string][]string{"a": {"a1", "a2", "a3"}, "b": {"b0", "b2", "b3"}}, byKey, "retried and released rows come first again")
 	})
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// With statistics that have it nearly empty, the database reads all of the table of records for each batch.
-func TestRecordsAreAnalyzedOnceTheyHaveOutgrownTheirStatistics(t *testing.T) {
+// With stale statistics of a nearly empty table, the database scans the whole table for each batch.
+func TestRelay_AnalyzesGrownTable(t *testing.T) {
 	t.Parallel()
 	onStores(t, []string{inSQLite, inPostgres}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -22,9 +22,9 @@ func TestRecordsAreAnalyzedOnceTheyHaveOutgrownTheirStatistics(t *testing.T) {
 		}
 		db.record(t, box, texts(3, "first")...)
 		db.exec(t, "ANALYZE outbox")
-		db.exec(t, "CREATE TABLE later (a integer)") // all connections to SQLite read the statistics now
+		db.exec(t, "CREATE TABLE later (a integer)") // a schema change makes all SQLite connections reload the statistics
 		db.record(t, box, texts(s.some(5000), "burst")...)
-		start(t, &outbox.Relay{Box: box, Publisher: new(script), Done: outbox.OnConfirm})
+		start(t, &outbox.Relay{Box: box, Publisher: new(fakePublisher), Done: outbox.OnConfirm})
 		require.Eventually(t, func() bool { return sqltest.One[int](t, db.Database(), known) > 500 }, sqltest.Deadline, 10*time.Millisecond)
 	})
 }

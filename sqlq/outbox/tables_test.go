@@ -14,12 +14,12 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// roundTrip has a record of the box sent, marked and purged.
+// roundTrip records, sends, marks and purges two messages.
 func roundTrip(t *testing.T, db *database, box *outbox.Box, log *events) {
 	t.Helper()
 	sent := settle.Message{ID: "own", To: "orders", Key: "k", Body: []byte("body"), Headers: settle.Headers{"a": "b"}, Priority: 3}
 	db.record(t, box, sent, text("second"))
-	p := &script{}
+	p := &fakePublisher{}
 	stop := start(t, &outbox.Relay{Box: box, Publisher: p})
 	got := p.await(t, 2)
 	stop()
@@ -35,15 +35,15 @@ func roundTrip(t *testing.T, db *database, box *outbox.Box, log *events) {
 	assert.Len(t, log.of(outbox.EventMarked), 2)
 	awaitCounts(t, box, outbox.Counts{})
 	var purged int64
-	require.Eventually(t, func() bool { // at once, unless the column rounds the time up
+	require.Eventually(t, func() bool { // immediately, unless the column rounds the time up
 		n, err := box.Purge(context.Background(), 0)
 		purged += n
 		return err == nil && purged == 2
 	}, sqltest.Deadline, 10*time.Millisecond)
 }
 
-// The user's own table serves, whatever its ids are and however little it has.
-func TestTablesOfTheUsersOwn(t *testing.T) {
+// The tables have various id types, with and without the optional columns.
+func TestCustomTables_RoundTrip(t *testing.T) {
 	t.Parallel()
 	bare := outbox.Table{Name: "my events", ID: "nr", To: "topic", Payload: "data", Side: "my side"}
 	full := bare
@@ -78,8 +78,7 @@ func TestTablesOfTheUsersOwn(t *testing.T) {
 	}
 }
 
-// Records whose ids are text keep the order they were recorded in.
-func TestTextIDsKeepTheOrder(t *testing.T) {
+func TestTextIDs_KeepRecordingOrder(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db := s.open(t)
@@ -88,7 +87,7 @@ func TestTextIDsKeepTheOrder(t *testing.T) {
 		box := newBox(t, db, outbox.Table{Name: "events", ID: "id", To: "name", Payload: "payload"}, log)
 		msgs := texts(300, "m")
 		db.record(t, box, msgs...)
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Batch: 512})
 		var want []string
 		for _, m := range msgs {
@@ -98,8 +97,8 @@ func TestTextIDsKeepTheOrder(t *testing.T) {
 	})
 }
 
-// What the tables cannot keep is refused, with what to do about it, by whatever is called first.
-func TestTablesThatAreRefused(t *testing.T) {
+// Whichever method is called first returns a ConfigError with a fix.
+func TestTable_InvalidLayoutFailsValidation(t *testing.T) {
 	t.Parallel()
 	with := func(change func(*outbox.Table)) outbox.Table {
 		table := outbox.Standard("outbox")
@@ -137,7 +136,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 					db.exec(t, "CREATE TABLE outbox ("+c.create+")")
 				}
 				box := outbox.New(db, c.table, new(events).options())
-				err := (&outbox.Relay{Box: box, Publisher: &script{}}).Run(context.Background())
+				err := (&outbox.Relay{Box: box, Publisher: &fakePublisher{}}).Run(context.Background())
 				var config *settle.ConfigError
 				require.ErrorAs(t, err, &config)
 				assert.Equal(t, c.setting, config.Setting, err)
@@ -152,8 +151,8 @@ func TestTablesThatAreRefused(t *testing.T) {
 	}
 }
 
-// A column that has no room for the ids of records, or makes numbers of them, is refused before there are any.
-func TestIDsThatDoNotFitAreRefused(t *testing.T) {
+// The column is too short for record ids, or would convert them to numbers.
+func TestCreateTable_RejectsUnsuitableIDColumn(t *testing.T) {
 	t.Parallel()
 	for kind, types := range map[string][]string{
 		inPostgres: {"char(26)", "varchar(26)", "numeric(20)", "double precision"},
@@ -173,8 +172,7 @@ func TestIDsThatDoNotFitAreRefused(t *testing.T) {
 	}
 }
 
-// A side table whose ids are of another kind than the records' is refused.
-func TestASideTableOfOtherIDsIsRefused(t *testing.T) {
+func TestCreateTable_RejectsMismatchedSideTable(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, _, log := standard(t, s)
@@ -186,33 +184,32 @@ func TestASideTableOfOtherIDsIsRefused(t *testing.T) {
 	})
 }
 
-// A relay that cannot be what it is asked to be says so.
-func TestRelaysThatAreRefused(t *testing.T) {
+func TestRelay_ValidatesSettings(t *testing.T) {
 	t.Parallel()
 	_, box, _ := standard(t, newStore(t, inSQLite))
 	for setting, r := range map[string]*outbox.Relay{
-		"Box":            {Publisher: &script{}},
+		"Box":            {Publisher: &fakePublisher{}},
 		"Publisher":      {Box: box},
-		"Done":           {Box: box, Publisher: &script{}, Done: 9},
-		"Batch":          {Box: box, Publisher: &script{}, Batch: 513},
-		"Lease":          {Box: box, Publisher: &script{}, Lease: time.Millisecond},
-		"Pause":          {Box: box, Publisher: &script{}, Pause: -1},
-		"MaxPause":       {Box: box, Publisher: &script{}, Pause: time.Hour, MaxPause: time.Minute},
-		"MaxSends":       {Box: box, Publisher: &script{}, MaxSends: -1},
-		"Keep":           {Box: box, Publisher: &script{}, Keep: -1},
-		"PublishTimeout": {Box: box, Publisher: &script{}, PublishTimeout: -1},
+		"Done":           {Box: box, Publisher: &fakePublisher{}, Done: 9},
+		"Batch":          {Box: box, Publisher: &fakePublisher{}, Batch: 513},
+		"Lease":          {Box: box, Publisher: &fakePublisher{}, Lease: time.Millisecond},
+		"Pause":          {Box: box, Publisher: &fakePublisher{}, Pause: -1},
+		"MaxPause":       {Box: box, Publisher: &fakePublisher{}, Pause: time.Hour, MaxPause: time.Minute},
+		"MaxSends":       {Box: box, Publisher: &fakePublisher{}, MaxSends: -1},
+		"Keep":           {Box: box, Publisher: &fakePublisher{}, Keep: -1},
+		"PublishTimeout": {Box: box, Publisher: &fakePublisher{}, PublishTimeout: -1},
 	} {
 		var config *settle.ConfigError
 		require.ErrorAs(t, r.Run(context.Background()), &config, setting)
 		assert.Equal(t, setting, config.Setting)
 	}
 	var config *settle.ConfigError
-	require.ErrorAs(t, (&outbox.Relay{Box: box, Publisher: box.Publisher()}).Run(context.Background()), &config, "it would feed itself")
+	require.ErrorAs(t, (&outbox.Relay{Box: box, Publisher: box.Publisher()}).Run(context.Background()), &config, "a relay must not publish to its own outbox")
 	require.ErrorAs(t, outbox.New(nil, outbox.Standard("outbox"), outbox.Options{}).CreateTable(context.Background()), &config)
 }
 
-// What no message may hold is refused before anything is written, and leaves the caller's transaction as it was.
-func TestBadMessagesAreRefusedWhole(t *testing.T) {
+// Nothing is written, and the caller's transaction stays usable.
+func TestRecord_RejectsWholeCallWithInvalidMessage(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -236,7 +233,7 @@ func TestBadMessagesAreRefusedWhole(t *testing.T) {
 	})
 }
 
-// Schema is what CreateTable runs.
+// Running the SQL of Schema is equivalent to calling CreateTable.
 func TestSchemaMakesTheTables(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {

@@ -13,7 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// A key is taken until its message is processed, and not when it is sent; or for a time, whatever becomes of it.
+// A key is held until its message is processed, not only until it is sent. With Unique.For it is
+// held for that duration regardless.
 func TestUniqueKeys(t *testing.T) {
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -34,13 +35,13 @@ func TestUniqueKeys(t *testing.T) {
 		var some *settle.PublishError
 		require.ErrorAs(t, err, &some)
 		require.Len(t, some.Failed, 2, "the others are there")
-		require.NoError(t, tx.commit(), "the transaction lives on")
+		require.NoError(t, tx.commit(), "the transaction is still usable")
 		assert.ErrorIs(t, publish(key), settle.ErrDuplicate)
-		require.NoError(t, box.Publisher().Publish(ctx, settle.Message{To: "orders", Unique: key}), "that one is there is no error")
+		require.NoError(t, box.Publisher().Publish(ctx, settle.Message{To: "orders", Unique: key}), "without Tell, a duplicate is no error")
 		require.NoError(t, box.Publisher().Publish(ctx, settle.Message{To: "elsewhere", Unique: key}), "another destination has keys of its own")
 		assert.Equal(t, 5, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox"))
 
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Pause: time.Minute})
 		sent := p.await(t, 5)
 		assert.ErrorIs(t, publish(key), settle.ErrDuplicate, "it is sent and not processed")
@@ -56,7 +57,7 @@ func TestUniqueKeys(t *testing.T) {
 	})
 }
 
-// An outbox from before there were keys works, and refuses messages that have one.
+// An outbox without the unique_key column still works, but rejects messages with a unique key.
 func TestUniqueKeysInAnOldOutbox(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
@@ -72,14 +73,14 @@ func TestUniqueKeysInAnOldOutbox(t *testing.T) {
 		err := box.Publisher().Publish(context.Background(), settle.Message{To: "orders", Unique: settle.Unique{Key: "k"}})
 		assert.True(t, settle.IsPermanent(err))
 		assert.ErrorContains(t, err, `no column "unique_key"`)
-		p := &script{}
+		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p})
 		p.await(t, 1)
 	})
 }
 
-// A key that differs from another in a space at its end is a key of its own. Where the database takes them for one, that is told.
-func TestAKeyWithASpaceAtItsEndIsNotLost(t *testing.T) {
+// If the database compares "k" and "k " as equal, Publish fails instead of dropping the message.
+func TestUniqueKeys_TrailingSpaceIsNoDuplicate(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -97,13 +98,13 @@ func TestAKeyWithASpaceAtItsEndIsNotLost(t *testing.T) {
 	})
 }
 
-// The key of a message whose handler has marked it, and works on in that transaction, is taken: nobody waits for that.
-func TestAKeyWhoseHandlerIsAtWorkIsTaken(t *testing.T) {
+// Publish returns ErrDuplicate without waiting for the handler's transaction.
+func TestUniqueKeys_HeldUntilMarkInCommits(t *testing.T) {
 	onStores(t, []string{inPostgres, inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		keyed := settle.Message{To: "orders", Unique: settle.Unique{Key: "k", Tell: true}}
 		db.record(t, box, keyed)
-		p := &script{}
+		p := &fakePublisher{}
 		stop := start(t, &outbox.Relay{Box: box, Publisher: p})
 		d := &settle.Delivery{Headers: p.await(t, 1)[0].Headers}
 		stop()

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// times are those between two moments, as the zone's clock shows them.
+// times returns the run times of w between from and to, formatted in the zone of w.
 func times(t *testing.T, w When, from, to string) []string {
 	t.Helper()
 	require.NoError(t, validateWhen(w))
@@ -25,8 +25,8 @@ func times(t *testing.T, w When, from, to string) []string {
 	return all
 }
 
-// In 2026 the clocks of Berlin go from 2:00 to 3:00 on March 29, and from 3:00 back to 2:00 on October 25.
-func TestWhenClocksAreChanged(t *testing.T) {
+// In 2026, Berlin's clocks go from 2:00 to 3:00 on March 29, and from 3:00 to 2:00 on October 25.
+func TestCron_DaylightSavingTime(t *testing.T) {
 	t.Parallel()
 	spring := func(expression string) []string {
 		return times(t, Cron(expression, "Europe/Berlin"), "2026-03-28T23:30:00+01:00", "2026-03-29T05:00:00+02:00")
@@ -34,15 +34,15 @@ func TestWhenClocksAreChanged(t *testing.T) {
 	autumn := func(expression string) []string {
 		return times(t, Cron(expression, "Europe/Berlin"), "2026-10-25T00:30:00+02:00", "2026-10-25T04:00:00+01:00")
 	}
-	assert.Equal(t, []string{"Sun 29 Mar 03:00 CEST"}, spring("30 2 * * *"), "a time that is skipped comes at the change")
+	assert.Equal(t, []string{"Sun 29 Mar 03:00 CEST"}, spring("30 2 * * *"), "a skipped time runs at the clock change")
 	assert.Equal(t, []string{"Sun 29 Mar 01:30 CET", "Sun 29 Mar 03:00 CEST", "Sun 29 Mar 03:30 CEST"}, spring("30 1-3 * * *"))
-	assert.Equal(t, []string{"Sun 29 Mar 03:00 CEST"}, spring("*/20 2 * * *"), "three that are skipped come as one")
-	assert.Equal(t, []string{"Sun 29 Mar 00:30 CET", "Sun 29 Mar 01:30 CET", "Sun 29 Mar 03:30 CEST", "Sun 29 Mar 04:30 CEST"}, spring("30 * * * *"), "each hour that there is")
+	assert.Equal(t, []string{"Sun 29 Mar 03:00 CEST"}, spring("*/20 2 * * *"), "three skipped times run once")
+	assert.Equal(t, []string{"Sun 29 Mar 00:30 CET", "Sun 29 Mar 01:30 CET", "Sun 29 Mar 03:30 CEST", "Sun 29 Mar 04:30 CEST"}, spring("30 * * * *"), "every existing hour runs")
 
-	assert.Equal(t, []string{"Sun 25 Oct 02:30 CEST"}, autumn("30 2 * * *"), "a time that comes twice counts once")
+	assert.Equal(t, []string{"Sun 25 Oct 02:30 CEST"}, autumn("30 2 * * *"), "a repeated time runs once")
 	assert.Equal(t, []string{"Sun 25 Oct 02:00 CEST", "Sun 25 Oct 02:30 CEST", "Sun 25 Oct 03:00 CET", "Sun 25 Oct 03:30 CET"}, autumn("*/30 2,3 * * *"))
-	assert.Equal(t, []string{"Sun 25 Oct 01:30 CEST", "Sun 25 Oct 02:30 CEST", "Sun 25 Oct 02:30 CET", "Sun 25 Oct 03:30 CET"}, autumn("30 * * * *"), "each hour that there is")
-	assert.Len(t, times(t, Every(time.Hour), "2026-10-25T00:30:00+02:00", "2026-10-25T04:00:00+01:00"), 5, "an interval knows no clocks")
+	assert.Equal(t, []string{"Sun 25 Oct 01:30 CEST", "Sun 25 Oct 02:30 CEST", "Sun 25 Oct 02:30 CET", "Sun 25 Oct 03:30 CET"}, autumn("30 * * * *"), "every existing hour runs")
+	assert.Len(t, times(t, Every(time.Hour), "2026-10-25T00:30:00+02:00", "2026-10-25T04:00:00+01:00"), 5, "an interval ignores clock changes")
 
 	assert.Equal(t, []string{"Sat 4 Apr 01:45 +11", "Sun 5 Apr 01:45 +11", "Mon 6 Apr 01:45 +1030"},
 		times(t, Cron("45 1 * * *", "Australia/Lord_Howe"), "2026-04-03T20:00:00+11:00", "2026-04-06T12:00:00+10:30"), "where half an hour comes twice")
@@ -70,12 +70,12 @@ func TestExpressions(t *testing.T) {
 	} {
 		assert.Equal(t, want, times(t, Cron(expression, ""), from, to), expression)
 	}
-	assert.Equal(t, []string{"Fri 29 Feb 12:00 UTC"}, times(t, Cron("0 12 29 feb *", "UTC"), "2096-03-01T00:00:00Z", "2104-03-01T00:00:00Z"), "2100 has none")
-	for expression, says := range map[string]string{
+	assert.Equal(t, []string{"Fri 29 Feb 12:00 UTC"}, times(t, Cron("0 12 29 feb *", "UTC"), "2096-03-01T00:00:00Z", "2104-03-01T00:00:00Z"), "2100 is not a leap year")
+	for expression, wantErr := range map[string]string{
 		"* * * *": "5 fields, found 4", "60 * * * *": "(60) above maximum (59)", "*/0 * * * *": "step", "* * * foo *": "foo",
 		"* * 30 2 *": "no such day", "@never": "@never", "@every 1h": "use Every", "TZ=Asia/Tokyo 0 6 * * *": "found 6", "": "empty",
 	} {
-		assert.ErrorContains(t, validateWhen(Cron(expression, "")), says, expression)
+		assert.ErrorContains(t, validateWhen(Cron(expression, "")), wantErr, expression)
 	}
 	assert.ErrorContains(t, validateWhen(Cron("@daily", "Nowhere/Town")), "time/tzdata")
 	assert.Error(t, validateWhen(Every(time.Millisecond)))

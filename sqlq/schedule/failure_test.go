@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// broken is a target that takes no messages until it is mended.
+// broken is a target that fails with err while err is set.
 type broken struct {
 	Target
 	err error
@@ -30,11 +30,10 @@ func (b *broken) PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle
 	return errors.Join(b.Target.PublishIn(ctx, tx, msgs...), b.err)
 }
 
-// errPanic is what a broken target panics with.
+// errPanic makes a broken target panic.
 var errPanic = errors.New("no metrics")
 
-// A time whose message cannot be published comes again, and is in nobody's way.
-func TestAFailureKeepsTheTime(t *testing.T) {
+func TestScheduler_RetriesFailedRunWithoutBlockingOthers(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -55,23 +54,25 @@ func TestAFailureKeepsTheTime(t *testing.T) {
 	}}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	now = now.Add(time.Hour)
 	for range 3 {
-		assert.Less(t, takeTurn(t, r), maxPollInterval, "it is tried again soon")
+		assert.Less(t, pollOnce(t, r), maxPollInterval, "it is tried again soon")
 	}
 	assert.Equal(t, []string{"good"}, published(t, db.Database()))
 	assert.ErrorContains(t, r.entries[0].lastErr, `To of entry "worse" panicked in `)
 	assert.ErrorContains(t, r.entries[1].lastErr, "not now")
 	assert.ErrorContains(t, r.entries[2].lastErr, ": odd")
-	worse.err, bad.err, panics = nil, nil, false
-	takeTurn(t, r)
-	takeTurn(t, r)
+	worse.err = nil
+	bad.err = nil
+	panics = false
+	pollOnce(t, r)
+	pollOnce(t, r)
 	assert.ElementsMatch(t, []string{"good", "bad", "odd", "worse"}, published(t, db.Database()))
 }
 
-// A time whose message the database keeps out in silence comes again; and so does the beginning of an entry.
-func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
+// Triggers silently discard first the entry's row and then its message. Both inserts are retried.
+func TestScheduler_RetriesWhenTriggerDiscardsInsert(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -83,20 +84,20 @@ func TestAMessageThatIsKeptOutKeepsTheTime(t *testing.T) {
 	sqltest.KeepOut(t, db.Database(), "jobs", "msg_key")
 	sqltest.Exec(t, db.Database(), "CREATE TRIGGER never BEFORE INSERT ON schedules BEGIN SELECT RAISE(IGNORE); END")
 	r := prepare(t, s, &now)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.ErrorContains(t, r.entries[0].lastErr, "discards inserts")
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER never")
-	takeTurn(t, r)
+	pollOnce(t, r)
 	now = now.Add(time.Hour)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.ErrorContains(t, r.entries[0].lastErr, "discards inserts")
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER keeps_jobs")
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.Equal(t, []string{"a"}, published(t, db.Database()))
 }
 
-// With MissedAll a time whose message cannot be made holds up those after it, not those before it, and the log says so again and again.
-func TestATimeThatFailsIsToldAgain(t *testing.T) {
+// Earlier runs are published. The failure is logged once per logInterval.
+func TestMissedAll_FailingRunBlocksLaterRuns(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	now := noon
@@ -111,19 +112,19 @@ func TestATimeThatFailsIsToldAgain(t *testing.T) {
 	r := prepare(t, s, &now)
 	var log strings.Builder
 	r.Logger = slog.New(slog.NewTextHandler(&log, nil))
-	takeTurn(t, r)
+	pollOnce(t, r)
 	now = now.Add(3 * time.Hour)
 	for range 3 {
-		takeTurn(t, r)
+		pollOnce(t, r)
 	}
 	assert.Equal(t, []string{"17 13:00:00"}, published(t, db.Database()))
 	assert.Equal(t, 1, strings.Count(log.String(), "no data"))
 	r.entries[0].gate.Reset() // as after logInterval
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.Equal(t, 2, strings.Count(log.String(), "no data"))
 }
 
-// writer is a log that a test reads as it is written.
+// writer passes each log line to a function.
 type writer func(line string)
 
 func (w writer) Write(line []byte) (int, error) {
@@ -131,9 +132,9 @@ func (w writer) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// An outage of the database is one line, and one when it is over, however many turns it takes. So is what somebody has to put right, also
-// behind an outage.
-func TestAnOutageIsToldOnce(t *testing.T) {
+// The outage, a configuration error that follows it, and the recovery are each logged once, however
+// many polls fail.
+func TestScheduler_LogsOutageOnce(t *testing.T) {
 	t.Parallel()
 	s := &Scheduler{DB: openFile(t), Entries: []Entry{{Name: "hourly", When: Every(time.Hour), Message: stamped}}}
 	s.Entries[0].To = sqltest.Create(t, s.DB.Database(), sqlq.Standard("jobs", "main"))

@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { sqltest.Main(m, nil) }
 
-// eachDatabase runs a test on every kind of database, in one of its own, which it may open several times.
+// eachDatabase runs a test on a fresh database of each kind. The test may call open several times.
 func eachDatabase(t *testing.T, test func(t *testing.T, open func() DB)) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
@@ -44,7 +44,7 @@ func open(t testing.TB, kind, url string) DB {
 	return db
 }
 
-// openFile opens a file of a test's own, for what is alike on all databases.
+// openFile opens a fresh SQLite database, for tests that do not depend on the dialect.
 func openFile(t testing.TB) DB {
 	t.Helper()
 	return open(t, sqltest.SQLite, sqltest.Home(t, sqltest.SQLite))

@@ -20,12 +20,12 @@ import (
 
 var noon = time.Date(2026, 12, 17, 12, 0, 0, 0, time.UTC)
 
-// stamped is a message that says for which time it is.
+// stamped returns a message whose body is its scheduled time.
 func stamped(at time.Time) settle.Message {
 	return settle.Message{To: "main", Body: []byte(at.UTC().Format("2 15:04:05"))}
 }
 
-// prepare makes a scheduler whose turns a test takes, at the times that it says.
+// prepare returns a runner that the test polls by hand. Its clock reads *now.
 func prepare(t testing.TB, s *Scheduler, now *time.Time) *runner {
 	t.Helper()
 	s.Logger = sqltest.Quiet
@@ -36,14 +36,14 @@ func prepare(t testing.TB, s *Scheduler, now *time.Time) *runner {
 	return r
 }
 
-func takeTurn(t testing.TB, r *runner) time.Duration {
+func pollOnce(t testing.TB, r *runner) time.Duration {
 	t.Helper()
 	wait, err := r.poll(t.Context())
 	require.NoError(t, err)
 	return wait
 }
 
-// published are the bodies in table jobs, in their order.
+// published returns the bodies in the table jobs, ordered by id.
 func published(t testing.TB, db *engine.Database) []string {
 	t.Helper()
 	rows, err := db.DB.Query(t.Context(), "SELECT payload FROM jobs ORDER BY id")
@@ -58,8 +58,7 @@ func published(t testing.TB, db *engine.Database) []string {
 	return all
 }
 
-// Each time is published once, by whichever of several processes is there.
-func TestEachTimeIsPublishedOnce(t *testing.T) {
+func TestScheduler_ConcurrentSchedulersPublishEachRunOnce(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		now := noon
@@ -101,17 +100,17 @@ func TestEachTimeIsPublishedOnce(t *testing.T) {
 				assert.NoError(t, p.lastErr)
 			}
 		}
-		began := time.Now() // a turn deducts its own duration from the wait
-		wait := takeTurn(t, all[0])
-		assert.InDelta(t, time.Minute, wait, float64(time.Since(began)), "it looks at the clock once a minute")
+		began := time.Now() // a poll deducts its own duration from the wait
+		wait := pollOnce(t, all[0])
+		assert.InDelta(t, time.Minute, wait, float64(time.Since(began)), "the scheduler polls at least once a minute")
 		now = now.Add(time.Hour - 10*time.Second)
 		began = time.Now()
-		wait = takeTurn(t, all[0])
-		assert.InDelta(t, 10*time.Second, wait, float64(time.Since(began)), "and is there in time")
+		wait = pollOnce(t, all[0])
+		assert.InDelta(t, 10*time.Second, wait, float64(time.Since(began)), "the scheduler wakes for the next run")
 	})
 }
 
-// What becomes of missed times is a choice.
+// Entry.Missed selects which missed runs are published after downtime.
 func TestMissedTimes(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -137,14 +136,14 @@ func TestMissedTimes(t *testing.T) {
 			s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: when, To: jobs, Message: stamped, Missed: c.missed}}}
 			require.NoError(t, s.CreateTable(t.Context()))
 			r := prepare(t, s, &now)
-			takeTurn(t, r)
+			pollOnce(t, r)
 			now = now.Add(c.after)
-			takeTurn(t, r)
-			takeTurn(t, r)
+			pollOnce(t, r)
+			pollOnce(t, r)
 			assert.Equal(t, c.want, published(t, db.Database()))
 			now = now.Truncate(time.Hour).Add(time.Hour)
-			takeTurn(t, r)
-			assert.Len(t, published(t, db.Database()), len(c.want)+1, "it goes on")
+			pollOnce(t, r)
+			assert.Len(t, published(t, db.Database()), len(c.want)+1, "the next run is published")
 		})
 	}
 	t.Run("more than go into a transaction", func(t *testing.T) {
@@ -154,17 +153,16 @@ func TestMissedTimes(t *testing.T) {
 		s := &Scheduler{DB: db, Entries: []Entry{{Name: "each minute", When: Every(time.Minute), To: jobs, Message: stamped, Missed: MissedAll}}}
 		require.NoError(t, s.CreateTable(t.Context()))
 		r := prepare(t, s, &now)
-		takeTurn(t, r)
+		pollOnce(t, r)
 		now = now.Add(250 * time.Minute)
-		assert.Zero(t, takeTurn(t, r), "there is more to do")
-		assert.Zero(t, takeTurn(t, r))
-		assert.NotZero(t, takeTurn(t, r))
+		assert.Zero(t, pollOnce(t, r), "there is more to do")
+		assert.Zero(t, pollOnce(t, r))
+		assert.NotZero(t, pollOnce(t, r))
 		assert.Len(t, published(t, db.Database()), 250)
 	})
 }
 
-// An entry that takes its time keeps no other waiting.
-func TestEntriesGoSideBySide(t *testing.T) {
+func TestScheduler_RunsEntriesConcurrently(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -174,20 +172,20 @@ func TestEntriesGoSideBySide(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		s.Entries = append(s.Entries, Entry{Name: name, When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message {
 			begun <- struct{}{}
-			assert.Eventually(t, func() bool { return len(begun) == 2 }, sqltest.Deadline, time.Millisecond, "%s waits for the other in vain", name)
+			assert.Eventually(t, func() bool { return len(begun) == 2 }, sqltest.Deadline, time.Millisecond, "%s timed out waiting for the other entry", name)
 			return settle.Message{Body: []byte(name)}
 		}})
 	}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	now = now.Add(time.Hour)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.ElementsMatch(t, []string{"a", "b"}, published(t, db.Database()))
 }
 
-// An entry that takes long keeps no other from its next time, and is not begun twice.
-func TestASlowEntryHoldsNoTurn(t *testing.T) {
+// The slow entry is also not started a second time while it runs.
+func TestScheduler_SlowEntryDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -199,12 +197,12 @@ func TestASlowEntryHoldsNoTurn(t *testing.T) {
 	}}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	r.pollWait = 10 * time.Millisecond
 	for n := range 3 {
 		now = now.Add(time.Hour)
 		for len(published(t, db.Database())) == n {
-			assert.LessOrEqual(t, takeTurn(t, r), busyWait)
+			assert.LessOrEqual(t, pollOnce(t, r), busyWait)
 		}
 	}
 	close(free)
@@ -212,8 +210,7 @@ func TestASlowEntryHoldsNoTurn(t *testing.T) {
 	assert.Equal(t, []string{"17 13:00:00", "17 14:00:00", "17 15:00:00", "slow"}, published(t, db.Database()))
 }
 
-// With a unique key there is no second message while the first one waits.
-func TestAMessageThatWaitsIsEnough(t *testing.T) {
+func TestScheduler_UniqueKeyPreventsOverlap(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -226,13 +223,13 @@ func TestAMessageThatWaitsIsEnough(t *testing.T) {
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
 	for range 4 {
-		takeTurn(t, r)
+		pollOnce(t, r)
 		now = now.Add(time.Hour)
 	}
 	assert.Equal(t, []string{"17 13:00:00"}, published(t, db.Database()))
 }
 
-// until is a When that ends.
+// until is a When with a single run time.
 type until time.Time
 
 func (u until) String() string { return time.Time(u).String() }
@@ -244,8 +241,7 @@ func (u until) Next(after time.Time) time.Time {
 	return time.Time{}
 }
 
-// The last time of all is published as well if it was missed, and then there is nothing to do.
-func TestTheLastTimeOfAll(t *testing.T) {
+func TestScheduler_PublishesMissedFinalRun(t *testing.T) {
 	t.Parallel()
 	for _, missed := range []Missed{MissedLast, MissedAll} {
 		db := openFile(t)
@@ -254,17 +250,16 @@ func TestTheLastTimeOfAll(t *testing.T) {
 		s := &Scheduler{DB: db, Entries: []Entry{{Name: "once", When: until(noon.Add(time.Hour)), To: jobs, Message: stamped, Missed: missed}}}
 		require.NoError(t, s.CreateTable(t.Context()))
 		r := prepare(t, s, &now)
-		takeTurn(t, r)
+		pollOnce(t, r)
 		now = now.Add(time.Hour + 5*time.Minute)
 		for range 2 {
-			assert.Greater(t, takeTurn(t, r), maxPollInterval/2)
+			assert.Greater(t, pollOnce(t, r), maxPollInterval/2)
 			assert.Equal(t, []string{"17 13:00:00"}, published(t, db.Database()))
 		}
 	}
 }
 
-// An entry that somebody has locked keeps no other from its time.
-func TestALockedEntryIsInNobodysWay(t *testing.T) {
+func TestScheduler_LockedEntryDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -277,21 +272,20 @@ func TestALockedEntryIsInNobodysWay(t *testing.T) {
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
 	r.lockTimeout = 100 * time.Millisecond
-	takeTurn(t, r)
+	pollOnce(t, r)
 	now = now.Add(time.Hour)
 	on := db.Database()
 	require.NoError(t, on.Transact(t.Context(), on.DB, func(ex engine.Execer) error {
 		_, err := ex.Exec(t.Context(), "SELECT 1 FROM schedules WHERE entry LIKE 'locked%' FOR UPDATE")
-		assert.Less(t, takeTurn(t, r), maxPollInterval, "it is tried again soon")
+		assert.Less(t, pollOnce(t, r), maxPollInterval, "it is tried again soon")
 		assert.Equal(t, []string{"free"}, published(t, on))
 		return err
 	}))
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.Equal(t, []string{"free", "locked"}, published(t, on))
 }
 
-// To RabbitMQ and Pulsar messages go by way of an outbox.
-func TestThroughAnOutbox(t *testing.T) {
+func TestScheduler_PublishesToOutbox(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
@@ -301,17 +295,17 @@ func TestThroughAnOutbox(t *testing.T) {
 		s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: box, Message: stamped}}}
 		require.NoError(t, s.CreateTable(t.Context()))
 		r := prepare(t, s, &now)
-		takeTurn(t, r)
+		pollOnce(t, r)
 		now = now.Add(time.Hour)
-		takeTurn(t, r)
-		takeTurn(t, r)
+		pollOnce(t, r)
+		pollOnce(t, r)
 		counts, err := box.Count(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, outbox.Counts{Waiting: 1}, counts)
 	})
 }
 
-// ahead is a dialect of a database whose clock is a day ahead.
+// ahead is a dialect whose clock is a day ahead.
 type ahead struct{ engine.Dialect }
 
 func (a ahead) Now(c engine.Column) string {
@@ -321,8 +315,7 @@ func (a ahead) Now(c engine.Column) string {
 	return "(" + a.Dialect.Now(c) + " + INTERVAL 1 DAY)"
 }
 
-// The clock is the database's, and not that of the process.
-func TestTheClockIsTheDatabases(t *testing.T) {
+func TestScheduler_UsesDatabaseClock(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
@@ -332,7 +325,7 @@ func TestTheClockIsTheDatabases(t *testing.T) {
 		require.NoError(t, err)
 		assert.WithinDuration(t, time.Now(), now, time.Minute)
 		if r.table.DB.OneWriter {
-			return // its clock is that of the machine
+			return // SQLite uses the machine's clock
 		}
 		r.table.DB = &engine.Database{Dialect: ahead{r.table.DB.Dialect}, DB: r.table.DB.DB}
 		now, err = r.clock(t.Context())
@@ -341,17 +334,17 @@ func TestTheClockIsTheDatabases(t *testing.T) {
 	})
 }
 
-// Run publishes on time until its context ends, and refuses at once what cannot be.
+// Run publishes until its context ends. With invalid settings it fails immediately.
 func TestRun(t *testing.T) {
 	t.Parallel()
 	db := openFile(t)
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 	s := &Scheduler{DB: db, Logger: sqltest.Quiet, Entries: []Entry{{Name: "a", When: Every(time.Second), To: jobs, Message: stamped}}}
-	refused := func(says string) {
+	refused := func(wantErr string) {
 		t.Helper()
 		var config *settle.ConfigError
 		require.ErrorAs(t, s.Run(t.Context()), &config)
-		assert.ErrorContains(t, config, says)
+		assert.ErrorContains(t, config, wantErr)
 	}
 	refused("create it with CreateTable")
 	require.NoError(t, s.CreateTable(t.Context()))
@@ -368,8 +361,8 @@ func TestRun(t *testing.T) {
 	refused("above maximum (59)")
 }
 
-// A message is published in the scheduler's transaction, which reaches no other database.
-func TestATargetInAnotherDatabaseIsRefused(t *testing.T) {
+// Messages are published in the scheduler's transaction, which cannot span databases.
+func TestRun_RejectsTargetInAnotherDatabase(t *testing.T) {
 	t.Parallel()
 	here := openFile(t)
 	there := openFile(t)

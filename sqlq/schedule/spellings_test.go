@@ -32,19 +32,19 @@ func (d *deployment) release(name string, when When, missed Missed) *runner {
 	return prepare(d.t, &Scheduler{DB: d.db, Entries: []Entry{{Name: name, When: when, To: d.jobs, Message: stamped, Missed: missed}}}, &d.now)
 }
 
-// turns advances the clock and lets the releases take their turns in order, twice.
-func (d *deployment) turns(by time.Duration, releases ...*runner) {
+// pollAll advances the clock and polls the releases in order, twice.
+func (d *deployment) pollAll(by time.Duration, releases ...*runner) {
 	d.now = d.now.Add(by)
 	for range 2 {
 		for _, r := range releases {
-			takeTurn(d.t, r)
+			pollOnce(d.t, r)
 			require.NoError(d.t, r.entries[0].lastErr)
 		}
 	}
 }
 
-// releasedTurn does what 239393a does for an hourly entry: it knows its own row only.
-func (d *deployment) releasedTurn(row string) {
+// pollReleased imitates commit 239393a for an hourly entry: that version reads only its own row.
+func (d *deployment) pollReleased(row string) {
 	ctx := d.t.Context()
 	r := d.release("unused", Every(time.Hour), MissedLast)
 	known, err := r.lastTimes(ctx)
@@ -96,20 +96,20 @@ func TestSpellings_PublishEachInstantOnce(t *testing.T) {
 		} {
 			all = append(all, d.release("report", when, MissedAll))
 		}
-		d.turns(0, all...)
+		d.pollAll(0, all...)
 		for range 3 {
 			d.now = d.now.Add(time.Hour)
-			var turns sync.WaitGroup
+			var polls sync.WaitGroup
 			for _, r := range all {
-				turns.Go(func() {
+				polls.Go(func() {
 					_, err := r.poll(t.Context())
 					assert.NoError(t, err)
 				})
 			}
-			turns.Wait()
+			polls.Wait()
 		}
 		d.assertPublished("13:00", "14:00", "15:00")
-		d.turns(2*time.Hour, all...)
+		d.pollAll(2*time.Hour, all...)
 		d.assertPublished("13:00", "14:00", "15:00", "16:00", "17:00")
 	})
 }
@@ -121,17 +121,17 @@ func TestSpellings_RunAlongsideTheReleasedVersion(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			eachDatabase(t, func(t *testing.T, open func() DB) {
 				d := deploy(t, open())
-				d.releasedTurn(row)
+				d.pollReleased(row)
 				next := d.release("Report", Cron("0 * * * *", zone), MissedAll)
-				d.turns(time.Hour, next) // the slot came between the two releases
-				d.releasedTurn(row)
+				d.pollAll(time.Hour, next) // the slot came between the two releases
+				d.pollReleased(row)
 				d.now = d.now.Add(time.Hour)
-				d.releasedTurn(row) // the released version is first
-				d.turns(0, next)
-				d.turns(time.Hour, next) // the current version is first
-				d.releasedTurn(row)
+				d.pollReleased(row) // the released version is first
+				d.pollAll(0, next)
+				d.pollAll(time.Hour, next) // the current version is first
+				d.pollReleased(row)
 				d.now = d.now.Add(time.Hour)
-				d.releasedTurn(row) // after a rollback
+				d.pollReleased(row) // after a rollback
 				d.assertPublished("13:00", "14:00", "15:00", "16:00")
 			})
 		})
@@ -146,8 +146,8 @@ func TestSpellings_ContinueAcrossDowntime(t *testing.T) {
 		{Cron("0 13 * * *", "Etc/UTC"), Cron("0 14 * * *", "Etc/GMT-1")},
 	} {
 		d := deploy(t, openFile(t))
-		d.turns(0, d.release("report", pair[0], MissedLast))
-		d.turns(2*time.Hour, d.release("report", pair[1], MissedLast))
+		d.pollAll(0, d.release("report", pair[0], MissedLast))
+		d.pollAll(2*time.Hour, d.release("report", pair[1], MissedLast))
 		d.assertPublished("13:00")
 	}
 }
@@ -157,10 +157,10 @@ func TestSpellings_ChangedTimesShareOnlyCommonInstants(t *testing.T) {
 	d := deploy(t, openFile(t))
 	hourly := d.release("report", Every(time.Hour), MissedAll)
 	halves := d.release("report", Every(30*time.Minute), MissedAll)
-	d.turns(0, hourly)
-	d.turns(45*time.Minute, halves) // new times begin now: 12:30 is not missed
-	d.turns(90*time.Minute, hourly, halves)
-	d.turns(time.Hour, halves, hourly)
+	d.pollAll(0, hourly)
+	d.pollAll(45*time.Minute, halves) // new times begin now: 12:30 is not missed
+	d.pollAll(90*time.Minute, hourly, halves)
+	d.pollAll(time.Hour, halves, hourly)
 	d.assertPublished("13:00", "13:30", "14:00", "14:30", "15:00")
 }
 
@@ -168,9 +168,9 @@ func TestSpellings_KeepSimilarNamesApart(t *testing.T) {
 	t.Parallel()
 	d := deploy(t, openFile(t))
 	all := []*runner{d.release("report: eu", Every(time.Hour), MissedLast), d.release("report", Every(time.Hour), MissedLast)}
-	d.turns(0, all...)
-	d.turns(time.Hour, all...)
-	d.turns(time.Hour, all[1], all[0])
+	d.pollAll(0, all...)
+	d.pollAll(time.Hour, all...)
+	d.pollAll(time.Hour, all[1], all[0])
 	d.assertPublished("13:00", "13:00", "14:00", "14:00")
 }
 
@@ -202,8 +202,8 @@ func TestScheduler_StaysBoundToItsTable(t *testing.T) {
 	d.jobs = engine.NewQueue(d.db.Database(), d.jobs.Table())
 	r := d.release("report", Every(time.Hour), MissedLast)
 	require.NoError(t, r.checkAtStart(t.Context()))
-	d.turns(0, r)
+	d.pollAll(0, r)
 	require.NoError(t, (&Scheduler{DB: tenant}).CreateTable(t.Context())) // it is now first on the path
-	d.turns(time.Hour, r)
+	d.pollAll(time.Hour, r)
 	d.assertPublished("13:00")
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// An entry whose name or times are written in other letters goes on, whatever the database takes for the same.
-func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
+// The result must not depend on the database's collation.
+func TestScheduler_EntryNamesIgnoreCaseButNotAccents(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
@@ -28,16 +28,17 @@ func TestAnEntryInOtherLettersGoesOn(t *testing.T) {
 			s := &Scheduler{DB: db, Entries: []Entry{e}}
 			require.NoError(t, s.CreateTable(t.Context()))
 			r := prepare(t, s, &now)
-			takeTurn(t, r)
+			pollOnce(t, r)
 			require.NoError(t, r.entries[0].lastErr)
-			assert.Len(t, published(t, db.Database()), min(i, 1), "the third is another, and begins")
+			assert.Len(t, published(t, db.Database()), min(i, 1), "the third name is a new entry, which has no run yet")
 			now = now.Add(7 * 24 * time.Hour)
 		}
 	})
 }
 
-// Who wants a time again writes the one before it into the table, in any form of it. What is no time is in no other entry's way.
-func TestARowThatAPersonHasWritten(t *testing.T) {
+// An operator can repeat a run by setting last_at to an earlier RFC 3339 time. An invalid value
+// fails only its own entry.
+func TestScheduler_ReadsManuallyEditedLastTime(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
@@ -51,17 +52,16 @@ func TestARowThatAPersonHasWritten(t *testing.T) {
 		}
 		require.NoError(t, s.CreateTable(t.Context()))
 		r := prepare(t, s, &now)
-		takeTurn(t, r)
+		pollOnce(t, r)
 		sqltest.Exec(t, db.Database(), "UPDATE schedules SET last_at = '2026-12-17T10:59:00.000Z' WHERE entry LIKE 'again%'")
 		sqltest.Exec(t, db.Database(), "UPDATE schedules SET last_at = '2026-12-17 10:59:00' WHERE entry LIKE 'odd%'")
-		takeTurn(t, r)
+		pollOnce(t, r)
 		assert.Equal(t, []string{"again 12"}, published(t, db.Database()))
 		assert.ErrorContains(t, r.entries[1].lastErr, `"2026-12-17 10:59:00"`)
 	})
 }
 
-// A table whose last times a crash takes is told of.
-func TestATableThatMayLoseItsTimesIsToldOf(t *testing.T) {
+func TestRun_WarnsOfUnloggedTable(t *testing.T) {
 	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
@@ -77,14 +77,14 @@ func TestATableThatMayLoseItsTimesIsToldOf(t *testing.T) {
 	assert.Contains(t, said, "is UNLOGGED")
 }
 
-// A table that is for something else, or that the role may not write to, is refused at the start and not at the first time of an entry.
-func TestATableThatCannotServeIsRefused(t *testing.T) {
+// Wrong columns or a missing privilege fail at startup, not at an entry's first run.
+func TestRun_RejectsUnusableTable(t *testing.T) {
 	t.Parallel()
-	refused := func(t *testing.T, err error, says string) {
+	refused := func(t *testing.T, err error, wantErr string) {
 		t.Helper()
 		var config *settle.ConfigError
 		require.ErrorAs(t, err, &config)
-		assert.ErrorContains(t, err, says)
+		assert.ErrorContains(t, err, wantErr)
 	}
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
@@ -101,13 +101,14 @@ func TestATableThatCannotServeIsRefused(t *testing.T) {
 		sqltest.Exec(t, db.Database(), fmt.Sprintf("CREATE ROLE %[1]s; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT SELECT, INSERT ON schedules TO %[1]s", role))
 		t.Cleanup(func() { sqltest.Exec(t, db.Database(), fmt.Sprintf("DROP OWNED BY %[1]s; DROP ROLE %[1]s", role)) })
 		s := &Scheduler{DB: open(t, sqltest.Postgres, url+"&role="+role), Logger: sqltest.Quiet}
-		require.NoError(t, s.CreateTable(t.Context()), "what is there takes no right to create it")
+		require.NoError(t, s.CreateTable(t.Context()), "an existing table needs no CREATE privilege")
 		refused(t, s.Run(t.Context()), "permission denied")
 	})
 }
 
-// A last time that something keeps as it was is told of, and nothing is published: it would be again each minute. So is one that the clock has not reached.
-func TestATimeThatDoesNotMove(t *testing.T) {
+// If a trigger keeps last_at unchanged, nothing is published, because the run would repeat every
+// minute. A last_at in the future is reported too.
+func TestScheduler_ReportsStuckOrFutureLastTime(t *testing.T) {
 	t.Parallel()
 	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
@@ -115,20 +116,20 @@ func TestATimeThatDoesNotMove(t *testing.T) {
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: jobs, Message: stamped}}}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	now = now.Add(time.Hour)
 	for _, returned := range []string{"NULL", "OLD"} {
 		sqltest.Exec(t, db.Database(), "CREATE OR REPLACE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN "+returned+"; END'")
 		sqltest.Exec(t, db.Database(), "CREATE OR REPLACE TRIGGER keep BEFORE UPDATE ON schedules FOR EACH ROW EXECUTE FUNCTION keep()")
-		takeTurn(t, r)
+		pollOnce(t, r)
 		require.ErrorContains(t, r.entries[0].lastErr, "last_at is unchanged", returned)
 		assert.Empty(t, published(t, db.Database()))
 	}
 	sqltest.Exec(t, db.Database(), "DROP TRIGGER keep ON schedules")
-	takeTurn(t, r)
+	pollOnce(t, r)
 	require.NoError(t, r.entries[0].lastErr)
 	assert.Len(t, published(t, db.Database()), 1)
 	now = now.Add(-time.Hour)
-	takeTurn(t, r)
+	pollOnce(t, r)
 	assert.ErrorContains(t, r.entries[0].lastErr, "is in the future")
 }

@@ -10,97 +10,95 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// floorClaim is the text of a claim that takes notice of a floor.
+// floorClaim returns a claim statement that uses the floor, the position at which claims start.
 func floorClaim(params ...schema.Param) *schema.Statement { return &schema.Statement{Params: params} }
 
 func rowAt(due int64) *row { return &row{due: due, id: due} }
 
-// One look that was held up, by a lock or a pool that was used up, does not keep claims from
-// looking below the floor for long.
-func TestASlowLookIsNotTakenForACostlyOne(t *testing.T) {
+// A single scan can be slow because of a lock or an exhausted pool.
+func TestCursor_OneSlowScanDoesNotPostponeFullScans(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var f cursor
 		st := floorClaim(schema.ParamFloorID)
-		look := f.scan(st, true)
+		scan := f.scan(st, true)
 		time.Sleep(time.Minute)
-		look.found([]*row{rowAt(10)})
+		scan.found([]*row{rowAt(10)})
 
-		look = f.scan(st, true)
-		assert.NotEmpty(t, look.from)
-		assert.False(t, look.again(), "it looked just now")
-		assert.LessOrEqual(t, f.untilFullScan(), idleShare*maxCost, "whoever found nothing knows when to look again")
+		scan = f.scan(st, true)
+		assert.NotEmpty(t, scan.from)
+		assert.False(t, scan.again(), "a full scan has just run")
+		assert.LessOrEqual(t, f.untilFullScan(), idleShare*maxCost, "the wait for the next full scan is bounded")
 		time.Sleep(f.untilFullScan())
-		look = f.scan(st, true)
-		assert.True(t, look.again())
-		look.found(nil)
-		assert.Equal(t, never, f.untilFullScan(), "a queue that is empty costs no more looks")
+		scan = f.scan(st, true)
+		assert.True(t, scan.again())
+		scan.found(nil)
+		assert.Equal(t, never, f.untilFullScan(), "an empty queue needs no more full scans")
 	})
 }
 
-// A claim that found nothing above the floor looks below at once if that is cheap.
-func TestACheapLookIsNotPutOff(t *testing.T) {
+// A claim that finds no row above the floor scans below it immediately, if full scans are cheap.
+func TestCursor_CheapFullScanRunsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var f cursor
 		st := floorClaim(schema.ParamFloorID)
-		look := f.scan(st, true)
-		look.found([]*row{rowAt(10)})
-		look = f.scan(st, true)
-		assert.NotEmpty(t, look.from)
-		assert.True(t, look.again())
-		assert.Empty(t, look.from)
+		scan := f.scan(st, true)
+		scan.found([]*row{rowAt(10)})
+		scan = f.scan(st, true)
+		assert.NotEmpty(t, scan.from)
+		assert.True(t, scan.again())
+		assert.Empty(t, scan.from)
 	})
 }
 
-// A row that is set free has claims begin at its place again.
-func TestAFreedRowLowersTheFloor(t *testing.T) {
+func TestCursor_ReleasedRowLowersFloor(t *testing.T) {
 	var f cursor
 	st := floorClaim(schema.ParamFloorID)
-	look := f.scan(st, true)
-	look.found([]*row{rowAt(10), rowAt(20)})
+	scan := f.scan(st, true)
+	scan.found([]*row{rowAt(10), rowAt(20)})
 	f.lower(rowAt(15))
-	look = f.scan(st, true)
+	scan = f.scan(st, true)
 	var vs schema.Values
-	look.bind(&vs)
+	scan.bind(&vs)
 	assert.EqualValues(t, 15, vs.Floor)
 	f.lower(rowAt(30))
-	look = f.scan(st, true)
-	look.bind(&vs)
-	assert.EqualValues(t, 15, vs.Floor, "it is not raised by that")
+	scan = f.scan(st, true)
+	scan.bind(&vs)
+	assert.EqualValues(t, 15, vs.Floor, "releasing a later row does not raise the floor")
 }
 
-// A claim that was under way when a row was set free does not raise the floor above that.
-func TestAFreedRowIsNotPassedOverByAClaimUnderWay(t *testing.T) {
+// A claim that started before the release must not raise the floor above the released row.
+func TestCursor_ConcurrentClaimDoesNotSkipReleasedRow(t *testing.T) {
 	var f cursor
 	st := floorClaim(schema.ParamFloorID)
-	look := f.scan(st, true)
-	look.found([]*row{rowAt(10), rowAt(20)})
+	scan := f.scan(st, true)
+	scan.found([]*row{rowAt(10), rowAt(20)})
 	underWay := f.scan(st, true)
 	f.lower(rowAt(15))
 	underWay.found([]*row{rowAt(30)})
-	look = f.scan(st, true)
+	scan = f.scan(st, true)
 	var vs schema.Values
-	look.bind(&vs)
+	scan.bind(&vs)
 	assert.EqualValues(t, 15, vs.Floor)
-	look.found([]*row{rowAt(16), rowAt(40)})
-	look = f.scan(st, true)
-	look.bind(&vs)
-	assert.EqualValues(t, 40, vs.Floor, "one that began since has seen it")
+	scan.found([]*row{rowAt(16), rowAt(40)})
+	scan = f.scan(st, true)
+	scan.bind(&vs)
+	assert.EqualValues(t, 40, vs.Floor, "a claim that started after the release may raise the floor")
 }
 
-// Floors are kept for a few priorities and not for a table that has a new one in each row.
-func TestManyPrioritiesDoWithoutAFloor(t *testing.T) {
+// There is one floor per priority, unless the table has too many distinct priorities.
+func TestCursor_DropsFloorsBeyondMaxLevels(t *testing.T) {
 	var f cursor
 	st := floorClaim(schema.ParamFloors)
 	for i := range int64(schema.MaxLevels) {
-		look := f.scan(st, true)
-		look.found([]*row{{due: i, id: i, priority: i}})
+		scan := f.scan(st, true)
+		scan.found([]*row{{due: i, id: i, priority: i}})
 	}
-	look := f.scan(st, true)
-	assert.Len(t, look.from, schema.MaxLevels)
-	look.found([]*row{{due: 1, id: int64(1), priority: 1000}})
-	look = f.scan(st, true)
-	assert.Empty(t, look.from)
-	look.found([]*row{{due: 1, id: int64(1), priority: 1}})
+	scan := f.scan(st, true)
+	assert.Len(t, scan.from, schema.MaxLevels)
+	scan.found([]*row{{due: 1, id: int64(1), priority: 1000}})
+	scan = f.scan(st, true)
+	assert.Empty(t, scan.from)
+	scan.found([]*row{{due: 1, id: int64(1), priority: 1}})
 	assert.Empty(t, f.levels)
 }
 
@@ -108,8 +106,8 @@ func TestCursor_OneClaimRunsTheFullScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var f cursor
 		st := floorClaim(schema.ParamFloorID)
-		look := f.scan(st, true)
-		look.found([]*row{rowAt(10)})
+		scan := f.scan(st, true)
+		scan.found([]*row{rowAt(10)})
 		time.Sleep(fullScanEvery)
 		assert.Empty(t, f.scan(st, false).from, "a poll leaves the scan to a claim")
 		assert.Empty(t, f.scan(st, true).from)
@@ -125,12 +123,12 @@ func TestCursor_SlowFullScansKeepTheirShareOfTheTime(t *testing.T) {
 		const cost, length = 4 * time.Second, time.Hour
 		var scanning time.Duration
 		for began := time.Now(); time.Since(began) < length; time.Sleep(time.Second) {
-			look := f.scan(st, true)
-			if len(look.from) == 0 {
+			scan := f.scan(st, true)
+			if len(scan.from) == 0 {
 				time.Sleep(cost)
 				scanning += cost
 			}
-			look.found([]*row{rowAt(10)})
+			scan.found([]*row{rowAt(10)})
 		}
 		assert.InEpsilon(t, length/busyShare, scanning, 0.1)
 	})

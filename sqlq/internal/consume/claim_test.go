@@ -15,19 +15,18 @@ import (
 
 var errGone = errors.New("nobody answers")
 
-// gone is a runner whose server is away.
-type gone struct{ runner }
+// unreachableRunner is a runner whose server does not respond.
+type unreachableRunner struct{ runner }
 
-func (gone) run(context.Context, func(driver.Execer) error) error { return errGone }
+func (unreachableRunner) run(context.Context, func(driver.Execer) error) error { return errGone }
 
-// A claim that took too long is told as one that waited for a lock only if the server answers at all.
-func TestAClaimThatGotNoAnswer(t *testing.T) {
-	s := newClaims(&core{queue: &Queue{DB: &Database{Dialect: silent{}}}, run: gone{}})
+func TestClaim_TimeoutOnUnreachableServerIsNoLockWait(t *testing.T) {
+	s := newClaims(&core{queue: &Queue{DB: &Database{Dialect: noReplyDialect{}}}, run: unreachableRunner{}})
 	_, err := s.isolate(t.Context(), 1, scope{}, ErrWaited)
 	assert.Equal(t, errGone, err)
 }
 
-// timedHolder notes how long its claims may take.
+// timedHolder records the time limit of each claim.
 type timedHolder struct {
 	holder
 	most []time.Duration
@@ -38,8 +37,7 @@ func (h *timedHolder) claim(ctx context.Context, _ int, _ scope) ([]*row, error)
 	return nil, nil
 }
 
-// Claims that got more time, as the server was slow, have the usual one again once it is not.
-func TestClaimsHaveTheUsualTimeAgainAfterASlowServer(t *testing.T) {
+func TestClaim_TimeLimitResetsAfterSlowServer(t *testing.T) {
 	h := &timedHolder{}
 	s := newClaims(&core{layout: &schema.Layout{}, quarantine: &quarantine{}, holder: h})
 	s.slow.Store(2)

@@ -12,41 +12,41 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// answering is a dialect whose errors say themselves what they are.
-type answering struct{ schema.Dialect }
+// fakeDialect classifies each fakeError by the error's own fields.
+type fakeDialect struct{ schema.Dialect }
 
-type said struct {
+type fakeError struct {
 	answer schema.Answer
 	reason string
 }
 
-func (e said) Error() string { return e.reason }
+func (e fakeError) Error() string { return e.reason }
 
-func (answering) Answer(err error) (schema.Answer, string) {
-	var e said
+func (fakeDialect) Answer(err error) (schema.Answer, string) {
+	var e fakeError
 	errors.As(err, &e)
 	return e.answer, e.reason
 }
 
-// What is at fault is found, whatever its code, and each of the others is done once.
-func TestApart(t *testing.T) {
-	db := &Database{Dialect: answering{}}
-	refused := said{schema.Refused, "a constraint"}
-	deadlock := said{schema.Away, "a deadlock"}
-	gone := said{}
+// The error code does not matter, and every other item is executed exactly once.
+func TestBisect_IsolatesFailingItems(t *testing.T) {
+	db := &Database{Dialect: fakeDialect{}}
+	refused := fakeError{schema.Refused, "a constraint"}
+	deadlock := fakeError{schema.Away, "a deadlock"}
+	noReply := fakeError{}
 	for _, c := range []struct {
 		name string
 		n    int
 		bad  []int
 		err  error
-		left []int // what was not done
-		most int   // calls
+		left []int // the items that fail
+		most int   // the maximum number of calls
 	}{
 		{"one of many", 512, []int{300}, refused, []int{300}, 20},
 		{"the code says away", 16, []int{0, 7, 8, 15}, deadlock, []int{0, 7, 8, 15}, 24},
 		{"all", 5, []int{0, 1, 2, 3, 4}, refused, []int{0, 1, 2, 3, 4}, 10},
 		{"all, and the code says away", 512, seq(0, 512), deadlock, seq(0, 512), 3 * maxAlike},
-		{"no answer", 16, []int{3}, gone, seq(0, 16), 0},
+		{"no answer", 16, []int{3}, noReply, seq(0, 16), 0},
 		{"one alone", 1, []int{0}, refused, []int{0}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -85,19 +85,19 @@ func seq(from, to int) []int {
 	return all
 }
 
-// withSavepoints is [answering] with the usual savepoints.
-type withSavepoints struct{ answering }
+// withSavepoints is a [fakeDialect] with standard savepoints.
+type withSavepoints struct{ fakeDialect }
 
 func (withSavepoints) Savepoint(name string) (set, back, let string) {
 	return schema.Plain{}.Savepoint(name)
 }
 
-// refusingTx is a transaction that refuses the first step behind a savepoint. It is a fake: no real database
-// can be made to answer in the very moment before a context ends.
+// refusingTx is a transaction that rejects the first step after a savepoint. It is a fake, because
+// a real database cannot be made to reply just before a context ends.
 type refusingTx struct {
 	driver.Execer
 	refusal error
-	then    func() // when it has answered
+	then    func() // called after the rejection
 }
 
 func (tx refusingTx) Batch(context.Context, []driver.Step) error {
@@ -107,10 +107,11 @@ func (tx refusingTx) Batch(context.Context, []driver.Step) error {
 
 func (refusingTx) Exec(ctx context.Context, _ string, _ ...any) (int64, error) { return 0, ctx.Err() }
 
-// A refusal costs the caller's transaction nothing, unless the context ends before the way back to the savepoint. The error is the context's then.
-func TestAContextThatEndsBehindASavepointIsNamed(t *testing.T) {
+// A rejected step normally leaves the caller's transaction usable. If the context ends before the
+// rollback to the savepoint, the error reports the cancellation and the aborted transaction.
+func TestWithin_ReportsCancellationBeforeSavepointRollback(t *testing.T) {
 	db := &Database{Dialect: withSavepoints{}}
-	refusal := said{schema.Refused, "a constraint"}
+	refusal := fakeError{schema.Refused, "a constraint"}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 
@@ -121,5 +122,5 @@ func TestAContextThatEndsBehindASavepointIsNamed(t *testing.T) {
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.ErrorIs(t, err, refusal)
 	assert.ErrorIs(t, err, ErrTxAborted)
-	assert.False(t, db.Refuses(err), "no other row goes in that transaction")
+	assert.False(t, db.Refuses(err), "the transaction cannot be used for other rows")
 }

@@ -78,7 +78,7 @@ func TestGroupCommit_GroupsCallsThatArriveDuringACommit(t *testing.T) {
 		failed := errors.New("failed")
 		group.end <- failed
 		assert.Equal(t, []error{failed, failed}, []error{<-second, <-third})
-		assert.Zero(t, time.Since(began), "nobody waited for a timer")
+		assert.Zero(t, time.Since(began), "no call waited for a timer")
 	})
 }
 

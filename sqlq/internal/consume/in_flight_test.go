@@ -14,9 +14,9 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// On a slow database one renewal follows the other without a gap. A settlement of many rows
-// waits for the one that is under way, and for no other. There is no database here: a renewal is a time in which it has its rows.
-func TestASettlementWaitsForOneRenewal(t *testing.T) {
+// On a slow database, renewals run back to back. Settling many rows must wait only for the current
+// renewal. A sleep stands in for the database.
+func TestInFlight_SettlementWaitsForOnlyOneRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const renewal = time.Second
 		s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
@@ -46,7 +46,7 @@ func TestASettlementWaitsForOneRenewal(t *testing.T) {
 		assert.Equal(t, len(batch), len(jobs), "rows that may be settled")
 		assert.Equal(t, renewal, time.Since(s.epoch))
 
-		// What could not be settled is renewed again.
+		// Rows that failed to settle are renewed again.
 		for i := range jobs {
 			jobs[i].s.Err = errors.New("the database is away")
 		}
@@ -56,8 +56,8 @@ func TestASettlementWaitsForOneRenewal(t *testing.T) {
 	})
 }
 
-// A row is found by its id for as long as it is in work, and of two with one id the later. Nothing is kept of those that have left.
-func TestRowsInWorkAreFoundByID(t *testing.T) {
+// If two rows share an id, find returns the later one. Finished rows leave no entries behind.
+func TestInFlight_FindsRowsByID(t *testing.T) {
 	for name, id := range map[string]func(n byte) any{
 		"numbers": func(n byte) any { return int64(n) },
 		"bytes":   func(n byte) any { return []byte{n} },
@@ -83,16 +83,16 @@ func TestRowsInWorkAreFoundByID(t *testing.T) {
 			assert.True(t, w.find(id(1)) == renewed, "a row that was renewed")
 			assert.True(t, w.find(lost.id) == nil, "a row that is lost")
 
-			anew := claim(1, 2)
-			assert.True(t, renewed.again, "the row was claimed anew")
+			reclaimed := claim(1, 2)
+			assert.True(t, renewed.again, "the row was claimed again")
 			end(renewed)
-			assert.True(t, w.find(id(1)) == anew, "the end of the earlier delivery is not that of the later")
+			assert.True(t, w.find(id(1)) == reclaimed, "ending the earlier delivery keeps the later one")
 
 			another := claim(1, 1)
-			assert.False(t, anew.again, "another message has got the id")
+			assert.False(t, reclaimed.again, "a different message has reused the id")
 			assert.True(t, w.find(id(1)) == another)
 
-			end(anew)
+			end(reclaimed)
 			end(another)
 			claim(3, 1)
 			assert.Len(t, w.takeAll(), 1)

@@ -13,27 +13,27 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// hearing is a bell of which only that is asked.
-type hearing struct {
+// fakeBell is a Bell that implements only Hears.
+type fakeBell struct {
 	Bell
 	hears bool
 }
 
-func (h *hearing) Hears() bool { return h.hears }
+func (h *fakeBell) Hears() bool { return h.hears }
 
-// Looks are rare as long as others tell of what they put there. One that finds what nobody told of has them come often again for a while.
-func TestLooksAreRareWhileOthersTell(t *testing.T) {
+// A poll that finds an unannounced row restores fast polling for fastPollWindow.
+func TestPoll_SlowsDownWhileNotificationsWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := &Database{Poll: 500 * time.Millisecond}
-		bell := &hearing{hears: true}
+		bell := &fakeBell{hears: true}
 		shared := &Shared{Bell: bell}
-		assert.Equal(t, db.Poll, db.pollInterval(&Shared{}), "nobody tells")
+		assert.Equal(t, db.Poll, db.pollInterval(&Shared{}), "no notifications are configured")
 		assert.Equal(t, notifiedPoll, db.pollInterval(shared))
 		bell.hears = false
-		assert.Equal(t, db.Poll, db.pollInterval(shared), "nobody listens")
+		assert.Equal(t, db.Poll, db.pollInterval(shared), "the listener is down")
 		db.noteUnannounced(shared)
 		bell.hears = true
-		assert.Equal(t, notifiedPoll, db.pollInterval(shared), "what is found while nobody listens says nothing of others")
+		assert.Equal(t, notifiedPoll, db.pollInterval(shared), "a row found while the listener is down does not count as unannounced")
 		db.noteUnannounced(shared)
 		assert.Equal(t, db.Poll, db.pollInterval(shared))
 		time.Sleep(fastPollWindow)
@@ -43,23 +43,23 @@ func TestLooksAreRareWhileOthersTell(t *testing.T) {
 	})
 }
 
-// asked is a database that answers a round by a function.
-type asked struct {
+// stubDB answers each query by calling a function.
+type stubDB struct {
 	driver.DB
 	answer func(context.Context) error
 }
 
-func (a asked) Query(ctx context.Context, _ string, _ ...any) (driver.Rows, error) {
+func (a stubDB) Query(ctx context.Context, _ string, _ ...any) (driver.Rows, error) {
 	return nil, a.answer(ctx)
 }
 
-// silent is a dialect whose errors are no answers.
-type silent struct{ schema.Dialect }
+// noReplyDialect treats every error as a missing reply from the server.
+type noReplyDialect struct{ schema.Dialect }
 
-func (silent) Answer(error) (schema.Answer, string) { return schema.Away, "" }
+func (noReplyDialect) Answer(error) (schema.Answer, string) { return schema.Away, "" }
 
-func roundOf(poll time.Duration, n int, answer func(context.Context) error) *tablePoller {
-	r := &tablePoller{db: &Database{DB: asked{answer: answer}, Dialect: silent{}, Poll: poll}, shared: &Shared{}, ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
+func newTestPoller(poll time.Duration, n int, answer func(context.Context) error) *tablePoller {
+	r := &tablePoller{db: &Database{DB: stubDB{answer: answer}, Dialect: noReplyDialect{}, Poll: poll}, shared: &Shared{}, ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
 	for range n {
 		c := &core{queue: &Queue{}}
 		r.consumers[&consumer{session: &session{settler: &settler{core: c}}, sleeper: newSleeper()}] = true
@@ -67,40 +67,42 @@ func roundOf(poll time.Duration, n int, answer func(context.Context) error) *tab
 	return r
 }
 
-// If a server is too slow for one look for all, each queue looks by itself; if there is none, one finds that out.
-func TestWhoLooksIfARoundHasNoAnswer(t *testing.T) {
+// If the shared poll times out, every consumer polls for itself. If the server is unreachable, only
+// one consumer does.
+func TestPoller_FallsBackWhenSharedPollFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for want, answer := range map[int]func(context.Context) error{
 			3: func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 			1: func(context.Context) error { return errors.New("away") },
 		} {
-			r := roundOf(time.Second, 3, answer)
+			r := newTestPoller(time.Second, 3, answer)
 			assert.Len(t, r.dueConsumers(r.idle(), 0, schema.HoldGroup), want)
 		}
 	})
 }
 
-// A look that spares the pool its ping may meet a dead connection. It is made again then, with the ping.
-func TestALookWithoutAPingIsMadeAgain(t *testing.T) {
+// A poll that skips the pool's ping may get a dead connection, so it is repeated with the ping.
+func TestPoller_RepeatsPollThatSkippedPing(t *testing.T) {
 	for hears, want := range map[bool][]bool{true: {true, false}, false: {false}} {
 		var spared []bool
-		r := roundOf(time.Second, 1, func(ctx context.Context) error {
+		r := newTestPoller(time.Second, 1, func(ctx context.Context) error {
 			spared = append(spared, driver.Repeated(ctx))
 			return errors.New("away")
 		})
-		r.shared.Bell = &hearing{hears: hears}
+		r.shared.Bell = &fakeBell{hears: hears}
 		r.dueConsumers(r.idle(), 0, schema.HoldGroup)
-		assert.Equal(t, want, spared, "others tell: %v", hears)
+		assert.Equal(t, want, spared, "listening: %v", hears)
 	}
 }
 
-// Between two looks there is a pause, however long they take. What may have been missed during one makes for another at once.
-func TestTheRestOfARoundBeginsWithItsEnd(t *testing.T) {
+// Even slow polls have a pause between them. Only a missed notification during a poll starts the
+// next one immediately.
+func TestPoller_IntervalStartsWhenPollEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r *tablePoller
 		var ended time.Time
 		var rests []time.Duration
-		r = roundOf(time.Second, 1, func(context.Context) error {
+		r = newTestPoller(time.Second, 1, func(context.Context) error {
 			if !ended.IsZero() {
 				rests = append(rests, time.Since(ended))
 			}
@@ -121,8 +123,7 @@ func TestTheRestOfARoundBeginsWithItsEnd(t *testing.T) {
 	})
 }
 
-// A session that no round looks for hears by itself that something may have been missed.
-func TestWhoLooksAloneHearsOfWhatWasMissed(t *testing.T) {
+func TestSleeper_WithoutPollerWakesOnMissedNotification(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared := &Shared{}
 		s := newSleeper()

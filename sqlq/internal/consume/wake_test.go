@@ -11,20 +11,19 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// asleep runs a sleep of the given length and returns how long it lasted and
-// whether the sleeper was told.
-func asleep(s *sleeper, length time.Duration) (time.Duration, bool, error) {
+// timeSleep sleeps for at most length. It returns the time slept and whether the sleeper was woken.
+func timeSleep(s *sleeper, length time.Duration) (time.Duration, bool, error) {
 	start := time.Now()
-	told, err := s.sleep(context.Background(), nil, start.Add(length))
-	return time.Since(start), told, err
+	woken, err := s.sleep(context.Background(), nil, start.Add(length))
+	return time.Since(start), woken, err
 }
 
-func TestASleeperSleepsUntilItsTimeOrUntilItIsTold(t *testing.T) {
+func TestSleeper_SleepsUntilDeadlineOrWake(t *testing.T) {
 	for _, c := range []struct {
 		name  string
-		wakes map[time.Duration]time.Duration // at which time: to look after how long
+		wakes map[time.Duration]time.Duration // the time of each wake call, and the delay that it requests
 		lasts time.Duration
-		told  bool
+		woken bool
 	}{
 		{"nobody tells it", nil, time.Hour, false},
 		{"told to look now", map[time.Duration]time.Duration{time.Minute: 0}, time.Minute, true},
@@ -42,17 +41,17 @@ func TestASleeperSleepsUntilItsTimeOrUntilItIsTold(t *testing.T) {
 				for at, after := range c.wakes {
 					time.AfterFunc(at, func() { h.wake(l, after) })
 				}
-				lasted, told, err := asleep(s, time.Hour)
+				lasted, woken, err := timeSleep(s, time.Hour)
 				assert.NoError(t, err)
 				assert.Equal(t, c.lasts, lasted)
-				assert.Equal(t, c.told, told)
+				assert.Equal(t, c.woken, woken)
 			})
 		})
 	}
 }
 
-// A consumer whose looks take longer than a Poll is told of the next before each sleep.
-func TestASleeperThatIsAlwaysToldToLookEnds(t *testing.T) {
+// A consumer whose polls take longer than Poll has a wake-up pending before every sleep.
+func TestSleeper_StopsDespitePendingWake(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	s := newSleeper()
@@ -65,7 +64,7 @@ func TestASleeperThatIsAlwaysToldToLookEnds(t *testing.T) {
 	assert.ErrorIs(t, err, errStopped)
 }
 
-func TestASleeperDoesNotMissWhatItIsToldWhileAwake(t *testing.T) {
+func TestSleeper_KeepsWakeReceivedWhileAwake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hub
 		s := newSleeper()
@@ -73,41 +72,42 @@ func TestASleeperDoesNotMissWhatItIsToldWhileAwake(t *testing.T) {
 		h.join(l, s)
 		s.clear()
 		h.wake(l, 0) // while a claim is under way
-		lasted, told, _ := asleep(s, time.Hour)
-		assert.True(t, told)
+		lasted, woken, _ := timeSleep(s, time.Hour)
+		assert.True(t, woken)
 		assert.Zero(t, lasted)
 		s.clear() // the claim that follows
-		lasted, told, _ = asleep(s, time.Hour)
-		assert.False(t, told)
+		lasted, woken, _ = timeSleep(s, time.Hour)
+		assert.False(t, woken)
 		assert.Equal(t, time.Hour, lasted)
 
 		h.wake(l, time.Minute)
-		s.clear() // a claim before that time leaves it standing
-		lasted, told, _ = asleep(s, time.Hour)
-		assert.True(t, told)
+		s.clear() // an earlier claim does not cancel the delayed wake-up
+		lasted, woken, _ = timeSleep(s, time.Hour)
+		assert.True(t, woken)
 		assert.Equal(t, time.Minute, lasted)
 	})
 }
 
-func TestASleeperHearsOfItsOwnQueueOnly(t *testing.T) {
+func TestSleeper_WakesOnlyForItsQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hub
 		s := newSleeper()
 		h.join(schema.QueueKey{Table: "t", Group: "a"}, s)
 		h.wake(schema.QueueKey{Table: "t", Group: "b"}, 0)
 		h.wake(schema.QueueKey{Table: "u", Group: "a"}, 0)
-		_, told, _ := asleep(s, time.Minute)
-		assert.False(t, told)
+		_, woken, _ := timeSleep(s, time.Minute)
+		assert.False(t, woken)
 		h.leave(schema.QueueKey{Table: "t", Group: "a"}, s)
 		h.wake(schema.QueueKey{Table: "t", Group: "a"}, 0)
-		_, told, _ = asleep(s, time.Minute)
-		assert.False(t, told)
+		_, woken, _ = timeSleep(s, time.Minute)
+		assert.False(t, woken)
 		assert.Empty(t, h.sleepers)
 	})
 }
 
-// A row of a transaction that nobody tells the end of is looked for after twice the time each time, until a Poll would find it.
-func TestARowThatIsNotCommittedYetIsLookedFor(t *testing.T) {
+// The sleeper cannot see when the publishing transaction commits. It polls at doubling intervals
+// until they reach Poll.
+func TestSleeper_PollsWithBackoffForUncommittedRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const poll = 500 * time.Millisecond
 		var h hub
@@ -116,19 +116,18 @@ func TestARowThatIsNotCommittedYetIsLookedFor(t *testing.T) {
 		h.join(l, s)
 		put := time.Now().Add(200 * time.Millisecond)
 		time.AfterFunc(time.Until(put), func() { h.expect(l) })
-		var looks []int64
+		var polls []int64
 		for time.Since(put) < 3*poll {
-			_, told, err := asleep(s, poll)
+			_, woken, err := timeSleep(s, poll)
 			assert.NoError(t, err)
-			assert.False(t, told)
-			looks = append(looks, time.Since(put).Milliseconds())
+			assert.False(t, woken)
+			polls = append(polls, time.Since(put).Milliseconds())
 		}
-		assert.Equal(t, []int64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1012, 1512}, looks)
+		assert.Equal(t, []int64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1012, 1512}, polls)
 	})
 }
 
-// Many transactions, one right after the other, do not put off the look for the first.
-func TestTransactionsDoNotPutOffTheLookForThoseBefore(t *testing.T) {
+func TestSleeper_LaterTransactionsDoNotPostponePoll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h hub
 		s := newSleeper()
@@ -140,14 +139,14 @@ func TestTransactionsDoNotPutOffTheLookForThoseBefore(t *testing.T) {
 				h.expect(l)
 			}
 		}()
-		lasted, _, err := asleep(s, time.Hour)
+		lasted, _, err := timeSleep(s, time.Hour)
 		assert.NoError(t, err)
 		assert.Equal(t, firstPoll/4+firstPoll, lasted)
 		time.Sleep(time.Second)
 	})
 }
 
-func TestASleepEndsWithItsContextAndWithStop(t *testing.T) {
+func TestSleeper_EndsOnContextOrStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		time.AfterFunc(time.Second, cancel)
@@ -160,38 +159,37 @@ func TestASleepEndsWithItsContextAndWithStop(t *testing.T) {
 	})
 }
 
-// Who tells of a row tells of that alone, unless it says that more may come: then it is looked for.
-func TestOneLookForARowThatIsToldOf(t *testing.T) {
+func TestWakeIf_PollsAgainOnlyIfMoreMayFollow(t *testing.T) {
 	for more, lasts := range map[bool]time.Duration{false: time.Hour, true: firstPoll} {
 		synctest.Test(t, func(t *testing.T) {
 			var all Shared
 			s := newSleeper()
 			all.hub.join(schema.QueueKey{Table: "t"}, s)
 			all.WakeIf(more, func(_, table, _ string) bool { return table == "t" })
-			lasted, told, err := asleep(s, time.Hour)
+			lasted, woken, err := timeSleep(s, time.Hour)
 			assert.NoError(t, err)
-			assert.True(t, told)
+			assert.True(t, woken)
 			assert.Zero(t, lasted)
 			s.clear()
-			lasted, _, err = asleep(s, time.Hour)
+			lasted, _, err = timeSleep(s, time.Hour)
 			assert.NoError(t, err)
 			assert.Equal(t, lasts, lasted)
 		})
 	}
 }
 
-// What a transaction put there is looked for a few times, also by who sleeps until others say that there is something.
-func TestLooksForATransactionEnd(t *testing.T) {
+// A sleeper that otherwise relies on notifications also polls for the row, but only a few times.
+func TestSleeper_LimitsPollsForUncommittedRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSleeper()
 		s.expectFor = notifiedPoll
 		s.expect(time.Now())
-		looks := 0
+		polls := 0
 		ctx := t.Context()
-		for began := time.Now(); time.Since(began) < 24*time.Hour; looks++ {
+		for began := time.Now(); time.Since(began) < 24*time.Hour; polls++ {
 			_, err := s.sleep(ctx, nil, time.Now().Add(24*time.Hour))
 			assert.NoError(t, err)
 		}
-		assert.Equal(t, 15, looks, "1 ms to 8 s, and one after a day")
+		assert.Equal(t, 15, polls, "1 ms to 8 s, and one after a day")
 	})
 }

@@ -16,11 +16,10 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// tape is a fake database: it keeps what was committed, transaction by
-// transaction. Its statements are words. The writer is tested on it, because a real
-// database cannot be made to fail at a given step.
-type tape struct {
-	begin  func() error // what Begin does first
+// fakeDB records the statements of each committed transaction. The statements are plain words. The
+// writer tests use a fake because a real database cannot be made to fail at a given step.
+type fakeDB struct {
+	begin  func() error // called at the start of Begin
 	commit func() error
 
 	mu     sync.Mutex // guards the fields below
@@ -28,52 +27,52 @@ type tape struct {
 	conns  int // open now
 }
 
-func (d *tape) Conn(context.Context) (driver.Conn, error) {
+func (d *fakeDB) Conn(context.Context) (driver.Conn, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.conns++
-	return &tapeConn{d: d}, nil
+	return &fakeConn{d: d}, nil
 }
 
-func (d *tape) committed() [][]string {
+func (d *fakeDB) committed() [][]string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Clone(d.groups)
 }
 
-type tapeConn struct {
+type fakeConn struct {
 	driver.Conn
-	d *tape
+	d *fakeDB
 }
 
-func (c *tapeConn) Begin(context.Context, ...driver.Step) (driver.Tx, error) {
+func (c *fakeConn) Begin(context.Context, ...driver.Step) (driver.Tx, error) {
 	if c.d.begin != nil {
 		if err := c.d.begin(); err != nil {
 			return nil, err
 		}
 	}
-	return &tapeTx{d: c.d}, nil
+	return &fakeTx{d: c.d}, nil
 }
 
-func (c *tapeConn) Close() error {
+func (c *fakeConn) Close() error {
 	c.d.mu.Lock()
 	defer c.d.mu.Unlock()
 	c.d.conns--
 	return nil
 }
 
-type tapeTx struct {
+type fakeTx struct {
 	driver.Tx
-	d    *tape
+	d    *fakeDB
 	said []string
 }
 
-func (x *tapeTx) Exec(_ context.Context, sql string, _ ...any) (int64, error) {
+func (x *fakeTx) Exec(_ context.Context, sql string, _ ...any) (int64, error) {
 	x.said = append(x.said, sql)
 	return 1, nil
 }
 
-func (x *tapeTx) Commit(context.Context, []driver.Step, []driver.Step) error {
+func (x *fakeTx) Commit(context.Context, []driver.Step, []driver.Step) error {
 	if x.d.commit != nil {
 		if err := x.d.commit(); err != nil {
 			return driver.Unsure(err)
@@ -85,43 +84,42 @@ func (x *tapeTx) Commit(context.Context, []driver.Step, []driver.Step) error {
 	return nil
 }
 
-func (x *tapeTx) Rollback(context.Context) error { return nil }
+func (x *fakeTx) Rollback(context.Context) error { return nil }
 
-func (d *tape) Exec(context.Context, string, ...any) (int64, error) { panic("not used") }
+func (d *fakeDB) Exec(context.Context, string, ...any) (int64, error) { panic("not used") }
 
-func (d *tape) Query(context.Context, string, ...any) (driver.Rows, error) { panic("not used") }
+func (d *fakeDB) Query(context.Context, string, ...any) (driver.Rows, error) { panic("not used") }
 
-func (d *tape) Batch(context.Context, []driver.Step) error { panic("not used") }
+func (d *fakeDB) Batch(context.Context, []driver.Step) error { panic("not used") }
 
-// say is a unit of work that says a word.
-func say(word string) func(driver.Execer) error {
+// execWord returns a unit of work that executes word as a statement.
+func execWord(word string) func(driver.Execer) error {
 	return func(ex driver.Execer) error {
 		_, err := ex.Exec(context.Background(), word)
 		return err
 	}
 }
 
-// What comes while a transaction is open joins it.
-func TestUnitsThatMeetShareATransaction(t *testing.T) {
+func TestWriter_ConcurrentUnitsShareTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &tape{}
+		d := &fakeDB{}
 		w := &writer{db: d, gate: driver.NewGate()}
 		inside := make(chan struct{})
-		goOn := make(chan struct{})
+		proceed := make(chan struct{})
 		var all sync.WaitGroup
 		all.Go(func() {
 			assert.NoError(t, w.run(t.Context(), func(ex driver.Execer) error {
 				close(inside)
-				<-goOn
-				return say("first")(ex)
+				<-proceed
+				return execWord("first")(ex)
 			}))
 		})
 		<-inside
 		for i := range 3 {
-			all.Go(func() { assert.NoError(t, w.run(t.Context(), say(fmt.Sprint(i)))) })
+			all.Go(func() { assert.NoError(t, w.run(t.Context(), execWord(fmt.Sprint(i)))) })
 		}
 		synctest.Wait()
-		close(goOn)
+		close(proceed)
 		all.Wait()
 		groups := d.committed()
 		require.Len(t, groups, 1)
@@ -131,28 +129,27 @@ func TestUnitsThatMeetShareATransaction(t *testing.T) {
 	})
 }
 
-// A unit that fails is undone alone: the others of its transaction go through.
-func TestAUnitThatFailsDoesNotTakeTheOthersWithIt(t *testing.T) {
+func TestWriter_FailingUnitDoesNotFailOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &tape{}
+		d := &fakeDB{}
 		w := &writer{db: d}
 		inside := make(chan struct{})
-		goOn := make(chan struct{})
+		proceed := make(chan struct{})
 		boom := errors.New("boom")
 		var all sync.WaitGroup
 		var once sync.Once
 		all.Go(func() {
 			assert.NoError(t, w.run(t.Context(), func(ex driver.Execer) error {
-				once.Do(func() { close(inside); <-goOn })
-				return say("first")(ex)
+				once.Do(func() { close(inside); <-proceed })
+				return execWord("first")(ex)
 			}))
 		})
 		<-inside
 		all.Go(func() { assert.ErrorIs(t, w.run(t.Context(), func(driver.Execer) error { return boom }), boom) })
 		synctest.Wait()
-		all.Go(func() { assert.NoError(t, w.run(t.Context(), say("last"))) })
+		all.Go(func() { assert.NoError(t, w.run(t.Context(), execWord("last"))) })
 		synctest.Wait()
-		close(goOn)
+		close(proceed)
 		all.Wait()
 		assert.ElementsMatch(t, []string{"first", "last"}, slices.Concat(d.committed()...))
 		require.NoError(t, w.close())
@@ -160,54 +157,53 @@ func TestAUnitThatFailsDoesNotTakeTheOthersWithIt(t *testing.T) {
 	})
 }
 
-// A commit without an answer is unknown to all who shared it, and run again for none.
-func TestACommitWithoutAnAnswerIsUnknownToAll(t *testing.T) {
+// No unit is run again.
+func TestWriter_LostCommitReplyIsUnsureForAllUnits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := errors.New("lost")
-		d := &tape{commit: func() error { return lost }}
+		d := &fakeDB{commit: func() error { return lost }}
 		w := &writer{db: d}
 		inside := make(chan struct{})
-		goOn := make(chan struct{})
+		proceed := make(chan struct{})
 		runs := 0
 		var all sync.WaitGroup
 		all.Go(func() {
 			err := w.run(t.Context(), func(driver.Execer) error {
 				runs++
 				close(inside)
-				<-goOn
+				<-proceed
 				return nil
 			})
 			assert.True(t, driver.IsUnsure(err), "%v", err)
 		})
 		<-inside
 		all.Go(func() {
-			err := w.run(t.Context(), say("x"))
+			err := w.run(t.Context(), execWord("x"))
 			assert.True(t, driver.IsUnsure(err), "%v", err)
 			assert.ErrorIs(t, err, lost)
 		})
 		synctest.Wait()
-		close(goOn)
+		close(proceed)
 		all.Wait()
 		assert.Equal(t, 1, runs)
 		require.NoError(t, w.close())
 	})
 }
 
-// A transaction that cannot begin fails for all who wait for it: none waits once more.
-func TestABeginThatFailsFailsForAllWhoWait(t *testing.T) {
+func TestWriter_FailedBeginFailsAllWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begins := 0
 		busy := errors.New("busy")
-		d := &tape{begin: func() error {
+		d := &fakeDB{begin: func() error {
 			begins++
-			time.Sleep(5 * time.Second) // as long as the database is patient
+			time.Sleep(5 * time.Second) // the database's busy timeout
 			return busy
 		}}
 		w := &writer{db: d}
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 5 {
-			all.Go(func() { assert.ErrorIs(t, w.run(t.Context(), say("x")), busy) })
+			all.Go(func() { assert.ErrorIs(t, w.run(t.Context(), execWord("x")), busy) })
 		}
 		all.Wait()
 		assert.Equal(t, 5*time.Second, time.Since(start))
@@ -216,11 +212,10 @@ func TestABeginThatFailsFailsForAllWhoWait(t *testing.T) {
 	})
 }
 
-// Who waits for the gate or for another's transaction stops waiting with its context.
-func TestAUnitStopsWaitingWithItsContext(t *testing.T) {
+func TestWriter_WaitEndsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gate := driver.NewGate()
-		d := &tape{}
+		d := &fakeDB{}
 		w := &writer{db: d, gate: gate}
 		require.NoError(t, driver.LockGate(t.Context(), gate))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -228,30 +223,29 @@ func TestAUnitStopsWaitingWithItsContext(t *testing.T) {
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 3 { // the first waits for the gate, the others for the first
-			all.Go(func() { assert.ErrorIs(t, w.run(ctx, say("never")), context.DeadlineExceeded) })
+			all.Go(func() { assert.ErrorIs(t, w.run(ctx, execWord("never")), context.DeadlineExceeded) })
 		}
 		all.Wait()
 		assert.Equal(t, time.Second, time.Since(start))
 		driver.UnlockGate(gate)
-		require.NoError(t, w.run(t.Context(), say("after")))
+		require.NoError(t, w.run(t.Context(), execWord("after")))
 		assert.Equal(t, [][]string{{"after"}}, d.committed())
 		require.NoError(t, w.close())
 	})
 }
 
-// Who waits for a transaction that does not end stops waiting with its context,
-// and its work is not done.
-func TestAUnitThatHasNotBegunIsWithdrawn(t *testing.T) {
+// A unit whose context ends while it waits for a stalled transaction is never run.
+func TestWriter_WithdrawsCancelledUnit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := &tape{begin: func() error { time.Sleep(time.Minute); return nil }}
+		d := &fakeDB{begin: func() error { time.Sleep(time.Minute); return nil }}
 		w := &writer{db: d}
 		var all sync.WaitGroup
-		all.Go(func() { assert.NoError(t, w.run(t.Context(), say("first"))) })
+		all.Go(func() { assert.NoError(t, w.run(t.Context(), execWord("first"))) })
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		start := time.Now()
-		assert.ErrorIs(t, w.run(ctx, say("never")), context.DeadlineExceeded)
+		assert.ErrorIs(t, w.run(ctx, execWord("never")), context.DeadlineExceeded)
 		assert.Equal(t, time.Second, time.Since(start))
 		all.Wait()
 		assert.Equal(t, [][]string{{"first"}}, d.committed())
@@ -259,10 +253,10 @@ func TestAUnitThatHasNotBegunIsWithdrawn(t *testing.T) {
 	})
 }
 
-// Many at once, with contexts that end at any time: each unit that succeeded is
-// committed exactly once, no other is, and nobody waits for ever.
-func TestTheWriterUnderLoad(t *testing.T) {
-	d := &tape{}
+// Units run concurrently with random cancellations. Exactly the successful units are committed, and
+// no call hangs.
+func TestWriter_CommitsEachUnitOnceUnderLoad(t *testing.T) {
+	d := &fakeDB{}
 	w := &writer{db: d, gate: driver.NewGate()}
 	var mu sync.Mutex
 	want := map[string]int{}
@@ -279,7 +273,7 @@ func TestTheWriterUnderLoad(t *testing.T) {
 					if i%11 == 0 {
 						return errors.New("boom")
 					}
-					return say(word)(ex)
+					return execWord(word)(ex)
 				})
 				cancel()
 				if err == nil {

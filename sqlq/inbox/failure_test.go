@@ -27,71 +27,72 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// This file has the database in trouble, and handlers that do what they should not.
+// This file tests database failures and misbehaving handlers.
 
-// everyServer runs a test on a database behind a proxy; direct leads past that.
+// everyServer runs a test on each database server. db connects through a fault proxy, and direct
+// bypasses it.
 func everyServer(t *testing.T, test func(t *testing.T, direct, db *database, line *faults.Line)) {
 	everyKind(t, func(t *testing.T, direct *database) {
 		if direct.kind == sqltest.SQLite {
 			t.Skip("it has no server")
 		}
 		line := faults.Proxy(t, direct.url)
-		db, err := open(direct.way, line.URL())
+		db, err := open(direct.variant, line.URL())
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, db.close()) })
 		test(t, direct, db, line)
 	})
 }
 
-// A commit whose answer is lost is found out about by the mark: the handler is not called again, and no attempt is spent.
-func TestTheAnswerOfACommitIsLost(t *testing.T) {
+// The mark shows that the commit succeeded, so the handler does not run again and no attempt is
+// used.
+func TestHandle_ResolvesLostCommitReplyByMark(t *testing.T) {
 	t.Parallel()
 	everyServer(t, func(t *testing.T, direct, db *database, line *faults.Line) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		var calls atomic.Int64
 		serve(t, b, q, db.writer(func(*settle.Delivery) settle.Outcome {
 			calls.Add(1)
-			line.Delay(time.Second) // the answer comes so long after the commit
+			line.Delay(time.Second) // delay the reply to the commit
 			return settle.Ack()
 		}), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 		publish(t, q, "m")
 		sqltest.Eventually(t, direct.Database, 1, "SELECT count(*) FROM inbox")
-		assert.Equal(t, 1, q.Len(), "it is not acknowledged before")
+		assert.Equal(t, 1, q.Len(), "the message is not acked before the reply")
 		line.Restore()
 		line.Sever()
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.EqualValues(t, 1, calls.Load())
 		assert.Equal(t, 1, direct.count(t, "effects"))
 		assert.Zero(t, broker.Queue("dead").Len())
 	})
 }
 
-// While the database is away messages wait for it, longer than a handler may take, and spend no attempt.
-func TestTheDatabaseIsAway(t *testing.T) {
+// The outage is longer than the handler's Timeout, but uses no attempt.
+func TestHandle_WaitsOutDatabaseOutage(t *testing.T) {
 	t.Parallel()
 	everyServer(t, func(t *testing.T, _, db *database, line *faults.Line) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		serve(t, b, q, db.writer(ack), settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: "dead", Timeout: 200 * time.Millisecond})
 		publish(t, q, "before")
-		empty(t, q)
+		awaitEmpty(t, q)
 		line.Refuse()
 		line.Sever()
 		publish(t, q, ids(0, 10)...)
-		time.Sleep(time.Second) // the fault itself, not a wait for something
+		time.Sleep(time.Second) // the length of the outage
 		assert.Equal(t, 10, q.Len())
 		line.Restore()
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Zero(t, broker.Queue("dead").Len())
 		assert.Equal(t, 11, db.count(t, "effects"))
 	})
 }
 
-// A server that lets nobody in refuses no message: they wait until it does, and spend no attempt.
-func TestTheServerLetsNobodyIn(t *testing.T) {
+func TestHandle_WaitsWhileLoginsAreDenied(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
@@ -99,36 +100,36 @@ func TestTheServerLetsNobodyIn(t *testing.T) {
 			admin, err := open(kind, sqltest.Home(t, kind))
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, admin.close()) })
-			url, shut, unlock := closing(t, admin)
+			url, shut, unlock := lockableDatabase(t, admin)
 			var failed atomic.Int64
 			db, err := openCounted(kind, url, &failed)
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.close()) })
-			b := db.make(t, billing())
+			b := db.newInbox(t, billing())
 			var broker settlemem.Broker
 			q := broker.Queue("orders")
 			serve(t, b, q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 			publish(t, q, "before")
-			empty(t, q)
+			awaitEmpty(t, q)
 			shut()
 			publish(t, q, "m")
 			require.Eventually(t, func() bool { return failed.Load() > 5 }, sqltest.Deadline, 10*time.Millisecond)
 			unlock()
-			empty(t, q)
+			awaitEmpty(t, q)
 			assert.Zero(t, broker.Queue("dead").Len())
-			// The pool of statements may still hold connections that the server has ended: the count is asked for until one answers.
+			// The pool may still hold connections that the server has closed, so retry the query.
 			sqltest.Eventually(t, db.Database, 2, "SELECT count(*) FROM effects")
 		})
 	}
 }
 
-// counted counts the transactions for handlers that do not begin.
-type counted[T any] struct {
+// countingDB counts the handler transactions that fail to begin.
+type countingDB[T any] struct {
 	inbox.DB[T]
 	failed *atomic.Int64
 }
 
-func (c counted[T]) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[T], error) {
+func (c countingDB[T]) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[T], error) {
 	tx, err := c.DB.HandlerTx(ctx, first...)
 	if err != nil {
 		c.failed.Add(1)
@@ -139,14 +140,15 @@ func (c counted[T]) HandlerTx(ctx context.Context, first ...engine.Step) (engine
 func openCounted(kind, url string, failed *atomic.Int64) (*database, error) {
 	if kind == sqltest.Postgres {
 		db, err := postgres.Open(url, postgres.Options{})
-		return databaseOf(kind, url, counted[pgx.Tx]{db, failed}, postgres.Tx, db.Close), err
+		return databaseOf(kind, url, countingDB[pgx.Tx]{db, failed}, postgres.Tx, db.Close), err
 	}
 	db, err := mysql.Open(url, mysql.Options{})
-	return databaseOf(kind, url, counted[*sql.Tx]{db, failed}, mysql.Tx, db.Close), err
+	return databaseOf(kind, url, countingDB[*sql.Tx]{db, failed}, mysql.Tx, db.Close), err
 }
 
-// closing returns what opens a database beside that of admin, and what has its server let nobody in, and again.
-func closing(t *testing.T, admin *database) (url string, shut, unlock func()) {
+// lockableDatabase returns the URL of a new database or user, and functions that deny and allow
+// logins with it.
+func lockableDatabase(t *testing.T, admin *database) (url string, shut, unlock func()) {
 	name := fmt.Sprintf("closing_%d", time.Now().UnixNano())
 	if admin.kind == sqltest.Postgres {
 		admin.exec(t, "CREATE DATABASE "+name)
@@ -170,16 +172,16 @@ func closing(t *testing.T, admin *database) (url string, shut, unlock func()) {
 			if id == 0 {
 				return
 			}
-			_, _ = admin.DB.Exec(t.Context(), fmt.Sprintf("KILL %d", id)) // it may be gone by itself
+			_, _ = admin.DB.Exec(t.Context(), fmt.Sprintf("KILL %d", id)) // the connection may have closed already
 		}
 	}, func() { admin.exec(t, "ALTER USER "+name+" ACCOUNT UNLOCK") }
 }
 
-// A handler that ends its transaction itself loses no message and has no effect twice.
-func TestAHandlerThatEndsItsTransaction(t *testing.T) {
+// The handler runs COMMIT or ROLLBACK itself. No message is lost or takes effect twice.
+func TestHandle_HandlerEndsOwnTransaction(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		for _, c := range []struct {
 			ends    string
 			outcome settle.Outcome
@@ -201,7 +203,7 @@ func TestAHandlerThatEndsItsTransaction(t *testing.T) {
 				return c.outcome
 			}, settle.Options{MaxAttempts: 2, DeadLetter: "dead"})
 			publish(t, q, "m")
-			empty(t, q)
+			awaitEmpty(t, q)
 			require.NoError(t, stop())
 			assert.Equal(t, c.effects, db.count(t, "effects"), "%+v", c)
 			if dead := broker.Queue("dead").Messages(); c.dead == "" {
@@ -215,52 +217,50 @@ func TestAHandlerThatEndsItsTransaction(t *testing.T) {
 	})
 }
 
-// A table that goes while handlers run is waited for.
-func TestTheTableGoes(t *testing.T) {
+func TestHandle_WaitsForMissingTable(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		serve(t, b, q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 		publish(t, q, "before")
-		empty(t, q)
+		awaitEmpty(t, q)
 		db.exec(t, "ALTER TABLE inbox RENAME TO elsewhere")
 		publish(t, q, "m")
-		time.Sleep(300 * time.Millisecond) // the fault itself
+		time.Sleep(300 * time.Millisecond) // the length of the fault
 		assert.Equal(t, 1, q.Len())
 		db.exec(t, "ALTER TABLE elsewhere RENAME TO inbox")
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, 2, db.count(t, "effects"))
 		assert.Zero(t, broker.Queue("dead").Len())
 	})
 }
 
-// full is a database whose commits fail for want of room on its disk, some times.
-type full struct {
+// fullDiskDB fails the given number of commits with SQLITE_FULL.
+type fullDiskDB struct {
 	*sqlite.DB
 	times *atomic.Int64
 }
 
-func (f full) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
+func (f fullDiskDB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
 	tx, err := f.DB.HandlerTx(ctx, first...)
 	commit := tx.Commit
 	tx.Commit = func() error {
 		if f.times.Add(-1) < 0 {
 			return commit()
 		}
-		return errors.Join(noRoom{}, tx.Rollback())
+		return errors.Join(diskFullError{}, tx.Rollback())
 	}
 	return tx, err
 }
 
-type noRoom struct{}
+type diskFullError struct{}
 
-func (noRoom) Error() string { return "database or disk is full" }
-func (noRoom) Code() int     { return 13 }
+func (diskFullError) Error() string { return "database or disk is full" }
+func (diskFullError) Code() int     { return 13 }
 
-// While the disk is full messages wait, and spend no attempt.
-func TestTheDiskIsFull(t *testing.T) {
+func TestHandle_WaitsWhileDiskIsFull(t *testing.T) {
 	t.Parallel()
 	url := sqltest.Home(t, sqltest.SQLite)
 	on, err := sqlite.Open(url, sqlite.Options{})
@@ -268,51 +268,51 @@ func TestTheDiskIsFull(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, on.Close()) })
 	times := new(atomic.Int64)
 	times.Store(7)
-	db := databaseOf(sqltest.SQLite, url, full{on, times}, sqlite.Tx, on.Close)
+	db := databaseOf(sqltest.SQLite, url, fullDiskDB{on, times}, sqlite.Tx, on.Close)
 	var broker settlemem.Broker
 	q := broker.Queue("orders")
-	serve(t, db.make(t, billing()), q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
+	serve(t, db.newInbox(t, billing()), q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 	publish(t, q, "m")
-	empty(t, q)
+	awaitEmpty(t, q)
 	assert.Zero(t, broker.Queue("dead").Len())
 	assert.Equal(t, 1, db.count(t, "effects"))
 }
 
-// stale is a database whose reads outside of transactions come from a replica that has no mark yet.
-type stale struct{ engine.DB }
+// staleDB simulates a lagging replica: reads outside a transaction find no marks.
+type staleDB struct{ engine.DB }
 
-func (s stale) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+func (s staleDB) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	rows, err := s.DB.Query(ctx, sql, args...)
 	if err == nil && strings.HasPrefix(sql, "SELECT t.") && !strings.HasSuffix(sql, "FOR UPDATE") {
-		return none{rows}, nil
+		return emptyRows{rows}, nil
 	}
 	return rows, err
 }
 
-type none struct{ engine.Rows }
+type emptyRows struct{ engine.Rows }
 
-func (none) Next() bool { return false }
+func (emptyRows) Next() bool { return false }
 
-// A message that was handled is acknowledged without its handler also where a replica does not have its mark yet.
-func TestAReplicaThatIsBehind(t *testing.T) {
+func TestHandle_SkipsDuplicateDespiteReplicaLag(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
-		db.DB = stale{db.DB}
+		b := db.newInbox(t, billing())
+		db.DB = staleDB{db.DB}
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		serve(t, b, q, db.writer(ack), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
 		publish(t, q, "m", "m")
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Zero(t, broker.Queue("dead").Len())
 	})
 }
 
-// A handler that has its connection look elsewhere for tables, which the pool gets back like that, has all marks go to the one table.
-func TestAHandlerThatSetsASearchPath(t *testing.T) {
+// The handler changes the search path of a pooled connection. All marks must still go to the
+// original table.
+func TestHandle_IgnoresSearchPathSetByHandler(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		home, err := db.Dialect.Home(t.Context(), db.DB, "inbox")
 		require.NoError(t, err)
 		if db.kind == sqltest.SQLite {
@@ -338,28 +338,29 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 			return settle.Ack()
 		}, settle.Options{})
 		publish(t, q, ids(0, 5)...)
-		empty(t, q)
+		awaitEmpty(t, q)
 		assert.Equal(t, 5, db.count(t, home+".inbox"))
 		assert.Zero(t, db.count(t, other+".inbox"))
 	})
 }
 
-// A message whose handler goes on after its Timeout has failed when Run ends: given back, it would hang in each process that follows.
-func TestAHandlerThatHangsCounts(t *testing.T) {
+// A handler that ignores its Timeout counts as failed when Run ends. If its message were released,
+// it would hang every later process too.
+func TestHandle_HungHandlerUsesAttemptAtShutdown(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		if db.way != sqltest.SQLite && db.way != sqltest.Postgres {
-			return // it is about the runtime
+		if db.variant != sqltest.SQLite && db.variant != sqltest.Postgres {
+			return // this tests the runtime, so two databases are enough
 		}
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
 		begun := make(chan struct{})
-		goOn := make(chan struct{})
+		proceed := make(chan struct{})
 		rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 1500 * time.Millisecond}
 		b.handle(rt, q, func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome {
 			close(begun)
-			<-goOn
+			<-proceed
 			return settle.Ack()
 		}, settle.Options{MaxAttempts: 1, DeadLetter: "dead", Timeout: time.Millisecond})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -369,25 +370,25 @@ func TestAHandlerThatHangsCounts(t *testing.T) {
 		<-begun
 		cancel()
 		<-ended
-		close(goOn)
+		close(proceed)
 		dead := broker.Queue("dead").Messages()
 		require.Len(t, dead, 1)
 		assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), settle.ErrTimeout.Error())
 	})
 }
 
-// While messages wait for the inbox's database the state of their registration says so, whatever its source does meanwhile.
-func TestTheStateSaysThatMessagesWait(t *testing.T) {
+// The status shows the error as long as messages wait, even while the source delivers more.
+func TestStatus_ReportsWaitForDatabase(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
-		b := db.make(t, billing())
+		b := db.newInbox(t, billing())
 		q := new(settlemem.Broker).Queue("orders")
 		var sub *settle.Subscription
 		sqltest.Serve(t, func(rt *settle.Runtime) {
 			sub = b.handle(rt, q, db.writer(ack), settle.Options{Prefetch: 10, Timeout: sqltest.Deadline})
 		})
 		publish(t, q, "before")
-		empty(t, q)
+		awaitEmpty(t, q)
 		waits := func() bool { s := sub.Status(); return s.State != settle.StateOpen && s.Err != nil }
 		assert.False(t, waits())
 		db.exec(t, "ALTER TABLE inbox RENAME TO elsewhere")
@@ -397,7 +398,7 @@ func TestTheStateSaysThatMessagesWait(t *testing.T) {
 		require.Eventually(t, func() bool { return sub.Status().InWork == 3 }, sqltest.Deadline, time.Millisecond)
 		assert.True(t, waits())
 		db.exec(t, "ALTER TABLE elsewhere RENAME TO inbox")
-		empty(t, q)
+		awaitEmpty(t, q)
 		require.Eventually(t, func() bool { return sub.Status().State == settle.StateOpen }, sqltest.Deadline, time.Millisecond)
 	})
 }

@@ -14,13 +14,12 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// A handler may take its time in the transaction in which it marks its record. The relay goes on meanwhile.
-func TestSlowHandlersThatMarkInTheirTransactionKeepNoRecordFromBeingSent(t *testing.T) {
+func TestRelay_IsNotBlockedByOpenMarkInTransactions(t *testing.T) {
 	t.Parallel()
 	onStores(t, []string{inPostgres, inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		handlers := make(chan transaction, 4)
-		p := &script{answer: func(m settle.Message) error {
+		p := &fakePublisher{answer: func(m settle.Message) error {
 			if m.To != "slow" {
 				return nil
 			}
@@ -45,14 +44,14 @@ func TestSlowHandlersThatMarkInTheirTransactionKeepNoRecordFromBeingSent(t *test
 	})
 }
 
-// A record that was not sent costs nothing, also if its row is locked when it is given back.
-func TestALockedRecordIsGivenBackAtNoCost(t *testing.T) {
+// The publish fails while a handler's transaction locks the record's row.
+func TestRelay_ReleaseOfLockedRecordCountsNoSend(t *testing.T) {
 	t.Parallel()
 	onStores(t, []string{inPostgres, inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		db.record(t, box, text("m"))
 		held := make(chan transaction, 1)
-		p := &script{answer: func(m settle.Message) error {
+		p := &fakePublisher{answer: func(m settle.Message) error {
 			if len(held) > 0 || log.count(outbox.EventHeld) > 0 {
 				return nil
 			}

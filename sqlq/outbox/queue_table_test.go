@@ -13,8 +13,9 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// A queue table whose ids are text keeps a record once, however often it is sent. One whose ID is another message's is told.
-func TestAQueueTableWithTheRecordsIDsHasThemOnce(t *testing.T) {
+// A queue table with text ids stores a resent record once. A record whose ID belongs to a different
+// message is dead-lettered.
+func TestRelay_QueueTableDeduplicatesResends(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)

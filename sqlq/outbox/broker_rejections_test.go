@@ -20,15 +20,16 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file has what RabbitMQ refuses: one record in twenty, all of them, and a crowd that stands before the others.
+// This file tests broker rejections: of one record, of all records, and of a backlog of records.
 
-// vhost is one of a test's own, with a user to be given and denied rights: to begin with all but to send to a topic exchange
-// what does not begin with "good".
+// vhost is a private virtual host with a user whose permissions a test can change. Initially the
+// user may do everything, except publish to amq.topic with a routing key that does not start with
+// "good".
 type vhost struct {
 	t          testing.TB
 	name       string
-	publishing *rabbit.Broker // of the user
-	all        string         // the address of somebody who may do everything
+	publishing *rabbit.Broker // connected as that user
+	all        string         // the URL for a user with all permissions
 }
 
 func newVhost(t testing.TB) *vhost {
@@ -52,20 +53,20 @@ func (v *vhost) ctl(arguments ...string) {
 	services.Ctl(v.t, services.Rabbit, arguments...)
 }
 
-// inbox is a queue, and what came out of it: how often, by id.
-type inbox struct {
+// sinkQueue is a queue that counts the messages it receives by id.
+type sinkQueue struct {
 	name string
 	ch   *amqp.Channel
 	got  map[string]int
 }
 
-// inbox makes a queue that the default exchange and amq.topic lead to by its name.
-func (v *vhost) inbox(t testing.TB) *inbox {
+// sinkQueue declares a queue that the default exchange and amq.topic route to by its name.
+func (v *vhost) sinkQueue(t testing.TB) *sinkQueue {
 	t.Helper()
 	conn, err := amqp.Dial(v.all)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
-	q := &inbox{name: fmt.Sprintf("good.%d", queues.Add(1)), got: make(map[string]int)}
+	q := &sinkQueue{name: fmt.Sprintf("good.%d", queues.Add(1)), got: make(map[string]int)}
 	q.ch, err = conn.Channel()
 	require.NoError(t, err)
 	_, err = q.ch.QueueDeclare(q.name, true, false, false, false, nil)
@@ -75,7 +76,7 @@ func (v *vhost) inbox(t testing.TB) *inbox {
 }
 
 // await waits until each of the messages has arrived.
-func (q *inbox) await(t testing.TB, ids []string) {
+func (q *sinkQueue) await(t testing.TB, ids []string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		for {
@@ -94,8 +95,8 @@ func (q *inbox) await(t testing.TB, ids []string) {
 	}, sqltest.Deadline, 10*time.Millisecond, "%v", q.got)
 }
 
-// once holds that all those, and nothing else, have arrived, and few of them twice.
-func (q *inbox) once(t testing.TB, ids []string) {
+// once asserts that exactly these messages have arrived, none of them more than twice.
+func (q *sinkQueue) once(t testing.TB, ids []string) {
 	t.Helper()
 	q.await(t, ids)
 	assert.Len(t, q.got, len(ids), "nothing else arrives")
@@ -104,7 +105,7 @@ func (q *inbox) once(t testing.TB, ids []string) {
 	}
 }
 
-// byExchange is a user's publisher that sends what goes to "elsewhere" to another exchange.
+// byExchange is a custom publisher that sends the messages for "elsewhere" to another exchange.
 type byExchange struct{ main, other *rabbit.Publisher }
 
 func (p byExchange) Publish(ctx context.Context, msgs ...settle.Message) error {
@@ -124,16 +125,17 @@ func (p byExchange) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return nil
 }
 
-func TestWhatTheServerRefusesForGood(t *testing.T) {
+func TestRabbit_PermanentRejections(t *testing.T) {
 	t.Parallel()
 	v := newVhost(t)
-	t.Run("one of twenty", func(t *testing.T) { oneRefusedRecordIsSetAsideAlone(t, v) })
-	t.Run("all", func(t *testing.T) { whatAllAreRefusedForIsNobodysFault(t, v) })
+	t.Run("one of twenty", func(t *testing.T) { testOneRecordRejected(t, v) })
+	t.Run("all", func(t *testing.T) { testAllRecordsRejected(t, v) })
 }
 
-// One record of twenty that the server refuses for good is set aside with the server's reason, wherever it stands, and
-// the others arrive once, or twice if the refusal cost their channel.
-func oneRefusedRecordIsSetAsideAlone(t *testing.T, v *vhost) {
+// testOneRecordRejected has the server reject one record of twenty, at varying positions. That
+// record is dead-lettered with the server's reason. The others arrive once, or twice if the
+// rejection closed their channel.
+func testOneRecordRejected(t *testing.T, v *vhost) {
 	topic := &rabbit.Publisher{Broker: v.publishing, Exchange: "amq.topic", MaxBody: 1 << 30}
 	for name, c := range map[string]struct {
 		publisher settle.Publisher
@@ -152,16 +154,16 @@ func oneRefusedRecordIsSetAsideAlone(t *testing.T, v *vhost) {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, s store) {
 				if name == "too large" && s.kind == inMariaDB {
-					t.Skip("MariaDB takes 16 MiB, as RabbitMQ does: Record refuses such a message before a relay has it")
+					t.Skip("MariaDB has the same 16 MiB limit as RabbitMQ, so Record rejects the message first")
 				}
-				q := v.inbox(t)
+				q := v.sinkQueue(t)
 				db, box, log := standard(t, s)
 				defer start(t, &outbox.Relay{Box: box, Publisher: c.publisher})()
 				rounds := []struct {
 					bad int
 					key string
 				}{{9, "one"}, {9, ""}, {0, "one"}, {19, ""}}
-				if name == "too large" { // which takes its time
+				if name == "too large" { // this case is slow
 					rounds = rounds[:1]
 				}
 				var good []string
@@ -187,14 +189,15 @@ func oneRefusedRecordIsSetAsideAlone(t *testing.T, v *vhost) {
 					assert.Contains(t, a.Reason, c.reason)
 				}
 				assert.NotContains(t, log.log(), "broker unavailable")
-				assert.Equal(t, 1, strings.Count(log.log(), "records dead-lettered"), "a reason is told once: %s", log.log())
+				assert.Equal(t, 1, strings.Count(log.log(), "records dead-lettered"), "each reason is logged once: %s", log.log())
 			})
 		})
 	}
 }
 
-// A right that all records need is no fault of theirs: none is set aside, the log has the remedy, and all go when it is given.
-func whatAllAreRefusedForIsNobodysFault(t *testing.T, v *vhost) {
+// testAllRecordsRejected revokes a permission that every record needs. No record is dead-lettered,
+// the log names the fix, and all records are sent once the permission is granted again.
+func testAllRecordsRejected(t *testing.T, v *vhost) {
 	for name, c := range map[string]struct {
 		change, take, give []string
 		remedy             string
@@ -206,7 +209,7 @@ func whatAllAreRefusedForIsNobodysFault(t *testing.T, v *vhost) {
 			stores := make([]func(), 0, 2)
 			v.ctl(append(slices.Clone(c.change), c.take...)...)
 			for _, kind := range []string{inSQLite, inPostgres} {
-				q := v.inbox(t)
+				q := v.sinkQueue(t)
 				db, box, log := standard(t, newStore(t, kind))
 				var ids []string
 				for i := range 20 {
@@ -232,8 +235,8 @@ func whatAllAreRefusedForIsNobodysFault(t *testing.T, v *vhost) {
 	}
 }
 
-// What is refused, or gets no answer, stands in nobody's way, though it is more than a relay has in hand.
-func TestACrowdThatIsNotTakenIsPassed(t *testing.T) {
+// The backlog is larger than the number of records that the relay claims at a time.
+func TestRelay_SendsPastBacklogOfFailingRecords(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]error{
 		"refused": settle.Permanent(&settle.RefusedError{Reason: "a right"}), "unroutable": settle.ErrUnroutable, "full": errors.New("nack"),
@@ -246,7 +249,7 @@ func TestACrowdThatIsNotTakenIsPassed(t *testing.T) {
 					db.record(t, box, settle.Message{To: "bad", Key: fmt.Sprint(i % 40), Body: []byte("bad")})
 				}
 				db.record(t, box, texts(5, "good")...)
-				p := &script{answer: func(m settle.Message) error {
+				p := &fakePublisher{answer: func(m settle.Message) error {
 					if m.To == "bad" {
 						return answer
 					}

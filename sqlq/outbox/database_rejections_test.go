@@ -16,10 +16,11 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// This file has what a database refuses of one record: by a trigger of the user's own, with any code.
+// This file tests user triggers that reject the writes of single records, with various error codes.
 
-// refuse makes a trigger on a table that refuses what is done to rows if a condition on old and new holds. It returns what drops it.
-func (db *database) refuse(t testing.TB, table, event, when string, r sqltest.Raise) (allow func()) {
+// addRejectTrigger creates a trigger that raises r for rows that match when, a condition on OLD and
+// NEW. Calling allow drops the trigger.
+func (db *database) addRejectTrigger(t testing.TB, table, event, when string, r sqltest.Raise) (allow func()) {
 	t.Helper()
 	name := fmt.Sprintf("odd_%d", queues.Add(1))
 	switch db.kind {
@@ -39,8 +40,8 @@ func (db *database) refuse(t testing.TB, table, event, when string, r sqltest.Ra
 	return func() { db.exec(t, "DROP TRIGGER "+name) }
 }
 
-// raises are the ways in which a trigger refuses: one that is said to be about a row, one that is not, and that it swallows the
-// change; in make test-all a sample of all that the database has.
+// raises returns ways for a trigger to reject a change: an error code that blames the row, one that
+// does not, and on PostgreSQL a silent skip. make test-all uses a larger sample of the codes.
 func (db *database) raises() []sqltest.Raise {
 	all := sqltest.Raises(db.Database())
 	if services.All() {
@@ -54,30 +55,30 @@ func (db *database) raises() []sqltest.Raise {
 	return all
 }
 
-// lasts reports whether a raise says that the row is at fault, so that the same will not go later.
-func (db *database) lasts(r sqltest.Raise) bool {
-	if db.kind == inSQLite || db.kind == inPostgres { // which tell a trigger's errors from their own
+// isPermanent reports whether the error of r blames the row, so that a retry would fail too.
+func (db *database) isPermanent(r sqltest.Raise) bool {
+	if db.kind == inSQLite || db.kind == inPostgres { // these distinguish a trigger's errors from their own
 		return true
 	}
 	_, err := db.Database().DB.Exec(context.Background(), r.Do)
 	return db.Database().Refuses(err)
 }
 
-// The relay marks what the broker has confirmed. If the database refuses the mark of one record it is named, and kept in the side table: the record is
-// done, the next of its key goes out, and the purge takes it.
-func TestARefusedMarkOfTheRelayIsKeptBeside(t *testing.T) {
+// A trigger rejects the marks of some confirmed records. The relay logs the record and marks it in
+// the side table instead, so the next record of its key is sent and Purge deletes it.
+func TestRelay_KeepsRejectedMarkInSideTable(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range s.open(t).raises() {
 			t.Run(raise.Name, func(t *testing.T) {
 				db, box, log := standard(t, newStore(t, s.kind))
-				if !db.lasts(raise) {
+				if !db.isPermanent(raise) {
 					return
 				}
-				allow := db.refuse(t, "outbox", "UPDATE", "OLD.name = 'odd' AND NEW.processed_at IS NOT NULL", raise)
-				p := &script{}
+				allow := db.addRejectTrigger(t, "outbox", "UPDATE", "OLD.name = 'odd' AND NEW.processed_at IS NOT NULL", raise)
+				p := &fakePublisher{}
 				defer start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond})()
-				for n := range 3 { // each in a batch of its own, and more than there are batches at once
+				for n := range 3 { // one per batch, and more batches than run concurrently
 					db.record(t, box, settle.Message{To: "odd", Key: "one", Body: []byte("alone")})
 					p.await(t, n+1)
 				}
@@ -100,12 +101,12 @@ func TestARefusedMarkOfTheRelayIsKeptBeside(t *testing.T) {
 	})
 }
 
-// A mark that fails for a reason that passes, such as a lock, is made in the record itself once that has passed.
-func TestAMarkOfTheRelayWaitsForALock(t *testing.T) {
+// A lock timeout is transient, so the mark goes into the records table once the lock is gone.
+func TestRelay_RetriesMarkAfterLockTimeout(t *testing.T) {
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
-	allow := db.refuse(t, "outbox", "UPDATE", "OLD.name = 'odd'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
-	p := &script{}
+	allow := db.addRejectTrigger(t, "outbox", "UPDATE", "OLD.name = 'odd'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
+	p := &fakePublisher{}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond})
 	msgs := texts(5, "m")
 	msgs[2].To = "odd"
@@ -119,15 +120,15 @@ func TestAMarkOfTheRelayWaitsForALock(t *testing.T) {
 	assert.Len(t, p.copies(), 6, "none is sent twice")
 }
 
-// The end of a record that has expired, which stands in the side table where consumers mark the others, is written later as well.
-func TestARefusedEndOfAnExpiredRecordIsWrittenLater(t *testing.T) {
+// The state "expired" is stored in the side table. If that update is rejected, it is retried.
+func TestRelay_RetriesRejectedExpiryUpdate(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
-		allow := db.refuse(t, "outbox_relay", "UPDATE", "NEW.state = 'expired'", db.raises()[0])
+		allow := db.addRejectTrigger(t, "outbox_relay", "UPDATE", "NEW.state = 'expired'", db.raises()[0])
 		db.record(t, box, settle.Message{To: "orders", Expires: time.Millisecond})
-		time.Sleep(5 * time.Millisecond) // its time passes
-		start(t, &outbox.Relay{Box: box, Publisher: &script{}, Pause: time.Millisecond})
+		time.Sleep(5 * time.Millisecond) // let the record expire
+		start(t, &outbox.Relay{Box: box, Publisher: &fakePublisher{}, Pause: time.Millisecond})
 		require.Eventually(t, func() bool { return strings.Contains(log.log(), "mark rejected") }, sqltest.Deadline, time.Millisecond)
 		allow()
 		awaitCounts(t, box, outbox.Counts{})
@@ -135,14 +136,14 @@ func TestARefusedEndOfAnExpiredRecordIsWrittenLater(t *testing.T) {
 	})
 }
 
-// A consumer's mark that the database refuses is kept in the side table: the record is done, its copies do not reach the handler, and the purge takes it.
-func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
+// The record still counts as marked: duplicates skip the handler, and Purge deletes it.
+func TestMiddleware_KeepsRejectedMarkInSideTable(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range s.open(t).raises() {
 			t.Run(raise.Name, func(t *testing.T) {
 				db, box, log := standard(t, newStore(t, s.kind))
-				allow := db.refuse(t, "outbox", "UPDATE", "NEW.processed_at IS NOT NULL", raise)
+				allow := db.addRejectTrigger(t, "outbox", "UPDATE", "NEW.processed_at IS NOT NULL", raise)
 				d := sentOne(t, db, box)
 				calls := 0
 				handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { calls++; return settle.Ack() })
@@ -162,13 +163,13 @@ func TestARefusedMarkOfAConsumerIsKeptBeside(t *testing.T) {
 	})
 }
 
-// A consumer's mark that has waited for a lock in the side table is made in the record itself once that is free.
-// A trigger stands for the lock, so that it ends at just that moment.
-func TestAMarkOfAConsumerOutlastsALockInTheSideTable(t *testing.T) {
+// The retry must write the mark to the records table. A trigger simulates the lock, so that the
+// lock ends at exactly the right moment.
+func TestMiddleware_RetriesMarkAfterSideTableLockTimeout(t *testing.T) {
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
 	d := sentOne(t, db, box)
-	db.refuse(t, "outbox_relay", "DELETE", "OLD.state <> 'done'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
+	db.addRejectTrigger(t, "outbox_relay", "DELETE", "OLD.state <> 'done'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
 	handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
 	assert.Equal(t, settle.Ack(), handler(context.Background(), d))
 	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox WHERE processed_at IS NULL"))
@@ -176,14 +177,14 @@ func TestAMarkOfAConsumerOutlastsALockInTheSideTable(t *testing.T) {
 	assert.NotContains(t, log.log(), "mark rejected")
 }
 
-// In a transaction of the handler's own a mark that was swallowed is an error, and not that of a copy which was faster.
-func TestASwallowedMarkIsNoCopy(t *testing.T) {
+// An update that a trigger skips must not be mistaken for a duplicate delivery.
+func TestMarkIn_FailsWhenTriggerSkipsUpdate(t *testing.T) {
 	t.Parallel()
 	for kind, raise := range map[string]sqltest.Raise{inSQLite: {Do: "RAISE(IGNORE)"}, inPostgres: {Do: "RETURN NULL"}} {
 		t.Run(kind, func(t *testing.T) {
 			db, box, _ := standard(t, newStore(t, kind))
 			d := sentOne(t, db, box)
-			db.refuse(t, "outbox", "UPDATE", "NEW.processed_at IS NOT NULL", raise)
+			db.addRejectTrigger(t, "outbox", "UPDATE", "NEW.processed_at IS NOT NULL", raise)
 			tx, err := db.begin(context.Background())
 			require.NoError(t, err)
 			first, err := box.MarkIn(context.Background(), tx, d)
@@ -194,8 +195,9 @@ func TestASwallowedMarkIsNoCopy(t *testing.T) {
 	}
 }
 
-// If the database refuses to write down what became of one record, or to give it to the relay, the others go on, and that one is done once it can be.
-func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
+// A trigger rejects the claim of some records, or the update after their send. The other records
+// are still sent, and each record is sent exactly once after the trigger is dropped.
+func TestRelay_IsolatesRejectedSideTableRow(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]string{
 		"sent":  "UPDATE OLD.msg_key = 'odd' AND NEW.locked_until IS NULL",
@@ -207,17 +209,18 @@ func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
 					t.Run(raise.Name, func(t *testing.T) {
 						db, box, log := standard(t, newStore(t, s.kind))
 						event, when, _ := strings.Cut(when, " ")
-						allow := db.refuse(t, "outbox_relay", event, when, raise)
-						p := &script{}
+						allow := db.addRejectTrigger(t, "outbox_relay", event, when, raise)
+						p := &fakePublisher{}
 						defer start(t, &outbox.Relay{Box: box, Publisher: p})()
 						db.record(t, box, settle.Message{To: "orders", Key: "odd", Body: []byte("alone")})
 						msgs := texts(20, "m")
 						msgs[9].Key = "odd"
 						db.record(t, box, msgs...)
-						// An answer that may be about the server is known to be about the row by what goes well after it: so more comes until it is told.
+						// An ambiguous error is blamed on the row only after later statements
+						// succeed. Keep recording until the rejection is logged.
 						rounds := 0
 						for end := time.Now().Add(sqltest.Deadline); rounds < 3 || !strings.Contains(log.log(), "database rejected"); rounds++ {
-							require.True(t, time.Now().Before(end), "the refusal is told")
+							require.True(t, time.Now().Before(end), "the rejection was not logged")
 							p.await(t, 19*(rounds+1))
 							db.record(t, box, texts(19, fmt.Sprint("later", rounds, "-"))...)
 						}
@@ -238,33 +241,33 @@ func TestARefusedRowBesideIsInNobodysWay(t *testing.T) {
 	}
 }
 
-// A record that another table refers to stays, and the purge deletes all others.
-func TestThePurgePassesWhatCannotBeDeleted(t *testing.T) {
+func TestPurge_SkipsUndeletableRecord(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		confirmed(t, db, box, 600)
-		db.refuse(t, "outbox", "DELETE", "OLD.payload = 'm7'", sqltest.Raises(db.Database())[0])
+		db.addRejectTrigger(t, "outbox", "DELETE", "OLD.payload = 'm7'", sqltest.Raises(db.Database())[0])
 		n, err := box.Purge(context.Background(), 0)
 		assert.Error(t, err)
 		assert.EqualValues(t, 599, n)
 	})
 }
 
-// However many old records the database does not delete, with an error or without one, the purge comes to those behind them, and to an end.
-func TestThePurgeGoesOnBehindWhatStays(t *testing.T) {
+// A trigger keeps the oldest 510 records, with an error or silently. Purge must delete the 20 newer
+// records and return.
+func TestPurge_ContinuesPastManyUndeletableRecords(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range []sqltest.Raise{sqltest.Raises(s.open(t).Database())[0], {Name: "swallowed", Do: map[string]string{inSQLite: "RAISE(IGNORE)", inPostgres: "RETURN NULL"}[s.kind]}} {
 			if raise.Do == "" {
-				continue // MySQL's triggers swallow nothing
+				continue // MySQL triggers cannot skip a row silently
 			}
 			t.Run(raise.Name, func(t *testing.T) {
 				db, box, _ := standard(t, newStore(t, s.kind))
 				confirmed(t, db, box, 510)
 				db.exec(t, "UPDATE outbox SET payload = 'stays'")
 				confirmed(t, db, box, 20)
-				db.refuse(t, "outbox", "DELETE", "OLD.payload = 'stays'", raise)
+				db.addRejectTrigger(t, "outbox", "DELETE", "OLD.payload = 'stays'", raise)
 				n, err := box.Purge(context.Background(), 0)
 				assert.Error(t, err)
 				assert.EqualValues(t, 20, n)
@@ -273,8 +276,7 @@ func TestThePurgeGoesOnBehindWhatStays(t *testing.T) {
 	})
 }
 
-// A table that a crash of the server empties is told of, and one that others do not see is refused.
-func TestATableThatLosesRecordsIsToldOf(t *testing.T) {
+func TestRecord_WarnsOfUnloggedTable(t *testing.T) {
 	t.Parallel()
 	for _, table := range []string{"outbox", "outbox_relay"} {
 		s := newStore(t, inPostgres)
@@ -289,8 +291,9 @@ func TestATableThatLosesRecordsIsToldOf(t *testing.T) {
 	}
 }
 
-// A message that a trigger keeps out of one of the tables in silence does not count as recorded, and the others are sent.
-func TestAMessageThatIsKeptOut(t *testing.T) {
+// A trigger silently discards one message's row in either table. That message fails, and the others
+// are sent.
+func TestRecord_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{inPostgres, inSQLite} {
 		for _, ids := range []string{"text", "counted"} {
@@ -316,7 +319,7 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 					}
 					if ids == "text" {
 						odd.Unique.For = time.Hour
-						for range 2 { // it holds no key
+						for range 2 { // the failed publish must not hold the unique key
 							assert.True(t, settle.IsPermanent(box.Publisher().Publish(t.Context(), odd)))
 						}
 					}
@@ -328,7 +331,7 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 						assert.False(t, settle.IsPermanent(err) || settle.IsRefused(err), "the others are in the transaction")
 						require.NoError(t, tx.rollback())
 					}
-					p := &script{}
+					p := &fakePublisher{}
 					start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 					p.await(t, 2)
 					awaitCounts(t, box, outbox.Counts{})
@@ -339,8 +342,8 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 	}
 }
 
-// A record that a trigger writes itself is a record like any other.
-func TestARecordThatATriggerWrites(t *testing.T) {
+// The trigger cancels the INSERT and inserts the row itself.
+func TestRecord_AcceptsRowWrittenByTrigger(t *testing.T) {
 	t.Parallel()
 	for kind, write := range map[string]string{
 		inPostgres: "IF pg_trigger_depth() > 1 THEN RETURN NEW; END IF; INSERT INTO outbox SELECT NEW.*;",
@@ -351,7 +354,7 @@ func TestARecordThatATriggerWrites(t *testing.T) {
 			sqltest.KeepOut(t, db.Database(), "outbox", "name", write)
 			db.record(t, box, settle.Message{To: "odd", Body: []byte("a")})
 			require.NoError(t, box.Publisher().Publish(t.Context(), settle.Message{To: "odd", Body: []byte("b")}, settle.Message{To: "odd", Body: []byte("c"), Unique: settle.Unique{Key: "k"}}))
-			p := &script{}
+			p := &fakePublisher{}
 			start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
 			assert.ElementsMatch(t, []string{"a", "b", "c"}, bodies(p.await(t, 3)))
 		})
