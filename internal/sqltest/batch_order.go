@@ -24,7 +24,8 @@ func mixedBatch(prefix string, n int) []settle.Message {
 	msgs := numbered(n)
 	for i := range msgs {
 		m := &msgs[i]
-		m.Key, m.ID = "k", fmt.Sprintf("%s-%04d", prefix, n-i)
+		m.Key = "k"
+		m.ID = fmt.Sprintf("%s-%04d", prefix, n-i)
 		switch at := i % 100; {
 		case at >= 70 && at < 75:
 			m.Unique.Key = m.ID
@@ -77,7 +78,8 @@ func batchKeepsOrder(t *testing.T, open func() Client) {
 	for name, idType := range map[string]string{"counted": "", "named": "varchar(40)", "random": random} {
 		for way, enqueue := range ways {
 			table := sqlq.Standard(name, way)
-			table.IDType, table.FIFO = idType, true
+			table.IDType = idType
+			table.FIFO = true
 			q := Create(t, c.DB, table)
 			msgs := mixedBatch(way, 205)
 			for _, call := range [][]settle.Message{msgs[:200], msgs[200:201], msgs[201:]} {

@@ -163,7 +163,8 @@ func batchKeepsValues(t *testing.T, open func() Client) {
 			page, next, err := q.List(t.Context(), selection)
 			require.NoError(t, err)
 			require.NotEmpty(t, page)
-			stored, selection.After = append(stored, page...), next
+			stored = append(stored, page...)
+			selection.After = next
 			if len(stored) == len(msgs) {
 				break
 			}
@@ -211,7 +212,8 @@ func batchMeetsNewTrigger(t *testing.T, open func() Client) {
 			require.NoError(t, queues[group].Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "first"}}))
 		}
 	}
-	box, recorder := createOutbox(t, c), newOutbox(c)
+	box := createOutbox(t, c)
+	recorder := newOutbox(c)
 	require.NoError(t, errors.Join(box.Publisher().Publish(t.Context(), numbered(2)...), recorder.Publisher().Publish(t.Context(), numbered(2)...)))
 	KeepOut(t, c.DB, "jobs", "msg_key")
 	KeepOut(t, c.DB, "outbox", "msg_key")
@@ -230,7 +232,8 @@ func batchMeetsNewTrigger(t *testing.T, open func() Client) {
 	for group, q := range queues {
 		name, keyed := strings.CutSuffix(group, " with keys")
 		for i := range msgs {
-			if msgs[i].Unique.Key = ""; keyed {
+			msgs[i].Unique.Key = ""
+			if keyed {
 				msgs[i].Unique.Key = strconv.Itoa(i)
 			}
 		}
@@ -281,7 +284,9 @@ func batchIntoOutbox(t *testing.T, open func() Client) {
 	box := createOutbox(t, c)
 	msgs := numbered(40)
 	for i := range msgs {
-		msgs[i].To, msgs[i].Key, msgs[i].Type = "orders", "k", "order.placed"
+		msgs[i].To = "orders"
+		msgs[i].Key = "k"
+		msgs[i].Type = "order.placed"
 	}
 	msgs[3].Expires = time.Hour
 	s.inserts.Store(0)

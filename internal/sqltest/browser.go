@@ -37,7 +37,9 @@ func Browser(t *testing.T, db *engine.Database, textID string, other sqlq.Form) 
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			table := sqlq.Standard("jobs_"+name, "main")
-			table.Priority, table.ProcessedAt, table.Form = "priority", "processed_at", sqlq.Lease{For: time.Hour}
+			table.Priority = "priority"
+			table.ProcessedAt = "processed_at"
+			table.Form = sqlq.Lease{For: time.Hour}
 			test(t, db, table)
 		})
 	}
@@ -65,7 +67,8 @@ func allJobs(t testing.TB, q sqlq.Browser, query sqlq.JobQuery) (bodies []string
 		for _, job := range page.Jobs {
 			bodies = append(bodies, string(job.Message.Body))
 		}
-		if query.After = page.Next; page.Next == "" {
+		query.After = page.Next
+		if page.Next == "" {
 			return bodies
 		}
 	}
@@ -208,7 +211,8 @@ func browsePages(t *testing.T, db *engine.Database, table sqlq.Table) {
 	}
 
 	Exec(t, db, "UPDATE "+table.Name+" SET queue = 'main.dead'")
-	query.State, query.Limit = sqlq.JobDead, 37
+	query.State = sqlq.JobDead
+	query.Limit = 37
 	dead := allJobs(t, q, query)
 	assert.ElementsMatch(t, want, dead)
 	assert.Equal(t, "339", dead[0], "newest first")

@@ -82,7 +82,8 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 		table.Form = sqlq.Lease{For: 10 * time.Second} // whose renewal finds out
 	}
 	q := Create(t, db, table)
-	here, elsewhere := q, engine.NewQueue(Elsewhere(db), table)
+	here := q
+	elsewhere := engine.NewQueue(Elsewhere(db), table)
 	verdicts := []settle.Verdict{Ack, Drop, Retry, RetryAfter(time.Hour), Bury, Release}
 	var n told
 	c := Open(t, q, settle.Registration{Workers: 4 * len(verdicts), MaxAttempts: 9, DeadLetter: "main.dead", Notify: n.add})
@@ -218,7 +219,8 @@ func handlerHears(t *testing.T, db *engine.Database, table sqlq.Table) {
 	}
 	q := Create(t, db, table)
 	l := newLedger()
-	ids, causes := make(chan string), make(chan error, 2)
+	ids := make(chan string)
+	causes := make(chan error, 2)
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = l
 		rt.Handle(q, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
@@ -244,7 +246,8 @@ func handlerHears(t *testing.T, db *engine.Database, table sqlq.Table) {
 func takenBack(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	l := newLedger()
-	ids, goOn := make(chan string), make(chan struct{})
+	ids := make(chan string)
+	goOn := make(chan struct{})
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = l
 		rt.Handle(q, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
@@ -336,7 +339,8 @@ func rooms(db *engine.Database) int {
 // lines: the next message of a line never begins while the handler of the one before is at work.
 func lines(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
-	table.FIFO, table.Form = true, sqlq.Lease{For: time.Minute}
+	table.FIFO = true
+	table.Form = sqlq.Lease{For: time.Minute}
 	q := Create(t, db, table)
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "k", Body: []byte("a")}, settle.Message{Key: "k", Body: []byte("b")}, settle.Message{Key: "k", Body: []byte("c")}))
 	c := Open(t, q, settle.Registration{Workers: 2})

@@ -21,7 +21,9 @@ func LongLease() sqlq.Table { return In(sqlq.Standard("jobs", "main"), sqlq.Leas
 func CancelBeforeRenewal(t *testing.T, q *engine.Queue, ways ...func(*settle.Runtime, settle.Handler, settle.Options)) {
 	require.NoError(t, q.CreateTable(t.Context()))
 	for _, register := range append(ways, func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(q, h, o) }) {
-		started, causes, finish := make(chan string, 2), make(chan error, 2), make(chan struct{})
+		started := make(chan string, 2)
+		causes := make(chan error, 2)
+		finish := make(chan struct{})
 		handler := func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			started <- d.ID
 			select {
@@ -33,7 +35,8 @@ func CancelBeforeRenewal(t *testing.T, q *engine.Queue, ways ...func(*settle.Run
 		}
 		stop := Serve(t, func(rt *settle.Runtime) { register(rt, handler, settle.Options{Workers: 2}) })
 		Publish(t, q, "a", "b")
-		id, other := await(t, started), await(t, started)
+		id := await(t, started)
+		other := await(t, started)
 		// A handler may change its own row, such as a status column that serves as the Group.
 		Exec(t, q.Database(), "UPDATE jobs SET queue = 'moved' WHERE id = "+other)
 		require.NoError(t, engine.NewQueue(Elsewhere(q.Database()), q.Table()).Cancel(t.Context(), id))

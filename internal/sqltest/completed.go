@@ -91,7 +91,8 @@ func hidesCompleted(t *testing.T, db *engine.Database, table sqlq.Table) {
 	keeping := table
 	keeping.ProcessedAt = "done_at"
 	keeping.Events = map[string][]string{"done": {"UPDATE jobs SET done_at = retry_after, locked_until = NULL WHERE id = :id"}}
-	q, unaware := Create(t, db, keeping), engine.NewQueue(db, table)
+	q := Create(t, db, keeping)
+	unaware := engine.NewQueue(db, table)
 	c := Open(t, q, settle.Registration{})
 	var id string
 	var before sqlq.Info

@@ -43,7 +43,9 @@ func RetryAfter(d time.Duration) settle.Verdict {
 
 // Registration fills in what the runtime would.
 func Registration(r settle.Registration) settle.Registration {
-	r.Workers, r.Prefetch, r.Batch = max(r.Workers, 1), max(r.Prefetch, 1), max(r.Batch, 1)
+	r.Workers = max(r.Workers, 1)
+	r.Prefetch = max(r.Prefetch, 1)
+	r.Batch = max(r.Batch, 1)
 	if r.MaxParked == 0 {
 		r.MaxParked = 1000
 	}
@@ -224,7 +226,8 @@ func AtStart(t testing.TB, q settle.Source, dead, says, refused string) {
 	t.Helper()
 	var o settle.Options
 	if dead != "" {
-		o.MaxAttempts, o.DeadLetter = 3, dead
+		o.MaxAttempts = 3
+		o.DeadLetter = dead
 	}
 	if refused != "" {
 		e := Refusal(t, q, settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: dead})

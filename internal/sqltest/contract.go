@@ -108,7 +108,8 @@ func (s *Shape) gaps() map[settletest.Rule]string {
 func Shapes(name string, f sqlq.Form) []Shape {
 	standard := sqlq.Standard("jobs", "main")
 	full := standard
-	full.Priority, full.ProcessedAt = "priority", "processed_at"
+	full.Priority = "priority"
+	full.ProcessedAt = "processed_at"
 	alone := sqlq.Table{Name: "bare", ID: "id", Payload: "payload", LockedUntil: "locked_until"}
 	all := []Shape{
 		{Name: name, Table: In(standard, f), Dead: "main.dead"},
@@ -140,7 +141,9 @@ func Pairs(name string, f sqlq.Form) []Shape {
 			case column == &table.ProcessedAt:
 				*column = "processed_at"
 			case column == &table.Group:
-				*column, table.GroupValue, dead = "queue", "main", "main.dead"
+				*column = "queue"
+				table.GroupValue = "main"
+				dead = "main.dead"
 			}
 		}
 		shapes = append(shapes, Shape{Name: fmt.Sprintf("%s, columns %d", name, i+1), Table: In(table, f), Dead: dead, Rare: true})
@@ -303,7 +306,8 @@ func publishAttempt(ctx context.Context, db *engine.Database, q *engine.Queue, a
 	if err != nil {
 		return err
 	}
-	table, quote := q.Table(), db.Dialect.Quote
+	table := q.Table()
+	quote := db.Dialect.Quote
 	ids := func() (map[string]any, error) {
 		rows, err := tx.Query(ctx, fmt.Sprintf("SELECT %s FROM %s", quote(table.ID), quote(table.Name)))
 		if err != nil {
@@ -337,14 +341,18 @@ func publishAttempt(ctx context.Context, db *engine.Database, q *engine.Queue, a
 
 // deadLetters gives a case its dead letters: a group, or another table, which it makes.
 func (b *Broker) deadLetters(t testing.TB, s *Shape, db *engine.Database) func(context.Context) ([]settletest.DeadLetter, error) {
-	table, quote := s.Table, db.Dialect.Quote
+	table := s.Table
+	quote := db.Dialect.Quote
 	name, other := strings.CutPrefix(s.Dead, "table:")
-	from, group := table.Name, s.Dead
+	from := table.Name
+	group := s.Dead
 	if other || table.Group == "" {
-		from, group = name, table.GroupValue
+		from = name
+		group = table.GroupValue
 		s.create(t, db, from)
 	}
-	headers, cause := "NULL", "NULL"
+	headers := "NULL"
+	cause := "NULL"
 	if table.Headers != "" {
 		headers = quote(table.Headers)
 		if b.Text != nil {
@@ -357,7 +365,8 @@ func (b *Broker) deadLetters(t testing.TB, s *Shape, db *engine.Database) func(c
 	query := fmt.Sprintf("SELECT %s, %s, %s - 1, %s FROM %s", quote(table.Payload), headers, quote(table.Attempt), cause, quote(from))
 	var args []any
 	if table.Group != "" {
-		query, args = query+" WHERE "+quote(table.Group)+" = "+db.Dialect.Placeholder(1), append(args, group)
+		query = query + " WHERE " + quote(table.Group) + " = " + db.Dialect.Placeholder(1)
+		args = append(args, group)
 	}
 	return func(ctx context.Context) ([]settletest.DeadLetter, error) {
 		rows, err := db.DB.Query(ctx, query, args...)
@@ -367,7 +376,8 @@ func (b *Broker) deadLetters(t testing.TB, s *Shape, db *engine.Database) func(c
 		var all []settletest.DeadLetter
 		for rows.Next() {
 			d, bad := deadLetter(rows)
-			all, err = append(all, d), errors.Join(err, bad)
+			all = append(all, d)
+			err = errors.Join(err, bad)
 		}
 		return all, errors.Join(err, rows.Err(), rows.Close())
 	}

@@ -18,7 +18,8 @@ import (
 func depthOfLevels(t *testing.T, db *engine.Database) {
 	const levels = 20
 	table := sqlq.Standard("jobs", "main")
-	table.Priority, table.CreatedAt = "priority", ""
+	table.Priority = "priority"
+	table.CreatedAt = ""
 	for _, text := range db.Dialect.Create(&engine.Table{Table: table}) {
 		lines := strings.Split(text, "\n")
 		for i, line := range lines {

@@ -30,7 +30,10 @@ func Needed(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	if _, lease := f.(sqlq.Lease); !lease {
 		t.LockedUntil = ""
 	}
-	t.CreatedAt, t.Unique, t.ExpiresAt, t.Snoozes = "", "", "", ""
+	t.CreatedAt = ""
+	t.Unique = ""
+	t.ExpiresAt = ""
+	t.Snoozes = ""
 	return In(t, f)
 }
 
@@ -84,7 +87,8 @@ func (g *Golden) Compare(t testing.TB, db *engine.Database) {
 
 // firstDifference returns the first line that is not the same in both texts.
 func firstDifference(a, b string) (string, string) {
-	was, is := strings.Split(a, "\n"), strings.Split(b, "\n")
+	was := strings.Split(a, "\n")
+	is := strings.Split(b, "\n")
 	for i := range max(len(was), len(is)) {
 		switch {
 		case i >= len(was):

@@ -31,8 +31,10 @@ func nested(r *rand.Rand, depth int) any {
 
 func headerLimits(t *testing.T, open func() Client) {
 	c := open()
-	q, box := Create(t, c.DB, mainQueue), createOutbox(t, c)
-	consumer, sent := Open(t, q, settle.Registration{}), relay(t, box)
+	q := Create(t, c.DB, mainQueue)
+	box := createOutbox(t, c)
+	consumer := Open(t, q, settle.Registration{})
+	sent := relay(t, box)
 	r := rand.New(rand.NewPCG(1, 2))
 	cycle := map[string]any{}
 	cycle["h"] = cycle

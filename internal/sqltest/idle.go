@@ -19,11 +19,14 @@ import (
 // looks, perhaps does so once more, and then sends nothing for a while.
 func Rest(t testing.TB, c *Counter) {
 	t.Helper()
-	last, still := int64(-1), 0
+	last := int64(-1)
+	still := 0
 	require.Eventually(t, func() bool {
 		now := c.Calls.Load()
-		if still++; now != last {
-			last, still = now, 0
+		still++
+		if now != last {
+			last = now
+			still = 0
 		}
 		return now > 0 && still > 5
 	}, Deadline, 10*time.Millisecond, "it does not come to rest")
@@ -45,9 +48,12 @@ func IdleCost(t *testing.T, db *engine.Database, q *engine.Queue) {
 func looksOnce(t *testing.T, sent *Counter, poll time.Duration) {
 	t.Helper()
 	for began := time.Now(); ; {
-		calls, begins, started := sent.Calls.Load(), sent.Begins.Load(), time.Now()
+		calls := sent.Calls.Load()
+		begins := sent.Begins.Load()
+		started := time.Now()
 		require.Eventually(t, func() bool { return sent.Calls.Load() >= calls+10 }, Deadline, time.Millisecond, "it looks again")
-		looks, most := sent.Calls.Load()-calls, int64(time.Since(started)/poll)+1
+		looks := sent.Calls.Load() - calls
+		most := int64(time.Since(started)/poll) + 1
 		if looks <= most && begins == sent.Begins.Load() {
 			return
 		}
@@ -96,7 +102,9 @@ func Uncommitted(t *testing.T, db *engine.Database, q *engine.Queue) {
 		got <- n
 	}()
 	Rest(t, sent)
-	looks, claims, began := sent.Queries.Load(), sent.Begins.Load(), time.Now()
+	looks := sent.Queries.Load()
+	claims := sent.Begins.Load()
+	began := time.Now()
 	require.NoError(t, db.Transact(t.Context(), plain, func(ex engine.Execer) error {
 		err := q.PublishIn(t.Context(), ex, settle.Message{Body: []byte("x")})
 		require.Eventually(t, func() bool { return sent.Queries.Load() >= looks+4 }, Deadline, time.Millisecond, "it looks again")
@@ -215,8 +223,10 @@ type IdleShape struct {
 // IdleShapes returns tables with and without priorities and NULLs.
 func IdleShapes() []IdleShape {
 	plain := sqlq.Standard("jobs", "main")
-	kept, ranked := plain, plain
-	kept.ProcessedAt, ranked.Priority = "processed_at", "priority"
+	kept := plain
+	ranked := plain
+	kept.ProcessedAt = "processed_at"
+	ranked.Priority = "priority"
 	both := kept
 	both.Priority = ranked.Priority
 	return []IdleShape{
@@ -236,7 +246,8 @@ func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 	db.Poll = poll
 	delayed, coming := []int{0}, []int{0} // priorities
 	if shape.Table.Priority != "" {
-		delayed, coming = []int{70, 0, -3}, []int{100, 70, 5, -3, -40}
+		delayed = []int{70, 0, -3}
+		coming = []int{100, 70, 5, -3, -40}
 	}
 	sent := Count(db)
 	got := make(chan string, 1)

@@ -128,9 +128,11 @@ func Spawner(t *testing.T, role, dsn string, q *engine.Queue) func() *Process {
 // KilledWorkers kills workers in the middle of their work, again and again: in
 // the end every row is acknowledged, none twice, none lost. spawn starts a [Worker].
 func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Handle, spawn func() *Process) {
-	rows, kills := 600, 3
+	rows := 600
+	kills := 3
 	if services.All() {
-		rows, kills = 10_000, 20
+		rows = 10_000
+		kills = 20
 	} else {
 		t.Logf("%d kills over %d rows; SETTLE_TEST_ALL=1 has 20 over 10,000", kills, rows)
 	}

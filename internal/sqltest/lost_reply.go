@@ -56,7 +56,8 @@ func cutReplies(t *testing.T, url string, cut func() bool) string {
 			for from, to := range map[net.Conn]io.Writer{client: server, server: replyCutter{client, cut}} {
 				running.Go(func() {
 					_, _ = io.Copy(to, from)
-					_, _ = client.Close(), server.Close()
+					_ = client.Close()
+					_ = server.Close()
 				})
 			}
 		}

@@ -69,7 +69,8 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 	}
 	t.Run("pages", func(t *testing.T) { pages(t, fresh(t)) })
 	line := sqlq.Standard("jobs", "main")
-	line.FIFO, line.Form = true, sqlq.Lease{}
+	line.FIFO = true
+	line.Form = sqlq.Lease{}
 	t.Run("a handler hears of it in a line", func(t *testing.T) { handlerHears(t, fresh(t), line) })
 	t.Run("cancelled in vain in a line", func(t *testing.T) { takenBack(t, fresh(t), line) })
 	t.Run("lines", func(t *testing.T) { lines(t, fresh(t)) })
@@ -129,10 +130,13 @@ func shown(t *testing.T, db *engine.Database, table sqlq.Table) {
 		_, locked := table.Form.(sqlq.RowLock)
 		assert.Equal(t, body == "dead" || !locked && (body == "done" || body == "work"), m.Attempts == 1, "%s: %d", body, m.Attempts)
 		assert.WithinDuration(t, time.Now(), m.Published, time.Minute)
-		want, group, due := states[body], "main", time.Now()
+		want := states[body]
+		group := "main"
+		due := time.Now()
 		switch body {
 		case "dead":
-			want, group = sqlq.StateElsewhere, "main.dead"
+			want = sqlq.StateElsewhere
+			group = "main.dead"
 			assert.Equal(t, "it is broken", m.Cause)
 		case "later":
 			due = due.Add(time.Hour)
@@ -162,13 +166,15 @@ func shown(t *testing.T, db *engine.Database, table sqlq.Table) {
 
 func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 	db.Poll = 10 * time.Millisecond
-	q, elsewhere := Create(t, db, table), engine.NewQueue(Elsewhere(db), table)
+	q := Create(t, db, table)
+	elsewhere := engine.NewQueue(Elsewhere(db), table)
 	c := Open(t, q, settle.Registration{})
 	Publish(t, q, "before") // so that claims have a floor
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 	for _, by := range []*engine.Queue{q, elsewhere} {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Delay: time.Hour}, settle.Message{Body: []byte("b"), Delay: time.Hour}))
-		a, b := found(t, q, "a"), found(t, q, "b")
+		a := found(t, q, "a")
+		b := found(t, q, "b")
 		Nothing(t, c, "it is not due")
 		require.NoError(t, by.SetPriority(t.Context(), b.ID, 7))
 		require.NoError(t, by.Reschedule(t.Context(), a.ID, 2*time.Hour))
@@ -193,7 +199,8 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.True(t, settle.IsPermanent(q.Reschedule(t.Context(), e.ID, 2*time.Hour)), "expire before")
 	assert.Equal(t, e.Due, found(t, q, "e").Due)
 	require.NoError(t, q.Reschedule(t.Context(), e.ID, time.Minute))
-	table.Priority, table.RetryAfter = "", ""
+	table.Priority = ""
+	table.RetryAfter = ""
 	bare := engine.NewQueue(db, table)
 	assert.ErrorContains(t, bare.Reschedule(t.Context(), x.ID, 0), "RetryAfter")
 	assert.ErrorContains(t, bare.SetPriority(t.Context(), x.ID, 0), "Priority")
@@ -202,7 +209,8 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	Publish(t, q, "a", "b")
-	a, b := found(t, q, "a"), found(t, q, "b")
+	a := found(t, q, "a")
+	b := found(t, q, "b")
 	undone := errors.New("undone")
 	both := func(ex engine.Execer) {
 		require.ErrorIs(t, q.CancelIn(t.Context(), ex, "987654321"), sqlq.ErrNotFound)
@@ -236,7 +244,8 @@ func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 
 // pages lists more than one call looks at.
 func pages(t *testing.T, db *engine.Database) {
-	q, other := Create(t, db, sqlq.Standard("jobs", "main")), Create(t, db, sqlq.Standard("jobs", "other"))
+	q := Create(t, db, sqlq.Standard("jobs", "main"))
+	other := Create(t, db, sqlq.Standard("jobs", "other"))
 	Publish(t, q, "first")
 	for range 11 {
 		Publish(t, other, make([]string, 1000)...)
@@ -244,20 +253,24 @@ func pages(t *testing.T, db *engine.Database) {
 	Publish(t, q, make([]string, 250)...)
 	Publish(t, q, "last")
 	for _, newest := range []bool{false, true} {
-		s, calls := sqlq.Selection{Newest: newest}, 0
+		s := sqlq.Selection{Newest: newest}
+		calls := 0
 		var all []sqlq.Info
 		for {
 			page, next, err := q.List(t.Context(), s)
 			require.NoError(t, err)
 			assert.LessOrEqual(t, len(page), 100)
-			all, s.After = append(all, page...), next
-			if calls++; next == "" {
+			all = append(all, page...)
+			s.After = next
+			calls++
+			if next == "" {
 				break
 			}
 		}
 		assert.Len(t, all, 252)
 		assert.Less(t, calls, 7)
-		first, last := string(all[0].Message.Body), string(all[251].Message.Body)
+		first := string(all[0].Message.Body)
+		last := string(all[251].Message.Body)
 		assert.Equal(t, [2]string{"first", "last"}, map[bool][2]string{false: {first, last}, true: {last, first}}[newest])
 	}
 	for _, bad := range []sqlq.Selection{{Limit: -1}, {Limit: 1001}, {State: sqlq.StateDead}, {State: sqlq.StateReady, DeadLetter: "x"}, {State: sqlq.StateElsewhere}, {After: "x"}} {

@@ -202,7 +202,10 @@ func Migrations(t *testing.T, fresh func(testing.TB) *engine.Database) {
 	lines := standard
 	lines.FIFO = true
 	own := standard
-	own.Name, own.Unique, own.CreatedAt, own.Cause = `own "jobs"; x`, "the key", `in"serted`, ""
+	own.Name = `own "jobs"; x`
+	own.Unique = "the key"
+	own.CreatedAt = `in"serted`
+	own.Cause = ""
 	bare := sqlq.Standard("jobs", "")
 	bare.CreatedAt = ""
 	for name, table := range map[string]sqlq.Table{"standard": standard, "lines": lines, "own names": own, "without a group": bare} {

@@ -16,17 +16,22 @@ import (
 // optionalColumns migrates a table that gains Priority, ProcessedAt and the job record in several
 // orders. It runs only the steps above the last one, as a migration tool does.
 func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
-	standard, preset := sqlq.Standard("jobs", "main"), sqlq.Jobs("jobs", "main")
-	kept, ranked := standard, standard
-	kept.ProcessedAt, ranked.Priority = "processed_at", "priority"
+	standard := sqlq.Standard("jobs", "main")
+	preset := sqlq.Jobs("jobs", "main")
+	kept := standard
+	ranked := standard
+	kept.ProcessedAt = "processed_at"
+	ranked.Priority = "priority"
 	both := kept
 	both.Priority = "priority"
 	fifo := func(t sqlq.Table) sqlq.Table {
-		t.FIFO, t.Priority = true, ""
+		t.FIFO = true
+		t.Priority = ""
 		return t
 	}
 	odd := both
-	odd.Name, odd.ProcessedAt = `own 'jobs"; x`, "isn't done"
+	odd.Name = `own 'jobs"; x`
+	odd.ProcessedAt = "isn't done"
 	for name, c := range map[string]struct {
 		released bool // release 6133a07 created the first table
 		diff     bool // Diff replaces the later migrations
@@ -42,11 +47,15 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 		"Diff":                          {diff: true, tables: []sqlq.Table{standard, preset}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			db, version := fresh(t), 0
+			db := fresh(t)
+			version := 0
 			first := engine.NewQueue(db, c.tables[0])
 			if c.released {
 				old := c.tables[0]
-				old.CreatedAt, old.Unique, old.ExpiresAt, old.Snoozes = "", "", "", ""
+				old.CreatedAt = ""
+				old.Unique = ""
+				old.ExpiresAt = ""
+				old.Snoozes = ""
 				run(t, db, Statements(engine.NewQueue(db, old).Schema()))
 				version = 1
 			}

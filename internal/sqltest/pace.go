@@ -15,7 +15,8 @@ import (
 // Untimed is the recommended table without a column that keeps a row from claims for a time.
 func Untimed(f sqlq.Form) sqlq.Table {
 	table := In(sqlq.Standard("jobs", "main"), f)
-	table.RetryAfter, table.Unique = "", ""
+	table.RetryAfter = ""
+	table.Unique = ""
 	return table
 }
 

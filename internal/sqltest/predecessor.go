@@ -25,7 +25,8 @@ type predecessor struct {
 
 // statement is one of those, with the arguments that all of them take from here.
 func (p *predecessor) statement(t testing.TB, name string, args map[string]any) (string, []any) {
-	args["now"], args["group"] = time.Now().UnixMicro(), "main"
+	args["now"] = time.Now().UnixMicro()
+	args["group"] = "main"
 	text, values := Statement(t, p.text, name, args)
 	return strings.ReplaceAll(text, " IN ?", " = ?"), values // one id
 }

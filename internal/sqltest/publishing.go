@@ -158,7 +158,8 @@ func receipts(t *testing.T, open func() Client) {
 				require.NoError(t, tx.Commit())
 				return got, err
 			}
-			key, held := settle.Unique{Key: "k"}, settle.Unique{Key: "k", For: time.Hour}
+			key := settle.Unique{Key: "k"}
+			held := settle.Unique{Key: "k", For: time.Hour}
 			msgs := []settle.Message{{ID: way}, {Unique: key}, {Delay: time.Hour, Expires: time.Second}, {Unique: held}, {Expires: time.Hour}, {Unique: key}, {Unique: held}}
 			for i := range msgs {
 				msgs[i].Body = fmt.Append(nil, i)
@@ -272,7 +273,8 @@ func staysBound(t *testing.T, open func() Client) {
 	enter := Shadow(t, owner.DB, "jobs", "outbox", "outbox_relay")
 
 	c := open() // it meets the tables for the first time in the tenant's transaction
-	mine, box := engine.NewQueue(c.DB, mainQueue), newOutbox(c)
+	mine := engine.NewQueue(c.DB, mainQueue)
+	box := newOutbox(c)
 	for n := 1; n <= 2; n++ {
 		require.NoError(t, inTx(t, c, func(tx engine.Execer) error {
 			enter(tx)
@@ -359,7 +361,8 @@ func waitsForKey(t *testing.T, open func() Client) {
 	if c.DB.OneWriter {
 		t.Skip("all writers wait for an open transaction")
 	}
-	q, box := Create(t, c.DB, mainQueue), createOutbox(t, c)
+	q := Create(t, c.DB, mainQueue)
+	box := createOutbox(t, c)
 	holder := open()
 	tx := holder.Begin(t)
 	keys := []settle.Unique{{Key: "k"}, {Key: "k", For: time.Hour}}
@@ -437,7 +440,10 @@ func payloadTypeChanges(t *testing.T, open func() Client) {
 	const body = `"ä"`
 	m := settle.Message{Body: []byte(body)}
 	sent := relay(t, createOutbox(t, open()))
-	alone, within, box, recorder := engine.NewQueue(c.DB, mainQueue), engine.NewQueue(c.DB, mainQueue), newOutbox(c), newOutbox(c)
+	alone := engine.NewQueue(c.DB, mainQueue)
+	within := engine.NewQueue(c.DB, mainQueue)
+	box := newOutbox(c)
+	recorder := newOutbox(c)
 	for _, change := range append([]string{""}, changes...) {
 		if change != "" {
 			Exec(t, c.DB, "DELETE FROM outbox")

@@ -164,7 +164,8 @@ func recordsGroups(t *testing.T, db *engine.Database) {
 				ds = append(ds, Receive(t, c, len(results)-len(ds))...)
 			}
 			for _, d := range ds {
-				n, w := d.Body[0]-'0', record.Of(d.Native)
+				n := d.Body[0] - '0'
+				w := record.Of(d.Native)
 				if round == 0 && n > 0 {
 					w.SetProgress(record.Progress{Done: int64(n), Message: strings.Repeat("m", 600)})
 				}
@@ -175,7 +176,8 @@ func recordsGroups(t *testing.T, db *engine.Database) {
 			require.NoError(t, errors.Join(SettleAll(c, v, ds...)...))
 		}
 		for _, d := range ds {
-			n, info := d.Body[0]-'0', getRow(t, q, d.ID)
+			n := d.Body[0] - '0'
+			info := getRow(t, q, d.ID)
 			assert.Equal(t, []string{"1 retried", "2 snoozed", "2 retried", "3 " + string(info.Final)}, outcomes(info), "a claim without a handler is no attempt")
 			assert.EqualValues(t, n, info.Progress.Done)
 			assert.Len(t, info.Progress.Message, 500*min(int(n), 1))
@@ -223,7 +225,9 @@ func recordsCancellation(t *testing.T, db *engine.Database) {
 // recordsFIFO covers the retries that keep their position, and a cancellation through the consumer.
 func recordsFIFO(t *testing.T, db *engine.Database) {
 	table := sqlq.Jobs("jobs", "main")
-	table.Priority, table.FIFO, table.StrictOrder = "", true, true
+	table.Priority = ""
+	table.FIFO = true
+	table.StrictOrder = true
 	q := Create(t, db, table)
 	id := enqueueRow(t, q, settle.Message{Key: "k"})
 	running := make(chan struct{})
@@ -281,7 +285,8 @@ func boundsHistory(t *testing.T, db *engine.Database) {
 func fencesRecord(t *testing.T, db *engine.Database) {
 	q := Create(t, db, sqlq.Jobs("jobs", "main"))
 	id := enqueueRow(t, q, settle.Message{})
-	first, second := Open(t, q, settle.Registration{}), Open(t, q, settle.Registration{})
+	first := Open(t, q, settle.Registration{})
+	second := Open(t, q, settle.Registration{})
 	lost := Receive(t, first, 1)[0]
 	Exec(t, db, "UPDATE jobs SET locked_until = NULL")
 	held := Receive(t, second, 1)[0]
@@ -314,7 +319,8 @@ func writesProgress(t *testing.T, db *engine.Database) {
 	c := Open(t, q, settle.Registration{})
 	d := Receive(t, c, 1)[0]
 	var done int64
-	began, seen := time.Now(), map[int64]bool{}
+	began := time.Now()
+	seen := map[int64]bool{}
 	require.Eventually(t, func() bool {
 		done++
 		record.Of(d.Native).SetProgress(record.Progress{Done: done})
@@ -380,7 +386,8 @@ func ignoresStaleState(t *testing.T, db *engine.Database) {
 
 func checksRecordScope(t *testing.T, db *engine.Database) {
 	without := sqlq.Standard("jobs", "main")
-	without.Priority, without.ProcessedAt = "priority", "processed_at"
+	without.Priority = "priority"
+	without.ProcessedAt = "processed_at"
 	Create(t, db, without)
 	for reason, change := range map[string]func(*sqlq.Table){
 		"requires the Lease form": func(t *sqlq.Table) { t.Form = sqlq.AdvisoryLock{Key: "{id}"} },

@@ -66,7 +66,8 @@ func (r *refuser) trigger(name, event, table, when string) []string {
 
 // change is the statement by which a source asks for the action, and what tells its change of a row from others.
 func (r *refuser) change(action settle.Action) (event, when string) {
-	t, quote := &r.table, r.db.Dialect.Quote
+	t := &r.table
+	quote := r.db.Dialect.Quote
 	is := func(format string, columns ...string) string {
 		var all []string
 		for _, c := range columns {
@@ -129,7 +130,8 @@ func (r *refuser) exec(ctx context.Context, text string, args ...any) error {
 
 // revoke is the Revoke of a settletest.Queue: the table has another name.
 func (r *refuser) revoke(ctx context.Context) (restore func(context.Context) error, err error) {
-	name, away := r.db.Dialect.Quote(r.table.Name), r.db.Dialect.Quote("away")
+	name := r.db.Dialect.Quote(r.table.Name)
+	away := r.db.Dialect.Quote("away")
 	rename := func(from, to string) func(context.Context) error {
 		return func(ctx context.Context) error {
 			return r.exec(ctx, fmt.Sprintf("ALTER TABLE %s RENAME TO %s", from, to))

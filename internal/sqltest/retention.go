@@ -31,7 +31,8 @@ func Retention(t *testing.T, db *engine.Database) {
 // keptTable returns a table that keeps processed rows.
 func keptTable(name, group string) sqlq.Table {
 	table := sqlq.Standard(name, group)
-	table.ProcessedAt, table.Priority = "processed_at", "priority"
+	table.ProcessedAt = "processed_at"
+	table.Priority = "priority"
 	return table
 }
 
@@ -73,7 +74,8 @@ func (d *deletions) await(t *testing.T, rows int64) {
 // retain runs n retention services.
 func retain(t *testing.T, q *engine.Queue, r sqlq.Retention, n int) (log *deletions, rt *settle.Runtime, stop func() error) {
 	log = &deletions{Handler: slog.DiscardHandler}
-	r.Logger, r.Every = slog.New(log), 50*time.Millisecond
+	r.Logger = slog.New(log)
+	r.Every = 50 * time.Millisecond
 	stop = Serve(t, func(r0 *settle.Runtime) {
 		rt = r0
 		for range n {
@@ -85,7 +87,9 @@ func retain(t *testing.T, q *engine.Queue, r sqlq.Retention, n int) (log *deleti
 
 func purgesOldRows(t *testing.T, db *engine.Database) {
 	q := Create(t, db, keptTable("kept", "main"))
-	ancient, old, young := hoursAgo(db, 500), hoursAgo(db, 200), hoursAgo(db, 30)
+	ancient := hoursAgo(db, 500)
+	old := hoursAgo(db, 200)
+	young := hoursAgo(db, 30)
 	const dead = "attempt = 4, cause = 'failed', retry_after = "
 	for key, row := range map[string]struct{ group, set string }{
 		"gone: processed":          {"main", "processed_at = " + old},

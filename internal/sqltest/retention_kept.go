@@ -32,7 +32,8 @@ func KeepRows(t testing.TB, db *engine.Database, table, condition string) {
 
 // The kept rows fill two batches. They have two times, so that a batch ends among rows of one time.
 func continuesPastKeptRows(t *testing.T, db *engine.Database) {
-	kept, others := 1010, int64(20)
+	kept := 1010
+	others := int64(20)
 	if db.Dialect.Name() == "mysql" {
 		kept = 10 // each rejected row costs a transaction
 	}

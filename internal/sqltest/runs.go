@@ -16,7 +16,8 @@ import (
 // Runs holds a database to the order of a key where claims take several rows of it: what comes behind a row that somebody has locked waits for that.
 func Runs(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
-	table.FIFO, table.Runs = true, true
+	table.FIFO = true
+	table.Runs = true
 	q := Create(t, db, table)
 	for _, m := range []struct{ key, body string }{{"a", "a1"}, {"b", "b1"}, {"a", "a2"}, {"", "c1"}, {"a", "a3"}, {"b", "b2"}, {"", "c2"}, {"a", "a4"}, {"d", "d1"}, {"d", "d2"}} {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Key: m.key, Body: []byte(m.body)}))

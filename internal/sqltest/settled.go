@@ -48,7 +48,8 @@ func (b *Books) Settle(d *settle.Delivery, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.refused == nil {
-		b.refused, b.other = make(map[string]*settle.RefusedError), make(map[string]error)
+		b.refused = make(map[string]*settle.RefusedError)
+		b.other = make(map[string]error)
 	}
 	var r *settle.RefusedError
 	switch {
@@ -182,7 +183,8 @@ func Around(t *testing.T, db *engine.Database, q *engine.Queue, s Settling, regi
 	if register == nil {
 		register = func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(b.Audit(q), h, o) }
 	}
-	o.MaxAttempts, o.DeadLetter = 5, "main.dead"
+	o.MaxAttempts = 5
+	o.DeadLetter = "main.dead"
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = &b
 		register(rt, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -214,7 +216,8 @@ func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool
 	ids := make([]int64, 0, len(raises))
 	for i := range raises {
 		id := int64(i*Every + 7)
-		odd[strconv.FormatInt(id, 10)], ids = raises[i].Name, append(ids, id)
+		odd[strconv.FormatInt(id, 10)] = raises[i].Name
+		ids = append(ids, id)
 	}
 	b.wait(t, db, len(ids), s.Left)
 	for _, id := range ids {
@@ -292,7 +295,8 @@ func (b *Books) waitFor(t *testing.T, db *engine.Database, want int, query strin
 			return
 		}
 		if n != last {
-			last, since = n, time.Now()
+			last = n
+			since = time.Now()
 		}
 		require.Less(t, time.Since(since), patience, "%d rows are left, and %d should be; errors that were no refusals: %v", n, want, b.Others())
 	}

@@ -78,7 +78,8 @@ func Regains(t *testing.T, db *engine.Database, q settle.Publisher, theirs settl
 // of table jobs is handled once, though its first attempt is the last. Without give claims go on by themselves. db and q are another's.
 func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, theirs *engine.Queue, take, give func()) {
 	t.Helper()
-	begun, ends := make(chan string, 10), make(map[string]context.Context)
+	begun := make(chan string, 10)
+	ends := make(map[string]context.Context)
 	end := make(map[string]context.CancelFunc)
 	for _, body := range []string{"a", "b", "c"} {
 		ends[body], end[body] = context.WithCancel(t.Context())

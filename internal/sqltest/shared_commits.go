@@ -51,10 +51,12 @@ func sharesCommits(t *testing.T, open func() Client) {
 			return next(ctx, to, msgs)
 		}
 	}}
-	q, box := Create(t, c.DB, mainQueue), createOutbox(t, c)
+	q := Create(t, c.DB, mainQueue)
+	box := createOutbox(t, c)
 	s.slowCommits()
 	const callers = 64
-	msgs, ids := numbered(callers), make([]string, callers)
+	msgs := numbered(callers)
+	ids := make([]string, callers)
 	for name, publish := range map[string]func(ctx context.Context, i int) error{
 		"Publish": func(ctx context.Context, i int) error { return q.Publish(ctx, msgs[i]) },
 		"outbox":  func(ctx context.Context, i int) error { return box.Publisher().Publish(ctx, msgs[i]) },
@@ -84,7 +86,8 @@ func sharesCommits(t *testing.T, open func() Client) {
 func sharedCommitIsolatesCallers(t *testing.T, open func() Client) {
 	c := open()
 	s := watch(c.DB)
-	q, box := Create(t, c.DB, mainQueue), createOutbox(t, c)
+	q := Create(t, c.DB, mainQueue)
+	box := createOutbox(t, c)
 	for table, p := range map[string]settle.Publisher{"jobs": q, "outbox": box.Publisher()} {
 		if c.DB.OneWriter {
 			RefuseInserts(t, c.DB, table, "msg_key", Raises(c.DB)[0])
@@ -165,7 +168,8 @@ func sharedCommitPassesLockedRows(t *testing.T, open func() Client) {
 	s := watch(c.DB)
 	Create(t, c.DB, mainQueue)
 	Exec(t, c.DB, "CREATE UNIQUE INDEX one_key ON jobs (msg_key)")
-	q, holder := engine.NewQueue(c.DB, mainQueue), open()
+	q := engine.NewQueue(c.DB, mainQueue)
+	holder := open()
 	require.NoError(t, q.Publish(t.Context(), settle.Message{}))
 	tx := holder.Begin(t)
 	require.NoError(t, engine.NewQueue(holder.DB, mainQueue).PublishIn(t.Context(), tx.Execer, settle.Message{Key: "7"}, settle.Message{Key: "15"}))

@@ -45,7 +45,8 @@ func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 	t.Run("a message is as old as it has been due", func(t *testing.T) {
 		const delay = time.Second
 		db := fresh(t)
-		q, began := Create(t, db, standard), time.Now()
+		q := Create(t, db, standard)
+		began := time.Now()
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Delay: delay}))
 		var depth settle.Depth
 		require.Eventually(t, func() bool {

@@ -50,14 +50,16 @@ func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []Ra
 // Settled waits until no more than so many rows are in the queue. It gives up when nothing has happened for as long as Deadline.
 func Settled(t *testing.T, db *engine.Database, w *Watch, left int) {
 	t.Helper()
-	last, since := -1, time.Now()
+	last := -1
+	since := time.Now()
 	for {
 		n := One[int](t, db, Queued)
 		if n == left {
 			return
 		}
 		if n != last {
-			last, since = n, time.Now()
+			last = n
+			since = time.Now()
 		}
 		require.Less(t, time.Since(since), Deadline, "%d rows are left, and %d should be; %d are named", n, left, len(w.Named()))
 		time.Sleep(Recount(n - left))

@@ -79,7 +79,8 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 	t.Run("a dead table, made before there were keys", func(t *testing.T) {
 		db := fresh(t)
 		dead := standard
-		dead.Name, dead.Unique = "buried", ""
+		dead.Name = "buried"
+		dead.Unique = ""
 		Create(t, db, dead)
 		life(t, db, standard, "table:buried")
 	})
@@ -231,7 +232,8 @@ func life(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
 	q := Create(t, db, table)
 	r := settle.Registration{}
 	if dead != "" {
-		r.MaxAttempts, r.DeadLetter = 100, dead
+		r.MaxAttempts = 100
+		r.DeadLetter = dead
 	}
 	require.Empty(t, Weakened(t, q, settle.Options{MaxAttempts: r.MaxAttempts, DeadLetter: dead}))
 	key := settle.Unique{Key: "customer-7"}

@@ -25,9 +25,13 @@ func UniqueOrder(t *testing.T, db *engine.Database) {
 	}
 	lease := In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Hour})
 	advisory := In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{})
-	fifo, named := lease, lease
-	fifo.Name, fifo.FIFO = "fifo", true
-	named.Name, named.IDType, named.ProcessedAt = "named", "varchar(40)", "processed_at"
+	fifo := lease
+	named := lease
+	fifo.Name = "fifo"
+	fifo.FIFO = true
+	named.Name = "named"
+	named.IDType = "varchar(40)"
+	named.ProcessedAt = "processed_at"
 	for _, table := range []sqlq.Table{lease, advisory, fifo, named} {
 		run("superseded", table, supersededEnds)
 	}
@@ -52,7 +56,8 @@ func nothingStarts(t *testing.T, q *engine.Queue, c settle.Consumer, why string)
 
 func supersededEnds(t *testing.T, q *engine.Queue) {
 	r := settle.Registration{Workers: 2}
-	first, second := Open(t, q, r), Open(t, q, r)
+	first := Open(t, q, r)
+	second := Open(t, q, r)
 	for _, v := range []settle.Verdict{Ack, Retry, RetryAfter(time.Millisecond), Release, {Action: settle.ActionSnooze, Delay: time.Millisecond}} {
 		enqueueKeyed(t, q, "old", replacing)
 		old := Receive(t, first, 1)[0]
@@ -105,11 +110,13 @@ func cancelledHoldsSuccessor(t *testing.T, q *engine.Queue) {
 }
 
 func cancelledHandlerReturns(t *testing.T, q *engine.Queue) {
-	events, finish := make(chan string, 4), make(chan struct{})
+	events := make(chan string, 4)
+	finish := make(chan struct{})
 	holds := fmt.Sprintf("SELECT count(*) FROM jobs WHERE queue = '%s/unique'", q.Table().GroupValue)
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-			if events <- string(d.Body); string(d.Body) == "cancelled" {
+			events <- string(d.Body)
+			if string(d.Body) == "cancelled" {
 				<-ctx.Done()
 				events <- "noticed"
 				<-finish
@@ -141,7 +148,8 @@ func cancelHoldExpires(t *testing.T, q *engine.Queue) {
 }
 
 func cancelReusedID(t *testing.T, q *engine.Queue) {
-	db, c := q.Database(), Open(t, q, settle.Registration{Workers: 2})
+	db := q.Database()
+	c := Open(t, q, settle.Registration{Workers: 2})
 	for range 2 {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{ID: "reused", Unique: settle.Unique{Key: "k"}}))
 		Receive(t, c, 1)

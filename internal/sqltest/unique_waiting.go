@@ -61,7 +61,8 @@ func UniqueWhileWaiting(t *testing.T, db *engine.Database) {
 	})
 	t.Run("text ids, no groups and kept rows", func(t *testing.T) {
 		table := sqlq.Standard("named", "")
-		table.IDType, table.ProcessedAt = "varchar(40)", "processed_at"
+		table.IDType = "varchar(40)"
+		table.ProcessedAt = "processed_at"
 		q := Create(t, db, table)
 		oneSuccessor(t, q)
 		require.NoError(t, q.Publish(t.Context(), settle.Message{ID: "a"}))
@@ -163,7 +164,8 @@ func retryDelayWaits(t *testing.T, q *engine.Queue) {
 
 // The handler of an expired lease may still be running, and its ack deletes the row.
 func expiredLeaseRuns(t *testing.T, q *engine.Queue) {
-	id, past := enqueueKeyed(t, q, "stalled", replacing).ID, "'2020-01-01 00:00:00'"
+	id := enqueueKeyed(t, q, "stalled", replacing).ID
+	past := "'2020-01-01 00:00:00'"
 	if q.Database().OneWriter {
 		past = "1"
 	}
@@ -191,7 +193,8 @@ func rowLockRuns(t *testing.T, q *engine.Queue) {
 }
 
 func waitingInTransaction(t *testing.T, q *engine.Queue) {
-	db, undone := q.Database(), errors.New("undone")
+	db := q.Database()
+	undone := errors.New("undone")
 	within := func(body string, u settle.Unique, duplicate bool, end func() error) error {
 		return db.Transact(t.Context(), db.DB, func(ex engine.Execer) error {
 			receipts, err := q.EnqueueIn(t.Context(), ex, settle.Message{Body: []byte(body), Unique: u})
@@ -287,7 +290,9 @@ func noChangeMissed(t *testing.T, q *engine.Queue) {
 }
 
 func releasesHolds(t *testing.T, q *engine.Queue) {
-	ctx, db, held := t.Context(), q.Database(), settle.Unique{Key: "k", For: time.Hour}
+	ctx := t.Context()
+	db := q.Database()
+	held := settle.Unique{Key: "k", For: time.Hour}
 	require.True(t, once(t, q, settle.Unique{Key: "k"}))
 	require.ErrorIs(t, q.ReleaseUnique(ctx, "k"), sqlq.ErrNotFound, "a key without For is not a hold")
 	require.True(t, once(t, q, held))

@@ -76,7 +76,8 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 		}
 	})
 	more := func() {
-		mine, theirs := w.acked.Load(), old.acked.Load()
+		mine := w.acked.Load()
+		theirs := old.acked.Load()
 		require.Eventually(t, func() bool { return w.acked.Load() > mine+10 && old.acked.Load() > theirs+10 }, Deadline, time.Millisecond, "both work on: %v", old.failed.Load())
 	}
 	more()

@@ -18,7 +18,8 @@ import (
 // RefuseInserts has the database refuse rows of a table whose column has the value 'odd', by a trigger behind the insert.
 func RefuseInserts(t testing.TB, db *engine.Database, table, column string, r Raise) {
 	t.Helper()
-	do, when := r.Do, "NEW."+db.Dialect.Quote(column)+" = 'odd'"
+	do := r.Do
+	when := "NEW." + db.Dialect.Quote(column) + " = 'odd'"
 	name := "odd_" + table
 	switch db.Dialect.Name() {
 	case "postgres":
@@ -94,7 +95,8 @@ func publishesWithin(t *testing.T, db *engine.Database, begin Begin) {
 func KeepOut(t testing.TB, db *engine.Database, table, column string, instead ...string) {
 	t.Helper()
 	do := strings.Join(instead, " ")
-	name, when := "keeps_"+table, "NEW."+db.Dialect.Quote(column)+" = 'odd'"
+	name := "keeps_" + table
+	when := "NEW." + db.Dialect.Quote(column) + " = 'odd'"
 	if db.Dialect.Name() == "postgres" {
 		Exec(t, db, fmt.Sprintf("CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN IF %s THEN %s RETURN NULL; END IF; RETURN NEW; END $f$", name, when, do))
 		Exec(t, db, fmt.Sprintf("CREATE TRIGGER %s BEFORE INSERT ON %s FOR EACH ROW EXECUTE FUNCTION %[1]s()", name, table))
@@ -126,7 +128,8 @@ func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 		}
 	}
 	for _, m := range odd[1:] {
-		m.Key, m.Unique.Tell = "", true
+		m.Key = ""
+		m.Unique.Tell = true
 		assert.NoError(t, q.Publish(t.Context(), m), "what was kept out holds no key")
 	}
 }
