@@ -28,7 +28,7 @@ type spy struct {
 	before           atomic.Pointer[func(context.Context)] // runs before each transaction's statements
 }
 
-// watch puts a spy in front of a database that is not in use yet.
+// watch installs a spy in a database that is not in use yet.
 func watch(db *engine.Database) *spy {
 	s := &spy{DB: db.Durable}
 	db.Durable = s
@@ -274,7 +274,7 @@ func batchOfUniqueKeys(t *testing.T, open func() Client) {
 		tx := c.Begin(t)
 		require.Error(t, engine.NewQueue(c.DB, sqlq.Standard("jobs", "Publish")).PublishIn(t.Context(), tx.Execer, msgs[:3]...))
 		assert.Equal(t, 7, One[int](t, c.DB, "SELECT count(*) FROM (SELECT 1 FROM jobs WHERE queue = 'Publish' FOR UPDATE SKIP LOCKED) AS free"),
-			"the transaction holds back the jobs that it duplicates")
+			"the transaction should lock the jobs that it duplicates")
 	}
 }
 

@@ -224,7 +224,8 @@ func browsePages(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Equal(t, "339", completed[0], "newest first")
 }
 
-// browseStops gives a search no time at all. It must say so, and still reach the end.
+// browseStops gives a search a timeout of one nanosecond. The page must report that it stopped
+// early, and paging must still reach the end.
 func browseStops(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	msgs := slices.Repeat([]settle.Message{{Body: []byte("hay")}}, 300)

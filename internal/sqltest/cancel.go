@@ -19,9 +19,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file holds databases to what is said of messages that are cancelled.
+// This file tests the cancellation of waiting and running messages.
 
-// gone checks that a message has ended, and that its key is free.
+// gone checks that a cancelled message has ended, and that its unique key can be used again.
 func gone(t *testing.T, q *engine.Queue, id string, key settle.Unique) {
 	t.Helper()
 	m, err := q.Get(t.Context(), id)
@@ -32,8 +32,8 @@ func gone(t *testing.T, q *engine.Queue, id string, key settle.Unique) {
 		assert.Equal(t, sqlq.StateProcessed, m.State)
 		assert.Equal(t, settle.ErrCancelled.Error(), m.Cause)
 	}
-	assert.ErrorIs(t, q.Cancel(t.Context(), id), sqlq.ErrNotFound, "it had ended")
-	assert.True(t, once(t, q, key), "its key is free")
+	assert.ErrorIs(t, q.Cancel(t.Context(), id), sqlq.ErrNotFound, "a second Cancel should not find the message")
+	assert.True(t, once(t, q, key), "the unique key should be free")
 	again, err := q.GetUnique(t.Context(), key.Key)
 	require.NoError(t, err)
 	require.NoError(t, q.Cancel(t.Context(), again.ID))
@@ -49,23 +49,23 @@ func cancelWaiting(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, err)
 		require.NoError(t, q.Cancel(t.Context(), m.ID))
 		gone(t, q, m.ID, key)
-		Nothing(t, c, "it is cancelled")
+		Nothing(t, c, "a cancelled message was delivered")
 	}
 }
 
-// told collects what a source tells of a delivery.
-type told struct {
+// noticeLog collects the notices that a source reports.
+type noticeLog struct {
 	mu  sync.Mutex // guards all
 	all []settle.Notice
 }
 
-func (n *told) add(one settle.Notice) {
+func (n *noticeLog) add(one settle.Notice) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.all = append(n.all, one)
 }
 
-func (n *told) kinds(d *settle.Delivery) (all []settle.NoticeKind) {
+func (n *noticeLog) kinds(d *settle.Delivery) (all []settle.NoticeKind) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, one := range n.all {
@@ -76,16 +76,17 @@ func (n *told) kinds(d *settle.Delivery) (all []settle.NoticeKind) {
 	return all
 }
 
-// cancelWork cancels messages that a consumer has, here or in another process: it is told, and no verdict is made true.
+// cancelWork cancels in-flight messages, from this process and from another. The consumer must be
+// notified, and settling with any verdict must fail with ErrCancelled.
 func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) {
 	if Leased(table) {
-		table.Form = sqlq.Lease{For: 10 * time.Second} // whose renewal finds out
+		table.Form = sqlq.Lease{For: 10 * time.Second} // a renewal detects the cancellation
 	}
 	q := Create(t, db, table)
 	here := q
 	elsewhere := engine.NewQueue(Elsewhere(db), table)
 	verdicts := []settle.Verdict{Ack, Drop, Retry, RetryAfter(time.Hour), Bury, Release}
-	var n told
+	var n noticeLog
 	c := Open(t, q, settle.Registration{Workers: 4 * len(verdicts), MaxAttempts: 9, DeadLetter: "main.dead", Notify: n.add})
 	type cancelled struct {
 		d *settle.Delivery
@@ -105,11 +106,11 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 			require.NoError(t, by.Cancel(t.Context(), one.d.ID))
 			gone(t, q, one.d.ID, key)
 			if i == 0 {
-				assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, n.kinds(one.d), "told at once")
+				assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, n.kinds(one.d), "a local Cancel should notify immediately")
 				assert.ErrorIs(t, Settle(c, one.d, v), settle.ErrCancelled, "%v", v)
 				continue
 			}
-			if !kept { // the settlement finds out by itself
+			if !kept { // the settlement detects that the row is gone
 				assert.ErrorIs(t, Settle(c, one.d, v), settle.ErrCancelled, "%v", v)
 				// The settlement sends no notice. The consumer's periodic check may have sent one, but
 				// only for a row that was in flight for half a second.
@@ -124,21 +125,22 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 		}
 	}
 	for _, one := range waits {
-		require.Eventually(t, func() bool { return len(n.kinds(one.d)) > 0 }, Deadline, 10*time.Millisecond, "nobody tells the handler")
+		require.Eventually(t, func() bool { return len(n.kinds(one.d)) > 0 }, Deadline, 10*time.Millisecond, "the consumer was not notified of the cancellation")
 		assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, n.kinds(one.d))
 		assert.ErrorIs(t, Settle(c, one.d, one.v), settle.ErrCancelled, "%v", one.v)
 	}
-	Nothing(t, c, "nothing comes back")
+	Nothing(t, c, "a cancelled message was redelivered")
 	left, err := q.Len(t.Context())
 	require.NoError(t, err)
 	assert.Zero(t, left)
 	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"))
-	// What the lease or lock was is free for others.
+	// The cancelled messages leave no lease or lock that blocks a new message.
 	require.NoError(t, q.Publish(t.Context(), settle.Message{}))
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 }
 
-// cancelBriefly cancels a message and does not wait long for its handler: no longer than it takes to find that there is one.
+// cancelBriefly cancels a running message with a short timeout. It doubles the timeout until
+// Cancel has had time to find that the message is in flight.
 func cancelBriefly(t *testing.T, q *engine.Queue, id string) error {
 	for limit := 1200 * time.Millisecond; ; limit *= 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
@@ -150,7 +152,8 @@ func cancelBriefly(t *testing.T, q *engine.Queue, id string) error {
 	}
 }
 
-// cancelLocked tries to cancel what a row lock holds.
+// cancelLocked checks that a message held by a row lock cannot be cancelled or changed: each call
+// returns ErrInWork, and the message can still be acked.
 func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	c := Open(t, q, settle.Registration{})
@@ -160,7 +163,7 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	for _, err := range []error{cancelBriefly(t, elsewhere, a.ID), elsewhere.Reschedule(t.Context(), a.ID, 0), elsewhere.SetPriority(t.Context(), a.ID, 1)} {
 		assert.ErrorIs(t, err, sqlq.ErrInWork)
 	}
-	for limit := 50 * time.Microsecond; limit < 3*time.Millisecond; limit += 50 * time.Microsecond { // in whatever step the time is up
+	for limit := 50 * time.Microsecond; limit < 3*time.Millisecond; limit += 50 * time.Microsecond { // interrupt the call at each of its steps
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(limit, cancel)
 		if err := elsewhere.Reschedule(ctx, a.ID, 0); !errors.Is(err, sqlq.ErrInWork) {
@@ -168,14 +171,14 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 			require.NotContains(t, err.Error(), "roll back", "the caller has no transaction")
 		}
 	}
-	require.NoError(t, Settle(c, a, Ack), "it is as it was")
+	require.NoError(t, Settle(c, a, Ack), "the message should be unchanged")
 }
 
-// ledger counts what became of messages, by their ids.
+// ledger counts the acks, drops and cancellations of each message id.
 type ledger struct {
 	mu                        sync.Mutex // guards what follows
 	acked, dropped, cancelled map[string]int
-	odd                       []string
+	unexpected                []string
 }
 
 func newLedger() *ledger {
@@ -194,7 +197,7 @@ func (l *ledger) Noticed(n settle.Notice) {
 	if n.Kind == settle.NoticeLeaseLost {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.odd = append(l.odd, fmt.Sprintf("row %s: %v: %v", n.Delivery.ID, n.Kind, n.Err))
+		l.unexpected = append(l.unexpected, fmt.Sprintf("row %s: %v: %v", n.Delivery.ID, n.Kind, n.Err))
 	}
 }
 
@@ -207,12 +210,13 @@ func (l *ledger) Settled(_ context.Context, s settle.Settled) {
 	case s.Err == nil && s.Verdict.Action == settle.ActionDrop && errors.Is(s.Verdict.Cause, settle.ErrCancelled):
 		l.dropped[s.Delivery.ID]++
 	default:
-		l.odd = append(l.odd, fmt.Sprintf("row %s: %v, %v: %v", s.Delivery.ID, s.Verdict.Action, s.Verdict.Cause, s.Err))
+		l.unexpected = append(l.unexpected, fmt.Sprintf("row %s: %v, %v: %v", s.Delivery.ID, s.Verdict.Action, s.Verdict.Cause, s.Err))
 	}
 }
 
-// handlerHears cancels a message whose handler waits for that, by this process and by another: its context says why it ends, the message is dropped whatever the
-// cap says of its failure, and its lane goes on.
+// handlerHears cancels a running message, from this process and from another. The handler's
+// context must end with ErrCancelled. The message must be dropped, although its retry exceeds
+// MaxAttempts, and the next message of its lane must run.
 func handlerHears(t *testing.T, db *engine.Database, table sqlq.Table) {
 	if Leased(table) {
 		table.Form = sqlq.Lease{For: 6 * time.Second}
@@ -238,11 +242,12 @@ func handlerHears(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.Eventually(t, func() bool { return l.wasDropped(id) }, Deadline, 10*time.Millisecond)
 	}
 	require.NoError(t, stop())
-	assert.Empty(t, l.odd)
+	assert.Empty(t, l.unexpected)
 	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 
-// takenBack cancels a message whose handler does not end in time: it is as it was, and comes again if the handler has failed because of that.
+// takenBack lets Cancel time out because the handler does not return. The cancellation is then
+// withdrawn: the interrupted message must be redelivered and acked.
 func takenBack(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	l := newLedger()
@@ -273,8 +278,8 @@ func takenBack(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Empty(t, l.dropped)
 }
 
-// cancelMany cancels half of a thousand messages at random while twenty workers handle them, here and in another process: each is handled to its
-// end once, or cancelled; none is lost, and none both.
+// cancelMany cancels every other message, from this process and from another, while up to twenty
+// workers handle them. Each message must be either acked once or cancelled once.
 func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 	const workers = 20
 	messages := 250
@@ -309,7 +314,7 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 				case err == nil:
 					l.cancelled[strconv.Itoa(id)]++
 				case !errors.Is(err, sqlq.ErrNotFound) && !errors.Is(err, sqlq.ErrInWork):
-					l.odd = append(l.odd, err.Error())
+					l.unexpected = append(l.unexpected, err.Error())
 				}
 				l.mu.Unlock()
 			}
@@ -318,17 +323,17 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 	all.Wait()
 	Eventually(t, db, 0, "SELECT count(*) FROM jobs")
 	require.NoError(t, stop())
-	assert.Empty(t, l.odd)
+	assert.Empty(t, l.unexpected)
 	for id := 1; id <= messages; id++ {
 		name := strconv.Itoa(id)
 		assert.Equal(t, 1, l.acked[name]+l.cancelled[name], "row %s: %d times acknowledged, %d times cancelled", name, l.acked[name], l.cancelled[name])
 		assert.LessOrEqual(t, l.dropped[name], l.cancelled[name], "row %s", name)
 	}
-	t.Logf("%d acknowledged, %d cancelled, %d of them in work", len(l.acked), len(l.cancelled), len(l.dropped))
+	t.Logf("%d acknowledged, %d cancelled, %d of them in flight", len(l.acked), len(l.cancelled), len(l.dropped))
 	assert.NotEmpty(t, l.cancelled)
 }
 
-// rooms is how many connections the database's pool has room for; many if that is not bounded.
+// rooms returns the maximum size of the connection pool, or 1000 if it is unlimited.
 func rooms(db *engine.Database) int {
 	if db.Room == nil || db.Room.Most() == 0 {
 		return 1000
@@ -336,7 +341,8 @@ func rooms(db *engine.Database) int {
 	return db.Room.Most()
 }
 
-// lines: the next message of a line never begins while the handler of the one before is at work.
+// lines checks cancellation in a FIFO queue. The next message of a key must not start while the
+// previous one is running, and a cancelled waiting message is skipped.
 func lines(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.FIFO = true
@@ -346,13 +352,13 @@ func lines(t *testing.T, db *engine.Database) {
 	c := Open(t, q, settle.Registration{Workers: 2})
 	a := Receive(t, c, 1)[0]
 	assert.ErrorIs(t, cancelBriefly(t, q, a.ID), sqlq.ErrInWork)
-	Nothing(t, c, "a is in work")
+	Nothing(t, c, "b started while a was in flight")
 	require.NoError(t, q.Cancel(t.Context(), found(t, q, "b").ID))
 	require.NoError(t, Settle(c, a, Ack))
 	assert.Equal(t, []string{"c"}, Drain(t, c, 1))
 }
 
-// ownDrop: a table whose ends are statements of the user's has them run when a message is cancelled.
+// ownDrop checks that Cancel runs the table's custom Drop statements.
 func ownDrop(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.Form = sqlq.Lease{For: time.Minute}

@@ -10,8 +10,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// ClosesOverATransaction checks that a session closes while the transaction of a delivery is open: with its handler, and behind it. transactional makes
-// a source of q, and a handler that writes something and returns what then says.
+// ClosesOverATransaction checks that Close does not block on a delivery's open transaction, both
+// inside the handler and after it returns. transactional returns a source for q, and a handler
+// that writes in the transaction and returns the outcome of then.
 func ClosesOverATransaction(t *testing.T, q *engine.Queue, transactional func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler)) {
 	t.Helper()
 	Publish(t, q, "a", "b")
@@ -34,6 +35,6 @@ func ClosesOverATransaction(t *testing.T, q *engine.Queue, transactional func(th
 				assert.NoError(t, c.Close(t.Context()))
 			}
 		}()
-		await(t, done, "it waits for the transaction; in the handler: %v", inHandler)
+		await(t, done, "Close blocks on the transaction; called in the handler: %v", inHandler)
 	}
 }

@@ -1,7 +1,7 @@
-// Package sqltest is what the tests of queue tables have in common, whichever the
-// database: driving a consumer by hand, the fixture of the contract, golden files
-// of the SQL, processes to kill, a count of what goes to the database. A
-// database under test is its *engine.Database, as NewQueue takes it. Tests alone import it.
+// Package sqltest holds the test suites and helpers that all SQL backends share. It can drive a
+// consumer directly, run the conformance suite, compare SQL with golden files, kill worker
+// processes and count database calls. Tests pass the database as an *engine.Database. Only tests
+// import this package.
 package sqltest
 
 import (
@@ -21,7 +21,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Deadline bounds what must happen; no test that passes waits for it.
+// Deadline is the timeout for anything that must happen. A passing test never reaches it.
 var Deadline = services.Patience(30 * time.Second)
 
 // Quiet logs nothing.
@@ -41,7 +41,7 @@ func RetryAfter(d time.Duration) settle.Verdict {
 	return settle.Verdict{Action: settle.ActionRetry, Delay: d}
 }
 
-// Registration fills in what the runtime would.
+// Registration fills in the defaults that the runtime would set.
 func Registration(r settle.Registration) settle.Registration {
 	r.Workers = max(r.Workers, 1)
 	r.Prefetch = max(r.Prefetch, 1)
@@ -71,14 +71,15 @@ func Open(t testing.TB, q settle.Source, r settle.Registration) settle.Consumer 
 	return c
 }
 
-// Refusal opens a source that must refuse, and returns why it does.
+// Refusal opens a source that must fail validation, and returns the error. It checks that the
+// error names the source, the setting, the reason and the fix.
 func Refusal(t testing.TB, q settle.Source, r settle.Registration) *settle.ConfigError {
 	t.Helper()
 	c, err := q.Open(t.Context(), Registration(r))
 	if err == nil {
 		_ = c.Close(t.Context())
 	}
-	require.Error(t, err, "it is not refused")
+	require.Error(t, err, "Open should fail validation")
 	var config *settle.ConfigError
 	require.True(t, errors.As(err, &config), "%v", err)
 	dialect, _, _ := strings.Cut(q.Name(), ":")
@@ -89,8 +90,8 @@ func Refusal(t testing.TB, q settle.Source, r settle.Registration) *settle.Confi
 	return config
 }
 
-// Weakened opens the source, with the options' cap and dead letter, and returns
-// what it says is weaker than it should be.
+// Weakened opens the source with the MaxAttempts and DeadLetter of o, and returns the warnings
+// that it reports as NoticeWeakened.
 func Weakened(t testing.TB, q settle.Source, o settle.Options) []string {
 	t.Helper()
 	var all []string
@@ -112,22 +113,22 @@ func Receive(t testing.TB, c settle.Consumer, n int) []*settle.Delivery {
 	buf := make([]*settle.Delivery, n)
 	got, err := c.Receive(ctx, buf)
 	require.NoError(t, err)
-	require.NotZero(t, got, "nothing came within %v", Deadline)
+	require.NotZero(t, got, "no delivery within %v", Deadline)
 	return buf[:got]
 }
 
-// await returns what comes on ch, and fails with the given message if nothing does within Deadline.
+// await returns the next value from ch. It fails the test if none arrives within Deadline.
 func await[T any](t testing.TB, ch <-chan T, msgAndArgs ...any) (got T) {
 	t.Helper()
 	select {
 	case got = <-ch:
 	case <-time.After(Deadline):
-		require.FailNow(t, "nothing came within "+Deadline.String(), msgAndArgs...)
+		require.FailNow(t, "nothing received within "+Deadline.String(), msgAndArgs...)
 	}
 	return got
 }
 
-// Nothing checks that there is nothing to receive now.
+// Nothing checks that the consumer delivers no message within 100 milliseconds.
 func Nothing(t testing.TB, c settle.Consumer, why string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -141,8 +142,9 @@ func Settle(c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
 	return SettleAll(c, v, d)[0]
 }
 
-// SettleAll settles deliveries and returns their errors. On a busy machine any statement may take so long that it is cut off as
-// one that waits for a lock. Such a settlement is asked for again until Deadline, as the runtime would.
+// SettleAll settles deliveries and returns their errors. On a busy machine, any statement can time
+// out as if it waited for a lock. SettleAll retries such a settlement until Deadline, as the
+// runtime would.
 func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
 	errs := SettleOnce(c, v, ds...)
 	for end := time.Now().Add(Deadline); slices.ContainsFunc(errs, waited) && time.Now().Before(end); {
@@ -156,12 +158,13 @@ func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []er
 	return errs
 }
 
-// waited reports whether a settlement has waited in vain, and its row is still in work.
+// waited reports whether a settlement timed out on a lock, and its row is still in flight.
 func waited(err error) bool {
 	return (errors.Is(err, engine.ErrWaited) || errors.Is(err, engine.ErrForeign)) && !settle.IsRefused(err) && !errors.Is(err, settle.ErrLeaseLost)
 }
 
-// SettleOnce settles deliveries in one call and returns their errors. It is for tests in which somebody does hold a lock.
+// SettleOnce settles deliveries in one call, without retries, and returns their errors. Use it
+// when the test holds a lock on purpose.
 func SettleOnce(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
 	ctx, cancel := context.WithTimeout(context.Background(), Deadline)
 	defer cancel()
@@ -189,7 +192,7 @@ func Drain(t testing.TB, c settle.Consumer, n int) []string {
 	return all
 }
 
-// Bodies are the deliveries' bodies as text.
+// Bodies returns the bodies of the deliveries as strings.
 func Bodies(ds []*settle.Delivery) []string {
 	all := make([]string, len(ds))
 	for i, d := range ds {
@@ -198,7 +201,7 @@ func Bodies(ds []*settle.Delivery) []string {
 	return all
 }
 
-// Serve runs what register registers until the returned function is called or the test ends.
+// Serve sets up a runtime with register, and runs it until stop is called or the test ends.
 func Serve(t testing.TB, register func(*settle.Runtime)) (stop func() error) {
 	t.Helper()
 	rt := &settle.Runtime{Logger: Quiet, DrainTimeout: 5 * time.Second}
@@ -220,8 +223,9 @@ func Serve(t testing.TB, register func(*settle.Runtime)) (stop func() error) {
 	return stop
 }
 
-// AtStart opens a queue, with a cap of 3 if there is a dead letter, and holds what it tells against a part of the one warning there
-// should be, or of the refusal of a setting; says is empty if nothing is to be told.
+// AtStart opens a queue and checks what it reports. If dead is set, MaxAttempts is 3. If refused
+// is set, that setting must fail validation with an error that contains says. Otherwise there must
+// be exactly one warning, which contains says, or none if says is empty.
 func AtStart(t testing.TB, q settle.Source, dead, says, refused string) {
 	t.Helper()
 	var o settle.Options
@@ -235,11 +239,11 @@ func AtStart(t testing.TB, q settle.Source, dead, says, refused string) {
 		assert.ErrorContains(t, e, says)
 		return
 	}
-	told := Weakened(t, q, o)
+	warnings := Weakened(t, q, o)
 	if says == "" {
-		assert.Empty(t, told)
+		assert.Empty(t, warnings)
 		return
 	}
-	require.Len(t, told, 1)
-	assert.Contains(t, told[0], says)
+	require.Len(t, warnings, 1)
+	assert.Contains(t, warnings[0], says)
 }

@@ -20,26 +20,27 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Broker is a database as the suite of the contract needs it.
+// Broker adapts a database to the conformance suite in settletest.
 type Broker struct {
-	// Home makes an empty place, which goes with the test, and returns what opens
-	// it: each call as another process would.
+	// Home creates an empty database or schema, which is dropped when the test ends. Each call of
+	// open connects to it as a separate process would.
 	Home func(t testing.TB) (open func() *engine.Database)
-	// Restricted is like Home, and also returns a function that opens the place with an account that
-	// has only the documented privileges. The standard lease table is used through that account. Nil:
-	// the database has no accounts.
+	// Restricted is like Home, but open connects with an account that has only the documented
+	// privileges. The standard lease table is used through that account. It is nil if the database
+	// has no accounts.
 	Restricted func(t testing.TB) (owner *engine.Database, open func() *engine.Database)
-	// Text makes text of the expression of a JSON column. Nil: it is text.
+	// Text returns an expression that casts a JSON column to text. If nil, no cast is needed.
 	Text func(column string) string
-	// Sever ends what holds rows of the table if that is no lease. Nil: nothing can.
+	// Sever ends the sessions that hold row locks or advisory locks on the table. It is nil if the
+	// locks cannot be taken away.
 	Sever func(ctx context.Context, db *engine.Database, table string) error
 }
 
-// Shape is one way to set up a table for the contract.
+// Shape is one table configuration that the conformance suite runs on.
 type Shape struct {
 	Name  string
 	Table sqlq.Table
-	DDL   string // the columns of a table of the user's own, in parentheses; empty: CreateTable
+	DDL   string // a custom table's columns, in parentheses; if empty, CreateTable is used
 	Dead  string // Options.DeadLetter
 	Gaps  map[settletest.Rule]string
 	Rare  bool // runs in make test-all only
@@ -53,22 +54,22 @@ const (
 	inProcess = "the locks live in this process, where nothing can take one away"
 )
 
-// What a payload column leaves out, for Gaps.
+// Values for Gaps: the rules that a restricted payload column cannot pass.
 var (
-	// TextOnly is a payload column that takes text alone.
+	// TextOnly is for a payload column that accepts only text.
 	TextOnly = map[settletest.Rule]string{settletest.RuleBodies: "the payload column takes text alone"}
-	// JSONOnly is a payload column that takes JSON alone, in a table without headers.
+	// JSONOnly is for a payload column that accepts only JSON, in a table without headers.
 	JSONOnly = map[settletest.Rule]string{
 		settletest.RuleBodies: "the payload column takes JSON alone", settletest.RuleHeaders: noHeaders, settletest.RuleDeadLetterHeaders: noHeaders,
 	}
-	// severed are the rules of what nothing can take away.
+	// severed lists the rules to skip if locks cannot be taken away.
 	severed = map[settletest.Rule]string{
 		settletest.RuleSever: inProcess, settletest.RuleSeverContext: inProcess, settletest.RuleSeverAttempt: inProcess, settletest.RuleReopen: inProcess,
 		settletest.RulePauseSever: inProcess,
 	}
 )
 
-// gaps are what the shape cannot do, for want of columns or as it says.
+// gaps returns the rules to skip: those that need a column that the table lacks, and s.Gaps.
 func (s *Shape) gaps() map[settletest.Rule]string {
 	all := map[settletest.Rule]string{settletest.RuleDelayTooLong: keepsAll}
 	leave := func(why string, rules ...settletest.Rule) {
@@ -76,7 +77,7 @@ func (s *Shape) gaps() map[settletest.Rule]string {
 			all[r] = why
 		}
 	}
-	if s.Table.Attempt == "" { // and so no cap, and no dead letter
+	if s.Table.Attempt == "" { // so there is no attempt limit and no dead-lettering
 		leave(noAttempt, settletest.RuleAttempt, settletest.RuleFinal, settletest.RuleCap, settletest.RuleCapOne, settletest.RulePastCap, settletest.RuleCapNowhere,
 			settletest.RuleSeverAttempt, settletest.RuleReleaseFree, settletest.RuleDeadLetter, settletest.RuleDeadLetterHeaders, settletest.RuleBodies, settletest.RuleDelayCap,
 			settletest.RuleRefusedDeadLetter, settletest.RuleCause, settletest.RuleDeadList, settletest.RuleDeadFilter, settletest.RuleDeadSendBack, settletest.RuleDeadAgain,
@@ -103,8 +104,8 @@ func (s *Shape) gaps() map[settletest.Rule]string {
 	return all
 }
 
-// Shapes are those of the recommended table in a form: as it is, and, in make
-// test-all, with all columns and a dead table, and with no optional column at all.
+// Shapes returns the standard table in the form f, and its rare variants: with all columns and a
+// dead-letter table, without optional columns, and with the job record.
 func Shapes(name string, f sqlq.Form) []Shape {
 	standard := sqlq.Standard("jobs", "main")
 	full := standard
@@ -122,10 +123,11 @@ func Shapes(name string, f sqlq.Form) []Shape {
 	return all
 }
 
-// Pairs are tables in a form with some of the optional columns, so that every two of them are once
-// there both, once neither, and once each without the other. All of them are rare.
+// Pairs returns rare shapes that cover the optional columns pairwise: any two columns occur in all
+// four combinations of present and absent.
 func Pairs(name string, f sqlq.Form) []Shape {
-	// Each column is there in another three of the last five rows, of which there are ten; no two of those are apart.
+	// An x marks a present column. Each column is present in a different three of the last five
+	// rows, so any two columns share a row and each has a row without the other.
 	rows := []string{"        ", "xxxxxx  ", "xxx   xx", "x  xx xx", " x x xx ", "  x xx x"}
 	var shapes []Shape
 	for i, row := range rows {
@@ -158,14 +160,17 @@ func FIFO() Shape {
 	return Shape{Name: "lease, FIFO", Table: table, Dead: "main.dead", Rare: true}
 }
 
-// Contract runs the suite on each shape. The rare ones are many, and most of a case is waiting: their forms run side by side.
+// Contract runs the conformance suite on each shape. The rare shapes are numerous and mostly wait,
+// so their forms run concurrently.
 func (b *Broker) Contract(t *testing.T, shapes []Shape) {
 	rare := make(map[reflect.Type][]Shape)
 	for _, s := range shapes {
-		if Leased(s.Table) { // short, since some rules wait until a lost one is noticed, and no shorter than a slow machine needs
+		// Some rules wait for a lost lease, so use the shortest one that a slow machine can keep.
+		if Leased(s.Table) {
 			s.Table.Form = sqlq.Lease{For: 4 * time.Second}
 		}
-		if form := reflect.TypeOf(s.Table.Form); s.Rare {
+		if s.Rare {
+			form := reflect.TypeOf(s.Table.Form)
 			rare[form] = append(rare[form], s)
 		} else {
 			b.contract(t, s)
@@ -224,13 +229,14 @@ func (b *Broker) ordered(s Shape) map[string]func(testing.TB, settletest.Spec) *
 	}
 }
 
-// refusedCap is a table without an attempt column, which cannot keep a cap.
+// refusedCap returns a table without an attempt column, and options with MaxAttempts. The
+// combination must fail validation.
 func (b *Broker) refusedCap(t testing.TB, s *Shape) (settle.Source, settle.Options) {
 	table := sqlq.Table{Name: "bare", ID: "id", Payload: "payload", LockedUntil: "locked_until"}
 	return Create(t, b.Home(t)(), In(table, s.Table.Form)), settle.Options{MaxAttempts: 3, DeadLetter: "table:bare_dead"}
 }
 
-// queue makes a queue of the shape for one case.
+// queue creates a queue of the shape for one test case.
 func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.Queue {
 	if lock, ok := s.Table.Form.(sqlq.AdvisoryLock); ok { // on PostgreSQL all schemas share the lock names
 		s.Table.Form = sqlq.AdvisoryLock{Key: rand.Text() + lock.Key}
@@ -250,24 +256,25 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 	}
 	q := engine.NewQueue(user, s.Table)
 	s.create(t, db, s.Table.Name)
-	odd := &refuser{db: db, table: s.Table, dead: s.Dead}
+	injector := &refuser{db: db, table: s.Table, dead: s.Dead}
 	if !Leased(s.Table) {
-		odd.table.LockedUntil = "" // nothing is written there
+		injector.table.LockedUntil = "" // only a lease writes this column
 	}
 	made := &settletest.Queue{
 		Source: q, Publish: q.Publish, Remaining: q.Len,
-		Refuse: odd.refuse, Revoke: odd.revoke,
+		Refuse: injector.refuse, Revoke: injector.revoke,
 		Second: engine.NewQueue(open(), s.Table), Nowhere: "a group\x00that no column has",
 	}
 	if spec.DeadLetter {
-		made.DeadLetter, made.DeadLetters = s.Dead, b.deadLetters(t, &s, db)
+		made.DeadLetter = s.Dead
+		made.DeadLetters = b.deadLetters(t, &s, db)
 	}
 	quote := db.Dialect.Quote
 	switch {
 	case Leased(s.Table):
 		made.Sever = func(ctx context.Context) error {
 			defer q.Wake()
-			return odd.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL", quote(s.Table.Name), quote(s.Table.LockedUntil)))
+			return injector.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL", quote(s.Table.Name), quote(s.Table.LockedUntil)))
 		}
 	case b.Sever != nil:
 		made.Sever = func(ctx context.Context) error {
@@ -294,8 +301,8 @@ func (s *Shape) create(t testing.TB, db *engine.Database, name string) {
 	Create(t, db, table)
 }
 
-// publishAttempt publishes in a transaction in which the new row, which is the one that was not
-// there before, gets its attempt.
+// publishAttempt publishes m and sets its attempt column in one transaction. It finds the new row
+// by comparing the ids before and after.
 func publishAttempt(ctx context.Context, db *engine.Database, q *engine.Queue, attempt int, m settle.Message) error {
 	conn, err := db.DB.Conn(ctx)
 	if err != nil {
@@ -339,7 +346,8 @@ func publishAttempt(ctx context.Context, db *engine.Database, q *engine.Queue, a
 	return tx.Commit(ctx, nil, nil)
 }
 
-// deadLetters gives a case its dead letters: a group, or another table, which it makes.
+// deadLetters returns a function that reads the dead letters of a test case. If they go to a
+// separate table, it creates that table.
 func (b *Broker) deadLetters(t testing.TB, s *Shape, db *engine.Database) func(context.Context) ([]settletest.DeadLetter, error) {
 	table := s.Table
 	quote := db.Dialect.Quote

@@ -7,15 +7,15 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Counter counts what goes to a database: statements, and several that are sent together as one.
+// Counter counts the calls to a database. A batch of statements counts as one call.
 type Counter struct {
-	Calls   atomic.Int64 // all of it
+	Calls   atomic.Int64 // all calls
 	Queries atomic.Int64 // outside of a transaction and of a delivery's connection
 	Begins  atomic.Int64 // transactions
 }
 
-// Count has everything that sessions opened from now on send counted. It takes a
-// database in front of which nobody works yet.
+// Count counts the calls of all sessions that are opened from now on. It must not run concurrently
+// with other uses of db.
 func Count(db *engine.Database) *Counter {
 	c := &Counter{}
 	db.DB = countedDB{db.DB, counted{db.DB, c}}

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file runs SQL of a test's own. It names parameters as the database does.
+// This file runs a test's own SQL, which uses the database's native placeholders.
 
 // Exec runs a statement.
 func Exec(t testing.TB, db *engine.Database, sql string, args ...any) {
@@ -33,14 +33,14 @@ func One[T any](t testing.TB, db *engine.Database, sql string, args ...any) T {
 // Eventually waits until a query returns the value.
 func Eventually[T comparable](t testing.TB, db *engine.Database, want T, sql string, args ...any) {
 	t.Helper()
-	var got *T // NULL is no value that is waited for
+	var got *T // NULL never matches
 	require.Eventually(t, sparing(func() bool {
 		return scan(db, &got, sql, args) == nil && got != nil && *got == want
 	}), Deadline, 5*time.Millisecond, "%s: want %v", sql, want)
 }
 
-// sparing is a condition that is asked again and again, and rests in between by how long it took: a count of a large table would take
-// the machine from what it waits for.
+// sparing wraps a polled condition. After a failed check it sleeps in proportion to the check's
+// duration, so that counting a large table does not starve the code under test.
 func sparing(holds func() bool) func() bool {
 	return func() bool {
 		began := time.Now()
@@ -67,7 +67,7 @@ func scan(db *engine.Database, into any, sql string, args []any) error {
 	return errors.Join(rows.Err(), err, rows.Close())
 }
 
-// Publish puts bodies into a queue.
+// Publish publishes one message for each body.
 func Publish(t testing.TB, q settle.Publisher, bodies ...string) {
 	t.Helper()
 	msgs := make([]settle.Message, len(bodies))
@@ -77,7 +77,7 @@ func Publish(t testing.TB, q settle.Publisher, bodies ...string) {
 	require.NoError(t, q.Publish(context.Background(), msgs...))
 }
 
-// Create makes a queue's table.
+// Create creates the table and returns its queue.
 func Create(t testing.TB, db *engine.Database, table sqlq.Table) *engine.Queue {
 	t.Helper()
 	q := engine.NewQueue(db, table)
@@ -94,8 +94,8 @@ func In(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	return t
 }
 
-// EndSoon has leases end after a second, for tests of rows that come back when they do. All other tests have leases that no
-// slow machine outlives.
+// EndSoon shortens the table's lease to one second, for tests that wait for a lease to expire.
+// Other tests use leases that are long enough for a slow machine.
 func EndSoon(t *sqlq.Table) {
 	if Leased(*t) {
 		t.Form = sqlq.Lease{For: time.Second}

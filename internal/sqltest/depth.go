@@ -14,7 +14,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// depthOfLevels holds that Depth counts each row once: of more priorities than it goes through one by one, without a priority, and without a due time.
+// depthOfLevels checks that Depth counts each row once. The table has more priorities than Depth
+// scans individually, rows with a NULL priority, and rows with a NULL due time.
 func depthOfLevels(t *testing.T, db *engine.Database) {
 	const levels = 20
 	table := sqlq.Standard("jobs", "main")
@@ -38,7 +39,7 @@ func depthOfLevels(t *testing.T, db *engine.Database) {
 	Exec(t, db, "UPDATE jobs SET retry_after = NULL WHERE msg_key = 'always'")
 	Exec(t, db, "UPDATE jobs SET priority = NULL WHERE priority = 0")
 
-	// The row that has waited longest is of a low priority, and not of the lowest.
+	// The oldest row has a low priority, but not the lowest.
 	hourAgo, args, err := engine.Bind(db.Dialect, "UPDATE jobs SET retry_after = "+db.Dialect.Later(engine.Column{Digits: 6}, ":ago")+" WHERE priority = 2 AND msg_key = 'always'",
 		engine.Args{"now": time.Now().UnixMicro(), "ago": -time.Hour.Microseconds()})
 	require.NoError(t, err)
@@ -46,13 +47,13 @@ func depthOfLevels(t *testing.T, db *engine.Database) {
 
 	const due = 2 * (levels + 1)
 	c := Open(t, q, settle.Registration{Batch: due})
-	for inWork := 0; inWork <= due; inWork += due / 2 {
+	for inFlight := 0; inFlight <= due; inFlight += due / 2 {
 		depth, err := q.Depth(t.Context(), "")
 		require.NoError(t, err)
-		why := fmt.Sprintf("with %d in work", inWork)
-		assert.Equal(t, []int{due - inWork, inWork, levels + 1}, []int{*depth.Ready, *depth.InWork, *depth.Delayed}, why)
-		assert.Equal(t, inWork < due, *depth.Age > time.Hour/2, why)
-		for more := min(due/2, due-inWork); more > 0; {
+		why := fmt.Sprintf("with %d in flight", inFlight)
+		assert.Equal(t, []int{due - inFlight, inFlight, levels + 1}, []int{*depth.Ready, *depth.InWork, *depth.Delayed}, why)
+		assert.Equal(t, inFlight < due, *depth.Age > time.Hour/2, why)
+		for more := min(due/2, due-inFlight); more > 0; {
 			more -= len(Receive(t, c, more))
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Lacks returns the statements that Diff has for a table.
+// Lacks returns the statements that Queue.Diff reports as missing from the table.
 func Lacks(t testing.TB, q *engine.Queue) []string {
 	t.Helper()
 	text, err := q.Diff(t.Context())
@@ -19,8 +19,8 @@ func Lacks(t testing.TB, q *engine.Queue) []string {
 	return Statements(text)
 }
 
-// Diff holds what Diff returns to what is said of it, for tables that others have changed. narrow are statements that take room from columns of
-// the recommended table jobs.
+// Diff tests Queue.Diff on tables that were altered by hand. narrow holds statements that shorten
+// columns of the standard table jobs.
 func Diff(t *testing.T, fresh func(testing.TB) *engine.Database, narrow ...string) {
 	jobs := sqlq.Standard("jobs", "main")
 	t.Run("columns with less room get it back", func(t *testing.T) {

@@ -16,15 +16,16 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is what is promised of events that a table has beside the library's.
+// This file tests custom events, which are defined in Table.Events.
 
-// TxHandler is a handler with a transaction of whatever driver; tx is nil if it has none.
+// TxHandler is a transactional handler for any driver. tx is nil if there is no transaction.
 type TxHandler func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome
 
-// RegisterTx registers one.
+// RegisterTx registers a TxHandler for a table.
 type RegisterTx func(rt *settle.Runtime, table sqlq.Table, h TxHandler) *settle.Subscription
 
-// archiving are the events of the tests: one moves a row to the table archive.
+// archiving defines the test events. "archived" moves a row to the table archive. The others are
+// faulty: "nothing" matches no row, and "stays" leaves the row in the queue.
 var archiving = map[string][]string{
 	"archived": {
 		"INSERT INTO archive (id, reason, pages, label) SELECT id, :reason, :pages, :label FROM jobs WHERE id = :id",
@@ -42,8 +43,9 @@ func withArchive(t *testing.T, db *engine.Database, f sqlq.Form) (sqlq.Table, *e
 	return table, Create(t, db, table)
 }
 
-// Events checks that events of the user's end messages in a form, beside acks and beside one that the database refuses. Handlers have batches
-// if register is nil, else transactions.
+// Events settles half of the messages with a custom event and acks the others. The database
+// rejects the event of one row, which must not affect the rest, and must succeed once the conflict
+// is removed. If register is nil, a batch handler is used instead of a transactional one.
 func Events(t *testing.T, db *engine.Database, f sqlq.Form, register RegisterTx) {
 	t.Helper()
 	table, q := withArchive(t, db, f)
@@ -79,10 +81,10 @@ func Events(t *testing.T, db *engine.Database, f sqlq.Form, register RegisterTx)
 		}, settle.Options{Workers: 2, BatchSize: 7, MaxAttempts: 5, DeadLetter: "main.dead"})
 	})
 	b.wait(t, db, 1, "SELECT count(*) FROM jobs")
-	require.Eventually(t, func() bool { return b.Refused(odd) != nil }, Deadline, time.Millisecond, "it is not named")
+	require.Eventually(t, func() bool { return b.Refused(odd) != nil }, Deadline, time.Millisecond, "the rejected row was not reported")
 	assert.Contains(t, b.Refused(odd).Error(), "archived of row 8")
 	assert.Equal(t, 1, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main' AND id = 8"))
-	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM ledger WHERE line = '8'"), "what its handler wrote is undone with it")
+	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM ledger WHERE line = '8'"), "the handler's write should be rolled back with the event")
 	Exec(t, db, "DELETE FROM archive WHERE reason = 'in the way'")
 	b.wait(t, db, 0, "SELECT count(*) FROM jobs")
 	require.Eventually(t, func() bool { c := sub.Status().Counts; return c.Ack+c.Events["archived"] == rows }, Deadline, time.Millisecond)
@@ -97,7 +99,9 @@ func Events(t *testing.T, db *engine.Database, f sqlq.Form, register RegisterTx)
 	}
 }
 
-// EventsOfOthers checks that an event leaves a row alone that is another's by now, of which its first statement finds nothing, or that it would leave in the queue.
+// EventsOfOthers checks that an event fails and changes nothing in three cases: its first
+// statement matches no row, it leaves the row in the queue, or another consumer has claimed the
+// row.
 func EventsOfOthers(t *testing.T, db *engine.Database, f sqlq.Form) {
 	t.Helper()
 	_, q := withArchive(t, db, f)
@@ -111,9 +115,9 @@ func EventsOfOthers(t *testing.T, db *engine.Database, f sqlq.Form) {
 		require.True(t, settle.IsRefused(err), "%v", err)
 		assert.ErrorContains(t, err, fmt.Sprintf("Events[%q]", name))
 	}
-	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs WHERE cause = 'x'"), "what it wrote is undone")
+	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs WHERE cause = 'x'"), "the event's write should be rolled back")
 
-	if _, locked := f.(sqlq.RowLock); !locked { // whose rows nobody else can have
+	if _, locked := f.(sqlq.RowLock); !locked { // a locked row cannot be claimed by another consumer
 		d := Receive(t, c, 1)[0]
 		Exec(t, db, "UPDATE jobs SET attempt = attempt + 1")
 		require.ErrorIs(t, Settle(c, d, event("archived", settle.Args{"reason": "r", "pages": nil, "label": nil})), settle.ErrLeaseLost)
@@ -122,7 +126,7 @@ func EventsOfOthers(t *testing.T, db *engine.Database, f sqlq.Form) {
 	assert.Equal(t, 3, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 
-// EventsAtStart checks that what is wrong with an event is said before anything is claimed.
+// EventsAtStart checks that invalid events fail validation when the queue is opened.
 func EventsAtStart(t *testing.T, db *engine.Database) {
 	t.Helper()
 	table := sqlq.Standard("jobs", "main")
@@ -151,5 +155,5 @@ func EventsAtStart(t *testing.T, db *engine.Database) {
 	assert.Contains(t, text, "-- event archived\nINSERT INTO archive")
 	_, keeps, _ := strings.Cut(text, "-- before an event")
 	keeps, _, _ = strings.Cut(keeps, ";")
-	assert.True(t, strings.HasSuffix(keeps, db.Dialect.Latest("")), "%q keeps others from the row", keeps)
+	assert.True(t, strings.HasSuffix(keeps, db.Dialect.Latest("")), "%q should lock the row", keeps)
 }

@@ -17,15 +17,17 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files")
 
-// Golden is a table whose SQL is held fast in testdata/NAME.sql. go test with -update writes the files.
+// Golden is a table whose SQL is recorded in testdata/NAME.sql. go test -update rewrites the
+// files.
 type Golden struct {
 	Name  string
 	Table sqlq.Table
-	DDL   string // statements that make a table of the user's own; empty: CreateTable, and table jobs_dead too
+	DDL   string // creates a custom table; if empty, CreateTable creates the table and jobs_dead
 	Dead  string // Options.DeadLetter
 }
 
-// Needed is a table in a form, with no column that only other forms need, and none of those that were recommended later.
+// Needed returns the table in the form f, without the columns that only other forms need and
+// without those that later migrations added.
 func Needed(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	if _, lease := f.(sqlq.Lease); !lease {
 		t.LockedUntil = ""
@@ -37,7 +39,7 @@ func Needed(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	return In(t, f)
 }
 
-// Options are those of a registration.
+// Options returns the subscription options for the table.
 func (g *Golden) Options() settle.Options {
 	if g.Dead == "" {
 		return settle.Options{}
@@ -45,7 +47,7 @@ func (g *Golden) Options() settle.Options {
 	return settle.Options{MaxAttempts: 5, DeadLetter: g.Dead}
 }
 
-// Create makes the table, and its dead table.
+// Create creates the table and its dead-letter table.
 func (g *Golden) Create(t testing.TB, db *engine.Database) *engine.Queue {
 	t.Helper()
 	if g.DDL != "" {
@@ -58,13 +60,13 @@ func (g *Golden) Create(t testing.TB, db *engine.Database) *engine.Queue {
 	return Create(t, db, g.Table)
 }
 
-// Compare holds the text of every statement against the golden file.
+// Compare compares all of the queue's statements with the golden file.
 func (g *Golden) Compare(t testing.TB, db *engine.Database) {
 	t.Helper()
 	q := g.Create(t, db)
 	text, err := q.SQL(t.Context(), g.Options())
 	require.NoError(t, err)
-	home, err := db.SchemaOf(t.Context(), db.DB, "", g.Table.Name) // each test has another
+	home, err := db.SchemaOf(t.Context(), db.DB, "", g.Table.Name) // differs between tests
 	require.NoError(t, err)
 	text = strings.ReplaceAll(text, db.Dialect.Quote(home)+".", "")
 	if db.Home != "" {
@@ -81,7 +83,7 @@ func (g *Golden) Compare(t testing.TB, db *engine.Database) {
 	held, err := os.ReadFile(file)
 	require.NoError(t, err, "run go test with -update to write it")
 	if was, is := firstDifference(string(held), text); was != is {
-		assert.Fail(t, "the SQL is not what "+file+" has; run go test with -update and look at the change", "was: %s\nis:  %s", was, is)
+		assert.Fail(t, "the SQL differs from "+file+"; run go test with -update and review the change", "was: %s\nis:  %s", was, is)
 	}
 }
 
@@ -102,8 +104,8 @@ func firstDifference(a, b string) (string, string) {
 	return "", ""
 }
 
-// Statement returns the statement of a name out of what Queue.SQL returned, with
-// arguments for it by the names of its parameters.
+// Statement extracts the named statement from the output of Queue.SQL. It also returns the values
+// from args in the order of the statement's parameters.
 func Statement(t testing.TB, text, name string, args map[string]any) (string, []any) {
 	t.Helper()
 	_, rest, ok := strings.Cut("\n"+text, "\n-- "+name+" :")

@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// This file gives tests of packages that are built on sqlq a database each, of any kind.
+// This file creates isolated databases for the tests of packages that are built on sqlq.
 
 // The kinds of database.
 const (
@@ -29,7 +29,8 @@ const (
 
 var homes atomic.Int64
 
-// Home makes a database that a test has to itself, a schema on PostgreSQL, and returns what opens it: a path or a DSN.
+// Home creates a database for one test, or a schema on PostgreSQL. It returns the DSN, or the file
+// path for SQLite.
 func Home(t testing.TB, kind string) string {
 	t.Helper()
 	name := fmt.Sprintf("home_%d_%d", os.Getpid(), homes.Add(1))

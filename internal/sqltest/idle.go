@@ -15,8 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Rest waits until a consumer that found nothing has come to rest: it claims,
-// looks, perhaps does so once more, and then sends nothing for a while.
+// Rest waits until a consumer of an empty queue has finished its initial claims and polls, and has
+// sent nothing for about 50 milliseconds.
 func Rest(t testing.TB, c *Counter) {
 	t.Helper()
 	last := int64(-1)
@@ -29,11 +29,11 @@ func Rest(t testing.TB, c *Counter) {
 			still = 0
 		}
 		return now > 0 && still > 5
-	}, Deadline, 10*time.Millisecond, "it does not come to rest")
+	}, Deadline, 10*time.Millisecond, "the consumer does not become idle")
 }
 
-// IdleCost is what an idle queue costs: one look each Poll, which only reads,
-// however many workers it has. It sets the database's Poll.
+// IdleCost checks that an idle queue sends one read-only query per Poll interval, regardless of
+// the number of workers. It sets db.Poll.
 func IdleCost(t *testing.T, db *engine.Database, q *engine.Queue) {
 	const poll = 50 * time.Millisecond
 	db.Poll = poll
@@ -44,24 +44,25 @@ func IdleCost(t *testing.T, db *engine.Database, q *engine.Queue) {
 	looksOnce(t, sent, poll)
 }
 
-// looksOnce waits until no more is sent than one look a Poll, which writes nothing. Each receiver claims once at the start, which may take a while.
+// looksOnce waits until the consumers send at most one read-only query per poll interval. Each
+// receiver claims once at startup, so this can take a while.
 func looksOnce(t *testing.T, sent *Counter, poll time.Duration) {
 	t.Helper()
 	for began := time.Now(); ; {
 		calls := sent.Calls.Load()
 		begins := sent.Begins.Load()
 		started := time.Now()
-		require.Eventually(t, func() bool { return sent.Calls.Load() >= calls+10 }, Deadline, time.Millisecond, "it looks again")
-		looks := sent.Calls.Load() - calls
+		require.Eventually(t, func() bool { return sent.Calls.Load() >= calls+10 }, Deadline, time.Millisecond, "the consumer stopped polling")
+		polls := sent.Calls.Load() - calls
 		most := int64(time.Since(started)/poll) + 1
-		if looks <= most && begins == sent.Begins.Load() {
+		if polls <= most && begins == sent.Begins.Load() {
 			return
 		}
-		require.Less(t, time.Since(began), Deadline, "no more than one look a Poll, which writes nothing: %d calls where %d could be, %d of them claims", looks, most, sent.Begins.Load()-begins)
+		require.Less(t, time.Since(began), Deadline, "want one read-only query per Poll: got %d calls, want at most %d; %d were claims", polls, most, sent.Begins.Load()-begins)
 	}
 }
 
-// Wakes are what happens in a process that wakes its consumers.
+// Wakes returns the actions that must wake the idle consumers of the same process.
 func Wakes() map[string]func(t *testing.T, db *engine.Database, q *engine.Queue, holder settle.Consumer, held *settle.Delivery) {
 	type wake = func(t *testing.T, db *engine.Database, q *engine.Queue, holder settle.Consumer, held *settle.Delivery)
 	settled := func(v settle.Verdict) wake {
@@ -87,8 +88,9 @@ func Wakes() map[string]func(t *testing.T, db *engine.Database, q *engine.Queue,
 	}
 }
 
-// Uncommitted has a consumer with a poll of an hour find a row that was put there by a transaction, whose end nobody tells. Until then it
-// costs a few looks, which only read: each after twice the time.
+// Uncommitted publishes in a transaction, whose commit sends no notification. A consumer with a
+// poll interval of an hour must still find the row. While the transaction is open, it may only
+// send read-only polls, with exponential backoff.
 func Uncommitted(t *testing.T, db *engine.Database, q *engine.Queue) {
 	db.Poll = time.Hour
 	plain := db.DB
@@ -102,21 +104,22 @@ func Uncommitted(t *testing.T, db *engine.Database, q *engine.Queue) {
 		got <- n
 	}()
 	Rest(t, sent)
-	looks := sent.Queries.Load()
+	polls := sent.Queries.Load()
 	claims := sent.Begins.Load()
 	began := time.Now()
 	require.NoError(t, db.Transact(t.Context(), plain, func(ex engine.Execer) error {
 		err := q.PublishIn(t.Context(), ex, settle.Message{Body: []byte("x")})
-		require.Eventually(t, func() bool { return sent.Queries.Load() >= looks+4 }, Deadline, time.Millisecond, "it looks again")
-		n := sent.Queries.Load() - looks
-		require.LessOrEqual(t, n, int64(bits.Len64(uint64(time.Since(began).Milliseconds()))+1), "it looks too often")
-		require.Equal(t, claims, sent.Begins.Load(), "it only reads")
+		require.Eventually(t, func() bool { return sent.Queries.Load() >= polls+4 }, Deadline, time.Millisecond, "the consumer stopped polling")
+		n := sent.Queries.Load() - polls
+		require.LessOrEqual(t, n, int64(bits.Len64(uint64(time.Since(began).Milliseconds()))+1), "the consumer polls too often")
+		require.Equal(t, claims, sent.Begins.Load(), "an idle consumer should not begin transactions")
 		return err
 	}))
-	require.Equal(t, 1, <-got, "it was not seen")
+	require.Equal(t, 1, <-got, "the new row was not delivered")
 }
 
-// BehindMany has an idle consumer find what others put behind a thousand rows that are in work. The form is a lease.
+// BehindMany checks that an idle consumer finds a row that another process inserts behind a
+// thousand in-flight rows. The table must use leases.
 func BehindMany(t *testing.T, db *engine.Database, q *engine.Queue) {
 	const many = 1000
 	db.Poll = 20 * time.Millisecond
@@ -134,13 +137,13 @@ func BehindMany(t *testing.T, db *engine.Database, q *engine.Queue) {
 		n, _ := waiter.Receive(ctx, make([]*settle.Delivery, 1))
 		got <- n
 	}()
-	require.Eventually(t, func() bool { return sent.Calls.Load() > 10 }, Deadline, time.Millisecond, "it does not look")
+	require.Eventually(t, func() bool { return sent.Calls.Load() > 10 }, Deadline, time.Millisecond, "the consumer does not poll")
 	Exec(t, db, "INSERT INTO jobs (queue, payload) VALUES ('main', 'x')")
-	require.Equal(t, 1, <-got, "it was not seen")
+	require.Equal(t, 1, <-got, "the new row was not delivered")
 }
 
-// Woken has a consumer with a poll of an hour woken by what happens in its
-// process. The queue is empty, and group "main" of the standard table jobs.
+// Woken checks that do wakes a consumer whose poll interval is an hour. q must be the empty queue
+// "main" of the standard table jobs.
 func Woken(t *testing.T, db *engine.Database, q *engine.Queue, do func(*testing.T, *engine.Database, *engine.Queue, settle.Consumer, *settle.Delivery)) {
 	db.Poll = time.Hour
 	Publish(t, q, "held")
@@ -157,20 +160,21 @@ func Woken(t *testing.T, db *engine.Database, q *engine.Queue, do func(*testing.
 	}()
 	Rest(t, sent)
 	do(t, db, q, holder, held)
-	require.Equal(t, 1, <-got, "it was not woken")
+	require.Equal(t, 1, <-got, "the consumer was not woken")
 }
 
-// IdleTable is what the idle queues of one table cost: one look each Poll for all of them together, which only reads. What others put into
-// one of them, and what they say is due a little later, is found all the same. The table has its queues apart by a column queue.
+// IdleTable checks that the idle queues of one table share one read-only query per Poll interval.
+// Each must still find the immediate and delayed messages that another process publishes. The
+// table's Group column must be named queue.
 func IdleTable(t *testing.T, db *engine.Database, table sqlq.Table) {
 	groups := []string{"main", "it's", `"quoted"`, "größe 😀", "a/b", " x", "null"}
-	for i := 0; i < 20 && Leased(table); i++ { // others keep a connection for each worker
+	for i := 0; i < 20 && Leased(table); i++ { // other forms need a connection for each worker
 		groups = append(groups, fmt.Sprint("queue ", i))
 	}
 	IdleGroups(t, db, table, groups)
 }
 
-// Groups for columns that are not text. Two of the numbers are the same as floats.
+// Queue names for Group columns that are not text. Two of the numbers are equal as floats.
 var (
 	NumberGroups = []string{"0", "-7", "9007199254740992", "9007199254740993"}
 	UUIDGroups   = []string{"0198c0de-0000-7000-8000-000000000001", "0198C0DE-0000-7000-8000-00000000000A", "0198c0de000070008000000000000003"}
@@ -199,13 +203,14 @@ func IdleGroups(t *testing.T, db *engine.Database, table sqlq.Table, groups []st
 		for i, delay := range []time.Duration{0, 4 * poll} {
 			m := settle.Message{Body: []byte(fmt.Sprint(i)), Delay: delay}
 			require.NoError(t, elsewhere(db, table).Publish(t.Context(), m))
-			require.Equal(t, fmt.Sprint(g, ": ", i), await(t, got, "nobody saw it: queue %q, delay %v", g, delay))
+			require.Equal(t, fmt.Sprint(g, ": ", i), await(t, got, "not delivered: queue %q, delay %v", g, delay))
 		}
 	}
 	looksOnce(t, sent, poll)
 }
 
-// elsewhere is the queue of a table in another process: what it does wakes nobody here.
+// elsewhere returns the table's queue as another process sees it. Publishing to it wakes no
+// consumer in this process.
 func elsewhere(db *engine.Database, table sqlq.Table) *engine.Queue {
 	return engine.NewQueue(&engine.Database{
 		Dialect: db.Dialect, DB: db.DB, Durable: db.Durable, OneWriter: db.OneWriter, Poll: db.Poll,
@@ -213,11 +218,11 @@ func elsewhere(db *engine.Database, table sqlq.Table) *engine.Queue {
 	}, table)
 }
 
-// IdleShape is the standard table jobs with a change to its index of claims.
+// IdleShape is a variant of the standard table jobs with a different claim index.
 type IdleShape struct {
 	Name     string
 	Table    sqlq.Table
-	Nullable []string // columns, which the caller makes so
+	Nullable []string // columns that the caller must make nullable
 }
 
 // IdleShapes returns tables with and without priorities and NULLs.
@@ -240,11 +245,13 @@ func IdleShapes() []IdleShape {
 	}
 }
 
-// IdleDelayed is IdleTable for queues that have delayed rows. They share a look as well, and find what others put before, among and behind those rows.
+// IdleDelayed is [IdleTable] for queues that hold delayed rows. They must also share one poll, and
+// find new rows whose priority is above, among or below those of the delayed rows.
 func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 	const poll = 50 * time.Millisecond
 	db.Poll = poll
-	delayed, coming := []int{0}, []int{0} // priorities
+	delayed := []int{0} // priorities of the delayed rows
+	coming := []int{0}  // priorities of the new rows
 	if shape.Table.Priority != "" {
 		delayed = []int{70, 0, -3}
 		coming = []int{100, 70, 5, -3, -40}
@@ -255,8 +262,8 @@ func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 	for i := range 4 {
 		shape.Table.GroupValue = fmt.Sprint("q", i)
 		others = append(others, elsewhere(db, shape.Table))
-		rows := []int{1, 1, 150, 150}[i]                            // more than a round reads
-		for _, priority := range delayed[min(i, len(delayed)-1):] { // not all have the same
+		rows := []int{1, 1, 150, 150}[i]                            // 150 is more than one poll reads
+		for _, priority := range delayed[min(i, len(delayed)-1):] { // the queues have different priorities
 			require.NoError(t, others[i].Publish(t.Context(), slices.Repeat([]settle.Message{{Priority: priority, Delay: time.Hour}}, rows)...))
 		}
 	}
@@ -271,16 +278,16 @@ func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 			}, settle.Options{Workers: 1})
 		}
 	})
-	// A consumer that has just had a row looks once more by itself, so each comes when they are at rest.
+	// A consumer polls once more after a delivery, so wait until all are idle before each publish.
 	for i, priority := range coming {
 		looksOnce(t, sent, poll)
 		m := settle.Message{Body: fmt.Append(nil, "priority ", priority), Priority: priority, Delay: time.Duration(i%2) * 4 * poll}
 		require.NoError(t, others[i%len(others)].Publish(t.Context(), m))
-		require.Equal(t, string(m.Body), await(t, got, "nobody saw %s", m.Body))
+		require.Equal(t, string(m.Body), await(t, got, "not delivered: %s", m.Body))
 	}
 	for _, column := range shape.Nullable {
 		looksOnce(t, sent, poll)
 		Exec(t, db, fmt.Sprintf("INSERT INTO jobs (queue, payload, %s) VALUES ('q1', 'NULL %[1]s', NULL)", column))
-		require.Equal(t, "NULL "+column, await(t, got, "nobody saw a NULL in %s", column))
+		require.Equal(t, "NULL "+column, await(t, got, "not delivered: the row with a NULL in %s", column))
 	}
 }

@@ -18,14 +18,14 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is what is promised of processes that are killed. The queue is
-// group "main" of the standard table jobs. Each acknowledgement is written down in table acked, in
-// the transaction of the settlement, so that a row which is acknowledged twice shows.
+// This file tests recovery from killed processes, on the queue "main" of the standard table jobs.
+// Each ack inserts the row's id into the table acked in the same transaction, which exposes
+// duplicate acks.
 
-// Handle registers a handler that acknowledges each row so, and calls told for each.
-type Handle func(rt *settle.Runtime, told func(*settle.Delivery), o settle.Options)
+// Handle registers a handler that calls onDelivery, acks the row and records the ack in acked.
+type Handle func(rt *settle.Runtime, onDelivery func(*settle.Delivery), o settle.Options)
 
-// Acked is the table with a statement that writes acknowledgements down.
+// Acked returns the table with custom Ack statements that record each ack in the table acked.
 func Acked(table sqlq.Table) sqlq.Table {
 	fence := "id = :id"
 	if table.Form != (sqlq.RowLock{}) {
@@ -38,33 +38,34 @@ func Acked(table sqlq.Table) sqlq.Table {
 	return table
 }
 
-// CreateAcked makes the table acked.
+// CreateAcked creates the table acked.
 func CreateAcked(t testing.TB, db *engine.Database) {
 	t.Helper()
 	Exec(t, db, "CREATE TABLE acked (id bigint)")
 }
 
-// Queued counts what is in the queue.
+// Queued is a query that counts the rows of the queue "main".
 const Queued = "SELECT count(*) FROM jobs WHERE queue = 'main'"
 
-// AckedOnce checks that so many rows were acknowledged, each once, and that none is left or dead.
+// AckedOnce checks that the given number of rows were each acked once, and that jobs is empty.
 func AckedOnce(t testing.TB, db *engine.Database, rows int) {
 	t.Helper()
-	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"), "nothing is dead")
-	assert.Equal(t, rows, One[int](t, db, "SELECT count(DISTINCT id) FROM acked"), "nothing is lost")
-	assert.Equal(t, rows, One[int](t, db, "SELECT count(*) FROM acked"), "nothing is settled twice")
+	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"), "no row should be left or dead-lettered")
+	assert.Equal(t, rows, One[int](t, db, "SELECT count(DISTINCT id) FROM acked"), "every row should be acked")
+	assert.Equal(t, rows, One[int](t, db, "SELECT count(*) FROM acked"), "no row should be acked twice")
 }
 
 var patient = settle.Options{Workers: 8, MaxAttempts: 50, DeadLetter: "main.dead"}
 
-// Worker is a role: it acknowledges rows, tells of each, and goes on until it is killed.
+// Worker runs in a child process. It acks rows and prints their ids until it is killed.
 func Worker(handle Handle) error {
 	rt := &settle.Runtime{Logger: Quiet}
 	handle(rt, func(d *settle.Delivery) { fmt.Println(d.ID) }, patient)
 	return rt.Run(context.Background())
 }
 
-// Suicide is a role: the row "poison" kills its process, which says its attempt before.
+// Suicide runs in a child process. On the message "poison", it prints the attempt number and kills
+// its own process. It returns when the queue is empty.
 func Suicide(q *engine.Queue) error {
 	rt := &settle.Runtime{Logger: Quiet}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -89,15 +90,16 @@ func Suicide(q *engine.Queue) error {
 	return rt.Run(ctx)
 }
 
-// KillTable is the table of these tests, in a form.
+// KillTable returns the standard table in the form f, with a short lease.
 func KillTable(f sqlq.Form) sqlq.Table {
 	t := In(sqlq.Standard("jobs", "main"), f)
 	EndSoon(&t)
 	return t
 }
 
-// KillRoles are the roles "worker" and "suicide" on a database server; their arguments are the DSN and the
-// form, as [Spawner] gives them. open returns the queue of a table there, and how its rows are handled.
+// KillRoles returns the child process roles that run [Worker] and [Suicide] against a database
+// server. Their arguments are the DSN and the form, as [Spawner] passes them. open returns the
+// table's queue and the function that registers its handler.
 func KillRoles(forms []sqlq.Form, open func(dsn string, table sqlq.Table) (*engine.Queue, Handle, error)) map[string]func(args []string) error {
 	role := func(play func(*engine.Queue, Handle) error) func(args []string) error {
 		return func(args []string) error {
@@ -120,13 +122,13 @@ func KillRoles(forms []sqlq.Form, open func(dsn string, table sqlq.Table) (*engi
 	}
 }
 
-// Spawner starts processes in one of KillRoles, on a queue.
+// Spawner returns a function that starts a child process on q, in one of the [KillRoles].
 func Spawner(t *testing.T, role, dsn string, q *engine.Queue) func() *Process {
 	return func() *Process { return Spawn(t, role, dsn, fmt.Sprintf("%T", q.Table().Form)) }
 }
 
-// KilledWorkers kills workers in the middle of their work, again and again: in
-// the end every row is acknowledged, none twice, none lost. spawn starts a [Worker].
+// KilledWorkers repeatedly kills busy workers, and checks that every row is acked exactly once in
+// the end. spawn starts a [Worker].
 func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Handle, spawn func() *Process) {
 	rows := 600
 	kills := 3
@@ -143,16 +145,16 @@ func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Ha
 		require.NotEmpty(t, p.Lines(rows/(kills+2)))
 		p.Kill()
 	}
-	assert.NotZero(t, One[int](t, db, Queued), "the kills came before the end")
+	assert.NotZero(t, One[int](t, db, Queued), "the queue was drained before the last kill")
 	stop := Serve(t, func(rt *settle.Runtime) { handle(rt, func(*settle.Delivery) {}, patient) })
 	Eventually(t, db, 0, Queued)
 	require.NoError(t, stop())
 	AckedOnce(t, db, rows)
 }
 
-// Poison has a row whose handler kills its process. It comes back with the
-// attempt that its form promises: a lease and an advisory lock have counted it, so that it ends at its
-// cap; a row lock has not. spawn starts a [Suicide] on the queue.
+// Poison tests a message whose handler kills its process. With a lease or an advisory lock, each
+// crash counts as an attempt, so the message is dead-lettered at MaxAttempts. With a row lock, the
+// attempt is rolled back and stays 1. spawn starts a [Suicide] on the queue.
 func Poison(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Process) {
 	Publish(t, q, "poison", "good", "good")
 	var attempts []string
@@ -164,19 +166,19 @@ func Poison(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Pr
 		}
 	}
 	if _, rows := q.Table().Form.(sqlq.RowLock); rows {
-		assert.Equal(t, []string{"1", "1", "1", "1"}, attempts, "a crash cannot count")
+		assert.Equal(t, []string{"1", "1", "1", "1"}, attempts, "a row lock cannot count a crash as an attempt")
 		return
 	}
 	assert.Equal(t, []string{"1", "2", "3"}, attempts)
-	assert.Equal(t, 1, One[int](t, db, "SELECT count(*) FROM jobs"), "the good ones are done")
+	assert.Equal(t, 1, One[int](t, db, "SELECT count(*) FROM jobs"), "only the poison message should be left")
 	assert.Equal(t, "main.dead", One[string](t, db, "SELECT queue FROM jobs"))
 	assert.Equal(t, "poison", string(One[[]byte](t, db, "SELECT payload FROM jobs")))
 	assert.Equal(t, 5, One[int](t, db, "SELECT attempt FROM jobs"))
 	assert.Contains(t, One[string](t, db, "SELECT cause FROM jobs"), "exceeded MaxAttempts")
 }
 
-// SharedTable has two processes work on one table until both have done some of
-// it. spawn starts a [Worker].
+// SharedTable publishes until two processes have both handled rows of one table, and checks that
+// every row is acked exactly once. spawn starts a [Worker].
 func SharedTable(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Process) {
 	CreateAcked(t, db)
 	var handled [2]atomic.Int64
@@ -190,7 +192,7 @@ func SharedTable(t *testing.T, db *engine.Database, q *engine.Queue, spawn func(
 	}
 	rows := 0
 	require.Eventually(t, func() bool {
-		if One[int](t, db, Queued) < 200 { // no heap grows while the processes start
+		if One[int](t, db, Queued) < 200 { // limit the backlog while the processes start
 			Publish(t, q, strings.Split(strings.Repeat("x", 50), "")...)
 			rows += 50
 		}

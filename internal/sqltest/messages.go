@@ -15,7 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Elsewhere returns the database as another process has it open: nobody there hears what is told here.
+// Elsewhere returns the database as another process sees it. It shares db's connections, but not
+// its in-process notifications.
 func Elsewhere(db *engine.Database) *engine.Database {
 	shared := &engine.Shared{}
 	if db.OneWriter {
@@ -27,7 +28,7 @@ func Elsewhere(db *engine.Database) *engine.Database {
 	}
 }
 
-// found returns the message of a body, as a list of all has it.
+// found returns the listed message that has the given body.
 func found(t testing.TB, q *engine.Queue, body string) sqlq.Info {
 	t.Helper()
 	page, _, err := q.List(t.Context(), sqlq.Selection{})
@@ -41,7 +42,7 @@ func found(t testing.TB, q *engine.Queue, body string) sqlq.Info {
 	return sqlq.Info{}
 }
 
-// Messages holds a database to what is said of single messages.
+// Messages tests reading, listing, cancelling and changing individual messages in each form.
 func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq.Form) {
 	standard := sqlq.Standard("jobs", "main")
 	standard.Priority = "priority"
@@ -77,7 +78,7 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 	t.Run("statements of the user's", func(t *testing.T) { ownDrop(t, fresh(t)) })
 }
 
-// shown has every state told, by Get and by List.
+// shown creates a message in each state, and checks what Get and List report.
 func shown(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	r := settle.Registration{MaxAttempts: 2, DeadLetter: "main.dead"}
@@ -151,7 +152,7 @@ func shown(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.NoError(t, err)
 	assert.Equal(t, ids["later"], m.ID)
 	_, err = q.GetUnique(t.Context(), "done")
-	assert.ErrorIs(t, err, sqlq.ErrNotFound, "its key is free")
+	assert.ErrorIs(t, err, sqlq.ErrNotFound, "a processed message should release its key")
 	for _, id := range []string{"0", "987654321", "x", "", "\x00", "'"} {
 		_, err := q.Get(t.Context(), id)
 		assert.ErrorIs(t, err, sqlq.ErrNotFound, "%q", id)
@@ -175,15 +176,15 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Delay: time.Hour}, settle.Message{Body: []byte("b"), Delay: time.Hour}))
 		a := found(t, q, "a")
 		b := found(t, q, "b")
-		Nothing(t, c, "it is not due")
+		Nothing(t, c, "a delayed message was delivered early")
 		require.NoError(t, by.SetPriority(t.Context(), b.ID, 7))
 		require.NoError(t, by.Reschedule(t.Context(), a.ID, 2*time.Hour))
 		assert.WithinDuration(t, time.Now().Add(2*time.Hour), found(t, q, "a").Due, time.Minute)
-		require.NoError(t, db.Transact(t.Context(), db.DB, func(ex engine.Execer) error { // both at once
+		require.NoError(t, db.Transact(t.Context(), db.DB, func(ex engine.Execer) error { // make both due together
 			return errors.Join(by.RescheduleIn(t.Context(), ex, a.ID, 0), by.RescheduleIn(t.Context(), ex, b.ID, 0))
 		}))
 		d := Receive(t, c, 1)[0]
-		assert.Equal(t, "b", string(d.Body), "it has the higher priority")
+		assert.Equal(t, "b", string(d.Body), "b has the higher priority")
 		if Leased(table) {
 			assert.ErrorIs(t, by.Reschedule(t.Context(), d.ID, 0), sqlq.ErrInWork)
 			assert.ErrorIs(t, by.SetPriority(t.Context(), d.ID, 0), sqlq.ErrInWork)
@@ -196,7 +197,7 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.ErrorContains(t, q.Reschedule(t.Context(), x.ID, -1), "negative")
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("e"), Expires: time.Hour}))
 	e := found(t, q, "e")
-	assert.True(t, settle.IsPermanent(q.Reschedule(t.Context(), e.ID, 2*time.Hour)), "expire before")
+	assert.True(t, settle.IsPermanent(q.Reschedule(t.Context(), e.ID, 2*time.Hour)), "the message would expire before it is due")
 	assert.Equal(t, e.Due, found(t, q, "e").Due)
 	require.NoError(t, q.Reschedule(t.Context(), e.ID, time.Minute))
 	table.Priority = ""
@@ -214,7 +215,7 @@ func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	undone := errors.New("undone")
 	both := func(ex engine.Execer) {
 		require.ErrorIs(t, q.CancelIn(t.Context(), ex, "987654321"), sqlq.ErrNotFound)
-		require.NoError(t, q.CancelIn(t.Context(), ex, a.ID), "the transaction lives on")
+		require.NoError(t, q.CancelIn(t.Context(), ex, a.ID), "the transaction should still be usable")
 		require.ErrorIs(t, q.CancelIn(t.Context(), ex, a.ID), sqlq.ErrNotFound)
 		require.NoError(t, q.SetPriorityIn(t.Context(), ex, b.ID, 5))
 		require.NoError(t, q.RescheduleIn(t.Context(), ex, b.ID, time.Hour))
@@ -231,7 +232,7 @@ func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	}), undone)
 	page, _, err := q.List(t.Context(), sqlq.Selection{State: sqlq.StateReady})
 	require.NoError(t, err)
-	assert.Len(t, page, 2, "as before")
+	assert.Len(t, page, 2, "the rollback should restore both messages")
 	require.NoError(t, db.Transact(t.Context(), db.DB, func(ex engine.Execer) error {
 		both(ex)
 		return nil
@@ -242,7 +243,8 @@ func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Error(t, q.CancelIn(t.Context(), nil, b.ID))
 }
 
-// pages lists more than one call looks at.
+// pages pages through a queue whose rows are separated by more rows of another queue than one call
+// of List scans.
 func pages(t *testing.T, db *engine.Database) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	other := Create(t, db, sqlq.Standard("jobs", "other"))

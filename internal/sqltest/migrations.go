@@ -17,7 +17,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// anatomy is what a table has: a line a column, an index and an option, sorted. The order of columns means nothing.
+// anatomy describes a table with one line for each column, index and option. The lines are sorted,
+// so the order of columns does not matter.
 func anatomy(t testing.TB, db *engine.Database, table string) []string {
 	t.Helper()
 	query := ""
@@ -46,7 +47,7 @@ func anatomy(t testing.TB, db *engine.Database, table string) []string {
 	}
 	require.NoError(t, rows.Err())
 	require.NoError(t, rows.Close())
-	slices.Sort(all) // in one way, whatever the server's collation
+	slices.Sort(all) // independent of the server's collation
 	return all
 }
 
@@ -60,16 +61,17 @@ func run(t testing.TB, db *engine.Database, statements []string) {
 	}
 }
 
-// Made is how a package makes tables, and how it changes those that are there.
+// Made describes how a package creates and migrates its tables.
 type Made struct {
 	Tables     []string
 	Create     func() error
 	Migrations sqlq.Migrations
-	Diff       func() (string, error) // nil: there is none
+	Diff       func() (string, error) // nil if the package has no Diff
 }
 
-// Steps holds migrations to what is said of them, in a database without the tables: they lead to what Create makes, each one can be taken back,
-// and what Diff returns of a table of any version leads to the newest.
+// Steps tests the migrations in a database that does not have the tables yet. They must produce
+// the same schema as Create, and each must be reversible. From every version, the statements of
+// Diff must produce the newest schema.
 func (m *Made) Steps(t *testing.T, db *engine.Database) {
 	shape := func() (all [][]string) {
 		for _, name := range m.Tables {
@@ -87,11 +89,11 @@ func (m *Made) Steps(t *testing.T, db *engine.Database) {
 		run(t, db, s.Up)
 		before = append(before, shape())
 	}
-	require.Equal(t, newest, shape(), "The migrations make another table than CreateTable. What is new there needs a migration; for a column, add its role to addedColumns in sqlq/internal/schema/migrations.go")
+	require.Equal(t, newest, shape(), "The migrations and CreateTable produce different tables. Add a migration; for a column, add its role to addedColumns in sqlq/internal/schema/migrations.go")
 	for n := len(m.Migrations); n >= 0; n-- {
 		if m.Diff != nil {
 			run(t, db, m.diff(t))
-			require.Equal(t, newest, shape(), "what Diff returns after %d migrations", n)
+			require.Equal(t, newest, shape(), "schema after %d migrations and Diff", n)
 			require.Empty(t, m.diff(t))
 			for _, s := range slices.Backward(m.Migrations[n:]) {
 				run(t, db, s.Down)
@@ -104,7 +106,8 @@ func (m *Made) Steps(t *testing.T, db *engine.Database) {
 	}
 }
 
-// start has Create called by several at once, as processes that start together do, and then by those that come later: they make nothing.
+// start calls Create concurrently, as processes that start together do. It then checks that a
+// later call runs no CREATE statement.
 func (m *Made) start(t *testing.T, db *engine.Database) {
 	errs := make(chan error, 3)
 	for range cap(errs) {
@@ -119,7 +122,7 @@ func (m *Made) start(t *testing.T, db *engine.Database) {
 	require.NoError(t, m.Create())
 }
 
-// complete is a database in which nobody makes anything any more.
+// complete wraps a database so that CREATE statements in transactions fail.
 type complete struct{ engine.DB }
 
 func (d complete) Conn(ctx context.Context) (engine.Conn, error) {
@@ -138,7 +141,7 @@ type completeTx struct{ engine.Tx }
 
 func (x completeTx) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
 	if strings.HasPrefix(sql, "CREATE") {
-		return 0, fmt.Errorf("it is there, and may be another's: %s", sql)
+		return 0, fmt.Errorf("unexpected CREATE for an existing object, which another role may own: %s", sql)
 	}
 	return x.Tx.Exec(ctx, sql, args...)
 }
@@ -149,7 +152,7 @@ func (m *Made) diff(t *testing.T) []string {
 	return Statements(text)
 }
 
-// Statements are those that [sqlq.SQL] made a text of.
+// Statements splits the output of [sqlq.SQL] into statements.
 func Statements(text string) []string {
 	if text == "" {
 		return nil
@@ -196,7 +199,8 @@ func compareMigration(t *testing.T, file, text string, write bool) {
 	assert.Equal(t, string(held), text, "%s: a released migration must not change. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
 }
 
-// Migrations holds those of queue tables to what [Made.Steps] and [Held] say, for the recommended table and for what is made of it.
+// Migrations runs [Made.Steps] on the standard table and its variants, and compares the migrations
+// with their golden files using [Held].
 func Migrations(t *testing.T, fresh func(testing.TB) *engine.Database) {
 	standard := sqlq.Standard("jobs", "main")
 	lines := standard

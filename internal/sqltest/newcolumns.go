@@ -12,12 +12,13 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// BuriesNewColumns checks that a dead letter takes along what is in a column that both tables have got since its consumer began.
+// BuriesNewColumns adds columns to a queue table and its dead-letter table while a consumer is
+// open. Dead-lettering must copy the values of the new columns.
 func BuriesNewColumns(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq.Form) {
 	for _, f := range forms {
 		t.Run(FormName(f), func(t *testing.T) {
 			db := fresh(t)
-			db.Poll = time.Microsecond // so that the tables are looked at for each
+			db.Poll = time.Microsecond // reread the columns for each dead letter
 			q := Create(t, db, In(sqlq.Standard("jobs", "main"), f))
 			Create(t, db, sqlq.Standard("buried", "main"))
 			c := Open(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "table:buried"})

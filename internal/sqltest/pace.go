@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Untimed is the recommended table without a column that keeps a row from claims for a time.
+// Untimed returns the standard table without RetryAfter, so that it cannot delay a row.
 func Untimed(f sqlq.Form) sqlq.Table {
 	table := In(sqlq.Standard("jobs", "main"), f)
 	table.RetryAfter = ""
@@ -20,8 +20,9 @@ func Untimed(f sqlq.Form) sqlq.Table {
 	return table
 }
 
-// Paced checks that a message which is retried at once, for ever, and is the first of its queue turns no faster than its pauses say, and that the
-// only worker has time for the others. register registers a handler with one worker and no cap.
+// Paced retries the first message of a queue indefinitely and without a delay. The retries must be
+// slowed by exponential backoff, and the only worker must still handle the other messages.
+// register registers a handler with one worker and no MaxAttempts.
 func Paced(t *testing.T, q settle.Publisher, register func(*settle.Runtime, func(*settle.Delivery) settle.Outcome)) {
 	const good, turns = 30, 12
 	Publish(t, q, "odd")
@@ -48,10 +49,10 @@ func Paced(t *testing.T, q settle.Publisher, register func(*settle.Runtime, func
 		mu.Lock()
 		defer mu.Unlock()
 		return done == good && len(began) >= turns
-	}, Deadline, 5*time.Millisecond, "the others wait for it, or it does not come again")
+	}, Deadline, 5*time.Millisecond, "the failing message blocks the others, or is not redelivered")
 	require.NoError(t, stop())
 	for n := 5; n < turns-1; n++ { // the sixth retry is the first that waits
 		pause := 50 * time.Millisecond << (n - 5)
-		assert.GreaterOrEqual(t, began[n+1].Sub(ended[n]), pause-time.Millisecond, "after turn %d", n+1)
+		assert.GreaterOrEqual(t, began[n+1].Sub(ended[n]), pause-time.Millisecond, "after attempt %d", n+1)
 	}
 }

@@ -14,16 +14,17 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// predecessor is a service of an earlier release: it runs nothing but the statements that this had.
+// predecessor simulates a service of an earlier release by running that release's recorded SQL.
 type predecessor struct {
 	db     *engine.Database
 	text   string
 	work   *work
 	acked  atomic.Int64
-	failed atomic.Value // the last error that the database answered
+	failed atomic.Value // the last database error
 }
 
-// statement is one of those, with the arguments that all of them take from here.
+// statement returns the named recorded statement and its arguments, adding those that all
+// statements share.
 func (p *predecessor) statement(t testing.TB, name string, args map[string]any) (string, []any) {
 	args["now"] = time.Now().UnixMicro()
 	args["group"] = "main"
@@ -89,13 +90,14 @@ func (p *predecessor) consume(ctx context.Context, t testing.TB) {
 	}
 }
 
-// insist runs work in a transaction until that commits: one that a migration or another service gets in the way of is run again.
+// insist retries work in a transaction until it commits or ctx ends. A concurrent migration or
+// service can make the transaction fail.
 func (p *predecessor) insist(ctx context.Context, work func(engine.Execer) error) error {
 	for {
 		err := p.db.Transact(ctx, p.db.DB, work)
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		p.failed.Store(fmt.Errorf("%w", err)) // of one type
+		p.failed.Store(fmt.Errorf("%w", err)) // atomic.Value needs one concrete type
 	}
 }

@@ -14,16 +14,16 @@ import (
 	"go.uber.org/goleak"
 )
 
-// This file runs the test binary again as other processes, which tests kill.
+// This file runs the test binary as child processes, which tests can kill.
 
-// What tells the binary that it is such a process: its role, and a JSON list of arguments.
+// The environment variables that give a child process its role and a JSON list of arguments.
 const (
 	childRole = "SETTLE_TEST_CHILD"
 	childArgs = "SETTLE_TEST_CHILD_ARGS"
 )
 
-// Main is TestMain: it runs the tests and looks for goroutines they left; in a process of
-// [Spawn] it plays the role instead.
+// Main implements TestMain. It runs the tests and checks for leaked goroutines. In a child process
+// started by [Spawn], it runs the requested role instead.
 func Main(m *testing.M, roles map[string]func(args []string) error) {
 	role := os.Getenv(childRole)
 	if role == "" {
@@ -42,7 +42,7 @@ func Main(m *testing.M, roles map[string]func(args []string) error) {
 	os.Exit(0)
 }
 
-// Process is another process, in a role.
+// Process is a child process started by [Spawn].
 type Process struct {
 	cmd *exec.Cmd
 	out *bufio.Scanner
@@ -64,7 +64,7 @@ func Spawn(t testing.TB, role string, args ...string) *Process {
 	return p
 }
 
-// Kill is kill -9.
+// Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	_ = p.cmd.Wait()
@@ -83,7 +83,8 @@ func (p *Process) Wait() error { return p.cmd.Wait() }
 // Signal sends a signal to the process.
 func (p *Process) Signal(s os.Signal) error { return p.cmd.Process.Signal(s) }
 
-// Lines reads up to n lines of what it prints, fewer if it ends or takes too long.
+// Lines reads up to n lines of the process's output. It returns fewer if the process exits, and
+// kills the process after Deadline.
 func (p *Process) Lines(n int) []string {
 	defer time.AfterFunc(Deadline, func() { _ = p.cmd.Process.Kill() }).Stop()
 	var all []string

@@ -176,7 +176,7 @@ func receipts(t *testing.T, open func() Client) {
 				assert.Equal(t, msgs[i].Body, info.Message.Body)
 				assert.Equal(t, info.ID, got[i].ID)
 			}
-			assert.Zero(t, got[2], "it was rejected")
+			assert.Zero(t, got[2], "a rejected message should have no receipt")
 			assert.Equal(t, sqlq.Receipt{ID: got[1].ID, Duplicate: true}, got[5])
 			assert.Equal(t, sqlq.Receipt{Duplicate: true}, got[6])
 
@@ -230,8 +230,8 @@ func listsQueueNames(t *testing.T, open func() Client) {
 	assert.Equal(t, []string{"a", "b.dead"}, names)
 }
 
-// Shadow creates another place for tables, as a tenant would have, with empty copies of the given
-// ones. It returns a function that makes a transaction find those first.
+// Shadow creates a tenant schema with empty copies of the given tables. It returns a function that
+// makes a transaction resolve the table names to those copies.
 func Shadow(t testing.TB, db *engine.Database, tables ...string) (enter func(engine.Execer)) {
 	home, err := db.SchemaOf(t.Context(), db.DB, "", tables[0])
 	require.NoError(t, err)
@@ -272,7 +272,7 @@ func staysBound(t *testing.T, open func() Client) {
 	createOutbox(t, owner)
 	enter := Shadow(t, owner.DB, "jobs", "outbox", "outbox_relay")
 
-	c := open() // it meets the tables for the first time in the tenant's transaction
+	c := open() // its first use of the tables is in the tenant's transaction
 	mine := engine.NewQueue(c.DB, mainQueue)
 	box := newOutbox(c)
 	for n := 1; n <= 2; n++ {
@@ -382,7 +382,7 @@ func waitsForKey(t *testing.T, open func() Client) {
 	defer cancel()
 	err = q.Publish(brief, settle.Message{Unique: keys[0]})
 	require.Error(t, err)
-	assert.Error(t, brief.Err(), "it waits while its context lasts: %v", err)
+	assert.Error(t, brief.Err(), "Publish should wait until its context ends: %v", err)
 	assert.False(t, settle.IsPermanent(err))
 
 	ctx, cancel := context.WithTimeout(t.Context(), Deadline)

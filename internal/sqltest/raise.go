@@ -9,49 +9,51 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file makes triggers that refuse something of some rows, with any code that the server can be made to answer.
+// This file creates triggers that reject changes to some rows, with any error code that the server
+// can raise.
 
-// Raise is one way for a trigger to refuse.
+// Raise is an error that a trigger can raise.
 type Raise struct {
-	Name string // the code, for people
-	Do   string // the statement, in the words of the database's triggers
+	Name string // the error code, for failure messages
+	Do   string // the trigger statement that raises it
 }
 
-// Moment is when a trigger refuses: what is done to a row. Its condition is on OLD and, but for a DELETE, NEW, over the standard table, in words that all
-// three databases take.
+// Moment is a queue operation on the standard table, described as a trigger sees it. Its condition
+// may use OLD, and NEW except in a DELETE. It must be valid in all SQL dialects.
 type Moment struct {
 	Name  string
 	Event string // UPDATE or DELETE
 	When  string // empty: always
 }
 
-// The moments.
+// The operations that a trigger can reject.
 var (
-	// OnClaim is a claim, but for that of a row lock, which writes nothing.
+	// OnClaim is a claim. It does not match the claim of a row lock, which writes nothing.
 	OnClaim = Moment{"claim", "UPDATE", "NEW.attempt > OLD.attempt AND NEW.cause IS NULL"}
 	// OnAck is the settlement of a row in a table without ProcessedAt.
 	OnAck = Moment{"ack", "DELETE", ""}
-	// OnCause is anything that keeps its cause with the row.
+	// OnCause is any update that stores a cause in the row.
 	OnCause = Moment{"cause", "UPDATE", "NEW.cause IS NOT NULL"}
-	// OnRetry is a retry of a lease at once; OnCounted is one of a row lock.
+	// OnRetry is an immediate retry under a lease. OnCounted is a retry under a row lock.
 	OnRetry   = Moment{"retry", "UPDATE", "NEW.locked_until IS NULL AND NEW.attempt = OLD.attempt AND NEW.queue = OLD.queue AND NEW.retry_after = OLD.retry_after"}
 	OnCounted = Moment{"retry", "UPDATE", "NEW.attempt > OLD.attempt AND NEW.queue = OLD.queue"}
 	// OnDeadLetter is a dead letter that goes to another group.
 	OnDeadLetter = Moment{"dead letter", "UPDATE", "NEW.queue <> OLD.queue"}
-	// OnReference is the settlement of a row that another table refers to, which no trigger refuses.
+	// OnReference is the ack of a row that another table references. A foreign key rejects it,
+	// instead of a trigger.
 	OnReference = Moment{Name: "ack of what is referred to"}
-	// OnUpdate is anything that is written to a row, its time columns alone included.
+	// OnUpdate is any update, including one that changes only time columns.
 	OnUpdate = Moment{"update", "UPDATE", ""}
 )
 
-// Every is how many rows come to one that is refused.
+// Every is the size of a block of rows. [Refuse] rejects one row in each block.
 const Every = 20
 
-// Odd reports whether the row with the id is one that Refuse picks: the seventh of each twenty.
+// Odd reports whether [Refuse] rejects the row with this id: the seventh of every twenty.
 func Odd(id int64) bool { return id%Every == 7 }
 
-// Refuse makes a trigger on table jobs that refuses what the moment says for one row in twenty: that of the first
-// twenty by the first of raises, that of the next by the next, and so round.
+// Refuse creates a trigger on the table jobs that rejects the operation m for one row in twenty.
+// Successive rejected rows cycle through raises.
 func Refuse(t testing.TB, db *engine.Database, m Moment, raises ...Raise) {
 	t.Helper()
 	if m == OnReference {
@@ -94,7 +96,7 @@ func Refuse(t testing.TB, db *engine.Database, m Moment, raises ...Raise) {
 	}
 }
 
-// Allow takes back what Refuse made of as many raises.
+// Allow undoes [Refuse]. raises is the number of errors that were passed to it.
 func Allow(t testing.TB, db *engine.Database, m Moment, raises int) {
 	t.Helper()
 	if m == OnReference {
@@ -113,8 +115,8 @@ func Allow(t testing.TB, db *engine.Database, m Moment, raises int) {
 	}
 }
 
-// Raises are all ways of a database that a sweep goes through. The first few, which are the most unlike each
-// other, are for the gate.
+// Raises returns the errors that a trigger can raise in the database. The first [Sample] are the
+// most diverse, and make test uses only those.
 func Raises(db *engine.Database) []Raise {
 	var all []Raise
 	switch db.Dialect.Name() {
@@ -138,13 +140,13 @@ func Raises(db *engine.Database) []Raise {
 	return all
 }
 
-// Sample is how many of Raises the gate takes.
+// Sample is how many of the errors from [Raises] make test uses.
 const Sample = 12
 
-// sampleStates are of one kind each.
+// sampleStates has one SQLSTATE for each kind of failure.
 var sampleStates = []string{"P0001", "23514", "40001", "42501", "42P01", "53300", "55P03", "22003", "0A000", "25006", "XX000", "3D000"}
 
-// states are the SQLSTATEs of PostgreSQL 18 that are errors, but for those of the classes 08 and 57.
+// states lists the error SQLSTATEs of PostgreSQL 18, except the classes 08 and 57.
 const states = `
 	03000 09000 0A000 0B000 0F000 0F001 0L000 0LP01 0P000 0Z000 0Z002 10608 20000 21000
 	22000 2202E 22021 22008 22012 22005 2200B 22022 22015 2201E 22014 22016 2201F 2201G 22018 22007 22019 2200D 22025 22P06 22010 22023 22013 2201B 2201W 2201X 2202H 2202G 22009 2200C 2200G 22004 22002 22003 2200H 22026 22001 22011 22027 22024 2200F 22P01 22P02 22P03 22P04 22P05 2200L 2200M 2200N 2200S 2200T 22030 22031 22032 22033 22034 22035 22036 22037 22038 22039 2203A 2203B 2203C 2203D 2203E 2203F 2203G

@@ -11,24 +11,24 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file has a database refuse what the suite of the contract names: by a trigger on the rows that stand in a
-// table beside the queue's, one for each thing that is refused.
+// This file injects failures for the conformance suite. Each rejected action has a side table of
+// row ids, and a trigger that fails the action for those rows.
 
-// refuser is what one queue's database refuses.
+// refuser makes the database reject operations on one queue.
 type refuser struct {
-	db    *engine.Database
-	table sqlq.Table
-	dead  string
-	there []string // the triggers that are there
+	db      *engine.Database
+	table   sqlq.Table
+	dead    string
+	created []string // the triggers created so far
 }
 
-// refuse is the Refuse of a settletest.Queue.
+// refuse implements settletest.Queue.Refuse.
 func (r *refuser) refuse(ctx context.Context, action settle.Action, body []byte) (end func(context.Context) error, err error) {
 	quote := r.db.Dialect.Quote
 	name := "refused_" + strings.ReplaceAll(strings.ReplaceAll(action.String(), " ", "_"), "-", "_")
 	event, when := r.change(action)
-	if !slices.Contains(r.there, name) {
-		r.there = append(r.there, name)
+	if !slices.Contains(r.created, name) {
+		r.created = append(r.created, name)
 		when = fmt.Sprintf("EXISTS (SELECT 1 FROM %s AS r WHERE r.%s = OLD.%[2]s) AND %s", quote(name), quote(r.table.ID), when)
 		texts := []string{fmt.Sprintf("CREATE TABLE %s AS SELECT %s FROM %s WHERE 1 = 0", quote(name), quote(r.table.ID), quote(r.table.Name))}
 		for _, text := range append(texts, r.trigger("on_"+name, event, quote(r.table.Name), when)...) {
@@ -48,7 +48,8 @@ func (r *refuser) refuse(ctx context.Context, action settle.Action, body []byte)
 	}, err
 }
 
-// trigger returns what makes a trigger that refuses an UPDATE or a DELETE of each row for which when holds.
+// trigger returns the statements that create a trigger. The trigger rejects an UPDATE or a DELETE
+// of each row that matches when.
 func (r *refuser) trigger(name, event, table, when string) []string {
 	do := Raises(r.db)[0].Do
 	switch r.db.Dialect.Name() {
@@ -64,7 +65,8 @@ func (r *refuser) trigger(name, event, table, when string) []string {
 	}
 }
 
-// change is the statement by which a source asks for the action, and what tells its change of a row from others.
+// change returns the kind of statement that performs the action, and a trigger condition that
+// distinguishes it from other changes to the row.
 func (r *refuser) change(action settle.Action) (event, when string) {
 	t := &r.table
 	quote := r.db.Dialect.Quote
@@ -88,7 +90,7 @@ func (r *refuser) change(action settle.Action) (event, when string) {
 		return "UPDATE", is("NEW.%s IS NOT NULL", t.ProcessedAt)
 	case action == settle.ActionRetry && locked && t.Attempt != "", action == 0 && counts:
 		return "UPDATE", is("NEW.%[1]s > OLD.%[1]s", t.Attempt)
-	case action == settle.ActionRetry: // it changes no time but that of the lease, which ends
+	case action == settle.ActionRetry: // an immediate retry only clears the lease
 		return "UPDATE", is(same, t.Attempt, t.RetryAfter, t.Group) + " AND " + is("NEW.%s IS NULL", t.LockedUntil, t.ProcessedAt)
 	default:
 		return "UPDATE", is("OLD.%[1]s IS NULL AND NEW.%[1]s IS NOT NULL", t.LockedUntil)
@@ -119,7 +121,7 @@ func (r *refuser) find(ctx context.Context, body []byte) (id any, err error) {
 	return id, err
 }
 
-// exec is for what may be at odds with consumers that are open.
+// exec runs a statement, and retries it if it conflicts with an open consumer.
 func (r *refuser) exec(ctx context.Context, text string, args ...any) error {
 	_, err := r.db.DB.Exec(ctx, text, args...)
 	for err != nil && r.db.Dialect.Again(err) {
@@ -128,7 +130,7 @@ func (r *refuser) exec(ctx context.Context, text string, args ...any) error {
 	return err
 }
 
-// revoke is the Revoke of a settletest.Queue: the table has another name.
+// revoke implements settletest.Queue.Revoke by renaming the table.
 func (r *refuser) revoke(ctx context.Context) (restore func(context.Context) error, err error) {
 	name := r.db.Dialect.Quote(r.table.Name)
 	away := r.db.Dialect.Quote("away")

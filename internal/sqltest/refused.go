@@ -18,14 +18,15 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is what is promised if the database refuses to have a row claimed.
+// This file tests what happens when the database rejects the claim of a row.
 
-// Watch counts the deliveries of handlers by id, and keeps what the runtime told of rows that are refused.
+// Watch is an observer that counts handler calls by message id, and records the rejected rows that
+// the runtime reports.
 type Watch struct {
 	mu      sync.Mutex // guards what follows
 	handled map[string]int
 	refused map[string]*settle.RefusedError
-	lost    []error // why sessions ended, and settlements did
+	lost    []error // the errors of lost sessions and failed settlements
 }
 
 // Received implements settle.Observer.
@@ -52,14 +53,14 @@ func (w *Watch) lose(err error) {
 	w.lost = append(w.lost, err)
 }
 
-// Lost returns why sessions ended, and why settlements failed for good.
+// Lost returns the errors of lost sessions and permanently failed settlements.
 func (w *Watch) Lost() []error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.lost)
 }
 
-// See is a Notify that keeps refusals.
+// See records a NoticeRefused and ignores other notices. It can serve as Registration.Notify.
 func (w *Watch) See(n settle.Notice) {
 	if n.Kind != settle.NoticeRefused {
 		return
@@ -78,14 +79,14 @@ func (w *Watch) See(n settle.Notice) {
 	w.refused[id] = why
 }
 
-// Refused returns what was told of a row; nil: nothing.
+// Refused returns the last rejection that was reported for a row, or nil.
 func (w *Watch) Refused(id any) *settle.RefusedError {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.refused[fmt.Sprint(id)]
 }
 
-// Named are the ids that were told.
+// Named returns the ids of the rows that were reported as rejected.
 func (w *Watch) Named() (ids []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -116,7 +117,7 @@ func (w *Watch) Handled() map[string]int {
 	return all
 }
 
-// heard is a queue whose sessions tell a Watch what they tell the runtime.
+// heard wraps a source so that its notices also go to a [Watch].
 type heard struct {
 	settle.Source
 	w *Watch
@@ -145,17 +146,19 @@ func ServeAcked(t testing.TB, q settle.Source, workers int) (w *Watch, stop func
 	return w, stop
 }
 
-// Obstacle keeps the database from taking the claims of some rows of the standard table jobs, which has a hundred.
+// Obstacle is a schema or data change that makes the database reject the claims of some rows in
+// the standard table jobs.
 type Obstacle struct {
 	Name   string
-	Make   []string // statements
-	Cure   []string
-	Reason string  // is part of what is told
-	IDs    []int64 // of the rows that are refused
+	Make   []string // statements that cause the rejections
+	Cure   []string // statements that end them
+	Reason string   // a substring of the reported reason
+	IDs    []int64  // the rejected rows
 }
 
-// Stands checks what is promised if an obstacle stands: the other rows are handled once and are gone; each that is refused is named
-// with the reason, is not dead, and is handled once when the obstacle is gone.
+// Stands publishes 100 messages and applies the fault. The unaffected rows must be handled once
+// and deleted. Each rejected row must be reported with the reason, stay in the queue, and be
+// handled once after the fault is removed.
 func (o *Obstacle) Stands(t *testing.T, db *engine.Database, q *engine.Queue, workers int) {
 	const rows = 100
 	bodies := make([]string, rows)
@@ -166,7 +169,7 @@ func (o *Obstacle) Stands(t *testing.T, db *engine.Database, q *engine.Queue, wo
 	o.StandsIn(t, db, q, workers, rows)
 }
 
-// StandsIn is Stands for a queue that has its rows.
+// StandsIn is [Obstacle.Stands] for a queue that already holds its rows.
 func (o *Obstacle) StandsIn(t *testing.T, db *engine.Database, q *engine.Queue, workers, rows int) {
 	for _, text := range o.Make {
 		Exec(t, db, text)
@@ -174,18 +177,18 @@ func (o *Obstacle) StandsIn(t *testing.T, db *engine.Database, q *engine.Queue, 
 	w, stop := ServeAcked(t, q, workers)
 	Eventually(t, db, len(o.IDs), Queued)
 	for _, id := range o.IDs {
-		require.Eventually(t, func() bool { return w.Refused(id) != nil }, Deadline, time.Millisecond, "row %d is not named", id)
+		require.Eventually(t, func() bool { return w.Refused(id) != nil }, Deadline, time.Millisecond, "row %d was not reported as rejected", id)
 		assert.Contains(t, w.Refused(id).Reason, o.Reason)
-		assert.Equal(t, 1, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id = %d", id)), "it is the odd ones that are left")
+		assert.Equal(t, 1, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id = %d", id)), "the rejected row should stay in the table")
 	}
-	assert.Len(t, w.Named(), len(o.IDs), "no other is named")
-	assert.Empty(t, w.Lost(), "the session goes on")
+	assert.Len(t, w.Named(), len(o.IDs), "only the rejected rows should be reported")
+	assert.Empty(t, w.Lost(), "the session should stay open")
 	for _, text := range o.Cure {
 		Exec(t, db, text)
 	}
 	Eventually(t, db, 0, Queued)
 	require.NoError(t, stop())
-	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"), "nothing is dead")
+	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"), "no row should be dead-lettered")
 	handled := w.Handled()
 	assert.Len(t, handled, rows)
 	for id, n := range handled {
@@ -193,14 +196,15 @@ func (o *Obstacle) StandsIn(t *testing.T, db *engine.Database, q *engine.Queue, 
 	}
 }
 
-// WaitsAlone checks that a row whose claim has to wait keeps no other waiting: it is named, and comes when that is over. The statements in lock are
-// run by somebody else, who ends his transaction in the end; odd makes the claim of the row with the id 3 wait for him.
-func WaitsAlone(t *testing.T, db *engine.Database, q *engine.Queue, odd []string, lock string) {
+// WaitsAlone checks that a claim that waits for a lock does not block other rows. The blocked row
+// must be reported, and delivered after the lock is released. Another transaction runs lock, and
+// the statements in setup make the claim of row 3 wait for that transaction.
+func WaitsAlone(t *testing.T, db *engine.Database, q *engine.Queue, setup []string, lock string) {
 	const rows = 40
 	for i := range rows {
 		Publish(t, q, fmt.Sprint(i))
 	}
-	for _, text := range odd {
+	for _, text := range setup {
 		Exec(t, db, text)
 	}
 	conn, err := db.DB.Conn(t.Context())
@@ -211,7 +215,7 @@ func WaitsAlone(t *testing.T, db *engine.Database, q *engine.Queue, odd []string
 	t.Cleanup(over)
 	w, stop := ServeAcked(t, q, 4)
 	Eventually(t, db, 1, Queued)
-	require.Eventually(t, func() bool { return w.Refused(3) != nil }, Deadline, time.Millisecond, "it is not named")
+	require.Eventually(t, func() bool { return w.Refused(3) != nil }, Deadline, time.Millisecond, "row 3 was not reported as rejected")
 	assert.Contains(t, w.Refused(3).Reason, "lock")
 	Publish(t, q, "another")
 	Eventually(t, db, 1, Queued)
@@ -219,17 +223,18 @@ func WaitsAlone(t *testing.T, db *engine.Database, q *engine.Queue, odd []string
 	Eventually(t, db, 0, Queued)
 	require.NoError(t, stop())
 	assert.Equal(t, []string{"3"}, w.Named())
-	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"), "nothing is dead")
+	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"), "no row should be dead-lettered")
 	for id, n := range w.Handled() {
 		assert.Equal(t, 1, n, "row %s", id)
 	}
 }
 
-// KeepsItsOwn checks that a session does not claim anew what it has in work, also if that could not be renewed until its lease was over: whoever had handled it
-// could not settle it any more. odd keeps the row with the id 3 from being renewed.
-func KeepsItsOwn(t *testing.T, db *engine.Database, q *engine.Queue, odd []string) {
+// KeepsItsOwn checks that a session does not reclaim its own in-flight row after the lease
+// expires. A second claim would keep the running handler from settling the row. The statements in
+// setup make the renewal of row 3 fail.
+func KeepsItsOwn(t *testing.T, db *engine.Database, q *engine.Queue, setup []string) {
 	Publish(t, q, "1", "2", "3")
-	for _, text := range odd {
+	for _, text := range setup {
 		Exec(t, db, text)
 	}
 	lost := make(chan struct{})
@@ -240,19 +245,20 @@ func KeepsItsOwn(t *testing.T, db *engine.Database, q *engine.Queue, odd []strin
 	}})
 	ds := Receive(t, c, 3)
 	require.Len(t, ds, 3)
-	await(t, lost, "it was renewed")
-	Nothing(t, c, "its lease is over, and it is in work")
+	await(t, lost, "the lease was not reported as lost")
+	Nothing(t, c, "the session reclaimed its own in-flight row")
 	for _, err := range SettleAll(c, Ack, ds...) {
 		require.NoError(t, err)
 	}
 	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 
-// KeepsItsPlace is KeepsItsOwn for a queue that is one line: who is in work stays the head of it, and the next waits. odd keeps the row with the id 3
-// from being renewed.
-func KeepsItsPlace(t *testing.T, db *engine.Database, q *engine.Queue, odd []string) {
+// KeepsItsPlace is [KeepsItsOwn] for a FIFO queue with one key. The in-flight row must stay first
+// after its lease expires, and the next row must wait. The statements in setup make the renewal of
+// row 3 fail.
+func KeepsItsPlace(t *testing.T, db *engine.Database, q *engine.Queue, setup []string) {
 	Publish(t, q, "1", "2", "3", "4")
-	for _, text := range odd {
+	for _, text := range setup {
 		Exec(t, db, text)
 	}
 	lost := make(chan struct{})
@@ -267,19 +273,19 @@ func KeepsItsPlace(t *testing.T, db *engine.Database, q *engine.Queue, odd []str
 		require.NoError(t, Settle(c, ds[0], Ack))
 	}
 	third := Receive(t, c, 4)
-	await(t, lost, "it was renewed")
-	Nothing(t, c, "the head of the line is in work")
+	await(t, lost, "the lease was not reported as lost")
+	Nothing(t, c, "a row was delivered while the first of its key was in flight")
 	require.NoError(t, Settle(c, third[0], settle.Verdict{Action: settle.ActionRetry}))
-	require.Equal(t, []string{"3"}, Bodies(Receive(t, c, 4)), "one that is retried stays the head")
+	require.Equal(t, []string{"3"}, Bodies(Receive(t, c, 4)), "a retried row should stay first")
 }
 
-// LineWaits checks that in a FIFO queue the rest of a line waits behind its head while the database refuses to have that claimed, and that
-// other lines go on; and that the order holds once the obstacle is gone. It stands in the way of the row with the id 3.
+// LineWaits checks that a rejected claim in a FIFO queue blocks only the later messages of the
+// same key. They must run in order after the fault is removed. The fault must affect row 3.
 func (o *Obstacle) LineWaits(t *testing.T, db *engine.Database, q *engine.Queue) {
 	const each = 8
 	var all []settle.Message
 	for i := range each {
-		for _, key := range []string{"a", "b", "c"} { // the third is the first of c
+		for _, key := range []string{"a", "b", "c"} { // row 3 is the first of key c
 			all = append(all, settle.Message{Key: key, Body: []byte(fmt.Sprint(i))})
 		}
 	}
@@ -300,9 +306,9 @@ func (o *Obstacle) LineWaits(t *testing.T, db *engine.Database, q *engine.Queue)
 		}, settle.Options{Workers: 4, MaxAttempts: 50, DeadLetter: "main.dead"})
 	})
 	Settled(t, db, w, each)
-	require.Eventually(t, func() bool { return w.Refused(3) != nil }, Deadline, time.Millisecond, "it is not named")
+	require.Eventually(t, func() bool { return w.Refused(3) != nil }, Deadline, time.Millisecond, "row 3 was not reported as rejected")
 	mu.Lock()
-	assert.Empty(t, order["c"], "they wait behind the first")
+	assert.Empty(t, order["c"], "key c should wait behind its rejected row")
 	mu.Unlock()
 	for _, text := range o.Cure {
 		Exec(t, db, text)
@@ -317,9 +323,10 @@ func (o *Obstacle) LineWaits(t *testing.T, db *engine.Database, q *engine.Queue)
 	assert.Len(t, order, 3)
 }
 
-// StandsBeforeTx checks that handlers with a transaction get all rows but that with the id 3, for which the obstacle stands. handle registers a handler
-// that acknowledges what it is given.
-func (o *Obstacle) StandsBeforeTx(t *testing.T, db *engine.Database, q *engine.Queue, handle func(rt *settle.Runtime, told func(*settle.Delivery))) {
+// StandsBeforeTx checks that a transactional handler receives the other rows while the claim of
+// row 3 is rejected, and row 3 after the fault is removed. handle registers a handler that calls
+// onDelivery and acks.
+func (o *Obstacle) StandsBeforeTx(t *testing.T, db *engine.Database, q *engine.Queue, handle func(rt *settle.Runtime, onDelivery func(*settle.Delivery))) {
 	Publish(t, q, "1", "2", "3", "4", "5", "6", "7", "8")
 	for _, text := range o.Make {
 		Exec(t, db, text)
@@ -330,19 +337,20 @@ func (o *Obstacle) StandsBeforeTx(t *testing.T, db *engine.Database, q *engine.Q
 		handle(rt, w.Handle)
 	})
 	Settled(t, db, w, 1)
-	require.Eventually(t, func() bool { return w.Refused(3) != nil }, Deadline, time.Millisecond, "it is not named")
+	require.Eventually(t, func() bool { return w.Refused(3) != nil }, Deadline, time.Millisecond, "row 3 was not reported as rejected")
 	for _, text := range o.Cure {
 		Exec(t, db, text)
 	}
 	Settled(t, db, w, 0)
 	require.NoError(t, stop())
-	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"), "nothing is dead")
+	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"), "no row should be dead-lettered")
 	for id, n := range w.Handled() {
 		assert.Equal(t, 1, n, "row %s", id)
 	}
 }
 
-// Writing are the forms whose claims write to rows. The lease is one that a slow machine does not lose.
+// Writing lists the forms whose claims update the row. The default lease is long enough for a slow
+// machine.
 var Writing = []sqlq.Form{sqlq.Lease{}, sqlq.AdvisoryLock{}}
 
 // FormName is the name of a form for a subtest.

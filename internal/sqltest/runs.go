@@ -13,7 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Runs holds a database to the order of a key where claims take several rows of it: what comes behind a row that somebody has locked waits for that.
+// Runs checks per-key order when one claim takes several rows of a key. Rows behind a row that
+// another transaction has locked must wait for it.
 func Runs(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.FIFO = true
@@ -26,7 +27,7 @@ func Runs(t *testing.T, db *engine.Database) {
 	require.NoError(t, err)
 	defer conn.Close() //nolint:errcheck // it was closed before, unless the test has failed
 	var locks []engine.Step
-	for _, id := range []int{3, 4, 9} { // one by one: MySQL may lock all that it looks at
+	for _, id := range []int{3, 4, 9} { // separately, since MySQL may lock every row it scans
 		locks = append(locks, engine.Step{SQL: fmt.Sprintf("SELECT id FROM jobs WHERE id = %d FOR UPDATE", id), Rows: func(engine.Rows) error { return nil }})
 	}
 	tx, err := conn.Begin(t.Context(), locks...)
@@ -35,7 +36,7 @@ func Runs(t *testing.T, db *engine.Database) {
 
 	c := Open(t, q, settle.Registration{Batch: 10})
 	first := Receive(t, c, 10)
-	assert.Equal(t, []string{"a1", "b1", "b2", "c2"}, Bodies(first), "around a2, c1 and d1, which are locked")
+	assert.Equal(t, []string{"a1", "b1", "b2", "c2"}, Bodies(first), "a2, c1 and d1 are locked")
 	require.NoError(t, tx.Rollback(t.Context()))
 	require.NoError(t, conn.Close())
 	for _, err := range SettleAll(c, Ack, first...) {

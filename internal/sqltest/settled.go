@@ -20,19 +20,19 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file is what is promised if the database refuses to have rows settled.
+// This file tests what happens when the database rejects the settlement of a row.
 
-// Books say what became of each message of a test, by its id.
+// Books records the handler calls and settlement errors of each message id.
 type Books struct {
-	cured atomic.Bool // nothing is refused any more
+	cured atomic.Bool // set when the rejections end
 
 	mu      sync.Mutex // guards what follows
 	handled map[string]int
-	refused map[string]*settle.RefusedError // the last one
-	other   map[string]error                // the last that was none, and not nil
+	refused map[string]*settle.RefusedError // the last rejection
+	other   map[string]error                // an error other than a rejection
 }
 
-// Handle notes a call of a handler and returns how many there were for the message.
+// Handle records a handler call and returns the number of calls for the message so far.
 func (b *Books) Handle(d *settle.Delivery) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -43,7 +43,7 @@ func (b *Books) Handle(d *settle.Delivery) int {
 	return b.handled[d.ID]
 }
 
-// Settle notes how a settlement ended.
+// Settle records the result of a settlement.
 func (b *Books) Settle(d *settle.Delivery, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -59,33 +59,34 @@ func (b *Books) Settle(d *settle.Delivery, err error) {
 		if before := b.other[d.ID]; before == nil || waited(before) {
 			b.other[d.ID] = err
 		}
-	case waited(b.other[d.ID]): // it went through when it was asked for again
+	case waited(b.other[d.ID]): // the retry succeeded
 		delete(b.other, d.ID)
 	}
 }
 
-// Refused returns why a message was refused last, nil if it was not.
+// Refused returns the last rejection of a message, or nil.
 func (b *Books) Refused(id any) *settle.RefusedError {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.refused[fmt.Sprint(id)]
 }
 
-// Handled returns how often the handler had each message.
+// Handled returns the number of handler calls for each message.
 func (b *Books) Handled() map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return maps.Clone(b.handled)
 }
 
-// Others returns the errors that were no refusal, by message. A wait in vain is none once the settlement has gone through.
+// Others returns the errors other than rejections, by message id. It omits a lock timeout if the
+// settlement succeeded later.
 func (b *Books) Others() map[string]error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return maps.Clone(b.other)
 }
 
-// Audit returns the source with all settlements in the books.
+// Audit wraps a source so that b records all of its settlements.
 func (b *Books) Audit(s settle.Source) settle.Source { return audited{s, b} }
 
 type audited struct {
@@ -122,23 +123,25 @@ func (c auditedConsumer) Settle(ctx context.Context, batch []settle.Settlement) 
 	}
 }
 
-// Settling is a moment of [Refuse], and what handlers decide so that it comes.
+// Settling is a settlement for [Refuse] to reject, with the handler logic that leads to it.
 type Settling struct {
 	Moment
-	Decide func(id int64, nth int, odd bool) settle.Outcome // of the nth call for a message; odd while it is refused
-	Left   string                                           // a query for the rows that are not where they should be
-	Dead   int                                              // one message in so many ends as a dead letter; 0: none
+	// Decide returns the outcome of the nth call for a message. rejected reports whether the
+	// database currently rejects the row.
+	Decide func(id int64, nth int, rejected bool) settle.Outcome
+	Left   string // a query that counts the unsettled rows
+	Dead   int    // one in Dead messages is dead-lettered; 0 means none
 }
 
 var errOfHandler = errors.New("the handler says so")
 
-// SettlingsIn are the moments of a settlement in a form.
+// SettlingsIn returns the settlements that a trigger can reject in the form f.
 func SettlingsIn(f sqlq.Form) []Settling {
 	all := slices.Clone(settlings)
 	switch f.(type) {
 	case sqlq.RowLock:
 		all[1].Moment = OnCounted
-	case sqlq.AdvisoryLock: // a retry writes nothing but its cause, which it can do without
+	case sqlq.AdvisoryLock: // a retry writes only its cause, which is optional
 		all = slices.Delete(all, 1, 2)
 	}
 	return all
@@ -146,21 +149,21 @@ func SettlingsIn(f sqlq.Form) []Settling {
 
 var settlings = []Settling{
 	{OnAck, func(int64, int, bool) settle.Outcome { return settle.Ack() }, "SELECT count(*) FROM jobs", 0},
-	{OnRetry, func(_ int64, nth int, odd bool) settle.Outcome {
-		if nth == 1 || odd {
+	{OnRetry, func(_ int64, nth int, rejected bool) settle.Outcome {
+		if nth == 1 || rejected {
 			return settle.Retry(errOfHandler)
 		}
 		return settle.Ack()
 	}, "SELECT count(*) FROM jobs", 0},
 	{OnDeadLetter, func(id int64, _ int, _ bool) settle.Outcome {
-		if id%2 == 0 { // what is refused is among acks of others
+		if id%2 == 0 { // mix the rejected dead letters with acks
 			return settle.Ack()
 		}
 		return settle.DeadLetter(errOfHandler)
 	}, Queued, 2},
 }
 
-// AroundReferred is Around for rows that another table refers to, whose acks its foreign key refuses.
+// AroundReferred is [Around] for acks that a foreign key of another table rejects.
 func AroundReferred(t *testing.T, db *engine.Database, q *engine.Queue, register Register, o settle.Options, again bool) {
 	t.Helper()
 	ack := settlings[0]
@@ -172,9 +175,11 @@ func AroundReferred(t *testing.T, db *engine.Database, q *engine.Queue, register
 // Register registers a handler of a test, in a transaction or without one.
 type Register func(*settle.Runtime, settle.Handler, settle.Options)
 
-// Around publishes messages to the standard table jobs, of which one in twenty is refused its settlement, each twenty in another way. All
-// others are settled as if those were not there, and nobody is a dead letter who should not be. Those are named, and settled
-// once the database lets them. again says that the handler may have them again meanwhile. A nil register is that of a plain handler.
+// Around publishes to the standard table jobs, and makes the database reject the settlement of one
+// row in twenty, each with a different error. The other rows must be settled normally. The
+// rejected rows must be reported, must not be dead-lettered by mistake, and must be settled once
+// the rejections end. again allows them to be redelivered meanwhile. If register is nil,
+// Runtime.Handle is used.
 func Around(t *testing.T, db *engine.Database, q *engine.Queue, s Settling, register Register, o settle.Options, again bool, raises ...Raise) {
 	t.Helper()
 	Publish(t, q, make([]string, Every*len(raises))...)
@@ -212,26 +217,26 @@ func (b *Books) Noticed(n settle.Notice) {
 func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool, raises []Raise) {
 	t.Helper()
 	began := time.Now()
-	odd := make(map[string]string, len(raises)) // id and code
+	codes := make(map[string]string, len(raises)) // id and code
 	ids := make([]int64, 0, len(raises))
 	for i := range raises {
 		id := int64(i*Every + 7)
-		odd[strconv.FormatInt(id, 10)] = raises[i].Name
+		codes[strconv.FormatInt(id, 10)] = raises[i].Name
 		ids = append(ids, id)
 	}
 	b.wait(t, db, len(ids), s.Left)
 	for _, id := range ids {
-		require.Eventually(t, func() bool { return b.Refused(id) != nil }, Deadline, time.Millisecond, "%s: row %d is not named: %v", odd[fmt.Sprint(id)], id, b.Others()[fmt.Sprint(id)])
+		require.Eventually(t, func() bool { return b.Refused(id) != nil }, Deadline, time.Millisecond, "%s: row %d was not reported as rejected: %v", codes[fmt.Sprint(id)], id, b.Others()[fmt.Sprint(id)])
 	}
 	if s.Dead == 0 {
-		assert.Equal(t, len(ids), One[int](t, db, Queued), "a dead letter")
+		assert.Equal(t, len(ids), One[int](t, db, Queued), "the rejected rows should not be dead-lettered")
 	}
-	b.cured.Store(true) // first: what is allowed comes again at once
+	b.cured.Store(true) // before the trigger is dropped, since redelivery can be immediate
 	Allow(t, db, s.Moment, len(raises))
-	b.waitFor(t, db, 0, s.Left, Deadline+2*time.Since(began)) // pauses double: the last may be twice as long as all before it
+	b.waitFor(t, db, 0, s.Left, Deadline+2*time.Since(began)) // allow for the exponential backoff
 	if s.Dead > 0 {
 		assert.Equal(t, Every*len(raises)/s.Dead, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"))
-		assert.Zero(t, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id %% %d <> 7 AND (cause IS NULL OR cause <> '%v')", Every, errOfHandler)), "a cause")
+		assert.Zero(t, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id %% %d <> 7 AND (cause IS NULL OR cause <> '%v')", Every, errOfHandler)), "each dead letter should have the handler's cause")
 	}
 	calls := 1
 	if s.Name == OnRetry.Name {
@@ -240,17 +245,18 @@ func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool
 	all := b.Handled()
 	assert.Len(t, all, Every*len(raises))
 	for _, id := range slices.Sorted(maps.Keys(all)) {
-		if _, bad := odd[id]; !bad || !again {
-			assert.Equal(t, calls, all[id], "row %s, %s: calls of its handler", id, odd[id])
+		if _, bad := codes[id]; !bad || !again {
+			assert.Equal(t, calls, all[id], "row %s, %s: calls of its handler", id, codes[id])
 		}
-		if _, bad := odd[id]; !bad {
-			assert.Nil(t, b.Refused(id), "row %s, which nothing is wrong with", id)
-			assert.NoError(t, b.Others()[id], "row %s, which nothing is wrong with", id)
+		if _, bad := codes[id]; !bad {
+			assert.Nil(t, b.Refused(id), "row %s should be unaffected", id)
+			assert.NoError(t, b.Others()[id], "row %s should be unaffected", id)
 		}
 	}
 }
 
-// CauseAmongAcks has one message in five end as a dead letter with a cause, and the handler of the others acknowledge them. Each is handled once.
+// CauseAmongAcks dead-letters one message in five with the given cause and acks the others. Each
+// message must be handled once and settled without an error.
 func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause error) {
 	t.Helper()
 	const fives = 4
@@ -280,16 +286,18 @@ func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause er
 	assert.Empty(t, b.Others())
 }
 
-// wait waits until a query counts so many rows. It gives up when that has not changed for as long as Deadline.
+// wait waits until a count query returns want. It fails if the count is unchanged for Deadline.
 func (b *Books) wait(t *testing.T, db *engine.Database, want int, query string) {
 	t.Helper()
 	b.waitFor(t, db, want, query, Deadline)
 }
 
-// waitFor is wait with a patience of its own.
+// waitFor is wait with a custom timeout.
 func (b *Books) waitFor(t *testing.T, db *engine.Database, want int, query string, patience time.Duration) {
 	t.Helper()
-	for last, since := -1, time.Now(); ; time.Sleep(Recount(last - want)) {
+	last := -1
+	since := time.Now()
+	for ; ; time.Sleep(Recount(last - want)) {
 		n := One[int](t, db, query)
 		if n == want {
 			return
@@ -298,6 +306,6 @@ func (b *Books) waitFor(t *testing.T, db *engine.Database, want int, query strin
 			last = n
 			since = time.Now()
 		}
-		require.Less(t, time.Since(since), patience, "%d rows are left, and %d should be; errors that were no refusals: %v", n, want, b.Others())
+		require.Less(t, time.Since(since), patience, "%d rows are left, want %d; errors other than rejections: %v", n, want, b.Others())
 	}
 }

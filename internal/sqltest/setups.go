@@ -16,8 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Lives checks that table jobs, however its database and its session are set up, does what every queue does: what is published comes as it was, each outcome
-// comes true, and nothing is left.
+// Lives is a smoke test of the table jobs, for unusual database and session settings. Messages
+// with quotes and backslashes must arrive unchanged, acks, retries and dead-lettering must work,
+// and the queue must end up empty.
 func Lives(t *testing.T, db *engine.Database, q *engine.Queue) {
 	const each = 4
 	var msgs []settle.Message
@@ -56,27 +57,29 @@ func Lives(t *testing.T, db *engine.Database, q *engine.Queue) {
 	}
 }
 
-// Regains checks that a consumer of theirs outlives what take takes from its role: that is told, and work goes on after give. db and q are another's.
-func Regains(t *testing.T, db *engine.Database, q settle.Publisher, theirs settle.Source, take, give func()) {
+// Regains checks that a consumer of restricted survives the loss of a privilege. It must report an
+// error after revoke, and resume after grant. db and q use another account.
+func Regains(t *testing.T, db *engine.Database, q settle.Publisher, restricted settle.Source, revoke, grant func()) {
 	var refused atomic.Bool
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = Notices(func(n settle.Notice) { refused.Store(refused.Load() || n.Err != nil) })
-		rt.Handle(theirs, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 2})
+		rt.Handle(restricted, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 2})
 	})
 	Publish(t, q, "a", "b", "c")
 	Eventually(t, db, 0, Queued)
 	refused.Store(false)
-	take()
+	revoke()
 	Publish(t, q, "d", "e", "f")
-	require.Eventually(t, refused.Load, Deadline, 10*time.Millisecond, "it is told")
-	give()
+	require.Eventually(t, refused.Load, Deadline, 10*time.Millisecond, "the missing privilege was not reported")
+	grant()
 	Eventually(t, db, 0, Queued)
 	require.NoError(t, stop())
 }
 
-// KeepsWork checks that handlers of theirs lose nothing of what they have in hand while the database refuses its claims from take to give: each message
-// of table jobs is handled once, though its first attempt is the last. Without give claims go on by themselves. db and q are another's.
-func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, theirs *engine.Queue, take, give func()) {
+// KeepsWork checks that running handlers of restricted are not interrupted while the database
+// rejects claims, between revoke and grant. Each message must be handled once, with a MaxAttempts
+// of 1. If grant is nil, claims must recover without help. db and q use another account.
+func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
 	t.Helper()
 	begun := make(chan string, 10)
 	ends := make(map[string]context.Context)
@@ -87,7 +90,7 @@ func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, theirs *en
 	var cut atomic.Bool
 	var sub *settle.Subscription
 	stop := Serve(t, func(rt *settle.Runtime) {
-		sub = rt.Handle(theirs, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+		sub = rt.Handle(restricted, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			begun <- string(d.Body)
 			select {
 			case <-ends[string(d.Body)].Done():
@@ -104,21 +107,21 @@ func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, theirs *en
 			select {
 			case got[i] = <-begun:
 			case <-time.After(Deadline):
-				require.Fail(t, "no handler begins", "%v", sub.Status().Err)
+				require.Fail(t, "no handler started", "%v", sub.Status().Err)
 			}
 		}
 		require.ElementsMatch(t, want, got)
 	}
 	Publish(t, q, "a", "b")
 	begins("a", "b")
-	take()
-	if give != nil {
+	revoke()
+	if grant != nil {
 		is := func(state settle.State) func() bool { return func() bool { return sub.Status().State == state } }
 		require.Eventually(t, is(settle.StateRefused), Deadline, time.Millisecond)
-		if Leased(theirs.Table()) { // else what cannot be settled is put off
+		if Leased(restricted.Table()) { // other forms defer a message that they cannot settle
 			end["a"]()
 		}
-		give()
+		grant()
 		require.Eventually(t, is(settle.StateOpen), Deadline, time.Millisecond)
 	}
 	end["a"]()
@@ -129,58 +132,60 @@ func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, theirs *en
 	Eventually(t, db, 0, "SELECT count(*) FROM jobs")
 	require.NoError(t, stop())
 	assert.False(t, cut.Load(), "the context of a handler ended")
-	assert.Empty(t, begun, "a message came again")
+	assert.Empty(t, begun, "a message was redelivered")
 }
 
-// Notices is an observer of notices alone.
+// Notices adapts a function to a settle.Observer that receives only notices.
 type Notices func(settle.Notice)
 
 func (Notices) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
 func (Notices) Settled(context.Context, settle.Settled)                          {}
 func (f Notices) Noticed(n settle.Notice)                                        { f(n) }
 
-// TakesNoAcks checks that little work is done while the database lets a consumer of theirs claim rows of table jobs and acknowledge none: that is told with the
-// remedy, and once give has been called each message ends as its handler said. db and q are another's.
-func TakesNoAcks(t *testing.T, db *engine.Database, q settle.Publisher, theirs *engine.Queue, take, give func()) {
+// TakesNoAcks checks that a consumer of restricted stops claiming when the database allows claims
+// but rejects every ack. Its status must suggest a fix. After grant, every message must be acked.
+// db and q use another account.
+func TakesNoAcks(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
 	const all = 300
-	var begun, told atomic.Int64
+	var begun, failures atomic.Int64
 	var rt *settle.Runtime
 	stop := Serve(t, func(r *settle.Runtime) {
 		rt = r
 		rt.Observer = Notices(func(n settle.Notice) {
 			if n.Kind == settle.NoticeFailed {
-				told.Add(1)
+				failures.Add(1)
 			}
 		})
-		rt.Handle(theirs, func(context.Context, *settle.Delivery) settle.Outcome {
+		rt.Handle(restricted, func(context.Context, *settle.Delivery) settle.Outcome {
 			begun.Add(1)
 			return settle.Ack()
 		}, settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: "main.dead"})
 	})
 	Publish(t, q, "a")
 	Eventually(t, db, 0, Queued)
-	take()
+	revoke()
 	Publish(t, q, make([]string, all)...)
-	require.Eventually(t, func() bool { return told.Load() > 3 }, Deadline, time.Millisecond, "it is tried on")
-	assert.Less(t, begun.Load(), int64(all*2/3), "only what was claimed before it was known")
+	require.Eventually(t, func() bool { return failures.Load() > 3 }, Deadline, time.Millisecond, "the failed acks should be retried")
+	assert.Less(t, begun.Load(), int64(all*2/3), "claims should stop once acks keep failing")
 	now := rt.Status()[0]
 	assert.Equal(t, settle.StateRefused, now.State)
 	var config *settle.ConfigError
 	if assert.ErrorAs(t, now.Err, &config) {
 		assert.NotEmpty(t, config.Fix)
 	}
-	give()
-	Eventually(t, db, 0, "SELECT count(*) FROM jobs") // nor is one a dead letter
+	grant()
+	Eventually(t, db, 0, "SELECT count(*) FROM jobs") // including dead letters
 	assert.Equal(t, settle.StateOpen, rt.Status()[0].State)
 	require.NoError(t, stop())
-	if Leased(theirs.Table()) {
-		assert.EqualValues(t, 1+all, begun.Load(), "no handler runs again for that")
+	if Leased(restricted.Table()) {
+		assert.EqualValues(t, 1+all, begun.Load(), "a failed ack should not rerun the handler")
 	}
 }
 
-// HasFewConnections checks that a consumer of theirs, whose server lets it have so few connections, works with those as well as it can, whatever its handlers take:
-// nothing in work is lost, its state is open, and only the limit is told. db and q are another's.
-func HasFewConnections(t *testing.T, db *engine.Database, q settle.Publisher, theirs *engine.Queue, few int) {
+// HasFewConnections runs a consumer of restricted, whose account is limited to maxConns connections,
+// with twice as many workers. The subscription must stay open, handle each message once, and
+// report no problem except the limit. db and q use another account.
+func HasFewConnections(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, maxConns int) {
 	const all = 100
 	Publish(t, q, make([]string, all)...)
 	var begun, limited atomic.Int64
@@ -196,14 +201,14 @@ func HasFewConnections(t *testing.T, db *engine.Database, q settle.Publisher, th
 				assert.Fail(t, n.Kind.String(), "%v", n.Err)
 			}
 		})
-		sub = rt.Handle(theirs, func(context.Context, *settle.Delivery) settle.Outcome {
+		sub = rt.Handle(restricted, func(context.Context, *settle.Delivery) settle.Outcome {
 			begun.Add(1)
 			<-end
 			return settle.Ack()
-		}, settle.Options{Workers: 2 * few})
+		}, settle.Options{Workers: 2 * maxConns})
 	})
-	keeps := !Leased(theirs.Table()) // each delivery its connection
-	require.Eventually(t, func() bool { return begun.Load() >= int64(few) && (limited.Load() > 2 || !keeps) }, Deadline, time.Millisecond)
+	keeps := !Leased(restricted.Table()) // each delivery holds a connection
+	require.Eventually(t, func() bool { return begun.Load() >= int64(maxConns) && (limited.Load() > 2 || !keeps) }, Deadline, time.Millisecond)
 	assert.Equal(t, settle.StateOpen, sub.Status().State)
 	close(end)
 	Eventually(t, db, 0, Queued)

@@ -15,8 +15,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Standard holds the recommended table to what is said of it: it fits every form by a change of one word, also while a
-// consumer of the form before still has rows; and it knows when a row was inserted, or says what to do about that.
+// Standard tests the standard table. Changing only Table.Form must work, even while a consumer of
+// the previous form holds rows. The table must record when a row was inserted, or warn that the
+// column is missing.
 func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq.Form) {
 	standard := sqlq.Standard("jobs", "main")
 	for _, f := range forms {

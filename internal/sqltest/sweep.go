@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Swept are the raises of a sweep: all of them in make test-all, else a sample.
+// Swept returns the errors to test: all of [Raises] in make test-all, and a sample otherwise.
 func Swept(db *engine.Database) []Raise {
 	all := Raises(db)
 	if !services.All() {
@@ -21,8 +21,9 @@ func Swept(db *engine.Database) []Raise {
 	return all
 }
 
-// SweepClaims has claims refused with each code that a trigger can raise, for one row in twenty of table jobs: the
-// other nineteen are handled once and are gone, the one is named and is not dead.
+// SweepClaims rejects the claim of one row in twenty of the table jobs, each with a different
+// error. The other rows must be handled once and deleted. Each rejected row must be reported and
+// stay in the queue.
 func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []Raise) {
 	bodies := make([]string, Every*len(raises))
 	for i := range bodies {
@@ -34,12 +35,12 @@ func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []Ra
 	Settled(t, db, w, len(raises))
 	for i, r := range raises {
 		id := int64(Every*i + 7)
-		require.Eventually(t, func() bool { return w.Refused(id) != nil }, Deadline, time.Millisecond, "row %d, %s, is not named", id, r.Name)
+		require.Eventually(t, func() bool { return w.Refused(id) != nil }, Deadline, time.Millisecond, "row %d, %s, was not reported as rejected", id, r.Name)
 	}
 	require.NoError(t, stop())
-	assert.Len(t, w.Named(), len(raises), "no other is named")
-	assert.Empty(t, w.Lost(), "the session goes on")
-	assert.Equal(t, len(raises), One[int](t, db, Queued), "nothing is dead")
+	assert.Len(t, w.Named(), len(raises), "only the rejected rows should be reported")
+	assert.Empty(t, w.Lost(), "the session should stay open")
+	assert.Equal(t, len(raises), One[int](t, db, Queued), "no row should be dead-lettered")
 	handled := w.Handled()
 	assert.Len(t, handled, (Every-1)*len(raises))
 	for id, n := range handled {
@@ -47,7 +48,8 @@ func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []Ra
 	}
 }
 
-// Settled waits until no more than so many rows are in the queue. It gives up when nothing has happened for as long as Deadline.
+// Settled waits until exactly left rows are in the queue. It fails if the count is unchanged for
+// Deadline.
 func Settled(t *testing.T, db *engine.Database, w *Watch, left int) {
 	t.Helper()
 	last := -1
@@ -61,12 +63,12 @@ func Settled(t *testing.T, db *engine.Database, w *Watch, left int) {
 			last = n
 			since = time.Now()
 		}
-		require.Less(t, time.Since(since), Deadline, "%d rows are left, and %d should be; %d are named", n, left, len(w.Named()))
+		require.Less(t, time.Since(since), Deadline, "%d rows are left, want %d; %d were reported as rejected", n, left, len(w.Named()))
 		time.Sleep(Recount(n - left))
 	}
 }
 
-// Recount is the pause between two counts of a table in which so many rows are still to be handled.
+// Recount returns the pause between two counts of a table, which grows with the remaining rows.
 func Recount(rows int) time.Duration {
 	return 10*time.Millisecond + time.Duration(max(rows, 0))*100*time.Microsecond
 }

@@ -18,20 +18,21 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// once publishes a message with a key and reports whether it was taken.
+// once publishes a message with a unique key. It reports false if the message is a duplicate.
 func once(t testing.TB, p settle.Publisher, u settle.Unique) bool {
 	t.Helper()
 	u.Tell = true
 	err := p.Publish(t.Context(), settle.Message{Body: []byte("keyed"), Unique: u})
 	if errors.Is(err, settle.ErrDuplicate) {
-		assert.False(t, settle.IsPermanent(err), "the key is free again some time")
+		assert.False(t, settle.IsPermanent(err), "a duplicate is not permanent: the key is released eventually")
 		return false
 	}
 	require.NoError(t, err)
 	return true
 }
 
-// OneOfMany has fifty publish a message with the same key at once: one is taken, and the others are told.
+// OneOfMany calls publish, which must use one unique key, from fifty goroutines. Exactly one call
+// must succeed, and the others must return ErrDuplicate.
 func OneOfMany(t testing.TB, publish func() error) {
 	t.Helper()
 	errs := make([]error, 50)
@@ -59,12 +60,13 @@ func OneOfMany(t testing.TB, publish func() error) {
 	assert.Equal(t, 1, taken)
 }
 
-// waitedInVain reports whether MySQL gave up a wait for a lock. That is after a second, which the commit of the first may take on a busy machine.
+// waitedInVain reports whether err is MySQL's lock wait timeout. The timeout is one second, which
+// the first publisher's commit can exceed on a busy machine.
 func waitedInVain(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "Lock wait timeout exceeded")
 }
 
-// Unique holds a database to what is said of unique keys.
+// Unique tests deduplication by unique keys.
 func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq.Form) {
 	standard := sqlq.Standard("jobs", "main")
 	key := settle.Unique{Key: "k"}
@@ -95,11 +97,11 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		err := q.Publish(t.Context(), msgs...)
 		var some *settle.PublishError
 		require.ErrorAs(t, err, &some)
-		require.Len(t, some.Failed, 1, "only who asks is told")
+		require.Len(t, some.Failed, 1, "only a duplicate with Unique.Tell should be reported")
 		assert.Equal(t, 4, some.Failed[0].Index)
 		assert.ErrorIs(t, err, settle.ErrDuplicate)
 		assert.Equal(t, 5, One[int](t, db, "SELECT count(*) FROM jobs"))
-		require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: key}), "that one is there is no error")
+		require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: key}), "a duplicate without Unique.Tell is not an error")
 	})
 
 	t.Run("in the caller's transaction", func(t *testing.T) {
@@ -118,9 +120,9 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 			})
 			require.ErrorIs(t, err, undone)
 			require.NoError(t, db.Transact(t.Context(), db.DB, func(ex engine.Execer) error {
-				require.NoError(t, publish(ex, u), "what was rolled back has no key")
+				require.NoError(t, publish(ex, u), "the rollback should release the key")
 				require.ErrorIs(t, publish(ex, u), settle.ErrDuplicate)
-				return q.PublishIn(t.Context(), ex, settle.Message{}) // the transaction lives on
+				return q.PublishIn(t.Context(), ex, settle.Message{}) // the transaction is still usable
 			}))
 		}
 		assert.Equal(t, 4, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main'"))
@@ -128,31 +130,32 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 
 	t.Run("for a time", func(t *testing.T) {
 		db := fresh(t)
-		db.Poll = time.Millisecond // and so keys that are over are looked for ten times a second
+		db.Poll = time.Millisecond // so that expired keys are purged ten times a second
 		q := Create(t, db, standard)
 		held := settle.Unique{Key: "k", For: time.Hour}
 		require.True(t, once(t, q, held))
 		c := Open(t, q, settle.Registration{})
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 		assert.False(t, once(t, q, held), "the message is done, and the hour is not over")
-		assert.True(t, once(t, q, key), "keys of the two kinds do not meet")
-		Nothing(t, func() settle.Consumer { require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack)); return c }(), "what holds a key is no message")
+		assert.True(t, once(t, q, key), "keys with and without For should not conflict")
+		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
+		Nothing(t, c, "the row that holds a key was delivered")
 		over := "UPDATE jobs SET retry_after = '2020-01-01 00:00:00'"
 		if db.OneWriter {
 			over = "UPDATE jobs SET retry_after = 0"
 		}
-		unheld := Create(t, db, sqlq.Standard("jobs", "nobody")) // whose keys nobody deletes
+		unheld := Create(t, db, sqlq.Standard("jobs", "nobody")) // no consumer purges this queue's keys
 		require.True(t, once(t, unheld, held))
 		Exec(t, db, over)
 		assert.True(t, once(t, unheld, held), "the hour is over")
-		assert.False(t, once(t, unheld, held), "and another has begun")
+		assert.False(t, once(t, unheld, held), "the key should be held for another hour")
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan int)
 		go func() {
 			n, _ := c.Receive(ctx, make([]*settle.Delivery, 1))
 			ended <- n
 		}()
-		Eventually(t, db, 1, "SELECT count(*) FROM jobs WHERE queue LIKE '%/unique'") // an idle consumer takes away what is over
+		Eventually(t, db, 1, "SELECT count(*) FROM jobs WHERE queue LIKE '%/unique'") // an idle consumer deletes expired holds
 		stop()
 		assert.Zero(t, <-ended, "nothing was published")
 	})
@@ -181,7 +184,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 			err := q.Publish(t.Context(), settle.Message{Unique: key}, settle.Message{})
 			var some *settle.PublishError
 			require.ErrorAs(t, err, &some)
-			require.Len(t, some.Failed, 1, "the others go")
+			require.Len(t, some.Failed, 1, "only the message with a key should fail")
 			assert.True(t, settle.IsPermanent(err))
 			assert.ErrorContains(t, err, why)
 		}
@@ -189,7 +192,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		Exec(t, db, "ALTER TABLE jobs ADD COLUMN unique_key varchar(255)")
 		refused("no unique index on exactly")
 		Exec(t, db, "CREATE UNIQUE INDEX mine ON jobs (unique_key, queue)")
-		assert.True(t, once(t, q, key), "by the same queue")
+		assert.True(t, once(t, q, key), "the existing queue should detect the new index")
 		assert.False(t, once(t, q, key))
 	})
 
@@ -198,7 +201,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		q := Create(t, db, standard)
 		for _, u := range []settle.Unique{key, {Key: "k", For: time.Hour}} {
 			require.True(t, once(t, q, u))
-			u.Key = "k " // which a collation may take for the same
+			u.Key = "k " // a collation may treat this as equal to "k"
 			const count = "SELECT count(*) FROM jobs WHERE queue = 'main'"
 			before := One[int](t, db, count)
 			if err := q.Publish(t.Context(), settle.Message{Unique: u}); err != nil {
@@ -222,12 +225,13 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		err := q.Publish(t.Context(), settle.Message{ID: "a", Unique: settle.Unique{Key: "other"}})
 		assert.True(t, settle.IsPermanent(err), "%v", err)
 		assert.NotErrorIs(t, err, settle.ErrDuplicate)
-		assert.True(t, once(t, q, settle.Unique{Key: "k", For: time.Hour}), "what holds a key has an id of its own")
+		assert.True(t, once(t, q, settle.Unique{Key: "k", For: time.Hour}), "the row that holds a key should get a separate id")
 		assert.Equal(t, 2, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main'"))
 	})
 }
 
-// life is how long a key is taken: as long as its message waits or is in work.
+// life checks that a unique key is held while its message is waiting or in flight, and is released
+// when the message is acked, dropped or dead-lettered.
 func life(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
 	q := Create(t, db, table)
 	r := settle.Registration{}
@@ -238,30 +242,30 @@ func life(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
 	require.Empty(t, Weakened(t, q, settle.Options{MaxAttempts: r.MaxAttempts, DeadLetter: dead}))
 	key := settle.Unique{Key: "customer-7"}
 	require.True(t, once(t, q, key))
-	assert.False(t, once(t, q, key), "it waits")
+	assert.False(t, once(t, q, key), "a waiting message should hold its key")
 	c := Open(t, q, r)
 	for _, v := range []settle.Verdict{Retry, Release, RetryAfter(time.Millisecond)} {
 		d := Receive(t, c, 1)[0]
-		assert.False(t, once(t, q, key), "it is in work")
+		assert.False(t, once(t, q, key), "an in-flight message should hold its key")
 		require.NoError(t, Settle(c, d, v))
-		assert.False(t, once(t, q, key), "it waits again")
+		assert.False(t, once(t, q, key), "a requeued message should hold its key")
 	}
 	for _, v := range []settle.Verdict{Ack, Drop} {
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], v))
-		assert.True(t, once(t, q, key), "it is done")
+		assert.True(t, once(t, q, key), "a finished message should release its key")
 	}
 	if dead == "" {
 		return
 	}
-	for range 2 { // a second dead letter does not meet the first
+	for range 2 { // two dead letters with one key do not conflict
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
-		assert.True(t, once(t, q, key), "it is dead")
+		assert.True(t, once(t, q, key), "a dead letter should release its key")
 	}
 	back, err := deadletter.SendBack(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
-	assert.Equal(t, 2, back.Done, "though another has the key")
+	assert.Equal(t, 2, back.Done, "a redrive should succeed although the key is held")
 	for range 3 {
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 	}
-	Nothing(t, c, "there were three")
+	Nothing(t, c, "only three messages should be delivered")
 }

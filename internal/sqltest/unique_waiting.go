@@ -246,7 +246,9 @@ func noChangeMissed(t *testing.T, q *engine.Queue) {
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			key, _ := strconv.Atoi(d.Type)
-			for v, old := version[key].Load(), seen[key].Load(); v > old && !seen[key].CompareAndSwap(old, v); {
+			v := version[key].Load()
+			old := seen[key].Load()
+			for v > old && !seen[key].CompareAndSwap(old, v) {
 				old = seen[key].Load()
 			}
 			ran.Store(string(d.Body), true)

@@ -14,7 +14,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// NoText are messages that are refused whatever the database.
+// NoText returns messages that every database must reject, such as those with NUL bytes or invalid
+// UTF-8 in their metadata.
 func NoText() map[string]settle.Message {
 	header := func(v any) settle.Message { return settle.Message{Headers: settle.Headers{"h": v}} }
 	return map[string]settle.Message{
@@ -37,8 +38,9 @@ func NoText() map[string]settle.Message {
 	}
 }
 
-// Unkept publishes messages in one transaction of a caller's, each beside one that is good. Each must be refused by a permanent
-// error, for itself alone, and with nothing asked of the database, so that the transaction lives on. It returns how many good ones there are.
+// Unkept publishes each message in the caller's transaction, together with a valid one. Only the
+// invalid message must fail, with a permanent error and before it reaches the database, so that
+// the transaction stays usable. It returns the number of valid messages published.
 func Unkept(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string]settle.Message) (good int) {
 	t.Helper()
 	for name, m := range messages {
@@ -57,12 +59,13 @@ func Unkept(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string
 	return good
 }
 
-// Grows checks that who has refused a message takes it once there is room for it.
+// Grows checks that a publisher rejects m permanently, and accepts it after grow has widened the
+// column.
 func Grows(t *testing.T, publish func(context.Context, ...settle.Message) error, m settle.Message, grow func()) {
 	t.Helper()
 	err := publish(t.Context(), m)
 	require.Error(t, err)
 	assert.True(t, settle.IsPermanent(settle.PublishErrors(err, 1)[0]), "%v", err)
 	grow()
-	require.Eventually(t, func() bool { return publish(t.Context(), m) == nil }, Deadline, 10*time.Millisecond, "it is refused as before: %v", err)
+	require.Eventually(t, func() bool { return publish(t.Context(), m) == nil }, Deadline, 10*time.Millisecond, "the message is still rejected: %v", err)
 }

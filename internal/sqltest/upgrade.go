@@ -20,8 +20,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Upgrade migrates the recommended table to its newest version while services of before and of now work on it, of which those of before run the
-// statements that testdata/versionN.sql has of the version N. No message may be lost, none handled twice in one attempt, and no call of the new ones fails.
+// Upgrade migrates the standard table to the newest version while old and current services use it.
+// An old service runs the statements in testdata/versionN.sql. No message may be lost or handled
+// twice in one attempt, and no call of the current service may fail.
 func Upgrade(t *testing.T, fresh func(testing.TB) *engine.Database) {
 	files, err := filepath.Glob("testdata/version*.sql")
 	require.NoError(t, err)
@@ -78,7 +79,7 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 	more := func() {
 		mine := w.acked.Load()
 		theirs := old.acked.Load()
-		require.Eventually(t, func() bool { return w.acked.Load() > mine+10 && old.acked.Load() > theirs+10 }, Deadline, time.Millisecond, "both work on: %v", old.failed.Load())
+		require.Eventually(t, func() bool { return w.acked.Load() > mine+10 && old.acked.Load() > theirs+10 }, Deadline, time.Millisecond, "both versions should make progress: %v", old.failed.Load())
 	}
 	more()
 	for _, s := range q.Migrations().After(version) {
@@ -95,7 +96,7 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 	assert.Zero(t, n)
 
 	again := settle.Message{Body: []byte("once"), Unique: settle.Unique{Key: "k", Tell: true}}
-	require.NoError(t, q.Publish(t.Context(), again), "who was there before has what the migration brought")
+	require.NoError(t, q.Publish(t.Context(), again), "a queue opened before the migration should use the new columns")
 	require.ErrorIs(t, q.Publish(t.Context(), again), settle.ErrDuplicate)
 	assert.Empty(t, Weakened(t, q, settle.Options{}))
 }
@@ -103,12 +104,12 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 // work handles each message twice: a retry, which may go to the other version, and an ack.
 type work struct {
 	t                testing.TB
-	room             chan struct{} // has one for each message that is under way
-	handled          sync.Map      // what was in which attempt
+	room             chan struct{} // a semaphore that limits the unfinished messages
+	handled          sync.Map      // the bodies and attempt numbers seen
 	published, acked atomic.Int64
 }
 
-// next waits until there is room for a message, and reports false if there is to be none.
+// next waits for capacity to publish a message. It reports false when publishing has ended.
 func (w *work) next(publishing context.Context) bool {
 	select {
 	case w.room <- struct{}{}:
@@ -118,7 +119,7 @@ func (w *work) next(publishing context.Context) bool {
 	}
 }
 
-// see reports whether the work on a message is done with this attempt.
+// see records an attempt, which must not have run before, and reports whether to ack the message.
 func (w *work) see(body string, attempt int) (done bool) {
 	_, twice := w.handled.LoadOrStore(fmt.Sprintf("%s attempt %d", body, attempt), true)
 	assert.False(w.t, twice, "%s was handled twice in attempt %d", body, attempt)

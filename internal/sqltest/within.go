@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// RefuseInserts has the database refuse rows of a table whose column has the value 'odd', by a trigger behind the insert.
+// RefuseInserts creates an AFTER INSERT trigger that raises r for rows whose column is 'odd'.
 func RefuseInserts(t testing.TB, db *engine.Database, table, column string, r Raise) {
 	t.Helper()
 	do := r.Do
@@ -35,14 +35,14 @@ func RefuseInserts(t testing.TB, db *engine.Database, table, column string, r Ra
 // Begin begins a transaction of a database's driver.
 type Begin func(testing.TB) (tx engine.Execer, commit func() error)
 
-// Within are the rules of publishing in a caller's transaction.
+// Within holds the tests of publishing in a caller's transaction, by subtest name.
 var Within = map[string]func(*testing.T, *engine.Database, Begin){
 	"a table that refuses some": publishesWithin,
 	"a table that refuses none": publishesPlainly,
 }
 
-// publishesWithin checks that what only the server can refuse of a message costs a caller's transaction that message alone, whose
-// error is permanent.
+// publishesWithin checks that a message that the server rejects fails with a permanent error,
+// without affecting the other messages or the caller's transaction.
 func publishesWithin(t *testing.T, db *engine.Database, begin Begin) {
 	table := sqlq.Standard("jobs", "main")
 	table.IDType = "varchar(40)"
@@ -52,7 +52,7 @@ func publishesWithin(t *testing.T, db *engine.Database, begin Begin) {
 	held := settle.Unique{Key: "held", For: time.Hour}
 	bad := map[int]settle.Message{
 		1: {ID: "1", Key: "odd"},
-		2: {ID: "first"}, // which is taken
+		2: {ID: "first"}, // a duplicate id
 		4: {ID: "4", Key: "odd", Unique: settle.Unique{Key: "k"}},
 		5: {ID: "5", Key: "odd", Unique: held},
 	}
@@ -69,7 +69,7 @@ func publishesWithin(t *testing.T, db *engine.Database, begin Begin) {
 	work := func(entry string) {
 		t.Helper()
 		_, err := tx.Exec(t.Context(), "INSERT INTO ledger VALUES ('"+entry+"')")
-		require.NoError(t, err, "the transaction goes on")
+		require.NoError(t, err, "the transaction should still be usable")
 	}
 	work("before")
 	err := q.PublishIn(t.Context(), tx, msgs...)
@@ -80,18 +80,19 @@ func publishesWithin(t *testing.T, db *engine.Database, begin Begin) {
 	}
 	work("between")
 	err = q.PublishIn(t.Context(), tx, settle.Message{Key: "odd"})
-	assert.True(t, settle.IsPermanent(err), "one alone: %v", err)
+	assert.True(t, settle.IsPermanent(err), "a single rejected message: %v", err)
 	work("after")
 	require.NoError(t, commit())
-	assert.Equal(t, 3, One[int](t, db, "SELECT count(*) FROM ledger"), "what the caller wrote is there")
-	assert.Equal(t, len(msgs)-len(bad), One[int](t, db, "SELECT count(*) FROM jobs"), "and so are the others")
+	assert.Equal(t, 3, One[int](t, db, "SELECT count(*) FROM ledger"), "the caller's writes should be committed")
+	assert.Equal(t, len(msgs)-len(bad), One[int](t, db, "SELECT count(*) FROM jobs"), "the valid messages should be committed")
 	for _, u := range []settle.Unique{{Key: "k"}, held} {
 		u.Tell = true
-		assert.NoError(t, q.Publish(t.Context(), settle.Message{Unique: u}), "what was refused holds no key")
+		assert.NoError(t, q.Publish(t.Context(), settle.Message{Unique: u}), "a rejected message should not hold its key")
 	}
 }
 
-// KeepOut has the database keep rows of a table out, in silence, whose column has the value 'odd'. Statements may run instead.
+// KeepOut creates a trigger that silently discards inserted rows whose column is 'odd'. The
+// trigger first runs the statements in instead.
 func KeepOut(t testing.TB, db *engine.Database, table, column string, instead ...string) {
 	t.Helper()
 	do := strings.Join(instead, " ")
@@ -105,13 +106,14 @@ func KeepOut(t testing.TB, db *engine.Database, table, column string, instead ..
 	Exec(t, db, fmt.Sprintf("CREATE TRIGGER %s BEFORE INSERT ON %s WHEN %s BEGIN %s SELECT RAISE(IGNORE); END", name, table, when, do))
 }
 
-// KeptOut checks that no message counts as published which the database keeps out in silence, whatever it is published with; that the others are there;
-// and that one whose key is taken is no such message.
+// KeptOut checks that a message that a trigger silently discards fails permanently, with both
+// Publish and PublishIn. The other messages must be stored, and a duplicate of a unique key must
+// not be mistaken for a discarded message.
 func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	held := settle.Unique{Key: "held", For: time.Hour}
 	good := []settle.Message{{}, {Unique: settle.Unique{Key: "taken"}}, {Unique: settle.Unique{Key: "taken", For: time.Hour}}}
-	require.NoError(t, q.Publish(t.Context(), good...)) // who publishes may know the table from before
+	require.NoError(t, q.Publish(t.Context(), good...)) // the publisher inspects the table before the trigger exists
 	KeepOut(t, db, "jobs", "msg_key")
 	odd := []settle.Message{{Key: "odd"}, {Key: "odd", Unique: settle.Unique{Key: "k"}}, {Key: "odd", Unique: held}}
 	msgs := append(append([]settle.Message{}, good...), odd...)
@@ -121,7 +123,7 @@ func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 			assert.Equal(t, i >= len(good), err != nil, "%s, message %d: %v", name, i, err)
 			assert.Equal(t, err != nil, settle.IsPermanent(err), "%s, message %d: %v", name, i, err)
 		}
-		there++ // the others have a key that is taken
+		there++ // the other valid messages are duplicates
 		assert.Equal(t, there, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main'"), name)
 		for _, m := range odd {
 			assert.ErrorContains(t, publish(m), "discards inserts", "%s, alone", name)
@@ -130,25 +132,26 @@ func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 	for _, m := range odd[1:] {
 		m.Key = ""
 		m.Unique.Tell = true
-		assert.NoError(t, q.Publish(t.Context(), m), "what was kept out holds no key")
+		assert.NoError(t, q.Publish(t.Context(), m), "a discarded message should not hold its key")
 	}
 }
 
-// publishing are the ways to publish.
+// publishing returns functions that publish with Publish and with PublishIn.
 func publishing(t *testing.T, q *engine.Queue, begin Begin) map[string]func(...settle.Message) error {
 	return map[string]func(...settle.Message) error{
 		"by itself": func(msgs ...settle.Message) error { return q.Publish(t.Context(), msgs...) },
 		"in a transaction": func(msgs ...settle.Message) error {
 			tx, commit := begin(t)
 			err := q.PublishIn(t.Context(), tx, msgs...)
-			require.NoError(t, commit(), "it goes on")
+			require.NoError(t, commit(), "the transaction should still be usable")
 			return err
 		},
 	}
 }
 
-// PutElsewhere checks that a message counts as published, once, which a trigger puts into another table, whether the trigger was there before the first
-// message or not, and whether or not the table declares that.
+// PutElsewhere checks that a message that a trigger reroutes to another table counts as published
+// and is stored once. This must hold whether or not the trigger predates the first publish, and
+// with or without Table.Reroutes.
 func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
 	declared := sqlq.Standard("jobs", "main")
 	declared.Reroutes = true
@@ -173,7 +176,7 @@ func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
 	}
 }
 
-// steps counts what a transaction is asked for.
+// steps counts the batched statements of a transaction.
 type steps struct {
 	engine.Execer
 	n int
@@ -184,8 +187,8 @@ func (s *steps) Batch(ctx context.Context, all []engine.Step) error {
 	return s.Execer.Batch(ctx, all)
 }
 
-// publishesPlainly checks that a message costs a caller's transaction its insert alone where the table refuses none, and that a table which
-// comes to refuse some costs one transaction at most.
+// publishesPlainly checks that PublishIn runs only one statement if the table cannot reject rows.
+// After a rejecting trigger is added, at most one transaction may be aborted.
 func publishesPlainly(t *testing.T, db *engine.Database, begin Begin) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	tx, commit := begin(t)
@@ -200,11 +203,12 @@ func publishesPlainly(t *testing.T, db *engine.Database, begin Begin) {
 	tx, commit = begin(t)
 	err := q.PublishIn(t.Context(), tx, settle.Message{Key: "odd"})
 	require.Error(t, err)
-	if ended := commit(); !settle.IsPermanent(err) {
-		assert.Error(t, ended, "the error says that the transaction is over")
+	commitErr := commit()
+	if !settle.IsPermanent(err) {
+		assert.Error(t, commitErr, "a transient error should mean that the transaction was aborted")
 	}
 	tx, commit = begin(t)
-	assert.True(t, settle.IsPermanent(q.PublishIn(t.Context(), tx, settle.Message{Key: "odd"})), "it is known by now")
+	assert.True(t, settle.IsPermanent(q.PublishIn(t.Context(), tx, settle.Message{Key: "odd"})), "the publisher should have detected the trigger")
 	require.NoError(t, q.PublishIn(t.Context(), tx, settle.Message{}))
 	require.NoError(t, commit())
 	assert.Equal(t, 4, One[int](t, db, "SELECT count(*) FROM jobs"))
