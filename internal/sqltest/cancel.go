@@ -21,8 +21,8 @@ import (
 
 // This file tests the cancellation of waiting and running messages.
 
-// gone checks that a cancelled message has ended, and that its unique key can be used again.
-func gone(t *testing.T, q *engine.Queue, id string, key settle.Unique) {
+// assertCancelled checks that a cancelled message has ended, and that its unique key can be used again.
+func assertCancelled(t *testing.T, q *engine.Queue, id string, key settle.Unique) {
 	t.Helper()
 	m, err := q.Get(t.Context(), id)
 	if q.Table().ProcessedAt == "" {
@@ -33,7 +33,7 @@ func gone(t *testing.T, q *engine.Queue, id string, key settle.Unique) {
 		assert.Equal(t, settle.ErrCancelled.Error(), m.Cause)
 	}
 	assert.ErrorIs(t, q.Cancel(t.Context(), id), sqlq.ErrNotFound, "a second Cancel should not find the message")
-	assert.True(t, once(t, q, key), "the unique key should be free")
+	assert.True(t, publishUnique(t, q, key), "the unique key should be free")
 	again, err := q.GetUnique(t.Context(), key.Key)
 	require.NoError(t, err)
 	require.NoError(t, q.Cancel(t.Context(), again.ID))
@@ -48,7 +48,7 @@ func cancelWaiting(t *testing.T, db *engine.Database, table sqlq.Table) {
 		m, err := q.GetUnique(t.Context(), "k")
 		require.NoError(t, err)
 		require.NoError(t, q.Cancel(t.Context(), m.ID))
-		gone(t, q, m.ID, key)
+		assertCancelled(t, q, m.ID, key)
 		Nothing(t, c, "a cancelled message was delivered")
 	}
 }
@@ -76,9 +76,9 @@ func (n *noticeLog) kinds(d *settle.Delivery) (all []settle.NoticeKind) {
 	return all
 }
 
-// cancelWork cancels in-flight messages, from this process and from another. The consumer must be
+// cancelInFlight cancels in-flight messages, from this process and from another. The consumer must be
 // notified, and settling with any verdict must fail with ErrCancelled.
-func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) {
+func cancelInFlight(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) {
 	if Leased(table) {
 		table.Form = sqlq.Lease{For: 10 * time.Second} // a renewal detects the cancellation
 	}
@@ -104,7 +104,7 @@ func cancelWork(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) 
 			began := time.Now()
 			one := take(v)
 			require.NoError(t, by.Cancel(t.Context(), one.d.ID))
-			gone(t, q, one.d.ID, key)
+			assertCancelled(t, q, one.d.ID, key)
 			if i == 0 {
 				assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, n.kinds(one.d), "a local Cancel should notify immediately")
 				assert.ErrorIs(t, Settle(c, one.d, v), settle.ErrCancelled, "%v", v)
@@ -174,26 +174,28 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.NoError(t, Settle(c, a, Ack), "the message should be unchanged")
 }
 
-// ledger counts the acks, drops and cancellations of each message id.
-type ledger struct {
+// outcomeCounter counts the acks, drops and cancellations of each message id.
+type outcomeCounter struct {
 	mu                        sync.Mutex // guards what follows
 	acked, dropped, cancelled map[string]int
 	unexpected                []string
 }
 
-func newLedger() *ledger {
-	return &ledger{acked: make(map[string]int), dropped: make(map[string]int), cancelled: make(map[string]int)}
+func newOutcomeCounter() *outcomeCounter {
+	return &outcomeCounter{acked: make(map[string]int), dropped: make(map[string]int), cancelled: make(map[string]int)}
 }
 
-func (l *ledger) wasDropped(id string) bool {
+func (l *outcomeCounter) wasDropped(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.dropped[id] == 1
 }
 
-func (l *ledger) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
+func (l *outcomeCounter) Received(ctx context.Context, _ *settle.Delivery) context.Context {
+	return ctx
+}
 
-func (l *ledger) Noticed(n settle.Notice) {
+func (l *outcomeCounter) Noticed(n settle.Notice) {
 	if n.Kind == settle.NoticeLeaseLost {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -201,7 +203,7 @@ func (l *ledger) Noticed(n settle.Notice) {
 	}
 }
 
-func (l *ledger) Settled(_ context.Context, s settle.Settled) {
+func (l *outcomeCounter) Settled(_ context.Context, s settle.Settled) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
@@ -214,15 +216,15 @@ func (l *ledger) Settled(_ context.Context, s settle.Settled) {
 	}
 }
 
-// handlerHears cancels a running message, from this process and from another. The handler's
+// cancelEndsHandlerContext cancels a running message, from this process and from another. The handler's
 // context must end with ErrCancelled. The message must be dropped, although its retry exceeds
 // MaxAttempts, and the next message of its lane must run.
-func handlerHears(t *testing.T, db *engine.Database, table sqlq.Table) {
+func cancelEndsHandlerContext(t *testing.T, db *engine.Database, table sqlq.Table) {
 	if Leased(table) {
 		table.Form = sqlq.Lease{For: 6 * time.Second}
 	}
 	q := Create(t, db, table)
-	l := newLedger()
+	l := newOutcomeCounter()
 	ids := make(chan string)
 	causes := make(chan error, 2)
 	stop := Serve(t, func(rt *settle.Runtime) {
@@ -246,11 +248,11 @@ func handlerHears(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 
-// takenBack lets Cancel time out because the handler does not return. The cancellation is then
+// cancelTimesOut lets Cancel time out because the handler does not return. The cancellation is then
 // withdrawn: the interrupted message must be redelivered and acked.
-func takenBack(t *testing.T, db *engine.Database, table sqlq.Table) {
+func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
-	l := newLedger()
+	l := newOutcomeCounter()
 	ids := make(chan string)
 	goOn := make(chan struct{})
 	stop := Serve(t, func(rt *settle.Runtime) {
@@ -290,7 +292,7 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 		table.Form = sqlq.Lease{For: time.Minute}
 	}
 	q := Create(t, db, table)
-	l := newLedger()
+	l := newOutcomeCounter()
 	Publish(t, q, make([]string, messages)...)
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = l
@@ -301,7 +303,7 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 			case <-time.After(rand.N(10 * time.Millisecond)):
 				return settle.Ack()
 			}
-		}, settle.Options{Workers: min(workers, max(1, rooms(db)-4)), MaxAttempts: 3, DeadLetter: "main.dead"})
+		}, settle.Options{Workers: min(workers, max(1, poolSize(db)-4)), MaxAttempts: 3, DeadLetter: "main.dead"})
 	})
 	by := []*engine.Queue{q, engine.NewQueue(Elsewhere(db), table)}
 	var all sync.WaitGroup
@@ -333,17 +335,17 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.NotEmpty(t, l.cancelled)
 }
 
-// rooms returns the maximum size of the connection pool, or 1000 if it is unlimited.
-func rooms(db *engine.Database) int {
+// poolSize returns the maximum size of the connection pool, or 1000 if it is unlimited.
+func poolSize(db *engine.Database) int {
 	if db.Room == nil || db.Room.Most() == 0 {
 		return 1000
 	}
 	return db.Room.Most()
 }
 
-// lines checks cancellation in a FIFO queue. The next message of a key must not start while the
+// cancelInFIFO checks cancellation in a FIFO queue. The next message of a key must not start while the
 // previous one is running, and a cancelled waiting message is skipped.
-func lines(t *testing.T, db *engine.Database) {
+func cancelInFIFO(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.FIFO = true
 	table.Form = sqlq.Lease{For: time.Minute}
@@ -353,13 +355,13 @@ func lines(t *testing.T, db *engine.Database) {
 	a := Receive(t, c, 1)[0]
 	assert.ErrorIs(t, cancelBriefly(t, q, a.ID), sqlq.ErrInWork)
 	Nothing(t, c, "b started while a was in flight")
-	require.NoError(t, q.Cancel(t.Context(), found(t, q, "b").ID))
+	require.NoError(t, q.Cancel(t.Context(), findByBody(t, q, "b").ID))
 	require.NoError(t, Settle(c, a, Ack))
 	assert.Equal(t, []string{"c"}, Drain(t, c, 1))
 }
 
-// ownDrop checks that Cancel runs the table's custom Drop statements.
-func ownDrop(t *testing.T, db *engine.Database) {
+// cancelRunsCustomDrop checks that Cancel runs the table's custom Drop statements.
+func cancelRunsCustomDrop(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.Form = sqlq.Lease{For: time.Minute}
 	table.Statements.Drop = []string{"UPDATE jobs SET queue = 'dropped', locked_until = NULL WHERE id = :id AND attempt = :attempt AND locked_until = :token"}
@@ -369,7 +371,7 @@ func ownDrop(t *testing.T, db *engine.Database) {
 	a := Receive(t, c, 1)[0]
 	Publish(t, q, "b")
 	for _, body := range []string{"a", "b"} {
-		require.NoError(t, q.Cancel(t.Context(), found(t, q, body).ID))
+		require.NoError(t, q.Cancel(t.Context(), findByBody(t, q, body).ID))
 	}
 	assert.ErrorIs(t, Settle(c, a, Ack), settle.ErrCancelled)
 	assert.Equal(t, 2, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'dropped'"))

@@ -43,10 +43,10 @@ func deployAndRollBack(t *testing.T, db *engine.Database) {
 		run(t, db, s.Up)
 	}
 	const jobs = 40
-	w := work{t: t, room: make(chan struct{}, 2*jobs)}
-	old := predecessor{db: db, text: string(text), work: &w}
-	for range cap(w.room) {
-		w.room <- struct{}{}
+	w := upgradeWorkload{t: t, slots: make(chan struct{}, 2*jobs)}
+	old := oldRelease{db: db, text: string(text), work: &w}
+	for range cap(w.slots) {
+		w.slots <- struct{}{}
 	}
 	var highest atomic.Int64
 	stop := Serve(t, func(rt *settle.Runtime) {

@@ -147,10 +147,10 @@ func Settle(c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
 // runtime would.
 func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []error {
 	errs := SettleOnce(c, v, ds...)
-	for end := time.Now().Add(Deadline); slices.ContainsFunc(errs, waited) && time.Now().Before(end); {
+	for end := time.Now().Add(Deadline); slices.ContainsFunc(errs, isLockTimeout) && time.Now().Before(end); {
 		time.Sleep(10 * time.Millisecond)
 		for i, d := range ds {
-			if waited(errs[i]) {
+			if isLockTimeout(errs[i]) {
 				errs[i] = SettleOnce(c, v, d)[0]
 			}
 		}
@@ -158,8 +158,8 @@ func SettleAll(c settle.Consumer, v settle.Verdict, ds ...*settle.Delivery) []er
 	return errs
 }
 
-// waited reports whether a settlement timed out on a lock, and its row is still in flight.
-func waited(err error) bool {
+// isLockTimeout reports whether a settlement timed out on a lock, and its row is still in flight.
+func isLockTimeout(err error) bool {
 	return (errors.Is(err, engine.ErrWaited) || errors.Is(err, engine.ErrForeign)) && !settle.IsRefused(err) && !errors.Is(err, settle.ErrLeaseLost)
 }
 

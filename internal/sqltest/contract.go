@@ -62,8 +62,8 @@ var (
 	JSONOnly = map[settletest.Rule]string{
 		settletest.RuleBodies: "the payload column takes JSON alone", settletest.RuleHeaders: noHeaders, settletest.RuleDeadLetterHeaders: noHeaders,
 	}
-	// severed lists the rules to skip if locks cannot be taken away.
-	severed = map[settletest.Rule]string{
+	// severGaps lists the rules to skip if locks cannot be taken away.
+	severGaps = map[settletest.Rule]string{
 		settletest.RuleSever: inProcess, settletest.RuleSeverContext: inProcess, settletest.RuleSeverAttempt: inProcess, settletest.RuleReopen: inProcess,
 		settletest.RulePauseSever: inProcess,
 	}
@@ -194,7 +194,7 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 		}
 		gaps := s.gaps()
 		if b.Sever == nil && !Leased(s.Table) {
-			maps.Copy(gaps, severed)
+			maps.Copy(gaps, severGaps)
 		}
 		// Each rule may hold a dozen connections, and the rare shapes run alongside each other.
 		concurrency := 6
@@ -205,7 +205,7 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 			Concurrency: concurrency,
 			Ordered:     b.ordered(s),
 			New:         func(t testing.TB, spec settletest.Spec) *settletest.Queue { return b.queue(t, s, spec) },
-			Refused:     func(t testing.TB) (settle.Source, settle.Options) { return b.refusedCap(t, &s) },
+			Refused:     func(t testing.TB) (settle.Source, settle.Options) { return b.invalidMaxAttempts(t, &s) },
 			Gaps:        gaps,
 
 			CountsSnoozes: s.Table.Snoozes != "" && (s.DDL == "" || strings.Contains(s.DDL, s.Table.Snoozes)),
@@ -229,9 +229,9 @@ func (b *Broker) ordered(s Shape) map[string]func(testing.TB, settletest.Spec) *
 	}
 }
 
-// refusedCap returns a table without an attempt column, and options with MaxAttempts. The
+// invalidMaxAttempts returns a table without an attempt column, and options with MaxAttempts. The
 // combination must fail validation.
-func (b *Broker) refusedCap(t testing.TB, s *Shape) (settle.Source, settle.Options) {
+func (b *Broker) invalidMaxAttempts(t testing.TB, s *Shape) (settle.Source, settle.Options) {
 	table := sqlq.Table{Name: "bare", ID: "id", Payload: "payload", LockedUntil: "locked_until"}
 	return Create(t, b.Home(t)(), In(table, s.Table.Form)), settle.Options{MaxAttempts: 3, DeadLetter: "table:bare_dead"}
 }
@@ -256,7 +256,7 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 	}
 	q := engine.NewQueue(user, s.Table)
 	s.create(t, db, s.Table.Name)
-	injector := &refuser{db: db, table: s.Table, dead: s.Dead}
+	injector := &faultInjector{db: db, table: s.Table, dead: s.Dead}
 	if !Leased(s.Table) {
 		injector.table.LockedUntil = "" // only a lease writes this column
 	}

@@ -34,14 +34,14 @@ func One[T any](t testing.TB, db *engine.Database, sql string, args ...any) T {
 func Eventually[T comparable](t testing.TB, db *engine.Database, want T, sql string, args ...any) {
 	t.Helper()
 	var got *T // NULL never matches
-	require.Eventually(t, sparing(func() bool {
+	require.Eventually(t, throttled(func() bool {
 		return scan(db, &got, sql, args) == nil && got != nil && *got == want
 	}), Deadline, 5*time.Millisecond, "%s: want %v", sql, want)
 }
 
-// sparing wraps a polled condition. After a failed check it sleeps in proportion to the check's
+// throttled wraps a polled condition. After a failed check it sleeps in proportion to the check's
 // duration, so that counting a large table does not starve the code under test.
-func sparing(holds func() bool) func() bool {
+func throttled(holds func() bool) func() bool {
 	return func() bool {
 		began := time.Now()
 		if holds() {

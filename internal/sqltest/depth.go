@@ -14,9 +14,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// depthOfLevels checks that Depth counts each row once. The table has more priorities than Depth
+// depthWithManyPriorities checks that Depth counts each row once. The table has more priorities than Depth
 // scans individually, rows with a NULL priority, and rows with a NULL due time.
-func depthOfLevels(t *testing.T, db *engine.Database) {
+func depthWithManyPriorities(t *testing.T, db *engine.Database) {
 	const levels = 20
 	table := sqlq.Standard("jobs", "main")
 	table.Priority = "priority"

@@ -41,12 +41,12 @@ func IdleCost(t *testing.T, db *engine.Database, q *engine.Queue) {
 	Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 8})
 	})
-	looksOnce(t, sent, poll)
+	awaitIdlePolling(t, sent, poll)
 }
 
-// looksOnce waits until the consumers send at most one read-only query per poll interval. Each
+// awaitIdlePolling waits until the consumers send at most one read-only query per poll interval. Each
 // receiver claims once at startup, so this can take a while.
-func looksOnce(t *testing.T, sent *Counter, poll time.Duration) {
+func awaitIdlePolling(t *testing.T, sent *Counter, poll time.Duration) {
 	t.Helper()
 	for began := time.Now(); ; {
 		calls := sent.Calls.Load()
@@ -197,21 +197,21 @@ func IdleGroups(t *testing.T, db *engine.Database, table sqlq.Table, groups []st
 			}, settle.Options{Workers: 1})
 		}
 	})
-	looksOnce(t, sent, poll)
+	awaitIdlePolling(t, sent, poll)
 	for g := range queues {
 		table.GroupValue = g
 		for i, delay := range []time.Duration{0, 4 * poll} {
 			m := settle.Message{Body: []byte(fmt.Sprint(i)), Delay: delay}
-			require.NoError(t, elsewhere(db, table).Publish(t.Context(), m))
+			require.NoError(t, otherProcessQueue(db, table).Publish(t.Context(), m))
 			require.Equal(t, fmt.Sprint(g, ": ", i), await(t, got, "not delivered: queue %q, delay %v", g, delay))
 		}
 	}
-	looksOnce(t, sent, poll)
+	awaitIdlePolling(t, sent, poll)
 }
 
-// elsewhere returns the table's queue as another process sees it. Publishing to it wakes no
+// otherProcessQueue returns the table's queue as another process sees it. Publishing to it wakes no
 // consumer in this process.
-func elsewhere(db *engine.Database, table sqlq.Table) *engine.Queue {
+func otherProcessQueue(db *engine.Database, table sqlq.Table) *engine.Queue {
 	return engine.NewQueue(&engine.Database{
 		Dialect: db.Dialect, DB: db.DB, Durable: db.Durable, OneWriter: db.OneWriter, Poll: db.Poll,
 		Shared: func(context.Context) (*engine.Shared, error) { return &engine.Shared{}, nil },
@@ -261,7 +261,7 @@ func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 	var others []*engine.Queue
 	for i := range 4 {
 		shape.Table.GroupValue = fmt.Sprint("q", i)
-		others = append(others, elsewhere(db, shape.Table))
+		others = append(others, otherProcessQueue(db, shape.Table))
 		rows := []int{1, 1, 150, 150}[i]                            // 150 is more than one poll reads
 		for _, priority := range delayed[min(i, len(delayed)-1):] { // the queues have different priorities
 			require.NoError(t, others[i].Publish(t.Context(), slices.Repeat([]settle.Message{{Priority: priority, Delay: time.Hour}}, rows)...))
@@ -280,13 +280,13 @@ func IdleDelayed(t *testing.T, db *engine.Database, shape IdleShape) {
 	})
 	// A consumer polls once more after a delivery, so wait until all are idle before each publish.
 	for i, priority := range coming {
-		looksOnce(t, sent, poll)
+		awaitIdlePolling(t, sent, poll)
 		m := settle.Message{Body: fmt.Append(nil, "priority ", priority), Priority: priority, Delay: time.Duration(i%2) * 4 * poll}
 		require.NoError(t, others[i%len(others)].Publish(t.Context(), m))
 		require.Equal(t, string(m.Body), await(t, got, "not delivered: %s", m.Body))
 	}
 	for _, column := range shape.Nullable {
-		looksOnce(t, sent, poll)
+		awaitIdlePolling(t, sent, poll)
 		Exec(t, db, fmt.Sprintf("INSERT INTO jobs (queue, payload, %s) VALUES ('q1', 'NULL %[1]s', NULL)", column))
 		require.Equal(t, "NULL "+column, await(t, got, "not delivered: the row with a NULL in %s", column))
 	}

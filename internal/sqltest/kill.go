@@ -55,12 +55,12 @@ func AckedOnce(t testing.TB, db *engine.Database, rows int) {
 	assert.Equal(t, rows, One[int](t, db, "SELECT count(*) FROM acked"), "no row should be acked twice")
 }
 
-var patient = settle.Options{Workers: 8, MaxAttempts: 50, DeadLetter: "main.dead"}
+var workerOptions = settle.Options{Workers: 8, MaxAttempts: 50, DeadLetter: "main.dead"}
 
 // Worker runs in a child process. It acks rows and prints their ids until it is killed.
 func Worker(handle Handle) error {
 	rt := &settle.Runtime{Logger: Quiet}
-	handle(rt, func(d *settle.Delivery) { fmt.Println(d.ID) }, patient)
+	handle(rt, func(d *settle.Delivery) { fmt.Println(d.ID) }, workerOptions)
 	return rt.Run(context.Background())
 }
 
@@ -146,7 +146,7 @@ func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Ha
 		p.Kill()
 	}
 	assert.NotZero(t, One[int](t, db, Queued), "the queue was drained before the last kill")
-	stop := Serve(t, func(rt *settle.Runtime) { handle(rt, func(*settle.Delivery) {}, patient) })
+	stop := Serve(t, func(rt *settle.Runtime) { handle(rt, func(*settle.Delivery) {}, workerOptions) })
 	Eventually(t, db, 0, Queued)
 	require.NoError(t, stop())
 	AckedOnce(t, db, rows)

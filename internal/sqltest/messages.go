@@ -28,8 +28,8 @@ func Elsewhere(db *engine.Database) *engine.Database {
 	}
 }
 
-// found returns the listed message that has the given body.
-func found(t testing.TB, q *engine.Queue, body string) sqlq.Info {
+// findByBody returns the listed message that has the given body.
+func findByBody(t testing.TB, q *engine.Queue, body string) sqlq.Info {
 	t.Helper()
 	page, _, err := q.List(t.Context(), sqlq.Selection{})
 	require.NoError(t, err)
@@ -52,34 +52,34 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 		name := fmt.Sprintf("%T", f)[len("sqlq."):]
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			t.Run("shown", func(t *testing.T) { shown(t, fresh(t), In(kept, f)) })
+			t.Run("shown", func(t *testing.T) { reportsEachState(t, fresh(t), In(kept, f)) })
 			t.Run("cancelled while it waits", func(t *testing.T) { cancelWaiting(t, fresh(t), In(standard, f)) })
 			t.Run("cancelled while it waits, and kept", func(t *testing.T) { cancelWaiting(t, fresh(t), In(kept, f)) })
-			t.Run("changed", func(t *testing.T) { changed(t, fresh(t), In(standard, f)) })
-			t.Run("in a transaction", func(t *testing.T) { inTransaction(t, fresh(t), In(standard, f)) })
+			t.Run("changed", func(t *testing.T) { reschedulesAndSetsPriority(t, fresh(t), In(standard, f)) })
+			t.Run("in a transaction", func(t *testing.T) { changesInTransaction(t, fresh(t), In(standard, f)) })
 			if _, locked := f.(sqlq.RowLock); locked {
 				t.Run("cancelled in work", func(t *testing.T) { cancelLocked(t, fresh(t), In(standard, f)) })
-				t.Run("cancelled in vain", func(t *testing.T) { takenBack(t, fresh(t), In(standard, f)) })
+				t.Run("cancelled in vain", func(t *testing.T) { cancelTimesOut(t, fresh(t), In(standard, f)) })
 			} else {
-				t.Run("cancelled in work", func(t *testing.T) { cancelWork(t, fresh(t), In(standard, f), false) })
-				t.Run("cancelled in work, and kept", func(t *testing.T) { cancelWork(t, fresh(t), In(kept, f), true) })
+				t.Run("cancelled in work", func(t *testing.T) { cancelInFlight(t, fresh(t), In(standard, f), false) })
+				t.Run("cancelled in work, and kept", func(t *testing.T) { cancelInFlight(t, fresh(t), In(kept, f), true) })
 			}
-			t.Run("a handler hears of it", func(t *testing.T) { handlerHears(t, fresh(t), In(standard, f)) })
+			t.Run("a handler hears of it", func(t *testing.T) { cancelEndsHandlerContext(t, fresh(t), In(standard, f)) })
 			t.Run("cancelled in bulk", func(t *testing.T) { cancelMany(t, fresh(t), In(standard, f)) })
 		})
 	}
-	t.Run("pages", func(t *testing.T) { pages(t, fresh(t)) })
+	t.Run("pages", func(t *testing.T) { listsInPages(t, fresh(t)) })
 	line := sqlq.Standard("jobs", "main")
 	line.FIFO = true
 	line.Form = sqlq.Lease{}
-	t.Run("a handler hears of it in a line", func(t *testing.T) { handlerHears(t, fresh(t), line) })
-	t.Run("cancelled in vain in a line", func(t *testing.T) { takenBack(t, fresh(t), line) })
-	t.Run("lines", func(t *testing.T) { lines(t, fresh(t)) })
-	t.Run("statements of the user's", func(t *testing.T) { ownDrop(t, fresh(t)) })
+	t.Run("a handler hears of it in a line", func(t *testing.T) { cancelEndsHandlerContext(t, fresh(t), line) })
+	t.Run("cancelled in vain in a line", func(t *testing.T) { cancelTimesOut(t, fresh(t), line) })
+	t.Run("lines", func(t *testing.T) { cancelInFIFO(t, fresh(t)) })
+	t.Run("statements of the user's", func(t *testing.T) { cancelRunsCustomDrop(t, fresh(t)) })
 }
 
-// shown creates a message in each state, and checks what Get and List report.
-func shown(t *testing.T, db *engine.Database, table sqlq.Table) {
+// reportsEachState creates a message in each state, and checks what Get and List report.
+func reportsEachState(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	r := settle.Registration{MaxAttempts: 2, DeadLetter: "main.dead"}
 	publish := func(body string, delay time.Duration) {
@@ -165,7 +165,7 @@ func shown(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.NoError(t, Settle(c, work, Ack))
 }
 
-func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
+func reschedulesAndSetsPriority(t *testing.T, db *engine.Database, table sqlq.Table) {
 	db.Poll = 10 * time.Millisecond
 	q := Create(t, db, table)
 	elsewhere := engine.NewQueue(Elsewhere(db), table)
@@ -174,12 +174,12 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 	for _, by := range []*engine.Queue{q, elsewhere} {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Delay: time.Hour}, settle.Message{Body: []byte("b"), Delay: time.Hour}))
-		a := found(t, q, "a")
-		b := found(t, q, "b")
+		a := findByBody(t, q, "a")
+		b := findByBody(t, q, "b")
 		Nothing(t, c, "a delayed message was delivered early")
 		require.NoError(t, by.SetPriority(t.Context(), b.ID, 7))
 		require.NoError(t, by.Reschedule(t.Context(), a.ID, 2*time.Hour))
-		assert.WithinDuration(t, time.Now().Add(2*time.Hour), found(t, q, "a").Due, time.Minute)
+		assert.WithinDuration(t, time.Now().Add(2*time.Hour), findByBody(t, q, "a").Due, time.Minute)
 		require.NoError(t, db.Transact(t.Context(), db.DB, func(ex engine.Execer) error { // make both due together
 			return errors.Join(by.RescheduleIn(t.Context(), ex, a.ID, 0), by.RescheduleIn(t.Context(), ex, b.ID, 0))
 		}))
@@ -193,12 +193,12 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 	}
 	Publish(t, q, "x")
-	x := found(t, q, "x")
+	x := findByBody(t, q, "x")
 	assert.ErrorContains(t, q.Reschedule(t.Context(), x.ID, -1), "negative")
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("e"), Expires: time.Hour}))
-	e := found(t, q, "e")
+	e := findByBody(t, q, "e")
 	assert.True(t, settle.IsPermanent(q.Reschedule(t.Context(), e.ID, 2*time.Hour)), "the message would expire before it is due")
-	assert.Equal(t, e.Due, found(t, q, "e").Due)
+	assert.Equal(t, e.Due, findByBody(t, q, "e").Due)
 	require.NoError(t, q.Reschedule(t.Context(), e.ID, time.Minute))
 	table.Priority = ""
 	table.RetryAfter = ""
@@ -207,11 +207,11 @@ func changed(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.ErrorContains(t, bare.SetPriority(t.Context(), x.ID, 0), "Priority")
 }
 
-func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
+func changesInTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	Publish(t, q, "a", "b")
-	a := found(t, q, "a")
-	b := found(t, q, "b")
+	a := findByBody(t, q, "a")
+	b := findByBody(t, q, "b")
 	undone := errors.New("undone")
 	both := func(ex engine.Execer) {
 		require.ErrorIs(t, q.CancelIn(t.Context(), ex, "987654321"), sqlq.ErrNotFound)
@@ -243,9 +243,9 @@ func inTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Error(t, q.CancelIn(t.Context(), nil, b.ID))
 }
 
-// pages pages through a queue whose rows are separated by more rows of another queue than one call
+// listsInPages pages through a queue whose rows are separated by more rows of another queue than one call
 // of List scans.
-func pages(t *testing.T, db *engine.Database) {
+func listsInPages(t *testing.T, db *engine.Database) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	other := Create(t, db, sqlq.Standard("jobs", "other"))
 	Publish(t, q, "first")

@@ -117,29 +117,29 @@ func (m *Made) start(t *testing.T, db *engine.Database) {
 		require.NoError(t, <-errs)
 	}
 	durable := db.Durable
-	db.Durable = complete{durable}
+	db.Durable = noCreateDB{durable}
 	defer func() { db.Durable = durable }()
 	require.NoError(t, m.Create())
 }
 
-// complete wraps a database so that CREATE statements in transactions fail.
-type complete struct{ engine.DB }
+// noCreateDB wraps a database so that CREATE statements in transactions fail.
+type noCreateDB struct{ engine.DB }
 
-func (d complete) Conn(ctx context.Context) (engine.Conn, error) {
+func (d noCreateDB) Conn(ctx context.Context) (engine.Conn, error) {
 	conn, err := d.DB.Conn(ctx)
-	return completeConn{conn}, err
+	return noCreateConn{conn}, err
 }
 
-type completeConn struct{ engine.Conn }
+type noCreateConn struct{ engine.Conn }
 
-func (c completeConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+func (c noCreateConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
 	tx, err := c.Conn.Begin(ctx, first...)
-	return completeTx{tx}, err
+	return noCreateTx{tx}, err
 }
 
-type completeTx struct{ engine.Tx }
+type noCreateTx struct{ engine.Tx }
 
-func (x completeTx) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
+func (x noCreateTx) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
 	if strings.HasPrefix(sql, "CREATE") {
 		return 0, fmt.Errorf("unexpected CREATE for an existing object, which another role may own: %s", sql)
 	}

@@ -417,8 +417,8 @@ func createsAfterRename(t *testing.T, open func() Client) {
 		}
 		assert.Equal(t, want, len(anatomy(t, c.DB, "jobs"))+len(anatomy(t, c.DB, "outbox_relay")), "columns and indexes")
 		assert.Empty(t, Lacks(t, q))
-		assert.True(t, once(t, q, settle.Unique{Key: "k"}))
-		assert.False(t, once(t, q, settle.Unique{Key: "k"}))
+		assert.True(t, publishUnique(t, q, settle.Unique{Key: "k"}))
+		assert.False(t, publishUnique(t, q, settle.Unique{Key: "k"}))
 	}
 }
 

@@ -121,13 +121,13 @@ func Raises(db *engine.Database) []Raise {
 	var all []Raise
 	switch db.Dialect.Name() {
 	case "postgres":
-		for _, state := range slices.Concat(sampleStates, strings.Fields(states)) {
+		for _, state := range slices.Concat(sampleStates, strings.Fields(postgresStates)) {
 			if !slices.ContainsFunc(all, func(r Raise) bool { return r.Name == state }) {
 				all = append(all, Raise{state, "RAISE EXCEPTION 'not this one' USING ERRCODE = '" + state + "'"})
 			}
 		}
 	case "mysql":
-		for _, pair := range strings.Fields(numbers) {
+		for _, pair := range strings.Fields(mysqlErrors) {
 			number, state, _ := strings.Cut(pair, "/")
 			all = append(all, Raise{pair, fmt.Sprintf("SIGNAL SQLSTATE '%s' SET MYSQL_ERRNO = %s, MESSAGE_TEXT = 'not this one'", state, number)})
 		}
@@ -146,8 +146,8 @@ const Sample = 12
 // sampleStates has one SQLSTATE for each kind of failure.
 var sampleStates = []string{"P0001", "23514", "40001", "42501", "42P01", "53300", "55P03", "22003", "0A000", "25006", "XX000", "3D000"}
 
-// states lists the error SQLSTATEs of PostgreSQL 18, except the classes 08 and 57.
-const states = `
+// postgresStates lists the error SQLSTATEs of PostgreSQL 18, except the classes 08 and 57.
+const postgresStates = `
 	03000 09000 0A000 0B000 0F000 0F001 0L000 0LP01 0P000 0Z000 0Z002 10608 20000 21000
 	22000 2202E 22021 22008 22012 22005 2200B 22022 22015 2201E 22014 22016 2201F 2201G 22018 22007 22019 2200D 22025 22P06 22010 22023 22013 2201B 2201W 2201X 2202H 2202G 22009 2200C 2200G 22004 22002 22003 2200H 22026 22001 22011 22027 22024 2200F 22P01 22P02 22P03 22P04 22P05 2200L 2200M 2200N 2200S 2200T 22030 22031 22032 22033 22034 22035 22036 22037 22038 22039 2203A 2203B 2203C 2203D 2203E 2203F 2203G
 	23000 23001 23502 23503 23505 23514 23P01 24000 25000 25001 25002 25008 25003 25004 25005 25006 25007 25P01 25P02 25P03 25P04
@@ -158,9 +158,9 @@ const states = `
 	HV000 HV005 HV002 HV010 HV021 HV024 HV007 HV008 HV004 HV006 HV091 HV00B HV00C HV00D HV090 HV00A HV009 HV014 HV001 HV00P HV00J HV00K HV00Q HV00R HV00L HV00M HV00N
 	P0000 P0001 P0002 P0003 P0004 XX000 XX001 XX002`
 
-// numbers are pairs of an error number and an SQLSTATE that MySQL and MariaDB signal. SQLSTATE
+// mysqlErrors are pairs of an error number and an SQLSTATE that MySQL and MariaDB signal. SQLSTATE
 // class 08 is left out, as for PostgreSQL: the driver closes the connection when it sees one.
-const numbers = `
+const mysqlErrors = `
 	1644/45000 3819/HY000 1213/40001 1205/HY000 1142/42000 1146/42S02 1040/HY000 1366/HY000 1264/22003 1062/23000 1290/HY000 1451/23000
 	4025/23000 1048/23000 1406/22001 1292/22007 1364/HY000 1452/23000 1216/23000 1217/23000 1054/42S22 1064/42000 1044/42000 1045/28000
 	1049/42000 1046/3D000 1143/42000 1227/42000 1305/42000 1318/42000 1329/02000 1114/HY000 1021/HY000 1037/HY001 1038/HY001 1041/HY000 1203/42000 1226/42000

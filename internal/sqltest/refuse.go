@@ -14,8 +14,8 @@ import (
 // This file injects failures for the conformance suite. Each rejected action has a side table of
 // row ids, and a trigger that fails the action for those rows.
 
-// refuser makes the database reject operations on one queue.
-type refuser struct {
+// faultInjector makes the database reject operations on one queue.
+type faultInjector struct {
 	db      *engine.Database
 	table   sqlq.Table
 	dead    string
@@ -23,7 +23,7 @@ type refuser struct {
 }
 
 // refuse implements settletest.Queue.Refuse.
-func (r *refuser) refuse(ctx context.Context, action settle.Action, body []byte) (end func(context.Context) error, err error) {
+func (r *faultInjector) refuse(ctx context.Context, action settle.Action, body []byte) (end func(context.Context) error, err error) {
 	quote := r.db.Dialect.Quote
 	name := "refused_" + strings.ReplaceAll(strings.ReplaceAll(action.String(), " ", "_"), "-", "_")
 	event, when := r.change(action)
@@ -50,7 +50,7 @@ func (r *refuser) refuse(ctx context.Context, action settle.Action, body []byte)
 
 // trigger returns the statements that create a trigger. The trigger rejects an UPDATE or a DELETE
 // of each row that matches when.
-func (r *refuser) trigger(name, event, table, when string) []string {
+func (r *faultInjector) trigger(name, event, table, when string) []string {
 	do := Raises(r.db)[0].Do
 	switch r.db.Dialect.Name() {
 	case "postgres":
@@ -67,7 +67,7 @@ func (r *refuser) trigger(name, event, table, when string) []string {
 
 // change returns the kind of statement that performs the action, and a trigger condition that
 // distinguishes it from other changes to the row.
-func (r *refuser) change(action settle.Action) (event, when string) {
+func (r *faultInjector) change(action settle.Action) (event, when string) {
 	t := &r.table
 	quote := r.db.Dialect.Quote
 	is := func(format string, columns ...string) string {
@@ -98,7 +98,7 @@ func (r *refuser) change(action settle.Action) (event, when string) {
 }
 
 // find returns the ID of the row with that body.
-func (r *refuser) find(ctx context.Context, body []byte) (id any, err error) {
+func (r *faultInjector) find(ctx context.Context, body []byte) (id any, err error) {
 	quote := r.db.Dialect.Quote
 	rows, err := r.db.DB.Query(ctx, fmt.Sprintf("SELECT %s, %s FROM %s", quote(r.table.ID), quote(r.table.Payload), quote(r.table.Name)))
 	if err != nil {
@@ -122,7 +122,7 @@ func (r *refuser) find(ctx context.Context, body []byte) (id any, err error) {
 }
 
 // exec runs a statement, and retries it if it conflicts with an open consumer.
-func (r *refuser) exec(ctx context.Context, text string, args ...any) error {
+func (r *faultInjector) exec(ctx context.Context, text string, args ...any) error {
 	_, err := r.db.DB.Exec(ctx, text, args...)
 	for err != nil && r.db.Dialect.Again(err) {
 		_, err = r.db.DB.Exec(ctx, text, args...)
@@ -131,7 +131,7 @@ func (r *refuser) exec(ctx context.Context, text string, args ...any) error {
 }
 
 // revoke implements settletest.Queue.Revoke by renaming the table.
-func (r *refuser) revoke(ctx context.Context) (restore func(context.Context) error, err error) {
+func (r *faultInjector) revoke(ctx context.Context) (restore func(context.Context) error, err error) {
 	name := r.db.Dialect.Quote(r.table.Name)
 	away := r.db.Dialect.Quote("away")
 	rename := func(from, to string) func(context.Context) error {

@@ -117,13 +117,13 @@ func (w *Watch) Handled() map[string]int {
 	return all
 }
 
-// heard wraps a source so that its notices also go to a [Watch].
-type heard struct {
+// observedSource wraps a source so that its notices also go to a [Watch].
+type observedSource struct {
 	settle.Source
 	w *Watch
 }
 
-func (h heard) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+func (h observedSource) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	notify := r.Notify
 	r.Notify = func(n settle.Notice) {
 		h.w.See(n)
@@ -138,7 +138,7 @@ func ServeAcked(t testing.TB, q settle.Source, workers int) (w *Watch, stop func
 	w = &Watch{}
 	stop = Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = w
-		rt.Handle(heard{q, w}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		rt.Handle(observedSource{q, w}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			w.Handle(d)
 			return settle.Ack()
 		}, settle.Options{Workers: workers, MaxAttempts: 50, DeadLetter: "main.dead"})
@@ -298,7 +298,7 @@ func (o *Obstacle) LineWaits(t *testing.T, db *engine.Database, q *engine.Queue)
 	w := &Watch{}
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = w
-		rt.Handle(heard{q, w}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		rt.Handle(observedSource{q, w}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			mu.Lock()
 			defer mu.Unlock()
 			order[d.Key] = append(order[d.Key], string(d.Body))

@@ -24,7 +24,7 @@ import (
 
 // Books records the handler calls and settlement errors of each message id.
 type Books struct {
-	cured atomic.Bool // set when the rejections end
+	faultRemoved atomic.Bool // set when the rejections end
 
 	mu      sync.Mutex // guards what follows
 	handled map[string]int
@@ -56,10 +56,10 @@ func (b *Books) Settle(d *settle.Delivery, err error) {
 	case errors.As(err, &r):
 		b.refused[d.ID] = r
 	case err != nil:
-		if before := b.other[d.ID]; before == nil || waited(before) {
+		if before := b.other[d.ID]; before == nil || isLockTimeout(before) {
 			b.other[d.ID] = err
 		}
-	case waited(b.other[d.ID]): // the retry succeeded
+	case isLockTimeout(b.other[d.ID]): // the retry succeeded
 		delete(b.other, d.ID)
 	}
 }
@@ -137,7 +137,7 @@ var errOfHandler = errors.New("the handler says so")
 
 // SettlingsIn returns the settlements that a trigger can reject in the form f.
 func SettlingsIn(f sqlq.Form) []Settling {
-	all := slices.Clone(settlings)
+	all := slices.Clone(settlementCases)
 	switch f.(type) {
 	case sqlq.RowLock:
 		all[1].Moment = OnCounted
@@ -147,7 +147,7 @@ func SettlingsIn(f sqlq.Form) []Settling {
 	return all
 }
 
-var settlings = []Settling{
+var settlementCases = []Settling{
 	{OnAck, func(int64, int, bool) settle.Outcome { return settle.Ack() }, "SELECT count(*) FROM jobs", 0},
 	{OnRetry, func(_ int64, nth int, rejected bool) settle.Outcome {
 		if nth == 1 || rejected {
@@ -166,7 +166,7 @@ var settlings = []Settling{
 // AroundReferred is [Around] for acks that a foreign key of another table rejects.
 func AroundReferred(t *testing.T, db *engine.Database, q *engine.Queue, register Register, o settle.Options, again bool) {
 	t.Helper()
-	ack := settlings[0]
+	ack := settlementCases[0]
 	ack.Moment = OnReference
 	key := Raise{Name: "a foreign key"}
 	Around(t, db, q, ack, register, o, again, key, key)
@@ -194,10 +194,10 @@ func Around(t *testing.T, db *engine.Database, q *engine.Queue, s Settling, regi
 		rt.Observer = &b
 		register(rt, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			id, _ := strconv.ParseInt(d.ID, 10, 64)
-			return s.Decide(id, b.Handle(d), Odd(id) && !b.cured.Load())
+			return s.Decide(id, b.Handle(d), Odd(id) && !b.faultRemoved.Load())
 		}, o)
 	})
-	b.around(t, db, s, again, raises)
+	b.checkRejections(t, db, s, again, raises)
 	require.NoError(t, stop())
 }
 
@@ -214,7 +214,7 @@ func (b *Books) Noticed(n settle.Notice) {
 	}
 }
 
-func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool, raises []Raise) {
+func (b *Books) checkRejections(t *testing.T, db *engine.Database, s Settling, again bool, raises []Raise) {
 	t.Helper()
 	began := time.Now()
 	codes := make(map[string]string, len(raises)) // id and code
@@ -231,7 +231,7 @@ func (b *Books) around(t *testing.T, db *engine.Database, s Settling, again bool
 	if s.Dead == 0 {
 		assert.Equal(t, len(ids), One[int](t, db, Queued), "the rejected rows should not be dead-lettered")
 	}
-	b.cured.Store(true) // before the trigger is dropped, since redelivery can be immediate
+	b.faultRemoved.Store(true) // before the trigger is dropped, since redelivery can be immediate
 	Allow(t, db, s.Moment, len(raises))
 	b.waitFor(t, db, 0, s.Left, Deadline+2*time.Since(began)) // allow for the exponential backoff
 	if s.Dead > 0 {

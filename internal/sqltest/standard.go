@@ -58,7 +58,7 @@ func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 		require.NotNil(t, depth.Age)
 		assert.Less(t, *depth.Age, time.Since(began)-delay/2)
 	})
-	t.Run("the depth of many priorities", func(t *testing.T) { depthOfLevels(t, fresh(t)) })
+	t.Run("the depth of many priorities", func(t *testing.T) { depthWithManyPriorities(t, fresh(t)) })
 	t.Run("dead letters of other times are not read", func(t *testing.T) {
 		db := fresh(t)
 		q := Create(t, db, standard)

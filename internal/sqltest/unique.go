@@ -18,8 +18,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// once publishes a message with a unique key. It reports false if the message is a duplicate.
-func once(t testing.TB, p settle.Publisher, u settle.Unique) bool {
+// publishUnique publishes a message with a unique key. It reports false if the message is a duplicate.
+func publishUnique(t testing.TB, p settle.Publisher, u settle.Unique) bool {
 	t.Helper()
 	u.Tell = true
 	err := p.Publish(t.Context(), settle.Message{Body: []byte("keyed"), Unique: u})
@@ -42,7 +42,7 @@ func OneOfMany(t testing.TB, publish func() error) {
 		all.Go(func() {
 			<-start
 			errs[i] = publish()
-			for since := time.Now(); waitedInVain(errs[i]) && time.Since(since) < Deadline; {
+			for since := time.Now(); isMySQLLockTimeout(errs[i]) && time.Since(since) < Deadline; {
 				errs[i] = publish()
 			}
 		})
@@ -60,9 +60,9 @@ func OneOfMany(t testing.TB, publish func() error) {
 	assert.Equal(t, 1, taken)
 }
 
-// waitedInVain reports whether err is MySQL's lock wait timeout. The timeout is one second, which
+// isMySQLLockTimeout reports whether err is MySQL's lock wait timeout. The timeout is one second, which
 // the first publisher's commit can exceed on a busy machine.
-func waitedInVain(err error) bool {
+func isMySQLLockTimeout(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "Lock wait timeout exceeded")
 }
 
@@ -71,12 +71,12 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 	standard := sqlq.Standard("jobs", "main")
 	key := settle.Unique{Key: "k"}
 	for _, f := range forms {
-		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) { life(t, fresh(t), In(standard, f), "main.dead") })
+		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) { uniqueKeyLifetime(t, fresh(t), In(standard, f), "main.dead") })
 	}
 	t.Run("rows that are kept", func(t *testing.T) {
 		table := standard
 		table.ProcessedAt = "processed_at"
-		life(t, fresh(t), table, "main.dead")
+		uniqueKeyLifetime(t, fresh(t), table, "main.dead")
 	})
 	t.Run("a dead table, made before there were keys", func(t *testing.T) {
 		db := fresh(t)
@@ -84,9 +84,9 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		dead.Name = "buried"
 		dead.Unique = ""
 		Create(t, db, dead)
-		life(t, db, standard, "table:buried")
+		uniqueKeyLifetime(t, db, standard, "table:buried")
 	})
-	t.Run("a table without groups", func(t *testing.T) { life(t, fresh(t), sqlq.Standard("jobs", ""), "") })
+	t.Run("a table without groups", func(t *testing.T) { uniqueKeyLifetime(t, fresh(t), sqlq.Standard("jobs", ""), "") })
 
 	t.Run("in a call with others", func(t *testing.T) {
 		db := fresh(t)
@@ -133,11 +133,11 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		db.Poll = time.Millisecond // so that expired keys are purged ten times a second
 		q := Create(t, db, standard)
 		held := settle.Unique{Key: "k", For: time.Hour}
-		require.True(t, once(t, q, held))
+		require.True(t, publishUnique(t, q, held))
 		c := Open(t, q, settle.Registration{})
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
-		assert.False(t, once(t, q, held), "the message is done, and the hour is not over")
-		assert.True(t, once(t, q, key), "keys with and without For should not conflict")
+		assert.False(t, publishUnique(t, q, held), "the message is done, and the hour is not over")
+		assert.True(t, publishUnique(t, q, key), "keys with and without For should not conflict")
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 		Nothing(t, c, "the row that holds a key was delivered")
 		over := "UPDATE jobs SET retry_after = '2020-01-01 00:00:00'"
@@ -145,10 +145,10 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 			over = "UPDATE jobs SET retry_after = 0"
 		}
 		unheld := Create(t, db, sqlq.Standard("jobs", "nobody")) // no consumer purges this queue's keys
-		require.True(t, once(t, unheld, held))
+		require.True(t, publishUnique(t, unheld, held))
 		Exec(t, db, over)
-		assert.True(t, once(t, unheld, held), "the hour is over")
-		assert.False(t, once(t, unheld, held), "the key should be held for another hour")
+		assert.True(t, publishUnique(t, unheld, held), "the hour is over")
+		assert.False(t, publishUnique(t, unheld, held), "the key should be held for another hour")
 		ctx, stop := context.WithCancel(t.Context())
 		ended := make(chan int)
 		go func() {
@@ -192,15 +192,15 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		Exec(t, db, "ALTER TABLE jobs ADD COLUMN unique_key varchar(255)")
 		refused("no unique index on exactly")
 		Exec(t, db, "CREATE UNIQUE INDEX mine ON jobs (unique_key, queue)")
-		assert.True(t, once(t, q, key), "the existing queue should detect the new index")
-		assert.False(t, once(t, q, key))
+		assert.True(t, publishUnique(t, q, key), "the existing queue should detect the new index")
+		assert.False(t, publishUnique(t, q, key))
 	})
 
 	t.Run("nothing is lost in silence", func(t *testing.T) {
 		db := fresh(t)
 		q := Create(t, db, standard)
 		for _, u := range []settle.Unique{key, {Key: "k", For: time.Hour}} {
-			require.True(t, once(t, q, u))
+			require.True(t, publishUnique(t, q, u))
 			u.Key = "k " // a collation may treat this as equal to "k"
 			const count = "SELECT count(*) FROM jobs WHERE queue = 'main'"
 			before := One[int](t, db, count)
@@ -225,14 +225,14 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		err := q.Publish(t.Context(), settle.Message{ID: "a", Unique: settle.Unique{Key: "other"}})
 		assert.True(t, settle.IsPermanent(err), "%v", err)
 		assert.NotErrorIs(t, err, settle.ErrDuplicate)
-		assert.True(t, once(t, q, settle.Unique{Key: "k", For: time.Hour}), "the row that holds a key should get a separate id")
+		assert.True(t, publishUnique(t, q, settle.Unique{Key: "k", For: time.Hour}), "the row that holds a key should get a separate id")
 		assert.Equal(t, 2, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main'"))
 	})
 }
 
-// life checks that a unique key is held while its message is waiting or in flight, and is released
+// uniqueKeyLifetime checks that a unique key is held while its message is waiting or in flight, and is released
 // when the message is acked, dropped or dead-lettered.
-func life(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
+func uniqueKeyLifetime(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
 	q := Create(t, db, table)
 	r := settle.Registration{}
 	if dead != "" {
@@ -241,25 +241,25 @@ func life(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
 	}
 	require.Empty(t, Weakened(t, q, settle.Options{MaxAttempts: r.MaxAttempts, DeadLetter: dead}))
 	key := settle.Unique{Key: "customer-7"}
-	require.True(t, once(t, q, key))
-	assert.False(t, once(t, q, key), "a waiting message should hold its key")
+	require.True(t, publishUnique(t, q, key))
+	assert.False(t, publishUnique(t, q, key), "a waiting message should hold its key")
 	c := Open(t, q, r)
 	for _, v := range []settle.Verdict{Retry, Release, RetryAfter(time.Millisecond)} {
 		d := Receive(t, c, 1)[0]
-		assert.False(t, once(t, q, key), "an in-flight message should hold its key")
+		assert.False(t, publishUnique(t, q, key), "an in-flight message should hold its key")
 		require.NoError(t, Settle(c, d, v))
-		assert.False(t, once(t, q, key), "a requeued message should hold its key")
+		assert.False(t, publishUnique(t, q, key), "a requeued message should hold its key")
 	}
 	for _, v := range []settle.Verdict{Ack, Drop} {
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], v))
-		assert.True(t, once(t, q, key), "a finished message should release its key")
+		assert.True(t, publishUnique(t, q, key), "a finished message should release its key")
 	}
 	if dead == "" {
 		return
 	}
 	for range 2 { // two dead letters with one key do not conflict
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
-		assert.True(t, once(t, q, key), "a dead letter should release its key")
+		assert.True(t, publishUnique(t, q, key), "a dead letter should release its key")
 	}
 	back, err := deadletter.SendBack(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)

@@ -53,7 +53,7 @@ func UniqueWhileWaiting(t *testing.T, db *engine.Database) {
 	run("concurrent publishers", sqlq.Lease{}, concurrentWaiting)
 	run("held keys", sqlq.Lease{}, releasesHolds)
 	run("keys that a collation equates", sqlq.Lease{}, func(t *testing.T, q *engine.Queue) {
-		require.True(t, once(t, q, whileWaiting))
+		require.True(t, publishUnique(t, q, whileWaiting))
 		err := q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "k ", Scope: settle.UniqueWhileWaiting}})
 		if !settle.IsPermanent(err) {
 			requireLen(t, q, 2)
@@ -105,11 +105,11 @@ func oneSuccessor(t *testing.T, q *engine.Queue) {
 	assert.Equal(t, sqlq.Receipt{ID: first.ID, Duplicate: true}, enqueueKeyed(t, q, "skipped", whileWaiting))
 	c := Open(t, q, settle.Registration{})
 	running := Receive(t, c, 1)[0]
-	assert.False(t, once(t, q, settle.Unique{Key: "k"}), "the default scope still sees the running message")
+	assert.False(t, publishUnique(t, q, settle.Unique{Key: "k"}), "the default scope still sees the running message")
 
 	second := enqueueKeyed(t, q, "second", whileWaiting)
 	assert.False(t, second.Duplicate)
-	assert.False(t, once(t, q, whileWaiting), "the successor waits")
+	assert.False(t, publishUnique(t, q, whileWaiting), "the successor waits")
 	info, err := q.GetUnique(t.Context(), "k")
 	require.NoError(t, err)
 	assert.Equal(t, second.ID, info.ID)
@@ -151,9 +151,9 @@ func retryDelayWaits(t *testing.T, q *engine.Queue) {
 	first := enqueueKeyed(t, q, "failing", replacing)
 	c := Open(t, q, settle.Registration{})
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], settle.Verdict{Action: settle.ActionSnooze, Delay: time.Millisecond}))
-	assert.False(t, once(t, q, whileWaiting), "a snoozed message waits")
+	assert.False(t, publishUnique(t, q, whileWaiting), "a snoozed message waits")
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], RetryAfter(time.Hour)))
-	assert.False(t, once(t, q, whileWaiting))
+	assert.False(t, publishUnique(t, q, whileWaiting))
 	assert.Equal(t, sqlq.Receipt{ID: first.ID, Duplicate: true}, enqueueKeyed(t, q, "fixed", replacing))
 	d := Receive(t, c, 1)[0]
 	assert.Equal(t, "fixed", string(d.Body))
@@ -268,7 +268,7 @@ func noChangeMissed(t *testing.T, q *engine.Queue) {
 					return
 				}
 				var err error
-				for tried := false; !tried || waitedInVain(err); tried = true {
+				for tried := false; !tried || isMySQLLockTimeout(err); tried = true {
 					err = db.Commit(t.Context(), func(ex engine.Execer) error {
 						defer version[key].Add(1) // as if it became visible with the commit
 						return q.PublishIn(t.Context(), ex, m)
@@ -295,9 +295,9 @@ func releasesHolds(t *testing.T, q *engine.Queue) {
 	ctx := t.Context()
 	db := q.Database()
 	held := settle.Unique{Key: "k", For: time.Hour}
-	require.True(t, once(t, q, settle.Unique{Key: "k"}))
+	require.True(t, publishUnique(t, q, settle.Unique{Key: "k"}))
 	require.ErrorIs(t, q.ReleaseUnique(ctx, "k"), sqlq.ErrNotFound, "a key without For is not a hold")
-	require.True(t, once(t, q, held))
+	require.True(t, publishUnique(t, q, held))
 	until, err := q.GetUniqueHold(ctx, "k")
 	require.NoError(t, err)
 	assert.WithinDuration(t, time.Now().Add(time.Hour), until, 10*time.Minute)
@@ -308,14 +308,14 @@ func releasesHolds(t *testing.T, q *engine.Queue) {
 		require.NoError(t, q.ReleaseUniqueIn(ctx, ex, "k"))
 		return undone
 	}), undone)
-	assert.False(t, once(t, q, held))
+	assert.False(t, publishUnique(t, q, held))
 	require.NoError(t, q.ReleaseUnique(ctx, "k"))
 	_, err = q.GetUniqueHold(ctx, "k")
 	require.ErrorIs(t, err, sqlq.ErrNotFound)
-	assert.True(t, once(t, q, held))
+	assert.True(t, publishUnique(t, q, held))
 	requireLen(t, q, 3)
 
-	require.True(t, once(t, q, settle.Unique{Key: "brief", For: time.Microsecond}))
+	require.True(t, publishUnique(t, q, settle.Unique{Key: "brief", For: time.Microsecond}))
 	require.Eventually(t, func() bool {
 		_, err := q.GetUniqueHold(ctx, "brief")
 		return errors.Is(err, sqlq.ErrNotFound)

@@ -45,8 +45,8 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 			run(t, db, s.Up)
 		}
 	}
-	w := work{t: t, room: make(chan struct{}, 100)}
-	old := predecessor{db: db, text: before, work: &w}
+	w := upgradeWorkload{t: t, slots: make(chan struct{}, 100)}
+	old := oldRelease{db: db, text: before, work: &w}
 	publishing, enough := context.WithCancel(t.Context())
 	ctx, stop := context.WithCancel(t.Context())
 	var publishers, consumers sync.WaitGroup
@@ -101,50 +101,52 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 	assert.Empty(t, Weakened(t, q, settle.Options{}))
 }
 
-// work handles each message twice: a retry, which may go to the other version, and an ack.
-type work struct {
+// upgradeWorkload handles each message twice: a retry, which may go to the other version, and an ack.
+type upgradeWorkload struct {
 	t                testing.TB
-	room             chan struct{} // a semaphore that limits the unfinished messages
+	slots            chan struct{} // a semaphore that limits the unfinished messages
 	handled          sync.Map      // the bodies and attempt numbers seen
 	published, acked atomic.Int64
 }
 
 // next waits for capacity to publish a message. It reports false when publishing has ended.
-func (w *work) next(publishing context.Context) bool {
+func (w *upgradeWorkload) next(publishing context.Context) bool {
 	select {
-	case w.room <- struct{}{}:
+	case w.slots <- struct{}{}:
 		return true
 	case <-publishing.Done():
 		return false
 	}
 }
 
-// see records an attempt, which must not have run before, and reports whether to ack the message.
-func (w *work) see(body string, attempt int) (done bool) {
+// recordAttempt records an attempt, which must not have run before, and reports whether to ack the message.
+func (w *upgradeWorkload) recordAttempt(body string, attempt int) (done bool) {
 	_, twice := w.handled.LoadOrStore(fmt.Sprintf("%s attempt %d", body, attempt), true)
 	assert.False(w.t, twice, "%s was handled twice in attempt %d", body, attempt)
 	return attempt > 1
 }
 
-func (w *work) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
-	if w.see(string(d.Body), d.Attempt) {
+func (w *upgradeWorkload) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
+	if w.recordAttempt(string(d.Body), d.Attempt) {
 		return settle.Ack()
 	}
 	return settle.Retry(nil)
 }
 
 // Received implements [settle.Observer].
-func (w *work) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
+func (w *upgradeWorkload) Received(ctx context.Context, _ *settle.Delivery) context.Context {
+	return ctx
+}
 
 // Settled implements [settle.Observer].
-func (w *work) Settled(_ context.Context, s settle.Settled) {
+func (w *upgradeWorkload) Settled(_ context.Context, s settle.Settled) {
 	if assert.NoError(w.t, s.Err) && s.Verdict.Action == settle.ActionAck {
 		w.acked.Add(1)
-		<-w.room
+		<-w.slots
 	}
 }
 
 // Noticed implements [settle.Observer].
-func (w *work) Noticed(n settle.Notice) {
+func (w *upgradeWorkload) Noticed(n settle.Notice) {
 	assert.True(w.t, n.Err == nil || n.Kind == settle.NoticeWeakened, "%v", n.Err)
 }

@@ -37,13 +37,13 @@ type Begin func(testing.TB) (tx engine.Execer, commit func() error)
 
 // Within holds the tests of publishing in a caller's transaction, by subtest name.
 var Within = map[string]func(*testing.T, *engine.Database, Begin){
-	"a table that refuses some": publishesWithin,
-	"a table that refuses none": publishesPlainly,
+	"a table that refuses some": isolatesRejectedMessages,
+	"a table that refuses none": publishesWithOneStatement,
 }
 
-// publishesWithin checks that a message that the server rejects fails with a permanent error,
+// isolatesRejectedMessages checks that a message that the server rejects fails with a permanent error,
 // without affecting the other messages or the caller's transaction.
-func publishesWithin(t *testing.T, db *engine.Database, begin Begin) {
+func isolatesRejectedMessages(t *testing.T, db *engine.Database, begin Begin) {
 	table := sqlq.Standard("jobs", "main")
 	table.IDType = "varchar(40)"
 	q := Create(t, db, table)
@@ -118,7 +118,7 @@ func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 	odd := []settle.Message{{Key: "odd"}, {Key: "odd", Unique: settle.Unique{Key: "k"}}, {Key: "odd", Unique: held}}
 	msgs := append(append([]settle.Message{}, good...), odd...)
 	there := len(good)
-	for name, publish := range publishing(t, q, begin) {
+	for name, publish := range publishFuncs(t, q, begin) {
 		for i, err := range settle.PublishErrors(publish(msgs...), len(msgs)) {
 			assert.Equal(t, i >= len(good), err != nil, "%s, message %d: %v", name, i, err)
 			assert.Equal(t, err != nil, settle.IsPermanent(err), "%s, message %d: %v", name, i, err)
@@ -136,8 +136,8 @@ func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
 	}
 }
 
-// publishing returns functions that publish with Publish and with PublishIn.
-func publishing(t *testing.T, q *engine.Queue, begin Begin) map[string]func(...settle.Message) error {
+// publishFuncs returns functions that publish with Publish and with PublishIn.
+func publishFuncs(t *testing.T, q *engine.Queue, begin Begin) map[string]func(...settle.Message) error {
 	return map[string]func(...settle.Message) error{
 		"by itself": func(msgs ...settle.Message) error { return q.Publish(t.Context(), msgs...) },
 		"in a transaction": func(msgs ...settle.Message) error {
@@ -161,7 +161,7 @@ func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
 	KeepOut(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.msg_key);")
 	there := 0
 	for _, q := range []*engine.Queue{early, engine.NewQueue(db, declared)} {
-		for name, publish := range publishing(t, q, begin) {
+		for name, publish := range publishFuncs(t, q, begin) {
 			for _, m := range []settle.Message{{Key: "odd", Unique: settle.Unique{Tell: true}}, {Key: "odd", Unique: settle.Unique{Key: "k"}}} {
 				assert.NoError(t, publish(m), name)
 				there++
@@ -169,30 +169,30 @@ func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
 			}
 		}
 	}
-	for name, publish := range publishing(t, engine.NewQueue(db, sqlq.Standard("jobs", "main")), begin) {
+	for name, publish := range publishFuncs(t, engine.NewQueue(db, sqlq.Standard("jobs", "main")), begin) {
 		assert.NoError(t, publish(settle.Message{}, settle.Message{Key: "odd"}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), name)
 		there += 2
 		assert.Equal(t, there, One[int](t, db, "SELECT count(*) FROM elsewhere"), "%s, without Reroutes", name)
 	}
 }
 
-// steps counts the batched statements of a transaction.
-type steps struct {
+// stepCounter counts the batched statements of a transaction.
+type stepCounter struct {
 	engine.Execer
 	n int
 }
 
-func (s *steps) Batch(ctx context.Context, all []engine.Step) error {
+func (s *stepCounter) Batch(ctx context.Context, all []engine.Step) error {
 	s.n += len(all)
 	return s.Execer.Batch(ctx, all)
 }
 
-// publishesPlainly checks that PublishIn runs only one statement if the table cannot reject rows.
+// publishesWithOneStatement checks that PublishIn runs only one statement if the table cannot reject rows.
 // After a rejecting trigger is added, at most one transaction may be aborted.
-func publishesPlainly(t *testing.T, db *engine.Database, begin Begin) {
+func publishesWithOneStatement(t *testing.T, db *engine.Database, begin Begin) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	tx, commit := begin(t)
-	counted := &steps{Execer: tx}
+	counted := &stepCounter{Execer: tx}
 	for n := range 3 {
 		require.NoError(t, q.PublishIn(t.Context(), counted, settle.Message{Key: "k", Priority: 1, Headers: settle.Headers{"a": "b"}}))
 		assert.Equal(t, n+1, counted.n)
