@@ -21,7 +21,8 @@ import (
 
 // This file tests the cancellation of waiting and running messages.
 
-// assertCancelled checks that a cancelled message has ended, and that its unique key can be used again.
+// assertCancelled checks that a cancelled message has ended, and that its unique key can be used
+// again.
 func assertCancelled(t *testing.T, q *engine.Queue, id string, key settle.Unique) {
 	t.Helper()
 	m, err := q.Get(t.Context(), id)
@@ -112,8 +113,8 @@ func cancelInFlight(t *testing.T, db *engine.Database, table sqlq.Table, kept bo
 			}
 			if !kept { // the settlement detects that the row is gone
 				assert.ErrorIs(t, Settle(c, one.d, v), settle.ErrCancelled, "%v", v)
-				// The settlement sends no notice. The consumer's periodic check may have sent one, but
-				// only for a row that was in flight for half a second.
+				// The settlement sends no notice. The consumer's periodic check may have sent one,
+				// but only for a row that was in flight for half a second.
 				if kinds := n.kinds(one.d); len(kinds) > 0 {
 					assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, kinds)
 					assert.GreaterOrEqual(t, time.Since(began), 500*time.Millisecond)
@@ -216,9 +217,9 @@ func (l *outcomeCounter) Settled(_ context.Context, s settle.Settled) {
 	}
 }
 
-// cancelEndsHandlerContext cancels a running message, from this process and from another. The handler's
-// context must end with ErrCancelled. The message must be dropped, although its retry exceeds
-// MaxAttempts, and the next message of its lane must run.
+// cancelEndsHandlerContext cancels a running message, from this process and from another. The
+// handler's context must end with ErrCancelled. The message must be dropped, although its retry
+// exceeds MaxAttempts, and the next message of its lane must run.
 func cancelEndsHandlerContext(t *testing.T, db *engine.Database, table sqlq.Table) {
 	if Leased(table) {
 		table.Form = sqlq.Lease{For: 6 * time.Second}
@@ -343,8 +344,8 @@ func poolSize(db *engine.Database) int {
 	return db.Room.Most()
 }
 
-// cancelInFIFO checks cancellation in a FIFO queue. The next message of a key must not start while the
-// previous one is running, and a cancelled waiting message is skipped.
+// cancelInFIFO checks cancellation in a FIFO queue. The next message of a key must not start while
+// the previous one is running, and a cancelled waiting message is skipped.
 func cancelInFIFO(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.FIFO = true

@@ -16,8 +16,8 @@ import (
 // LongLease returns a standard table whose lease is not renewed during a test.
 func LongLease() sqlq.Table { return In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Hour}) }
 
-// CancelBeforeRenewal cancels one of two running jobs of a [LongLease] queue from another process, under
-// Handle and under each further way to register a handler.
+// CancelBeforeRenewal cancels one of two running jobs of a [LongLease] queue from another process,
+// under Handle and under each further way to register a handler.
 func CancelBeforeRenewal(t *testing.T, q *engine.Queue, ways ...func(*settle.Runtime, settle.Handler, settle.Options)) {
 	require.NoError(t, q.CreateTable(t.Context()))
 	for _, register := range append(ways, func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(q, h, o) }) {

@@ -14,8 +14,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// depthWithManyPriorities checks that Depth counts each row once. The table has more priorities than Depth
-// scans individually, rows with a NULL priority, and rows with a NULL due time.
+// depthWithManyPriorities checks that Depth counts each row once. The table has more priorities
+// than Depth scans individually, rows with a NULL priority, and rows with a NULL due time.
 func depthWithManyPriorities(t *testing.T, db *engine.Database) {
 	const levels = 20
 	table := sqlq.Standard("jobs", "main")

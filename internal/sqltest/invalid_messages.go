@@ -59,7 +59,7 @@ func Unkept(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string
 	return good
 }
 
-// Grows checks that a publisher rejects m permanently, and accepts it after grow has widened the
+// Grows checks that a publisher rejects m permanently, and accepts it after grow has changed the
 // column.
 func Grows(t *testing.T, publish func(context.Context, ...settle.Message) error, m settle.Message, grow func()) {
 	t.Helper()

@@ -243,8 +243,8 @@ func changesInTransaction(t *testing.T, db *engine.Database, table sqlq.Table) {
 	assert.Error(t, q.CancelIn(t.Context(), nil, b.ID))
 }
 
-// listsInPages pages through a queue whose rows are separated by more rows of another queue than one call
-// of List scans.
+// listsInPages pages through a queue whose rows are separated by more rows of another queue than
+// one call of List scans.
 func listsInPages(t *testing.T, db *engine.Database) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	other := Create(t, db, sqlq.Standard("jobs", "other"))

@@ -160,8 +160,8 @@ func Statements(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, ";\n"), ";\n\n")
 }
 
-// Held compares migrations with the files in dir. The numbered files hold the released Up and Down, and
-// resumable.sql holds what tools run. -update writes new numbered files and resumable.sql.
+// Held compares migrations with the files in dir. The numbered files hold the released Up and Down,
+// and resumable.sql holds what tools run. -update writes new numbered files and resumable.sql.
 func Held(t *testing.T, dir string, all sqlq.Migrations) {
 	var plain sqlq.Migrations
 	var resumable strings.Builder

@@ -41,8 +41,8 @@ var Within = map[string]func(*testing.T, *engine.Database, Begin){
 	"a table that refuses none": publishesWithOneStatement,
 }
 
-// isolatesRejectedMessages checks that a message that the server rejects fails with a permanent error,
-// without affecting the other messages or the caller's transaction.
+// isolatesRejectedMessages checks that a message that the server rejects fails with a permanent
+// error, without affecting the other messages or the caller's transaction.
 func isolatesRejectedMessages(t *testing.T, db *engine.Database, begin Begin) {
 	table := sqlq.Standard("jobs", "main")
 	table.IDType = "varchar(40)"
@@ -187,8 +187,8 @@ func (s *stepCounter) Batch(ctx context.Context, all []engine.Step) error {
 	return s.Execer.Batch(ctx, all)
 }
 
-// publishesWithOneStatement checks that PublishIn runs only one statement if the table cannot reject rows.
-// After a rejecting trigger is added, at most one transaction may be aborted.
+// publishesWithOneStatement checks that PublishIn runs only one statement if the table cannot
+// reject rows. After a rejecting trigger is added, at most one transaction may be aborted.
 func publishesWithOneStatement(t *testing.T, db *engine.Database, begin Begin) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	tx, commit := begin(t)

@@ -132,7 +132,8 @@ func (h observedSource) Open(ctx context.Context, r settle.Registration) (settle
 	return h.Source.Open(ctx, r)
 }
 
-// ServeAcked runs a handler that acknowledges all rows, until the returned function is called or the test ends.
+// ServeAcked runs a handler that acknowledges all rows, until the returned function is called or
+// the test ends.
 func ServeAcked(t testing.TB, q settle.Source, workers int) (w *Watch, stop func() error) {
 	t.Helper()
 	w = &Watch{}

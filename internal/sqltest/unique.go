@@ -18,7 +18,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// publishUnique publishes a message with a unique key. It reports false if the message is a duplicate.
+// publishUnique publishes a message with a unique key. It reports false if the message is a
+// duplicate.
 func publishUnique(t testing.TB, p settle.Publisher, u settle.Unique) bool {
 	t.Helper()
 	u.Tell = true
@@ -60,8 +61,8 @@ func OneOfMany(t testing.TB, publish func() error) {
 	assert.Equal(t, 1, taken)
 }
 
-// isMySQLLockTimeout reports whether err is MySQL's lock wait timeout. The timeout is one second, which
-// the first publisher's commit can exceed on a busy machine.
+// isMySQLLockTimeout reports whether err is MySQL's lock wait timeout. The timeout is one second,
+// which the first publisher's commit can exceed on a busy machine.
 func isMySQLLockTimeout(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "Lock wait timeout exceeded")
 }
@@ -230,8 +231,8 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 	})
 }
 
-// uniqueKeyLifetime checks that a unique key is held while its message is waiting or in flight, and is released
-// when the message is acked, dropped or dead-lettered.
+// uniqueKeyLifetime checks that a unique key is held while its message is waiting or in flight, and
+// is released when the message is acked, dropped or dead-lettered.
 func uniqueKeyLifetime(t *testing.T, db *engine.Database, table sqlq.Table, dead string) {
 	q := Create(t, db, table)
 	r := settle.Registration{}

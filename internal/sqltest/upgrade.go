@@ -119,7 +119,8 @@ func (w *upgradeWorkload) next(publishing context.Context) bool {
 	}
 }
 
-// recordAttempt records an attempt, which must not have run before, and reports whether to ack the message.
+// recordAttempt records an attempt, which must not have run before, and reports whether to ack the
+// message.
 func (w *upgradeWorkload) recordAttempt(body string, attempt int) (done bool) {
 	_, twice := w.handled.LoadOrStore(fmt.Sprintf("%s attempt %d", body, attempt), true)
 	assert.False(w.t, twice, "%s was handled twice in attempt %d", body, attempt)
