@@ -80,14 +80,8 @@ func TestTablesThatAreRefused(t *testing.T) {
 			t.Run(c.name, func(t *testing.T) {
 				db := fresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, ownDDL)
-				if c.before != "" {
-					sqltest.Exec(t, &db.db, c.before)
-				}
-				table := ownTable()
-				c.change(&table)
-				err := sqltest.Refusal(t, db.Queue(table), settle.Registration{})
-				assert.Equal(t, c.setting, err.Setting, "%v", err)
-				assert.ErrorContains(t, err, c.says)
+				invalid := sqltest.InvalidTableCase{SetupSQL: c.before, Change: c.change, Setting: c.setting, Message: c.says}
+				invalid.Check(t, &db.db, ownTable())
 			})
 		})
 	}
@@ -96,15 +90,8 @@ func TestTablesThatAreRefused(t *testing.T) {
 func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
-		q = h.open(t, Options{MaxConns: 8}).Queue(q.Table())
-		if sqltest.Leased(q.Table()) { // a lease keeps no connection
-			sqltest.Open(t, q, settle.Registration{Workers: 5})
-			return
-		}
-		e := sqltest.Refusal(t, q, settle.Registration{Workers: 8})
-		assert.Equal(t, "Workers", e.Setting)
-		assert.ErrorContains(t, e, "10")
-		sqltest.Open(t, q, settle.Registration{Workers: 6})
+		small := h.open(t, Options{MaxConns: 8})
+		sqltest.CheckPoolTooSmall(t, small.Queue(q.Table()).Queue, 5, "10")
 	})
 }
 

@@ -1,7 +1,6 @@
 package mysql
 
 import (
-	"context"
 	"database/sql"
 	"strings"
 	"testing"
@@ -14,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func TestDSN_NeverLeaksThePassword(t *testing.T) {
@@ -117,18 +117,9 @@ func TestServer_IsTheFirstHostOfTheDSN(t *testing.T) {
 		"u@tcp(a.test)/app":            {Address: "a.test", Port: 3306},
 		"u@unix(/run/mysqld.sock)/app": {Address: "/run/mysqld.sock"},
 	} {
-		var seen settle.Server
-		db, err := Open(dsn, Options{Middleware: []settle.PublishMiddleware{func(settle.PublishFunc) settle.PublishFunc {
-			return func(ctx context.Context, _ settle.Place, _ []settle.Message) error {
-				seen = settle.ServerFrom(ctx)
-				return nil // nothing is dialled
-			}
-		}}})
-		require.NoError(t, err)
-		q := db.Queue(sqlq.Standard("jobs", "main"))
-		assert.Equal(t, want, q.Server())
-		require.NoError(t, q.Publish(t.Context(), settle.Message{}))
-		assert.Equal(t, want, seen)
-		require.NoError(t, db.Close())
+		sqltest.CheckServerAddress(t, want, func(m settle.PublishMiddleware) *engine.Queue {
+			db := openDSN(t, dsn, Options{Middleware: []settle.PublishMiddleware{m}})
+			return db.Queue(sqlq.Standard("jobs", "main")).Queue
+		})
 	}
 }

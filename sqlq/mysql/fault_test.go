@@ -32,12 +32,6 @@ func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int))
 	sqltest.AckedOnce(t, &db.db, rows)
 }
 
-// reach waits until so many handlers have returned.
-func reach(t *testing.T, done func() int, n int) {
-	t.Helper()
-	require.Eventually(t, func() bool { return done() >= n }, deadline, time.Millisecond)
-}
-
 // through opens the queue over a network that can fail.
 func through(t *testing.T, h home, q *Queue) (*Queue, *faults.Line) {
 	t.Helper()
@@ -49,12 +43,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		theirs, line := through(t, h, q)
-		work(t, db, theirs, 400, func(done func() int) {
-			for i := range 4 {
-				reach(t, done, 60*(i+1))
-				line.Sever()
-			}
-		})
+		work(t, db, theirs, 400, sqltest.SeverRepeatedly(t, line, 4, 60))
 	}, sqltest.EndSoon)
 }
 
@@ -77,7 +66,7 @@ func TestTheServerIsRestarted(t *testing.T) {
 					db := fresh(t, s, Options{})
 					q := newQueue(t, db, sqltest.KillTable(f))
 					work(t, db, q, 400, func(done func() int) {
-						reach(t, done, 150)
+						sqltest.WaitForHandled(t, done, 150)
 						again(t, s)
 					})
 				})
@@ -92,15 +81,7 @@ func TestTheAddressMoves(t *testing.T) {
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
 		theirs, line := through(t, h, q)
-		work(t, db, theirs, 300, func(done func() int) {
-			for i := range 2 {
-				reach(t, done, 60*(i+1))
-				line.Refuse()
-				line.Sever()
-				time.Sleep(200 * time.Millisecond)
-				line.Restore()
-			}
-		})
+		work(t, db, theirs, 300, sqltest.FailOverTwice(t, line, 60))
 	}, sqltest.EndSoon)
 }
 
@@ -110,7 +91,7 @@ func TestConnectionsAreKilled(t *testing.T) {
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		work(t, db, q, 400, func(done func() int) {
 			for i := range 4 {
-				reach(t, done, 60*(i+1))
+				sqltest.WaitForHandled(t, done, 60*(i+1))
 				require.NoError(t, sever(t.Context(), &db.db, ""))
 			}
 		})
@@ -125,7 +106,7 @@ func TestStatementsTimeOut(t *testing.T) {
 		setting, value := "lock_wait_timeout", "1"
 		theirs := openDSN(t, with(with(h.dsn, setting, value), "innodb_lock_wait_timeout", "1"), Options{}).Queue(q.Table())
 		work(t, db, theirs, 300, func(done func() int) {
-			reach(t, done, 100)
+			sqltest.WaitForHandled(t, done, 100)
 			conn, err := db.SQL().Conn(t.Context())
 			require.NoError(t, err)
 			defer conn.Close()
@@ -178,7 +159,7 @@ func TestTheServerTakesNoWritesForAWhile(t *testing.T) {
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 			handleKilled(theirs)(rt, func(*settle.Delivery) { done.Add(1) }, settle.Options{Workers: 4, MaxAttempts: 1000, DeadLetter: "main.dead"})
 		})
-		reach(t, func() int { return int(done.Load()) }, 50)
+		sqltest.WaitForHandled(t, func() int { return int(done.Load()) }, 50)
 		grant("REVOKE UPDATE, DELETE", "FROM") // read_only is the whole server's: this is the same for one user
 		time.Sleep(300 * time.Millisecond)
 		grant("GRANT UPDATE, DELETE", "TO")

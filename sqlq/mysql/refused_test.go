@@ -1,7 +1,6 @@
 package mysql
 
 import (
-	"context"
 	"database/sql"
 	"fmt"
 	"testing"
@@ -122,12 +121,7 @@ func TestRefusedClaimsWithTransactions(t *testing.T) {
 	t.Parallel()
 	o := sqltest.Obstacle{Make: raising(counts, signal), Cure: []string{cured}}
 	eachWriting(t, func(t *testing.T, db *DB, q *Queue) {
-		o.StandsBeforeTx(t, &db.db, q.Queue, func(rt *settle.Runtime, told func(*settle.Delivery)) {
-			HandleTx(rt, q, func(_ context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome {
-				told(d)
-				return settle.Ack()
-			}, settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: "main.dead"})
-		})
+		sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Workers: 2})
 	})
 }
 

@@ -53,25 +53,14 @@ func TestOddRows(t *testing.T) {
 						sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TABLE own (id INT AUTO_INCREMENT PRIMARY KEY, body BLOB, try %s, due DATETIME(6), until DATETIME(6), head TEXT, k INT, KEY (due))", c.try))
 						sqltest.Exec(t, &db.db, "INSERT INTO own (body, try, due, head, k) VALUES ("+c.values+"), ('good', 1, UTC_TIMESTAMP(6), NULL, NULL), ('never', 1, '9999-12-31', NULL, NULL)")
 						q := db.Queue(sqltest.In(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until", Headers: "head", Key: "k"}, f))
-						consumer := sqltest.Open(t, q, settle.Registration{Workers: 3})
-						seen := map[string]*settle.Delivery{}
-						for range 2 {
-							d := sqltest.Receive(t, consumer, 1)[0]
-							seen[string(d.Body)] = d
+						want := sqltest.UnusualRow{
+							Body:              c.body,
+							Attempt:           c.attempt,
+							NextAttempt:       c.next,
+							Tolerance:         1,
+							UnreadableHeaders: strings.HasPrefix(c.name, "headers that are"),
 						}
-						d := seen[c.body]
-						require.NotNil(t, d)
-						require.NotNil(t, seen["good"])
-						// A claim that counts cannot count beyond what the column holds.
-						assert.InDelta(t, c.attempt, d.Attempt, 1)
-						first := d.Attempt
-						require.NoError(t, sqltest.Settle(consumer, d, retry))
-						require.NoError(t, sqltest.Settle(consumer, seen["good"], ack))
-						d = sqltest.Receive(t, consumer, 1)[0]
-						assert.Equal(t, c.body, string(d.Body))
-						assert.InDelta(t, c.next, d.Attempt, 1)
-						assert.GreaterOrEqual(t, d.Attempt, first)
-						require.NoError(t, sqltest.Settle(consumer, d, ack))
+						want.Check(t, q, settle.Registration{Workers: 3})
 						assert.Equal(t, "never", sqltest.One[string](t, &db.db, "SELECT CAST(body AS CHAR) FROM own"))
 					})
 				}

@@ -417,3 +417,12 @@ func TestNamesOfLocksStay(t *testing.T) {
 		}
 	})
 }
+
+// sharedTx adapts HandleTx on q to the shared tests.
+func sharedTx(q *Queue) sqltest.HandleInTx {
+	return func(rt *settle.Runtime, h sqltest.TxHandler, o settle.Options) {
+		HandleTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+			return h(ctx, Tx(tx), d)
+		}, o)
+	}
+}

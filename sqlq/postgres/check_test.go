@@ -74,14 +74,8 @@ func TestTablesThatAreRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			db := fresh(t, Options{})
 			sqltest.Exec(t, &db.db, ownDDL)
-			if c.before != "" {
-				sqltest.Exec(t, &db.db, c.before)
-			}
-			table := ownTable()
-			c.change(&table)
-			err := sqltest.Refusal(t, db.Queue(table), settle.Registration{})
-			assert.Equal(t, c.setting, err.Setting, "%v", err)
-			assert.ErrorContains(t, err, c.says)
+			invalid := sqltest.InvalidTableCase{SetupSQL: c.before, Change: c.change, Setting: c.setting, Message: c.says}
+			invalid.Check(t, &db.db, ownTable())
 		})
 	}
 }
@@ -90,15 +84,7 @@ func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		small := openURL(t, db.Pool().Config().ConnString(), Options{MaxConns: 8})
-		q = small.Queue(q.Table())
-		if sqltest.Leased(q.Table()) { // a lease keeps no connection
-			sqltest.Open(t, q, settle.Registration{Workers: 500})
-			return
-		}
-		e := sqltest.Refusal(t, q, settle.Registration{Workers: 8})
-		assert.Equal(t, "Workers", e.Setting)
-		assert.ErrorContains(t, e, "raise the pool size to 10 connections or more")
-		sqltest.Open(t, q, settle.Registration{Workers: 6})
+		sqltest.CheckPoolTooSmall(t, small.Queue(q.Table()).Queue, 500, "raise the pool size to 10 connections or more")
 	})
 }
 

@@ -122,12 +122,8 @@ func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 	t.Parallel()
 	for _, f := range forms() {
 		db := fresh(t, Options{})
-		for _, name := range []string{"jobs", "dead"} {
-			sqltest.Exec(t, &db.db, "CREATE TABLE "+name+" "+fmt.Sprintf(deadDDL, "bigint GENERATED ALWAYS AS IDENTITY")+", amount int, twice int GENERATED ALWAYS AS (amount * 2) STORED)")
-		}
-		sqltest.Exec(t, &db.db, "INSERT INTO jobs (payload, amount) VALUES ('x', 7)")
-		c := sqltest.Open(t, db.Queue(plainTable(f)), settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
-		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], toDead))
+		columns := fmt.Sprintf(deadDDL, "bigint GENERATED ALWAYS AS IDENTITY") + ", amount int, twice int GENERATED ALWAYS AS (amount * 2) STORED)"
+		sqltest.DeadLetterCustomRow(t, db.Queue(plainTable(f)).Queue, columns)
 		assert.Equal(t, "x 7 14 2", sqltest.One[string](t, &db.db, "SELECT concat_ws(' ', payload, amount, twice, attempt) FROM dead"), "%T", f)
 	}
 }
@@ -144,13 +140,7 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := fresh(t, Options{})
-			sqltest.Exec(t, &db.db, "CREATE TABLE jobs "+c.jobs)
-			if c.dead != "" {
-				sqltest.Exec(t, &db.db, "CREATE TABLE dead "+c.dead)
-			}
-			err := sqltest.Refusal(t, db.Queue(plainTable(sqlq.Lease{})), settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
-			assert.Equal(t, "DeadLetter", err.Setting)
-			assert.ErrorContains(t, err, c.says)
+			sqltest.CheckInvalidDeadTable(t, db.Queue(plainTable(sqlq.Lease{})).Queue, c.jobs, c.dead, c.says)
 		})
 	}
 }

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"context"
 	"net/url"
 	"regexp"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func quoteValue(s string) string {
@@ -106,18 +106,9 @@ func TestServer_IsTheFirstHostOfTheDSN(t *testing.T) {
 		"postgres://a.test:6432,b.test/app": {Address: "a.test", Port: 6432},
 		"host=/run/postgresql port=5432":    {Address: "/run/postgresql/.s.PGSQL.5432"},
 	} {
-		var seen settle.Server
-		db, err := Open(dsn, Options{Middleware: []settle.PublishMiddleware{func(settle.PublishFunc) settle.PublishFunc {
-			return func(ctx context.Context, _ settle.Place, _ []settle.Message) error {
-				seen = settle.ServerFrom(ctx)
-				return nil // nothing is dialled
-			}
-		}}})
-		require.NoError(t, err)
-		q := db.Queue(sqlq.Standard("jobs", "main"))
-		assert.Equal(t, want, q.Server())
-		require.NoError(t, q.Publish(t.Context(), settle.Message{}))
-		assert.Equal(t, want, seen)
-		require.NoError(t, db.Close())
+		sqltest.CheckServerAddress(t, want, func(m settle.PublishMiddleware) *engine.Queue {
+			db := openURL(t, dsn, Options{Middleware: []settle.PublishMiddleware{m}})
+			return db.Queue(sqlq.Standard("jobs", "main")).Queue
+		})
 	}
 }

@@ -34,12 +34,6 @@ func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int))
 	sqltest.AckedOnce(t, &db.db, rows)
 }
 
-// reach waits until so many handlers have returned.
-func reach(t *testing.T, done func() int, n int) {
-	t.Helper()
-	require.Eventually(t, func() bool { return done() >= n }, deadline, time.Millisecond)
-}
-
 // through opens the queue over a network that can fail.
 func through(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
 	Sever() int
@@ -58,12 +52,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 	cuts := many(2, 8)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := through(t, db, q)
-		work(t, db, theirs, 100*(cuts+2), func(done func() int) {
-			for i := range cuts {
-				reach(t, done, 100*(i+1))
-				line.Sever()
-			}
-		})
+		work(t, db, theirs, 100*(cuts+2), sqltest.SeverRepeatedly(t, line, cuts, 100))
 	})
 }
 
@@ -74,12 +63,12 @@ func TestTheNetworkIsPartedForAWhile(t *testing.T) {
 		theirs, line := through(t, db, q)
 		work(t, db, theirs, 500, func(done func() int) {
 			for i := range 2 {
-				reach(t, done, 100*(i+1))
+				sqltest.WaitForHandled(t, done, 100*(i+1))
 				line.Blackhole()
 				time.Sleep(2 * time.Second) // as long as the leases hold, and longer
 				line.Restore()
 			}
-			reach(t, done, 300)
+			sqltest.WaitForHandled(t, done, 300)
 			line.Blackhole()
 			line.Refuse()
 			line.Sever() // what was on its way is gone for good
@@ -96,7 +85,7 @@ func TestBackendsAreTerminated(t *testing.T) {
 		theirs := openURL(t, with(db.Pool().Config().ConnString(), "application_name", victim), Options{}).Queue(q.Table())
 		work(t, db, theirs, 100*(cuts+2), func(done func() int) {
 			for i := range cuts {
-				reach(t, done, 100*(i+1))
+				sqltest.WaitForHandled(t, done, 100*(i+1))
 				sqltest.Exec(t, &db.db, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = $1", victim)
 			}
 		})
@@ -108,7 +97,7 @@ func TestStatementsTimeOut(t *testing.T) {
 		theirs := openURL(t, with(db.Pool().Config().ConnString(), "statement_timeout", "150"), Options{}).Queue(q.Table())
 		work(t, db, theirs, 300, func(done func() int) {
 			for i := range 2 {
-				reach(t, done, 100*(i+1))
+				sqltest.WaitForHandled(t, done, 100*(i+1))
 				// Whoever keeps the table locked has every statement on it time out.
 				tx, err := db.Pool().Begin(t.Context())
 				require.NoError(t, err)
@@ -171,7 +160,7 @@ func TestTheServerIsRestarted(t *testing.T) {
 				db := newHome(t, services.PostgresFault).open(t, Options{MaxConns: 20})
 				q := newQueue(t, db, sqltest.KillTable(f))
 				work(t, db, q, 600, func(done func() int) {
-					reach(t, done, 200)
+					sqltest.WaitForHandled(t, done, 200)
 					if how == "restart" {
 						services.Restart(t, services.PostgresFault)
 					} else {
@@ -189,14 +178,6 @@ func TestTheAddressMoves(t *testing.T) {
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := through(t, db, q)
-		work(t, db, theirs, 400, func(done func() int) {
-			for i := range 2 {
-				reach(t, done, 100*(i+1))
-				line.Refuse()
-				line.Sever()
-				time.Sleep(200 * time.Millisecond)
-				line.Restore()
-			}
-		})
+		work(t, db, theirs, 400, sqltest.FailOverTwice(t, line, 100))
 	})
 }

@@ -14,19 +14,13 @@ import (
 // A message that is retried for ever on a table that cannot put it off keeps no connection, and nobody waiting.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	t.Parallel()
-	plain := func(q *Queue) func(*settle.Runtime, func(*settle.Delivery) settle.Outcome) {
-		return func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
-			rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Workers: 1})
-		}
+	plain := func(q *Queue) sqltest.Register {
+		return func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(q, h, o) }
 	}
-	inTx := func(q *Queue) func(*settle.Runtime, func(*settle.Delivery) settle.Outcome) {
-		return func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
-			HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Workers: 1})
-		}
-	}
+	inTx := func(q *Queue) sqltest.Register { return sharedTx(q, HandleTx).WithoutTx }
 	for name, c := range map[string]struct {
 		form   sqlq.Form
-		handle func(*Queue) func(*settle.Runtime, func(*settle.Delivery) settle.Outcome)
+		handle func(*Queue) sqltest.Register
 	}{
 		"row lock":                         {sqlq.RowLock{}, plain},
 		"row lock with a transaction":      {sqlq.RowLock{}, inTx},
@@ -37,7 +31,7 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			q := newQueue(t, fresh(t, Options{}), sqltest.Untimed(c.form))
-			sqltest.Paced(t, q, c.handle(q))
+			sqltest.CheckRetryPacing(t, q, c.handle(q), settle.Options{Workers: 1})
 		})
 	}
 }

@@ -1,11 +1,9 @@
 package postgres
 
 import (
-	"context"
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
@@ -162,12 +160,7 @@ func TestRefusedClaimsWithTransactions(t *testing.T) {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
-				o.StandsBeforeTx(t, &db.db, q.Queue, func(rt *settle.Runtime, told func(*settle.Delivery)) {
-					HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome {
-						told(d)
-						return settle.Ack()
-					}, settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: "main.dead"})
-				})
+				sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q, HandleTx), settle.Options{Workers: 2})
 			})
 		})
 	}

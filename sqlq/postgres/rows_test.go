@@ -61,27 +61,14 @@ func TestOddRows(t *testing.T) {
 				db := fresh(t, Options{})
 				q := own(t, db, fmt.Sprintf(oddDDL, c.try), f)
 				sqltest.Exec(t, &db.db, "INSERT INTO own (body, try, due, head, key) VALUES ("+c.values+"), ('good', 1, now(), NULL, NULL), ('never', 1, 'infinity', NULL, NULL)")
-				consumer := sqltest.Open(t, q, settle.Registration{Workers: 3})
-				seen := map[string]*settle.Delivery{}
-				for range 2 {
-					d := sqltest.Receive(t, consumer, 1)[0]
-					seen[d.ID] = d
+				want := sqltest.UnusualRow{
+					Body:              c.body,
+					Attempt:           c.attempt,
+					NextAttempt:       c.next,
+					Tolerance:         1,
+					UnreadableHeaders: strings.HasPrefix(c.name, "headers that are"),
 				}
-				d := seen["1"]
-				require.NotNil(t, d)
-				assert.Equal(t, c.body, string(d.Body))
-				// A claim that counts cannot count beyond what the column holds.
-				assert.InDelta(t, c.attempt, d.Attempt, 1)
-				assert.Equal(t, strings.HasPrefix(c.name, "headers that are"), d.Headers.Get(sqlq.HeaderUnreadable) != "")
-				delete(d.Headers, sqlq.HeaderUnreadable)
-				assert.Empty(t, d.Headers)
-				assert.Equal(t, "good", string(seen["2"].Body))
-				require.NoError(t, sqltest.Settle(consumer, d, retry), "it can be settled")
-				again := sqltest.Receive(t, consumer, 1)[0]
-				assert.InDelta(t, c.next, again.Attempt, 1, "and counts on")
-				assert.GreaterOrEqual(t, again.Attempt, d.Attempt)
-				require.NoError(t, sqltest.Settle(consumer, again, ack))
-				require.NoError(t, sqltest.Settle(consumer, seen["2"], ack))
+				want.Check(t, q, settle.Registration{Workers: 3})
 				assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
 			})
 		}
@@ -113,17 +100,7 @@ func TestIDsOfEveryType(t *testing.T) {
 				sqltest.Exec(t, &db.db, "CREATE TABLE own (id "+c.ddl+", body text, lock timestamptz, try int, due timestamptz DEFAULT now())")
 				sqltest.Exec(t, &db.db, "INSERT INTO own (id, body) VALUES ("+c.id+", 'x')")
 				table := sqltest.In(sqlq.Table{Name: "own", ID: "id", Payload: "body", LockedUntil: "lock", Attempt: "try", RetryAfter: "due"}, f)
-				consumer := sqltest.Open(t, db.Queue(table), settle.Registration{})
-				for attempt := 1; attempt <= 2; attempt++ {
-					d := sqltest.Receive(t, consumer, 1)[0]
-					assert.Equal(t, c.text, d.ID)
-					assert.Equal(t, attempt, d.Attempt)
-					var row sqlq.Row
-					require.True(t, d.As(&row))
-					assert.Equal(t, c.is, row.ID)
-					require.NoError(t, sqltest.Settle(consumer, d, []settle.Verdict{retry, ack}[attempt-1]))
-				}
-				assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
+				sqltest.CheckIDType(t, db.Queue(table).Queue, c.text, c.is, retry, ack)
 			})
 		}
 	}

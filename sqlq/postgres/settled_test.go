@@ -58,10 +58,7 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 	})
 	t.Run("a transaction", func(t *testing.T) {
 		eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-			register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
-				HandleTx(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
-			}
-			sqltest.AroundReferred(t, &db.db, q.Queue, register, settle.Options{Workers: 8}, true)
+			sqltest.AroundReferred(t, &db.db, q.Queue, sharedTx(q, HandleTx).WithoutTx, settle.Options{Workers: 8}, true)
 		})
 	})
 }

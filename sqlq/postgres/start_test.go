@@ -364,9 +364,7 @@ func TestAnIndexIsFoundOnATableThatWasNeverAnalysed(t *testing.T) {
 			c.change(&table)
 			q := newQueue(t, db, table)
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = off); INSERT INTO jobs (queue, msg_key, payload) SELECT 'main', i::text, '' FROM generate_series(1, 100) AS i")
-			assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
-			sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
-			assert.NotEmpty(t, sqltest.Weakened(t, q, settle.Options{}), "one that is missing is named")
+			sqltest.CheckClaimIndexWarning(t, q.Queue)
 		})
 	}
 }

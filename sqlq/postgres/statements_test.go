@@ -128,13 +128,7 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due) VALUES ('y', now())")
 	const claim = "UPDATE own SET lock = now() + CAST(:lease AS bigint) * interval '1 microsecond' RETURNING "
-	table := ownTable()
-	table.Statements.Claim = claim + "id, CAST(body AS bytea), CAST(2 AS bigint), lock, CAST(0 AS bigint)"
-	_, err := sqltest.Open(t, db.Queue(table), settle.Registration{}).Receive(t.Context(), make([]*settle.Delivery, 1))
-	require.ErrorContains(t, err, ":limit was 1")
-	table.Statements.Claim = claim + "id, body"
-	require.ErrorContains(t, sqltest.Refusal(t, db.Queue(table), settle.Registration{}), "returns 2 columns, expected 5")
-	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own WHERE lock IS NULL"))
+	sqltest.CheckInvalidCustomClaim(t, &db.db, ownTable(), claim, "id, CAST(body AS bytea), CAST(2 AS bigint), lock, CAST(0 AS bigint)")
 }
 
 // A row that the database refuses to the user's claim keeps no other: those before it come, then it is put off and named.

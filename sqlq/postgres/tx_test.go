@@ -286,28 +286,9 @@ func TestALeaseIsRenewedDuringATransaction(t *testing.T) {
 func TestADrainTakesTheTransactionAway(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
-		sqltest.Publish(t, q, "a")
-		started, goOn, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-		rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 50 * time.Millisecond}
-		handle(rt, q, func(_ context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			_, err := tx.Exec(context.Background(), "INSERT INTO ledger VALUES ('early')")
-			assert.NoError(t, err)
-			close(started)
-			<-goOn
-			_, err = tx.Exec(context.Background(), "INSERT INTO ledger VALUES ('late')")
-			ended <- err
-			return settle.Ack()
-		}, settle.Options{})
-		ctx, cancel := context.WithCancel(t.Context())
-		ran := make(chan error, 1)
-		go func() { ran <- rt.Run(ctx) }()
-		<-started
-		cancel()
-		var drain *settle.DrainError
-		require.ErrorAs(t, <-ran, &drain)
-		sqltest.Eventually(t, &db.db, "1 free", "SELECT attempt || CASE WHEN "+isHeld(q)+" THEN ' held' ELSE ' free' END FROM jobs")
-		close(goOn)
-		require.Error(t, <-ended)
+		_ = sqltest.CheckDrainRollsBack(t, q, sharedTx(q, handle), settle.Options{}, func() {
+			sqltest.Eventually(t, &db.db, "1 free", "SELECT attempt || CASE WHEN "+isHeld(q)+" THEN ' held' ELSE ' free' END FROM jobs")
+		})
 		assert.Empty(t, sqltest.One[string](t, &db.db, entries))
 	})
 }
@@ -324,19 +305,12 @@ func isHeld(q *Queue) string {
 func TestPublishInTheHandlersTransaction(t *testing.T) {
 	t.Parallel()
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
-		sqltest.Publish(t, q, "a")
-		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			if err := publishTx(ctx, q, tx, settle.Message{Body: fmt.Appendf(nil, "of attempt %d", d.Attempt), To: "next"}); err != nil {
-				return settle.DeadLetter(err)
-			}
-			if d.Attempt == 1 {
-				return settle.Retry(nil)
-			}
-			return settle.Ack()
-		}, settle.Options{})
-		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		require.NoError(t, stop())
-		assert.Equal(t, "of attempt 2", sqltest.One[string](t, &db.db, "SELECT string_agg(convert_from(payload, 'UTF8'), ',') FROM jobs WHERE queue = 'next'"))
+		publish := func(ctx context.Context, tx pgx.Tx, msgs ...settle.Message) error {
+			return publishTx(ctx, q, tx, msgs[0])
+		}
+		sqltest.CheckPublishInHandlerTx(t, q.Queue, publish, func(h func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome) func() error {
+			return handle.serve(t, q, h, settle.Options{})
+		})
 	})
 }
 
@@ -344,13 +318,9 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 func TestPastTheCapWithTransactions(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
-		sqltest.Publish(t, q, "a", "b")
-		sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = 9 WHERE payload = 'a'")
-		stop := handle.serve(t, q, write(ackIt), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
-		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		require.NoError(t, stop())
-		assert.Equal(t, "b/1", sqltest.One[string](t, &db.db, entries))
-		assert.Equal(t, "a", sqltest.One[string](t, &db.db, "SELECT convert_from(payload, 'UTF8') FROM jobs"))
+		sqltest.CheckAttemptLimitInTx(t, q.Queue, entries, func(o settle.Options) func() error {
+			return handle.serve(t, q, write(ackIt), o)
+		})
 	})
 }
 
@@ -480,5 +450,14 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 				require.Eventually(t, func() bool { return db.Pool().Stat().AcquiredConns() == 0 }, sqltest.Deadline, time.Millisecond, "a connection is left behind")
 			})
 		})
+	}
+}
+
+// sharedTx adapts handle on q to the shared tests.
+func sharedTx(q *Queue, handle register) sqltest.HandleInTx {
+	return func(rt *settle.Runtime, h sqltest.TxHandler, o settle.Options) {
+		handle(rt, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+			return h(ctx, Tx(tx), d)
+		}, o)
 	}
 }

@@ -50,11 +50,7 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := openFile(t, Options{})
-			sqltest.Exec(t, &db.db, "CREATE TABLE jobs "+c.jobs)
-			sqltest.Exec(t, &db.db, "CREATE TABLE dead "+c.dead)
-			err := sqltest.Refusal(t, db.Queue(plainTable()), settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
-			assert.Equal(t, "DeadLetter", err.Setting)
-			assert.ErrorContains(t, err, c.says)
+			sqltest.CheckInvalidDeadTable(t, db.Queue(plainTable()).Queue, c.jobs, c.dead, c.says)
 		})
 	}
 }
@@ -63,12 +59,8 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	for _, name := range []string{"jobs", "dead"} {
-		sqltest.Exec(t, &db.db, "CREATE TABLE "+name+" "+deadDDL+", amount INTEGER, twice INTEGER GENERATED ALWAYS AS (amount * 2))")
-	}
-	sqltest.Exec(t, &db.db, "INSERT INTO jobs (payload, amount) VALUES ('x', 7)")
-	c := sqltest.Open(t, db.Queue(plainTable()), settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
-	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], bury))
+	columns := deadDDL + ", amount INTEGER, twice INTEGER GENERATED ALWAYS AS (amount * 2))"
+	sqltest.DeadLetterCustomRow(t, db.Queue(plainTable()).Queue, columns)
 	assert.Equal(t, "x 7 14", sqltest.One[string](t, &db.db, "SELECT payload || ' ' || amount || ' ' || twice FROM dead"))
 }
 

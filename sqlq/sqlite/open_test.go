@@ -74,12 +74,8 @@ func TestTablesThatAreRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			sqltest.Exec(t, &db.db, ownDDL)
-			table := ownTable()
-			c.change(&table)
-			q := db.Queue(table)
-			err := sqltest.Refusal(t, q, settle.Registration{})
-			assert.Equal(t, c.setting, err.Setting, "%v", err)
-			assert.ErrorContains(t, err, c.says)
+			invalid := sqltest.InvalidTableCase{Change: c.change, Setting: c.setting, Message: c.says}
+			q := invalid.Check(t, &db.db, ownTable())
 			if !strings.HasPrefix(c.setting, "Statements") && c.setting != "AdvisoryLock.Key" {
 				var config *settle.ConfigError
 				require.ErrorAs(t, q.Publish(t.Context(), settle.Message{}), &config, "Publish says the same")

@@ -1,8 +1,6 @@
 package sqlite
 
 import (
-	"context"
-	"database/sql"
 	"testing"
 	"time"
 
@@ -16,7 +14,5 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqltest.Untimed(sqlq.Lease{}))
-	sqltest.Paced(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
-		HandleTx(rt, q, func(_ context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Timeout: 10 * time.Second})
-	})
+	sqltest.CheckRetryPacing(t, q, sharedTx(q).WithoutTx, settle.Options{Timeout: 10 * time.Second})
 }

@@ -1,8 +1,6 @@
 package sqlite
 
 import (
-	"context"
-	"database/sql"
 	"testing"
 	"time"
 
@@ -93,12 +91,7 @@ func TestRefusedClaimsWithTransactions(t *testing.T) {
 			db := openFile(t, Options{})
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 			o := sqltest.Obstacle{Make: raising(when, "ABORT, 'no'"), Cure: []string{cured}}
-			o.StandsBeforeTx(t, &db.db, q.Queue, func(rt *settle.Runtime, told func(*settle.Delivery)) {
-				HandleTx(rt, q, func(_ context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome {
-					told(d)
-					return settle.Ack()
-				}, settle.Options{Timeout: time.Second, MaxAttempts: 3, DeadLetter: "main.dead"})
-			})
+			sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Timeout: time.Second})
 		})
 	}
 }

@@ -52,24 +52,13 @@ func TestOddRows(t *testing.T) {
 			sqltest.Exec(t, &db.db, fmt.Sprintf("INSERT INTO own (%s) VALUES (%s)", c.columns, c.values))
 			sqltest.Exec(t, &db.db, "INSERT INTO own (body) VALUES ('good')")
 			q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "attempt", RetryAfter: "due", LockedUntil: "lock", Headers: "headers", Key: "key"})
-			consumer := sqltest.Open(t, q, settle.Registration{})
-			seen := map[string]*settle.Delivery{}
-			for range 2 {
-				d := sqltest.Receive(t, consumer, 1)[0]
-				seen[d.ID] = d
+			want := sqltest.UnusualRow{
+				Body:              c.body,
+				Attempt:           c.attempt,
+				NextAttempt:       min(c.attempt+1, math.MaxInt32-1),
+				UnreadableHeaders: strings.HasPrefix(c.name, "headers that are"),
 			}
-			d := seen["1"]
-			assert.Equal(t, c.body, string(d.Body))
-			assert.Equal(t, c.attempt, d.Attempt)
-			assert.Equal(t, strings.HasPrefix(c.name, "headers that are"), d.Headers.Get(sqlq.HeaderUnreadable) != "")
-			delete(d.Headers, sqlq.HeaderUnreadable)
-			assert.Empty(t, d.Headers)
-			assert.Equal(t, "good", string(seen["2"].Body))
-			require.NoError(t, sqltest.Settle(consumer, d, retry), "it can be settled")
-			again := sqltest.Receive(t, consumer, 1)[0]
-			assert.Equal(t, min(c.attempt+1, math.MaxInt32-1), again.Attempt, "and counts on")
-			require.NoError(t, sqltest.Settle(consumer, again, ack))
-			require.NoError(t, sqltest.Settle(consumer, seen["2"], ack))
+			want.Check(t, q, settle.Registration{})
 			assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
 		})
 	}
@@ -108,14 +97,8 @@ func TestIDsOfEveryType(t *testing.T) {
 			db := openFile(t, Options{})
 			sqltest.Exec(t, &db.db, "CREATE TABLE own (id "+c.ddl+", body TEXT, lock INTEGER, attempt INTEGER)")
 			sqltest.Exec(t, &db.db, "INSERT INTO own (id, body) VALUES (?, 'x')", c.id)
-			consumer := sqltest.Open(t, db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", LockedUntil: "lock", Attempt: "attempt"}), settle.Registration{})
-			d := sqltest.Receive(t, consumer, 1)[0]
-			assert.Equal(t, c.text, d.ID)
-			var row sqlq.Row
-			require.True(t, d.As(&row))
-			assert.Equal(t, c.id, row.ID)
-			require.NoError(t, sqltest.Settle(consumer, d, ack))
-			assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
+			q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", LockedUntil: "lock", Attempt: "attempt"})
+			sqltest.CheckIDType(t, q.Queue, c.text, c.id, ack)
 		})
 	}
 }

@@ -66,10 +66,7 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 			t.Parallel()
 			db := withForeignKeys(t)
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
-			register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
-				HandleTx(rt, q, func(ctx context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
-			}
-			sqltest.AroundReferred(t, &db.db, q.Queue, register, settle.Options{Timeout: 10 * time.Second}, true)
+			sqltest.AroundReferred(t, &db.db, q.Queue, sharedTx(q).WithoutTx, settle.Options{Timeout: 10 * time.Second}, true)
 		})
 	}
 }

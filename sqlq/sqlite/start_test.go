@@ -6,10 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -139,9 +137,7 @@ func TestAnIndexIsFoundOnATableThatWasAnalysedWhenItWasSmall(t *testing.T) {
 			q := newQueue(t, db, table)
 			sqltest.Publish(t, q, "a")
 			sqltest.Exec(t, &db.db, "ANALYZE")
-			assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
-			sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
-			assert.NotEmpty(t, sqltest.Weakened(t, q, settle.Options{}), "one that is missing is named")
+			sqltest.CheckClaimIndexWarning(t, q.Queue)
 		})
 	}
 }

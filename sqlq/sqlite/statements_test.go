@@ -90,16 +90,8 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, ownDDL)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body) VALUES ('x'), ('y')")
-	table := ownTable()
-	table.Statements.Claim = "UPDATE own SET lock = :now + :lease RETURNING id, body, 2, lock, 0"
-	c := sqltest.Open(t, db.Queue(table), settle.Registration{})
-	_, err := c.Receive(t.Context(), make([]*settle.Delivery, 1))
-	require.ErrorContains(t, err, ":limit was 1")
-	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own WHERE lock IS NULL"))
-
-	table.Statements.Claim = "UPDATE own SET lock = :now + :lease RETURNING id, body"
-	require.ErrorContains(t, sqltest.Refusal(t, db.Queue(table), settle.Registration{}), "returns 2 columns, expected 5")
-	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own WHERE lock IS NULL"))
+	const claim = "UPDATE own SET lock = :now + :lease RETURNING "
+	sqltest.CheckInvalidCustomClaim(t, &db.db, ownTable(), claim, "id, body, 2, lock, 0")
 }
 
 // A settlement that the database refuses does not keep those beside it from

@@ -261,27 +261,8 @@ func TestARefusedSettlementInATransaction(t *testing.T) {
 func TestADrainTakesTheTransactionAway(t *testing.T) {
 	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
-	sqltest.Publish(t, q, "a")
-	started, goOn, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
-	rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 50 * time.Millisecond}
-	HandleTx(rt, q, func(_ context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-		_, err := tx.Exec("INSERT INTO ledger VALUES ('early')")
-		assert.NoError(t, err)
-		close(started)
-		<-goOn
-		_, err = tx.Exec("INSERT INTO ledger VALUES ('late')")
-		ended <- err
-		return settle.Ack()
-	}, settle.Options{Timeout: 10 * time.Second})
-	ctx, cancel := context.WithCancel(t.Context())
-	ran := make(chan error, 1)
-	go func() { ran <- rt.Run(ctx) }()
-	<-started
-	cancel()
-	var drain *settle.DrainError
-	require.ErrorAs(t, <-ran, &drain)
-	close(goOn)
-	require.ErrorIs(t, <-ended, sql.ErrTxDone)
+	err := sqltest.CheckDrainRollsBack(t, q, sharedTx(q), settle.Options{Timeout: 10 * time.Second}, func() {})
+	require.ErrorIs(t, err, sql.ErrTxDone)
 	assert.Empty(t, sqltest.One[string](t, &db.db, entries))
 	assert.Equal(t, "1 free", sqltest.One[string](t, &db.db, "SELECT attempt || iif(locked_until IS NULL, ' free', ' held') FROM jobs"))
 }
@@ -289,33 +270,19 @@ func TestADrainTakesTheTransactionAway(t *testing.T) {
 // Publishing in the handler's transaction is part of it.
 func TestPublishInTheHandlersTransaction(t *testing.T) {
 	t.Parallel()
-	db, q := ledger(t, Options{}, time.Minute)
-	sqltest.Publish(t, q, "a")
-	stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-		if err := q.PublishTx(ctx, tx, settle.Message{Body: fmt.Appendf(nil, "of attempt %d", d.Attempt), To: "next"}); err != nil {
-			return settle.DeadLetter(err)
-		}
-		if d.Attempt == 1 {
-			return settle.Retry(nil)
-		}
-		return settle.Ack()
-	}, settle.Options{})
-	sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs WHERE queue = 'main'")
-	require.NoError(t, stop())
-	assert.Equal(t, "of attempt 2", sqltest.One[string](t, &db.db, "SELECT group_concat(payload) FROM jobs WHERE queue = 'next'"))
+	_, q := ledger(t, Options{}, time.Minute)
+	sqltest.CheckPublishInHandlerTx(t, q.Queue, q.PublishTx, func(h func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) func() error {
+		return handleTx(t, q, h, settle.Options{})
+	})
 }
 
 // A past cap delivery has no handler, and its transaction does not stay open.
 func TestPastTheCapWithTransactions(t *testing.T) {
 	t.Parallel()
-	db, q := ledger(t, Options{}, time.Minute)
-	sqltest.Publish(t, q, "a", "b")
-	sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = 9 WHERE payload = 'a'")
-	stop := handleTx(t, q, write(func(*settle.Delivery) settle.Outcome { return settle.Ack() }), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
-	sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs WHERE queue = 'main'")
-	require.NoError(t, stop())
-	assert.Equal(t, "b/1", sqltest.One[string](t, &db.db, entries))
-	assert.Equal(t, "a", sqltest.One[string](t, &db.db, "SELECT group_concat(payload) FROM jobs"))
+	_, q := ledger(t, Options{}, time.Minute)
+	sqltest.CheckAttemptLimitInTx(t, q.Queue, entries, func(o settle.Options) func() error {
+		return handleTx(t, q, write(func(*settle.Delivery) settle.Outcome { return settle.Ack() }), o)
+	})
 }
 
 // A wrapped database whose transactions begin as readers: the handler's takes the right to
@@ -346,4 +313,13 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 	})
 	assert.Empty(t, sqltest.One[string](t, &db.db, entries))
 	assert.Zero(t, db.pool.Stats().InUse, "no connection is left behind")
+}
+
+// sharedTx adapts HandleTx on q to the shared tests.
+func sharedTx(q *Queue) sqltest.HandleInTx {
+	return func(rt *settle.Runtime, h sqltest.TxHandler, o settle.Options) {
+		HandleTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+			return h(ctx, Tx(tx), d)
+		}, o)
+	}
 }
