@@ -99,7 +99,8 @@ func (l *debugLog) String() string {
 // connect returns a publisher on a listener, and its log. An empty listener is the plain one.
 func (c *cluster) connect(listener services.KafkaListener, config Config, topic string) (*Publisher, *debugLog) {
 	log := new(debugLog)
-	config.Brokers, config.Logger = c.seeds, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	config.Brokers = c.seeds
+	config.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	if listener != "" {
 		config.Brokers = []string{services.KafkaAddr(c.t, c.service, listener)}
 	}
@@ -113,7 +114,8 @@ func tokenOf(token string, err error) func(context.Context) (string, error) {
 func TestBroker_Authenticates(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	topic, token := c.topic(1), unsignedToken("settle", time.Hour)
+	topic := c.topic(1)
+	token := unsignedToken("settle", time.Hour)
 	for _, config := range []Config{
 		{SASL: Plain, Username: "settle", Password: "settle-secret"},
 		{SASL: ScramSHA256, Username: "settle", Password: "settle-secret"},

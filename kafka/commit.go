@@ -85,11 +85,13 @@ func (c *consumer) commit(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	request, sent := kmsg.NewPtrOffsetCommitRequest(), time.Now()
+	request := kmsg.NewPtrOffsetCommitRequest()
+	sent := time.Now()
 	request.Group = c.source.Group
 	c.mu.Lock()
 	request.MemberID, request.Generation = c.client.GroupMetadata()
-	snapshots, limit := c.takeSnapshots(), c.ledgerLimit
+	snapshots := c.takeSnapshots()
+	limit := c.ledgerLimit
 	c.unlock()
 	if len(snapshots) == 0 {
 		return nil
@@ -161,7 +163,8 @@ func (c *consumer) applyCommit(s *snapshot, err error, sent time.Time) error {
 	switch {
 	case err == nil:
 		c.contact = sent
-		p.saved, p.uncommitted = s.changes, p.uncommitted-s.uncommitted
+		p.saved = s.changes
+		p.uncommitted = p.uncommitted - s.uncommitted
 		p.markSaved(s.unsaved)
 		if !s.whole {
 			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("kafka: a ledger of topic %q does not fit into a commit, "+
@@ -169,7 +172,8 @@ func (c *consumer) applyCommit(s *snapshot, err error, sent time.Time) error {
 		}
 		return nil
 	case errors.Is(err, kerr.OffsetMetadataTooLarge):
-		c.contact, c.ledgerLimit = sent, min(c.ledgerLimit, s.size*3/4)
+		c.contact = sent
+		c.ledgerLimit = min(c.ledgerLimit, s.size*3/4)
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
 			"kafka: the broker limits commit metadata, so fewer records can wait; raise its offset.metadata.max.bytes to %d", maxLedger)})
 	case errors.Is(err, kerr.RebalanceInProgress): // only a member gets this answer

@@ -211,7 +211,8 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 // are busy, so it is reported immediately only if delays are the cause. The caller holds mu.
 func (c *consumer) noteFull(p *partition) {
 	if p.fullMark != p.mark {
-		p.fullMark, p.fullSince = p.mark, time.Now()
+		p.fullMark = p.mark
+		p.fullSince = time.Now()
 	}
 	switch {
 	case !p.crowded(c.capacity()):

@@ -32,19 +32,29 @@ func TestSubscription_CheckNamesTheSetting(t *testing.T) {
 		{"Topic", func(s *Subscription, _ *settle.Registration) { s.Topic = "" }},
 		{"Topic", func(s *Subscription, _ *settle.Registration) { s.Topic = "a/b" }},
 		{"Topics", func(s *Subscription, _ *settle.Registration) { s.Topics = []string{"a"} }},
-		{"Topics", func(s *Subscription, _ *settle.Registration) { s.Topic, s.Topics = "", []string{"a", "a"} }},
+		{"Topics", func(s *Subscription, _ *settle.Registration) {
+			s.Topic = ""
+			s.Topics = []string{"a", "a"}
+		}},
 		{"Protocol", func(s *Subscription, _ *settle.Registration) { s.Protocol = 2 }},
-		{"RetryTopic", func(s *Subscription, _ *settle.Registration) { s.RetryTopic, s.OrderByKey = "retry", true }},
+		{"RetryTopic", func(s *Subscription, _ *settle.Registration) {
+			s.RetryTopic = "retry"
+			s.OrderByKey = true
+		}},
 		{"RetryTopic", func(s *Subscription, _ *settle.Registration) { s.RetryTopic = s.Topic }},
 		{"LongDelay", func(s *Subscription, _ *settle.Registration) { s.LongDelay = time.Hour }},
-		{"LongDelay", func(s *Subscription, _ *settle.Registration) { s.RetryTopic, s.LongDelay = "retry", -1 }},
+		{"LongDelay", func(s *Subscription, _ *settle.Registration) {
+			s.RetryTopic = "retry"
+			s.LongDelay = -1
+		}},
 		{"MaxUncommitted", func(s *Subscription, _ *settle.Registration) { s.MaxUncommitted = -1 }},
 		{"SessionTimeout", func(s *Subscription, _ *settle.Registration) { s.SessionTimeout = 45 }},
 		{"RebalanceTimeout", func(s *Subscription, _ *settle.Registration) { s.RebalanceTimeout = -time.Second }},
 		{"DeadLetter", func(_ *Subscription, r *settle.Registration) { r.MaxAttempts = 3 }},
 		{"DeadLetter", func(s *Subscription, r *settle.Registration) { r.DeadLetter = s.Topic }},
 	} {
-		s, r := Subscription{Broker: b, Topic: "orders", Group: "billing"}, settle.Registration{}
+		s := Subscription{Broker: b, Topic: "orders", Group: "billing"}
+		r := settle.Registration{}
 		require.NoError(t, s.Check(r))
 		c.edit(&s, &r)
 		var config *settle.ConfigError
@@ -65,7 +75,8 @@ func (c *cluster) open(s Subscription, deadLetter string) (settle.Consumer, erro
 func TestOpen_NamesTheFix(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	s, dead := c.subscription(1), c.topic(1)
+	s := c.subscription(1)
+	dead := c.topic(1)
 	fails := func(s Subscription, deadLetter, setting, fix string) {
 		t.Helper()
 		_, err := c.open(s, deadLetter)
@@ -80,7 +91,8 @@ func TestOpen_NamesTheFix(t *testing.T) {
 		edit(&edited)
 		return edited
 	}
-	missing, compacted := uniqueName(), c.topic(1, "cleanup.policy=compact")
+	missing := uniqueName()
+	compacted := c.topic(1, "cleanup.policy=compact")
 	fails(with(func(s *Subscription) { s.Topic = missing }), "", "Topic", "--create --topic "+missing)
 	fails(with(func(s *Subscription) { s.RetryTopic = missing }), "", "RetryTopic", "--create")
 	fails(s, missing, "DeadLetter", "--create")
@@ -210,7 +222,8 @@ func TestMaxUncommitted_BoundsWorkWhileCommitsFail(t *testing.T) {
 	c := newCluster(t)
 	s := c.subscription(1)
 	broker, line := c.faultyBroker()
-	s.Broker, s.MaxUncommitted = broker, 50
+	s.Broker = broker
+	s.MaxUncommitted = 50
 	all := c.fill(s.Topic, 0, 0, 500)
 	start := newGate()
 	v := c.serve(s, settle.Options{Workers: 4}, start.acknowledge)
@@ -233,7 +246,9 @@ func TestFence_CancelsHandlersWhenTheCoordinatorIsSilent(t *testing.T) {
 	bothProtocols(t, func(t *testing.T, c *cluster, protocol Protocol) {
 		s := c.subscription(1)
 		broker, line := c.faultyBroker()
-		s.Broker, s.Protocol, s.SessionTimeout = broker, protocol, 9*time.Second
+		s.Broker = broker
+		s.Protocol = protocol
+		s.SessionTimeout = 9 * time.Second
 		c.fill(s.Topic, 0, 0, 1)
 		healed := newGate()
 		defer healed.open()
@@ -325,7 +340,8 @@ func TestRetryTopic_TakesLongDelaysAndOverflow(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
-	s.RetryTopic, s.LongDelay = c.topic(2), 2*time.Hour
+	s.RetryTopic = c.topic(2)
+	s.LongDelay = 2 * time.Hour
 	c.fill(s.Topic, 0, 0, 1000)
 	v := c.serve(s, settle.Options{Workers: 4}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		if recordOf(d).Offset == 0 {
@@ -363,7 +379,8 @@ func TestRetention_MovesAnOldRecordToTheRetryTopic(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1, "retention.ms=7200000")
-	s.RetryTopic, s.LongDelay = c.topic(1), 24*time.Hour
+	s.RetryTopic = c.topic(1)
+	s.LongDelay = 24 * time.Hour
 	c.produce(&kgo.Record{Topic: s.Topic, Timestamp: time.Now().Add(-90 * time.Minute)}, &kgo.Record{Topic: s.Topic})
 	v := c.serve(s, settle.Options{}, retryInAnHour)
 	v.awaitSettled(2)
@@ -447,7 +464,8 @@ func TestConsumer_DeliversForeignRecordsAsTheyAre(t *testing.T) {
 	c.fill(second, 0, 0, 1)
 	v.awaitSettled(5)
 	require.Equal(t, []string{"", "", "another topic", "malformed", "0/0"}, v.handled())
-	got, ids := v.deliveries(), make(map[string]bool)
+	got := v.deliveries()
+	ids := make(map[string]bool)
 	assert.Nil(t, got[0].Body)
 	assert.NotNil(t, got[1].Body)
 	assert.Equal(t, HeaderValues{"a", "b"}, got[1].Headers["via"])

@@ -112,7 +112,9 @@ type profile struct {
 func (p profile) fixture(t *testing.T) settletest.Fixture {
 	services.URL(t, p.service) // skips the whole suite if there is no server
 	ordered := p
-	ordered.orderByKey, ordered.retryTopic, ordered.partitions = true, false, 2
+	ordered.orderByKey = true
+	ordered.retryTopic = false
+	ordered.partitions = 2
 	const wholePartitions = "the broker accepts or rejects whole partitions, not single records"
 	return settletest.Fixture{
 		New: p.queue,
@@ -142,14 +144,18 @@ func (p profile) queue(t testing.TB, spec settletest.Spec) *settletest.Queue {
 		services.TestAll(t)
 	}
 	c := newClusterOn(t, p.service)
-	topic, group := c.topic(max(p.partitions, 1)), c.group()
+	topic := c.topic(max(p.partitions, 1))
+	group := c.group()
 	settings := Subscription{Broker: c.broker(), Topic: topic, Group: group, Protocol: p.protocol, OrderByKey: p.orderByKey}
 	if p.retryTopic {
-		settings.RetryTopic, settings.LongDelay = c.topic(2), time.Millisecond
+		settings.RetryTopic = c.topic(2)
+		settings.LongDelay = time.Millisecond
 	}
-	first, second := settings, settings
+	first := settings
+	second := settings
 	second.Broker = c.broker()
-	source, publisher := &tracked{Subscription: &first}, &Publisher{Broker: settings.Broker, Topic: topic}
+	source := &tracked{Subscription: &first}
+	publisher := &Publisher{Broker: settings.Broker, Topic: topic}
 	q := &settletest.Queue{
 		Source: source, Second: &second, Publish: publisher.Publish, Nowhere: uniqueName(),
 		Remaining: func(ctx context.Context) (int, error) {

@@ -62,7 +62,9 @@ func (d *delivery) copyTo(topic string, omit func(name string) bool) *kgo.Record
 			r.Headers = append(r.Headers, h)
 		}
 	}
-	origin, partition, offset := from.Topic, int64(from.Partition), from.Offset
+	origin := from.Topic
+	partition := int64(from.Partition)
+	offset := from.Offset
 	if own, _ := d.partition.addressee(from); own && checkTopicName(lastHeader(from, HeaderTopic)) == "" {
 		origin = lastHeader(from, HeaderTopic)
 		partition, offset = headerNumber(from, HeaderPartition, math.MaxInt32), headerNumber(from, HeaderOffset, math.MaxInt64)

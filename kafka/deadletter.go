@@ -162,7 +162,8 @@ func (w *walk) run(ctx context.Context, skipping bool, visit func(*deadletter.Le
 			w.reportRisk(ctx, r, l)
 			continue
 		}
-		w.pending, w.pendingBytes = append(w.pending, action), w.pendingBytes+len(r.Value)
+		w.pending = append(w.pending, action)
+		w.pendingBytes = w.pendingBytes + len(r.Value)
 		if len(w.pending) == walkBatch || w.pendingBytes >= walkBatchBytes {
 			if err := w.flush(ctx); err != nil {
 				return err
@@ -190,13 +191,16 @@ func (w *walk) narrow() (skipping bool) {
 	}
 	for i := range w.log.partitions {
 		p := &w.log.partitions[i]
-		from, to := p.to, p.from
+		from := p.to
+		to := p.from
 		for _, id := range w.query.IDs {
 			if at, ok := parsePosition(id); ok && int(at.partition) == i {
-				from, to = min(from, at.offset), max(to, at.offset+1)
+				from = min(from, at.offset)
+				to = max(to, at.offset+1)
 			}
 		}
-		p.from, p.to = max(p.from, from), min(p.to, to)
+		p.from = max(p.from, from)
+		p.to = min(p.to, to)
 	}
 	return false
 }
@@ -207,7 +211,8 @@ func (w *walk) flush(ctx context.Context) error {
 		return nil
 	}
 	actions := w.pending
-	w.pending, w.pendingBytes = nil, 0
+	w.pending = nil
+	w.pendingBytes = 0
 	err := w.removals.with(ctx, func() error {
 		if err := w.removals.prepare(ctx); err != nil {
 			return err
@@ -235,7 +240,8 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 		case w.removals.markers[marker{w.log.id, a.at}]: // by a concurrent walk
 			a.err = settle.Permanent(fmt.Errorf("%s: letter %q: %w", w.Name(), a.letter.ID, deadletter.ErrNotFound))
 		case a.copy != nil:
-			copies, sent = append(copies, a.copy), append(sent, a)
+			copies = append(copies, a.copy)
+			sent = append(sent, a)
 		}
 	}
 	sending, cancel := context.WithTimeout(ctx, 3*w.broker.config.OperationTimeout)
@@ -246,7 +252,8 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 	var positions []position
 	for i := range actions {
 		if a := &actions[i]; a.err == nil {
-			positions, done = append(positions, a.at), append(done, a)
+			positions = append(positions, a.at)
+			done = append(done, a)
 		}
 	}
 	// Stopping between a copy and its marker would cause a duplicate.
@@ -266,7 +273,8 @@ func readLetter(r *kgo.Record) *deadletter.Letter {
 		ID: d.ID, Key: d.Key, Headers: d.Headers, Body: d.Body, CorrelationID: d.CorrelationID, Type: d.Type,
 		ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, ReplyTo: d.ReplyTo,
 	})
-	l.ID, l.At = position{r.Partition, r.Offset}.String(), cmp.Or(l.At, d.Published)
+	l.ID = position{r.Partition, r.Offset}.String()
+	l.At = cmp.Or(l.At, d.Published)
 	if !l.Live { // a retry copy or a redriven message names its origin too
 		l.To = lastHeader(r, HeaderTopic)
 	}

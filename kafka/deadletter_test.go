@@ -46,9 +46,11 @@ func (c *cluster) listAll(q deadletter.Queue, query deadletter.Query) (bodies, i
 		page, next, err := deadletter.List(c.ctx(), q, query)
 		require.NoError(c.t, err)
 		for _, l := range page {
-			bodies, ids = append(bodies, string(l.Message.Body)), append(ids, l.ID)
+			bodies = append(bodies, string(l.Message.Body))
+			ids = append(ids, l.ID)
 		}
-		if query.After = next; next == "" {
+		query.After = next
+		if next == "" {
 			return bodies, ids
 		}
 	}
@@ -60,8 +62,10 @@ func TestDeadLetters_ListInTimeOrderAndHideRemoved(t *testing.T) {
 		t.Run(fmt.Sprint(partitions), func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t)
-			dead, b := c.topic(partitions), c.broker()
-			want, q := c.bury(dead, "orders", partitions, 250), b.DeadLetters(dead)
+			dead := c.topic(partitions)
+			b := c.broker()
+			want := c.bury(dead, "orders", partitions, 250)
+			q := b.DeadLetters(dead)
 			got, ids := c.listAll(q, deadletter.Query{Limit: 90})
 			require.Equal(t, want, got)
 
@@ -89,7 +93,9 @@ func TestDeadLetters_ListInTimeOrderAndHideRemoved(t *testing.T) {
 func TestDeadLetters_RedriveKeepsTheRecord(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	origin, other, dead := c.topic(1), c.topic(1), c.topic(1)
+	origin := c.topic(1)
+	other := c.topic(1)
+	dead := c.topic(1)
 	header := func(key, value string) kgo.RecordHeader { return kgo.RecordHeader{Key: key, Value: []byte(value)} }
 	own := []kgo.RecordHeader{header("hop", "a"), {Key: "null"}, header("hop", "b"), header(HeaderID, "id-1")}
 	addressed := append(slices.Clone(own), header(HeaderTopic, origin), header(HeaderFor, targetOf("billing", origin)))
@@ -99,7 +105,8 @@ func TestDeadLetters_RedriveKeepsTheRecord(t *testing.T) {
 			Headers: append(slices.Clone(addressed), header(settle.HeaderDeadCause, "timeout"), header(settle.HeaderDeadAttempt, "5")),
 		})
 	}
-	q, before := c.broker().DeadLetters(dead), time.Now().Truncate(time.Millisecond)
+	q := c.broker().DeadLetters(dead)
+	before := time.Now().Truncate(time.Millisecond)
 	l, err := deadletter.Get(c.ctx(), q, "0:0")
 	require.NoError(t, err)
 	assert.Equal(t, settle.Message{ID: "id-1", Key: "k", Headers: settle.Headers{"hop": HeaderValues{"a", "b"}, "null": nil}}, l.Message)
@@ -128,8 +135,10 @@ func TestDeadLetters_RedriveKeepsTheRecord(t *testing.T) {
 func TestDeadLetters_ConcurrentRedrivesSendOnce(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	origin, dead := c.topic(1), c.topic(2)
-	want, q := c.bury(dead, origin, 2, 230), c.broker().DeadLetters(dead)
+	origin := c.topic(1)
+	dead := c.topic(2)
+	want := c.bury(dead, origin, 2, 230)
+	q := c.broker().DeadLetters(dead)
 	var walks sync.WaitGroup
 	var done atomic.Int64
 	for range 3 {
@@ -147,8 +156,10 @@ func TestDeadLetters_ConcurrentRedrivesSendOnce(t *testing.T) {
 func TestDeadLetters_CancelledRedriveResumesWithoutDuplicates(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	origin, dead := c.topic(1), c.topic(1)
-	want, q := c.bury(dead, origin, 1, 150), c.broker().DeadLetters(dead)
+	origin := c.topic(1)
+	dead := c.topic(1)
+	want := c.bury(dead, origin, 1, 150)
+	q := c.broker().DeadLetters(dead)
 	ctx, cancel := context.WithCancel(c.ctx())
 	defer cancel()
 	r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(deadletter.Result) { cancel() }})
@@ -162,7 +173,8 @@ func TestDeadLetters_CancelledRedriveResumesWithoutDuplicates(t *testing.T) {
 func TestDeadLetters_SendNothingWithoutPermissionToRecordIt(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	origin, dead := c.topic(1), c.topic(1)
+	origin := c.topic(1)
+	dead := c.topic(1)
 	c.bury(dead, origin, 1, 1)
 	user, login := c.user()
 	c.allow(user, kmsg.ACLResourceTypeTopic, dead, kmsg.ACLOperationRead)
@@ -190,7 +202,8 @@ func TestDeadLetters_SendNothingWithoutPermissionToRecordIt(t *testing.T) {
 func TestDeadLetters_MarkersFollowRetentionAndRecreation(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	dead, b := c.topic(1), c.broker()
+	dead := c.topic(1)
+	b := c.broker()
 	q := b.DeadLetters(dead)
 	remove := func(id string) {
 		r, err := deadletter.Delete(c.ctx(), q, deadletter.Filter{IDs: []string{id}}, deadletter.Options{})
@@ -242,7 +255,8 @@ func TestDeadLetters_SkipAbortedRecordsAndTransactionMarkers(t *testing.T) {
 func TestDeadLetters_RetryTopicTakesOnlyTheSubscriptionsOwnTopics(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	dead, refunds := c.topic(1), c.topic(1)
+	dead := c.topic(1)
+	refunds := c.topic(1)
 	orders := &Subscription{Broker: c.broker(), Topic: "orders", Group: "billing", RetryTopic: c.topic(1)}
 	c.bury(dead, refunds, 1, 1) // by another subscription of the same group
 	_, err := deadletter.SendBack(c.ctx(), orders.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})

@@ -48,9 +48,12 @@ func (m *deliveryMaker) make(c *consumer, p *partition, e *entry, expected int) 
 	if len(m.unused) == 0 {
 		m.unused = make([]delivery, min(expected, maxDeliveryGroup))
 	}
-	d, r := &m.unused[0], e.record
+	d := &m.unused[0]
+	r := e.record
 	d.owner, d.partition, d.record, d.entry, e.delivery = c, p, r, e, d
-	d.Native, d.Attempt, d.Snoozes = d, min(int(e.failures), math.MaxInt32-1)+1, int(e.snoozes)
+	d.Native = d
+	d.Attempt = min(int(e.failures), math.MaxInt32-1) + 1
+	d.Snoozes = int(e.snoozes)
 	readRecord(&d.Delivery, r)
 	if own, _ := p.addressee(r); own {
 		if published := headerNumber(r, HeaderPublished, math.MaxInt64); published > 0 {

@@ -34,23 +34,30 @@ func (b *Broker) connectionError(source string, err error) error {
 	case errors.Is(err, kgo.ErrClientClosed) && b.ctx.Err() != nil:
 		return closedError(source)
 	case errors.Is(err, errNoToken):
-		config.Setting, config.Reason, config.Fix = "Config.TokenSource", "it failed", "make it return a valid token"
+		config.Setting = "Config.TokenSource"
+		config.Reason = "it failed"
+		config.Fix = "make it return a valid token"
 		config.MayPass = true
 	case errors.Is(err, kerr.SaslAuthenticationFailed):
-		config.Setting, config.Reason = "Config.SASL", "the broker rejected the credentials"
+		config.Setting = "Config.SASL"
+		config.Reason = "the broker rejected the credentials"
 		config.Fix = "check Username and Password, or the token"
 	case errors.Is(err, kerr.UnsupportedSaslMechanism), errors.Is(err, kerr.IllegalSaslState):
-		config.Setting, config.Reason = "Config.SASL", "the listener does not offer this mechanism"
+		config.Setting = "Config.SASL"
+		config.Reason = "the listener does not offer this mechanism"
 		config.Fix = "use the port of a SASL listener, and one of its sasl.enabled.mechanisms"
 	case untrusted:
-		config.Setting, config.Reason = "Config.TLS", "the broker's certificate is not trusted"
+		config.Setting = "Config.TLS"
+		config.Reason = "the broker's certificate is not trusted"
 		config.Fix = "add its certificate authority to RootCAs, and use a host name that the certificate lists"
 	case op != nil && op.Op == "remote error": // a TLS alert
-		config.Setting, config.Reason = "Config.TLS", "the broker rejected the TLS handshake"
+		config.Setting = "Config.TLS"
+		config.Reason = "the broker rejected the TLS handshake"
 		config.Fix = "set Certificates to a client certificate that the broker trusts"
 	case notTLS, hungUp, strings.Contains(err.Error(), "tls alert"):
 		// A proxy in front of a broker that is starting closes connections too.
-		config.Setting, config.Reason = "Config.Brokers", "the listener did not accept the connection"
+		config.Setting = "Config.Brokers"
+		config.Reason = "the listener did not accept the connection"
 		config.Fix = "set Config.TLS and Config.SASL to match the listener's security protocol"
 		config.MayPass = true
 	default:

@@ -136,7 +136,8 @@ func (c *consumer) finishPoll() {
 // accept adds the fetched records of one partition. It returns an error that the session survives. The
 // caller holds mu.
 func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchPartition) error {
-	p, records := c.byID[partitionID{name, fetched.Partition}], fetched.Records
+	p := c.byID[partitionID{name, fetched.Partition}]
+	records := fetched.Records
 	switch {
 	case p == nil || p.phase != phaseOwned || len(records) == 0:
 		return c.fetchError(name, p, fetched.Err)
@@ -151,7 +152,8 @@ func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchParti
 		p.skippedFrom = 0
 		return nil
 	}
-	p.verified, p.skippedFrom = true, 0
+	p.verified = true
+	p.skippedFrom = 0
 	first := records[0].Offset
 	if from, to := max(p.next, p.mark), min(fetched.LogStartOffset, first); from >= 0 && from < to {
 		c.reportDeleted(p, from, int(to-from), true)
@@ -180,7 +182,8 @@ func (c *consumer) seek(p *partition, offset int64) {
 	if c.poll.seeks[p.topic] == nil {
 		c.poll.seeks[p.topic] = make(map[int32]kgo.EpochOffset)
 	}
-	c.poll.seeks[p.topic][p.number], p.next = kgo.EpochOffset{Offset: offset, Epoch: -1}, offset
+	c.poll.seeks[p.topic][p.number] = kgo.EpochOffset{Offset: offset, Epoch: -1}
+	p.next = offset
 }
 
 // fetchError processes the error of a fetch, which may be nil, and returns it if the session survives

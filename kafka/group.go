@@ -169,10 +169,12 @@ func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[p
 		t := c.topics[name]
 		for number := range numbers {
 			id := partitionID{name, number}
-			commit, l := commits[id], ledger{mark: -1, epoch: -1}
+			commit := commits[id]
+			l := ledger{mark: -1, epoch: -1}
 			// A partition that was added after Open starts at 0. Unless that is committed, the next session
 			// would start at its end.
-			end, fromEnd := t.ends[number], t.ends != nil
+			end := t.ends[number]
+			fromEnd := t.ends != nil
 			if commit.Offset >= 0 {
 				l = c.restore(id, commit)
 			} else if fromEnd {
@@ -185,7 +187,8 @@ func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[p
 			if commit.Offset < 0 && fromEnd {
 				p.changes++
 			}
-			c.byID[id], c.partitions = p, append(c.partitions, p)
+			c.byID[id] = p
+			c.partitions = append(c.partitions, p)
 		}
 	}
 	c.commitWithin(0)
@@ -220,7 +223,8 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 	c.mu.Lock()
 	for _, p := range c.partitions {
 		if slices.Contains(revoked[p.topic], p.number) {
-			parts, p.phase = append(parts, p), phaseRevoking
+			parts = append(parts, p)
+			p.phase = phaseRevoking
 			c.withdraw(p)
 		}
 	}

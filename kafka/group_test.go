@@ -16,7 +16,8 @@ import (
 func TestRevocation_CancelledBatchSpendsNoAttemptOnAnyPartition(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	s, dead := c.subscription(2), c.topic(1)
+	s := c.subscription(2)
+	dead := c.topic(1)
 	s.RebalanceTimeout = 6 * time.Second
 	c.fill(s.Topic, 0, 0, 1)
 	c.fill(s.Topic, 1, 0, 1)

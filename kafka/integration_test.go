@@ -86,7 +86,9 @@ var chargeJob = job.Define[int]("kafka.charge", job.MaxAttempts(2), job.Backoff(
 func TestTypedJobs_RetryAndDeadLetter(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	b, topic, dead := c.broker(), c.topic(2), c.topic(1)
+	b := c.broker()
+	topic := c.topic(2)
+	dead := c.topic(1)
 	var seen events
 	router := job.NewRouter()
 	chargeJob.Work(router, func(_ context.Context, cents int, d *settle.Delivery) error {
@@ -111,7 +113,8 @@ func TestTypedJobs_RetryAndDeadLetter(t *testing.T) {
 func TestOutbox_RelaysInOrderAndDeadLettersARejectedMessage(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	topic, db := c.topic(1, "max.message.bytes=10000"), c.database()
+	topic := c.topic(1, "max.message.bytes=10000")
+	db := c.database()
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: discard})
 	require.NoError(t, box.CreateTable(t.Context()))
 	var msgs []settle.Message
@@ -150,7 +153,9 @@ func TestOutbox_RelaysInOrderAndDeadLettersARejectedMessage(t *testing.T) {
 func TestInbox_AppliesEachMessageOnce(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	b, topic, db := c.broker(), c.topic(2), c.database()
+	b := c.broker()
+	topic := c.topic(2)
+	db := c.database()
 	_, err := db.SQL().ExecContext(t.Context(), "CREATE TABLE effects (body TEXT)")
 	require.NoError(t, err)
 	twice := settle.Message{ID: "id-1", Body: []byte("twice")}
@@ -186,8 +191,11 @@ func TestInbox_AppliesEachMessageOnce(t *testing.T) {
 func TestControl_PausesAndLimitsAllProcesses(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	topic, group, db := c.topic(4), c.group(), c.database()
-	ctl, name := control.New(db, control.Options{Logger: discard}), topic+"/"+group
+	topic := c.topic(4)
+	group := c.group()
+	db := c.database()
+	ctl := control.New(db, control.Options{Logger: discard})
+	name := topic + "/" + group
 	require.NoError(t, ctl.CreateTable(t.Context()))
 	require.NoError(t, ctl.Pause(t.Context(), name))
 	require.NoError(t, ctl.SetLimit(t.Context(), name, control.Limit{Concurrency: 2}))
@@ -230,7 +238,9 @@ func TestRedrive_ReachesOnlyTheGroupThatFailed(t *testing.T) {
 		t.Run(fmt.Sprint("retry topic ", viaRetryTopic), func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t)
-			b, topic, dead := c.broker(), c.topic(1), c.topic(1)
+			b := c.broker()
+			topic := c.topic(1)
+			dead := c.topic(1)
 			billing := &Subscription{Broker: b, Topic: topic, Group: c.group()}
 			if viaRetryTopic {
 				billing.RetryTopic = c.topic(1)
@@ -271,13 +281,16 @@ func TestRedrive_ReachesOnlyTheGroupThatFailed(t *testing.T) {
 func TestWebUIAndHealth_ShowTheSubscription(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	b, topic, dead := c.broker(), c.topic(1), c.topic(1)
+	b := c.broker()
+	topic := c.topic(1)
+	dead := c.topic(1)
 	source := &Subscription{Broker: b, Topic: topic, Group: c.group()}
 	rt := &settle.Runtime{Logger: discard}
 	rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome {
 		return settle.DeadLetter(errors.New("the card is stolen"))
 	}, settle.Options{MaxAttempts: 2, DeadLetter: dead})
-	ui, probes := settleui.New(rt, settleui.Options{}), health.Handler(rt)
+	ui := settleui.New(rt, settleui.Options{})
+	probes := health.Handler(rt)
 	get := func(h http.Handler, target string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(c.ctx(), http.MethodGet, "http://localhost"+target, nil))

@@ -66,7 +66,8 @@ func (l ledger) encode(now int64, limit int) (text string, whole bool) {
 			return string(b), whole
 		}
 		keep := len(l.unfinished) * limit / len(b)
-		l.mark, l.unfinished = l.unfinished[keep].offset, l.unfinished[:keep]
+		l.mark = l.unfinished[keep].offset
+		l.unfinished = l.unfinished[:keep]
 	}
 	return "", false
 }
@@ -143,14 +144,16 @@ func decodeLedger(offset int64, metadata string) (l ledger, ok bool) {
 	first := r.number(math.MaxInt64)
 	l.mark = first + r.number(math.MaxInt64-first)
 	l.epoch = int32(r.number(math.MaxInt32) - 1)
-	now, rounded := r.number(1<<60), r.number(1) == 1
+	now := r.number(1 << 60)
+	rounded := r.number(1) == 1
 	p := progress{offset: first - 1}
 	for range r.number(int64(len(text))) {
 		head := r.number(math.MaxInt64)
 		if head>>flagBits >= l.mark-1-p.offset {
 			return plain, false
 		}
-		p.offset, p.due = p.offset+1+head>>flagBits, 0
+		p.offset = p.offset + 1 + head>>flagBits
+		p.due = 0
 		if head&hasFailures != 0 {
 			p.failures = int32(r.number(math.MaxInt32))
 		}
@@ -197,7 +200,8 @@ func (r *ledgerReader) number(limit int64) (n int64) {
 		if digit&31 > (limit-n)>>shift {
 			break
 		}
-		if n |= digit & 31 << shift; digit < 32 {
+		n |= digit & 31 << shift
+		if digit < 32 {
 			return n
 		}
 	}

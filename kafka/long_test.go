@@ -34,7 +34,9 @@ func TestLong_ContractWithConsumerProtocol(t *testing.T) {
 func TestLong_SurvivesLossOfOneOfThreeBrokers(t *testing.T) {
 	services.TestAll(t)
 	c := newClusterOn(t, services.KafkaCluster)
-	topic, dead, group := c.topic(6), c.topic(3), c.group()
+	topic := c.topic(6)
+	dead := c.topic(3)
+	group := c.group()
 	var mu sync.Mutex // guards finished
 	finished := make(map[int]bool)
 	for range 2 {
@@ -45,7 +47,8 @@ func TestLong_SurvivesLossOfOneOfThreeBrokers(t *testing.T) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if finished[n] = true; n%100 == 0 {
+			finished[n] = true
+			if n%100 == 0 {
 				return settle.DeadLetter(errors.New("never"))
 			}
 			return settle.Ack()
@@ -75,7 +78,8 @@ func TestLong_SurvivesLossOfOneOfThreeBrokers(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), outage)
 			err := (&Publisher{Broker: b, Topic: topic}).Publish(ctx, msgs...)
-			if cancel(); !assert.NoError(t, err) {
+			cancel()
+			if !assert.NoError(t, err) {
 				return
 			}
 			published.Add(int64(len(msgs)))

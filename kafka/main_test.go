@@ -153,7 +153,8 @@ func (c *cluster) user() (name string, login func(*Config)) {
 	name = uniqueName()
 	address := services.KafkaAddr(c.t, c.service, services.KafkaSASL)
 	return name, func(config *Config) {
-		config.Brokers, config.SASL = []string{address}, OAuthBearer
+		config.Brokers = []string{address}
+		config.SASL = OAuthBearer
 		config.TokenSource = func(context.Context) (string, error) { return unsignedToken(name, time.Hour), nil }
 	}
 }

@@ -149,7 +149,8 @@ func (s *Subscription) checkGroup(ctx context.Context) error {
 		}
 	}
 	heartbeat := kmsg.NewPtrHeartbeatRequest() // of no member; the broker checks the permission first
-	heartbeat.Group, heartbeat.Generation = s.Group, -1
+	heartbeat.Group = s.Group
+	heartbeat.Generation = -1
 	response, err := heartbeat.RequestWith(ctx, s.Broker.client)
 	if err == nil && response.ErrorCode == kerr.GroupAuthorizationFailed.Code {
 		err = kerr.GroupAuthorizationFailed
@@ -170,7 +171,8 @@ func (s *Subscription) groupError(err error) error {
 		config.Fix = "stop those consumers first, or use another group"
 		config.MayPass = true
 	case errors.Is(err, kerr.GroupMaxSizeReached):
-		config.Reason, config.Fix = "the group is full", "run fewer consumers, or raise the broker's group.max.size"
+		config.Reason = "the group is full"
+		config.Fix = "run fewer consumers, or raise the broker's group.max.size"
 		config.MayPass = true
 	case errors.Is(err, kerr.InvalidSessionTimeout):
 		config.Setting, config.Reason = "SessionTimeout", fmt.Sprintf("the broker rejects %v", s.sessionTimeout())

@@ -134,8 +134,10 @@ func (p *partition) link(unfinished progress) *entry {
 	if e == nil {
 		e = new(entry)
 	}
-	p.unused, e.next = e.next, nil
-	e.progress, e.prev = unfinished, p.last
+	p.unused = e.next
+	e.next = nil
+	e.progress = unfinished
+	e.prev = p.last
 	if p.last == nil {
 		p.first = e
 	} else {
@@ -195,7 +197,8 @@ func (p *partition) add(records []*kgo.Record) (deleted []int64, diverged []*kgo
 			p.buffer = append(slices.Grow(p.buffer, len(records)-i), r)
 			p.buffered += recordSize(r)
 		} else if e := p.missing; e != nil && e.offset == r.Offset {
-			p.missing, e.record = e.next, r
+			p.missing = e.next
+			e.record = r
 			e.detach()
 			if p.enterKey(e) {
 				p.schedule(e)
@@ -254,7 +257,9 @@ func (p *partition) truncate(offset int64) (revoked []*delivery) {
 			e.nextOfKey = nil
 		}
 	}
-	p.mark, p.next, p.epoch = min(p.mark, offset), min(p.next, offset), -1
+	p.mark = min(p.mark, offset)
+	p.next = min(p.next, offset)
+	p.epoch = -1
 	p.changes++
 	return revoked
 }
@@ -288,7 +293,8 @@ func (p *partition) take(capacity int) (e *entry, full bool) {
 		}
 		p.buffer[0], p.buffer = nil, p.buffer[1:]
 		p.buffered -= recordSize(r)
-		p.mark, p.epoch = r.Offset+1, r.LeaderEpoch
+		p.mark = r.Offset + 1
+		p.epoch = r.LeaderEpoch
 		if !wanted {
 			p.changes++
 			continue
@@ -350,7 +356,8 @@ func (p *partition) finish(e *entry) {
 // change, it is not scheduled before markSaved.
 func (p *partition) requeue(e *entry, state progress) {
 	counted := state.failures != e.failures || state.snoozes != e.snoozes
-	e.progress, e.delivery = state, nil
+	e.progress = state
+	e.delivery = nil
 	e.detach()
 	p.resize(e)
 	p.changes++
@@ -386,11 +393,14 @@ func (e *entry) detach() {
 		return
 	}
 	r := *e.record
-	r.Key, r.Value, r.Headers = bytes.Clone(r.Key), bytes.Clone(r.Value), slices.Clone(r.Headers)
+	r.Key = bytes.Clone(r.Key)
+	r.Value = bytes.Clone(r.Value)
+	r.Headers = slices.Clone(r.Headers)
 	for i, h := range r.Headers {
 		r.Headers[i] = kgo.RecordHeader{Key: string([]byte(h.Key)), Value: bytes.Clone(h.Value)}
 	}
-	e.record, e.detached = &r, true
+	e.record = &r
+	e.detached = true
 }
 
 func recordSize(r *kgo.Record) int {

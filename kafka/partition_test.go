@@ -25,7 +25,8 @@ func recordsAt(epoch int32, offsets ...int64) (records []*kgo.Record) {
 
 func takeAll(p *partition) (entries []*entry, offsets []int64) {
 	for e, _ := p.take(testCapacity); e != nil; e, _ = p.take(testCapacity) {
-		entries, offsets = append(entries, e), append(offsets, e.offset)
+		entries = append(entries, e)
+		offsets = append(offsets, e.offset)
 	}
 	return entries, offsets
 }
@@ -43,10 +44,13 @@ func FuzzPartition_SurvivesHandovers(f *testing.F) {
 		byKey := make(map[byte][]int64)
 		for offset := int64(0); len(log) < 2000; offset += 1 + random.Int64N(1<<random.IntN(4)) {
 			key := byte(random.IntN(200))
-			log, byKey[key] = append(log, &kgo.Record{Offset: offset, Key: []byte{key}}), append(byKey[key], offset)
+			log = append(log, &kgo.Record{Offset: offset, Key: []byte{key}})
+			byKey[key] = append(byKey[key], offset)
 			unfinished[offset] = progress{offset: offset}
 		}
-		p, fetched, now := testPartition(ledger{mark: -1, epoch: -1}, orderByKey), 0, int64(ledgerNow)
+		p := testPartition(ledger{mark: -1, epoch: -1}, orderByKey)
+		fetched := 0
+		now := int64(ledgerNow)
 		var running []*entry
 		for steps := 0; len(unfinished) > 0; steps++ {
 			require.Less(t, steps, 1_000_000, "the partition is stuck")
@@ -76,7 +80,8 @@ func FuzzPartition_SurvivesHandovers(f *testing.F) {
 			case step < 98:
 				for n := random.IntN(1 << random.IntN(10)); n > 0 && len(running) > 0; n-- {
 					i := random.IntN(len(running))
-					e, state := running[i], running[i].progress
+					e := running[i]
+					state := running[i].progress
 					running = slices.Delete(running, i, i+1)
 					if random.IntN(3) == 0 {
 						delete(unfinished, e.offset)
@@ -84,7 +89,8 @@ func FuzzPartition_SurvivesHandovers(f *testing.F) {
 						p.finish(e)
 						continue
 					}
-					if state.due = now + 1 + random.Int64N(1<<random.IntN(24)); random.IntN(2) == 0 {
+					state.due = now + 1 + random.Int64N(1<<random.IntN(24))
+					if random.IntN(2) == 0 {
 						state.failures++
 					} else {
 						state.snoozes++
@@ -97,7 +103,8 @@ func FuzzPartition_SurvivesHandovers(f *testing.F) {
 				text, whole := l.encode(now, maxLedger)
 				require.True(t, whole, "the reserved space did not suffice")
 				l, _ = decodeLedger(l.offset(), text)
-				p, running = testPartition(l, orderByKey), nil
+				p = testPartition(l, orderByKey)
+				running = nil
 				fetched, _ = slices.BinarySearchFunc(log, l.offset(), func(r *kgo.Record, offset int64) int { return int(r.Offset - offset) })
 			}
 		}

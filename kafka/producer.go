@@ -79,7 +79,8 @@ func (b *Broker) produceBatch(ctx context.Context, records []*kgo.Record, errs [
 		case rejected:
 			errs[i] = b.produceSolo(ctx, records[i])
 		case resends > 0:
-			again, at = append(again, records[i]), append(at, i)
+			again = append(again, records[i])
+			at = append(at, i)
 		}
 	}
 	if again != nil {
@@ -93,7 +94,8 @@ func (b *Broker) produceBatch(ctx context.Context, records []*kgo.Record, errs [
 
 func (b *Broker) produceSolo(ctx context.Context, r *kgo.Record) error {
 	errs := make([]error, 1)
-	if b.solo.send(ctx, []*kgo.Record{r}, errs); errors.Is(errs[0], kerr.UnknownTopicID) {
+	b.solo.send(ctx, []*kgo.Record{r}, errs)
+	if errors.Is(errs[0], kerr.UnknownTopicID) {
 		b.solo.send(ctx, []*kgo.Record{r}, errs) // with a new client
 	}
 	return errs[0]
@@ -253,7 +255,8 @@ func (p *producer) OnBrokerConnect(_ kgo.BrokerMetadata, _ time.Duration, _ net.
 func (p *producer) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 	if slot, ok := r.Context.Value(sendSlotKey{}).(*sendSlot); ok {
 		slot.mu.Lock()
-		slot.answered, slot.err = true, err
+		slot.answered = true
+		slot.err = err
 		slot.mu.Unlock()
 	}
 }

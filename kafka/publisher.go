@@ -90,7 +90,8 @@ func (p *Publisher) publish(ctx context.Context, _ settle.Place, msgs []settle.M
 	var failed []settle.FailedMessage
 	for i, err := range errs {
 		if err == nil {
-			err, results = results[0], results[1:]
+			err = results[0]
+			results = results[1:]
 		}
 		if err != nil {
 			failed = append(failed, settle.FailedMessage{Index: i, Err: err})

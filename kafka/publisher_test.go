@@ -53,7 +53,9 @@ func TestPublisher_CarriesEveryField(t *testing.T) {
 	p := &Publisher{Topic: topic, Broker: c.broker(func(config *Config) {
 		config.Middleware = []settle.PublishMiddleware{func(next settle.PublishFunc) settle.PublishFunc {
 			return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
-				seen, server, msgs[0].ReplyTo = to, settle.ServerFrom(ctx), "replies"
+				seen = to
+				server = settle.ServerFrom(ctx)
+				msgs[0].ReplyTo = "replies"
 				return next(ctx, to, msgs)
 			}
 		}}
@@ -89,7 +91,8 @@ func TestPublisher_CarriesEveryField(t *testing.T) {
 
 func TestRecordWriter_KeepsTheRecordsOfOneCallApart(t *testing.T) {
 	const n = 3000
-	w, records := recordWriter{left: n}, make([]kgo.Record, n)
+	w := recordWriter{left: n}
+	records := make([]kgo.Record, n)
 	message := func(i int) settle.Message {
 		return settle.Message{
 			ID: fmt.Sprint("id", i), Key: fmt.Sprint(i), Body: bytes.Repeat([]byte{byte(i)}, i*i%500),
@@ -129,7 +132,8 @@ func TestPublisher_PartitionsLikeJava(t *testing.T) {
 func TestPublisher_FailsOnlyTheMessageAtFault(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	small, compacted := c.topic(1, "max.message.bytes=10000"), c.topic(1, "cleanup.policy=compact")
+	small := c.topic(1, "max.message.bytes=10000")
+	compacted := c.topic(1, "cleanup.policy=compact")
 	cases := []struct {
 		settle.Message
 		want string

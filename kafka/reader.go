@@ -146,7 +146,8 @@ func (r *topicReader) fetch(ctx context.Context, partition int32, offset int64) 
 		if moved.leader != p.leader || moved.start > max(offset, p.start) {
 			err = kerr.NotLeaderForPartition
 		}
-		p.leader, p.start = moved.leader, moved.start
+		p.leader = moved.leader
+		p.start = moved.start
 		return err
 	})
 	return next, err
@@ -158,7 +159,9 @@ func (r *topicReader) fetchOnce(ctx context.Context, partition int32, offset int
 		return offset, nil
 	}
 	want := kmsg.NewFetchRequestTopicPartition()
-	want.Partition, want.FetchOffset, want.PartitionMaxBytes = partition, offset, readBytes
+	want.Partition = partition
+	want.FetchOffset = offset
+	want.PartitionMaxBytes = readBytes
 	request := kmsg.NewPtrFetchRequest()
 	request.IsolationLevel = 1 // read committed
 	request.MinBytes = 1

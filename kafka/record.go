@@ -73,7 +73,9 @@ func lastHeader(r *kgo.Record, name string) string {
 // readRecord fills the message fields of a new Delivery from r. It leaves ID empty if the publisher
 // set none. Body is r.Value, which is nil for a tombstone.
 func readRecord(d *settle.Delivery, r *kgo.Record) {
-	d.Key, d.Body, d.Published = string(r.Key), r.Value, r.Timestamp
+	d.Key = string(r.Key)
+	d.Body = r.Value
+	d.Published = r.Timestamp
 	if r.Timestamp.UnixMilli() < 0 { // the producer set no timestamp
 		d.Published = time.Time{}
 	}
@@ -147,7 +149,8 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 	if err := headers.Check(m.Headers); err != nil {
 		return err
 	}
-	r.Topic, r.Timestamp = topic, w.now
+	r.Topic = topic
+	r.Timestamp = w.now
 	if m.Body != nil {
 		r.Value = copyOf(w, m.Body)
 	}
@@ -169,7 +172,8 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 		}
 	}
 	r.Headers = slices.Clip(w.headers[first:])
-	if w.left--; cap(w.headers)-len(w.headers) < len(r.Headers) { // the next message is probably alike
+	w.left--
+	if cap(w.headers)-len(w.headers) < len(r.Headers) { // the next message is probably alike
 		w.headers = make([]kgo.RecordHeader, 0, min(len(r.Headers)*w.left, 1024))
 	}
 	return nil

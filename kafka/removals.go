@@ -96,7 +96,9 @@ func (r *removals) refresh(ctx context.Context, needs ...kmsg.ACLOperation) erro
 		return err
 	}
 	if r.markers == nil || log.id != r.topicID {
-		r.topicID, r.next, r.markers = log.id, make(map[int]int64), make(map[marker]bool)
+		r.topicID = log.id
+		r.next = make(map[int]int64)
+		r.markers = make(map[marker]bool)
 	}
 	for i := range log.partitions {
 		log.partitions[i].from = max(log.partitions[i].from, r.next[i])

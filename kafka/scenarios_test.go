@@ -242,7 +242,8 @@ func TestScenario_PausedPartitionResumesAfterItReturns(t *testing.T) {
 	first.awaitState("two partitions are paused", func(c *consumer) bool {
 		return len(slices.DeleteFunc(slices.Clone(c.partitions), func(p *partition) bool { return !p.paused })) == 2
 	})
-	second, third := c.serve(s, settle.Options{}, handler), c.serve(s, settle.Options{}, handler)
+	second := c.serve(s, settle.Options{}, handler)
+	third := c.serve(s, settle.Options{}, handler)
 	first.awaitPartitions(1)
 	second.stop()
 	third.stop()
@@ -256,7 +257,8 @@ func TestScenario_CopiesDoNotGrow(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
-	s.RetryTopic, s.LongDelay = c.topic(1), time.Millisecond
+	s.RetryTopic = c.topic(1)
+	s.LongDelay = time.Millisecond
 	dead := c.topic(1)
 	published := time.Now().Add(-time.Hour).Truncate(time.Millisecond)
 	headers := []kgo.RecordHeader{{Key: "via", Value: []byte("a")}, {Key: "flag"}, {Key: "via", Value: []byte("b")}}
@@ -271,7 +273,8 @@ func TestScenario_CopiesDoNotGrow(t *testing.T) {
 		assert.True(t, published.Equal(d.Published))
 		assert.Equal(t, settle.Headers{"via": HeaderValues{"a", "b"}, "flag": nil}, d.Headers)
 	}
-	copies, letters := c.records(s.RetryTopic), c.records(dead)
+	copies := c.records(s.RetryTopic)
+	letters := c.records(dead)
 	require.Len(t, copies, 8)
 	require.Len(t, letters, 1)
 	for _, r := range append(copies, letters...) {
@@ -285,7 +288,8 @@ func TestScenario_CopiesDoNotGrow(t *testing.T) {
 	assert.Empty(t, lastHeader(letters[0], HeaderAttempts))
 
 	// A dead letter that fails again replaces the headers of its first failure.
-	again, deadAgain := Subscription{Broker: s.Broker, Topic: dead, Group: c.group()}, c.topic(1)
+	again := Subscription{Broker: s.Broker, Topic: dead, Group: c.group()}
+	deadAgain := c.topic(1)
 	v = c.serve(again, settle.Options{DeadLetter: deadAgain}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errHandler) })
 	v.awaitSettled(1)
 	assert.Equal(t, 1, v.deliveries()[0].Attempt)

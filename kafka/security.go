@@ -56,7 +56,8 @@ func (b *Broker) securityOptions() (options []kgo.Opt) {
 	if b.config.TLS != nil {
 		options = append(options, kgo.DialTLSConfig(b.config.TLS.Clone()))
 	}
-	user, password := b.config.Username, b.config.Password
+	user := b.config.Username
+	password := b.config.Password
 	switch b.config.SASL {
 	case Plain:
 		options = append(options, kgo.SASL(plain.Auth{User: user, Pass: password}.AsMechanism()))

@@ -74,7 +74,8 @@ func (c *consumer) afterSettle() {
 
 // apply applies the verdict of s, unless that needs a copy. The caller holds mu.
 func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, needsCopy bool) {
-	p, v := d.partition, &s.Verdict
+	p := d.partition
+	v := &s.Verdict
 	p.setState(d.entry, entryRunning)
 	state = d.entry.progress
 	switch {
@@ -178,7 +179,8 @@ func (c *consumer) settleCopies(ctx context.Context, copies []pendingCopy) {
 	c.mu.Lock()
 	defer c.unlock()
 	for i, one := range copies {
-		d, isRetry := one.delivery, one.Verdict.Action != settle.ActionDeadLetter
+		d := one.delivery
+		isRetry := one.Verdict.Action != settle.ActionDeadLetter
 		d.withdrawn = false // if it was withdrawn during the copy, it now counts as revoked
 		if one.Err = c.checkOwner(d); one.Err != nil {
 			continue

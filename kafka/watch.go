@@ -30,11 +30,14 @@ func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, del
 	case t.warned || delay <= 0:
 		return
 	case t.expiresBy(written, due):
-		cause, fix = fmt.Sprintf("retention.ms (%d)", t.retention), "raise it"
+		cause = fmt.Sprintf("retention.ms (%d)", t.retention)
+		fix = "raise it"
 	case long && t.sizeLimited:
-		cause, fix = "retention.bytes", "remove that limit"
+		cause = "retention.bytes"
+		fix = "remove that limit"
 	case long && t.compacted:
-		cause, fix = "compaction", "raise min.compaction.lag.ms"
+		cause = "compaction"
+		fix = "raise min.compaction.lag.ms"
 	default:
 		return
 	}

@@ -48,7 +48,8 @@ func TestCredentials_AbandonsCallbackThatHangs(t *testing.T) {
 						<-t.Context().Done()
 					}
 				})
-				config.URL, config.Logger = url, quiet
+				config.URL = url
+				config.Logger = quiet
 				b, err := New(config)
 				require.NoError(t, err)
 				defer func() { assert.NoError(t, b.Close(context.Background())) }()

@@ -43,7 +43,8 @@ func (w *tracker) unwatch(d *delivery) {
 	} else {
 		r.newer.extra.older = r.older
 	}
-	r.older, r.newer = nil, nil
+	r.older = nil
+	r.newer = nil
 }
 
 // held stops the timeout of a delivery whose handler has finished and that now waits for its delay.

@@ -160,7 +160,8 @@ func TestTopicDeletedUnderAService(t *testing.T) {
 func TestTheRestOfABatchLeavesRoomForOthers(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, other := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	other := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(200)
 	v.publishAsOne(topic, all)

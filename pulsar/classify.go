@@ -151,7 +151,8 @@ func classify(err error, permission string) diagnosis {
 				f := r.result
 				f.code = a.Code
 				if f.fix == grantFix {
-					f.reason, f.fix = fmt.Sprintf(missingPermission, permission), fmt.Sprintf(grantFix, permission)
+					f.reason = fmt.Sprintf(missingPermission, permission)
+					f.fix = fmt.Sprintf(grantFix, permission)
 				}
 				return f
 			}
@@ -172,7 +173,8 @@ func (f diagnosis) configError(source, setting string, err error) error {
 		return nil
 	case kindRejected:
 		f.temporary = true
-		f.reason, f.fix = cmp.Or(f.reason, "the broker rejected the request"), cmp.Or(f.fix, "check the broker's error and log")
+		f.reason = cmp.Or(f.reason, "the broker rejected the request")
+		f.fix = cmp.Or(f.fix, "check the broker's error and log")
 	}
 	return &settle.ConfigError{Source: source, Setting: setting, Reason: f.reason, Fix: f.fix, Err: err, MayPass: f.temporary}
 }

@@ -240,7 +240,8 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 // arrive appends a delivery for m to c.arrived. It skips encrypted messages and copies for other
 // subscriptions.
 func (c *consumer) arrive(m client.ConsumerMessage) {
-	properties, from := m.Properties(), c.origin(m)
+	properties := m.Properties()
+	from := c.origin(m)
 	epoch := 0
 	if c.set.Type == Failover {
 		epoch, _ = strconv.Atoi(properties[epochProperty])
@@ -263,7 +264,8 @@ func (c *consumer) arrive(m client.ConsumerMessage) {
 	}
 	attempt := 0
 	if c.set.countsAttempts() {
-		before, invalid := 0, ""
+		before := 0
+		invalid := ""
 		if from.target.matches(properties) {
 			before, invalid = attemptsOf(properties)
 		}

@@ -206,7 +206,8 @@ func (k *copier) attempt(ctx context.Context, s *settleCall, h *copyGroup, all [
 		var err error
 		switch {
 		case r.buildErr != nil:
-			err, r.buildErr = r.buildErr, nil
+			err = r.buildErr
+			r.buildErr = nil
 			if to := classify(err, permProduce).asRefused(h.to.topic(), err); to != nil {
 				err = to
 			}

@@ -74,7 +74,8 @@ func TestASlowUploadIsNotGivenUp(t *testing.T) {
 			require.True(t, s.addPending(i, c))
 			return c
 		}
-		large, small := enter(100<<20), enter(1)
+		large := enter(100 << 20)
+		small := enter(1)
 		time.Sleep(10 * time.Minute)
 		assert.False(t, large.stalled(copyTimeout))
 		assert.False(t, small.stalled(copyTimeout), "it waits for its turn")
@@ -90,7 +91,8 @@ func TestASlowUploadIsNotGivenUp(t *testing.T) {
 // What a distant broker answers after who asked has gone is there for the next who asks; an error is not kept.
 func TestAnAnswerThatComesLate(t *testing.T) {
 	b := brokerAt(t, nil, unused(t))
-	asked, answers := 0, make(chan error)
+	asked := 0
+	answers := make(chan error)
 	var q *future[int]
 	ask := func(context.Context) (int, error) {
 		asked++

@@ -76,7 +76,10 @@ func TestTLS_SendsCertificateOfAuthentication(t *testing.T) {
 	assert.Equal(t, "m", string(take(t, c, 1)[0].Body))
 	assert.Nil(t, given.GetClientCertificate, "the caller's configuration is not modified")
 
-	without := v.broker(func(c *Config) { c.URL, c.TLS = url, given })
+	without := v.broker(func(c *Config) {
+		c.URL = url
+		c.TLS = given
+	})
 	assert.ErrorContains(t, without.reached(soon(t)), "certificate required")
 }
 
@@ -107,7 +110,10 @@ func TestListener_SelectsAdvertisedListener(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	line := faults.Proxy(t, v.url)
-	publish(t, &Publisher{Broker: v.broker(func(c *Config) { c.URL, c.Listener = line.URL(), "proxied" }), Topic: topic}, "m")
+	publish(t, &Publisher{Broker: v.broker(func(c *Config) {
+		c.URL = line.URL()
+		c.Listener = "proxied"
+	}), Topic: topic}, "m")
 	full, _ := fullName(topic)
 	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(soon(t), full)
 	assert.ErrorContains(t, err, "missing")
@@ -145,7 +151,8 @@ func TestToken_NeverReachesErrorOrLog(t *testing.T) {
 		var log logText
 		config := Config{Token: token, Logger: log.logger(), URL: "pulsar://" + mockServer(t, errorFrame(authenticationError, reply))}
 		if rapid.Bool().Draw(r, "from a callback") {
-			config.Token, config.TokenSource = "", func() (string, error) { return token, nil }
+			config.Token = ""
+			config.TokenSource = func() (string, error) { return token, nil }
 		}
 		b, err := New(config)
 		require.NoError(r, err)

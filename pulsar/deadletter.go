@@ -71,7 +71,8 @@ func readLetter(d *delivery) *deadletter.Letter {
 	// their origin too, but are live.
 	if name, reason := fullName(properties[PropertyRealTopic]); reason == "" && !(l.Live && d.from.target.matches(properties)) {
 		l.Live = false
-		if l.To = name; l.Source == "" { // other clients always name the partition
+		l.To = name
+		if l.Source == "" { // other clients always name the partition
 			l.To = wholeTopic(name)
 		}
 	}

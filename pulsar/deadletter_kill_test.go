@@ -25,7 +25,8 @@ func TestSendBackKilled(t *testing.T) {
 	services.TestAll(t)
 	eachServer(t, func(t *testing.T, s services.Service) {
 		v := serverOf(t, s)
-		topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+		topic := v.topic(0, subscriptionName)
+		dead := v.topic(0, subscriptionName)
 		full, _ := fullName(topic)
 		names := numbered(100_000)
 		to := v.broker().copySender(dead)

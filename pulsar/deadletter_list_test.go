@@ -47,7 +47,8 @@ func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
 	for range count {
 		require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, size), Headers: settle.Headers{settle.HeaderDeadSource: "test"}}))
 	}
-	before, visited := int64(heap()), 0
+	before := int64(heap())
+	visited := 0
 	err := g.letters.Walk(soon(t), deadletter.Query{Preview: 100}, func(l *deadletter.Letter) deadletter.Action {
 		visited++
 		assert.Equal(t, size, l.Size)
@@ -69,7 +70,8 @@ func TestDeadLetters_LiveTopicIsRejected(t *testing.T) {
 	t.Parallel()
 	g := newGraveyard(t, 0, "redriven")
 	require.Equal(t, 1, g.sendBack(deadletter.Filter{}))
-	fresh, retried := g.server.topic(0, subscriptionName), g.server.topic(0, subscriptionName)
+	fresh := g.server.topic(0, subscriptionName)
+	retried := g.server.topic(0, subscriptionName)
 	for _, topic := range []string{fresh, retried} {
 		publish(t, &Publisher{Broker: g.source.Broker, Topic: topic}, "m")
 	}
@@ -101,7 +103,8 @@ func TestDeadLetters_TimeSurvivesCountedRetry(t *testing.T) {
 func TestDeadLetters_LongListKeepsOrder(t *testing.T) {
 	t.Parallel()
 	g := newGraveyard(t, 0)
-	names, p := numbered(sampleLetters+100), &Publisher{Broker: g.broker(), Topic: g.dead}
+	names := numbered(sampleLetters + 100)
+	p := &Publisher{Broker: g.broker(), Topic: g.dead}
 	publish(t, p, names...)
 	var got []string
 	err := g.source.deadLetters(g.dead).Walk(soon(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {

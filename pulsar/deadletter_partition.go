@@ -146,9 +146,11 @@ func (p *partWalk) outstanding() int {
 
 // openSession opens a session and forwards its deliveries to p.arrived.
 func (p *partWalk) openSession(ctx, receiving context.Context) error {
-	ahead, buffered := 1, 0
+	ahead := 1
+	buffered := 0
 	if p.prefetch {
-		ahead, buffered = lettersAhead, lettersAhead
+		ahead = lettersAhead
+		buffered = lettersAhead
 	}
 	source := &Subscription{Broker: p.broker, Topic: p.topic, SubscriptionName: p.subscription, Type: p.kind, ReceiverQueue: ahead}
 	set := &settings{Subscription: source, browsing: &p.browsing, reg: settle.Registration{
@@ -161,7 +163,8 @@ func (p *partWalk) openSession(ctx, receiving context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.sessions, p.lastArrival = append(p.sessions, session), time.Now()
+	p.sessions = append(p.sessions, session)
+	p.lastArrival = time.Now()
 	p.receiving.Go(func() {
 		for {
 			buf := make([]*settle.Delivery, ahead)
@@ -259,7 +262,8 @@ func (p *partWalk) checkIdle(ctx, receiving context.Context) {
 	quiet := time.Since(p.lastArrival) // measured first, because arrivals during the request go unnoticed
 	// Large letters and a busy broker make every wait longer, so the limits grow with the waits so far.
 	slack := min(4*p.slowest, p.broker.config.OperationTimeout)
-	stalled, abandoned := quiet > stallTime+slack, quiet > abandonTime+slack
+	stalled := quiet > stallTime+slack
+	abandoned := quiet > abandonTime+slack
 	// A second session breaks the order of the letters, so with few of them it is the last resort.
 	limited := stalled && len(p.unacked) >= lettersAhead || abandoned
 	rest, err := p.unseen(ctx)
@@ -351,7 +355,8 @@ func (p *partWalk) process(ctx context.Context, d *delivery) {
 	if len(p.sessions) == 1 { // otherwise checkIdle detects the end
 		p.done = p.done || p.ids != nil && !at.before(p.final) || whole && at.entry == p.last && (p.received >= p.backlog || p.chunked)
 		if !p.done && !p.prefetch && whole && p.received >= sampleLetters && p.largest <= smallLetter {
-			p.done, p.sampled = true, new(at)
+			p.done = true
+			p.sampled = new(at)
 		}
 	}
 }
@@ -371,13 +376,15 @@ func (p *partWalk) visitLetter(ctx context.Context, d *delivery, at letterID) {
 	case deadletter.ActionDelete:
 		p.add(ctx, &removal{letter: l, d: d})
 	case deadletter.ActionStop:
-		p.done, p.stopped = true, true
+		p.done = true
+		p.stopped = true
 		p.keep(d)
 	default:
 		p.reportRisk(ctx, d, l)
 		p.keep(d)
 	}
 	if p.visited == p.query.Limit {
-		p.done, p.stopped = true, true
+		p.done = true
+		p.stopped = true
 	}
 }

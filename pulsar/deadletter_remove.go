@@ -75,7 +75,8 @@ func (p *partWalk) flush(ctx context.Context) {
 		p.report(ctx, <-p.results)
 	}
 	group := p.group
-	p.group, p.bytes = nil, 0
+	p.group = nil
+	p.bytes = 0
 	switch {
 	case len(group) == 0:
 	case p.err != nil:
@@ -154,7 +155,8 @@ func (p *partWalk) copy(ctx context.Context, topic string, all []*removal) {
 			c.setCopyError(err)
 			continue
 		}
-		made, copies = append(made, c), append(copies, m)
+		made = append(made, c)
+		copies = append(copies, m)
 	}
 	for i, err := range p.broker.copySender(topic).deliver(ctx, copies) {
 		made[i].setCopyError(err)
@@ -165,7 +167,8 @@ func (p *partWalk) copy(ctx context.Context, topic string, all []*removal) {
 func (c *removal) setCopyError(err error) {
 	if err != nil {
 		f := classify(err, permProduce)
-		c.err, c.fatal = publishError(c.to, err), f.kind == kindUnavailable && !f.blocked
+		c.err = publishError(c.to, err)
+		c.fatal = f.kind == kindUnavailable && !f.blocked
 	}
 }
 

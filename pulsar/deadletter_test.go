@@ -68,7 +68,8 @@ func (g *graveyard) list(query deadletter.Query) (all []*deadletter.Letter) {
 	for more := true; more; more = query.After != "" {
 		page, next, err := deadletter.List(soon(g.t), g.letters, query)
 		require.NoError(g.t, err)
-		all, query.After = append(all, page...), next
+		all = append(all, page...)
+		query.After = next
 	}
 	return all
 }
@@ -129,7 +130,8 @@ func TestSentBackToOnePartition(t *testing.T) {
 func TestDeadLettersOfAnotherClient(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, "dlq")
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, "dlq")
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, "a", "b", "c")
 	other, err := v.raw.Subscribe(client.ConsumerOptions{
 		Topic: topic, SubscriptionName: subscriptionName, Type: client.Shared, NackRedeliveryDelay: 10 * time.Millisecond,
@@ -243,7 +245,8 @@ func TestMoreDeadLettersThanAConsumerMayHold(t *testing.T) {
 	got := bodies(all)
 	slices.Sort(got)
 	assert.Equal(t, names, got)
-	middle, before := all[len(all)/2].At, 0
+	middle := all[len(all)/2].At
+	before := 0
 	for _, l := range all {
 		if l.At.Before(middle) {
 			before++

@@ -70,7 +70,8 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
-			topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+			topic := v.topic(0, subscriptionName)
+			dead := v.topic(0, subscriptionName)
 			v.do(http.MethodPost, path(topic)+"/permissions/guest", []string{"consume"})
 			v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"consume", "produce"})
 			var good, bad []string

@@ -24,7 +24,8 @@ func (s *settings) reportDeleted(ctx context.Context) {
 				stored, err = s.Broker.subscribed(ctx, topic, s.SubscriptionName)
 			}
 			if hasServerError(err, wire.TopicNotFound, "") { // partitions are deleted before their topic
-				exists, err = false, nil
+				exists = false
+				err = nil
 			}
 			return err
 		})

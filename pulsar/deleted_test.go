@@ -31,7 +31,8 @@ func TestADeletedTopicIsSaid(t *testing.T) {
 		"one, on 3.0": {services.Pulsar30, 0}, "in partitions, on 3.0": {services.Pulsar30, 3},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v, partitions := serverOf(t, c.service), c.partitions
+			v := serverOf(t, c.service)
+			partitions := c.partitions
 			topic := v.topic(partitions, subscriptionName)
 			b := v.broker()
 			j := newJournal()
@@ -64,7 +65,8 @@ func TestALookAtATopicWaitsUntilTheBrokerIsReady(t *testing.T) {
 	gone := &wire.ServerError{Code: wire.TopicNotFound, Message: "Topic does not exist"}
 	last := func(answers ...error) error {
 		return whenReady(context.Background(), time.Minute, func() (err error) {
-			if err = answers[0]; len(answers) > 1 {
+			err = answers[0]
+			if len(answers) > 1 {
 				answers = answers[1:]
 			}
 			return err
@@ -125,7 +127,8 @@ func TestADeletedSubscriptionIsSaid(t *testing.T) {
 func TestDeadLettersAreKeptAgain(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, "")
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, "")
 	b := v.broker()
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, func(context.Context, *settle.Delivery) settle.Outcome {

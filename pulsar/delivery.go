@@ -51,16 +51,19 @@ func (o *origin) runOf(id client.MessageID) uint32 {
 	if id.BatchSize() <= 1 {
 		return 0
 	}
-	at, index := entryOf(id), id.BatchIdx()
+	at := entryOf(id)
+	index := id.BatchIdx()
 	switch {
 	case at == o.last && index > o.index:
 	case o.highest.before(at):
-		o.highest, o.run = at, 0
+		o.highest = at
+		o.run = 0
 	default:
 		o.runs++
 		o.run = o.runs
 	}
-	o.last, o.index = at, index
+	o.last = at
+	o.index = index
 	return o.run
 }
 
@@ -123,8 +126,11 @@ func (d *delivery) read(m client.Message, attempt int) {
 	d.Attempt, d.Snoozes = attempt, snoozesOf(properties, d.from.target)
 	d.Published = published(m, properties, d.from.target)
 	d.Expires = expires(properties, d.from.target)
-	d.CorrelationID, d.Type, d.ContentType = properties[settle.HeaderCorrelationID], properties[settle.HeaderType], properties[settle.HeaderContentType]
-	d.ContentEncoding, d.ReplyTo = properties[settle.HeaderContentEncoding], properties[settle.HeaderReplyTo]
+	d.CorrelationID = properties[settle.HeaderCorrelationID]
+	d.Type = properties[settle.HeaderType]
+	d.ContentType = properties[settle.HeaderContentType]
+	d.ContentEncoding = properties[settle.HeaderContentEncoding]
+	d.ReplyTo = properties[settle.HeaderReplyTo]
 	d.Native = d
 }
 

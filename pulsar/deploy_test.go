@@ -51,11 +51,13 @@ func TestFailover_NewConsumerTakesNothingOver(t *testing.T) {
 func TestExclusive_HandoverKeepsOrder(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, all := v.topic(0, subscriptionName), numbered(50)
+	topic := v.topic(0, subscriptionName)
+	all := numbered(50)
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, all...)
 	var mu sync.Mutex
 	var order []string
-	j, release := newJournal(), make(chan struct{})
+	j := newJournal()
+	release := make(chan struct{})
 	handler := func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if string(d.Body) == all[2] {
 			<-release

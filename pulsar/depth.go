@@ -38,7 +38,10 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 		case err != nil:
 			return d, set.openError("", err)
 		case left != nil && *left == 0:
-			d.Ready, d.Delayed, d.InWork, d.Age = new(int), new(int), new(int), new(time.Duration)
+			d.Ready = new(int)
+			d.Delayed = new(int)
+			d.InWork = new(int)
+			d.Age = new(time.Duration)
 		default:
 			d.Unsettled = left
 		}

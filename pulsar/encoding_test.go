@@ -20,7 +20,8 @@ import (
 func TestPublisher_HeadersArriveOrAreRejected(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, b := v.topic(0, subscriptionName), v.broker()
+	topic := v.topic(0, subscriptionName)
+	b := v.broker()
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, newJournal())
 	publishers := []*Publisher{{Broker: b, Topic: topic}, {Broker: b, Topic: topic, Batch: 10}}
 	cycle := map[string]any{}
@@ -62,7 +63,8 @@ func TestPublisher_HeadersArriveOrAreRejected(t *testing.T) {
 func TestPublisher_EmptyMessageIsDelivered(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, b := v.topic(0, subscriptionName), v.broker()
+	topic := v.topic(0, subscriptionName)
+	b := v.broker()
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, newJournal())
 	for _, p := range []*Publisher{
 		{},
@@ -76,7 +78,8 @@ func TestPublisher_EmptyMessageIsDelivered(t *testing.T) {
 		{Compression: client.SNAPPY},
 		{Schema: client.NewStringSchema(nil)},
 	} {
-		p.Broker, p.Topic = b, topic
+		p.Broker = b
+		p.Topic = topic
 		require.NoError(t, p.Publish(soon(t), settle.Message{}, settle.Message{Body: []byte{}}, settle.Message{Body: []byte{}, Delay: 1}))
 		for _, d := range take(t, c, 3) {
 			assert.Empty(t, d.Body)

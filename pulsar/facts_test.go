@@ -80,7 +80,8 @@ func TestHoldOfABrokenSession(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b, line := v.proxied()
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, "m")
-	j, other := newJournal(), newJournal()
+	j := newJournal()
+	other := newJournal()
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if d.Attempt == 1 {
 			return settle.Retry(errFault)
@@ -131,7 +132,8 @@ func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
 					return settle.Ack()
 				}, settle.Options{})
 			}
-			first, second := newJournal(), newJournal()
+			first := newJournal()
+			second := newJournal()
 			one := join(b, first, false)
 			await(t, "the message was not handled", func() bool { return len(first.attemptsOf("waits")) == 1 })
 			two := join(v.broker(), second, true)
@@ -289,7 +291,8 @@ func TestAPausedConsumerKeepsNothingBack(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	all := numbered(50)
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, all...)
-	j, other := newJournal(), newJournal()
+	j := newJournal()
+	other := newJournal()
 	var rt *settle.Runtime
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.RetryAfter(time.Hour, errFault) }, settle.Options{}, func(r *settle.Runtime) { rt = r })

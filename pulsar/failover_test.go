@@ -109,7 +109,8 @@ func TestAskingAgainTakesNothingFromAnother(t *testing.T) {
 	consume := func(name string) *consumer {
 		return open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: Failover, ConsumerName: name}, newJournal())
 	}
-	active, waiting := consume("a"), consume("b")
+	active := consume("a")
+	waiting := consume("b")
 	publish(t, p, "first")
 	first := take(t, active, 1)[0]
 	waiting.requestRedelivery(waiting.natives[0], 0)

@@ -345,7 +345,8 @@ func TestKeySharedWithDelays(t *testing.T) {
 			return settle.Ack()
 		}, settle.Options{Workers: 4})
 	}
-	one, two := serve(b), serve(v.broker())
+	one := serve(b)
+	two := serve(v.broker())
 	await(t, "it stalls", func() bool { return j.ackedOf(all) == len(all) })
 	one.stop()
 	two.stop()

@@ -30,7 +30,8 @@ func (f front) listen(t *testing.T) string {
 	require.NoError(t, err)
 	scheme := "pulsar://"
 	if f.tls != nil {
-		listener, scheme = tls.NewListener(listener, f.tls), "pulsar+ssl://"
+		listener = tls.NewListener(listener, f.tls)
+		scheme = "pulsar+ssl://"
 	}
 	var serving sync.WaitGroup
 	serving.Go(func() {

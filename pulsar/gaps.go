@@ -43,7 +43,8 @@ func (g *gaps) receive(topic string, at entryID) (missed bool) {
 		p = &progress{received: at}
 		g.topics[topic] = p
 	}
-	if p.idle = false; p.received.before(at) {
+	p.idle = false
+	if p.received.before(at) {
 		p.received = at
 	}
 	for ; len(p.expected) > 0 && !at.before(p.expected[0]); p.expected = p.expected[1:] {
@@ -60,7 +61,8 @@ func (g *gaps) expect(topic string, last entryID, drained bool) (missed bool) {
 	p := g.topics[topic]
 	switch n := len(p.expected); {
 	case last.entry < 0 && n > 0 && drained && p.idle:
-		p.expected, missed = nil, true
+		p.expected = nil
+		missed = true
 	case last.entry < 0 || !p.received.before(last):
 	case n > 0 && p.expected[n-1].ledger == last.ledger:
 		p.expected[n-1] = last

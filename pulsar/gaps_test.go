@@ -36,7 +36,8 @@ func TestGaps_ReportsOnlyEntriesThatNeverArrive(t *testing.T) {
 }
 
 func TestGaps_ReportsEmptyTopicAfterPrefetchIsDrained(t *testing.T) {
-	g, empty := &gaps{topics: map[string]*progress{}}, entryID{-1, -1}
+	g := &gaps{topics: map[string]*progress{}}
+	empty := entryID{-1, -1}
 	g.receive("t", entryID{1, 1})
 	assert.False(t, g.expect("t", entryID{1, 9}, false))
 	assert.False(t, g.expect("t", empty, false), "the broker may wait for permits")
@@ -50,10 +51,12 @@ func TestGaps_ReportsEmptyTopicAfterPrefetchIsDrained(t *testing.T) {
 func TestBroadcast_WarnsOfGapAndNotOfBacklog(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, j := v.topic(0, ""), newJournal()
+	topic := v.topic(0, "")
+	j := newJournal()
 	b := v.broker()
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: "cache", Broadcast: true}, j)
-	p, gaps := &Publisher{Broker: b, Topic: topic}, c.gaps
+	p := &Publisher{Broker: b, Topic: topic}
+	gaps := c.gaps
 	n := 4 * max(cap(c.messages), c.set.receiverQueue())
 	for i := range n {
 		publish(t, p, strconv.Itoa(i)) // one entry each

@@ -106,7 +106,9 @@ func (b *Broker) reached(ctx context.Context) error {
 
 func TestReach(t *testing.T) {
 	ctx := context.Background()
-	good, bad, none := mockServer(t, connected), mockServer(t, refusing), unused(t)
+	good := mockServer(t, connected)
+	bad := mockServer(t, refusing)
+	none := unused(t)
 	assert.NoError(t, brokerAt(t, nil, good).reached(ctx))
 	assert.NoError(t, brokerAt(t, nil, none+","+good).reached(ctx), "the next host is tried")
 

@@ -33,11 +33,13 @@ import (
 func TestHeadersCanBePassedOn(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	first, second := v.topic(0, "billing"), v.topic(0, "shipping")
+	first := v.topic(0, "billing")
+	second := v.topic(0, "shipping")
 	b := v.broker()
 	p := &Publisher{Broker: b}
 	require.NoError(t, p.Publish(soon(t), settle.Message{To: first, ID: "one", Body: []byte("m"), Headers: settle.Headers{"tenant": "a"}}))
-	j, next := newJournal(), newJournal()
+	j := newJournal()
+	next := newJournal()
 	var passed settle.Delivery
 	var raw map[string]string
 	billing := run(t, j, &Subscription{Broker: b, Topic: first, SubscriptionName: "billing", CountedCopies: true}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
@@ -54,7 +56,8 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 	}, settle.Options{})
 	shipping := run(t, next, &Subscription{Broker: b, Topic: second, SubscriptionName: "shipping"}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if string(d.Body) == "by headers" {
-			passed.Headers, passed.ID = d.Headers, d.ID
+			passed.Headers = d.Headers
+			passed.ID = d.ID
 		}
 		return settle.Ack()
 	}, settle.Options{})
@@ -81,7 +84,8 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	orders, refunds := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	orders := v.topic(0, subscriptionName)
+	refunds := v.topic(0, subscriptionName)
 	dead := v.topic(0, subscriptionName)
 	b := v.broker()
 	p := &Publisher{Broker: b}
@@ -111,7 +115,8 @@ func TestCountedCopyStaysOnItsPartition(t *testing.T) {
 	part := "persistent://public/default/" + topic + "-partition-2"
 	b := v.broker()
 	j := newJournal()
-	all, fails := numbered(8), make(map[string]int)
+	all := numbered(8)
+	fails := make(map[string]int)
 	for _, name := range all {
 		fails[name] = 1
 	}
@@ -126,7 +131,8 @@ func TestCountedCopyStaysOnItsPartition(t *testing.T) {
 func TestSessionOpensBesideABrokenDeadLetterTopic(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, subscriptionName)
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{MaxAttempts: 2, DeadLetter: dead})
 	v.do(http.MethodPost, path(dead)+"/terminate", nil)
@@ -155,7 +161,8 @@ func TestProducerThatWasCutOffIsAnError(t *testing.T) {
 		}()
 		synctest.Wait() // it waits for the producer
 		s.mu.Lock()
-		s.connecting, s.current = nil, made
+		s.connecting = nil
+		s.current = made
 		s.mu.Unlock()
 		s.onDisconnect(made)
 		close(making)
@@ -237,7 +244,8 @@ func TestEncryptedMessage(t *testing.T) {
 		require.NoError(t, err)
 	}
 	b := v.broker()
-	j, logged := newJournal(), new(logLines)
+	j := newJournal()
+	logged := new(logLines)
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{Prefetch: 4},
 		func(rt *settle.Runtime) { rt.Logger = slog.New(slog.NewTextHandler(logged, nil)) })
 	all := numbered(20)

@@ -50,7 +50,8 @@ func (b *Broker) reach(ctx context.Context) (*hostClients, error) {
 	answers := make(chan answer, len(b.hosts))
 	errs := make([]error, len(b.hosts))
 	order := b.hostOrder()
-	asked, left := 0, len(order)
+	asked := 0
+	left := len(order)
 	ask := func() bool {
 		if asked == len(order) {
 			return true

@@ -50,7 +50,8 @@ func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	one, two := faults.Proxy(t, v.url), faults.Proxy(t, v.url)
+	one := faults.Proxy(t, v.url)
+	two := faults.Proxy(t, v.url)
 	b := v.broker(func(c *Config) { c.URL = one.URL() + "," + two.Addr() })
 	p := &Publisher{Broker: b, Topic: topic}
 	two.Refuse()
@@ -80,7 +81,8 @@ func openError(t *testing.T, b *Broker) error {
 
 // What cannot be reached is said host by host, with the cause of each.
 func TestAnErrorNamesEachHost(t *testing.T) {
-	one, two := unused(t), mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))
+	one := unused(t)
+	two := mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))
 	b := brokerAt(t, nil, one+","+two)
 	for what, err := range map[string]error{
 		"a start":   openError(t, b),
@@ -151,7 +153,8 @@ func advertising(t *testing.T, other string) string {
 
 // A host that accepts us and is of no use for more is not asked first again.
 func TestADoubtfulHostIsNotAskedFirst(t *testing.T) {
-	good, other := mockServer(t, connected), mockServer(t, connected)
+	good := mockServer(t, connected)
+	other := mockServer(t, connected)
 	b := brokerAt(t, nil, good+","+other)
 	first, err := b.reach(context.Background())
 	require.NoError(t, err)

@@ -41,7 +41,8 @@ func TestCopiesKeepTheKindOfAKey(t *testing.T) {
 		t.Run(string(s), func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, s)
-			topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+			topic := v.topic(0, subscriptionName)
+			dead := v.topic(0, subscriptionName)
 			kinds := map[string]bool{base64.StdEncoding.EncodeToString([]byte{0, 0xff, 3}): true, "order123": false, "an order": false}
 			for key, ofBytes := range kinds {
 				v.publishKey(topic, key, ofBytes)

@@ -83,7 +83,8 @@ func TestATokenThatIsRefusedForAWhile(t *testing.T) {
 	line := faults.Proxy(t, v.url)
 	var old atomic.Bool
 	b := v.broker(func(c *Config) {
-		c.URL, c.Token = line.URL(), ""
+		c.URL = line.URL()
+		c.Token = ""
 		c.TokenSource = func() (string, error) {
 			if old.Load() {
 				return "old", nil
@@ -108,9 +109,11 @@ func TestATokenThatIsRefusedForAWhile(t *testing.T) {
 func TestRetriesOnATerminatedTopic(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, subscriptionName)
 	b := v.broker()
-	good, bad := numbered(20), "bad"
+	good := numbered(20)
+	bad := "bad"
 	j := newJournal()
 	publish(t, &Publisher{Broker: b, Topic: topic}, append([]string{bad}, good...)...)
 	v.do(http.MethodPost, path(topic)+"/terminate", nil)

@@ -41,7 +41,8 @@ func TestALimitAtTheStartMayPass(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
-			limited, other := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+			limited := v.topic(0, subscriptionName)
+			other := v.topic(0, subscriptionName)
 			v.policy(limited, c.policy, 1)
 			release := c.holding(t, v, limited)
 			topic := limited

@@ -69,7 +69,9 @@ func TestDeliveryReadsTheMessage(t *testing.T) {
 	assert.Equal(t, broker, d.Published, "the broker's clock comes first")
 	assert.Equal(t, 2, d.Attempt)
 
-	m.key, m.properties, m.broker = "k", map[string]string{}, nil
+	m.key = "k"
+	m.properties = map[string]string{}
+	m.broker = nil
 	d = deliveryOf(m, 1)
 	assert.Equal(t, "k", d.Key)
 	assert.Nil(t, d.Headers)
@@ -78,7 +80,8 @@ func TestDeliveryReadsTheMessage(t *testing.T) {
 	m.properties = map[string]string{PropertyOriginID: "1:2:-1"}
 	assert.Equal(t, "3:7:0", deliveryOf(m, 1).ID, "somebody passed the property on")
 	m.properties[PropertyFor] = "billing@" + m.topic
-	m.properties[PropertyAttempts], m.properties[PropertyPublished] = "1", "1600000000000"
+	m.properties[PropertyAttempts] = "1"
+	m.properties[PropertyPublished] = "1600000000000"
 	assert.Equal(t, time.UnixMilli(1_600_000_000_000), deliveryOf(m, 1).Published, "when the first was published")
 	assert.Equal(t, "1:2:-1", deliveryOf(m, 1).ID, "a copy is known by the id of the first")
 	delete(m.properties, PropertyFor)

@@ -130,7 +130,8 @@ func (c *consumer) subscribe(ctx context.Context) error {
 		c.seniority = seniority(ctx)
 	}
 	c.topics = slices.Clone(s.topics)
-	c.natives, c.parts = make([]client.Consumer, len(c.topics)), make([]int, len(c.topics))
+	c.natives = make([]client.Consumer, len(c.topics))
+	c.parts = make([]int, len(c.topics))
 	errs := make([]error, len(c.topics))
 	var opening errgroup.Group
 	opening.SetLimit(maxSubscribing)
@@ -256,10 +257,13 @@ func retainingOptions(topic, name string, t Type) client.ConsumerOptions {
 // options returns the library's consumer options for one topic of this session.
 func (c *consumer) options(topic string, from client.SubscriptionInitialPosition) client.ConsumerOptions {
 	s := c.set
-	none, exact := uint(0), int64(0)
-	name, mode := s.SubscriptionName, client.Durable
+	none := uint(0)
+	exact := int64(0)
+	name := s.SubscriptionName
+	mode := client.Durable
 	if s.Broadcast {
-		name, mode = name+"-"+c.name, client.NonDurable
+		name = name + "-" + c.name
+		mode = client.NonDurable
 	}
 	return client.ConsumerOptions{
 		Topic:                       topic,

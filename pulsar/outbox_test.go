@@ -29,7 +29,8 @@ func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
 		v.do(http.MethodPut, path(space+"/"+name), nil)
 		return space + "/" + name
 	}
-	terminated, typed := topic(v, "terminated"), topic(v, "typed")
+	terminated := topic(v, "terminated")
+	typed := topic(v, "typed")
 	v.do(http.MethodPost, path(terminated)+"/terminate", nil)
 	v.do(http.MethodPost, "schemas/"+typed+"/schema", map[string]any{
 		"type": "AVRO", "schema": `{"type":"record","name":"order","fields":[{"name":"name","type":"string"}]}`, "properties": map[string]string{},

@@ -56,7 +56,8 @@ func (o *owners) page(at messageKey) (*page, int) {
 	i := int(at.index) % pageSize
 	at.index -= int32(i)
 	if o.last == nil || at != o.lastKey {
-		o.lastKey, o.last = at, o.pages[at]
+		o.lastKey = at
+		o.last = o.pages[at]
 	}
 	return o.last, i
 }
@@ -65,13 +66,15 @@ func (o *owners) page(at messageKey) (*page, int) {
 func (o *owners) set(d *delivery) (old *delivery) {
 	at, paged := d.key()
 	if !paged {
-		old, o.single[at] = o.single[at], d
+		old = o.single[at]
+		o.single[at] = d
 		return old
 	}
 	p, i := o.page(at)
 	if p == nil {
 		p = new(page)
-		o.last, o.pages[o.lastKey] = p, p
+		o.last = p
+		o.pages[o.lastKey] = p
 	}
 	if old = p.slots[i]; old == nil {
 		p.n++

@@ -71,7 +71,8 @@ func parsePattern(pattern string) (p *topicPattern, reason string) {
 		if len(parts) < 3 || !namespaceName.MatchString(parts[0]+"/"+parts[1]) {
 			return nil, "it does not start with a literal tenant and namespace"
 		}
-		p.namespace, expr = parts[0]+"/"+parts[1], parts[2]
+		p.namespace = parts[0] + "/" + parts[1]
+		expr = parts[2]
 	}
 	if expr == "" {
 		return nil, "the regular expression is empty"
@@ -186,7 +187,9 @@ func (c *consumer) addTopic(ctx context.Context, topic string) error {
 	c.mu.Lock()
 	closed := c.closed
 	if !closed {
-		c.topics, c.natives, c.parts = append(c.topics, topic), append(c.natives, native), append(c.parts, parts)
+		c.topics = append(c.topics, topic)
+		c.natives = append(c.natives, native)
+		c.parts = append(c.parts, parts)
 	}
 	c.mu.Unlock()
 	if closed {

@@ -46,12 +46,14 @@ func TestTopicPattern_Parse(t *testing.T) {
 func TestTopicPattern_FollowsTopics(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	space, b := v.namespace(false, true), v.broker()
+	space := v.namespace(false, true)
+	b := v.broker()
 	topic := func(name string) string { return persistent + space + "/" + name }
 	send := func(to string, names ...string) { publish(t, &Publisher{Broker: b, Topic: topic(to)}, names...) }
 	send("orders-eu", "before the start")
 	send("old-orders-eu", "no match")
-	j, release := newJournal(), make(chan struct{})
+	j := newJournal()
+	release := make(chan struct{})
 	s := &Subscription{Broker: b, TopicPattern: topic("orders-.*"), DiscoveryInterval: minDiscoveryInterval, SubscriptionName: subscriptionName, FromNow: true}
 	r := run(t, j, s, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		switch string(d.Body) {
@@ -101,7 +103,9 @@ func TestTopicPattern_FollowsTopics(t *testing.T) {
 func TestTopicPattern_StartsWithoutTopics(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	space, b, j := v.namespace(false, true), v.broker(), newJournal()
+	space := v.namespace(false, true)
+	b := v.broker()
+	j := newJournal()
 	c := open(t, &Subscription{Broker: b, TopicPattern: space + "/.*", DiscoveryInterval: minDiscoveryInterval, SubscriptionName: subscriptionName, Broadcast: true}, j)
 	assert.Contains(t, j.warnings(), "matches no topic yet")
 	publish(t, &Publisher{Broker: b, Topic: space + "/first"}, "m")
@@ -119,7 +123,8 @@ func TestTopic_WarnsAboutPatternOrList(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for suffix, setting := range map[string]string{"-.*": "Subscription.TopicPattern", ",returns": "Subscription.Topics", ".eu": ""} {
-		topic, j := newName()+suffix, newJournal()
+		topic := newName() + suffix
+		j := newJournal()
 		t.Cleanup(func() { v.remove(topic, 0) })
 		open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, j)
 		assert.Contains(t, j.warnings(), setting)

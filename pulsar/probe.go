@@ -37,7 +37,9 @@ func (b *Broker) connectToOwner(ctx context.Context, topic string) (*wire.Conn, 
 	if err != nil {
 		return nil, err
 	}
-	host, proxyTo, authoritative := at.host, "", false
+	host := at.host
+	proxyTo := ""
+	authoritative := false
 	for range maxRedirects {
 		conn, err := b.connect(ctx, host, proxyTo)
 		if err != nil {
@@ -55,7 +57,9 @@ func (b *Broker) connectToOwner(ctx context.Context, topic string) (*wire.Conn, 
 		if err != nil {
 			return nil, err
 		}
-		host, proxyTo, authoritative = nextHost, nextProxyTo, owner.Authoritative
+		host = nextHost
+		proxyTo = nextProxyTo
+		authoritative = owner.Authoritative
 		if !owner.Redirect {
 			return b.connect(ctx, host, proxyTo)
 		}

@@ -159,7 +159,8 @@ func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 			g = new(group)
 			byTopic[s] = g
 		}
-		g.at, g.msgs = append(g.at, i), append(g.msgs, m)
+		g.at = append(g.at, i)
+		g.msgs = append(g.msgs, m)
 	}
 	var topics sync.WaitGroup
 	for s, g := range byTopic {

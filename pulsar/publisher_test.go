@@ -34,7 +34,8 @@ func TestPublishCarriesEverything(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v := v.in(t)
-			topic, elsewhere := v.topic(0, ""), v.topic(0, "")
+			topic := v.topic(0, "")
+			elsewhere := v.topic(0, "")
 			p := &Publisher{Broker: v.broker(), Topic: topic, Batch: batch}
 			event := time.UnixMilli(1_600_000_000_000)
 			require.NoError(t, p.Send(soon(t),
@@ -286,7 +287,10 @@ func TestGivenUpSendsAreAnsweredAtOnce(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
-	b, line := v.proxied(func(c *Config) { c.OperationTimeout, c.KeepAlive = time.Minute, time.Minute })
+	b, line := v.proxied(func(c *Config) {
+		c.OperationTimeout = time.Minute
+		c.KeepAlive = time.Minute
+	})
 	s := b.copySender(topic)
 	_, err := s.ready(soon(t))
 	require.NoError(t, err)
@@ -319,7 +323,8 @@ func TestPublishByKey(t *testing.T) {
 			p := &Publisher{Broker: v.broker(), Topic: topic, Batch: batch, BatchByKey: batch > 1}
 			var msgs []Message
 			for i, name := range numbered(40) {
-				key, ordering := "key-"+name[len(name)-1:], ""
+				key := "key-" + name[len(name)-1:]
+				ordering := ""
 				if i%4 == 0 {
 					ordering = "a longer key " + key
 				}
@@ -331,7 +336,8 @@ func TestPublishByKey(t *testing.T) {
 			reader, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: subscriptionName, Type: client.Exclusive})
 			require.NoError(t, err)
 			defer reader.Close()
-			last, at := make(map[string]string), make(map[string]string)
+			last := make(map[string]string)
+			at := make(map[string]string)
 			for range 2 * len(msgs) {
 				m, err := reader.Receive(soon(t))
 				require.NoError(t, err)

@@ -161,7 +161,8 @@ func (r *redelivery) dropTopic(topic string) {
 func (r *redelivery) end() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ended, r.waiting = true, nil
+	r.ended = true
+	r.waiting = nil
 	if r.timer != nil {
 		r.timer.Stop()
 	}

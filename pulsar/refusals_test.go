@@ -121,26 +121,42 @@ func TestRefusedBeforeTheBroker(t *testing.T) {
 		options settle.Options
 		setting string
 	}{
-		"no broker":             {func(s *Subscription) { s.Broker = nil }, settle.Options{}, "Broker"},
-		"no name":               {func(s *Subscription) { s.SubscriptionName = "" }, settle.Options{}, "SubscriptionName"},
-		"no topic":              {func(s *Subscription) { s.Topic = "" }, settle.Options{}, "Topic"},
-		"topic and topics":      {func(s *Subscription) { s.Topics = []string{"x"} }, settle.Options{}, "Topics"},
-		"a topic twice":         {func(s *Subscription) { s.Topic, s.Topics = "", []string{"x", "public/default/x"} }, settle.Options{}, "Topics"},
-		"no such name":          {func(s *Subscription) { s.Topic = "a/b" }, settle.Options{}, "Topic"},
-		"a topic that forgets":  {func(s *Subscription) { s.Topic = "non-persistent://public/default/x" }, settle.Options{}, "Topic"},
-		"pattern and topic":     {func(s *Subscription) { s.TopicPattern = "x.*" }, settle.Options{}, "TopicPattern"},
-		"invalid pattern":       {func(s *Subscription) { s.Topic, s.TopicPattern = "", "*-orders" }, settle.Options{}, "TopicPattern"},
-		"interval alone":        {func(s *Subscription) { s.DiscoveryInterval = time.Second }, settle.Options{}, "DiscoveryInterval"},
-		"negative interval":     {func(s *Subscription) { s.Topic, s.TopicPattern, s.DiscoveryInterval = "", "x.*", -1 }, settle.Options{}, "DiscoveryInterval"},
-		"single active Shared":  {func(s *Subscription) { s.SingleActive = true }, settle.Options{}, "SingleActive"},
-		"broadcast copies":      {func(s *Subscription) { s.Broadcast, s.CountedCopies = true, true }, settle.Options{}, "CountedCopies"},
-		"no such type":          {func(s *Subscription) { s.Type = 9 }, settle.Options{}, "Type"},
-		"a nack that panics":    {func(s *Subscription) { s.RetryDelay = 2 }, settle.Options{}, "RetryDelay"},
-		"a nack that spins":     {func(s *Subscription) { s.RetryDelay = 5 * time.Microsecond }, settle.Options{}, "RetryDelay"},
-		"a nack too late":       {func(s *Subscription) { s.RetryDelay = time.Minute }, settle.Options{}, "RetryDelay"},
-		"a delay under zero":    {func(s *Subscription) { s.RetryDelay = -1 }, settle.Options{}, "RetryDelay"},
-		"a timeout too short":   {func(s *Subscription) { s.AckTimeout = 100 * time.Millisecond }, settle.Options{}, "AckTimeout"},
-		"a timeout under delay": {func(s *Subscription) { s.AckTimeout, s.RetryDelay = 2*time.Second, time.Second }, settle.Options{}, "AckTimeout"},
+		"no broker":        {func(s *Subscription) { s.Broker = nil }, settle.Options{}, "Broker"},
+		"no name":          {func(s *Subscription) { s.SubscriptionName = "" }, settle.Options{}, "SubscriptionName"},
+		"no topic":         {func(s *Subscription) { s.Topic = "" }, settle.Options{}, "Topic"},
+		"topic and topics": {func(s *Subscription) { s.Topics = []string{"x"} }, settle.Options{}, "Topics"},
+		"a topic twice": {func(s *Subscription) {
+			s.Topic = ""
+			s.Topics = []string{"x", "public/default/x"}
+		}, settle.Options{}, "Topics"},
+		"no such name":         {func(s *Subscription) { s.Topic = "a/b" }, settle.Options{}, "Topic"},
+		"a topic that forgets": {func(s *Subscription) { s.Topic = "non-persistent://public/default/x" }, settle.Options{}, "Topic"},
+		"pattern and topic":    {func(s *Subscription) { s.TopicPattern = "x.*" }, settle.Options{}, "TopicPattern"},
+		"invalid pattern": {func(s *Subscription) {
+			s.Topic = ""
+			s.TopicPattern = "*-orders"
+		}, settle.Options{}, "TopicPattern"},
+		"interval alone": {func(s *Subscription) { s.DiscoveryInterval = time.Second }, settle.Options{}, "DiscoveryInterval"},
+		"negative interval": {func(s *Subscription) {
+			s.Topic = ""
+			s.TopicPattern = "x.*"
+			s.DiscoveryInterval = -1
+		}, settle.Options{}, "DiscoveryInterval"},
+		"single active Shared": {func(s *Subscription) { s.SingleActive = true }, settle.Options{}, "SingleActive"},
+		"broadcast copies": {func(s *Subscription) {
+			s.Broadcast = true
+			s.CountedCopies = true
+		}, settle.Options{}, "CountedCopies"},
+		"no such type":        {func(s *Subscription) { s.Type = 9 }, settle.Options{}, "Type"},
+		"a nack that panics":  {func(s *Subscription) { s.RetryDelay = 2 }, settle.Options{}, "RetryDelay"},
+		"a nack that spins":   {func(s *Subscription) { s.RetryDelay = 5 * time.Microsecond }, settle.Options{}, "RetryDelay"},
+		"a nack too late":     {func(s *Subscription) { s.RetryDelay = time.Minute }, settle.Options{}, "RetryDelay"},
+		"a delay under zero":  {func(s *Subscription) { s.RetryDelay = -1 }, settle.Options{}, "RetryDelay"},
+		"a timeout too short": {func(s *Subscription) { s.AckTimeout = 100 * time.Millisecond }, settle.Options{}, "AckTimeout"},
+		"a timeout under delay": {func(s *Subscription) {
+			s.AckTimeout = 2 * time.Second
+			s.RetryDelay = time.Second
+		}, settle.Options{}, "AckTimeout"},
 		"a handler's too long":  {func(s *Subscription) { s.AckTimeout = time.Second }, settle.Options{Timeout: time.Second}, "Timeout"},
 		"holds under zero":      {func(s *Subscription) { s.MaxHeld = -1 }, settle.Options{}, "MaxHeld"},
 		"a queue beyond memory": {func(s *Subscription) { s.ReceiverQueue = 1 << 40 }, settle.Options{}, "ReceiverQueue"},
@@ -280,7 +296,9 @@ func TestOpenEndsOnAMuteNetwork(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	line := faults.Proxy(t, v.url)
 	b := v.broker(func(c *Config) {
-		c.URL, c.OperationTimeout, c.KeepAlive = line.URL(), time.Second, time.Second
+		c.URL = line.URL()
+		c.OperationTimeout = time.Second
+		c.KeepAlive = time.Second
 	})
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	require.NoError(t, runOnce(t, s, settle.Options{}, time.Minute), "while the network is good")

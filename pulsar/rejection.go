@@ -47,7 +47,8 @@ func maybeRejected(err error) bool {
 // onRejection notifies every sender that the broker has rejected an unidentified message.
 func (b *Broker) onRejection(err error) {
 	b.mu.Lock()
-	senders, pubs := slices.Collect(maps.Values(b.senders)), slices.Collect(maps.Keys(b.pubs))
+	senders := slices.Collect(maps.Values(b.senders))
+	pubs := slices.Collect(maps.Keys(b.pubs))
 	b.mu.Unlock()
 	for _, s := range senders {
 		s.suspect(err)
@@ -144,10 +145,13 @@ func (s *sender) isolatedSender() *sender {
 	defer s.mu.Unlock()
 	if s.isolated == nil {
 		options := s.options
-		options.DisableBatching, options.BatchingMaxMessages, options.BatcherBuilderType = true, 0, client.DefaultBatchBuilder
+		options.DisableBatching = true
+		options.BatchingMaxMessages = 0
+		options.BatcherBuilderType = client.DefaultBatchBuilder
 		s.isolated = newSender(s.broker, options)
 		s.isolated.isolatedSlot = make(chan struct{}, 1)
-		s.isolated.closed, s.isolated.copying = s.closed, s.copying
+		s.isolated.closed = s.closed
+		s.isolated.copying = s.copying
 	}
 	return s.isolated
 }

@@ -88,7 +88,8 @@ func TestPartitionRefusesOneMessage(t *testing.T) {
 func TestTopicRefusesOneDeadLetter(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, subscriptionName)
 	v.limit(dead, 2000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	large := strings.Repeat("x", 5000)
@@ -120,7 +121,8 @@ func TestTopicRefusesOneDeadLetter(t *testing.T) {
 func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, subscriptionName)
 	v.limit(dead, 2000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	j := newJournal()
@@ -130,7 +132,8 @@ func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
 		}
 		return settle.DeadLetter(errFault)
 	}, settle.Options{Workers: 4, Prefetch: 400, MaxAttempts: 2, DeadLetter: dead})
-	large, small := numbered(scaled(40, 200)), numbered(scaled(40, 200))
+	large := numbered(scaled(40, 200))
+	small := numbered(scaled(40, 200))
 	for i := range large {
 		large[i] += strings.Repeat("x", 5000)
 	}
@@ -156,7 +159,8 @@ func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
 func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, subscriptionName)
 	v.limit(dead, 1000)
 	large := strings.Repeat("x", 5000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}

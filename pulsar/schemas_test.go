@@ -80,7 +80,8 @@ func TestDeadLettersKeepTheirSchema(t *testing.T) {
 				t.Parallel()
 				v := serverOf(t, services.Pulsar)
 				space := v.namespace(enforced, true)
-				topic, dead := space+"/orders", space+"/dead"
+				topic := space + "/orders"
+				dead := space + "/dead"
 				v.do(http.MethodPut, path(topic), nil)
 				v.publishOrders(topic, schemaOf(orderOne), "bad-1", "bad-2")
 				v.publishOrders(topic, schemaOf(orderTwo), "bad-3", "good-1", "good-2")
@@ -170,7 +171,8 @@ func TestADeadLetterTopicOfAnotherSchema(t *testing.T) {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
-			topic, dead := v.topic(0, subscriptionName), v.namespace(enforced, true)+"/dead"
+			topic := v.topic(0, subscriptionName)
+			dead := v.namespace(enforced, true) + "/dead"
 			v.do(http.MethodPut, path(dead), nil)
 			v.publishOrders(topic, client.NewAvroSchema(orderOne, nil), "bad")
 			producer, err := v.raw.CreateProducer(client.ProducerOptions{Topic: dead, Schema: client.NewAvroSchema(invoice, nil), SendTimeout: -1})
@@ -238,7 +240,8 @@ func (j *journal) noticesOf(kind settle.NoticeKind) (all []settle.Notice) {
 func TestCopiesOnADistantBroker(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead := v.topic(0, subscriptionName), v.topic(0, subscriptionName)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, subscriptionName)
 	b, line := v.proxied()
 	r := run(t, newJournal(), &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, settle.Options{MaxAttempts: 2, DeadLetter: dead})
@@ -258,7 +261,8 @@ func TestSchemasAreMadeAgainWithTheirTopic(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
-	topic, dead := space+"/orders", space+"/dead"
+	topic := space + "/orders"
+	dead := space + "/dead"
 	v.do(http.MethodPut, path(topic), nil)
 	schema := client.NewAvroSchema(orderOne, nil)
 	v.publishOrders(topic, schema, "first")
@@ -293,7 +297,8 @@ func TestDeadLetters_UseEquivalentSchemaVersion(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
-			topic, dead := v.topic(0, subscriptionName), v.topic(partitions, "")
+			topic := v.topic(0, subscriptionName)
+			dead := v.topic(partitions, "")
 			for _, definition := range []string{orderTwo, strings.ReplaceAll(orderOne, ",", " , ")} {
 				v.do(http.MethodPost, "schemas/public/default/"+dead+"/schema", map[string]any{"type": "AVRO", "schema": definition, "properties": map[string]string{}})
 			}

@@ -46,7 +46,8 @@ func (c *sendResult) set(i int, err error) (last bool) {
 	if c.answered[i] {
 		return false
 	}
-	c.answered[i], c.errs[i] = true, err
+	c.answered[i] = true
+	c.errs[i] = err
 	if c.left--; c.left == 0 {
 		close(c.done)
 	}
@@ -204,11 +205,14 @@ func (s *sender) deliver(ctx context.Context, msgs []*client.ProducerMessage) []
 			errs[i] = err
 			broken = broken || errors.Is(err, errUnsent)
 			if broken && isTransient(err) {
-				msgs[left], at[left] = msgs[j], i
+				msgs[left] = msgs[j]
+				at[left] = i
 				left++
 			}
 		}
-		if msgs, at = msgs[:left], at[:left]; left == 0 || !ctxtime.Sleep(ctx, reconnectPause) {
+		msgs = msgs[:left]
+		at = at[:left]
+		if left == 0 || !ctxtime.Sleep(ctx, reconnectPause) {
 			return errs
 		}
 	}

@@ -83,7 +83,8 @@ type producerState struct {
 
 func newSender(b *Broker, options client.ProducerOptions) *sender {
 	none := uint(0)
-	options.SendTimeout, options.MaxReconnectToBroker = -1, &none
+	options.SendTimeout = -1
+	options.MaxReconnectToBroker = &none
 	s := &sender{broker: b, options: options}
 	s.limit.Store(defaultMaxMessageSize)
 	if options.DisableBatching {
@@ -187,7 +188,8 @@ func (s *sender) connect(done chan struct{}) {
 	case late:
 		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), errUnsent)
 	default:
-		s.current, s.connected = made, true
+		s.current = made
+		s.connected = true
 	}
 	s.mu.Unlock()
 	close(done)
@@ -231,7 +233,8 @@ func (s *sender) create(from client.Client, options client.ProducerOptions) (cli
 	if failed != nil || schema == nil {
 		return nil, errors.Join(err, failed)
 	}
-	options.Schema, writer.DefaultVersion = schema, schema.version
+	options.Schema = schema
+	writer.DefaultVersion = schema.version
 	if producer, err = from.CreateProducer(options); err == nil {
 		s.enforced.Store(true)
 	}
@@ -303,7 +306,8 @@ func (s *sender) shut(i *producerState) {
 	i.cancel()
 	i.sending.Wait()
 	s.mu.Lock()
-	left, why := i.pending, cmp.Or(i.rejection, errUnsent)
+	left := i.pending
+	why := cmp.Or(i.rejection, errUnsent)
 	i.pending = nil
 	s.mu.Unlock()
 	for c := range left {
@@ -342,7 +346,8 @@ func (s *sender) removePending(i *producerState, c *sendResult) {
 func (s *sender) close() {
 	s.mu.Lock()
 	s.closed = true
-	now, apart := s.current, s.isolated
+	now := s.current
+	apart := s.isolated
 	s.current, s.err = nil, closedError()
 	s.mu.Unlock()
 	if apart != nil {
@@ -374,7 +379,8 @@ func (s *sender) abandon(c *sendResult) {
 // timeout. That send would block all later ones.
 func (s *sender) discardIfStalled() {
 	s.mu.Lock()
-	now, silent := s.current, false
+	now := s.current
+	silent := false
 	for now != nil && len(now.abandoned) > 0 && !silent {
 		if _, open := now.pending[now.abandoned[0]]; !open {
 			now.abandoned = now.abandoned[1:]

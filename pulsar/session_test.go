@@ -196,7 +196,8 @@ func TestHoldOfThreeSeconds(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	publish(t, &Publisher{Broker: b, Topic: topic}, "m", "kept")
-	j, other := newJournal(), newJournal()
+	j := newJournal()
+	other := newJournal()
 	const delay = 3 * time.Second
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	r := run(t, j, s, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -373,7 +374,8 @@ func TestAnEchoReachesNoHandler(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	b, j := v.broker(), newJournal()
+	b := v.broker()
+	j := newJournal()
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, j)
 	p := &Publisher{Broker: b, Topic: topic}
 	echo := func(of *settle.Delivery) {

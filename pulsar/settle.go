@@ -132,5 +132,6 @@ func (c *consumer) acknowledge(ctx context.Context, s *settleCall) {
 		}
 	}
 	c.tracker.mu.Unlock()
-	s.acked, s.acks = s.acked[:0], s.acks[:0]
+	s.acked = s.acked[:0]
+	s.acks = s.acks[:0]
 }

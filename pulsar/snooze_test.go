@@ -53,11 +53,14 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 		t.Run(fmt.Sprintf("%v, copies %v", p.kind, p.copies), func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
-			topic, b, j := v.topic(p.partitions, subscriptionName), v.broker(), newJournal()
+			topic := v.topic(p.partitions, subscriptionName)
+			b := v.broker()
+			j := newJournal()
 			var options settle.Options
 			attempt := 0
 			if p.kind.countsRedeliveries() || p.copies {
-				options, attempt = settle.Options{MaxAttempts: 1, DeadLetter: v.topic(0, "")}, 1
+				options = settle.Options{MaxAttempts: 1, DeadLetter: v.topic(0, "")}
+				attempt = 1
 			}
 			// The last snooze is ended by the stop.
 			s := &script{outcomes: append(slices.Repeat([]settle.Outcome{settle.Snooze(0)}, times-1), settle.Snooze(time.Hour))}
@@ -85,8 +88,12 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, dead, b, j := v.topic(0, subscriptionName), v.topic(0, ""), v.broker(), newJournal()
-	retry, snooze := settle.Retry(assert.AnError), settle.Snooze(0)
+	topic := v.topic(0, subscriptionName)
+	dead := v.topic(0, "")
+	b := v.broker()
+	j := newJournal()
+	retry := settle.Retry(assert.AnError)
+	snooze := settle.Snooze(0)
 	s := &script{outcomes: []settle.Outcome{retry, snooze, retry, snooze, retry}}
 	run(t, j, profile{copies: true}.source(b, topic), s.handle, settle.Options{MaxAttempts: 3, DeadLetter: dead})
 	forwarded := settle.Headers{settle.HeaderSnoozes: "7"}
@@ -102,7 +109,9 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 func TestSnooze_RejectedCopy(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic, b, j := v.topic(0, subscriptionName), v.broker(), newJournal()
+	topic := v.topic(0, subscriptionName)
+	b := v.broker()
+	j := newJournal()
 	large := strings.Repeat("x", 5000)
 	publish(t, &Publisher{Broker: b, Topic: topic}, large)
 	v.limit(topic, 1000)

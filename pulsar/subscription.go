@@ -325,7 +325,8 @@ func (s *settings) checkTopics() error {
 
 // checkDeadLetter validates MaxAttempts and DeadLetter.
 func (s *settings) checkDeadLetter() error {
-	attempts, dead := s.reg.MaxAttempts, s.reg.DeadLetter
+	attempts := s.reg.MaxAttempts
+	dead := s.reg.DeadLetter
 	switch {
 	case attempts > 0 && dead == "":
 		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", attempts), "set DeadLetter, or remove MaxAttempts")

@@ -107,7 +107,8 @@ func (w *tracker) deactivate(topic string) (revoked []*delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.inactive == nil {
-		w.inactive, w.epochs = make(map[string]bool), make(map[string]uint16)
+		w.inactive = make(map[string]bool)
+		w.epochs = make(map[string]uint16)
 	}
 	w.inactive[topic] = false
 	w.epochs[topic]++
@@ -136,7 +137,8 @@ func (w *tracker) fetched(topic string) (epoch uint16, unexpected bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if came, inactive := w.inactive[topic]; inactive && !came {
-		w.inactive[topic], unexpected = true, true
+		w.inactive[topic] = true
+		unexpected = true
 	}
 	return w.epochs[topic], unexpected
 }
@@ -162,5 +164,7 @@ func (w *tracker) end() {
 func (w *tracker) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.owners, w.oldest, w.newest = newOwners(), nil, nil
+	w.owners = newOwners()
+	w.oldest = nil
+	w.newest = nil
 }

@@ -58,7 +58,9 @@ func TestTokenIsSpentOnce(t *testing.T) {
 // reason; the older can settle nothing any more.
 func TestNewerDeliveryKillsTheOlder(t *testing.T) {
 	w := newTracker(0, nil)
-	old, other, newer := of("t", 1)[0], of("u", 1)[0], of("t", 1)[0]
+	old := of("t", 1)[0]
+	other := of("u", 1)[0]
+	newer := of("t", 1)[0]
 	assert.Empty(t, w.taken(old, other), "another topic's message is another")
 	assert.Equal(t, []*delivery{old}, w.taken(newer))
 	assert.ErrorIs(t, w.tryClaim(old), settle.ErrLeaseLost)
@@ -79,7 +81,8 @@ func TestMessagesOfABatchAreApart(t *testing.T) {
 
 func TestForfeitTakesOneTopicAway(t *testing.T) {
 	w := newTracker(time.Minute, nil)
-	gone, kept := of("t", 1, 2), of("u", 1)
+	gone := of("t", 1, 2)
+	kept := of("u", 1)
 	w.admit(append(gone, kept...))
 	assert.ElementsMatch(t, gone, w.deactivate("t"))
 	assert.ErrorIs(t, w.tryClaim(gone[0]), settle.ErrLeaseLost)

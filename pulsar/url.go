@@ -31,7 +31,8 @@ func parseURL(given string) (hosts []string, secure bool, reason string) {
 	switch strings.ToLower(scheme) {
 	case "pulsar":
 	case "pulsar+ssl":
-		secure, port = true, securePort
+		secure = true
+		port = securePort
 	case "http", "https":
 		return nil, false, "it is an HTTP address, not the broker's binary protocol address"
 	default:

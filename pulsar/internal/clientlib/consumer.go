@@ -84,7 +84,8 @@ type currentBatch struct {
 // The first message of a batch withdraws a permit for every other message in it, and each one that
 // does arrive returns its permit.
 func (c *PermitCorrector) Received(topic string, id client.MessageID) {
-	size, index := id.BatchSize(), id.BatchIdx()
+	size := id.BatchSize()
+	index := id.BatchIdx()
 	if size <= 1 {
 		return
 	}
@@ -98,7 +99,8 @@ func (c *PermitCorrector) Received(topic string, id client.MessageID) {
 		return
 	}
 	if ledger, entry := id.LedgerID(), id.EntryID(); ledger != batch.ledger || entry != batch.entry || index <= batch.index {
-		batch.ledger, batch.entry = ledger, entry
+		batch.ledger = ledger
+		batch.entry = entry
 		batch.permits.Add(1 - size)
 	} else {
 		batch.permits.Add(1)

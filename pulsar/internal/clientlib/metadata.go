@@ -50,7 +50,8 @@ func (w *MetadataWriter) Encrypt(_ []string, _ crypto.KeyReader, supplier crypto
 		return payload, nil
 	}
 	fields := m.Descriptor().Fields()
-	versionField, properties := fields.ByName("schema_version"), m.Mutable(fields.ByName("properties")).List()
+	versionField := fields.ByName("schema_version")
+	properties := m.Mutable(fields.ByName("properties")).List()
 	kept := 0
 	for i := range properties.Len() {
 		pair := properties.Get(i).Message()

@@ -68,7 +68,8 @@ func readFrame(r io.Reader, limit uint32) (Frame, error) {
 	if _, err := io.ReadFull(r, sizes[:]); err != nil {
 		return Frame{}, err
 	}
-	total, command := binary.BigEndian.Uint32(sizes[:4]), binary.BigEndian.Uint32(sizes[4:])
+	total := binary.BigEndian.Uint32(sizes[:4])
+	command := binary.BigEndian.Uint32(sizes[4:])
 	if total > limit || total < 4 || total-4 < command {
 		return Frame{}, errNotPulsar
 	}
@@ -122,7 +123,8 @@ func Decode(data []byte) (Fields, error) {
 		if n < 0 {
 			return nil, fmt.Errorf("%w: %w", errNotPulsar, protowire.ParseError(n))
 		}
-		all, data = append(all, f), data[n:]
+		all = append(all, f)
+		data = data[n:]
 	}
 	return all, nil
 }
