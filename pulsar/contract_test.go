@@ -51,7 +51,7 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 		CountsSnoozes: p.copies,
 		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Concurrency:   6,
-		Echoes:        p.kind == Shared, // see duplicates.go
+		Echoes:        p.kind == Shared, // see consumer_duplicates.go
 		Deadline:      services.Patience(15 * time.Second),
 	}
 }

@@ -12,23 +12,23 @@
 // make test-all BACKEND=pulsar. Package pulsar also relies on the following behaviour:
 //
 //   - BackOffPolicyFunc is called when a connection or topic is lost, even if MaxReconnectToBroker
-//     is 0 (consumer.go, sender.go; TestUnloadIsNoticedAtOnce, TestPublishOverABreak).
+//     is 0 (consumer.go, publish_producer.go; TestUnloadIsNoticedAtOnce, TestPublishOverABreak).
 //   - The multi-topic consumer does not ack chunked messages (consumer.go;
 //     TestChunkedMessageAmongTopics).
-//   - OnNegativeAcksSend is called once nacks are sent (redeliver.go; without it, closing is slower).
-//   - A nack with any ID is sent to the partition that the ID names (failover.go;
+//   - OnNegativeAcksSend is called once nacks are sent (consumer_redeliver.go; without it, closing is slower).
+//   - A nack with any ID is sent to the partition that the ID names (consumer_failover.go;
 //     TestATopicIsOursAgainstTheBrokersWord).
 //   - An ack that races with Close never returns (consumer.go; TestCloseJoinsAcknowledgements).
-//   - Chunks whose context ended keep their slots in the send window (send.go;
+//   - Chunks whose context ended keep their slots in the send window (publish_send.go;
 //     TestChunksGiveTheirRoomBack).
-//   - One oversized message fails its whole batch (send.go; TestOneOfABatchIsTooLarge).
-//   - An empty payload is discarded as corrupt, but a null value is delivered (copies.go;
+//   - One oversized message fails its whole batch (publish_send.go; TestOneOfABatchIsTooLarge).
+//   - An empty payload is discarded as corrupt, but a null value is delivered (copy_message.go;
 //     TestPublisher_EmptyMessageIsDelivered).
-//   - By default an encrypted message is redelivered indefinitely (open.go; TestEncryptedMessage).
-//   - A client rotates through all hosts of a URL, including dead ones (hosts.go;
+//   - By default an encrypted message is redelivered indefinitely (subscription_open.go; TestEncryptedMessage).
+//   - A client rotates through all hosts of a URL, including dead ones (broker_hosts.go;
 //     TestOneLivingHostIsEnough).
 //   - Closing a client before its producers and consumers can hang (broker.go;
 //     TestCloseUnderARunningService).
 //   - Beyond 100 incomplete chunked messages the oldest is dropped, unless MaxPendingChunkedMessage
-//     is negative (open.go; TestManyMessagesInChunksAtOnce).
+//     is negative (subscription_open.go; TestManyMessagesInChunksAtOnce).
 package clientlib

@@ -28,7 +28,7 @@ const (
 
 // removal is a dead letter to take off its topic, after publishing a copy unless it is deleted.
 type removal struct {
-	letter *deadletter.Letter // nil if the copy replaces a kept message; see deadletter_batch.go
+	letter *deadletter.Letter // nil if the copy replaces a kept message; see dead_batch.go
 	d      *delivery
 	to     string     // the destination topic; empty to delete
 	only   copyTarget // the one subscription to address; empty for all
