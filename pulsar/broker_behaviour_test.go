@@ -15,12 +15,12 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// The tests here hold to account what is known of brokers and of the client library,
-// and what follows from it for a service.
+// These tests verify assumptions about the broker and the client library, and their consequences
+// for a service.
 
-// What becomes of the count of a message when the session that has it ends, in each way
-// that one may end: with nobody else there the broker forgets it; a counted copy has it.
-func TestWhatResetsTheCount(t *testing.T) {
+// A session ends during the third attempt. The broker resets its redelivery count on an unload, and
+// on a disconnect unless another consumer stays connected. A counted copy always keeps the count.
+func TestAttemptCount_AfterSessionEnds(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
@@ -40,7 +40,7 @@ func TestWhatResetsTheCount(t *testing.T) {
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			if c.watched {
-				v.watch(topic, 0)
+				v.attachIdleConsumer(topic, 0)
 			}
 			b, line := v.proxied()
 			publish(t, &Publisher{Broker: v.broker(), Topic: topic}, "m")
@@ -48,10 +48,10 @@ func TestWhatResetsTheCount(t *testing.T) {
 			var attempt atomic.Int32
 			r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, CountedCopies: c.copies}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 				switch {
-				case j.noticed(settle.NoticeOpened) > 1:
+				case j.noticeCount(settle.NoticeOpened) > 1:
 					attempt.Store(int32(d.Attempt))
 				case d.Attempt == 3:
-					<-ctx.Done() // it is in work when the session ends
+					<-ctx.Done() // the message is in flight when the session ends
 					return settle.Ack()
 				default:
 					return settle.Retry(errFault)
@@ -60,10 +60,10 @@ func TestWhatResetsTheCount(t *testing.T) {
 			}, settle.Options{})
 			await(t, "the message did not fail twice", func() bool { return len(j.attemptsOf("m")) == 3 })
 			c.end(v, topic, line)
-			await(t, "the message did not come back", func() bool { return attempt.Load() > 0 })
+			await(t, "the message was not redelivered", func() bool { return attempt.Load() > 0 })
 			r.stop()
 			assert.EqualValues(t, c.want, attempt.Load())
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
@@ -72,9 +72,9 @@ func unload(v *server, topic string, _ *faults.Line) { v.unload(topic) }
 
 func sever(_ *server, _ string, line *faults.Line) { line.Sever() }
 
-// What waits for its delay here when the connection breaks comes to another
-// consumer at once, and the broken session has cost no attempt.
-func TestHoldOfABrokenSession(t *testing.T) {
+// The connection breaks while a message is held for RetryAfter. Another consumer receives the
+// message immediately, and the lost session adds no attempt.
+func TestHeldMessage_RedeliveredAfterSessionLoss(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -92,16 +92,18 @@ func TestHoldOfABrokenSession(t *testing.T) {
 	second := run(t, other, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 	line.Refuse()
 	line.Sever()
-	await(t, "the message did not come to the other", func() bool { return other.ackedOf([]string{"m"}) == 1 })
+	await(t, "the other consumer did not receive the message", func() bool { return other.ackedOf([]string{"m"}) == 1 })
 	assert.Equal(t, []int{2}, other.attemptsOf("m"))
-	assert.Equal(t, 1, j.noticed(settle.NoticeHoldsLost))
+	assert.Equal(t, 1, j.noticeCount(settle.NoticeHoldsLost))
 	second.stop()
 	line.Restore()
 	r.stop()
 }
 
-// While one message of a KeyShared subscription waits here, a consumer that joins has work on 4.0. On 3.0 it has none, which is told at the start.
-func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
+// A consumer joins a KeyShared subscription while another holds a message for RetryAfter. On Pulsar
+// 4.0 it receives messages immediately. On 3.0 it receives none until the hold ends, and the source
+// warns about that at startup.
+func TestKeyShared_JoinWhileMessageIsHeld(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		on    services.Service
@@ -142,12 +144,12 @@ func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
 			for i, name := range all {
 				msgs[i] = settle.Message{Body: []byte(name), Key: name}
 			}
-			require.NoError(t, p.Publish(soon(t), msgs...))
+			require.NoError(t, p.Publish(testContext(t), msgs...))
 			await(t, "not all were handled", func() bool { return first.ackedOf(all)+second.ackedOf(all) == len(all) })
 			assert.Positive(t, second.ackedOf(all))
 			assert.Equal(t, !c.stuck, early.Load())
 			for _, j := range []*journal{first, second} {
-				assert.Equal(t, c.stuck, j.noticed(settle.NoticeWeakened) == 1)
+				assert.Equal(t, c.stuck, j.noticeCount(settle.NoticeWeakened) == 1)
 			}
 			two.stop()
 			one.stop()
@@ -155,9 +157,9 @@ func TestJoiningKeySharedWhileAMessageWaits(t *testing.T) {
 	}
 }
 
-// Another attempt of one message takes from no other: each of thirty dead messages
-// has had exactly as many as the cap.
-func TestCapIsExact(t *testing.T) {
+// Thirty messages always fail. Each gets exactly MaxAttempts attempts, so the retry of one message
+// does not count against another.
+func TestMaxAttempts_IsExact(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared} {
@@ -172,7 +174,7 @@ func TestCapIsExact(t *testing.T) {
 			j := newJournal()
 			r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind},
 				func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(errFault) }, options)
-			await(t, "not every message ended", func() bool {
+			await(t, "not every message was settled", func() bool {
 				for _, name := range all {
 					if j.settlements(name) < 3 {
 						return false
@@ -184,19 +186,20 @@ func TestCapIsExact(t *testing.T) {
 			for _, name := range all {
 				assert.Equal(t, []int{1, 2, 3}, j.attemptsOf(name), name)
 			}
-			dead, err := v.all(options.DeadLetter)
+			dead, err := v.readAll(options.DeadLetter)
 			require.NoError(t, err)
 			assert.Len(t, dead, len(all))
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// A service whose broker is away stops as soon as any other, and leaves nothing behind.
-func TestStopWhileTheBrokerIsAway(t *testing.T) {
+// The runtime stops and the Broker closes while the server is unreachable. TestMain checks for
+// leaked goroutines.
+func TestStop_WhileBrokerIsUnavailable(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	for name, goAway := range map[string]func(*faults.Line){
+	for name, disconnect := range map[string]func(*faults.Line){
 		"refused": func(l *faults.Line) { l.Refuse(); l.Sever() },
 		"mute":    (*faults.Line).Blackhole,
 	} {
@@ -216,36 +219,36 @@ func TestStopWhileTheBrokerIsAway(t *testing.T) {
 				return settle.Ack()
 			}, settle.Options{Workers: 4})
 			await(t, "nothing was acknowledged", func() bool { return j.ackedOf(numbered(100)) > 0 })
-			goAway(line)
+			disconnect(line)
 			start := time.Now()
 			r.cancel()
 			r.stopped = true
 			result := receive(t, r.done)
 			t.Logf("stopped after %v: %v", time.Since(start).Round(time.Millisecond), result)
-			require.NoError(t, b.Close(soon(t)))
+			require.NoError(t, b.Close(testContext(t)))
 			t.Logf("closed after %v", time.Since(start).Round(time.Millisecond))
 		})
 	}
 }
 
-// A delay at publishing is for Shared and KeyShared alone: to others the message
-// comes at once.
-func TestDelayIsNotForExclusive(t *testing.T) {
+// The broker honours a publish delay only for Shared and KeyShared. The other types receive the
+// message immediately.
+func TestDelay_IgnoredByExclusiveAndFailover(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Exclusive, Failover} {
 		topic := v.topic(0, subscriptionName)
-		require.NoError(t, (&Publisher{Broker: v.broker(), Topic: topic}).Publish(soon(t), settle.Message{Body: []byte("m"), Delay: time.Hour}))
+		require.NoError(t, (&Publisher{Broker: v.broker(), Topic: topic}).Publish(testContext(t), settle.Message{Body: []byte("m"), Delay: time.Hour}))
 		j := newJournal()
 		r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind}, ack, settle.Options{})
-		await(t, "the message did not come", func() bool { return j.ackedOf([]string{"m"}) == 1 })
+		await(t, "the message was not delivered", func() bool { return j.ackedOf([]string{"m"}) == 1 })
 		r.stop()
 	}
 }
 
-// A dead-letter topic without a subscription keeps nothing once it is unloaded:
-// why one is made, and what NoDeadLetterSubscription leaves to its user.
-func TestUnkeptDeadLetterIsGone(t *testing.T) {
+// A dead-letter topic without a subscription loses its messages once it is unloaded. That is why
+// the source creates one, and it is the risk of NoDeadLetterSubscription.
+func TestDeadLetterTopic_LosesMessagesWithoutSubscription(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -255,21 +258,21 @@ func TestUnkeptDeadLetterIsGone(t *testing.T) {
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, NoDeadLetterSubscription: true},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(errFault) }, options)
-	await(t, "the message did not end", func() bool { return j.settlements("m") == 1 })
+	await(t, "the message was not dead-lettered", func() bool { return j.settlements("m") == 1 })
 	r.stop()
-	dead, err := v.all(options.DeadLetter)
+	dead, err := v.readAll(options.DeadLetter)
 	require.NoError(t, err)
 	require.Len(t, dead, 1)
 	v.unload(options.DeadLetter)
-	await(t, "the broker keeps it", func() bool {
-		_, _ = v.call(http.MethodPost, path(options.DeadLetter)+"/trim", nil) // it does so by itself, some time
-		left, err := v.all(options.DeadLetter)
+	await(t, "the broker did not delete the dead letter", func() bool {
+		_, _ = v.call(http.MethodPost, path(options.DeadLetter)+"/trim", nil) // do not wait for the broker's periodic trim
+		left, err := v.readAll(options.DeadLetter)
 		return err == nil && len(left) == 0
 	})
 }
 
-// Held messages count as unacknowledged with the broker, which has a limit of its own.
-func TestHeldMessagesAreUnacknowledged(t *testing.T) {
+// Messages held for RetryAfter count towards the broker's limit on unacknowledged messages.
+func TestHeldMessage_CountsAsUnacked(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -277,15 +280,15 @@ func TestHeldMessagesAreUnacknowledged(t *testing.T) {
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.RetryAfter(time.Hour, errFault) }, settle.Options{})
-	await(t, "they are not counted", func() bool {
+	await(t, "the broker does not count the held messages as unacknowledged", func() bool {
 		s, err := v.stats(topic, 0)
 		return err == nil && s.Subscriptions[subscriptionName].UnackedMessages == 20
 	})
 	r.stop()
 }
 
-// A paused consumer keeps nothing from the others, neither what the library has fetched ahead nor what waits for a RetryAfter.
-func TestAPausedConsumerKeepsNothingBack(t *testing.T) {
+// A paused consumer releases its prefetched and held messages to the other consumers.
+func TestPause_ReleasesPrefetchedAndHeldMessages(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -297,14 +300,14 @@ func TestAPausedConsumerKeepsNothingBack(t *testing.T) {
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.RetryAfter(time.Hour, errFault) }, settle.Options{}, func(r *settle.Runtime) { rt = r })
 	await(t, "nothing is held", func() bool { return len(j.attemptsOf(all[0])) == 1 })
-	require.NoError(t, rt.Subscriptions()[0].Pause(soon(t)))
+	require.NoError(t, rt.Subscriptions()[0].Pause(testContext(t)))
 	second := run(t, other, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 	patience := time.Now().Add(10 * time.Second)
-	await(t, "the other does not get all", func() bool {
+	await(t, "the other consumer did not receive every message", func() bool {
 		if time.Now().After(patience) {
 			patience = patience.Add(time.Hour)
 			if s, err := v.stats(topic, 0); err == nil && s.Subscriptions[subscriptionName].UnackedMessages == 0 {
-				v.unload(topic) // nobody has them, and the broker has lost track of them: see docs/pulsar.md
+				v.unload(topic) // the broker has lost track of the released messages: see docs/pulsar.md
 			}
 		}
 		return other.ackedOf(all) == len(all)

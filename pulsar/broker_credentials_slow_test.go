@@ -22,7 +22,7 @@ func (c *writeCounter) Write(p []byte) (int, error) {
 }
 
 func TestNew_WaitsForSlowFirstCredentials(t *testing.T) {
-	url := "pulsar://" + unused(t)
+	url := "pulsar://" + unusedAddress(t)
 	synctest.Test(t, func(t *testing.T) {
 		var warnings writeCounter
 		b, err := New(Config{

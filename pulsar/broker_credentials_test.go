@@ -63,7 +63,7 @@ func TestTLS_SendsCertificateOfAuthentication(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	serverCert, roots := certificate(t)
 	clientCert, clients := certificate(t)
-	url := front{to: v, tls: &tls.Config{
+	url := mockProxy{to: v, tls: &tls.Config{
 		Certificates: []tls.Certificate{serverCert}, ClientCAs: clients, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
 	}}.listen(t)
 	given := &tls.Config{RootCAs: roots}
@@ -80,7 +80,7 @@ func TestTLS_SendsCertificateOfAuthentication(t *testing.T) {
 		c.URL = url
 		c.TLS = given
 	})
-	assert.ErrorContains(t, without.reached(soon(t)), "certificate required")
+	assert.ErrorContains(t, without.reachError(testContext(t)), "certificate required")
 }
 
 func TestTLS_WarnsAboutUnusedCertificate(t *testing.T) {
@@ -98,7 +98,7 @@ func TestTLS_WarnsAboutUnusedCertificate(t *testing.T) {
 	} {
 		var log logText
 		brokerAt(t, func(config *Config) {
-			*config = Config{URL: c.scheme + "://" + unused(t), TLS: c.tls, Authentication: authenticationTLS(t, cert), Logger: log.logger()}
+			*config = Config{URL: c.scheme + "://" + unusedAddress(t), TLS: c.tls, Authentication: authenticationTLS(t, cert), Logger: log.logger()}
 		}, "")
 		assert.Contains(t, log.String(), c.hint)
 		assert.Equal(t, c.hint != "", strings.Contains(log.String(), "level=WARN"), log.String())
@@ -115,7 +115,7 @@ func TestListener_SelectsAdvertisedListener(t *testing.T) {
 		c.Listener = "proxied"
 	}), Topic: topic}, "m")
 	full, _ := fullName(topic)
-	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(soon(t), full)
+	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(testContext(t), full)
 	assert.ErrorContains(t, err, "missing")
 }
 
@@ -157,7 +157,7 @@ func TestToken_NeverReachesErrorOrLog(t *testing.T) {
 		b, err := New(config)
 		require.NoError(r, err)
 		defer func() { require.NoError(r, b.Close(context.Background())) }()
-		err = (&Publisher{Broker: b, Topic: "orders"}).Publish(soon(t), settle.Message{})
+		err = (&Publisher{Broker: b, Topic: "orders"}).Publish(testContext(t), settle.Message{})
 		require.ErrorContains(r, err, "invalid token [redacted]")
 		b.clientLog.Warnf("Failed to establish connection with broker: '%s'", reply) // as the client library logs it
 		require.Contains(r, log.String(), "invalid token [redacted]")

@@ -40,7 +40,7 @@ func TestCredentials_AbandonsCallbackThatHangs(t *testing.T) {
 		}, clientCertificate},
 	} {
 		t.Run(name, func(t *testing.T) {
-			url := "pulsar+ssl://" + unused(t)
+			url := "pulsar+ssl://" + unusedAddress(t)
 			synctest.Test(t, func(t *testing.T) {
 				var hangs atomic.Bool
 				config := c.config(func() {

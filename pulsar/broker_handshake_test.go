@@ -49,8 +49,8 @@ func TestParseURL(t *testing.T) {
 	}
 }
 
-// mockServer answers each connection with the same bytes; nil: it never does. It stands in for brokers
-// that a real one cannot be made to be.
+// mockServer responds to each connection with the same bytes, or never if answer is nil. It
+// simulates behaviour that a real broker cannot be made to show, and returns its address.
 func mockServer(t *testing.T, answer []byte) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -76,9 +76,9 @@ func mockServer(t *testing.T, answer []byte) string {
 	return listener.Addr().String()
 }
 
-// distant is a broker value whose server is behind a proxy, and so far away that each byte comes later by delay. It lets us subscribe, and then gives
-// the answers.
-func distant(t *testing.T, delay time.Duration, answers ...[]byte) *Broker {
+// slowBroker returns a Broker whose mock server is behind a proxy that adds delay. The server
+// accepts a subscription and then sends answers.
+func slowBroker(t *testing.T, delay time.Duration, answers ...[]byte) *Broker {
 	t.Helper()
 	found := withNumber(withNumber(withText(nil, foundURL, "pulsar://behind:6650"), foundState, foundThere), foundProxied, 1)
 	line := faults.Proxy(t, mockServer(t, slices.Concat(connected, frame(commandLookUpAnswer, found), subscribed, slices.Concat(answers...))))
@@ -98,56 +98,56 @@ func brokerAt(t *testing.T, change func(*Config), hosts string) *Broker {
 	return b
 }
 
-// reached is the error of reach.
-func (b *Broker) reached(ctx context.Context) error {
+// reachError calls reach and returns only its error.
+func (b *Broker) reachError(ctx context.Context) error {
 	_, err := b.reach(ctx)
 	return err
 }
 
-func TestReach(t *testing.T) {
+func TestReach_FindsHostOrReportsCause(t *testing.T) {
 	ctx := context.Background()
 	good := mockServer(t, connected)
-	bad := mockServer(t, refusing)
-	none := unused(t)
-	assert.NoError(t, brokerAt(t, nil, good).reached(ctx))
-	assert.NoError(t, brokerAt(t, nil, none+","+good).reached(ctx), "the next host is tried")
+	bad := mockServer(t, authRejected)
+	none := unusedAddress(t)
+	assert.NoError(t, brokerAt(t, nil, good).reachError(ctx))
+	assert.NoError(t, brokerAt(t, nil, none+","+good).reachError(ctx), "the next host is tried")
 
-	err := brokerAt(t, func(c *Config) { c.Token = "wrong" }, bad+","+mockServer(t, nil)).reached(ctx)
+	err := brokerAt(t, func(c *Config) { c.Token = "wrong" }, bad+","+mockServer(t, nil)).reachError(ctx)
 	var refused *handshakeError
-	require.ErrorAs(t, err, &refused, "the mute one is not waited for")
+	require.ErrorAs(t, err, &refused, "the unresponsive host does not delay the error")
 	assert.True(t, refused.isAuth())
 	assert.ErrorContains(t, err, "Failed to authentication token")
 	assert.NotContains(t, err.Error(), "wrong")
 	for _, hosts := range []string{bad + "," + good, good + "," + bad} {
-		assert.NoError(t, brokerAt(t, nil, hosts).reached(ctx), "one may have another key than the others")
+		assert.NoError(t, brokerAt(t, nil, hosts).reachError(ctx), "hosts may accept different tokens")
 	}
 
-	assert.ErrorContains(t, brokerAt(t, nil, none).reached(ctx), "refused")
-	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))).reached(ctx), "does not speak the Pulsar protocol")
-	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, frame(18, nil))).reached(ctx), "command 18")
+	assert.ErrorContains(t, brokerAt(t, nil, none).reachError(ctx), "refused")
+	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))).reachError(ctx), "does not speak the Pulsar protocol")
+	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, frame(18, nil))).reachError(ctx), "command 18")
 
 	b := brokerAt(t, nil, good)
 	require.NoError(t, b.Close(ctx))
 	var config *settle.ConfigError
-	assert.ErrorAs(t, b.reached(ctx), &config)
+	assert.ErrorAs(t, b.reachError(ctx), &config)
 }
 
-// A peer that takes the connection and says nothing holds nobody up past his
-// deadline.
-func TestReachEndsWithItsContext(t *testing.T) {
-	mute := brokerAt(t, nil, mockServer(t, nil))
+// A server that accepts the connection and never responds does not block reach beyond its context
+// or ConnectTimeout.
+func TestReach_EndsWithContext(t *testing.T) {
+	unresponsive := brokerAt(t, nil, mockServer(t, nil))
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
-	go func() { result <- mute.reached(ctx) }()
+	go func() { result <- unresponsive.reachError(ctx) }()
 	cancel()
 	assert.ErrorIs(t, receive(t, result), context.Canceled)
 
-	mute = brokerAt(t, func(c *Config) { c.ConnectTimeout = 50 * time.Millisecond }, mockServer(t, nil))
-	go func() { result <- mute.reached(context.Background()) }()
+	unresponsive = brokerAt(t, func(c *Config) { c.ConnectTimeout = 50 * time.Millisecond }, mockServer(t, nil))
+	go func() { result <- unresponsive.reachError(context.Background()) }()
 	assert.ErrorIs(t, receive(t, result), context.DeadlineExceeded)
 }
 
-// receive waits for what must come.
+// receive returns the next value from a channel, and fails the test after a timeout.
 func receive[T any](t testing.TB, from <-chan T) (v T) {
 	t.Helper()
 	timer := time.NewTimer(services.Patience(30 * time.Second))
@@ -155,13 +155,13 @@ func receive[T any](t testing.TB, from <-chan T) (v T) {
 	select {
 	case v = <-from:
 	case <-timer.C:
-		require.Fail(t, "nothing came")
+		require.Fail(t, "timed out waiting on the channel")
 	}
 	return v
 }
 
-// unused is an address where nobody listens.
-func unused(t testing.TB) string {
+// unusedAddress returns a loopback address with no listener.
+func unusedAddress(t testing.TB) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -169,8 +169,8 @@ func unused(t testing.TB) string {
 	return listener.Addr().String()
 }
 
-// The token source is asked each time, and what it fails with is said.
-func TestReachAsksForTheToken(t *testing.T) {
+// TokenSource is called for each handshake, and its error is returned.
+func TestReach_CallsTokenSourceEachTime(t *testing.T) {
 	asked := 0
 	b := brokerAt(t, func(c *Config) {
 		c.TokenSource = func() (string, error) {
@@ -180,12 +180,12 @@ func TestReachAsksForTheToken(t *testing.T) {
 			return "token", nil
 		}
 	}, mockServer(t, connected))
-	assert.NoError(t, b.reached(context.Background()))
-	assert.ErrorContains(t, b.reached(context.Background()), "the vault is sealed")
+	assert.NoError(t, b.reachError(context.Background()))
+	assert.ErrorContains(t, b.reachError(context.Background()), "the vault is sealed")
 }
 
-// A certificate that is not trusted is told from a broker that is down.
-func TestReachByTLS(t *testing.T) {
+// An untrusted certificate and a port without TLS each produce a specific error.
+func TestReach_ExplainsTLSFailures(t *testing.T) {
 	cert, roots := certificate(t)
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS13})
 	require.NoError(t, err)
@@ -213,10 +213,10 @@ func TestReachByTLS(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, b.Close(context.Background())) })
 		return b
 	}
-	assert.NoError(t, secure(&tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13}).reached(context.Background()))
-	assert.ErrorContains(t, secure(nil).reached(context.Background()), "certificate")
+	assert.NoError(t, secure(&tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13}).reachError(context.Background()))
+	assert.ErrorContains(t, secure(nil).reachError(context.Background()), "certificate")
 
-	closing, err := net.Listen("tcp", "127.0.0.1:0") // as a broker's port without TLS does
+	closing, err := net.Listen("tcp", "127.0.0.1:0") // closes the connection, like a broker's plain TCP port
 	require.NoError(t, err)
 	defer closing.Close()
 	go func() {
@@ -226,10 +226,10 @@ func TestReachByTLS(t *testing.T) {
 		}
 	}()
 	plain := brokerAt(t, func(c *Config) { c.URL = "pulsar+ssl://" + closing.Addr().String() }, "")
-	assert.ErrorContains(t, plain.reached(context.Background()), "check that this is the TLS port")
+	assert.ErrorContains(t, plain.reachError(context.Background()), "check that this is the TLS port")
 }
 
-// certificate makes one for 127.0.0.1 that signs itself.
+// certificate returns a self-signed certificate for 127.0.0.1, and a pool that trusts it.
 func certificate(t *testing.T) (tls.Certificate, *x509.CertPool) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

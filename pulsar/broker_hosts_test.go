@@ -15,19 +15,19 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// Of two hosts one is down, in either order: the other is found, by consumers and by
-// publishers, and found again after a session was lost.
-func TestOneLivingHostIsEnough(t *testing.T) {
+// One of two hosts is down, in either order. Consumers and publishers use the other, also after a
+// lost session.
+func TestHosts_OneAvailableHostIsEnough(t *testing.T) {
 	t.Parallel()
-	for name, order := range map[string]func(dead, living string) string{
-		"the first is down":  func(dead, living string) string { return "pulsar://" + dead + "," + living },
-		"the second is down": func(dead, living string) string { return "pulsar://" + living + "," + dead },
+	for name, order := range map[string]func(dead, alive string) string{
+		"the first is down":  func(dead, alive string) string { return "pulsar://" + dead + "," + alive },
+		"the second is down": func(dead, alive string) string { return "pulsar://" + alive + "," + dead },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			v := serverOf(t, services.Pulsar)
 			topic := v.topic(2, subscriptionName)
-			b := v.broker(func(c *Config) { c.URL = order(unused(t), v.url[len("pulsar://"):]) })
+			b := v.broker(func(c *Config) { c.URL = order(unusedAddress(t), v.url[len("pulsar://"):]) })
 			p := &Publisher{Broker: b, Topic: topic}
 			all := numbered(40)
 			publish(t, p, all[:20]...)
@@ -35,18 +35,18 @@ func TestOneLivingHostIsEnough(t *testing.T) {
 			r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{MaxAttempts: 3, DeadLetter: topic + "-dead"})
 			t.Cleanup(func() { v.remove(topic+"-dead", 0) })
 			await(t, "nothing is handled", func() bool { return j.ackedOf(all[:20]) == 20 })
-			opened := j.noticed(settle.NoticeOpened)
+			opened := j.noticeCount(settle.NoticeOpened)
 			v.unload(topic)
 			publish(t, p, all[20:]...)
-			await(t, "nothing is handled after the loss", func() bool { return j.ackedOf(all) == len(all) && j.noticed(settle.NoticeOpened) > opened })
+			await(t, "nothing is handled after the loss", func() bool { return j.ackedOf(all) == len(all) && j.noticeCount(settle.NoticeOpened) > opened })
 			r.stop()
 		})
 	}
 }
 
-// The host in use goes and the other comes, and the other way round: consumers and publishers
-// follow, nothing is lost.
-func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
+// The host in use goes down as the other comes up, and then the reverse. Consumers and publishers
+// follow, and no message is lost.
+func TestHosts_FailOverAndBack(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -61,32 +61,32 @@ func TestAnotherHostIsFoundAfterALoss(t *testing.T) {
 	publish(t, p, all[:20]...)
 	await(t, "nothing is handled", func() bool { return j.ackedOf(all[:20]) == 20 })
 	for i, change := range []struct{ down, up *faults.Line }{{one, two}, {two, one}} {
-		opened := j.noticed(settle.NoticeOpened)
+		opened := j.noticeCount(settle.NoticeOpened)
 		change.up.Restore()
 		change.down.Refuse()
 		change.down.Sever()
 		publish(t, p, all[20*(i+1):20*(i+2)]...)
-		await(t, "the other host is not found", func() bool { return j.ackedOf(all) == 20*(i+2) && j.noticed(settle.NoticeOpened) > opened })
+		await(t, "the other host is not found", func() bool { return j.ackedOf(all) == 20*(i+2) && j.noticeCount(settle.NoticeOpened) > opened })
 	}
 	r.stop()
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// openError is the error of one try to open a subscription. It has time to end: a try that StartTimeout cuts off says only that.
+// openError returns the error of one Open call. It avoids the runtime, whose StartTimeout could
+// replace that error with a timeout.
 func openError(t *testing.T, b *Broker) error {
 	t.Helper()
-	_, err := (&Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}).Open(soon(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
+	_, err := (&Subscription{Broker: b, Topic: "orders", SubscriptionName: subscriptionName}).Open(testContext(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
 	return err
 }
 
-// What cannot be reached is said host by host, with the cause of each.
-func TestAnErrorNamesEachHost(t *testing.T) {
-	one := unused(t)
+func TestHosts_ErrorGivesCauseForEachHost(t *testing.T) {
+	one := unusedAddress(t)
 	two := mockServer(t, []byte("HTTP/1.1 400 Bad Request\r\n"))
 	b := brokerAt(t, nil, one+","+two)
 	for what, err := range map[string]error{
 		"a start":   openError(t, b),
-		"a publish": (&Publisher{Broker: b, Topic: "orders"}).Publish(soon(t), settle.Message{}),
+		"a publish": (&Publisher{Broker: b, Topic: "orders"}).Publish(testContext(t), settle.Message{}),
 	} {
 		require.Error(t, err, what)
 		assert.ErrorContains(t, err, one+": dial tcp", what)
@@ -94,11 +94,11 @@ func TestAnErrorNamesEachHost(t *testing.T) {
 	}
 }
 
-// A broker that advertises an address at which it cannot be reached: the library says
-// "connection error" and no more.
-func TestAnErrorNamesTheAdvertisedAddress(t *testing.T) {
-	nowhere := unused(t)
-	b := brokerAt(t, nil, advertising(t, nowhere))
+// The broker advertises an unreachable address. The error names that address, whereas the client
+// library says only "connection error".
+func TestHosts_ErrorNamesAdvertisedAddress(t *testing.T) {
+	nowhere := unusedAddress(t)
+	b := brokerAt(t, nil, redirectingServer(t, nowhere))
 	err := openError(t, b)
 	require.Error(t, err)
 	assert.ErrorContains(t, err, nowhere)
@@ -106,8 +106,8 @@ func TestAnErrorNamesTheAdvertisedAddress(t *testing.T) {
 	assert.ErrorContains(t, err, "advertisedAddress")
 }
 
-// advertising is a broker that says of every topic that another has it.
-func advertising(t *testing.T, other string) string {
+// redirectingServer starts a mock broker that answers every lookup with the address other.
+func redirectingServer(t *testing.T, other string) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -151,8 +151,7 @@ func advertising(t *testing.T, other string) string {
 	return listener.Addr().String()
 }
 
-// A host that accepts us and is of no use for more is not asked first again.
-func TestADoubtfulHostIsNotAskedFirst(t *testing.T) {
+func TestHosts_DemotedHostIsNotTriedFirst(t *testing.T) {
 	good := mockServer(t, connected)
 	other := mockServer(t, connected)
 	b := brokerAt(t, nil, good+","+other)
@@ -160,7 +159,7 @@ func TestADoubtfulHostIsNotAskedFirst(t *testing.T) {
 	require.NoError(t, err)
 	again, err := b.reach(context.Background())
 	require.NoError(t, err)
-	assert.Same(t, first, again, "the one that was good is kept")
+	assert.Same(t, first, again, "the working host is reused")
 	b.demote(first)
 	next, err := b.reach(context.Background())
 	require.NoError(t, err)

@@ -15,25 +15,25 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// policy sets one of a topic's policies and waits until the broker goes by it.
-func (v *server) policy(topic, name string, value any) {
+// setPolicy sets a topic policy and waits until the broker reports it.
+func (v *server) setPolicy(topic, name string, value any) {
 	v.t.Helper()
 	v.do(http.MethodPost, path(topic)+"/"+name, value)
-	await(v.t, "the policy does not come", func() bool {
+	await(v.t, "the policy did not take effect", func() bool {
 		answer, err := v.call(http.MethodGet, path(topic)+"/"+name, nil)
 		return err == nil && len(answer) > 0 && string(answer) != "null"
 	})
 }
 
-// What a limit of the topic keeps out at the start may come in later: it is said which limit
-// that is, and tried again.
-func TestALimitAtTheStartMayPass(t *testing.T) {
+// A topic's consumer or producer limit is reached at startup. Open returns a temporary ConfigError
+// that names the limit, and succeeds once a slot is free.
+func TestOpen_TopicLimitIsTemporary(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		policy  string
-		holding func(t *testing.T, v *server, topic string) (release func())
-		options func(topic string) settle.Options
-		says    string
+		policy   string
+		holding  func(t *testing.T, v *server, topic string) (release func())
+		options  func(topic string) settle.Options
+		wantText string
 	}{
 		"consumers": {"maxConsumers", holdConsumer, func(string) settle.Options { return settle.Options{} }, "maxConsumersPerTopic"},
 		"producers": {"maxProducers", holdProducer, func(topic string) settle.Options { return settle.Options{MaxAttempts: 3, DeadLetter: topic} }, "maxProducersPerTopic"},
@@ -43,7 +43,7 @@ func TestALimitAtTheStartMayPass(t *testing.T) {
 			v := serverOf(t, services.Pulsar)
 			limited := v.topic(0, subscriptionName)
 			other := v.topic(0, subscriptionName)
-			v.policy(limited, c.policy, 1)
+			v.setPolicy(limited, c.policy, 1)
 			release := c.holding(t, v, limited)
 			topic := limited
 			if name == "producers" {
@@ -51,13 +51,13 @@ func TestALimitAtTheStartMayPass(t *testing.T) {
 			}
 			s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}
 			options := c.options(limited)
-			_, err := s.Open(soon(t), settle.Registration{
+			_, err := s.Open(testContext(t), settle.Registration{
 				Workers: 1, Prefetch: 1, Batch: 1, MaxAttempts: options.MaxAttempts, DeadLetter: options.DeadLetter, Logger: quiet, Notify: func(settle.Notice) {},
 			})
 			var config *settle.ConfigError
 			require.ErrorAs(t, err, &config)
 			assert.True(t, config.MayPass)
-			assert.Contains(t, config.Fix, c.says)
+			assert.Contains(t, config.Fix, c.wantText)
 			release()
 			require.NoError(t, runOnce(t, s, options, time.Minute))
 		})
@@ -76,35 +76,34 @@ func holdProducer(t *testing.T, v *server, topic string) func() {
 	return held.Close
 }
 
-// A publisher that a limit keeps out is told which, and may try again: the messages are
-// not at fault.
-func TestALimitOfProducersIsNoFaultOfAMessage(t *testing.T) {
+// At the topic's producer limit, Publish returns a retryable error that names the limit.
+func TestPublish_ProducerLimitIsRetryable(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
-	v.policy(topic, "maxProducers", 1)
+	v.setPolicy(topic, "maxProducers", 1)
 	release := holdProducer(t, v, topic)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
-	err := p.Publish(soon(t), settle.Message{Body: []byte("m")})
+	err := p.Publish(testContext(t), settle.Message{Body: []byte("m")})
 	require.ErrorContains(t, err, "maxProducersPerTopic")
 	assert.False(t, settle.IsPermanent(err))
 	release()
-	assert.NoError(t, p.Publish(soon(t), settle.Message{Body: []byte("m")}))
+	assert.NoError(t, p.Publish(testContext(t), settle.Message{Body: []byte("m")}))
 }
 
-// A token that the broker takes no more is a matter of set-up, for every message: none of them is at fault.
-func TestCredentialsAreNoFaultOfAMessage(t *testing.T) {
-	b := brokerAt(t, func(c *Config) { c.Token = "old" }, mockServer(t, refusing))
-	err := (&Publisher{Broker: b, Topic: "orders"}).Publish(soon(t), settle.Message{})
+// A rejected token is a ConfigError. It is not permanent, because no message caused it.
+func TestPublish_RejectedTokenIsConfigError(t *testing.T) {
+	b := brokerAt(t, func(c *Config) { c.Token = "old" }, mockServer(t, authRejected))
+	err := (&Publisher{Broker: b, Topic: "orders"}).Publish(testContext(t), settle.Message{})
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
 	assert.Contains(t, config.Fix, "Token")
 	assert.False(t, settle.IsPermanent(err))
 }
 
-// A source of tokens that fails may work again, also one that panics.
-func TestATokenSourceThatFailsMayPass(t *testing.T) {
-	for says, fail := range map[string]func() (string, error){
+// A TokenSource that returns an error or panics produces a temporary ConfigError.
+func TestOpen_TokenSourceFailureIsTemporary(t *testing.T) {
+	for wantText, fail := range map[string]func() (string, error){
 		errFault.Error():              func() (string, error) { return "", errFault },
 		"Config.TokenSource panicked": func() (string, error) { panic("no vault") },
 	} {
@@ -123,6 +122,6 @@ func TestATokenSourceThatFailsMayPass(t *testing.T) {
 		var config *settle.ConfigError
 		require.ErrorAs(t, err, &config)
 		assert.True(t, config.MayPass)
-		assert.ErrorContains(t, err, says)
+		assert.ErrorContains(t, err, wantText)
 	}
 }

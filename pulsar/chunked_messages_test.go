@@ -19,9 +19,8 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
-// A message in several chunks is one message, also when it fails and when it is
-// dead-lettered.
-func TestChunkedMessage(t *testing.T) {
+// A chunked message is retried and dead-lettered as a single message.
+func TestChunks_RetriedAndDeadLetteredAsOneMessage(t *testing.T) {
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -34,11 +33,11 @@ func TestChunkedMessage(t *testing.T) {
 	options := settle.Options{MaxAttempts: 2, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(errFault) }, options)
-	await(t, "the message did not end", func() bool { return j.settlements(body) == 2 })
+	await(t, "the message was not dead-lettered", func() bool { return j.settlements(body) == 2 })
 	r.stop()
 	assert.Equal(t, []int{1, 2}, j.attemptsOf(body))
-	v.settledAll(topic)
-	// The library's reader, which other tests use, loses its way after a message in chunks.
+	v.awaitEmptyBacklog(topic)
+	// Use a consumer, because the library's reader in server.readAll fails after a chunked message.
 	reader, err := v.raw.Subscribe(client.ConsumerOptions{
 		Topic: options.DeadLetter, SubscriptionName: subscriptionName, Type: client.Shared, ExpireTimeOfIncompleteChunk: time.Minute,
 	})
@@ -51,9 +50,9 @@ func TestChunkedMessage(t *testing.T) {
 	assert.True(t, body == string(dead.Payload()), "the dead letter has %d bytes", len(dead.Payload()))
 }
 
-// A message in chunks is settled also if the subscription has several
-// topics, which the client library itself does not do.
-func TestChunkedMessageAmongTopics(t *testing.T) {
+// The client library's multi-topic consumer does not ack chunked messages. A Subscription with
+// several topics must ack them anyway.
+func TestChunks_AckedWithSeveralTopics(t *testing.T) {
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -69,12 +68,12 @@ func TestChunkedMessageAmongTopics(t *testing.T) {
 	await(t, "not every message was acknowledged", func() bool { return j.ackedOf([]string{body, "m"}) == 2 })
 	r.stop()
 	assert.Equal(t, []int{1, 2}, j.attemptsOf(body))
-	v.settledAll(one)
-	v.settledAll(two)
+	v.awaitEmptyBacklog(one)
+	v.awaitEmptyBacklog(two)
 }
 
-// A message in chunks may fail for longer than ChunkWait: no chunk of it is lost.
-func TestChunkedMessageFailsForLong(t *testing.T) {
+// A chunked message that is retried for longer than ChunkWait loses no chunk.
+func TestChunks_SurviveRetriesBeyondChunkWait(t *testing.T) {
 	t.Parallel()
 	services.TestAll(t)
 	expectLeak(leakOfChunks)
@@ -85,7 +84,7 @@ func TestChunkedMessageFailsForLong(t *testing.T) {
 	publish(t, &Publisher{Broker: b, Topic: topic, Chunks: true}, body)
 	j := newJournal()
 	start := time.Now()
-	const wait = 15 * time.Second // in which a busy machine puts it together
+	const wait = 15 * time.Second // long enough for a busy machine to reassemble the message
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: wait}
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome {
 		if time.Since(start) < wait+6*time.Second {
@@ -95,11 +94,12 @@ func TestChunkedMessageFailsForLong(t *testing.T) {
 	}, settle.Options{})
 	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{body}) == 1 })
 	r.stop()
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// A broker that takes small messages only takes chunks of that size.
-func TestChunksOnASmallBroker(t *testing.T) {
+// A 12 MiB message is rejected only if its properties leave too little of the broker's size limit
+// for a chunk.
+func TestChunks_SizeCheckUsesBrokerLimit(t *testing.T) {
 	for name, c := range map[string]struct {
 		most       int64
 		properties int
@@ -112,8 +112,8 @@ func TestChunksOnASmallBroker(t *testing.T) {
 	}
 }
 
-// Chunks that found no room do not keep what room they had.
-func TestChunksGiveTheirRoomBack(t *testing.T) {
+// A chunked message that times out waiting for the send window frees the slots that it had taken.
+func TestChunks_ReleaseWindowAfterTimeout(t *testing.T) {
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -123,7 +123,7 @@ func TestChunksGiveTheirRoomBack(t *testing.T) {
 	full, _ := fullName(topic)
 	s, err := p.sender(full)
 	require.NoError(t, err)
-	s.options.MaxPendingMessages = 2 // fewer than a Publisher may have, so that three chunks never find room
+	s.options.MaxPendingMessages = 2 // below a Publisher's minimum, so that three chunks never fit
 	s.mu.Lock()
 	now := s.current
 	s.mu.Unlock()
@@ -133,11 +133,11 @@ func TestChunksGiveTheirRoomBack(t *testing.T) {
 		require.Error(t, p.Publish(ctx, settle.Message{Body: make([]byte, 9<<20)}))
 		cancel()
 	}
-	require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, 6<<20)}), "two chunks")
+	require.NoError(t, p.Publish(testContext(t), settle.Message{Body: make([]byte, 6<<20)}), "a message of two chunks still fits")
 }
 
-// Several messages in chunks that do not fit into the window together go one after the other.
-func TestChunksDoNotWaitForEachOther(t *testing.T) {
+// Concurrent chunked messages that do not fit into the send window together are sent in turn.
+func TestChunks_ConcurrentSendsDoNotDeadlock(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -146,16 +146,16 @@ func TestChunksDoNotWaitForEachOther(t *testing.T) {
 	require.NoError(t, p.init())
 	s, err := p.sender(full)
 	require.NoError(t, err)
-	s.options.MaxPendingMessages = 4 // fewer than a Publisher may have: the messages can be smaller
+	s.options.MaxPendingMessages = 4 // below a Publisher's minimum, so that smaller messages fill the window
 	var publishing sync.WaitGroup
 	for range scaled(3, 8) {
-		publishing.Go(func() { assert.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, 9<<20)})) })
+		publishing.Go(func() { assert.NoError(t, p.Publish(testContext(t), settle.Message{Body: make([]byte, 9<<20)})) })
 	}
 	publishing.Wait()
 }
 
-// Any number of messages may come in chunks at the same time.
-func TestManyMessagesInChunksAtOnce(t *testing.T) {
+// The first chunks of all messages arrive before any second chunk. Every message is reassembled.
+func TestChunks_ManyIncompleteMessages(t *testing.T) {
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -173,7 +173,7 @@ func TestManyMessagesInChunksAtOnce(t *testing.T) {
 			if !first {
 				half = name[len(name)/2:]
 			}
-			producer.SendAsync(soon(t), &client.ProducerMessage{Payload: []byte(half)}, func(_ client.MessageID, _ *client.ProducerMessage, err error) { sent <- err })
+			producer.SendAsync(testContext(t), &client.ProducerMessage{Payload: []byte(half)}, func(_ client.MessageID, _ *client.ProducerMessage, err error) { sent <- err })
 		}
 	}
 	for range cap(sent) {
@@ -181,12 +181,13 @@ func TestManyMessagesInChunksAtOnce(t *testing.T) {
 	}
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
-	await(t, "not all came", func() bool { return j.ackedOf(all) == len(all) })
+	await(t, "not every message was acknowledged", func() bool { return j.ackedOf(all) == len(all) })
 	r.stop()
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// halves has what is sent be the first halves of messages, and then the second halves.
+// halves rewrites message metadata. The first len(of) sends become the first chunks of two-chunk
+// messages, and the following sends become their second chunks.
 type halves struct {
 	clientlib.MetadataWriter
 	of   []string
@@ -205,16 +206,17 @@ func (h *halves) Encrypt(_ []string, _ crypto.KeyReader, of crypto.MessageMetada
 	return payload, nil
 }
 
-// The library's goroutine for a message in chunks outlives the session, and what that had fetched does not.
-func TestAClosedSessionHoldsNoBodies(t *testing.T) {
+// The client library's goroutine for a chunked message outlives the session. It must not keep the
+// session's prefetched messages in memory.
+func TestChunks_ClosedSessionRetainsNoBodies(t *testing.T) {
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	p := &Publisher{Broker: v.broker(), Topic: topic, Chunks: true}
-	require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, maxChunk+1)}))
+	require.NoError(t, p.Publish(testContext(t), settle.Message{Body: make([]byte, maxChunk+1)}))
 	const size, rounds = 1 << 20, 4
 	for range 40 {
-		require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, size)}))
+		require.NoError(t, p.Publish(testContext(t), settle.Message{Body: make([]byte, size)}))
 	}
 	b := v.broker()
 	heap := func() int {
@@ -227,8 +229,8 @@ func TestAClosedSessionHoldsNoBodies(t *testing.T) {
 	for range rounds {
 		c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, ChunkWait: time.Minute}, newJournal())
 		take(t, c, 8)
-		await(t, "nothing is fetched ahead", func() bool { return len(c.messages) == cap(c.messages) })
-		shut(t, c)
+		await(t, "the prefetch queue did not fill", func() bool { return len(c.messages) == cap(c.messages) })
+		closeSession(t, c)
 	}
 	assert.Less(t, heap()-before, rounds*8*size)
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// runOnce runs a source until it is open or refused, and returns how that went.
+// runOnce runs a source until it opens or fails to start, and returns the error of Run.
 func runOnce(t testing.TB, s settle.Source, options settle.Options, start time.Duration) error {
 	t.Helper()
 	rt := &settle.Runtime{Logger: quiet, StartTimeout: start}
@@ -34,19 +34,20 @@ func runOnce(t testing.TB, s settle.Source, options settle.Options, start time.D
 	return receive(t, result)
 }
 
-// refused runs a source that must be refused for good, and promptly.
-func refused(t testing.TB, s settle.Source, options settle.Options) *settle.ConfigError {
+// requireConfigError runs a source that must fail to start with a complete ConfigError, and returns
+// that error.
+func requireConfigError(t testing.TB, s settle.Source, options settle.Options) *settle.ConfigError {
 	t.Helper()
 	start := time.Now()
 	err := runOnce(t, s, options, time.Minute)
-	require.Error(t, err, "it was opened")
+	require.Error(t, err, "the source opened")
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
 	for _, part := range []string{config.Source, config.Reason, config.Fix} {
 		assert.NotEmpty(t, part, "%v", config)
 	}
 	if took := time.Since(start); took > 5*time.Second {
-		t.Logf("it took %v to refuse it: %v", took, err)
+		t.Logf("the start took %v to fail: %v", took, err)
 	}
 	return config
 }
@@ -79,7 +80,7 @@ func (o observer) Noticed(n settle.Notice) {
 	}
 }
 
-func TestConfigRefused(t *testing.T) {
+func TestNew_RejectsInvalidConfig(t *testing.T) {
 	good := "pulsar://127.0.0.1:6650"
 	for name, c := range map[string]struct {
 		config  Config
@@ -107,9 +108,9 @@ func TestConfigRefused(t *testing.T) {
 	}
 }
 
-// What cannot be kept is refused without a broker.
-func TestRefusedBeforeTheBroker(t *testing.T) {
-	b := brokerAt(t, nil, unused(t))
+// Invalid settings fail validation without a connection to a broker.
+func TestSubscription_RejectsInvalidSettings(t *testing.T) {
+	b := brokerAt(t, nil, unusedAddress(t))
 	capped := settle.Options{MaxAttempts: 3, DeadLetter: "dead"}
 	sub := func(change func(*Subscription)) *Subscription {
 		s := &Subscription{Broker: b, Topic: "orders", SubscriptionName: "billing"}
@@ -172,14 +173,15 @@ func TestRefusedBeforeTheBroker(t *testing.T) {
 		"a cap on Failover":     {func(s *Subscription) { s.Type = Failover }, capped, "MaxAttempts"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			assert.Equal(t, c.setting, refused(t, sub(c.change), c.options).Setting)
+			assert.Equal(t, c.setting, requireConfigError(t, sub(c.change), c.options).Setting)
 		})
 	}
 }
 
-// AckTimeout runs while a batch fills: who waits for that longer than it would have messages taken away, time after time.
-func TestABatchFillsWithinAckTimeout(t *testing.T) {
-	s := &Subscription{Broker: brokerAt(t, nil, unused(t)), Topic: "orders", SubscriptionName: "billing", AckTimeout: 3 * time.Second}
+// AckTimeout runs while a batch fills. A BatchWait that is too long would make messages time out
+// repeatedly, so it fails validation.
+func TestSubscription_BatchWaitMustFitAckTimeout(t *testing.T) {
+	s := &Subscription{Broker: brokerAt(t, nil, unusedAddress(t)), Topic: "orders", SubscriptionName: "billing", AckTimeout: 3 * time.Second}
 	for wait, refused := range map[time.Duration]bool{0: false, time.Second: false, 2 * time.Second: true, time.Hour: true} {
 		err := s.Check(settle.Registration{Batch: 10, BatchWait: wait, Timeout: time.Second})
 		if !refused {
@@ -193,9 +195,9 @@ func TestABatchFillsWithinAckTimeout(t *testing.T) {
 	}
 }
 
-// What the broker will not have, whatever is tried, is refused with what to do
-// about it, and at once.
-func TestRefusedByTheBroker(t *testing.T) {
+// If the broker permanently rejects a subscription, the start fails immediately with a ConfigError
+// that gives the fix.
+func TestOpen_BrokerRejectionIsConfigError(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -204,68 +206,68 @@ func TestRefusedByTheBroker(t *testing.T) {
 
 	t.Run("a wrong token", func(t *testing.T) {
 		b := v.broker(func(c *Config) { c.Token = "not-a-token" })
-		config := refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
+		config := requireConfigError(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Contains(t, config.Fix, "check Config.Token")
 		assert.NotContains(t, config.Error(), "not-a-token")
 		b = v.broker(func(c *Config) { c.Token = "" })
-		config = refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
+		config = requireConfigError(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Contains(t, config.Fix, "set Config.Token")
 	})
 	t.Run("no rights", func(t *testing.T) {
 		b := v.broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })
-		config := refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
+		config := requireConfigError(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Contains(t, config.Fix, `"consume"`)
 	})
 	t.Run("rights to consume alone", func(t *testing.T) {
 		v.do(http.MethodPost, path(topic)+"/permissions/guest", []string{"consume"})
 		b := v.broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })
 		assert.NoError(t, runOnce(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, settle.Options{}, time.Minute))
-		config := refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, capped)
+		config := requireConfigError(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, capped)
 		assert.Equal(t, "DeadLetter", config.Setting)
 		assert.Contains(t, config.Fix, `"produce"`)
-		config = refused(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, CountedCopies: true}, settle.Options{})
+		config = requireConfigError(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, CountedCopies: true}, settle.Options{})
 		assert.Equal(t, "CountedCopies", config.Setting)
 	})
 	t.Run("no such tenant", func(t *testing.T) {
-		refused(t, &Subscription{Broker: v.broker(), Topic: "nobody/nothing/orders", SubscriptionName: subscriptionName}, settle.Options{})
+		requireConfigError(t, &Subscription{Broker: v.broker(), Topic: "nobody/nothing/orders", SubscriptionName: subscriptionName}, settle.Options{})
 	})
 	t.Run("no such namespace", func(t *testing.T) {
-		refused(t, &Subscription{Broker: v.broker(), Topic: "public/nothing/orders", SubscriptionName: subscriptionName}, settle.Options{})
+		requireConfigError(t, &Subscription{Broker: v.broker(), Topic: "public/nothing/orders", SubscriptionName: subscriptionName}, settle.Options{})
 	})
 	t.Run("a dead letter without a namespace", func(t *testing.T) {
-		config := refused(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, settle.Options{MaxAttempts: 3, DeadLetter: "public/nothing/dead"})
+		config := requireConfigError(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, settle.Options{MaxAttempts: 3, DeadLetter: "public/nothing/dead"})
 		assert.Equal(t, "DeadLetter", config.Setting)
 	})
 	t.Run("a terminated dead letter", func(t *testing.T) {
 		ended := v.topic(0, subscriptionName)
 		v.do(http.MethodPost, path(ended)+"/terminate", nil)
-		config := refused(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, settle.Options{MaxAttempts: 3, DeadLetter: ended})
+		config := requireConfigError(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, settle.Options{MaxAttempts: 3, DeadLetter: ended})
 		assert.Equal(t, "DeadLetter", config.Setting)
 	})
 	t.Run("a type that the topic does not allow", func(t *testing.T) {
 		strict := v.topic(0, subscriptionName)
-		v.policy(strict, "subscriptionTypesEnabled", []string{"Exclusive"})
-		config := refused(t, &Subscription{Broker: v.broker(), Topic: strict, SubscriptionName: subscriptionName}, settle.Options{})
+		v.setPolicy(strict, "subscriptionTypesEnabled", []string{"Exclusive"})
+		config := requireConfigError(t, &Subscription{Broker: v.broker(), Topic: strict, SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Contains(t, config.Fix, "subscriptionTypesEnabled")
 	})
 	t.Run("another type is connected", func(t *testing.T) {
 		other, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: subscriptionName, Type: client.Failover})
 		require.NoError(t, err)
 		defer other.Close()
-		config := refused(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
+		config := requireConfigError(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Contains(t, config.Reason, "another type")
 	})
 }
 
-// Another consumer on an Exclusive subscription may go: it is waited for.
-func TestExclusiveWaitsForItsTurn(t *testing.T) {
+// An Exclusive subscription that already has a consumer is retried until that consumer leaves.
+func TestExclusive_WaitsForOtherConsumerToLeave(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	other, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: subscriptionName, Type: client.Exclusive})
 	require.NoError(t, err)
 	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: Exclusive}
-	for range 20 { // the last try of a start may end by its deadline, and say that
+	for range 20 { // repeat, because StartTimeout can replace ConsumerBusy with a deadline error
 		if err = runOnce(t, s, settle.Options{}, time.Second); err == nil || strings.Contains(err.Error(), "ConsumerBusy") {
 			break
 		}
@@ -277,9 +279,8 @@ func TestExclusiveWaitsForItsTurn(t *testing.T) {
 	assert.NoError(t, receive(t, result))
 }
 
-// A broker that is down is tried until StartTimeout, and no longer.
-func TestStartWithoutBroker(t *testing.T) {
-	address := unused(t)
+func TestOpen_RetriesUntilStartTimeout(t *testing.T) {
+	address := unusedAddress(t)
 	s := &Subscription{Broker: brokerAt(t, nil, address), Topic: "orders", SubscriptionName: subscriptionName}
 	start := time.Now()
 	err := runOnce(t, s, settle.Options{}, 300*time.Millisecond)
@@ -288,9 +289,9 @@ func TestStartWithoutBroker(t *testing.T) {
 	assert.GreaterOrEqual(t, time.Since(start), 300*time.Millisecond)
 }
 
-// A network that swallows everything holds Open up to its deadline and no
-// longer; what the library does meanwhile is cleaned up.
-func TestOpenEndsOnAMuteNetwork(t *testing.T) {
+// The network drops all traffic. Open returns at its deadline, and TestMain checks that the
+// abandoned attempt leaks no goroutine.
+func TestOpen_TimesOutOnUnresponsiveNetwork(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -314,9 +315,9 @@ func TestOpenEndsOnAMuteNetwork(t *testing.T) {
 	line.Restore()
 }
 
-// A subscription that opens late, because nobody waits for it any more, is
-// closed again: on Exclusive it would keep everybody out.
-func TestLateSubscriptionIsClosed(t *testing.T) {
+// A subscribe request succeeds after its caller has timed out. The consumer is closed, because on
+// an Exclusive subscription it would lock out every other.
+func TestOpen_ClosesLateConsumer(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -336,7 +337,7 @@ func TestLateSubscriptionIsClosed(t *testing.T) {
 	})
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	seen := false
-	await(t, "the late consumer did not come and go", func() bool {
+	await(t, "the late consumer did not connect and then disconnect", func() bool {
 		now, err := v.stats(topic, 0)
 		here := err == nil && len(now.Subscriptions[subscriptionName].Consumers) > 0
 		seen = seen || here
@@ -344,8 +345,8 @@ func TestLateSubscriptionIsClosed(t *testing.T) {
 	})
 }
 
-func TestPublisherRefused(t *testing.T) {
-	b := brokerAt(t, nil, unused(t))
+func TestPublisher_RejectsInvalidSettingsAndMessages(t *testing.T) {
+	b := brokerAt(t, nil, unusedAddress(t))
 	for setting, p := range map[string]*Publisher{
 		"Broker":      {Topic: "t"},
 		"Batch":       {Broker: b, Topic: "t", Batch: -1},
@@ -361,11 +362,11 @@ func TestPublisherRefused(t *testing.T) {
 	}
 	var config *settle.ConfigError
 	require.ErrorAs(t, (&Publisher{Broker: b, Topic: "t", Chunks: true, Window: 3}).Publish(context.Background(), settle.Message{}), &config)
-	assert.Equal(t, "Window", config.Setting, "a message may be more chunks")
+	assert.Equal(t, "Window", config.Setting, "a message may have more chunks than the window holds")
 	require.ErrorAs(t, (&Publisher{Broker: b, Topic: "t", BatchDelay: time.Second}).Publish(context.Background(), settle.Message{}), &config)
-	assert.Equal(t, "BatchDelay", config.Setting, "there is no batch that would wait")
+	assert.Equal(t, "BatchDelay", config.Setting, "BatchDelay requires Batch")
 	for _, p := range []*Publisher{{Broker: b, Topic: "t", Window: 1 << 40}, {Broker: b, Topic: "t", Batch: 1 << 40}} {
-		require.ErrorAs(t, p.Publish(context.Background(), settle.Message{}), &config, "what is beyond memory")
+		require.ErrorAs(t, p.Publish(context.Background(), settle.Message{}), &config, "the setting would exhaust memory")
 	}
 	p := &Publisher{Broker: b}
 	later := time.Now().Add(time.Hour)
@@ -385,7 +386,7 @@ func TestPublisherRefused(t *testing.T) {
 	}
 }
 
-func TestHeadersAreText(t *testing.T) {
+func TestToProperties_FormatsHeadersAsText(t *testing.T) {
 	properties, err := toProperties(settle.Headers{"text": "a", "bytes": []byte("b"), "number": int64(3), "truth": true, "part": 1.5})
 	require.NoError(t, err)
 	assert.Equal(t, map[string]string{"text": "a", "bytes": "b", "number": "3", "truth": "true", "part": "1.5"}, properties)
@@ -394,10 +395,9 @@ func TestHeadersAreText(t *testing.T) {
 	assert.Nil(t, properties)
 }
 
-// An error tells what it is about, in one line of plain words.
-func TestErrorsNameTheSource(t *testing.T) {
-	s := &Subscription{Broker: brokerAt(t, nil, unused(t)), Topics: []string{"orders", "shop/eu/returns"}, SubscriptionName: "billing", Type: Exclusive}
-	config := refused(t, s, settle.Options{MaxAttempts: 3, DeadLetter: "dead"})
+func TestConfigError_NamesSourceAndSetting(t *testing.T) {
+	s := &Subscription{Broker: brokerAt(t, nil, unusedAddress(t)), Topics: []string{"orders", "shop/eu/returns"}, SubscriptionName: "billing", Type: Exclusive}
+	config := requireConfigError(t, s, settle.Options{MaxAttempts: 3, DeadLetter: "dead"})
 	text := config.Error()
 	assert.True(t, strings.HasPrefix(text, `pulsar: subscription "billing" on "orders, shop/eu/returns": MaxAttempts: `), text)
 	assert.Contains(t, text, "CountedCopies")

@@ -13,20 +13,19 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// One message of a batch that fails for good is dead-lettered, and the rest of
-// the batch is not.
-func TestOneOfABatchIsDeadLettered(t *testing.T) {
+// One message of a batch always fails. It is dead-lettered, and the others are handled once.
+func TestBatch_DeadLettersOnlyTheFailingMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(20)
-	v.publishAsOne(topic, all)
+	v.publishBatch(topic, all)
 	options := settle.Options{Workers: 4, MaxAttempts: 3, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, failing(j, map[string]int{all[7]: 99}), options)
-	await(t, "not every message ended", func() bool { return j.ackedOf(all) == 19 && j.settlements(all[7]) == 3 })
+	await(t, "not every message was settled", func() bool { return j.ackedOf(all) == 19 && j.settlements(all[7]) == 3 })
 	r.stop()
 	for _, name := range all {
 		if name == all[7] {
@@ -39,18 +38,18 @@ func TestOneOfABatchIsDeadLettered(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, dead, 1)
 	assert.Equal(t, all[7], string(dead[0].Body))
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// What is acknowledged of a batch does not come back with the rest after the
-// session, if the broker keeps account of single messages as this one does.
-func TestPartOfABatchIsAcknowledged(t *testing.T) {
+// Half of a batch is acknowledged, and the next session receives only the other half. This needs a
+// broker that tracks acks by batch index, as the test server does.
+func TestBatch_RedeliversOnlyUnackedMessages(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(10)
-	v.publishAsOne(topic, all)
+	v.publishBatch(topic, all)
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	c := open(t, s, newJournal())
 	for i, d := range take(t, c, 10) {
@@ -59,25 +58,25 @@ func TestPartOfABatchIsAcknowledged(t *testing.T) {
 			require.NoError(t, settleAs(c, d, settle.ActionAck))
 		}
 	}
-	shut(t, c)
+	closeSession(t, c)
 	c = open(t, s, newJournal())
 	for i, d := range take(t, c, 5) {
 		assert.Equal(t, all[2*i+1], string(d.Body))
 		assert.NoError(t, settleAs(c, d, settle.ActionAck))
 	}
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// What is settled together of a batch is acknowledged by one id, and each has
-// the answer of that. What was refused is tried again id by id: with a set on which
-// none is left the library would acknowledge the batch aside, whoever has it by then.
-func TestPartOfABatchIsAcknowledgedTogether(t *testing.T) {
+// Messages of one batch that are settled together are acknowledged with a single ID, and share its
+// result. A failed ack is retried with one ID per message. Given an ack set with no message left,
+// the client library would acknowledge the whole batch, even if another consumer has it by then.
+func TestBatch_AcksWithOneIDAndRetriesIndividually(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(2*pageSize + 6)
-	v.publishAsOne(topic, all)
+	v.publishBatch(topic, all)
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	c := open(t, s, newJournal())
 	var batch []settle.Settlement
@@ -91,29 +90,29 @@ func TestPartOfABatchIsAcknowledgedTogether(t *testing.T) {
 		batch = append(batch, settle.Settlement{Delivery: d, Verdict: settle.Verdict{Action: settle.ActionAck}})
 	}
 	from := batch[0].Delivery.Native.(*delivery).from
-	counting := &countingAcks{Consumer: &refusingAcks{Consumer: from.native}}
+	counting := &countingAcks{Consumer: &failFirstAck{Consumer: from.native}}
 	from.native = counting
-	c.Settle(soon(t), batch)
+	c.Settle(testContext(t), batch)
 	for _, one := range batch {
 		require.ErrorContains(t, one.Err, "MetadataError")
 		require.NotErrorIs(t, one.Err, settle.ErrSessionLost)
 	}
 	assert.Equal(t, 1, counting.ids)
-	c.Settle(soon(t), batch)
+	c.Settle(testContext(t), batch)
 	for _, one := range batch {
 		require.NoError(t, one.Err)
 	}
 	assert.Equal(t, 1+len(batch), counting.ids)
-	shut(t, c)
+	closeSession(t, c)
 	c = open(t, s, newJournal())
 	for i, d := range take(t, c, len(left)) {
 		assert.Equal(t, left[i], string(d.Body))
 		assert.NoError(t, settleAs(c, d, settle.ActionAck))
 	}
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// countingAcks counts the ids that the library is given.
+// countingAcks counts the message IDs that are passed to the client library.
 type countingAcks struct {
 	client.Consumer
 	ids int
@@ -124,8 +123,8 @@ func (f *countingAcks) AckIDList(ids []client.MessageID) error {
 	return f.Consumer.AckIDList(ids)
 }
 
-// While nobody is connected the broker takes on another type, and says nothing.
-func TestTypeChangesInSilence(t *testing.T) {
+// While no consumer is connected, the broker lets a subscription change its type without an error.
+func TestSubscription_TypeCanChangeWhileIdle(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -135,9 +134,8 @@ func TestTypeChangesInSilence(t *testing.T) {
 	}
 }
 
-// A topic that is deleted under a service ends its session; when the topic is
-// there again work goes on.
-func TestTopicDeletedUnderAService(t *testing.T) {
+// Deleting a topic ends the session. Consumption resumes once the topic exists again.
+func TestDeletedTopic_EndsSession(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -147,7 +145,7 @@ func TestTopicDeletedUnderAService(t *testing.T) {
 	publish(t, &Publisher{Broker: b, Topic: topic}, "before")
 	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{"before"}) == 1 })
 	v.remove(topic, 0)
-	await(t, "no other session was opened", func() bool { return j.noticed(settle.NoticeLost) > 0 && j.noticed(settle.NoticeOpened) > 1 })
+	await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeLost) > 0 && j.noticeCount(settle.NoticeOpened) > 1 })
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	require.NoError(t, (&Publisher{Broker: b, Topic: topic}).Publish(ctx, settle.Message{Body: []byte("after")}))
@@ -155,16 +153,17 @@ func TestTopicDeletedUnderAService(t *testing.T) {
 	r.stop()
 }
 
-// What is left of a batch that comes again takes as much of the library's room as there are messages in it: with
-// more on the way than it has room for, all sessions on the connection would stand still, their acknowledgements too.
-func TestTheRestOfABatchLeavesRoomForOthers(t *testing.T) {
+// A partly acknowledged batch is redelivered ahead of a backlog. It must use one slot of the client
+// library's queue per remaining message. If the broker sent more than the queue holds, every
+// session on the connection would stall, including its acks.
+func TestBatch_PartialRedeliveryDoesNotStallConnection(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	other := v.topic(0, subscriptionName)
 	b := v.broker()
 	all := numbered(200)
-	v.publishAsOne(topic, all)
+	v.publishBatch(topic, all)
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 	c := open(t, s, newJournal())
 	var batch []settle.Settlement
@@ -174,15 +173,15 @@ func TestTheRestOfABatchLeavesRoomForOthers(t *testing.T) {
 			batch = append(batch, settle.Settlement{Delivery: d, Verdict: settle.Verdict{Action: settle.ActionAck}})
 		}
 	}
-	c.Settle(soon(t), batch)
-	shut(t, c)
+	c.Settle(testContext(t), batch)
+	closeSession(t, c)
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, all...)
 	publish(t, &Publisher{Broker: v.broker(), Topic: other}, "other")
 
 	c = open(t, s, newJournal())
 	left := take(t, c, 1)[0]
 	assert.Equal(t, all[70], string(left.Body))
-	await(t, "the broker sends nothing", func() bool { return len(c.messages) == cap(c.messages) })
+	await(t, "the prefetch queue did not fill", func() bool { return len(c.messages) == cap(c.messages) })
 	neighbour := open(t, &Subscription{Broker: b, Topic: other, SubscriptionName: subscriptionName}, newJournal())
 	d := take(t, neighbour, 1)[0]
 	require.NoError(t, settleAs(neighbour, d, settle.ActionAck))
@@ -190,5 +189,5 @@ func TestTheRestOfABatchLeavesRoomForOthers(t *testing.T) {
 	for _, d := range take(t, c, len(all)) {
 		require.NoError(t, settleAs(c, d, settle.ActionAck))
 	}
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }

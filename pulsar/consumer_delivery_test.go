@@ -10,8 +10,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// message stands in for the client library's Message if no broker is needed.
-// It makes no more of it than the code under test asks for.
+// message is a fake client.Message for tests without a broker. It implements only the methods that
+// the code under test calls.
 type message struct {
 	client.Message
 	topic      string
@@ -38,8 +38,8 @@ func (m *message) PublishTime() time.Time        { return time.UnixMilli(1_700_0
 func (m *message) BrokerPublishTime() *time.Time { return m.broker }
 func (m *message) IsNullValue() bool             { return m.null }
 
-// at is the id of a message that was published alone.
-func at(ledger, entry int64) client.MessageID { return client.NewMessageID(ledger, entry, 0, 0) }
+// idAt returns the ID of an unbatched message.
+func idAt(ledger, entry int64) client.MessageID { return client.NewMessageID(ledger, entry, 0, 0) }
 
 func deliveryOf(m client.Message, attempt int) *delivery {
 	d := &delivery{from: originOf(m)}
@@ -47,7 +47,7 @@ func deliveryOf(m client.Message, attempt int) *delivery {
 	return d
 }
 
-// originOf is that of a message in a test without a broker.
+// originOf returns an origin for a fake message.
 func originOf(m client.Message) *origin {
 	o := &origin{topic: m.Topic(), copyTopic: wholeTopic(m.Topic()), target: targetOf("billing", m.Topic())}
 	for _, c := range m.Topic() {
@@ -56,17 +56,17 @@ func originOf(m client.Message) *origin {
 	return o
 }
 
-func TestDeliveryReadsTheMessage(t *testing.T) {
+func TestDelivery_ReadsMessageFields(t *testing.T) {
 	broker := time.UnixMilli(1_700_000_000_456)
 	m := &message{
-		topic: "persistent://public/default/orders", id: at(3, 7), payload: []byte("body"), order: "o",
+		topic: "persistent://public/default/orders", id: idAt(3, 7), payload: []byte("body"), order: "o",
 		properties: map[string]string{"tenant": "a"}, broker: &broker,
 	}
 	d := deliveryOf(m, 2)
 	assert.Equal(t, "3:7:0", d.ID)
-	assert.Equal(t, "o", d.Key, "the ordering key decides where there is no key")
+	assert.Equal(t, "o", d.Key, "the ordering key is used if there is no key")
 	assert.Equal(t, "a", d.Headers.Get("tenant"))
-	assert.Equal(t, broker, d.Published, "the broker's clock comes first")
+	assert.Equal(t, broker, d.Published, "the broker's timestamp takes precedence")
 	assert.Equal(t, 2, d.Attempt)
 
 	m.key = "k"
@@ -78,19 +78,19 @@ func TestDeliveryReadsTheMessage(t *testing.T) {
 	assert.Equal(t, m.PublishTime(), d.Published)
 
 	m.properties = map[string]string{PropertyOriginID: "1:2:-1"}
-	assert.Equal(t, "3:7:0", deliveryOf(m, 1).ID, "somebody passed the property on")
+	assert.Equal(t, "3:7:0", deliveryOf(m, 1).ID, "a forwarded origin ID is ignored")
 	m.properties[PropertyFor] = "billing@" + m.topic
 	m.properties[PropertyAttempts] = "1"
 	m.properties[PropertyPublished] = "1600000000000"
-	assert.Equal(t, time.UnixMilli(1_600_000_000_000), deliveryOf(m, 1).Published, "when the first was published")
-	assert.Equal(t, "1:2:-1", deliveryOf(m, 1).ID, "a copy is known by the id of the first")
+	assert.Equal(t, time.UnixMilli(1_600_000_000_000), deliveryOf(m, 1).Published, "a copy has the publish time of the original")
+	assert.Equal(t, "1:2:-1", deliveryOf(m, 1).ID, "a copy has the ID of the original")
 	delete(m.properties, PropertyFor)
 	m.properties[settle.HeaderDeadSource] = "pulsar: here"
-	assert.Equal(t, "1:2:-1", deliveryOf(m, 1).ID, "and so is a dead letter")
+	assert.Equal(t, "1:2:-1", deliveryOf(m, 1).ID, "a dead letter has the ID of the original")
 	m.properties[PropertyID] = "mine"
 	d = deliveryOf(m, 1)
-	assert.Equal(t, "mine", d.ID, "the publisher's name comes first")
-	assert.NotContains(t, d.Headers, PropertyID, "a handler that passes its headers on must not give another message this name")
+	assert.Equal(t, "mine", d.ID, "the publisher's ID takes precedence")
+	assert.NotContains(t, d.Headers, PropertyID, "forwarded headers must not give another message this ID")
 	assert.NotContains(t, d.Headers, PropertyAttempts)
 
 	var native client.Message

@@ -15,7 +15,8 @@ func (e recentAcks) slot(at entryID) *entryID {
 	return &e[uint64(at.entry+389*at.ledger)%maxRecentAcks]
 }
 
-// mayDuplicate reports whether the broker, rather than the session, redelivers d. See consumer_redeliver.go.
+// mayDuplicate reports whether the broker, rather than the session, redelivers d.
+// See consumer_redeliver.go.
 func (w *tracker) mayDuplicate(d *delivery) bool { return w.shared && isSingleEntry(d.native.ID()) }
 
 // acknowledged finishes d after the broker has confirmed its ack. The caller holds mu.

@@ -12,9 +12,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// On Failover another consumer may take a topic over while messages are in work
-// here: those are the other's then.
-func TestFailoverTakesOver(t *testing.T) {
+// A second Failover consumer takes over one of two partitions. The first consumer's in-flight
+// deliveries of that partition fail with ErrLeaseLost, and the others can still be acknowledged.
+func TestFailover_TakeoverRevokesDeliveries(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(2, subscriptionName)
@@ -32,7 +32,7 @@ func TestFailoverTakesOver(t *testing.T) {
 
 	other := open(t, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: Failover, ConsumerName: "b"}, newJournal())
 	taken := take(t, other, 1)[0].Native.(*delivery).native.Topic()
-	await(t, "the loss was not told", func() bool { return j.noticed(settle.NoticeLeaseLost) >= len(byTopic[taken]) })
+	await(t, "the loss was not reported", func() bool { return j.noticeCount(settle.NoticeLeaseLost) >= len(byTopic[taken]) })
 	for at, deliveries := range byTopic {
 		for _, d := range deliveries {
 			err := settleAs(c, d, settle.ActionAck)
@@ -45,12 +45,12 @@ func TestFailoverTakesOver(t *testing.T) {
 	}
 }
 
-// What was fetched ahead of a topic that another consumer took over is void, also once the topic is back: the other has
-// handled it, or the broker sends it again.
-func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
+// Messages that were prefetched before a takeover are dropped, even after the topic returns. The
+// other consumer has handled them, or the broker redelivers them.
+func TestFailover_TakeoverDropsPrefetchedMessages(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic := v.topic(1, subscriptionName) // in a partition the first name has it
+	topic := v.topic(1, subscriptionName) // on a partition, the consumer whose name sorts first is active
 	all := numbered(100)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	publish(t, p, all...)
@@ -59,13 +59,13 @@ func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
 	}
 	c := consume("b")
 	take(t, c, 16)
-	await(t, "nothing is fetched ahead", func() bool { return len(c.messages) == cap(c.messages) })
+	await(t, "the prefetch queue did not fill", func() bool { return len(c.messages) == cap(c.messages) })
 	other := consume("a")
 	for _, d := range take(t, other, len(all)) {
 		require.NoError(t, settleAs(other, d, settle.ActionAck))
 	}
-	shut(t, other)
-	await(t, "the topic does not come back", func() bool {
+	closeSession(t, other)
+	await(t, "the first consumer did not become active again", func() bool {
 		c.tracker.mu.Lock()
 		defer c.tracker.mu.Unlock()
 		return len(c.tracker.inactive) == 0
@@ -76,9 +76,10 @@ func TestWhatWasFetchedBeforeATakeoverIsVoid(t *testing.T) {
 	assert.NoError(t, settleAs(c, last, settle.ActionAck))
 }
 
-// The broker's last word is that the topic is another's, and it is ours: nothing is left lying. The broker errs so only
-// in a race of some milliseconds, so the test says the word for it.
-func TestATopicIsOursAgainstTheBrokersWord(t *testing.T) {
+// The broker's last notification says that the consumer is inactive, but it still sends messages.
+// The session ends, and the next one receives them. The broker does this only in a race of a few
+// milliseconds, so the test injects the notification.
+func TestFailover_WrongInactiveNoticeEndsSession(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(2, subscriptionName)
@@ -88,19 +89,19 @@ func TestATopicIsOursAgainstTheBrokersWord(t *testing.T) {
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: Failover}
 	c := open(t, s, newJournal())
 	from := take(t, c, 1)[0].Native.(*delivery).from
-	await(t, "the session goes on without the topic", func() bool {
-		if _, theirs := c.tracker.epoch(from.topic); !theirs { // the true word may come late
+	await(t, "the session did not end", func() bool {
+		if _, theirs := c.tracker.epoch(from.topic); !theirs { // repeat, because the real notification may arrive late
 			c.BecameInactive(from.native, from.topic, 1)
 		}
 		return c.isLost()
 	})
 	assert.ErrorIs(t, c.lostErr, errInactiveDelivery)
-	shut(t, c)
+	closeSession(t, c)
 	assert.Equal(t, "m", string(take(t, open(t, s, newJournal()), 1)[0].Body))
 }
 
-// To ask again for a topic that is another's disturbs neither of the two.
-func TestAskingAgainTakesNothingFromAnother(t *testing.T) {
+// A redelivery request from an inactive consumer does not disturb the active one.
+func TestFailover_InactiveRedeliveryRequestIsHarmless(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName)
@@ -115,14 +116,15 @@ func TestAskingAgainTakesNothingFromAnother(t *testing.T) {
 	first := take(t, active, 1)[0]
 	waiting.requestRedelivery(waiting.natives[0], 0)
 	waiting.nacks.wait(time.Minute)
-	shut(t, waiting) // the broker has heard it then
+	closeSession(t, waiting) // after this, the broker has processed the request
 	publish(t, p, "second")
 	assert.Equal(t, "second", string(take(t, active, 1)[0].Body))
 	assert.NoError(t, settleAs(active, first, settle.ActionAck))
 }
 
-// The broker may send messages before it tells that a topic is ours again.
-func TestTheBrokersWordIsWaitedFor(t *testing.T) {
+// The broker may send messages before it announces that the consumer is active again. The session
+// survives if a notification follows within announceWait.
+func TestFailover_WaitsForLateNotification(t *testing.T) {
 	for name, word := range map[string]func(*tracker){
 		"ours":                func(w *tracker) { w.activate("t") },
 		"another's once more": func(w *tracker) { w.deactivate("t") },

@@ -17,7 +17,7 @@ func TestRelease_SpendsNoAttempt(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	v.watch(topic, 0) // the broker keeps its counts
+	v.attachIdleConsumer(topic, 0) // the broker keeps its counts
 	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}
 	publish(t, &Publisher{Broker: s.Broker, Topic: topic}, "m")
 	for range 2 {
@@ -27,7 +27,7 @@ func TestRelease_SpendsNoAttempt(t *testing.T) {
 			require.Equal(t, 1, d.Attempt)
 			require.NoError(t, settleAs(c, d, settle.ActionRelease))
 		}
-		shut(t, c)
+		closeSession(t, c)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestExclusive_HandoverKeepsOrder(t *testing.T) {
 	await(t, "the third message is not handled", func() bool { return len(j.attemptsOf(all[2])) == 1 })
 	old.cancel()
 	next := source()
-	_, err := next.Open(soon(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
+	_, err := next.Open(testContext(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}})
 	require.ErrorContains(t, err, "ConsumerBusy", "the old consumer holds the subscription while its handler runs")
 	finish()
 	r := run(t, j, next, handler, settle.Options{Workers: 1})

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// sized is an id in a batch of that size.
+// sized is a message ID with a given batch size.
 type sized struct {
 	client.MessageID
 	size int32
@@ -17,9 +17,9 @@ type sized struct {
 
 func (id sized) BatchSize() int32 { return id.size }
 
-// Whatever the size of a batch and the order in which its messages come and go,
-// each is with the delivery that took it last, and nothing stays of those that left.
-func TestOwners(t *testing.T) {
+// Deliveries are added and removed in random order, for various batch sizes. Each message maps to
+// its latest delivery, and removing all deliveries leaves the maps empty.
+func TestOwners_TrackLatestDelivery(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := newOwners()
 		want := make(map[messageKey]*delivery)
@@ -44,7 +44,7 @@ func TestOwners(t *testing.T) {
 			d := &delivery{native: &message{id: id}, from: rapid.SampledFrom(origins).Draw(t, "origin")}
 			at, _ := d.key()
 			if old := o.set(d); old != want[at] {
-				t.Fatalf("%v was with another", at)
+				t.Fatalf("set returned the wrong previous owner of %v", at)
 			}
 			want[at] = d
 			all = append(all, d)
@@ -62,8 +62,8 @@ func TestOwners(t *testing.T) {
 	})
 }
 
-// Each time that the library gets a batch is told from the others.
-func TestRuns(t *testing.T) {
+// runOf returns 0 for the first arrival of a batch, and a new number for each possible redelivery.
+func TestRunOf_NumbersRedeliveriesOfABatch(t *testing.T) {
 	o := new(origin)
 	run := func(entry int64, index int32) uint32 {
 		return o.runOf(sized{client.NewMessageID(1, entry, index, 0), 8})
@@ -71,17 +71,17 @@ func TestRuns(t *testing.T) {
 	assert.Zero(t, run(5, 0))
 	assert.Zero(t, run(5, 1))
 	assert.Zero(t, run(6, 0), "the next batch")
-	assert.EqualValues(t, 1, run(5, 1), "an earlier one again")
+	assert.EqualValues(t, 1, run(5, 1), "an earlier batch is redelivered")
 	assert.EqualValues(t, 1, run(5, 7))
-	assert.EqualValues(t, 2, run(5, 7), "and at once once more")
+	assert.EqualValues(t, 2, run(5, 7), "the same batch is redelivered again")
 	assert.Zero(t, run(7, 3))
 	assert.EqualValues(t, 3, run(7, 0))
-	assert.EqualValues(t, 0, o.runOf(sized{client.NewMessageID(1, 2, -1, 0), 1}), "alone it has no set")
+	assert.EqualValues(t, 0, o.runOf(sized{client.NewMessageID(1, 2, -1, 0), 1}), "an unbatched message has no ack set")
 }
 
-// What the library got at different times goes in different calls: of two sets
-// of one batch it would send the last.
-func TestRunsAreAcknowledgedApart(t *testing.T) {
+// Messages from different arrivals of one batch are acknowledged in separate calls. Given two ack
+// sets of the same batch, the client library would send only the last.
+func TestAckList_GroupsByRun(t *testing.T) {
 	id := func(index int32) client.MessageID { return sized{client.NewMessageID(1, 1, index, 0), 8} }
 	all := ackList{{id: id(0)}, {id: id(0), run: 1}, {id: id(5)}, {id: id(1), run: 1}}
 	assert.Equal(t, []ackGroup{{ids: []client.MessageID{id(0), id(5)}}, {run: 1, ids: []client.MessageID{id(0), id(1)}}}, all.groups())

@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// open opens a session that the test drives itself. It is closed with the test.
+// open opens a session without a runtime. It is closed when the test ends.
 func open(t testing.TB, s *Subscription, j *journal) *consumer {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -26,11 +26,11 @@ func open(t testing.TB, s *Subscription, j *journal) *consumer {
 		Workers: 1, Prefetch: 16, Batch: 1, Logger: quiet, Notify: j.observer().noticed,
 	})
 	require.NoError(t, err)
-	t.Cleanup(func() { shut(t, c.(*consumer)) })
+	t.Cleanup(func() { closeSession(t, c.(*consumer)) })
 	return c.(*consumer)
 }
 
-func shut(t testing.TB, c *consumer) {
+func closeSession(t testing.TB, c *consumer) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -60,17 +60,17 @@ func settleAs(c *consumer, d *settle.Delivery, action settle.Action) error {
 	return batch[0].Err
 }
 
-// proxied is a broker value behind a line that can be cut. A standalone broker on a loopback address
-// has clients reach every topic through the URL that they were given.
+// proxied returns a Broker that connects through a fault-injecting proxy. A standalone broker on a
+// loopback address makes clients reach every topic through the URL that they were given.
 func (v *server) proxied(change ...func(*Config)) (*Broker, *faults.Line) {
 	line := faults.Proxy(v.t, v.url)
 	return v.broker(append(change, func(c *Config) { c.URL = line.URL() })...), line
 }
 
-// After a connection broke the message is somebody else's. The client library,
-// left to itself, connects again and sends the old acknowledgement there, which settles the other's
-// copy: here it fails and settles nothing.
-func TestStaleSettlementSettlesNothing(t *testing.T) {
+// After the connection is cut, another consumer receives the message. By default the client library
+// would reconnect and send the old ack, which would settle that consumer's delivery. Here the
+// settlement fails with ErrSessionLost and has no effect.
+func TestSettle_AfterSessionLossHasNoEffect(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -87,25 +87,24 @@ func TestStaleSettlementSettlesNothing(t *testing.T) {
 	defer cancel()
 	_, err = other.Receive(ctx)
 	require.NoError(t, err)
-	await(t, "the loss was not told", func() bool { return j.noticed(settle.NoticeLost) == 1 })
+	await(t, "the loss was not reported", func() bool { return j.noticeCount(settle.NoticeLost) == 1 })
 	for _, action := range []settle.Action{settle.ActionAck, settle.ActionRetry, settle.ActionRelease} {
 		assert.ErrorIs(t, settleAs(c, old, action), settle.ErrSessionLost)
 	}
 	_, err = c.Receive(ctx, make([]*settle.Delivery, 1))
 	assert.ErrorIs(t, err, settle.ErrSessionLost)
-	shut(t, c)
+	closeSession(t, c)
 
-	// The other has not acknowledged it, so it is still there.
+	// The other consumer did not acknowledge the message, so it is redelivered.
 	other.Close()
 	again := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, j)
 	d := take(t, again, 1)[0]
 	assert.ErrorIs(t, settleAs(again, old, settle.ActionAck), settle.ErrSessionLost, "another session's delivery")
 	assert.NoError(t, settleAs(again, d, settle.ActionAck))
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// A delivery is settled once, whatever the order.
-func TestDoubleSettlement(t *testing.T) {
+func TestSettle_SecondSettlementFails(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -114,23 +113,23 @@ func TestDoubleSettlement(t *testing.T) {
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, newJournal())
 	d := take(t, c, 1)[0]
 	require.NoError(t, settleAs(c, d, settle.ActionRetry))
-	assert.ErrorIs(t, settleAs(c, d, settle.ActionAck), settle.ErrLeaseLost, "before the nack is sent an ack would win")
+	assert.ErrorIs(t, settleAs(c, d, settle.ActionAck), settle.ErrLeaseLost, "an ack would overtake the pending nack")
 	next := take(t, c, 1)[0]
 	assert.Equal(t, 2, next.Attempt)
-	assert.ErrorIs(t, settleAs(c, d, settle.ActionAck), settle.ErrLeaseLost, "nor may it settle the copy")
+	assert.ErrorIs(t, settleAs(c, d, settle.ActionAck), settle.ErrLeaseLost, "the old delivery must not settle the redelivery")
 	require.NoError(t, settleAs(c, next, settle.ActionAck))
 	assert.ErrorIs(t, settleAs(c, next, settle.ActionRetry), settle.ErrLeaseLost)
 
 	publish(t, &Publisher{Broker: b, Topic: topic}, "another")
 	d = take(t, c, 1)[0]
 	assert.True(t, settle.IsPermanent(settleAs(c, d, settle.Action(99))), "there is no such action")
-	assert.NoError(t, settleAs(c, d, settle.ActionAck), "and it settled nothing")
-	v.settledAll(topic)
+	assert.NoError(t, settleAs(c, d, settle.ActionAck), "the invalid action did not settle the delivery")
+	v.awaitEmptyBacklog(topic)
 }
 
-// When the broker gives a message out again while it is in work, as it does on
-// Exclusive after a nack, the newer delivery owns it and the older is told.
-func TestBrokerGivesOutAgain(t *testing.T) {
+// The broker redelivers in-flight messages, as it does on Exclusive after a nack. The new
+// deliveries own the messages, and the old ones are reported as lost.
+func TestRedelivery_RevokesOlderDelivery(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -139,21 +138,21 @@ func TestBrokerGivesOutAgain(t *testing.T) {
 	j := newJournal()
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: Exclusive}, j)
 	old := take(t, c, 2)
-	c.natives[0].NackID(old[0].Native.(*delivery).native.ID()) // past the code, which does not
+	c.natives[0].NackID(old[0].Native.(*delivery).native.ID()) // the consumer itself never nacks on Exclusive
 	newer := take(t, c, 2)
 	for _, d := range old {
 		assert.ErrorIs(t, settleAs(c, d, settle.ActionAck), settle.ErrLeaseLost)
 	}
-	assert.Equal(t, 2, j.noticed(settle.NoticeLeaseLost))
+	assert.Equal(t, 2, j.noticeCount(settle.NoticeLeaseLost))
 	for _, d := range newer {
 		assert.NoError(t, settleAs(c, d, settle.ActionAck))
 	}
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// A topic that is unloaded is noticed at once, also while the answer to an
-// acknowledgement is waited for, which the broker does not give then.
-func TestUnloadIsNoticedAtOnce(t *testing.T) {
+// An unload ends the session immediately, even while an ack waits for a response that the broker
+// will never send.
+func TestSession_EndsImmediatelyOnUnload(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -181,16 +180,16 @@ func TestUnloadIsNoticedAtOnce(t *testing.T) {
 		})
 		await(t, "nothing was acknowledged", func() bool { return acked.Load() > 20 })
 		v.unload(topic)
-		awaitFor(t, 5*time.Second, "the end of the session was not noticed before the library gave up on an answer", c.isLost)
+		awaitFor(t, 5*time.Second, "the session did not end before the pending ack timed out", c.isLost)
 		cancel()
 		working.Wait()
 		t.Logf("round %d: %d acknowledged before", round, acked.Load())
 	}
 }
 
-// A hold waits here, unacknowledged: the message comes neither early nor to
-// another consumer, and comes to one at once when this process goes.
-func TestHoldOfThreeSeconds(t *testing.T) {
+// RetryAfter holds a message in the process, unacknowledged. It is not redelivered early to any
+// consumer. When the process stops, another consumer receives it immediately.
+func TestRetryAfter_HoldsMessageUntilDueOrStop(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -209,7 +208,7 @@ func TestHoldOfThreeSeconds(t *testing.T) {
 		}
 		return settle.Ack()
 	}, settle.Options{})
-	await(t, "the first attempts did not come", func() bool { return len(j.attemptsOf("m")) == 1 && len(j.attemptsOf("kept")) == 1 })
+	await(t, "the first attempts were not delivered", func() bool { return len(j.attemptsOf("m")) == 1 && len(j.attemptsOf("kept")) == 1 })
 	second := run(t, other, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 	await(t, "the message was not acknowledged", func() bool {
 		return j.ackedOf([]string{"m"})+other.ackedOf([]string{"m"}) == 1
@@ -219,16 +218,16 @@ func TestHoldOfThreeSeconds(t *testing.T) {
 	waited := when[1].Sub(when[0])
 	assert.GreaterOrEqual(t, waited, delay)
 	t.Logf("a hold of %v came %v late", delay, (waited - delay).Round(time.Millisecond))
-	assert.Empty(t, other.attemptsOf("kept"), "what is held is nobody else's")
+	assert.Empty(t, other.attemptsOf("kept"), "a held message is not delivered to another consumer")
 	r.stop()
-	await(t, "what was held did not come to the other", func() bool { return other.ackedOf([]string{"kept"}) == 1 })
+	await(t, "the other consumer did not receive the held message", func() bool { return other.ackedOf([]string{"kept"}) == 1 })
 	assert.Equal(t, []int{2}, other.attemptsOf("kept"), "it has failed once")
 	second.stop()
 }
 
-// Ten thousand holds wait beside one another at a cost under 11 MB, messages
-// included, and a message that comes later is handled meanwhile.
-func TestTenThousandHolds(t *testing.T) {
+// Ten thousand held messages use less than 11 MB, bodies included, and do not block a later
+// message.
+func TestRetryAfter_TenThousandHeldMessages(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range scaled(map[string]int{"batches": 100}, map[string]int{"alone": 0, "batches": 100}) {
 		t.Run(name, func(t *testing.T) {
@@ -256,7 +255,7 @@ func TestTenThousandHolds(t *testing.T) {
 				publish(t, p, names...)
 				await(t, "not every message is held", func() bool { return held.Load() == want })
 			}
-			hold(numbered(200)) // what is made once is there now
+			hold(numbered(200)) // warm up, to exclude one-time allocations
 			all := numbered(defaultMaxHeld)
 			before := heap()
 			hold(all[:len(all)-200])
@@ -265,7 +264,7 @@ func TestTenThousandHolds(t *testing.T) {
 			t.Logf("%d holds cost %.1f MB with their messages, the client library's part included", len(all)-200, float64(grown)/1e6)
 			assert.Less(t, grown*int64(len(all))/int64(len(all)-200), int64(11_000_000))
 			publish(t, p, "last")
-			await(t, "a message beside them was not handled", last.Load)
+			await(t, "the later message was not handled", last.Load)
 			cancel()
 			require.NoError(t, receive(t, done))
 		})
@@ -280,9 +279,9 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// What nobody waits for is acknowledged too before the session closes: the
-// library never answers an acknowledgement that its close overtakes.
-func TestCloseJoinsAcknowledgements(t *testing.T) {
+// Close waits for background acks, because the client library never responds to an ack that races
+// with its own Close.
+func TestClose_WaitsForBackgroundAcks(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -294,14 +293,14 @@ func TestCloseJoinsAcknowledgements(t *testing.T) {
 			native := d.Native.(*delivery)
 			c.ackAsync(ackList{{id: native.native.ID(), from: native.from.native}})
 		}
-		shut(t, c)
+		closeSession(t, c)
 	}
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// A broker value that is closed under a running service is told by an error that says so, which ends
-// the service if it is to fail fast, and nothing hangs.
-func TestCloseUnderARunningService(t *testing.T) {
+// The Broker is closed while a runtime with FailFast consumes from it. Run returns a ConfigError
+// that says so, and nothing hangs.
+func TestClose_WhileRuntimeIsRunning(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -323,9 +322,8 @@ func TestCloseUnderARunningService(t *testing.T) {
 	assert.NoError(t, b.Close(ctx), "a second Close is harmless")
 }
 
-// What the service has in mid-ack when it stops is joined: no round hangs and
-// nothing stays behind.
-func TestStopInMidAck(t *testing.T) {
+// The runtime stops while acks are in flight. It waits for them, so no round hangs or leaks.
+func TestStop_WithAcksInFlight(t *testing.T) {
 	t.Parallel()
 	rounds := 5
 	if testing.Short() {
@@ -334,7 +332,7 @@ func TestStopInMidAck(t *testing.T) {
 	stopInMidAck(t, rounds)
 }
 
-func TestStopInMidAckHundredTimes(t *testing.T) {
+func TestStop_WithAcksInFlightHundredTimes(t *testing.T) {
 	services.TestAll(t)
 	stopInMidAck(t, 100)
 }
@@ -361,16 +359,17 @@ func stopInMidAck(t *testing.T, rounds int) {
 		require.NoError(t, b.Close(ctx), "round %d", i)
 		cancel()
 		for _, err := range j.errors() {
-			// A broker may deliver once more what a Failover consumer had before it was told that the topic is its own.
+			// The broker may redeliver messages that a Failover consumer received before it was
+			// notified that it is active.
 			require.ErrorIs(t, err, settle.ErrLeaseLost)
 			require.Equal(t, Failover, s.Type, "every settlement was confirmed")
 		}
 	}
 }
 
-// A message that the broker sends twice reaches one handler, whether the first is in work or acknowledged by then. No broker can be made to do that: the
-// test puts the message where the library would.
-func TestAnEchoReachesNoHandler(t *testing.T) {
+// A duplicate from the broker is dropped, whether the first delivery is in flight or acknowledged.
+// A broker cannot be made to send one, so the test injects it into the client library's channel.
+func TestDuplicate_ReachesNoHandler(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -391,8 +390,8 @@ func TestAnEchoReachesNoHandler(t *testing.T) {
 	echo(first)
 	require.NoError(t, settleAs(c, first, settle.ActionRetry))
 	second := take(t, c, 1)[0]
-	assert.Equal(t, 2, second.Attempt, "what is retried is no echo")
+	assert.Equal(t, 2, second.Attempt, "a retry is not a duplicate")
 	require.NoError(t, settleAs(c, second, settle.ActionAck))
 	echo(second)
-	assert.Zero(t, j.noticed(settle.NoticeLeaseLost))
+	assert.Zero(t, j.noticeCount(settle.NoticeLeaseLost))
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// The failures of a message are counted one by one, whatever else was published
-// with it; what was not to fail is handled once; nothing comes too early.
-func TestRetriesAreCountedExactly(t *testing.T) {
+// Attempts are counted per message, also within a batch. Messages that do not fail are handled
+// once, and no retry arrives before RetryDelay.
+func TestRetry_CountsAttemptsPerMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
@@ -48,20 +48,20 @@ func TestRetriesAreCountedExactly(t *testing.T) {
 					assert.GreaterOrEqual(t, times[i].Sub(times[i-1]), defaultRetryDelay-time.Millisecond, name)
 				}
 			}
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// in is the server for a subtest.
+// in returns a copy of the server that is bound to a subtest.
 func (v *server) in(t testing.TB) *server {
 	other := *v
 	other.t = t
 	return &other
 }
 
-// settledAll waits until the subscription has nothing left.
-func (v *server) settledAll(topic string) {
+// awaitEmptyBacklog waits until the subscription has no unacknowledged messages.
+func (v *server) awaitEmptyBacklog(topic string) {
 	v.t.Helper()
 	await(v.t, "the subscription still has messages", func() bool {
 		s, err := v.stats(topic, 0)
@@ -69,9 +69,9 @@ func (v *server) settledAll(topic string) {
 	})
 }
 
-// A retry on Exclusive and Failover brings back that message and no other, and
-// what waits out a delay is not disturbed.
-func TestRetryDisturbsNoOther(t *testing.T) {
+// A retry redelivers only its own message, also on Exclusive and Failover and within a batch. It
+// does not disturb a running handler or a message held for RetryAfter.
+func TestRetry_RedeliversOnlyThatMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
@@ -123,14 +123,14 @@ func TestRetryDisturbsNoOther(t *testing.T) {
 			held := j.timesOf("held")
 			require.Len(t, held, 2)
 			assert.GreaterOrEqual(t, held[1].Sub(held[0]), delay)
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// The broker's count goes back when the last consumer goes, and stays while
-// another is there.
-func TestCountNeedsSomebodySubscribed(t *testing.T) {
+// The broker resets its redelivery count when the last consumer disconnects, and keeps it while
+// another consumer is connected.
+func TestAttemptCount_ResetsWithLastConsumer(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, watched := range map[string]bool{"alone": false, "with another": true} {
@@ -139,7 +139,7 @@ func TestCountNeedsSomebodySubscribed(t *testing.T) {
 			v := v.in(t)
 			topic := v.topic(0, subscriptionName)
 			if watched {
-				v.watch(topic, 0)
+				v.attachIdleConsumer(topic, 0)
 			}
 			b := v.broker()
 			publish(t, &Publisher{Broker: b, Topic: topic}, "m")
@@ -150,7 +150,7 @@ func TestCountNeedsSomebodySubscribed(t *testing.T) {
 				var calls atomic.Int32
 				r := run(t, j, s, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 					if calls.Add(1) > 2 {
-						<-ctx.Done() // the drain gives it back
+						<-ctx.Done() // the drain releases the message
 					}
 					return settle.Retry(errFault)
 				}, settle.Options{}, func(rt *settle.Runtime) { rt.DrainTimeout = time.Millisecond })
@@ -159,15 +159,14 @@ func TestCountNeedsSomebodySubscribed(t *testing.T) {
 			}
 			want := []int{1, 2, 3, 1, 2, 3}
 			if watched {
-				want = []int{1, 2, 3, 3, 4, 5} // the third was given back by the drain, and costs nothing
+				want = []int{1, 2, 3, 3, 4, 5} // the drain released attempt 3, so it is not counted
 			}
 			assert.Equal(t, want, j.attemptsOf("m"))
 		})
 	}
 }
 
-// A counted copy keeps its count over the restart of the last consumer.
-func TestCountedCopiesKeepTheCount(t *testing.T) {
+func TestCountedCopies_KeepCountAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
@@ -187,7 +186,7 @@ func TestCountedCopiesKeepTheCount(t *testing.T) {
 				var calls atomic.Int32
 				r := run(t, j, s, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 					if calls.Add(1) > 1 {
-						<-ctx.Done() // the next attempt is the next service's: the drain gives it back
+						<-ctx.Done() // the drain releases the message for the next runtime
 					}
 					return settle.Retry(errFault)
 				}, options, func(rt *settle.Runtime) { rt.DrainTimeout = time.Millisecond })
@@ -195,7 +194,7 @@ func TestCountedCopiesKeepTheCount(t *testing.T) {
 				r.stop()
 			}
 			assert.Equal(t, []int{1, 2, 3}, slices.Compact(j.attemptsOf("m")))
-			dead, err := v.all(options.DeadLetter)
+			dead, err := v.readAll(options.DeadLetter)
 			require.NoError(t, err)
 			require.Len(t, dead, 1)
 			properties := dead[0].Properties()
@@ -207,8 +206,8 @@ func TestCountedCopiesKeepTheCount(t *testing.T) {
 	}
 }
 
-// A counted copy is for its own subscription: another of this package skips it.
-func TestCountedCopiesAreForOneSubscription(t *testing.T) {
+// Another settle subscription on the same topic acknowledges counted copies without handling them.
+func TestCountedCopies_SkippedByOtherSubscriptions(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -222,7 +221,7 @@ func TestCountedCopiesAreForOneSubscription(t *testing.T) {
 	r.stop()
 	publish(t, &Publisher{Broker: b, Topic: topic}, "last")
 	r = run(t, other, &Subscription{Broker: b, Topic: topic, SubscriptionName: "other"}, ack, settle.Options{})
-	await(t, "the last message did not come", func() bool { return other.ackedOf([]string{"m", "last"}) == 2 })
+	await(t, "the last message was not delivered", func() bool { return other.ackedOf([]string{"m", "last"}) == 2 })
 	await(t, "the copies are not gone", func() bool {
 		s, err := v.stats(topic, 0)
 		return err == nil && s.Subscriptions["other"].MsgBacklog == 0
@@ -231,9 +230,9 @@ func TestCountedCopiesAreForOneSubscription(t *testing.T) {
 	assert.Equal(t, []int{1}, other.attemptsOf("m"))
 }
 
-// A dead letter tells all there is to know, and a topic without anybody
-// subscribed keeps it: through an unload, after which it would be gone.
-func TestDeadLetterIsKept(t *testing.T) {
+// A dead letter has the fields of the original and the details of the failure. It survives an
+// unload with no consumer connected, because DeadLetterSubscription retains it.
+func TestDeadLetter_KeepsFieldsAndSurvivesUnload(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -250,9 +249,9 @@ func TestDeadLetterIsKept(t *testing.T) {
 	}))
 	j := newJournal()
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(errFault) }, options)
-	await(t, "the message did not end", func() bool { return j.settlements("m") == 2 })
+	await(t, "the message was not dead-lettered", func() bool { return j.settlements("m") == 2 })
 	r.stop()
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 
 	v.unload(options.DeadLetter)
 	keeper, err := v.raw.Subscribe(client.ConsumerOptions{Topic: options.DeadLetter, SubscriptionName: "keeper", Type: client.Shared})
@@ -274,11 +273,12 @@ func TestDeadLetterIsKept(t *testing.T) {
 	assert.Equal(t, "2", properties[settle.HeaderDeadAttempt])
 	assert.Equal(t, errFault.Error(), properties[settle.HeaderDeadCause])
 	assert.Equal(t, s.Name(), properties[settle.HeaderDeadSource])
-	assert.Zero(t, m.RedeliveryCount(), "the consumer that made the subscription took nothing")
+	assert.Zero(t, m.RedeliveryCount(), "creating the subscription did not consume the message")
 }
 
-// Whoever reads the dead letters does so by a subscription of their own type.
-func TestDeadLetterSubscriptionOfAnotherType(t *testing.T) {
+// The source opens although a consumer of another type is connected to the dead-letter
+// subscription.
+func TestDeadLetterSubscription_InUseWithAnotherType(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -290,9 +290,9 @@ func TestDeadLetterSubscriptionOfAnotherType(t *testing.T) {
 	assert.NoError(t, runOnce(t, s, settle.Options{MaxAttempts: 2, DeadLetter: topic + "-dead"}, time.Minute))
 }
 
-// One service may read its own dead letters by a subscription of any type: that
-// which keeps them is made at the same time, and is of another for a moment.
-func TestDeadLettersOfTheSameService(t *testing.T) {
+// One runtime both writes dead letters and consumes them as Exclusive. Both sources start, although
+// creating the dead-letter subscription briefly connects a consumer of another type.
+func TestDeadLetterSubscription_ConsumedBySameRuntime(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for range scaled(2, 5) {
@@ -315,12 +315,12 @@ func TestDeadLettersOfTheSameService(t *testing.T) {
 	}
 }
 
-// ackTimeout is longer than a busy machine keeps a handler waiting that does not hang.
+// ackTimeout is long enough that only a hanging handler exceeds it, even on a busy machine.
 const ackTimeout = 4 * time.Second
 
-// AckTimeout takes a message away from a handler that hangs; what the handler says afterwards
-// settles nothing; and the next delivery is the next attempt.
-func TestAckTimeout(t *testing.T) {
+// AckTimeout revokes the delivery of a hanging handler. The handler's late ack has no effect, and
+// the redelivery counts as the next attempt.
+func TestAckTimeout_RevokesHangingHandler(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
@@ -344,12 +344,12 @@ func TestAckTimeout(t *testing.T) {
 				if string(d.Body) == "m" && d.Attempt == 1 {
 					<-ctx.Done()
 					cause.Store(context.Cause(ctx))
-					<-late // until the next delivery is with its handler
+					<-late // until the redelivery reaches its handler
 					return settle.Ack()
 				}
 				if string(d.Body) == "m" {
 					close(late)
-					await(t, "the late settlement was not refused", func() bool { return len(j.errors()) > 0 })
+					await(t, "the late settlement did not fail", func() bool { return len(j.errors()) > 0 })
 				}
 				return settle.Ack()
 			}, settle.Options{Workers: 4})
@@ -359,16 +359,16 @@ func TestAckTimeout(t *testing.T) {
 			require.Len(t, j.errors(), 1)
 			assert.ErrorIs(t, j.errors()[0], settle.ErrLeaseLost)
 			assert.Equal(t, []int{1, 2}, j.attemptsOf("m"))
-			assert.Equal(t, []int{1}, j.attemptsOf("other"), "what was published with it is not disturbed")
+			assert.Equal(t, []int{1}, j.attemptsOf("other"), "the other message of the batch is not redelivered")
 			times := j.timesOf("m")
 			assert.GreaterOrEqual(t, times[1].Sub(times[0]), ackTimeout)
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// A wait longer than AckTimeout is kept: no handler has the message meanwhile.
-func TestAWaitOutlivesAckTimeout(t *testing.T) {
+// A RetryAfter delay longer than AckTimeout is honoured, because no handler runs during it.
+func TestAckTimeout_IgnoresHeldMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -388,13 +388,13 @@ func TestAWaitOutlivesAckTimeout(t *testing.T) {
 	times := j.timesOf("m")
 	require.Len(t, times, 2)
 	assert.GreaterOrEqual(t, times[1].Sub(times[0]), wait)
-	assert.Zero(t, j.noticed(settle.NoticeLeaseLost))
-	v.settledAll(topic)
+	assert.Zero(t, j.noticeCount(settle.NoticeLeaseLost))
+	v.awaitEmptyBacklog(topic)
 }
 
-// With an AckTimeout nothing waits here for a worker: a message that no handler
-// has seen is not taken away for being late.
-func TestAckTimeoutTakesNothingUnseen(t *testing.T) {
+// With AckTimeout set, messages do not queue for a worker, so none times out before its handler
+// starts.
+func TestAckTimeout_IgnoresPrefetchedMessages(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -406,16 +406,16 @@ func TestAckTimeoutTakesNothingUnseen(t *testing.T) {
 	j := newJournal()
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: ackTimeout}
 	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome {
-		time.Sleep(200 * time.Millisecond) // at work: thirty one after another take longer than AckTimeout
+		time.Sleep(200 * time.Millisecond) // thirty of these in a row take longer than AckTimeout
 		return settle.Ack()
 	}, options)
 	await(t, "not every message was acknowledged", func() bool { return j.ackedOf(all) == len(all) })
 	r.stop()
-	assert.Zero(t, j.noticed(settle.NoticeLeaseLost))
+	assert.Zero(t, j.noticeCount(settle.NoticeLeaseLost))
 }
 
-// Each partition of a topic is consumed, and several topics at once.
-func TestSeveralTopics(t *testing.T) {
+// One subscription consumes and retries messages of a partitioned and a non-partitioned topic.
+func TestSubscription_ConsumesSeveralTopics(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	one := v.topic(3, subscriptionName)

@@ -97,9 +97,9 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 	s := &script{outcomes: []settle.Outcome{retry, snooze, retry, snooze, retry}}
 	run(t, j, profile{copies: true}.source(b, topic), s.handle, settle.Options{MaxAttempts: 3, DeadLetter: dead})
 	forwarded := settle.Headers{settle.HeaderSnoozes: "7"}
-	require.NoError(t, (&Publisher{Broker: b, Topic: topic}).Publish(soon(t), settle.Message{Body: []byte("m"), Headers: forwarded}))
+	require.NoError(t, (&Publisher{Broker: b, Topic: topic}).Publish(testContext(t), settle.Message{Body: []byte("m"), Headers: forwarded}))
 	await(t, "the message was not dead-lettered", func() bool { return j.settlements("m") == len(s.outcomes) })
-	_, err := deadletter.SendBack(soon(t), b.DeadLetters(dead, subscriptionName), deadletter.Filter{}, deadletter.Options{})
+	_, err := deadletter.SendBack(testContext(t), b.DeadLetters(dead, subscriptionName), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{"m"}) == 1 })
 	assert.Equal(t, []int{1, 2, 2, 3, 3, 1}, j.attemptsOf("m"))
@@ -114,13 +114,13 @@ func TestSnooze_RejectedCopy(t *testing.T) {
 	j := newJournal()
 	large := strings.Repeat("x", 5000)
 	publish(t, &Publisher{Broker: b, Topic: topic}, large)
-	v.limit(topic, 1000)
+	v.setMaxMessageSize(topic, 1000)
 	s := &script{outcomes: []settle.Outcome{settle.Snooze(0), settle.Snooze(0)}}
 	run(t, j, profile{copies: true}.source(b, topic), s.handle, settle.Options{MaxAttempts: 1, DeadLetter: v.topic(0, "")})
 	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{large}) == 1 })
 	assert.Equal(t, []int{1, 1, 1}, j.attemptsOf(large))
 	assert.Equal(t, []int{0, 0, 0}, s.seen())
-	assert.Equal(t, 1, j.noticed(settle.NoticeWeakened))
+	assert.Equal(t, 1, j.noticeCount(settle.NoticeWeakened))
 }
 
 func TestSnooze_CountProperty(t *testing.T) {

@@ -13,10 +13,10 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// of makes deliveries of messages at the given entries.
-func of(topic string, entries ...int64) (all []*delivery) {
+// deliveriesAt returns a delivery for each entry ID on a topic.
+func deliveriesAt(topic string, entries ...int64) (all []*delivery) {
 	for _, entry := range entries {
-		all = append(all, deliveryOf(&message{topic: topic, id: at(1, entry)}, 1))
+		all = append(all, deliveryOf(&message{topic: topic, id: idAt(1, entry)}, 1))
 	}
 	return all
 }
@@ -27,80 +27,79 @@ func (w *tracker) tryClaim(d *delivery) error {
 	return w.claim(d)
 }
 
-func (w *tracker) tryLeave(d *delivery) {
+func (w *tracker) finishLocking(d *delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.finish(d)
 }
 
-// taken admits deliveries and returns those that lost theirs by that.
-func (w *tracker) taken(arrived ...*delivery) []*delivery {
+// admitRevoked admits deliveries and returns the older deliveries that they revoke.
+func (w *tracker) admitRevoked(arrived ...*delivery) []*delivery {
 	_, taken, _ := w.admit(arrived)
 	return taken
 }
 
-func TestTokenIsSpentOnce(t *testing.T) {
+func TestTracker_DeliveryIsClaimedOnce(t *testing.T) {
 	w := newTracker(0, nil)
-	d := of("t", 1)[0]
-	assert.Empty(t, w.taken(d))
+	d := deliveriesAt("t", 1)[0]
+	assert.Empty(t, w.admitRevoked(d))
 	require.NoError(t, w.tryClaim(d))
-	assert.ErrorIs(t, w.tryClaim(d), settle.ErrLeaseLost, "while another settler has it in hand")
+	assert.ErrorIs(t, w.tryClaim(d), settle.ErrLeaseLost, "while another settler has claimed it")
 	w.mu.Lock()
 	w.unclaim(d)
 	w.mu.Unlock()
-	require.NoError(t, w.tryClaim(d), "after it was put back")
-	w.tryLeave(d)
+	require.NoError(t, w.tryClaim(d), "after it was unclaimed")
+	w.finishLocking(d)
 	assert.ErrorIs(t, w.tryClaim(d), settle.ErrLeaseLost, "after it was settled")
 	assert.Empty(t, slices.Collect(w.owners.all()))
 }
 
-// What a broker gives out again belongs to the newer delivery, whatever the
-// reason; the older can settle nothing any more.
-func TestNewerDeliveryKillsTheOlder(t *testing.T) {
+// A redelivered message belongs to the newer delivery. The older one can no longer be settled.
+func TestTracker_NewerDeliveryRevokesOlder(t *testing.T) {
 	w := newTracker(0, nil)
-	old := of("t", 1)[0]
-	other := of("u", 1)[0]
-	newer := of("t", 1)[0]
-	assert.Empty(t, w.taken(old, other), "another topic's message is another")
-	assert.Equal(t, []*delivery{old}, w.taken(newer))
+	old := deliveriesAt("t", 1)[0]
+	other := deliveriesAt("u", 1)[0]
+	newer := deliveriesAt("t", 1)[0]
+	assert.Empty(t, w.admitRevoked(old, other), "the same ID on another topic is a different message")
+	assert.Equal(t, []*delivery{old}, w.admitRevoked(newer))
 	assert.ErrorIs(t, w.tryClaim(old), settle.ErrLeaseLost)
 	assert.NoError(t, w.tryClaim(other))
 	assert.NoError(t, w.tryClaim(newer))
-	w.tryLeave(old) // it must not take the newer one's place
+	w.finishLocking(old) // this must not remove the newer delivery
 	assert.Len(t, slices.Collect(w.owners.all()), 2)
 }
 
-func TestMessagesOfABatchAreApart(t *testing.T) {
+func TestTracker_TracksBatchMessagesSeparately(t *testing.T) {
 	w := newTracker(0, nil)
 	first := deliveryOf(&message{topic: "t", id: client.NewMessageID(1, 1, 0, 0)}, 1)
 	second := deliveryOf(&message{topic: "t", id: client.NewMessageID(1, 1, 1, 0)}, 1)
-	assert.Empty(t, w.taken(first, second))
-	w.tryLeave(first)
+	assert.Empty(t, w.admitRevoked(first, second))
+	w.finishLocking(first)
 	assert.NoError(t, w.tryClaim(second))
 }
 
-func TestForfeitTakesOneTopicAway(t *testing.T) {
+func TestTracker_DeactivateRevokesOneTopic(t *testing.T) {
 	w := newTracker(time.Minute, nil)
-	gone := of("t", 1, 2)
-	kept := of("u", 1)
+	gone := deliveriesAt("t", 1, 2)
+	kept := deliveriesAt("u", 1)
 	w.admit(append(gone, kept...))
 	assert.ElementsMatch(t, gone, w.deactivate("t"))
 	assert.ErrorIs(t, w.tryClaim(gone[0]), settle.ErrLeaseLost)
 	assert.NoError(t, w.tryClaim(kept[0]))
 
-	in, _, _ := w.admit(of("t", 3))
-	assert.Empty(t, in, "what had arrived and was not handed out yet is the other's too")
+	in, _, _ := w.admit(deliveriesAt("t", 3))
+	assert.Empty(t, in, "prefetched messages of an inactive topic are dropped")
 	w.activate("t")
-	in, _, _ = w.admit(of("t", 3))
-	assert.Empty(t, in, "also when the topic has come back")
-	again := of("t", 3)
+	in, _, _ = w.admit(deliveriesAt("t", 3))
+	assert.Empty(t, in, "they are also dropped after reactivation")
+	again := deliveriesAt("t", 3)
 	again[0].epoch, _ = w.epoch("t")
 	in, _, _ = w.admit(again)
-	assert.Len(t, in, 1, "what comes then is ours")
+	assert.Len(t, in, 1, "messages fetched after reactivation are admitted")
 	w.end()
 }
 
-func TestAckTimeoutTakesAway(t *testing.T) {
+func TestTracker_AckTimeoutRevokesDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var taken []*delivery
 		var when []time.Duration
@@ -109,11 +108,11 @@ func TestAckTimeoutTakesAway(t *testing.T) {
 			taken = append(taken, all...)
 			when = append(when, time.Since(start))
 		})
-		all := of("t", 1, 2, 3, 4)
+		all := deliveriesAt("t", 1, 2, 3, 4)
 		w.admit(all[:2])
 		time.Sleep(400 * time.Millisecond)
 		w.admit(all[2:])
-		w.tryLeave(all[0]) // settled in time
+		w.finishLocking(all[0]) // settled in time
 		require.NoError(t, w.tryClaim(all[1]))
 
 		w.mu.Lock()
@@ -124,20 +123,20 @@ func TestAckTimeoutTakesAway(t *testing.T) {
 		assert.Equal(t, all[2:], taken)
 		assert.Equal(t, []time.Duration{1400 * time.Millisecond}, when, "neither early nor late")
 		assert.ErrorIs(t, w.tryClaim(all[2]), settle.ErrLeaseLost)
-		assert.NoError(t, w.tryClaim(all[1]), "its handler has ended: it waits for its settlement as long as that takes")
+		assert.NoError(t, w.tryClaim(all[1]), "the timeout does not apply once the handler has returned")
 
-		w.admit(of("t", 9))
+		w.admit(deliveriesAt("t", 9))
 		w.end()
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		assert.Len(t, taken, 2, "after the end nobody is told")
+		assert.Len(t, taken, 2, "no timeout fires after end")
 	})
 }
 
-func TestAgainWaitsItsTime(t *testing.T) {
+func TestRedelivery_WaitsForDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newRedelivery(30 * time.Millisecond)
-		all := of("t", 1, 2, 3)
+		all := deliveriesAt("t", 1, 2, 3)
 		a.add(all[0])
 		time.Sleep(10 * time.Millisecond)
 		a.add(all[1])
@@ -150,12 +149,12 @@ func TestAgainWaitsItsTime(t *testing.T) {
 		<-a.due
 		assert.Equal(t, all[2:], a.take(nil, 10))
 
-		a.add(of("t", 4)[0])
+		a.add(deliveriesAt("t", 4)[0])
 		time.Sleep(10 * time.Millisecond)
-		a.add(of("u", 4)[0])
+		a.add(deliveriesAt("u", 4)[0])
 		a.dropTopic("t")
 		<-a.due
-		assert.Empty(t, a.take(nil, 10), "the one that was due first is gone")
+		assert.Empty(t, a.take(nil, 10), "the delivery that was due first was dropped with its topic")
 		<-a.due
 		left := a.take(nil, 10)
 		require.Len(t, left, 1)
@@ -165,12 +164,11 @@ func TestAgainWaitsItsTime(t *testing.T) {
 		a.end()
 		a.add(all[0])
 		time.Sleep(time.Hour)
-		assert.Empty(t, a.take(nil, 10), "after the end nothing comes")
+		assert.Empty(t, a.take(nil, 10), "nothing is redelivered after end")
 	})
 }
 
-// What the session hands out again is the same message, with all that it has.
-func TestAgainItIsTheSameMessage(t *testing.T) {
+func TestRedelivery_KeepsEveryField(t *testing.T) {
 	m := orders()
 	m.properties = map[string]string{
 		"tenant": "a", PropertyID: "id", settle.HeaderType: "order", settle.HeaderCorrelationID: "c", settle.HeaderContentType: "text/plain", settle.HeaderExpires: "4000000000000",
@@ -184,27 +182,27 @@ func TestAgainItIsTheSameMessage(t *testing.T) {
 	assert.Equal(t, []*delivery{deliveryOf(m, 0)}, again)
 }
 
-func TestNacksAreWaitedFor(t *testing.T) {
+func TestNacks_WaitUntilSentOrTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var n nacks
 		start := time.Now()
 		n.wait(time.Second)
-		assert.Zero(t, time.Since(start), "there are none")
+		assert.Zero(t, time.Since(start), "no nack is pending")
 
-		n.add(at(1, 1))
-		n.add(at(1, 2))
+		n.add(idAt(1, 1))
+		n.add(idAt(1, 2))
 		go func() {
 			time.Sleep(10 * time.Millisecond)
-			n.sent([]client.MessageID{at(1, 1)})
+			n.sent([]client.MessageID{idAt(1, 1)})
 			time.Sleep(10 * time.Millisecond)
-			n.sent([]client.MessageID{at(1, 2), at(7, 7)})
+			n.sent([]client.MessageID{idAt(1, 2), idAt(7, 7)})
 		}()
 		n.wait(time.Second)
 		assert.Equal(t, 20*time.Millisecond, time.Since(start))
 
-		n.add(at(1, 3))
+		n.add(idAt(1, 3))
 		n.wait(time.Second)
-		assert.Equal(t, 1020*time.Millisecond, time.Since(start), "but not for ever")
-		n.sent([]client.MessageID{at(1, 3)})
+		assert.Equal(t, 1020*time.Millisecond, time.Since(start), "the wait ends at the timeout")
+		n.sent([]client.MessageID{idAt(1, 3)})
 	})
 }

@@ -19,14 +19,14 @@ import (
 	"github.com/settlemq/settle/settletest"
 )
 
-// profile is one configuration that is held to the contract.
+// profile is a configuration that the contract suite runs against.
 type profile struct {
 	kind       Type
 	copies     bool
 	partitions int
-	batch      int // of the publisher
-	// watched says that somebody else stays subscribed, without taking messages:
-	// then the broker keeps its counts over the end of a session.
+	batch      int // Publisher.Batch
+	// watched keeps an idle consumer connected, so that the broker keeps its redelivery counts when
+	// a session ends.
 	watched bool
 	single  bool // Subscription.SingleActive
 }
@@ -61,7 +61,7 @@ func (p profile) queue(t testing.TB, v *server, spec settletest.Spec) *settletes
 	broken, line := v.proxied()
 	direct := v.broker()
 	if p.watched {
-		v.watch(topic, p.partitions)
+		v.attachIdleConsumer(topic, p.partitions)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -83,13 +83,15 @@ func (p profile) queue(t testing.TB, v *server, spec settletest.Spec) *settletes
 			return v.publishCopy(ctx, topic, attempt, m)
 		},
 	}
-	q.Revoke = func(context.Context) (func(context.Context) error, error) { return v.crowd(t, topic, line), nil }
+	q.Revoke = func(context.Context) (func(context.Context) error, error) {
+		return v.exhaustConsumerLimit(t, topic, line), nil
+	}
 	if spec.DeadLetter {
 		q.DeadLetter = topic + "-dead"
 		q.Refuse = func(context.Context, settle.Action, []byte) (func(context.Context) error, error) {
 			v.do(http.MethodPut, path(q.DeadLetter), nil)
-			v.limit(q.DeadLetter, 1)
-			return func(context.Context) error { v.limit(q.DeadLetter, 1<<20); return nil }, nil
+			v.setMaxMessageSize(q.DeadLetter, 1)
+			return func(context.Context) error { v.setMaxMessageSize(q.DeadLetter, 1<<20); return nil }, nil
 		}
 		t.Cleanup(func() { v.remove(q.DeadLetter, 0) })
 		q.DeadLetters = func(context.Context) ([]settletest.DeadLetter, error) { return v.deadLetters(q.DeadLetter) }
@@ -111,8 +113,8 @@ func (v *server) publishCopy(ctx context.Context, topic string, attempt int, m s
 	return err
 }
 
-// watch subscribes to a topic without taking a message.
-func (v *server) watch(topic string, partitions int) {
+// attachIdleConsumer connects a consumer that receives no messages to each partition of a topic.
+func (v *server) attachIdleConsumer(topic string, partitions int) {
 	parts := []string{topic}
 	if partitions > 0 {
 		var err error
@@ -128,14 +130,15 @@ func (v *server) watch(topic string, partitions int) {
 	}
 }
 
-// crowd has the topic take no more consumers than another's that is there, and returns what lets them in again.
-func (v *server) crowd(t testing.TB, topic string, line *faults.Line) (restore func(context.Context) error) {
+// exhaustConsumerLimit uses up the topic's consumer limit with another consumer and cuts the
+// connection, so that the source cannot reconnect. restore raises the limit.
+func (v *server) exhaustConsumerLimit(t testing.TB, topic string, line *faults.Line) (restore func(context.Context) error) {
 	other, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: "other", Type: client.Shared})
 	require.NoError(t, err)
 	t.Cleanup(other.Close)
-	v.policy(topic, "maxConsumers", 1)
+	v.setPolicy(topic, "maxConsumers", 1)
 	line.Sever()
-	return func(context.Context) error { v.policy(topic, "maxConsumers", 1000); return nil }
+	return func(context.Context) error { v.setPolicy(topic, "maxConsumers", 1000); return nil }
 }
 
 // remaining counts the messages of the subscription that are not acknowledged.
@@ -144,11 +147,11 @@ func (v *server) remaining(topic string, p profile) (int, error) {
 	if err != nil || s.Subscriptions[subscriptionName].MsgBacklog == 0 || p.batch <= 1 {
 		return s.Subscriptions[subscriptionName].MsgBacklog, err
 	}
-	return v.take(topic, p) // the broker counts batches
+	return v.countByReceiving(topic, p) // the broker counts batches
 }
 
-// take takes every message of the subscription, counts them, and gives them back.
-func (v *server) take(topic string, p profile) (int, error) {
+// countByReceiving counts the subscription's messages by receiving them without acknowledging them.
+func (v *server) countByReceiving(topic string, p profile) (int, error) {
 	c, err := v.raw.Subscribe(client.ConsumerOptions{
 		Topic: topic, SubscriptionName: subscriptionName, Type: p.kind.native(), EnableBatchIndexAcknowledgment: true,
 	})
@@ -166,9 +169,9 @@ func (v *server) take(topic string, p profile) (int, error) {
 	}
 }
 
-// deadLetters reads the dead letters of a topic and leaves them there.
+// deadLetters reads the dead letters of a topic without removing them.
 func (v *server) deadLetters(topic string) (all []settletest.DeadLetter, err error) {
-	messages, err := v.all(topic)
+	messages, err := v.readAll(topic)
 	for _, m := range messages {
 		headers := make(settle.Headers)
 		for name, value := range m.Properties() {
@@ -218,7 +221,7 @@ func (p profile) gaps() map[settletest.Rule]string {
 	return gaps
 }
 
-// The gate runs one profile of each type that spreads messages.
+// make test runs one profile each for Shared and KeyShared. TestContractAll runs the others.
 func TestContractShared(t *testing.T) {
 	f := profile{watched: true}.fixture(t, services.Pulsar)
 	f.Serial = []settletest.Rule{settletest.RuleStop, settletest.RuleDeadLetter} // with the strict check for goroutines
@@ -261,9 +264,9 @@ func ordered(s services.Service) map[string]func(testing.TB, settletest.Spec) *s
 	return all
 }
 
-// Each type, with batched and unbatched publishers, on a topic of one partition
-// and on one of four, in turn on one server and the other, so that each server has each of them with each type; and
-// counted copies in every second of them.
+// Every subscription type runs with batched and unbatched publishers, on a non-partitioned topic
+// and on four partitions. The profiles alternate between the two servers, so that each server sees
+// each option with each type. Half of the profiles use counted copies.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
 	servers := []services.Service{services.Pulsar, services.Pulsar30}

@@ -14,12 +14,12 @@ const ordersTopic = "persistent://public/default/orders"
 
 func orders() *message {
 	return &message{
-		topic: ordersTopic + "-partition-2", id: at(3, 7), payload: []byte("body"), key: "k", order: "o",
+		topic: ordersTopic + "-partition-2", id: idAt(3, 7), payload: []byte("body"), key: "k", order: "o",
 		properties: map[string]string{"tenant": "a"}, event: time.UnixMilli(1_600_000_000_000),
 	}
 }
 
-func TestRetryCopyCarriesTheMessageOn(t *testing.T) {
+func TestRetryCopy_KeepsMessageAndAddsCount(t *testing.T) {
 	m := orders()
 	p := retryCopy(deliveryOf(m, 3))
 	assert.Equal(t, "body", string(p.Payload))
@@ -31,20 +31,20 @@ func TestRetryCopyCarriesTheMessageOn(t *testing.T) {
 		PropertyRealTopic: ordersTopic, PropertyOriginID: "3:7:0", PropertyPublished: "1700000000123",
 	}, p.Properties)
 	assert.True(t, p.DisableReplication, "the other cluster has the original")
-	assert.Equal(t, map[string]string{"tenant": "a"}, m.properties, "the original is as it was")
+	assert.Equal(t, map[string]string{"tenant": "a"}, m.properties, "the original is not modified")
 }
 
-// A copy of a copy tells of the first message, not of the copy.
-func TestCopiesKeepTheirOrigin(t *testing.T) {
+// A copy of a copy carries the ID of the original message.
+func TestRetryCopy_KeepsOriginID(t *testing.T) {
 	m := orders()
 	m.properties = retryCopy(deliveryOf(m, 1)).Properties
-	m.id = at(9, 9)
+	m.id = idAt(9, 9)
 	p := retryCopy(deliveryOf(m, 2))
 	assert.Equal(t, "3:7:0", p.Properties[PropertyOriginID])
 	assert.Equal(t, "2", p.Properties[PropertyAttempts])
 }
 
-func TestDeadCopyTellsWhyAndBeginsAnew(t *testing.T) {
+func TestDeadCopy_RecordsCauseAndDropsCount(t *testing.T) {
 	m := orders()
 	m.properties = retryCopy(deliveryOf(m, 4)).Properties
 	p := deadCopy(deliveryOf(m, 5), "pulsar: here", errors.New("no such account"))
@@ -52,26 +52,26 @@ func TestDeadCopyTellsWhyAndBeginsAnew(t *testing.T) {
 		settle.HeaderDeadAt: p.Properties[settle.HeaderDeadAt], // see TestDeadLetters_TimeSurvivesCountedRetry
 		"tenant":            "a", PropertyRealTopic: ordersTopic, PropertyOriginID: "3:7:0", PropertyPublished: "1700000000123",
 		settle.HeaderDeadSource: "pulsar: here", settle.HeaderDeadAttempt: "5", settle.HeaderDeadCause: "no such account",
-	}, p.Properties, "without the count, so that it begins at the first attempt wherever it is sent back to")
+	}, p.Properties, "the count is dropped, so a redriven message starts at attempt 1")
 
 	m.properties = p.Properties
 	m.properties[settle.HeaderDeadAt] = "1700000000123"
 	again := deadCopy(deliveryOf(m, 1), "pulsar: there", nil).Properties
-	assert.NotContains(t, again, settle.HeaderDeadCause, "an older cause is not this one's")
-	assert.NotEqual(t, "1700000000123", again[settle.HeaderDeadAt], "nor is an older time")
+	assert.NotContains(t, again, settle.HeaderDeadCause, "the earlier cause is removed")
+	assert.NotEqual(t, "1700000000123", again[settle.HeaderDeadAt], "the earlier time is replaced")
 }
 
-func TestCopyOfAnEmptyBodyCanBeReceived(t *testing.T) {
+func TestRetryCopy_SendsEmptyBodyAsNull(t *testing.T) {
 	m := orders()
 	for _, empty := range [][]byte{nil, {}} {
 		m.payload = empty
-		assert.Nil(t, retryCopy(deliveryOf(m, 1)).Payload, "the library throws away what is empty and no null value")
+		assert.Nil(t, retryCopy(deliveryOf(m, 1)).Payload, "the client library discards an empty payload, but delivers a null value")
 	}
 	m.event = time.UnixMilli(0)
 	assert.True(t, retryCopy(deliveryOf(m, 1)).EventTime.IsZero())
 }
 
-func TestCountOf(t *testing.T) {
+func TestAttemptsOf_ParsesCountProperty(t *testing.T) {
 	for text, want := range map[string]struct {
 		attempts int
 		odd      string
@@ -87,9 +87,9 @@ func TestCountOf(t *testing.T) {
 	assert.Empty(t, odd)
 }
 
-// A counted copy is its subscription's on its topic, another subscription's there,
-// and on any other topic a message like any other.
-func TestWhoseACopyIs(t *testing.T) {
+// On the topic that it names, a counted copy belongs to one subscription and is foreign to the
+// others. On any other topic it is an ordinary message.
+func TestCopyTarget_MatchesSubscriptionAndTopic(t *testing.T) {
 	mine := targetOf("billing", ordersTopic+"-partition-2")
 	for on, whose := range map[string]string{
 		"": "anybody's", "billing": "anybody's", "billing@" + ordersTopic: "mine", "email@" + ordersTopic: "another's",
@@ -103,9 +103,8 @@ func TestWhoseACopyIs(t *testing.T) {
 	assert.False(t, mine.isForeign(nil))
 }
 
-// A copy that may tell no more than it must is no larger than the original, but
-// for the count.
-func TestBareCopy(t *testing.T) {
+// A minimal copy has only the original's properties, and the count and target if it is a retry.
+func TestMinimalCopy_AddsOnlyTheCount(t *testing.T) {
 	m := orders()
 	d := deliveryOf(m, 3)
 	d.extra = &deliveryExtra{minimal: true}
@@ -113,7 +112,7 @@ func TestBareCopy(t *testing.T) {
 	assert.Equal(t, map[string]string{"tenant": "a", PropertyAttempts: "3", PropertyFor: "billing@" + ordersTopic}, retryCopy(d).Properties)
 }
 
-func TestTopicNames(t *testing.T) {
+func TestTopicName_ExpandsAndValidates(t *testing.T) {
 	for given, want := range map[string]string{
 		"orders":             ordersTopic,
 		"shop/eu/orders":     "persistent://shop/eu/orders",
@@ -138,8 +137,9 @@ func TestTopicNames(t *testing.T) {
 	assert.Equal(t, "a-partition-1", wholeTopic("a-partition-1-partition-0"))
 }
 
-// A dead letter goes back to the topic as it was consumed: to one partition, if the subscription is on that alone.
-func TestWhereADeadLetterCameFrom(t *testing.T) {
+// A dead letter is redriven to the topic that was consumed. That is a single partition if the
+// subscription names only that partition.
+func TestReadLetter_ReturnsConsumedTopic(t *testing.T) {
 	m := orders()
 	for _, consumed := range []string{ordersTopic, m.topic} {
 		d := deliveryOf(m, 1)
@@ -149,17 +149,18 @@ func TestWhereADeadLetterCameFrom(t *testing.T) {
 		assert.Equal(t, consumed, readLetter(deliveryOf(dead, 1)).To)
 	}
 	m.properties[PropertyRealTopic] = m.topic
-	assert.Equal(t, ordersTopic, readLetter(deliveryOf(m, 1)).To, "other clients name the partition whatever they consumed")
+	assert.Equal(t, ordersTopic, readLetter(deliveryOf(m, 1)).To, "other clients record the partition even if they consumed the whole topic")
 }
 
-// What takes the place of a dead letter that stays is for those who looked at it: other subscriptions have the original.
-func TestSameCopyIsForOneSubscription(t *testing.T) {
+// The copy that replaces a kept dead letter is addressed to the dead-letter subscription, because
+// other subscriptions still have the original.
+func TestReplacementCopy_TargetsOneSubscription(t *testing.T) {
 	m := orders()
 	m.properties = map[string]string{"tenant": "a", PropertyOriginID: "1:2:0", PropertyAttempts: "7", PropertyFor: "other@elsewhere", settle.HeaderExpires: "1"}
 	p := replacementCopy(deliveryOf(m, 1))
 	assert.Equal(t, map[string]string{
 		"tenant": "a", PropertyOriginID: "1:2:0", PropertyFor: "billing@" + ordersTopic, settle.HeaderDeadAt: "1700000000123",
-	}, p.Properties, "neither a count nor an end from elsewhere")
+	}, p.Properties, "the inherited count and expiry are dropped")
 	assert.True(t, targetOf("email", m.topic).isForeign(p.Properties))
 	assert.True(t, p.DisableReplication, "the other cluster has the original")
 }

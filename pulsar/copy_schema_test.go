@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Two versions of a schema, if the second adds a field.
+// orderTwo is orderOne with an added field. invoice is incompatible with both.
 const (
 	orderOne = `{"type":"record","name":"Order","namespace":"shop","fields":[{"name":"Name","type":"string"}]}`
 	orderTwo = `{"type":"record","name":"Order","namespace":"shop","fields":[{"name":"Name","type":"string"},{"name":"Count","type":"int","default":0}]}`
@@ -29,7 +29,7 @@ type order struct {
 	Count int `avro:"Count"`
 }
 
-// schemaKind makes a schema of a definition.
+// schemaKind builds a schema from a definition.
 type schemaKind func(definition string) client.Schema
 
 var schemaKinds = map[string]schemaKind{
@@ -37,8 +37,8 @@ var schemaKinds = map[string]schemaKind{
 	"JSON": func(d string) client.Schema { return client.NewJSONSchema(d, map[string]string{"of": "tests"}) },
 }
 
-// namespace makes one that goes with the test. With enforcement nobody without a schema
-// may publish if there is one.
+// namespace creates a namespace that is deleted when the test ends. With enforced, a topic that has
+// a schema rejects producers without one. updates allows automatic schema updates.
 func (v *server) namespace(enforced, updates bool) string {
 	v.t.Helper()
 	name := "public/" + newName()
@@ -50,29 +50,29 @@ func (v *server) namespace(enforced, updates bool) string {
 		for _, topic := range topics {
 			v.remove(topic, 0)
 		}
-		_, _ = v.call(http.MethodDelete, "namespaces/"+name, nil) // it may be in use for a moment yet: a name is used once
+		_, _ = v.call(http.MethodDelete, "namespaces/"+name, nil) // best effort: it may still be in use, and the name is never reused
 	})
 	v.do(http.MethodPost, "namespaces/"+name+"/schemaValidationEnforced", enforced)
 	v.do(http.MethodPost, "namespaces/"+name+"/isAllowAutoUpdateSchema", updates)
 	return name
 }
 
-// publishOrders publishes names as orders, with the client library alone.
+// publishOrders publishes an order for each name, using the client library directly.
 func (v *server) publishOrders(topic string, schema client.Schema, names ...string) {
 	v.t.Helper()
 	producer, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, Schema: schema, SendTimeout: -1})
 	require.NoError(v.t, err)
 	defer producer.Close()
 	for _, name := range names {
-		// The library labels with a version what it publishes in a batch, and nothing else.
-		_, err := producer.Send(soon(v.t), &client.ProducerMessage{Value: order{Name: name, Count: 7}})
+		// The client library sets the schema version only on batched messages.
+		_, err := producer.Send(testContext(v.t), &client.ProducerMessage{Value: order{Name: name, Count: 7}})
 		require.NoError(v.t, err)
 	}
 }
 
-// Dead letters have the schema of their original, each its own version, whether the namespace enforces that or
-// not; a consumer with the schema is taken before the first of them.
-func TestDeadLettersKeepTheirSchema(t *testing.T) {
+// Each dead letter has the schema version of its original, with and without enforcement. A consumer
+// with that schema can subscribe before the first dead letter is written.
+func TestDeadLetters_KeepSchemaVersion(t *testing.T) {
 	t.Parallel()
 	for kind, schemaOf := range schemaKinds {
 		for _, enforced := range []bool{false, true} {
@@ -98,12 +98,12 @@ func TestDeadLettersKeepTheirSchema(t *testing.T) {
 				reader, err := v.raw.Subscribe(client.ConsumerOptions{
 					Topic: dead, SubscriptionName: "reader", Type: client.Shared, Schema: schemaOf(orderTwo), SubscriptionInitialPosition: client.SubscriptionPositionEarliest,
 				})
-				require.NoError(t, err, "nobody has written there yet")
+				require.NoError(t, err, "subscribing must work before the first dead letter")
 				defer reader.Close()
 				close(hold)
 				versions := make(map[string][]byte)
 				for range 3 {
-					m, err := reader.Receive(soon(t))
+					m, err := reader.Receive(testContext(t))
 					require.NoError(t, err)
 					var o order
 					require.NoError(t, m.GetSchemaValue(&o))
@@ -112,15 +112,15 @@ func TestDeadLettersKeepTheirSchema(t *testing.T) {
 				require.Len(t, versions, 3)
 				assert.NotEmpty(t, versions["bad-1"])
 				assert.Equal(t, versions["bad-1"], versions["bad-2"])
-				assert.NotEqual(t, versions["bad-1"], versions["bad-3"], "the schema of each is its own")
-				await(t, "the others do not flow", func() bool { return len(j.acks()) == 2 })
+				assert.NotEqual(t, versions["bad-1"], versions["bad-3"], "each dead letter keeps its own version")
+				await(t, "the other messages were not acknowledged", func() bool { return len(j.acks()) == 2 })
 				r.stop()
 			})
 		}
 	}
 }
 
-// acks are the bodies of what was acknowledged.
+// acks returns the bodies of the acknowledged messages.
 func (j *journal) acks() (all []string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -131,7 +131,7 @@ func (j *journal) acks() (all []string) {
 }
 
 // A counted copy has the schema version of its original, with enforcement and without.
-func TestCountedCopiesKeepTheirSchema(t *testing.T) {
+func TestCountedCopies_KeepSchemaVersion(t *testing.T) {
 	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
@@ -152,20 +152,20 @@ func TestCountedCopiesKeepTheirSchema(t *testing.T) {
 				}
 				return settle.Ack()
 			}, settle.Options{Workers: 1})
-			await(t, "it is not handled", func() bool { return len(j.acks()) == 1 })
+			await(t, "the message was not handled", func() bool { return len(j.acks()) == 1 })
 			r.stop()
 			require.Len(t, versions, 3)
 			assert.NotEmpty(t, versions[0])
 			assert.Equal(t, versions[0], versions[1])
 			assert.Equal(t, versions[0], versions[2])
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// A dead-letter topic that takes no such schema: with enforcement the start is refused and names it; without, there is a
-// warning, and dead letters go without their schema.
-func TestADeadLetterTopicOfAnotherSchema(t *testing.T) {
+// The dead-letter topic has an incompatible schema. With enforcement, the start fails with a
+// ConfigError. Without it, the source warns and writes dead letters without a schema.
+func TestDeadLetterTopic_IncompatibleSchema(t *testing.T) {
 	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
@@ -181,29 +181,29 @@ func TestADeadLetterTopicOfAnotherSchema(t *testing.T) {
 			s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}
 			options := settle.Options{MaxAttempts: 2, DeadLetter: dead}
 			if enforced {
-				config := refused(t, s, options)
+				config := requireConfigError(t, s, options)
 				assert.Equal(t, "DeadLetter", config.Setting)
 				assert.Contains(t, config.Error(), "schemaValidationEnforced")
 				return
 			}
 			j := newJournal()
 			r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, options)
-			require.Positive(t, j.noticed(settle.NoticeWeakened), "it is known at the start")
+			require.Positive(t, j.noticeCount(settle.NoticeWeakened), "the warning is sent at startup")
 			var letters []client.Message
 			await(t, "the dead letter does not arrive", func() bool {
-				letters, err = v.all(dead)
+				letters, err = v.readAll(dead)
 				return err == nil && len(letters) == 1
 			})
 			assert.Empty(t, letters[0].SchemaVersion())
 			r.stop()
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// If a topic's schemas are enforced, a publisher without one is told which setting helps,
-// and with it messages carry their version.
-func TestPublisherWithASchema(t *testing.T) {
+// On a topic that enforces its schema, a publisher without Schema gets an error that names the
+// setting. With Schema, its messages carry the schema version.
+func TestPublisher_EnforcedSchema(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.namespace(true, true) + "/orders"
@@ -213,18 +213,18 @@ func TestPublisherWithASchema(t *testing.T) {
 	b := v.broker()
 	body, err := schema.Encode(order{Name: "second"})
 	require.NoError(t, err)
-	err = (&Publisher{Broker: b, Topic: topic}).Publish(soon(t), settle.Message{Body: body})
+	err = (&Publisher{Broker: b, Topic: topic}).Publish(testContext(t), settle.Message{Body: body})
 	require.True(t, settle.IsPermanent(err) && settle.IsRefused(err), err)
 	require.ErrorContains(t, err, "Schema")
-	require.NoError(t, (&Publisher{Broker: b, Topic: topic, Schema: schema}).Publish(soon(t), settle.Message{Body: body}))
-	all, err := v.all(topic)
+	require.NoError(t, (&Publisher{Broker: b, Topic: topic, Schema: schema}).Publish(testContext(t), settle.Message{Body: body}))
+	all, err := v.readAll(topic)
 	require.NoError(t, err)
 	require.Len(t, all, 2)
 	assert.NotEmpty(t, all[0].SchemaVersion())
 	assert.Equal(t, all[0].SchemaVersion(), all[1].SchemaVersion())
 }
 
-// noticesOf are the notices of a kind.
+// noticesOf returns the notices of a kind.
 func (j *journal) noticesOf(kind settle.NoticeKind) (all []settle.Notice) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -236,8 +236,9 @@ func (j *journal) noticesOf(kind settle.NoticeKind) (all []settle.Notice) {
 	return all
 }
 
-// What a copy needs to know of a broker far away comes later than a settlement waits for it, and the copy goes all the same.
-func TestCopiesOnADistantBroker(t *testing.T) {
+// On a slow connection, looking up a key flag or a schema takes longer than one settlement waits.
+// The dead letters are still written.
+func TestCopies_WrittenOverSlowConnection(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -246,18 +247,19 @@ func TestCopiesOnADistantBroker(t *testing.T) {
 	r := run(t, newJournal(), &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, settle.Options{MaxAttempts: 2, DeadLetter: dead})
 	line.Delay(200 * time.Millisecond)
-	v.publishKey(topic, "order123", false) // it could be base64
+	v.publishKey(topic, "order123", false) // valid base64, so the key flag is looked up
 	v.publishOrders(topic, client.NewAvroSchema(orderOne, nil), "with a schema")
 	await(t, "the dead letters do not arrive", func() bool {
-		letters, err := v.all(dead)
+		letters, err := v.readAll(dead)
 		return err == nil && len(letters) == 2
 	})
 	r.stop()
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// A dead-letter topic that was deleted and made again has no schemas until it gets those of its letters anew.
-func TestSchemasAreMadeAgainWithTheirTopic(t *testing.T) {
+// Deleting the dead-letter topic deletes its schemas. The next dead letter on the recreated topic
+// can still be decoded.
+func TestDeadLetterTopic_SchemaSurvivesRecreation(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
@@ -270,11 +272,11 @@ func TestSchemasAreMadeAgainWithTheirTopic(t *testing.T) {
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName},
 		func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, settle.Options{MaxAttempts: 2, DeadLetter: dead})
 	letters := func() int {
-		all, err := v.all(dead)
+		all, err := v.readAll(dead)
 		require.NoError(t, err)
 		return len(all)
 	}
-	await(t, "it does not die", func() bool { return letters() == 1 })
+	await(t, "the message was not dead-lettered", func() bool { return letters() == 1 })
 	v.do(http.MethodDelete, path(dead)+"?force=true", nil)
 	v.publishOrders(topic, schema, "second")
 	reader, err := v.raw.Subscribe(client.ConsumerOptions{
@@ -282,7 +284,7 @@ func TestSchemasAreMadeAgainWithTheirTopic(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer reader.Close()
-	m, err := reader.Receive(soon(t))
+	m, err := reader.Receive(testContext(t))
 	require.NoError(t, err)
 	var o order
 	require.NoError(t, m.GetSchemaValue(&o))
@@ -308,7 +310,7 @@ func TestDeadLetters_UseEquivalentSchemaVersion(t *testing.T) {
 			v.publishOrders(topic, client.NewAvroSchema(orderOne, nil), "bad")
 			r := run(t, newJournal(), &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName},
 				func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, settle.Options{MaxAttempts: 2, DeadLetter: dead})
-			m, err := reader.Receive(soon(t))
+			m, err := reader.Receive(testContext(t))
 			require.NoError(t, err)
 			assert.Equal(t, []byte{0, 0, 0, 0, 0, 0, 0, 1}, m.SchemaVersion())
 			r.stop()
@@ -322,8 +324,8 @@ func TestPublisher_BytesSchemaHasNoVersion(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	p := &Publisher{Broker: v.broker(), Topic: topic, Schema: client.NewBytesSchema(nil)}
-	require.NoError(t, p.Publish(soon(t), settle.Message{Body: []byte("raw")}))
-	all, err := v.all(topic)
+	require.NoError(t, p.Publish(testContext(t), settle.Message{Body: []byte("raw")}))
+	all, err := v.readAll(topic)
 	require.NoError(t, err)
 	require.Len(t, all, 1)
 	assert.Nil(t, all[0].SchemaVersion())

@@ -14,19 +14,19 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// While a topic cannot be written one copy at a time is tried, at growing
-// distances; the source tells when that begins and when it ends.
-func TestStuckTopicIsTriedNowAndThen(t *testing.T) {
+// While a topic is not writable, the copier tries one copy at a time with exponential backoff. It
+// sends one notice when the outage begins and one when it ends.
+func TestCopier_BacksOffWhileTopicIsUnwritable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var told []settle.NoticeKind
-		k := newCopier(&consumer{notify: func(n settle.Notice) { told = append(told, n.Kind) }})
+		var notices []settle.NoticeKind
+		k := newCopier(&consumer{notify: func(n settle.Notice) { notices = append(notices, n.Kind) }})
 		h := &copyGroup{to: newSender(new(Broker), client.ProducerOptions{Topic: "t"})}
 		broken := errors.New("it is full")
 		trying, err := k.admit(h.to)
 		assert.False(t, trying)
-		assert.NoError(t, err, "nothing is known against it")
+		assert.NoError(t, err, "no outage has been recorded yet")
 		k.recordResult(h, false, broken)
-		assert.Equal(t, []settle.NoticeKind{settle.NoticeBlocked}, told)
+		assert.Equal(t, []settle.NoticeKind{settle.NoticeBlocked}, notices)
 
 		tries := 0
 		start := time.Now()
@@ -39,33 +39,33 @@ func TestStuckTopicIsTriedNowAndThen(t *testing.T) {
 			}
 			tries++
 			again, err := k.admit(h.to)
-			assert.False(t, again, "one at a time")
+			assert.False(t, again, "only one copy is tried at a time")
 			assert.ErrorIs(t, err, broken)
 			k.recordResult(h, true, broken)
 		}
 		assert.GreaterOrEqual(t, tries, 10)
 		assert.LessOrEqual(t, tries, 15)
-		assert.Len(t, told, 1, "it is told once")
+		assert.Len(t, notices, 1, "the outage is reported once")
 
 		time.Sleep(maxPause)
 		trying, err = k.admit(h.to)
 		assert.True(t, trying)
 		assert.NoError(t, err)
-		k.recordResult(h, true, nil) // what was tried was a message's own fault: the topic is where it was
+		k.recordResult(h, true, nil) // only that message was rejected, so the outage continues
 		time.Sleep(maxPause)
 		trying, _ = k.admit(h.to)
 		assert.True(t, trying)
 		h.confirmed = []int{0}
 		k.recordResult(h, true, nil)
-		assert.Equal(t, []settle.NoticeKind{settle.NoticeBlocked, settle.NoticeUnblocked}, told)
+		assert.Equal(t, []settle.NoticeKind{settle.NoticeBlocked, settle.NoticeUnblocked}, notices)
 		trying, err = k.admit(h.to)
 		assert.False(t, trying)
 		assert.NoError(t, err)
 	})
 }
 
-// A copy may take as long as a slow line needs for it, and for what went before it.
-func TestASlowUploadIsNotGivenUp(t *testing.T) {
+// A send's timeout grows with its own size and with the size of the sends ahead of it.
+func TestSender_TimeoutGrowsWithPendingBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSender(new(Broker), client.ProducerOptions{Topic: "t"})
 		i := &producerState{pending: make(map[*sendResult]struct{})}
@@ -78,19 +78,20 @@ func TestASlowUploadIsNotGivenUp(t *testing.T) {
 		small := enter(1)
 		time.Sleep(10 * time.Minute)
 		assert.False(t, large.stalled(copyTimeout))
-		assert.False(t, small.stalled(copyTimeout), "it waits for its turn")
+		assert.False(t, small.stalled(copyTimeout), "it is queued behind the large send")
 		s.removePending(i, large)
 		next := enter(1)
 		time.Sleep(copyTimeout + time.Second)
 		assert.True(t, next.stalled(copyTimeout))
 		time.Sleep(time.Hour)
-		assert.True(t, large.stalled(copyTimeout), "but not for ever")
+		assert.True(t, large.stalled(copyTimeout), "a large send times out eventually")
 	})
 }
 
-// What a distant broker answers after who asked has gone is there for the next who asks; an error is not kept.
-func TestAnAnswerThatComesLate(t *testing.T) {
-	b := brokerAt(t, nil, unused(t))
+// A response that arrives after its caller has given up is kept for the next caller. An error is
+// not kept, so the next caller repeats the request.
+func TestFuture_KeepsLateResultButNotError(t *testing.T) {
+	b := brokerAt(t, nil, unusedAddress(t))
 	asked := 0
 	answers := make(chan error)
 	var q *future[int]

@@ -21,19 +21,19 @@ func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
 			v := serverOf(t, services.Pulsar)
 			space := v.namespace(false, true)
 			v.do(http.MethodPost, "namespaces/"+space+"/subscriptionTypesEnabled", allowed)
-			g := &graveyard{server: v, topic: space + "/orders", dead: space + "/failed"}
+			g := &deadFixture{server: v, topic: space + "/orders", dead: space + "/failed"}
 			g.source = &Subscription{Broker: v.broker(), Topic: g.topic, SubscriptionName: subscriptionName, Type: kind, CountedCopies: true}
 			g.letters = g.source.DeadLetters(g.dead)
 			names := numbered(3)
 			for _, name := range names { // a key that looks like base64 is inspected by a subscription, too
-				require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic}).Publish(soon(t), settle.Message{Key: "abcd", Body: []byte(name)}))
+				require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic}).Publish(testContext(t), settle.Message{Key: "abcd", Body: []byte(name)}))
 			}
 			g.serve(g.source, settle.DeadLetter(errFault), names)
-			depth, err := g.source.Depth(soon(t), g.dead)
+			depth, err := g.source.Depth(testContext(t), g.dead)
 			require.NoError(t, err)
 			assert.Equal(t, new(3), depth.Dead)
 			assert.ElementsMatch(t, names, bodies(g.list(deadletter.Query{Limit: 2})))
-			assert.Equal(t, 3, g.sendBack(deadletter.Filter{}))
+			assert.Equal(t, 3, g.redrive(deadletter.Filter{}))
 			g.serve(g.source, settle.Ack(), names)
 		})
 	}
@@ -42,14 +42,14 @@ func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
 // The test measures the heap, so it does not run in parallel with others.
 func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
 	const count, size = 16, 1 << 20
-	g := newGraveyard(t, 0)
+	g := newDeadFixture(t, 0)
 	p := &Publisher{Broker: g.broker(), Topic: g.dead}
 	for range count {
-		require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, size), Headers: settle.Headers{settle.HeaderDeadSource: "test"}}))
+		require.NoError(t, p.Publish(testContext(t), settle.Message{Body: make([]byte, size), Headers: settle.Headers{settle.HeaderDeadSource: "test"}}))
 	}
 	before := int64(heap())
 	visited := 0
-	err := g.letters.Walk(soon(t), deadletter.Query{Preview: 100}, func(l *deadletter.Letter) deadletter.Action {
+	err := g.letters.Walk(testContext(t), deadletter.Query{Preview: 100}, func(l *deadletter.Letter) deadletter.Action {
 		visited++
 		assert.Equal(t, size, l.Size)
 		s, err := g.stats(g.dead, 0)
@@ -68,8 +68,8 @@ func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
 
 func TestDeadLetters_LiveTopicIsRejected(t *testing.T) {
 	t.Parallel()
-	g := newGraveyard(t, 0, "redriven")
-	require.Equal(t, 1, g.sendBack(deadletter.Filter{}))
+	g := newDeadFixture(t, 0, "redriven")
+	require.Equal(t, 1, g.redrive(deadletter.Filter{}))
 	fresh := g.server.topic(0, subscriptionName)
 	retried := g.server.topic(0, subscriptionName)
 	for _, topic := range []string{fresh, retried} {
@@ -77,13 +77,13 @@ func TestDeadLetters_LiveTopicIsRejected(t *testing.T) {
 	}
 	c := open(t, &Subscription{Broker: g.source.Broker, Topic: retried, SubscriptionName: subscriptionName, CountedCopies: true}, newJournal())
 	require.NoError(t, settleAs(c, take(t, c, 1)[0], settle.ActionRetry))
-	shut(t, c)
+	closeSession(t, c)
 	for _, topic := range []string{g.topic, fresh, retried} {
 		queue := g.source.Broker.DeadLetters(topic, subscriptionName)
-		_, err := deadletter.Delete(soon(t), queue, deadletter.Filter{}, deadletter.Options{})
+		_, err := deadletter.Delete(testContext(t), queue, deadletter.Filter{}, deadletter.Options{})
 		var live *deadletter.LiveQueueError
 		require.ErrorAs(t, err, &live)
-		letters, _, err := deadletter.List(soon(t), queue, deadletter.Query{Filter: deadletter.Filter{AllowLive: true}})
+		letters, _, err := deadletter.List(testContext(t), queue, deadletter.Query{Filter: deadletter.Filter{AllowLive: true}})
 		require.NoError(t, err)
 		assert.Len(t, letters, 1)
 	}
@@ -102,12 +102,12 @@ func TestDeadLetters_TimeSurvivesCountedRetry(t *testing.T) {
 // A long listing starts over with a prefetch. It still visits each letter once, in order.
 func TestDeadLetters_LongListKeepsOrder(t *testing.T) {
 	t.Parallel()
-	g := newGraveyard(t, 0)
+	g := newDeadFixture(t, 0)
 	names := numbered(sampleLetters + 100)
 	p := &Publisher{Broker: g.broker(), Topic: g.dead}
 	publish(t, p, names...)
 	var got []string
-	err := g.source.deadLetters(g.dead).Walk(soon(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
+	err := g.source.deadLetters(g.dead).Walk(testContext(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
 		if got = append(got, string(l.Message.Body)); len(got) == 1 {
 			publish(t, p, "dead-lettered during the walk")
 		}

@@ -20,8 +20,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Who sends 100,000 letters back is killed twice in between: each arrives, and few twice.
-func TestSendBackKilled(t *testing.T) {
+// A process that redrives 100,000 dead letters is killed twice and restarted. Every message
+// arrives, and the number of duplicates is bounded.
+func TestRedrive_SurvivesKill(t *testing.T) {
 	services.TestAll(t)
 	eachServer(t, func(t *testing.T, s services.Service) {
 		v := serverOf(t, s)
@@ -37,11 +38,11 @@ func TestSendBackKilled(t *testing.T) {
 					PropertyID: names[i+j], PropertyRealTopic: full, PropertyOriginID: names[i+j], settle.HeaderDeadSource: (&Subscription{Topic: topic, SubscriptionName: subscriptionName}).Name(),
 				}}
 			}
-			require.NoError(t, errors.Join(to.deliver(soon(t), msgs)...))
+			require.NoError(t, errors.Join(to.deliver(testContext(t), msgs)...))
 		}
 
 		began := time.Now()
-		page, _, err := deadletter.List(soon(t), v.broker().DeadLetters(dead, subscriptionName), deadletter.Query{})
+		page, _, err := deadletter.List(testContext(t), v.broker().DeadLetters(dead, subscriptionName), deadletter.Query{})
 		require.NoError(t, err)
 		require.Len(t, page, 100)
 		t.Logf("the first page took %v", time.Since(began))
@@ -66,10 +67,10 @@ func TestSendBackKilled(t *testing.T) {
 			_ = sender.Wait()
 			cancel()
 		}
-		t.Logf("sending back took %v", time.Since(began))
-		v.settledAll(dead)
+		t.Logf("the redrive took %v", time.Since(began))
+		v.awaitEmptyBacklog(dead)
 		came := make(map[string]int)
-		messages, err := v.all(topic)
+		messages, err := v.readAll(topic)
 		require.NoError(t, err)
 		for _, m := range messages {
 			came[string(m.Payload())]++
@@ -83,11 +84,11 @@ func TestSendBackKilled(t *testing.T) {
 	})
 }
 
-// TestHelperSender is no test: it is who TestSendBackKilled kills.
+// TestHelperSender is the child process that TestRedrive_SurvivesKill starts and kills.
 func TestHelperSender(t *testing.T) {
 	dead := os.Getenv("SETTLE_TEST_SENDER")
 	if dead == "" {
-		t.Skip("it is the sender of TestSendBackKilled, which runs it in a process of its own")
+		t.Skip("runs only as the child process of TestRedrive_SurvivesKill")
 	}
 	b, err := New(Config{URL: os.Getenv("SETTLE_TEST_URL"), Token: os.Getenv("SETTLE_TEST_TOKEN"), Logger: quiet})
 	require.NoError(t, err)

@@ -18,7 +18,7 @@ import (
 )
 
 // addLetters publishes dead letters of g.source, each with its name as the body, and a key.
-func (g *graveyard) addLetters(names ...string) {
+func (g *deadFixture) addLetters(names ...string) {
 	g.t.Helper()
 	origin, _ := fullName(g.topic)
 	letters := make([]*client.ProducerMessage, len(names))
@@ -27,7 +27,7 @@ func (g *graveyard) addLetters(names ...string) {
 			PropertyRealTopic: origin, PropertyOriginID: name, settle.HeaderDeadSource: g.source.Name(),
 		}}
 	}
-	require.NoError(g.t, errors.Join(g.source.Broker.copySender(g.dead).deliver(soon(g.t), letters)...))
+	require.NoError(g.t, errors.Join(g.source.Broker.copySender(g.dead).deliver(testContext(g.t), letters)...))
 }
 
 // sendRaw publishes an unbatched message as another client would.
@@ -36,7 +36,7 @@ func (v *server) sendRaw(topic string, m *client.ProducerMessage) {
 	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, DisableBatching: true, SendTimeout: -1})
 	require.NoError(v.t, err)
 	defer p.Close()
-	_, err = p.Send(soon(v.t), m)
+	_, err = p.Send(testContext(v.t), m)
 	require.NoError(v.t, err)
 }
 
@@ -71,21 +71,21 @@ func (v *server) grantGuest(topic string, permissions ...string) {
 
 func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 	t.Parallel()
-	g := newGraveyard(t, 0)
+	g := newDeadFixture(t, 0)
 	g.addLetters("ann", "bob", "eve")
-	require.Equal(t, 1, g.sendBack(deadletter.Filter{Key: "key-eve"}))
-	g.compact(g.topic) // the check of the redrive above has left nothing in the way
+	require.Equal(t, 1, g.redrive(deadletter.Filter{Key: "key-eve"}))
+	g.compact(g.topic) // the earlier redrive's compaction check must not block compaction
 
 	for _, o := range []deadletter.Options{{}, {DryRun: true}, {To: g.topic}} {
-		_, err := deadletter.SendBack(soon(t), g.letters, deadletter.Filter{}, o)
+		_, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{}, o)
 		require.ErrorIs(t, err, deadletter.ErrMayLoseData)
 		assert.ErrorContains(t, err, "is compacted")
 	}
 	left := g.list(deadletter.Query{})
 	require.Len(t, left, 2)
-	assert.ErrorIs(t, deadletter.SendBackEdited(soon(t), g.letters, left[0].ID, deadletter.Edit{Body: []byte("fixed")}), deadletter.ErrMayLoseData)
+	assert.ErrorIs(t, deadletter.SendBackEdited(testContext(t), g.letters, left[0].ID, deadletter.Edit{Body: []byte("fixed")}), deadletter.ErrMayLoseData)
 	assert.Equal(t, 1, g.backlogOf(g.topic))
-	assert.Equal(t, 2, g.sendBack(deadletter.Filter{AllowLoss: true}))
+	assert.Equal(t, 2, g.redrive(deadletter.Filter{AllowLoss: true}))
 
 	j := newJournal()
 	open(t, &Subscription{Broker: g.source.Broker, Topic: g.topic, SubscriptionName: subscriptionName, CountedCopies: true}, j)
@@ -94,7 +94,7 @@ func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 
 func TestRedrive_CreatesNoTopicWithoutConfirmation(t *testing.T) {
 	t.Parallel()
-	g := newGraveyard(t, 0)
+	g := newDeadFixture(t, 0)
 	g.addLetters("ann")
 	typo := newName()
 	defer g.remove(typo, 0)
@@ -102,7 +102,7 @@ func TestRedrive_CreatesNoTopicWithoutConfirmation(t *testing.T) {
 		if to == "" {
 			g.remove(g.topic, 0)
 		}
-		r, err := deadletter.SendBack(soon(t), g.letters, deadletter.Filter{}, deadletter.Options{To: to})
+		r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{}, deadletter.Options{To: to})
 		require.NoError(t, err)
 		require.Len(t, r.Refusals, 1)
 		assert.ErrorIs(t, r.Refusals[0].Err, deadletter.ErrMayLoseData)
@@ -111,13 +111,13 @@ func TestRedrive_CreatesNoTopicWithoutConfirmation(t *testing.T) {
 		_, err := g.stats(topic, 0)
 		assert.Error(t, err, "the topic was created")
 	}
-	assert.Equal(t, 1, g.sendBack(deadletter.Filter{AllowLoss: true}))
+	assert.Equal(t, 1, g.redrive(deadletter.Filter{AllowLoss: true}))
 }
 
 // Each step grants only what the manual's table lists for the next operation.
 func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	t.Parallel()
-	g := newGraveyard(t, 0)
+	g := newDeadFixture(t, 0)
 	g.addLetters("a", "b", "c")
 	guest, log := g.asGuest()
 	g.letters = guest.DeadLetters(g.dead, subscriptionName)
@@ -125,20 +125,20 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	g.grantGuest(g.dead, "consume")
 	all := g.list(deadletter.Query{Limit: 2})
 	require.Equal(t, []string{"a", "b", "c"}, bodies(all))
-	_, err := deadletter.Get(soon(t), g.letters, all[1].ID)
+	_, err := deadletter.Get(testContext(t), g.letters, all[1].ID)
 	require.NoError(t, err)
-	depth, err := (&Subscription{Broker: guest, Topic: g.dead, SubscriptionName: subscriptionName}).Depth(soon(t), "")
+	depth, err := (&Subscription{Broker: guest, Topic: g.dead, SubscriptionName: subscriptionName}).Depth(testContext(t), "")
 	require.NoError(t, err)
 	assert.Equal(t, new(3), depth.Unsettled)
-	r, err := deadletter.Delete(soon(t), g.letters, deadletter.Filter{IDs: []string{all[0].ID}}, deadletter.Options{})
+	r, err := deadletter.Delete(testContext(t), g.letters, deadletter.Filter{IDs: []string{all[0].ID}}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)
 
 	g.grantGuest(g.topic, "produce")
-	require.NoError(t, deadletter.SendBackEdited(soon(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")}))
-	assert.Equal(t, 1, g.sendBack(deadletter.Filter{}))
+	require.NoError(t, deadletter.SendBackEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")}))
+	assert.Equal(t, 1, g.redrive(deadletter.Filter{}))
 	assert.Contains(t, log.String(), "cannot check whether the topic is compacted")
-	copies, err := g.all(g.topic)
+	copies, err := g.readAll(g.topic)
 	require.NoError(t, err)
 	require.Len(t, copies, 2)
 	origin, _ := fullName(g.topic)
@@ -159,10 +159,10 @@ func TestDeadLetters_ReadingCreatesNoSubscriptionOnOtherPartitions(t *testing.T)
 		v.sendRaw(part(n), &client.ProducerMessage{Payload: []byte(n)})
 	}
 	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}
-	depth, err := s.Depth(soon(t), "")
+	depth, err := s.Depth(testContext(t), "")
 	require.NoError(t, err)
 	assert.Equal(t, new(2), depth.Unsettled)
-	letters, _, err := deadletter.List(soon(t), s.DeadLetters(topic), deadletter.Query{Filter: deadletter.Filter{AllowLive: true}})
+	letters, _, err := deadletter.List(testContext(t), s.DeadLetters(topic), deadletter.Query{Filter: deadletter.Filter{AllowLive: true}})
 	require.NoError(t, err)
 	require.Equal(t, []string{"0", "2"}, bodies(letters))
 	assert.True(t, strings.HasSuffix(letters[1].ID, ":2"), letters[1].ID)
@@ -185,13 +185,13 @@ func TestDeadLetters_ReadingAcknowledgesNothingOfALiveSubscription(t *testing.T)
 	q := v.broker(func(c *Config) { c.Logger = log.logger() }).DeadLetters(topic, subscriptionName)
 	live := deadletter.Filter{AllowLive: true}
 
-	letters, _, err := deadletter.List(soon(t), q, deadletter.Query{Filter: live})
+	letters, _, err := deadletter.List(testContext(t), q, deadletter.Query{Filter: live})
 	require.NoError(t, err)
 	assert.Equal(t, []string{"plain"}, bodies(letters))
 	assert.Contains(t, log.String(), "unreadable dead letter skipped")
 	assert.Equal(t, 3, v.backlogOf(topic))
 
-	r, err := deadletter.Delete(soon(t), q, live, deadletter.Options{})
+	r, err := deadletter.Delete(testContext(t), q, live, deadletter.Options{})
 	assert.ErrorContains(t, err, "1 entries were not examined")
 	assert.Equal(t, 1, r.Done)
 	assert.Equal(t, 2, v.backlogOf(topic))
@@ -202,7 +202,7 @@ func TestDeadLetters_ChangeFailsIfAnotherConsumerHoldsSome(t *testing.T) {
 	for name, late := range map[string]bool{"idle topic": false, "new dead letter": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g := newGraveyard(t, 0)
+			g := newDeadFixture(t, 0)
 			g.addLetters("held", "free")
 			full, _ := fullName(g.dead)
 			holder, err := g.source.Broker.join(t.Context(), full, subscriptionName, Shared, nil)
@@ -212,7 +212,7 @@ func TestDeadLetters_ChangeFailsIfAnotherConsumerHoldsSome(t *testing.T) {
 			require.NoError(t, err)
 
 			addLate := sync.OnceFunc(func() { g.addLetters("late") })
-			r, err := deadletter.SendBack(soon(t), g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
+			r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
 				if late {
 					addLate()
 				}
@@ -227,23 +227,23 @@ func TestDeadLetters_ChangeFailsIfAnotherConsumerHoldsSome(t *testing.T) {
 func TestDeadLetters_PartlyRemovedBatch(t *testing.T) {
 	t.Parallel()
 	names := numbered(3)
-	setUp := func(t *testing.T) *graveyard {
+	setUp := func(t *testing.T) *deadFixture {
 		t.Parallel()
-		g := newGraveyard(t, 0)
-		g.publishAsOne(g.dead, names)
+		g := newDeadFixture(t, 0)
+		g.publishBatch(g.dead, names)
 		g.letters = g.source.deadLetters(g.dead)
 		return g
 	}
 	t.Run("a stopped walk republishes the whole rest", func(t *testing.T) {
 		g := setUp(t)
-		require.NoError(t, g.letters.Walk(soon(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
+		require.NoError(t, g.letters.Walk(testContext(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
 			if string(l.Message.Body) == names[0] {
 				return deadletter.ActionDelete
 			}
 			return deadletter.ActionStop
 		}))
 		assert.Equal(t, names[1:], bodies(g.list(deadletter.Query{})))
-		copies, err := g.all(g.dead)
+		copies, err := g.readAll(g.dead)
 		require.NoError(t, err)
 		assert.Len(t, copies, len(names)+2)
 	})
@@ -252,7 +252,7 @@ func TestDeadLetters_PartlyRemovedBatch(t *testing.T) {
 		guest, _ := g.asGuest()
 		g.grantGuest(g.dead, "consume")
 		first := deadletter.Filter{Text: names[0], AllowLive: true}
-		_, err := deadletter.Delete(soon(t), guest.DeadLetters(g.dead, subscriptionName), first, deadletter.Options{})
+		_, err := deadletter.Delete(testContext(t), guest.DeadLetters(g.dead, subscriptionName), first, deadletter.Options{})
 		assert.ErrorContains(t, err, "only partly removed")
 		assert.ErrorContains(t, err, "produce")
 		assert.Subset(t, bodies(g.list(deadletter.Query{})), names[1:])
@@ -264,10 +264,10 @@ func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
 	for _, name := range []string{"cancel", "disconnect"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g := newGraveyard(t, 0)
+			g := newDeadFixture(t, 0)
 			names := numbered(maxGroupLetters + 20)
 			g.addLetters(names...)
-			ctx, cancel := context.WithCancel(soon(t))
+			ctx, cancel := context.WithCancel(testContext(t))
 			defer cancel()
 			visited := 0
 			r, err := deadletter.SendBack(ctx, g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
@@ -283,8 +283,8 @@ func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
 			require.Error(t, err)
 			assert.Less(t, r.Done, len(names))
 
-			g.sendBack(deadletter.Filter{})
-			copies, err := g.all(g.topic)
+			g.redrive(deadletter.Filter{})
+			copies, err := g.readAll(g.topic)
 			require.NoError(t, err)
 			var arrived []string
 			for _, m := range copies {

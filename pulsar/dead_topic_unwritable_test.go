@@ -14,18 +14,18 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// A dead-letter topic that takes nothing any more, whatever the reason: all others are handled, the dead letters are
-// kept, one notice names the reason, and they arrive when it is gone.
-func TestADeadLetterTopicThatRefuses(t *testing.T) {
+// The dead-letter topic becomes unwritable, for a different reason in each case. Other messages are
+// still handled, and one notice gives the reason. The dead letters are written after the repair.
+func TestDeadLetterTopic_UnwritableThenRepaired(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		spoil func(t *testing.T, v *server, dead string) (cure func())
-		says  string
+		breakIt  func(t *testing.T, v *server, dead string) (repair func())
+		wantText string
 	}{
 		"terminated": {func(_ *testing.T, v *server, dead string) func() {
 			v.do(http.MethodPost, path(dead)+"/terminate", nil)
 			return func() {
-				v.remove(dead, 0) // and with it who may write there
+				v.remove(dead, 0) // this also deletes the topic's permissions
 				v.do(http.MethodPut, path(dead), nil)
 				v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"consume", "produce"})
 			}
@@ -41,9 +41,9 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 			return func() { v.do(http.MethodPost, path(dead)+"/permissions/guest", []string{"consume", "produce"}) }
 		}, "lacks the consume permission"},
 		"producers": {func(t *testing.T, v *server, dead string) func() {
-			v.policy(dead, "maxProducers", 1)
+			v.setPolicy(dead, "maxProducers", 1)
 			var release func()
-			await(t, "the place is not free", func() bool {
+			await(t, "the only producer slot is still taken", func() bool {
 				v.unload(dead)
 				held, err := v.raw.CreateProducer(client.ProducerOptions{Topic: dead, SendTimeout: -1})
 				if err == nil {
@@ -56,7 +56,7 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 		"full": {func(t *testing.T, v *server, dead string) func() {
 			publish(t, &Publisher{Broker: v.broker(), Topic: dead}, "more than ten bytes")
 			v.do(http.MethodPost, path(dead)+"/backlogQuota?backlogQuotaType=destination_storage", map[string]any{"limitSize": 10, "limitTime": -1, "policy": "producer_exception"})
-			await(t, "the quota does not come", func() bool {
+			await(t, "the backlog quota did not take effect", func() bool {
 				v.unload(dead)
 				held, err := v.raw.CreateProducer(client.ProducerOptions{Topic: dead, SendTimeout: -1})
 				if err == nil {
@@ -91,15 +91,15 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 				}
 				return settle.Ack()
 			}, settle.Options{Workers: 8, MaxAttempts: 3, DeadLetter: dead})
-			cure := c.spoil(t, v, dead)
+			repair := c.breakIt(t, v, dead)
 			publish(t, &Publisher{Broker: v.broker(), Topic: topic}, append(bad, good...)...)
-			await(t, "the others do not flow", func() bool { return j.ackedOf(good) == len(good) })
-			await(t, "nobody is told", func() bool { return j.noticed(settle.NoticeRefused) > 0 })
+			await(t, "the other messages were not acknowledged", func() bool { return j.ackedOf(good) == len(good) })
+			await(t, "no notice was sent", func() bool { return j.noticeCount(settle.NoticeRefused) > 0 })
 			var why *settle.RefusedError
 			require.ErrorAs(t, j.noticesOf(settle.NoticeRefused)[0].Err, &why)
-			assert.Contains(t, why.Reason, c.says)
+			assert.Contains(t, why.Reason, c.wantText)
 			assert.Contains(t, why.Reason, dead)
-			cure()
+			repair()
 			await(t, "the dead letters do not arrive", func() bool {
 				for _, name := range bad {
 					if j.settlements(name) != 1 {
@@ -111,14 +111,14 @@ func TestADeadLetterTopicThatRefuses(t *testing.T) {
 			reasons := make(map[string]bool)
 			for _, n := range j.noticesOf(settle.NoticeRefused) {
 				require.ErrorAs(t, n.Err, &why)
-				assert.False(t, reasons[why.Reason], "told twice: %s", why.Reason)
+				assert.False(t, reasons[why.Reason], "reported twice: %s", why.Reason)
 				reasons[why.Reason] = true
 			}
 			for _, name := range append(bad, good...) {
 				assert.Equal(t, []int{1}, j.attemptsOf(name), name)
 			}
 			r.stop()
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }

@@ -25,19 +25,18 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// The tests here do to a service what its messages, its neighbours and its
-// broker may do to it.
+// These tests cover unusual messages, other clients of the same topics, and broker failures.
 
-// A handler may publish another message with the headers of the one it has. On
-// the other topic that is a message like any other: seen, and at its first attempt.
-func TestHeadersCanBePassedOn(t *testing.T) {
+// A handler forwards the headers of a counted copy to another topic. There the new message is
+// delivered normally, at attempt 1 and with its own ID.
+func TestForwardedHeaders_StartNewMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	first := v.topic(0, "billing")
 	second := v.topic(0, "shipping")
 	b := v.broker()
 	p := &Publisher{Broker: b}
-	require.NoError(t, p.Publish(soon(t), settle.Message{To: first, ID: "one", Body: []byte("m"), Headers: settle.Headers{"tenant": "a"}}))
+	require.NoError(t, p.Publish(testContext(t), settle.Message{To: first, ID: "one", Body: []byte("m"), Headers: settle.Headers{"tenant": "a"}}))
 	j := newJournal()
 	next := newJournal()
 	var passed settle.Delivery
@@ -61,16 +60,16 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 		}
 		return settle.Ack()
 	}, settle.Options{})
-	await(t, "the message that was passed on was not handled", func() bool { return next.ackedOf([]string{"by headers"}) == 1 })
+	await(t, "the forwarded message was not handled", func() bool { return next.ackedOf([]string{"by headers"}) == 1 })
 
-	// Others pass all properties on: the tools of the broker, and other clients.
+	// The broker's tools and other clients forward all properties, including the internal ones.
 	producer, err := v.raw.CreateProducer(client.ProducerOptions{Topic: second, DisableBatching: true, SendTimeout: -1})
 	require.NoError(t, err)
 	defer producer.Close()
 	require.Contains(t, raw, PropertyFor)
-	_, err = producer.Send(soon(t), &client.ProducerMessage{Payload: []byte("by properties"), Properties: raw})
+	_, err = producer.Send(testContext(t), &client.ProducerMessage{Payload: []byte("by properties"), Properties: raw})
 	require.NoError(t, err)
-	await(t, "the message that was passed on was not handled", func() bool { return next.ackedOf([]string{"by properties"}) == 1 })
+	await(t, "the forwarded message was not handled", func() bool { return next.ackedOf([]string{"by properties"}) == 1 })
 	billing.stop()
 	shipping.stop()
 	assert.Equal(t, []int{1}, next.attemptsOf("by headers"))
@@ -79,9 +78,9 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 	assert.NotEqual(t, "one", passed.ID)
 }
 
-// What is published with the headers of a dead letter is another message: it has an ID of its own, and goes back to its own topic
-// should it die.
-func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
+// A message that is published with the headers of a dead letter gets its own ID. If it is
+// dead-lettered too, it is redriven to its own topic.
+func TestForwardedHeaders_OfDeadLetterStartNewMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	orders := v.topic(0, subscriptionName)
@@ -89,15 +88,15 @@ func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
 	dead := v.topic(0, subscriptionName)
 	b := v.broker()
 	p := &Publisher{Broker: b}
-	dying := func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }
+	deadLetterAll := func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }
 	options := settle.Options{MaxAttempts: 3, DeadLetter: dead}
 	j := newJournal()
-	run(t, j, &Subscription{Broker: b, Topic: orders, SubscriptionName: subscriptionName}, dying, options)
-	run(t, j, &Subscription{Broker: b, Topic: refunds, SubscriptionName: subscriptionName}, dying, options)
-	require.NoError(t, p.Publish(soon(t), settle.Message{To: orders, Body: []byte("order")}))
+	run(t, j, &Subscription{Broker: b, Topic: orders, SubscriptionName: subscriptionName}, deadLetterAll, options)
+	run(t, j, &Subscription{Broker: b, Topic: refunds, SubscriptionName: subscriptionName}, deadLetterAll, options)
+	require.NoError(t, p.Publish(testContext(t), settle.Message{To: orders, Body: []byte("order")}))
 	repair := open(t, &Subscription{Broker: b, Topic: dead, SubscriptionName: subscriptionName}, newJournal())
 	order := take(t, repair, 1)[0]
-	require.NoError(t, p.Publish(soon(t),
+	require.NoError(t, p.Publish(testContext(t),
 		settle.Message{To: refunds, Body: []byte("one"), Headers: order.Headers}, settle.Message{To: refunds, Body: []byte("two"), Headers: order.Headers}))
 	refund := take(t, repair, 2)
 	assert.NotEqual(t, order.ID, refund[0].ID)
@@ -106,9 +105,8 @@ func TestHeadersOfADeadLetterCanBePassedOn(t *testing.T) {
 	assert.Equal(t, full, readLetter(refund[0].Native.(*delivery)).To)
 }
 
-// The counted copy of a message of one partition, if that alone is consumed,
-// stays on it.
-func TestCountedCopyStaysOnItsPartition(t *testing.T) {
+// If a subscription consumes a single partition, its counted copies go to that partition.
+func TestCountedCopies_StayOnConsumedPartition(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, "")
@@ -122,13 +120,12 @@ func TestCountedCopyStaysOnItsPartition(t *testing.T) {
 	}
 	r := run(t, j, &Subscription{Broker: b, Topic: part, SubscriptionName: subscriptionName, CountedCopies: true}, failing(j, fails), settle.Options{})
 	publish(t, &Publisher{Broker: b, Topic: part}, all...)
-	await(t, "not every message came back", func() bool { return j.ackedOf(all) == len(all) })
+	await(t, "not every message was retried and acknowledged", func() bool { return j.ackedOf(all) == len(all) })
 	r.stop()
 }
 
-// A dead-letter topic that cannot be written holds up nothing else, also when the session
-// ends meanwhile and another is opened.
-func TestSessionOpensBesideABrokenDeadLetterTopic(t *testing.T) {
+// A lost session reopens and consumes messages although the dead-letter topic is terminated.
+func TestSession_ReopensWithUnwritableDeadLetterTopic(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -138,14 +135,15 @@ func TestSessionOpensBesideABrokenDeadLetterTopic(t *testing.T) {
 	v.do(http.MethodPost, path(dead)+"/terminate", nil)
 	v.unload(dead)
 	v.unload(topic)
-	await(t, "no other session was opened", func() bool { return j.noticed(settle.NoticeOpened) > 1 })
+	await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > 1 })
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, "m")
-	await(t, "what does not go to the dead-letter topic does not flow", func() bool { return j.ackedOf([]string{"m"}) == 1 })
+	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{"m"}) == 1 })
 	r.stop()
 }
 
-// A producer that is cut off before anybody could use it is an error, and not no producer.
-func TestProducerThatWasCutOffIsAnError(t *testing.T) {
+// A new producer is disconnected before the waiting caller gets it. The caller receives an error,
+// not a nil producer.
+func TestSender_DisconnectWhileConnectingIsAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSender(new(Broker), client.ProducerOptions{Topic: "t"})
 		made := &producerState{producer: noProducer{}, pending: make(map[*sendResult]struct{}), cancel: func() {}}
@@ -159,7 +157,7 @@ func TestProducerThatWasCutOffIsAnError(t *testing.T) {
 			}
 			result <- err
 		}()
-		synctest.Wait() // it waits for the producer
+		synctest.Wait() // until ready is blocked on the producer
 		s.mu.Lock()
 		s.connecting = nil
 		s.current = made
@@ -170,19 +168,19 @@ func TestProducerThatWasCutOffIsAnError(t *testing.T) {
 	})
 }
 
-// noProducer stands in for one of the library's whose end is all that matters.
+// noProducer is a client.Producer that supports only Close.
 type noProducer struct{ client.Producer }
 
 func (noProducer) Close() {}
 
-// A dead letter is written whatever its message's properties leave room for, and
-// others are not held up.
-func TestDeadLetterOfLargeProperties(t *testing.T) {
+// A message near the size limit is dead-lettered even if the dead-letter properties do not fit. It
+// does not block the next message.
+func TestDeadLetter_NearSizeLimit(t *testing.T) {
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	const most = 5 << 20
-	for name, size := range map[string][2]int{ // of the properties, of the body
+	for name, size := range map[string][2]int{ // sizes of the properties and of the body
 		"a little room":     {most / 4, 3*most/4 - 10<<10},
 		"no room":           {most / 4, 3*most/4 - 300},
 		"all in properties": {most - 320, 10},
@@ -195,37 +193,38 @@ func TestDeadLetterOfLargeProperties(t *testing.T) {
 			t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 			p := &Publisher{Broker: v.broker(), Topic: topic}
 			body := strings.Repeat("b", size[1])
-			require.NoError(t, p.Publish(soon(t), settle.Message{Body: []byte(body), Headers: settle.Headers{"p": strings.Repeat("p", size[0])}}))
+			require.NoError(t, p.Publish(testContext(t), settle.Message{Body: []byte(body), Headers: settle.Headers{"p": strings.Repeat("p", size[0])}}))
 			publish(t, p, "other")
 			j := newJournal()
 			r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, ChunkWait: time.Minute},
 				func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFault) }, options)
 			await(t, "not every dead letter was written", func() bool { return j.settlements(body) == 1 && j.settlements("other") == 1 })
 			r.stop()
-			v.settledAll(topic)
+			v.awaitEmptyBacklog(topic)
 		})
 	}
 }
 
-// If a counted copy is too large for the broker, the message comes again without.
-func TestCountedCopyThatIsTooLarge(t *testing.T) {
+// If a counted copy would exceed the broker's size limit, the message is retried without a copy,
+// and the source warns once.
+func TestCountedCopies_TooLargeFallsBackToRedelivery(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
-	require.NoError(t, (&Publisher{Broker: b, Topic: topic}).Publish(soon(t), settle.Message{Body: []byte("m"), Headers: settle.Headers{"p": strings.Repeat("p", 5<<20-300)}}))
+	require.NoError(t, (&Publisher{Broker: b, Topic: topic}).Publish(testContext(t), settle.Message{Body: []byte("m"), Headers: settle.Headers{"p": strings.Repeat("p", 5<<20-300)}}))
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, CountedCopies: true}, failing(j, map[string]int{"m": 2}), settle.Options{})
 	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{"m"}) == 1 })
 	r.stop()
 	assert.Equal(t, []int{1, 2, 3}, j.attemptsOf("m"))
-	assert.Equal(t, 1, j.noticed(settle.NoticeWeakened))
-	v.settledAll(topic)
+	assert.Equal(t, 1, j.noticeCount(settle.NoticeWeakened))
+	v.awaitEmptyBacklog(topic)
 }
 
-// An encrypted message stays where it is, which is told, and the others flow:
-// left to itself the library asks for it again and again until no message comes at all.
-func TestEncryptedMessage(t *testing.T) {
+// Encrypted messages are reported and left unacknowledged, and later messages are handled. By
+// default the client library would request them again until no other message got through.
+func TestEncryptedMessage_DoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -240,7 +239,7 @@ func TestEncryptedMessage(t *testing.T) {
 	require.NoError(t, err)
 	defer producer.Close()
 	for range 2 {
-		_, err = producer.Send(soon(t), &client.ProducerMessage{Payload: []byte("secret")})
+		_, err = producer.Send(testContext(t), &client.ProducerMessage{Payload: []byte("secret")})
 		require.NoError(t, err)
 	}
 	b := v.broker()
@@ -250,16 +249,16 @@ func TestEncryptedMessage(t *testing.T) {
 		func(rt *settle.Runtime) { rt.Logger = slog.New(slog.NewTextHandler(logged, nil)) })
 	all := numbered(20)
 	publish(t, &Publisher{Broker: b, Topic: topic}, all...)
-	await(t, "the messages behind it do not flow", func() bool { return j.ackedOf(all) == len(all) })
-	assert.Equal(t, 1, j.noticed(settle.NoticeRefused), "once a reason and minute")
+	await(t, "the later messages were not acknowledged", func() bool { return j.ackedOf(all) == len(all) })
+	assert.Equal(t, 1, j.noticeCount(settle.NoticeRefused), "one notice per reason and minute")
 	assert.Equal(t, 1, logged.count("level=ERROR"))
 	s, err := v.stats(topic, 0)
 	require.NoError(t, err)
-	assert.Equal(t, 2, s.Subscriptions[subscriptionName].MsgBacklog, "they were not acknowledged")
+	assert.Equal(t, 2, s.Subscriptions[subscriptionName].MsgBacklog, "the encrypted messages stay unacknowledged")
 	r.stop()
 }
 
-// publicKey is a key to encrypt by.
+// publicKey is a crypto.KeyReader that can only encrypt.
 type publicKey []byte
 
 func (k publicKey) PublicKey(name string, _ map[string]string) (*crypto.EncryptionKeyInfo, error) {
@@ -270,22 +269,20 @@ func (publicKey) PrivateKey(string, map[string]string) (*crypto.EncryptionKeyInf
 	return nil, errors.New("there is none")
 }
 
-// A first host that takes connections and says nothing does not keep us from
-// the second.
-func TestMuteHostIsPassedBy(t *testing.T) {
-	starting := errorFrame(serviceNotReady, "not ready") // another may be
-	assert.NoError(t, brokerAt(t, nil, mockServer(t, starting)+","+mockServer(t, connected)).reached(context.Background()))
-	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, starting)).reached(context.Background()), "not ready")
+// The second host is used if the first is not ready, or accepts connections and never responds.
+func TestReach_SkipsUnresponsiveHost(t *testing.T) {
+	starting := errorFrame(serviceNotReady, "not ready") // another host may be ready
+	assert.NoError(t, brokerAt(t, nil, mockServer(t, starting)+","+mockServer(t, connected)).reachError(context.Background()))
+	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, starting)).reachError(context.Background()), "not ready")
 
 	b := brokerAt(t, func(c *Config) { c.ConnectTimeout = time.Minute }, mockServer(t, nil)+","+mockServer(t, connected))
 	result := make(chan error, 1)
-	go func() { result <- b.reached(context.Background()) }()
+	go func() { result <- b.reachError(context.Background()) }()
 	assert.NoError(t, receive(t, result))
 }
 
-// A message that is too large for its batch is said so, and the others of the
-// same flush are published.
-func TestOneOfABatchIsTooLarge(t *testing.T) {
+// An oversized message fails permanently, and the other messages of the same flush are published.
+func TestPublish_OversizedMessageDoesNotFailBatch(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -295,20 +292,21 @@ func TestOneOfABatchIsTooLarge(t *testing.T) {
 		msgs = append(msgs, settle.Message{Key: fmt.Sprint("k", i), Body: []byte("small")})
 	}
 	msgs[5].Headers = settle.Headers{"h": strings.Repeat("h", 6<<20)}
-	for i, err := range settle.PublishErrors(p.Publish(soon(t), msgs...), len(msgs)) {
+	for i, err := range settle.PublishErrors(p.Publish(testContext(t), msgs...), len(msgs)) {
 		if i == 5 {
 			assert.True(t, settle.IsPermanent(err), err)
 		} else {
 			assert.NoError(t, err, i)
 		}
 	}
-	got, err := v.all(topic)
+	got, err := v.readAll(topic)
 	require.NoError(t, err)
 	assert.Len(t, got, 9)
 }
 
-// One that is as large as a message may be does not fit into a batch, and is published all the same, with the others.
-func TestOneOfABatchIsAsLargeAsItMayBe(t *testing.T) {
+// A message just under the size limit does not fit into a batch. It is still published, and so are
+// the others.
+func TestPublish_MessageAtLimitWithBatching(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	p := &Publisher{Broker: v.broker(), Topic: v.topic(0, ""), Batch: 100, BatchByKey: true, BatchDelay: 50 * time.Millisecond}
@@ -318,12 +316,12 @@ func TestOneOfABatchIsAsLargeAsItMayBe(t *testing.T) {
 	}
 	msgs[5].Headers = settle.Headers{"h": strings.Repeat("h", 2000)}
 	msgs[5].Body = make([]byte, defaultMaxMessageSize-2500)
-	assert.NoError(t, p.Publish(soon(t), msgs...))
+	assert.NoError(t, p.Publish(testContext(t), msgs...))
 }
 
-// If a copy is confirmed and the original's acknowledgement is refused for a
-// while, the next try sends no second copy.
-func TestCopyIsSentOnce(t *testing.T) {
+// The copy is confirmed, but the ack of the original fails once. Settling again sends no second
+// copy.
+func TestCountedCopies_SentOnceWhenAckFails(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -332,33 +330,34 @@ func TestCopyIsSentOnce(t *testing.T) {
 	c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, CountedCopies: true}, newJournal())
 	d := take(t, c, 1)[0]
 	from := d.Native.(*delivery).from
-	from.native = &refusingAcks{Consumer: from.native}
+	from.native = &failFirstAck{Consumer: from.native}
 	err := settleAs(c, d, settle.ActionRetry)
 	require.ErrorContains(t, err, "MetadataError")
 	require.NotErrorIs(t, err, settle.ErrSessionLost)
 	require.NoError(t, settleAs(c, d, settle.ActionRetry))
-	all, err := v.all(topic)
+	all, err := v.readAll(topic)
 	require.NoError(t, err)
 	assert.Len(t, all, 2, "the original and one copy")
 
-	// A drain gives back what is not settled; but this is done but for its acknowledgement.
+	// A drain releases unsettled messages. If the copy was already sent, the release must ack
+	// instead.
 	copied := take(t, c, 1)[0]
-	from.native.(*refusingAcks).once = sync.Once{}
+	from.native.(*failFirstAck).once = sync.Once{}
 	require.Error(t, settleAs(c, copied, settle.ActionRetry))
 	require.NoError(t, settleAs(c, copied, settle.ActionRelease))
 	last := take(t, c, 1)[0]
 	assert.Equal(t, 3, last.Attempt)
 	require.NoError(t, settleAs(c, last, settle.ActionAck))
-	v.settledAll(topic)
+	v.awaitEmptyBacklog(topic)
 }
 
-// refusingAcks answers the first acknowledgement as a broker does that cannot take it now.
-type refusingAcks struct {
+// failFirstAck fails the first ack with a temporary broker error.
+type failFirstAck struct {
 	client.Consumer
 	once sync.Once
 }
 
-func (f *refusingAcks) AckIDList(ids []client.MessageID) (err error) {
+func (f *failFirstAck) AckIDList(ids []client.MessageID) (err error) {
 	f.once.Do(func() {
 		failed := make(client.AckError)
 		for _, id := range ids {
@@ -372,9 +371,9 @@ func (f *refusingAcks) AckIDList(ids []client.MessageID) (err error) {
 	return f.Consumer.AckIDList(ids)
 }
 
-// A dead-letter topic has its subscription whoever makes the topic: another
-// registration of the same Subscription, or the producer after somebody deleted the topic.
-func TestEachDeadLetterTopicIsKept(t *testing.T) {
+// Every dead-letter topic gets its subscription. That includes the topic of a second registration
+// of the same Subscription, and a deleted topic that the producer recreates.
+func TestDeadLetterTopic_AlwaysGetsSubscription(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -399,18 +398,18 @@ func TestEachDeadLetterTopicIsKept(t *testing.T) {
 	}
 }
 
-// What was not made by New is refused and does not panic.
-func TestBrokerThatWasNotMade(t *testing.T) {
+// A nil or zero Broker produces a ConfigError instead of a panic.
+func TestBroker_NilOrZeroIsConfigError(t *testing.T) {
 	for _, b := range []*Broker{nil, {}} {
-		config := refused(t, &Subscription{Broker: b, Topic: "t", SubscriptionName: subscriptionName}, settle.Options{})
+		config := requireConfigError(t, &Subscription{Broker: b, Topic: "t", SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Equal(t, "Broker", config.Setting)
-		require.ErrorAs(t, (&Publisher{Broker: b, Topic: "t"}).Publish(soon(t), settle.Message{}), &config)
+		require.ErrorAs(t, (&Publisher{Broker: b, Topic: "t"}).Publish(testContext(t), settle.Message{}), &config)
 		assert.Equal(t, "Broker", config.Setting)
 	}
 }
 
-// A topic that gets more partitions ends the session, and the next has them all.
-func TestTopicGetsMorePartitions(t *testing.T) {
+// Adding partitions ends the session, and the next session consumes all of them.
+func TestSession_EndsWhenPartitionsAreAdded(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName)
@@ -425,12 +424,12 @@ func TestTopicGetsMorePartitions(t *testing.T) {
 	require.NoError(t, settleAs(c, func() *settle.Delivery {
 		publish(t, &Publisher{Broker: b, Topic: topic}, "before")
 		return take(t, c, 1)[0]
-	}(), settle.ActionAck), "while nothing has changed it goes on")
+	}(), settle.ActionAck), "the session continues while the partition count is unchanged")
 	v.do(http.MethodPost, path(topic)+"/partitions", 3)
 	await(t, "the session did not end", c.isLost)
 	<-watched
 	assert.ErrorIs(t, c.lostErr, errPartitions)
-	shut(t, c)
+	closeSession(t, c)
 
 	v.t.Cleanup(func() { v.remove(topic, 3) })
 	c = open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, j)

@@ -10,9 +10,9 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// What will not change is told by the broker's word, wherever it stands in the
-// error, and not by what a topic is called.
-func TestWhichErrorsAreFinal(t *testing.T) {
+// Whether an error is permanent depends on the broker's error code, however deeply it is wrapped. A
+// topic name that looks like an error code has no effect.
+func TestClassify_FindsPermanentErrorsByCode(t *testing.T) {
 	for text, want := range map[string]bool{
 		"server error: TopicNotFound: Namespace not found": true,
 		"TopicNotFound": true,
@@ -35,9 +35,9 @@ func TestWhichErrorsAreFinal(t *testing.T) {
 	assert.NotErrorIs(t, wrapBlocked(errors.New("connection error")), settle.ErrBlocked)
 }
 
-// Every answer is one of three; what the broker says in a word that nobody knows is refused, and what is
-// no answer of the broker is away.
-func TestEveryAnswerIsOneOfThree(t *testing.T) {
+// Every error is a configuration error, a rejection or an outage. An unknown broker code is a
+// rejection, and an error that does not come from the broker is an outage.
+func TestClassify_AssignsKind(t *testing.T) {
 	for text, want := range map[string]diagnosis{
 		"server error: AuthenticationError: Token has expired":                                   {kind: kindConfig},
 		"server error: ConsumerBusy: Exclusive consumer is already connected":                    {kind: kindConfig, temporary: true},

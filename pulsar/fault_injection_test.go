@@ -22,12 +22,12 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// The tests here let a service work on many messages while something breaks,
-// and count by message: none is lost. They run in make test-all.
+// These tests inject a fault while a service consumes many messages, and check that no message is
+// lost. Most of them run only in make test-all.
 
 const many = 20_000
 
-// workload is many messages and a service that works on them.
+// workload is a topic with a backlog, and the journal of the services that consume it.
 type workload struct {
 	*server
 	topic      string
@@ -36,7 +36,7 @@ type workload struct {
 	journal    *journal
 }
 
-// newWorkload publishes the messages.
+// newWorkload creates a topic and publishes n messages to it.
 func newWorkload(t testing.TB, s services.Service, n, partitions, batch int) *workload {
 	t.Helper()
 	v := serverOf(t, s)
@@ -49,28 +49,28 @@ func (w *workload) source(b *Broker) *Subscription {
 	return &Subscription{Broker: b, Topic: w.topic, SubscriptionName: subscriptionName}
 }
 
-// serve runs a service of eight workers.
+// serve starts a service with eight workers that acknowledge every message.
 func (w *workload) serve(s *Subscription) *running {
 	return run(w.t, w.journal, s, ack, settle.Options{Workers: 8, Prefetch: 256})
 }
 
-// done is how many of the messages are acknowledged.
+// done returns the number of acknowledged messages.
 func (w *workload) done() int { return w.journal.ackedOf(w.names) }
 
-// finish waits until every message is acknowledged and tells what came more than once.
+// finish waits until every message is acknowledged, and logs the number of duplicates.
 func (w *workload) finish() {
 	w.t.Helper()
-	defer w.tellMissing()
+	defer w.logMissing()
 	awaitFor(w.t, 3*time.Minute, "messages are lost", func() bool { return w.done() == len(w.names) })
 	again := 0
 	for _, name := range w.names {
 		again += len(w.journal.attemptsOf(name)) - 1
 	}
-	w.t.Logf("%d messages, lost 0, handled again %d, sessions lost %d", len(w.names), again, w.journal.noticed(settle.NoticeLost))
+	w.t.Logf("%d messages, lost 0, handled again %d, sessions lost %d", len(w.names), again, w.journal.noticeCount(settle.NoticeLost))
 }
 
-// tellMissing tells which messages are not acknowledged, if any, and how the broker sees their topic.
-func (w *workload) tellMissing() {
+// logMissing logs the unacknowledged messages, if any, and the broker's statistics of the topic.
+func (w *workload) logMissing() {
 	missing := slices.DeleteFunc(slices.Clone(w.names), func(name string) bool { return w.journal.ackedOf([]string{name}) > 0 })
 	if len(missing) > 0 {
 		w.t.Logf("%d are missing, from %s (attempts %v) to %s; the broker says %s",
@@ -85,7 +85,7 @@ func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {
 	}
 }
 
-func TestSevered(t *testing.T) {
+func TestFault_ConnectionCut(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, batch := range map[string]int{"alone": 0, "batches": 50} {
 			t.Run(name, func(t *testing.T) {
@@ -98,21 +98,22 @@ func TestSevered(t *testing.T) {
 				}
 				w.finish()
 				r.stop()
-				w.settledAll(w.topic)
+				w.awaitEmptyBacklog(w.topic)
 			})
 		}
 	})
 }
 
-// The broker is killed and started again; what it had confirmed and not yet
-// written down comes again.
-func TestBrokerKilled(t *testing.T) {
+// The broker is killed and restarted. No message is lost, but those whose acks it had confirmed and
+// not yet persisted are redelivered.
+func TestFault_BrokerKilled(t *testing.T) {
 	services.TestAll(t)
 	s := services.PulsarFault
 	services.Start(t, s)
 	for name, batch := range map[string]int{"alone": 0, "batches": 50} {
 		t.Run(name, func(t *testing.T) {
-			// In good order: after a kill the storage node's registration comes and goes until then (seen on 4.0.7).
+			// Restart cleanly afterwards. After a kill, the bookie's registration flaps until a
+			// clean restart (seen on 4.0.7).
 			t.Cleanup(func() { services.Restart(t, s) })
 			w := newWorkload(t, s, many, 0, batch)
 			r := w.serve(w.source(w.broker()))
@@ -122,16 +123,16 @@ func TestBrokerKilled(t *testing.T) {
 			up := time.Now()
 			at := w.done()
 			await(t, "no progress after the restart", func() bool { return w.done() > at })
-			t.Logf("at work again %v after the broker was up", time.Since(up).Round(time.Millisecond))
+			t.Logf("consumption resumed %v after the broker was up", time.Since(up).Round(time.Millisecond))
 			w.finish()
 			r.stop()
 		})
 	}
 }
 
-// Another consumer joins and leaves, time after time: what it had in work comes
-// back at once, and nobody else's is disturbed.
-func TestAnotherConsumerComesAndGoes(t *testing.T) {
+// A second consumer joins and leaves ten times. Its in-flight messages are redelivered, and every
+// message is acknowledged.
+func TestFault_ConsumerJoinsAndLeaves(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, kind := range []Type{Shared, KeyShared, Failover} {
 			t.Run(kind.String(), func(t *testing.T) {
@@ -153,7 +154,7 @@ func TestAnotherConsumerComesAndGoes(t *testing.T) {
 	})
 }
 
-func TestUnloaded(t *testing.T) {
+func TestFault_TopicUnloaded(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		w := newWorkload(t, s, many, 0, 0)
 		r := w.serve(w.source(w.broker()))
@@ -163,13 +164,13 @@ func TestUnloaded(t *testing.T) {
 		}
 		w.finish()
 		r.stop()
-		w.settledAll(w.topic)
+		w.awaitEmptyBacklog(w.topic)
 	})
 }
 
-// A worker that is killed had acknowledged what it said it had: none of that
-// comes back. What it had in work does.
-func TestWorkerKilled(t *testing.T) {
+// A worker process is killed halfway. The messages that it reported as acknowledged are not
+// redelivered, and its in-flight messages are.
+func TestFault_WorkerKilled(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		w := newWorkload(t, s, many, 0, 0)
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -187,7 +188,7 @@ func TestWorkerKilled(t *testing.T) {
 			}
 		}
 		require.NoError(t, worker.Process.Kill())
-		for lines.Scan() { // what it had said before
+		for lines.Scan() { // read the output from before the kill
 			if name, ok := strings.CutPrefix(lines.Text(), "acked "); ok && len(name) == len("m00000") {
 				settled[name] = true
 			}
@@ -202,7 +203,7 @@ func TestWorkerKilled(t *testing.T) {
 			}
 		}
 		r := w.serve(w.source(w.broker()))
-		w.settledAll(w.topic)
+		w.awaitEmptyBacklog(w.topic)
 		r.stop()
 		for name := range settled {
 			assert.Empty(t, w.journal.attemptsOf(name), "%s was acknowledged before the kill and came back", name)
@@ -210,23 +211,23 @@ func TestWorkerKilled(t *testing.T) {
 		missing := 0
 		for _, name := range rest {
 			if len(w.journal.attemptsOf(name)) == 0 {
-				missing++ // its acknowledgement was confirmed, and the worker was killed before it could say so
+				missing++ // the ack was confirmed, but the worker was killed before it printed that
 			}
 		}
-		t.Logf("%d were acknowledged when the worker was killed, none came back; %d came, %d were acknowledged unsaid", len(settled), len(rest)-missing, missing)
-		assert.LessOrEqual(t, missing, 512, "more than one group of acknowledgements was unsaid")
+		t.Logf("%d were acknowledged before the kill, none redelivered; %d were delivered later, %d were acknowledged but not reported", len(settled), len(rest)-missing, missing)
+		assert.LessOrEqual(t, missing, 512, "more than one group of acks was not reported")
 	})
 }
 
-// TestHelperWorker is no test: it is the worker that TestWorkerKilled kills.
+// TestHelperWorker is the child process that TestFault_WorkerKilled starts and kills.
 func TestHelperWorker(t *testing.T) {
 	topic := os.Getenv("SETTLE_TEST_WORKER")
 	if topic == "" {
-		t.Skip("it is the worker of TestWorkerKilled, which runs it in a process of its own")
+		t.Skip("runs only as the child process of TestFault_WorkerKilled")
 	}
 	b, err := New(Config{URL: os.Getenv("SETTLE_TEST_URL"), Token: os.Getenv("SETTLE_TEST_TOKEN"), Logger: quiet})
 	require.NoError(t, err)
-	var mu sync.Mutex // guards the output: a line is whole
+	var mu sync.Mutex // keeps output lines from interleaving
 	rt := &settle.Runtime{Logger: quiet, Observer: observer{settled: func(s settle.Settled) {
 		if s.Err == nil {
 			mu.Lock()
@@ -238,9 +239,9 @@ func TestHelperWorker(t *testing.T) {
 	require.NoError(t, rt.Run(context.Background()))
 }
 
-// A dead-letter topic that cannot be written any more holds up nothing else:
-// the others flow, the dead ones wait and are tried again, and the log says why once.
-func TestDeadLetterTopicBreaks(t *testing.T) {
+// The dead-letter topic is terminated. Other messages are still handled, and one notice is sent.
+// The dead letters are retried until the topic is writable again.
+func TestFault_DeadLetterTopicTerminated(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		v := serverOf(t, s)
 		topic := v.topic(0, subscriptionName)
@@ -267,15 +268,15 @@ func TestDeadLetterTopicBreaks(t *testing.T) {
 
 		v.do(http.MethodPost, path(dead)+"/terminate", nil)
 		publish(t, &Publisher{Broker: v.broker(), Topic: topic}, append(bad[1:], good...)...)
-		await(t, "the others do not flow", func() bool { return j.ackedOf(good) == len(good) })
-		await(t, "nobody was told", func() bool { return j.noticed(settle.NoticeRefused) > 0 })
+		await(t, "the other messages were not acknowledged", func() bool { return j.ackedOf(good) == len(good) })
+		await(t, "no notice was sent", func() bool { return j.noticeCount(settle.NoticeRefused) > 0 })
 		for _, name := range bad[1:] {
 			assert.Zero(t, j.settlements(name), name)
-			assert.Equal(t, []int{1}, j.attemptsOf(name), "it waits, and no handler sees it again")
+			assert.Equal(t, []int{1}, j.attemptsOf(name), "the handler does not run again for a parked message")
 		}
-		assert.Equal(t, 1, j.noticed(settle.NoticeRefused), "one notice a cause")
+		assert.Equal(t, 1, j.noticeCount(settle.NoticeRefused), "one notice per cause")
 
-		// The topic comes back.
+		// Delete the terminated topic, so that it is recreated.
 		v.remove(dead, 0)
 		await(t, "the dead letters were not written in the end", func() bool {
 			for _, name := range bad {
@@ -295,11 +296,11 @@ func TestDeadLetterTopicBreaks(t *testing.T) {
 		for _, name := range bad[1:] {
 			assert.GreaterOrEqual(t, seen[name], 1, name)
 		}
-		v.settledAll(topic)
+		v.awaitEmptyBacklog(topic)
 	})
 }
 
-// logLines counts what is in a log.
+// logLines collects log output for counting. It is safe for concurrent use.
 type logLines struct {
 	mu   sync.Mutex // guards text
 	text strings.Builder
@@ -317,8 +318,8 @@ func (l *logLines) count(part string) int {
 	return strings.Count(l.text.String(), part)
 }
 
-// Key_Shared with messages that wait for their delay does not stall.
-func TestKeySharedWithDelays(t *testing.T) {
+// Two KeyShared consumers do not stall on messages with a publish delay or a RetryAfter.
+func TestKeyShared_DelaysDoNotStall(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -329,7 +330,7 @@ func TestKeySharedWithDelays(t *testing.T) {
 	for i, name := range all {
 		m := settle.Message{Body: []byte(name), Key: fmt.Sprint(i % 7)}
 		if i%3 == 0 {
-			m.Delay = time.Duration(i%5) * 300 * time.Millisecond // kept by the broker
+			m.Delay = time.Duration(i%5) * 300 * time.Millisecond // the broker applies this delay
 		}
 		msgs = append(msgs, m)
 	}
@@ -347,14 +348,14 @@ func TestKeySharedWithDelays(t *testing.T) {
 	}
 	one := serve(b)
 	two := serve(v.broker())
-	await(t, "it stalls", func() bool { return j.ackedOf(all) == len(all) })
+	await(t, "not every message was acknowledged", func() bool { return j.ackedOf(all) == len(all) })
 	one.stop()
 	two.stop()
 }
 
-// A raw consumer's view of the fact that a subscription of ours keeps nothing
-// acknowledged: what is confirmed is gone for everybody.
-func TestConfirmedIsGone(t *testing.T) {
+// After a service has acknowledged a backlog, a plain client on the same subscription receives only
+// new messages.
+func TestAck_RemovesMessageForOtherClients(t *testing.T) {
 	t.Parallel()
 	w := newWorkload(t, services.Pulsar, 500, 0, 0)
 	r := w.serve(w.source(w.broker()))

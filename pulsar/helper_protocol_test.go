@@ -28,7 +28,7 @@ const (
 	authenticationError, serviceNotReady             = 3, 6
 	statsBacklog                                     = 15
 	messageAt                                        = 2
-	metaKeyOfBytes                                   = 17
+	metaBinaryKey                                    = 17
 )
 
 func withNumber(to []byte, n protowire.Number, v uint64) []byte {
@@ -46,7 +46,7 @@ func errorFrame(code uint64, message string) []byte {
 }
 
 var (
-	connected  = frame(commandConnected, withText(nil, 1, "Pulsar Server4.0.7"))
-	refusing   = errorFrame(authenticationError, "Failed to authentication token")
-	subscribed = frame(commandSuccess, nil)
+	connected    = frame(commandConnected, withText(nil, 1, "Pulsar Server4.0.7"))
+	authRejected = errorFrame(authenticationError, "Failed to authentication token")
+	subscribed   = frame(commandSuccess, nil)
 )

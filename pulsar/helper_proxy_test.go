@@ -15,17 +15,17 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// front stands before a real broker and behaves like a Pulsar proxy: it terminates TLS, logs in with
-// its own token, sends every lookup back through itself, and announces the broker's message size
-// limit only on connections that name a broker.
-type front struct {
+// mockProxy sits in front of a real broker and behaves like a Pulsar proxy. It terminates TLS, logs
+// in with its own token and routes every lookup back through itself. It announces the broker's
+// message size limit only on connections that name a broker.
+type mockProxy struct {
 	to    *server
 	tls   *tls.Config // nil: plain TCP
 	limit uint64      // announced on connections that name no broker
 }
 
 // listen serves until the test ends and returns the URL.
-func (f front) listen(t *testing.T) string {
+func (f mockProxy) listen(t *testing.T) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	scheme := "pulsar://"
@@ -50,7 +50,7 @@ func (f front) listen(t *testing.T) string {
 	return scheme + listener.Addr().String()
 }
 
-func (f front) serve(down net.Conn) {
+func (f mockProxy) serve(down net.Conn) {
 	defer down.Close()
 	up, err := net.Dial("tcp", strings.TrimPrefix(f.to.url, "pulsar://"))
 	if err != nil {

@@ -14,12 +14,12 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// journal records what a running service did, by the bodies of its messages.
+// journal records the deliveries, settlements and notices of a runtime. Messages are keyed by body.
 type journal struct {
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	attempts map[string][]int
 	times    map[string][]time.Time
-	settled  map[string]int // with success, and not given back
+	settled  map[string]int // successful settlements, except releases
 	acked    map[string]int
 	failures []error
 	notices  []settle.Notice
@@ -72,14 +72,14 @@ func (j *journal) timesOf(name string) []time.Time {
 	return slices.Clone(j.times[name])
 }
 
-// settlements is how many deliveries of a message were settled, whatever the verdict.
+// settlements returns how many deliveries of a message were settled successfully, except releases.
 func (j *journal) settlements(name string) int {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.settled[name]
 }
 
-// ackedOf is how many of the messages were acknowledged at least once.
+// ackedOf returns how many of the named messages were acknowledged at least once.
 func (j *journal) ackedOf(names []string) (n int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -91,8 +91,8 @@ func (j *journal) ackedOf(names []string) (n int) {
 	return n
 }
 
-// noticed is how many notices of a kind there were.
-func (j *journal) noticed(kind settle.NoticeKind) (n int) {
+// noticeCount returns the number of notices of a kind.
+func (j *journal) noticeCount(kind settle.NoticeKind) (n int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, notice := range j.notices {
@@ -109,7 +109,7 @@ func (j *journal) errors() []error {
 	return slices.Clone(j.failures)
 }
 
-// running is a service under way.
+// running is a runtime that run has started.
 type running struct {
 	t       testing.TB
 	journal *journal
@@ -118,7 +118,8 @@ type running struct {
 	stopped bool
 }
 
-// run runs a service until the test ends or stops it, and returns when its session is open.
+// run starts a runtime and returns once its session is open. It runs until stop or the end of the
+// test.
 func run(t testing.TB, j *journal, s settle.Source, h settle.Handler, options settle.Options, change ...func(*settle.Runtime)) *running {
 	t.Helper()
 	rt := &settle.Runtime{Logger: quiet, Observer: j.observer()}
@@ -128,7 +129,7 @@ func run(t testing.TB, j *journal, s settle.Source, h settle.Handler, options se
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &running{t: t, journal: j, cancel: cancel, done: make(chan error, 1)}
 	rt.Handle(s, h, options)
-	opened := j.noticed(settle.NoticeOpened)
+	opened := j.noticeCount(settle.NoticeOpened)
 	go func() { r.done <- rt.Run(ctx) }()
 	t.Cleanup(func() {
 		if !r.stopped {
@@ -143,12 +144,12 @@ func run(t testing.TB, j *journal, s settle.Source, h settle.Handler, options se
 			require.FailNow(t, "Run returned", "%v", err)
 		default:
 		}
-		return j.noticed(settle.NoticeOpened) > opened
+		return j.noticeCount(settle.NoticeOpened) > opened
 	})
 	return r
 }
 
-// stop ends the service in good order.
+// stop shuts the runtime down gracefully and requires Run to return nil.
 func (r *running) stop() {
 	r.t.Helper()
 	r.cancel()
@@ -156,7 +157,7 @@ func (r *running) stop() {
 	require.NoError(r.t, receive(r.t, r.done))
 }
 
-// publish publishes messages of those names.
+// publish publishes one message per name, with the name as its body.
 func publish(t testing.TB, p settle.Publisher, names ...string) {
 	t.Helper()
 	msgs := make([]settle.Message, len(names))
@@ -168,7 +169,7 @@ func publish(t testing.TB, p settle.Publisher, names ...string) {
 	require.NoError(t, p.Publish(ctx, msgs...))
 }
 
-// inBatches is a publisher of batches of so many messages, which it waits for; 0: each alone.
+// inBatches returns a publisher that waits briefly to fill batches of size. 0 disables batching.
 func inBatches(b *Broker, topic string, size int) *Publisher {
 	p := &Publisher{Broker: b, Topic: topic, Batch: size}
 	if size > 1 {
@@ -185,7 +186,7 @@ func scaled[T any](quick, full T) T {
 	return quick
 }
 
-// numbered are n names.
+// numbered returns n distinct names in sorted order.
 func numbered(n int) []string {
 	all := make([]string, n)
 	for i := range all {
@@ -194,7 +195,7 @@ func numbered(n int) []string {
 	return all
 }
 
-// failing is a handler that fails each message the given number of times.
+// failing returns a handler that fails each message the given number of times, and then acks it.
 func failing(j *journal, times map[string]int) settle.Handler {
 	return func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		name := string(d.Body)

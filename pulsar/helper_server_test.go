@@ -20,8 +20,8 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
-// server is the test's own view of a real broker, past the code under test: its
-// HTTP interface, and the client library by itself.
+// server gives a test direct access to a real broker, through the admin HTTP API and a plain
+// client. It bypasses the code under test.
 type server struct {
 	t       testing.TB
 	url     string
@@ -30,7 +30,7 @@ type server struct {
 	raw     client.Client
 }
 
-// serverOf is the broker of a service.
+// serverOf returns a server for a test service.
 func serverOf(t testing.TB, s services.Service) *server {
 	t.Helper()
 	v := &server{t: t, url: services.URL(t, s), service: s}
@@ -50,15 +50,15 @@ func serverOf(t testing.TB, s services.Service) *server {
 	return v
 }
 
-// quiet is a logger that says nothing.
+// quiet discards all log records.
 var quiet = slog.New(slog.DiscardHandler)
 
-// config is that of a broker value on the server.
+// config returns the Config that connects to the server.
 func (v *server) config() Config {
 	return Config{URL: v.url, Token: v.token, Logger: quiet}
 }
 
-// broker is a broker value that ends with the test.
+// broker returns a new Broker that is closed when the test ends.
 func (v *server) broker(change ...func(*Config)) *Broker {
 	v.t.Helper()
 	config := v.config()
@@ -75,12 +75,12 @@ func (v *server) broker(change ...func(*Config)) *Broker {
 	return b
 }
 
-// call calls the HTTP interface.
+// call sends a request to the admin API.
 func (v *server) call(method, path string, body any) ([]byte, error) {
 	return services.CallPulsar(v.t, v.service, method, path, body)
 }
 
-// do is call if it must succeed.
+// do is like call, but fails the test on an error.
 func (v *server) do(method, path string, body any) []byte {
 	v.t.Helper()
 	answer, err := v.call(method, path, body)
@@ -88,7 +88,7 @@ func (v *server) do(method, path string, body any) []byte {
 	return answer
 }
 
-// path is a topic's in the HTTP interface.
+// path returns a topic's path in the admin API.
 func path(topic string) string {
 	name, _ := fullName(topic)
 	return strings.Replace(name, "://", "/", 1)
@@ -96,11 +96,11 @@ func path(topic string) string {
 
 var names atomic.Int64
 
-// newName is a topic's that no other test has.
+// newName returns a unique topic name.
 func newName() string { return fmt.Sprintf("settle-test-%d-%d", time.Now().UnixNano(), names.Add(1)) }
 
-// topic makes a topic with so many partitions, 0: not partitioned, and a
-// subscription on it, if one is named. It goes with the test.
+// topic creates a topic that is deleted when the test ends. With 0 partitions it is
+// non-partitioned. The subscription is created too, unless its name is empty.
 func (v *server) topic(partitions int, subscription string) string {
 	v.t.Helper()
 	name := newName()
@@ -116,7 +116,7 @@ func (v *server) topic(partitions int, subscription string) string {
 	return name
 }
 
-// remove deletes a topic, whoever is connected.
+// remove force-deletes a topic, even if clients are connected.
 func (v *server) remove(name string, partitions int) {
 	suffix := "?force=true"
 	if partitions > 0 {
@@ -125,7 +125,7 @@ func (v *server) remove(name string, partitions int) {
 	_, _ = v.call(http.MethodDelete, path(name)+suffix, nil) // it may be gone already
 }
 
-// stats are the parts of a topic's statistics that tests look at.
+// stats holds the topic statistics that tests check.
 type stats struct {
 	Subscriptions map[string]struct {
 		MsgBacklog      int
@@ -151,7 +151,7 @@ func statsOf(partitions int) string {
 	return "/stats"
 }
 
-// statsText is all that the broker says of a topic, for a test that failed.
+// statsText returns a topic's statistics as JSON, or the text of the error.
 func (v *server) statsText(name string, partitions int) string {
 	answer, err := v.call(http.MethodGet, path(name)+statsOf(partitions), nil)
 	if err != nil {
@@ -160,29 +160,29 @@ func (v *server) statsText(name string, partitions int) string {
 	return string(answer)
 }
 
-// publishAsOne publishes messages of those names as one batch. A Publisher's clock could cut it in two.
-func (v *server) publishAsOne(topic string, names []string) {
+// publishBatch publishes the names as exactly one batch. A Publisher's timer could split the batch.
+func (v *server) publishBatch(topic string, names []string) {
 	v.t.Helper()
 	p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, BatchingMaxPublishDelay: clientlib.Never, SendTimeout: -1})
 	require.NoError(v.t, err)
 	defer p.Close()
 	answers := make(chan error, len(names))
 	for _, name := range names {
-		p.SendAsync(soon(v.t), &client.ProducerMessage{Payload: []byte(name)}, func(_ client.MessageID, _ *client.ProducerMessage, err error) { answers <- err })
+		p.SendAsync(testContext(v.t), &client.ProducerMessage{Payload: []byte(name)}, func(_ client.MessageID, _ *client.ProducerMessage, err error) { answers <- err })
 	}
-	require.NoError(v.t, p.FlushWithCtx(soon(v.t)))
+	require.NoError(v.t, p.FlushWithCtx(testContext(v.t)))
 	for range names {
 		require.NoError(v.t, receive(v.t, answers))
 	}
 }
 
-// unload has the broker put a topic down and take it up again.
+// unload makes the broker close and reload a topic, which disconnects its clients.
 func (v *server) unload(name string) {
 	v.t.Helper()
 	v.do(http.MethodPut, path(name)+"/unload", nil)
 }
 
-// await waits until a condition holds.
+// await polls cond until it is true. After a timeout, it fails the test with the given message.
 func await(t testing.TB, what string, cond func() bool) {
 	t.Helper()
 	awaitFor(t, services.Patience(time.Minute), what, cond)
@@ -193,14 +193,14 @@ func awaitFor(t testing.TB, most time.Duration, what string, cond func() bool) {
 	deadline := time.Now().Add(most)
 	for pause := time.Millisecond; !cond(); pause = min(2*pause, 50*time.Millisecond) {
 		if time.Now().After(deadline) {
-			require.Fail(t, "waited in vain", "%s, for %v", what, most)
+			require.Fail(t, "timed out", "%s after %v", what, most)
 		}
 		time.Sleep(pause)
 	}
 }
 
-// all reads every message that a topic has, from its beginning.
-func (v *server) all(topic string) ([]client.Message, error) {
+// readAll reads every message of a topic from the beginning.
+func (v *server) readAll(topic string) ([]client.Message, error) {
 	reader, err := v.raw.CreateReader(client.ReaderOptions{Topic: topic, StartMessageID: client.EarliestMessageID()})
 	if err != nil {
 		return nil, err

@@ -16,9 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// With package inbox a message of Pulsar has its effect in a database once: one that was published twice under one id, and one that
-// has no id of its publisher's and is retried by a copy.
-func TestAMessageHasOneEffect(t *testing.T) {
+// With package inbox, each message changes the database once. The test covers messages that are
+// published twice with one ID, and retried messages without a publisher's ID.
+func TestInbox_AppliesEachMessageOnce(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	b := v.broker()
@@ -57,7 +57,7 @@ func TestAMessageHasOneEffect(t *testing.T) {
 		require.NoError(t, db.SQL().QueryRowContext(t.Context(), "SELECT count("+of+") FROM effects").Scan(&found))
 		return found
 	}
-	await(t, "not all messages have had their effect, and not all copies come", func() bool { return count("*") >= 2*n && len(skipped) == n })
+	await(t, "not every message was applied, or not every duplicate was skipped", func() bool { return count("*") >= 2*n && len(skipped) == n })
 	assert.Equal(t, 2*n, count("*"))
 	assert.Equal(t, 2*n, count("DISTINCT body"))
 }

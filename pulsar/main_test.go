@@ -26,12 +26,11 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// leakOfChunks is what the client library leaves behind and we cannot help: a
-// goroutine for each message in chunks, until Subscription.ChunkWait has passed,
-// whatever became of the message and of the consumer.
+// leakOfChunks is a goroutine that the client library starts for each chunked message. It runs
+// until Subscription.ChunkWait has passed, even if the consumer is closed, and cannot be stopped.
 const leakOfChunks = "github.com/apache/pulsar-client-go/pulsar.(*chunkedMsgCtxMap).discardChunkIfExpire"
 
-// leaks are those that a test has said it causes.
+// leaks lists the goroutine leaks that tests have declared with expectLeak.
 type leaks struct {
 	mu  sync.Mutex // guards all
 	all []goleak.Option
@@ -39,7 +38,7 @@ type leaks struct {
 
 var known leaks
 
-// expectLeak says that the test leaves goroutines with that function behind.
+// expectLeak makes TestMain ignore goroutines whose top function is top.
 func expectLeak(top string) {
 	known.mu.Lock()
 	defer known.mu.Unlock()

@@ -19,9 +19,10 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// The relay of package outbox with Pulsar as its broker: one record of twenty that is refused is set aside with its
-// reason, and the others arrive once, or twice if the refusal cost their producer.
-func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
+// An outbox relay publishes twenty records to Pulsar, which rejects one. That record is
+// dead-lettered with the reason. The others arrive once, or twice if the rejection closed their
+// producer.
+func TestOutbox_RejectedRecordDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(true, true)
@@ -37,8 +38,8 @@ func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
 	})
 	b := v.broker()
 	for name, c := range map[string]struct {
-		spoil  func(m *settle.Message)
-		reason string
+		breakIt func(m *settle.Message)
+		reason  string
 	}{
 		"too large":          {func(m *settle.Message) { m.Body = make([]byte, 5000) }, "maxMessageSize"},
 		"a terminated topic": {func(m *settle.Message) { m.To = terminated }, "terminated"},
@@ -55,15 +56,15 @@ func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
 			db, err := sqlite.Open(filepath.Join(t.TempDir(), "outbox.db"), sqlite.Options{Poll: 50 * time.Millisecond})
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.Close()) })
-			said := new(logLines)
-			box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.NewTextHandler(said, nil))})
+			logged := new(logLines)
+			box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.NewTextHandler(logged, nil))})
 			require.NoError(t, box.CreateTable(t.Context()))
 			names := numbered(20)
 			record := make([]settle.Message, len(names))
 			for i, name := range names {
 				record[i] = settle.Message{To: good, Body: []byte(name)}
 			}
-			c.spoil(&record[9])
+			c.breakIt(&record[9])
 			tx, err := db.SQL().BeginTx(t.Context(), nil)
 			require.NoError(t, err)
 			require.NoError(t, box.Record(t.Context(), sqlite.Tx(tx), record...))
@@ -74,12 +75,12 @@ func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
 			go func() { relayed <- (&outbox.Relay{Box: box, Publisher: &Publisher{Broker: b}}).Run(ctx) }()
 			defer func() { cancel(); assert.NoError(t, receive(t, relayed)) }()
 			want := outbox.Counts{Waiting: 19, SetAside: 1}
-			await(t, "not one record is set aside, and no other", func() bool {
+			await(t, "the relay did not set aside exactly one record", func() bool {
 				counts, err := box.Count(t.Context())
 				return err == nil && counts == want
 			})
 			others := slices.Delete(names, 9, 10)
-			await(t, "others are lost", func() bool { return got.ackedOf(others) == len(others) })
+			await(t, "the other records did not arrive", func() bool { return got.ackedOf(others) == len(others) })
 			for _, name := range others {
 				assert.LessOrEqual(t, len(got.attemptsOf(name)), 2, name)
 			}
@@ -87,7 +88,7 @@ func TestOneRecordOfAnOutboxIsRefused(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, aside, 1)
 			assert.Contains(t, aside[0].Reason, c.reason)
-			assert.Zero(t, said.count("is away"))
+			assert.Zero(t, logged.count("is away"))
 		})
 	}
 }

@@ -44,7 +44,7 @@ func TestPublisher_HeadersArriveOrAreRejected(t *testing.T) {
 		default:
 			valid = true
 		}
-		err := publishers[rapid.IntRange(0, 1).Draw(r, "publisher")].Publish(soon(t), settle.Message{Headers: sent})
+		err := publishers[rapid.IntRange(0, 1).Draw(r, "publisher")].Publish(testContext(t), settle.Message{Headers: sent})
 		if !valid {
 			require.True(r, settle.IsPermanent(err), "%v", err)
 			return
@@ -80,7 +80,7 @@ func TestPublisher_EmptyMessageIsDelivered(t *testing.T) {
 	} {
 		p.Broker = b
 		p.Topic = topic
-		require.NoError(t, p.Publish(soon(t), settle.Message{}, settle.Message{Body: []byte{}}, settle.Message{Body: []byte{}, Delay: 1}))
+		require.NoError(t, p.Publish(testContext(t), settle.Message{}, settle.Message{Body: []byte{}}, settle.Message{Body: []byte{}, Delay: 1}))
 		for _, d := range take(t, c, 3) {
 			assert.Empty(t, d.Body)
 			require.NoError(t, settleAs(c, d, settle.ActionAck))
@@ -90,13 +90,13 @@ func TestPublisher_EmptyMessageIsDelivered(t *testing.T) {
 
 func TestPublisher_CarriesContentEncodingAndReplyTo(t *testing.T) {
 	t.Parallel()
-	g := newGraveyard(t, 0)
+	g := newDeadFixture(t, 0)
 	m := settle.Message{Body: []byte("m"), ContentEncoding: "gzip", ReplyTo: "replies"}
-	require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic}).Publish(soon(t), m))
+	require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic}).Publish(testContext(t), m))
 	g.serve(g.source, settle.DeadLetter(errFault), []string{"m"})
 	letter := g.list(deadletter.Query{})[0].Message
 	assert.Equal(t, []string{"gzip", "replies"}, []string{letter.ContentEncoding, letter.ReplyTo})
-	require.Equal(t, 1, g.sendBack(deadletter.Filter{}))
+	require.Equal(t, 1, g.redrive(deadletter.Filter{}))
 	d := take(t, open(t, g.source, newJournal()), 1)[0]
 	assert.Equal(t, []string{"gzip", "replies"}, []string{d.ContentEncoding, d.ReplyTo})
 	assert.NotContains(t, d.Headers, settle.HeaderContentEncoding)
@@ -107,13 +107,13 @@ func TestPublisher_CarriesContentEncodingAndReplyTo(t *testing.T) {
 func TestPublisher_UsesLimitOfBrokerBehindProxy(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	url := front{to: v, limit: 1 << 20}.listen(t)
+	url := mockProxy{to: v, limit: 1 << 20}.listen(t)
 	b := v.broker(func(c *Config) { c.URL = url })
 	p := &Publisher{Broker: b, Topic: v.topic(0, subscriptionName), Batch: 10}
 	publish(t, p, "first")
-	require.NoError(t, b.reached(soon(t))) // the most recent handshake is with the proxy
-	require.NoError(t, p.Publish(soon(t), settle.Message{Body: make([]byte, 2<<20)}))
-	err := p.Publish(soon(t), settle.Message{Body: make([]byte, 6<<20)})
+	require.NoError(t, b.reachError(testContext(t))) // the most recent handshake is with the proxy
+	require.NoError(t, p.Publish(testContext(t), settle.Message{Body: make([]byte, 2<<20)}))
+	err := p.Publish(testContext(t), settle.Message{Body: make([]byte, 6<<20)})
 	assert.True(t, settle.IsPermanent(err))
 	assert.ErrorContains(t, err, fmt.Sprint(5<<20))
 }

@@ -24,28 +24,29 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// limit sets a topic's largest message, in bytes.
-func (v *server) limit(topic string, most int) {
+// setMaxMessageSize sets a topic's message size limit in bytes, and waits until the broker reports
+// it.
+func (v *server) setMaxMessageSize(topic string, most int) {
 	v.do(http.MethodPost, path(topic)+"/maxMessageSize", most)
-	await(v.t, "the limit does not come", func() bool {
+	await(v.t, "the size limit did not take effect", func() bool {
 		answer, err := v.call(http.MethodGet, path(topic)+"/maxMessageSize", nil)
 		return err == nil && string(answer) == fmt.Sprint(most)
 	})
 }
 
-// A message that the topic's own policy refuses is said so, and keeps no other
-// from being published, now or later.
-func TestTopicRefusesOneMessage(t *testing.T) {
+// A message over the topic's size limit fails permanently. Other messages of the same call and of
+// later calls are published.
+func TestPublish_TopicRejectsOneMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
-	v.limit(topic, 1000)
+	v.setMaxMessageSize(topic, 1000)
 	for name, batch := range map[string]int{"alone": 0, "batches": 2} {
 		t.Run(name, func(t *testing.T) {
 			p := inBatches(v.in(t).broker(), topic, batch)
 			large := settle.Message{Body: []byte(strings.Repeat("x", 5000))}
 			small := settle.Message{Body: []byte("small")}
-			for i, err := range settle.PublishErrors(p.Publish(soon(t), small, small, large, small, small), 5) {
+			for i, err := range settle.PublishErrors(p.Publish(testContext(t), small, small, large, small, small), 5) {
 				if i == 2 {
 					assert.True(t, settle.IsPermanent(err), err)
 					assert.ErrorContains(t, err, "message size")
@@ -53,44 +54,44 @@ func TestTopicRefusesOneMessage(t *testing.T) {
 					assert.NoError(t, err, i)
 				}
 			}
-			assert.NoError(t, p.Publish(soon(t), small))
+			assert.NoError(t, p.Publish(testContext(t), small))
 		})
 	}
 }
 
-// On a topic in partitions the partition that refused it goes on too, while others
-// are written to all the time.
-func TestPartitionRefusesOneMessage(t *testing.T) {
+// One partition rejects an oversized message while all are being written to. Every partition
+// accepts later messages.
+func TestPublish_PartitionRejectsOneMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, "")
-	v.limit(topic, 1000)
+	v.setMaxMessageSize(topic, 1000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	keys := []string{"a", "b", "c", "d"}
-	ctx, cancel := context.WithCancel(soon(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	var publishing sync.WaitGroup
 	publishing.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			_ = p.Publish(ctx, settle.Message{Key: keys[i%len(keys)], Body: []byte("small")})
 		}
 	})
-	err := p.Publish(soon(t), settle.Message{Key: "b", Body: []byte(strings.Repeat("x", 5000))})
+	err := p.Publish(testContext(t), settle.Message{Key: "b", Body: []byte(strings.Repeat("x", 5000))})
 	assert.True(t, settle.IsPermanent(err), err)
 	for _, key := range keys {
-		assert.NoError(t, p.Publish(soon(t), settle.Message{Key: key, Body: []byte("later")}), key)
+		assert.NoError(t, p.Publish(testContext(t), settle.Message{Key: key, Body: []byte("later")}), key)
 	}
 	cancel()
 	publishing.Wait()
 }
 
-// A dead letter that the topic's own policy refuses stays unsettled and is told, and
-// the others are written.
-func TestTopicRefusesOneDeadLetter(t *testing.T) {
+// A dead letter over the topic's size limit stays unsettled and is reported. The other dead letters
+// are written.
+func TestDeadLetterTopic_RejectsOneMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	dead := v.topic(0, subscriptionName)
-	v.limit(dead, 2000)
+	v.setMaxMessageSize(dead, 2000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	large := strings.Repeat("x", 5000)
 	all := numbered(40)
@@ -107,7 +108,7 @@ func TestTopicRefusesOneDeadLetter(t *testing.T) {
 		}
 		return true
 	})
-	await(t, "nobody was told of the one that was refused", func() bool { return len(j.noticesOf(settle.NoticeRefused)) > 0 })
+	await(t, "the rejected dead letter was not reported", func() bool { return len(j.noticesOf(settle.NoticeRefused)) > 0 })
 	var why *settle.RefusedError
 	require.ErrorAs(t, j.noticesOf(settle.NoticeRefused)[0].Err, &why)
 	assert.Contains(t, why.Reason, "maxMessageSize")
@@ -116,14 +117,14 @@ func TestTopicRefusesOneDeadLetter(t *testing.T) {
 	assert.Zero(t, j.settlements(large))
 }
 
-// Many dead letters that their topic refuses, each by itself, keep neither the acknowledgements of others waiting nor the dead
-// letters that it takes.
-func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
+// Many oversized dead letters are rejected one by one. They delay neither the acks of other
+// messages nor the dead letters that fit.
+func TestDeadLetterTopic_ManyRejectionsBlockNothing(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	dead := v.topic(0, subscriptionName)
-	v.limit(dead, 2000)
+	v.setMaxMessageSize(dead, 2000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -151,17 +152,18 @@ func TestManyRefusedDeadLettersHoldUpNothing(t *testing.T) {
 		}
 		return true
 	})
-	assert.Zero(t, j.noticed(settle.NoticeLost))
+	assert.Zero(t, j.noticeCount(settle.NoticeLost))
 	r.stop()
 }
 
-// A message whose dead letter is refused is with no handler: AckTimeout does not take it away, and its handler does not run again.
-func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
+// A message is parked because its dead letter was rejected. AckTimeout does not apply to it, and
+// its handler does not run again.
+func TestAckTimeout_IgnoresParkedMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	dead := v.topic(0, subscriptionName)
-	v.limit(dead, 1000)
+	v.setMaxMessageSize(dead, 1000)
 	large := strings.Repeat("x", 5000)
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	publish(t, p, large)
@@ -176,9 +178,9 @@ func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
 		}
 		return settle.Ack()
 	}, settle.Options{MaxAttempts: 3, DeadLetter: dead})
-	await(t, "it is not refused", func() bool { return j.noticed(settle.NoticeRefused) > 0 })
+	await(t, "the dead letter was not rejected", func() bool { return j.noticeCount(settle.NoticeRefused) > 0 })
 	publish(t, p, "hangs")
-	await(t, "a later message is not taken away", func() bool { return j.ackedOf([]string{"hangs"}) == 1 })
+	await(t, "the hanging message did not time out and succeed on its retry", func() bool { return j.ackedOf([]string{"hangs"}) == 1 })
 	assert.Equal(t, []int{1}, j.attemptsOf(large))
 	for _, n := range j.noticesOf(settle.NoticeLeaseLost) {
 		assert.Equal(t, "hangs", string(n.Delivery.Body))
@@ -186,9 +188,9 @@ func TestAParkedMessageOutlivesAckTimeout(t *testing.T) {
 	r.stop()
 }
 
-// A message that is sent alone is refused by an answer about itself: what is refused elsewhere meanwhile says nothing of
-// it, however long its own answer takes.
-func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
+// A message is confirmed slowly while the broker rejects other producers' messages. Those
+// rejections must not be attributed to it.
+func TestSender_SlowMessageIsNotTakenAsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		b.ctx, b.cancel = context.WithCancel(t.Context())
@@ -210,8 +212,9 @@ func TestASlowMessageIsNotTakenForARefusedOne(t *testing.T) {
 	})
 }
 
-// The library is never handed more than it has room for: who waits there may block its connection.
-func TestNobodyWaitsInTheLibrary(t *testing.T) {
+// The sender never passes the client library more than MaxPendingMessages, because a send that
+// waits inside the library can block its connection.
+func TestSender_NeverExceedsWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true, MaxPendingMessages: 10})
@@ -241,11 +244,11 @@ func TestNobodyWaitsInTheLibrary(t *testing.T) {
 	})
 }
 
-// slowProducer confirms what it is sent after a time.
+// slowProducer confirms each message after a delay.
 type slowProducer struct {
 	client.Producer
 	after       time.Duration
-	under, most *atomic.Int32 // what it has not confirmed; nil: nobody asks
+	under, most *atomic.Int32 // current and peak number of unconfirmed messages; nil disables counting
 }
 
 func (p slowProducer) SendAsync(_ context.Context, m *client.ProducerMessage, done func(client.MessageID, *client.ProducerMessage, error)) {

@@ -20,14 +20,14 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// soon is a context for what must not take long.
-func soon(t testing.TB) context.Context {
+// testContext returns a context with a generous timeout. It is cancelled when the test ends.
+func testContext(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), services.Patience(time.Minute))
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func TestPublishCarriesEverything(t *testing.T) {
+func TestPublish_CarriesEveryField(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
@@ -38,7 +38,7 @@ func TestPublishCarriesEverything(t *testing.T) {
 			elsewhere := v.topic(0, "")
 			p := &Publisher{Broker: v.broker(), Topic: topic, Batch: batch}
 			event := time.UnixMilli(1_600_000_000_000)
-			require.NoError(t, p.Send(soon(t),
+			require.NoError(t, p.Send(testContext(t),
 				Message{Message: settle.Message{
 					ID: "one", Key: "k", Body: []byte("first"), Headers: settle.Headers{"tenant": "a", "n": 3, "raw": []byte("b")},
 				}, OrderingKey: "o", EventTime: event},
@@ -46,7 +46,7 @@ func TestPublishCarriesEverything(t *testing.T) {
 				Message{Message: settle.Message{}},
 				Message{Message: settle.Message{To: elsewhere, Body: []byte("third")}},
 			))
-			got, err := v.all(topic)
+			got, err := v.readAll(topic)
 			require.NoError(t, err)
 			require.Len(t, got, 3)
 			assert.Equal(t, "first", string(got[0].Payload()))
@@ -57,7 +57,7 @@ func TestPublishCarriesEverything(t *testing.T) {
 			assert.Equal(t, "second", string(got[1].Payload()))
 			assert.Empty(t, got[1].Properties())
 			assert.Empty(t, got[2].Payload(), "an empty body arrives")
-			got, err = v.all(elsewhere)
+			got, err = v.readAll(elsewhere)
 			require.NoError(t, err)
 			require.Len(t, got, 1)
 			assert.Equal(t, "third", string(got[0].Payload()))
@@ -65,8 +65,9 @@ func TestPublishCarriesEverything(t *testing.T) {
 	}
 }
 
-// A delayed message comes when it is due and not before, to Shared; in steps of the broker's tick.
-func TestPublishDelayed(t *testing.T) {
+// A Shared subscription receives a delayed message no earlier than its due time. The broker's tick
+// can make it late.
+func TestPublish_DelayedMessageIsNotEarly(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -76,13 +77,13 @@ func TestPublishDelayed(t *testing.T) {
 	p := &Publisher{Broker: b, Topic: topic, Batch: 10}
 	start := time.Now()
 	at := start.Add(2 * time.Second)
-	require.NoError(t, p.Send(soon(t),
+	require.NoError(t, p.Send(testContext(t),
 		Message{Message: settle.Message{Body: []byte("after"), Delay: 2 * time.Second}},
 		Message{Message: settle.Message{Body: []byte("at")}, DeliverAt: at},
 		Message{Message: settle.Message{Body: []byte("now")}},
 	))
 	all := []string{"after", "at", "now"}
-	await(t, "not every message came", func() bool { return j.ackedOf(all) == len(all) })
+	await(t, "not every message was delivered", func() bool { return j.ackedOf(all) == len(all) })
 	r.stop()
 	for _, name := range all[:2] {
 		came := j.timesOf(name)[0]
@@ -92,15 +93,14 @@ func TestPublishDelayed(t *testing.T) {
 	assert.True(t, j.timesOf("now")[0].Before(j.timesOf("at")[0]))
 }
 
-// Each message that cannot be carried is named, with an error that will come
-// again; the others are published.
-func TestPublishNamesWhatFailed(t *testing.T) {
+// PublishError lists each unpublishable message with a permanent error. The others are published.
+func TestPublish_ReportsEachFailedMessage(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
 	p := &Publisher{Broker: v.broker(), Topic: topic}
 	large := strings.Repeat("x", 6<<20)
-	err := p.Publish(soon(t),
+	err := p.Publish(testContext(t),
 		settle.Message{Body: []byte("first")},
 		settle.Message{Body: []byte(large)},
 		settle.Message{Body: []byte("second")},
@@ -116,13 +116,12 @@ func TestPublishNamesWhatFailed(t *testing.T) {
 		assert.True(t, settle.IsPermanent(failed.Err), failed.Err)
 	}
 	assert.Equal(t, []int{1, 3, 4}, at)
-	got, err := v.all(topic)
+	got, err := v.readAll(topic)
 	require.NoError(t, err)
 	assert.Len(t, got, 3)
 }
 
-// Errors tell what may pass from what will not.
-func TestPublishErrors(t *testing.T) {
+func TestPublish_DistinguishesPermanentErrors(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 
@@ -133,10 +132,10 @@ func TestPublishErrors(t *testing.T) {
 		v.do(http.MethodPost, path(topic)+"/terminate", nil)
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
-		// The library does not tell the first; it does the next at the latest.
+		// The client library hides the cause from the first publish. A later one reports it.
 		err := p.Publish(ctx, settle.Message{Body: []byte("first")})
 		require.Error(t, err)
-		await(t, "it is not said that the topic is terminated", func() bool {
+		await(t, "the terminated topic did not cause a permanent error", func() bool {
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
 			err := p.Publish(ctx, settle.Message{Body: []byte("next")})
@@ -146,16 +145,16 @@ func TestPublishErrors(t *testing.T) {
 	t.Run("no rights", func(t *testing.T) {
 		topic := v.in(t).topic(0, "")
 		b := v.in(t).broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })
-		err := (&Publisher{Broker: b, Topic: topic}).Publish(soon(t), settle.Message{})
+		err := (&Publisher{Broker: b, Topic: topic}).Publish(testContext(t), settle.Message{})
 		assert.True(t, settle.IsPermanent(err))
 		assert.ErrorContains(t, err, `grant the role "produce" on the topic`)
 	})
 	t.Run("a wrong token", func(t *testing.T) {
 		b := v.in(t).broker(func(c *Config) { c.Token = "wrong" })
-		err := (&Publisher{Broker: b, Topic: "t"}).Publish(soon(t), settle.Message{})
+		err := (&Publisher{Broker: b, Topic: "t"}).Publish(testContext(t), settle.Message{})
 		var config *settle.ConfigError
 		require.ErrorAs(t, err, &config)
-		assert.False(t, settle.IsPermanent(err), "no message is at fault")
+		assert.False(t, settle.IsPermanent(err), "the message did not cause the error")
 	})
 	t.Run("a quota that is used up", func(t *testing.T) {
 		namespace := "public/" + newName()
@@ -172,7 +171,7 @@ func TestPublishErrors(t *testing.T) {
 			publish(t, p, strings.Repeat("x", 100_000))
 		}
 		v.do(http.MethodPost, "namespaces/"+namespace+"/backlogQuota", map[string]any{"limitSize": 1000, "policy": "producer_exception"})
-		v.unload(topic) // new producers are checked at once, old ones once a minute
+		v.unload(topic) // the broker checks new producers immediately, and existing ones once a minute
 		var err error
 		await(t, "the quota does not block", func() bool {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -185,7 +184,7 @@ func TestPublishErrors(t *testing.T) {
 	t.Run("nobody there", func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 		defer cancel()
-		err := (&Publisher{Broker: brokerAt(t, nil, unused(t)), Topic: "t"}).Publish(ctx, settle.Message{})
+		err := (&Publisher{Broker: brokerAt(t, nil, unusedAddress(t)), Topic: "t"}).Publish(ctx, settle.Message{})
 		require.Error(t, err)
 		assert.False(t, settle.IsPermanent(err))
 	})
@@ -193,15 +192,15 @@ func TestPublishErrors(t *testing.T) {
 		b := v.in(t).broker()
 		p := &Publisher{Broker: b, Topic: v.in(t).topic(0, "")}
 		publish(t, p, "before")
-		require.NoError(t, b.Close(soon(t)))
+		require.NoError(t, b.Close(testContext(t)))
 		var config *settle.ConfigError
-		assert.ErrorAs(t, p.Publish(soon(t), settle.Message{}), &config)
+		assert.ErrorAs(t, p.Publish(testContext(t), settle.Message{}), &config)
 	})
 }
 
-// A broken connection costs a publisher nothing but time: every message
-// arrives, some perhaps twice.
-func TestPublishOverABreak(t *testing.T) {
+// The connection is cut during Publish. The call succeeds and every message arrives, some possibly
+// twice.
+func TestPublish_SurvivesConnectionCut(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -209,7 +208,7 @@ func TestPublishOverABreak(t *testing.T) {
 	p := &Publisher{Broker: b, Topic: topic}
 	all := numbered(300)
 	publish(t, p, all[0])
-	line.Delay(30 * time.Millisecond) // so that the broker has what is not confirmed when it breaks
+	line.Delay(30 * time.Millisecond) // so that the broker has unconfirmed messages at the cut
 	for part := range 3 {
 		now, err := v.stats(topic, 0)
 		require.NoError(t, err)
@@ -220,7 +219,7 @@ func TestPublishOverABreak(t *testing.T) {
 			for _, name := range all[100*part : 100*part+100] {
 				msgs = append(msgs, settle.Message{Body: []byte(name)})
 			}
-			done <- p.Publish(soon(t), msgs...)
+			done <- p.Publish(testContext(t), msgs...)
 		}()
 		await(t, "nothing arrived", func() bool {
 			s, err := v.stats(topic, 0)
@@ -229,7 +228,7 @@ func TestPublishOverABreak(t *testing.T) {
 		line.Sever()
 		require.NoError(t, receive(t, done))
 	}
-	got, err := v.all(topic)
+	got, err := v.readAll(topic)
 	require.NoError(t, err)
 	seen := make(map[string]bool)
 	for _, m := range got {
@@ -239,9 +238,9 @@ func TestPublishOverABreak(t *testing.T) {
 	t.Logf("%d messages arrived %d times", len(seen), len(got))
 }
 
-// What is not confirmed by the deadline is said so, promptly, and bounded: a
-// publisher does not take in more than its window.
-func TestPublishOnAMuteNetwork(t *testing.T) {
+// The network drops all traffic. Publish fails at its deadline with retryable errors, and sends no
+// more messages than Window allows.
+func TestPublish_TimesOutOnUnresponsiveNetwork(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -263,14 +262,14 @@ func TestPublishOnAMuteNetwork(t *testing.T) {
 	}
 	line.Restore()
 	publish(t, p, "last")
-	got, err := v.all(topic)
+	got, err := v.readAll(topic)
 	require.NoError(t, err)
 	assert.LessOrEqual(t, len(got), 12, "the first, the window and the last")
 }
 
-// An answer that has come is an answer, also when the time is over: a copy that
-// failed would otherwise be kept as one that is under way.
-func TestAnswerComesBeforeTheDeadline(t *testing.T) {
+// wait returns a finished result even if the context has ended. Otherwise a failed copy would be
+// treated as still in flight.
+func TestSendResult_PrefersResultOverDeadline(t *testing.T) {
 	c := &sendResult{done: make(chan struct{})}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -281,9 +280,9 @@ func TestAnswerComesBeforeTheDeadline(t *testing.T) {
 	}
 }
 
-// What a producer has not confirmed when it is given up is answered at once,
-// though closing it waits for a broker that says nothing.
-func TestGivenUpSendsAreAnsweredAtOnce(t *testing.T) {
+// Discarding a producer fails its pending sends immediately, although closing it blocks on an
+// unresponsive broker.
+func TestSender_DiscardFailsPendingSends(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -292,24 +291,24 @@ func TestGivenUpSendsAreAnsweredAtOnce(t *testing.T) {
 		c.KeepAlive = time.Minute
 	})
 	s := b.copySender(topic)
-	_, err := s.ready(soon(t))
+	_, err := s.ready(testContext(t))
 	require.NoError(t, err)
 	line.Blackhole()
-	sent := s.send(soon(t), []*client.ProducerMessage{{Payload: []byte("m")}})
+	sent := s.send(testContext(t), []*client.ProducerMessage{{Payload: []byte("m")}})
 	s.discard(sent.producer)
 	select {
 	case <-sent.done:
 		_, err := sent.answer(0)
 		assert.ErrorIs(t, err, errUnsent)
 	case <-time.After(20 * time.Second):
-		assert.Fail(t, "it has no answer")
+		assert.Fail(t, "the pending send did not fail")
 	}
 	line.Restore()
 }
 
-// Keys pick the partition, so that the messages of one key stay in order: the
-// same partition as the client library by itself would.
-func TestPublishByKey(t *testing.T) {
+// Messages with the same key go to one partition, in order. It is the partition that the client
+// library's default router picks.
+func TestPublish_RoutesByKey(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range map[string]int{"alone": 0, "batches": 10} {
@@ -328,18 +327,18 @@ func TestPublishByKey(t *testing.T) {
 				if i%4 == 0 {
 					ordering = "a longer key " + key
 				}
-				_, err := producer.Send(soon(t), &client.ProducerMessage{Key: key, OrderingKey: ordering, Payload: []byte("0")})
+				_, err := producer.Send(testContext(t), &client.ProducerMessage{Key: key, OrderingKey: ordering, Payload: []byte("0")})
 				require.NoError(t, err)
 				msgs = append(msgs, Message{Message: settle.Message{Key: key, Body: []byte(name)}, OrderingKey: ordering})
 			}
-			require.NoError(t, p.Send(soon(t), msgs...))
+			require.NoError(t, p.Send(testContext(t), msgs...))
 			reader, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: subscriptionName, Type: client.Exclusive})
 			require.NoError(t, err)
 			defer reader.Close()
 			last := make(map[string]string)
 			at := make(map[string]string)
 			for range 2 * len(msgs) {
-				m, err := reader.Receive(soon(t))
+				m, err := reader.Receive(testContext(t))
 				require.NoError(t, err)
 				key := cmp.Or(m.OrderingKey(), m.Key())
 				if name := string(m.Payload()); name != "0" {
@@ -355,8 +354,8 @@ func TestPublishByKey(t *testing.T) {
 	}
 }
 
-// Messages without a key go to every partition in turn, whoever publishes them.
-func TestPublishInTurn(t *testing.T) {
+// Messages without a key are spread evenly over the partitions, also by concurrent callers.
+func TestPublish_RoundRobinWithoutKey(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, subscriptionName)
@@ -364,18 +363,19 @@ func TestPublishInTurn(t *testing.T) {
 	publish(t, p, "0", "1", "2", "3")
 	var publishing sync.WaitGroup
 	for range 8 {
-		publishing.Go(func() { assert.NoError(t, p.Publish(soon(t), make([]settle.Message, 8)...)) })
+		publishing.Go(func() { assert.NoError(t, p.Publish(testContext(t), make([]settle.Message, 8)...)) })
 	}
 	publishing.Wait()
 	for part := range 4 {
-		got, err := v.all(fmt.Sprintf("%s-partition-%d", topic, part))
+		got, err := v.readAll(fmt.Sprintf("%s-partition-%d", topic, part))
 		require.NoError(t, err)
 		assert.Len(t, got, 17, part)
 	}
 }
 
-// What a middleware of the broker makes of a message is published, with what only Pulsar has.
-func TestPublishMiddleware(t *testing.T) {
+// A header that a middleware adds is published, and Pulsar's own fields such as OrderingKey are
+// kept.
+func TestPublish_AppliesMiddleware(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar).in(t)
 	topic := v.topic(0, "")
@@ -383,9 +383,9 @@ func TestPublishMiddleware(t *testing.T) {
 	var log publishlog.Log
 	b.config.Middleware = log.Middleware()
 	p := &Publisher{Broker: b, Topic: topic}
-	require.NoError(t, p.Send(soon(t), Message{OrderingKey: "o"}))
-	require.NoError(t, p.Publish(soon(t), settle.Message{Key: "k"}))
-	got, err := v.all(topic)
+	require.NoError(t, p.Send(testContext(t), Message{OrderingKey: "o"}))
+	require.NoError(t, p.Publish(testContext(t), settle.Message{Key: "k"}))
+	got, err := v.readAll(topic)
 	require.NoError(t, err)
 	require.Len(t, got, 2)
 	assert.Equal(t, "o", got[0].OrderingKey())

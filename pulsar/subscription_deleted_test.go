@@ -19,9 +19,9 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// A topic that is deleted by force under its consumer: that is said, once, and that what was in it is gone. It is
-// made again, and work goes on.
-func TestADeletedTopicIsSaid(t *testing.T) {
+// A topic is force-deleted while it is consumed. The source warns that its messages are gone, and
+// consumption resumes on the recreated topic.
+func TestDeletedTopic_IsReported(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		service    services.Service
@@ -38,29 +38,30 @@ func TestADeletedTopicIsSaid(t *testing.T) {
 			j := newJournal()
 			r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 			publish(t, &Publisher{Broker: b, Topic: topic}, "before")
-			await(t, "it is not handled", func() bool { return j.ackedOf([]string{"before"}) == 1 })
-			opened := j.noticed(settle.NoticeOpened)
+			await(t, "the message was not handled", func() bool { return j.ackedOf([]string{"before"}) == 1 })
+			opened := j.noticeCount(settle.NoticeOpened)
 			v.remove(topic, partitions)
-			await(t, "it does not go on", func() bool { return j.noticed(settle.NoticeOpened) > opened })
+			await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > opened })
 			publish(t, &Publisher{Broker: b, Topic: topic}, "after")
-			await(t, "work does not go on", func() bool { return j.ackedOf([]string{"after"}) == 1 })
+			await(t, "consumption did not resume", func() bool { return j.ackedOf([]string{"after"}) == 1 })
 			r.stop()
-			said := 0
+			warnings := 0
 			for _, n := range j.noticesOf(settle.NoticeWeakened) {
 				if strings.Contains(n.Err.Error(), "was deleted") {
-					said++
+					warnings++
 				}
 			}
-			assert.Positive(t, said)
-			if partitions == 0 { // they go one by one, and a session may open on what is left
-				assert.Equal(t, 1, said)
+			assert.Positive(t, warnings)
+			if partitions == 0 { // partitions are deleted one by one, so a session may reopen and warn in between
+				assert.Equal(t, 1, warnings)
 			}
 		})
 	}
 }
 
-// While it deletes a topic the broker is not ready for it. That moment is too short to be met at will, so its answers stand here as 3.0.2 gave them.
-func TestALookAtATopicWaitsUntilTheBrokerIsReady(t *testing.T) {
+// The broker responds with ServiceNotReady while it deletes a topic. That moment is too short to
+// reproduce, so the test replays the responses of Pulsar 3.0.2.
+func TestWhenReady_RetriesWhileBrokerIsNotReady(t *testing.T) {
 	notReady := &wire.ServerError{Code: wire.ServiceNotReady, Message: "Topic is temporarily unavailable"}
 	gone := &wire.ServerError{Code: wire.TopicNotFound, Message: "Topic does not exist"}
 	last := func(answers ...error) error {
@@ -74,19 +75,20 @@ func TestALookAtATopicWaitsUntilTheBrokerIsReady(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		assert.Equal(t, gone, last(notReady, notReady, gone, nil))
-		assert.Equal(t, io.EOF, last(io.EOF, nil), "a broker that is gone is waited for by who opens")
-		assert.Equal(t, notReady, last(notReady), "a look keeps no session from opening for ever")
+		assert.Equal(t, io.EOF, last(io.EOF, nil), "a connection error is returned, because Open retries it")
+		assert.Equal(t, notReady, last(notReady), "the retries end at the timeout")
 	})
 }
 
-// A subscription that is deleted under its consumer is made anew, and that is said, with where it begins.
-func TestADeletedSubscriptionIsSaid(t *testing.T) {
+// A subscription is deleted while it is consumed. It is recreated, and a warning says where it
+// starts.
+func TestDeletedSubscription_IsReported(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		service    services.Service
 		partitions int
 		fromNow    bool
-		says       string
+		wantText   string
 	}{
 		"one":                   {services.Pulsar, 0, false, "the oldest message"},
 		"in partitions":         {services.Pulsar, 2, true, "from now on"},
@@ -100,31 +102,31 @@ func TestADeletedSubscriptionIsSaid(t *testing.T) {
 			b := v.broker()
 			j := newJournal()
 			r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, FromNow: c.fromNow}, ack, settle.Options{})
-			opened := j.noticed(settle.NoticeOpened)
+			opened := j.noticeCount(settle.NoticeOpened)
 			parts, err := v.raw.TopicPartitions(topic)
 			require.NoError(t, err)
 			for _, part := range parts {
 				v.do(http.MethodDelete, path(part)+"/subscription/"+subscriptionName+"?force=true", nil)
 			}
-			await(t, "it does not go on", func() bool { return j.noticed(settle.NoticeOpened) > opened })
+			await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > opened })
 			// The session can reopen between two deletions. With FromNow, a partition then skips messages
 			// until the session has reopened again.
-			await(t, "work does not go on", func() bool {
+			await(t, "consumption did not resume", func() bool {
 				publish(t, &Publisher{Broker: b, Topic: topic}, "after")
 				return j.ackedOf([]string{"after"}) == 1
 			})
 			r.stop()
-			said := j.noticesOf(settle.NoticeWeakened)
-			require.NotEmpty(t, said)
-			assert.LessOrEqual(t, len(said), len(parts))
-			assert.ErrorContains(t, said[0].Err, c.says)
+			warnings := j.noticesOf(settle.NoticeWeakened)
+			require.NotEmpty(t, warnings)
+			assert.LessOrEqual(t, len(warnings), len(parts))
+			assert.ErrorContains(t, warnings[0].Err, c.wantText)
 		})
 	}
 }
 
-// The subscription that keeps the dead letters has no consumer, and the broker, or somebody, may delete it. It is made again, and
-// that is told.
-func TestDeadLettersAreKeptAgain(t *testing.T) {
+// The dead-letter subscription has no consumer, so the broker or an operator may delete it. The
+// source recreates it and warns.
+func TestDeletedDeadLetterSubscription_IsRecreated(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -135,19 +137,19 @@ func TestDeadLettersAreKeptAgain(t *testing.T) {
 		return settle.DeadLetter(errFault)
 	}, settle.Options{MaxAttempts: 2, DeadLetter: dead})
 	v.do(http.MethodDelete, path(dead)+"/subscription/"+subscriptionName+"?force=true", nil)
-	await(t, "nobody is told", func() bool { return j.noticed(settle.NoticeWeakened) == 1 })
+	await(t, "no notice was sent", func() bool { return j.noticeCount(settle.NoticeWeakened) == 1 })
 	publish(t, &Publisher{Broker: b, Topic: topic}, "m")
-	await(t, "it does not die", func() bool { return j.settlements("m") == 1 })
+	await(t, "the message was not dead-lettered", func() bool { return j.settlements("m") == 1 })
 	r.stop()
 	v.unload(dead)
-	letters, _, err := deadletter.List(soon(t), b.DeadLetters(dead, subscriptionName), deadletter.Query{})
+	letters, _, err := deadletter.List(testContext(t), b.DeadLetters(dead, subscriptionName), deadletter.Query{})
 	require.NoError(t, err)
 	assert.Len(t, letters, 1)
 }
 
-// A topic that the broker does not make by itself: the service waits for it, says what is missing, and
-// goes on when somebody has made it.
-func TestADeletedTopicIsWaitedFor(t *testing.T) {
+// A topic is deleted where automatic creation is off. The source reports the missing topic, and
+// resumes once it is created again.
+func TestDeletedTopic_WaitsForRecreation(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
@@ -159,26 +161,25 @@ func TestADeletedTopicIsWaitedFor(t *testing.T) {
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 	v.remove(topic, 0)
 	var config *settle.ConfigError
-	await(t, "nobody is told what is missing", func() bool {
+	await(t, "the missing topic was not reported", func() bool {
 		failed := j.noticesOf(settle.NoticeFailed)
 		return len(failed) > 0 && errors.As(failed[0].Err, &config)
 	})
 	assert.Contains(t, config.Reason, "does not exist")
 	v.do(http.MethodPut, path(topic), nil)
 	publish(t, &Publisher{Broker: b, Topic: topic}, "after")
-	await(t, "work does not go on", func() bool { return j.ackedOf([]string{"after"}) == 1 })
+	await(t, "consumption did not resume", func() bool { return j.ackedOf([]string{"after"}) == 1 })
 	r.stop()
 }
 
-// A topic that is unloaded was not deleted, and nobody says so.
-func TestAnUnloadedTopicWasNotDeleted(t *testing.T) {
+func TestUnloadedTopic_IsNotReportedAsDeleted(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	j := newJournal()
 	r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 	v.unload(topic)
-	await(t, "it does not go on", func() bool { return j.noticed(settle.NoticeOpened) > 1 })
+	await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > 1 })
 	r.stop()
-	assert.Zero(t, j.noticed(settle.NoticeWeakened))
+	assert.Zero(t, j.noticeCount(settle.NoticeWeakened))
 }

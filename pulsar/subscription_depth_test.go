@@ -11,15 +11,15 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Who asks how much there is takes nothing from those who consume it.
-func TestDepthDisturbsNobody(t *testing.T) {
+// Depth is called repeatedly while handlers run. No message is redelivered and no session is lost.
+func TestDepth_DoesNotDisturbConsumers(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []Type{Shared, Failover} {
 		for _, s := range []services.Service{services.Pulsar, services.Pulsar30} {
 			t.Run(kind.String()+" "+string(s), func(t *testing.T) {
 				t.Parallel()
 				v := serverOf(t, s)
-				topic, j := v.topic(1, subscriptionName), newJournal() // of partitions Failover gives the first to the first by name
+				topic, j := v.topic(1, subscriptionName), newJournal() // on a partitioned topic, Failover activates the consumer whose name sorts first
 				source := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind, ConsumerName: "us"}
 				wait := make(chan struct{})
 				r := run(t, j, source, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
@@ -33,29 +33,29 @@ func TestDepthDisturbsNobody(t *testing.T) {
 				names := numbered(5)
 				publish(t, &Publisher{Broker: v.broker(), Topic: topic}, names...)
 				for range 10 {
-					depth, err := source.Depth(soon(t), "")
+					depth, err := source.Depth(testContext(t), "")
 					require.NoError(t, err)
 					require.Equal(t, settle.Depth{Unsettled: new(5)}, depth)
 				}
 				full, _ := fullName(topic)
 				part := full + partitionMark + "0"
-				l, err := source.Broker.join(soon(t), part, subscriptionName, kind, nil)
+				l, err := source.Broker.join(testContext(t), part, subscriptionName, kind, nil)
 				require.NoError(t, err)
 				defer l.Close()
-				if kind == Failover { // it would be another's from now on
+				if kind == Failover { // the probing consumer must not become the active one
 					require.Contains(t, v.statsText(part, 0), `"activeConsumerName":"us-`)
 				}
 				close(wait)
 				await(t, "not all were handled", func() bool { return j.ackedOf(names) == len(names) })
-				await(t, "some are left", func() bool {
-					depth, err := source.Depth(soon(t), "")
+				await(t, "the backlog did not drain", func() bool {
+					depth, err := source.Depth(testContext(t), "")
 					return assert.NoError(t, err) && depth.Ready != nil
 				})
 				r.stop()
 				for _, name := range names {
 					assert.Equal(t, 1, len(j.attemptsOf(name)), name)
 				}
-				assert.Zero(t, j.noticed(settle.NoticeLeaseLost)+j.noticed(settle.NoticeLost))
+				assert.Zero(t, j.noticeCount(settle.NoticeLeaseLost)+j.noticeCount(settle.NoticeLost))
 			})
 		}
 	}

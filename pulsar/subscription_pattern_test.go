@@ -76,23 +76,23 @@ func TestTopicPattern_FollowsTopics(t *testing.T) {
 	await(t, "the new topic is not consumed", func() bool { return j.ackedOf([]string{"a", "b"}) == 2 && j.settlements("poison") == 1 })
 	close(release)
 	await(t, "the running handler was disturbed", func() bool { return j.ackedOf([]string{"slow"}) == 1 })
-	assert.Equal(t, 1, j.noticed(settle.NoticeOpened))
-	letters, _, err := deadletter.List(soon(t), s.DeadLetters(topic("orders-dead")), deadletter.Query{})
+	assert.Equal(t, 1, j.noticeCount(settle.NoticeOpened))
+	letters, _, err := deadletter.List(testContext(t), s.DeadLetters(topic("orders-dead")), deadletter.Query{})
 	require.NoError(t, err)
 	require.Len(t, letters, 1)
 	assert.Equal(t, topic("orders-us"), letters[0].To)
 	await(t, "the depth is not zero", func() bool {
-		depth, err := s.Depth(soon(t), topic("orders-dead"))
+		depth, err := s.Depth(testContext(t), topic("orders-dead"))
 		require.NoError(t, err)
 		return depth.Ready != nil && *depth.Dead == 1
 	})
 
 	v.remove(topic("orders-eu"), 0)
-	await(t, "the session does not reopen", func() bool { return j.noticed(settle.NoticeOpened) > 1 })
+	await(t, "the session does not reopen", func() bool { return j.noticeCount(settle.NoticeOpened) > 1 })
 	send("orders-us", "last")
 	await(t, "the remaining topic is not consumed", func() bool { return j.ackedOf([]string{"last"}) == 1 })
 	r.stop()
-	topics, err := b.Topics(soon(t), space)
+	topics, err := b.Topics(testContext(t), space)
 	require.NoError(t, err)
 	assert.Equal(t, []string{topic("old-orders-eu"), topic("orders-dead"), topic("orders-us")}, topics, "the deleted topic is not created again")
 	assert.Equal(t, []int{1}, j.attemptsOf("poison"), "the dead-letter topic matches, but is not consumed")
@@ -112,10 +112,10 @@ func TestTopicPattern_StartsWithoutTopics(t *testing.T) {
 	assert.Equal(t, "m", string(take(t, c, 1)[0].Body))
 
 	guest := v.broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })
-	config := refused(t, &Subscription{Broker: guest, TopicPattern: space + "/.*", SubscriptionName: subscriptionName}, settle.Options{})
+	config := requireConfigError(t, &Subscription{Broker: guest, TopicPattern: space + "/.*", SubscriptionName: subscriptionName}, settle.Options{})
 	assert.Equal(t, "TopicPattern", config.Setting)
 	assert.Contains(t, config.Fix, `"consume"`)
-	_, err := b.Topics(soon(t), "public")
+	_, err := b.Topics(testContext(t), "public")
 	assert.ErrorContains(t, err, "invalid namespace")
 }
 
@@ -153,7 +153,7 @@ func TestBroadcast_ReachesEveryInstance(t *testing.T) {
 	}
 	everyoneGets("a", "b", "retried")
 	line.Sever()
-	await(t, "the instance does not reconnect", func() bool { return journals[0].noticed(settle.NoticeOpened) > 1 })
+	await(t, "the instance does not reconnect", func() bool { return journals[0].noticeCount(settle.NoticeOpened) > 1 })
 	assert.Contains(t, journals[0].warnings(), "broadcast subscription reopened")
 	everyoneGets("c", "d")
 	for i, j := range journals {

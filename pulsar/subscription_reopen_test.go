@@ -14,14 +14,14 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// What is refused after a session was open is told as what it is, with the remedy; and once that is done the
-// next attempt opens.
-func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
+// After a first successful session, the broker rejects the consumer. Open returns a ConfigError
+// with the fix, and succeeds once the fix is applied.
+func TestReopen_RejectionNamesTheFix(t *testing.T) {
 	t.Parallel()
 	var release func()
 	for name, c := range map[string]struct {
 		take, give func(v *server, topic string)
-		says       string
+		wantText   string
 	}{
 		"the right to consume": {
 			func(v *server, topic string) { v.do(http.MethodDelete, path(topic)+"/permissions/guest", nil) },
@@ -32,7 +32,7 @@ func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
 		},
 		"the limit of consumers": {
 			func(v *server, topic string) {
-				v.policy(topic, "maxConsumers", 1)
+				v.setPolicy(topic, "maxConsumers", 1)
 				release = holdConsumer(t, v, topic)
 			},
 			func(*server, string) { release() },
@@ -48,25 +48,25 @@ func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
 			s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}
 			j := newJournal()
 			first := open(t, s, j)
-			shut(t, first)
+			closeSession(t, first)
 			c.take(v, topic)
 			r := settle.Registration{Workers: 1, Prefetch: 16, Batch: 1, Logger: quiet, Notify: j.observer().noticed}
-			await(t, "it is not refused", func() bool {
-				second, err := s.Open(soon(t), r)
+			await(t, "the dead letter was not rejected", func() bool {
+				second, err := s.Open(testContext(t), r)
 				if err == nil {
-					shut(t, second.(*consumer))
+					closeSession(t, second.(*consumer))
 					return false
 				}
 				var config *settle.ConfigError
 				require.ErrorAs(t, err, &config)
-				assert.Contains(t, config.Error(), c.says)
+				assert.Contains(t, config.Error(), c.wantText)
 				return true
 			})
 			c.give(v, topic)
-			await(t, "it does not open again", func() bool {
-				third, err := s.Open(soon(t), r)
+			await(t, "Open did not succeed after the fix", func() bool {
+				third, err := s.Open(testContext(t), r)
 				if err == nil {
-					shut(t, third.(*consumer))
+					closeSession(t, third.(*consumer))
 				}
 				return err == nil
 			})
@@ -74,9 +74,9 @@ func TestWhatIsRefusedLaterNamesTheRemedy(t *testing.T) {
 	}
 }
 
-// A token that the broker takes no more, as when it is past its time: the service says what to look at, tries on, and
-// works again with one that is good.
-func TestATokenThatIsRefusedForAWhile(t *testing.T) {
+// The broker rejects the token on a reconnect, as if it had expired. The notice names TokenSource,
+// and the source keeps retrying until it gets a valid token.
+func TestReopen_RecoversFromRejectedToken(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -96,17 +96,17 @@ func TestATokenThatIsRefusedForAWhile(t *testing.T) {
 	r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, ack, settle.Options{})
 	old.Store(true)
 	line.Sever()
-	await(t, "nobody is told", func() bool { return j.noticed(settle.NoticeFailed) > 0 })
+	await(t, "no notice was sent", func() bool { return j.noticeCount(settle.NoticeFailed) > 0 })
 	assert.ErrorContains(t, j.noticesOf(settle.NoticeFailed)[0].Err, "TokenSource")
 	old.Store(false)
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, "after")
-	await(t, "work does not go on", func() bool { return j.ackedOf([]string{"after"}) == 1 })
+	await(t, "consumption did not resume", func() bool { return j.ackedOf([]string{"after"}) == 1 })
 	r.stop()
 }
 
-// A topic that is terminated under a subscription with counted copies takes no copies any more: its messages
-// come again as without, counted while the session lives, and reach the cap.
-func TestRetriesOnATerminatedTopic(t *testing.T) {
+// A terminated topic accepts no counted copies. At startup that is a ConfigError. If the topic is
+// terminated later, the session counts the retries itself, and they still reach MaxAttempts.
+func TestCountedCopies_OnTerminatedTopic(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -118,8 +118,8 @@ func TestRetriesOnATerminatedTopic(t *testing.T) {
 	publish(t, &Publisher{Broker: b, Topic: topic}, append([]string{bad}, good...)...)
 	v.do(http.MethodPost, path(topic)+"/terminate", nil)
 	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, CountedCopies: true}
-	config := refused(t, s, settle.Options{MaxAttempts: 3, DeadLetter: dead})
-	assert.Equal(t, "CountedCopies", config.Setting, "it is known at a start")
+	config := requireConfigError(t, s, settle.Options{MaxAttempts: 3, DeadLetter: dead})
+	assert.Equal(t, "CountedCopies", config.Setting, "a terminated topic is detected at startup")
 
 	again := v.topic(0, subscriptionName)
 	s = &Subscription{Broker: v.broker(), Topic: again, SubscriptionName: subscriptionName, CountedCopies: true}
@@ -128,17 +128,17 @@ func TestRetriesOnATerminatedTopic(t *testing.T) {
 	publish(t, &Publisher{Broker: b, Topic: again}, append([]string{bad}, good...)...)
 	v.do(http.MethodPost, path(again)+"/terminate", nil)
 	close(gate)
-	await(t, "the others are not done", func() bool { return j.ackedOf(good) == len(good) })
-	await(t, "it does not reach the cap", func() bool { return len(j.attemptsOf(bad)) == 3 })
+	await(t, "the other messages were not acknowledged", func() bool { return j.ackedOf(good) == len(good) })
+	await(t, "the message did not reach MaxAttempts", func() bool { return len(j.attemptsOf(bad)) == 3 })
 	assert.Equal(t, []int{1, 2, 3}, j.attemptsOf(bad))
 	await(t, "the dead letter does not arrive", func() bool {
-		letters, err := v.all(dead)
+		letters, err := v.readAll(dead)
 		return err == nil && len(letters) == 1
 	})
 	r.stop()
 }
 
-// gated is a handler that waits for the gate.
+// gated returns a handler that blocks until gate is closed, and then calls h.
 func gated(gate <-chan struct{}, h settle.Handler) settle.Handler {
 	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		<-gate

@@ -12,23 +12,27 @@
 // make test-all BACKEND=pulsar. Package pulsar also relies on the following behaviour:
 //
 //   - BackOffPolicyFunc is called when a connection or topic is lost, even if MaxReconnectToBroker
-//     is 0 (consumer.go, publish_producer.go; TestUnloadIsNoticedAtOnce, TestPublishOverABreak).
+//     is 0 (consumer.go, publish_producer.go; TestSession_EndsImmediatelyOnUnload,
+//     TestPublish_SurvivesConnectionCut).
 //   - The multi-topic consumer does not ack chunked messages (consumer.go;
-//     TestChunkedMessageAmongTopics).
-//   - OnNegativeAcksSend is called once nacks are sent (consumer_redeliver.go; without it, closing is slower).
+//     TestChunks_AckedWithSeveralTopics).
+//   - OnNegativeAcksSend is called once nacks are sent (consumer_redeliver.go; without it, closing
+//     is slower).
 //   - A nack with any ID is sent to the partition that the ID names (consumer_failover.go;
-//     TestATopicIsOursAgainstTheBrokersWord).
-//   - An ack that races with Close never returns (consumer.go; TestCloseJoinsAcknowledgements).
+//     TestFailover_WrongInactiveNoticeEndsSession).
+//   - An ack that races with Close never returns (consumer.go; TestClose_WaitsForBackgroundAcks).
 //   - Chunks whose context ended keep their slots in the send window (publish_send.go;
-//     TestChunksGiveTheirRoomBack).
-//   - One oversized message fails its whole batch (publish_send.go; TestOneOfABatchIsTooLarge).
+//     TestChunks_ReleaseWindowAfterTimeout).
+//   - One oversized message fails its whole batch (publish_send.go;
+//     TestPublish_OversizedMessageDoesNotFailBatch).
 //   - An empty payload is discarded as corrupt, but a null value is delivered (copy_message.go;
 //     TestPublisher_EmptyMessageIsDelivered).
-//   - By default an encrypted message is redelivered indefinitely (subscription_open.go; TestEncryptedMessage).
+//   - By default an encrypted message is redelivered indefinitely (subscription_open.go;
+//     TestEncryptedMessage_DoesNotBlockOthers).
 //   - A client rotates through all hosts of a URL, including dead ones (broker_hosts.go;
-//     TestOneLivingHostIsEnough).
+//     TestHosts_OneAvailableHostIsEnough).
 //   - Closing a client before its producers and consumers can hang (broker.go;
-//     TestCloseUnderARunningService).
+//     TestClose_WhileRuntimeIsRunning).
 //   - Beyond 100 incomplete chunked messages the oldest is dropped, unless MaxPendingChunkedMessage
-//     is negative (subscription_open.go; TestManyMessagesInChunksAtOnce).
+//     is negative (subscription_open.go; TestChunks_ManyIncompleteMessages).
 package clientlib

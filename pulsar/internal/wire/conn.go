@@ -15,14 +15,14 @@ const (
 	maxHandshake    = 64 << 10 // bytes; a real response is far smaller
 )
 
-// Hello is what a client sends to open a connection.
+// Hello holds the fields that a client sends to open a connection.
 type Hello struct {
 	AuthMethod string // empty: no authentication
 	AuthData   []byte
 	ProxyTo    string // the broker that a proxy should connect to; empty: none
 }
 
-// ServerInfo is what a broker or proxy announces in the handshake.
+// ServerInfo holds the values that a broker or proxy announces in the handshake.
 type ServerInfo struct {
 	MajorVersion   uint64 // 0: not announced
 	MaxMessageSize int64  // 0: not announced
