@@ -110,7 +110,9 @@ func New(config Config) (*Broker, error) {
 		return nil, invalidConfig("ClientOptions", "kgo."+option+" conflicts with how this package consumes and publishes", "remove it")
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
-	b.producer.broker, b.solo.broker, b.solo.turn = b, b, make(chan struct{}, 1)
+	b.producer.broker = b
+	b.solo.broker = b
+	b.solo.turn = make(chan struct{}, 1)
 	return b, nil
 }
 

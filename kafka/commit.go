@@ -101,7 +101,10 @@ func (c *consumer) commit(ctx context.Context) error {
 		part := kmsg.NewOffsetCommitRequestTopicPartition()
 		var metadata string
 		metadata, s.whole = s.ledger.encode(sent.UnixMilli(), limit)
-		part.Partition, part.Offset, part.Metadata, s.size = id.number, s.ledger.offset(), &metadata, len(metadata)
+		part.Partition = id.number
+		part.Offset = s.ledger.offset()
+		part.Metadata = &metadata
+		s.size = len(metadata)
 		if len(s.ledger.unfinished) == 0 {
 			part.LeaderEpoch = s.ledger.epoch // the next owner's client then detects truncation
 		}

@@ -458,7 +458,8 @@ func TestConsumer_DeliversForeignRecordsAsTheyAre(t *testing.T) {
 		record([]byte("malformed"), HeaderFor, targetOf(s.Group, s.Topic), HeaderAttempts, "-1", HeaderDue, "soon"),
 	)
 	both := s
-	both.Topic, both.Topics = "", []string{s.Topic, second}
+	both.Topic = ""
+	both.Topics = []string{s.Topic, second}
 	v := c.serve(both, settle.Options{}, acknowledge)
 	c.awaitCommitted(s, 0, 5)
 	c.fill(second, 0, 0, 1)
@@ -553,7 +554,8 @@ func TestOrderByKey_ReportsALedgerThatAHangingHandlerFills(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
-	s.OrderByKey, s.SessionTimeout = true, 12*time.Second // it sets the interval of the checks
+	s.OrderByKey = true
+	s.SessionTimeout = 12 * time.Second // it sets the interval of the checks
 	records := make([]*kgo.Record, 900)
 	for i := range records {
 		records[i] = &kgo.Record{Topic: s.Topic, Key: []byte("account")}

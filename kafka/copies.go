@@ -67,7 +67,8 @@ func (d *delivery) copyTo(topic string, omit func(name string) bool) *kgo.Record
 	offset := from.Offset
 	if own, _ := d.partition.addressee(from); own && checkTopicName(lastHeader(from, HeaderTopic)) == "" {
 		origin = lastHeader(from, HeaderTopic)
-		partition, offset = headerNumber(from, HeaderPartition, math.MaxInt32), headerNumber(from, HeaderOffset, math.MaxInt64)
+		partition = headerNumber(from, HeaderPartition, math.MaxInt32)
+		offset = headerNumber(from, HeaderOffset, math.MaxInt64)
 	}
 	addText(r, HeaderID, d.ID)
 	addText(r, HeaderFor, targetOf(d.partition.group, origin))

@@ -50,7 +50,11 @@ func (m *deliveryMaker) make(c *consumer, p *partition, e *entry, expected int) 
 	}
 	d := &m.unused[0]
 	r := e.record
-	d.owner, d.partition, d.record, d.entry, e.delivery = c, p, r, e, d
+	d.owner = c
+	d.partition = p
+	d.record = r
+	d.entry = e
+	e.delivery = d
 	d.Native = d
 	d.Attempt = min(int(e.failures), math.MaxInt32-1) + 1
 	d.Snoozes = int(e.snoozes)

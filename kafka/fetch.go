@@ -92,7 +92,8 @@ func (c *consumer) awaitDemand() bool {
 				p.paused = true
 				c.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})
 			}
-			needy, stocked = needy || !p.stocked(), stocked || p.stocked() && !p.paused
+			needy = needy || !p.stocked()
+			stocked = stocked || p.stocked() && !p.paused
 		}
 		lost := c.lost != nil
 		c.unlock()

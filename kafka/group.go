@@ -178,7 +178,8 @@ func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[p
 			if commit.Offset >= 0 {
 				l = c.restore(id, commit)
 			} else if fromEnd {
-				l.mark, numbers[number] = end.Offset, kgo.NewOffset().At(end.Offset)
+				l.mark = end.Offset
+				numbers[number] = kgo.NewOffset().At(end.Offset)
 			}
 			if old := c.byID[id]; old != nil {
 				c.drop(old)

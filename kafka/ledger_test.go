@@ -78,7 +78,8 @@ func FuzzLedger_Encode(f *testing.F) {
 			if wait := some(40); wait > 0 {
 				p.due = ledgerNow + wait
 			}
-			l.unfinished, l.mark = append(l.unfinished, p), l.mark+1+some(12)
+			l.unfinished = append(l.unfinished, p)
+			l.mark = l.mark + 1 + some(12)
 		}
 		text, whole := l.encode(ledgerNow, int(limit))
 		require.LessOrEqual(t, len(text), int(limit))

@@ -175,7 +175,8 @@ func (s *Subscription) groupError(err error) error {
 		config.Fix = "run fewer consumers, or raise the broker's group.max.size"
 		config.MayPass = true
 	case errors.Is(err, kerr.InvalidSessionTimeout):
-		config.Setting, config.Reason = "SessionTimeout", fmt.Sprintf("the broker rejects %v", s.sessionTimeout())
+		config.Setting = "SessionTimeout"
+		config.Reason = fmt.Sprintf("the broker rejects %v", s.sessionTimeout())
 		config.Fix = "use a value between its group.min.session.timeout.ms and group.max.session.timeout.ms"
 	default:
 		return s.Broker.connectionError(s.Name(), err)

@@ -279,7 +279,9 @@ func (p *partition) wakeDue(now int64) {
 // that stops it, full is true.
 func (p *partition) take(capacity int) (e *entry, full bool) {
 	for len(p.ready) > 0 {
-		e, p.ready[0], p.ready = p.ready[0], nil, p.ready[1:]
+		e = p.ready[0]
+		p.ready[0] = nil
+		p.ready = p.ready[1:]
 		if e.state == entryReady {
 			p.setState(e, entryRunning)
 			return e, false
@@ -291,7 +293,8 @@ func (p *partition) take(capacity int) (e *entry, full bool) {
 		if wanted && p.last != nil && p.reserved+state.sizeAfter(p.last) > capacity {
 			return nil, true
 		}
-		p.buffer[0], p.buffer = nil, p.buffer[1:]
+		p.buffer[0] = nil
+		p.buffer = p.buffer[1:]
 		p.buffered -= recordSize(r)
 		p.mark = r.Offset + 1
 		p.epoch = r.LeaderEpoch
@@ -349,7 +352,8 @@ func (p *partition) finish(e *entry) {
 		delete(p.keys, string(e.record.Key))
 	}
 	p.unlink(e)
-	p.unused, e.next = e, p.unused // no queue refers to the entry of a delivery
+	e.next = p.unused
+	p.unused = e // no queue refers to the entry of a delivery
 }
 
 // requeue returns the entry of a delivery to the partition, with the given state. If its counts

@@ -38,7 +38,8 @@ func bothProtocols(t *testing.T, test func(*testing.T, *cluster, Protocol)) {
 func TestScenario_CommitDuringRevocationSkipsNothing(t *testing.T) {
 	bothProtocols(t, func(t *testing.T, c *cluster, protocol Protocol) {
 		s := c.subscription(4)
-		s.Protocol, s.MaxUncommitted = protocol, 20 // commits follow each other without a break
+		s.Protocol = protocol
+		s.MaxUncommitted = 20 // commits follow each other without a break
 		var all []string
 		publish := func() {
 			for partition := range int32(4) {

@@ -45,10 +45,12 @@ func (c *cluster) serve(s Subscription, options settle.Options, handler settle.H
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
 	go func() { result <- rt.Run(ctx) }()
-	v.cancel, v.result = cancel, sync.OnceValue(func() error { return <-result })
+	v.cancel = cancel
+	v.result = sync.OnceValue(func() error { return <-result })
 	c.t.Cleanup(func() {
 		cancel()
-		if err := v.result(); c.t.Failed() {
+		err := v.result()
+		if c.t.Failed() {
 			c.t.Logf("Run returned %v, and logged:\n%s", err, v.logged())
 		}
 	})

@@ -68,7 +68,10 @@ func TestTLS_SendsCertificateOfAuthentication(t *testing.T) {
 	}}.listen(t)
 	given := &tls.Config{RootCAs: roots}
 	b := v.broker(func(c *Config) {
-		c.URL, c.Token, c.TLS, c.Authentication = url, "", given, authenticationTLS(t, clientCert)
+		c.URL = url
+		c.Token = ""
+		c.TLS = given
+		c.Authentication = authenticationTLS(t, clientCert)
 	})
 	topic := v.topic(0, subscriptionName)
 	publish(t, &Publisher{Broker: b, Topic: topic}, "m")

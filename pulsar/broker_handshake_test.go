@@ -174,7 +174,8 @@ func TestReach_CallsTokenSourceEachTime(t *testing.T) {
 	asked := 0
 	b := brokerAt(t, func(c *Config) {
 		c.TokenSource = func() (string, error) {
-			if asked++; asked > 2 { // the client library asks once, for all its clients
+			asked++
+			if asked > 2 { // the client library asks once, for all its clients
 				return "", errors.New("the vault is sealed")
 			}
 			return "token", nil

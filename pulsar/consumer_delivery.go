@@ -123,7 +123,8 @@ func (d *delivery) read(m client.Message, attempt int) {
 	d.Key = cmp.Or(m.Key(), m.OrderingKey())
 	d.Body = m.Payload()
 	d.Headers = userHeaders(properties)
-	d.Attempt, d.Snoozes = attempt, snoozesOf(properties, d.from.target)
+	d.Attempt = attempt
+	d.Snoozes = snoozesOf(properties, d.from.target)
 	d.Published = published(m, properties, d.from.target)
 	d.Expires = expires(properties, d.from.target)
 	d.CorrelationID = properties[settle.HeaderCorrelationID]

@@ -125,7 +125,8 @@ func (c *consumer) acknowledge(ctx context.Context, s *settleCall) {
 	for j, i := range s.acked {
 		err := errs.of(s.acks[j].id)
 		s.batch[i].Err = err
-		if d := s.delivery(i); err == nil {
+		d := s.delivery(i)
+		if err == nil {
 			c.tracker.acknowledged(d)
 		} else {
 			c.tracker.unclaim(d)

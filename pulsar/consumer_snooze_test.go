@@ -28,7 +28,8 @@ type script struct {
 func (s *script) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.snoozes = append(s.snoozes, d.Snoozes); len(s.snoozes) <= len(s.outcomes) {
+	s.snoozes = append(s.snoozes, d.Snoozes)
+	if len(s.snoozes) <= len(s.outcomes) {
 		return s.outcomes[len(s.snoozes)-1]
 	}
 	return settle.Ack()

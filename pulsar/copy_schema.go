@@ -126,7 +126,8 @@ func (b *Broker) registerSchema(ctx context.Context, topic string, schema client
 			err = fmt.Errorf("pulsar: get schema version on topic %q: %w", topic, err)
 		}
 	case hasServerError(err, wire.IncompatibleSchema, ""):
-		found.incompatible, found.until = err, time.Now().Add(incompatibleTTL)
+		found.incompatible = err
+		found.until = time.Now().Add(incompatibleTTL)
 	}
 	if found.version != nil || found.incompatible != nil {
 		b.schemas.mu.Lock()

@@ -151,7 +151,8 @@ func (k *copier) recordResult(h *copyGroup, trying bool, topicErr error) {
 		o = &topicOutage{err: topicErr}
 		o.backOff()
 		k.outages[topic] = o
-		if o.notified = !settle.IsRefused(topicErr); o.notified { // the runtime reports rejections itself
+		o.notified = !settle.IsRefused(topicErr) // the runtime reports rejections itself
+		if o.notified {
 			notice = settle.Notice{Kind: settle.NoticeBlocked, Err: topicErr}
 		}
 	case topicErr == nil && o != nil && len(h.confirmed) > 0:
@@ -232,7 +233,8 @@ func (k *copier) attempt(ctx context.Context, s *settleCall, h *copyGroup, all [
 		r.sent = nil
 		switch {
 		case isMessageError(err):
-			r.minimal, err = true, k.rejectedCopyError(h.to, d, err)
+			err = k.rejectedCopyError(h.to, d, err)
+			r.minimal = true
 		case maybeRejected(err):
 			r.isolate = true
 		case errors.Is(err, errNoTurn): // the next Settle call tries again
@@ -300,9 +302,11 @@ func (k *copier) buildCopy(ctx context.Context, to *sender, d *delivery, v settl
 		m = deadCopy(d, k.c.set.Name(), v.Cause)
 		version, err = k.version(ctx, to, d)
 	case settle.ActionSnooze:
-		m, version = snoozeCopy(d), d.native.SchemaVersion()
+		m = snoozeCopy(d)
+		version = d.native.SchemaVersion()
 	default:
-		m, version = retryCopy(d), d.native.SchemaVersion()
+		m = retryCopy(d)
+		version = d.native.SchemaVersion()
 	}
 	if err != nil {
 		return nil, err

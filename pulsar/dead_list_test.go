@@ -108,7 +108,8 @@ func TestDeadLetters_LongListKeepsOrder(t *testing.T) {
 	publish(t, p, names...)
 	var got []string
 	err := g.source.deadLetters(g.dead).Walk(testContext(t), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
-		if got = append(got, string(l.Message.Body)); len(got) == 1 {
+		got = append(got, string(l.Message.Body))
+		if len(got) == 1 {
 			publish(t, p, "dead-lettered during the walk")
 		}
 		if len(got) == sampleLetters+1 {

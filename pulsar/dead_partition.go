@@ -113,9 +113,13 @@ func (p *partWalk) walk(ctx context.Context, last *entryID) (err error) {
 		return err
 	}
 	receiving, stop := context.WithCancel(ctx)
-	p.backlog, p.last, p.stop = now.left, *cmp.Or(last, &now.last), stop
-	p.unacked, p.batches = make(map[entryID]int), make(map[entryID]*letterBatch)
-	p.arrived, p.results = make(chan arrival), make(chan []*removal, maxGroups)
+	p.backlog = now.left
+	p.last = *cmp.Or(last, &now.last)
+	p.stop = stop
+	p.unacked = make(map[entryID]int)
+	p.batches = make(map[entryID]*letterBatch)
+	p.arrived = make(chan arrival)
+	p.results = make(chan []*removal, maxGroups)
 	p.browsing.live = p.query.AllowLive
 	for _, id := range p.ids {
 		if id.part == p.part {

@@ -271,7 +271,8 @@ func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
 			defer cancel()
 			visited := 0
 			r, err := deadletter.SendBack(ctx, g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
-				switch visited++; {
+				visited++
+				switch {
 				case visited != maxGroupLetters+1:
 				case name == "cancel":
 					cancel()

@@ -286,7 +286,8 @@ func (s *sender) discard(i *producerState) {
 	s.mu.Lock()
 	mine := i != nil && s.current == i
 	if mine {
-		s.current, s.err = nil, s.sendError(errUnsent)
+		s.current = nil
+		s.err = s.sendError(errUnsent)
 	}
 	s.mu.Unlock()
 	if mine && i.ownClient == nil {
@@ -348,7 +349,8 @@ func (s *sender) close() {
 	s.closed = true
 	now := s.current
 	apart := s.isolated
-	s.current, s.err = nil, closedError()
+	s.current = nil
+	s.err = closedError()
 	s.mu.Unlock()
 	if apart != nil {
 		apart.close()

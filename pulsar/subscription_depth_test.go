@@ -19,7 +19,8 @@ func TestDepth_DoesNotDisturbConsumers(t *testing.T) {
 			t.Run(kind.String()+" "+string(s), func(t *testing.T) {
 				t.Parallel()
 				v := serverOf(t, s)
-				topic, j := v.topic(1, subscriptionName), newJournal() // on a partitioned topic, Failover activates the consumer whose name sorts first
+				topic := v.topic(1, subscriptionName) // on a partitioned topic, Failover activates the consumer whose name sorts first
+				j := newJournal()
 				source := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind, ConsumerName: "us"}
 				wait := make(chan struct{})
 				r := run(t, j, source, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
