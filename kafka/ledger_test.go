@@ -79,7 +79,7 @@ func FuzzLedger_Encode(f *testing.F) {
 				p.due = ledgerNow + wait
 			}
 			l.unfinished = append(l.unfinished, p)
-			l.mark = l.mark + 1 + some(12)
+			l.mark += 1 + some(12)
 		}
 		text, whole := l.encode(ledgerNow, int(limit))
 		require.LessOrEqual(t, len(text), int(limit))

@@ -27,7 +27,7 @@ func (w *tracker) tryClaim(d *delivery) error {
 	return w.claim(d)
 }
 
-func (w *tracker) finishLocking(d *delivery) {
+func (w *tracker) lockAndFinish(d *delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.finish(d)
@@ -49,7 +49,7 @@ func TestTracker_DeliveryIsClaimedOnce(t *testing.T) {
 	w.unclaim(d)
 	w.mu.Unlock()
 	require.NoError(t, w.tryClaim(d), "after it was unclaimed")
-	w.finishLocking(d)
+	w.lockAndFinish(d)
 	assert.ErrorIs(t, w.tryClaim(d), settle.ErrLeaseLost, "after it was settled")
 	assert.Empty(t, slices.Collect(w.owners.all()))
 }
@@ -65,7 +65,7 @@ func TestTracker_NewerDeliveryRevokesOlder(t *testing.T) {
 	assert.ErrorIs(t, w.tryClaim(old), settle.ErrLeaseLost)
 	assert.NoError(t, w.tryClaim(other))
 	assert.NoError(t, w.tryClaim(newer))
-	w.finishLocking(old) // this must not remove the newer delivery
+	w.lockAndFinish(old) // this must not remove the newer delivery
 	assert.Len(t, slices.Collect(w.owners.all()), 2)
 }
 
@@ -74,7 +74,7 @@ func TestTracker_TracksBatchMessagesSeparately(t *testing.T) {
 	first := deliveryOf(&message{topic: "t", id: client.NewMessageID(1, 1, 0, 0)}, 1)
 	second := deliveryOf(&message{topic: "t", id: client.NewMessageID(1, 1, 1, 0)}, 1)
 	assert.Empty(t, w.admitRevoked(first, second))
-	w.finishLocking(first)
+	w.lockAndFinish(first)
 	assert.NoError(t, w.tryClaim(second))
 }
 
@@ -112,7 +112,7 @@ func TestTracker_AckTimeoutRevokesDeliveries(t *testing.T) {
 		w.admit(all[:2])
 		time.Sleep(400 * time.Millisecond)
 		w.admit(all[2:])
-		w.finishLocking(all[0]) // settled in time
+		w.lockAndFinish(all[0]) // settled in time
 		require.NoError(t, w.tryClaim(all[1]))
 
 		w.mu.Lock()

@@ -75,7 +75,7 @@ func TestOutbox_RejectedRecordDoesNotBlockOthers(t *testing.T) {
 			go func() { relayed <- (&outbox.Relay{Box: box, Publisher: &Publisher{Broker: b}}).Run(ctx) }()
 			defer func() { cancel(); assert.NoError(t, receive(t, relayed)) }()
 			want := outbox.Counts{Waiting: 19, SetAside: 1}
-			await(t, "the relay did not set aside exactly one record", func() bool {
+			await(t, "the relay did not dead-letter exactly one record", func() bool {
 				counts, err := box.Count(t.Context())
 				return err == nil && counts == want
 			})
