@@ -44,7 +44,8 @@ type watchedConn struct {
 func (c *watchedConn) Write(p []byte) (int, error) {
 	c.unread = append(c.unread, p...)
 	if !c.begun && len(c.unread) >= 8 {
-		c.begun, c.unread = true, c.unread[8:]
+		c.begun = true
+		c.unread = c.unread[8:]
 	}
 	for c.begun && len(c.unread) >= 7 {
 		size := int(binary.BigEndian.Uint32(c.unread[3:]))

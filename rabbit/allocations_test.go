@@ -116,7 +116,8 @@ func ourLoop(t testing.TB, source settle.Source, n int64) {
 // What a message without headers is made of costs no allocation of its own: only one that has to wait, or expires, does.
 func TestEncodingAMessageAllocatesNothing(t *testing.T) {
 	p := &Publisher{RoutingKey: "orders", Delay: WaitQueue{}}
-	m, now := settle.Message{ID: "m-1", Type: "order.created", Body: []byte("x")}, time.Now()
+	m := settle.Message{ID: "m-1", Type: "order.created", Body: []byte("x")}
+	now := time.Now()
 	assert.Zero(t, testing.AllocsPerRun(100, func() {
 		if _, err := p.encode(&m, now); err != nil {
 			panic(err)

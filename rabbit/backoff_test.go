@@ -19,7 +19,8 @@ func TestWaitQueue_WarnsOfALongBackoff(t *testing.T) {
 	queue, _ := rawQueue(t, url, nil)
 	remove(t, url, queue+waitSuffix)
 	for longest, warns := range map[time.Duration]bool{time.Minute: false, 4 * time.Hour: true} {
-		r, warned := registration(0, ""), false
+		r := registration(0, "")
+		warned := false
 		r.Backoff.Max = longest
 		r.Notify = func(n settle.Notice) {
 			warned = warned || n.Kind == settle.NoticeWeakened && strings.Contains(n.Err.Error(), "Backoff.Max")

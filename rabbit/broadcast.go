@@ -111,7 +111,8 @@ func (q *BroadcastQueue) nameOn(on *conn, r settle.Registration) string {
 		if q.queue != "" && q.state.everOpened.Load() {
 			r.Logger.Warn("rabbit: broadcast queue replaced after reconnect", "hint", "messages published since the connection was lost were missed")
 		}
-		q.queue, q.owner = q.newName(), on
+		q.queue = q.newName()
+		q.owner = on
 	}
 	if r.Done != nil && r.Done != q.watched {
 		q.watched = r.Done
@@ -129,12 +130,14 @@ func (q *BroadcastQueue) deleteAfter(done <-chan struct{}) {
 		return
 	}
 	q.mu.Lock()
-	name, on := q.queue, q.owner
+	name := q.queue
+	on := q.owner
 	if q.watched != done { // another Runtime has taken over the source
 		on = nil
 	}
 	if on != nil {
-		q.queue, q.owner = "", nil
+		q.queue = ""
+		q.owner = nil
 	}
 	q.mu.Unlock()
 	if on == nil || on.unusable() {

@@ -33,7 +33,8 @@ func fanout(t *testing.T, url string) *Publisher {
 func TestBroadcast_ReachesEveryInstanceAndEndsWithIt(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
-		p, server := fanout(t, url), dialServer(t, url)
+		p := fanout(t, url)
+		server := dialServer(t, url)
 		var sources [2]*BroadcastQueue
 		var instances [2]*service
 		for i := range sources {
@@ -113,7 +114,8 @@ func TestBroadcast_IsReboundWhileTheOldQueueIsLocked(t *testing.T) {
 func TestBroadcast_KeepsMessagesWhilePausedAndRetries(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
-	p, dead := fanout(t, url), unique(t, url, "dead")
+	p := fanout(t, url)
+	dead := unique(t, url, "dead")
 	var seen tries
 	source := &BroadcastQueue{Broker: p.Broker, Bindings: []Binding{{Exchange: p.Exchange}}}
 	s := serve(t, source, settle.Options{MaxAttempts: 2, DeadLetter: dead}, failing(&seen))

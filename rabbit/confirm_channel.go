@@ -145,7 +145,10 @@ func (p *confirmChannel) send(ctx context.Context, out []outgoing, from origin) 
 // prepare gives a mandatory message its serial. It fails a message that is invalid, or that the
 // server is known to reject.
 func (p *confirmChannel) prepare(o *outgoing, from origin) {
-	o.channel, o.confirm, o.err, o.rejectedBy = p, nil, nil, nil
+	o.channel = p
+	o.confirm = nil
+	o.err = nil
+	o.rejectedBy = nil
 	if o.mandatory {
 		if o.msg.Headers == nil {
 			o.msg.Headers = make(amqp.Table, 1)

@@ -126,7 +126,8 @@ func (l *link) tryNodes(ctx context.Context) (*conn, error) {
 // adopt wraps a new connection, and starts to watch it, redeclare the topology and refresh its
 // token.
 func (l *link) adopt(n *node, d dialed) (*conn, error) {
-	client, raw := d.client, d.raw
+	client := d.client
+	raw := d.raw
 	c := &conn{
 		Connection: client,
 		broker:     l.broker,

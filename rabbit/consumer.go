@@ -228,8 +228,11 @@ func (c *consumer) decode(d *delivery) {
 	d.Snoozes = takeSnoozes(native.Headers, c.policy.queue)
 	d.Published = native.Timestamp
 	d.Expires = c.policy.expires(native.Headers)
-	d.CorrelationID, d.Type, d.ContentType = native.CorrelationId, native.Type, native.ContentType
-	d.ContentEncoding, d.ReplyTo = native.ContentEncoding, native.ReplyTo
+	d.CorrelationID = native.CorrelationId
+	d.Type = native.Type
+	d.ContentType = native.ContentType
+	d.ContentEncoding = native.ContentEncoding
+	d.ReplyTo = native.ReplyTo
 	d.Native = d
 }
 

@@ -57,7 +57,9 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 	f := settletest.Fixture{
 		New: func(t testing.TB, spec settletest.Spec) *settletest.Queue {
 			line := faults.Proxy(t, url)
-			broken, direct, second := newBroker(t, line.URL()), newBroker(t, url), newBroker(t, url)
+			broken := newBroker(t, line.URL())
+			direct := newBroker(t, url)
+			second := newBroker(t, url)
 			server := dialServer(t, url)
 			name := newName()
 			waits := []string{name + ".retry", name + ".retry.250", name + ".retry.600000"}
@@ -110,7 +112,8 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			return q
 		},
 		Refused: func(t testing.TB) (settle.Source, settle.Options) {
-			b, name := newBroker(t, url), newName()
+			b := newBroker(t, url)
+			name := newName()
 			if p.quorum {
 				return &QuorumQueue{Broker: b, Queue: name}, settle.Options{MaxAttempts: 3, DeadLetter: name + ".dead"}
 			}

@@ -28,7 +28,8 @@ func TestCopiesKeepTheMessage(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
-				queue, cc := unique(t, url, "q"), unique(t, url, "cc")
+				queue := unique(t, url, "q")
+				cc := unique(t, url, "cc")
 				remove(t, url, queue+".retry", queue+".dead")
 				_, err := ch.QueueDeclare(cc, true, false, false, false, nil)
 				require.NoError(t, err)
@@ -126,7 +127,8 @@ func TestWaitsAndRetriesCountTogether(t *testing.T) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			ch := rawChannel(t, url)
-			queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
 			remove(t, url, queue+".retry")
 			var seen tries
 			s := serve(t, profile{quorum: quorum, delay: WaitQueue{}}.source(b, queue), settle.Options{MaxAttempts: 6, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -227,7 +229,8 @@ func TestDeletedTargetComesBack(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
-				queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+				queue := unique(t, url, "q")
+				dead := unique(t, url, "dead")
 				waiting := delay.name(queue, 10*time.Millisecond)
 				remove(t, url, waiting)
 				s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: delay}, settle.Options{DeadLetter: dead, MaxAttempts: 3}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -276,7 +279,8 @@ func TestCopyTooLargeForAFrame(t *testing.T) {
 		publishTo(t, ch, queue, full, full, full, full, counted, amqp.Publishing{Body: []byte("good")})
 		var seen tries
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{Prefetch: 2, MaxAttempts: 3, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-			if seen.next(d); string(d.Body) == "good" {
+			seen.next(d)
+			if string(d.Body) == "good" {
 				return settle.Ack()
 			}
 			return settle.Retry(errFault)
@@ -301,7 +305,8 @@ func TestRetryPublisher(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		other, _ := testBroker(t, url, nil)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		p := &Publisher{Broker: other, Window: 2}
 		var seen tries
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, RetryPublisher: p}, settle.Options{MaxAttempts: 3, DeadLetter: dead, Prefetch: 50}, failing(&seen))
@@ -404,7 +409,8 @@ func TestKeyStays(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
-		queue, exchange := unique(t, url, "q"), unique(t, url, "x")
+		queue := unique(t, url, "q")
+		exchange := unique(t, url, "x")
 		remove(t, url, queue+".retry")
 		ch := rawChannel(t, url)
 		require.NoError(t, ch.ExchangeDeclare(exchange, "topic", true, false, false, false, nil))
@@ -466,7 +472,8 @@ func TestLargeBodyIsCopied(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		var seen tries
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: 2, DeadLetter: dead}, failing(&seen))
 		s.opened(1)
@@ -486,7 +493,8 @@ func TestALateConfirmMakesNoOtherCopy(t *testing.T) {
 	line := faults.Proxy(t, url)
 	b, _ := testBroker(t, url, nil)
 	slow, _ := testBroker(t, line.URL(), nil)
-	queue, ch := unique(t, url, "q"), rawChannel(t, url)
+	queue := unique(t, url, "q")
+	ch := rawChannel(t, url)
 	source := &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, RetryPublisher: &Publisher{Broker: slow}}
 	c, err := source.Open(within(t), registration(5, ""))
 	require.NoError(t, err)

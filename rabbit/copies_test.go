@@ -137,7 +137,8 @@ func TestOriginStays(t *testing.T) {
 		assert.Equal(t, "orders", d.native.Headers[originExchangeHeader])
 	}
 	// Whoever publishes it anew to another exchange gives it another key.
-	d.native.Exchange, d.native.RoutingKey = "orders", "us.new"
+	d.native.Exchange = "orders"
+	d.native.RoutingKey = "us.new"
 	assert.Equal(t, "us.new", p.key(&d.native))
 	c := p.copy(settle.Verdict{Action: settle.ActionRetry}, d)
 	assert.Equal(t, "us.new", c.msg.Headers[originKeyHeader])

@@ -55,12 +55,15 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 			reason = fmt.Sprintf("the server's frame_max of %d bytes", o.channel.conn.frameMax)
 		}
 	case errors.Is(err, errNack):
-		reason, never = fmt.Sprintf("queue %q, which is full (nack)", o.key), false
+		reason = fmt.Sprintf("queue %q, which is full (nack)", o.key)
+		never = false
 	case errors.Is(err, settle.ErrUnroutable):
-		reason, never = fmt.Sprintf("queue %q, which does not exist", o.key), false
+		reason = fmt.Sprintf("queue %q, which does not exist", o.key)
+		never = false
 		c.copies.targets.markMissing(o.key)
 	case errors.As(err, &undeclared):
-		reason, never = undeclared.Reason, false
+		reason = undeclared.Reason
+		never = false
 	default:
 		c.leaveUnsettled(s, i, copyError(err)) // the server is unavailable
 		return

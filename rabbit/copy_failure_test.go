@@ -225,7 +225,8 @@ func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
 					s.opened(1)
 					return s
 				}
-				first, second := process(0), process(1)
+				first := process(0)
+				second := process(1)
 				var msgs []amqp.Publishing
 				for i := range bad + good {
 					name := "bad"
@@ -250,7 +251,9 @@ func TestADeadLetterQueueThatIsGoneAtTheCap(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 5, 20
 		b, _ := testBroker(t, url, nil)
-		queue, dead, ch := unique(t, url, "q"), unique(t, url, "dead"), rawChannel(t, url)
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
+		ch := rawChannel(t, url)
 		var mu sync.Mutex // guards calls
 		calls := make(map[string]int)
 		s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{Workers: 2, MaxAttempts: 2, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {

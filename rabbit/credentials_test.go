@@ -84,7 +84,8 @@ func TestCredentials_FailureIsRetried(t *testing.T) {
 
 func TestCredentials_PrintWithoutThePassword(t *testing.T) {
 	t.Parallel()
-	c, log := Credentials{Username: "app", Password: "hunter2"}, new(logged)
+	c := Credentials{Username: "app", Password: "hunter2"}
+	log := new(logged)
 	slog.New(slog.NewJSONHandler(log, nil)).Info("login", "credentials", c)
 	text := fmt.Sprintf("%v %+v %#v %s", c, &c, c, log)
 	assert.Equal(t, 4, strings.Count(text, "app"))
@@ -97,7 +98,8 @@ func TestOAuth2_TokenIsRefreshedOnTheOpenConnection(t *testing.T) {
 	server := services.URL(t, services.RabbitFault)
 	queue, _ := rawQueue(t, server, nil)
 	later := time.Now().Add(time.Hour)
-	first, second := signToken(later, "nothing"), signToken(later, "*")
+	first := signToken(later, "nothing")
+	second := signToken(later, "*")
 	var token atomic.Pointer[string] // nil: the identity provider is down
 	token.Store(&first)
 	b, log := testBroker(t, withoutLogin(t, server), func(c *Config) {

@@ -80,7 +80,8 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 			applyDeath(l, last)
 		}
 		if _, known := back.Headers[originKeyHeader]; !known && len(last.Keys) > 0 && (last.Exchange != "" || last.Keys[0] != last.Queue) {
-			back.Headers[originExchangeHeader], back.Headers[originKeyHeader] = last.Exchange, last.Keys[0]
+			back.Headers[originExchangeHeader] = last.Exchange
+			back.Headers[originKeyHeader] = last.Keys[0]
 		}
 	}
 	l.Live = l.Live || l.To == q.queue
@@ -99,9 +100,11 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 func applyDeath(l *deadletter.Letter, last Death) {
 	switch l.To {
 	case last.Queue: // moved back, and dead-lettered again
-		l.Cause, l.Attempts = last.Reason, 0
+		l.Cause = last.Reason
+		l.Attempts = 0
 	case "":
-		l.Source, l.To = queueName(last.Queue), last.Queue
+		l.Source = queueName(last.Queue)
+		l.To = last.Queue
 	}
 	l.Cause = cmp.Or(l.Cause, last.Reason)
 	switch {

@@ -389,7 +389,8 @@ func TestDeadLetters_LongWalkKeepsOrder(t *testing.T) {
 	const n = 80 * maxWindow
 	b, _, dead := deadQueue(t, services.URL(t, services.Rabbit), Quorum, n)
 	for range 2 {
-		visited, misplaced := 0, 0
+		visited := 0
+		misplaced := 0
 		require.NoError(t, b.DeadLetters(dead).Walk(t.Context(), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
 			if l.Message.ID != strconv.Itoa(visited) {
 				misplaced++

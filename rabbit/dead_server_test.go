@@ -45,7 +45,8 @@ func deadName(t testing.TB, url string) string {
 
 func rawDeadQueue(t testing.TB, url string, args amqp.Table) (string, *amqp.Channel) {
 	t.Helper()
-	name, ch := deadName(t, url), rawChannel(t, url)
+	name := deadName(t, url)
+	ch := rawChannel(t, url)
 	_, err := ch.QueueDeclare(name, true, false, false, false, args)
 	require.NoError(t, err)
 	return name, ch
@@ -60,7 +61,10 @@ func TestDeadLettersOfOthers(t *testing.T) {
 			t.Run(kind.String(), func(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				ch := rawChannel(t, url)
-				exchange, queue, other, dead := unique(t, url, "x"), unique(t, url, "q"), unique(t, url, "other"), deadName(t, url)
+				exchange := unique(t, url, "x")
+				queue := unique(t, url, "q")
+				other := unique(t, url, "other")
+				dead := deadName(t, url)
 				require.NoError(t, b.Declare(within(t), Topology{
 					Exchanges: []Exchange{{Name: exchange, Kind: Topic}},
 					Queues:    []Queue{{Name: queue, Kind: kind, DeadLetter: &DeadLetterRoute{Key: dead}}, {Name: other, Kind: kind}, {Name: dead, Kind: kind}},
@@ -128,7 +132,8 @@ func TestLookingAtDeadLetters(t *testing.T) {
 					}))
 					assert.Equal(t, n, i)
 				}
-				server, ch := dialServer(t, url), rawChannel(t, url)
+				server := dialServer(t, url)
+				ch := rawChannel(t, url)
 				eventually(t, func() bool { return ready(t, ch, dead) == n }, "all of them lie there")
 				for i, d := range drain(t, ch, dead, n) {
 					assert.Equal(t, strconv.Itoa(i), d.MessageId)

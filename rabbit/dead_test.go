@@ -52,7 +52,10 @@ func TestReadDeadLetters(t *testing.T) {
 			q := &deadLetters{queue: "orders.dead", countHeader: "my-count"}
 			d := &amqp.Delivery{MessageId: "1", Priority: 3, Type: "order", Body: []byte("body"), Headers: c.headers, RoutingKey: "orders.dead", UserId: "guest", Expiration: "1"}
 			l, back := q.read(d)
-			c.want.Message.ID, c.want.Message.Priority, c.want.Message.Type, c.want.Message.Body = "1", 3, "order", []byte("body")
+			c.want.Message.ID = "1"
+			c.want.Message.Priority = 3
+			c.want.Message.Type = "order"
+			c.want.Message.Body = []byte("body")
 			assert.Equal(t, &c.want, l)
 			assert.Equal(t, amqp.Publishing{MessageId: "1", Priority: 3, Type: "order", Body: []byte("body"), Headers: c.back}, back)
 		})
@@ -69,8 +72,11 @@ func TestIdentityOfADeadLetter(t *testing.T) {
 	}
 	first := letter(func(*amqp.Delivery) {})
 	assert.Equal(t, first, letter(func(d *amqp.Delivery) {
-		d.DeliveryTag, d.Redelivered, d.ConsumerTag = 7, true, "other"
-		d.Headers[deliveryCountHeader], d.Headers[acquiredCountHeader] = int64(2), int64(3)
+		d.DeliveryTag = 7
+		d.Redelivered = true
+		d.ConsumerTag = "other"
+		d.Headers[deliveryCountHeader] = int64(2)
+		d.Headers[acquiredCountHeader] = int64(3)
 	}))
 	for _, change := range []func(*amqp.Delivery){
 		func(d *amqp.Delivery) { d.Body = []byte("bodY") },

@@ -18,7 +18,8 @@ func TestDeathsOfTheServer(t *testing.T) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
 				b, _ := testBroker(t, server, nil)
-				queue, wait := unique(t, server, "q"), unique(t, server, "wait")
+				queue := unique(t, server, "q")
+				wait := unique(t, server, "wait")
 				require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{
 					{Name: queue, Kind: kind, DeadLetter: &DeadLetterRoute{Key: wait}},
 					{Name: wait, Kind: kind, TTL: time.Millisecond, DeadLetter: &DeadLetterRoute{Key: queue}},
@@ -81,7 +82,10 @@ func TestDeathsShapes(t *testing.T) {
 		{"headers", []any{settle.Headers(entry(same))}, []Death{whole}},
 		{"entries that are none are left out", []any{"x", nil, 7, entry(same)}, []Death{whole}},
 		{"nothing in it", []any{amqp.Table{}}, []Death{{Count: 1}}},
-		{"bytes for texts", []any{entry(func(e amqp.Table) { e["queue"], e["routing-keys"] = []byte("q"), []any{[]byte("k"), []byte("cc")} })}, []Death{whole}},
+		{"bytes for texts", []any{entry(func(e amqp.Table) {
+			e["queue"] = []byte("q")
+			e["routing-keys"] = []any{[]byte("k"), []byte("cc")}
+		})}, []Death{whole}},
 		{"texts", []any{entry(func(e amqp.Table) { e["routing-keys"] = []string{"k", "cc"} })}, []Death{whole}},
 		{"seconds", []any{entry(func(e amqp.Table) { e["time"] = at.Unix() })}, []Death{whole}},
 		{"int8", []any{entry(func(e amqp.Table) { e["count"] = int8(3) })}, []Death{whole}},

@@ -280,7 +280,8 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 		if has >= 0 && has < q.MaxDeliveries-1 {
 			break
 		}
-		if args[limitArgument] = int64(limit); limit == noLimit {
+		args[limitArgument] = int64(limit)
+		if limit == noLimit {
 			delete(args, limitArgument)
 		}
 		deliveries = max(has, -1) + 1

@@ -28,8 +28,12 @@ func TestDeclare(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, log := testBroker(t, server, nil)
-		x, alternate, internal := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "internal")
-		queue, dead, rest := unique(t, server, "q"), unique(t, server, "dead"), unique(t, server, "rest")
+		x := unique(t, server, "x")
+		alternate := unique(t, server, "alternate")
+		internal := unique(t, server, "internal")
+		queue := unique(t, server, "q")
+		dead := unique(t, server, "dead")
+		rest := unique(t, server, "rest")
 		topology := Topology{
 			Exchanges: []Exchange{{Name: x, Kind: Topic, Alternate: alternate}, {Name: alternate, Kind: Fanout}, {Name: internal, Kind: Headers, Internal: true}},
 			Queues: []Queue{
@@ -70,7 +74,10 @@ func TestDeclareDiffers(t *testing.T) {
 	eachVersion(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		for arg, change := range map[string]func(*Queue){
-			"x-queue-type":             func(q *Queue) { q.Kind, q.MaxDeliveries = Classic, 0 },
+			"x-queue-type": func(q *Queue) {
+				q.Kind = Classic
+				q.MaxDeliveries = 0
+			},
 			"x-message-ttl":            func(q *Queue) { q.TTL = 2 * time.Minute },
 			"x-expires":                func(q *Queue) { q.Expires = 2 * time.Hour },
 			"x-max-length":             func(q *Queue) { q.MaxLength = 0 },
@@ -259,7 +266,8 @@ func TestQueueSettings(t *testing.T) {
 				publish := func(queue string, ids ...string) []error {
 					msgs := make([]settle.Message, len(ids))
 					for i, id := range ids {
-						msgs[i].ID, msgs[i].Body = id, []byte("body")
+						msgs[i].ID = id
+						msgs[i].Body = []byte("body")
 					}
 					return settle.PublishErrors((&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), msgs...), len(ids))
 				}

@@ -57,7 +57,9 @@ func (DelayedExchange) topology(queue string) (Exchange, Binding) {
 
 // send clears mandatory, because the plugin returns every message that it delays.
 func (DelayedExchange) send(queue string, out *outgoing, d time.Duration) {
-	out.exchange, out.key, out.mandatory = delayExchange(queue), queue, false
+	out.exchange = delayExchange(queue)
+	out.key = queue
+	out.mandatory = false
 	out.setDue(d)
 	out.msg.Headers[delayHeader] = milliseconds(d)
 }

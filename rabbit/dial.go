@@ -116,7 +116,9 @@ func (b *Broker) dialError(n *node, user string, err error) error {
 		}
 	}
 	if config != nil {
-		config.Source, config.Setting, config.Err = "rabbit: "+n.addr, cmp.Or(config.Setting, "URLs"), err
+		config.Source = "rabbit: " + n.addr
+		config.Setting = cmp.Or(config.Setting, "URLs")
+		config.Err = err
 		return config
 	}
 	return fmt.Errorf("rabbit: cannot connect to %s: %w", n.addr, err)

@@ -97,7 +97,8 @@ func headersSize(headers amqp.Table) (size int, largest string, err error) {
 		n += 1 + len(name)
 		size += n
 		if n > most {
-			largest, most = name, n
+			largest = name
+			most = n
 		}
 	}
 	return size, largest, nil

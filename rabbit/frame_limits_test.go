@@ -127,11 +127,14 @@ func TestToTable(t *testing.T) {
 	}
 
 	// What the caller changes afterwards is not what is sent.
-	raw, nested := []byte("a"), map[string]any{"n": "a"}
+	raw := []byte("a")
+	nested := map[string]any{"n": "a"}
 	headers := settle.Headers{"bytes": raw, "nested": nested}
 	table, err := toTable(headers, "key")
 	require.NoError(t, err)
-	raw[0], nested["n"], headers["more"] = 'b', "b", "b"
+	raw[0] = 'b'
+	nested["n"] = "b"
+	headers["more"] = "b"
 	assert.Equal(t, amqp.Table{"bytes": []byte("a"), "nested": amqp.Table{"n": "a"}, keyHeader: "key"}, table)
 }
 

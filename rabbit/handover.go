@@ -27,7 +27,8 @@ var (
 // handOver prepares the close of an ordered session on a quorum queue. The caller holds c.recv.mu.
 func (c *consumer) handOver(ctx context.Context) {
 	c.collect(ctx, true)
-	left, snoozed := c.outstanding.unsettled(anyDelivery), c.outstanding.unsettled(isSnoozed)
+	left := c.outstanding.unsettled(anyDelivery)
+	snoozed := c.outstanding.unsettled(isSnoozed)
 	if c.stopPlan().handover == handoverByClose && len(snoozed) > 0 && len(snoozed) < len(left) {
 		// Snoozed messages have no position to keep, so they need not pay for the ordered return.
 		c.life.enter(phaseReturning)

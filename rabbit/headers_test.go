@@ -33,8 +33,10 @@ func TestHeaders_OverTheLimitAreRejectedOnEveryPath(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue, ch := rawQueue(t, url, nil)
-	cycle, list := map[string]any{}, []any{nil}
-	cycle["h"], list[0] = cycle, list
+	cycle := map[string]any{}
+	list := []any{nil}
+	cycle["h"] = cycle
+	list[0] = list
 	for name, value := range map[string]any{"deep": nestedLists(33), "long": make([]any, 8193), "map cycle": cycle, "list cycle": list} {
 		m := settle.Message{Headers: settle.Headers{"h": value}}
 		_, requestErr := (&Requester{Broker: b, RoutingKey: queue}).Request(within(t), m)
@@ -64,23 +66,30 @@ func TestHeaders_AcceptedAreDelivered(t *testing.T) {
 	}
 	scalars := rapid.OneOf(rapid.Bool().AsAny(), rapid.Int64().AsAny(), rapid.String().AsAny(), rapid.Just[any](nil))
 	rapid.Check(t, func(rt *rapid.T) {
-		sent, values, deepest := settle.Headers{}, 0, 0
+		sent := settle.Headers{}
+		values := 0
+		deepest := 0
 		for i := range rapid.IntRange(1, 3).Draw(rt, "headers") {
-			v, depth := scalars.Draw(rt, "scalar"), 0
+			v := scalars.Draw(rt, "scalar")
+			depth := 0
 			values++
 			if n := near(rapid.SampledFrom([]int{headers.MaxValues, 8192}).Draw(rt, "limit")).Draw(rt, "items"); n > 0 {
 				list := make([]any, n)
 				list[0], v = v, list
-				values, depth = values+n, 1
+				values = values + n
+				depth = 1
 			}
 			for range near(headers.MaxDepth).Draw(rt, "depth") {
-				if values, depth = values+1, depth+1; rapid.Bool().Draw(rt, "list") {
+				values = values + 1
+				depth = depth + 1
+				if rapid.Bool().Draw(rt, "list") {
 					v = []any{v}
 				} else {
 					v = amqp.Table{"k": v}
 				}
 			}
-			sent[fmt.Sprint("h", i)], deepest = v, max(deepest, depth)
+			sent[fmt.Sprint("h", i)] = v
+			deepest = max(deepest, depth)
 		}
 		err := settle.PublishErrors(p.Publish(within(t), settle.Message{Headers: sent}), 1)
 		if values > headers.MaxValues || deepest > headers.MaxDepth {
@@ -132,7 +141,8 @@ func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		var body bytes.Buffer
 		zip := gzip.NewWriter(&body)
 		_, _ = zip.Write([]byte(`"hello"`))

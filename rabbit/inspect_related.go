@@ -40,11 +40,13 @@ func (o *opening) inspectDeadLetter(ctx context.Context) error {
 	if ends := f.lifetimeWarning(); ends != "" {
 		o.warn("the dead-letter queue %q %s", name, ends)
 	}
-	when, fix := "", "declare it without x-message-ttl"
+	when := ""
+	fix := "declare it without x-message-ttl"
 	if by := f.dropHeadLimit(); f.ttl {
 		when = "when they expire (x-message-ttl)"
 	} else if by != "" {
-		when, fix = "when it is full ("+by+")", "declare it with x-overflow reject-publish"
+		when = "when it is full (" + by + ")"
+		fix = "declare it with x-overflow reject-publish"
 	}
 	switch to := f.deadLetter; {
 	case when == "":

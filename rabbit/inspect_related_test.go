@@ -43,8 +43,10 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 		}
 		return all
 	}
-	ttl, bound := amqp.Table{"x-message-ttl": int64(600_000)}, amqp.Table{"x-max-length": int64(9)}
-	refusing, expires := amqp.Table{"x-overflow": "reject-publish"}, amqp.Table{"x-expires": int64(600_000)}
+	ttl := amqp.Table{"x-message-ttl": int64(600_000)}
+	bound := amqp.Table{"x-max-length": int64(9)}
+	refusing := amqp.Table{"x-overflow": "reject-publish"}
+	expires := amqp.Table{"x-expires": int64(600_000)}
 	cases := map[string]struct {
 		of      string // which queue has the arguments
 		args    amqp.Table
@@ -72,10 +74,12 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 	}
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
-		ch, server := rawChannel(t, url), dialServer(t, url)
+		ch := rawChannel(t, url)
+		server := dialServer(t, url)
 		for name, c := range cases {
 			t.Run(name, func(t *testing.T) {
-				source, letters := &ClassicQueue{Broker: b, Queue: newName()}, ""
+				source := &ClassicQueue{Broker: b, Queue: newName()}
+				letters := ""
 				declare := func(suffix string) {
 					var args amqp.Table
 					if suffix == c.of {
@@ -142,7 +146,8 @@ func TestWhatIsDeclaredIsNotTold(t *testing.T) {
 				require.NoError(t, err)
 				assert.Contains(t, told, "Overflow: rabbit.RejectPublish")
 
-				turning, dead := newName(), newName()
+				turning := newName()
+				dead := newName()
 				remove(t, url, turning, turning+waitSuffix, dead)
 				_, err = rawChannel(t, url).QueueDeclare(dead, true, false, false, false,
 					amqp.Table{"x-message-ttl": int64(600_000), "x-dead-letter-exchange": "", "x-dead-letter-routing-key": turning})

@@ -120,7 +120,8 @@ func TestAQueueThatDoesNotLastIsTold(t *testing.T) {
 	url := services.URL(t, services.Rabbit310) // a newer one may have no queues that are not durable
 	b, _ := testBroker(t, url, nil)
 	for says, c := range map[string]struct{ durable, autoDelete bool }{"auto-delete": {true, true}, "not durable": {false, false}} {
-		queue, ch := unique(t, url, "q"), rawChannel(t, url)
+		queue := unique(t, url, "q")
+		ch := rawChannel(t, url)
 		_, err := ch.QueueDeclare(queue, c.durable, c.autoDelete, false, false, nil)
 		require.NoError(t, err)
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, acks)

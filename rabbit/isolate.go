@@ -118,7 +118,9 @@ func (a *isolator) sender(hard bool) *sender {
 	}
 	if *on == nil {
 		*on = newSender(a.parent.broker, 1)
-		(*on).link, (*on).maxBody, (*on).setUp = a.parent.link, a.parent.maxBody, a.parent.setUp
+		(*on).link = a.parent.link
+		(*on).maxBody = a.parent.maxBody
+		(*on).setUp = a.parent.setUp
 		if on == &a.hard {
 			(*on).link = newLink(a.parent.broker, "isolating")
 		}

@@ -122,7 +122,8 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 				}
 				raw := rawChannel(t, a.guest())
 				queue := "good." + strings.ReplaceAll(name, " ", ".")
-				exchange, kind := "", "classic"
+				exchange := ""
+				kind := "classic"
 				if c.stream {
 					kind = "stream"
 				}

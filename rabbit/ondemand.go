@@ -88,7 +88,8 @@ func (o *onDemand[T]) join() (*attempt[T], error) {
 			cancel()
 			return nil, closedError()
 		}
-		o.attempt, o.last = a, a.done
+		o.attempt = a
+		o.last = a.done
 	}
 	o.attempt.waiters++
 	return o.attempt, nil
@@ -111,14 +112,16 @@ func (o *onDemand[T]) run(ctx context.Context, a *attempt[T], before <-chan stru
 	if wanted {
 		o.attempt = nil
 		if err == nil {
-			o.value, o.has = made, true
+			o.value = made
+			o.has = true
 		}
 	}
 	o.mu.Unlock()
 
 	switch {
 	case wanted || err != nil:
-		a.value, a.err = made, err
+		a.value = made
+		a.err = err
 	default:
 		made.discard()
 		a.err = context.Canceled

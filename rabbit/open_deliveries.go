@@ -19,7 +19,8 @@ func (o *openDeliveries) add(got []*delivery) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, d := range got {
-		d.prev, d.next = o.last, nil
+		d.prev = o.last
+		d.next = nil
 		if o.last == nil {
 			o.first = d
 		} else {
@@ -71,7 +72,9 @@ func (o *openDeliveries) remove(done []*delivery) {
 		} else {
 			d.next.prev = d.prev
 		}
-		d.prev, d.next, d.state = nil, nil, settled
+		d.prev = nil
+		d.next = nil
+		d.state = settled
 	}
 	o.n -= len(done)
 }
@@ -99,7 +102,8 @@ func (o *openDeliveries) unsettled(match func(*delivery) bool) (all []*delivery)
 func (o *openDeliveries) replace(d, next *delivery) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	next.prev, next.next = d.prev, d.next
+	next.prev = d.prev
+	next.next = d.next
 	if d.prev == nil {
 		o.first = next
 	} else {
@@ -110,12 +114,15 @@ func (o *openDeliveries) replace(d, next *delivery) {
 	} else {
 		d.next.prev = next
 	}
-	d.prev, d.next, d.state = nil, nil, settled
+	d.prev = nil
+	d.next = nil
+	d.state = settled
 }
 
 // handOut notes that the runtime gets a retained delivery.
 func (o *openDeliveries) handOut(d *delivery) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	d.retained, d.snoozed = false, false
+	d.retained = false
+	d.snoozed = false
 }

@@ -141,7 +141,8 @@ func (p *policy) smallerCopies(v settle.Verdict, d *delivery) (out []outgoing) {
 				headers[name] = value
 			}
 		}
-		from.msg.Headers, from.mandatory = headers, mandatory
+		from.msg.Headers = headers
+		from.mandatory = mandatory
 		return from
 	}
 	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, settle.HeaderSnoozes, settle.HeaderDeadCause, settle.HeaderDeadAt}

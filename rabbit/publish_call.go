@@ -51,7 +51,8 @@ func (c *publishCall) wrote(i int, confirm *amqp.DeferredConfirmation, err error
 		return false
 	}
 	o := &c.out[i]
-	o.confirm, o.err = confirm, err
+	o.confirm = confirm
+	o.err = err
 	c.written = i + 1
 	c.signal()
 	return true

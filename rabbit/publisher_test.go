@@ -159,7 +159,8 @@ func TestLargeBody(t *testing.T) {
 	queue, raw := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
 	body := make([]byte, 20<<20)
-	body[0], body[len(body)-1] = 1, 2
+	body[0] = 1
+	body[len(body)-1] = 2
 	require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{Body: body}))
 	assert.True(t, string(body) == string(drain(t, raw, queue, 1)[0].Body), "it arrives whole")
 }
@@ -342,7 +343,9 @@ func TestMandatoryBesideAlternate(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)
-	exchange, alternate, queue := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "q")
+	exchange := unique(t, server, "x")
+	alternate := unique(t, server, "alternate")
+	queue := unique(t, server, "q")
 	require.NoError(t, b.Declare(within(t), Topology{
 		Exchanges: []Exchange{{Name: exchange, Kind: Direct, Alternate: alternate}, {Name: alternate, Kind: Fanout}},
 		Queues:    []Queue{{Name: queue}},
@@ -373,7 +376,9 @@ func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, log := testBroker(t, server, nil)
-			exchange, alternate, queue := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "q")
+			exchange := unique(t, server, "x")
+			alternate := unique(t, server, "alternate")
+			queue := unique(t, server, "q")
 			require.NoError(t, b.Declare(within(t), Topology{
 				Exchanges: []Exchange{{Name: exchange, Kind: Direct, Alternate: alternate}, {Name: alternate, Kind: c.kind}},
 				Queues:    []Queue{{Name: queue}},
@@ -396,7 +401,9 @@ func TestAnAlternateThatIsDeclaredElsewhere(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)
-	exchange, alternate, queue := unique(t, server, "x"), unique(t, server, "alternate"), unique(t, server, "q")
+	exchange := unique(t, server, "x")
+	alternate := unique(t, server, "alternate")
+	queue := unique(t, server, "q")
 	require.NoError(t, b.Declare(within(t), Topology{
 		Exchanges: []Exchange{{Name: alternate, Kind: Direct}}, Queues: []Queue{{Name: queue}}, Bindings: []Binding{{Exchange: alternate, Queue: queue, Key: "other"}},
 	}))
@@ -412,7 +419,8 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 	for name, header := range map[string]string{"the usual header": "", "a header of its own": "attempts"} {
 		t.Run(name, func(t *testing.T) {
 			b, _ := testBroker(t, url, nil)
-			queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
 			key := queue + ".new"
 			source := &ClassicQueue{
 				Broker: b, Queue: queue, DeclareTopology: true, CountHeader: header,

@@ -99,9 +99,11 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 			if f.kind != Quorum.String() {
 				return f, nil
 			}
-			args[arg], args["x-delivery-limit"] = f.kind, invalidValue
+			args[arg] = f.kind
+			args["x-delivery-limit"] = invalidValue
 		case arg == "x-delivery-limit":
-			f.limitKnown, f.limit = true, noLimit
+			f.limitKnown = true
+			f.limit = noLimit
 			if has {
 				n, _ := strconv.Atoi(fmt.Sprint(value))
 				f.limit = n

@@ -118,7 +118,8 @@ func (s *declarations) due(reconnect bool) []declaration {
 // remembering makes d record its declarations, so that they are repeated after each reconnect
 // until the channel is closed. With nil they are repeated for the lifetime of the Broker.
 func (d *declarer) remembering(until <-chan struct{}) *declarer {
-	d.remembers, d.until = true, until
+	d.remembers = true
+	d.until = until
 	return d
 }
 
@@ -171,7 +172,8 @@ func (c *conn) redeclare(ctx context.Context, due []declaration) {
 	defer usable()
 	defer time.AfterFunc(maxRedeclareWait, usable).Stop()
 	logger := c.broker.logger.With("connection", c.role, "node", c.addr)
-	total, rejected := len(due), 0
+	total := len(due)
+	rejected := 0
 	for pass := 1; ; pass++ {
 		d := &declarer{broker: c.broker, open: c.channel}
 		due = slices.DeleteFunc(due, func(next declaration) bool {

@@ -48,7 +48,10 @@ func TestRedeclare_ConsumerAndPublisherRecover(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		line := faults.Proxy(t, url)
 		b, _ := testBroker(t, line.URL(), nil)
-		outer, inner, audit, queue := unique(t, url, "outer"), unique(t, url, "inner"), unique(t, url, "audit"), unique(t, url, "q")
+		outer := unique(t, url, "outer")
+		inner := unique(t, url, "inner")
+		audit := unique(t, url, "audit")
+		queue := unique(t, url, "q")
 		topology := Topology{
 			Exchanges: []Exchange{{Name: outer, Kind: Topic}, {Name: inner, Kind: Headers}},
 			Queues:    []Queue{{Name: audit, Kind: Classic}},
@@ -99,7 +102,9 @@ func TestRedeclare_FailureBlocksNothingElse(t *testing.T) {
 	line := faults.Proxy(t, url)
 	b, log := testBroker(t, line.URL(), nil)
 	ch := rawChannel(t, url)
-	foreign, changed, queue := unique(t, url, "foreign"), unique(t, url, "changed"), unique(t, url, "q")
+	foreign := unique(t, url, "foreign")
+	changed := unique(t, url, "changed")
+	queue := unique(t, url, "q")
 	require.NoError(t, ch.ExchangeDeclare(foreign, Fanout, true, false, false, false, nil))
 	require.NoError(t, b.Declare(within(t), Topology{
 		Queues:   []Queue{{Name: changed, Kind: Classic}, {Name: queue, Kind: Classic}},

@@ -69,25 +69,31 @@ func rejectionOf(end error) *rejection {
 	switch words := reply.Reason; reply.Code {
 	case amqp.NotFound:
 		if m := reMissing.FindStringSubmatch(words); m != nil && m[1] == "exchange" {
-			r.exchange, r.named = m[2], true
+			r.exchange = m[2]
+			r.named = true
 			r.reason = fmt.Sprintf("exchange %q, which does not exist (404)", m[2])
 			r.fix = "declare it, for example with Broker.Declare, or correct the name"
 			return r
 		}
 	case amqp.AccessRefused:
 		if m := reTopicDenied.FindStringSubmatch(words); m != nil {
-			r.topic, r.exchange, r.named, r.keyed = m[1], m[2], true, true
+			r.topic = m[1]
+			r.exchange = m[2]
+			r.named = true
+			r.keyed = true
 			r.reason = fmt.Sprintf("the topic permissions of user %q for exchange %q in vhost %q (403)", m[4], m[2], m[3])
 			return r
 		}
 		if m := reExchangeDenied.FindStringSubmatch(words); m != nil {
-			r.exchange, r.named = strings.TrimPrefix(m[1], defaultExchangeName), true
+			r.exchange = strings.TrimPrefix(m[1], defaultExchangeName)
+			r.named = true
 			r.reason = fmt.Sprintf("the missing permission of user %q to write to %q (403)", m[3], m[1])
 			r.fix = grantWriteHint(m)
 			return r
 		}
 		if m := reInternalExchange.FindStringSubmatch(words); m != nil {
-			r.exchange, r.named = m[1], true
+			r.exchange = m[1]
+			r.named = true
 			r.reason = fmt.Sprintf("exchange %q, which is internal (403)", m[1])
 			r.fix = "publish to an exchange that is bound to it, or declare it without Internal"
 			return r

@@ -63,7 +63,8 @@ func (l *rejectionCache) lookup(o *outgoing) (r *rejection, expired bool) {
 		case now.Before(b.until):
 			return b.rejection, false
 		default:
-			r, expired = b.rejection, true
+			r = b.rejection
+			expired = true
 		}
 	}
 	return r, expired

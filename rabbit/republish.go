@@ -70,7 +70,8 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 			c.handleFailedCopy(ctx, s, i, &o, err)
 			continue
 		}
-		out, ready = append(out, o), append(ready, i)
+		out = append(out, o)
+		ready = append(ready, i)
 	}
 	errs := c.copies.publisher.publish(ctx, out)
 	for j, i := range ready {

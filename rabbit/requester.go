@@ -131,8 +131,11 @@ func (r *Requester) request(ctx context.Context, m settle.Message) (Response, er
 func (r *Requester) init() error {
 	r.once.Do(func() {
 		p := &r.publisher
-		p.Broker, p.Exchange, p.RoutingKey = r.Broker, r.Exchange, r.RoutingKey
-		p.Transient, p.ContentType = !r.Persistent, r.ContentType
+		p.Broker = r.Broker
+		p.Exchange = r.Exchange
+		p.RoutingKey = r.RoutingKey
+		p.Transient = !r.Persistent
+		p.ContentType = r.ContentType
 		r.prefix = rand.Text() + "."
 		r.waiting = make(map[string]chan<- Response)
 		if p.init() == nil {

@@ -126,7 +126,8 @@ func TestARequestKeepsItsChannel(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	r := &Requester{Broker: b}
-	asked, retired := make(chan struct{}), make(chan struct{})
+	asked := make(chan struct{})
+	retired := make(chan struct{})
 	r.RoutingKey = answering(t, url, func(request *settle.Delivery, _ amqp.Delivery) {
 		close(asked)
 		<-retired

@@ -307,7 +307,9 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 		var mu sync.Mutex // guards what follows
 		safe := make(map[string]bool)
 		// Cuts follow progress. On a timer they could come faster than a busy server confirms.
-		cuts, resent, cutAt := 0, 0, each
+		cuts := 0
+		resent := 0
+		cutAt := each
 		ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 		defer cancel()
 		var publishing sync.WaitGroup

@@ -27,7 +27,8 @@ func TestStaleDelivery(t *testing.T) {
 		for _, quorum := range []bool{false, true} {
 			line := faults.Proxy(t, url)
 			b, _ := testBroker(t, line.URL(), nil)
-			queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
 			source := profile{quorum: quorum}.source(b, queue)
 			first, err := source.Open(within(t), registration(9, dead))
 			require.NoError(t, err)
@@ -75,7 +76,8 @@ func TestTheClientsOwnRecoverySettlesAnother(t *testing.T) {
 	deliveries, err := consuming.Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("1")}, amqp.Publishing{Body: []byte("2")})
-	one, two := <-deliveries, <-deliveries
+	one := <-deliveries
+	two := <-deliveries
 	require.NoError(t, one.Ack(false))
 	_, err = consuming.QueueDeclarePassive(queue, true, false, false, false, nil) // behind the ack, so that the server has that
 	require.NoError(t, err)
@@ -227,7 +229,8 @@ func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
 		"a queue that does not":  {declared, 2 * time.Minute, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, told := registration(0, ""), false
+			r := registration(0, "")
+			told := false
 			r.Timeout = c.timeout
 			r.Notify = func(n settle.Notice) {
 				told = told || n.Kind == settle.NoticeWeakened && strings.Contains(n.Err.Error(), "ConsumerTimeout")
@@ -245,7 +248,8 @@ func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	queue, ch := unique(t, url, "q"), rawChannel(t, url)
+	queue := unique(t, url, "q")
+	ch := rawChannel(t, url)
 	const n = 15
 	var handled atomic.Uint32 // a bit for each: one that ends just as the server cuts is handled twice
 	source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, ConsumerTimeout: time.Second, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}
@@ -276,7 +280,8 @@ func TestStopGivesBack(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}
 		started := make(chan struct{}, 10)
 		finish := make(chan struct{})
@@ -330,7 +335,8 @@ func TestStopGivesBackTheUnreceived(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		c, err := (&QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(3, dead))
 		require.NoError(t, err)
 		ch := rawChannel(t, url)
@@ -351,7 +357,8 @@ func TestAcksBeforeTheEndCount(t *testing.T) {
 	eachVersion(t, func(t *testing.T, url string) {
 		const n = 200
 		b, _ := testBroker(t, url, nil)
-		queue, ch := unique(t, url, "q"), rawChannel(t, url)
+		queue := unique(t, url, "q")
+		ch := rawChannel(t, url)
 		source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, AckEach: true}
 		asked := registration(0, "")
 		asked.Prefetch = n

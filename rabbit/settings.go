@@ -221,7 +221,8 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 		}
 	case DelayedExchange:
 		exchange, binding := delay.topology(s.queue)
-		t.Exchanges, t.Bindings = append(t.Exchanges, exchange), append(t.Bindings, binding)
+		t.Exchanges = append(t.Exchanges, exchange)
+		t.Bindings = append(t.Bindings, binding)
 	}
 	return t, nil
 }
@@ -322,12 +323,14 @@ func (s *settings) declaredQueue() (*Queue, error) {
 	case s.serverLimited() && s.reg.DeadLetter != "" && q.DeadLetter != nil:
 		return taken("DeadLetter", "Options.DeadLetter, which becomes the dead-letter route of the queue")
 	}
-	q.Name, q.Kind = s.queue, Quorum
+	q.Name = s.queue
+	q.Kind = Quorum
 	if !s.quorum {
 		q.Kind = Classic
 	}
 	if s.serverLimited() {
-		q.MaxDeliveries, q.existing = s.reg.MaxAttempts, existingLimit
+		q.MaxDeliveries = s.reg.MaxAttempts
+		q.existing = existingLimit
 		if s.reg.DeadLetter != "" {
 			q.DeadLetter = &DeadLetterRoute{Key: s.reg.DeadLetter, AtLeastOnce: true}
 			q.Overflow = max(q.Overflow, RejectPublish)

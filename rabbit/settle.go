@@ -242,7 +242,8 @@ func (c *consumer) acknowledge(s *settleCall) {
 			n = max(0, 1-len(c.acks.withheld)) // returnInOrder needs only one
 		}
 		c.acks.withheld = append(c.acks.withheld, s.group[:n]...)
-		s.acks, s.group = slices.Delete(s.acks, 0, n), slices.Delete(s.group, 0, n)
+		s.acks = slices.Delete(s.acks, 0, n)
+		s.group = slices.Delete(s.group, 0, n)
 	}
 	var upTo uint64
 	var groupErr error
@@ -266,5 +267,6 @@ func (c *consumer) acknowledge(s *settleCall) {
 		s.done = append(s.done, d)
 	}
 	c.removeDone(s)
-	s.acks, s.group = s.acks[:0], s.group[:0]
+	s.acks = s.acks[:0]
+	s.group = s.group[:0]
 }

@@ -70,7 +70,8 @@ func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue, ch := rawQueue(t, url, nil)
-	hold, held := make(chan struct{}), make(chan struct{})
+	hold := make(chan struct{})
+	held := make(chan struct{})
 	r := registration(0, "")
 	r.Notify = func(n settle.Notice) {
 		if n.Kind == settle.NoticeWeakened {
@@ -106,7 +107,8 @@ func TestRecreatedDeadLetterQueueIsTakenAsItIs(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		c, err := (&QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(5, dead))
 		require.NoError(t, err)
 		publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m")})
@@ -130,7 +132,8 @@ func TestPublishedDeliveryCountIsNoCount(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		c, err := (&QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(5, dead))
 		require.NoError(t, err)
 		publishTo(t, ch, queue, amqp.Publishing{Headers: amqp.Table{"x-delivery-count": int64(7), "x-acquired-count": int64(9)}})
@@ -153,7 +156,8 @@ func TestFullQueueGoesOn(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		var down atomic.Bool
 		down.Store(true)
 		source := &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, MaxHeld: 1, Settings: Queue{MaxLength: 3, Overflow: RejectPublish}}
@@ -222,7 +226,8 @@ func TestCountIsForOneQueue(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
 		second, _ := rawQueue(t, url, nil)
-		first, dead := unique(t, url, "first"), unique(t, url, "dead")
+		first := unique(t, url, "first")
+		dead := unique(t, url, "dead")
 		source := &ClassicQueue{Broker: b, Queue: first, DeclareTopology: true, Settings: Queue{TTL: 200 * time.Millisecond, DeadLetter: &DeadLetterRoute{Key: second}}}
 		c, err := source.Open(within(t), registration(5, dead))
 		require.NoError(t, err)
@@ -252,7 +257,8 @@ func TestSettledDeliveriesLeave(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+	queue := unique(t, url, "q")
+	dead := unique(t, url, "dead")
 	made, err := (&ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(9, dead))
 	require.NoError(t, err)
 	c := made.(*consumer)

@@ -139,7 +139,8 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 	eachCountingRule(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		b, _ := testBroker(t, url, nil)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}
 		var seen tries
 		s := serve(t, source, settle.Options{MaxAttempts: 3, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -193,7 +194,8 @@ func TestSnooze_DeferralsShareWaitQueues(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	queue, ch := newName(), rawChannel(t, url)
+	queue := newName()
+	ch := rawChannel(t, url)
 	remove(t, url, queue, queue+".retry.500")
 	c, err := (&ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: WaitQueue{PerDelay: true}}).Open(within(t), registration(0, ""))
 	require.NoError(t, err)
@@ -237,7 +239,8 @@ func TestSnooze_StopSpendsNoAttempt(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b, _ := testBroker(t, url, nil)
-				queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+				queue := unique(t, url, "q")
+				dead := unique(t, url, "dead")
 				p := &deploys{t: t, source: c.source(b, queue), options: settle.Options{MaxAttempts: 1, DeadLetter: dead}}
 				ch := rawChannel(t, url)
 				calls := 0
@@ -247,12 +250,14 @@ func TestSnooze_StopSpendsNoAttempt(t *testing.T) {
 					source := &stopSignal{Source: p.source, stopped: func() { close(stopped) }}
 					s := serve(t, source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 						assert.Equal(t, 1, d.Attempt)
-						if seen.next(d); c.busy && len(seen.deliveries()) == n/2 {
+						seen.next(d)
+						if c.busy && len(seen.deliveries()) == n/2 {
 							<-stopped
 						}
 						return settle.Snooze(10 * time.Minute)
 					})
-					if s.opened(1); round == 0 {
+					s.opened(1)
+					if round == 0 {
 						publishNumbers(t, ch, queue, 0, n)
 					}
 					eventually(t, func() bool { return len(seen.deliveries()) == n || c.busy && len(seen.deliveries()) == n/2 }, "the messages are snoozed")
@@ -293,7 +298,8 @@ func TestSnooze_ReadOnlyUser(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				queue, ch := name+strings.Repeat("x", max(0, c.length-len(name))), rawChannel(t, a.guest())
+				queue := name + strings.Repeat("x", max(0, c.length-len(name)))
+				ch := rawChannel(t, a.guest())
 				_, err := ch.QueueDeclare(queue, true, false, false, false, c.args) // it is deleted with the account
 				require.NoError(t, err)
 				publishNumbers(t, ch, queue, 0, 1)

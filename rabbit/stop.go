@@ -99,7 +99,8 @@ func (c *consumer) cancel(ctx context.Context) error {
 // collect retains deliveries until the prefetch is full or the queue has no more to send.
 // expectMore is true if the server may still deliver to this consumer. The caller holds c.recv.mu.
 func (c *consumer) collect(ctx context.Context, expectMore bool) {
-	quiet, limit := time.NewTimer(quietTime), time.NewTimer(maxCollect)
+	quiet := time.NewTimer(quietTime)
+	limit := time.NewTimer(maxCollect)
 	defer quiet.Stop()
 	defer limit.Stop()
 	for from := c.chain.current.Load(); from != nil && !c.chain.newest.Load().full(); quiet.Reset(quietTime) {

@@ -7,7 +7,9 @@ import (
 )
 
 func TestStopPlan_CoversEveryQueue(t *testing.T) {
-	no, yes, either := []bool{false}, []bool{true}, []bool{false, true}
+	no := []bool{false}
+	yes := []bool{true}
+	either := []bool{false, true}
 	for _, row := range []struct {
 		quorum, ordered      bool
 		before43, copyFailed []bool

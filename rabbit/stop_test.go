@@ -142,7 +142,8 @@ func TestStop_KeepsPrefetchedMessages(t *testing.T) {
 					c.elsewhere["x-queue-type"] = "quorum"
 					queue, ch := rawQueue(t, url, c.elsewhere)
 					publishNumbers(t, ch, queue, 0, 50)
-					if p.source = (&QuorumQueue{Broker: b, Queue: queue}); c.classic {
+					p.source = (&QuorumQueue{Broker: b, Queue: queue})
+					if c.classic {
 						p.source = &ClassicQueue{Broker: b, Queue: queue}
 					}
 				} else {
@@ -237,7 +238,8 @@ func TestStop_WhileDeliveriesAreInTransit(t *testing.T) {
 			var handled atomic.Int32
 			enough := make(chan struct{})
 			s := serve(t, source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-				if p.seen.next(d); handled.Add(1) == 100 {
+				p.seen.next(d)
+				if handled.Add(1) == 100 {
 					close(enough)
 				}
 				return settle.Ack()
@@ -360,7 +362,8 @@ func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
 				&QuorumQueue{Broker: b, Queue: "quorum", Settings: Queue{SingleActiveConsumer: server == services.Rabbit40}},
 				&ClassicQueue{Broker: b, Queue: "classic"},
 			} {
-				queue, kind := source.Place().Queue, "quorum"
+				queue := source.Place().Queue
+				kind := "quorum"
 				if queue == "classic" {
 					kind = queue
 				}

@@ -26,7 +26,8 @@ func TestTelemetry_ServerAndRouting(t *testing.T) {
 			}
 		}}
 	})
-	queue, key := unique(t, url, "q"), newName()
+	queue := unique(t, url, "q")
+	key := newName()
 	source := &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Bindings: []Binding{{Exchange: "amq.direct", Key: key}}}
 	server := source.Server()
 	require.Contains(t, url, "@"+net.JoinHostPort(server.Address, strconv.Itoa(server.Port)))

@@ -120,9 +120,12 @@ func TestTLS_RejectedClientCertificateNamesTheAlert(t *testing.T) {
 func TestTLS_FilesAreReadAtEachDial(t *testing.T) {
 	t.Parallel()
 	roots := x509.NewCertPool()
-	server, expired, renewed := selfSigned(t, roots, time.Hour), selfSigned(t, roots, -time.Hour), selfSigned(t, roots, time.Hour)
+	server := selfSigned(t, roots, time.Hour)
+	expired := selfSigned(t, roots, -time.Hour)
+	renewed := selfSigned(t, roots, time.Hour)
 	secure := tlsProxy(t, &tls.Config{Certificates: []tls.Certificate{server}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: roots})
-	ca, client := filepath.Join(t.TempDir(), "ca.pem"), filepath.Join(t.TempDir(), "client.pem")
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	client := filepath.Join(t.TempDir(), "client.pem")
 	b, _ := testBroker(t, secure+"?"+url.Values{"cacertfile": {ca}, "certfile": {client}, "keyfile": {client}}.Encode(), nil)
 	dial := func() error {
 		_, err := b.consuming.get(within(t))

@@ -311,7 +311,8 @@ func (t *Topology) coverage(exchange string, before ...string) keyCoverage {
 			to = t.coverage(b.ToExchange, before...)
 		}
 		if e.Kind == Fanout || e.Kind == Headers && len(b.Arguments) == 0 || e.Kind == Topic && strings.Trim(b.Key, "#.") == "" && strings.Contains(b.Key, "#") {
-			bound, whole = max(bound, to), true
+			bound = max(bound, to)
+			whole = true
 		} else {
 			rest = min(rest, to)
 		}

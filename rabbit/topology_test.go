@@ -158,7 +158,8 @@ func TestWhatAnExchangeTakes(t *testing.T) {
 
 func TestQueueArguments(t *testing.T) {
 	t.Parallel()
-	v4, v3 := version{4, 3, 0}, version{3, 10, 0}
+	v4 := version{4, 3, 0}
+	v3 := version{3, 10, 0}
 	for _, c := range []struct {
 		name   string
 		queue  Queue

@@ -47,7 +47,8 @@ func TestQuorumCapIsTheServers(t *testing.T) {
 		for _, limit := range []int{1, 5} {
 			b, _ := testBroker(t, url, nil)
 			ch := rawChannel(t, url)
-			queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
 			var seen tries
 			s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: limit, DeadLetter: dead}, failing(&seen))
 			s.opened(1)
@@ -123,7 +124,8 @@ func TestReleaseIsNotCounted(t *testing.T) {
 	eachVersion(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
 		b, _ := testBroker(t, url, nil)
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		c, err := (&QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}).Open(within(t), registration(4, dead))
 		require.NoError(t, err)
 		ch := rawChannel(t, url)
@@ -151,7 +153,8 @@ func TestReleaseIsNotCounted(t *testing.T) {
 func TestCrashIsOneFailure(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
-		queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+		queue := unique(t, url, "q")
+		dead := unique(t, url, "dead")
 		ch := rawChannel(t, url)
 		open := func() (settle.Consumer, *Broker) {
 			b, _ := testBroker(t, url, nil)
@@ -214,7 +217,8 @@ func TestDeadLetterIsACopy(t *testing.T) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			ch := rawChannel(t, url)
-			queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
 			s := serve(t, profile{quorum: quorum}.source(b, queue), settle.Options{MaxAttempts: 5, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if d.Attempt == 2 {
 					return settle.DeadLetter(errors.New("no such customer"))
@@ -245,7 +249,8 @@ func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		ch := rawChannel(t, url)
-		queue, dropped := unique(t, url, "q"), unique(t, url, "dropped")
+		queue := unique(t, url, "q")
+		dropped := unique(t, url, "dropped")
 		_, err := ch.QueueDeclare(dropped, true, false, false, false, nil)
 		require.NoError(t, err)
 		source := &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Settings: Queue{DeadLetter: &DeadLetterRoute{Key: dropped}}}
@@ -296,7 +301,8 @@ func TestCounterOfAnyType(t *testing.T) {
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
-			queue, dead := unique(t, url, "q"), unique(t, url, "dead")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
 			var seen tries
 			s := serve(t, profile{quorum: quorum}.source(b, queue), settle.Options{MaxAttempts: 9, DeadLetter: dead, Prefetch: 100}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				seen.next(d)
@@ -340,7 +346,9 @@ func TestDeadLettersAreHandledAnew(t *testing.T) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			ch := rawChannel(t, url)
-			queue, dead, last := unique(t, url, "q"), unique(t, url, "dead"), unique(t, url, "last")
+			queue := unique(t, url, "q")
+			dead := unique(t, url, "dead")
+			last := unique(t, url, "last")
 			remove(t, url, queue+".retry")
 			var seen tries
 			second := serve(t, profile{quorum: quorum}.source(b, dead), settle.Options{MaxAttempts: 2, DeadLetter: last}, failing(&seen))

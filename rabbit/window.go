@@ -77,7 +77,8 @@ func (w *window) startStall(last *serverConsumer) <-chan time.Time {
 		return nil // handlers are so slow that more deliveries would wait too long
 	}
 	if w.began.Sub(w.since) > windowSpan {
-		w.since, w.waited = w.began, 0
+		w.since = w.began
+		w.waited = 0
 	}
 	left := max(maxStall-w.waited, 0)
 	if w.timer == nil {
