@@ -18,30 +18,30 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// ackWatch counts the basic.ack frames that leave on its connections.
-type ackWatch struct {
-	mu           sync.Mutex // guards what follows
+// ackCounter counts the basic.ack frames written to its connections.
+type ackCounter struct {
+	mu           sync.Mutex // guards the fields below
 	acks, groups int
 }
 
-// dial is a Config.Dial whose connections are watched.
-func (w *ackWatch) dial(ctx context.Context, network, address string) (net.Conn, error) {
+// dial is a Config.Dial that counts acks on each connection.
+func (w *ackCounter) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &watchedConn{Conn: conn, watch: w}, nil
+	return &ackCountingConn{Conn: conn, watch: w}, nil
 }
 
-// watchedConn reads along what is written: the protocol's header, then frames.
-type watchedConn struct {
+// ackCountingConn parses the written bytes: the protocol header, then frames.
+type ackCountingConn struct {
 	net.Conn
-	watch  *ackWatch
+	watch  *ackCounter
 	unread []byte
 	begun  bool
 }
 
-func (c *watchedConn) Write(p []byte) (int, error) {
+func (c *ackCountingConn) Write(p []byte) (int, error) {
 	c.unread = append(c.unread, p...)
 	if !c.begun && len(c.unread) >= 8 {
 		c.begun = true
@@ -58,8 +58,8 @@ func (c *watchedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// frame counts a method frame of class 60, method 80.
-func (w *ackWatch) frame(kind byte, payload []byte) {
+// frame counts basic.ack frames (class 60, method 80), and those that have the multiple flag.
+func (w *ackCounter) frame(kind byte, payload []byte) {
 	if kind != 1 || !bytes.HasPrefix(payload, []byte{0, 60, 0, 80}) {
 		return
 	}
@@ -71,7 +71,7 @@ func (w *ackWatch) frame(kind byte, payload []byte) {
 	}
 }
 
-// Deliveries that are ready together share an ack, unless AckEach forbids it.
+// Deliveries that are settled together share one ack frame, unless AckEach is set.
 func TestAckEach(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -79,7 +79,7 @@ func TestAckEach(t *testing.T) {
 			for _, each := range []bool{false, true} {
 				t.Run(fmt.Sprintf("quorum=%v/each=%v", quorum, each), func(t *testing.T) {
 					const messages = 400
-					var watch ackWatch
+					var watch ackCounter
 					broker, _ := testBroker(t, url, func(c *Config) { c.Dial = watch.dial })
 					kind := "classic"
 					if quorum {

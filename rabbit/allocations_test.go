@@ -17,8 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// To receive a message costs one allocation beside those of the client library:
-// our record of the delivery.
+// Receive allocates once per message, for the delivery record.
 func TestReceiveAllocatesOnce(t *testing.T) {
 	const group = 64
 	deliveries := make(chan amqp.Delivery, group)
@@ -41,9 +40,9 @@ func TestReceiveAllocatesOnce(t *testing.T) {
 	assert.LessOrEqual(t, a, float64(group)+1)
 }
 
-// From its queue to its ack a message costs no more allocations than in the
-// client's own loop: the acks that are saved by grouping outweigh our own.
-func TestNoMoreAllocationsThanTheClient(t *testing.T) {
+// From delivery to ack, a runtime allocates about as much per message as a plain amqp091 loop.
+// Grouping acks saves most of the allocations that settle adds.
+func TestConsume_AllocationsNearClient(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	n := 2000
 	if services.All() {
@@ -71,7 +70,7 @@ func TestNoMoreAllocationsThanTheClient(t *testing.T) {
 				source = &QuorumQueue{Broker: b, Queue: queue}
 			}
 			before = mallocs()
-			ourLoop(t, source, int64(n))
+			runtimeLoop(t, source, int64(n))
 			ours := mallocs() - before
 			t.Logf("%.2f allocations a message, %.2f of them the client's", float64(ours)/float64(n), float64(client)/float64(n))
 			assert.Less(t, float64(ours), float64(client)+1.3*float64(n))
@@ -85,7 +84,7 @@ func mallocs() uint64 {
 	return m.Mallocs
 }
 
-// rawLoop consumes n messages with the client library alone, an ack for each.
+// rawLoop consumes n messages with amqp091 alone, and acks each one.
 func rawLoop(t testing.TB, url, queue string, n int) {
 	ch := rawChannel(t, url)
 	require.NoError(t, ch.Qos(64, 0, false))
@@ -98,8 +97,8 @@ func rawLoop(t testing.TB, url, queue string, n int) {
 	require.NoError(t, ch.Close())
 }
 
-// ourLoop consumes n messages by a runtime.
-func ourLoop(t testing.TB, source settle.Source, n int64) {
+// runtimeLoop consumes n messages with a settle.Runtime.
+func runtimeLoop(t testing.TB, source settle.Source, n int64) {
 	var handled atomic.Int64
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -113,7 +112,7 @@ func ourLoop(t testing.TB, source settle.Source, n int64) {
 	require.NoError(t, rt.Run(ctx))
 }
 
-// What a message without headers is made of costs no allocation of its own: only one that has to wait, or expires, does.
+// Encoding allocates only for messages that have headers, a delay or an expiry.
 func TestEncodingAMessageAllocatesNothing(t *testing.T) {
 	p := &Publisher{RoutingKey: "orders", Delay: WaitQueue{}}
 	m := settle.Message{ID: "m-1", Type: "order.created", Body: []byte("x")}

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A count is read from an integer of any AMQP type; any other type is no count.
-func TestCount(t *testing.T) {
+// count accepts non-negative integers of any AMQP type and rejects every other value.
+func TestCount_AcceptsAnyIntegerType(t *testing.T) {
 	for _, c := range []struct {
 		value any
 		want  int
@@ -47,8 +47,8 @@ func TestCount(t *testing.T) {
 	}
 }
 
-// The attempt is the header's count, the server's and one.
-func TestAttempt(t *testing.T) {
+// The attempt number is the count header plus the server's delivery count plus one.
+func TestAttempt_IsDerivedFromHeaders(t *testing.T) {
 	rejected := []any{amqp.Table{"queue": "other", "reason": "rejected", "count": int64(1)}}
 	limited := []any{amqp.Table{"queue": "other", "reason": "delivery_limit", "count": int64(1)}}
 	expired := []any{amqp.Table{"queue": "q.retry", "reason": "expired"}, rejected[0]}
@@ -94,7 +94,7 @@ func TestAttempt(t *testing.T) {
 	}
 }
 
-// Whatever stands in the headers, the attempt is at least 1 and nothing panics.
+// For any header value, the attempt is at least 1 and nothing panics.
 func FuzzAttempt(f *testing.F) {
 	f.Add(int64(3), "x", 1.5, uint8(0), true)
 	f.Fuzz(func(t *testing.T, n int64, s string, x float64, pick uint8, again bool) {

@@ -16,9 +16,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// With default options a backlog of three times the memory that is allowed makes the process no
-// larger than a short one: what it has at once is bounded by the prefetch.
-func TestABacklogStaysOnTheServer(t *testing.T) {
+// With default options, consuming a backlog of about 200 MiB uses less than 64 MiB, because the
+// prefetch bounds how many messages the process holds.
+func TestBacklog_MemoryIsBounded(t *testing.T) {
 	services.TestAll(t)
 	const total, size, most = 100_000, 2 << 10, 64 << 20
 	url := services.URL(t, services.Rabbit)
@@ -40,12 +40,12 @@ func TestABacklogStaysOnTheServer(t *testing.T) {
 		}
 		runtime.GC()
 		var peak uint64
-		look := func() {
+		sample := func() {
 			var m runtime.MemStats
 			runtime.ReadMemStats(&m)
 			peak = max(peak, m.HeapInuse+m.StackInuse)
 		}
-		look()
+		sample()
 		before := peak
 		var handled atomic.Int64
 		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
@@ -57,9 +57,9 @@ func TestABacklogStaysOnTheServer(t *testing.T) {
 		done := make(chan error, 1)
 		go func() { done <- rt.Run(ctx) }()
 		require.Eventually(t, func() bool {
-			look()
+			sample()
 			return handled.Load() >= total
-		}, 10*time.Minute, 200*time.Millisecond) // each look stops the world
+		}, 10*time.Minute, 200*time.Millisecond) // each sample stops the world
 		cancel()
 		require.NoError(t, <-done)
 		t.Logf("quorum %v: peak memory in use %.1f MiB, %.1f MiB before", quorum, float64(peak)/(1<<20), float64(before)/(1<<20))

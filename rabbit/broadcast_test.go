@@ -22,7 +22,7 @@ func (q *BroadcastQueue) current() string {
 	return q.queue
 }
 
-// fanout declares an exchange and returns a publisher for it on a broker of its own.
+// fanout declares a fanout exchange and returns a publisher for it, on a new Broker.
 func fanout(t *testing.T, url string) *Publisher {
 	b, _ := testBroker(t, url, nil)
 	exchange := unique(t, url, "x")
@@ -46,7 +46,7 @@ func TestBroadcast_ReachesEveryInstanceAndEndsWithIt(t *testing.T) {
 		assert.Equal(t, sources[0].Name(), sources[1].Name(), "metrics of all instances have the same labels")
 		require.NoError(t, p.Publish(within(t), make([]settle.Message, 3)...))
 		for _, s := range instances {
-			s.ended(3)
+			s.awaitSettled(3)
 		}
 		gone := func(queue string) func() bool {
 			return func() bool { return isCode(queueError(server, queue), amqp.NotFound) }
@@ -107,7 +107,7 @@ func TestBroadcast_IsReboundWhileTheOldQueueIsLocked(t *testing.T) {
 	s.opened(2)
 	require.True(t, isCode(queueError(dialServer(t, url), old), amqp.ResourceLocked))
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	s.ended(1)
+	s.awaitSettled(1)
 	assert.Contains(t, s.log.String(), "broadcast queue replaced after reconnect")
 }
 
@@ -116,9 +116,9 @@ func TestBroadcast_KeepsMessagesWhilePausedAndRetries(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	p := fanout(t, url)
 	dead := unique(t, url, "dead")
-	var seen tries
+	var seen callLog
 	source := &BroadcastQueue{Broker: p.Broker, Bindings: []Binding{{Exchange: p.Exchange}}}
-	s := serve(t, source, settle.Options{MaxAttempts: 2, DeadLetter: dead}, failing(&seen))
+	s := serve(t, source, settle.Options{MaxAttempts: 2, DeadLetter: dead}, alwaysRetry(&seen))
 	s.opened(1)
 	sub := s.runtime.Subscriptions()[0]
 	require.NoError(t, sub.Pause(within(t)))
@@ -128,7 +128,7 @@ func TestBroadcast_KeepsMessagesWhilePausedAndRetries(t *testing.T) {
 	assert.Equal(t, 1, *depth.Ready)
 
 	sub.Resume()
-	s.ended(2)
+	s.awaitSettled(2)
 	assert.Equal(t, []int{1, 2}, seen.attempts())
 	letters, _, err := deadletter.List(within(t), source.DeadLetters(dead), deadletter.Query{})
 	require.NoError(t, err)
@@ -140,8 +140,8 @@ func TestBroadcast_Settings(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	assert.Equal(t, "Bindings", refused(t, &BroadcastQueue{Broker: b}, settle.Options{}).Setting)
-	assert.Equal(t, "Broker", refused(t, &BroadcastQueue{Bindings: []Binding{{Exchange: "x"}}}, settle.Options{}).Setting)
-	assert.Contains(t, refused(t, &BroadcastQueue{Broker: b, Bindings: []Binding{{Exchange: "settle-test-absent"}}}, settle.Options{}).Reason, "no exchange")
+	assert.Equal(t, "Bindings", startError(t, &BroadcastQueue{Broker: b}, settle.Options{}).Setting)
+	assert.Equal(t, "Broker", startError(t, &BroadcastQueue{Bindings: []Binding{{Exchange: "x"}}}, settle.Options{}).Setting)
+	assert.Contains(t, startError(t, &BroadcastQueue{Broker: b, Bindings: []Binding{{Exchange: "settle-test-absent"}}}, settle.Options{}).Reason, "no exchange")
 	serve(t, &BroadcastQueue{Broker: b, Bindings: []Binding{{Exchange: "amq.topic", Key: newName()}}}, settle.Options{}, acks).opened(1)
 }

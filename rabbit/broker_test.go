@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-func TestNewRefuses(t *testing.T) {
+func TestNew_RejectsInvalidConfig(t *testing.T) {
 	t.Parallel()
 	good := []string{"amqp://u:p@host:5672/v"}
 	for _, c := range []struct {
@@ -46,9 +46,9 @@ func TestNewRefuses(t *testing.T) {
 	}
 }
 
-// A password with a character that breaks the URL is in the very piece that a
-// parser complains about.
-func TestNewKeepsThePassword(t *testing.T) {
+// Parse errors tend to quote the invalid part of a URL, which may be the password. The errors of
+// New must not contain it.
+func TestNew_ErrorOmitsPassword(t *testing.T) {
 	t.Parallel()
 	for _, url := range []string{
 		"amqp://user:hunter2@host:port/", "amqp://user:hunter2 @host", "amqp://user:hunter2%zz@host/", "user:hunter2@host:5672",
@@ -73,7 +73,7 @@ func FuzzNewKeepsThePassword(f *testing.F) {
 	})
 }
 
-func TestClosedBroker(t *testing.T) {
+func TestBroker_FailsAfterClose(t *testing.T) {
 	t.Parallel()
 	b, err := New(Config{URLs: []string{"amqp://host"}})
 	require.NoError(t, err)
@@ -88,7 +88,7 @@ func TestClosedBroker(t *testing.T) {
 	require.ErrorAs(t, b.Declare(context.Background(), Topology{Queues: []Queue{{Name: "q"}}}), &config)
 }
 
-func TestVersion(t *testing.T) {
+func TestVersion_ParseAndCompare(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		text any

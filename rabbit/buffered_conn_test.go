@@ -36,9 +36,9 @@ func (s *socket) Close() error {
 	return nil
 }
 
-// Whatever is held when, the bytes arrive once and in order, and none stay
-// behind once it is released.
-func TestCorkKeepsTheOrder(t *testing.T) {
+// For any sequence of writes and batches, the bytes arrive once and in order, and nothing stays
+// buffered after endBatch.
+func TestBufferedConn_KeepsOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := new(socket)
 		c := &bufferedConn{Conn: s}
@@ -69,7 +69,7 @@ func TestCorkKeepsTheOrder(t *testing.T) {
 				t.Fatal("out of order")
 			}
 			if kept := want.Len() - s.got.Len(); kept > bufferSize || !held && kept > 0 {
-				t.Fatalf("%d bytes are kept back", kept)
+				t.Fatalf("%d bytes are still buffered", kept)
 			}
 		}
 		c.endBatch()
@@ -79,7 +79,7 @@ func TestCorkKeepsTheOrder(t *testing.T) {
 	})
 }
 
-func TestCorkSavesWrites(t *testing.T) {
+func TestBufferedConn_CombinesWrites(t *testing.T) {
 	s := new(socket)
 	c := &bufferedConn{Conn: s}
 	c.beginBatch()
@@ -90,12 +90,11 @@ func TestCorkSavesWrites(t *testing.T) {
 	c.endBatch()
 	assert.Equal(t, 1, s.writes)
 	_, _ = c.Write([]byte("x"))
-	assert.Equal(t, 2, s.writes, "what is not held goes out at once")
+	assert.Equal(t, 2, s.writes, "a write outside a batch is not buffered")
 }
 
-// What was kept back and cannot be written ends the connection: those who wait
-// for an answer to it get one.
-func TestCorkFails(t *testing.T) {
+// A failed flush closes the connection, so that callers who wait for a reply get an error.
+func TestBufferedConn_FlushFailure(t *testing.T) {
 	s := new(socket)
 	c := &bufferedConn{Conn: s}
 	c.beginBatch()
@@ -113,9 +112,9 @@ func TestCorkFails(t *testing.T) {
 	require.ErrorIs(t, err, s.err)
 }
 
-// A channel that ends while its writer is at work leaves the connection
-// released: requests on it are answered.
-func TestCorkIsPulledWhenAChannelEnds(t *testing.T) {
+// The server closes a channel while its writer is in a batch. The batch must end, so that later
+// requests on the connection are still sent.
+func TestBufferedConn_BatchEndsWithChannel(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, server, nil)

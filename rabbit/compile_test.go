@@ -7,9 +7,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// What only one kind of queue can do is a field that only that kind has: the
-// compiler refuses a QuorumQueue with a RetryPublisher.
-func TestRetryPublisherIsOfClassicQueues(t *testing.T) {
+// Only ClassicQueue has a RetryPublisher field, so setting it on a QuorumQueue does not compile.
+func TestRetryPublisher_OnlyOnClassicQueue(t *testing.T) {
 	_, classic := reflect.TypeFor[ClassicQueue]().FieldByName("RetryPublisher")
 	_, quorum := reflect.TypeFor[QuorumQueue]().FieldByName("RetryPublisher")
 	assert.True(t, classic)

@@ -15,14 +15,14 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Each answer to a login says what it is about, and whether it may pass by itself.
-func TestWhatARefusedLoginMeans(t *testing.T) {
+// Each login error is mapped to a reason, and to whether it may clear without a config change.
+func TestDialError_ClassifiesLoginFailure(t *testing.T) {
 	t.Parallel()
 	n := &node{addr: "host:5672", uri: amqp.URI{Username: "u", Vhost: "v"}}
 	for name, c := range map[string]struct {
 		code    int
 		words   string
-		reason  string // empty: the server is away
+		reason  string // empty if the server counts as unavailable
 		mayPass bool
 	}{
 		"password":         {403, "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN", `login failed for user "u"`, false},
@@ -52,9 +52,9 @@ func TestWhatARefusedLoginMeans(t *testing.T) {
 	}
 }
 
-// A limit of connections that is reached is no wrong login: it may pass, at the start and later,
-// and then work goes on.
-func TestALimitOfConnectionsPasses(t *testing.T) {
+// A connection limit is reported as a temporary ConfigError. Publishing and consuming work once the
+// limit is lifted.
+func TestConnectionLimit_IsTemporary(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
@@ -73,7 +73,7 @@ func TestALimitOfConnectionsPasses(t *testing.T) {
 				published := make(chan error, 1)
 				go func() { published <- (&Publisher{Broker: b, RoutingKey: "q"}).Publish(within(t), settle.Message{}) }()
 				set(`{"max-connections":-1}`)
-				require.NoError(t, <-published, "a publisher waits for it")
+				require.NoError(t, <-published, "Publish waits until the limit is lifted")
 				c, err := (&ClassicQueue{Broker: b, Queue: "q"}).Open(within(t), registration(0, ""))
 				require.NoError(t, err)
 				require.NoError(t, c.Close(within(t)))
@@ -82,7 +82,7 @@ func TestALimitOfConnectionsPasses(t *testing.T) {
 	})
 }
 
-// serverOf is the server of an eachServer test.
+// serverOf returns the server that an eachServer subtest runs on.
 func serverOf(t testing.TB) services.Service {
 	for part := range strings.SplitSeq(t.Name(), "/") {
 		if part == string(services.Rabbit310) {
@@ -92,8 +92,9 @@ func serverOf(t testing.TB) services.Service {
 	return services.Rabbit
 }
 
-// A publisher whose login is refused after it was good waits for it to be good again.
-func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
+// After one successful login, a publisher keeps retrying a rejected login until its context ends.
+// It publishes again once the password is restored.
+func TestPublisher_RetriesRejectedLogin(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	_, err := rawChannel(t, a.guest()).QueueDeclare("q", true, false, false, false, nil)
@@ -115,13 +116,14 @@ func TestAPublisherOutlivesARefusedLogin(t *testing.T) {
 	err = <-published
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
-	require.ErrorIs(t, err, context.Canceled, "it waited")
+	require.ErrorIs(t, err, context.Canceled, "Publish waited until its context ended")
 	a.password("secret")
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
-// One channel too many costs the connection, and is not asked for again and again.
-func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
+// The server closes the connection when a channel exceeds the user's limit. The Broker remembers
+// the limit, so that further attempts do not end the sessions that are open.
+func TestChannelLimit_KeepsOpenSessions(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	ch := rawChannel(t, a.guest())
@@ -140,12 +142,12 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 		c, err = open("one")
 		return err == nil
 	}
-	eventually(t, one, "the server counts for a while what was closed, such as by its answer about the queue")
+	eventually(t, one, "the first queue opens once the server stops counting closed channels, such as the probe's")
 	_, err = open("two")
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
 	assert.True(t, config.MayPass)
-	select { // that cost the connection
+	select { // exceeding the limit closed the connection
 	case <-c.(*consumer).life.lost:
 	case <-within(t).Done():
 		require.Fail(t, "the session is not lost")
@@ -160,26 +162,27 @@ func TestALimitOfChannelsLeavesTheOthers(t *testing.T) {
 			}
 		}
 		return !c.(*consumer).isClosed()
-	}, "a session beside sources that ask for one channel too many lives on")
+	}, "the open session survives further attempts to exceed the limit")
 
-	// Whether the limit is still there is asked again and again, and costs nobody a channel.
+	// The Broker probes the limit repeatedly, without closing any channel that is in use.
 	eventually(t, func() bool {
 		_, err = open("two")
 		return assert.ErrorAs(t, err, &config) && b.channelLimit.Load().ttl > 2*minLimitTTL
-	}, "it was asked twice")
+	}, "the limit was probed twice")
 	a.userLimits(`{"max-channels":9}`)
 	var two settle.Consumer
 	eventually(t, func() bool {
 		two, err = open("two")
 		return err == nil
-	}, "there is room")
+	}, "the second queue opens after the limit is raised")
 	assert.False(t, c.(*consumer).isClosed())
 	require.NoError(t, two.Close(within(t)))
 	require.NoError(t, c.Close(within(t)))
 }
 
-// Where there is no connection to ask on either, a channel is tried where it is needed.
-func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
+// If a connection limit prevents a separate probe connection, the Broker retries the channel on the
+// connection that needs it.
+func TestChannelLimit_WithConnectionLimit(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.userLimits(`{"max-channels":1,"max-connections":1}`)
@@ -195,11 +198,11 @@ func TestALimitOfChannelsPassesBesideOneOfConnections(t *testing.T) {
 	}
 	require.False(t, two())
 	a.userLimits(`{"max-channels":99,"max-connections":1}`)
-	eventually(t, two, "there is room")
+	eventually(t, two, "two channels open after the limit is raised")
 }
 
-// A limit that is met again though there seemed to be room is believed for longer each time.
-func TestALimitOfChannelsThatIsMetAgain(t *testing.T) {
+// Each time a channel limit is hit again after it seemed lifted, it is cached for twice as long.
+func TestChannelLimit_CacheTimeDoubles(t *testing.T) {
 	t.Parallel()
 	b := new(Broker)
 	for _, kept := range []time.Duration{minLimitTTL, 2 * minLimitTTL, 4 * minLimitTTL} {
@@ -211,8 +214,9 @@ func TestALimitOfChannelsThatIsMetAgain(t *testing.T) {
 	}
 }
 
-// So does a limit of queues: what is not there yet is declared once there is room.
-func TestALimitOfQueuesPasses(t *testing.T) {
+// A source that hits the vhost's queue limit reports it, and declares its queue once another queue
+// is deleted.
+func TestQueueLimit_IsTemporary(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
@@ -222,7 +226,7 @@ func TestALimitOfQueuesPasses(t *testing.T) {
 		a.vhostLimits(`{"max-queues": 1}`)
 		b, _ := testBroker(t, a.url, nil)
 		s := serve(t, &QuorumQueue{Broker: b, Queue: "new", DeclareTopology: true}, settle.Options{}, acks)
-		eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "it is refused")
+		eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "the failure is reported")
 		assert.ErrorContains(t, s.notice(settle.NoticeFailed).Err, "queue limit reached")
 		_, err = ch.QueueDelete("old", false, false, false)
 		require.NoError(t, err)

@@ -21,7 +21,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-func with(t testing.TB, raw string, change func(*url.URL)) string {
+func editURL(t testing.TB, raw string, change func(*url.URL)) string {
 	t.Helper()
 	u, err := url.Parse(raw)
 	require.NoError(t, err)
@@ -29,8 +29,8 @@ func with(t testing.TB, raw string, change func(*url.URL)) string {
 	return u.String()
 }
 
-// What the server refuses for good is final and named, soon, and no password is told.
-func TestDialRefused(t *testing.T) {
+// A permanent login failure returns a ConfigError that gives the reason and omits the password.
+func TestDial_PermanentFailure(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		for _, c := range []struct {
@@ -38,9 +38,9 @@ func TestDialRefused(t *testing.T) {
 			url    string
 			reason string
 		}{
-			{"wrong password", with(t, server, func(u *url.URL) { u.User = url.UserPassword("guest", "hunter2") }), `login failed for user "guest"`},
-			{"unknown user", with(t, server, func(u *url.URL) { u.User = url.UserPassword("nobody", "hunter2") }), `login failed for user "nobody"`},
-			{"unknown vhost", with(t, server, func(u *url.URL) { u.Path = "/no-such-vhost" }), `no vhost "no-such-vhost"`},
+			{"wrong password", editURL(t, server, func(u *url.URL) { u.User = url.UserPassword("guest", "hunter2") }), `login failed for user "guest"`},
+			{"unknown user", editURL(t, server, func(u *url.URL) { u.User = url.UserPassword("nobody", "hunter2") }), `login failed for user "nobody"`},
+			{"unknown vhost", editURL(t, server, func(u *url.URL) { u.Path = "/no-such-vhost" }), `no vhost "no-such-vhost"`},
 			{"mechanism not offered", server + "?auth_mechanism=external", "authentication mechanisms"},
 		} {
 			t.Run(c.name, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestDialRefused(t *testing.T) {
 				assert.Contains(t, config.Reason, c.reason)
 				assert.Contains(t, config.Source, "127.0.0.1:")
 
-				// A publisher that waits for a server does not wait for this one.
+				// Publish waits for an unavailable server, but returns this error immediately.
 				require.ErrorAs(t, (&Publisher{Broker: b}).Publish(within(t), settle.Message{To: "q"}), &config)
 				assert.NotContains(t, err.Error()+log.String(), "hunter2")
 			})
@@ -62,15 +62,15 @@ func TestDialRefused(t *testing.T) {
 func TestDialNoPermission(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit) // it has permissions in its own vhost only
-	b, _ := testBroker(t, with(t, a.url, func(u *url.URL) { u.Path = "/" }), nil)
+	b, _ := testBroker(t, editURL(t, a.url, func(u *url.URL) { u.Path = "/" }), nil)
 	_, err := b.consuming.channel(within(t))
 	var config *settle.ConfigError
 	require.ErrorAs(t, err, &config)
 	assert.Contains(t, config.Reason, a.user+`" may not use vhost "/"`)
 }
 
-// A connection that breaks during the handshake is no wrong password, though
-// the client library takes it for one.
+// A connection that breaks during login is not reported as a wrong password, although amqp091
+// reports it as one.
 func TestDialCutDuringLogin(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
@@ -87,7 +87,7 @@ func TestDialCutDuringLogin(t *testing.T) {
 	assert.Contains(t, err.Error(), "ended during the handshake")
 }
 
-// cutAtLogin hangs up instead of sending the login.
+// cutAtLogin closes the connection instead of sending the login.
 type cutAtLogin struct {
 	net.Conn
 }
@@ -99,9 +99,9 @@ func (c *cutAtLogin) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func TestDialNobodyThere(t *testing.T) {
+func TestDial_ServerIsDown(t *testing.T) {
 	t.Parallel()
-	addr := unused(t)
+	addr := unusedAddr(t)
 	b, log := testBroker(t, "amqp://user:hunter2@"+addr+"/", nil)
 	_, err := b.consuming.channel(within(t))
 	require.Error(t, err)
@@ -111,8 +111,8 @@ func TestDialNobodyThere(t *testing.T) {
 	assert.NotContains(t, err.Error()+log.String(), "hunter2")
 }
 
-// A server that accepts and says nothing holds nobody past ctx, and the
-// attempt ends with the last who waits.
+// The server accepts the connection and never answers. Callers return when their context ends, and
+// the dial is cancelled when the last caller has left.
 func TestDialHonoursContext(t *testing.T) {
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
@@ -124,7 +124,7 @@ func TestDialHonoursContext(t *testing.T) {
 		c.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, network, address)
 			open.Add(1)
-			return &closeTold{Conn: conn, told: func() { open.Add(-1) }}, err
+			return &closeHook{Conn: conn, onClose: func() { open.Add(-1) }}, err
 		}
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
@@ -137,18 +137,18 @@ func TestDialHonoursContext(t *testing.T) {
 		})
 	}
 	waiting.Wait()
-	eventually(t, func() bool { return open.Load() == 0 }, "the attempt is called off")
+	eventually(t, func() bool { return open.Load() == 0 }, "the dial is cancelled")
 }
 
-// closeTold tells of its first Close.
-type closeTold struct {
+// closeHook calls onClose at the first Close.
+type closeHook struct {
 	net.Conn
-	once sync.Once
-	told func()
+	once    sync.Once
+	onClose func()
 }
 
-func (c *closeTold) Close() error {
-	c.once.Do(c.told)
+func (c *closeHook) Close() error {
+	c.once.Do(c.onClose)
 	return c.Conn.Close()
 }
 
@@ -163,18 +163,18 @@ func TestDialTimeout(t *testing.T) {
 
 func TestNextNodeIsTried(t *testing.T) {
 	t.Parallel()
-	b, _ := testBroker(t, "amqp://"+unused(t)+"/", func(c *Config) {
+	b, _ := testBroker(t, "amqp://"+unusedAddr(t)+"/", func(c *Config) {
 		c.URLs = append(c.URLs, services.URL(t, services.Rabbit))
 	})
-	for range 4 { // the first is a random one
+	for range 4 { // the first node is chosen at random
 		ch, err := b.consuming.channel(within(t))
 		require.NoError(t, err)
 		require.NoError(t, ch.conn.CloseDeadline(time.Now().Add(patience)))
 	}
 }
 
-// Those who come while a connection is dialled share it, and consuming and
-// publishing have one each, named.
+// Concurrent callers share a dial. A Broker opens one connection for consuming and one for
+// publishing.
 func TestConnectionsAreShared(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -203,7 +203,7 @@ func TestConnectionsAreShared(t *testing.T) {
 	})
 }
 
-// Attempts that fail are spread out, and whoever waits shares them.
+// Failed dials are retried with backoff, and concurrent publishers share the attempts.
 func TestRedialBacksOff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -220,14 +220,14 @@ func TestRedialBacksOff(t *testing.T) {
 		for range 4 {
 			using.Go(func() {
 				err := (&Publisher{Broker: b}).Publish(ctx, settle.Message{To: "q"})
-				assert.ErrorContains(t, err, "cannot connect to host:5672: down", "it says what it waited for")
+				assert.ErrorContains(t, err, "cannot connect to host:5672: down", "the error includes the last dial failure")
 				assert.ErrorIs(t, err, context.DeadlineExceeded, "a publisher waits for the server as long as its caller does")
 			})
 		}
 		using.Wait()
 		require.NoError(t, b.Close(context.Background()))
-		require.Greater(t, len(at), 10, "it goes on")
-		assert.Less(t, len(at), 100, "but not in a tight loop")
+		require.Greater(t, len(at), 10, "dialling continues")
+		assert.Less(t, len(at), 100, "dialling is not a tight loop")
 		for i := 1; i < len(at); i++ {
 			assert.GreaterOrEqual(t, at[i]-at[i-1], 50*time.Millisecond)
 			assert.LessOrEqual(t, at[i]-at[i-1], 5*time.Second)
@@ -235,8 +235,8 @@ func TestRedialBacksOff(t *testing.T) {
 	})
 }
 
-// A Dial of the user's that panics is a server that cannot be reached.
-func TestADialThatPanicsIsAnError(t *testing.T) {
+// A panic in Config.Dial is treated as a failed dial.
+func TestDial_PanicIsAnError(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b, err := New(Config{URLs: []string{"amqp://host"}, Logger: slog.New(slog.DiscardHandler), Dial: func(context.Context, string, string) (net.Conn, error) { panic("no proxy") }})
@@ -248,7 +248,7 @@ func TestADialThatPanicsIsAnError(t *testing.T) {
 	})
 }
 
-func TestConsumingComesBack(t *testing.T) {
+func TestConnection_IsRedialledAfterLoss(t *testing.T) {
 	t.Parallel()
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	b, log := testBroker(t, line.URL(), nil)
@@ -264,16 +264,16 @@ func TestConsumingComesBack(t *testing.T) {
 	}
 	require.ErrorIs(t, ch.lost(), settle.ErrSessionLost)
 	require.Error(t, ch.err())
-	eventually(t, func() bool { return strings.Contains(log.String(), "connection lost") }, "it is logged")
+	eventually(t, func() bool { return strings.Contains(log.String(), "connection lost") }, "the loss is logged")
 
 	again, err := b.consuming.channel(within(t))
 	require.NoError(t, err)
 	assert.NotSame(t, ch.conn, again.conn)
 	require.NoError(t, again.close(within(t)))
-	require.NoError(t, again.err(), "a close of our own has no cause")
+	require.NoError(t, again.err(), "a channel that the client closed has no error")
 }
 
-// A request that gets no answer holds its caller no longer than ctx.
+// An unanswered channel request returns when its context ends.
 func TestRequestHonoursContext(t *testing.T) {
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Second })
@@ -286,16 +286,16 @@ func TestRequestHonoursContext(t *testing.T) {
 	_, err = ch.conn.channel(ctx)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
-	// The heartbeat finds out that the other side is gone.
+	// The heartbeat detects the dead connection.
 	select {
 	case <-ch.done:
 	case <-within(t).Done():
-		require.Fail(t, "the connection is taken for dead")
+		require.Fail(t, "the heartbeat did not close the connection")
 	}
 }
 
 // Close does not wait for a server that does not answer.
-func TestCloseOfAPartedNetwork(t *testing.T) {
+func TestClose_DuringNetworkPartition(t *testing.T) {
 	t.Parallel()
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
 	b, _ := testBroker(t, line.URL(), nil)
@@ -305,12 +305,12 @@ func TestCloseOfAPartedNetwork(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 	defer cancel()
 	_ = b.Close(ctx)
-	eventually(t, func() bool { return b.Close(within(t)) == nil }, "and leaves nothing behind")
+	eventually(t, func() bool { return b.Close(within(t)) == nil }, "a later Close finds all goroutines stopped")
 }
 
-// A request without an answer in time costs its channel, and not the connection with all that others have on it: nothing more is sent on that channel, not
-// even a second close.
-func TestAChannelThatIsGivenUpIsLeftAlone(t *testing.T) {
+// A request that times out abandons its channel but keeps the shared connection. Nothing more is
+// sent on that channel, not even a second close.
+func TestChannel_TimeoutKeepsConnection(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		line := faults.Proxy(t, url)
@@ -325,7 +325,7 @@ func TestAChannelThatIsGivenUpIsLeftAlone(t *testing.T) {
 		line.Blackhole()
 		_, err = at.messages(for100ms(t), queue)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Error(t, first.close(for100ms(t)), "as who ends a session does")
+		require.Error(t, first.close(for100ms(t)), "closing the abandoned channel fails")
 		_, err = at.messages(for100ms(t), queue)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		line.Restore()
@@ -333,11 +333,11 @@ func TestAChannelThatIsGivenUpIsLeftAlone(t *testing.T) {
 		select {
 		case <-first.done:
 		case <-within(t).Done():
-			require.Fail(t, "it closes once the answer is there")
+			require.Fail(t, "the abandoned channel did not close after the reply arrived")
 		}
 		_, err = at.messages(within(t), queue)
 		require.NoError(t, err)
 		assert.NotSame(t, first, at.ch)
-		assert.Same(t, first.conn, at.ch.conn, "the connection lives on")
+		assert.Same(t, first.conn, at.ch.conn, "the connection stays open")
 	})
 }

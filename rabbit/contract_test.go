@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle/settletest"
 )
 
-// profile is one configuration that is held to the contract.
+// profile is a source configuration that the settletest contract suite runs against.
 type profile struct {
 	quorum bool
 	delay  Delay
@@ -28,7 +28,7 @@ type profile struct {
 	gaps   map[settletest.Rule]string
 }
 
-// source makes the profile's queue.
+// source returns a source with the profile's settings.
 func (p profile) source(b *Broker, name string) settle.Source {
 	if p.quorum {
 		return &QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, Settings: p.settings(), Delay: p.delay, DelayedRetry: p.pace}
@@ -38,8 +38,9 @@ func (p profile) source(b *Broker, name string) settle.Source {
 
 func (p profile) settings() Queue { return Queue{SingleActiveConsumer: p.single} }
 
-// publishToNewQueue publishes to a queue that its consumer may be declaring just now. RabbitMQ 3.10 was seen to nack what
-// came for a quorum queue in its first milliseconds, after a second declare had been answered.
+// publishToNewQueue publishes to a queue that its consumer may still be declaring, and retries
+// nacks. RabbitMQ 3.10 can nack messages in the first milliseconds of a quorum queue, even after it
+// has answered a second declare.
 func publishToNewQueue(ctx context.Context, p *Publisher, msgs []settle.Message) error {
 	for _, m := range msgs {
 		err := p.Publish(ctx, m)
@@ -88,8 +89,9 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 				return server.fill(name + ".dead")
 			}
 			q.Revoke = func(context.Context) (func(context.Context) error, error) {
-				// The consumer must not declare its queue again in between. A quorum queue that is deleted as soon as it is there can
-				// break the node, for all tests: see "Attempt limit" in docs/rabbitmq.md.
+				// The consumer must not redeclare its queue in between. Deleting a quorum queue
+				// right after its creation can break the node for all tests: see "Attempt limit" in
+				// docs/rabbitmq.md.
 				line.Blackhole()
 				defer line.Restore()
 				revoked.Store(true)
@@ -119,7 +121,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			}
 			return p.source(b, name), settle.Options{MaxAttempts: 3, DeadLetter: name}
 		},
-		Gaps:          withAnswers(gaps),
+		Gaps:          withRabbitGaps(gaps),
 		CountsSnoozes: true,
 		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Deadline:      services.Patience(15 * time.Second),
@@ -133,20 +135,20 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 	return f
 }
 
-// withAnswers adds the rules of what this server answers to nobody.
-func withAnswers(gaps map[settletest.Rule]string) map[settletest.Rule]string {
+// withRabbitGaps adds the contract rules that cannot be tested on RabbitMQ.
+func withRabbitGaps(gaps map[settletest.Rule]string) map[settletest.Rule]string {
 	all := map[settletest.Rule]string{
-		settletest.RuleRefusedAck:     "the server refuses no ack",
-		settletest.RuleRefusedRetry:   "what refuses the copy of one message (its size, its headers) would refuse it at the start too",
-		settletest.RuleRefusedReceive: "the server hands out every message",
+		settletest.RuleRefusedAck:     "the server never rejects an ack",
+		settletest.RuleRefusedRetry:   "a size or header that gets a retry copy rejected would get the original rejected too",
+		settletest.RuleRefusedReceive: "the server delivers every message",
 		settletest.RuleReceiveNone:    "a Receive that fails ends its session",
-		settletest.RuleRefusedSettle:  "a dead-letter queue that is full is so for every message",
+		settletest.RuleRefusedSettle:  "a full dead-letter queue rejects all messages alike",
 	}
 	maps.Copy(all, gaps)
 	return all
 }
 
-// newBroker is a broker value that ends with the test.
+// newBroker returns a Broker that is closed when the test ends.
 func newBroker(t testing.TB, url ...string) *Broker {
 	t.Helper()
 	b, err := New(Config{URLs: url, Logger: slog.New(slog.DiscardHandler)})
@@ -161,10 +163,10 @@ func newBroker(t testing.TB, url ...string) *Broker {
 
 var names atomic.Int64
 
-// newName is a queue's that no other test has.
+// newName returns a unique queue name.
 func newName() string { return fmt.Sprintf("settle.test.%d.%d", time.Now().UnixNano(), names.Add(1)) }
 
-// server is the test's own view of a real server, past the code under test.
+// server is a direct connection to RabbitMQ that bypasses the code under test.
 type server struct {
 	t       testing.TB
 	conn    *amqp.Connection
@@ -179,7 +181,7 @@ func dialServer(t testing.TB, url string) *server {
 	return &server{t: t, conn: conn, version: parseVersion(conn.Properties["version"])}
 }
 
-// on runs f on a channel of its own.
+// on runs f on a new channel.
 func (s *server) on(f func(*amqp.Channel) error) error {
 	ch, err := s.conn.Channel()
 	if err != nil {
@@ -201,8 +203,8 @@ func (s *server) remove(names ...string) {
 	})
 }
 
-// declare declares the profile's queue as its source does, so that something
-// can be published before a consumer is open.
+// declare declares the profile's queue as its source would, so that a test can publish before a
+// consumer is open.
 func (s *server) declare(p profile, b *Broker, name string, spec settletest.Spec) error {
 	o := settings{broker: b, queue: name, quorum: p.quorum, declare: true, queueSettings: p.settings(), delay: p.delay, delayedRetry: p.pace, reg: settle.Registration{MaxAttempts: spec.MaxAttempts, Prefetch: 1}}
 	if spec.DeadLetter {
@@ -218,7 +220,7 @@ func (s *server) declare(p profile, b *Broker, name string, spec settletest.Spec
 	})
 }
 
-// fill makes a dead-letter queue that takes no message, and returns what makes room for one.
+// fill declares a full dead-letter queue, and returns a function that purges it.
 func (s *server) fill(name string) (room func(context.Context) error, err error) {
 	err = s.on(func(ch *amqp.Channel) error {
 		if _, err := ch.QueueDeclare(name, true, false, false, false, amqp.Table{"x-max-length": 1, "x-overflow": "reject-publish"}); err != nil {
@@ -241,7 +243,8 @@ func (s *server) fill(name string) (room func(context.Context) error, err error)
 	}, err
 }
 
-// replace puts a queue with other arguments in the place of one, under its consumer, and returns what removes it.
+// replace recreates a queue with different arguments while it is consumed, and returns a function
+// that deletes the replacement.
 func (s *server) replace(name string) (restore func(context.Context) error, err error) {
 	remove := func(context.Context) error {
 		return s.on(func(ch *amqp.Channel) error {
@@ -258,7 +261,7 @@ func (s *server) replace(name string) (restore func(context.Context) error, err 
 	})
 }
 
-// count is how many messages wait in the queues; one that does not exist has none.
+// count returns the number of ready messages in the queues. A missing queue counts as empty.
 func (s *server) count(names ...string) (int, error) {
 	n := 0
 	for _, name := range names {
@@ -297,7 +300,7 @@ func (p profile) contract(t *testing.T, server services.Service) {
 	f.Parallel = true
 	f.HandoverCounts = p.quorum && server != services.Rabbit
 	if server == services.Rabbit310 {
-		f.Deadline = 5 * time.Minute // what waits on this server, and finds the queue busy when its time is over, is tried again after three
+		f.Deadline = 5 * time.Minute // on 3.10, a delayed message that expires while its queue is busy is retried after three minutes
 	}
 	settletest.Run(t, f)
 }
@@ -323,11 +326,11 @@ func TestContractQuorum(t *testing.T) { profile{quorum: true}.contract(t, servic
 func TestContractQuorum40(t *testing.T) { profile{quorum: true}.contract(t, services.Rabbit40) }
 
 var noDelay = map[settletest.Rule]string{
-	settletest.RuleDelay:      "NoDelay{} does not wait; it says so",
-	settletest.RuleDrainHolds: "NoDelay{} does not wait, so nothing waits at the end",
+	settletest.RuleDelay:      "NoDelay{} does not delay, and reports that",
+	settletest.RuleDrainHolds: "NoDelay{} does not delay, so no message is held at shutdown",
 }
 
-// Each place to wait, on each queue type and each server.
+// Runs the contract for each delay strategy on each queue type.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
 	for name, p := range map[string]profile{

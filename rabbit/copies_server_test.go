@@ -17,10 +17,10 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Copies as the server takes them and hands them out again.
+// These tests check republished copies of messages against a real server.
 
-// A message keeps its body, properties and header types over counted retries
-// and waits, and a copy carries nothing of its past.
+// Copies made for retries and delays keep the body, the properties and the header types. They drop
+// the headers and properties that describe an earlier delivery.
 func TestCopiesKeepTheMessage(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -61,7 +61,7 @@ func TestCopiesKeepTheMessage(t *testing.T) {
 					Type: "order", UserId: "guest", AppId: "shop", Body: []byte(`{"id":1}`),
 				}
 				publishTo(t, ch, queue, sent)
-				s.ended(5)
+				s.awaitSettled(5)
 				s.stop()
 				first := <-native
 				for range 4 {
@@ -89,18 +89,20 @@ func TestCopiesKeepTheMessage(t *testing.T) {
 	})
 }
 
-// remove deletes what a source declares beside its queue.
+// remove deletes queues when the test ends, such as those that a source declares in addition to its
+// own.
 func remove(t testing.TB, url string, queues ...string) { dialServer(t, url).remove(queues...) }
 
-// Waiting again and again is no cycle to the server, and x-death does not grow.
-func TestManyWaits(t *testing.T) {
+// The server does not drop a repeatedly delayed message as a dead-letter cycle, and x-death does
+// not grow.
+func TestWaitQueue_RepeatedDelays(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			queue := unique(t, url, "q")
 			remove(t, url, queue+".retry")
-			var seen tries
+			var seen callLog
 			s := serve(t, profile{quorum: quorum, delay: WaitQueue{}}.source(b, queue), settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if seen.next(d) == 8 {
 					return settle.Ack()
@@ -109,7 +111,7 @@ func TestManyWaits(t *testing.T) {
 			})
 			s.opened(1)
 			publishTo(t, rawChannel(t, url), queue, amqp.Publishing{Body: []byte("m")})
-			s.ended(8)
+			s.awaitSettled(8)
 			s.stop()
 			assert.Equal(t, []int{1, 2, 3, 4, 5, 6, 7, 8}, seen.attempts())
 			for _, d := range seen.deliveries() {
@@ -119,8 +121,8 @@ func TestManyWaits(t *testing.T) {
 	})
 }
 
-// Waits and plain retries of one message count together, on a quorum queue too,
-// if the server counts the one and the copies the other.
+// Delayed and immediate retries count towards the same MaxAttempts. That includes quorum queues,
+// where the server counts immediate retries and a header counts delayed ones.
 func TestWaitsAndRetriesCountTogether(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -130,7 +132,7 @@ func TestWaitsAndRetriesCountTogether(t *testing.T) {
 			queue := unique(t, url, "q")
 			dead := unique(t, url, "dead")
 			remove(t, url, queue+".retry")
-			var seen tries
+			var seen callLog
 			s := serve(t, profile{quorum: quorum, delay: WaitQueue{}}.source(b, queue), settle.Options{MaxAttempts: 6, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if seen.next(d)%2 == 0 {
 					return settle.Retry(errFault)
@@ -148,15 +150,15 @@ func TestWaitsAndRetriesCountTogether(t *testing.T) {
 	})
 }
 
-// With PerDelay a long wait holds up no short one; without, it may. Neither comes early.
-func TestHeadOfTheWaitQueue(t *testing.T) {
+// With PerDelay, a short delay does not wait behind a long one. With a single wait queue it may.
+func TestWaitQueue_HeadOfLineBlocking(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, perDelay := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			queue := unique(t, url, "q")
 			remove(t, url, queue+".retry", queue+".retry.1500", queue+".retry.10")
-			var order []string // the handler's own: there is one worker
+			var order []string // needs no lock: there is one worker
 			s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: WaitQueue{PerDelay: perDelay}}, settle.Options{Workers: 1}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				body := string(d.Body)
 				switch {
@@ -172,9 +174,9 @@ func TestHeadOfTheWaitQueue(t *testing.T) {
 			s.opened(1)
 			ch := rawChannel(t, url)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("long")})
-			s.ended(1)
+			s.awaitSettled(1)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("short")})
-			s.ended(4)
+			s.awaitSettled(4)
 			s.stop()
 			if perDelay {
 				assert.Equal(t, []string{"short", "long"}, order)
@@ -185,8 +187,8 @@ func TestHeadOfTheWaitQueue(t *testing.T) {
 	})
 }
 
-// A copy that reaches no queue leaves its original where it is: nothing is
-// acknowledged, others go on, and it goes its way when the queue is there.
+// If the dead-letter queue is missing, the original stays unacknowledged while other messages are
+// handled. It is dead-lettered once the queue exists again.
 func TestUnroutableCopyKeepsTheOriginal(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -208,21 +210,20 @@ func TestUnroutableCopyKeepsTheOriginal(t *testing.T) {
 		_, err := ch.QueueDelete(dead, false, false, false)
 		require.NoError(t, err)
 		publishTo(t, ch, queue, amqp.Publishing{Body: []byte("bad")})
-		eventually(t, func() bool { return s.noticed(settle.NoticeRefused) > 0 }, "it is told")
+		eventually(t, func() bool { return s.noticed(settle.NoticeRefused) > 0 }, "the rejection is reported")
 		assert.ErrorIs(t, s.notice(settle.NoticeRefused).Err, settle.ErrUnroutable)
 		publishTo(t, ch, queue, amqp.Publishing{Body: []byte("good")})
-		assert.NoError(t, s.ended(1)[0].Err)
+		assert.NoError(t, s.awaitSettled(1)[0].Err)
 		declare()
 		assert.Equal(t, "bad", string(drain(t, ch, dead, 1)[0].Body))
-		s.ended(2)
+		s.awaitSettled(2)
 		s.stop()
 		assert.Zero(t, ready(t, ch, queue))
 	})
 }
 
-// With DeclareTopology a queue that copies go to and that somebody deleted is
-// declared again.
-func TestDeletedTargetComesBack(t *testing.T) {
+// With DeclareTopology, a deleted wait queue or dead-letter queue is redeclared.
+func TestCopyTarget_IsRedeclared(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for name, delay := range map[string]WaitQueue{"wait queue": {}, "per delay": {PerDelay: true}} {
@@ -242,7 +243,7 @@ func TestDeletedTargetComesBack(t *testing.T) {
 				s.opened(1)
 				for n := range 2 {
 					publishTo(t, ch, queue, amqp.Publishing{})
-					s.ended(2 * (n + 1))
+					s.awaitSettled(2 * (n + 1))
 					drain(t, ch, dead, 1)
 					if n == 1 {
 						// The consumer would declare the wait queue again just before the cleanup deletes it.
@@ -255,16 +256,17 @@ func TestDeletedTargetComesBack(t *testing.T) {
 					}
 				}
 				s.stop()
-				// 4.3 ends the connection of who looks at a wait queue just as that is deleted. The next session declares all anew.
+				// 4.3 closes a connection that polls a wait queue while the queue is deleted. The
+				// next session then redeclares everything, so either notice is acceptable.
 				require.NotZero(t, s.noticed(settle.NoticeRefused)+s.noticed(settle.NoticeLost))
 			})
 		}
 	})
 }
 
-// A message that nearly fills a frame has no room for the headers of a copy. Its copy goes
-// without those that are not needed; if not even the count fits the message is dead-lettered as it
-// was. Nothing is lost, nothing stands still, and each is told.
+// A message whose headers nearly fill a frame has no space for the headers that a copy adds. The
+// copy then omits the optional ones. If even the count does not fit, the message is dead-lettered
+// unchanged. No message is lost or blocked, and a notice is sent.
 func TestCopyTooLargeForAFrame(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -273,11 +275,12 @@ func TestCopyTooLargeForAFrame(t *testing.T) {
 		dead := unique(t, url, "dead")
 		_, err := ch.QueueDeclare(dead, true, false, false, false, nil)
 		require.NoError(t, err)
-		// The frame is 131072 bytes. The first leaves room for the count alone, the second for nothing.
+		// A frame is 131072 bytes. The first message has space for the count header only, the
+		// second for no header.
 		counted := amqp.Publishing{Body: []byte("counted"), Headers: amqp.Table{"h": strings.Repeat("x", 131_000)}}
 		full := amqp.Publishing{Body: []byte("full"), Headers: amqp.Table{"h": strings.Repeat("x", 131_025)}}
 		publishTo(t, ch, queue, full, full, full, full, counted, amqp.Publishing{Body: []byte("good")})
-		var seen tries
+		var seen callLog
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{Prefetch: 2, MaxAttempts: 3, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			seen.next(d)
 			if string(d.Body) == "good" {
@@ -290,7 +293,7 @@ func TestCopyTooLargeForAFrame(t *testing.T) {
 			assert.NotContains(t, d.Headers, CountHeader)
 			got[string(d.Body)]++
 		}
-		s.ended(8)
+		s.awaitSettled(8)
 		s.stop()
 		assert.Equal(t, map[string]int{"full": 4, "counted": 1}, got)
 		assert.Equal(t, map[string]int{"full": 4, "counted": 3, "good": 1}, seen.count)
@@ -299,7 +302,8 @@ func TestCopyTooLargeForAFrame(t *testing.T) {
 	})
 }
 
-// RetryPublisher sends the copies, and has a window of its own.
+// With a RetryPublisher, copies go through that publisher and its window, and the source's Broker
+// publishes nothing.
 func TestRetryPublisher(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -308,8 +312,8 @@ func TestRetryPublisher(t *testing.T) {
 		queue := unique(t, url, "q")
 		dead := unique(t, url, "dead")
 		p := &Publisher{Broker: other, Window: 2}
-		var seen tries
-		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, RetryPublisher: p}, settle.Options{MaxAttempts: 3, DeadLetter: dead, Prefetch: 50}, failing(&seen))
+		var seen callLog
+		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, RetryPublisher: p}, settle.Options{MaxAttempts: 3, DeadLetter: dead, Prefetch: 50}, alwaysRetry(&seen))
 		s.opened(1)
 		ch := rawChannel(t, url)
 		const n = 50
@@ -324,9 +328,9 @@ func TestRetryPublisher(t *testing.T) {
 	})
 }
 
-// A copy goes to the delayed exchange with its delay and count, and not
-// mandatory. The plugin is not to be had here: in its place stands a direct exchange, which
-// routes at once what the plugin would hold back. So this shows too that no handler gets a message early.
+// A copy goes to the delayed exchange with its delay and count, and without the mandatory flag. The
+// plugin is not installed, so a direct exchange stands in for it and routes immediately. The test
+// therefore also shows that a message that returns early does not reach the handler early.
 func TestDelayedExchange(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -336,12 +340,12 @@ func TestDelayedExchange(t *testing.T) {
 		t.Cleanup(func() {
 			_ = dialServer(t, url).on(func(ch *amqp.Channel) error { return ch.ExchangeDelete(queue+".delay", false, false) })
 		})
-		copied, _ := rawQueue(t, url, nil) // gets all that is published to the exchange
+		copied, _ := rawQueue(t, url, nil) // receives everything that is published to the exchange
 		require.NoError(t, ch.QueueBind(copied, queue, queue+".delay", false, nil))
-		var seen tries
+		var seen callLog
 		var due time.Time
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: DelayedExchange{}}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-			assert.False(t, time.Now().Before(due), "it is early")
+			assert.False(t, time.Now().Before(due), "the handler was called before the delay was over")
 			due = time.Now().Add(1500*time.Millisecond - clockSkew)
 			if seen.next(d) < 3 {
 				return settle.RetryAfter(1500*time.Millisecond, errFault)
@@ -350,7 +354,7 @@ func TestDelayedExchange(t *testing.T) {
 		})
 		s.opened(1)
 		publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m")})
-		s.ended(3)
+		s.awaitSettled(3)
 		s.stop()
 		assert.Equal(t, []int{1, 2, 3}, seen.attempts())
 		first := drain(t, ch, copied, 1)[0]
@@ -363,8 +367,9 @@ func TestDelayedExchange(t *testing.T) {
 	})
 }
 
-// The native delivery is there to look at; the outcome settles it, not its methods.
-func TestNativeDelivery(t *testing.T) {
+// A handler can read the amqp.Delivery, but its Ack, Nack and Reject methods fail. Only the outcome
+// settles the message.
+func TestNativeDelivery_IsReadOnly(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -385,7 +390,7 @@ func TestNativeDelivery(t *testing.T) {
 		})
 		s.opened(1)
 		publishTo(t, ch, queue, amqp.Publishing{ContentType: "text/plain", MessageId: "id", Timestamp: time.Unix(2, 0)})
-		assert.NoError(t, s.ended(1)[0].Err)
+		assert.NoError(t, s.awaitSettled(1)[0].Err)
 		s.stop()
 		for range 3 {
 			assert.ErrorContains(t, <-errs, "outcome")
@@ -394,7 +399,7 @@ func TestNativeDelivery(t *testing.T) {
 	})
 }
 
-// What could not be published says nothing of the delivery's own session.
+// Losing the publishing connection is not reported as the loss of the consumer's session.
 func TestCopyErrorIsNotALostSession(t *testing.T) {
 	err := copyError(fmt.Errorf("the publishing connection: %w", settle.ErrSessionLost))
 	assert.NotErrorIs(t, err, settle.ErrSessionLost)
@@ -403,9 +408,9 @@ func TestCopyErrorIsNotALostSession(t *testing.T) {
 	assert.True(t, settle.IsPermanent(copyError(settle.Permanent(errors.New("too large")))))
 }
 
-// The key of a delivery is the one it was first published with, over retries,
-// waits and publishers.
-func TestKeyStays(t *testing.T) {
+// Delivery.Key stays the same across retries and delays, whether it is the routing key or
+// Message.Key.
+func TestKey_SurvivesRetries(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -433,24 +438,24 @@ func TestKeyStays(t *testing.T) {
 		for range 3 {
 			assert.Equal(t, "orders.eu.new", <-keys)
 		}
-		s.ended(3)
+		s.awaitSettled(3)
 		require.NoError(t, (&Publisher{Broker: b, Exchange: exchange}).Publish(within(t), settle.Message{To: "orders.us.new", Key: "customer 7"}))
 		for range 3 {
 			assert.Equal(t, "customer 7", <-keys)
 		}
-		s.ended(6)
+		s.awaitSettled(6)
 		s.stop()
 	})
 }
 
-// The count travels in the header that the queue names, and in no other.
-func TestCountHeaderOfOnesOwn(t *testing.T) {
+// With a custom CountHeader, the count is written to that header and the default header is ignored.
+func TestCountHeader_Custom(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue := unique(t, url, "q")
 		remove(t, url, queue+".dead")
-		var seen tries
+		var seen callLog
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, CountHeader: "x-tries"}, settle.Options{MaxAttempts: 9, DeadLetter: queue + ".dead"}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			if seen.next(d) < 3 {
 				return settle.Retry(errFault)
@@ -459,14 +464,13 @@ func TestCountHeaderOfOnesOwn(t *testing.T) {
 		})
 		s.opened(1)
 		publishTo(t, rawChannel(t, url), queue, amqp.Publishing{Headers: amqp.Table{CountHeader: int64(5)}})
-		s.ended(3)
+		s.awaitSettled(3)
 		s.stop()
 		assert.Equal(t, []int{1, 2, 3}, seen.attempts())
 		assert.EqualValues(t, 2, seen.deliveries()[2].Headers["x-tries"])
 	})
 }
 
-// A body of many frames is copied like any other.
 func TestLargeBodyIsCopied(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -474,8 +478,8 @@ func TestLargeBodyIsCopied(t *testing.T) {
 		ch := rawChannel(t, url)
 		queue := unique(t, url, "q")
 		dead := unique(t, url, "dead")
-		var seen tries
-		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: 2, DeadLetter: dead}, failing(&seen))
+		var seen callLog
+		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: 2, DeadLetter: dead}, alwaysRetry(&seen))
 		s.opened(1)
 		body := []byte(strings.Repeat("0123456789abcdef", 10<<16)) // 10 MiB
 		publishTo(t, ch, queue, amqp.Publishing{Body: body})
@@ -486,8 +490,8 @@ func TestLargeBodyIsCopied(t *testing.T) {
 	})
 }
 
-// A copy whose confirm comes late is not made again: there is one message after it, however often the runtime asks.
-func TestALateConfirmMakesNoOtherCopy(t *testing.T) {
+// Settle is retried while the confirm of a copy is late. Only one copy is published.
+func TestCopy_LateConfirmNoDuplicate(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
@@ -518,6 +522,6 @@ func TestALateConfirmMakesNoOtherCopy(t *testing.T) {
 	line.Restore()
 	assert.Equal(t, 3, receive(t, c, 1)[0].Attempt)
 	require.NoError(t, c.Close(within(t)))
-	eventually(t, func() bool { return ready(t, ch, queue) > 0 }, "it is back")
+	eventually(t, func() bool { return ready(t, ch, queue) > 0 }, "the message is requeued")
 	assert.Equal(t, 1, ready(t, ch, queue))
 }

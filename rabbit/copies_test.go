@@ -19,8 +19,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// original is a delivery with everything on it that a delivery can have.
-func original() *delivery {
+// fullDelivery returns a delivery with every property and header type set.
+func fullDelivery() *delivery {
 	d := &delivery{native: amqp.Delivery{
 		Headers: amqp.Table{
 			"text": "t", "bytes": []byte{0, 1}, "bool": true, "void": nil, "when": time.Unix(1, 0).UTC(),
@@ -79,9 +79,9 @@ func printed(o outgoing) string {
 	return b.String()
 }
 
-// A copy is the message as it was, with the count, and without what belongs to
-// its past.
-func TestCopies(t *testing.T) {
+// Each kind of copy matches its golden file: it keeps the message, adds the count, and drops the
+// headers of earlier deliveries. The original is not modified.
+func TestCopies_MatchGoldenFiles(t *testing.T) {
 	retry := settle.Verdict{Action: settle.ActionRetry, Cause: errors.New("down")}
 	later := settle.Verdict{Action: settle.ActionRetry, Delay: 1500 * time.Millisecond}
 	dead := settle.Verdict{Action: settle.ActionDeadLetter, Cause: errors.New("no such customer")}
@@ -97,7 +97,7 @@ func TestCopies(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := policy{quorum: new(atomic.Bool), copyMaker: copyMaker{queue: "orders", countHeader: CountHeader}, retriesByCopy: true, limit: -1, deadLetter: "orders.dead", delay: c.delay}
-			d := original()
+			d := fullDelivery()
 			begin := time.Now()
 			before := printed(outgoing{msg: amqp.Publishing{Headers: d.native.Headers}})
 			made := p.copy(c.verdict, d)
@@ -124,11 +124,11 @@ func golden(t *testing.T, name, got string) {
 	assert.Equal(t, string(want), got)
 }
 
-// The exchange and key of the first delivery stay known over all copies.
-func TestOriginStays(t *testing.T) {
+// Copies of copies keep the exchange and routing key of the first delivery.
+func TestCopies_KeepOriginalRouting(t *testing.T) {
 	p := policy{quorum: new(atomic.Bool), copyMaker: copyMaker{queue: "orders", countHeader: CountHeader}, retriesByCopy: true, delay: DelayedExchange{}}
 	later := settle.Verdict{Action: settle.ActionRetry, Delay: time.Second}
-	d := original()
+	d := fullDelivery()
 	assert.Equal(t, "eu.new", p.key(&d.native))
 	for range 3 {
 		c := p.copy(later, d)
@@ -136,7 +136,7 @@ func TestOriginStays(t *testing.T) {
 		assert.Equal(t, "eu.new", p.key(&d.native))
 		assert.Equal(t, "orders", d.native.Headers[originExchangeHeader])
 	}
-	// Whoever publishes it anew to another exchange gives it another key.
+	// A message that is republished to another exchange takes the new routing key.
 	d.native.Exchange = "orders"
 	d.native.RoutingKey = "us.new"
 	assert.Equal(t, "us.new", p.key(&d.native))
@@ -144,8 +144,8 @@ func TestOriginStays(t *testing.T) {
 	assert.Equal(t, "us.new", c.msg.Headers[originKeyHeader])
 }
 
-// A delay is never told to the server as less than it is.
-func TestMilliseconds(t *testing.T) {
+// A delay is rounded up when it is converted for the server.
+func TestMilliseconds_RoundsUp(t *testing.T) {
 	for _, c := range []struct {
 		d    time.Duration
 		want int64
@@ -154,8 +154,8 @@ func TestMilliseconds(t *testing.T) {
 	}
 }
 
-// PerDelay rounds up to two digits, so that its queues are few, and keeps the
-// delays that people choose.
+// PerDelay rounds delays up to two significant digits. That limits the number of wait queues and
+// leaves common delays unchanged.
 func TestRoundUp(t *testing.T) {
 	for n, want := range map[int64]int64{
 		1: 1, 9: 9, 10: 10, 99: 99, 100: 100, 101: 110, 999: 1000, 1000: 1000, 1001: 1100, 5000: 5000, 30_000: 30_000,

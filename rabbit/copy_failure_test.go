@@ -19,15 +19,16 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Deliveries whose copy the server refuses, beside many that have nothing wrong about them.
+// These tests mix messages whose copies the server rejects with many normal messages.
 
-// largest sets the largest body that the server for faults takes. Channels that are open may keep the limit they had.
-func largest(t testing.TB, bytes int) {
+// setMaxMessageSize sets max_message_size on the fault server. Open channels may keep the old
+// limit.
+func setMaxMessageSize(t testing.TB, bytes int) {
 	t.Helper()
 	services.Ctl(t, services.RabbitFault, "eval", fmt.Sprintf("application:set_env(rabbit, max_message_size, %d), persistent_term:put(max_message_size, %d).", bytes, bytes))
 }
 
-// byID counts, by the IDs of the messages, how often each was settled so.
+// byID returns how often each message ID was successfully settled with the action.
 func (s *service) byID(action settle.Action) map[string]int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,10 +41,11 @@ func (s *service) byID(action settle.Action) map[string]int {
 	return n
 }
 
-// A message that is larger than the server takes today goes another way than by a copy: back, if the queue counts,
-// and by the queue's own dead-letter route. On a queue that has neither it stays until the limit is raised. Nobody else
-// waits for it, or is handled more than once more for its sake.
-func TestAMessageLargerThanTheServerTakes(t *testing.T) {
+// max_message_size is lowered after large messages were queued, so they cannot be copied. A quorum
+// queue requeues them instead, and a queue with its own dead-letter route uses that route. On other
+// queues they stay until the limit is raised. Small messages are not blocked, and are handled at
+// most one extra time.
+func TestCopy_OverMaxMessageSize(t *testing.T) {
 	url := services.URL(t, services.RabbitFault)
 	const small, large = 400, 12
 	raw := rawChannel(t, url)
@@ -51,8 +53,8 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 	type run struct {
 		name   string
 		source func(queue string) settle.Source
-		ask    settle.Outcome // of a large one
-		calls  int32          // of the handler for each of them
+		ask    settle.Outcome // the handler's outcome for a large message
+		calls  int32          // expected handler calls per large message
 		stays  bool
 		queue  string
 	}
@@ -84,8 +86,8 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 		}
 		publishTo(t, raw, c.queue, msgs...)
 	}
-	largest(t, 100<<10)
-	t.Cleanup(func() { largest(t, 16<<20) })
+	setMaxMessageSize(t, 100<<10)
+	t.Cleanup(func() { setMaxMessageSize(t, 16<<20) })
 	b, _ = testBroker(t, url, nil)
 	finish := func(t *testing.T, c *run, s *service, calls *atomic.Int32) {
 		got := make(map[string]int)
@@ -111,7 +113,7 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 			}
 			return settle.Ack()
 		})
-		eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == small }, c.name+": the small ones are done")
+		eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == small }, c.name+": the small messages are acked")
 		for i := range calls {
 			assert.LessOrEqual(t, calls[i].Load(), int32(3), "%s: small %d was tried too often", c.name, i)
 		}
@@ -122,16 +124,16 @@ func TestAMessageLargerThanTheServerTakes(t *testing.T) {
 		assert.LessOrEqual(t, largeCalls.Load(), int32(large))
 		assert.Contains(t, s.log.String(), "rejected by the server's max_message_size of 102400 bytes")
 		defer func() {
-			largest(t, 16<<20)
+			setMaxMessageSize(t, 16<<20)
 			b.rejections.expireAll()
 			finish(t, c, s, &largeCalls)
 		}()
 	}
 }
 
-// A dead-letter queue that is full stops nobody: what waits for it leaves its place to others, however small the
-// prefetch, and arrives once there is room. Only then it is called dead-lettered.
-func TestAFullDeadLetterQueueStopsNobody(t *testing.T) {
+// Messages that wait for a full dead-letter queue do not block others, even with a small prefetch.
+// They are reported as dead-lettered only after the queue has accepted them.
+func TestDeadLetter_FullQueueBlocksNoOther(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 60, 60
@@ -169,14 +171,14 @@ func TestAFullDeadLetterQueueStopsNobody(t *testing.T) {
 					msgs = append(msgs, amqp.Publishing{MessageId: fmt.Sprint("good ", i)})
 				}
 				publishTo(t, ch, queue, msgs...)
-				eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == good }, "the good ones are done")
-				assert.Empty(t, s.byID(settle.ActionDeadLetter), "none has arrived")
+				eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == good }, "the good messages are acked")
+				assert.Empty(t, s.byID(settle.ActionDeadLetter), "no message is reported as dead-lettered yet")
 				assert.Contains(t, s.notice(settle.NoticeRefused).Err.Error(), fmt.Sprintf("queue %q, which is full", dead))
 				got := make(map[string]int)
-				for len(got) < bad+1 { // taking one makes room for the next
+				for len(got) < bad+1 { // each message taken frees space for the next
 					got[drain(t, ch, dead, 1)[0].MessageId]++
 				}
-				eventually(t, func() bool { return len(s.byID(settle.ActionDeadLetter)) == bad }, "they have arrived")
+				eventually(t, func() bool { return len(s.byID(settle.ActionDeadLetter)) == bad }, "the bad messages are dead-lettered")
 				s.stop()
 				for id, n := range got {
 					assert.Equal(t, 1, n, id)
@@ -190,9 +192,9 @@ func TestAFullDeadLetterQueueStopsNobody(t *testing.T) {
 	})
 }
 
-// While a handler works on a message of a queue with a single active consumer no other process gets one, also if refused dead letters take up the place of the
-// others.
-func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
+// With a single active consumer, two processes never handle messages concurrently, even when
+// rejected dead letters use up the prefetch.
+func TestDeadLetter_RejectedKeepsSingleConsumer(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 9, 6
@@ -216,7 +218,7 @@ func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
 						if strings.HasPrefix(d.ID, "bad") {
 							return settle.DeadLetter(errFault)
 						}
-						for end := time.Now().Add(100 * time.Millisecond); time.Now().Before(end) && !together.Load(); time.Sleep(time.Millisecond) { // its work
+						for end := time.Now().Add(100 * time.Millisecond); time.Now().Before(end) && !together.Load(); time.Sleep(time.Millisecond) { // simulated work
 							together.CompareAndSwap(false, working[1-i].Load() > 0)
 						}
 						done.Add(1)
@@ -236,8 +238,8 @@ func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
 					msgs = append(msgs, amqp.Publishing{MessageId: fmt.Sprint(name, i)})
 				}
 				publishTo(t, ch, queue, msgs...)
-				eventually(t, func() bool { return done.Load() == good }, "the good ones are done")
-				assert.False(t, together.Load(), "two processes worked side by side")
+				eventually(t, func() bool { return done.Load() == good }, "the good messages are handled")
+				assert.False(t, together.Load(), "two processes handled messages concurrently")
 				first.stop()
 				second.stop()
 			})
@@ -245,8 +247,9 @@ func TestRefusedDeadLettersKeepASingleActiveConsumer(t *testing.T) {
 	})
 }
 
-// Nor does one that is gone when messages of a quorum queue reach their cap: none is called done before it has arrived.
-func TestADeadLetterQueueThatIsGoneAtTheCap(t *testing.T) {
+// The dead-letter queue is deleted before messages of a quorum queue reach MaxAttempts. Other
+// messages are not blocked, and each dead letter arrives in the redeclared queue.
+func TestDeadLetter_QueueDeletedAtMaxAttempts(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 5, 20
@@ -279,7 +282,7 @@ func TestADeadLetterQueueThatIsGoneAtTheCap(t *testing.T) {
 		publishTo(t, ch, queue, msgs...)
 		eventually(t, func() bool {
 			return len(s.byID(settle.ActionAck)) == good && len(s.byID(settle.ActionDeadLetter)) == bad
-		}, "all have ended")
+		}, "all messages are settled")
 		assert.ErrorIs(t, s.notice(settle.NoticeRefused).Err, settle.ErrUnroutable)
 		arrived := make(map[string]int)
 		for _, d := range drain(t, ch, dead, bad) {
@@ -297,9 +300,10 @@ func TestADeadLetterQueueThatIsGoneAtTheCap(t *testing.T) {
 	})
 }
 
-// No delivery stays refused until the server takes it back, which would end the session for all: it is given back in time, and
-// a dead letter of a quorum queue with a cap is the server's to move then, as it is when the session ends.
-func TestARefusedDeliveryGoesInTime(t *testing.T) {
+// A delivery whose dead-letter copy keeps being rejected is returned before the consumer timeout,
+// which would end the whole session. A classic queue redelivers it. A quorum queue with MaxAttempts
+// dead-letters it on the server, as it does when the session ends.
+func TestRejectedCopy_ConsumerTimeout(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -328,14 +332,14 @@ func TestARefusedDeliveryGoesInTime(t *testing.T) {
 				eventually(t, func() bool {
 					err = settleOne(t, c, all[0], last)
 					return err == nil || errors.As(err, &refused) && refused.PutOff
-				}, "it goes")
+				}, "the delivery is returned to the server")
 				require.NoError(t, settleOne(t, c, all[1], settle.Verdict{Action: settle.ActionRelease}), "as the runtime does at the end")
 				if name == "classic" {
-					assert.Error(t, err, "it is not settled")
+					assert.Error(t, err, "the delivery is not settled")
 					assert.ElementsMatch(t, []string{"one", "two"}, ids(receive(t, c, 2)))
 				} else {
 					assert.NoError(t, err)
-					eventually(t, func() bool { return ready(t, ch, queue) == 0 }, "the server has them")
+					eventually(t, func() bool { return ready(t, ch, queue) == 0 }, "the server has dead-lettered both messages")
 				}
 				require.NoError(t, c.Close(within(t)))
 			})
@@ -350,15 +354,16 @@ func ids(deliveries []*settle.Delivery) (all []string) {
 	return all
 }
 
-// A wait queue that the user may not declare holds up nobody: what should wait there is parked, and retried when its delay is over.
-func TestAWaitQueueThatMayNotBeDeclared(t *testing.T) {
+// If the user may not declare the wait queue, delayed messages are parked in the process and
+// retried after their delay. They block no other message.
+func TestWaitQueue_DeclareIsDenied(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
-		a.rights("^q$", ".*", ".*")
+		a.setPermissions("^q$", ".*", ".*")
 		b, _ := testBroker(t, a.url, nil)
 		const n = 20
-		var seen tries
+		var seen callLog
 		source := &QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, Delay: WaitQueue{PerDelay: true}}
 		s := serve(t, source, settle.Options{Workers: 2, Prefetch: 2}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			if seen.next(d) == 1 {
@@ -372,7 +377,7 @@ func TestAWaitQueueThatMayNotBeDeclared(t *testing.T) {
 			msgs = append(msgs, amqp.Publishing{MessageId: fmt.Sprint(i), Body: fmt.Append(nil, i)})
 		}
 		publishTo(t, rawChannel(t, a.guest()), "q", msgs...)
-		eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == n }, "all are done")
+		eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == n }, "all messages are acked")
 		s.stop()
 		assert.ErrorContains(t, s.notice(settle.NoticeRefused).Err, `rejected by queue "q.retry.1000", which is not declared`)
 	})

@@ -37,7 +37,7 @@ func signToken(expires time.Time, pattern string) string {
 }
 
 func withoutLogin(t testing.TB, server string) string {
-	return with(t, server, func(u *url.URL) { u.User = nil })
+	return editURL(t, server, func(u *url.URL) { u.User = nil })
 }
 
 func TestCredentials_RotatedUserIsUsedAtTheNextDial(t *testing.T) {
@@ -52,7 +52,7 @@ func TestCredentials_RotatedUserIsUsedAtTheNextDial(t *testing.T) {
 	s.opened(1)
 	p := &Publisher{Broker: b, RoutingKey: "q"}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	s.ended(1)
+	s.awaitSettled(1)
 
 	a.ctl("eval", fmt.Sprintf(`rabbit_auth_backend_internal:delete_user(<<%[1]q>>, <<"test">>),
 		rabbit_networking:close_all_user_connections(<<%[1]q>>, "rotated").`, a.user))
@@ -60,7 +60,7 @@ func TestCredentials_RotatedUserIsUsedAtTheNextDial(t *testing.T) {
 	eventually(t, func() bool { _, open := b.publishing.conns.current(); return !open }, "both connections are closed")
 	current.Store(&Credentials{Username: "guest", Password: "guest"})
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	s.ended(2)
+	s.awaitSettled(2)
 }
 
 func TestCredentials_FailureIsRetried(t *testing.T) {
@@ -85,7 +85,7 @@ func TestCredentials_FailureIsRetried(t *testing.T) {
 func TestCredentials_PrintWithoutThePassword(t *testing.T) {
 	t.Parallel()
 	c := Credentials{Username: "app", Password: "hunter2"}
-	log := new(logged)
+	log := new(logBuffer)
 	slog.New(slog.NewJSONHandler(log, nil)).Info("login", "credentials", c)
 	text := fmt.Sprintf("%v %+v %#v %s", c, &c, c, log)
 	assert.Equal(t, 4, strings.Count(text, "app"))
@@ -130,7 +130,7 @@ func TestOAuth2_TokenIsRefreshedOnTheOpenConnection(t *testing.T) {
 	}
 	s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, acks)
 	require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}))
-	s.ended(1)
+	s.awaitSettled(1)
 	for _, secret := range []string{first, second} {
 		assert.NotContains(t, log.String()+s.log.String(), secret[len(secret)-20:])
 	}
@@ -150,7 +150,7 @@ func TestOAuth2_ConnectionOutlivesItsFirstToken(t *testing.T) {
 	})
 	c, err := b.consuming.get(within(t))
 	require.NoError(t, err)
-	control, err := amqp.Dial(with(t, server, func(u *url.URL) { u.User = url.UserPassword("", signToken(expires.Add(time.Second), "*")) }))
+	control, err := amqp.Dial(editURL(t, server, func(u *url.URL) { u.User = url.UserPassword("", signToken(expires.Add(time.Second), "*")) }))
 	require.NoError(t, err)
 	defer control.Close()
 	eventually(t, control.IsClosed, "a connection that is not refreshed is closed")
@@ -165,7 +165,7 @@ func TestOAuth2_RejectedTokenIsReportedAndReplaced(t *testing.T) {
 	b, _ := testBroker(t, server, func(c *Config) {
 		c.Credentials = func(context.Context) (Credentials, error) { return Credentials{Password: expired}, nil }
 	})
-	err := refused(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{})
+	err := startError(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{})
 	assert.Equal(t, "Credentials", err.Setting)
 	assert.NotContains(t, err.Error(), expired[len(expired)-20:])
 

@@ -31,8 +31,9 @@ type deadFixture struct {
 	server version
 }
 
-// eachDeadFixture runs a test on a server with free returns and on one without, and in the long suite
-// on the other versions too. The user may read every queue and has the given write permission.
+// eachDeadFixture runs a test on a server that does not count returned messages and on one that
+// does, and in the long suite on the other versions too. The user may read every queue and has the
+// given write permission.
 func eachDeadFixture(t *testing.T, write string, test func(t *testing.T, f deadFixture)) {
 	t.Parallel()
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit40, services.Rabbit42, services.Rabbit310} {

@@ -17,7 +17,8 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// deadQueue is a queue of dead letters with n that came from another, by copies of ours.
+// deadQueue declares a source queue and a dead-letter queue, and fills the latter with n dead
+// letters like those that settle publishes.
 func deadQueue(t testing.TB, url string, kind QueueKind, n int) (b *Broker, source, dead string) {
 	t.Helper()
 	b, _ = testBroker(t, url, nil)
@@ -52,9 +53,10 @@ func rawDeadQueue(t testing.TB, url string, args amqp.Table) (string, *amqp.Chan
 	return name, ch
 }
 
-// What the server moved goes back to the queue it died in, and to no other of its exchange; what another program put there
-// says nothing, and stays until somebody says where it is to go.
-func TestDeadLettersOfOthers(t *testing.T) {
+// A message that the server dead-lettered is redriven to its own queue only, not through its
+// exchange. A message from another program names no source queue, and stays until Options.To is
+// set.
+func TestDeadLetters_ForeignOrigin(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
@@ -74,9 +76,9 @@ func TestDeadLettersOfOthers(t *testing.T) {
 				require.NoError(t, p.Publish(within(t), settle.Message{ID: "1", Headers: settle.Headers{"tenant": "north"}}))
 				drain(t, ch, other, 1)
 				s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Drop(errFault) })
-				s.ended(1)
+				s.awaitSettled(1)
 				s.stop()
-				eventually(t, func() bool { return ready(t, ch, dead) == 1 }, "the server has moved it")
+				eventually(t, func() bool { return ready(t, ch, dead) == 1 }, "the server has dead-lettered the message")
 				require.NoError(t, (&Publisher{Broker: b, RoutingKey: dead}).Publish(within(t), settle.Message{ID: "2"}))
 
 				letters := b.DeadLetters(dead)
@@ -94,14 +96,14 @@ func TestDeadLettersOfOthers(t *testing.T) {
 				assert.Equal(t, 1, r.Done)
 				assert.Equal(t, 1, r.Refused)
 				assert.Zero(t, ready(t, ch, other))
-				var tries tries
+				var seen callLog
 				s = serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-					tries.next(d)
+					seen.next(d)
 					return settle.Ack()
 				})
-				s.ended(1)
+				s.awaitSettled(1)
 				s.stop()
-				d := tries.deliveries()[0]
+				d := seen.deliveries()[0]
 				assert.Equal(t, "eu.new", d.Key)
 				assert.Equal(t, "north", d.Headers.Get("tenant"))
 				assert.Empty(t, Deaths(d))
@@ -115,13 +117,13 @@ func TestDeadLettersOfOthers(t *testing.T) {
 	})
 }
 
-// Looking costs no attempt from 4.3 on, and leaves the order as it is on every server.
-func TestLookingAtDeadLetters(t *testing.T) {
+// Listing keeps the order on every server, and spends no attempt from 4.3 on.
+func TestDeadLetters_ListKeepsOrder(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
 			t.Run(kind.String(), func(t *testing.T) {
-				const n = 300 // more than one consumer is handed out
+				const n = 300 // more than one consumer's prefetch
 				b, _, dead := deadQueue(t, url, kind, n)
 				for range 3 {
 					i := 0
@@ -134,7 +136,7 @@ func TestLookingAtDeadLetters(t *testing.T) {
 				}
 				server := dialServer(t, url)
 				ch := rawChannel(t, url)
-				eventually(t, func() bool { return ready(t, ch, dead) == n }, "all of them lie there")
+				eventually(t, func() bool { return ready(t, ch, dead) == n }, "all dead letters are requeued")
 				for i, d := range drain(t, ch, dead, n) {
 					assert.Equal(t, strconv.Itoa(i), d.MessageId)
 					if kind == Quorum && server.version.atLeast(4, 3) {
@@ -147,8 +149,8 @@ func TestLookingAtDeadLetters(t *testing.T) {
 	})
 }
 
-// Letters that are the same in everything can be told apart, so that one of them is sent back and not all.
-func TestDeadLettersThatAreAlike(t *testing.T) {
+// Identical dead letters get distinct IDs, so that they can be paged and selected individually.
+func TestDeadLetters_IdenticalMessages(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
@@ -156,7 +158,7 @@ func TestDeadLettersThatAreAlike(t *testing.T) {
 	for range 3 {
 		require.NoError(t, ch.PublishWithContext(within(t), "", dead, true, false, amqp.Publishing{Body: []byte("same")}))
 	}
-	eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "they have arrived")
+	eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "the dead letters have arrived")
 	first, next, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{Limit: 2})
 	require.NoError(t, err)
 	require.Len(t, first, 2)
@@ -170,8 +172,8 @@ func TestDeadLettersThatAreAlike(t *testing.T) {
 	assert.Equal(t, 1, ready(t, ch, dead))
 }
 
-// Whoever consumes the dead letters goes on, and a walk beside it ends.
-func TestDeadLettersBesideAConsumer(t *testing.T) {
+// Listing a queue that is being consumed terminates, and the consumer still receives every message.
+func TestDeadLetters_ListWhileConsumed(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, kind := range []QueueKind{Classic, Quorum} {
@@ -181,29 +183,30 @@ func TestDeadLettersBesideAConsumer(t *testing.T) {
 				n = 2000
 			}
 			b, _, dead := deadQueue(t, url, kind, n)
-			var tries tries
+			var seen callLog
 			s := serve(t, &ClassicQueue{Broker: b, Queue: dead}, settle.Options{Workers: 4}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				time.Sleep(100 * time.Microsecond)
-				tries.next(d)
+				seen.next(d)
 				return settle.Ack()
 			})
-			for len(tries.deliveries()) < n/2 {
+			for len(seen.deliveries()) < n/2 {
 				_, _, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{Limit: 20})
 				require.NoError(t, err)
 			}
-			s.ended(n)
-			seen := make(map[string]int)
-			for _, d := range tries.deliveries() {
-				seen[d.ID]++
+			s.awaitSettled(n)
+			byID := make(map[string]int)
+			for _, d := range seen.deliveries() {
+				byID[d.ID]++
 			}
-			assert.Len(t, seen, n)
+			assert.Len(t, byID, n)
 			s.stop()
 		})
 	}
 }
 
-// What other consumers have for themselves is told, and not waited for without end.
-func TestDeadLettersThatSomebodyHasForHimself(t *testing.T) {
+// Listing fails with an explanation, instead of hanging, if another consumer is the queue's single
+// active consumer.
+func TestDeadLetters_SingleActiveConsumer(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
@@ -212,12 +215,12 @@ func TestDeadLettersThatSomebodyHasForHimself(t *testing.T) {
 	_, err := ch.Consume(dead, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	require.NoError(t, (&Publisher{Broker: b, RoutingKey: dead}).Publish(within(t), settle.Message{}, settle.Message{}))
-	eventually(t, func() bool { return ready(t, ch, dead) == 1 }, "the consumer has one")
+	eventually(t, func() bool { return ready(t, ch, dead) == 1 }, "the consumer holds one message")
 	_, _, err = deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{})
 	assert.ErrorContains(t, err, "single active consumer")
 }
 
-func TestDeadLettersOfAQueueThatIsNotThere(t *testing.T) {
+func TestDeadLetters_MissingQueue(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
@@ -227,8 +230,9 @@ func TestDeadLettersOfAQueueThatIsNotThere(t *testing.T) {
 	assert.Contains(t, config.Reason, `no queue "absent"`)
 }
 
-// Sending back is killed twice in the middle, by kill -9, and called once more: every message arrives, once or twice.
-func TestSendingBackIsKilled(t *testing.T) {
+// A redrive is killed twice with SIGKILL and then run to completion. Every message arrives once or
+// twice.
+func TestRedrive_SurvivesKill(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	n := 10_000
@@ -248,21 +252,21 @@ func TestSendingBackIsKilled(t *testing.T) {
 				child.Env = append(os.Environ(), killedQueue+"="+dead, killedURL+"="+url)
 				child.Stderr = os.Stderr
 				require.NoError(t, child.Start())
-				require.Eventually(t, func() bool { return ready(t, ch, source) > before+n/5 }, 6*patience, 10*time.Millisecond, "the process sends back")
+				require.Eventually(t, func() bool { return ready(t, ch, source) > before+n/5 }, 6*patience, 10*time.Millisecond, "the child process is redriving")
 				require.NoError(t, child.Process.Kill())
 				_ = child.Wait()
 			}
-			eventually(t, func() bool { // the server has what the process had
+			eventually(t, func() bool { // the server requeues the child's unacked messages
 				a := ready(t, ch, source) + ready(t, ch, dead)
 				return a >= n
-			}, "none is lost")
+			}, "no message is lost")
 			r, err := deadletter.SendBack(context.Background(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 			require.NoError(t, err)
 			assert.Positive(t, r.Done)
 			assert.Zero(t, ready(t, ch, dead))
 			seen := make(map[string]int)
 			arrived := ready(t, ch, source)
-			all, err := ch.Consume(source, "", true, false, false, false, nil) // drain has a round trip for each
+			all, err := ch.Consume(source, "", true, false, false, false, nil) // faster than drain, which needs a round trip per message
 			require.NoError(t, err)
 			for range arrived {
 				select {
@@ -285,8 +289,9 @@ func TestSendingBackIsKilled(t *testing.T) {
 	}
 }
 
-// A quorum queue that is too busy to count says that it has nothing. Its letters are sent back all the same.
-func TestABusyQueueIsNotTakenForEmpty(t *testing.T) {
+// A quorum queue that is too busy to answer reports a length of 0. Its dead letters are still
+// redriven.
+func TestRedrive_BusyQueueIsNotEmpty(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
@@ -318,14 +323,14 @@ func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
 	assert.Len(t, second, 1)
 }
 
-// What tells the test binary that it is the process to be killed.
+// These environment variables make the test binary run as the child of TestRedrive_SurvivesKill.
 const (
 	killedQueue = "SETTLE_TEST_SEND_BACK"
 	killedURL   = "SETTLE_TEST_SEND_BACK_URL"
 )
 
-// sendBackUntilKilled is what that process does.
-func sendBackUntilKilled() error {
+// redriveUntilKilled is the main function of that child process.
+func redriveUntilKilled() error {
 	b, err := New(Config{URLs: []string{os.Getenv(killedURL)}})
 	if err != nil {
 		return err
@@ -334,14 +339,15 @@ func sendBackUntilKilled() error {
 	return err
 }
 
-// A queue with a delivery limit gives up what was given back too often, and looking gives back. No letter is lost by being looked at.
-func TestLookingOftenLosesNoDeadLetter(t *testing.T) {
+// Listing requeues messages, and a queue with a delivery limit drops messages that are requeued too
+// often. Listing more often than the limit must lose nothing.
+func TestDeadLetters_ListPastLimit(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		dead, ch := rawDeadQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": int64(3)})
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: dead}).Publish(within(t), settle.Message{ID: "1"}, settle.Message{ID: "2"}, settle.Message{ID: "3"}))
-		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "they have arrived")
+		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "the dead letters have arrived")
 		for range 10 {
 			letters, _, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{})
 			require.NoError(t, err)
@@ -350,13 +356,15 @@ func TestLookingOftenLosesNoDeadLetter(t *testing.T) {
 	})
 }
 
-// On 4.3 a letter that a quorum queue gave up brings its count along, and a dead-letter queue that was declared elsewhere has the same limit of 20: it drops
-// what comes back with more. No letter is lost by a look, whether it is shown, handed out ahead or left over when the walk is cut short, and each still says how it came there.
-func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
+// On 4.3, a message that a quorum queue dead-letters keeps its delivery count. A dead-letter queue
+// declared elsewhere has the same default limit of 20, so it drops such a message when it is
+// requeued. A walk must lose none of them, whether they were visited, prefetched or left over after
+// an interruption. Each keeps its source, cause and key.
+func TestDeadLetters_WalkKeepsMessagesPastLimit(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	const n = 100
-	for name, look := range map[string]func(*testing.T, deadletter.Queue){
+	for name, read := range map[string]func(*testing.T, deadletter.Queue){
 		"a page": func(t *testing.T, letters deadletter.Queue) {
 			page, _, err := deadletter.List(within(t), letters, deadletter.Query{Limit: 20})
 			require.NoError(t, err)
@@ -381,7 +389,7 @@ func TestLookingLosesNoLetterThatIsPastTheLimit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b, ch, queue, dead := pastTheLimit(t, url, n)
 			letters := b.DeadLetters(dead)
-			look(t, letters)
+			read(t, letters)
 			eventually(t, func() bool { return ready(t, ch, dead) >= n }, "no dead letter is lost")
 			all, _, err := deadletter.List(within(t), letters, deadletter.Query{})
 			require.NoError(t, err)
@@ -411,9 +419,9 @@ func pastTheLimit(t *testing.T, url string, n int) (b *Broker, ch *amqp.Channel,
 			_ = d.Reject(true)
 		}
 	}()
-	eventually(t, func() bool { return ready(t, ch, dead) == n+1 }, "the server has given them up")
+	eventually(t, func() bool { return ready(t, ch, dead) == n+1 }, "the server has dead-lettered all messages")
 	spent, _ := count(drain(t, ch, dead, 1)[0].Headers[deliveryCountHeader])
-	require.Greater(t, spent, defaultDeliveryLimit, "they bring their count along")
+	require.Greater(t, spent, defaultDeliveryLimit, "dead letters keep their delivery count")
 
 	return b, ch, queue, dead
 }
@@ -430,8 +438,9 @@ func TestWalk_DeletingAPageKeepsTheRestPastTheLimit(t *testing.T) {
 	assert.Equal(t, n-page, len(rest))
 }
 
-// Letters that cannot go back stay, and those behind them go all the same, however many they are.
-func TestRefusedLettersStopNoOther(t *testing.T) {
+// Dead letters whose source queue is missing stay in place. However many there are, those behind
+// them are redriven.
+func TestRedrive_SkipsUnroutable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const refused, good = 100, 20
@@ -450,7 +459,7 @@ func TestRefusedLettersStopNoOther(t *testing.T) {
 		assert.Equal(t, good, r.Done)
 		assert.Equal(t, refused, r.Refused)
 		ch := rawChannel(t, url)
-		eventually(t, func() bool { return ready(t, ch, dead) == refused }, "they stay")
+		eventually(t, func() bool { return ready(t, ch, dead) == refused }, "the unroutable dead letters remain")
 		assert.Equal(t, good, ready(t, ch, source))
 	})
 }

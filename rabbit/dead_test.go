@@ -14,7 +14,8 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// What is read of a dead letter, and what goes back, whoever put it there.
+// For dead letters from settle, the server and other programs, read returns the Letter and the
+// message to redrive.
 func TestReadDeadLetters(t *testing.T) {
 	t.Parallel()
 	at := time.UnixMilli(1_700_000_000_000)
@@ -62,7 +63,7 @@ func TestReadDeadLetters(t *testing.T) {
 	}
 }
 
-// The name of a letter does not change by looking at it, and does with anything else.
+// The ID of a dead letter survives redelivery, and changes with the body, headers or properties.
 func TestIdentityOfADeadLetter(t *testing.T) {
 	t.Parallel()
 	letter := func(change func(*amqp.Delivery)) string {
@@ -89,8 +90,9 @@ func TestIdentityOfADeadLetter(t *testing.T) {
 	}
 }
 
-// Who looks at dead letters over a slow line has all the time for an answer that he wants, and the walk has some more to give them back.
-func TestAWalkIsNotHurried(t *testing.T) {
+// A walk's requests have no deadline of their own. After the caller cancels, they get maxBehind to
+// requeue the messages.
+func TestWalk_RequestsOutliveCancellation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := &walk{deadLetters: &deadLetters{broker: &Broker{ctx: t.Context()}}}

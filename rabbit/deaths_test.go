@@ -11,8 +11,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Deaths reads what the servers write: a message that is rejected, waits, and
-// comes back, twice.
+// Deaths parses the x-death header of a real server. The message is rejected, expires in a wait
+// queue and returns, twice.
 func TestDeathsOfTheServer(t *testing.T) {
 	eachServer(t, func(t *testing.T, server string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
@@ -34,7 +34,7 @@ func TestDeathsOfTheServer(t *testing.T) {
 					select {
 					case d = <-deliveries:
 					case <-within(t).Done():
-						require.Fail(t, "it comes back")
+						require.Fail(t, "the message was not redelivered")
 					}
 					deaths := Deaths(&settle.Delivery{Headers: settle.Headers(d.Headers)})
 					require.NoError(t, d.Reject(false))
@@ -58,7 +58,7 @@ func TestDeathsOfTheServer(t *testing.T) {
 	})
 }
 
-// Other servers, older ones and publishers write it in other shapes.
+// Deaths accepts the x-death encodings of other servers, older versions and publishers.
 func TestDeathsShapes(t *testing.T) {
 	at := time.Unix(1_700_000_000, 0)
 	whole := Death{Queue: "q", Reason: "rejected", Count: 3, Exchange: "x", Keys: []string{"k", "cc"}, At: at, Expiration: "5"}

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// declared is a queue of the test's own, made by Declare with all that it needs.
+// declared declares q under a unique name, along with any further queues, and returns the name.
 func declared(t testing.TB, b *Broker, url string, q Queue, more ...Queue) string {
 	t.Helper()
 	q.Name = unique(t, url, "q")
@@ -23,7 +23,7 @@ func declared(t testing.TB, b *Broker, url string, q Queue, more ...Queue) strin
 	return q.Name
 }
 
-// A second Declare of the same is no error, and nothing goes wrong on the way.
+// Declaring a topology twice succeeds without warnings, and its bindings route messages.
 func TestDeclare(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -67,9 +67,8 @@ func TestDeclare(t *testing.T) {
 	})
 }
 
-// A queue that is there with another argument is refused, and the error names
-// the argument: whichever it is.
-func TestDeclareDiffers(t *testing.T) {
+// If a queue or exchange exists with a different argument, Declare fails and names the argument.
+func TestDeclare_Mismatch(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
@@ -114,8 +113,8 @@ func TestDeclareDiffers(t *testing.T) {
 	})
 }
 
-// What a route needs and neither the topology nor the server has is refused,
-// and nothing is declared: the server would take it and lose messages.
+// If a route's target is neither in the topology nor on the server, Declare fails and declares
+// nothing. The server would accept the route and lose messages.
 func TestDeclareMissingRoute(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -140,7 +139,7 @@ func TestDeclareMissingRoute(t *testing.T) {
 		_, err = rawChannel(t, server).QueueDeclarePassive(name, true, false, false, false, nil)
 		assert.True(t, isCode(err, amqp.NotFound), "nothing was declared")
 
-		// What is on the server already will do, though its bindings cannot be seen.
+		// A target that exists on the server is accepted, although its bindings cannot be checked.
 		dead := declared(t, b, server, Queue{})
 		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: name, DeadLetter: &DeadLetterRoute{Key: dead}}}}))
 		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: unique(t, server, "q2"), DeadLetter: &DeadLetterRoute{Exchange: "amq.direct"}}}}))
@@ -148,7 +147,7 @@ func TestDeclareMissingRoute(t *testing.T) {
 	})
 }
 
-func TestDeclareMissingEnds(t *testing.T) {
+func TestDeclare_MissingBindingTarget(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
@@ -167,8 +166,8 @@ func TestDeclareMissingEnds(t *testing.T) {
 	})
 }
 
-// A kind of exchange that needs a plugin which is not there: servers before
-// 4.0 end the connection on it, so nobody else may be on that one.
+// Servers before 4.0 close the connection when an exchange type needs a missing plugin. Declare
+// must not use a shared connection for such a type.
 func TestDeclarePluginExchange(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, server string) {
@@ -187,12 +186,12 @@ func TestDeclarePluginExchange(t *testing.T) {
 
 		require.NoError(t, p.Publish(within(t), settle.Message{}))
 		now, _ := b.publishing.conns.current()
-		assert.Same(t, conn, now, "the connection of the others lives")
+		assert.Same(t, conn, now, "the publishing connection stays open")
 	})
 }
 
-// A queue without a limit has none on either version, though 4.0 and later
-// have a default of 20; one that was declared by an older server keeps it, with a warning.
+// A queue declared without MaxDeliveries has no limit, although 4.0 and later default to 20. An
+// existing queue without the argument keeps that default, and Declare warns about it.
 func TestDeclareNoDeliveryLimit(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, server string) {
@@ -207,7 +206,7 @@ func TestDeclareNoDeliveryLimit(t *testing.T) {
 					d, ok, err = raw.Get(queue, false)
 					require.NoError(t, err)
 					return ok
-				}, "it comes back")
+				}, "the message is redelivered")
 				require.NoError(t, d.Reject(true))
 			}
 		}
@@ -219,12 +218,13 @@ func TestDeclareNoDeliveryLimit(t *testing.T) {
 		if probe, err := b.consuming.channel(within(t)); assert.NoError(t, err) && probe.server.atLeast(4, 0) {
 			assert.Contains(t, log.String(), "default delivery limit of 20")
 		} else {
-			assert.Empty(t, log.String(), "3.10 has no limit of its own")
+			assert.Empty(t, log.String(), "3.10 has no default limit")
 		}
 	})
 }
 
-// The limit of deliveries is what it says, and at-least-once dead letters arrive.
+// A message is delivered exactly MaxDeliveries times, and then reaches the at-least-once
+// dead-letter queue.
 func TestMaxDeliveries(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, server string) {
@@ -255,7 +255,7 @@ func TestMaxDeliveries(t *testing.T) {
 	})
 }
 
-// What the fields say is what the server does.
+// The server applies the TTL, length limits, expiry and single active consumer of a Queue.
 func TestQueueSettings(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -271,7 +271,7 @@ func TestQueueSettings(t *testing.T) {
 					}
 					return settle.PublishErrors((&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), msgs...), len(ids))
 				}
-				// One after the other, as a bound is looked at between messages.
+				// Publish one at a time, because the server checks length limits between messages.
 				publishEach := func(queue string, ids ...string) (errs []error) {
 					for _, id := range ids {
 						errs = append(errs, publish(queue, id)...)
@@ -296,7 +296,7 @@ func TestQueueSettings(t *testing.T) {
 				assert.ErrorContains(t, errs[4], "nack")
 
 				gone := declared(t, b, server, Queue{Kind: kind, Expires: 100 * time.Millisecond})
-				// Each look at a queue puts its end off, so they are further apart than that.
+				// Each poll resets the queue's expiry, so the interval is longer than Expires.
 				require.Eventually(t, func() bool {
 					_, err := rawChannel(t, server).QueueDeclarePassive(gone, true, false, false, false, nil)
 					return isCode(err, amqp.NotFound)
@@ -312,7 +312,7 @@ func TestQueueSettings(t *testing.T) {
 					select {
 					case <-one:
 					case <-two:
-						require.Fail(t, "the second consumer waits")
+						require.Fail(t, "the standby consumer received a message")
 					}
 				}
 			})
@@ -335,7 +335,7 @@ func TestPriorities(t *testing.T) {
 	})
 }
 
-// From 4.3 on a quorum queue has priorities, and a message without one stands at 4.
+// From 4.3 on, a quorum queue has priorities, and a message without one has priority 4.
 func TestPrioritiesOfQuorumQueues(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -357,7 +357,7 @@ func TestPrioritiesOfQuorumQueues(t *testing.T) {
 	})
 }
 
-// The facts on which refusals rest, on the server itself.
+// Checks the server behaviour that topology validation assumes.
 func TestServerFacts(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, server string) {
@@ -380,7 +380,7 @@ func TestServerFacts(t *testing.T) {
 		_, err := rawChannel(t, server).QueueDeclare(unique(t, server, "q"), true, false, false, false, amqp.Table{"x-message-ttl": int64(maxMillis), "x-expires": int64(maxMillis)})
 		require.NoError(t, err)
 
-		// A dead-letter exchange that is not there is taken, and the message is lost.
+		// The server accepts a missing dead-letter exchange, and loses the message.
 		queue, raw := rawQueue(t, server, amqp.Table{"x-dead-letter-exchange": "settle-test-no-exchange"})
 		b, _ := testBroker(t, server, nil)
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}))
@@ -388,9 +388,9 @@ func TestServerFacts(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, ok)
 		require.NoError(t, d.Reject(false))
-		eventually(t, func() bool { return ready(t, raw, queue) == 0 }, "gone")
+		eventually(t, func() bool { return ready(t, raw, queue) == 0 }, "the message is dropped")
 
-		// A quorum queue takes reject-publish-dlx for drop-head.
+		// A quorum queue treats reject-publish-dlx as drop-head.
 		queue, raw = rawQueue(t, server, amqp.Table{"x-queue-type": "quorum", "x-max-length": 2, "x-overflow": "reject-publish-dlx"})
 		p := &Publisher{Broker: b, RoutingKey: queue}
 		for i := range 10 {
@@ -400,7 +400,8 @@ func TestServerFacts(t *testing.T) {
 	})
 }
 
-// The server's words are the key to what is final; texts of both versions.
+// declareError uses the reply text to decide whether an error is permanent. The texts come from
+// both server versions.
 func TestDeclareError(t *testing.T) {
 	t.Parallel()
 	reply := func(code int, reason string) error { return &amqp.Error{Code: code, Reason: reason, Server: true} }

@@ -14,8 +14,9 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Policies of the server on wait queues: one that deletes a queue which nobody uses takes nothing along, and one that cuts
-// waits short brings no message to a handler early. Each message comes again once, with its count.
+// Server policies on wait queues do no harm. An expires policy loses no delayed message, and a
+// message-ttl policy that shortens the delay does not bring a message to the handler early. Each
+// message is redelivered once, as attempt 2.
 func TestPoliciesOnWaitQueues(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -26,15 +27,15 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 		type run struct {
 			queue string
 			s     *service
-			seen  tries
-			due   map[string]time.Time // the handler's own: there is one worker
+			seen  callLog
+			due   map[string]time.Time // needs no lock: there is one worker
 		}
 		var runs []*run
 		b, _ := testBroker(t, a.url, nil)
 		ch := rawChannel(t, a.guest())
 		for _, policy := range []string{"expires", "ttl"} {
 			if policy == "expires" && !dialServer(t, url).version.atLeast(4, 3) {
-				continue // so short a time is not kept there
+				continue // before 4.3, the keepalive is too infrequent for so short an expiry
 			}
 			for _, perDelay := range []bool{false, true} {
 				for _, quorum := range []bool{false, true} {
@@ -58,7 +59,7 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 			}
 		}
 		for _, r := range runs {
-			r.s.ended(8)
+			r.s.awaitSettled(8)
 			r.s.stop()
 			assert.Equal(t, map[string]int{"0": 2, "1": 2, "2": 2, "3": 2}, r.seen.count, r.queue)
 			assert.Equal(t, strings.HasPrefix(r.queue, "ttl"), strings.Contains(r.s.log.String(), "came back before its delay was over"), r.queue)
@@ -69,8 +70,9 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 	})
 }
 
-// A copy says that it is due when its wait queue lets it go: one of PerDelay lasts longer than was asked for.
-func TestACopyIsDueWhenItsQueueLetsItGo(t *testing.T) {
+// The due header holds the time at which the wait queue releases the copy. With PerDelay, that is
+// later than the requested delay.
+func TestWaitQueue_DueHeaderMatchesActualDelay(t *testing.T) {
 	for _, w := range []WaitQueue{{}, {PerDelay: true}} {
 		var out outgoing
 		w.send("q", &out, 101*time.Second)

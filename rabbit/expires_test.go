@@ -13,8 +13,9 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// When a message expires is known on its queue and on copies of it, and forgotten where it is a dead letter.
-func TestWhereAMessageExpires(t *testing.T) {
+// A message's expiry applies in its own queue and to its retry copies. It is dropped once the
+// message is dead-lettered.
+func TestExpires_AppliesUntilDeadLettered(t *testing.T) {
 	at := time.UnixMilli(time.Now().Add(time.Hour).UnixMilli())
 	from := func(queue, reason string) []any { return []any{amqp.Table{"queue": queue, "reason": reason}} }
 	for name, c := range map[string]struct {
@@ -38,15 +39,16 @@ func TestWhereAMessageExpires(t *testing.T) {
 			}
 			assert.Equal(t, want, m.expires(d.Headers))
 			again := m.retry(d, 1)
-			assert.Equal(t, want, m.expires(again.Headers), "its next attempt expires when it does")
-			assert.Empty(t, again.Expiration, "the server would take the end of it for the end of a wait")
+			assert.Equal(t, want, m.expires(again.Headers), "a retry keeps the expiry")
+			assert.Empty(t, again.Expiration, "the server would treat an expiration as the end of a delay")
 			assert.NotContains(t, m.dead(d, 1, nil).Headers, settle.HeaderExpires)
 		})
 	}
 }
 
-// A message that the server removes goes to the dead letter of a queue with a cap. There it does not expire, nor where it is sent back to.
-func TestWhatExpiresOnTheServerIsADeadLetter(t *testing.T) {
+// A message that expires in a quorum queue with MaxAttempts goes to the dead-letter queue. It does
+// not expire there, or after a redrive.
+func TestExpires_DeadLettersOnServer(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
@@ -78,7 +80,7 @@ func TestWhatExpiresOnTheServerIsADeadLetter(t *testing.T) {
 			assert.Equal(t, "late", string(d.Body))
 			assert.True(t, d.Expires.IsZero())
 		case <-time.After(patience):
-			require.Fail(t, "what was sent back reached no handler")
+			require.Fail(t, "the redriven message did not reach the handler")
 		}
 	})
 }

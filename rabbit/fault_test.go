@@ -20,37 +20,37 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Twenty thousand messages and eight workers while something goes wrong, counted in
-// and out by their IDs. A message has arrived when it is settled after its handler, or is a dead
-// letter. Duplicates are told; a message that has not arrived is a failure.
+// These tests run 20,000 messages through eight workers while a fault is injected, and track them
+// by ID. A message has arrived when it is acked after its handler or is in the dead-letter queue.
+// Duplicates are logged. A message that never arrives fails the test.
 
 const (
-	campaignMessages = 20_000
-	campaignPatience = 5 * time.Minute
+	faultMessages = 20_000
+	faultTimeout  = 5 * time.Minute
 )
 
-// campaign is one run of it.
-type campaign struct {
+// faultRun is one run of a fault test.
+type faultRun struct {
 	t         *testing.T
-	urls      []string // of the server, past all faults
+	urls      []string // direct server URLs that bypass the fault proxy
 	queue     string
 	quorum    bool
-	source    *captured
+	source    *capturingSource
 	service   *service
 	publisher *Publisher
 	ctx       context.Context // ends with the test
 	cancel    context.CancelFunc
-	gate      sync.RWMutex // handlers pass it; a test may close it
+	gate      sync.RWMutex // handlers read-lock it; a test locks it to pause them
 
-	mu       sync.Mutex     // guards what follows
-	in       int            // messages that are safe at the server
-	arrived  map[string]int // how often, by ID
-	settled  int
-	deadEnds int
+	mu           sync.Mutex     // guards the fields below
+	in           int            // confirmed messages
+	arrived      map[string]int // arrivals per ID
+	settled      int
+	deadLettered int
 }
 
-// eachQueueKind runs a fault on a classic and on a quorum queue. Both have a
-// cap, so that retries are counted copies on the one and rejects on the other.
+// eachQueueKind runs a fault test on a classic and on a quorum queue. Both have MaxAttempts, so a
+// retry is a counted copy on the classic queue and a reject on the quorum queue.
 func eachQueueKind(t *testing.T, fault func(t *testing.T, quorum bool)) {
 	services.TestAll(t)
 	for _, quorum := range []bool{false, true} {
@@ -59,11 +59,12 @@ func eachQueueKind(t *testing.T, fault func(t *testing.T, quorum bool)) {
 	}
 }
 
-// newCampaign starts consuming from a server by way of the given addresses.
-func newCampaign(t *testing.T, quorum bool, through, urls []string) *campaign {
+// newFaultRun starts a consumer that connects to the URLs in through. Publishing and checks use
+// urls.
+func newFaultRun(t *testing.T, quorum bool, through, urls []string) *faultRun {
 	t.Helper()
-	c := &campaign{t: t, urls: urls, quorum: quorum, queue: unique(t, urls[0], "q"), arrived: make(map[string]int)}
-	c.ctx, c.cancel = context.WithTimeout(context.Background(), campaignPatience)
+	c := &faultRun{t: t, urls: urls, quorum: quorum, queue: unique(t, urls[0], "q"), arrived: make(map[string]int)}
+	c.ctx, c.cancel = context.WithTimeout(context.Background(), faultTimeout)
 	t.Cleanup(c.cancel)
 	dead := c.queue + ".dead"
 	t.Cleanup(func() {
@@ -74,17 +75,17 @@ func newCampaign(t *testing.T, quorum bool, through, urls []string) *campaign {
 		})
 	})
 	b := newBroker(t, through...)
-	c.source = &captured{Source: profile{quorum: quorum}.source(b, c.queue)}
+	c.source = &capturingSource{Source: profile{quorum: quorum}.source(b, c.queue)}
 	c.publisher = &Publisher{Broker: newBroker(t, urls...), RoutingKey: c.queue}
-	c.service = &service{t: t, log: new(logged), done: make(chan struct{})}
+	c.service = &service{t: t, log: new(logBuffer), done: make(chan struct{})}
 	c.service.start(c.source, settle.Options{Workers: 8, MaxAttempts: 10, DeadLetter: dead}, c.handle, c)
 	c.service.opened(1)
 	return c
 }
 
-// handle gives each message its fate by its number: most are acknowledged, some
-// fail once, some wait, some are dead-lettered at once and some at the cap.
-func (c *campaign) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
+// handle picks an outcome by message number. Most messages are acked. Some fail once, some are
+// delayed, and some are dead-lettered, either immediately or at MaxAttempts.
+func (c *faultRun) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
 	c.gate.RLock()
 	defer c.gate.RUnlock()
 	n, _ := strconv.Atoi(d.ID)
@@ -102,8 +103,8 @@ func (c *campaign) handle(_ context.Context, d *settle.Delivery) settle.Outcome 
 	}
 }
 
-// Settled counts what has arrived.
-func (c *campaign) Settled(_ context.Context, s settle.Settled) {
+// Settled counts successful acks.
+func (c *faultRun) Settled(_ context.Context, s settle.Settled) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.Err == nil && s.Verdict.Action == settle.ActionAck {
@@ -112,12 +113,12 @@ func (c *campaign) Settled(_ context.Context, s settle.Settled) {
 	}
 }
 
-func (c *campaign) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
+func (c *faultRun) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
 
-func (c *campaign) Noticed(n settle.Notice) { c.service.Noticed(n) }
+func (c *faultRun) Noticed(n settle.Notice) { c.service.Noticed(n) }
 
-// raw runs f on a channel of its own on any node that answers.
-func (c *campaign) raw(f func(*amqp.Channel) error) (err error) {
+// raw runs f on a new channel to the first node that answers.
+func (c *faultRun) raw(f func(*amqp.Channel) error) (err error) {
 	for _, url := range c.urls {
 		var conn *amqp.Connection
 		if conn, err = amqp.Dial(url); err != nil {
@@ -133,9 +134,9 @@ func (c *campaign) raw(f func(*amqp.Channel) error) (err error) {
 	return err
 }
 
-// publish puts in the messages from first to last, whatever happens meanwhile:
-// what is not known to be safe is sent again.
-func (c *campaign) publish(first, last int) {
+// publish publishes the messages numbered from first up to, but excluding, last. It resends each
+// one until it is confirmed.
+func (c *faultRun) publish(first, last int) {
 	for first < last {
 		msgs := make([]settle.Message, 0, 100)
 		for n := first; n < min(first+100, last); n++ {
@@ -157,18 +158,18 @@ func (c *campaign) publish(first, last int) {
 			c.mu.Unlock()
 			if msgs = again; len(msgs) > 0 {
 				if c.ctx.Err() != nil {
-					return // what is missing is told in the end
+					return // finish reports the missing messages
 				}
-				time.Sleep(10 * time.Millisecond) // between two tries
+				time.Sleep(10 * time.Millisecond) // retry interval
 			}
 		}
 	}
 }
 
-// publishing publishes all messages beside the test; the result waits for it.
-func (c *campaign) publishing() (wait func()) {
+// publishing publishes all messages in the background, and returns a function that waits for that.
+func (c *faultRun) publishing() (wait func()) {
 	var w sync.WaitGroup
-	w.Go(func() { c.publish(0, campaignMessages) })
+	w.Go(func() { c.publish(0, faultMessages) })
 	c.t.Cleanup(func() {
 		c.cancel()
 		w.Wait()
@@ -176,26 +177,26 @@ func (c *campaign) publishing() (wait func()) {
 	return w.Wait
 }
 
-// progress is how many settlements there were.
-func (c *campaign) progress() int {
+// progress returns the number of successful acks.
+func (c *faultRun) progress() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.settled
 }
 
-// reach waits until so many messages were acknowledged.
-func (c *campaign) reach(n int) {
+// reach waits for n successful acks.
+func (c *faultRun) reach(n int) {
 	c.t.Helper()
 	c.await(func() bool { return c.progress() >= n }, fmt.Sprintf("%d acknowledgements", n))
 }
 
-func (c *campaign) await(condition func() bool, what string) {
+func (c *faultRun) await(condition func() bool, what string) {
 	c.t.Helper()
-	require.Eventually(c.t, condition, campaignPatience, 10*time.Millisecond, what)
+	require.Eventually(c.t, condition, faultTimeout, 10*time.Millisecond, what)
 }
 
 // deadLetters takes the dead letters out and counts them as arrived.
-func (c *campaign) deadLetters() {
+func (c *faultRun) deadLetters() {
 	_ = c.raw(func(ch *amqp.Channel) error {
 		for {
 			d, ok, err := ch.Get(c.queue+".dead", false)
@@ -204,7 +205,7 @@ func (c *campaign) deadLetters() {
 			}
 			c.mu.Lock()
 			c.arrived[d.MessageId]++
-			c.deadEnds++
+			c.deadLettered++
 			c.mu.Unlock()
 			if err := d.Ack(false); err != nil {
 				return err
@@ -213,8 +214,8 @@ func (c *campaign) deadLetters() {
 	})
 }
 
-// finish waits until everything up to total has arrived, and tells what came twice.
-func (c *campaign) finish(total int) {
+// finish waits until all total messages have arrived, and logs the number of duplicates.
+func (c *faultRun) finish(total int) {
 	c.t.Helper()
 	missing := func() (ids []string) {
 		c.deadLetters()
@@ -227,10 +228,10 @@ func (c *campaign) finish(total int) {
 		}
 		return ids
 	}
-	deadline := time.Now().Add(campaignPatience)
+	deadline := time.Now().Add(faultTimeout)
 	var left []string
 	for left = missing(); len(left) > 0 && time.Now().Before(deadline); left = missing() {
-		time.Sleep(50 * time.Millisecond) // between two looks
+		time.Sleep(50 * time.Millisecond) // poll interval
 	}
 	c.service.stop()
 	c.mu.Lock()
@@ -239,7 +240,7 @@ func (c *campaign) finish(total int) {
 		twice += n - 1
 	}
 	c.t.Logf("%d in, %d arrived, %d of them as dead letters, %d arrived again; %d sessions, %d settlements failed for a while",
-		total, len(c.arrived), c.deadEnds, twice, c.service.noticed(settle.NoticeOpened), c.service.noticed(settle.NoticeSettleFailed))
+		total, len(c.arrived), c.deadLettered, twice, c.service.noticed(settle.NoticeOpened), c.service.noticed(settle.NoticeSettleFailed))
 	c.mu.Unlock()
 	require.Empty(c.t, left[:min(len(left), 20)], "lost: %d messages", len(left))
 	c.await(func() bool {
@@ -258,11 +259,11 @@ func TestFaultSevered(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		url := services.URL(t, services.Rabbit)
 		line := faults.Proxy(t, url)
-		c := newCampaign(t, quorum, []string{line.URL()}, []string{url})
+		c := newFaultRun(t, quorum, []string{line.URL()}, []string{url})
 		wait := c.publishing()
 		var cuts []int
 		for range 20 {
-			cuts = append(cuts, rand.IntN(campaignMessages*8/10))
+			cuts = append(cuts, rand.IntN(faultMessages*8/10))
 		}
 		slices.Sort(cuts)
 		for _, at := range cuts {
@@ -270,7 +271,7 @@ func TestFaultSevered(t *testing.T) {
 			c.await(func() bool { return line.Sever() > 0 }, "there is a connection to cut")
 		}
 		wait()
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 	})
 }
 
@@ -278,16 +279,16 @@ func TestFaultSevered(t *testing.T) {
 func TestFaultBadTag(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		url := services.URL(t, services.Rabbit)
-		c := newCampaign(t, quorum, []string{url}, []string{url})
+		c := newFaultRun(t, quorum, []string{url}, []string{url})
 		wait := c.publishing()
 		for n := range 10 {
-			c.reach(n * campaignMessages / 15)
+			c.reach(n * faultMessages / 15)
 			session := c.source.last.Load()
 			_ = session.ch.Ack(1<<40, false)
 			<-session.ch.done
 		}
 		wait()
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 	})
 }
 
@@ -295,12 +296,12 @@ func TestFaultBadTag(t *testing.T) {
 func TestFaultRestart(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		url := services.URL(t, services.RabbitFault)
-		c := newCampaign(t, quorum, []string{url}, []string{url})
+		c := newFaultRun(t, quorum, []string{url}, []string{url})
 		wait := c.publishing()
-		c.reach(campaignMessages / 4)
+		c.reach(faultMessages / 4)
 		services.Restart(t, services.RabbitFault)
 		wait()
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 	})
 }
 
@@ -308,37 +309,37 @@ func TestFaultRestart(t *testing.T) {
 func TestFaultKilled(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		url := services.URL(t, services.RabbitFault)
-		c := newCampaign(t, quorum, []string{url}, []string{url})
+		c := newFaultRun(t, quorum, []string{url}, []string{url})
 		t.Cleanup(func() { services.Start(t, services.RabbitFault) })
 		wait := c.publishing()
-		c.reach(campaignMessages / 4)
+		c.reach(faultMessages / 4)
 		services.Kill(t, services.RabbitFault)
 		services.Start(t, services.RabbitFault)
 		wait()
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 	})
 }
 
-// The memory alarm is raised and cleared, again and again: copies cannot be
-// made meanwhile, and what is to be acknowledged goes on.
+// The memory alarm is raised and cleared three times. During an alarm no copy can be published, but
+// acks continue.
 func TestFaultAlarm(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		url := services.URL(t, services.RabbitFault)
-		c := newCampaign(t, quorum, []string{url}, []string{url})
+		c := newFaultRun(t, quorum, []string{url}, []string{url})
 		t.Cleanup(func() { alarm(t, false) })
 		c.gate.Lock()
-		c.publish(0, campaignMessages)
+		c.publish(0, faultMessages)
 		for n := range 3 {
 			before := c.progress()
 			alarm(t, true)
 			c.gate.Unlock()
-			c.await(func() bool { return c.service.noticed(settle.NoticeBlocked) > n }, "the source says that it is blocked")
+			c.await(func() bool { return c.service.noticed(settle.NoticeBlocked) > n }, "the source reports that it is blocked")
 			c.reach(before + 100)
 			c.gate.Lock()
 			alarm(t, false)
 		}
 		c.gate.Unlock()
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 		assert.NotZero(t, c.service.noticed(settle.NoticeUnblocked))
 	})
 }
@@ -347,11 +348,11 @@ func TestFaultAlarm(t *testing.T) {
 func TestFaultDeleted(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		url := services.URL(t, services.Rabbit)
-		c := newCampaign(t, quorum, []string{url}, []string{url})
+		c := newFaultRun(t, quorum, []string{url}, []string{url})
 		const rounds = 10
 		for n := 1; n <= rounds; n++ {
-			last := n * campaignMessages / rounds
-			c.publish(last-campaignMessages/rounds, last)
+			last := n * faultMessages / rounds
+			c.publish(last-faultMessages/rounds, last)
 			c.await(func() bool {
 				c.deadLetters()
 				c.mu.Lock()
@@ -364,7 +365,7 @@ func TestFaultDeleted(t *testing.T) {
 			}))
 			c.service.opened(n + 1)
 		}
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 	})
 }
 
@@ -378,24 +379,24 @@ func TestFaultLeaderKilled(t *testing.T) {
 				services.Start(t, node)
 			}
 		})
-		c := newCampaign(t, quorum, urls, urls)
+		c := newFaultRun(t, quorum, urls, urls)
 		wait := c.publishing()
-		c.reach(campaignMessages / 4)
-		c.gate.Lock() // or all may be done before the node is found
+		c.reach(faultMessages / 4)
+		c.gate.Lock() // otherwise all messages may be handled before the leader is found
 		leader := leaderOf(t, nodes, c.queue)
 		services.Kill(t, leader)
 		c.gate.Unlock()
 		if quorum {
 			before := c.progress()
-			c.reach(before + 100) // the two others go on without it
+			c.reach(before + 100) // the other two nodes continue
 		}
 		services.Start(t, leader)
 		wait()
-		c.finish(campaignMessages)
+		c.finish(faultMessages)
 	})
 }
 
-// leaderOf finds the node that a queue lives on, or is led by.
+// leaderOf returns the node that hosts a classic queue or leads a quorum queue.
 func leaderOf(t *testing.T, nodes []services.Service, queue string) services.Service {
 	t.Helper()
 	for line := range strings.Lines(services.Ctl(t, nodes[0], "list_queues", "--quiet", "name", "leader", "pid")) {

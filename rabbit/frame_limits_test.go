@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// recorder keeps what is written to a connection.
+// recorder records the bytes written to a connection.
 type recorder struct {
 	net.Conn
 	mu  sync.Mutex // guards got
@@ -53,7 +53,7 @@ func (r *recorder) headerFrame(t *rapid.T) int {
 	return size
 }
 
-// A message is measured to the byte, whatever is in it.
+// For random properties and headers, checkFrames computes exactly the size that amqp091 writes.
 func TestFramesAreMeasured(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
@@ -93,7 +93,7 @@ func TestFramesAreMeasured(t *testing.T) {
 			t.Fatalf("%d bytes were written: %v", want, err)
 		}
 		if checkFrames(&o, want+frameOverhead-1) == nil {
-			t.Fatalf("%d bytes were written, and one less would do", want)
+			t.Fatalf("%d bytes were written, but checkFrames accepts a limit one byte lower", want)
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestToTable(t *testing.T) {
 		assert.ErrorContains(t, err, `header "h"`)
 	}
 
-	// What the caller changes afterwards is not what is sent.
+	// The table is a deep copy: later changes by the caller do not affect it.
 	raw := []byte("a")
 	nested := map[string]any{"n": "a"}
 	headers := settle.Headers{"bytes": raw, "nested": nested}
@@ -138,8 +138,8 @@ func TestToTable(t *testing.T) {
 	assert.Equal(t, amqp.Table{"bytes": []byte("a"), "nested": amqp.Table{"n": "a"}, keyHeader: "key"}, table)
 }
 
-// An int that does not fit what the library writes of it is refused, not cut.
-func TestIntThatWouldBeCut(t *testing.T) {
+// amqp091 writes an int as 32 bits. A larger value is rejected instead of truncated.
+func TestFieldSize_RejectsIntOver32Bits(t *testing.T) {
 	t.Parallel()
 	_, err := fieldSize(math.MaxInt32 + 1)
 	assert.ErrorContains(t, err, "32 bits")

@@ -22,7 +22,7 @@ func TestHandover_WithoutAnAckLeavesNoDeadConsumer(t *testing.T) {
 			url := services.URL(t, services.Rabbit)
 			b, _ := testBroker(t, url, nil)
 			source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, Settings: Queue{SingleActiveConsumer: true}}
-			p := &deploys{t: t, source: source, options: settle.Options{Prefetch: prefetch}}
+			p := &deployment{t: t, source: source, options: settle.Options{Prefetch: prefetch}}
 			publishN(t, b, source, p.options, n)
 
 			idle, err := source.Open(within(t), settle.Registration{Workers: 1, Prefetch: prefetch, Batch: 1, Logger: b.logger, Notify: func(settle.Notice) {}})

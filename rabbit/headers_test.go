@@ -127,11 +127,11 @@ func TestHeaders_UndecodableFromAnotherPublisherAreExplained(t *testing.T) {
 				return strings.Contains(text, c.cause) && strings.Contains(text, "remove or move the message")
 			}
 			eventually(t, func() bool { return explains(fmt.Sprint(s.runtime.Status()[0].Err)) }, "the status names the cause and the fix")
-			eventually(t, func() bool { return explains(log.String()) }, "so does the log")
+			eventually(t, func() bool { return explains(log.String()) }, "the log names the cause and the fix")
 
 			eventually(t, func() bool {
 				_, err := ch.QueuePurge(queue, false)
-				return err == nil && (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}) == nil && ended(s) > 0
+				return err == nil && (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}) == nil && ackCount(s) > 0
 			}, "the consumer recovers once the message is removed")
 		})
 	}
@@ -147,7 +147,7 @@ func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {
 		zip := gzip.NewWriter(&body)
 		_, _ = zip.Write([]byte(`"hello"`))
 		require.NoError(t, zip.Close())
-		var seen tries
+		var seen callLog
 		decode := settle.JSON(func(_ context.Context, greeting string, _ *settle.Delivery) settle.Outcome {
 			assert.Equal(t, "hello", greeting)
 			return settle.Retry(errFault)
@@ -159,7 +159,7 @@ func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {
 			})
 		s.opened(1)
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{Body: body.Bytes(), ContentEncoding: "gzip", ReplyTo: "answers"}))
-		s.ended(2)
+		s.awaitSettled(2)
 		letters, _, err := deadletter.List(within(t), b.DeadLetters(dead), deadletter.Query{})
 		require.NoError(t, err)
 		require.Len(t, letters, 1)
@@ -167,7 +167,7 @@ func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {
 		assert.Equal(t, "gzip answers", letters[0].Message.ContentEncoding+" "+letters[0].Message.ReplyTo)
 		_, err = deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
-		s.ended(4)
+		s.awaitSettled(4)
 		for _, d := range seen.deliveries() {
 			assert.Equal(t, "gzip answers", d.ContentEncoding+" "+d.ReplyTo)
 		}
@@ -179,7 +179,7 @@ func TestProperties_OnRequestsAndReplies(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	replied := make(chan error, 1)
-	r := &Requester{Broker: b, RoutingKey: answering(t, url, func(request *settle.Delivery, d amqp.Delivery) {
+	r := &Requester{Broker: b, RoutingKey: startResponder(t, url, func(request *settle.Delivery, d amqp.Delivery) {
 		replied <- b.Reply(within(t), request, settle.Message{ContentEncoding: "re-" + d.ContentEncoding})
 	})}
 	response, err := r.Request(within(t), settle.Message{ContentEncoding: "gzip"})

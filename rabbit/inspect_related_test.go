@@ -11,8 +11,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// started opens a source, closes it, and returns what it told of what is not safe.
-func started(t testing.TB, source settle.Source, limit int, dead string) (told string, err error) {
+// openWarnings opens and closes a source, and returns its NoticeWeakened messages.
+func openWarnings(t testing.TB, source settle.Source, limit int, dead string) (warnings string, err error) {
 	t.Helper()
 	r := registration(limit, dead)
 	var all []string
@@ -28,8 +28,8 @@ func started(t testing.TB, source settle.Source, limit int, dead string) (told s
 	return strings.Join(all, "\n"), err
 }
 
-// What somebody else declared so that messages are lost or turn for ever is told at the start, by the argument that does it, or refused where
-// that is certain. Q stands for the consumed queue.
+// Open inspects queues that were declared elsewhere. It warns about an argument that may lose or
+// loop messages, and fails if that is certain. "Q" stands for the consumed queue.
 func TestArgumentsThatLoseMessages(t *testing.T) {
 	t.Parallel()
 	const queue, dead, wait = "", ".dead", waitSuffix
@@ -50,8 +50,8 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 	cases := map[string]struct {
 		of      string // which queue has the arguments
 		args    amqp.Table
-		says    string // empty: nothing is told
-		refused string // the setting; empty: it starts
+		says    string // the expected text; empty if there is no warning
+		refused string // the setting in the ConfigError; empty if Open succeeds
 	}{
 		"a queue that drops":                     {queue, bound, "x-max-length", ""},
 		"a queue that refuses":                   {queue, with(bound, refusing), "", ""},
@@ -101,26 +101,27 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 					declare(wait)
 					source.Delay = WaitQueue{}
 				}
-				told, err := started(t, source, 0, letters)
+				warnings, err := openWarnings(t, source, 0, letters)
 				if c.refused != "" {
 					var config *settle.ConfigError
 					require.ErrorAs(t, err, &config)
 					assert.Equal(t, c.refused, config.Setting)
-					told = err.Error()
+					warnings = err.Error()
 				} else {
 					require.NoError(t, err)
 				}
 				if c.says == "" {
-					assert.Empty(t, told)
+					assert.Empty(t, warnings)
 				}
-				assert.Contains(t, told, c.says)
+				assert.Contains(t, warnings, c.says)
 			})
 		}
 	})
 }
 
-// With DeclareTopology a dead-letter queue that was there before is looked at as well. Of what the source declares itself it tells nothing, but of a bound that drops work.
-func TestWhatIsDeclaredIsNotTold(t *testing.T) {
+// With DeclareTopology, Open does not warn about queues that it declares, except for a length limit
+// that drops messages. It still inspects a dead-letter queue that already exists.
+func TestOpen_InspectsDeclaredQueues(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -136,15 +137,15 @@ func TestWhatIsDeclaredIsNotTold(t *testing.T) {
 				queue := newName()
 				remove(t, url, queue, queue+".dead", queue+waitSuffix)
 				for range 2 {
-					told, err := started(t, source(queue, Queue{}), 3, queue+".dead")
+					warnings, err := openWarnings(t, source(queue, Queue{}), 3, queue+".dead")
 					require.NoError(t, err)
-					assert.Empty(t, told)
+					assert.Empty(t, warnings)
 				}
 				bounded := newName()
 				remove(t, url, bounded, bounded+waitSuffix)
-				told, err := started(t, source(bounded, Queue{MaxLength: 9}), 0, "")
+				warnings, err := openWarnings(t, source(bounded, Queue{MaxLength: 9}), 0, "")
 				require.NoError(t, err)
-				assert.Contains(t, told, "Overflow: rabbit.RejectPublish")
+				assert.Contains(t, warnings, "Overflow: rabbit.RejectPublish")
 
 				turning := newName()
 				dead := newName()
@@ -152,7 +153,7 @@ func TestWhatIsDeclaredIsNotTold(t *testing.T) {
 				_, err = rawChannel(t, url).QueueDeclare(dead, true, false, false, false,
 					amqp.Table{"x-message-ttl": int64(600_000), "x-dead-letter-exchange": "", "x-dead-letter-routing-key": turning})
 				require.NoError(t, err)
-				_, err = started(t, source(turning, Queue{}), 3, dead)
+				_, err = openWarnings(t, source(turning, Queue{}), 3, dead)
 				assert.ErrorContains(t, err, "loop indefinitely")
 			})
 		}

@@ -14,9 +14,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// What copies need and the user may not do stops the start, by an error that names the right. A source that makes no
-// copies needs none.
-func TestARightThatCopiesNeed(t *testing.T) {
+// A source that needs to publish copies fails at startup if the user lacks the write permission,
+// and the error names that permission. A source that makes no copies starts without it.
+func TestOpen_NeedsWritePermission(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
@@ -25,7 +25,7 @@ func TestARightThatCopiesNeed(t *testing.T) {
 			_, err := ch.QueueDeclare(q, true, false, false, false, nil)
 			require.NoError(t, err)
 		}
-		a.rights(".*", "^q$", ".*")
+		a.setPermissions(".*", "^q$", ".*")
 		b, _ := testBroker(t, a.url, nil)
 		for name, c := range map[string]struct {
 			source  settle.Source
@@ -40,7 +40,7 @@ func TestARightThatCopiesNeed(t *testing.T) {
 			},
 		} {
 			t.Run(name, func(t *testing.T) {
-				config := refused(t, c.source, c.options)
+				config := startError(t, c.source, c.options)
 				assert.Equal(t, c.setting, config.Setting)
 				assert.Contains(t, config.Fix, fmt.Sprintf("grant user %q permission to write to \"amq.default\"", a.user))
 			})
@@ -48,14 +48,14 @@ func TestARightThatCopiesNeed(t *testing.T) {
 		s := serve(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{}, acks)
 		s.opened(1)
 		publishTo(t, ch, "q", amqp.Publishing{})
-		s.ended(1)
+		s.awaitSettled(1)
 		s.stop()
 	})
 }
 
-// A stream is refused: nothing that is settled leaves it. If the user has no right that would show what the queue is, its
-// first delivery shows it, and no handler gets one.
-func TestAStreamIsRefused(t *testing.T) {
+// A stream is rejected, because acks do not remove messages from it. If the user's permissions hide
+// the queue type, the first delivery reveals it and is not passed to the handler.
+func TestOpen_RejectsStream(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
@@ -64,11 +64,11 @@ func TestAStreamIsRefused(t *testing.T) {
 		require.NoError(t, err)
 		b, _ := testBroker(t, a.url, nil)
 		for _, source := range []settle.Source{&ClassicQueue{Broker: b, Queue: "s"}, &QuorumQueue{Broker: b, Queue: "s"}, &ClassicQueue{Broker: b, Queue: "s", DeclareTopology: true}} {
-			config := refused(t, source, settle.Options{})
+			config := startError(t, source, settle.Options{})
 			assert.Contains(t, config.Error(), "stream")
 		}
 
-		a.rights("^$", ".*", ".*")
+		a.setPermissions("^$", ".*", ".*")
 		b, _ = testBroker(t, a.url, nil)
 		_, err = ch.QueueDeclare("other", true, false, false, false, nil)
 		require.NoError(t, err)
@@ -80,44 +80,45 @@ func TestAStreamIsRefused(t *testing.T) {
 		})
 		s.opened(1)
 		publishTo(t, ch, "s", amqp.Publishing{})
-		eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 1 }, "it is refused now, and tried on")
+		eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 1 }, "the stream is rejected, and the source keeps retrying")
 		assert.ErrorContains(t, s.notice(settle.NoticeFailed).Err, "stream")
 
-		// Once it is a queue work goes on.
+		// Consuming resumes once the stream is replaced by a queue.
 		_, err = ch.QueueDelete("s", false, false, false)
 		require.NoError(t, err)
 		_, err = ch.QueueDeclare("s", true, false, false, false, nil)
 		require.NoError(t, err)
-		publishTo(t, rawChannel(t, a.guest()), "s", amqp.Publishing{MessageId: "of the queue"}) // a channel of 3.10 may still take it for the stream
-		s.ended(1)
+		publishTo(t, rawChannel(t, a.guest()), "s", amqp.Publishing{MessageId: "of the queue"}) // on 3.10, an old channel may still treat the queue as the stream
+		s.awaitSettled(1)
 		s.stop()
-		assert.Zero(t, other.noticed(settle.NoticeLost), "the others have noticed nothing")
+		assert.Zero(t, other.noticed(settle.NoticeLost), "the other subscription keeps its session")
 	})
 }
 
-// A header that looks like a stream's stops no queue, also one that answers no question because it has a single active consumer.
-func TestAHeaderOfAStreamOnAQueue(t *testing.T) {
+// An x-stream-offset header on a message does not make a queue count as a stream, even if a single
+// active consumer prevents probing the queue.
+func TestStreamHeader_IgnoredOnQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
 		_, err := ch.QueueDeclare("q", true, false, false, false, amqp.Table{"x-queue-type": "quorum", "x-single-active-consumer": true})
 		require.NoError(t, err)
-		a.rights("^$", ".*", ".*")
+		a.setPermissions("^$", ".*", ".*")
 		b, _ := testBroker(t, a.url, nil)
 		s := serve(t, &QuorumQueue{Broker: b, Queue: "q"}, settle.Options{}, acks)
 		s.opened(1)
 		publishTo(t, ch, "q", amqp.Publishing{Headers: amqp.Table{"x-stream-offset": int64(1)}}, amqp.Publishing{})
-		s.ended(2)
+		s.awaitSettled(2)
 		s.stop()
 		assert.Zero(t, s.noticed(settle.NoticeLost))
 	})
 }
 
-// A queue that goes with its last consumer, or with a restart, is consumed, and told.
-func TestAQueueThatDoesNotLastIsTold(t *testing.T) {
+// An auto-delete or non-durable queue is consumed, with a warning.
+func TestOpen_WarnsOfTransientQueue(t *testing.T) {
 	t.Parallel()
-	url := services.URL(t, services.Rabbit310) // a newer one may have no queues that are not durable
+	url := services.URL(t, services.Rabbit310) // newer servers may not allow non-durable queues
 	b, _ := testBroker(t, url, nil)
 	for says, c := range map[string]struct{ durable, autoDelete bool }{"auto-delete": {true, true}, "not durable": {false, false}} {
 		queue := unique(t, url, "q")
@@ -131,16 +132,16 @@ func TestAQueueThatDoesNotLastIsTold(t *testing.T) {
 	}
 }
 
-// A quorum queue behind ClassicQueue is told, at the start or, if the user has no right that would show it, with the first
-// delivery that does. Its count is read in any case.
-func TestAnotherTypeOfQueue(t *testing.T) {
+// A source of the wrong queue type warns at startup. If the user's permissions hide the type, it
+// warns at the first delivery that reveals it. Attempts are counted according to the real type.
+func TestOpen_WarnsOfWrongQueueType(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
 		for name, configure := range map[string]string{"told at the start": ".*", "shown by a delivery": "^$"} {
 			t.Run(name, func(t *testing.T) {
-				a.rights(configure, ".*", ".*")
+				a.setPermissions(configure, ".*", ".*")
 				for kind, source := range map[string]func(*Broker) settle.Source{
 					"quorum":  func(b *Broker) settle.Source { return &ClassicQueue{Broker: b, Queue: "quorum"} },
 					"classic": func(b *Broker) settle.Source { return &QuorumQueue{Broker: b, Queue: "classic"} },
@@ -148,7 +149,7 @@ func TestAnotherTypeOfQueue(t *testing.T) {
 					_, err := ch.QueueDeclare(kind, true, false, false, false, amqp.Table{"x-queue-type": kind})
 					require.NoError(t, err)
 					b, _ := testBroker(t, a.url, nil)
-					var seen tries
+					var seen callLog
 					s := serve(t, source(b), settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 						if seen.next(d) == 4 {
 							return settle.Ack()
@@ -160,7 +161,7 @@ func TestAnotherTypeOfQueue(t *testing.T) {
 						assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, "this is a "+kind+" queue")
 					}
 					publishTo(t, ch, kind, amqp.Publishing{})
-					s.ended(4)
+					s.awaitSettled(4)
 					s.stop()
 					assert.Contains(t, s.log.String(), "this is a "+kind+" queue")
 					want := []int{1, 2, 3, 4}
@@ -174,8 +175,8 @@ func TestAnotherTypeOfQueue(t *testing.T) {
 	})
 }
 
-// A queue that is made anew as one of another type, while it is consumed, is told as it would be at the start.
-func TestAQueueThatBecomesAnotherIsTold(t *testing.T) {
+// If a queue is recreated with another type while it is consumed, the new session warns about it.
+func TestReopen_WarnsOfChangedQueueType(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -188,14 +189,14 @@ func TestAQueueThatBecomesAnotherIsTold(t *testing.T) {
 		_, err = ch.QueueDeclare(queue, true, false, false, false, amqp.Table{"x-queue-type": "quorum"})
 		require.NoError(t, err)
 		s.opened(2)
-		eventually(t, func() bool { return s.noticed(settle.NoticeWeakened) > 0 }, "it is told")
+		eventually(t, func() bool { return s.noticed(settle.NoticeWeakened) > 0 }, "the new type is reported")
 		assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, "this is a quorum queue")
 		s.stop()
 	})
 }
 
-// What the server has is told by the refusals of declarations that can never be carried out.
-func TestAskingWhatAQueueIs(t *testing.T) {
+// probeQueue reads a queue's arguments from the errors of declarations that can never succeed.
+func TestProbeQueue_ReadsArguments(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -230,14 +231,15 @@ func TestAskingWhatAQueueIs(t *testing.T) {
 				absent, err := at.probeQueue(within(t), queue+".absent")
 				require.NoError(t, err)
 				assert.Empty(t, absent)
-				assert.True(t, isCode(at.hasQueue(within(t), "", queue+".absent"), amqp.NotFound), "it was not declared")
+				assert.True(t, isCode(at.hasQueue(within(t), "", queue+".absent"), amqp.NotFound), "probing does not create the queue")
 			})
 		}
 	})
 }
 
-// What a delivery shows of its queue depends on the server: the count of how often a message was handed out is there from 4.3 on.
-func TestWhatADeliveryShows(t *testing.T) {
+// The header that reveals a quorum queue depends on the version: x-acquired-count from 4.3 on, and
+// x-delivery-count before.
+func TestInferQueueType_ByServerVersion(t *testing.T) {
 	for _, c := range []struct {
 		server  version
 		headers amqp.Table
@@ -246,7 +248,7 @@ func TestWhatADeliveryShows(t *testing.T) {
 		{version{3, 10, 0}, amqp.Table{deliveryCountHeader: int64(1)}, true},
 		{version{4, 1, 0}, amqp.Table{deliveryCountHeader: int64(1)}, true},
 		{version{4, 3, 0}, amqp.Table{deliveryCountHeader: int64(1), acquiredCountHeader: int64(1)}, true},
-		{version{4, 3, 0}, amqp.Table{deliveryCountHeader: int64(1)}, false}, // its publisher's
+		{version{4, 3, 0}, amqp.Table{deliveryCountHeader: int64(1)}, false}, // the publisher set this header
 		{version{4, 1, 0}, nil, false},
 	} {
 		s := &consumer{settings: &settings{state: new(sourceState)}, ch: &channel{server: c.server}, notify: func(settle.Notice) {}}

@@ -15,15 +15,15 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// account is a vhost and a user of a test's own, to be given and denied rights.
+// account is a vhost and a user created for one test, whose permissions the test can change.
 type account struct {
 	t           testing.TB
 	server      services.Service
 	vhost, user string
-	url         string // of the user
+	url         string // logs in as the user
 }
 
-// newAccount makes a user who may do everything in a vhost of its own; guest may too.
+// newAccount creates a vhost and a user. That user and guest have all permissions in the vhost.
 func newAccount(t testing.TB, server services.Service) *account {
 	t.Helper()
 	if server == services.Rabbit310 {
@@ -57,7 +57,7 @@ func (a *account) call(function string, arguments ...string) {
 	a.ctl("eval", fmt.Sprintf(`ok = %s(%s<<"test">>).`, function, &list))
 }
 
-func (a *account) rights(configure, write, read string) {
+func (a *account) setPermissions(configure, write, read string) {
 	a.t.Helper()
 	a.call("rabbit_auth_backend_internal:set_permissions", a.user, a.vhost, configure, write, read)
 }
@@ -78,15 +78,14 @@ func (a *account) vhostLimits(limits string) {
 	a.call("rabbit_vhost_limit:parse_set", a.vhost, limits)
 }
 
-// guest is the URL of a user who keeps all rights.
+// guest returns the URL for the guest user, who keeps all permissions.
 func (a *account) guest() string {
 	return strings.Replace(a.url, a.user+":secret", "guest:guest", 1)
 }
 
-// A message that the server refuses by ending the channel or the connection is the only one that
-// fails for good; those beside it arrive, or are said to be unconfirmed, and none that is answered
-// with nil is missing.
-func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
+// The server rejects one message of a batch by closing the channel or the connection. Only that
+// message fails permanently. The others are confirmed or reported as unconfirmed, and none is lost.
+func TestPublish_IsolatesRejectedMessage(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		server := serverOf(t)
@@ -100,7 +99,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 			topic  bool
 			stream bool
 			skip   bool
-			setUp  bool // the server would say so of every message to that exchange
+			setUp  bool // a ConfigError: the server rejects every message to that exchange
 			reason string
 		}{
 			"too large":            {spoil: func(o *outgoing) { o.msg.Body = make([]byte, 17<<20) }, skip: !modern, reason: "the server's max_message_size of 16777216 bytes (406)"},
@@ -118,7 +117,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				if c.skip {
-					t.Skip("this server takes such a message")
+					t.Skip("this server accepts such a message")
 				}
 				raw := rawChannel(t, a.guest())
 				queue := "good." + strings.ReplaceAll(name, " ", ".")
@@ -162,7 +161,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 						case err != nil:
 							assert.ErrorIs(t, err, settle.ErrUnconfirmed)
 							assert.False(t, settle.IsPermanent(err))
-							assert.Less(t, i, bad, "the server cannot have looked at what came behind: it is sent again")
+							assert.Less(t, i, bad, "messages after the rejected one never reached the queue, so they are resent")
 							unconfirmed++
 						}
 					}
@@ -173,7 +172,7 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 					for len(got) < len(out)-1 {
 						got[drain(t, raw, queue, 1)[0].MessageId]++
 					}
-					// What is left is what was sent again to find the one at fault.
+					// The rest are duplicates, resent to identify the rejected message.
 					for ready(t, raw, queue) > 0 {
 						got[drain(t, raw, queue, 1)[0].MessageId]++
 					}
@@ -190,8 +189,9 @@ func TestARefusedMessageLeavesItsNeighbours(t *testing.T) {
 	})
 }
 
-// What has been refused for its size is not sent again, so that no channel ends for it.
-func TestALearntSizeIsNotSent(t *testing.T) {
+// After the server rejects a message for its size, a message of that size fails locally and the
+// channel stays open.
+func TestPublish_CachesSizeLimit(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	raw := rawChannel(t, a.guest())
@@ -210,15 +210,15 @@ func TestALearntSizeIsNotSent(t *testing.T) {
 	var one, two *settle.RefusedError
 	require.True(t, errors.As(first, &one) && errors.As(again, &two))
 	assert.Equal(t, one.Reason, two.Reason)
-	assert.False(t, now.unusable(), "the channel lives on")
+	assert.False(t, now.unusable(), "the channel stays open")
 	assert.Equal(t, "good", drain(t, raw, "q", 1)[0].MessageId)
 	b.rejections.expireAll()
-	require.True(t, settle.IsRefused(p.Publish(within(t), large)), "it is tried again later, as the limit may have been raised")
+	require.True(t, settle.IsRefused(p.Publish(within(t), large)), "the message is sent again after the cache expires, since the limit may have been raised")
 }
 
-// A right that every message would need is no fault of one message: it is said as what it is,
-// with the right, and once it is given messages go out.
-func TestARightToWriteThatIsMissing(t *testing.T) {
+// A missing write permission is a ConfigError that names the permission, not a permanent failure of
+// a message. Publishing works once the permission is granted.
+func TestPublish_MissingWritePermission(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		server := serverOf(t)
@@ -226,7 +226,7 @@ func TestARightToWriteThatIsMissing(t *testing.T) {
 		raw := rawChannel(t, a.guest())
 		_, err := raw.QueueDeclare("q", true, false, false, false, nil)
 		require.NoError(t, err)
-		a.rights(".*", "^$", ".*")
+		a.setPermissions(".*", "^$", ".*")
 		b, _ := testBroker(t, a.url, nil)
 		p := &Publisher{Broker: b, RoutingKey: "q"}
 		for _, err := range settle.PublishErrors(p.Publish(within(t), make([]settle.Message, 20)...), 20) {
@@ -236,8 +236,8 @@ func TestARightToWriteThatIsMissing(t *testing.T) {
 			}
 			assert.False(t, settle.IsPermanent(err))
 		}
-		a.rights(".*", ".*", ".*")
-		eventually(t, func() bool { return p.Publish(within(t), settle.Message{ID: "after"}) == nil }, "it is tried again")
+		a.setPermissions(".*", ".*", ".*")
+		eventually(t, func() bool { return p.Publish(within(t), settle.Message{ID: "after"}) == nil }, "publishing succeeds with the permission")
 		assert.Equal(t, "after", drain(t, raw, "q", 1)[0].MessageId)
 	})
 }

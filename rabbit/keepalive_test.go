@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A wait queue that is used from time to time does not expire, nor lose what waits in it.
-func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
+// The keepalive stops a wait queue with x-expires from expiring, and leaves its message in place.
+func TestKeepalive_PreventsQueueExpiry(t *testing.T) {
 	t.Parallel()
 	const expires = time.Second
 	eachVersion(t, func(t *testing.T, url string) {
@@ -21,7 +21,7 @@ func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
 		require.NoError(t, err)
 		made, err := (&ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}).Open(within(t), registration(0, ""))
 		require.NoError(t, err)
-		require.NoError(t, made.Close(within(t))) // by itself it uses the queue no more
+		require.NoError(t, made.Close(within(t))) // stops the consumer's own keepalive
 		publishTo(t, ch, queue+waitSuffix, amqp.Publishing{Expiration: "600000"})
 		c := made.(*consumer)
 		at := c.settings.declarer()
@@ -29,13 +29,13 @@ func TestAWaitQueueThatIsUsedIsKept(t *testing.T) {
 		for until := time.Now().Add(3 * expires); time.Now().Before(until); time.Sleep(expires / 10) {
 			c.touch(within(t), at, queue+waitSuffix, time.Now())
 		}
-		eventually(t, func() bool { return ready(t, ch, queue+waitSuffix) == 1 }, "it waits on")
+		eventually(t, func() bool { return ready(t, ch, queue+waitSuffix) == 1 }, "the message is still in the wait queue")
 	})
 }
 
-// Before 4.3 a message that was looked at loses its place, so there it is rarely done.
-func TestWaitQueuesAreLookedAtRarelyBefore43(t *testing.T) {
+// Before 4.3, a keepalive makes a message lose its position in the queue, so keepalives are rare.
+func TestKeepalive_IsRareBefore43(t *testing.T) {
 	assert.Less(t, keepaliveInterval(version{4, 3, 0}), time.Second)
 	assert.GreaterOrEqual(t, keepaliveInterval(version{4, 2, 9}), 30*time.Second)
-	assert.Equal(t, 5*time.Second, keepaliveInterval(version{3, 13, 0}), "what outlives its time there is found soon")
+	assert.Equal(t, 5*time.Second, keepaliveInterval(version{3, 13, 0}), "on 3.13, overdue messages must be found quickly")
 }

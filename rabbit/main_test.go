@@ -10,7 +10,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if os.Getenv(killedQueue) != "" {
-		if err := sendBackUntilKilled(); err != nil {
+		if err := redriveUntilKilled(); err != nil {
 			log.Fatal(err)
 		}
 		return

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// All that users publish passes the broker's middleware: messages, requests and replies.
+// Messages, requests and replies all pass through Config.Middleware.
 func TestPublishMiddleware(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
@@ -21,7 +21,7 @@ func TestPublishMiddleware(t *testing.T) {
 	b, err := New(Config{URLs: []string{server}, Middleware: log.Middleware()})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, b.Close(context.Background())) })
-	queue := answering(t, server, func(request *settle.Delivery, d amqp.Delivery) {
+	queue := startResponder(t, server, func(request *settle.Delivery, d amqp.Delivery) {
 		assert.Equal(t, "yes", d.Headers[publishlog.Header])
 		if d.ReplyTo != "" {
 			assert.NoError(t, b.Reply(context.Background(), request, settle.Message{}))
@@ -37,5 +37,5 @@ func TestPublishMiddleware(t *testing.T) {
 	places := log.Places()
 	require.Len(t, places, 2)
 	assert.Equal(t, settle.Place{Broker: "rabbitmq", Queue: queue}, places[0])
-	assert.Equal(t, settle.Place{Broker: "rabbitmq"}, places[1], "a place is fit for labels, which the address of one request is not")
+	assert.Equal(t, settle.Place{Broker: "rabbitmq"}, places[1], "a Place is used in metric labels, so it omits the reply address")
 }

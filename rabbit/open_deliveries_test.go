@@ -8,13 +8,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// ledger plays the server's side: what is unacknowledged on a channel.
-type ledger struct {
+// fakeChannel models the server's set of unacknowledged delivery tags on a channel.
+type fakeChannel struct {
 	open map[uint64]bool
-	bad  []string // what closes the channel, or settles what should not be
+	bad  []string // acks that would close the channel or settle the wrong delivery
 }
 
-func (l *ledger) ack(tag uint64, multiple bool, meant map[uint64]bool) {
+func (l *fakeChannel) ack(tag uint64, multiple bool, meant map[uint64]bool) {
 	if !l.open[tag] {
 		l.bad = append(l.bad, "an ack of a tag that is not open")
 		return
@@ -29,12 +29,12 @@ func (l *ledger) ack(tag uint64, multiple bool, meant map[uint64]bool) {
 	}
 }
 
-// Whatever is received, acked, rejected and put back in whatever order, by calls
-// that overlap, a grouped ack settles exactly what it should.
+// For any order of receives, acks and rejects in overlapping Settle calls, an ack with the multiple
+// flag settles exactly the intended deliveries.
 func TestGroupedAcks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var o openDeliveries
-		server := ledger{open: make(map[uint64]bool)}
+		server := fakeChannel{open: make(map[uint64]bool)}
 		var tag uint64
 		var waiting []*delivery
 		type call struct {
@@ -63,7 +63,7 @@ func TestGroupedAcks(t *testing.T) {
 				d := waiting[i]
 				waiting = append(waiting[:i], waiting[i+1:]...)
 				assert.True(t, o.claim(d))
-				assert.False(t, o.claim(d), "a delivery in hand was claimed again")
+				assert.False(t, o.claim(d), "a claimed delivery was claimed again")
 				if rapid.IntRange(0, 3).Draw(t, "outcome") == 0 {
 					c.rejects = append(c.rejects, d)
 				} else {
@@ -127,9 +127,8 @@ func TestGroupedAcks(t *testing.T) {
 	})
 }
 
-// A grouped ack is written for a run from the first open delivery on, and no
-// further than that run.
-func TestGroupEnds(t *testing.T) {
+// A grouped ack covers only the unbroken run that starts at the oldest open delivery.
+func TestGroupedAck_StopsAtGap(t *testing.T) {
 	var o openDeliveries
 	var all []*delivery
 	for tag := range uint64(5) {
@@ -144,7 +143,7 @@ func TestGroupEnds(t *testing.T) {
 
 	assert.True(t, o.claim(all[2]))
 	assert.True(t, o.claim(all[4]))
-	assert.Nil(t, o.markAcking([]*delivery{all[4]}), "the one before it is in another's hand")
+	assert.Nil(t, o.markAcking([]*delivery{all[4]}), "another call has claimed the delivery before it")
 	o.unclaim(all[2])
 	o.unclaim(all[4])
 	assert.True(t, o.claim(all[2]))

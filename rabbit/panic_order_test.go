@@ -23,7 +23,7 @@ func TestSingleActiveConsumer_PanicStaysFirstWithoutPrefetch(t *testing.T) {
 			b, _ := testBroker(t, url, nil)
 			queue := newName()
 			remove(t, url, queue, queue+".dead", queue+".retry")
-			var seen tries
+			var seen callLog
 			options := settle.Options{Prefetch: 1, MaxAttempts: 3, DeadLetter: queue + ".dead"}
 			s := serve(t, p.source(b, queue), options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if seen.next(d) == 1 && d.ID == "1" {

@@ -9,8 +9,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The table of docs/rabbitmq.md: which frame makes which verdict true.
-func TestFrames(t *testing.T) {
+// Checks the table in docs/rabbitmq.md that maps each verdict to an AMQP frame.
+func TestPolicy_FrameForEachVerdict(t *testing.T) {
 	registration := func(limit int, dead string) settle.Registration {
 		return settle.Registration{MaxAttempts: limit, DeadLetter: dead, Prefetch: 1}
 	}

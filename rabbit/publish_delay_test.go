@@ -11,8 +11,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// A message with a Delay comes to its consumer when that is over, whole and as a first attempt.
-func TestAPublishedDelay(t *testing.T) {
+// A message published with a Delay arrives after the delay, unchanged and as attempt 1.
+func TestPublish_WithDelay(t *testing.T) {
 	t.Parallel()
 	const delay = 300 * time.Millisecond
 	for name, w := range map[string]WaitQueue{"one wait queue": {}, "one for each delay": {PerDelay: true}} {
@@ -36,15 +36,16 @@ func TestAPublishedDelay(t *testing.T) {
 					assert.Equal(t, 1, d.Attempt)
 					assert.WithinDuration(t, began.Add(time.Hour), d.Expires, time.Minute)
 				case <-time.After(patience):
-					require.Fail(t, "the message did not come")
+					require.Fail(t, "the message did not arrive")
 				}
 			})
 		})
 	}
 }
 
-// A message that has no place to wait is refused by the name of what is missing.
-func TestADelayWithoutAPlaceToWait(t *testing.T) {
+// A delayed message fails if Publisher.Delay or the target queue is missing. The error names the
+// missing setting or queue.
+func TestPublish_DelayWithoutWaitQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, nil)
@@ -60,7 +61,7 @@ func TestADelayWithoutAPlaceToWait(t *testing.T) {
 			drain(t, raw, queue, 1) // the other message
 		}
 		late.To = queue + ".none"
-		require.ErrorContains(t, (&Publisher{Broker: b, Delay: WaitQueue{PerDelay: true}}).Publish(within(t), late), queue+".none", "nobody would ever see it")
+		require.ErrorContains(t, (&Publisher{Broker: b, Delay: WaitQueue{PerDelay: true}}).Publish(within(t), late), queue+".none", "the destination queue must exist")
 
 		var config *settle.ConfigError
 		for _, p := range []*Publisher{{Broker: b, Delay: NoDelay{}}, {Broker: b, Delay: WaitQueue{}, Exchange: "amq.topic"}} {
@@ -70,8 +71,9 @@ func TestADelayWithoutAPlaceToWait(t *testing.T) {
 	})
 }
 
-// A wait queue that somebody has deleted is declared again with the next call. No message of the one that finds out is given up.
-func TestAWaitQueueThatIsGoneComesBack(t *testing.T) {
+// After the wait queue is deleted, one Publish fails with retryable errors, and the next one
+// redeclares the queue.
+func TestPublish_RedeclaresWaitQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, nil)
@@ -88,6 +90,6 @@ func TestAWaitQueueThatIsGoneComesBack(t *testing.T) {
 			assert.False(t, settle.IsPermanent(err), "message %d can be sent again: %v", i, err)
 		}
 		require.NoError(t, p.Publish(within(t), late, late, late))
-		eventually(t, func() bool { return ready(t, raw, wait) == 3 }, "all three wait")
+		eventually(t, func() bool { return ready(t, raw, wait) == 3 }, "all three messages are in the wait queue")
 	})
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// What is published is what arrives.
+// A message arrives with the body, properties and headers that it was published with.
 func TestPublish(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -37,9 +37,9 @@ func TestPublish(t *testing.T) {
 		assert.Equal(t, []byte("hello"), d.Body)
 		assert.Equal(t, "text/plain", d.ContentType)
 		assert.EqualValues(t, 3, d.Priority)
-		assert.EqualValues(t, amqp.Persistent, d.DeliveryMode, "persistent unless told otherwise")
+		assert.EqualValues(t, amqp.Persistent, d.DeliveryMode, "persistent by default")
 		assert.False(t, d.Timestamp.Before(before))
-		require.Contains(t, d.Headers, returnHeader, "mandatory unless told otherwise")
+		require.Contains(t, d.Headers, returnHeader, "mandatory by default")
 		delete(d.Headers, returnHeader)
 		assert.Equal(t, amqp.Table{
 			"text": "t", "int": int64(math.MaxInt32 + 1), "bytes": []byte{1, 2}, "list": []any{"a", "b"}, "nested": amqp.Table{"n": int64(7)}, "nil": nil, "flag": true, "float": 1.5,
@@ -50,16 +50,17 @@ func TestPublish(t *testing.T) {
 	})
 }
 
-// What waits in an exchange of the delayed-message plugin is on its way, though the plugin returns it: so no return is asked for. The plugin is not to be had
-// here. In its place stands an exchange that leads nowhere, which returns the same.
-func TestWhatADelayedExchangeKeepsIsNotUnroutable(t *testing.T) {
+// The delayed-message plugin returns mandatory messages even though it delivers them later, so a
+// message with a positive x-delay is not mandatory. The plugin is not installed. An exchange
+// without bindings stands in for it, and returns messages in the same way.
+func TestPublish_XDelayIsNotMandatory(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	exchange := unique(t, url, "later")
 	require.NoError(t, b.Declare(within(t), Topology{Exchanges: []Exchange{{Name: exchange, Kind: Direct}}}))
 	p := &Publisher{Broker: b, Exchange: exchange}
-	for delay, waits := range map[any]bool{60_000: true, int64(1): true, uint8(1): true, 0: false, -60_000: false /* the plugin's, once it has waited */, "x": false, nil: false} {
+	for delay, waits := range map[any]bool{60_000: true, int64(1): true, uint8(1): true, 0: false, -60_000: false /* set by the plugin after the delay */, "x": false, nil: false} {
 		err := p.Publish(within(t), settle.Message{To: "orders", Headers: settle.Headers{delayHeader: delay}})
 		if waits {
 			assert.NoError(t, err, "%v", delay)
@@ -68,11 +69,12 @@ func TestWhatADelayedExchangeKeepsIsNotUnroutable(t *testing.T) {
 		}
 	}
 	nowhere := &Publisher{Broker: b}
-	assert.ErrorIs(t, nowhere.Publish(within(t), settle.Message{To: "settle-test-nowhere", Headers: settle.Headers{delayHeader: 60_000}}), settle.ErrUnroutable, "the default exchange keeps nothing")
+	assert.ErrorIs(t, nowhere.Publish(within(t), settle.Message{To: "settle-test-nowhere", Headers: settle.Headers{delayHeader: 60_000}}), settle.ErrUnroutable, "the default exchange does not delay messages")
 }
 
-// What cannot be sent is refused, for good and by name, and costs the others nothing.
-func TestPublishRefuses(t *testing.T) {
+// An invalid message fails permanently with an error that names the problem. The rest of the batch
+// is published.
+func TestPublish_RejectsInvalid(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
@@ -109,7 +111,7 @@ func TestPublishRefuses(t *testing.T) {
 			err := p.Publish(within(t), good, c.bad, good)
 			var failed *settle.PublishError
 			require.ErrorAs(t, err, &failed)
-			require.Len(t, failed.Failed, 1, "the others are safe")
+			require.Len(t, failed.Failed, 1, "the other messages are confirmed")
 			assert.Equal(t, 1, failed.Failed[0].Index)
 			assert.Equal(t, 3, failed.Total)
 			assert.ErrorContains(t, failed.Failed[0].Err, c.says)
@@ -118,11 +120,11 @@ func TestPublishRefuses(t *testing.T) {
 		})
 	}
 	now, _ := b.publishing.conns.current()
-	assert.Same(t, conn, now, "the connection lives")
+	assert.Same(t, conn, now, "the connection stays open")
 }
 
-// What fits a frame to the byte is sent, and a byte more is not: past 8 bytes
-// more, which it forgives, the server ends the connection with everything on it.
+// Headers that fill a frame exactly are sent, and larger ones fail locally. The server tolerates 8
+// extra bytes, and beyond that closes the whole connection.
 func TestHeadersFillTheFrame(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -145,14 +147,14 @@ func TestHeadersFillTheFrame(t *testing.T) {
 		}
 		for n := fits - 2; n <= fits+2; n++ {
 			err := p.Publish(within(t), settle.Message{Headers: settle.Headers{"h": strings.Repeat("x", n)}})
-			assert.Equal(t, err != nil, settle.IsPermanent(err), "%d: sent, or refused here, and never by the server: %v", n, err)
+			assert.Equal(t, err != nil, settle.IsPermanent(err), "%d: the message must be sent or fail locally, never be rejected by the server: %v", n, err)
 		}
 		now, _ := b.publishing.conns.current()
-		assert.Same(t, conn, now, "the connection lives")
+		assert.Same(t, conn, now, "the connection stays open")
 	})
 }
 
-// A server with default settings before 4.0 takes 128 MiB.
+// Before 4.0, a server with default settings accepts bodies of up to 128 MiB.
 func TestLargeBody(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit310)
@@ -162,12 +164,12 @@ func TestLargeBody(t *testing.T) {
 	body[0] = 1
 	body[len(body)-1] = 2
 	require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{Body: body}))
-	assert.True(t, string(body) == string(drain(t, raw, queue, 1)[0].Body), "it arrives whole")
+	assert.True(t, string(body) == string(drain(t, raw, queue, 1)[0].Body), "the body arrives unchanged")
 }
 
-// If MaxBody is wrong the server closes the channel: the error has its
-// reason, and neither other publishers nor the next message suffer.
-func TestBodyTheServerRefuses(t *testing.T) {
+// If MaxBody exceeds the server's limit, the server closes the channel. The error has the server's
+// reason, and other publishers and later messages are unaffected.
+func TestPublish_BodyOverServerLimit(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
@@ -183,7 +185,7 @@ func TestBodyTheServerRefuses(t *testing.T) {
 	drain(t, raw, queue, 3)
 }
 
-// Exactly the messages that reach no queue come back, whatever is published beside them.
+// With concurrent publishers, exactly the unroutable messages fail with ErrUnroutable.
 func TestUnroutable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -197,7 +199,7 @@ func TestUnroutable(t *testing.T) {
 				for range calls {
 					msgs := make([]settle.Message, each)
 					for i := range msgs {
-						// The same ID on all: it is the user's and tells nothing apart.
+						// All messages have the same ID, so returns cannot be matched by ID.
 						msgs[i] = settle.Message{ID: "same", To: queue}
 						if (i+c)%3 == 0 {
 							msgs[i].To = "settle-test-nowhere"
@@ -225,11 +227,11 @@ func TestUnroutable(t *testing.T) {
 			}
 		}
 		assert.Equal(t, routed, ready(t, raw, queue))
-		pipe, _ := p.sender.channels.current()
-		assert.Empty(t, pipe.returned, "each return was for somebody")
+		ch, _ := p.sender.channels.current()
+		assert.Empty(t, ch.returned, "every return was matched to a message")
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: "settle-test-nowhere", DropUnroutable: true}).Publish(within(t), settle.Message{}))
 
-		// More returns than there is room for at once.
+		// More returns than the window holds.
 		narrow := &Publisher{Broker: b, RoutingKey: "settle-test-nowhere", Window: 2}
 		for _, err := range settle.PublishErrors(narrow.Publish(within(t), make([]settle.Message, 1000)...), 1000) {
 			require.ErrorIs(t, err, settle.ErrUnroutable)
@@ -237,8 +239,7 @@ func TestUnroutable(t *testing.T) {
 	})
 }
 
-// For a source's copy an unroutable message is not for good: the queue may
-// come back.
+// An unroutable copy from a source is not a permanent failure, because the queue may be recreated.
 func TestUnroutableCopy(t *testing.T) {
 	t.Parallel()
 	b, _ := testBroker(t, services.URL(t, services.Rabbit), nil)
@@ -251,10 +252,10 @@ func TestUnroutableCopy(t *testing.T) {
 	}
 }
 
-// A source tries again by itself: its copies do not wait for a server that is down.
+// Copies fail immediately when the server is down, because the source retries them itself.
 func TestCopiesDoNotWait(t *testing.T) {
 	t.Parallel()
-	b, _ := testBroker(t, "amqp://"+unused(t), nil)
+	b, _ := testBroker(t, "amqp://"+unusedAddr(t), nil)
 	ctx := within(t)
 	errs := newSender(b, defaultWindow).publish(ctx, make([]outgoing, 3), fromSource)
 	require.Len(t, errs, 3)
@@ -264,8 +265,8 @@ func TestCopiesDoNotWait(t *testing.T) {
 	require.NoError(t, ctx.Err())
 }
 
-// The server refuses what a full queue rejects with a nack, which is not a return.
-func TestNack(t *testing.T) {
+// A full queue nacks messages. A nack is retryable and is not ErrUnroutable.
+func TestPublish_FullQueueNacks(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		queue, raw := rawQueue(t, server, amqp.Table{"x-max-length": 3, "x-overflow": "reject-publish"})
@@ -281,15 +282,15 @@ func TestNack(t *testing.T) {
 			}
 			assert.ErrorContains(t, err, "nack")
 			assert.NotErrorIs(t, err, settle.ErrUnroutable)
-			assert.False(t, settle.IsPermanent(err), "there may be room later")
+			assert.False(t, settle.IsPermanent(err), "the queue may have capacity later")
 		}
-		assert.Equal(t, safe, ready(t, raw, queue), "what is safe is there, and nothing else")
+		assert.Equal(t, safe, ready(t, raw, queue), "the queue has exactly the confirmed messages")
 		assert.Less(t, safe, total)
 	})
 }
 
-// An exchange that does not exist ends the channel: every message on it is
-// answered, with the reason, and other publishers go on.
+// Publishing to a missing exchange closes the channel. Every message on it fails with the reason,
+// and other publishers are unaffected.
 func TestMissingExchange(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
@@ -311,8 +312,7 @@ func TestMissingExchange(t *testing.T) {
 	})
 }
 
-// A message goes to the keys in CC as well.
-func TestCC(t *testing.T) {
+func TestPublish_RoutesToCC(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
@@ -323,7 +323,7 @@ func TestCC(t *testing.T) {
 
 func TestPublisherSettings(t *testing.T) {
 	t.Parallel()
-	b, _ := testBroker(t, "amqp://"+unused(t), nil)
+	b, _ := testBroker(t, "amqp://"+unusedAddr(t), nil)
 	for setting, p := range map[string]*Publisher{
 		"Broker":  {},
 		"Window":  {Broker: b, Window: -1},
@@ -338,8 +338,9 @@ func TestPublisherSettings(t *testing.T) {
 	}
 }
 
-// Behind an alternate exchange nothing is unroutable: whoever counts on it is told.
-func TestMandatoryBesideAlternate(t *testing.T) {
+// An alternate exchange that routes every key prevents returns. A publisher that relies on returns
+// logs one warning.
+func TestPublish_WarnsOfAlternate(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)
@@ -360,9 +361,9 @@ func TestMandatoryBesideAlternate(t *testing.T) {
 	drain(t, rawChannel(t, server), queue, 3)
 }
 
-// An alternate exchange that does not route every key loses the others, or has them returned: Declare says so, and nobody is advised
-// to let them be lost.
-func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
+// Declare warns if an alternate exchange does not route every key. The other keys are returned as
+// unroutable, and the log does not suggest DropUnroutable.
+func TestAlternate_RoutesSomeKeys(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	for name, c := range map[string]struct {
@@ -396,8 +397,9 @@ func TestAnAlternateThatTakesSomeKeys(t *testing.T) {
 	}
 }
 
-// What an alternate exchange takes that was declared before is not known: nothing is said of it.
-func TestAnAlternateThatIsDeclaredElsewhere(t *testing.T) {
+// The bindings of an alternate exchange from another Declare call are unknown, so nothing is logged
+// about it.
+func TestAlternate_DeclaredElsewhere(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	b, log := testBroker(t, server, nil)
@@ -412,7 +414,8 @@ func TestAnAlternateThatIsDeclaredElsewhere(t *testing.T) {
 	assert.NotContains(t, log.String(), "alternate exchange")
 }
 
-// A handler may publish another message with the headers it got: that one begins at its first attempt, and has nobody else's routing key.
+// A handler publishes a new message with the headers that it received. The new message starts at
+// attempt 1 and does not inherit the routing key.
 func TestHeadersCanBePassedOn(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
@@ -427,7 +430,7 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 				Bindings: []Binding{{Exchange: "amq.direct", Key: key}},
 			}
 			next := &Publisher{Broker: b, RoutingKey: queue}
-			var first, second tries
+			var first, second callLog
 			s := serve(t, source, settle.Options{MaxAttempts: 3, DeadLetter: dead}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 				if string(d.Body) == "second" {
 					second.next(d)
@@ -444,7 +447,7 @@ func TestHeadersCanBePassedOn(t *testing.T) {
 			s.opened(1)
 			require.NoError(t, (&Publisher{Broker: b, Exchange: "amq.direct"}).Publish(within(t), settle.Message{To: key, Body: []byte("first"), Headers: settle.Headers{"trace": "t"}}))
 			ch := rawChannel(t, url)
-			eventually(t, func() bool { return ready(t, ch, dead) == 1 }, "the second has reached its cap")
+			eventually(t, func() bool { return ready(t, ch, dead) == 1 }, "the second message is dead-lettered")
 			s.stop()
 			assert.Equal(t, []int{1, 2, 3}, first.attempts())
 			assert.Equal(t, key, first.deliveries()[2].Key)

@@ -71,7 +71,7 @@ func TestRedeclare_ConsumerAndPublisherRecover(t *testing.T) {
 				s.opened(2) // without the publisher's help
 			}
 			require.NoError(t, (&Publisher{Broker: b, Exchange: outer}).Publish(within(t), settle.Message{Headers: settle.Headers{"region": "eu"}}))
-			s.ended(round)
+			s.awaitSettled(round)
 			drain(t, rawChannel(t, url), audit, 1)
 		}
 	})
@@ -93,7 +93,7 @@ func TestRedeclare_FollowsTheSubscription(t *testing.T) {
 
 	s.stop()
 	wipe(t, b, line, url, queue)
-	require.ErrorIs(t, p.Publish(within(t), settle.Message{}), settle.ErrUnroutable, "the queue of one that has ended stays deleted")
+	require.ErrorIs(t, p.Publish(within(t), settle.Message{}), settle.ErrUnroutable, "the queue of a stopped subscription stays deleted")
 }
 
 func TestRedeclare_FailureBlocksNothingElse(t *testing.T) {
@@ -134,7 +134,7 @@ func TestRedeclare_RepeatedDeclareIsKeptOnce(t *testing.T) {
 		}))
 	}
 	assert.Len(t, b.declared.due(true), 2)
-	assert.Empty(t, b.declared.due(false), "a first connection skips what an open one has declared")
+	assert.Empty(t, b.declared.due(false), "a first connection skips declarations made on an open one")
 }
 
 func TestRedeclare_ExpiringQueueIsForgotten(t *testing.T) {

@@ -16,10 +16,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// What cannot be kept is refused before anything is sent to a server, by an
-// error that names the setting.
-func TestRefusedBeforeTheServer(t *testing.T) {
-	b, _ := testBroker(t, "amqp://guest:guest@"+unused(t)+"/", nil)
+// Invalid settings fail before any connection is made, with a ConfigError that names the setting.
+func TestOpen_RejectsInvalidSettings(t *testing.T) {
+	b, _ := testBroker(t, "amqp://guest:guest@"+unusedAddr(t)+"/", nil)
 	capped := settle.Options{MaxAttempts: 3, DeadLetter: "dead"}
 	for name, c := range map[string]struct {
 		source  settle.Source
@@ -56,13 +55,13 @@ func TestRefusedBeforeTheServer(t *testing.T) {
 		"a bad publisher":              {&ClassicQueue{Broker: b, Queue: "q", RetryPublisher: &Publisher{}}, settle.Options{}, "Broker"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			config := refused(t, c.source, c.options)
+			config := startError(t, c.source, c.options)
 			assert.Equal(t, c.setting, config.Setting, config)
 		})
 	}
 }
 
-// A queue that is missing stops the start; so does one that copies would need.
+// Startup fails if the consumed queue is missing, or a queue or exchange that the source needs.
 func TestMissingQueues(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -83,7 +82,7 @@ func TestMissingQueues(t *testing.T) {
 			"binding's source": {&ClassicQueue{Broker: b, Queue: there, DeclareTopology: true, Bindings: []Binding{{Exchange: absent}}}, settle.Options{}, "Bindings", absent},
 		} {
 			t.Run(name, func(t *testing.T) {
-				config := refused(t, c.source, c.options)
+				config := startError(t, c.source, c.options)
 				assert.Equal(t, c.setting, config.Setting, config)
 				assert.Contains(t, config.Error(), c.thing)
 			})
@@ -91,8 +90,8 @@ func TestMissingQueues(t *testing.T) {
 	})
 }
 
-// A queue with other arguments is refused by an error that names the argument.
-func TestOtherArguments(t *testing.T) {
+// Startup fails if the queue exists with different arguments. The error names the argument.
+func TestOpen_ArgMismatch(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -134,7 +133,7 @@ func TestOtherArguments(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				queue, _ := rawQueue(t, url, c.args)
-				config := refused(t, c.source(queue), c.options)
+				config := startError(t, c.source(queue), c.options)
 				assert.Equal(t, c.argument, config.Setting, config)
 				assert.Contains(t, config.Error(), queue)
 				if version.atLeast(4, 0) {
@@ -145,10 +144,9 @@ func TestOtherArguments(t *testing.T) {
 	})
 }
 
-// A server without the delayed-message plugin refuses at the start, and that
-// does not end the other sessions of the broker: before 4.0 its answer closes
-// the connection. The plugin is not to be had here: what it does with a
-// delayed message is tested against a fake exchange in TestDelayedExchange.
+// Without the delayed-message plugin, DelayedExchange fails at startup. Other sessions of the
+// Broker survive, although servers before 4.0 close the connection. TestDelayedExchange covers
+// delayed messages, with a stand-in for the plugin.
 func TestNoDelayPlugin(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
@@ -157,7 +155,7 @@ func TestNoDelayPlugin(t *testing.T) {
 		s := serve(t, &ClassicQueue{Broker: b, Queue: other}, settle.Options{}, acks)
 		s.opened(1)
 		queue, _ := rawQueue(t, url, amqp.Table{"x-queue-type": "classic"})
-		config := refused(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: DelayedExchange{}}, settle.Options{})
+		config := startError(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: DelayedExchange{}}, settle.Options{})
 		assert.Equal(t, "Delay", config.Setting)
 		assert.Contains(t, config.Reason, "plugin")
 		assert.Contains(t, config.Error(), "x-delayed-message")
@@ -166,18 +164,18 @@ func TestNoDelayPlugin(t *testing.T) {
 	})
 }
 
-// DelayedRetry needs a server that has it; an older one would take its
-// arguments and ignore them.
+// DelayedRetry fails at startup on a server that lacks it. That server would accept the arguments
+// and ignore them.
 func TestDelayedRetryNeedsTheServer(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit310)
 	b, _ := testBroker(t, url, nil)
-	config := refused(t, &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, DelayedRetry: DelayedRetry{Min: time.Second}}, settle.Options{})
+	config := startError(t, &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, DelayedRetry: DelayedRetry{Min: time.Second}}, settle.Options{})
 	assert.Equal(t, "DelayedRetry", config.Setting)
 	assert.Contains(t, config.Reason, "3.10")
 }
 
-// Open leaves nothing behind when its context ends, and says so promptly.
+// Open returns the context's error if the context is already cancelled.
 func TestOpenEndsWithItsContext(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)

@@ -10,14 +10,15 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// A server that cannot answer now has refused nothing: what is published or declared may be taken later. Words of the server's source.
-func TestNotNowIsNoRefusal(t *testing.T) {
+// A reply that means the server is temporarily unavailable is not a rejection, so a publish or
+// declare can be retried. The texts come from the server's source code.
+func TestRejection_ExcludesUnavailability(t *testing.T) {
 	const denied = "ACCESS_REFUSED - write access to exchange 'x' in vhost '/' refused for user 'u'"
 	long := strings.Repeat("x", 300)
 	for name, c := range map[string]struct {
 		code   int
 		reason string
-		refuse bool // it is an answer
+		refuse bool // the reply is a definite rejection
 	}{
 		"the server stops":          {320, "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'", false},
 		"who knows rights is away":  {403, denied + ", backend rabbit_auth_backend_http returned an error: {failed_connect,[{to_address,{\"auth\",80}}]}", false},
@@ -32,10 +33,10 @@ func TestNotNowIsNoRefusal(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			reply := &amqp.Error{Code: c.code, Reason: c.reason, Server: true}
-			assert.Equal(t, c.refuse, rejectionOf(reply) != nil, "of what was published")
+			assert.Equal(t, c.refuse, rejectionOf(reply) != nil, "classification of a publish")
 			assert.Equal(t, c.refuse, isCode(reply, c.code))
 			err := declareError(`rabbit: queue "q"`, `queue "q"`, reply)
-			assert.Equal(t, !c.refuse, isUnavailable(err), "Declare waits for it")
+			assert.Equal(t, !c.refuse, isUnavailable(err), "Declare retries only while the server is unavailable")
 			if !c.refuse {
 				var config *settle.ConfigError
 				assert.NotErrorAs(t, err, &config)
@@ -43,5 +44,5 @@ func TestNotNowIsNoRefusal(t *testing.T) {
 		})
 	}
 	assert.True(t, isUnavailable(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR - Could not declare queue 'q' in vhost '/' on node 'rabbit@a' because the metadata store operation timed out", Server: true}))
-	assert.False(t, isUnavailable(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR", Server: true}), "to ask again costs all that is under way on the connection")
+	assert.False(t, isUnavailable(&amqp.Error{Code: 541, Reason: "INTERNAL_ERROR", Server: true}), "retrying would close the connection again, with all work on it")
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Whatever the server answers to a login after a good start, a source tries on, says what would help, and works again once
-// that is done. So does a publisher.
-func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
+// After a successful start, no login failure is fatal. The source keeps retrying and reports the
+// fix. The source and a publisher both recover once the fix is applied.
+func TestReconnect_RetriesRejectedLogin(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		if serverOf(t) != services.Rabbit {
@@ -30,10 +30,10 @@ func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
 		s.opened(1)
 		publisher := &Publisher{Broker: b, RoutingKey: "q"}
 		require.NoError(t, publisher.Publish(within(t), settle.Message{}))
-		s.ended(1)
+		s.awaitSettled(1)
 		erlang := func(f string, arguments ...any) string { return fmt.Sprintf(f, arguments...) }
 		permissions := `[ok = rabbit_auth_backend_internal:set_permissions(U, <<%[1]q>>, <<".*">>, <<".*">>, <<".*">>, <<"test">>) || U <- [<<"guest">>, <<%[1]q>>]]`
-		for i, c := range []struct{ name, refuse, cure, remedy string }{
+		for i, c := range []struct{ name, refuse, fix, remedy string }{
 			{
 				"another password", erlang(`rabbit_auth_backend_internal:change_password(<<%q>>, <<"other">>, <<"test">>).`, a.user),
 				erlang(`rabbit_auth_backend_internal:change_password(<<%q>>, <<"secret">>, <<"test">>).`, a.user), "check the user and password",
@@ -55,7 +55,7 @@ func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
 				erlang(`rabbit_vhost_limit:clear(<<%q>>, <<"test">>).`, a.vhost), "raise the limit",
 			},
 		} {
-			told := len(s.failures())
+			before := len(s.failures())
 			a.ctl("eval", c.refuse)
 			for _, l := range []*link{b.consuming, b.publishing} {
 				if conn, ok := l.conns.current(); ok {
@@ -63,20 +63,20 @@ func TestNoRefusedLoginIsFinalAfterAGoodStart(t *testing.T) {
 				}
 			}
 			eventually(t, func() bool {
-				return slices.ContainsFunc(s.failures()[told:], func(err error) bool {
+				return slices.ContainsFunc(s.failures()[before:], func(err error) bool {
 					var config *settle.ConfigError
 					return errors.As(err, &config) && strings.Contains(config.Fix, c.remedy)
 				})
-			}, c.name+": the remedy is told")
-			a.ctl("eval", c.cure)
-			eventually(t, func() bool { return publisher.Publish(within(t), settle.Message{}) == nil }, c.name+": the queue is there again")
-			s.ended(i + 2)
+			}, c.name+": the fix is reported")
+			a.ctl("eval", c.fix)
+			eventually(t, func() bool { return publisher.Publish(within(t), settle.Message{}) == nil }, c.name+": publishing works again")
+			s.awaitSettled(i + 2)
 		}
 		s.stop()
 	})
 }
 
-// failures are the refusals of the source that were noticed so far.
+// failures returns the errors of all NoticeFailed notices so far.
 func (s *service) failures() (all []error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,14 +88,15 @@ func (s *service) failures() (all []error) {
 	return all
 }
 
-// A limit of connections that is reached at the start is tried until the start's time is over, and said to be what it is.
-func TestALimitIsTriedAtTheStart(t *testing.T) {
+// A connection limit at startup is reported and retried, and the source opens once the limit is
+// lifted.
+func TestStart_RetriesConnectionLimit(t *testing.T) {
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.vhostLimits(`{"max-connections":0}`)
 	b, log := testBroker(t, a.url, nil)
 	s := serve(t, &QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true}, settle.Options{}, acks)
-	eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "it is told")
+	eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 0 }, "the failure is reported")
 	assert.Contains(t, log.String(), "connection limit reached")
 	a.vhostLimits(`{"max-connections":-1}`)
 	s.opened(1)

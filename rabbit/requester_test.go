@@ -17,8 +17,8 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// answering consumes a new queue and gives each request to answer.
-func answering(t testing.TB, server string, answer func(*settle.Delivery, amqp.Delivery)) string {
+// startResponder consumes a new queue, calls answer for each request, and returns the queue's name.
+func startResponder(t testing.TB, server string, answer func(*settle.Delivery, amqp.Delivery)) string {
 	t.Helper()
 	queue, raw := rawQueue(t, server, nil)
 	requests, err := raw.Consume(queue, "", true, false, false, false, nil)
@@ -37,17 +37,17 @@ func answering(t testing.TB, server string, answer func(*settle.Delivery, amqp.D
 	return queue
 }
 
-// Each of many requests at once gets its own reply, and the server keeps nothing.
+// Each of many concurrent requests gets its own reply. Requests are transient and expire.
 func TestRequest(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		replier, _ := testBroker(t, server, nil)
-		queue := answering(t, server, func(request *settle.Delivery, d amqp.Delivery) {
+		queue := startResponder(t, server, func(request *settle.Delivery, d amqp.Delivery) {
 			assert.EqualValues(t, amqp.Transient, d.DeliveryMode)
 			ms, err := strconv.Atoi(d.Expiration)
 			assert.NoError(t, err)
-			assert.LessOrEqual(t, ms, int(patience.Milliseconds()), "it expires with its caller's patience")
+			assert.LessOrEqual(t, ms, int(patience.Milliseconds()), "a request expires at its caller's deadline")
 			assert.NoError(t, replier.Reply(context.Background(), request, settle.Message{
 				Body: append([]byte("re: "), request.Body...), Headers: settle.Headers{"h": "v"}, To: "ignored",
 			}))
@@ -73,7 +73,7 @@ func TestRequest(t *testing.T) {
 	})
 }
 
-func TestRequestToNobody(t *testing.T) {
+func TestRequest_InvalidDestination(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
@@ -91,16 +91,16 @@ func TestRequestToNobody(t *testing.T) {
 	})
 }
 
-// A reply that does not come in time is an error; one that comes later goes
-// to nobody, and the next request gets its own.
-func TestRequestInTime(t *testing.T) {
+// A request fails when its context ends. Its late reply is discarded, and the next request gets its
+// own reply.
+func TestRequest_LateReply(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		var late []*settle.Delivery
 		first, giveUp := context.WithCancelCause(within(t))
 		defer giveUp(nil)
-		queue := answering(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
+		queue := startResponder(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
 			late = append(late, request)
 			if len(late) == 1 {
 				giveUp(context.DeadlineExceeded)
@@ -113,22 +113,22 @@ func TestRequestInTime(t *testing.T) {
 		r := &Requester{Broker: b, RoutingKey: queue}
 		_, err := r.Request(first, settle.Message{Body: []byte("first")})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		assert.Empty(t, r.waiting, "nobody waits any more")
+		assert.Empty(t, r.waiting, "the abandoned request is forgotten")
 		reply, err := r.Request(within(t), settle.Message{Body: []byte("second")})
 		require.NoError(t, err)
 		assert.Equal(t, "second", string(reply.Body))
 	})
 }
 
-// A channel that takes no more requests stays for the replies that are on their way.
-func TestARequestKeepsItsChannel(t *testing.T) {
+// A retired channel stays open until its pending replies have arrived.
+func TestRequest_KeepsRetiredChannel(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	r := &Requester{Broker: b}
 	asked := make(chan struct{})
 	retired := make(chan struct{})
-	r.RoutingKey = answering(t, url, func(request *settle.Delivery, _ amqp.Delivery) {
+	r.RoutingKey = startResponder(t, url, func(request *settle.Delivery, _ amqp.Delivery) {
 		close(asked)
 		<-retired
 		assert.NoError(t, b.Reply(context.Background(), request, settle.Message{Body: []byte("reply")}))
@@ -147,19 +147,18 @@ func TestARequestKeepsItsChannel(t *testing.T) {
 	p.release()
 	close(retired)
 	require.NoError(t, <-replied)
-	eventually(t, p.IsClosed, "it closes with its last request")
+	eventually(t, p.IsClosed, "the channel closes after its last request")
 }
 
-// Whoever waits for a reply is answered when the connection goes, and the next
-// request goes out on a new one.
-func TestRequestWhileTheConnectionGoes(t *testing.T) {
+// A pending request fails when the connection is lost. The next request uses a new connection.
+func TestRequest_ConnectionLoss(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, server)
 	b, _ := testBroker(t, line.URL(), nil)
 	replier, _ := testBroker(t, server, nil)
 	silent := make(chan struct{}, 1)
-	queue := answering(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
+	queue := startResponder(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
 		select {
 		case silent <- struct{}{}:
 		default:
@@ -174,9 +173,9 @@ func TestRequestWhileTheConnectionGoes(t *testing.T) {
 		assert.ErrorContains(t, err, "before the reply, so the request may or may not have been handled")
 	})
 	eventually(t, func() bool {
-		pipe, ok := r.publisher.sender.channels.current()
-		return ok && len(silent) == 1 && len(pipe.window) == 0
-	}, "it is asked, and the request is confirmed")
+		ch, ok := r.publisher.sender.channels.current()
+		return ok && len(silent) == 1 && len(ch.window) == 0
+	}, "the request is received and confirmed")
 	line.Sever()
 	asking.Wait()
 	_, err := r.Request(within(t), settle.Message{})
@@ -189,7 +188,7 @@ func TestReply(t *testing.T) {
 		b, _ := testBroker(t, server, nil)
 		queue, raw := rawQueue(t, server, nil)
 
-		// To a queue, as other clients ask for.
+		// Reply to a named queue, as other clients request.
 		request := &settle.Delivery{Native: amqp.Delivery{ReplyTo: queue, CorrelationId: "c-1"}}
 		require.NoError(t, b.Reply(within(t), request, settle.Message{Body: []byte("yes")}))
 		d := drain(t, raw, queue, 1)[0]
@@ -209,16 +208,16 @@ func TestReply(t *testing.T) {
 	})
 }
 
-// A requester that has gone costs the replier nothing, whatever became of its
-// address.
-func TestReplyToSomebodyGone(t *testing.T) {
+// Replying to a requester that has disconnected succeeds. An invalid direct reply-to address does
+// not break later replies.
+func TestReply_RequesterIsGone(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server string) {
 		b, _ := testBroker(t, server, nil)
 		requests := make(chan *settle.Delivery, 1)
 		ctx, giveUp := context.WithCancelCause(within(t))
 		defer giveUp(nil)
-		queue := answering(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
+		queue := startResponder(t, server, func(request *settle.Delivery, _ amqp.Delivery) {
 			requests <- request
 			giveUp(context.DeadlineExceeded)
 		})
@@ -240,7 +239,8 @@ func TestReplyToSomebodyGone(t *testing.T) {
 	})
 }
 
-// A request to what was refused before goes out by itself, and its reply comes all the same.
+// After a rejection, a request to the same exchange is published in isolation. It still gets its
+// reply.
 func TestRequestAfterARefusal(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)

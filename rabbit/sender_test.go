@@ -21,16 +21,16 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// for100ms is a caller who does not wait long. A test that needs a message written within that
-// time is not parallel.
+// for100ms returns a context that ends after 100 ms. A test that needs a message written within
+// that time must not be parallel.
 func for100ms(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// No more than the window is written before something is confirmed.
-func TestWindow(t *testing.T) {
+// At most Window messages are written before a confirm arrives.
+func TestPublish_WindowLimit(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
@@ -50,12 +50,12 @@ func TestWindow(t *testing.T) {
 	for ; last.MessageId != "after"; n++ {
 		last = drain(t, raw, queue, 1)[0]
 	}
-	assert.Equal(t, 8+1, n, "the window was written, and then what came after")
+	assert.Equal(t, 8+1, n, "only one window of messages was written before the last message")
 }
 
-// Callers who go before their answers leave a window that is half gone: the
-// pipe retires, and the next message goes out on another.
-func TestPipeRetires(t *testing.T) {
+// A caller that leaves before its confirm leaks a slot of the window. Once half the slots have
+// leaked, the channel is retired and the next message uses a new one.
+func TestConfirmChannel_Retires(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
@@ -68,10 +68,10 @@ func TestPipeRetires(t *testing.T) {
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	now, ok := p.sender.channels.current()
 	require.True(t, ok)
-	require.Same(t, first, now, "one of four is gone")
+	require.Same(t, first, now, "one of four slots has leaked")
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	_, ok = p.sender.channels.current()
-	require.False(t, ok, "two of four are gone")
+	require.False(t, ok, "two of four slots have leaked")
 
 	line.Restore()
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
@@ -81,13 +81,13 @@ func TestPipeRetires(t *testing.T) {
 	select {
 	case <-first.done:
 	case <-within(t).Done():
-		require.Fail(t, "the first closes")
+		require.Fail(t, "the retired channel did not close")
 	}
 	drain(t, raw, queue, 4)
 }
 
-// A call that is still waiting keeps its retired pipe open.
-func TestRetiredPipeWaitsForItsLast(t *testing.T) {
+// A retired channel stays open while a call still waits for its confirm.
+func TestConfirmChannel_RetiresAfterLastCall(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
@@ -98,7 +98,7 @@ func TestRetiredPipeWaitsForItsLast(t *testing.T) {
 	line.Blackhole()
 	var patient sync.WaitGroup
 	patient.Go(func() { assert.NoError(t, p.Publish(within(t), settle.Message{ID: "patient"})) })
-	eventually(t, func() bool { return len(first.window) == 1 }, "it is written")
+	eventually(t, func() bool { return len(first.window) == 1 }, "the message is written")
 	require.Error(t, p.Publish(for100ms(t), make([]settle.Message, 2)...))
 	_, ok := p.sender.channels.current()
 	require.False(t, ok, "retired")
@@ -107,9 +107,8 @@ func TestRetiredPipeWaitsForItsLast(t *testing.T) {
 	drain(t, raw, queue, 4)
 }
 
-// Every message that waits for its confirm is answered when the connection
-// goes, without a deadline.
-func TestOutstandingIsAnswered(t *testing.T) {
+// When the connection is lost, every unconfirmed message fails without waiting for a deadline.
+func TestPublish_ConnectionLoss(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
@@ -123,34 +122,34 @@ func TestOutstandingIsAnswered(t *testing.T) {
 	const callers, each = 10, 20
 	for range callers {
 		answers.Go(func() {
-			// within is the test's patience, not the answer.
+			// The deadline only bounds the test. The lost connection must end this call.
 			errs := settle.PublishErrors(p.Publish(within(t), make([]settle.Message, each)...), each)
 			for _, err := range errs {
 				assert.ErrorContains(t, err, "before the confirm, so the message may or may not have arrived")
 				assert.False(t, settle.IsPermanent(err))
-				assert.ErrorIs(t, err, settle.ErrSessionLost, "it says that the broker is away, not that it refuses the message")
+				assert.ErrorIs(t, err, settle.ErrSessionLost, "the error is a lost connection, not a rejection")
 			}
 		})
 	}
-	eventually(t, func() bool { return len(now.window) == callers*each }, "all are written")
+	eventually(t, func() bool { return len(now.window) == callers*each }, "all messages are written")
 	line.Sever()
 	line.Restore()
 	answers.Wait()
-	require.NoError(t, p.Publish(within(t), settle.Message{}), "the next goes out on a new connection")
+	require.NoError(t, p.Publish(within(t), settle.Message{}), "the next message uses a new connection")
 }
 
-// A body that the caller changes once Publish has returned is sent as it was,
-// even if the write goes on.
-func TestCallerKeepsTheBody(t *testing.T) {
+// The caller may modify a body after Publish returns. A write that is still in progress sends the
+// original bytes.
+func TestPublish_BodyMayBeReused(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // the connection has to outlive the silence
+	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // the connection must survive the blackhole
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	drain(t, raw, queue, 1)
 
-	written := len(stuck(t, p, line).window)
+	written := len(stallWrite(t, p, line).window)
 	line.Restore()
 	for range written {
 		got := drain(t, raw, queue, 1)[0].Body
@@ -159,10 +158,11 @@ func TestCallerKeepsTheBody(t *testing.T) {
 	}
 }
 
-// stuck silences the line, publishes more than the sockets hold, gives up, and sets the bodies to zeros.
-func stuck(t testing.TB, p *Publisher, line *faults.Line) *confirmChannel {
+// stallWrite blackholes the proxy, publishes more than the socket buffers hold until Publish times
+// out, and then zeroes the bodies.
+func stallWrite(t testing.TB, p *Publisher, line *faults.Line) *confirmChannel {
 	t.Helper()
-	pipe, ok := p.sender.channels.current()
+	ch, ok := p.sender.channels.current()
 	require.True(t, ok)
 	const large = 12 << 20
 	msgs := make([]settle.Message, 4)
@@ -171,29 +171,29 @@ func stuck(t testing.TB, p *Publisher, line *faults.Line) *confirmChannel {
 	}
 	line.Blackhole()
 	require.ErrorIs(t, p.Publish(for100ms(t), msgs...), context.DeadlineExceeded)
-	require.Less(t, len(pipe.window), len(msgs), "a write is stuck")
+	require.Less(t, len(ch.window), len(msgs), "a write is stuck")
 	for i := range msgs {
 		clear(msgs[i].Body)
 	}
-	return pipe
+	return ch
 }
 
-// A write that is stuck in the socket holds no caller past its deadline, and not the broker's Close.
+// A write that is stuck in the socket blocks neither callers past their deadline nor Broker.Close.
 func TestStuckWrite(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // so that it is not the heartbeat that lets them go
+	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // the heartbeat must not be the reason that calls return
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	other := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	require.NoError(t, other.Publish(within(t), settle.Message{}))
 
-	stuck(t, p, line)
+	stallWrite(t, p, line)
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	require.ErrorIs(t, other.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
-	// The broker's Close at the end of the test has a stuck write to end.
+	// The test's cleanup checks that Broker.Close ends the stuck write.
 }
 
 // The heartbeat ends a connection in which a write is stuck.
@@ -207,15 +207,15 @@ func TestStuckWriteEndsByHeartbeat(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	conn, _ := b.publishing.conns.current()
 
-	pipe := stuck(t, p, line)
-	const stuckInIt = " is taken for dead, though a write is stuck in it"
+	ch := stallWrite(t, p, line)
+	const stuckInIt = " was not closed by the heartbeat while a write was stuck"
 	select {
 	case <-conn.done:
 	case <-within(t).Done():
 		require.Fail(t, "the connection"+stuckInIt)
 	}
 	select {
-	case <-pipe.done:
+	case <-ch.done:
 	case <-within(t).Done():
 		require.Fail(t, "the channel"+stuckInIt)
 	}
@@ -224,9 +224,9 @@ func TestStuckWriteEndsByHeartbeat(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
-// An alarm: callers get ErrBlocked at their deadline, one who waits gets his
-// confirm once it is over, and consuming goes on meanwhile.
-func TestBlocked(t *testing.T) {
+// During a memory alarm, Publish returns ErrBlocked at its deadline, and consuming continues. A
+// caller that keeps waiting gets its confirm after the alarm.
+func TestPublish_DuringAlarm(t *testing.T) {
 	server := services.URL(t, services.RabbitFault)
 	queue, _ := rawQueue(t, server, nil)
 	b, log := testBroker(t, server, nil)
@@ -238,19 +238,19 @@ func TestBlocked(t *testing.T) {
 
 	alarm(t, true)
 	t.Cleanup(func() { alarm(t, false) })
-	// The server tells a connection that it is blocked when it publishes.
+	// The server sends connection.blocked only after the connection publishes.
 	eventually(t, func() bool {
 		err := p.Publish(for100ms(t), settle.Message{})
 		return err != nil && assert.ErrorIs(t, err, settle.ErrBlocked) && assert.ErrorIs(t, err, context.DeadlineExceeded)
-	}, "the publisher is told")
+	}, "Publish returns ErrBlocked")
 	require.True(t, b.blocked())
 	goroutines := runtime.NumGoroutine()
 	for range 20 {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Millisecond)
-		require.ErrorIs(t, (&Publisher{Broker: b}).Publish(ctx, settle.Message{To: queue}), settle.ErrBlocked, "one that has no channel yet")
+		require.ErrorIs(t, (&Publisher{Broker: b}).Publish(ctx, settle.Message{To: queue}), settle.ErrBlocked, "a publisher without a channel is blocked too")
 		cancel()
 	}
-	assert.Less(t, runtime.NumGoroutine(), goroutines+10, "they do not pile up")
+	assert.Less(t, runtime.NumGoroutine(), goroutines+10, "goroutines do not accumulate")
 	require.ErrorIs(t, newSender(b, defaultWindow).publish(for100ms(t), []outgoing{{key: queue}}, fromSource)[0], settle.ErrBlocked)
 	require.NoError(t, consuming.do(within(t), func(ch *amqp.Channel) error {
 		_, _, err := ch.Get(queue, true)
@@ -266,7 +266,7 @@ func TestBlocked(t *testing.T) {
 	assert.Contains(t, log.String(), "publishing unblocked")
 }
 
-// The broker closes while it is blocked, though the server would not answer.
+// Close returns during an alarm, although the server does not answer.
 func TestCloseWhileBlocked(t *testing.T) {
 	server := services.URL(t, services.RabbitFault)
 	queue, _ := rawQueue(t, server, nil)
@@ -276,7 +276,7 @@ func TestCloseWhileBlocked(t *testing.T) {
 	t.Cleanup(func() { alarm(t, false) })
 	eventually(t, func() bool { return p.Publish(for100ms(t), settle.Message{}) != nil && b.blocked() }, "blocked")
 	var waiting sync.WaitGroup
-	waiting.Go(func() { assert.Error(t, p.Publish(within(t), settle.Message{}), "answered by the end") })
+	waiting.Go(func() { assert.Error(t, p.Publish(within(t), settle.Message{}), "Close fails the waiting Publish") })
 	require.NoError(t, b.Close(within(t)))
 	waiting.Wait()
 }
@@ -290,8 +290,9 @@ func alarm(t testing.TB, on bool) {
 	services.Ctl(t, services.RabbitFault, "eval", "ok = vm_memory_monitor:set_vm_memory_high_watermark("+limit+").")
 }
 
-// Whatever happens to the network, what Publish reported as safe is there.
-func TestNothingReportedSafeIsLost(t *testing.T) {
+// The connection is cut repeatedly. Every message that Publish reported as confirmed is in the
+// queue.
+func TestPublish_ConfirmedIsNotLost(t *testing.T) {
 	t.Parallel()
 	total := int64(2_000)
 	if services.All() {
@@ -304,7 +305,7 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 		p := &Publisher{Broker: b, RoutingKey: queue, Window: 64}
 		const callers, each = 8, 25
 		var next atomic.Int64
-		var mu sync.Mutex // guards what follows
+		var mu sync.Mutex // guards the variables below
 		safe := make(map[string]bool)
 		// Cuts follow progress. On a timer they could come faster than a busy server confirms.
 		cuts := 0
@@ -354,13 +355,13 @@ func TestNothingReportedSafeIsLost(t *testing.T) {
 		for _, d := range drain(t, raw, queue, n) {
 			delete(safe, d.MessageId)
 		}
-		assert.Empty(t, safe, "reported as safe and not there")
+		assert.Empty(t, safe, "confirmed messages are missing from the queue")
 		t.Logf("%d cuts, %d messages, %d sent again, %d duplicates", cuts, total, resent, int64(n)-total)
 	})
 }
 
 // Messages of one call keep their order.
-func TestOrder(t *testing.T) {
+func TestPublish_KeepsOrder(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
@@ -376,7 +377,7 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-func TestCallerThatHasGoneSendsNothing(t *testing.T) {
+func TestPublish_CancelledSendsNothing(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
@@ -392,28 +393,30 @@ func TestCallerThatHasGoneSendsNothing(t *testing.T) {
 	assert.Equal(t, 2, ready(t, raw, queue))
 }
 
-// What a pipe could not write any more has no answer: it goes out on the next.
-func TestDeadPipeWritesNothing(t *testing.T) {
+// A closed channel writes nothing and fails no message, so the messages can go out on the next
+// channel.
+func TestConfirmChannel_Closed(t *testing.T) {
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	b, _ := testBroker(t, server, nil)
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	pipe, _ := p.sender.channels.current()
-	require.NoError(t, pipe.close(within(t)))
+	ch, _ := p.sender.channels.current()
+	require.NoError(t, ch.close(within(t)))
 	out := []outgoing{{key: queue}}
 	c := newPublishCall(within(t), out, fromUser)
-	assert.False(t, pipe.writeNext(c, 0))
+	assert.False(t, ch.writeNext(c, 0))
 	written, _ := c.progress()
 	assert.Zero(t, written)
-	assert.Empty(t, pipe.window)
-	assert.Zero(t, pipe.send(within(t), out, fromUser))
+	assert.Empty(t, ch.window)
+	assert.Zero(t, ch.send(within(t), out, fromUser))
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
-// A message that is being written when its caller goes may arrive, and says so; one behind it was never sent.
-func TestAMessageInTheWritersHandIsUnconfirmed(t *testing.T) {
+// If the caller cancels while a message is being written, that message fails with ErrUnconfirmed.
+// The message after it was never sent, and fails with the context's error only.
+func TestPublish_CancelDuringWriteIsUnconfirmed(t *testing.T) {
 	t.Parallel()
 	p := &confirmChannel{channel: &channel{conn: new(conn)}, window: make(chan struct{}, 8)}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -18,9 +18,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// This file leads the tests of this package to the real servers.
+// This file has the helpers that connect tests to real servers.
 
-// patience is how long a test waits for what has to happen before it fails.
+// patience is how long a test waits for an expected event before it fails.
 var patience = services.Patience(20 * time.Second)
 
 // eachServer runs a test on the newest server, and in the long suite also on the oldest.
@@ -42,18 +42,17 @@ func eachVersion(t *testing.T, test func(t *testing.T, url string)) {
 	}
 }
 
-// within returns a context that ends with the test's patience.
+// within returns a context that times out after patience.
 func within(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// testBroker returns a broker that closes with the test, and what it logs.
-// change may be nil.
-func testBroker(t testing.TB, url string, change func(*Config)) (*Broker, *logged) {
+// testBroker returns a Broker that is closed when the test ends, and its log. change may be nil.
+func testBroker(t testing.TB, url string, change func(*Config)) (*Broker, *logBuffer) {
 	t.Helper()
-	log := new(logged)
+	log := new(logBuffer)
 	config := Config{URLs: []string{url}, Name: t.Name(), Logger: slog.New(slog.NewTextHandler(log, nil))}
 	if change != nil {
 		change(&config)
@@ -63,30 +62,30 @@ func testBroker(t testing.TB, url string, change func(*Config)) (*Broker, *logge
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		assert.NoError(t, b.Close(ctx), "the broker leaves nothing behind")
+		assert.NoError(t, b.Close(ctx), "the Broker closes cleanly")
 	})
 	return b, log
 }
 
-// logged is a log that can be read while it is written.
-type logged struct {
+// logBuffer is a log destination that is safe for concurrent use.
+type logBuffer struct {
 	mu   sync.Mutex // guards text
 	text bytes.Buffer
 }
 
-func (l *logged) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-func (l *logged) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
-// rawChannel is a channel of the client library with nothing of ours in between.
+// rawChannel returns a plain amqp091 channel on a new connection.
 func rawChannel(t testing.TB, url string) *amqp.Channel {
 	t.Helper()
 	conn, err := amqp.Dial(url)
@@ -97,8 +96,8 @@ func rawChannel(t testing.TB, url string) *amqp.Channel {
 	return ch
 }
 
-// unique is a name that no other test uses; what has it on the server is
-// deleted after the test.
+// unique returns a name that no other test uses. The queue or exchange with that name is deleted
+// when the test ends.
 func unique(t testing.TB, url, name string) string {
 	t.Helper()
 	full := fmt.Sprintf("settle-test.%s.%s.%d", strings.ReplaceAll(t.Name(), "/", "."), name, time.Now().UnixNano())
@@ -116,8 +115,7 @@ func unique(t testing.TB, url, name string) string {
 	return full
 }
 
-// rawQueue declares a queue of the test's own, a classic one unless args say
-// otherwise.
+// rawQueue declares a uniquely named queue. It is a classic queue unless args set another type.
 func rawQueue(t testing.TB, url string, args amqp.Table) (string, *amqp.Channel) {
 	t.Helper()
 	ch := rawChannel(t, url)
@@ -127,8 +125,7 @@ func rawQueue(t testing.TB, url string, args amqp.Table) (string, *amqp.Channel)
 	return name, ch
 }
 
-// drain takes the messages that are in a queue, until it has n or the test's
-// patience ends.
+// drain takes n messages from a queue. It fails the test if they do not arrive in time.
 func drain(t testing.TB, ch *amqp.Channel, queue string, n int) []amqp.Delivery {
 	t.Helper()
 	var got []amqp.Delivery
@@ -147,7 +144,7 @@ func drain(t testing.TB, ch *amqp.Channel, queue string, n int) []amqp.Delivery 
 	return got
 }
 
-// count is how many messages a queue has ready.
+// ready returns the number of ready messages in a queue.
 func ready(t testing.TB, ch *amqp.Channel, queue string) int {
 	t.Helper()
 	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
@@ -161,8 +158,8 @@ func eventually(t testing.TB, condition func() bool, what string) {
 	require.Eventually(t, condition, patience, 5*time.Millisecond, what)
 }
 
-// unused is the address of a port that nobody listens on.
-func unused(t testing.TB) string {
+// unusedAddr returns a loopback address that nothing listens on.
+func unusedAddr(t testing.TB) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

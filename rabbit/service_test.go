@@ -13,19 +13,19 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file runs a source under a settle.Runtime, as a user's service does,
-// and keeps what its observer was told.
+// This file runs a source under a settle.Runtime, as a user's service does, and records the
+// observer's events.
 
-// service is one runtime at work on one source.
+// service is a running runtime with one source.
 type service struct {
 	t       testing.TB
 	runtime *settle.Runtime
-	log     *logged
+	log     *logBuffer
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when Run has returned
-	err     error         // what it returned
+	err     error         // the result of Run
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	settled []settle.Settled
 	notices []settle.Notice
 }
@@ -33,12 +33,12 @@ type service struct {
 // serve runs handler on source until the test or stop ends it.
 func serve(t testing.TB, source settle.Source, o settle.Options, handler settle.Handler) *service {
 	t.Helper()
-	s := &service{t: t, log: new(logged), done: make(chan struct{})}
+	s := &service{t: t, log: new(logBuffer), done: make(chan struct{})}
 	s.start(source, o, handler, s)
 	return s
 }
 
-// start begins a service whose observer may be another.
+// start runs the service with the given observer.
 func (s *service) start(source settle.Source, o settle.Options, handler settle.Handler, observer settle.Observer) {
 	s.t.Helper()
 	s.runtime = &settle.Runtime{Logger: slog.New(slog.NewTextHandler(s.log, &slog.HandlerOptions{Level: slog.LevelDebug})), Observer: observer, StartTimeout: patience, DrainTimeout: patience}
@@ -120,8 +120,8 @@ func (s *service) opened(n int) {
 	}, "the session is open")
 }
 
-// ended waits for n settlements.
-func (s *service) ended(n int) []settle.Settled {
+// awaitSettled waits for at least n settlements and returns them all.
+func (s *service) awaitSettled(n int) []settle.Settled {
 	s.t.Helper()
 	var all []settle.Settled
 	eventually(s.t, func() bool {
@@ -129,7 +129,7 @@ func (s *service) ended(n int) []settle.Settled {
 		defer s.mu.Unlock()
 		all = append(all[:0], s.settled...)
 		return len(all) >= n
-	}, "the settlements have come")
+	}, "the messages are settled")
 	return all
 }
 
@@ -152,8 +152,8 @@ func (s *service) result() error {
 	}
 }
 
-// refused opens a source that must refuse with a ConfigError, promptly.
-func refused(t testing.TB, source settle.Source, o settle.Options) *settle.ConfigError {
+// startError runs a source that must fail at startup, and returns its ConfigError.
+func startError(t testing.TB, source settle.Source, o settle.Options) *settle.ConfigError {
 	t.Helper()
 	s := serve(t, source, o, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
 	err := s.result()
@@ -165,15 +165,15 @@ func refused(t testing.TB, source settle.Source, o settle.Options) *settle.Confi
 	return config
 }
 
-// tries counts, by the body of the message, how often handlers were called.
-type tries struct {
+// callLog records handler calls, and counts them by message body.
+type callLog struct {
 	mu    sync.Mutex // guards count and all
 	count map[string]int
 	all   []*settle.Delivery
 }
 
-// next notes a delivery and returns how often its message was handled, this time included.
-func (c *tries) next(d *settle.Delivery) int {
+// next records a delivery and returns how often its message was handled, including this call.
+func (c *callLog) next(d *settle.Delivery) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.count == nil {
@@ -184,14 +184,14 @@ func (c *tries) next(d *settle.Delivery) int {
 	return c.count[string(d.Body)]
 }
 
-func (c *tries) deliveries() []*settle.Delivery {
+func (c *callLog) deliveries() []*settle.Delivery {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]*settle.Delivery(nil), c.all...)
 }
 
-// attempts of the deliveries so far.
-func (c *tries) attempts() (all []int) {
+// attempts returns the attempt number of each recorded delivery.
+func (c *callLog) attempts() (all []int) {
 	for _, d := range c.deliveries() {
 		all = append(all, d.Attempt)
 	}
@@ -200,7 +200,7 @@ func (c *tries) attempts() (all []int) {
 
 var acks settle.Handler = func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
 
-// registration is what a runtime would ask for.
+// registration returns a Registration like the one that a runtime passes to Open.
 func registration(limit int, dead string) settle.Registration {
 	return settle.Registration{
 		Workers: 1, Prefetch: 8, Batch: 1, MaxAttempts: limit, DeadLetter: dead,

@@ -17,10 +17,10 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Sessions: how one ends, and that it takes its deliveries with it.
+// These tests cover how a session ends, and how that affects its deliveries.
 
-// A delivery received before a reconnect never settles one that came after it,
-// though the server numbers them alike.
+// A delivery from before a reconnect cannot settle one from after it, although both have the same
+// delivery tag.
 func TestStaleDelivery(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -58,9 +58,9 @@ func TestStaleDelivery(t *testing.T) {
 	})
 }
 
-// Why the client's own recovery stays off: with it the same scenario loses a
-// message in silence. If this test fails, a newer client does better.
-func TestTheClientsOwnRecoverySettlesAnother(t *testing.T) {
+// Shows why amqp091's automatic recovery stays off: with it, the scenario of TestStaleDelivery
+// silently loses a message. If this test fails, a newer amqp091 has fixed that.
+func TestClientRecovery_AcksWrongMessage(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
@@ -79,7 +79,7 @@ func TestTheClientsOwnRecoverySettlesAnother(t *testing.T) {
 	one := <-deliveries
 	two := <-deliveries
 	require.NoError(t, one.Ack(false))
-	_, err = consuming.QueueDeclarePassive(queue, true, false, false, false, nil) // behind the ack, so that the server has that
+	_, err = consuming.QueueDeclarePassive(queue, true, false, false, false, nil) // a round trip ensures that the server has the ack
 	require.NoError(t, err)
 	line.Sever()
 	require.Equal(t, "2", string((<-deliveries).Body)) // its tag is 1 now
@@ -93,13 +93,13 @@ func TestTheClientsOwnRecoverySettlesAnother(t *testing.T) {
 	assert.Zero(t, ready(t, ch, queue))
 }
 
-// captured is a source whose sessions a test can reach into.
-type captured struct {
+// capturingSource exposes the last consumer that its Source opened.
+type capturingSource struct {
 	settle.Source
 	last atomic.Pointer[consumer]
 }
 
-func (c *captured) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+func (c *capturingSource) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	made, err := c.Source.Open(ctx, r)
 	if err == nil {
 		c.last.Store(made.(*consumer))
@@ -107,52 +107,52 @@ func (c *captured) Open(ctx context.Context, r settle.Registration) (settle.Cons
 	return made, err
 }
 
-// A channel that the server closes, as for a tag that does not exist, is
-// replaced, and the work goes on.
+// The server closes the channel after an ack of an unknown tag. The session reopens and consuming
+// continues.
 func TestChannelKilledByABadTag(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
-		source := &captured{Source: &ClassicQueue{Broker: b, Queue: queue}}
+		source := &capturingSource{Source: &ClassicQueue{Broker: b, Queue: queue}}
 		other, _ := rawQueue(t, url, nil)
 		beside := serve(t, &ClassicQueue{Broker: b, Queue: other}, settle.Options{}, acks)
 		s := serve(t, source, settle.Options{}, acks)
 		s.opened(1)
 		beside.opened(1)
-		require.NoError(t, source.last.Load().ch.Ack(4711, false), "the client cannot tell")
+		require.NoError(t, source.last.Load().ch.Ack(4711, false), "the client does not validate the tag")
 		s.opened(2)
 		lost := s.notice(settle.NoticeLost)
 		assert.ErrorIs(t, lost.Err, settle.ErrSessionLost)
 		assert.ErrorContains(t, lost.Err, "unknown delivery tag")
 		publishTo(t, ch, queue, amqp.Publishing{})
-		assert.NoError(t, s.ended(1)[0].Err)
+		assert.NoError(t, s.awaitSettled(1)[0].Err)
 		s.stop()
 		beside.stop()
-		assert.Zero(t, beside.noticed(settle.NoticeLost), "the connection's other sessions go on")
+		assert.Zero(t, beside.noticed(settle.NoticeLost), "other sessions on the connection continue")
 	})
 }
 
-// A queue that is deleted ends the session, floods nobody, and is consumed again when it is there again:
-// at once if the source declares it, else when somebody does, which the registration asks for.
+// Deleting the queue ends the session. With DeclareTopology the source redeclares the queue.
+// Without it, the status asks for the queue, and the source retries until it exists.
 func TestDeletedQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, declare := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "classic"})
-			var seen tries
+			var seen callLog
 			s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: declare}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				seen.next(d)
 				return settle.Ack()
 			})
 			s.opened(1)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("1")})
-			s.ended(1)
+			s.awaitSettled(1)
 			_, err := ch.QueueDelete(queue, false, false, false)
 			require.NoError(t, err)
 			if !declare {
-				eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 1 }, "it tries to open again")
+				eventually(t, func() bool { return s.noticed(settle.NoticeFailed) > 1 }, "the source retries Open")
 				now := s.runtime.Status()[0]
 				assert.Equal(t, settle.StateRefused, now.State)
 				assert.ErrorContains(t, now.Err, "declare it, or set DeclareTopology")
@@ -162,23 +162,22 @@ func TestDeletedQueue(t *testing.T) {
 			s.opened(2)
 			assert.ErrorIs(t, s.notice(settle.NoticeLost).Err, errCancelled)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("2")})
-			s.ended(2)
+			s.awaitSettled(2)
 			s.stop()
 			assert.Len(t, seen.deliveries(), 2)
 		}
 	})
 }
 
-// A delivery that stays unsettled for longer than the consumer timeout ends the
-// session: on 4.3 by a basic.cancel. The message comes again, which costs it no
-// attempt, and work goes on.
+// A delivery that stays unsettled past the consumer timeout ends the session, on 4.3 by
+// basic.cancel. The message is redelivered without spending an attempt, and consuming continues.
 func TestConsumerTimeout(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue := unique(t, url, "q")
 	var slow atomic.Bool
-	source := &captured{Source: &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}}
+	source := &capturingSource{Source: &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}}
 	s := serve(t, source,
 		settle.Options{Workers: 2}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			if string(d.Body) == "slow" && !slow.Swap(true) {
@@ -197,15 +196,15 @@ func TestConsumerTimeout(t *testing.T) {
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("slow")})
 	require.Eventually(t, func() bool { return s.noticed(settle.NoticeOpened) == 2 }, 3*time.Minute, 50*time.Millisecond)
 	assert.ErrorIs(t, s.notice(settle.NoticeLost).Err, settle.ErrSessionLost)
-	assert.EqualValues(t, 2, source.last.Load().window.size.Load(), "the server hands out what the workers can take, so that nothing waits for its turn")
+	assert.EqualValues(t, 2, source.last.Load().window.size.Load(), "the prefetch shrinks to the number of workers, so that no message waits for one")
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("next")})
-	s.ended(3)
+	s.awaitSettled(3)
 	s.stop()
 	assert.Zero(t, ready(t, ch, queue))
 }
 
-// The start warns of a handler that may take longer than the server lets a delivery be, and of no other.
-func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
+// Open warns only if Options.Timeout exceeds the server's consumer timeout.
+func TestOpen_WarnsOfLongTimeout(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
@@ -218,7 +217,7 @@ func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
 	for name, c := range map[string]struct {
 		source  settle.Source
 		timeout time.Duration
-		told    bool
+		warns   bool
 	}{
 		"no Timeout":             {said(0), 0, false},
 		"as long as the default": {said(0), 30 * time.Minute, false},
@@ -230,33 +229,34 @@ func TestATimeoutPastTheConsumerTimeoutIsTold(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := registration(0, "")
-			told := false
+			warns := false
 			r.Timeout = c.timeout
 			r.Notify = func(n settle.Notice) {
-				told = told || n.Kind == settle.NoticeWeakened && strings.Contains(n.Err.Error(), "ConsumerTimeout")
+				warns = warns || n.Kind == settle.NoticeWeakened && strings.Contains(n.Err.Error(), "ConsumerTimeout")
 			}
 			session, err := c.source.Open(within(t), r)
 			require.NoError(t, err)
-			assert.Equal(t, c.told, told)
+			assert.Equal(t, c.warns, warns)
 			require.NoError(t, session.Close(within(t)))
 		})
 	}
 }
 
-// Messages that wait for their turn behind slow handlers reach the consumer timeout once at most: then the server hands out no more than the workers can take.
-func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
+// Prefetched messages behind a slow handler reach the consumer timeout only once. After that, the
+// prefetch shrinks to the number of workers.
+func TestConsumerTimeout_ShrinksPrefetch(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
 	queue := unique(t, url, "q")
 	ch := rawChannel(t, url)
 	const n = 15
-	var handled atomic.Uint32 // a bit for each: one that ends just as the server cuts is handled twice
+	var handled atomic.Uint32 // one bit per message, because a message that finishes at the timeout is handled twice
 	source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, ConsumerTimeout: time.Second, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}
 	s := serve(t, source, settle.Options{Workers: 1},
 		func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			select {
-			case <-time.After(200 * time.Millisecond): // its work
+			case <-time.After(200 * time.Millisecond): // simulated work
 				handled.Or(1 << d.Body[0])
 			case <-ctx.Done():
 			}
@@ -268,15 +268,14 @@ func TestWhatWaitsForSlowHandlersIsCutOnce(t *testing.T) {
 		all[i].Body = []byte{byte(i)}
 	}
 	publishTo(t, ch, queue, all...)
-	eventually(t, func() bool { return handled.Load() == 1<<n-1 }, "all are handled")
+	eventually(t, func() bool { return handled.Load() == 1<<n-1 }, "all messages are handled")
 	s.stop()
 	assert.Equal(t, 1, s.noticed(settle.NoticeLost))
 	assert.Zero(t, ready(t, ch, queue))
 }
 
-// What a handler has not started goes back at the end without costing an
-// attempt, though the server has handed it out.
-func TestStopGivesBack(t *testing.T) {
+// At shutdown, prefetched messages are requeued without spending an attempt.
+func TestStop_Requeues(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -298,17 +297,17 @@ func TestStopGivesBack(t *testing.T) {
 		}
 		publishTo(t, ch, queue, msgs...)
 		<-started
-		eventually(t, func() bool { return ready(t, ch, queue) == 0 }, "the server has handed out all")
+		eventually(t, func() bool { return ready(t, ch, queue) == 0 }, "the server has delivered all messages")
 		s.cancel()
-		eventually(t, func() bool { return ready(t, ch, queue) == 9 }, "what no handler has started is back")
+		eventually(t, func() bool { return ready(t, ch, queue) == 9 }, "the prefetched messages are requeued")
 		close(finish)
 		s.stop()
-		var seen tries
+		var seen callLog
 		s = serve(t, source, settle.Options{MaxAttempts: 3, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			seen.next(d)
 			return settle.Ack()
 		})
-		s.ended(9)
+		s.awaitSettled(9)
 		s.stop()
 		for _, n := range seen.attempts() {
 			assert.Equal(t, 1, n)
@@ -316,7 +315,7 @@ func TestStopGivesBack(t *testing.T) {
 	})
 }
 
-// A broker that was closed is refused for good.
+// A source on a closed Broker fails with a ConfigError.
 func TestOpenOnAClosedBroker(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
@@ -329,9 +328,9 @@ func TestOpenOnAClosedBroker(t *testing.T) {
 	assert.Contains(t, config.Error(), "Close")
 }
 
-// Stop gives back at once what the server handed out and nobody received,
-// while a delivery in work is still to settle.
-func TestStopGivesBackTheUnreceived(t *testing.T) {
+// Stop immediately requeues messages that Receive has not returned. A delivery in flight can still
+// be settled.
+func TestStop_RequeuesUnreceived(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -342,17 +341,17 @@ func TestStopGivesBackTheUnreceived(t *testing.T) {
 		ch := rawChannel(t, url)
 		publishTo(t, ch, queue, make([]amqp.Publishing, 5)...)
 		d := receive(t, c, 1)[0]
-		eventually(t, func() bool { return ready(t, ch, queue) == 0 }, "the server has handed out all")
+		eventually(t, func() bool { return ready(t, ch, queue) == 0 }, "the server has delivered all messages")
 		require.NoError(t, c.Stop(within(t)))
-		eventually(t, func() bool { return ready(t, ch, queue) == 4 }, "what nobody received is back")
+		eventually(t, func() bool { return ready(t, ch, queue) == 4 }, "the unreceived messages are requeued")
 		require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionAck}))
 		require.NoError(t, c.Close(within(t)))
 		assert.Equal(t, 4, ready(t, ch, queue))
 	})
 }
 
-// Acks that are written just before a session closes all count, also more than the server has had time to note in the queue.
-func TestAcksBeforeTheEndCount(t *testing.T) {
+// Acks written just before Close all take effect, even if the queue has not processed them yet.
+func TestClose_KeepsLastAcks(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		const n = 200

@@ -16,25 +16,25 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Settle under odd conditions: what it reports, whom it holds up, and that it
-// never stands still.
+// These tests cover Settle under unusual conditions: it must report errors accurately and never
+// block other work.
 
-// brittle is a network connection whose writes fail once it is broken.
-type brittle struct {
+// breakableConn is a connection whose writes fail once broken is set.
+type breakableConn struct {
 	net.Conn
 	broken *atomic.Bool
 }
 
-func (b *brittle) Write(p []byte) (int, error) {
+func (b *breakableConn) Write(p []byte) (int, error) {
 	if b.broken.Load() {
 		return 0, errors.New("the network is gone")
 	}
 	return b.Conn.Write(p)
 }
 
-// Settle reports success for frames that were written, and for no others,
-// whether they go out one by one or together.
-func TestSettleReportsWhatWasWritten(t *testing.T) {
+// When a write fails, Settle reports an error for every delivery, both for a single ack and for a
+// grouped one.
+func TestSettle_ReportsFailedWrite(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, n := range []int{1, 3} {
@@ -42,7 +42,7 @@ func TestSettleReportsWhatWasWritten(t *testing.T) {
 		b, _ := testBroker(t, url, func(c *Config) {
 			c.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
 				conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-				return &brittle{conn, &broken}, err
+				return &breakableConn{conn, &broken}, err
 			}
 		})
 		queue, ch := rawQueue(t, url, nil)
@@ -60,11 +60,12 @@ func TestSettleReportsWhatWasWritten(t *testing.T) {
 			assert.ErrorIs(t, batch[i].Err, settle.ErrSessionLost, "batch of %d", n)
 		}
 		_ = c.Close(within(t))
-		eventually(t, func() bool { return ready(t, ch, queue) == 3 }, "all come back")
+		eventually(t, func() bool { return ready(t, ch, queue) == 3 }, "all messages are requeued")
 	}
 }
 
-// An observer that takes its time over a notice holds up nobody else's writes.
+// An observer that blocks on a notice during Settle does not block other sessions on the
+// connection.
 func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
@@ -87,7 +88,7 @@ func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 	go func() {
 		defer close(settled)
 		c.Settle(context.Background(), []settle.Settlement{
-			{Delivery: got[0], Verdict: settle.Verdict{Action: settle.ActionDeadLetter}}, // there is none: it is told
+			{Delivery: got[0], Verdict: settle.Verdict{Action: settle.ActionDeadLetter}}, // no dead-letter queue is set, which causes a notice
 			{Delivery: got[1], Verdict: settle.Verdict{Action: settle.ActionAck}},
 		})
 	}()
@@ -100,9 +101,9 @@ func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 	require.NoError(t, c.Close(within(t)))
 }
 
-// A dead-letter queue that somebody deleted and declared again otherwise is
-// taken as it is, as at the start.
-func TestRecreatedDeadLetterQueueIsTakenAsItIs(t *testing.T) {
+// A dead-letter queue that was deleted and recreated with other arguments is accepted, as it is at
+// startup.
+func TestDeadLetter_AcceptsRecreatedQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -125,9 +126,9 @@ func TestRecreatedDeadLetterQueueIsTakenAsItIs(t *testing.T) {
 	})
 }
 
-// A count of failures that a publisher put on a message counts neither on its
-// first delivery nor after a release, and the server's own counts from then on.
-func TestPublishedDeliveryCountIsNoCount(t *testing.T) {
+// An x-delivery-count set by the publisher is ignored on the first delivery and after a release.
+// The server's own count applies from the first retry on.
+func TestAttempt_IgnoresPublishedCount(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -149,9 +150,9 @@ func TestPublishedDeliveryCountIsNoCount(t *testing.T) {
 	})
 }
 
-// A full queue that refuses the copies of retries does not stand still: after
-// some tries the originals go back as they are, and work goes on.
-func TestFullQueueGoesOn(t *testing.T) {
+// A full queue rejects retry copies. After a few tries the originals are requeued unchanged, and
+// consuming continues.
+func TestRetry_FullQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -168,7 +169,8 @@ func TestFullQueueGoesOn(t *testing.T) {
 			return settle.Ack()
 		})
 		s.opened(1)
-		// Three are in work or held, and three fill the queue, whatever is retried meanwhile.
+		// Three messages are in flight or held, and three more fill the queue, regardless of
+		// retries.
 		require.NoError(t, ch.Confirm(false))
 		accepted := 0
 		eventually(t, func() bool {
@@ -178,17 +180,17 @@ func TestFullQueueGoesOn(t *testing.T) {
 				accepted++
 			}
 			return s.noticed(settle.NoticeWeakened) > 0
-		}, "a retry went back as it is")
+		}, "a retry was requeued without a copy")
 		assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, "which is full")
 		down.Store(false)
-		eventually(t, func() bool { return ended(s) >= accepted }, "everything is handled")
+		eventually(t, func() bool { return ackCount(s) >= accepted }, "everything is handled")
 		s.stop()
 		assert.Zero(t, ready(t, ch, queue)+ready(t, ch, dead))
 	})
 }
 
-// ended counts the messages that were acknowledged.
-func ended(s *service) (n int) {
+// ackCount returns the number of successful acks.
+func ackCount(s *service) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range s.settled {
@@ -199,8 +201,8 @@ func ended(s *service) (n int) {
 	return n
 }
 
-// A quorum queue keeps every message on disk; so its dead letters are
-// persistent, wherever they go.
+// A quorum queue stores every message on disk, so its dead letters are persistent in any target
+// queue.
 func TestDeadLettersOfQuorumQueuesArePersistent(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -218,8 +220,7 @@ func TestDeadLettersOfQuorumQueuesArePersistent(t *testing.T) {
 	})
 }
 
-// A counted copy that expires in its queue and lands in another that is
-// consumed too begins at the first attempt there.
+// A retry copy expires and is dead-lettered into a second queue. There it starts at attempt 1.
 func TestCountIsForOneQueue(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -240,20 +241,20 @@ func TestCountIsForOneQueue(t *testing.T) {
 		require.NoError(t, c.Stop(within(t)))
 		require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionRetry}))
 		require.NoError(t, c.Close(within(t)))
-		var seen tries
+		var seen callLog
 		s := serve(t, &ClassicQueue{Broker: b, Queue: second}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			seen.next(d)
 			return settle.Ack()
 		})
-		s.ended(1)
+		s.awaitSettled(1)
 		s.stop()
 		assert.Equal(t, []int{1}, seen.attempts())
 	})
 }
 
-// Whatever the verdicts, a settled delivery is none of the session's any more:
-// else no ack could be grouped past it.
-func TestSettledDeliveriesLeave(t *testing.T) {
+// Every verdict removes its delivery from the outstanding list. A leftover entry would prevent
+// later acks from being grouped.
+func TestSettle_ClearsOutstanding(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
@@ -285,8 +286,9 @@ func TestSettledDeliveriesLeave(t *testing.T) {
 	assert.Zero(t, ready(t, ch, queue))
 }
 
-// What the server has sent and the client library has dropped is nobody's, and no ack with multiple settles it.
-func TestADeliveryThatNobodySawGoesBack(t *testing.T) {
+// A delivery that the server sent but the consumer never saw is requeued, not settled by a grouped
+// ack.
+func TestGroupedAck_RequeuesUnseen(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -305,7 +307,7 @@ func TestADeliveryThatNobodySawGoesBack(t *testing.T) {
 			c.Settle(within(t), batch)
 			require.NoError(t, batch[0].Err)
 			if id == "a" {
-				_, ok, err := c.ch.Get(unseen, false) // a delivery on the session's channel that it does not know of
+				_, ok, err := c.ch.Get(unseen, false) // a delivery on the session's channel that the consumer does not know about
 				require.NoError(t, err)
 				require.True(t, ok)
 			}

@@ -14,8 +14,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Whoever starts first, producer or consumer: both declare the same.
-func TestAProducerDeclaresWhatTheConsumerDoes(t *testing.T) {
+// A source's Topology equals the topology that its consumer declares, so a producer can declare it
+// before or after the consumer starts.
+func TestTopology_SharedWithProducer(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -45,7 +46,7 @@ func TestAProducerDeclaresWhatTheConsumerDoes(t *testing.T) {
 				require.NoError(t, b.Declare(within(t), topology))
 				require.NoError(t, (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}))
 				s := serve(t, source, o, acks)
-				s.ended(1)
+				s.awaitSettled(1)
 				require.NoError(t, b.Declare(within(t), topology))
 				s.stop()
 			})
@@ -55,8 +56,9 @@ func TestAProducerDeclaresWhatTheConsumerDoes(t *testing.T) {
 	})
 }
 
-// MaxAttempts can be lowered by a deploy: the queue keeps its higher limit, and the cap holds all the same, over crashes too.
-func TestALowerCapTakesTheQueueAsItIs(t *testing.T) {
+// A deploy can lower MaxAttempts. The queue keeps its higher delivery limit, and the consumer
+// enforces the lower one, counting crashes too.
+func TestMaxAttempts_CanBeLowered(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -70,36 +72,36 @@ func TestALowerCapTakesTheQueueAsItIs(t *testing.T) {
 				queue, _ := rawQueue(t, url, args)
 				p := &Publisher{Broker: b, RoutingKey: queue}
 				require.NoError(t, p.Publish(within(t), settle.Message{ID: "crashes"}))
-				for range 3 { // which nobody but the server counts
+				for range 3 { // simulated crashes, which only the server counts
 					eventually(t, func() bool {
 						d, ok, err := ch.Get(queue, false)
 						require.NoError(t, err)
 						return ok && d.Reject(true) == nil
-					}, "it comes again")
+					}, "the message is redelivered")
 				}
 				require.NoError(t, p.Publish(within(t), settle.Message{ID: "fails"}))
 				source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}
 				o := settle.Options{MaxAttempts: 3, DeadLetter: dead}
-				var tries tries
+				var seen callLog
 				s := serve(t, source, o, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-					tries.next(d)
+					seen.next(d)
 					return settle.Retry(errFault)
 				})
 				letters := drain(t, ch, dead, 2)
 				s.stop()
-				assert.Equal(t, []int{1, 2, 3}, tries.attempts())
+				assert.Equal(t, []int{1, 2, 3}, seen.attempts())
 				for _, d := range letters {
 					assert.NotEmpty(t, d.Headers[settle.HeaderDeadCause])
 				}
 				topology, err := source.Topology(o)
 				require.NoError(t, err)
-				require.NoError(t, b.Declare(within(t), topology), "a producer takes it too")
+				require.NoError(t, b.Declare(within(t), topology), "a producer accepts the existing queue too")
 			})
 		}
 	})
 }
 
-// Declare waits for a server that is away, as Run does.
+// Declare waits for an unavailable server until its context ends, as Run does.
 func TestDeclareWaitsForTheServer(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)

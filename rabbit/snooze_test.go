@@ -32,7 +32,7 @@ func eachCountingRule(t *testing.T, test func(t *testing.T, server services.Serv
 }
 
 // snoozing snoozes a message the given number of times, then acknowledges it.
-func snoozing(seen *tries, times int) settle.Handler {
+func snoozing(seen *callLog, times int) settle.Handler {
 	return func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if seen.next(d) <= times {
 			return settle.Snooze(10 * time.Millisecond)
@@ -41,7 +41,7 @@ func snoozing(seen *tries, times int) settle.Handler {
 	}
 }
 
-func (c *tries) snoozes() (all []int) {
+func (c *callLog) snoozes() (all []int) {
 	for _, d := range c.deliveries() {
 		all = append(all, d.Snoozes)
 	}
@@ -97,7 +97,7 @@ func TestSnooze_SpendsNoAttempt(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				queue := newName()
 				remove(t, url, queue, queue+".dead", queue+".retry", queue+".retry.10")
-				var seen tries
+				var seen callLog
 				s := serve(t, p.source(b, queue), settle.Options{MaxAttempts: 1, DeadLetter: queue + ".dead"}, snoozing(&seen, times))
 				s.opened(1)
 				ch := rawChannel(t, url)
@@ -121,7 +121,7 @@ func TestSnooze_BroadcastQueue(t *testing.T) {
 	b, _ := testBroker(t, url, nil)
 	key := newName()
 	var instances [2]*service
-	var seen [2]tries
+	var seen [2]callLog
 	for i := range instances {
 		source := &BroadcastQueue{Broker: b, Bindings: []Binding{{Exchange: "amq.direct", Key: key}}}
 		instances[i] = serve(t, source, settle.Options{MaxAttempts: 1}, snoozing(&seen[i], 3*i))
@@ -142,7 +142,7 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 		queue := unique(t, url, "q")
 		dead := unique(t, url, "dead")
 		source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}
-		var seen tries
+		var seen callLog
 		s := serve(t, source, settle.Options{MaxAttempts: 3, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			switch seen.next(d) {
 			case 1, 3, 5:
@@ -241,11 +241,11 @@ func TestSnooze_StopSpendsNoAttempt(t *testing.T) {
 				b, _ := testBroker(t, url, nil)
 				queue := unique(t, url, "q")
 				dead := unique(t, url, "dead")
-				p := &deploys{t: t, source: c.source(b, queue), options: settle.Options{MaxAttempts: 1, DeadLetter: dead}}
+				p := &deployment{t: t, source: c.source(b, queue), options: settle.Options{MaxAttempts: 1, DeadLetter: dead}}
 				ch := rawChannel(t, url)
 				calls := 0
 				for round := range stops {
-					var seen tries
+					var seen callLog
 					stopped := make(chan struct{})
 					source := &stopSignal{Source: p.source, stopped: func() { close(stopped) }}
 					s := serve(t, source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -286,7 +286,7 @@ func TestSnooze_ReadOnlyUser(t *testing.T) {
 	const times = 5
 	eachCountingRule(t, func(t *testing.T, server services.Service) {
 		a := newAccount(t, server)
-		a.rights(".*", "^$", ".*")
+		a.setPermissions(".*", "^$", ".*")
 		for name, c := range map[string]struct {
 			args   amqp.Table
 			length int // of the queue's name; a long one cuts off the server's answer about its type
@@ -304,8 +304,8 @@ func TestSnooze_ReadOnlyUser(t *testing.T) {
 				require.NoError(t, err)
 				publishNumbers(t, ch, queue, 0, 1)
 				b, _ := testBroker(t, a.url, nil)
-				p := &deploys{t: t, source: &QuorumQueue{Broker: b, Queue: queue}}
-				var seen tries
+				p := &deployment{t: t, source: &QuorumQueue{Broker: b, Queue: queue}}
+				var seen callLog
 				s := serve(t, p.source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 					if seen.next(d) <= times {
 						return settle.Snooze(0)
@@ -359,8 +359,8 @@ func TestSnooze_MissingWaitQueue(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		remove(t, url, queue+".retry")
 		require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: queue + ".retry", Kind: Classic, DeadLetter: &DeadLetterRoute{Key: queue}}}}))
-		p := &deploys{t: t, source: &QuorumQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}}
-		var seen tries
+		p := &deployment{t: t, source: &QuorumQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}}
+		var seen callLog
 		s := serve(t, p.source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			if seen.next(d) == 1 {
 				return settle.Snooze(0)

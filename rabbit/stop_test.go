@@ -32,12 +32,12 @@ func eachCountingServer(t *testing.T, test func(t *testing.T, server services.Se
 	}
 }
 
-// deploys starts and stops services on one source, and records what their handlers see.
-type deploys struct {
+// deployment starts and stops services on one source, and records the deliveries that they handle.
+type deployment struct {
 	t       *testing.T
 	source  settle.Source
 	options settle.Options
-	seen    tries
+	seen    callLog
 	log     string // of the last service that was stopped
 }
 
@@ -59,7 +59,7 @@ func (s *stopSignal) Stop(ctx context.Context) error {
 }
 
 // restart starts a service and ends it while its first handler runs. before may be nil.
-func (p *deploys) restart(pause bool, before func()) {
+func (p *deployment) restart(pause bool, before func()) {
 	p.t.Helper()
 	stopped := make(chan struct{})
 	handled := len(p.seen.deliveries())
@@ -81,7 +81,7 @@ func (p *deploys) restart(pause bool, before func()) {
 }
 
 // finish handles the rest and checks that each of the n messages was handled once.
-func (p *deploys) finish(n int) {
+func (p *deployment) finish(n int) {
 	p.t.Helper()
 	s := serve(p.t, p.source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		p.seen.next(d)
@@ -92,7 +92,7 @@ func (p *deploys) finish(n int) {
 	require.ElementsMatch(p.t, numbers(0, n), ids(p.seen.deliveries()))
 }
 
-func (p *deploys) noAttemptSpent() {
+func (p *deployment) noAttemptSpent() {
 	p.t.Helper()
 	for _, d := range p.seen.deliveries() {
 		require.Equal(p.t, 1, d.Attempt, "message %s", d.ID)
@@ -121,7 +121,7 @@ func TestStop_KeepsPrefetchedMessages(t *testing.T) {
 		for name, c := range map[string]struct {
 			options   settle.Options
 			elsewhere amqp.Table // the arguments of a queue that is declared elsewhere
-			classic   bool       // the source takes it for a classic queue
+			classic   bool       // consume the queue as a ClassicQueue
 			pause     bool
 			stops     int
 		}{
@@ -136,7 +136,7 @@ func TestStop_KeepsPrefetchedMessages(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
 				b, _ := testBroker(t, url, nil)
-				p := &deploys{t: t, options: c.options}
+				p := &deployment{t: t, options: c.options}
 				if c.elsewhere != nil {
 					c.elsewhere = amqp.Table(settle.Headers(c.elsewhere).Clone())
 					c.elsewhere["x-queue-type"] = "quorum"
@@ -184,7 +184,7 @@ func TestStop_PolicyLimitAndReadOnlyUser(t *testing.T) {
 				queue, ch := rawQueue(t, a.guest(), args)
 				publishNumbers(t, ch, queue, 0, 100)
 				b, _ := testBroker(t, c.url, nil)
-				p := &deploys{t: t, source: &QuorumQueue{Broker: b, Queue: queue}, options: settle.Options{Prefetch: 4}}
+				p := &deployment{t: t, source: &QuorumQueue{Broker: b, Queue: queue}, options: settle.Options{Prefetch: 4}}
 				for range 4 {
 					p.restart(false, nil)
 				}
@@ -208,7 +208,7 @@ func TestStop_FullQueueRejectsCopies(t *testing.T) {
 		queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 0, "x-max-length": 20, "x-overflow": "reject-publish"})
 		publishNumbers(t, ch, queue, 0, 20)
 		b, _ := testBroker(t, url, nil)
-		p := &deploys{t: t, source: &QuorumQueue{Broker: b, Queue: queue}, options: settle.Options{Prefetch: 4}}
+		p := &deployment{t: t, source: &QuorumQueue{Broker: b, Queue: queue}, options: settle.Options{Prefetch: 4}}
 		n := 20
 		p.restart(true, func() {
 			publisher := &Publisher{Broker: b, RoutingKey: queue}
@@ -222,13 +222,13 @@ func TestStop_FullQueueRejectsCopies(t *testing.T) {
 	})
 }
 
-// Fast handlers keep acks and deliveries on their way when the stop arrives.
+// With fast handlers, acks and deliveries are in transit when the stop arrives.
 func TestStop_WhileDeliveriesAreInTransit(t *testing.T) {
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		b, _ := testBroker(t, url, nil)
 		source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, AckEach: true}
-		p := &deploys{t: t, source: source, options: settle.Options{Workers: 4, MaxAttempts: 1}}
+		p := &deployment{t: t, source: source, options: settle.Options{Workers: 4, MaxAttempts: 1}}
 		total := 600
 		if services.All() {
 			total = 2000
@@ -266,7 +266,7 @@ func TestStop_CopyKeepsTheMessage(t *testing.T) {
 		publishTo(t, ch, origin, amqp.Publishing{MessageId: "2"})
 		eventually(t, func() bool { return ready(t, ch, queue) == 3 }, "the dead letter has arrived")
 		b, _ := testBroker(t, url, nil)
-		p := &deploys{t: t, source: &QuorumQueue{Broker: b, Queue: queue}}
+		p := &deployment{t: t, source: &QuorumQueue{Broker: b, Queue: queue}}
 		p.restart(false, nil)
 		p.finish(3)
 		for _, d := range p.seen.deliveries() {
@@ -319,7 +319,7 @@ func TestHandover_WithoutARunningHandler(t *testing.T) {
 			b, _ := testBroker(t, url, nil)
 			source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, Settings: Queue{SingleActiveConsumer: true}}
 			publishN(t, b, source, o, 100)
-			p := &deploys{t: t, source: source}
+			p := &deployment{t: t, source: source}
 			active := serve(t, source, o, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if o.Breaker.After > 0 {
 					return settle.Retry(assert.AnError)
@@ -327,7 +327,7 @@ func TestHandover_WithoutARunningHandler(t *testing.T) {
 				p.seen.next(d)
 				return settle.Ack()
 			})
-			eventually(t, func() bool { return ended(active) > 0 || active.noticed(settle.NoticePaused) > 0 }, "one message is handled")
+			eventually(t, func() bool { return ackCount(active) > 0 || active.noticed(settle.NoticePaused) > 0 }, "one message is handled")
 			standby := serve(t, source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				p.seen.next(d)
 				return settle.Ack()
@@ -342,7 +342,7 @@ func TestHandover_WithoutARunningHandler(t *testing.T) {
 				p.noAttemptSpent()
 				return
 			}
-			assert.Equal(t, numbers(1, 100), slices.DeleteFunc(got, func(id string) bool { return id == "0" }), "but for the one that failed")
+			assert.Equal(t, numbers(1, 100), slices.DeleteFunc(got, func(id string) bool { return id == "0" }), "all messages except the failed one are in order")
 		})
 	}
 }
@@ -354,7 +354,7 @@ func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
 		t.Run(string(server), func(t *testing.T) {
 			t.Parallel()
 			a := newAccount(t, server)
-			a.rights("^open$", "^$", ".*")
+			a.setPermissions("^open$", "^$", ".*")
 			ch := rawChannel(t, a.guest())
 			b, _ := testBroker(t, a.url, nil)
 			for _, source := range []settle.Source{
@@ -370,7 +370,7 @@ func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
 				_, err := ch.QueueDeclare(queue, true, false, false, false, amqp.Table{"x-queue-type": kind, "x-single-active-consumer": true})
 				require.NoError(t, err)
 				publishNumbers(t, ch, queue, 0, 100)
-				p := &deploys{t: t, source: source}
+				p := &deployment{t: t, source: source}
 				var standby *service
 				p.restart(false, func() {
 					standby = serve(t, source, p.options, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -388,10 +388,10 @@ func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
 }
 
 // orderedDeploys stops and pauses the consumer of a quorum queue with a single active consumer.
-func orderedDeploys(t *testing.T, url string, limit int) *deploys {
+func orderedDeploys(t *testing.T, url string, limit int) *deployment {
 	b, _ := testBroker(t, url, nil)
 	source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, Settings: Queue{SingleActiveConsumer: true}}
-	p := &deploys{t: t, source: source, options: settle.Options{MaxAttempts: limit, Prefetch: 4}}
+	p := &deployment{t: t, source: source, options: settle.Options{MaxAttempts: limit, Prefetch: 4}}
 	publishN(t, b, source, p.options, 100)
 	p.restart(false, nil)
 	first := p.log

@@ -15,41 +15,42 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Each way in which the server can end a channel or a connection for the sake of one settlement, with one such message in
-// twenty. The others are all done, each handled once more than its handler asked for at most. What is refused is told with its
-// reason and ends once that is cured.
-func TestNoSettlementHurtsItsNeighbours(t *testing.T) {
+// One message in twenty has a dead-letter copy that the server rejects, in some cases by closing
+// the channel or the connection. All other messages are acked, with at most one extra handler call.
+// The rejection is reported with its reason, and the messages are dead-lettered once the cause is
+// fixed.
+func TestSettle_IsolatesRejectedCopy(t *testing.T) {
 	const all, every = 200, 20
 	odd := func(i int) bool { return i%every == 7 }
-	right := func(a *account, write string) {
+	allowWrite := func(a *account, write string) {
 		a.ctl("eval", fmt.Sprintf(`rabbit_auth_backend_internal:set_permissions(<<%[1]q>>, <<%[1]q>>, <<".*">>, <<%[2]q>>, <<".*">>, <<"test">>).`, a.user, write))
 	}
 	for name, c := range map[string]struct {
-		gate   bool // else in make test-all
+		short  bool // the case also runs in the short suite
 		dead   amqp.Table
 		spoil  func(*amqp.Publishing)
 		refuse func(a *account, ch *amqp.Channel) // after the start
-		cure   func(a *account, ch *amqp.Channel) // nil: there is none
+		fix    func(a *account, ch *amqp.Channel) // nil if there is no fix
 		reason string
 	}{
 		"a header that ends the connection (541)": {
-			gate:   true,
+			short:  true,
 			dead:   amqp.Table{"x-queue-type": "stream"},
 			spoil:  func(m *amqp.Publishing) { m.Headers = amqp.Table{"x-stream-filter-value": int32(3)} },
 			reason: "the server (541)",
 		},
 		"a right that is taken away (403)": {
-			refuse: func(a *account, _ *amqp.Channel) { right(a, "^q$") },
-			cure:   func(a *account, _ *amqp.Channel) { right(a, ".*") },
+			refuse: func(a *account, _ *amqp.Channel) { allowWrite(a, "^q$") },
+			fix:    func(a *account, _ *amqp.Channel) { allowWrite(a, ".*") },
 			reason: `to write to "amq.default" (403)`,
 		},
 		"a dead-letter queue that is gone (return)": {
-			gate: true,
+			short: true,
 			refuse: func(_ *account, ch *amqp.Channel) {
 				_, err := ch.QueueDelete("dead", false, false, false)
 				require.NoError(t, err)
 			},
-			cure: func(_ *account, ch *amqp.Channel) {
+			fix: func(_ *account, ch *amqp.Channel) {
 				_, err := ch.QueueDeclare("dead", true, false, false, false, nil)
 				require.NoError(t, err)
 			},
@@ -61,7 +62,7 @@ func TestNoSettlementHurtsItsNeighbours(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if !c.gate {
+			if !c.short {
 				services.TestAll(t)
 			}
 			a := newAccount(t, services.Rabbit)
@@ -109,19 +110,19 @@ func TestNoSettlementHurtsItsNeighbours(t *testing.T) {
 				}
 			}
 			publishTo(t, ch, "q", msgs...)
-			eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == good }, "the good ones are done")
+			eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == good }, "the good messages are acked")
 			if c.reason != "" {
-				eventually(t, func() bool { return s.noticed(settle.NoticeRefused) > 0 }, "it is told")
+				eventually(t, func() bool { return s.noticed(settle.NoticeRefused) > 0 }, "the rejection is reported")
 				var refused *settle.RefusedError
 				require.ErrorAs(t, s.notice(settle.NoticeRefused).Err, &refused)
 				assert.Contains(t, refused.Reason, c.reason)
 				assert.Empty(t, s.byID(settle.ActionDeadLetter))
 			}
-			if c.cure != nil {
-				c.cure(a, ch)
+			if c.fix != nil {
+				c.fix(a, ch)
 			}
-			if c.cure != nil || c.reason == "" {
-				eventually(t, func() bool { return len(s.byID(settle.ActionDeadLetter)) == all-good }, "the odd ones have ended")
+			if c.fix != nil || c.reason == "" {
+				eventually(t, func() bool { return len(s.byID(settle.ActionDeadLetter)) == all-good }, "the rejected messages are dead-lettered")
 			}
 			s.stop()
 			mu.Lock()
@@ -136,8 +137,8 @@ func TestNoSettlementHurtsItsNeighbours(t *testing.T) {
 				assert.LessOrEqual(t, n, most, id)
 			}
 			assert.Len(t, calls, all)
-			if c.cure == nil && c.reason != "" {
-				eventually(t, func() bool { return ready(t, ch, "q") == all-good }, "the odd ones are in their queue")
+			if c.fix == nil && c.reason != "" {
+				eventually(t, func() bool { return ready(t, ch, "q") == all-good }, "the rejected messages are requeued")
 			}
 		})
 	}

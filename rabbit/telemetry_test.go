@@ -39,7 +39,7 @@ func TestTelemetry_ServerAndRouting(t *testing.T) {
 	})
 	s.opened(1)
 	require.NoError(t, (&Publisher{Broker: b, Exchange: "amq.direct"}).Publish(within(t), settle.Message{To: key, Key: "other"}))
-	s.ended(2)
+	s.awaitSettled(2)
 	_, err := (&Requester{Broker: b}).Request(within(t), settle.Message{To: "settle-test-nowhere"})
 	require.ErrorIs(t, err, settle.ErrUnroutable)
 	assert.Equal(t, []settle.Server{server, server}, published)

@@ -57,7 +57,7 @@ func tlsProxy(t *testing.T, config *tls.Config) string {
 			})
 		}
 	})
-	return with(t, server.String(), func(u *url.URL) { u.Scheme, u.Host = "amqps", listener.Addr().String() })
+	return editURL(t, server.String(), func(u *url.URL) { u.Scheme, u.Host = "amqps", listener.Addr().String() })
 }
 
 // selfSigned returns a certificate for 127.0.0.1 and adds it to roots.
@@ -95,7 +95,7 @@ func TestTLS(t *testing.T) {
 	b, _ = testBroker(t, secure, nil)
 	_, err := b.consuming.channel(within(t))
 	var unknown x509.UnknownAuthorityError
-	require.ErrorAs(t, err, &unknown, "a certificate that nobody vouches for is refused")
+	require.ErrorAs(t, err, &unknown, "an untrusted certificate is rejected")
 }
 
 func TestTLS_RejectedClientCertificateNamesTheAlert(t *testing.T) {
@@ -110,7 +110,7 @@ func TestTLS_RejectedClientCertificateNamesTheAlert(t *testing.T) {
 		"tls: expired certificate":  {selfSigned(t, roots, -time.Hour)},
 	} {
 		b, _ := testBroker(t, secure, func(c *Config) { c.TLS = &tls.Config{RootCAs: roots, Certificates: certificates} })
-		err := refused(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{})
+		err := startError(t, &ClassicQueue{Broker: b, Queue: "q"}, settle.Options{})
 		assert.Equal(t, "TLS", err.Setting)
 		assert.ErrorContains(t, err, alert)
 		assert.False(t, err.MayPass)
@@ -149,11 +149,11 @@ func TestTLS_FilesAreReadAtEachDial(t *testing.T) {
 func TestTLS_WrongSchemeIsNamed(t *testing.T) {
 	t.Parallel()
 	secure := tlsProxy(t, &tls.Config{Certificates: []tls.Certificate{selfSigned(t, x509.NewCertPool(), time.Hour)}})
-	b, _ := testBroker(t, with(t, secure, func(u *url.URL) { u.Scheme = "amqp" }), nil)
+	b, _ := testBroker(t, editURL(t, secure, func(u *url.URL) { u.Scheme = "amqp" }), nil)
 	_, err := b.consuming.get(within(t))
 	assert.ErrorContains(t, err, "a TLS port needs amqps://")
 
-	b, _ = testBroker(t, with(t, services.URL(t, services.Rabbit), func(u *url.URL) { u.Scheme = "amqps" }), nil)
+	b, _ = testBroker(t, editURL(t, services.URL(t, services.Rabbit), func(u *url.URL) { u.Scheme = "amqps" }), nil)
 	_, err = b.consuming.get(within(t))
 	assert.ErrorContains(t, err, "the port does not serve TLS")
 }

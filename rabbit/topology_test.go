@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Each row is one mistake and the setting that the refusal names.
-func TestTopologyRefuses(t *testing.T) {
+// Each case has one mistake, and the setting that the error must name.
+func TestTopology_RejectsMistakes(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 256)
 	queue := func(q Queue) Topology {
@@ -81,10 +81,10 @@ func TestTopologyRefuses(t *testing.T) {
 		{"binding with odd arguments", Topology{Bindings: []Binding{{Exchange: "x", Queue: "q", Arguments: map[string]any{"a": make(chan int)}}}}, "Arguments", "chan int"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			b, _ := testBroker(t, "amqp://"+unused(t), nil)
+			b, _ := testBroker(t, "amqp://"+unusedAddr(t), nil)
 			err := b.Declare(within(t), c.t)
 			var config *settle.ConfigError
-			require.ErrorAs(t, err, &config, "refused before anybody is dialled")
+			require.ErrorAs(t, err, &config, "validation fails before any dial")
 			assert.Equal(t, c.setting, config.Setting)
 			assert.Contains(t, config.Reason, c.says)
 			assert.NotEmpty(t, config.Fix)
@@ -92,7 +92,7 @@ func TestTopologyRefuses(t *testing.T) {
 	}
 }
 
-func TestTopologyRefusesAll(t *testing.T) {
+func TestTopology_ReportsAllMistakes(t *testing.T) {
 	t.Parallel()
 	topology := Topology{Queues: []Queue{{Name: "a", MaxPriority: 1}, {Name: "b", TTL: -1}}}
 	err := topology.check()
@@ -130,8 +130,8 @@ func TestTopologyAccepts(t *testing.T) {
 	}
 }
 
-// Nobody is told that an exchange takes everything unless that is known.
-func TestWhatAnExchangeTakes(t *testing.T) {
+// coverage reports allKeys only if the topology proves that the exchange routes every key.
+func TestTopology_KeyCoverage(t *testing.T) {
 	t.Parallel()
 	next := func(kind, alternate string) []Exchange {
 		return []Exchange{{Name: "x", Kind: kind, Alternate: alternate}, {Name: "next", Kind: Direct}, {Name: "rest", Kind: Fanout}}

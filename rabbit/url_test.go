@@ -134,7 +134,7 @@ func TestURL_PasswordNeverLeaks(t *testing.T) {
 		escaped := strings.TrimPrefix(url.UserPassword("", password).String(), ":")
 		for i, form := range forms {
 			for _, written := range []string{password, escaped} {
-				log := new(logged)
+				log := new(logBuffer)
 				b, err := New(Config{
 					URLs: []string{fmt.Sprintf(form, written)}, Logger: slog.New(slog.NewTextHandler(log, nil)),
 					Dial: func(_ context.Context, _, address string) (net.Conn, error) {

@@ -15,19 +15,19 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// What becomes of a message by each verdict, as the server sees it.
+// These tests check the effect of each verdict on a real server.
 
 var errFault = errors.New("this attempt fails")
 
-// failing retries for ever.
-func failing(seen *tries) settle.Handler {
+// alwaysRetry returns a handler that records each delivery and retries it.
+func alwaysRetry(seen *callLog) settle.Handler {
 	return func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		seen.next(d)
 		return settle.Retry(errFault)
 	}
 }
 
-// publishTo puts messages into a queue and returns when they are there.
+// publishTo publishes messages to a queue and waits for the last confirm.
 func publishTo(t testing.TB, ch *amqp.Channel, queue string, msgs ...amqp.Publishing) {
 	t.Helper()
 	require.NoError(t, ch.Confirm(false))
@@ -40,8 +40,9 @@ func publishTo(t testing.TB, ch *amqp.Channel, queue string, msgs ...amqp.Publis
 	eventually(t, last.Acked, "the messages are confirmed")
 }
 
-// The server counts the failures. After MaxAttempts deliveries the message is a dead letter that says why.
-func TestQuorumCapIsTheServers(t *testing.T) {
+// On a quorum queue the server counts failures. After MaxAttempts deliveries, the message is
+// dead-lettered with its cause.
+func TestQuorum_MaxAttempts(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, limit := range []int{1, 5} {
@@ -49,8 +50,8 @@ func TestQuorumCapIsTheServers(t *testing.T) {
 			ch := rawChannel(t, url)
 			queue := unique(t, url, "q")
 			dead := unique(t, url, "dead")
-			var seen tries
-			s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: limit, DeadLetter: dead}, failing(&seen))
+			var seen callLog
+			s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{MaxAttempts: limit, DeadLetter: dead}, alwaysRetry(&seen))
 			s.opened(1)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m"), Headers: amqp.Table{"mine": int16(7)}})
 			d := drain(t, ch, dead, 1)[0]
@@ -68,16 +69,16 @@ func TestQuorumCapIsTheServers(t *testing.T) {
 	})
 }
 
-// Without a cap DeclareTopology gives the queue no limit; a queue that was
-// declared elsewhere has the server's own from 4.0 on, of which we warn.
-func TestNoCapNoLimit(t *testing.T) {
+// Without MaxAttempts, DeclareTopology declares the queue with no delivery limit. From 4.0 on, a
+// queue declared elsewhere has the server's default limit, which causes a warning.
+func TestQuorum_NoLimit(t *testing.T) {
 	t.Parallel()
 	const most = 60
 	eachVersion(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
 		run := func(declare bool, queue string) (int, *service) {
 			b, _ := testBroker(t, url, nil)
-			var seen tries
+			var seen callLog
 			ended := make(chan struct{})
 			s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: declare}, settle.Options{NoPacing: true}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if string(d.Body) == "last" {
@@ -95,7 +96,7 @@ func TestNoCapNoLimit(t *testing.T) {
 			eventually(t, func() bool {
 				n := len(seen.attempts())
 				return n == most || version.atLeast(4, 0) && !declare && n == 21 && ready(t, ch, queue) == 0
-			}, "the message has ended")
+			}, "the message is acked or dropped")
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("last")})
 			<-ended
 			s.stop()
@@ -118,7 +119,7 @@ func TestNoCapNoLimit(t *testing.T) {
 	})
 }
 
-// A release is no failure: from 4.0 on the server does not count it.
+// Releasing a message spends no attempt, however often it happens.
 func TestReleaseIsNotCounted(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
@@ -132,15 +133,15 @@ func TestReleaseIsNotCounted(t *testing.T) {
 		publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m")})
 		for i := range 50 { // far over the limit
 			d := receive(t, c, 1)[0]
-			acquired, told := d.Headers["x-acquired-count"]
+			acquired, present := d.Headers["x-acquired-count"]
 			assert.Equal(t, 1, d.Attempt)
 			if version.atLeast(4, 3) {
-				assert.Equal(t, i > 0, told)
-				if told {
+				assert.Equal(t, i > 0, present)
+				if present {
 					assert.EqualValues(t, i, acquired)
 				}
 			} else {
-				assert.False(t, told)
+				assert.False(t, present)
 			}
 			require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionRelease}))
 		}
@@ -148,8 +149,7 @@ func TestReleaseIsNotCounted(t *testing.T) {
 	})
 }
 
-// A crash of the consumer is one failure of everything it had; the same session
-// that ends in good order costs nothing.
+// A consumer crash spends one attempt of each unsettled message. A clean Close spends none.
 func TestCrashIsOneFailure(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -182,8 +182,7 @@ func TestCrashIsOneFailure(t *testing.T) {
 	})
 }
 
-// The server paces the retries of a queue with DelayedRetry: min times the
-// failures so far, and at most max.
+// With DelayedRetry, the server delays each retry by Min times the number of failures, up to Max.
 func TestDelayedRetryPaces(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
@@ -200,7 +199,7 @@ func TestDelayedRetryPaces(t *testing.T) {
 	})
 	s.opened(1)
 	publishTo(t, rawChannel(t, url), queue, amqp.Publishing{})
-	s.ended(cap(at))
+	s.awaitSettled(cap(at))
 	s.stop()
 	last := <-at
 	for i, least := range []time.Duration{100, 200, 250, 250} {
@@ -210,7 +209,7 @@ func TestDelayedRetryPaces(t *testing.T) {
 	}
 }
 
-// A dead letter before the limit is a copy with the reason, and the original is gone.
+// Dead-lettering before the limit publishes a copy with the cause, and removes the original.
 func TestDeadLetterIsACopy(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -242,8 +241,8 @@ func TestDeadLetterIsACopy(t *testing.T) {
 	})
 }
 
-// A drop follows the queue's own dead-letter exchange. So does a dead letter
-// that has nowhere to go, of which we warn once.
+// A dropped message goes to the queue's own dead-letter exchange. So does a dead letter when
+// Options.DeadLetter is unset, with one warning.
 func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -273,13 +272,13 @@ func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
 	})
 }
 
-// A classic queue counts nothing, and without a cap nobody does.
-func TestClassicRetryWithoutCapIsUncounted(t *testing.T) {
+// A classic queue does not count deliveries, so without MaxAttempts every delivery is attempt 1.
+func TestClassic_UncountedWithoutLimit(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue := unique(t, url, "q")
-		var seen tries
+		var seen callLog
 		s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			if seen.next(d) < 4 {
 				return settle.Retry(errFault)
@@ -288,14 +287,14 @@ func TestClassicRetryWithoutCapIsUncounted(t *testing.T) {
 		})
 		s.opened(1)
 		publishTo(t, rawChannel(t, url), queue, amqp.Publishing{})
-		s.ended(4)
+		s.awaitSettled(4)
 		s.stop()
 		assert.Equal(t, []int{1, 1, 1, 1}, seen.attempts())
 	})
 }
 
-// The counter is read from an integer of any AMQP type that a client wrote; any
-// other type counts as none and is logged, and the message is handled all the same.
+// The count header may be an integer of any AMQP type. Any other value is logged and ignored, and
+// the message is still handled.
 func TestCounterOfAnyType(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -303,7 +302,7 @@ func TestCounterOfAnyType(t *testing.T) {
 			b, _ := testBroker(t, url, nil)
 			queue := unique(t, url, "q")
 			dead := unique(t, url, "dead")
-			var seen tries
+			var seen callLog
 			s := serve(t, profile{quorum: quorum}.source(b, queue), settle.Options{MaxAttempts: 9, DeadLetter: dead, Prefetch: 100}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				seen.next(d)
 				return settle.Ack()
@@ -322,7 +321,7 @@ func TestCounterOfAnyType(t *testing.T) {
 			for i, v := range values {
 				publishTo(t, ch, queue, amqp.Publishing{Body: []byte(strconv.Itoa(i)), Headers: amqp.Table{CountHeader: v}})
 			}
-			s.ended(len(values))
+			s.awaitSettled(len(values))
 			s.stop()
 			for _, d := range seen.deliveries() {
 				i, _ := strconv.Atoi(string(d.Body))
@@ -337,10 +336,10 @@ func TestCounterOfAnyType(t *testing.T) {
 	})
 }
 
-// Who consumes a dead-letter queue sees every message in it. What copies
-// counted for the other queue does not count here. What the server counted does, from
-// 4.0 on and from one quorum queue to another: past the cap such a message has one attempt, its last.
-func TestDeadLettersAreHandledAnew(t *testing.T) {
+// A consumer of a dead-letter queue handles every message in it. The count header from the first
+// queue is ignored. From 4.0 on, the server's delivery count carries over between quorum queues, so
+// a message that is already past MaxAttempts gets one last attempt.
+func TestDeadLetters_FreshAttempts(t *testing.T) {
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
@@ -350,16 +349,16 @@ func TestDeadLettersAreHandledAnew(t *testing.T) {
 			dead := unique(t, url, "dead")
 			last := unique(t, url, "last")
 			remove(t, url, queue+".retry")
-			var seen tries
-			second := serve(t, profile{quorum: quorum}.source(b, dead), settle.Options{MaxAttempts: 2, DeadLetter: last}, failing(&seen))
+			var seen callLog
+			second := serve(t, profile{quorum: quorum}.source(b, dead), settle.Options{MaxAttempts: 2, DeadLetter: last}, alwaysRetry(&seen))
 			second.opened(1)
-			// This one counts by copies and by the server both before it gives up.
+			// The first consumer spends attempts through both copies and server-counted retries.
 			first := serve(t, profile{quorum: true, delay: WaitQueue{}}.source(b, queue), settle.Options{MaxAttempts: 5, DeadLetter: dead}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				if d.Attempt < 2 && string(d.Body) == "both" {
 					return settle.RetryAfter(time.Millisecond, errFault)
 				}
 				if d.Attempt == 5 && string(d.Body) == "server" {
-					return settle.Drop(errFault) // the server moves it by itself
+					return settle.Drop(errFault) // the server dead-letters it
 				}
 				return settle.Retry(errFault)
 			})
@@ -382,9 +381,10 @@ func TestDeadLettersAreHandledAnew(t *testing.T) {
 	})
 }
 
-// A message that another quorum queue gave up may come with more failures than its new queue allows. The server would drop it when it comes back, for
-// whatever reason: so it does not get lost by a retry, nor by a release, nor where no handler has seen it yet.
-func TestAMessageThatComesWithItsFailuresIsNotLost(t *testing.T) {
+// A message dead-lettered by another quorum queue can arrive with a delivery count above the new
+// queue's limit, and the server would drop it on any requeue. It must survive a retry, a release,
+// and a stop before any handler saw it.
+func TestQuorum_KeepsMessagePastLimit(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -398,21 +398,21 @@ func TestAMessageThatComesWithItsFailuresIsNotLost(t *testing.T) {
 			publishTo(t, ch, queue, amqp.Publishing{MessageId: id})
 			for range 4 {
 				var d amqp.Delivery
-				eventually(t, func() (ok bool) { d, ok, err = ch.Get(queue, false); return ok || err != nil }, "it is there")
+				eventually(t, func() (ok bool) { d, ok, err = ch.Get(queue, false); return ok || err != nil }, "the message is delivered")
 				require.NoError(t, err)
 				require.NoError(t, d.Reject(true))
 			}
 		}
-		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "all are dead letters")
+		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "all messages are dead-lettered")
 
 		c, err := (&QuorumQueue{Broker: b, Queue: dead}).Open(within(t), registration(0, ""))
 		require.NoError(t, err)
 		got := receive(t, c, 2)
-		eventually(t, func() bool { return ready(t, ch, dead) == 0 }, "the server has handed out all")
+		eventually(t, func() bool { return ready(t, ch, dead) == 0 }, "the server has delivered all messages")
 		require.NoError(t, c.Stop(within(t)))
 		require.NoError(t, settleOne(t, c, got[0], settle.Verdict{Action: settle.ActionRetry}))
 		require.NoError(t, settleOne(t, c, got[1], settle.Verdict{Action: settle.ActionRelease}))
 		require.NoError(t, c.Close(within(t)))
-		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "all are back")
+		eventually(t, func() bool { return ready(t, ch, dead) == 3 }, "all messages are back in the queue")
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// publishN puts so many messages into a queue that the source declares.
+// publishN declares the source's topology and publishes n numbered messages to its queue.
 func publishN(t testing.TB, b *Broker, source *QuorumQueue, o settle.Options, n int) {
 	t.Helper()
 	topology, err := source.Topology(o)
@@ -28,8 +28,9 @@ func publishN(t testing.TB, b *Broker, source *QuorumQueue, o settle.Options, n 
 	require.NoError(t, (&Publisher{Broker: b, RoutingKey: source.Queue}).Publish(within(t), msgs...))
 }
 
-// A crash costs an attempt of what the handlers had, and of nothing behind it.
-func TestACrashCostsNoAttemptOfWhatNoHandlerHad(t *testing.T) {
+// A crash spends an attempt only for the messages that handlers were running, because nothing else
+// was prefetched.
+func TestCrash_SpendsOnlyRunningAttempts(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	line := faults.Proxy(t, url)
@@ -38,21 +39,21 @@ func TestACrashCostsNoAttemptOfWhatNoHandlerHad(t *testing.T) {
 	o := settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: source.Queue + ".dead"}
 	dialServer(t, url).remove(o.DeadLetter)
 	publishN(t, b, source, o, 40)
-	var tries tries
+	var seen callLog
 	s := serve(t, source, o, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		tries.next(d)
+		seen.next(d)
 		<-ctx.Done()
 		return settle.Ack()
 	})
-	eventually(t, func() bool { return len(tries.deliveries()) == 2 }, "both workers have one")
-	time.Sleep(10 * maxStall) // for a window that widens without need
+	eventually(t, func() bool { return len(seen.deliveries()) == 2 }, "both workers are running")
+	time.Sleep(10 * maxStall) // gives the window time to widen by mistake
 	line.Refuse()
 	line.Sever()
 	s.cancel()
 	_ = s.result()
 	spent := 0
 	ch := rawChannel(t, url)
-	eventually(t, func() bool { return ready(t, ch, source.Queue) == 40 }, "all are in the queue again")
+	eventually(t, func() bool { return ready(t, ch, source.Queue) == 40 }, "all messages are requeued")
 	for _, d := range drain(t, ch, source.Queue, 40) {
 		if n, _ := count(d.Headers[deliveryCountHeader]); n > 0 {
 			spent++
@@ -62,7 +63,8 @@ func TestACrashCostsNoAttemptOfWhatNoHandlerHad(t *testing.T) {
 	line.Restore()
 }
 
-// Deliveries that wait in the process for their time keep nobody waiting, and quick handlers get as much as they can take.
+// The prefetch window widens when held messages fill it or handlers are fast, so every message is
+// handled.
 func TestTheWindowWidens(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
@@ -76,21 +78,21 @@ func TestTheWindowWidens(t *testing.T) {
 			o := settle.Options{MaxAttempts: 3, DeadLetter: source.Queue + ".dead"}
 			dialServer(t, url).remove(o.DeadLetter)
 			publishN(t, b, source, o, c.n)
-			var tries tries
+			var seen callLog
 			s := serve(t, source, o, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-				tries.next(d)
+				seen.next(d)
 				return c.outcome
 			})
-			eventually(t, func() bool { return len(tries.deliveries()) == c.n }, "every message has its turn")
-			for _, attempt := range tries.attempts() {
-				assert.Equal(t, 1, attempt, "to widen costs none")
+			eventually(t, func() bool { return len(seen.deliveries()) == c.n }, "every message is handled")
+			for _, attempt := range seen.attempts() {
+				assert.Equal(t, 1, attempt, "widening spends no attempt")
 			}
 			s.stop()
 		})
 	}
 }
 
-// The server hands out as much as may be in work and held, and no more.
+// The server delivers at most Prefetch messages plus the number that may be held.
 func TestPrefetchIsBounded(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
@@ -118,10 +120,10 @@ func TestPrefetchIsBounded(t *testing.T) {
 		s.opened(1)
 		ch := rawChannel(t, url)
 		publishTo(t, ch, queue, make([]amqp.Publishing, 50)...)
-		eventually(t, func() bool { return ready(t, ch, queue) <= 50-c.want }, "the server has handed out what it may")
+		eventually(t, func() bool { return ready(t, ch, queue) <= 50-c.want }, "the prefetch is full")
 		assert.Equal(t, 50-c.want, ready(t, ch, queue))
 		close(wait)
-		s.ended(50)
+		s.awaitSettled(50)
 		s.stop()
 		_, _ = ch.QueueDelete(queue+".retry", false, false, false)
 	}
