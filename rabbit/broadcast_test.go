@@ -103,7 +103,10 @@ func TestBroadcast_IsReboundWhileTheOldQueueIsLocked(t *testing.T) {
 	s.opened(1)
 	old := source.current()
 	c, _ := b.consuming.conns.current()
-	eventually(t, func() bool { c.discard(); return c.unusable() }, "the client has given up the connection")
+	eventually(t, func() bool {
+		c.discard()
+		return c.unusable()
+	}, "the client has given up the connection")
 	s.opened(2)
 	require.True(t, isCode(queueError(dialServer(t, url), old), amqp.ResourceLocked))
 	require.NoError(t, p.Publish(within(t), settle.Message{}))

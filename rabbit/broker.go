@@ -134,7 +134,8 @@ func New(config Config) (*Broker, error) {
 	}
 	b := &Broker{config: config, nodes: nodes, logger: config.Logger, alternates: make(map[string]struct{})}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
-	b.consuming, b.publishing = newLink(b, "consuming"), newLink(b, "publishing")
+	b.consuming = newLink(b, "consuming")
+	b.publishing = newLink(b, "publishing")
 	b.replies = newSender(b, defaultWindow)
 	return b, nil
 }

@@ -129,7 +129,8 @@ func (b *Broker) probeChannelLimit(limit *channelLimit) {
 		}
 	}
 	lifted := *limit
-	lifted.lifted, lifted.until = true, time.Now().Add(minLimitTTL) // the server may still count the probe
+	lifted.lifted = true
+	lifted.until = time.Now().Add(minLimitTTL) // the server may still count the probe
 	b.channelLimit.CompareAndSwap(limit, &lifted)
 }
 

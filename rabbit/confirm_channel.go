@@ -119,7 +119,8 @@ func (p *confirmChannel) send(ctx context.Context, out []outgoing, from origin) 
 	if !p.push(c) {
 		return 0
 	}
-	for i, written := 0, 0; i < len(out); i++ {
+	written := 0
+	for i := 0; i < len(out); i++ {
 		for i >= written {
 			var ended bool
 			if written, ended = c.progress(); i < written {

@@ -57,7 +57,10 @@ func TestCredentials_RotatedUserIsUsedAtTheNextDial(t *testing.T) {
 	a.ctl("eval", fmt.Sprintf(`rabbit_auth_backend_internal:delete_user(<<%[1]q>>, <<"test">>),
 		rabbit_networking:close_all_user_connections(<<%[1]q>>, "rotated").`, a.user))
 	eventually(t, func() bool { return strings.Contains(log.String(), "login failed") }, "the old login is rejected")
-	eventually(t, func() bool { _, open := b.publishing.conns.current(); return !open }, "both connections are closed")
+	eventually(t, func() bool {
+		_, open := b.publishing.conns.current()
+		return !open
+	}, "both connections are closed")
 	current.Store(&Credentials{Username: "guest", Password: "guest"})
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	s.awaitSettled(2)

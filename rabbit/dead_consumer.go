@@ -95,7 +95,9 @@ func (w *walk) take(ctx context.Context) []amqp.Delivery {
 
 // get takes a window with basic.get, which costs a round trip for each message.
 func (w *walk) get(ctx context.Context) (batch []amqp.Delivery, err error) {
-	for n, size := w.nextWindow(), 0; len(batch) < n && size < windowBytes; {
+	n := w.nextWindow()
+	size := 0
+	for len(batch) < n && size < windowBytes {
 		var d amqp.Delivery
 		var ok bool
 		err := w.do(ctx, func(ch *amqp.Channel) (err error) {

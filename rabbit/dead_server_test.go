@@ -22,7 +22,8 @@ import (
 func deadQueue(t testing.TB, url string, kind QueueKind, n int) (b *Broker, source, dead string) {
 	t.Helper()
 	b, _ = testBroker(t, url, nil)
-	source, dead = unique(t, url, "q"), unique(t, url, "dead")
+	source = unique(t, url, "q")
+	dead = unique(t, url, "dead")
 	require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{{Name: source, Kind: kind}, {Name: dead, Kind: kind}}}))
 	p := &Publisher{Broker: b, RoutingKey: dead}
 	msgs := make([]settle.Message, 0, 1000)

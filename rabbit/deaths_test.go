@@ -47,7 +47,8 @@ func TestDeathsOfTheServer(t *testing.T) {
 						assert.False(t, death.At.Before(began))
 						assert.False(t, death.At.After(time.Now()))
 					}
-					deaths[0].At, deaths[1].At = time.Time{}, time.Time{}
+					deaths[0].At = time.Time{}
+					deaths[1].At = time.Time{}
 					assert.Equal(t, []Death{
 						{Queue: wait, Reason: "expired", Count: round, Keys: []string{wait}},
 						{Queue: queue, Reason: "rejected", Count: round, Keys: []string{queue, "settle-test-nowhere"}, Expiration: "600000"},

@@ -34,7 +34,8 @@ func (c *consumer) handOver(ctx context.Context) {
 		c.life.enter(phaseReturning)
 		c.settleAll(ctx, settle.ActionRelease, snoozed)
 		c.collect(ctx, true)
-		left, snoozed = c.outstanding.unsettled(anyDelivery), c.outstanding.unsettled(isSnoozed)
+		left = c.outstanding.unsettled(anyDelivery)
+		snoozed = c.outstanding.unsettled(isSnoozed)
 	}
 	switch c.stopPlan().returnMethod(leftovers{
 		total: len(left), snoozed: len(snoozed), atLimit: slices.ContainsFunc(left, c.policy.cannotReturn),

@@ -75,13 +75,14 @@ func TestHeaders_AcceptedAreDelivered(t *testing.T) {
 			values++
 			if n := near(rapid.SampledFrom([]int{headers.MaxValues, 8192}).Draw(rt, "limit")).Draw(rt, "items"); n > 0 {
 				list := make([]any, n)
-				list[0], v = v, list
-				values = values + n
+				list[0] = v
+				v = list
+				values += n
 				depth = 1
 			}
 			for range near(headers.MaxDepth).Draw(rt, "depth") {
-				values = values + 1
-				depth = depth + 1
+				values++
+				depth++
 				if rapid.Bool().Draw(rt, "list") {
 					v = []any{v}
 				} else {

@@ -222,8 +222,8 @@ func (c *consumer) rejectStream(ctx context.Context) error {
 // it. Only a quorum queue adds its count headers to such a message.
 func (c *consumer) inferQueueType(native *amqp.Delivery) {
 	_, counted := native.Headers[deliveryCountHeader]
-	if _, acquired := native.Headers[acquiredCountHeader]; c.ch.server.atLeast(4, 3) {
-		counted = acquired
+	if c.ch.server.atLeast(4, 3) {
+		_, counted = native.Headers[acquiredCountHeader]
 	}
 	c.recv.typeUnknown = false
 	if counted == c.policy.quorum.Load() {

@@ -42,7 +42,8 @@ func (o *opening) inspectDeadLetter(ctx context.Context) error {
 	}
 	when := ""
 	fix := "declare it without x-message-ttl"
-	if by := f.dropHeadLimit(); f.ttl {
+	by := f.dropHeadLimit()
+	if f.ttl {
 		when = "when they expire (x-message-ttl)"
 	} else if by != "" {
 		when = "when it is full (" + by + ")"

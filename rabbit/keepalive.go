@@ -113,7 +113,8 @@ func (c *consumer) touch(ctx context.Context, at *declarer, queue string, seen t
 			return err
 		}
 		for d := range deliveries {
-			waits, err = true, d.Nack(false, at.ch.server.atLeast(4, 0) || !outlived(&d))
+			waits = true
+			err = d.Nack(false, at.ch.server.atLeast(4, 0) || !outlived(&d))
 		}
 		return err
 	})

@@ -53,8 +53,8 @@ func TestDeadLetters_LargeBodiesAreReadOneAtATime(t *testing.T) {
 			bytes := 0
 			require.NoError(t, b.DeadLetters(dead).Walk(within(t), deadletter.Query{Preview: 10}, func(l *deadletter.Letter) deadletter.Action {
 				assert.Equal(t, strconv.Itoa(visited), l.Message.ID)
-				visited = visited + 1
-				bytes = bytes + l.Size
+				visited++
+				bytes += l.Size
 				if l.Size == size {
 					limit := int64(bytes + size) // the condition can still run after Never returns
 					assert.Never(t, func() bool { return read.Load() >= limit }, 100*time.Millisecond, 10*time.Millisecond, "the next body is read ahead")

@@ -62,7 +62,8 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 		if t := d.failure; t != nil {
 			o.isolatedBy = t.isolatedBy
 			if t.waitQueue != "" && v.Delay > 0 {
-				o.key, o.msg.Expiration = t.waitQueue, expiration(v.Delay)
+				o.key = t.waitQueue
+				o.msg.Expiration = expiration(v.Delay)
 				o.setDue(v.Delay)
 			}
 		}

@@ -88,7 +88,8 @@ func (c *consumer) snoozeUncopied(s *settleCall, i int, reason string) {
 func (c *consumer) retainSnoozed(d *delivery, v settle.Verdict) {
 	c.unpark(d)
 	next := c.successor(d)
-	next.snoozed, next.Snoozes = true, d.snoozesAfter(v)
+	next.snoozed = true
+	next.Snoozes = d.snoozesAfter(v)
 	c.outstanding.replace(d, next)
 }
 

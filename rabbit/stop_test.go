@@ -415,7 +415,9 @@ func TestConsumerTimeout_NoneOnClassicQueuesFrom43(t *testing.T) {
 		{settings{quorum: true}, version{4, 3, 0}, defaultConsumerTimeout},
 		{settings{consumerTimeout: time.Minute}, version{4, 3, 0}, time.Minute},
 	} {
-		c.settings.declare, c.settings.state, c.settings.reg = true, new(sourceState), registration(0, "")
+		c.settings.declare = true
+		c.settings.state = new(sourceState)
+		c.settings.reg = registration(0, "")
 		assert.Equal(t, c.longest, c.settings.traits(c.server).LongestDelay, "%+v", c)
 	}
 }

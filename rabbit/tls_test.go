@@ -57,7 +57,10 @@ func tlsProxy(t *testing.T, config *tls.Config) string {
 			})
 		}
 	})
-	return editURL(t, server.String(), func(u *url.URL) { u.Scheme, u.Host = "amqps", listener.Addr().String() })
+	return editURL(t, server.String(), func(u *url.URL) {
+		u.Scheme = "amqps"
+		u.Host = listener.Addr().String()
+	})
 }
 
 // selfSigned returns a certificate for 127.0.0.1 and adds it to roots.

@@ -301,7 +301,9 @@ func (t *Topology) coverage(exchange string, before ...string) keyCoverage {
 	if e.Alternate != "" {
 		rest = t.coverage(e.Alternate, before...)
 	}
-	bound, whole := someKeys, false // through bindings that match every key
+	// Both describe the bindings that match every key.
+	bound := someKeys
+	whole := false
 	for _, b := range t.Bindings {
 		if b.Exchange != exchange {
 			continue

@@ -398,7 +398,10 @@ func TestQuorum_KeepsMessagePastLimit(t *testing.T) {
 			publishTo(t, ch, queue, amqp.Publishing{MessageId: id})
 			for range 4 {
 				var d amqp.Delivery
-				eventually(t, func() (ok bool) { d, ok, err = ch.Get(queue, false); return ok || err != nil }, "the message is delivered")
+				eventually(t, func() (ok bool) {
+					d, ok, err = ch.Get(queue, false)
+					return ok || err != nil
+				}, "the message is delivered")
 				require.NoError(t, err)
 				require.NoError(t, d.Reject(true))
 			}

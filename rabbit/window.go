@@ -59,7 +59,8 @@ func timedOut(err error) bool {
 func (s *settings) workerCapacity() int { return min(s.reg.Workers*s.reg.Batch, s.reg.Prefetch) }
 
 func (w *window) init(s *settings, server version) {
-	w.max, w.maxWait = int32(s.prefetch()), s.maxUnsettled()
+	w.max = int32(s.prefetch())
+	w.maxWait = s.maxUnsettled()
 	w.size.Store(w.max)
 	if s.slowStart(server) {
 		w.size.Store(int32(s.workerCapacity()))
