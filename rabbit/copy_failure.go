@@ -21,7 +21,7 @@ type copyFailure struct {
 	nacks      int        // how often the destination nacked the copy
 	isolatedBy *rejection // a rejection that closed a channel without identifying the message
 	dead       bool       // the verdict is to dead-letter it
-	early      bool       // it returned early, see early_return.go
+	early      bool       // it returned early, see delay_early_return.go
 	waitQueue  string     // the wait queue that it returned from; empty if unknown
 	snooze     bool       // the rejected copy was for a wait queue, and the message is snoozed
 	parked     bool       // it is counted in chain.parked

@@ -26,7 +26,7 @@ type delivery struct {
 	prev, next *delivery // its neighbours in owner.open
 	state      deliveryState
 	retained   bool // it is unsettled, and the runtime does not have it
-	snoozed    bool // it is retained after a snooze, see snooze.go
+	snoozed    bool // it is retained after a snooze, see consumer_snooze.go
 }
 
 // pollCopy reports whether the copy from an earlier Settle call is confirmed by now, or still

@@ -1,6 +1,6 @@
 package rabbit
 
-// This file decides how a session stops. It does no I/O: stop.go and handover.go apply the plan.
+// This file decides how a session stops. It does no I/O: consumer_stop.go and consumer_handover.go apply the plan.
 
 // stopFacts are the inputs of planStop.
 type stopFacts struct {

@@ -27,7 +27,7 @@ import (
 // cannot be copied is stranded.
 //
 // A delivery is retained while the session keeps it unsettled for a later release or handler call.
-// An ordered session retains its deliveries, and does not cancel, until Close: see handover.go.
+// An ordered session retains its deliveries, and does not cancel, until Close: see consumer_handover.go.
 // planStop decides which case applies.
 
 const (

@@ -21,7 +21,7 @@ const copyTimeout = 10 * time.Second
 type copyState struct {
 	publisher     copyPublisher
 	targets       *copyTargets
-	usesWaitQueue bool        // see keepalive.go
+	usesWaitQueue bool        // see delay_keepalive.go
 	blocked       atomic.Bool // NoticeBlocked was reported, and NoticeUnblocked not yet
 	releaseFailed atomic.Bool // the copy of a released delivery failed during the stop
 }

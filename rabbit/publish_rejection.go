@@ -13,7 +13,7 @@ import (
 
 // This file interprets the error with which the server closes a publishing channel or connection.
 // The server may be unavailable, reject one message, or reject every message for an exchange.
-// dial.go and declare_error.go interpret the errors of dialling and declaring.
+// connection_dial.go and topology_declare_error.go interpret the errors of dialling and declaring.
 
 // rejection is a parsed error with which the server rejected a published message. It is immutable.
 type rejection struct {
