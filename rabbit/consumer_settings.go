@@ -121,7 +121,8 @@ func (s *settings) delayPlace() settle.DelayPlace {
 // counted reports whether a plain retry is a counted copy.
 func (s *settings) counted() bool { return !s.quorum && s.reg.MaxAttempts > 0 }
 
-// deliveryLimit is the queue's x-delivery-limit, or the server's default; negative: none. A policy may lower it.
+// deliveryLimit is the queue's x-delivery-limit, or the server's default; negative: none. A policy
+// may lower it.
 func (s *settings) deliveryLimit(server version) int {
 	f := s.state.info.Load()
 	switch {

@@ -1,6 +1,7 @@
 package rabbit
 
-// This file decides how a session stops. It does no I/O: consumer_stop.go and consumer_handover.go apply the plan.
+// This file decides how a session stops. It does no I/O: consumer_stop.go and consumer_handover.go
+// apply the plan.
 
 // stopFacts are the inputs of planStop.
 type stopFacts struct {
@@ -35,7 +36,8 @@ const (
 	handoverByClose
 )
 
-// flushMethod is the request with which awaitSettlements waits until the queue has applied all settlements.
+// flushMethod is the request with which awaitSettlements waits until the queue has applied all
+// settlements.
 type flushMethod uint8
 
 const (

@@ -404,7 +404,8 @@ func TestDeadLetters_WalkKeepsMessagesPastLimit(t *testing.T) {
 	}
 }
 
-// pastTheLimit returns a queue and its dead-letter queue, which has n messages that are past its delivery limit.
+// pastTheLimit returns a queue and its dead-letter queue, which has n messages that are past its
+// delivery limit.
 func pastTheLimit(t *testing.T, url string, n int) (b *Broker, ch *amqp.Channel, queue, dead string) {
 	t.Helper()
 	b, _ = testBroker(t, url, nil)
@@ -427,7 +428,8 @@ func pastTheLimit(t *testing.T, url string, n int) (b *Broker, ch *amqp.Channel,
 	return b, ch, queue, dead
 }
 
-// Acks let the server send further messages, and it drops those whose consumer is cancelled before they arrive.
+// Acks let the server send further messages, and it drops those whose consumer is cancelled before
+// they arrive.
 func TestWalk_DeletingAPageKeepsTheRestPastTheLimit(t *testing.T) {
 	t.Parallel()
 	const n, page = 100, 16

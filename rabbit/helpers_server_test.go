@@ -35,7 +35,8 @@ func eachServer(t *testing.T, test func(t *testing.T, url string)) {
 	}
 }
 
-// eachVersion runs a test on the newest and the oldest server. It is for behaviour that differs between them.
+// eachVersion runs a test on the newest and the oldest server. It is for behaviour that differs
+// between them.
 func eachVersion(t *testing.T, test func(t *testing.T, url string)) {
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit310} {
 		t.Run(string(s), func(t *testing.T) { test(t, services.URL(t, s)) })

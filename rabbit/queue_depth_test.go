@@ -11,7 +11,8 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// A request outlives its caller when the context ends. The race detector checks that they share no result.
+// A request outlives its caller when the context ends. The race detector checks that they share no
+// result.
 func TestQueueState_IgnoresAnAbandonedRequest(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
