@@ -169,7 +169,8 @@ func (s *modelSession) Receive(ctx context.Context, buf []*Delivery) (int, error
 		if s.calm.Load() {
 			idle = time.Hour
 		}
-		change, timer := s.change, time.NewTimer(idle)
+		change := s.change
+		timer := time.NewTimer(idle)
 		s.mu.Unlock()
 		select {
 		case <-ctx.Done():
@@ -189,7 +190,8 @@ func (s *modelSession) hand(buf []*Delivery) (int, error) {
 		message.attempts++
 		d := &Delivery{ID: message.id, Attempt: message.attempts}
 		h := &handout{message: message, session: s, group: s.groups}
-		s.handed[d], s.out[d] = h, h
+		s.handed[d] = h
+		s.out[d] = h
 		buf[i] = d
 	}
 	s.ready = s.ready[n:]

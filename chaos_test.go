@@ -173,7 +173,8 @@ func (r *chaosRound) breaksNow(format string, args ...any) {
 func (r *chaosRound) waitUntilAllEnded() {
 	for begin := time.Now(); ; time.Sleep(time.Second) {
 		r.mu.Lock()
-		left, broken := r.total-len(r.ended), len(r.broken) > 0
+		left := r.total - len(r.ended)
+		broken := len(r.broken) > 0
 		if s := r.open; s != nil {
 			for _, h := range s.out {
 				if h.final {
@@ -232,7 +233,8 @@ func (r *chaosRound) said(o Outcome, ds ...*Delivery) {
 	defer r.mu.Unlock()
 	for _, d := range ds {
 		if h := r.handed[d]; h != nil { // else it outlived its Run
-			h.said, h.saidAt = o, time.Now()
+			h.said = o
+			h.saidAt = time.Now()
 		}
 	}
 }
@@ -253,7 +255,10 @@ func (r *chaosRound) decide(ctx context.Context, d *Delivery) Outcome {
 	if r.cap > 0 && d.Attempt > r.cap {
 		r.breaks("a handler saw attempt %d of %d", d.Attempt, r.cap)
 	}
-	hangs, how, what, wait := r.fault(0.01), r.model.dice.Float64(), r.model.dice.Float64(), r.millis(40)
+	hangs := r.fault(0.01)
+	how := r.model.dice.Float64()
+	what := r.model.dice.Float64()
+	wait := r.millis(40)
 	r.mu.Unlock()
 
 	switch {

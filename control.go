@@ -44,7 +44,8 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 		member.Types = source.JobRoutes().Types
 	}
 	if sub.place.Control == "" {
-		member.Former, member.IsSpelling = sub.place.spelledName(), sub.place.isSpelling
+		member.Former = sub.place.spelledName()
+		member.IsSpelling = sub.place.isSpelling
 	}
 	for failures := 1; ; failures++ {
 		g, err := control.Join(ctx, member)
@@ -91,7 +92,8 @@ func (s *session) describeToGate() {
 	if s.sub.gate == nil {
 		return
 	}
-	t, lanes := &s.traits, s.sub.lanes.key != nil
+	t := &s.traits
+	lanes := s.sub.lanes.key != nil
 	described := gate.Session{
 		Ordered:   lanes || t.Sequential && s.sub.reg.Workers == 1 || t.Ordered && (t.Sequential || !t.Snoozes),
 		Impatient: t.BlocksWriters,

@@ -115,7 +115,8 @@ func TestALostSessionLeavesNoExcessBehind(t *testing.T) {
 	s.endHoldsAfter(time.Time{})
 	for range 3 {
 		d := new(Delivery)
-		d.state.sess, d.state.settleFailures = s, 1
+		d.state.sess = s
+		d.state.settleFailures = 1
 		s.pending.Add(1)
 		s.hold(d, time.Hour)
 	}

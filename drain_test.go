@@ -128,7 +128,8 @@ func TestAHandlerThatOutlivesItsTimeoutAndTheDrain(t *testing.T) {
 			o := Options{Timeout: c.timeout, MaxAttempts: 2, DeadLetter: "dead"}
 			o.Workers = 2
 			bubble(t, Traits{}, o, func(context.Context, *Delivery) Outcome { <-hang; return Ack() }, test)
-			o.Workers, o.BatchSize = 1, 2
+			o.Workers = 1
+			o.BatchSize = 2
 			batchBubble(t, o, func(context.Context, []*Delivery) []Outcome { <-hang; return nil }, test)
 		})
 	}

@@ -50,7 +50,8 @@ func newRemoval() (r removal) {
 // that follows.
 func (e *execution) scope(r removal) (context.Context, context.CancelFunc, *drainClock) {
 	ctx, cancel := context.WithCancel(e.ctx)
-	if context.AfterFunc(r.removed, cancel); r.removed.Err() != nil {
+	context.AfterFunc(r.removed, cancel)
+	if r.removed.Err() != nil {
 		cancel() // AfterFunc does not wait for its call
 	}
 	return ctx, cancel, e.rt.clock.child(e.ctx)
@@ -60,7 +61,8 @@ func (e *execution) scope(r removal) (context.Context, context.CancelFunc, *drai
 func (e *execution) record(unfinished int, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.unfinished += unfinished; err != nil {
+	e.unfinished += unfinished
+	if err != nil {
 		e.errs = append(e.errs, err)
 	}
 }
@@ -107,7 +109,8 @@ func (e *execution) consume(sub *Subscription, s *session) {
 	close(sub.opened)
 	unfinished, err := sub.run(ctx, e.stop, s, clock)
 	if sub.removed.Err() != nil && unfinished > 0 {
-		sub.drainErr, unfinished = &DrainError{Unfinished: unfinished}, 0
+		sub.drainErr = &DrainError{Unfinished: unfinished}
+		unfinished = 0
 	}
 	sub.markEnded(err)
 	e.record(unfinished, err)
@@ -149,7 +152,8 @@ func (e *execution) serve(s *service, late bool) {
 		for _, sub := range e.rt.Subscriptions() { // a service may rely on a queue that was added with it
 			_ = sub.WaitOpen(opening)
 		}
-		if cancel(); !e.awaitStart(ctx) {
+		cancel()
+		if !e.awaitStart(ctx) {
 			return
 		}
 	}
@@ -200,7 +204,8 @@ func (sub *Subscription) Remove(ctx context.Context) error {
 		close(sub.unlisted)
 	default:
 		go func() {
-			if <-sub.done; sub.logger != nil {
+			<-sub.done
+			if sub.logger != nil {
 				sub.notify(Notice{Kind: NoticeRemoved}, true)
 			}
 			rt.mu.Lock()
@@ -230,7 +235,8 @@ func (rt *Runtime) Remove(ctx context.Context, registered Service) error {
 		rt.mu.Unlock()
 		return nil
 	}
-	s, began := rt.services[i], rt.execution != nil
+	s := rt.services[i]
+	began := rt.execution != nil
 	rt.services = slices.Delete(rt.services, i, i+1)
 	s.remove()
 	rt.mu.Unlock()

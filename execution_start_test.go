@@ -13,7 +13,8 @@ func TestSubscriptionRemove_DuringTheStart(t *testing.T) {
 		away := newFake("away", Traits{})
 		away.opensWith(func(int) error { return errTest })
 		rt := &Runtime{}
-		good, removed := rt.Handle(newFake("good", Traits{}), ackAll, Options{}), rt.Handle(away, ackAll, Options{})
+		good := rt.Handle(newFake("good", Traits{}), ackAll, Options{})
+		removed := rt.Handle(away, ackAll, Options{})
 		r := start(t, rt)
 		synctest.Wait()
 		require.NoError(t, removed.Remove(t.Context()))

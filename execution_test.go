@@ -16,7 +16,8 @@ import (
 
 func TestHandle_WhileRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		seen, wrapped := new(recorder), 0
+		seen := new(recorder)
+		wrapped := 0
 		r := start(t, &Runtime{StartEmpty: true, Observer: seen, Middleware: []Middleware{func(next Handler) Handler {
 			wrapped++
 			return next
@@ -148,7 +149,8 @@ func TestAdd_WhileRunning(t *testing.T) {
 		logger := logs.For(t.Context(), slog.New(slog.DiscardHandler))
 		r := start(t, &Runtime{StartEmpty: true, Logger: logger})
 		synctest.Wait()
-		f, stopped := newFake("queue", Traits{}), false
+		f := newFake("queue", Traits{})
+		stopped := false
 		f.opensWith(func(n int) error { return map[int]error{1: errTest}[n] })
 		sub := r.Handle(f, ackAll, Options{})
 		works := serviceFunc(func(ctx context.Context, report func(error)) error {

@@ -97,7 +97,8 @@ func TestAnObserverThatPanicsChangesNothing(t *testing.T) {
 	for _, in := range []string{"Received", "Settled", "Noticed", "Idle"} {
 		t.Run(in, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f, lines := newFake("queue", Traits{}), newLogLines()
+				f := newFake("queue", Traits{})
+				lines := newLogLines()
 				rt := &Runtime{Observer: panickingObserver{in}, Logger: lines.logger()}
 				rt.Handle(f, ackAll, Options{MaxAttempts: 1, DeadLetter: "dead"})
 				r := start(t, rt)

@@ -12,9 +12,11 @@ import (
 
 func TestFromError_KeepsPositionWithOptionsBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, verdicts := newFake("fifo", Traits{Delay: DelayBySource, KeepsPosition: true}), make(chan Verdict, 1)
+		f := newFake("fifo", Traits{Delay: DelayBySource, KeepsPosition: true})
+		verdicts := make(chan Verdict, 1)
 		f.settle = func(_ context.Context, _ *fakeConsumer, batch []Settlement) { verdicts <- batch[0].Verdict }
-		rt, fail := &Runtime{}, func(context.Context, *Delivery) error { return errTest }
+		rt := &Runtime{}
+		fail := func(context.Context, *Delivery) error { return errTest }
 		sub := rt.Handle(f, FromError(fail, Backoff{}), Options{MaxAttempts: 3, Backoff: Backoff{Base: time.Minute, Min: time.Minute}})
 		r := start(t, rt)
 		require.NoError(t, sub.WaitOpen(t.Context()))

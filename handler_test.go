@@ -44,7 +44,9 @@ func TestAllSettingsAreCheckedBeforeAnythingOpens(t *testing.T) {
 		f.refuses = &ConfigError{Source: setting, Setting: setting}
 		return f
 	}
-	good, one, two := newFake("good", Traits{}), refused("one"), refused("two")
+	good := newFake("good", Traits{})
+	one := refused("one")
+	two := refused("two")
 	rt := &Runtime{Logger: discard}
 	for _, f := range []*fakeSource{good, one, two} {
 		rt.Handle(f, ackAll, Options{})

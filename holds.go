@@ -138,7 +138,8 @@ func (h *holdQueue) cutOff(t time.Time) []*Delivery {
 	at := t.Sub(h.epoch)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.hasDeadline, h.deadline = true, at
+	h.hasDeadline = true
+	h.deadline = at
 	var late []*Delivery
 	kept := h.heap[:0]
 	for _, e := range h.heap {

@@ -30,7 +30,8 @@ func TestHoldsAreDueInOrderAndNeverEarly(t *testing.T) {
 			}
 		}
 		for range 500 {
-			d, wait := new(Delivery), rand.N(time.Minute)+1
+			d := new(Delivery)
+			wait := rand.N(time.Minute) + 1
 			mu.Lock()
 			due[d] = time.Now().Add(wait)
 			mu.Unlock()
@@ -49,7 +50,8 @@ func TestHoldsAfter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fired := make(chan []*Delivery, 1)
 		h := holdQueue{epoch: time.Now(), onDue: func(ds []*Delivery) { fired <- ds }}
-		near, far := new(Delivery), new(Delivery)
+		near := new(Delivery)
+		far := new(Delivery)
 		h.add(far, time.Hour)
 		h.add(near, time.Second)
 		assert.Equal(t, []*Delivery{far}, h.cutOff(time.Now().Add(time.Minute)))

@@ -21,7 +21,8 @@ func (r *ring) push(d *Delivery) {
 		for i := range r.n {
 			grown[i] = r.buf[(r.head+i)&(len(r.buf)-1)]
 		}
-		r.buf, r.head = grown, 0
+		r.buf = grown
+		r.head = 0
 	}
 	r.buf[(r.head+r.n)&(len(r.buf)-1)] = d
 	r.n++
@@ -110,7 +111,8 @@ func (q *intake) setExcess(n int) {
 func (q *intake) setThrottle(n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.throttle, q.throttled = n, n != gate.NoThrottle
+	q.throttle = n
+	q.throttled = n != gate.NoThrottle
 	q.limitChanged()
 }
 
@@ -134,7 +136,9 @@ func (q *intake) free() int {
 // setMode sets the dispatch mode and the prefetch.
 func (q *intake) setMode(mode dispatchMode, limit int) {
 	q.mu.Lock()
-	q.mode, q.trialRunning, q.limit = mode, false, limit
+	q.mode = mode
+	q.trialRunning = false
+	q.limit = limit
 	q.limitChanged()
 	q.workers.wakeAll()
 	q.mu.Unlock()
@@ -208,7 +212,8 @@ func (q *intake) abandonReservation(res *reservation) {
 	defer q.mu.Unlock()
 	q.inFlight -= res.n
 	q.reserved -= res.n
-	res.n, res.abandoned = 0, true
+	res.n = 0
+	res.abandoned = true
 	q.wakeReceivers()
 }
 
@@ -320,7 +325,9 @@ func (q *intake) next(finished int, into []*Delivery) (n int, trial bool) {
 		q.workers.wait()
 	}
 	if q.mode == dispatchTrial {
-		into, trial, q.trialRunning = into[:1], true, true
+		into = into[:1]
+		trial = true
+		q.trialRunning = true
 	}
 	n = q.items.pop(into)
 	q.wakeWorker()

@@ -149,7 +149,9 @@ func TestLanesOnWholeGroupsOfOne(t *testing.T) {
 
 func TestLanePurge(t *testing.T) {
 	l := lanes{key: func(d *Delivery) string { return d.Key }}
-	head, waits, alone := &Delivery{Key: "k"}, &Delivery{Key: "k"}, new(Delivery)
+	head := &Delivery{Key: "k"}
+	waits := &Delivery{Key: "k"}
+	alone := new(Delivery)
 	assert.True(t, l.enter(head))
 	assert.False(t, l.enter(waits))
 	assert.True(t, l.enter(alone), "no key is no lane")

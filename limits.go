@@ -125,7 +125,8 @@ func (sub *Subscription) applyPrefetch(prefetch int) {
 	b := &sub.breaker
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.prefetch = prefetch; b.openErr != nil {
+	b.prefetch = prefetch
+	if b.openErr != nil {
 		sub.swapState(StateOpen, StatePaused, nil, b.openErr)
 		return
 	}
@@ -184,7 +185,8 @@ func (b *breaker) record(q *intake, trial, failed bool, cause error) error {
 	case b.openErr != nil, b.trips > 0 && !trial: // ignore handlers that started before the breaker opened
 		return nil
 	case !failed:
-		if b.failures = 0; b.trips > 0 {
+		b.failures = 0
+		if b.trips > 0 {
 			b.trips = 0
 			b.timer.Stop()
 			q.setMode(dispatchAll, b.prefetch)

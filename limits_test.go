@@ -39,7 +39,8 @@ func TestRate(t *testing.T) {
 // Receives that fail bring nothing, and so use nothing up of a rate.
 func TestAnOutageUsesUpNoRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, rt := newFake("queue", Traits{}), &Runtime{}
+		f := newFake("queue", Traits{})
+		rt := &Runtime{}
 		tries := 0
 		f.receive = func(_ context.Context, _ *fakeConsumer, buf []*Delivery) (int, error) {
 			if tries++; tries < 4 {
@@ -61,8 +62,10 @@ func TestAnOutageUsesUpNoRate(t *testing.T) {
 // Where one Receive is the batch, a slow rate makes batches rare and not small.
 func TestARateLeavesBatchesWhole(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, rt := newFake("queue", Traits{Whole: true, MaxReceive: 100}), &Runtime{}
-		began, got := time.Now(), make(map[time.Duration]int)
+		f := newFake("queue", Traits{Whole: true, MaxReceive: 100})
+		rt := &Runtime{}
+		began := time.Now()
+		got := make(map[time.Duration]int)
 		rt.HandleBatch(f, func(_ context.Context, ds []*Delivery) []Outcome {
 			got[time.Since(began).Round(time.Second)] += len(ds)
 			return slices.Repeat([]Outcome{Ack()}, len(ds))
@@ -82,7 +85,8 @@ func TestARateLeavesBatchesWhole(t *testing.T) {
 // However much the source has, no more than Burst come at once.
 func TestABurstIsNoMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, rt := newFake("queue", Traits{}), &Runtime{}
+		f := newFake("queue", Traits{})
+		rt := &Runtime{}
 		f.receive = func(_ context.Context, _ *fakeConsumer, buf []*Delivery) (int, error) {
 			return copy(buf, deliveries(make([]string, len(buf))...)), nil
 		}

@@ -156,7 +156,8 @@ func TestALossIsSeenWhileThePrefetchIsFull(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var release chan struct{}
-			handled, ended := 0, 0
+			handled := 0
+			ended := 0
 			handler := func(ctx context.Context, _ *Delivery) Outcome {
 				handled++
 				select {

@@ -142,7 +142,8 @@ func PublishJSON(ctx context.Context, to Publisher, v any, m Message) error {
 	if err != nil {
 		return Permanent(fmt.Errorf("settle: cannot encode %T as JSON: %w", v, err))
 	}
-	m.Body, m.ContentType = body, cmp.Or(m.ContentType, "application/json")
+	m.Body = body
+	m.ContentType = cmp.Or(m.ContentType, "application/json")
 	return to.Publish(ctx, m)
 }
 

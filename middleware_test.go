@@ -48,7 +48,8 @@ func TestRuntimeMiddlewareWrapsAllHandlers(t *testing.T) {
 			}
 		}
 		rt := &Runtime{Middleware: []Middleware{one("runtime")}, BatchMiddleware: []BatchMiddleware{many}}
-		single, batch := newFake("single", Traits{}), newFake("batch", Traits{})
+		single := newFake("single", Traits{})
+		batch := newFake("batch", Traits{})
 		rt.Handle(single, ackAll, Options{Middleware: []Middleware{one("own")}})
 		rt.HandleBatch(batch, func(context.Context, []*Delivery) []Outcome { return []Outcome{Ack()} }, Options{})
 		r := start(t, rt)

@@ -58,7 +58,8 @@ func shortTopics(list string) string {
 // warnOfSharedNames logs each default control name that several sources have. Only the program
 // knows whether they are one queue, or queues of different servers or tenants.
 func warnOfSharedNames(subs []*Subscription, logger *slog.Logger) {
-	first, warned := make(map[string]Source), make(map[string]bool)
+	first := make(map[string]Source)
+	warned := make(map[string]bool)
 	for _, sub := range subs {
 		switch name := sub.place.ControlName(); {
 		case first[name] == nil:

@@ -189,7 +189,9 @@ const deadLetterHint = "set Options.DeadLetter, unless the queue has its own dea
 
 // notify passes n to the observer, and logs it if log is set.
 func (sub *Subscription) notify(n Notice, log bool) {
-	n.Source, n.Place, n.Server = sub.name, sub.place, sub.server
+	n.Source = sub.name
+	n.Place = sub.place
+	n.Server = sub.server
 	if sub.observer != nil {
 		sub.observer.Noticed(n)
 	}
@@ -207,7 +209,8 @@ func (sub *Subscription) notify(n Notice, log bool) {
 	case !ok:
 		level = slog.LevelWarn
 	}
-	ctx, attrs := context.Background(), make([]slog.Attr, 0, 5)
+	ctx := context.Background()
+	attrs := make([]slog.Attr, 0, 5)
 	switch {
 	case n.Delivery != nil:
 		ctx, attrs = n.Delivery.observerContext(), n.Delivery.appendLogAttrs(attrs)
@@ -282,28 +285,40 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	case err != nil && v.Action == ActionRelease:
 		return // the broker redelivers it either way
 	case errors.Is(err, ErrSessionLost), IsRefused(err): // the loss or rejection is logged separately
-		level, text = slog.LevelDebug, "message not settled: it will be redelivered"
+		level = slog.LevelDebug
+		text = "message not settled: it will be redelivered"
 	case err != nil:
-		level, text = slog.LevelWarn, "message not settled: it will be redelivered"
+		level = slog.LevelWarn
+		text = "message not settled: it will be redelivered"
 	case v.Action == ActionDeadLetter && sub.reg.DeadLetter == "":
-		level, text, hint = slog.LevelWarn, "message dropped: no dead-letter queue", deadLetterHint
+		level = slog.LevelWarn
+		text = "message dropped: no dead-letter queue"
+		hint = deadLetterHint
 	case v.Action == ActionDeadLetter:
-		level, text = slog.LevelWarn, "message dead-lettered"
+		level = slog.LevelWarn
+		text = "message dead-lettered"
 	case v.Action == ActionDrop && errors.Is(v.Cause, ErrCancelled):
-		level, text = slog.LevelInfo, "message cancelled"
+		level = slog.LevelInfo
+		text = "message cancelled"
 	case v.Action == ActionDrop && v.Cause != nil:
-		level, text = slog.LevelInfo, "message dropped"
+		level = slog.LevelInfo
+		text = "message dropped"
 	case v.Action == ActionRetry && isFault(v.Cause):
-		level, text = slog.LevelWarn, "message retried: handler panicked or returned an invalid outcome"
+		level = slog.LevelWarn
+		text = "message retried: handler panicked or returned an invalid outcome"
 	case v.Action == ActionRetry && sub.reg.MaxAttempts == 0 && sub.firstTime("no cap"):
-		level, text = slog.LevelWarn, "message retried without an attempt limit"
+		level = slog.LevelWarn
+		text = "message retried without an attempt limit"
 		hint = "set Options.MaxAttempts, or a poison message may be retried indefinitely"
 	case v.Action == ActionRetry:
-		level, text = slog.LevelDebug, "message retried"
+		level = slog.LevelDebug
+		text = "message retried"
 	case v.Action == ActionSnooze:
-		level, text = slog.LevelDebug, "message snoozed"
+		level = slog.LevelDebug
+		text = "message snoozed"
 	case v.Action == ActionEvent:
-		level, text = slog.LevelDebug, "message completed by a custom event"
+		level = slog.LevelDebug
+		text = "message completed by a custom event"
 	default:
 		return
 	}

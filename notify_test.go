@@ -54,7 +54,8 @@ func (l *logLines) containing(text string) (n int) {
 func logBubble(t *testing.T, o Options, h Handler, batch BatchHandler, test func(t *testing.T, f *fakeSource, r *running, lines *logLines)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f, lines := newFake("queue", Traits{}), newLogLines()
+		f := newFake("queue", Traits{})
+		lines := newLogLines()
 		rt := &Runtime{Logger: lines.logger()}
 		if batch != nil {
 			rt.HandleBatch(f, batch, o)
@@ -155,7 +156,9 @@ func TestABrokerThatIsAwayIsLoggedOnce(t *testing.T) {
 // A session that cannot receive for a while has one line for that, however many receivers meet it, and one for its end, which an idle source tells.
 func TestAnOutageOfReceivesIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, lines, seen := newFake("queue", Traits{Receivers: 8}), &traced{logLines: newLogLines()}, &recorder{}
+		f := newFake("queue", Traits{Receivers: 8})
+		lines := &traced{logLines: newLogLines()}
+		seen := &recorder{}
 		var away atomic.Bool
 		f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
 			if away.Load() {
@@ -258,7 +261,8 @@ func (o *leavingObserver) Settled(ctx context.Context, s Settled) {
 func TestAnObserverThatLeavesItsGoroutine(t *testing.T) {
 	t.Run("in Received, it fails its delivery", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			f, observer := newFake("queue", Traits{Delay: DelayBySource}), &leavingObserver{received: true}
+			f := newFake("queue", Traits{Delay: DelayBySource})
+			observer := &leavingObserver{received: true}
 			rt := &Runtime{Observer: observer}
 			rt.Handle(f, ackAll, Options{MaxAttempts: 2, DeadLetter: "dead"})
 			r := start(t, rt)
@@ -272,7 +276,8 @@ func TestAnObserverThatLeavesItsGoroutine(t *testing.T) {
 	})
 	t.Run("in Settled, it ends the session aloud", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			f, observer := newFake("queue", Traits{Delay: DelayBySource}), &leavingObserver{settled: true}
+			f := newFake("queue", Traits{Delay: DelayBySource})
+			observer := &leavingObserver{settled: true}
 			rt := &Runtime{Observer: observer}
 			rt.Handle(f, ackAll, Options{})
 			r := start(t, rt)
@@ -325,7 +330,9 @@ func TestADeadLetterWithoutAPlaceIsToldEachTime(t *testing.T) {
 // Packages that watch for themselves leave the user's Observer alone, and each hears all, whatever the others do.
 func TestSeveralObservers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, own, added := newFake("queue", Traits{}), &recorder{}, &recorder{}
+		f := newFake("queue", Traits{})
+		own := &recorder{}
+		added := &recorder{}
 		rt := &Runtime{Observer: own}
 		rt.Observe(panickingObserver{"Settled"})
 		rt.Observe(panickingObserver{"Received"})
@@ -359,7 +366,8 @@ func (idle) Idle() bool { return true }
 // An observer that is idle as Run begins is told nothing, and nothing is done for it.
 func TestIdleObserver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, o := newFake("queue", Traits{}), idle{&recorder{}}
+		f := newFake("queue", Traits{})
+		o := idle{&recorder{}}
 		rt := &Runtime{Observer: o}
 		rt.Observe(o)
 		sub := rt.Handle(f, ackAll, Options{})
@@ -419,7 +427,8 @@ func TestALogFindsTheTrace(t *testing.T) {
 			}
 			return Ack()
 		}
-		f, lines := newFake("queue", Traits{LongestDelay: time.Minute}), &traced{logLines: newLogLines()}
+		f := newFake("queue", Traits{LongestDelay: time.Minute})
+		lines := &traced{logLines: newLogLines()}
 		rt := &Runtime{Logger: slog.New(lines), Observer: tracing{}}
 		rt.Handle(f, handler, Options{Workers: 5, MaxAttempts: 5, DeadLetter: "dead"})
 		r := start(t, rt)
@@ -451,7 +460,8 @@ func TestALogFindsTheTrace(t *testing.T) {
 // A message without an ID is told from others by what else it has.
 func TestALineAboutAMessageWithoutAnID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, lines := newFake("queue", Traits{}), &traced{logLines: newLogLines()}
+		f := newFake("queue", Traits{})
+		lines := &traced{logLines: newLogLines()}
 		rt := &Runtime{Logger: slog.New(lines)}
 		rt.Handle(f, func(context.Context, *Delivery) Outcome { return DeadLetter(errTest) }, Options{DeadLetter: "dead"})
 		r := start(t, rt)
@@ -468,7 +478,9 @@ func TestALineAboutAMessageWithoutAnID(t *testing.T) {
 // Who looks why a service does not start finds which source is at fault, and that the others are not.
 func TestAStartThatFailsClearsTheOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fine, refused, lines := newFake("fine", Traits{}), newFake("refused", Traits{}), newLogLines()
+		fine := newFake("fine", Traits{})
+		refused := newFake("refused", Traits{})
+		lines := newLogLines()
 		refused.opensWith(func(int) error {
 			time.Sleep(time.Second) // the other is open by then
 			return &ConfigError{Source: "refused", Setting: "Queue", Reason: "there is none", Fix: "make it"}

@@ -24,7 +24,8 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 	began := time.Now()
 	var previous error // the error of the previous attempt
 	for failures := 0; ; {
-		reg, sink := sub.reg, &noticeSink{sub: sub}
+		reg := sub.reg
+		sink := &noticeSink{sub: sub}
 		reg.Notify, reg.Withdraw = sink.notify, (*Delivery).withdraw
 		c, err := openBounded(ctx, sub.source, reg)
 		if err == nil {

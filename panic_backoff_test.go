@@ -34,8 +34,10 @@ func TestPanic_WaitsForTheDefaultBackoff(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				broker, began := &settlemem.Broker{Delay: settle.DelayBySource}, time.Now()
-				q, rt := broker.Queue("jobs"), &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+				broker := &settlemem.Broker{Delay: settle.DelayBySource}
+				began := time.Now()
+				q := broker.Queue("jobs")
+				rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 				require.NoError(t, q.Publish(t.Context(), settle.Message{}))
 				register(rt, q)
 				ctx, cancel := context.WithCancel(t.Context())

@@ -312,7 +312,8 @@ func TestRecall(t *testing.T) {
 func TestRecallEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r retryHistory
-		retried, acked := &Delivery{ID: "a"}, &Delivery{ID: "b"}
+		retried := &Delivery{ID: "a"}
+		acked := &Delivery{ID: "b"}
 		r.update(retried, func(o *historyEntry) { o.retries++ })
 		time.Sleep(historyTTL)
 		r.forget(acked)

@@ -116,7 +116,8 @@ func (v *pauseSwitch) apply() {
 
 func (v *pauseSwitch) init() {
 	if v.changed == nil {
-		v.changed, v.quiet = make(chan struct{}), make(chan struct{})
+		v.changed = make(chan struct{})
+		v.quiet = make(chan struct{})
 	}
 }
 

@@ -36,7 +36,8 @@ func (w *worker) admit(from, to int) {
 	for i := from; i < to; i++ {
 		r := &w.results[i]
 		if r.denied = w.skip(w.active[i], r); !r.denied {
-			w.requests, at = append(w.requests, w.active[i]), append(at, i)
+			w.requests = append(w.requests, w.active[i])
+			at = append(at, i)
 		}
 	}
 	if len(at) == 0 {
@@ -45,13 +46,16 @@ func (w *worker) admit(from, to int) {
 	defer clear(w.requests)
 	first := &w.requests[0].state
 	for n, answer := range w.pass.Acquire(first.sess.admission.Load().ctx, w.requests, first.sess.epoch.Add(first.received)) {
-		d, r := w.requests[n], &w.results[at[n]]
+		d := w.requests[n]
+		r := &w.results[at[n]]
 		switch s := d.state.sess; answer.Kind {
 		case gate.Abandoned:
-			r.decision, r.denied = decision{verdict: Verdict{Action: ActionRelease}}, true
+			r.decision = decision{verdict: Verdict{Action: ActionRelease}}
+			r.denied = true
 		case gate.Deferred:
 			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
-			r.decision, r.denied = postpone(limited, answer.Delay, d.age(), s.traits), true
+			r.decision = postpone(limited, answer.Delay, d.age(), s.traits)
+			r.denied = true
 		}
 	}
 }

@@ -40,7 +40,8 @@ func (z *receiveSizer) limit(capacity int) int {
 	if z == nil {
 		return capacity
 	}
-	receiving, handling := z.receiving.Load(), z.handling.Load()
+	receiving := z.receiving.Load()
+	handling := z.handling.Load()
 	if handling <= receiving {
 		return capacity
 	}

@@ -18,7 +18,8 @@ func (s *session) receive(ctx context.Context) {
 	if s.sub.limiter != nil {
 		buf = buf[:min(len(buf), s.sub.limiter.Burst())]
 	}
-	failures, hasToken := 0, false
+	failures := 0
+	hasToken := false
 	for hasToken || s.sub.waitRate(ctx) {
 		capacity := s.sub.intake.reserve(s.receiveLimit(s.sizer.limit(len(buf))), &s.reserved, stopped)
 		if capacity == 0 {
@@ -81,7 +82,8 @@ func (s *session) accept(got []*Delivery, capacity int) {
 	limit := s.sub.reg.MaxAttempts
 	for _, d := range got {
 		w := &d.state
-		w.sess, w.received = s, now
+		w.sess = s
+		w.received = now
 		d.Final = isLastAttempt(d.Attempt, limit)
 		if overLimit(d.Attempt, limit) {
 			w.predecided = true
@@ -147,7 +149,8 @@ func (s *session) toWorkers(ready []*Delivery, unused int) {
 func (s *session) enterLane(d *Delivery) (now bool) {
 	guard(func() { now = s.sub.lanes.enter(d) }, func(p *PanicError) {
 		now = true
-		d.state.lanePanicked, d.state.verdict.Cause = true, p
+		d.state.lanePanicked = true
+		d.state.verdict.Cause = p
 	})
 	return now
 }

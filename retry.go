@@ -50,7 +50,9 @@ func (b Backoff) Outcome(attempt int, err error) Outcome {
 
 // bound returns the longest wait after the given attempt.
 func (b Backoff) bound(attempt int) time.Duration {
-	base, limit, factor := b.Base, b.Max, b.Factor
+	base := b.Base
+	limit := b.Max
+	factor := b.Factor
 	if base == 0 {
 		base = time.Second
 	}
@@ -60,7 +62,9 @@ func (b Backoff) bound(attempt int) time.Duration {
 	if factor == 0 {
 		factor = 2
 	}
-	base, limit, factor = max(base, 0), max(limit, 0), max(factor, 1)
+	base = max(base, 0)
+	limit = max(limit, 0)
+	factor = max(factor, 1)
 	grown := float64(base) * math.Pow(factor, float64(max(attempt, 1)-1))
 	if !(grown < float64(limit)) { // also when it overflowed or is not a number
 		return limit
@@ -96,7 +100,8 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	}
 
 	// The attempt failed: Retry, RetryAfter, a panic or the zero Outcome.
-	cause, delay := o.Cause(), o.delay
+	cause := o.Cause()
+	delay := o.delay
 	if o.kind == outcomeNone && cause == nil {
 		cause = ErrNoOutcome
 	}
@@ -112,7 +117,8 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	}
 	if o.faulty() {
 		if retry = retry.afterFault(delay, age, t); max(retry.hold, retry.verdict.Delay) < o.delay {
-			retry.tooLong, retry.delayErr = o.delay, ErrDelayTooLong
+			retry.tooLong = o.delay
+			retry.delayErr = ErrDelayTooLong
 		}
 		return retry
 	}
@@ -122,9 +128,11 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	}
 	switch {
 	case t.Delay == NoDelay:
-		retry.tooLong, retry.delayErr = delay, ErrNoDelay
+		retry.tooLong = delay
+		retry.delayErr = ErrNoDelay
 	case t.LongestDelay > 0 && waited >= t.LongestDelay:
-		retry.tooLong, retry.delayErr = delay, ErrDelayTooLong
+		retry.tooLong = delay
+		retry.delayErr = ErrDelayTooLong
 	case t.Delay == DelayBySource:
 		retry.verdict.Delay = delay
 	default:

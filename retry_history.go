@@ -60,13 +60,15 @@ func (r *retryHistory) update(d *Delivery, by func(*historyEntry)) historyEntry 
 		entry = r.previous[key]
 	}
 	if len(r.current) >= maxHistory {
-		r.previous, r.current = r.current, nil
+		r.previous = r.current
+		r.current = nil
 	}
 	if r.current == nil {
 		r.current = make(map[uint64]historyEntry)
 	}
 	by(&entry)
-	r.current[key], r.changed = entry, time.Now()
+	r.current[key] = entry
+	r.changed = time.Now()
 	r.used.Store(true)
 	return entry
 }
@@ -96,7 +98,8 @@ func (r *retryHistory) forget(d *Delivery) {
 	delete(r.current, key)
 	delete(r.previous, key)
 	if time.Since(r.changed) > historyTTL {
-		r.current, r.previous = nil, nil
+		r.current = nil
+		r.previous = nil
 	}
 	if len(r.current)+len(r.previous) == 0 {
 		r.used.Store(false)

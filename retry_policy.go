@@ -83,7 +83,8 @@ func (sub *Subscription) checkBackoff(t Traits) error {
 // although an immediate retry stays first, the delivery waits in the process instead.
 func (d decision) afterFault(wait, age time.Duration, t Traits) decision {
 	if t.Delay == DelayBySource && !t.KeepsPosition && (t.Ordered || t.Sequential && t.Prefetch == 1) {
-		t.Delay, wait = DelayInProcess, min(wait, maxOrderedHold)
+		t.Delay = DelayInProcess
+		wait = min(wait, maxOrderedHold)
 	}
 	return d.withDelay(wait, age, t)
 }

@@ -31,7 +31,9 @@ func TestOutcomeAction(t *testing.T) {
 // The table of the README, row by row and then its edges.
 func TestDecide(t *testing.T) {
 	cause := errors.New("cause")
-	inProcess, bySource, never := Traits{}, Traits{Delay: DelayBySource}, Traits{Delay: NoDelay}
+	inProcess := Traits{}
+	bySource := Traits{Delay: DelayBySource}
+	never := Traits{Delay: NoDelay}
 	short := Traits{LongestDelay: time.Minute}
 	shortBySource := Traits{Delay: DelayBySource, LongestDelay: time.Minute}
 	verdict := func(a Action, c error) decision { return decision{verdict: Verdict{Action: a, Cause: c}} }

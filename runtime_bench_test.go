@@ -75,7 +75,8 @@ func BenchmarkRuntime(b *testing.B) {
 func BenchmarkChannels(b *testing.B) {
 	for _, workers := range []int{1, 8} {
 		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {
-			in, out := make(chan *settle.Delivery, 32), make(chan *settle.Delivery, 256)
+			in := make(chan *settle.Delivery, 32)
+			out := make(chan *settle.Delivery, 256)
 			var working sync.WaitGroup
 			for range workers {
 				working.Go(func() {

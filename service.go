@@ -110,7 +110,8 @@ func (s *service) report(err error) {
 // enter sets the state. The caller holds mu.
 func (s *service) enter(state State, err error) {
 	if s.status.State != state {
-		s.status.State, s.status.Since = state, time.Now()
+		s.status.State = state
+		s.status.Since = time.Now()
 	}
 	s.status.Err = err
 }

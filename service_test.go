@@ -18,7 +18,8 @@ func (f serviceFunc) Serve(ctx context.Context, report func(error)) error { retu
 
 func TestService_CountsInReadyAndDrains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reports, finished := make(chan func(error), 1), false
+		reports := make(chan func(error), 1)
+		finished := false
 		rt := &Runtime{}
 		rt.Add(serviceFunc(func(ctx context.Context, report func(error)) error {
 			reports <- report

@@ -83,7 +83,8 @@ type session struct {
 
 func newSession(sub *Subscription, c Consumer) *session {
 	t := c.Traits()
-	t.Receivers, t.Settlers = max(t.Receivers, 1), max(t.Settlers, 1)
+	t.Receivers = max(t.Receivers, 1)
+	t.Settlers = max(t.Settlers, 1)
 	if t.MaxReceive <= 0 {
 		t.MaxReceive = defaultMaxPerCall
 	}
@@ -117,8 +118,10 @@ func newSession(sub *Subscription, c Consumer) *session {
 		s.settleQueue.gather = t.Gather
 	}
 	s.idleTimer = time.AfterFunc(idleAfter, s.stopIdleGoroutines)
-	s.holds.epoch, s.holds.onDue = s.epoch, s.settleHeld
-	s.parked.epoch, s.parked.onDue = s.epoch, s.unpark
+	s.holds.epoch = s.epoch
+	s.holds.onDue = s.settleHeld
+	s.parked.epoch = s.epoch
+	s.parked.onDue = s.unpark
 	return s
 }
 

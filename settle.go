@@ -256,17 +256,20 @@ func (rt *Runtime) Run(ctx context.Context) error {
 	if rt.Observer != nil {
 		e.observers = slices.Insert(e.observers, 0, rt.Observer)
 	}
-	if e.ctx, e.stop = context.WithCancel(logs.With(ctx, rt.Logger)); rt.stopping {
+	e.ctx, e.stop = context.WithCancel(logs.With(ctx, rt.Logger))
+	if rt.stopping {
 		e.stop()
 	}
 	rt.execution = e
-	subs, services := slices.Clone(rt.subs), slices.Clone(rt.services)
+	subs := slices.Clone(rt.subs)
+	services := slices.Clone(rt.services)
 	rt.mu.Unlock()
 	defer close(rt.done)
 	defer rt.clock.expire()
 	defer e.stop()
 
-	if e.record(0, rt.start(e, subs, services)); isClosed(e.started) {
+	e.record(0, rt.start(e, subs, services))
+	if isClosed(e.started) {
 		defer gate.Report(e.control)()
 	}
 	<-e.ctx.Done()
@@ -277,7 +280,8 @@ func (rt *Runtime) Run(ctx context.Context) error {
 	if e.unfinished > 0 {
 		e.errs = append(e.errs, &DrainError{Unfinished: e.unfinished})
 	}
-	if rt.result = errors.Join(e.errs...); len(e.errs) == 1 && !isClosed(e.started) {
+	rt.result = errors.Join(e.errs...)
+	if len(e.errs) == 1 && !isClosed(e.started) {
 		rt.result = e.errs[0]
 	}
 	return rt.result
@@ -414,7 +418,8 @@ func isNil(value any) bool {
 // open opens a session for every subscription, or for none. After a failure, errs has the error of
 // each subscription that could not open.
 func (e *execution) open(subs []*Subscription, errs []error) ([]*session, error) {
-	ctx, timeout := e.ctx, e.startTimeout
+	ctx := e.ctx
+	timeout := e.startTimeout
 	starting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	sessions := make([]*session, len(subs))

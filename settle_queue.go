@@ -110,7 +110,8 @@ func (s *settleQueue) take(into []*Delivery) int {
 // and otherwise off. The caller holds mu.
 func (s *settleQueue) updateGathering(n int) {
 	now := time.Now()
-	s.gathering, s.lastTake = now.Sub(s.lastTake) < time.Duration(n)*gatherGap, now
+	s.gathering = now.Sub(s.lastTake) < time.Duration(n)*gatherGap
+	s.lastTake = now
 	switch {
 	case !s.gathering:
 	case s.timer == nil:

@@ -160,7 +160,8 @@ func TestAStartThatFailsEndsEverySubscription(t *testing.T) {
 		down := newFake("down", Traits{})
 		down.open = func(int) error { return errTest }
 		rt := &Runtime{StartTimeout: 10 * time.Second}
-		good, bad := rt.Handle(newFake("good", Traits{}), ackAll, Options{}), rt.Handle(down, ackAll, Options{})
+		good := rt.Handle(newFake("good", Traits{}), ackAll, Options{})
+		bad := rt.Handle(down, ackAll, Options{})
 		r := start(t, rt)
 		synctest.Wait()
 		assert.Equal(t, StateOpening, bad.Status().State)
@@ -271,8 +272,10 @@ func TestShutdownCutsTheDrain(t *testing.T) {
 // What a server refuses once a source was open is never final: the source is opened again when it is cured, the others go on.
 func TestARefusedSourceIsOpenedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		bad, good := newFake("bad", Traits{}), newFake("good", Traits{})
-		observer, lines := &recorder{}, newLogLines()
+		bad := newFake("bad", Traits{})
+		good := newFake("good", Traits{})
+		observer := &recorder{}
+		lines := newLogLines()
 		rt := &Runtime{Observer: observer, Logger: lines.logger()}
 		rt.Handle(bad, ackAll, Options{})
 		rt.Handle(good, ackAll, Options{})
@@ -313,7 +316,8 @@ func TestFailFastEndsRunWithTheFirstRefusal(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				bad, good := newFake("bad", Traits{}), newFake("good", Traits{})
+				bad := newFake("bad", Traits{})
+				good := newFake("good", Traits{})
 				rt := &Runtime{FailFast: true}
 				rt.Handle(bad, ackAll, Options{})
 				rt.Handle(good, ackAll, Options{})
@@ -332,7 +336,8 @@ func TestFailFastEndsRunWithTheFirstRefusal(t *testing.T) {
 // A handler that hangs does not keep Run going without the source that is gone for good.
 func TestFailFastDoesNotWaitForAHandlerThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, hang := newFake("bad", Traits{}), make(chan struct{})
+		f := newFake("bad", Traits{})
+		hang := make(chan struct{})
 		defer close(hang)
 		rt := &Runtime{FailFast: true, DrainTimeout: time.Second}
 		rt.Handle(f, func(context.Context, *Delivery) Outcome { <-hang; return Ack() }, Options{})

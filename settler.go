@@ -157,12 +157,15 @@ func (s *session) handleResults(batch []Settlement) {
 	var tail *Delivery
 	rejected := false // the server rejected a delivery of the current group
 	for i := range batch {
-		d, err := batch[i].Delivery, batch[i].Err
+		d := batch[i].Delivery
+		err := batch[i].Err
 		batch[i].Verdict = d.state.verdict // as it was before forSource
 		last := d.state.next == nil
 		if err != nil && errors.Is(err, ErrCancelled) { // the message is gone, so report a drop
 			d.state.verdict = Verdict{Action: ActionDrop, Cause: err}
-			batch[i].Verdict, batch[i].Err, err = d.state.verdict, nil, nil
+			batch[i].Verdict = d.state.verdict
+			batch[i].Err = nil
+			err = nil
 		}
 		if err != nil && batch[i].Verdict.Action != ActionRelease && IsRefused(err) {
 			s.sub.reportRejection(Notice{Delivery: d, Err: err})
@@ -224,7 +227,9 @@ func (s *session) handleResults(batch []Settlement) {
 		default:
 			s.park(group)
 		}
-		group, tail, rejected = nil, nil, false
+		group = nil
+		tail = nil
+		rejected = false
 	}
 	for a, n := range counts {
 		if n > 0 {

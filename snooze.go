@@ -34,11 +34,13 @@ func (e *SnoozeError) Error() string { return fmt.Sprintf("settle: snoozed for %
 // allows. age is how long ago the delivery was received.
 func postpone(v Verdict, delay, age time.Duration, t Traits) decision {
 	if !t.Snoozes { // the source gets a plain release, which has no delay
-		t.Delay, t.Paces = DelayInProcess, false
+		t.Delay = DelayInProcess
+		t.Paces = false
 	}
 	made := decision{verdict: v}.withDelay(delay, age, t)
 	if max(made.hold, made.verdict.Delay) < delay && v.Action == ActionSnooze {
-		made.tooLong, made.delayErr = delay, ErrDelayTooLong
+		made.tooLong = delay
+		made.delayErr = ErrDelayTooLong
 	}
 	return made
 }
@@ -49,7 +51,8 @@ func (v Verdict) forSource(t *Traits) Verdict {
 	case v.Action == ActionSnooze && !t.Snoozes:
 		v.Action = ActionRelease
 	case v.Action == ActionRelease && t.Snoozes && v.Cause == ErrLimited:
-		v.Action, v.Deferred = ActionSnooze, true
+		v.Action = ActionSnooze
+		v.Deferred = true
 	}
 	return v
 }

@@ -66,7 +66,8 @@ func (f *fakeSource) Open(_ context.Context, r Registration) (Consumer, error) {
 	f.mu.Lock()
 	f.opens++
 	f.r = r
-	open, n := f.open, f.opens
+	open := f.open
+	n := f.opens
 	f.mu.Unlock()
 	if open != nil {
 		if err := open(n); err != nil {

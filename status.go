@@ -121,7 +121,9 @@ func (s *Status) ready(failing time.Time) error {
 // Status returns the current state of the subscription.
 func (sub *Subscription) Status() Status {
 	sub.mu.Lock()
-	now, s, limits := sub.status, sub.session, sub.gate
+	now := sub.status
+	s := sub.session
+	limits := sub.gate
 	events := maps.Clone(sub.events)
 	sub.mu.Unlock()
 	now.PauseAsked, now.SharedPause = sub.pause.requested()
@@ -132,18 +134,24 @@ func (sub *Subscription) Status() Status {
 	}
 	if s != nil {
 		if t := s.currentFailure(); t != nil && now.State == StateOpen {
-			now.State, now.Since, now.Err = stateForError(t.err), t.since, t.err
+			now.State = stateForError(t.err)
+			now.Since = t.since
+			now.Err = t.err
 		}
 		now.Limited = sub.limiter != nil && sub.limiter.Tokens() < 1
 		s.waitMu.Lock()
-		now.Held, now.Parked = s.waitCounts[waitHeld], s.waitCounts[waitParked]
+		now.Held = s.waitCounts[waitHeld]
+		now.Parked = s.waitCounts[waitParked]
 		s.waitMu.Unlock()
 	}
 	if limits != nil && now.State == StateOpen {
 		shared := limits.Status()
-		now.Limited, now.TooManyLimitedKeys = now.Limited || shared.Limited, shared.TooManyKeys
+		now.Limited = now.Limited || shared.Limited
+		now.TooManyLimitedKeys = shared.TooManyKeys
 		if shared.Err != nil {
-			now.State, now.Since, now.Err = stateForError(shared.Err), shared.Since, shared.Err
+			now.State = stateForError(shared.Err)
+			now.Since = shared.Since
+			now.Err = shared.Err
 		}
 	}
 	return now
@@ -184,12 +192,17 @@ func (sub *Subscription) setState(to State, s *session, err error) {
 				since = t.since
 			}
 		}
-		sub.downSince, sub.upSince = sub.outageStart(since), time.Time{}
+		sub.downSince = sub.outageStart(since)
+		sub.upSince = time.Time{}
 	}
 	if sub.status.State != to {
-		sub.status.State, sub.status.Since = to, time.Now()
+		sub.status.State = to
+		sub.status.Since = time.Now()
 	}
-	sub.status.Source, sub.status.Place, sub.status.Err, sub.session = sub.name, sub.place, err, s
+	sub.status.Source = sub.name
+	sub.status.Place = sub.place
+	sub.status.Err = err
+	sub.session = s
 }
 
 // swapState changes the state and its error, but only if they are currently from and was.
@@ -197,7 +210,9 @@ func (sub *Subscription) swapState(from, to State, was, err error) {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
 	if sub.status.State == from && sub.status.Err == was {
-		sub.status.State, sub.status.Since, sub.status.Err = to, time.Now(), err
+		sub.status.State = to
+		sub.status.Since = time.Now()
+		sub.status.Err = err
 	}
 }
 

@@ -71,7 +71,9 @@ type Subscription struct {
 // newSubscription stores the arguments of a Handle call until Run calls prepare.
 func newSubscription(source Source, handler Handler, batch BatchHandler, o Options) *Subscription {
 	sub := &Subscription{source: source, handler: handler, batch: batch, options: o, done: make(chan struct{}), logged: make(map[string]bool)}
-	sub.removal, sub.opened, sub.unlisted = newRemoval(), make(chan struct{}), make(chan struct{})
+	sub.removal = newRemoval()
+	sub.opened = make(chan struct{})
+	sub.unlisted = make(chan struct{})
 	sub.routes = typed.RoutesOf(handler)
 	if !isNil(source) {
 		sub.name, sub.place = source.Name(), source.Place() // cached, because a source may compute them
@@ -86,7 +88,8 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 
 // prepare readies the subscription for its first session.
 func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, failFast bool) error {
-	sub.logger, sub.failFast = logger.With("source", sub.name), failFast
+	sub.logger = logger.With("source", sub.name)
+	sub.failFast = failFast
 	sub.observer = combineObservers(observing, sub.logger)
 	if sub.options.DeadLetter == "" && body.IsDecoder(sub.handler) {
 		sub.logger.Warn("no dead-letter queue: messages with invalid JSON will be dropped", "hint", deadLetterHint)
@@ -107,7 +110,8 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	if err := sub.source.Check(sub.reg); err != nil {
 		return err
 	}
-	sub.lanes.key, sub.intake.lanes = sub.options.Lane, &sub.lanes
+	sub.lanes.key = sub.options.Lane
+	sub.intake.lanes = &sub.lanes
 	sub.breaker.Breaker, sub.limiter = sub.options.Breaker, sub.options.Rate.limiter(sub.reg.Batch)
 	for range sub.reg.Workers {
 		sub.workers = append(sub.workers, &worker{sub: sub, buf: make([]*Delivery, sub.reg.Batch)})
@@ -147,7 +151,8 @@ func (sub *Subscription) run(ctx context.Context, stop func(), s *session, drain
 			case <-ctx.Done():
 			case <-pauseChanged:
 			case <-s.lost:
-				if shortLived++; time.Since(s.epoch) > maxBackoff {
+				shortLived++
+				if time.Since(s.epoch) > maxBackoff {
 					shortLived = 0
 				}
 				failed = sub.handleLoss(s)

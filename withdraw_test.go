@@ -21,7 +21,8 @@ func TestWithdraw_ReleasesOnlyUnstartedDeliveries(t *testing.T) {
 					<-proceed
 					return Ack()
 				}
-				f, rt := newFake("orders", Traits{}), &Runtime{Logger: slog.New(slog.DiscardHandler)}
+				f := newFake("orders", Traits{})
+				rt := &Runtime{Logger: slog.New(slog.DiscardHandler)}
 				switch kind {
 				case "handler":
 					rt.Handle(f, handle, Options{MaxAttempts: 2})

@@ -108,7 +108,8 @@ func (w *worker) take() bool {
 // handleEach calls the Handler for each active delivery in turn.
 func (w *worker) handleEach() {
 	for w.handled < len(w.active) {
-		d, r := w.active[w.handled], &w.results[w.handled]
+		d := w.active[w.handled]
+		r := &w.results[w.handled]
 		if w.pass != nil {
 			w.admit(w.handled, w.handled+1)
 		}
@@ -155,7 +156,8 @@ func (w *worker) handleBatch() {
 	at := make([]int, 0, len(w.active))
 	for i, d := range w.active {
 		if w.begin(d, &w.results[i]) {
-			batch, at = append(batch, d), append(at, i)
+			batch = append(batch, d)
+			at = append(at, i)
 		}
 	}
 	if len(batch) == 0 {
@@ -358,7 +360,8 @@ func (w *worker) submit() {
 	var groupHold time.Duration // the longest hold, for a Whole group
 	for i, d := range active {
 		r := &w.results[i]
-		d.state.verdict, d.state.duration = r.verdict, r.duration
+		d.state.verdict = r.verdict
+		d.state.duration = r.duration
 		groupHold = max(groupHold, r.hold)
 		if r.delayErr != nil {
 			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)

@@ -8,7 +8,8 @@ import (
 
 // However much comes, one worker is on its way at a time. It calls the next before its handler can keep it.
 func TestEachWorkerCallsTheNext(t *testing.T) {
-	q, called := newIntake(10), 0
+	q := newIntake(10)
+	called := 0
 	for range 8 {
 		q.workers.unstarted = append(q.workers.unstarted, func() { called++ })
 	}

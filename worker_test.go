@@ -18,7 +18,8 @@ import (
 func batchBubble(t *testing.T, o Options, h BatchHandler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f, seen := newFake("queue", Traits{Delay: DelayBySource}), &recorder{}
+		f := newFake("queue", Traits{Delay: DelayBySource})
+		seen := &recorder{}
 		rt := &Runtime{Observer: seen, DrainTimeout: 10 * time.Second}
 		rt.HandleBatch(f, h, o)
 		r := start(t, rt)

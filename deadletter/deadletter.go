@@ -235,6 +235,8 @@ func Read(m settle.Message) *Letter {
 	if len(headers) == 0 {
 		headers = nil
 	}
-	l.Message.Headers, l.Message.To, l.Message.Delay = headers, "", 0
+	l.Message.Headers = headers
+	l.Message.To = ""
+	l.Message.Delay = 0
 	return l
 }

@@ -35,7 +35,8 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 	if query.Limit < 0 || timeout < 0 {
 		return Page{}, fmt.Errorf("%s: limit %d or timeout %v is negative; use zero for the default", q.Name(), query.Limit, timeout)
 	}
-	size, filter := cmp.Or(query.Limit, defaultPage), query.Filter
+	size := cmp.Or(query.Limit, defaultPage)
+	filter := query.Filter
 	// The visitor applies the filter, so that it sees each dead letter and can stop on time.
 	all := Query{After: query.After, Newest: query.Newest, Preview: query.Preview}
 	all.Filter = Filter{AllowLive: filter.AllowLive, AllowLoss: filter.AllowLoss}
@@ -52,7 +53,8 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 		if page.Scanned == 0 {
 			deadline = time.Now().Add(cmp.Or(timeout, search.DefaultTimeout))
 		} else if !time.Now().Before(deadline) {
-			page.Next, page.Stopped = last, len(page.Letters) < size
+			page.Next = last
+			page.Stopped = len(page.Letters) < size
 			return ActionStop
 		}
 		if filter.Match(l) {
@@ -62,7 +64,8 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 			}
 			page.Letters = append(page.Letters, truncated(l, query.Preview))
 		}
-		page.Scanned, last = page.Scanned+1, l.ID
+		page.Scanned = page.Scanned + 1
+		last = l.ID
 		return ActionKeep
 	}
 	err := q.Walk(ctx, all, visit)

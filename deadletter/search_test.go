@@ -30,7 +30,9 @@ func TestSearch_ContinuesAfterItsTimeLimit(t *testing.T) {
 	for more := true; more; more = query.After != "" {
 		page, err := deadletter.Search(t.Context(), dead, query, time.Nanosecond)
 		require.NoError(t, err)
-		if found, query.After = append(found, page.Letters...), page.Next; page.Stopped {
+		found = append(found, page.Letters...)
+		query.After = page.Next
+		if page.Stopped {
 			stops++
 		}
 	}

@@ -48,7 +48,8 @@ func List(ctx context.Context, q Queue, query Query) (letters []*Letter, next st
 
 // lastBefore returns the newest letters of a broker that shows the oldest first: the last ones before query.After.
 func lastBefore(ctx context.Context, q Queue, query Query) ([]*Letter, error) {
-	all, found := Query{Filter: query.Filter, Preview: query.Preview}, query.After == ""
+	all := Query{Filter: query.Filter, Preview: query.Preview}
+	found := query.After == ""
 	var last []*Letter
 	err := q.Walk(ctx, all, func(l *Letter) Action {
 		if query.After != "" && l.ID == query.After {

@@ -21,7 +21,9 @@ func TestBackoff_AppliesToPanics(t *testing.T) {
 		for _, place := range []settle.DelayPlace{settle.DelayBySource, settle.DelayInProcess, settle.NoDelay} {
 			t.Run(fmt.Sprint(name, place), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w, r, began := newWorker(), job.NewRouter(), time.Now()
+					w := newWorker()
+					r := job.NewRouter()
+					began := time.Now()
 					w.broker.Delay = place
 					var starts []time.Duration
 					slow.Handle(r, func(context.Context, int, *settle.Delivery) (o settle.Outcome) {
@@ -51,7 +53,8 @@ func graceOf(t *testing.T, h settle.Handler, d *settle.Delivery) time.Duration {
 
 func TestUnknownType_EachJobHasItsOwnGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, old := job.NewRouter().Handler(), time.Now().Add(-48*time.Hour)
+		h := job.NewRouter().Handler()
+		old := time.Now().Add(-48 * time.Hour)
 		for i, ownSnoozes := range []int{1000, 0, 0, 300} {
 			d := &settle.Delivery{ID: fmt.Sprint(i), Type: "new", Published: old, Snoozes: ownSnoozes}
 			assert.Equal(t, time.Hour, graceOf(t, h, d), "job %d", i)
@@ -69,7 +72,8 @@ func TestUnknownType_GraceBeginsAgain(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				h, d := job.NewRouter().Handler(), &settle.Delivery{ID: "1", Type: "new", Attempt: 1, Snoozes: 1}
+				h := job.NewRouter().Handler()
+				d := &settle.Delivery{ID: "1", Type: "new", Attempt: 1, Snoozes: 1}
 				require.Equal(t, settle.ActionSnooze, h(t.Context(), d).Action())
 				<-time.After(50 * time.Minute)
 				change(d)

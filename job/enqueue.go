@@ -39,13 +39,17 @@ func (t *Type[T]) EnqueueMany(ctx context.Context, to settle.Publisher, args []T
 		return nil, nil
 	}
 	msgs := make([]settle.Message, len(args))
-	sameID, sameKey, sameBody := true, true, true
+	sameID := true
+	sameKey := true
+	sameBody := true
 	for i := range args {
 		if msgs[i], err = t.Message(args[i], options...); err != nil {
 			return nil, fmt.Errorf("args[%d]: %w", i, err)
 		}
-		m, first := &msgs[i], &msgs[0]
-		sameID, sameKey = sameID && m.ID != "" && m.ID == first.ID, sameKey && m.Unique.Key != "" && m.Unique.Key == first.Unique.Key
+		m := &msgs[i]
+		first := &msgs[0]
+		sameID = sameID && m.ID != "" && m.ID == first.ID
+		sameKey = sameKey && m.Unique.Key != "" && m.Unique.Key == first.Unique.Key
 		sameBody = sameBody && bytes.Equal(m.Body, first.Body)
 	}
 	if (sameID || sameKey) && !sameBody {

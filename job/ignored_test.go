@@ -20,7 +20,8 @@ import (
 func TestMaxAttempts_WarnsBeforeAnyJobFails(t *testing.T) {
 	for limit, want := range map[int]int{5: 1, 20: 0, 0: 0} {
 		synctest.Test(t, func(t *testing.T) {
-			patient, r := job.Define[int]("patient", job.MaxAttempts(20)), job.NewRouter()
+			patient := job.Define[int]("patient", job.MaxAttempts(20))
+			r := job.NewRouter()
 			patient.Work(r, func(context.Context, int, *settle.Delivery) error { return nil })
 			w := newWorker().run(t, r, settle.Options{MaxAttempts: limit})
 			enqueue(t, w.queue, patient, 1)
@@ -53,7 +54,8 @@ func TestPriority_WarnsOnceIfTheTableHasNone(t *testing.T) {
 
 func TestSetResult_WarnsOnceIfTheQueueKeepsNoRecord(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		report, r := job.Define[int]("unrecorded"), job.NewRouter()
+		report := job.Define[int]("unrecorded")
+		r := job.NewRouter()
 		report.Work(r, func(ctx context.Context, n int, _ *settle.Delivery) error { return job.SetResult(ctx, n) })
 		w := newWorker().run(t, r, settle.Options{MaxAttempts: 2})
 		enqueue(t, w.queue, report, 1)

@@ -175,7 +175,8 @@ func TestMaxAttempts_LowersTheLimit(t *testing.T) {
 
 func TestMaxAttempts_FailuresOpenTheBreaker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		once, r := job.Define[int]("once", job.MaxAttempts(1)), job.NewRouter()
+		once := job.Define[int]("once", job.MaxAttempts(1))
+		r := job.NewRouter()
 		once.Work(r, func(context.Context, int, *settle.Delivery) error { return errBusy })
 		w := newWorker().run(t, r, settle.Options{MaxAttempts: 9, Breaker: settle.Breaker{After: 2}})
 		for n := range 5 {
@@ -188,7 +189,8 @@ func TestMaxAttempts_FailuresOpenTheBreaker(t *testing.T) {
 
 func TestMaxAttempts_WarnsIfItCannotApply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		often, r := job.Define[int]("often", job.MaxAttempts(9)), job.NewRouter()
+		often := job.Define[int]("often", job.MaxAttempts(9))
+		r := job.NewRouter()
 		often.Work(r, func(context.Context, int, *settle.Delivery) error { return errBusy })
 		w := newWorker().run(t, r, settle.Options{MaxAttempts: 2})
 		enqueue(t, w.queue, often, 1)
@@ -214,7 +216,8 @@ func TestTimeout_ReplacesThatOfTheQueue(t *testing.T) {
 	for name, middleware := range map[string][]settle.Middleware{"plain": nil, "watching": {watching}, "detaching": {detaching}} {
 		for _, queueTimeout := range []time.Duration{0, time.Second, time.Hour} {
 			synctest.Test(t, func(t *testing.T) {
-				timed, r := job.Define[int]("timed", job.Timeout(time.Minute)), job.NewRouter()
+				timed := job.Define[int]("timed", job.Timeout(time.Minute))
+				r := job.NewRouter()
 				causes := make(chan error, 2)
 				timed.Work(r, func(ctx context.Context, _ int, _ *settle.Delivery) error {
 					<-ctx.Done()
@@ -264,7 +267,8 @@ func TestUnknownType_SurvivesARollingDeploy(t *testing.T) {
 
 func TestUnknownType_IsDeadLetteredAfterTheGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, began := newWorker(), time.Now()
+		w := newWorker()
+		began := time.Now()
 		enqueue(t, w.queue, resize, 1)
 		for range 3 { // the stored snooze count outlasts restarts
 			w.run(t, &job.Router{UnknownGrace: 10 * time.Minute}, settle.Options{MaxAttempts: 1})
@@ -386,7 +390,9 @@ func TestRouting_AllocatesNothingBeyondDecoding(t *testing.T) {
 	limited := job.Define[Email]("limited", job.MaxAttempts(3), job.Backoff(settle.Backoff{}))
 	r := job.NewRouter()
 	limited.Work(r, func(context.Context, Email, *settle.Delivery) error { return nil })
-	h, d, ctx := r.Handler(), jobtest.Delivery(t, limited, Email{"ann"}), t.Context()
+	h := r.Handler()
+	d := jobtest.Delivery(t, limited, Email{"ann"})
+	ctx := t.Context()
 	// The minimum ignores the pooled objects that the race detector discards at random.
 	least := func(f func()) float64 {
 		n := testing.AllocsPerRun(1, f)

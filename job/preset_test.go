@@ -36,7 +36,9 @@ func TestJobOptions_RetriesForAboutADay(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const jobs = 200 // the mean of their windows varies by about 15 min
 				broker := &settlemem.Broker{Delay: settle.DelayBySource}
-				queue, began, windows := broker.Queue("q"), time.Now(), make(chan time.Duration, jobs)
+				queue := broker.Queue("q")
+				began := time.Now()
+				windows := make(chan time.Duration, jobs)
 				if _, err := job.Define[int]("preset.fail").EnqueueMany(t.Context(), queue, make([]int, jobs)); err != nil {
 					t.Fatal(err)
 				}

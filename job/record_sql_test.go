@@ -56,14 +56,17 @@ func eachShop(t *testing.T, lease time.Duration, test func(*testing.T, *shop)) {
 
 // start runs a worker until stop is called or the test ends.
 func (s *shop) start(t *testing.T, transactional bool) (stop func()) {
-	router, rt := job.NewTxRouter[*sql.Tx](), &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	router := job.NewTxRouter[*sql.Tx]()
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	order.Work(router, func(ctx context.Context, name string, d *settle.Delivery) error {
 		work, _ := s.works.Load(name)
 		return work.(jobFunc)(ctx, d)
 	})
 	o := shopOptions
-	if o.DeadLetter = cmp.Or(s.deadLetter, o.DeadLetter); transactional {
-		o.Workers, o.Timeout = 1, time.Minute
+	o.DeadLetter = cmp.Or(s.deadLetter, o.DeadLetter)
+	if transactional {
+		o.Workers = 1
+		o.Timeout = time.Minute
 		s.handleTx(rt, router.Handler(), o)
 	} else {
 		rt.Handle(s.queue, router.Router.Handler(), o)
@@ -285,7 +288,8 @@ func concurrentStepsAreAllStored(t *testing.T, s *shop) {
 				assert.NoError(t, errOf(job.Step(ctx, fmt.Sprint("plain", i), func(context.Context) (int32, error) { return calls.Add(1), nil })))
 			})
 		}
-		if wg.Wait(); d.Attempt == 1 {
+		wg.Wait()
+		if d.Attempt == 1 {
 			return errors.New("again")
 		}
 		return nil

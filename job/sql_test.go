@@ -51,17 +51,20 @@ func openTable(t *testing.T, kind string, table sqlq.Table) (d database) {
 		db, err := sqlite.Open(url, sqlite.Options{})
 		require.NoError(t, err)
 		q := db.Queue(table)
-		d, closeDB = database{db, db.SQL(), q.Queue, q.In, sqlite.Tx, func(rt *settle.Runtime, h txHandler, o settle.Options) { sqlite.HandleTx(rt, q, h, o) }}, db.Close
+		d = database{db, db.SQL(), q.Queue, q.In, sqlite.Tx, func(rt *settle.Runtime, h txHandler, o settle.Options) { sqlite.HandleTx(rt, q, h, o) }}
+		closeDB = db.Close
 	case sqltest.Postgres:
 		db, err := postgres.Open(url, postgres.Options{})
 		require.NoError(t, err)
 		q := db.Queue(table)
-		d, closeDB = database{db.WithSQLTx(), db.SQL(), q.Queue, q.InSQL, postgres.SQLTx, func(rt *settle.Runtime, h txHandler, o settle.Options) { postgres.HandleSQLTx(rt, q, h, o) }}, db.Close
+		d = database{db.WithSQLTx(), db.SQL(), q.Queue, q.InSQL, postgres.SQLTx, func(rt *settle.Runtime, h txHandler, o settle.Options) { postgres.HandleSQLTx(rt, q, h, o) }}
+		closeDB = db.Close
 	default:
 		db, err := mysql.Open(url, mysql.Options{})
 		require.NoError(t, err)
 		q := db.Queue(table)
-		d, closeDB = database{db, db.SQL(), q.Queue, q.In, mysql.Tx, func(rt *settle.Runtime, h txHandler, o settle.Options) { mysql.HandleTx(rt, q, h, o) }}, db.Close
+		d = database{db, db.SQL(), q.Queue, q.In, mysql.Tx, func(rt *settle.Runtime, h txHandler, o settle.Options) { mysql.HandleTx(rt, q, h, o) }}
+		closeDB = db.Close
 	}
 	t.Cleanup(func() { assert.NoError(t, closeDB()) })
 	require.NoError(t, d.queue.CreateTable(t.Context()))
@@ -134,11 +137,16 @@ func oneRuntime(t *testing.T, db database, box *outbox.Box) {
 		return settle.Ack()
 	})
 
-	broker, seen := newWorker().queue, inbox.New(db.DB, inbox.Options{Consumer: "mailer"})
+	broker := newWorker().queue
+	seen := inbox.New(db.DB, inbox.Options{Consumer: "mailer"})
 	first := 7
 	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{{
 		Name: "resize", When: schedule.Every(time.Second), To: db.queue,
-		Message: resize.Periodic(func(time.Time) (n int) { n, first = first, 0; return n }),
+		Message: resize.Periodic(func(time.Time) (n int) {
+			n = first
+			first = 0
+			return n
+		}),
 	}}}
 	require.NoError(t, seen.CreateTable(ctx))
 	require.NoError(t, scheduler.CreateTable(ctx))

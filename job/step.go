@@ -155,7 +155,9 @@ func iterate[V any](ctx context.Context, name, kind string, value V, run stepRun
 			if entry.Value, err = json.Marshal(next); err != nil {
 				return entry, settle.Permanent(fmt.Errorf("cannot encode %T as JSON: %w", next, err))
 			}
-			if entry.At, entry.More = time.Now().UTC(), more; kind == steplog.Loop {
+			entry.At = time.Now().UTC()
+			entry.More = more
+			if kind == steplog.Loop {
 				entry.Iterations++
 			}
 			return entry, nil

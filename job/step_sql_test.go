@@ -29,7 +29,8 @@ func startedStepsDoNotAbsorbAChange(t *testing.T, s *shop) {
 	work := func(ctx context.Context, _ *settle.Delivery) error {
 		return errors.Join(errOf(job.Step(ctx, "read", constant(1))), job.Sleep(ctx, "pause", time.Hour))
 	}
-	key, stop := job.UniqueWhileWaiting("changed"), s.start(t, false)
+	key := job.UniqueWhileWaiting("changed")
+	stop := s.start(t, false)
 	sleeping := s.submit(t, work, key)
 	s.await(t, sleeping, func(i sqlq.Info) bool { return i.Snoozes == 1 })
 	stop()
@@ -64,7 +65,8 @@ func stepsSurviveADeadLetterTable(t *testing.T, s *shop) {
 
 func TestWait_ReportsADroppedJob(t *testing.T) {
 	s := &shop{database: openTable(t, sqltest.SQLite, sqlq.Jobs("jobs", "default"))}
-	id, rt := s.submit(t, nil), &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	id := s.submit(t, nil)
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(s.queue, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Drop(errors.New("obsolete")) }, shopOptions)
 	defer runUntilStopped(t, rt)()
 	var end *job.EndedError
@@ -88,8 +90,11 @@ func TestSleep_KeepsItsPositionOnlyWithStrictOrder(t *testing.T) {
 		for _, strict := range []bool{false, true} {
 			t.Run(fmt.Sprint(kind, " ", strict), func(t *testing.T) {
 				table := sqlq.Jobs("jobs", "default")
-				table.FIFO, table.StrictOrder, table.Priority = true, strict, ""
-				s, pause := &shop{database: openTable(t, kind, table)}, time.Hour
+				table.FIFO = true
+				table.StrictOrder = strict
+				table.Priority = ""
+				s := &shop{database: openTable(t, kind, table)}
+				pause := time.Hour
 				if strict {
 					pause = 200 * time.Millisecond
 				}
@@ -130,7 +135,8 @@ func TestStepTx_RunsUnderHandleTxOnTheSmallestPool(t *testing.T) {
 	require.NoError(t, errOf(order.EnqueueMany(t.Context(), queue, make([]string, workers))))
 	var started atomic.Int32
 	all := make(chan struct{})
-	router, rt := job.NewTxRouter[pgx.Tx](), &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	router := job.NewTxRouter[pgx.Tx]()
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	order.Work(router, func(ctx context.Context, _ string, _ *settle.Delivery) error {
 		if started.Add(1) == workers {
 			close(all)

@@ -42,7 +42,8 @@ func TestStep_ResumesAfterInterruption(t *testing.T) {
 				keys[name] = append(keys[name], job.IdempotencyKey(ctx))
 				return len(name), nil
 			})
-			if total += n; err != nil {
+			total += n
+			if err != nil {
 				return err
 			}
 		}
@@ -146,7 +147,8 @@ func TestLoop_ResumesAtItsCursor(t *testing.T) {
 	keys := map[string]bool{}
 	r := runnerOf(t, func(ctx context.Context) error {
 		last, err := job.Loop(ctx, "pages", 10, func(ctx context.Context, page int) (int, bool, error) {
-			seen, keys[job.IdempotencyKey(ctx)] = append(seen, page), true
+			seen = append(seen, page)
+			keys[job.IdempotencyKey(ctx)] = true
 			return page + 1, page < 13, job.SetProgress(ctx, int64(page), 13, "")
 		})
 		return errors.Join(err, job.SetResult(ctx, last))
@@ -169,12 +171,15 @@ func TestSleep_SnoozesWhateverTheHandlerReturns(t *testing.T) {
 		"dropped":   func(error) settle.Outcome { return settle.Ack() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			router, shipped, pause := job.NewRouter(), 0, 24*time.Hour
+			router := job.NewRouter()
+			shipped := 0
+			pause := 24 * time.Hour
 			order.Handle(router, func(ctx context.Context, _ string, d *settle.Delivery) settle.Outcome {
 				assert.Equal(t, 1, d.Attempt)
 				asleep := job.Sleep(ctx, "cooling-off", pause)
 				_, err := job.Step(ctx, "ship", func(context.Context) (int, error) { shipped++; return 0, nil })
-				if assert.Equal(t, asleep == nil, err == nil); asleep != nil {
+				assert.Equal(t, asleep == nil, err == nil)
+				if asleep != nil {
 					return convert(asleep)
 				}
 				return settle.Ack()
@@ -214,7 +219,8 @@ func TestRecord_IsAnErrorOnQueuesWithoutOne(t *testing.T) {
 func TestSetResult_KeepsThePreviousResultAfterAnError(t *testing.T) {
 	r := runnerOf(t, func(ctx context.Context) error {
 		require.NoError(t, job.SetResult(ctx, "first"))
-		large, unencodable := job.SetResult(ctx, strings.Repeat("é", 200<<10)), job.SetResult(ctx, make(chan int))
+		large := job.SetResult(ctx, strings.Repeat("é", 200<<10))
+		unencodable := job.SetResult(ctx, make(chan int))
 		assert.ErrorIs(t, large, job.ErrTooLarge)
 		assert.ErrorContains(t, unencodable, "chan int")
 		assert.True(t, settle.IsPermanent(large) && settle.IsPermanent(unencodable))

@@ -156,7 +156,8 @@ func (s *stepper) storeAlone(ctx context.Context, column []byte) error {
 // run twice, so the first failure ends all writes of this execution.
 func (s *stepper) write(ctx context.Context, log steplog.Log, commit func(context.Context, []byte) error) error {
 	s.mu.Lock()
-	unsure, stopped := s.unsure, s.stopped
+	unsure := s.unsure
+	stopped := s.stopped
 	s.mu.Unlock()
 	if unsure {
 		return stopped
@@ -177,7 +178,8 @@ func (s *stepper) write(ctx context.Context, log steplog.Log, commit func(contex
 	case errors.Is(err, ErrTooLarge): // nothing was sent
 		return settle.Permanent(fmt.Errorf("the job's steps together: %w", err))
 	}
-	s.unsure, s.stopped = true, fmt.Errorf("an earlier step could not be stored: %w", err)
+	s.unsure = true
+	s.stopped = fmt.Errorf("an earlier step could not be stored: %w", err)
 	return fmt.Errorf("storing it: %w", err)
 }
 

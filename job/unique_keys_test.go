@@ -28,7 +28,8 @@ func TestUniqueKey_IdentifiesTypeAndKey(t *testing.T) {
 	owners := make(map[string]pair)
 	for range 20_000 {
 		p := pair{word(5), word(4)}
-		stored, earlier := job.Define[int](p.name).UniqueKey(p.key), p.name+":"+p.key
+		stored := job.Define[int](p.name).UniqueKey(p.key)
+		earlier := p.name + ":" + p.key
 		if owner, ok := owners[stored]; ok {
 			require.Equal(t, owner, p, "both are stored as %q", stored)
 		}
@@ -43,7 +44,8 @@ func TestUniqueKey_IdentifiesTypeAndKey(t *testing.T) {
 }
 
 func TestUniqueKey_SeparatesTypesAndFindsEarlierKeys(t *testing.T) {
-	short, long := job.Define[int]("index"), job.Define[int]("index:user")
+	short := job.Define[int]("index")
+	long := job.Define[int]("index:user")
 	unescaped := job.Define[int]("index:user", job.UnescapedUniqueKeys())
 	scopes := map[string]func(string) job.Option{
 		"done": job.Unique, "waiting": job.UniqueWhileWaiting,

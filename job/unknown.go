@@ -81,11 +81,14 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 // see records a delivery. It reports whether the job's grace is over, and whether this is the first
 // delivery of its type. After a long gap, a type or a job is new again.
 func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (over, first bool) {
-	now, gap, key := time.Now(), max(grace, time.Minute), jobKey(d)
+	now := time.Now()
+	gap := max(grace, time.Minute)
+	key := jobKey(d)
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.jobs == nil {
-		u.byName, u.jobs = make(map[string]*sighting), make(map[uint64]unknownJob)
+		u.byName = make(map[string]*sighting)
+		u.jobs = make(map[uint64]unknownJob)
 	}
 	if now.Sub(u.swept) > time.Minute {
 		maps.DeleteFunc(u.jobs, func(_ uint64, j unknownJob) bool { return now.Sub(j.last) > gap })
@@ -102,7 +105,8 @@ func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (ove
 		return false, first
 	}
 	if redriven := d.Snoozes == 0 && j.snoozes > 0; j.extend(now, gap) || redriven {
-		j.first, j.earlier = now, 0
+		j.first = now
+		j.earlier = 0
 		// After a restart, the snooze count shows how much of the grace has passed. A handler's own
 		// snoozes are counted too, so it is ignored at any other time, and if it is too high.
 		if now.Sub(ofType.first) <= grace/10+snooze && int64(d.Snoozes) < int64(grace/snooze) {

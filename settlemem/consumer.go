@@ -38,13 +38,15 @@ type links struct {
 }
 
 func (l *links) insertBefore(at *links) {
-	l.prev, l.next = at.prev, at
+	l.prev = at.prev
+	l.next = at
 	l.prev.next, at.prev = l, l
 }
 
 func (l *links) remove() {
 	l.prev.next, l.next.prev = l.next, l.prev
-	l.next, l.prev = nil, nil
+	l.next = nil
+	l.prev = nil
 }
 
 func (c *consumer) Traits() settle.Traits {
@@ -82,7 +84,8 @@ func (c *consumer) applyFailReceive(got []*settle.Delivery, fail func(*settle.De
 				continue
 			}
 			if !settle.IsRefused(rejected) {
-				err, rejected = rejected, nil
+				err = rejected
+				rejected = nil
 			}
 		}
 		c.takeBack(d.Native.(*delivery), rejected != nil)
@@ -174,9 +177,15 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		d := &c.spare[0]
 		c.spare = c.spare[1:]
 		d.message, d.session, d.owner = m, c, d
-		d.ID, d.Key, d.Body, d.Headers = m.ID, m.Key, m.Body, m.Headers
-		d.CorrelationID, d.Type, d.ContentType = m.CorrelationID, m.Type, m.ContentType
-		d.ContentEncoding, d.ReplyTo = m.ContentEncoding, m.ReplyTo
+		d.ID = m.ID
+		d.Key = m.Key
+		d.Body = m.Body
+		d.Headers = m.Headers
+		d.CorrelationID = m.CorrelationID
+		d.Type = m.Type
+		d.ContentType = m.ContentType
+		d.ContentEncoding = m.ContentEncoding
+		d.ReplyTo = m.ReplyTo
 		d.Attempt, d.Published, d.Expires, d.Native = m.attempts, m.published, m.expires, d
 		d.Snoozes = m.snoozes
 		d.insertBefore(&c.unsettled)

@@ -152,7 +152,9 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 		return settle.Depth{}, err
 	}
 	q.mu.Lock()
-	ready, delayed, age := 0, len(q.delayed), time.Duration(0)
+	ready := 0
+	delayed := len(q.delayed)
+	age := time.Duration(0)
 	for i := range q.levels {
 		if l := &q.levels[i]; l.n > 0 {
 			if ready == 0 {

@@ -108,7 +108,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consume
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("MaxAttempts is %d and DeadLetter is empty: a message at the attempt limit is dropped", r.MaxAttempts)})
 	}
 	c := &consumer{queue: q, registration: r}
-	c.unsettled.next, c.unsettled.prev = &c.unsettled, &c.unsettled
+	c.unsettled.next = &c.unsettled
+	c.unsettled.prev = &c.unsettled
 	q.mu.Lock()
 	q.sessions[c] = struct{}{}
 	q.mu.Unlock()
@@ -247,7 +248,8 @@ func (l *level) grow() {
 	}
 	grown := make([]*message, max(16, 2*len(l.buf)))
 	copy(grown, l.list())
-	l.buf, l.head = grown, 0
+	l.buf = grown
+	l.head = 0
 }
 
 func (l *level) pushBack(m *message) {
@@ -262,7 +264,8 @@ func (l *level) pushFront(m *message) {
 	l.buf[l.head] = m
 	l.n++
 	for i := 1; i < l.n && l.buf[l.at(i)].position < m.position; i++ {
-		l.buf[l.at(i-1)], l.buf[l.at(i)] = l.buf[l.at(i)], m
+		l.buf[l.at(i-1)] = l.buf[l.at(i)]
+		l.buf[l.at(i)] = m
 	}
 }
 

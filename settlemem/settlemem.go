@@ -200,7 +200,10 @@ func (q *Queue) Messages() []settle.Message {
 // deadLetter returns the copy of d for the dead-letter queue.
 func deadLetter(source string, d *delivery, cause error) *message {
 	m := d.message.Message
-	m.Delay, m.Expires, m.To, m.Unique = 0, 0, "", settle.Unique{}
+	m.Delay = 0
+	m.Expires = 0
+	m.To = ""
+	m.Unique = settle.Unique{}
 	m.Headers = m.Headers.Clone()
 	if m.Headers == nil {
 		m.Headers = make(settle.Headers, 4)

@@ -204,7 +204,8 @@ func TestUniqueKeys(t *testing.T) {
 			u.Tell = true
 			return queue.Publish(t.Context(), settle.Message{Unique: u})
 		}
-		key, hour := settle.Unique{Key: "k"}, settle.Unique{Key: "k", For: time.Hour}
+		key := settle.Unique{Key: "k"}
+		hour := settle.Unique{Key: "k", For: time.Hour}
 		for _, u := range []settle.Unique{key, hour} {
 			require.NoError(t, publish(u))
 			assert.ErrorIs(t, publish(u), settle.ErrDuplicate)

@@ -99,7 +99,8 @@ func (q *Queue) start(m *message) bool {
 	case m.predecessor != nil && m.predecessor.inFlight:
 		q.put(m, minBackoff)
 	default:
-		m.inFlight, m.predecessor = true, nil
+		m.inFlight = true
+		m.predecessor = nil
 	}
 	return m.inFlight
 }

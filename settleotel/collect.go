@@ -72,7 +72,8 @@ func (t *Telemetry) track() (subs []*settle.Subscription) {
 	for sub := range gone {
 		last := sub.Status()
 		own := t.queues.of(last.Place, sub.Server())
-		if addCounts(&own.series.removed, last.Counts); own.series != own {
+		addCounts(&own.series.removed, last.Counts)
+		if own.series != own {
 			t.queues.forget(own)
 		}
 	}
@@ -89,7 +90,8 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 		own := t.queues.of(now.Place, sub.Server())
 		p := own.series
 		if sums[p] == nil {
-			sums[p], order = new(totals), append(order, p)
+			sums[p] = new(totals)
+			order = append(order, p)
 			addCounts(&sums[p].Counts, p.removed)
 			if p == own && now.State != settle.StateOpening && now.State != settle.StateEnded {
 				depths = append(depths, depthQuery{place: p, read: sub.Depth})
@@ -129,13 +131,19 @@ func (s *totals) add(now settle.Status) {
 	if now.State == settle.StateOpen {
 		s.open++
 	}
-	s.inFlight, s.held, s.parked = s.inFlight+now.InWork, s.held+now.Held, s.parked+now.Parked
+	s.inFlight = s.inFlight + now.InWork
+	s.held = s.held + now.Held
+	s.parked = s.parked + now.Parked
 	addCounts(&s.Counts, now.Counts)
 }
 
 func addCounts(all *settle.Counts, c settle.Counts) {
-	all.Ack, all.Drop, all.Retry = all.Ack+c.Ack, all.Drop+c.Drop, all.Retry+c.Retry
-	all.DeadLetter, all.Release, all.Failed = all.DeadLetter+c.DeadLetter, all.Release+c.Release, all.Failed+c.Failed
+	all.Ack = all.Ack + c.Ack
+	all.Drop = all.Drop + c.Drop
+	all.Retry = all.Retry + c.Retry
+	all.DeadLetter = all.DeadLetter + c.DeadLetter
+	all.Release = all.Release + c.Release
+	all.Failed = all.Failed + c.Failed
 	all.Snooze += c.Snooze
 	for name, n := range c.Events {
 		if all.Events == nil {

@@ -43,12 +43,14 @@ func (a archiving) Settle(ctx context.Context, batch []settle.Settlement) {
 
 // An event of the service's own has its name in spans and metrics; where there are none, that of its stand-in.
 func TestEventsHaveTheirNames(t *testing.T) {
-	all, m := newTraced(t, settleotel.Config{}), newMeasured(t)
+	all := newTraced(t, settleotel.Config{})
+	m := newMeasured(t)
 	m.Observe(&all.rt)
 	archived := func(context.Context, *settle.Delivery) settle.Outcome {
 		return settle.Event("archived", nil).Or(settle.Drop(errFlaky))
 	}
-	orders, mails := all.broker.Queue("orders"), all.broker.Queue("mails")
+	orders := all.broker.Queue("orders")
+	mails := all.broker.Queue("mails")
 	all.rt.Handle(archive{orders}, archived, settle.Options{})
 	all.rt.Handle(mails, archived, settle.Options{})
 	require.NoError(t, orders.Publish(t.Context(), settle.Message{}))

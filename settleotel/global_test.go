@@ -42,7 +42,8 @@ func TestGlobalProviders(t *testing.T) {
 	otel.SetMeterProvider(sdkmetric.NewMeterProvider(sdkmetric.WithReader(m.reader)))
 	require.NoError(t, queue.Publish(t.Context(), settle.Message{}))
 	all.run(t, "q")
-	sent, processed := all.named(t, "send q")[0], all.named(t, "process q")[0]
+	sent := all.named(t, "send q")[0]
+	processed := all.named(t, "process q")[0]
 	assert.Equal(t, sent.SpanContext.SpanID(), processed.Parent.SpanID())
 	assert.EqualValues(t, 1, m.points(t)["settle.handled.messages q ack"])
 	assert.EqualValues(t, 1, m.points(t)["messaging.process.duration q process"])

@@ -191,7 +191,8 @@ func (h *processSpan) end(v settle.Verdict, took time.Duration) {
 		return
 	}
 	h.span.SetAttributes(outcomeKey.String(v.String()))
-	failed, cause := v.Action == settle.ActionRetry || v.Action == settle.ActionDeadLetter, v.Cause
+	failed := v.Action == settle.ActionRetry || v.Action == settle.ActionDeadLetter
+	cause := v.Cause
 	switch {
 	case failed && cause == nil:
 		cause = errNoCause
@@ -209,7 +210,8 @@ func (h *processSpan) ended() time.Time { return h.began.Add(time.Duration(h.too
 
 // Settled implements settle.Observer.
 func (t observer) Settled(ctx context.Context, s settle.Settled) {
-	traces, measures := t.tracing.Load(), t.measuring.Load()
+	traces := t.tracing.Load()
+	measures := t.measuring.Load()
 	if !traces && !measures {
 		return
 	}
@@ -218,7 +220,8 @@ func (t observer) Settled(ctx context.Context, s settle.Settled) {
 		ctx = context.Background() // an exemplar would make the runtime build its lazy context
 	}
 	if measures && s.Duration > 0 {
-		options, v := p.series.processed, s.Verdict
+		options := p.series.processed
+		v := s.Verdict
 		if v.Action == settle.ActionRetry || v.Action == settle.ActionDeadLetter {
 			options = []metric.RecordOption{p.series.with(opProcess, semconv.ErrorTypeKey.String(errorType(v.Cause)))}
 		}
@@ -257,7 +260,8 @@ func (p *place) jobOptions(name string, action settle.Action) []metric.RecordOpt
 // recordSettleSpan records the span of a settlement as a child of the process span. It starts where
 // that span ended, so that it includes any wait in this process.
 func (t observer) recordSettleSpan(ctx context.Context, p *place, s settle.Settled) {
-	d, v := s.Delivery, s.Verdict
+	d := s.Delivery
+	v := s.Verdict
 	began := time.Now()
 	if h := processSpanOf(ctx); h != nil {
 		h.end(v, s.Duration) // if the handler panicked, or has not returned yet

@@ -14,7 +14,8 @@ import (
 )
 
 func TestJobType_IsInSpansAndOnlyDefinedOnesInMetrics(t *testing.T) {
-	all, m := newTraced(t, settleotel.Config{}), newMeasured(t)
+	all := newTraced(t, settleotel.Config{})
+	m := newMeasured(t)
 	m.Observe(&all.rt)
 	queue := all.broker.Queue("jobs")
 	_, err := job.Define[int]("resize").Enqueue(t.Context(), queue, 1)
@@ -32,7 +33,8 @@ func TestJobType_IsInSpansAndOnlyDefinedOnesInMetrics(t *testing.T) {
 		assert.Equal(t, "resize", attributes(all.named(t, name)[0])["settle.type"], name)
 		assert.Equal(t, "user input", attributes(all.named(t, name)[1])["settle.type"], name)
 	}
-	points, jobs := m.points(t), map[string]float64{}
+	points := m.points(t)
+	jobs := map[string]float64{}
 	for series, n := range points {
 		if labels, ok := strings.CutPrefix(series, "settle.job.duration "); ok {
 			jobs[labels] = n

@@ -84,7 +84,8 @@ func TestMetrics(t *testing.T) {
 	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	m.Observe(&rt)
 	queue := broker.Queue("orders")
-	waiting, release := make(chan bool, 1), make(chan bool)
+	waiting := make(chan bool, 1)
+	release := make(chan bool)
 	rt.Handle(queue, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		switch {
 		case string(d.Body) == "bad":
@@ -158,7 +159,8 @@ func TestMetrics(t *testing.T) {
 	page, err := os.ReadFile("../docs/telemetry.md")
 	require.NoError(t, err)
 	_, table, _ := strings.Cut(string(page), "\n## Metrics\n")
-	documented, measured := make(map[string]bool), make(map[string]bool)
+	documented := make(map[string]bool)
+	measured := make(map[string]bool)
 	for _, row := range regexp.MustCompile(`(?m)^\|([^|]+)\| (?:counter|histogram|gauge)`).FindAllStringSubmatch(table, -1) {
 		for _, name := range regexp.MustCompile("[a-z_.]+[a-z]").FindAllString(row[1], -1) {
 			documented[name] = true

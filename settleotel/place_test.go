@@ -46,7 +46,8 @@ func TestMetrics_ManyQueuesKeepAStableSetOfSeries(t *testing.T) {
 				}
 				go func() { assert.NoError(t, rt.Run(t.Context())) }()
 				synctest.Wait()
-				first, second := m.points(t), m.points(t)
+				first := m.points(t)
+				second := m.points(t)
 				require.NoError(t, rt.Shutdown(t.Context()))
 
 				assert.Equal(t, slices.Sorted(maps.Keys(first)), slices.Sorted(maps.Keys(second)))
@@ -67,7 +68,8 @@ type onServer struct{ *settlemem.Queue }
 func (onServer) Server() settle.Server { return settle.Server{Address: "db.example", Port: 5432} }
 
 func TestServer_IsInSpansAndMetrics(t *testing.T) {
-	all, m := newTraced(t, settleotel.Config{}), newMeasured(t)
+	all := newTraced(t, settleotel.Config{})
+	m := newMeasured(t)
 	m.Observe(&all.rt)
 	all.broker.Middleware = append(all.broker.Middleware, m.Publishing()...)
 	queue := onServer{all.broker.Queue("orders")}

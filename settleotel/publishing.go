@@ -79,7 +79,8 @@ type sendSpans struct {
 // startSendSpans starts the spans of the messages and injects them into their headers.
 func (t *Telemetry) startSendSpans(ctx context.Context, p *place, msgs []settle.Message) (context.Context, sendSpans) {
 	var s sendSpans
-	below, shared := ctx, 0
+	below := ctx
+	shared := 0
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		for i := range msgs {
 			m := &msgs[i]

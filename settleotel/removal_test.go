@@ -14,7 +14,8 @@ import (
 
 func TestMetrics_FollowAddedAndRemovedQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, queue := newMeasured(t), new(settlemem.Broker).Queue("orders")
+		m := newMeasured(t)
+		queue := new(settlemem.Broker).Queue("orders")
 		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartEmpty: true}
 		m.Observe(rt)
 		go func() { assert.NoError(t, rt.Run(t.Context())) }()

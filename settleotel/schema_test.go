@@ -11,7 +11,8 @@ import (
 
 func TestLabels_DistinguishSchemasAndControlNames(t *testing.T) {
 	labels := func(p settle.Place) []attribute.KeyValue {
-		p.Broker, p.Queue = "postgres", "jobs/emails"
+		p.Broker = "postgres"
+		p.Queue = "jobs/emails"
 		return newPlace(placeKey{Place: p}).labels
 	}
 	released := []attribute.KeyValue{attribute.String("messaging.system.name", "postgres"), attribute.String("messaging.destination.name", "jobs/emails")}

@@ -103,7 +103,8 @@ func attributes(s tracetest.SpanStub) map[string]string {
 // Retries are of the trace of what was published, and so is what their handlers publish.
 func TestTraceOfAMessage(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
-	orders, mails := all.broker.Queue("orders"), all.broker.Queue("mails")
+	orders := all.broker.Queue("orders")
+	mails := all.broker.Queue("mails")
 	all.rt.Handle(orders, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		assert.Equal(t, "gold", baggage.FromContext(ctx).Member("customer").Value())
 		if d.Attempt == 1 {
@@ -141,7 +142,8 @@ send orders
 		"messaging.system.name": "memory", "messaging.operation.name": "send", "messaging.operation.type": "send",
 		"messaging.destination.name": "orders", "messaging.message.id": "o-1", "messaging.message.body.size": "5",
 	}, attributes(sent))
-	first, second := all.named(t, "process orders")[0], all.named(t, "process orders")[1]
+	first := all.named(t, "process orders")[0]
+	second := all.named(t, "process orders")[1]
 	assert.Equal(t, trace.SpanKindConsumer, first.SpanKind)
 	assert.Equal(t, map[string]string{
 		"messaging.system.name": "memory", "messaging.operation.name": "process", "messaging.operation.type": "process",
@@ -187,7 +189,9 @@ func TestLinks(t *testing.T) {
 	all.rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
 	require.NoError(t, queue.Publish(t.Context(), settle.Message{}))
 	all.run(t, "q")
-	sent, processed, settled := all.named(t, "send q")[0], all.named(t, "process q")[0], all.named(t, "ack q")[0]
+	sent := all.named(t, "send q")[0]
+	processed := all.named(t, "process q")[0]
+	settled := all.named(t, "ack q")[0]
 	assert.NotEqual(t, sent.SpanContext.TraceID(), processed.SpanContext.TraceID())
 	require.Len(t, processed.Links, 1)
 	assert.Equal(t, sent.SpanContext.SpanID(), processed.Links[0].SpanContext.SpanID())
@@ -197,7 +201,8 @@ func TestLinks(t *testing.T) {
 // A batch has one span, which is that of its handler's context, and links with those of its deliveries, each of which stays in the trace of its message.
 func TestTraceOfABatch(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
-	queue, next := all.broker.Queue("q"), all.broker.Queue("next")
+	queue := all.broker.Queue("q")
+	next := all.broker.Queue("next")
 	all.rt.HandleBatch(queue, func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
 		assert.NoError(t, next.Publish(ctx, settle.Message{}))
 		return []settle.Outcome{settle.Ack(), settle.Drop(errFlaky)}
@@ -262,7 +267,8 @@ func TestPublishingWithoutASpan(t *testing.T) {
 		for key, value := range carried(ctx) {
 			m.Headers[key] = value
 		}
-		msgs, roots = append(msgs, m), append(roots, root)
+		msgs = append(msgs, m)
+		roots = append(roots, root)
 	}
 	all.broker.FailPublish = func(_ string, m settle.Message) error {
 		if m.ID == "refused" {

@@ -39,7 +39,8 @@ import (
 // One request is one trace, from HTTP through an outbox, RabbitMQ, a retry, a job in PostgreSQL and a dead letter that is sent back: each span has the
 // one parent that it should, as a collector sees it.
 func TestOneRequestIsOneTree(t *testing.T) {
-	rabbitURL, dsn := services.URL(t, services.Rabbit), ownSchema(t, services.URL(t, services.Postgres))
+	rabbitURL := services.URL(t, services.Rabbit)
+	dsn := ownSchema(t, services.URL(t, services.Postgres))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	received := newReceiver(t)

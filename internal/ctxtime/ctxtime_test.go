@@ -25,7 +25,8 @@ func lifetime(ctx context.Context, cancel context.CancelFunc) time.Duration {
 
 func TestSleep_EndsWithTheDurationOrTheContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, began := lasting(t, 3*time.Second), time.Now()
+		ctx := lasting(t, 3*time.Second)
+		began := time.Now()
 		assert.True(t, Sleep(ctx, -1))
 		assert.True(t, Sleep(ctx, 2*time.Second))
 		assert.Equal(t, 2*time.Second, time.Since(began))

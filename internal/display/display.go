@@ -36,7 +36,9 @@ func Indent(body []byte) ([]byte, bool) {
 
 // indentedSize returns an upper bound for the size of valid JSON after indentation.
 func indentedSize(body []byte) int {
-	size, depth, quoted := len(body), 0, false
+	size := len(body)
+	depth := 0
+	quoted := false
 	for i := 0; i < len(body) && size <= Limit; i++ {
 		switch c := body[i]; {
 		case c == '\\':

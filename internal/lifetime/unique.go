@@ -12,7 +12,8 @@ func WhileWaiting(u *settle.Unique) bool { return u.Replace || u.Scope == settle
 
 // CheckScope validates Unique.Scope, Replace and MaxWait against the other fields of a message.
 func CheckScope(m *settle.Message) error {
-	u, setting := &m.Unique, "Unique.Scope"
+	u := &m.Unique
+	setting := "Unique.Scope"
 	if u.Replace {
 		setting = "Unique.Replace"
 	}

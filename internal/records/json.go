@@ -43,7 +43,8 @@ func readJSON(t *text, o Options, yield func(Record) bool) error {
 		_, _ = d.Token() // the opening bracket
 		more = d.More
 	}
-	line, counted := 1, 0
+	line := 1
+	counted := 0
 	lineAt := func(offset int) int {
 		line += bytes.Count(data[counted:offset], []byte("\n"))
 		counted = offset
@@ -56,7 +57,8 @@ func readJSON(t *text, o Options, yield func(Record) bool) error {
 			// Unmarshal gives an offset that is relative to the value.
 			end := len(data)
 			if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(data[start:], &value)); ok {
-				end, err = start+max(int(syntax.Offset)-1, 0), syntax
+				end = start + max(int(syntax.Offset)-1, 0)
+				err = syntax
 			}
 			return &Error{lineAt(end), "invalid JSON: " + err.Error(), ""}
 		}

@@ -50,9 +50,11 @@ func checkJSONLine(line []byte, number int) *Error {
 	trimmed := bytes.TrimSpace(line)
 	switch {
 	case string(trimmed) == "[":
-		err.Reason, err.Fix = "input looks like a JSON array, not one message per line", useJSON
+		err.Reason = "input looks like a JSON array, not one message per line"
+		err.Fix = useJSON
 	case string(trimmed) == "{":
-		err.Reason, err.Fix = "input looks like pretty-printed JSON, not one message per line", useJSON
+		err.Reason = "input looks like pretty-printed JSON, not one message per line"
+		err.Fix = useJSON
 	default:
 		err.Fix = "correct the line, or " + useJSON
 	}

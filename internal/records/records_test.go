@@ -19,7 +19,8 @@ func collect(r io.Reader, o Options) (bodies []string, lines []int, err error) {
 		if err != nil {
 			return bodies, lines, err
 		}
-		bodies, lines = append(bodies, string(record.Body)), append(lines, record.Line)
+		bodies = append(bodies, string(record.Body))
+		lines = append(lines, record.Line)
 	}
 	return bodies, lines, nil
 }

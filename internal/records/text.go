@@ -79,14 +79,16 @@ func archive(head []byte) string {
 func (t *text) split(data []byte, atEOF bool) (advance int, line []byte, err error) {
 	i := bytes.IndexAny(data[t.searched:], "\r\n")
 	if i < 0 {
-		if t.searched = len(data); !atEOF || len(data) == 0 {
+		t.searched = len(data)
+		if !atEOF || len(data) == 0 {
 			return 0, nil, nil
 		}
 		t.searched = 0
 		return len(data), data, nil
 	}
 	t.searched += i
-	line, rest := data[:t.searched], data[t.searched:]
+	line = data[:t.searched]
+	rest := data[t.searched:]
 	ending := 1
 	switch {
 	case bytes.HasPrefix(rest, []byte("\r\n")):

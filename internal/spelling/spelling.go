@@ -20,8 +20,11 @@ func Closest(name string, names []string) []string {
 // Distance counts the insertions, deletions, substitutions and adjacent swaps that turn x into y,
 // ignoring case.
 func Distance(x, y string) int {
-	a, b := []rune(strings.ToLower(x)), []rune(strings.ToLower(y))
-	older, previous, current := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
+	a := []rune(strings.ToLower(x))
+	b := []rune(strings.ToLower(y))
+	older := make([]int, len(b)+1)
+	previous := make([]int, len(b)+1)
+	current := make([]int, len(b)+1)
 	for j := range previous {
 		previous[j] = j
 	}

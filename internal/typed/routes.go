@@ -31,7 +31,8 @@ func MarkRouter(h any) { routers.Store(reflect.ValueOf(h).Pointer(), nil) }
 
 // RoutesOf returns the Routes of the handler function h. It calls h only if MarkRouter has seen its code.
 func RoutesOf(h any) Routes {
-	f, probe := reflect.ValueOf(h), &Probe{Context: context.Background()}
+	f := reflect.ValueOf(h)
+	probe := &Probe{Context: context.Background()}
 	if _, ok := routers.Load(f.Pointer()); ok {
 		args := []reflect.Value{reflect.ValueOf(probe)}
 		for i := 1; i < f.Type().NumIn(); i++ {

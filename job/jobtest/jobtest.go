@@ -73,7 +73,8 @@ func find[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) (jobs [
 	}
 	types = make(map[string]int)
 	for _, m := range all {
-		if types[m.Type]++; m.Type != typ.Name() {
+		types[m.Type]++
+		if m.Type != typ.Name() {
 			continue
 		}
 		args, err := typ.Decode(deliveryOf(m))

@@ -79,7 +79,9 @@ func (r *Runner) run(m *memoryRecord) settle.Outcome {
 	defer cancel(nil)
 	m.log, m.cancel, r.last = r.last.log, cancel, m
 	d := r.deliver()
-	d.Native, d.Attempt, d.Snoozes = m, r.attempt, r.snoozes
+	d.Native = m
+	d.Attempt = r.attempt
+	d.Snoozes = r.snoozes
 	return r.handler(ctx, d)
 }
 
@@ -174,7 +176,8 @@ func (m *memoryRecord) Replace(_ context.Context, _ any, column []byte) error {
 	before, was := m.log.Find(m.crashAt)
 	if after, is := log.Find(m.crashAt); is != was || after.Iterations != before.Iterations {
 		m.crashed = true
-		if m.cancel(errInterrupted); !m.keeps {
+		m.cancel(errInterrupted)
+		if !m.keeps {
 			return errInterrupted
 		}
 	}
